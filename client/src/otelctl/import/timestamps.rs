@@ -23,18 +23,24 @@ const FIELDS: [&str; 8] =
     ["@timestamp", "timestamp", "time", "ts", "t", "@t", "asctime", "__REALTIME_TIMESTAMP"];
 
 /// The formats of the dates in [`TIMESTAMP`]. The last one is klog's, after its severity letter.
-const DATES: [&str; 7] = ["%Y-%m-%d", "%Y/%m/%d", "%d/%b/%Y", "%d-%b-%Y", "%d %b %Y", "%b %d", "%m%d"];
+const DATES: [&str; 8] =
+    ["%Y-%m-%d", "%Y/%m/%d", "%d/%b/%Y", "%d-%b-%Y", "%d %b %Y", "%b %d, %Y", "%b %d", "%m%d"];
 
 static TIMESTAMP: LazyLock<Regex> = LazyLock::new(|| {
     let pattern = r"(?x-u)
-        (?: \b (?<date> \d{4}[-/]\d\d[-/]\d\d | \d\d?[-/\ ][A-Z][a-z]{2}[-/\ ]\d{4} | [A-Z][a-z]{2}\ +\d\d? )
+        (?: \b (?<date> \d{4}[-/]\d\d[-/]\d\d | \d\d?[-/\ ][A-Z][a-z]{2}[-/\ ]\d{4}
+                      | [A-Z][a-z]{2}\ +\d\d? (?: ,\ \d{4} )? )
           | ^[IWEF] (?<klog> \d{4} ) )
-        [T:\ ] (?<clock> \d\d:\d\d:\d\d (?: [.,]\d+ )? )
+        [T:\t\ ] (?<clock> (?<hour> \d\d? ) :\d\d:\d\d (?: [.,]\d+ )? )
         (?: \ ?(?<half> [AP]M ) \b )?
         (?: \ ?(?: UTC | GMT )? (?<zone> [+-]\d\d (?: :?\d\d )? ) \b | (?<utc> Z | \ UTC | \ GMT ) )?
         (?: \ (?<year> 20\d\d ) \b )?";
     Regex::new(pattern).expect("the pattern is valid")
 });
+
+/// The ANSI escape sequences that set colours.
+static COLOUR: LazyLock<Regex> =
+    LazyLock::new(|| Regex::new(r"\x1b\[[0-9;]*m").expect("the pattern is valid"));
 
 /// How likely a timestamp is the time of its line, least likely first.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -56,6 +62,7 @@ pub(super) struct TimestampParser {
 impl TimestampParser {
     /// Returns the line's time in Unix nanoseconds. The `previous` timestamp supplies a missing year.
     pub(super) fn parse(&self, line: &str, previous: Option<u64>) -> Option<u64> {
+        let line = &*COLOUR.replace_all(line, "");
         let parse = |text: &str| {
             let text = &text[..text.floor_char_boundary(PREFIX_BYTES)];
             match &self.options.time_format {
@@ -78,6 +85,7 @@ impl TimestampParser {
 
     /// Classifies the timestamp that [`Self::parse`] found in a line.
     pub(super) fn confidence(&self, line: &str) -> Confidence {
+        let line = &*COLOUR.replace_all(line, "");
         if self.options.time_format.is_some() || line.starts_with('{') || is_logfmt(line) {
             return Confidence::Header;
         }
@@ -138,8 +146,10 @@ fn logfmt_time(line: &str) -> Option<&str> {
 /// Parses a leading Unix time from 2001 to 2065 in seconds, milliseconds, microseconds or nanoseconds.
 fn epoch(text: &str) -> Option<u64> {
     let number = text.trim_start_matches(['[', '"']).split([' ', '\t', ',', ':', ']', '"']).next()?;
+    let (number, exponent) = number.split_once(['e', 'E']).unwrap_or((number, "0"));
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
-    if !matches!(whole.len(), 10 | 13 | 16 | 19) || !whole.starts_with(['1', '2']) {
+    let digits = whole.len() + usize::from(exponent.parse::<u8>().ok()?);
+    if !matches!(digits, 10 | 13 | 16 | 19) || !whole.starts_with(['1', '2']) {
         return None;
     }
     format!("{:0<19.19}", [whole, fraction].concat()).parse().ok()
@@ -155,7 +165,8 @@ fn find_known(text: &str) -> Option<Parsed> {
     let year = found.name("year").filter(|_| parsed.year().is_none() && found.name("klog").is_none());
     let zone = found.name("zone").map(|zone| zone.as_str()).or(found.name("utc").map(|_| "+00"));
     let clock = found["clock"].replace(',', ".");
-    let half = found.name("half").map(|half| half.as_str()).filter(|_| ("01".."13").contains(&&clock[..2]));
+    let half =
+        found.name("half").map(|half| half.as_str()).filter(|_| matches!(found["hour"].parse(), Ok(1..=12)));
     let clock_format = if half.is_some() { "%I:%M:%S%.f" } else { "%H:%M:%S%.f" };
     for (text, format) in
         [(Some(&*clock), clock_format), (half, "%p"), (zone, "%#z"), (year.map(|year| year.as_str()), "%Y")]
@@ -202,6 +213,10 @@ mod tests {
             "1:M 04 Nov 2023 23:13:20.250 * ready",
             "04-Nov-2023 23:13:20.250 INFO ready",
             "1699136000.25 ready",
+            "1.69913600025e+09\tinfo\tready",
+            "\x1b[1;90m2023-11-04T22:13:20.25Z\x1b[0m ready",
+            "2023-11-04\t23:13:20.25\tGET",
+            "Nov 05, 2023 1:13:20.25 AM +03 shop.Main start",
             "2023-11-04 11:13:20.25 PM ready",
             "2023-11-05 00:13:20.25 GMT+0200 ready",
             r#"msg="due time=2020-01-01T00:00:00Z" ts=2023-11-04T22:13:20.25Z"#,
