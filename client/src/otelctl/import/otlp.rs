@@ -12,17 +12,29 @@ use xxhash_rust::xxh3::xxh3_128;
 #[serde(expecting = "an export request")]
 struct Export<'a> {
     #[serde(rename = "resourceMetrics", alias = "resource_metrics")]
-    metrics: Option<IgnoredAny>,
+    metrics: Option<Vec<ResourceItems<'a>>>,
     #[serde(rename = "resourceLogs", alias = "resource_logs", borrow)]
-    logs: Option<Vec<ResourceLogs<'a>>>,
+    logs: Option<Vec<ResourceItems<'a>>>,
     #[serde(rename = "resourceSpans", alias = "resource_spans")]
-    spans: Option<IgnoredAny>,
+    spans: Option<Vec<ResourceItems<'a>>>,
+}
+
+impl Export<'_> {
+    fn has_obsolete_items(&self) -> bool {
+        let mut resources = [&self.metrics, &self.logs, &self.spans].into_iter().flatten().flatten();
+        resources.any(|of| of.obsolete.as_ref().is_some_and(|items| !items.is_empty()))
+    }
 }
 
 #[derive(Deserialize)]
-struct ResourceLogs<'a> {
+struct ResourceItems<'a> {
     #[serde(alias = "scopeLogs", borrow)]
     scope_logs: Option<Vec<ScopeLogs<'a>>>,
+    /// The items of OTLP before 0.15. The server would ignore them as an unknown field, and report success.
+    #[serde(rename = "instrumentationLibraryLogs", alias = "instrumentation_library_logs")]
+    #[serde(alias = "instrumentationLibraryMetrics", alias = "instrumentation_library_metrics")]
+    #[serde(alias = "instrumentationLibrarySpans", alias = "instrumentation_library_spans")]
+    obsolete: Option<Vec<IgnoredAny>>,
 }
 
 #[derive(Deserialize)]
@@ -57,6 +69,12 @@ pub(super) fn request(
 ) -> Result<ImportRequest, String> {
     let export: Export<'_> = serde_json::from_slice(&line)
         .map_err(|error| format!("invalid OTLP/JSON: {error}").replace(" at line 1 column", " at column"))?;
+    if export.has_obsolete_items() {
+        return Err(
+            "the line has obsolete OTLP fields; replace `instrumentationLibrary` with `scope` in its keys"
+                .to_owned(),
+        );
+    }
     let (signal, body) = match (export.metrics, export.logs, export.spans) {
         (Some(_), None, None) => (Signal::Metrics, line),
         (None, Some(logs), None) => (Signal::Logs, with_timestamps(&line, &logs, time_unix_nano)?),
@@ -73,7 +91,7 @@ pub(super) fn request(
 /// arrival time, which differs in a later run.
 fn with_timestamps(
     line: &[u8],
-    logs: &[ResourceLogs<'_>],
+    logs: &[ResourceItems<'_>],
     time_unix_nano: Option<u64>,
 ) -> Result<Vec<u8>, String> {
     let scopes = logs.iter().flat_map(|of| of.scope_logs.iter().flatten());
@@ -96,4 +114,20 @@ fn lacks_timestamp(record: &str) -> bool {
     let is_unset = |time: &Value| time.is_null() || time.as_f64() == Some(0.0) || time == "0";
     let are_unset = |of: RecordTimes| is_unset(&of.time_unix_nano) && is_unset(&of.observed_time_unix_nano);
     record.starts_with('{') && serde_json::from_str(record).is_ok_and(are_unset)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn items_that_the_server_would_ignore_are_rejected() {
+        for signal in ["Logs", "Metrics", "Spans"] {
+            let convert = |key| {
+                request(1, format!(r#"{{"resource{signal}":[{{"{key}{signal}":[{{}}]}}]}}"#).into(), None)
+            };
+            assert!(convert("scope").is_ok());
+            assert!(convert("instrumentationLibrary").unwrap_err().contains("obsolete"));
+        }
+    }
 }
