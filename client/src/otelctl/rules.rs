@@ -17,6 +17,8 @@ use crate::{EXIT_REFUSED, print};
 
 /// Ends cycles of symbolic links.
 const DEPTH_MAX: usize = 16;
+/// The extensions of the rule files in a directory.
+const EXTENSIONS: [&str; 3] = ["yaml", "yml", "rules"];
 
 #[derive(Subcommand)]
 pub(crate) enum RulesCommand {
@@ -158,8 +160,17 @@ fn validate(sources: &Sources) -> (Vec<ValidFile>, bool) {
 /// Returns `path` itself, or the YAML files below it. Skips hidden entries, such as the copies in a mounted ConfigMap.
 fn find_files(path: &Path, depth: usize) -> io::Result<Vec<PathBuf>> {
     if !path.is_dir() {
-        let is_yaml = path.extension().is_some_and(|extension| extension == "yaml" || extension == "yml");
-        return Ok(Vec::from_iter((depth == 0 || is_yaml).then(|| path.to_owned())));
+        if depth == 0
+            || path.extension().is_some_and(|actual| EXTENSIONS.iter().any(|known| actual == *known))
+        {
+            return Ok(vec![path.to_owned()]);
+        }
+        eprintln!(
+            "warning: skipping {}: its extension is not one of {}",
+            path.display(),
+            EXTENSIONS.join(", ")
+        );
+        return Ok(Vec::new());
     }
     if depth == DEPTH_MAX {
         return Err(io::Error::other(format!("more than {DEPTH_MAX} levels of directories")));

@@ -141,7 +141,11 @@ async fn otelctl_checks_loads_lists_and_deletes_rules() {
         1,
         &["no group or rule in common"],
     );
-    front.expect_ctl(&format!("rules load {}", mixins.display()), 0, &["db/good.yaml: created"]);
+    for name in ["web.rules", "notes.txt"] {
+        std::fs::write(mixins.join(name), "groups: []").unwrap();
+    }
+    let output = ["db/good.yaml: created", "web.rules: created", "notes.txt: its extension"];
+    front.expect_ctl(&format!("rules load {}", mixins.display()), 0, &output);
 
     front.expect_ctl("rules delete other.yaml", 1, &["no rule file", "good.yaml"]);
     front.expect_ctl("rules delete good.yaml", 0, &["good.yaml: deleted"]);
