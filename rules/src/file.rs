@@ -1,6 +1,6 @@
 //! Parses and validates [rule files](https://prometheus.io/docs/prometheus/latest/configuration/recording_rules/).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use oteld_query::alert_template::AlertTemplate;
 use oteld_query::duration::prometheus_duration_ms;
@@ -52,17 +52,34 @@ pub fn parse(text: &str, language: Option<Language>) -> Result<RuleFile, Vec<Dia
                 message: error.without_snippet().render_with_formatter(&UserMessageFormatter),
             }]
         })?;
-    let lists = documents
-        .into_iter()
-        .flatten()
-        .flat_map(|file| [file.groups, file.spec.and_then(|spec| spec.groups)]);
-    let nodes = Vec::from_iter(lists.flatten().flatten());
+    let nodes = groups_of(documents.into_iter().flatten().collect());
     let mut validator =
         Validator { language, prefers_promql: is_prometheus_file(&nodes), ..Validator::default() };
     let groups = nodes.iter().map(|node| validator.group(node)).collect();
     let Validator { mut errors, warnings, .. } = validator;
     errors.sort_by_key(|error| error.line);
     if errors.is_empty() { Ok(RuleFile { groups, warnings }) } else { Err(errors) }
+}
+
+/// Concatenates the groups of all documents. If several Kubernetes manifests have a group of the same name, each gets the
+/// name of its manifest as a prefix.
+fn groups_of(mut documents: VecDeque<FileNode>) -> Vec<GroupNode> {
+    let mut groups = Vec::new();
+    while let Some(FileNode { groups: plain, spec, metadata, items, .. }) = documents.pop_front() {
+        documents.extend(items.into_iter().flatten());
+        let MetadataNode { namespace, name } = metadata.unwrap_or_default();
+        let prefix = String::from_iter([namespace, name].into_iter().flatten().map(|part| part + "/"));
+        let lists = [plain, spec.and_then(|spec| spec.groups)];
+        groups.extend(lists.into_iter().flatten().flatten().map(|group| (prefix.clone(), group)));
+    }
+    let mut counts = BTreeMap::new();
+    for (_, group) in &groups {
+        *counts.entry(group.name.value.clone()).or_insert(0) += 1;
+    }
+    for (prefix, group) in groups.iter_mut().filter(|(_, group)| counts[&group.name.value] > 1) {
+        group.name.value.insert_str(0, prefix);
+    }
+    groups.into_iter().map(|(_, group)| group).collect()
 }
 
 type Text = Spanned<String>;
@@ -81,8 +98,17 @@ struct FileNode {
     _api_version: Option<IgnoredAny>,
     #[serde(rename = "kind")]
     _kind: Option<IgnoredAny>,
-    #[serde(rename = "metadata")]
-    _metadata: Option<IgnoredAny>,
+    metadata: Option<MetadataNode>,
+    #[serde(rename = "status")]
+    _status: Option<IgnoredAny>,
+    /// The manifests in the output of `kubectl get -o yaml`.
+    items: Option<Vec<FileNode>>,
+}
+
+#[derive(Default, Deserialize)]
+struct MetadataNode {
+    namespace: Option<String>,
+    name: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -336,6 +362,16 @@ mod tests {
             )
         };
         assert_eq!(parse(&["a", "b"].map(document).concat(), None).unwrap().groups.len(), 2);
+    }
+
+    #[test]
+    fn manifests_in_a_list_may_repeat_group_names() {
+        let text = "kind: List\nitems:
+- {metadata: {name: a, namespace: shop, uid: x}, spec: {groups: [{name: g}, {name: h}]}}
+- {metadata: {name: b}, spec: {groups: [{name: g}]}, status: {}}";
+        let groups = parse(text, None).unwrap().groups;
+        assert_eq!(Vec::from_iter(groups.iter().map(|group| &group.name)), ["shop/a/g", "h", "b/g"]);
+        assert!(parse(&text.replace("name: h", "name: g"), None).unwrap_err()[0].message.contains("unique"));
     }
 
     #[test]
