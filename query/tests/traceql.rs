@@ -437,7 +437,7 @@ fn span_metrics_are_merged_across_leaves() {
             let label = one.labels.first().map(|(_, value)| value_text(value).into_owned());
             (label.unwrap(), one.samples.into_values().collect::<Vec<f64>>())
         };
-        found.unwrap().into_iter().map(numbers).collect::<Vec<_>>()
+        found.unwrap().series.into_iter().map(numbers).collect::<Vec<_>>()
     };
     let of = |label: &str, numbers: &[f64]| (label.to_owned(), numbers.to_vec());
     assert_eq!(

@@ -8,10 +8,9 @@ use axum::extract::{Query, RawQuery};
 use axum::response::Response;
 use http::{HeaderValue, StatusCode, header};
 use oteld_env::Stage;
-use oteld_query::traceql::series::Series;
 use oteld_query::traceql::{
-    self, DependenciesReply, DependenciesRequest, LeafReply, MetricsExecution, NamesReply, NamesRequest,
-    SearchReply, SearchRequest, TracesRequest, by_id, dependencies, names, search,
+    self, DependenciesReply, DependenciesRequest, LeafReply, MetricsExecution, MetricsResult, NamesReply,
+    NamesRequest, SearchReply, SearchRequest, TracesRequest, by_id, dependencies, names, search,
 };
 use oteld_query::{LeafReply as AnyReply, LeafRequest, QueryError, QueryErrorKind};
 use oteld_store::model::{SpanRow, Tenant};
@@ -139,12 +138,12 @@ pub(super) async fn dependencies(
     .await
 }
 
-/// Runs a TraceQL metrics query on all shards. Returns its series and the number of inspected traces.
+/// Runs a TraceQL metrics query on all shards.
 pub(super) async fn metrics(
     state: &ReadState,
     tenant: &Tenant,
     mut execution: MetricsExecution,
-) -> Result<MergedResult<(Vec<Series>, u64)>, QueryError> {
+) -> Result<MergedResult<MetricsResult>, QueryError> {
     let (mut incomplete, mut bytes_scanned, mut reply_budgets) = (BTreeSet::new(), 0, Vec::new());
     let started = Instant::now();
     while let Some(request) = execution.request() {
@@ -160,8 +159,7 @@ pub(super) async fn metrics(
     }
     let (limits, budget) = (state.limits.clone(), state.leaf_client.budget(tenant));
     let finish = move || {
-        let inspected_traces = execution.inspected_traces;
-        let value = (execution.finish(&limits, &budget)?, inspected_traces);
+        let value = execution.finish(&limits, &budget)?;
         drop(reply_budgets);
         Ok(MergedResult { value, incomplete: Vec::from_iter(incomplete), bytes_scanned, budget })
     };

@@ -40,9 +40,7 @@ impl Spanset {
             }
         }
     }
-}
 
-impl Spanset {
     /// Returns the keys of the query's tag searches ([`Expr::Text`]).
     pub(crate) fn tag_keys(&self) -> Vec<&str> {
         match self {

@@ -42,6 +42,13 @@ type TypedValue = (ValueKind, String);
 /// A field, in the selection (`true`) or in the baseline.
 type Subset = (Field, bool);
 
+/// Where a span is counted.
+#[derive(Clone, Copy)]
+struct Slot {
+    is_selected: bool,
+    interval: u32,
+}
+
 /// A storage node request for one pass of `compare()`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct CompareRequest {
@@ -75,21 +82,16 @@ pub(super) fn leaf(context: &LeafContext<'_>, request: &CompareRequest) -> Resul
     let step = if values.is_some() { "count the frequent values" } else { "find the frequent values" };
     profile.describe(|| format!("filter spans | {step} of each attribute"));
     let mut counter = Counter { request, tallies: BTreeMap::new(), memory: context.budget.reservation() };
-    let scanned = span_scan::scan(
-        context,
-        time,
-        &filter,
-        SpanProjection::ALL,
-        selection.needs_whole(),
-        &mut |spans| {
-            let (start, end) = comparison.window_unix_nano.unwrap_or((0, u64::MAX));
-            let slots =
-                spans.times()?.into_iter().zip(spans.matches(&selection, profile)?).map(|(time, matches)| {
-                    let interval =
-                        buckets.of(time).checked_sub(1).filter(|interval| *interval < intervals.count)?;
-                    Some((matches && start < time && time <= end, interval))
-                });
-            let slots: Vec<_> = slots.collect();
+    let (start, end) = comparison.window_unix_nano.unwrap_or((0, u64::MAX));
+    let slot = |(time, matches): (u64, bool)| {
+        let interval = buckets.of(time).checked_sub(1).filter(|interval| *interval < intervals.count)?;
+        Some(Slot { is_selected: matches && start < time && time <= end, interval })
+    };
+    let needs_whole = selection.needs_whole();
+    let inspected =
+        span_scan::scan(context, time, &filter, SpanProjection::ALL, needs_whole, &mut |spans| {
+            let matches = spans.matches(&selection, profile)?;
+            let slots: Vec<_> = spans.times()?.into_iter().zip(matches).map(slot).collect();
             if slots.iter().any(Option::is_some) {
                 for field in INTRINSICS.into_iter().chain(spans.attributes()?) {
                     context.budget.check()?;
@@ -97,10 +99,9 @@ pub(super) fn leaf(context: &LeafContext<'_>, request: &CompareRequest) -> Resul
                 }
             }
             Ok(())
-        },
-    )?;
+        })?;
     counter.memory.keep();
-    Ok(CompareReply { tallies: counter.tallies, inspected_traces: scanned.inspected_traces })
+    Ok(CompareReply { tallies: counter.tallies, inspected_traces: inspected.traces })
 }
 
 struct Counter<'a> {
@@ -110,18 +111,13 @@ struct Counter<'a> {
 }
 
 impl Counter<'_> {
-    /// Counts the first value of each span. `slots` has whether each span is selected, and its interval.
-    fn add(
-        &mut self,
-        field: &Field,
-        column: &Column,
-        slots: &[Option<(bool, u32)>],
-    ) -> Result<(), ScanError> {
+    /// Counts the first value of each span that has a slot.
+    fn add(&mut self, field: &Field, column: &Column, slots: &[Option<Slot>]) -> Result<(), ScanError> {
         let Distinct { rows, indices } = Distinct::new(slots.len(), [&column.vector]);
         let cells = slots
             .iter()
             .zip(indices.into_vec())
-            .filter_map(|(slot, index)| slot.map(|(is_selected, interval)| (is_selected, index, interval)));
+            .filter_map(|(slot, index)| slot.map(|slot| (slot.is_selected, index, slot.interval)));
         let mut cells: Vec<_> = cells.collect();
         cells.sort_unstable();
         let len = self.request.intervals.count as usize;
@@ -243,8 +239,8 @@ impl CompareReply {
             Ok::<(), QueryError>(())
         };
         for ((field, is_selection), mut tally) in self.tallies {
-            let (side, total) =
-                (if is_selection { "selection" } else { "baseline" }, tally.total.iter().sum::<u64>());
+            let side = if is_selection { "selection" } else { "baseline" };
+            let total: u64 = tally.total.iter().sum();
             if tally.values.values().flatten().sum::<u64>() < total {
                 truncated.insert(field.clone());
             }

@@ -19,6 +19,14 @@ const EXEMPLARS_MAX: usize = 1000;
 pub struct MetricsExecution {
     intervals: Intervals,
     state: State,
+    inspected_traces: u64,
+}
+
+/// The result of a metrics query.
+#[derive(Debug)]
+pub struct MetricsResult {
+    /// Durations are in seconds.
+    pub series: Vec<Series>,
     /// The number of traces that were evaluated as a whole, summed over the requests.
     pub inspected_traces: u64,
 }
@@ -111,25 +119,26 @@ impl MetricsExecution {
         Ok(())
     }
 
-    /// Returns the result, with durations in seconds. It stays charged until `budget` is dropped. Fails if the series,
+    /// Returns the result, which stays charged until `budget` is dropped. Fails if the series,
     /// sample or memory limit is exceeded.
     ///
     /// # Panics
     /// If a request remains.
-    pub fn finish(self, limits: &Limits, budget: &ScanBudget) -> Result<Vec<Series>, QueryError> {
+    pub fn finish(self, limits: &Limits, budget: &ScanBudget) -> Result<MetricsResult, QueryError> {
         let intervals = self.intervals;
-        match self.state {
+        let series = match self.state {
             State::Series { aggregations, expression, exemplars_max, replies } => {
                 let mut all =
                     Evaluator { aggregations, replies, intervals, limits, budget }.evaluate(&expression)?;
                 all.retain(|one| !one.samples.is_empty());
                 limit_exemplars(&mut all, exemplars_max);
-                Ok(all)
+                all
             }
             State::Compare { counts, .. } => {
-                counts.expect("no request remains").into_series(intervals, limits, budget)
+                counts.expect("no request remains").into_series(intervals, limits, budget)?
             }
-        }
+        };
+        Ok(MetricsResult { series, inspected_traces: self.inspected_traces })
     }
 }
 

@@ -126,10 +126,14 @@ pub(super) fn leaf(context: &LeafContext<'_>, request: &MetricsRequest) -> Resul
     budget.profile().describe(|| format!("filter spans | aggregate by ({})", by.join(", ")));
     let (projection, needs_whole) =
         (SpanProjection::of(&request.query, fields()), fields().any(Field::is_trace_level));
-    let reply = span_scan::scan(context, time, &filter, projection, needs_whole, &mut |spans| {
+    let inspected = span_scan::scan(context, time, &filter, projection, needs_whole, &mut |spans| {
         aggregator.add(spans, &buckets)
     })?;
-    Ok(MetricsReply { series: aggregator.finish()?, ..reply })
+    Ok(MetricsReply {
+        series: aggregator.finish()?,
+        inspected_traces: inspected.traces,
+        inspected_spans: inspected.spans,
+    })
 }
 
 struct Aggregator<'a> {
@@ -164,21 +168,7 @@ impl Aggregator<'_> {
         let groups = self.group(buckets.len(), &columns)?;
         let cells = self.grid.add(groups, Ids::PerRow(buckets), values.as_deref())?.into_vec();
         if self.request.with_exemplars {
-            // Covers the copy in the reply too.
-            self.memory.add((self.grid.len() - self.exemplars.len()) * 2 * size_of::<Option<Exemplar>>())?;
-            self.exemplars.resize(self.grid.len(), None);
-            let origins =
-                spans.times()?.into_iter().zip(spans.trace_ids()?).zip(mask).filter(|(_, counts)| *counts);
-            for (row, ((start_unix_nano, trace_id), _)) in origins.enumerate() {
-                let value = values.as_ref().map_or(0.0, |values| values[row]);
-                let (exemplar, best) = (
-                    Some(Exemplar { value, start_unix_nano, trace_id }),
-                    &mut self.exemplars[cells[row] as usize],
-                );
-                if exemplar > *best {
-                    *best = exemplar;
-                }
-            }
+            self.add_exemplars(spans, &mask, &cells, values.as_deref())?;
         }
         if self.request.with_histogram {
             self.histograms.resize_with(self.grid.len(), Histogram::default);
@@ -193,6 +183,30 @@ impl Aggregator<'_> {
         }
         check_limit("series", self.groups.len(), self.context.limits.series_max)?;
         Ok(check_limit("samples", self.grid.len(), self.context.limits.samples_max)?)
+    }
+
+    /// Keeps the greatest exemplar of each cell. `cells` and `values` have an element per span that `mask` selects.
+    fn add_exemplars(
+        &mut self,
+        spans: Spans<'_, '_>,
+        mask: &[bool],
+        cells: &[u32],
+        values: Option<&[f64]>,
+    ) -> Result<(), BatchError> {
+        // Covers the copy in the reply too.
+        self.memory.add((self.grid.len() - self.exemplars.len()) * 2 * size_of::<Option<Exemplar>>())?;
+        self.exemplars.resize(self.grid.len(), None);
+        let mut origins = Vec::from_iter(spans.times()?.into_iter().zip(spans.trace_ids()?));
+        retain_by_mask(&mut origins, mask);
+        for (row, (start_unix_nano, trace_id)) in origins.into_iter().enumerate() {
+            let value = values.map_or(0.0, |values| values[row]);
+            let exemplar = Some(Exemplar { value, start_unix_nano, trace_id });
+            let greatest = &mut self.exemplars[cells[row] as usize];
+            if exemplar > *greatest {
+                *greatest = exemplar;
+            }
+        }
+        Ok(())
     }
 
     /// Groups spans by the type and text of each column's first value.

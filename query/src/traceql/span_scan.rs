@@ -10,7 +10,6 @@ use super::ast::{AttributeScope, Field};
 use super::columns::Column;
 use super::fields::Subject;
 use super::filter::Filter;
-use super::metrics::MetricsReply;
 use super::projection::SpanProjection;
 use super::stream_fields::StreamFields;
 use super::trace::TraceFacts;
@@ -26,8 +25,15 @@ pub(super) enum Spans<'a, 'p> {
     Trace(&'a TraceFacts<'a>, &'a [usize]),
 }
 
+/// The amount of data that a scan examined.
+#[derive(Default)]
+pub(super) struct ScanCounts {
+    /// The number of traces evaluated as a whole.
+    pub(super) traces: u64,
+    pub(super) spans: u64,
+}
+
 /// Visits each span in `time` that `filter` selects. Reads whole traces if the filter or the visitor `needs_whole`.
-/// Returns a reply that has only the numbers of inspected traces and spans.
 pub(super) fn scan(
     context: &LeafContext<'_>,
     time: Range<u64>,
@@ -35,12 +41,12 @@ pub(super) fn scan(
     projection: SpanProjection,
     needs_whole: bool,
     visit: &mut dyn FnMut(Spans<'_, '_>) -> Result<(), BatchError>,
-) -> Result<MetricsReply, QueryError> {
-    let (mut reply, profile) = (MetricsReply::default(), context.budget.profile());
+) -> Result<ScanCounts, QueryError> {
+    let (mut inspected, profile) = (ScanCounts::default(), context.budget.profile());
     if needs_whole || filter.needs_whole() {
         TraceReader::new(context, time, filter, projection).scan(&mut |facts, fragment| {
-            reply.inspected_traces += 1;
-            reply.inspected_spans += facts.spans.len() as u64;
+            inspected.traces += 1;
+            inspected.spans += facts.spans.len() as u64;
             let mut selected = filter.select(facts);
             selected.retain(|index| fragment.starts.contains(&facts.spans[*index].span.start_time_unix_nano));
             match visit(Spans::Trace(facts, &selected)) {
@@ -49,7 +55,7 @@ pub(super) fn scan(
                 Err(BatchError::Query(error)) => Err(error),
             }
         })?;
-        return Ok(reply);
+        return Ok(inspected);
     }
     let (scope, predicate) = (&super::scope_of(context, &time), &filter.root.predicate());
     let request = ScanRequest {
@@ -57,7 +63,7 @@ pub(super) fn scan(
         ..ScanRequest::new(Signal::Traces, scope, predicate)
     };
     projection.scan(context, request, &mut |mut batch| {
-        reply.inspected_spans += batch.len() as u64;
+        inspected.spans += batch.len() as u64;
         let timer = profile.time(Phase::Filter);
         batch.retain(&filter.candidates(&batch, profile)?);
         drop(timer);
@@ -65,7 +71,7 @@ pub(super) fn scan(
         visit(Spans::Batch(&batch, &filter.streams))?;
         Ok(Flow::Continue)
     })?;
-    Ok(reply)
+    Ok(inspected)
 }
 
 impl Spans<'_, '_> {

@@ -288,7 +288,7 @@ fn run_metrics(store: &TestStore, text: &str, intervals: Intervals) -> Vec<serie
     while let Some(request) = execution.request() {
         execution.receive(store.on_leaves(&budget, |context| leaf(context, &request).unwrap())).unwrap();
     }
-    execution.finish(&crate::Limits::default(), &budget).unwrap()
+    execution.finish(&crate::Limits::default(), &budget).unwrap().series
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -7,7 +7,7 @@ use std::ops::Range;
 use oteld_query::duration::parse_duration;
 use oteld_query::traceql::metrics::{Exemplar, Intervals};
 use oteld_query::traceql::series::Series;
-use oteld_query::traceql::{self, MetricsExecution};
+use oteld_query::traceql::{self, MetricsExecution, MetricsResult};
 use oteld_query::{Limits, QueryError};
 use oteld_store::model::AnyValue;
 use serde::{Serialize, Serializer};
@@ -77,8 +77,8 @@ fn seconds_or_duration(text: &str) -> Result<u64, QueryError> {
     if nanos >= 1.0 { Ok(nanos as u64) } else { Err(QueryError::bad("must be positive")) }
 }
 
-/// Builds the response to a TraceQL metrics query from its series and the number of inspected traces.
-pub(super) fn response(found: MergedResult<(Vec<Series>, u64)>, is_range: bool) -> Response {
+/// Builds the response to a TraceQL metrics query.
+pub(super) fn response(found: MergedResult<MetricsResult>, is_range: bool) -> Response {
     let body = |Series { labels, samples, exemplars }| match is_range {
         true => SeriesBody::Range {
             labels: Labels(labels),
@@ -87,7 +87,7 @@ pub(super) fn response(found: MergedResult<(Vec<Series>, u64)>, is_range: bool) 
         },
         false => SeriesBody::Instant { labels: Labels(labels), value: samples.into_values().next() },
     };
-    let (series, inspected_traces) = found.value;
+    let MetricsResult { series, inspected_traces } = found.value;
     let metrics = search_metrics(inspected_traces, found.bytes_scanned, &found.incomplete);
     Response { series: series.into_iter().map(body).collect(), metrics }
 }

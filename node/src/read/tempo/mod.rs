@@ -250,7 +250,7 @@ async fn metrics(
             .await?;
     let found = traces::metrics(&state, &context.tenant()?, execution).await?;
     let (is_empty, incomplete, budget) =
-        (found.value.0.is_empty(), found.incomplete.clone(), found.budget.clone());
+        (found.value.series.is_empty(), found.incomplete.clone(), found.budget.clone());
     // Serializing millions of samples takes seconds, so use the blocking pool.
     let respond = move || json_response(&metrics::response(found, is_range), budget);
     Ok(list_response(state.env.tasks.blocking(respond).await?, is_empty, &incomplete)?)
