@@ -8,6 +8,7 @@ use axum::extract::{Query, RawQuery};
 use axum::response::Response;
 use http::{HeaderValue, StatusCode, header};
 use oteld_env::Stage;
+use oteld_query::duration::parse_duration;
 use oteld_query::traceql::{
     self, DependenciesReply, DependenciesRequest, LeafReply, MetricsExecution, MetricsResult, NamesReply,
     NamesRequest, SearchReply, SearchRequest, TracesRequest, by_id, dependencies, names, search,
@@ -266,6 +267,11 @@ pub(super) fn trace_id(text: &str) -> Result<[u8; 16], QueryError> {
         return Err(bad("it can only contain hexadecimal digits"));
     }
     u128::from_str_radix(text, 16).map(u128::to_be_bytes).map_err(|error| bad(&error.to_string()))
+}
+
+/// Parses a non-negative duration into nanoseconds.
+pub(super) fn duration(text: &str) -> Result<u64, QueryError> {
+    u64::try_from(parse_duration(text)?).map_err(|_| QueryError::bad("a duration cannot be negative"))
 }
 
 /// Parses an RFC 3339 timestamp into Unix nanoseconds, saturating outside their range.

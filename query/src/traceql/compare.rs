@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::ast::{Comparison, Field};
 use super::columns::Column;
 use super::filter::Filter;
+use super::item::NIL;
 use super::metrics::Intervals;
 use super::names::{ValueKind, kind_and_text};
 use super::projection::SpanProjection;
@@ -33,9 +34,6 @@ const TRACKED_VALUES_MAX: usize = 2 * VALUES_MAX;
 /// The intrinsics that are compared. Ids and durations are too diverse to be informative.
 const INTRINSICS: [Field; 6] =
     [Field::Name, Field::Status, Field::StatusMessage, Field::Kind, Field::ScopeName, Field::ScopeVersion];
-
-/// The attribute value of series that describe all values.
-const NIL: &str = "nil";
 
 type TypedValue = (ValueKind, String);
 

@@ -111,14 +111,7 @@ impl<'a> Subject<'a> {
             return arithmetic(*op, self.computed(left)?, self.computed(right)?);
         }
         let mut first = None;
-        self.values(value, &mut |item| {
-            first = first.or(match item {
-                Item::Int(value) => Some(Item::Int(value)),
-                Item::Float(value) => Some(Item::Float(value)),
-                Item::Duration(nanos) => Some(Item::Duration(nanos)),
-                _ => None,
-            });
-        });
+        self.values(value, &mut |item| first = first.or(item.numeric()));
         first
     }
 }

@@ -102,7 +102,7 @@ impl Filter {
 }
 
 /// Returns the sorted, deduplicated union of the lists.
-fn union(lists: impl Iterator<Item = Vec<usize>>) -> Vec<usize> {
+pub(super) fn union(lists: impl Iterator<Item = Vec<usize>>) -> Vec<usize> {
     let mut all: Vec<usize> = lists.flatten().collect();
     all.sort_unstable();
     all.dedup();

@@ -4,6 +4,9 @@ use std::cmp::Ordering;
 
 use super::ast::{ArithmeticOp, Op, Value};
 
+/// The text that stands for a missing value in a response, as in Tempo.
+pub(super) const NIL: &str = "nil";
+
 /// A scalar value of a field or spanset aggregate.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Item<'a> {
@@ -47,6 +50,17 @@ impl Item<'_> {
             },
         };
         Some(is(op, ordering))
+    }
+
+    /// Returns a number or a duration; `None` for other types.
+    #[inline]
+    pub(super) fn numeric(self) -> Option<Item<'static>> {
+        match self {
+            Item::Int(value) => Some(Item::Int(value)),
+            Item::Float(value) => Some(Item::Float(value)),
+            Item::Duration(nanos) => Some(Item::Duration(nanos)),
+            _ => None,
+        }
     }
 
     /// The value of an integer, or a duration in nanoseconds.

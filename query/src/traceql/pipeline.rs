@@ -10,13 +10,10 @@ use super::ast::{
 };
 use super::display::duration_text;
 use super::fields::{Parts, Subject};
-use super::filter::Set;
-use super::item::{Item, arithmetic};
+use super::filter::{Set, union};
+use super::item::{Item, NIL, arithmetic};
 use super::trace::TraceFacts;
 use crate::QueryError;
-
-/// The group value for spans that lack the `by()` field, as in Tempo.
-const NIL: &str = "nil";
 
 /// A non-empty spanset: sorted indexes into one trace's spans.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -76,9 +73,7 @@ pub(super) fn run(stages: &[Stage], first: Vec<SpanSelection>, facts: &TraceFact
         }
         Stage::By { name, value } => sets.into_iter().flat_map(|set| by(name, value, set, facts)).collect(),
         Stage::Coalesce => {
-            let mut spans: Vec<usize> = sets.into_iter().flat_map(|set| set.spans).collect();
-            spans.sort_unstable();
-            spans.dedup();
+            let spans = union(sets.into_iter().map(|set| set.spans));
             SpanSelection::from_spans(spans).into_iter().collect()
         }
         Stage::Having { left, op, right } => {
@@ -168,12 +163,7 @@ fn aggregate(aggregate: &Aggregate, set: &SpanSelection, facts: &TraceFacts<'_>)
     for index in &set.spans {
         let _ = parts.each(Subject::of_trace(facts, *index), &mut |subject| {
             subject.values(of, &mut |item| {
-                let item = match item {
-                    Item::Int(value) => Item::Int(value),
-                    Item::Float(value) => Item::Float(value),
-                    Item::Duration(nanos) => Item::Duration(nanos),
-                    _ => return,
-                };
+                let Some(item) = item.numeric() else { return };
                 count += 1;
                 result = match result {
                     None => Some(item),

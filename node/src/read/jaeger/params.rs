@@ -4,12 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use oteld_query::QueryError;
-use oteld_query::duration::parse_duration;
 use oteld_query::traceql::SearchRequest;
 use oteld_query::traceql::ast::{AttributeScope, Expr, Field, KIND_NAMES, Op, Spanset, Value};
 
 use super::shape::NO_SERVICE_NAME;
-use crate::read::traces::{ALL_TIME, Params, trace_id};
+use crate::read::traces::{ALL_TIME, Params, duration, trace_id};
 
 /// Default search lookback, as in Jaeger: two days.
 const LOOKBACK_NANOS: u64 = 2 * 86_400 * 1_000_000_000;
@@ -196,10 +195,4 @@ pub(super) fn dependencies_time(params: &Params, now: u64) -> Result<Range<u64>,
 /// Parses a microsecond timestamp into nanoseconds.
 fn micros(text: &str) -> Result<u64, std::num::ParseIntError> {
     text.parse::<u64>().map(|micros| micros.saturating_mul(1_000))
-}
-
-/// Parses a non-negative duration into nanoseconds.
-pub(super) fn duration(text: &str) -> Result<u64, QueryError> {
-    let nanos = parse_duration(text)?;
-    u64::try_from(nanos).map_err(|_| QueryError::bad("a duration cannot be negative"))
 }

@@ -19,12 +19,14 @@ use oteld_query::traceql::{SearchRequest, TraceSummary};
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::params::{Criteria, duration, required_service, span_kind};
+use super::params::{Criteria, required_service, span_kind};
 use super::shape::jaeger_service;
 use super::{operations_of, search_whole, service_names};
 use crate::read::json_body::{json_response, lazy_list};
 use crate::read::leaf_client::ReadState;
-use crate::read::traces::{self, ALL_TIME, Failure, MergedResult, Params, Traces, list_response, rfc3339};
+use crate::read::traces::{
+    self, ALL_TIME, Failure, MergedResult, Params, Traces, duration, list_response, rfc3339,
+};
 use crate::read::{trace_json, trace_proto};
 use crate::tenancy::RequestContext;
 

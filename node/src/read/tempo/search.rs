@@ -4,7 +4,6 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use oteld_query::duration::parse_duration;
 use oteld_query::traceql::ast::{AttributeScope, Expr, Field, Op, STATUS_NAMES, Spanset, Value};
 use oteld_query::traceql::search::SPANS_PER_TRACE_MAX;
 use oteld_query::traceql::{self, SearchReply, SearchRequest, SpanSummary, TraceSummary};
@@ -15,7 +14,7 @@ use serde_json::Value as Json;
 
 use super::logfmt;
 use crate::read::json_body::lazy_list;
-use crate::read::traces::{ALL_TIME, MergedResult, Params};
+use crate::read::traces::{ALL_TIME, MergedResult, Params, duration};
 use crate::read::{trace_json, trace_proto};
 
 /// Default maximum number of traces in a search result.
@@ -107,18 +106,10 @@ pub(super) struct SearchMetrics {
 
 /// Parses the parameters of a Tempo trace search.
 pub(super) fn search_request(params: &Params, limits: &Limits) -> Result<SearchRequest, QueryError> {
-    let query = match (params.get("q"), params.get("tags")) {
+    let (query, spans_per_trace) = match (params.get("q"), params.get("tags")) {
         (Some(_), Some(_)) => return Err(QueryError::bad("q and tags cannot both be given")),
-        (Some(query), None) => Some(traceql::parse(query, limits.query_length_max)?),
-        (None, Some(_)) | (None, None) => None,
-    };
-    let shown = match query {
-        Some(_) => params.read("spss", str::parse::<usize>)?.unwrap_or(SPANS_PER_SPAN_SET),
-        None => 0,
-    };
-    let query = match query {
-        Some(query) => query,
-        None => tagged(tags(params)?),
+        (Some(text), None) => (traceql::parse(text, limits.query_length_max)?, spans_per_span_set(params)?),
+        (None, _) => (tagged(tags(params)?), 0),
     };
     let shortest = params.read("minDuration", duration)?.unwrap_or(0);
     // Zero is "not set" in Tempo.
@@ -135,9 +126,14 @@ pub(super) fn search_request(params: &Params, limits: &Limits) -> Result<SearchR
         time_unix_nano: time(params)?,
         trace_duration_nanos: (shortest, longest),
         limit,
-        // `spss=0` requests all matching spans.
-        spans_per_trace: if shown == 0 && params.get("q").is_some() { SPANS_PER_TRACE_MAX } else { shown },
+        spans_per_trace,
     })
+}
+
+/// Parses the parameter `spss`, in which 0 requests as many spans as possible.
+fn spans_per_span_set(params: &Params) -> Result<usize, QueryError> {
+    let count = params.read("spss", str::parse)?.unwrap_or(SPANS_PER_SPAN_SET);
+    Ok(if count == 0 { SPANS_PER_TRACE_MAX } else { count })
 }
 
 /// Parses the inclusive `start` and `end` parameters (Unix seconds) into a nanosecond range. A missing bound
@@ -155,11 +151,6 @@ pub(super) fn time(params: &Params) -> Result<Range<u64>, QueryError> {
     }
     let nanos = |seconds: u64| seconds.saturating_mul(1_000_000_000);
     Ok(start.map_or(ALL_TIME.start, nanos)..end.map_or(ALL_TIME.end, |end| nanos(end.saturating_add(1))))
-}
-
-/// Parses a non-negative duration into nanoseconds.
-fn duration(text: &str) -> Result<u64, QueryError> {
-    u64::try_from(parse_duration(text)?).map_err(|_| QueryError::bad("a duration cannot be negative"))
 }
 
 /// Returns the tag filters from the `tags` parameter, or else from all non-reserved parameters, as older
@@ -189,7 +180,7 @@ fn tagged(tags: BTreeMap<String, String>) -> Spanset {
 }
 
 fn tag(key: String, value: String) -> Expr {
-    const PARTIAL: [&str; 10] = [
+    const PARTIAL: [&str; 11] = [
         "service.name",
         "cluster",
         "namespace",
@@ -199,6 +190,7 @@ fn tag(key: String, value: String) -> Expr {
         "k8s.namespace.name",
         "k8s.pod.name",
         "k8s.container.name",
+        "http.method",
         "http.url",
     ];
     let status =
@@ -211,7 +203,6 @@ fn tag(key: String, value: String) -> Expr {
             STATUS_NAMES.iter().position(|name| *name == value).map_or(Expr::Const(false), status)
         }
         "error" if value == "true" => Expr::Or(vec![status(2), Expr::Text { key, value }]),
-        "http.method" => Expr::contains(Field::Attribute { scope: AttributeScope::Any, key }, &value),
         _ if PARTIAL.contains(&key.as_str()) => {
             Expr::contains(Field::Attribute { scope: AttributeScope::Any, key }, &value)
         }
