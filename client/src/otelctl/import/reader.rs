@@ -49,7 +49,7 @@ pub(super) struct Chunk {
 
 #[derive(Debug)]
 pub(super) enum Payload {
-    /// The chunk's last line.
+    /// The request of the chunk's only line.
     Otlp(ImportRequest),
     /// Empty if the chunk has only a malformed line.
     Text(TextBatch),
@@ -70,6 +70,9 @@ pub(super) struct Reader {
     lookahead: VecDeque<Result<Line, String>>,
     timestamps: TimestampParser,
     resource: String,
+    /// The time of OTLP log records that have none.
+    default_time_unix_nano: Option<u64>,
+    /// Whether a last line without a newline may be incomplete.
     may_grow: bool,
     pub(super) cursor: Cursor,
 }
@@ -96,6 +99,7 @@ impl Reader {
                 modified_unix_nano: modified.unwrap_or(now),
             },
             resource: text::resource(path, options),
+            default_time_unix_nano: options.time_unix_nano,
             cursor: cursor.unwrap_or_default(),
         };
         match cursor {
@@ -169,19 +173,13 @@ impl Iterator for Reader {
             (self.cursor.position, lines) = (position, lines + 1);
             let cause = match (bytes, &mut self.cursor.text) {
                 (None, _) => format!("the line is longer than {} MiB", LINE_BYTES_MAX >> 20),
-                (Some(bytes), None) => {
-                    match otlp::request(number, bytes, self.timestamps.options.time_unix_nano) {
-                        Ok(request) => {
-                            return Some(Ok(Chunk {
-                                payload: Payload::Otlp(request),
-                                lines,
-                                problems,
-                                end: self.cursor,
-                            }));
-                        }
-                        Err(cause) => cause,
+                (Some(bytes), None) => match otlp::request(number, bytes, self.default_time_unix_nano) {
+                    Ok(request) => {
+                        let payload = Payload::Otlp(request);
+                        return Some(Ok(Chunk { payload, lines, problems, end: self.cursor }));
                     }
-                }
+                    Err(cause) => cause,
+                },
                 _ if !has_newline && self.may_grow => {
                     "the line has no newline and may still be written; import again later, or pass --finished"
                         .to_owned()
@@ -189,16 +187,15 @@ impl Iterator for Reader {
                 (Some(bytes), Some(state)) => {
                     let text = String::from_utf8_lossy(&bytes);
                     if let Cow::Owned(_) = text {
-                        problems.push(Problem::new(
-                            number..=number,
-                            0,
+                        problems.push(Problem::warning(
+                            number,
                             "invalid UTF-8 was replaced by U+FFFD".to_owned(),
                         ));
                     }
                     if batch.push(number, &text, state, &self.timestamps) { break } else { continue }
                 }
             };
-            problems.push(Problem::new(number..=number, 1, cause));
+            problems.push(Problem::failure(number, cause));
             break;
         }
         (lines > 0).then_some(Ok(Chunk { payload: Payload::Text(batch), lines, problems, end: self.cursor }))

@@ -40,6 +40,16 @@ impl Problem {
         Problem { lines, failed, cause }
     }
 
+    /// A line that was not imported.
+    pub(super) fn failure(line: u64, cause: String) -> Self {
+        Problem::new(line..=line, 1, cause)
+    }
+
+    /// A line that was imported with a change.
+    pub(super) fn warning(line: u64, cause: String) -> Self {
+        Problem::new(line..=line, 0, cause)
+    }
+
     fn remedy(&self) -> Option<&'static str> {
         REMEDIES.iter().find(|(part, _)| self.cause.contains(part)).map(|(_, remedy)| *remedy)
     }

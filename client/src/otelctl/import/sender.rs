@@ -49,20 +49,18 @@ impl Sender<'_> {
     pub(super) async fn send(&self, mut chunk: Chunk) -> Result<Chunk, ClientError> {
         match &chunk.payload {
             Payload::Otlp(request) => {
-                let lines = chunk.end.position.line..=chunk.end.position.line;
-                chunk.problems.extend(match self.send_with_retries(request).await {
-                    Ok(partial) => {
-                        partial.map(|of| Problem::new(lines, of.rejected.min(1) as u64, of.error_message))
-                    }
-                    Err(ClientError::Refused { status: 400 | 413, message, .. }) => {
-                        Some(Problem::new(lines, 1, message))
-                    }
-                    Err(error) => return Err(error),
-                });
+                chunk.problems.extend(self.send_otlp(request, chunk.end.position.line).await?)
             }
             Payload::Text(batch) => chunk.problems.extend(self.send_text(batch).await?),
         }
         Ok(chunk)
+    }
+
+    async fn send_otlp(&self, request: &ImportRequest, line: u64) -> Result<Option<Problem>, ClientError> {
+        Ok(self.send_with_retries(request).await?.map(|partial| match partial.rejected {
+            0 => Problem::warning(line, partial.error_message),
+            _ => Problem::failure(line, partial.error_message),
+        }))
     }
 
     /// Bisects a batch until each range is entirely accepted or entirely rejected. That also splits a batch that is too
@@ -70,23 +68,22 @@ impl Sender<'_> {
     async fn send_text(&self, batch: &TextBatch) -> Result<Vec<Problem>, ClientError> {
         let (mut ranges, mut problems) = (Vec::from_iter(Some(0..batch.records.len())), Vec::new());
         while let Some(range) = ranges.pop().filter(|range| !range.is_empty()) {
-            let (rejected_min, cause) = match self.send_with_retries(&batch.request(range.clone())).await {
-                Ok(None) => continue,
-                Ok(Some(partial)) => (partial.rejected, partial.error_message),
-                Err(ClientError::Refused { status: 400 | 413, message, .. }) => (1, message),
-                Err(error) => return Err(error),
+            let Some(partial) = self.send_with_retries(&batch.request(range.clone())).await? else {
+                continue;
             };
-            if (1..range.len()).contains(&rejected_min) {
+            if (1..range.len()).contains(&partial.rejected) {
                 let middle = range.start.midpoint(range.end);
                 ranges.extend([middle..range.end, range.start..middle]);
             } else {
                 let lines = batch.records[range.start].0..=batch.records[range.end - 1].0;
-                problems.push(Problem::new(lines, rejected_min.min(range.len()) as u64, cause));
+                let failed = partial.rejected.min(range.len()) as u64;
+                problems.push(Problem::new(lines, failed, partial.error_message));
             }
         }
         Ok(problems)
     }
 
+    /// Returns a lower bound of the rejected items: an invalid or oversized request counts as one.
     async fn send_with_retries(
         &self,
         request: &ImportRequest,
@@ -98,7 +95,12 @@ impl Sender<'_> {
                 Err(error @ ClientError::Refused { status, .. }) if is_retryable(status) => error,
                 result => {
                     self.bar.set_message("");
-                    return result;
+                    return match result {
+                        Err(ClientError::Refused { status: 400 | 413, message, .. }) => {
+                            Ok(Some(PartialSuccess { rejected: 1, error_message: message }))
+                        }
+                        result => result,
+                    };
                 }
             };
             if started.elapsed() >= self.retry_for {
