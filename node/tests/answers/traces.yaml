@@ -260,3 +260,16 @@
     - get: /jaeger/api/v3/traces/b1
       with: { rawTraces: 'true' }
       json: { /result/resourceSpans/0/scopeSpans/0/spans/1/spanId: '0000000000000005' }
+
+- name: integer division truncates, and a power binds tighter than a sign
+  source: Tempo 3.0.3, which rejects the last query
+  spans:
+    - { trace: 'a1', id: '1', name: x, ago: 60, attributes: { n: 5 } }
+    - { trace: 'a1', id: '2', parent: '1', name: x, ago: 59, attributes: { n: 8 } }
+    - { trace: 'b1', id: '1', name: x, ago: 60, attributes: { n: -4 } }
+  ask:
+    - { traceql: '{ span.n / 2 = 2 }', traces: [a1] }
+    - { traceql: '{ span.n / 2 = 2.5 }', traces: [] }
+    - { traceql: '{ span.n = -2 ^ 2 }', traces: [b1] }
+    - { traceql: '{ span.n > 0 } | avg(span.n) = 6.5', traces: [a1] }
+    - { traceql: '{} | max(span.n) / -2 * 2 = -8', traces: [a1] }

@@ -109,7 +109,8 @@ fn wide_to_float(nanos: i128) -> f64 {
 }
 
 /// Applies an arithmetic operator. Returns `None` if an operand is not numeric or the result is not finite.
-/// Integers stay exact if possible, and adding to or scaling a duration yields a duration.
+/// Two integers yield an integer if it fits, so their division truncates, as in Tempo.
+/// Adding to or scaling a duration yields a duration.
 pub(super) fn arithmetic(op: ArithmeticOp, left: Item<'_>, right: Item<'_>) -> Option<Item<'static>> {
     if let (Item::Int(left), Item::Int(right)) = (left, right) {
         let exact = match op {
@@ -117,7 +118,8 @@ pub(super) fn arithmetic(op: ArithmeticOp, left: Item<'_>, right: Item<'_>) -> O
             ArithmeticOp::Sub => left.checked_sub(right),
             ArithmeticOp::Mul => left.checked_mul(right),
             ArithmeticOp::Mod => left.checked_rem(right),
-            ArithmeticOp::Div | ArithmeticOp::Pow => None,
+            ArithmeticOp::Div => left.checked_div(right),
+            ArithmeticOp::Pow => right.try_into().ok().and_then(|exponent| left.checked_pow(exponent)),
         };
         if exact.is_some() {
             return exact.map(Item::Int);
@@ -166,10 +168,12 @@ mod tests {
         let table = [
             (ArithmeticOp::Add, int(2), int(3), Some(int(5))),
             (ArithmeticOp::Add, int(i64::MAX), int(1), Some(Item::Float(9_223_372_036_854_775_808.0))),
-            (ArithmeticOp::Div, int(7), int(2), Some(Item::Float(3.5))),
+            (ArithmeticOp::Div, int(7), int(2), Some(int(3))),
+            (ArithmeticOp::Div, int(7), Item::Float(2.0), Some(Item::Float(3.5))),
+            (ArithmeticOp::Pow, int(2), int(-1), Some(Item::Float(0.5))),
             (ArithmeticOp::Div, int(7), int(0), None),
             (ArithmeticOp::Mod, int(7), int(0), None),
-            (ArithmeticOp::Pow, int(2), int(10), Some(Item::Float(1024.0))),
+            (ArithmeticOp::Pow, int(2), int(10), Some(int(1024))),
             (ArithmeticOp::Mul, int(2), duration(500), Some(duration(1000))),
             (ArithmeticOp::Sub, duration(500), duration(800), Some(duration(-300))),
             (ArithmeticOp::Div, duration(500), duration(250), Some(Item::Float(2.0))),

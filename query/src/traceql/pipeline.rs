@@ -159,22 +159,24 @@ fn of_set<'v>(
 fn aggregate(aggregate: &Aggregate, set: &SpanSelection, facts: &TraceFacts<'_>) -> Option<Item<'static>> {
     let Some(of) = &aggregate.of else { return Some(Item::Int(set.spans.len() as i64)) };
     let parts = Parts::of_value(of);
-    let (mut count, mut result) = (0, None);
+    let (mut count, mut result) = (0_u32, None);
     for index in &set.spans {
         let _ = parts.each(Subject::of_trace(facts, *index), &mut |subject| {
             subject.values(of, &mut |item| {
                 let Some(item) = item.numeric() else { return };
                 count += 1;
-                result = match result {
-                    None => Some(item),
-                    Some(before) => combine(aggregate.function, before, item),
+                // A sum that is no longer finite must not start again at the next span.
+                result = match count {
+                    1 => Some(item),
+                    _ => result.and_then(|before| combine(aggregate.function, before, item)),
                 };
             });
             ControlFlow::Continue(())
         });
     }
-    match aggregate.function {
-        AggregateFunction::Avg => arithmetic(ast::ArithmeticOp::Div, result?, Item::Int(count)),
+    match (aggregate.function, result?) {
+        (AggregateFunction::Avg, Item::Duration(sum)) => Some(Item::Duration(sum / i128::from(count))),
+        (AggregateFunction::Avg, sum) => Some(Item::Float(sum.number()? / f64::from(count))),
         _ => result,
     }
 }

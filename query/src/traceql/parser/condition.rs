@@ -143,13 +143,16 @@ impl Parser {
             }
             Token::Symbol("-") => {
                 self.next += 1;
-                let inner = self.nested(Parser::operand)?;
+                let inner = self.nested(|parser| parser.computed(NEGATION_BINDING))?;
                 self.arithmetic(ArithmeticOp::Sub, value(Value::Int(0)), inner, at)?
             }
             Token::Symbol(_) | Token::Unreadable => return Err(self.unexpected("a condition")),
         })
     }
 }
+
+/// The binding power of unary minus. Only `^` binds tighter.
+pub(super) const NEGATION_BINDING: u8 = 2;
 
 /// Returns an arithmetic operator with its left and right binding powers.
 pub(super) fn arithmetic_op(symbol: &str) -> Option<(ArithmeticOp, u8, u8)> {

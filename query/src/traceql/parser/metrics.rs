@@ -9,7 +9,7 @@
 
 use std::ops::RangeInclusive;
 
-use super::condition::{arithmetic_op, comparison_op};
+use super::condition::{NEGATION_BINDING, arithmetic_op, comparison_op};
 use super::types::check_numeric;
 use super::{Parser, error_at};
 use crate::QueryError;
@@ -217,7 +217,7 @@ impl Parser {
             return self.expect(")").map(|()| inner);
         }
         if self.take("-") {
-            return match self.nested(Parser::series_operand)? {
+            return match self.nested(|parser| parser.series_arithmetic(NEGATION_BINDING))? {
                 Term::Constant(Item::Duration(nanos)) => Ok(Term::Constant(Item::Duration(-nanos))),
                 term => combine(ArithmeticOp::Sub, Term::Constant(Item::Int(0)), term, at),
             };
@@ -290,10 +290,6 @@ fn combine(op: ArithmeticOp, left: Term, right: Term, at: Position) -> Result<Te
                 at,
                 "a duration cannot be used in metrics arithmetic; use a number of seconds",
             ));
-        }
-        // Tempo documents integer division for these constants.
-        (Term::Constant(Item::Int(left)), Term::Constant(Item::Int(right))) if op == ArithmeticOp::Div => {
-            left.checked_div(right).map(Item::Int)
         }
         (Term::Constant(left), Term::Constant(right)) => arithmetic(op, left, right),
         _ if matches!(op, ArithmeticOp::Mod | ArithmeticOp::Pow) => {

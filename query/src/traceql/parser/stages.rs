@@ -1,11 +1,11 @@
 //! Parses TraceQL pipeline stages, which follow a `|`.
 
-use super::condition::{arithmetic_op, comparison_op};
+use super::condition::{NEGATION_BINDING, arithmetic_op, comparison_op};
 use super::types::{check_numeric, is_constant};
 use super::{Operand, Parser, error_at};
 use crate::QueryError;
 use crate::traceql::ast::{
-    Aggregate, AggregateFunction, Computed, Field, Op, SetValue, SpanValue, Stage, Value,
+    Aggregate, AggregateFunction, ArithmeticOp, Computed, Field, Op, SetValue, SpanValue, Stage, Value,
 };
 use crate::traceql::lexer::Token;
 
@@ -118,9 +118,9 @@ impl Parser {
             Token::Float(float) => Ok(Computed::Value(Value::Float(float))),
             Token::Duration(nanos) => Ok(Computed::Value(Value::Duration(nanos))),
             Token::Symbol("-") => {
-                let (op, _, of_right) = arithmetic_op("-").expect("minus is an operator");
-                let right = Box::new(self.nested(|parser| parser.set_value(of_right))?);
-                Ok(Computed::Arithmetic { op, left: Box::new(Computed::Value(Value::Int(0))), right })
+                let left = Box::new(Computed::Value(Value::Int(0)));
+                let right = Box::new(self.nested(|parser| parser.set_value(NEGATION_BINDING))?);
+                Ok(Computed::Arithmetic { op: ArithmeticOp::Sub, left, right })
             }
             Token::Symbol("(") => {
                 let inner = self.nested(|parser| parser.set_value(0))?;

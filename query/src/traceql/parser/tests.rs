@@ -74,7 +74,7 @@ fn conditions_parse_to_their_tree() {
         (r#"trace:id = "ABC""#, compares(Field::TraceId, Op::Eq, text(&format!("{:0>32}", "abc")))),
         (r#"span:id != "1""#, compares(Field::SpanId, Op::Ne, text("0000000000000001"))),
         ("duration > 2 * 500ms", compares(Field::Duration, Op::Gt, Value::Duration(1_000_000_000))),
-        (".a < (1 + 2) * 3 ^ 2 - -1", compares(attribute(Any, "a"), Op::Lt, Value::Float(28.0))),
+        (".a < (1 + 2) * 3 ^ 2 - -1", compares(attribute(Any, "a"), Op::Lt, Value::Int(28))),
         (".a = 1 && .b = 2 && .c = 3", {
             Expr::And(vec![eq("a", Value::Int(1)), eq("b", Value::Int(2)), eq("c", Value::Int(3))])
         }),
