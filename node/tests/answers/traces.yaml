@@ -273,3 +273,17 @@
     - { traceql: '{ span.n = -2 ^ 2 }', traces: [b1] }
     - { traceql: '{ span.n > 0 } | avg(span.n) = 6.5', traces: [a1] }
     - { traceql: '{} | max(span.n) / -2 * 2 = -8', traces: [a1] }
+
+- name: a missing root has empty names, and an orphan is not a root
+  source: Tempo 3.0.3
+  spans:
+    - { trace: 'a1', id: '1', name: health, ago: 60 }
+    - { trace: 'b1', id: '2', parent: '1', name: orphan, ago: 60 }
+  ask:
+    - { traceql: '{ rootName != "health" }', traces: [b1] }
+    - { traceql: '{ rootServiceName = "" }', traces: [b1] }
+    - { traceql: '{ span:parentID != "0000000000000001" }', traces: [a1] }
+    - { traceql: '{ nestedSetParent = 0 }', traces: [b1] }
+    - get: /tempo/api/search
+      with: { q: '{ nestedSetParent < 0 }' }
+      json: { /traces/0/spanSet/spans/0/attributes: [{ key: nestedSetParent, value: { intValue: '-1' } }] }

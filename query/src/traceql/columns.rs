@@ -63,7 +63,7 @@ impl Column {
             }
             Field::IsRoot => Vector::from_ints(batch.are_roots()?.into_iter().map(i64::from).collect()),
             Field::SpanId => hex_vector(&batch.span_ids()?, false),
-            Field::ParentId => hex_vector(&batch.parent_ids()?, true),
+            Field::ParentId => hex_vector(&batch.parent_ids()?, false),
             Field::TraceId => hex_vector(&batch.trace_ids()?, false),
             Field::ScopeName | Field::ScopeVersion => {
                 streams.read(batch, StreamField::Scope(field.clone()))?
@@ -145,7 +145,9 @@ impl Column {
                     streams.read(batch, StreamField::Service)?
                 };
                 let rows: Vec<u32> = roots.iter().flatten().map(|row| *row as u32).collect();
-                values.gather(&rows).scatter(&roots.iter().map(Option::is_some).collect::<Vec<_>>())
+                let has_root: Vec<bool> = roots.iter().map(Option::is_some).collect();
+                let empty = Vector::from_values([Some("".into())]).gather(&vec![0; roots.len()]);
+                values.gather(&rows).scatter(&has_root).coalesce(empty)
             }
             _ => return Ok(None),
         };

@@ -40,13 +40,12 @@ impl<'a> Subject<'a> {
             Field::Name => text(&span.name),
             Field::StatusMessage => text(&span.status_message),
             Field::SpanId => text(&hex(&span.span_id)),
-            Field::ParentId if span.parent_span_id != [0; 8] => text(&hex(&span.parent_span_id)),
-            Field::ParentId => {}
+            Field::ParentId => text(&hex(&span.parent_span_id)),
             Field::TraceId => text(&hex(&span.trace_id)),
             Field::TraceState => text(&span.trace_state),
-            Field::RootName => self.facts.and_then(TraceFacts::root_name).into_iter().for_each(text),
+            Field::RootName => self.facts.map(TraceFacts::root_name).into_iter().for_each(text),
             Field::RootServiceName => {
-                self.facts.and_then(TraceFacts::root_service_name).into_iter().for_each(text);
+                self.facts.map(TraceFacts::root_service_name).into_iter().for_each(text);
             }
             Field::ScopeName => text(&self.row.stream.scope.name),
             Field::ScopeVersion => text(&self.row.stream.scope.version),

@@ -332,8 +332,10 @@ impl Search<'_> {
         for field in &self.shown {
             let (name, value) = match field {
                 // Skip trace-level fields and fields that every summary already includes.
-                Field::Name | Field::Duration | Field::SpanId | Field::TraceId | Field::IsRoot => continue,
+                Field::Name | Field::Duration | Field::SpanId | Field::TraceId => continue,
                 Field::TraceDuration | Field::RootName | Field::RootServiceName => continue,
+                Field::IsRoot if row.span.parent_span_id != [0; 8] => continue,
+                Field::IsRoot => (Field::NestedSetParent.to_string(), Some(AnyValue::Int(-1))),
                 Field::Attribute { key, .. } => (key.clone(), first_value(subject, field)),
                 field => (field.to_string(), first_value(subject, field)),
             };

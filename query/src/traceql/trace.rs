@@ -62,12 +62,13 @@ impl<'a> TraceFacts<'a> {
         parents.filter(|parent| *parent != 0 && ids.binary_search(parent).is_err()).count() as u64
     }
 
-    pub(super) fn root_name(&self) -> Option<&'a str> {
-        self.root.map(|row| &*row.span.name)
+    /// Empty if the root is not stored, as in Tempo.
+    pub(super) fn root_name(&self) -> &'a str {
+        self.root.map_or("", |row| &*row.span.name)
     }
 
-    pub(super) fn root_service_name(&self) -> Option<&'a str> {
-        self.root.map(|row| service_name(&row.stream.resource))
+    pub(super) fn root_service_name(&self) -> &'a str {
+        self.root.map_or("", |row| service_name(&row.stream.resource))
     }
 }
 

@@ -30,7 +30,7 @@ pub(super) struct Tree {
 pub(super) struct TreePosition {
     pub(super) left: i64,
     pub(super) right: i64,
-    /// The parent's `left` bound, or -1 if the span has no parent.
+    /// The parent's `left` bound; -1 for a root, and 0 if the parent is not stored.
     pub(super) parent: i64,
     pub(super) child_count: i64,
 }
@@ -52,8 +52,13 @@ impl Tree {
             (missing != Some([0; 8])).then(|| *numbers.entry((*parent, missing)).or_insert(next))
         });
         let sibling_groups = sibling_groups.collect();
-        let slots = positions(&parents, &order);
-        Tree { parents, order, sibling_groups, positions: slots }
+        let mut positions = positions(&parents, &order);
+        for (position, row) in positions.iter_mut().zip(spans) {
+            if row.span.parent_span_id != [0; 8] {
+                position.parent = position.parent.max(0);
+            }
+        }
+        Tree { parents, order, sibling_groups, positions }
     }
 
     pub(super) fn position(&self, index: usize) -> TreePosition {

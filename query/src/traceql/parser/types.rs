@@ -62,9 +62,7 @@ pub(super) fn check_comparison(
 
 /// Returns whether a span can lack the field.
 pub(super) fn is_optional(field: &Field) -> bool {
-    matches!(field, Field::Attribute { .. } | Field::ParentId | Field::RootName | Field::RootServiceName)
-        || field.is_event_level()
-        || field.is_link_level()
+    matches!(field, Field::Attribute { .. }) || field.is_event_level() || field.is_link_level()
 }
 
 /// Returns whether an expression references no field or aggregate.
