@@ -287,3 +287,25 @@
     - get: /tempo/api/search
       with: { q: '{ nestedSetParent < 0 }' }
       json: { /traces/0/spanSet/spans/0/attributes: [{ key: nestedSetParent, value: { intValue: '-1' } }] }
+
+- name: results have the values of the event that matched
+  source: Tempo 3.0.3
+  spans:
+    - trace: 'a1'
+      id: '1'
+      name: x
+      ago: 60
+      events: [{ ago: 60, name: log, attributes: { n: 7 } }, { ago: 60, name: retry, attributes: { n: 2 } }]
+  ask:
+    - get: /tempo/api/search
+      with: { q: '{ event:name = "retry" } | by(event:name)' }
+      json:
+        /traces/0/spanSet/attributes/0/value/stringValue: retry
+        /traces/0/spanSet/spans/0/attributes/0/value/stringValue: retry
+    - { traceql: '{ event:name = "retry" } | sum(event.n) = 2', traces: [a1] }
+    - get: /tempo/api/metrics/query
+      with: { q: '{ event:name = "retry" } | max_over_time(event.n) by (event:name)' }
+      json: { /series/0/labels/0/value/stringValue: retry, /series/0/value: 2 }
+    - get: /tempo/api/v2/search/tag/event:name/values
+      with: { q: '{ event.n = 2 }' }
+      json: { /tagValues: [{ type: string, value: retry }] }

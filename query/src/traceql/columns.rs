@@ -7,9 +7,9 @@ use oteld_store::scan::{self, ColumnBatch, FormatError, Scalar, Vector};
 
 use super::ast::{AttributeScope, Field};
 use super::fields::{Parts, Subject, value_items};
+use super::filter::Filter;
 use super::item::Item;
 use super::pipeline::any_value;
-use super::projection::SpanProjection;
 use super::stream_fields::{StreamField, StreamFields};
 use crate::vectorized::hex_vector;
 
@@ -89,27 +89,28 @@ impl Column {
     }
 
     /// Reads any span-level field. Materializes the spans with events or links if the field belongs to these.
-    pub(super) fn read(
-        batch: &ColumnBatch<'_>,
-        streams: &StreamFields,
-        field: &Field,
-    ) -> Result<Self, FormatError> {
-        if let Some(column) = Column::stored(batch, streams, field)? {
+    pub(super) fn read(batch: &ColumnBatch<'_>, filter: &Filter, field: &Field) -> Result<Self, FormatError> {
+        if let Some(column) = Column::stored(batch, &filter.streams, field)? {
             return Ok(column);
         }
         let mask = may_have(batch, field)?;
-        let spans: Vec<SpanRow> = SpanProjection::of_fields([field]).read(&batch.subset(&mask))?;
-        let column = Column::of_subjects(spans.iter().map(Subject::alone), field);
+        let mut projection = filter.projection.clone();
+        projection.add(field);
+        let spans: Vec<SpanRow> = projection.read(&batch.subset(&mask))?;
+        let column = Column::of_subjects(spans.iter().map(Subject::alone), filter, field);
         Ok(Column { vector: column.vector.scatter(&mask), ..column })
     }
 
-    /// Evaluates a field on materialized spans. The values of all events or links of a span form one array.
-    pub(super) fn of_subjects<'a>(subjects: impl Iterator<Item = Subject<'a>>, field: &Field) -> Self {
-        let mut parts = Parts::default();
-        parts.add(field);
+    /// Evaluates a field on spans that `filter` selected. The values of a span's matching events or links form one array.
+    pub(super) fn of_subjects<'a>(
+        subjects: impl Iterator<Item = Subject<'a>>,
+        filter: &Filter,
+        field: &Field,
+    ) -> Self {
+        let parts = Parts::of_field(field);
         let values = subjects.map(|subject| {
             let mut values = Vec::new();
-            let _ = parts.each(subject, &mut |subject| {
+            filter.root.each_matching(parts, subject, &mut |subject| {
                 subject.items(field, &mut |item| {
                     values.push(match item {
                         Item::Duration(nanos) => AnyValue::Int(nanos as i64),

@@ -93,7 +93,7 @@ pub(super) fn leaf(context: &LeafContext<'_>, request: &CompareRequest) -> Resul
             if slots.iter().any(Option::is_some) {
                 for field in INTRINSICS.into_iter().chain(spans.attributes()?) {
                     context.budget.check()?;
-                    counter.add(&field, &spans.column(&field)?, &slots)?;
+                    counter.add(&field, &spans.column(&filter, &field)?, &slots)?;
                 }
             }
             Ok(())

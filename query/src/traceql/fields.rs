@@ -128,6 +128,14 @@ impl Parts {
         self.links |= field.is_link_level();
     }
 
+    pub(super) fn of_field(field: &Field) -> Self {
+        Parts { events: field.is_event_level(), links: field.is_link_level() }
+    }
+
+    pub(super) fn overlaps(self, other: Parts) -> bool {
+        (self.events && other.events) || (self.links && other.links)
+    }
+
     pub(super) fn of_value(value: &SpanValue) -> Self {
         let mut parts = Parts::default();
         value.each(&mut |field| parts.add(field));
@@ -135,7 +143,7 @@ impl Parts {
     }
 
     /// Calls `visit` once per (event, link) combination of the span. Events and links are iterated only if
-    /// the expression references them. `visit` is called at least once.
+    /// the expression references them and `subject` has no current one. `visit` is called at least once.
     pub(super) fn each<'a>(
         self,
         subject: Subject<'a>,
@@ -147,7 +155,7 @@ impl Parts {
                 .iter()
                 .try_for_each(|event| self.each(Subject { event: Some(event), ..subject }, &mut *visit));
         }
-        if self.links && !links.is_empty() {
+        if self.links && subject.link.is_none() && !links.is_empty() {
             return links.iter().try_for_each(|link| visit(Subject { link: Some(link), ..subject }));
         }
         visit(subject)

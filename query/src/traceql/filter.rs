@@ -9,7 +9,7 @@ use regex::Regex;
 use super::ast::{Computed, Expr, Field, Op, Relation, SpanValue, Spanset, StructuralMode, Value};
 use super::fields::{Parts, Subject};
 use super::item::Item;
-use super::pipeline::{SpanSelection, Stage, run};
+use super::pipeline::{Pipeline, SpanSelection, Stage};
 use super::projection::SpanProjection;
 use super::stream_fields::StreamFields;
 use super::trace::TraceFacts;
@@ -136,7 +136,9 @@ impl Set {
     /// Evaluates this expression on the spans at the indexes `among` and returns the resulting spansets.
     fn sets(&self, facts: &TraceFacts<'_>, among: &[usize]) -> Vec<SpanSelection> {
         match self {
-            Set::Pipeline { of, stages } => run(stages, of.sets(facts, among), facts),
+            Set::Pipeline { of, stages } => {
+                Pipeline { query: self, facts }.run(stages, of.sets(facts, among))
+            }
             _ => SpanSelection::from_spans(self.select(facts, among)).into_iter().collect(),
         }
     }
@@ -176,6 +178,44 @@ impl Set {
                 condition.matches_any(*parts, Subject::alone(row)) != Some(false)
             }
             set => set.operands().any(|operand| operand.is_candidate(row)),
+        }
+    }
+
+    /// Like [`Parts::each`] for a selected span, but skips the events and links that the query does not match, unless
+    /// it matches none of them. `{ event:name = "retry" } | by(event.attempt)` thus refers to one event.
+    pub(super) fn each_matching<'a>(
+        &self,
+        parts: Parts,
+        subject: Subject<'a>,
+        visit: &mut dyn FnMut(Subject<'a>) -> ControlFlow<()>,
+    ) {
+        let mut has_match = false;
+        if parts != Parts::default() {
+            let _ = parts.each(subject, &mut |subject| {
+                if !self.matches_current(parts, subject) {
+                    return ControlFlow::Continue(());
+                }
+                has_match = true;
+                visit(subject)
+            });
+        }
+        if !has_match {
+            let _ = parts.each(subject, visit);
+        }
+    }
+
+    /// Returns whether the current event or link satisfies a span filter that references it and can select its span.
+    fn matches_current(&self, current: Parts, subject: Subject<'_>) -> bool {
+        let matches = |set: &Set| set.matches_current(current, subject);
+        match self {
+            Set::Filter { condition, parts } => {
+                parts.overlaps(current) && condition.matches_any(*parts, subject) == Some(true)
+            }
+            Set::Related { choice, right, .. } if *choice != StructuralMode::Both => matches(right),
+            Set::Pipeline { of, stages } => {
+                matches(of) || stages.iter().any(|stage| matches!(stage, Stage::Filter(set) if matches(set)))
+            }
+            set => set.operands().any(matches),
         }
     }
 

@@ -127,7 +127,7 @@ pub(super) fn leaf(context: &LeafContext<'_>, request: &MetricsRequest) -> Resul
     let (projection, needs_whole) =
         (SpanProjection::of(&request.query, fields()), fields().any(Field::is_trace_level));
     let inspected = span_scan::scan(context, time, &filter, projection, needs_whole, &mut |spans| {
-        aggregator.add(spans, &buckets)
+        aggregator.add(spans, &filter, &buckets)
     })?;
     Ok(MetricsReply {
         series: aggregator.finish()?,
@@ -149,11 +149,16 @@ struct Aggregator<'a> {
 }
 
 impl Aggregator<'_> {
-    fn add(&mut self, spans: Spans<'_, '_>, buckets: &TimeBuckets) -> Result<(), BatchError> {
+    fn add(
+        &mut self,
+        spans: Spans<'_, '_>,
+        filter: &Filter,
+        buckets: &TimeBuckets,
+    ) -> Result<(), BatchError> {
         let mut buckets = spans.buckets(buckets)?;
         let mut columns =
-            self.request.by.iter().map(|field| spans.column(field)).collect::<Result<Vec<_>, _>>()?;
-        let aggregated = self.request.of.as_ref().map(|field| spans.column(field)).transpose()?;
+            self.request.by.iter().map(|field| spans.column(filter, field)).collect::<Result<Vec<_>, _>>()?;
+        let aggregated = self.request.of.as_ref().map(|field| spans.column(filter, field)).transpose()?;
         let mut values = aggregated.map(|column| first_numbers(&column));
         let intervals = self.request.intervals.count;
         let mut mask: Vec<bool> = buckets.iter().map(|bucket| bucket.wrapping_sub(1) < intervals).collect();

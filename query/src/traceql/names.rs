@@ -216,7 +216,7 @@ impl Names<'_> {
         let filter = Filter::new(query)?;
         if filter.needs_whole() || field.is_trace_level() {
             return self.of_traces(&filter, SpanProjection::of(query, [field]), |names, subject| {
-                names.add_values(&Column::of_subjects([subject].into_iter(), field));
+                names.add_values(&Column::of_subjects([subject].into_iter(), &filter, field));
             });
         }
         if let Field::Attribute { scope: AttributeScope::Resource, key } = field
@@ -228,7 +228,7 @@ impl Names<'_> {
         }
         let collect = |names: &mut Self, mut batch: ColumnBatch<'_>| {
             batch.retain(&filter.candidates(&batch, names.context.budget.profile())?);
-            Column::read(&batch, &filter.streams, field).map(|column| names.add_values(&column))
+            Column::read(&batch, &filter, field).map(|column| names.add_values(&column))
         };
         if let Some(unlisted) = self.filtered_operations(field, query, &filter)? {
             return self.of_batches(Predicate::all([unlisted, filter.root.predicate()]), collect);

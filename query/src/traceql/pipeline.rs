@@ -63,121 +63,131 @@ impl Stage {
     }
 }
 
-/// Runs `stages` on the spansets in `first` and returns the resulting spansets.
-pub(super) fn run(stages: &[Stage], first: Vec<SpanSelection>, facts: &TraceFacts<'_>) -> Vec<SpanSelection> {
-    stages.iter().fold(first, |sets, stage| match stage {
-        Stage::Filter(filter) => {
-            let filtered =
-                sets.into_iter().map(|set| SpanSelection { spans: filter.select(facts, &set.spans), ..set });
-            filtered.filter(|set| !set.spans.is_empty()).collect()
-        }
-        Stage::By { name, value } => sets.into_iter().flat_map(|set| by(name, value, set, facts)).collect(),
-        Stage::Coalesce => {
-            let spans = union(sets.into_iter().map(|set| set.spans));
-            SpanSelection::from_spans(spans).into_iter().collect()
-        }
-        Stage::Having { left, op, right } => {
-            sets.into_iter().filter_map(|set| having(left, *op, right, set, facts)).collect()
-        }
-        Stage::Select => sets,
-    })
+/// The evaluation of a pipeline on one trace.
+#[derive(Clone, Copy)]
+pub(super) struct Pipeline<'a> {
+    pub(super) query: &'a Set,
+    pub(super) facts: &'a TraceFacts<'a>,
 }
 
-/// Splits a spanset into one group per distinct value, in order of first occurrence.
-fn by(name: &str, value: &SpanValue, set: SpanSelection, facts: &TraceFacts<'_>) -> Vec<SpanSelection> {
-    let parts = Parts::of_value(value);
-    let mut groups: Vec<SpanSelection> = Vec::new();
-    // Key by the `Debug` form so that the string "1" and the number 1 form different groups.
-    let mut slots: BTreeMap<String, usize> = BTreeMap::new();
-    for index in set.spans {
-        let mut first = (String::new(), AnyValue::from(NIL));
-        let _ = parts.each(Subject::of_trace(facts, index), &mut |subject| {
-            subject.values(value, &mut |item| {
-                if first.0.is_empty() {
-                    first = (format!("{item:?}"), any_value(item));
-                }
+impl Pipeline<'_> {
+    /// Runs `stages` on the spansets in `first` and returns the resulting spansets.
+    pub(super) fn run(self, stages: &[Stage], first: Vec<SpanSelection>) -> Vec<SpanSelection> {
+        stages.iter().fold(first, |sets, stage| match stage {
+            Stage::Filter(filter) => {
+                let filtered = sets
+                    .into_iter()
+                    .map(|set| SpanSelection { spans: filter.select(self.facts, &set.spans), ..set });
+                filtered.filter(|set| !set.spans.is_empty()).collect()
+            }
+            Stage::By { name, value } => sets.into_iter().flat_map(|set| self.by(name, value, set)).collect(),
+            Stage::Coalesce => {
+                let spans = union(sets.into_iter().map(|set| set.spans));
+                SpanSelection::from_spans(spans).into_iter().collect()
+            }
+            Stage::Having { left, op, right } => {
+                sets.into_iter().filter_map(|set| self.having(left, *op, right, set)).collect()
+            }
+            Stage::Select => sets,
+        })
+    }
+
+    /// Splits a spanset into one group per distinct value, in order of first occurrence.
+    fn by(self, name: &str, value: &SpanValue, set: SpanSelection) -> Vec<SpanSelection> {
+        let parts = Parts::of_value(value);
+        let mut groups: Vec<SpanSelection> = Vec::new();
+        // Key by the `Debug` form so that the string "1" and the number 1 form different groups.
+        let mut slots: BTreeMap<String, usize> = BTreeMap::new();
+        for index in set.spans {
+            let mut first = (String::new(), AnyValue::from(NIL));
+            self.query.each_matching(parts, Subject::of_trace(self.facts, index), &mut |subject| {
+                subject.values(value, &mut |item| {
+                    if first.0.is_empty() {
+                        first = (format!("{item:?}"), any_value(item));
+                    }
+                });
+                if first.0.is_empty() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
             });
-            if first.0.is_empty() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
-        });
-        let (key, value) = first;
-        let slot = *slots.entry(key).or_insert_with(|| {
-            let own = std::iter::once((name.to_owned(), value));
-            let attributes = set.attributes.iter().cloned().chain(own).collect();
-            groups.push(SpanSelection { spans: Vec::new(), attributes });
-            groups.len() - 1
-        });
-        groups[slot].spans.push(index);
-    }
-    groups
-}
-
-/// Applies an aggregate filter. If the spanset passes, returns it with the aggregates added to its
-/// attributes.
-fn having(
-    left: &SetValue,
-    op: Op,
-    right: &SetValue,
-    mut set: SpanSelection,
-    facts: &TraceFacts<'_>,
-) -> Option<SpanSelection> {
-    let mut numbers = Vec::new();
-    let (left, right) = (of_set(left, &set, facts, &mut numbers), of_set(right, &set, facts, &mut numbers));
-    if !left?.is(op, right?)? {
-        return None;
-    }
-    for (name, value) in numbers {
-        if set.attributes.iter().all(|(known, _)| *known != name) {
-            set.attributes.push((name, value));
-        }
-    }
-    Some(set)
-}
-
-/// Evaluates an aggregate expression on a spanset, appending each aggregate's name and value to `numbers`.
-/// Returns `None` if no span has a value to aggregate.
-fn of_set<'v>(
-    value: &'v SetValue,
-    set: &SpanSelection,
-    facts: &TraceFacts<'_>,
-    numbers: &mut Vec<(String, AnyValue)>,
-) -> Option<Item<'v>> {
-    match value {
-        Computed::Value(value) => Some(value.into()),
-        Computed::Of(of) => {
-            let item = aggregate(of, set, facts)?;
-            numbers.push((of.to_string(), any_value(item)));
-            Some(item)
-        }
-        Computed::Arithmetic { op, left, right } => {
-            let left = of_set(left, set, facts, numbers);
-            let right = of_set(right, set, facts, numbers);
-            arithmetic(*op, left?, right?)
-        }
-    }
-}
-
-fn aggregate(aggregate: &Aggregate, set: &SpanSelection, facts: &TraceFacts<'_>) -> Option<Item<'static>> {
-    let Some(of) = &aggregate.of else { return Some(Item::Int(set.spans.len() as i64)) };
-    let parts = Parts::of_value(of);
-    let (mut count, mut result) = (0_u32, None);
-    for index in &set.spans {
-        let _ = parts.each(Subject::of_trace(facts, *index), &mut |subject| {
-            subject.values(of, &mut |item| {
-                let Some(item) = item.numeric() else { return };
-                count += 1;
-                // A sum that is no longer finite must not start again at the next span.
-                result = match count {
-                    1 => Some(item),
-                    _ => result.and_then(|before| combine(aggregate.function, before, item)),
-                };
+            let (key, value) = first;
+            let slot = *slots.entry(key).or_insert_with(|| {
+                let own = std::iter::once((name.to_owned(), value));
+                let attributes = set.attributes.iter().cloned().chain(own).collect();
+                groups.push(SpanSelection { spans: Vec::new(), attributes });
+                groups.len() - 1
             });
-            ControlFlow::Continue(())
-        });
+            groups[slot].spans.push(index);
+        }
+        groups
     }
-    match (aggregate.function, result?) {
-        (AggregateFunction::Avg, Item::Duration(sum)) => Some(Item::Duration(sum / i128::from(count))),
-        (AggregateFunction::Avg, sum) => Some(Item::Float(sum.number()? / f64::from(count))),
-        _ => result,
+
+    /// Applies an aggregate filter. If the spanset passes, returns it with the aggregates added to its
+    /// attributes.
+    fn having(
+        self,
+        left: &SetValue,
+        op: Op,
+        right: &SetValue,
+        mut set: SpanSelection,
+    ) -> Option<SpanSelection> {
+        let mut numbers = Vec::new();
+        let (left, right) = (self.of_set(left, &set, &mut numbers), self.of_set(right, &set, &mut numbers));
+        if !left?.is(op, right?)? {
+            return None;
+        }
+        for (name, value) in numbers {
+            if set.attributes.iter().all(|(known, _)| *known != name) {
+                set.attributes.push((name, value));
+            }
+        }
+        Some(set)
+    }
+
+    /// Evaluates an aggregate expression on a spanset, appending each aggregate's name and value to `numbers`.
+    /// Returns `None` if no span has a value to aggregate.
+    fn of_set<'v>(
+        self,
+        value: &'v SetValue,
+        set: &SpanSelection,
+        numbers: &mut Vec<(String, AnyValue)>,
+    ) -> Option<Item<'v>> {
+        match value {
+            Computed::Value(value) => Some(value.into()),
+            Computed::Of(of) => {
+                let item = self.aggregate(of, set)?;
+                numbers.push((of.to_string(), any_value(item)));
+                Some(item)
+            }
+            Computed::Arithmetic { op, left, right } => {
+                let left = self.of_set(left, set, numbers);
+                let right = self.of_set(right, set, numbers);
+                arithmetic(*op, left?, right?)
+            }
+        }
+    }
+
+    fn aggregate(self, aggregate: &Aggregate, set: &SpanSelection) -> Option<Item<'static>> {
+        let Some(of) = &aggregate.of else { return Some(Item::Int(set.spans.len() as i64)) };
+        let parts = Parts::of_value(of);
+        let (mut count, mut result) = (0_u32, None);
+        for index in &set.spans {
+            self.query.each_matching(parts, Subject::of_trace(self.facts, *index), &mut |subject| {
+                subject.values(of, &mut |item| {
+                    let Some(item) = item.numeric() else { return };
+                    count += 1;
+                    // A sum that is no longer finite must not start again at the next span.
+                    result = match count {
+                        1 => Some(item),
+                        _ => result.and_then(|before| combine(aggregate.function, before, item)),
+                    };
+                });
+                ControlFlow::Continue(())
+            });
+        }
+        match (aggregate.function, result?) {
+            (AggregateFunction::Avg, Item::Duration(sum)) => Some(Item::Duration(sum / i128::from(count))),
+            (AggregateFunction::Avg, sum) => Some(Item::Float(sum.number()? / f64::from(count))),
+            _ => result,
+        }
     }
 }
 

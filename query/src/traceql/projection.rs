@@ -39,7 +39,7 @@ impl SpanProjection {
         self.with_projection(|projection| batch.spans(projection))
     }
 
-    fn add(&mut self, field: &Field) {
+    pub(super) fn add(&mut self, field: &Field) {
         self.events |= field.is_event_level() || field.is_link_level();
         if let (Field::Attribute { scope: AttributeScope::Any | AttributeScope::Span, key }, Some(keys)) =
             (field, &mut self.keys)

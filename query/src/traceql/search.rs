@@ -336,8 +336,8 @@ impl Search<'_> {
                 Field::TraceDuration | Field::RootName | Field::RootServiceName => continue,
                 Field::IsRoot if row.span.parent_span_id != [0; 8] => continue,
                 Field::IsRoot => (Field::NestedSetParent.to_string(), Some(AnyValue::Int(-1))),
-                Field::Attribute { key, .. } => (key.clone(), first_value(subject, field)),
-                field => (field.to_string(), first_value(subject, field)),
+                Field::Attribute { key, .. } => (key.clone(), first_value(self.filter, subject, field)),
+                field => (field.to_string(), first_value(self.filter, subject, field)),
             };
             let is_known = shown.iter().any(|(known, _)| *known == name);
             shown.extend(value.filter(|_| !is_known).map(|value| (name, value)));
@@ -352,12 +352,10 @@ impl Search<'_> {
     }
 }
 
-/// Returns a field's value. For event and link fields, uses the first event or link that has one.
-fn first_value(subject: Subject<'_>, field: &Field) -> Option<AnyValue> {
-    let mut parts = Parts::default();
-    parts.add(field);
+/// Returns a field's value. For event and link fields, uses the first matching event or link that has one.
+fn first_value(filter: &Filter, subject: Subject<'_>, field: &Field) -> Option<AnyValue> {
     let mut first = None;
-    let _ = parts.each(subject, &mut |subject| {
+    filter.root.each_matching(Parts::of_field(field), subject, &mut |subject| {
         match field {
             Field::Attribute { scope, key } => first = subject.attribute(*scope, key).cloned(),
             field => subject.items(field, &mut |item| first = Some(any_value(item))),

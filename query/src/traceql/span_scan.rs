@@ -11,7 +11,6 @@ use super::columns::Column;
 use super::fields::Subject;
 use super::filter::Filter;
 use super::projection::SpanProjection;
-use super::stream_fields::StreamFields;
 use super::trace::TraceFacts;
 use super::whole_traces::TraceReader;
 use crate::vectorized::{BatchError, TimeBuckets};
@@ -20,7 +19,7 @@ use crate::{LeafContext, QueryError};
 /// Some of the selected spans.
 #[derive(Clone, Copy)]
 pub(super) enum Spans<'a, 'p> {
-    Batch(&'a ColumnBatch<'p>, &'a StreamFields),
+    Batch(&'a ColumnBatch<'p>),
     /// A trace, and the sorted indexes of its selected spans.
     Trace(&'a TraceFacts<'a>, &'a [usize]),
 }
@@ -68,18 +67,20 @@ pub(super) fn scan(
         batch.retain(&filter.candidates(&batch, profile)?);
         drop(timer);
         let _timer = profile.time(Phase::Aggregate);
-        visit(Spans::Batch(&batch, &filter.streams))?;
+        visit(Spans::Batch(&batch))?;
         Ok(Flow::Continue)
     })?;
     Ok(inspected)
 }
 
 impl Spans<'_, '_> {
-    pub(super) fn column(self, field: &Field) -> Result<Column, FormatError> {
+    /// Reads a field. `filter` is the one that selected the spans.
+    pub(super) fn column(self, filter: &Filter, field: &Field) -> Result<Column, FormatError> {
         match self {
-            Spans::Batch(batch, streams) => Column::read(batch, streams, field),
+            Spans::Batch(batch) => Column::read(batch, filter, field),
             Spans::Trace(facts, selected) => {
-                Ok(Column::of_subjects(selected.iter().map(|index| Subject::of_trace(facts, *index)), field))
+                let subjects = selected.iter().map(|index| Subject::of_trace(facts, *index));
+                Ok(Column::of_subjects(subjects, filter, field))
             }
         }
     }
@@ -87,7 +88,7 @@ impl Spans<'_, '_> {
     /// Returns the start times in Unix nanoseconds.
     pub(super) fn times(self) -> Result<Vec<u64>, FormatError> {
         Ok(match self {
-            Spans::Batch(batch, _) => batch.times()?.to_vec(),
+            Spans::Batch(batch) => batch.times()?.to_vec(),
             Spans::Trace(facts, selected) => {
                 selected.iter().map(|index| facts.spans[*index].span.start_time_unix_nano).collect()
             }
@@ -96,14 +97,14 @@ impl Spans<'_, '_> {
 
     pub(super) fn buckets(self, buckets: &TimeBuckets) -> Result<Vec<u32>, FormatError> {
         Ok(match self {
-            Spans::Batch(batch, _) => buckets.assign(batch)?.into_vec(),
+            Spans::Batch(batch) => buckets.assign(batch)?.into_vec(),
             Spans::Trace(..) => self.times()?.into_iter().map(|time| buckets.of(time)).collect(),
         })
     }
 
     pub(super) fn trace_ids(self) -> Result<Vec<[u8; 16]>, FormatError> {
         match self {
-            Spans::Batch(batch, _) => batch.trace_ids(),
+            Spans::Batch(batch) => batch.trace_ids(),
             Spans::Trace(facts, selected) => Ok(vec![facts.spans[0].span.trace_id; selected.len()]),
         }
     }
@@ -111,7 +112,7 @@ impl Spans<'_, '_> {
     /// Returns whether another filter selects each span. If that filter needs whole traces, the scan must read them.
     pub(super) fn matches(self, filter: &Filter, profile: &Profile) -> Result<Vec<bool>, FormatError> {
         match self {
-            Spans::Batch(batch, _) => filter.candidates(batch, profile),
+            Spans::Batch(batch) => filter.candidates(batch, profile),
             Spans::Trace(facts, selected) => {
                 let matching = filter.root.select(facts, selected);
                 Ok(selected.iter().map(|index| matching.binary_search(index).is_ok()).collect())
@@ -123,7 +124,7 @@ impl Spans<'_, '_> {
     pub(super) fn attributes(self) -> Result<Vec<Field>, FormatError> {
         let mut keys = BTreeSet::new();
         match self {
-            Spans::Batch(batch, _) => {
+            Spans::Batch(batch) => {
                 keys.extend(batch.attribute_keys()?.into_iter().map(|key| (AttributeScope::Span, key)));
                 keys.extend(batch.streams()?.streams.iter().flat_map(|stream| stream_keys(stream)));
             }

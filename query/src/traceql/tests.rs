@@ -98,10 +98,9 @@ fn latest(spans: &[SpanRow], filter: &Filter, time: &Range<u64>) -> Option<u64> 
 }
 
 /// Returns each value of a field as typed text and, if possible, as a number.
-fn values(subject: Subject<'_>, field: &Field) -> Vec<((ValueKind, String), Option<f64>)> {
-    let (mut parts, mut values) = (Parts::default(), Vec::new());
-    parts.add(field);
-    let _ = parts.each(subject, &mut |subject| {
+fn values(filter: &Filter, subject: Subject<'_>, field: &Field) -> Vec<((ValueKind, String), Option<f64>)> {
+    let mut values = Vec::new();
+    filter.root.each_matching(Parts::of_field(field), subject, &mut |subject| {
         subject.items(field, &mut |item| {
             let (kind, text) = names::kind_and_text(item);
             values.push(((kind, text.into()), item.number()));
@@ -118,10 +117,10 @@ fn metrics_request(text: &str, intervals: Intervals) -> MetricsRequest {
     }
 }
 
-fn for_each_selected(traces: &[Vec<SpanRow>], query: &Spanset, mut visit: impl FnMut(Subject<'_>)) {
+fn for_each_selected(traces: &[Vec<SpanRow>], query: &Spanset, mut visit: impl FnMut(&Filter, Subject<'_>)) {
     let filter = Filter::new(query).unwrap();
     for facts in traces.iter().map(|spans| TraceFacts::of(spans)) {
-        filter.select(&facts).into_iter().for_each(|index| visit(Subject::of_trace(&facts, index)));
+        filter.select(&facts).into_iter().for_each(|index| visit(&filter, Subject::of_trace(&facts, index)));
     }
 }
 
@@ -176,19 +175,23 @@ async fn metrics_and_value_listings_equal_the_model() {
         let intervals = Intervals::aligned(random_time(random), 10 * SECOND, 100).unwrap();
         let request = metrics_request(&text, intervals);
         let (mut sums, mut names) = (BTreeMap::<_, (u64, f64)>::new(), BTreeSet::new());
-        for_each_selected(&traces, &request.query, |subject| {
+        for_each_selected(&traces, &request.query, |filter, subject| {
             names.extend(
-                values(subject, &request.by[0])
+                values(filter, subject, &request.by[0])
                     .into_iter()
                     .map(|((kind, text), _)| Name::Value { kind, text }),
             );
             let start = subject.row.span.start_time_unix_nano;
             let interval = (0..intervals.count)
                 .find(|index| intervals.start_unix_nano < start && start <= intervals.end_unix_nano(*index));
-            let value = values(subject, request.of.as_ref().unwrap()).iter().find_map(|(_, number)| *number);
+            let value =
+                values(filter, subject, request.of.as_ref().unwrap()).iter().find_map(|(_, number)| *number);
             let Some((interval, value)) = interval.zip(value) else { return };
-            let group: Vec<_> =
-                request.by.iter().map(|field| Some(values(subject, field).first()?.0.clone())).collect();
+            let group: Vec<_> = request
+                .by
+                .iter()
+                .map(|field| Some(values(filter, subject, field).first()?.0.clone()))
+                .collect();
             let (count, sum) = sums.entry((group, interval)).or_default();
             (*count, *sum) = (*count + 1, *sum + value);
         });
@@ -243,9 +246,11 @@ async fn filtered_operations_come_from_dictionaries() {
         (Field::Name, r#"{ resource.service.name = "absent" }"#),
     ] {
         let (query, budget, mut names) = (parse(text, 99).unwrap(), ScanBudget::unlimited(), BTreeSet::new());
-        for_each_selected(&traces, &query, |subject| {
+        for_each_selected(&traces, &query, |filter, subject| {
             names.extend(
-                values(subject, &field).into_iter().map(|((kind, text), _)| Name::Value { kind, text }),
+                values(filter, subject, &field)
+                    .into_iter()
+                    .map(|((kind, text), _)| Name::Value { kind, text }),
             );
         });
         let request = NamesRequest { of: NamesOf::Values { field, query }, time_unix_nano: 0..u64::MAX };
@@ -298,17 +303,19 @@ async fn comparisons_equal_the_model() {
     let fields = ["name", "kind", "span.a", "span.n", "resource.a", "instrumentation.a"];
     for _ in 0..60 {
         let (query, selection) = (expand(random, GRAMMAR, "$query"), expand(random, GRAMMAR, "$set"));
-        let (Range { start, end }, filter) =
+        let (Range { start, end }, selection_filter) =
             (random_time(random), Filter::new(&parse(&selection, 9999).unwrap()).unwrap());
         let intervals = Intervals::aligned(random_time(random), 10 * SECOND, 100).unwrap();
         let mut expected = BTreeMap::<_, f64>::new();
-        for_each_selected(&traces, &parse(&query, 9999).unwrap(), |subject| {
+        for_each_selected(&traces, &parse(&query, 9999).unwrap(), |filter, subject| {
             let time = subject.row.span.start_time_unix_nano;
-            let matches = filter.select(subject.facts.unwrap()).contains(&subject.index);
+            let matches = selection_filter.select(subject.facts.unwrap()).contains(&subject.index);
             let side = if matches && start < time && time <= end { "selection" } else { "baseline" };
             let sample = time.next_multiple_of(10 * SECOND);
             for field in fields {
-                let Some((value, _)) = values(subject, &parser::parse_field(field)).into_iter().next() else {
+                let Some((value, _)) =
+                    values(filter, subject, &parser::parse_field(field)).into_iter().next()
+                else {
                     continue;
                 };
                 for (side, value) in
