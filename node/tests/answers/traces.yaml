@@ -309,3 +309,21 @@
     - get: /tempo/api/v2/search/tag/event:name/values
       with: { q: '{ event.n = 2 }' }
       json: { /tagValues: [{ type: string, value: retry }] }
+
+- name: spans are grouped by conditions, expressions and whole arrays
+  source: Tempo 3.0.3
+  spans:
+    - { trace: 'a1', id: '1', name: x, ago: 60, attributes: { n: 5, tags: [x, y] } }
+    - { trace: 'a1', id: '2', parent: '1', name: x, ago: 59, attributes: { n: 1, tags: [x, z] } }
+    - { trace: 'a1', id: '3', parent: '1', name: x, ago: 58 }
+  ask:
+    - get: /tempo/api/search
+      with: { q: '{} | by(span.n > 2)' }
+      json:
+        /traces/0/spanSets/1/attributes: [{ key: by(span.n > 2), value: { boolValue: false } }]
+        /traces/0/spanSets/1/matched: 2
+    - get: /tempo/api/search
+      with: { q: '{} | by((span.n + 1) * 2)' }
+      json: { /traces/0/spanSet/attributes/0/key: by((span.n + 1) * 2) }
+    - { traceql: '{} | by(span.tags) | count() > 1', traces: [] }
+    - { traceql: '{ (span.n > 2) = true } | count() = 1', traces: [a1] }

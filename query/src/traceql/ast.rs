@@ -109,6 +109,8 @@ pub enum Stage {
     Select(Vec<Field>),
     /// Keeps the spansets that satisfy an aggregate comparison: `| count() > 2`.
     Having { left: SetValue, op: Op, right: SetValue },
+    /// Splits each spanset by a condition: `| by(duration > 1s)`. Storage nodes of earlier versions reject it.
+    ByCondition(Expr),
 }
 
 impl Stage {
@@ -116,6 +118,7 @@ impl Stage {
         match self {
             Stage::Filter(spanset) => spanset.fields(visit),
             Stage::By(value) => value.each(visit),
+            Stage::ByCondition(condition) => condition.fields(visit),
             Stage::Coalesce => {}
             Stage::Select(fields) => fields.iter().for_each(visit),
             Stage::Having { left, right, .. } => {

@@ -3,8 +3,10 @@
 
 use std::fmt;
 
+use itertools::Itertools;
+
 use super::ast::{
-    Aggregate, AggregateFunction, ArithmeticOp, AttributeScope, Computed, Field, Value, kind_name,
+    Aggregate, AggregateFunction, ArithmeticOp, AttributeScope, Computed, Expr, Field, Op, Value, kind_name,
     status_name,
 };
 use super::lexer::is_part_of_key;
@@ -72,8 +74,49 @@ impl<T: fmt::Display> fmt::Display for Computed<T> {
         match self {
             Computed::Of(of) => of.fmt(f),
             Computed::Value(value) => value.fmt(f),
-            Computed::Arithmetic { op, left, right } => write!(f, "({left} {op} {right})"),
+            Computed::Arithmetic { op, left, right } => {
+                write!(f, "{} {op} {}", operand(left), operand(right))
+            }
         }
+    }
+}
+
+fn operand<T: fmt::Display>(value: &Computed<T>) -> String {
+    if matches!(value, Computed::Arithmetic { .. }) { format!("({value})") } else { value.to_string() }
+}
+
+impl fmt::Display for Expr {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Expr::Const(value) => value.fmt(f),
+            Expr::Compare { field: Field::IsRoot, value: Value::Bool(is_root), .. } => {
+                write!(f, "nestedSetParent {} 0", if *is_root { Op::Lt } else { Op::Ge })
+            }
+            Expr::Compare { field, op, value } => write!(f, "{field} {op} {value}"),
+            Expr::CompareComputed { left, op, right } => {
+                write!(f, "{} {op} {}", operand(left), operand(right))
+            }
+            Expr::Exists(field) => write!(f, "{field} != nil"),
+            Expr::Text { key, value } => write!(f, "{key}={value:?}"),
+            Expr::Not(inner) => write!(f, "!({inner})"),
+            Expr::And(parts) => write!(f, "({})", parts.iter().format(") && (")),
+            Expr::Or(parts) => write!(f, "({})", parts.iter().format(") || (")),
+        }
+    }
+}
+
+impl fmt::Display for Op {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Op::Eq => "=",
+            Op::Ne => "!=",
+            Op::Regex => "=~",
+            Op::NotRegex => "!~",
+            Op::Lt => "<",
+            Op::Le => "<=",
+            Op::Gt => ">",
+            Op::Ge => ">=",
+        })
     }
 }
 

@@ -38,6 +38,10 @@ pub(super) enum Stage {
         name: String,
         value: SpanValue,
     },
+    ByCondition {
+        name: String,
+        condition: Set,
+    },
     Coalesce,
     Having {
         left: SetValue,
@@ -54,6 +58,10 @@ impl Stage {
         Ok(match stage {
             ast::Stage::Filter(spanset) => Stage::Filter(Set::new(spanset)?),
             ast::Stage::By(value) => Stage::By { name: format!("by({value})"), value: value.clone() },
+            ast::Stage::ByCondition(condition) => Stage::ByCondition {
+                name: format!("by({condition})"),
+                condition: Set::new(&ast::Spanset::Filter(condition.clone()))?,
+            },
             ast::Stage::Coalesce => Stage::Coalesce,
             ast::Stage::Having { left, op, right } => {
                 Stage::Having { left: left.clone(), op: *op, right: right.clone() }
@@ -80,7 +88,10 @@ impl Pipeline<'_> {
                     .map(|set| SpanSelection { spans: filter.select(self.facts, &set.spans), ..set });
                 filtered.filter(|set| !set.spans.is_empty()).collect()
             }
-            Stage::By { name, value } => sets.into_iter().flat_map(|set| self.by(name, value, set)).collect(),
+            Stage::By { name, value } => split(sets, name, |index| self.group_value(value, index)),
+            Stage::ByCondition { name, condition } => split(sets, name, |index| {
+                Some(AnyValue::Bool(!condition.select(self.facts, &[index]).is_empty()))
+            }),
             Stage::Coalesce => {
                 let spans = union(sets.into_iter().map(|set| set.spans));
                 SpanSelection::from_spans(spans).into_iter().collect()
@@ -92,32 +103,14 @@ impl Pipeline<'_> {
         })
     }
 
-    /// Splits a spanset into one group per distinct value, in order of first occurrence.
-    fn by(self, name: &str, value: &SpanValue, set: SpanSelection) -> Vec<SpanSelection> {
-        let parts = Parts::of_value(value);
-        let mut groups: Vec<SpanSelection> = Vec::new();
-        // Key by the `Debug` form so that the string "1" and the number 1 form different groups.
-        let mut slots: BTreeMap<String, usize> = BTreeMap::new();
-        for index in set.spans {
-            let mut first = (String::new(), AnyValue::from(NIL));
-            self.query.each_matching(parts, Subject::of_trace(self.facts, index), &mut |subject| {
-                subject.values(value, &mut |item| {
-                    if first.0.is_empty() {
-                        first = (format!("{item:?}"), any_value(item));
-                    }
-                });
-                if first.0.is_empty() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
-            });
-            let (key, value) = first;
-            let slot = *slots.entry(key).or_insert_with(|| {
-                let own = std::iter::once((name.to_owned(), value));
-                let attributes = set.attributes.iter().cloned().chain(own).collect();
-                groups.push(SpanSelection { spans: Vec::new(), attributes });
-                groups.len() - 1
-            });
-            groups[slot].spans.push(index);
-        }
-        groups
+    /// Returns the value by which span `index` is grouped. As in Tempo, an array of one element equals that element.
+    fn group_value(self, value: &SpanValue, index: usize) -> Option<AnyValue> {
+        let (subject, mut values) = (Subject::of_trace(self.facts, index), Vec::new());
+        self.query.each_matching(Parts::of_value(value), subject, &mut |subject| {
+            subject.values(value, &mut |item| values.push(any_value(item)));
+            if values.is_empty() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        });
+        if values.len() > 1 { Some(AnyValue::Array(values)) } else { values.pop() }
     }
 
     /// Applies an aggregate filter. If the spanset passes, returns it with the aggregates added to its
@@ -189,6 +182,30 @@ impl Pipeline<'_> {
             _ => result,
         }
     }
+}
+
+/// Splits each spanset into one group per distinct value, in order of first occurrence.
+fn split(
+    sets: Vec<SpanSelection>,
+    name: &str,
+    value_of: impl Fn(usize) -> Option<AnyValue>,
+) -> Vec<SpanSelection> {
+    let mut groups: Vec<SpanSelection> = Vec::new();
+    for set in sets {
+        // Key by the `Debug` form so that the string "1" and the number 1 form different groups.
+        let mut slots: BTreeMap<String, usize> = BTreeMap::new();
+        for index in set.spans {
+            let value = value_of(index);
+            let slot = *slots.entry(format!("{value:?}")).or_insert_with(|| {
+                let own = (name.to_owned(), value.unwrap_or_else(|| NIL.into()));
+                let attributes = set.attributes.iter().cloned().chain([own]).collect();
+                groups.push(SpanSelection { spans: Vec::new(), attributes });
+                groups.len() - 1
+            });
+            groups[slot].spans.push(index);
+        }
+    }
+    groups
 }
 
 fn combine(function: AggregateFunction, one: Item<'static>, other: Item<'static>) -> Option<Item<'static>> {

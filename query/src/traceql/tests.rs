@@ -39,7 +39,8 @@ const GRAMMAR: &[(&str, &str)] = &[
     ("join", "&&; ||; >; >>; <<; ~; !>; &>>"),
     (
         "query",
-        "$set; $set; $set; $set $join $set; $set | count() $op 2; $set | by(name) | count() > 1; $set | select(.a)",
+        "$set; $set; $set; $set $join $set; $set | count() $op 2; $set | by(name) | count() > 1; $set | select(.a);
+        $set | by($condition) | count() > 1",
     ),
 ];
 

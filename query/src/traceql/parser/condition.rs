@@ -33,7 +33,7 @@ impl Parser {
 
     /// Parses comparisons joined by `&&` and `||`. A single operand is returned unchanged, so any operand can
     /// be parenthesized.
-    fn conditions(&mut self) -> Result<Operand, QueryError> {
+    pub(super) fn conditions(&mut self) -> Result<Operand, QueryError> {
         let at = self.at();
         let first = self.comparison_or_unfinished()?;
         if !matches!(self.symbol(), Some("&&" | "||")) {
@@ -210,7 +210,7 @@ fn parent_error(name: &str, at: Position) -> QueryError {
 }
 
 /// Converts an operand to a predicate. Fails if it is not boolean.
-fn into_predicate(operand: Operand, at: Position) -> Result<Expr, QueryError> {
+pub(super) fn into_predicate(operand: Operand, at: Position) -> Result<Expr, QueryError> {
     match operand {
         Operand::Condition(expr) => Ok(expr),
         Operand::Unfinished => Ok(Expr::Const(true)),
@@ -255,6 +255,14 @@ fn compare(left: Operand, op: Op, right: Operand, at: Position) -> Result<Expr, 
             Some(Computed::Of(field)) => Err(error_at(at, format!("{field} is never nil"))),
             _ => Err(error_at(at, "nil can be compared with a field only")),
         },
+        (Operand::Condition(condition), other) | (other, Operand::Condition(condition)) => {
+            match (op, value(other)) {
+                (Op::Eq | Op::Ne, Some(Computed::Value(Value::Bool(wanted)))) => {
+                    Ok(if wanted == (op == Op::Eq) { condition } else { Expr::Not(Box::new(condition)) })
+                }
+                _ => Err(error_at(at, "a condition can be compared with true and false only; use && and ||")),
+            }
+        }
         (left, right) => {
             let (Some(left), Some(right)) = (value(left), value(right)) else {
                 return Err(error_at(at, "a comparison needs a field and a value"));

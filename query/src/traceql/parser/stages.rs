@@ -1,13 +1,13 @@
 //! Parses TraceQL pipeline stages, which follow a `|`.
 
-use super::condition::{NEGATION_BINDING, arithmetic_op, comparison_op};
+use super::condition::{NEGATION_BINDING, arithmetic_op, comparison_op, into_predicate};
 use super::types::{check_numeric, is_constant};
 use super::{Operand, Parser, error_at};
 use crate::QueryError;
 use crate::traceql::ast::{
-    Aggregate, AggregateFunction, ArithmeticOp, Computed, Field, Op, SetValue, SpanValue, Stage, Value,
+    Aggregate, AggregateFunction, ArithmeticOp, Computed, Expr, Field, Op, SetValue, SpanValue, Stage, Value,
 };
-use crate::traceql::lexer::Token;
+use crate::traceql::lexer::{Position, Token};
 
 impl Parser {
     /// Returns whether a stage that can start a pipeline follows.
@@ -23,9 +23,18 @@ impl Parser {
                 "by" => {
                     self.next += 1;
                     self.expect("(")?;
-                    let value = self.span_value()?;
+                    let at = self.at();
+                    let stage = match self.conditions()? {
+                        operand @ (Operand::Condition(_) | Operand::Truth(_, false)) => {
+                            match into_predicate(operand, at)? {
+                                Expr::Const(_) => return Err(error_at(at, "expected a field")),
+                                condition => Stage::ByCondition(condition),
+                            }
+                        }
+                        operand => Stage::By(into_span_value(operand, at)?),
+                    };
                     self.expect(")")?;
-                    Ok(Stage::By(value))
+                    Ok(stage)
                 }
                 "coalesce" => {
                     self.next += 1;
@@ -76,11 +85,7 @@ impl Parser {
     /// Parses a field or an arithmetic expression over fields.
     fn span_value(&mut self) -> Result<SpanValue, QueryError> {
         let at = self.at();
-        match self.computed(0)? {
-            Operand::Value(value) if !is_constant(&value) => Ok(value),
-            Operand::Truth(field, true) => Ok(Computed::Of(field)),
-            _ => Err(error_at(at, "expected a field")),
-        }
+        into_span_value(self.computed(0)?, at)
     }
 
     /// Parses an aggregate filter such as `count() > 2`.
@@ -149,5 +154,13 @@ impl Parser {
                 Err(self.unexpected("a pipeline stage"))
             }
         }
+    }
+}
+
+fn into_span_value(operand: Operand, at: Position) -> Result<SpanValue, QueryError> {
+    match operand {
+        Operand::Value(value) if !is_constant(&value) => Ok(value),
+        Operand::Truth(field, true) => Ok(Computed::Of(field)),
+        _ => Err(error_at(at, "expected a field")),
     }
 }
