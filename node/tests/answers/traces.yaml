@@ -327,3 +327,13 @@
       json: { /traces/0/spanSet/attributes/0/key: by((span.n + 1) * 2) }
     - { traceql: '{} | by(span.tags) | count() > 1', traces: [] }
     - { traceql: '{ (span.n > 2) = true } | count() = 1', traces: [a1] }
+
+- name: a resource attribute does not hide the span attribute with its key
+  source: Tempo 3.0.3
+  spans:
+    - { trace: 'a1', id: '1', name: x, ago: 60, attributes: { zone: b }, resource: { zone: a } }
+  ask:
+    - get: /tempo/api/search
+      with: { q: '{ span.zone != resource.zone }' }
+      json:
+        /traces/0/spanSet/spans/0/attributes: [{ key: zone, value: { stringValue: a } }, { key: zone, value: { stringValue: b } }]

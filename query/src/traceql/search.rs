@@ -339,8 +339,8 @@ impl Search<'_> {
                 Field::Attribute { key, .. } => (key.clone(), first_value(self.filter, subject, field)),
                 field => (field.to_string(), first_value(self.filter, subject, field)),
             };
-            let is_known = shown.iter().any(|(known, _)| *known == name);
-            shown.extend(value.filter(|_| !is_known).map(|value| (name, value)));
+            let pair = value.map(|value| (name, value)).filter(|pair| !shown.contains(pair));
+            shown.extend(pair);
         }
         SpanSummary {
             span_id: row.span.span_id,
