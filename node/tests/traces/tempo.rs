@@ -159,6 +159,7 @@ async fn a_partial_result_says_so_in_the_way_of_its_endpoint() {
         "{}",
         reply.text()
     );
+    assert_eq!(partial().get("/tempo/api/metrics/query?q=%7B.absent%7D%7Crate()").await.status, 503);
     assert_eq!(api().get(none).await.status, 200);
     assert!(!api().get("/tempo/api/search").await.headers.contains_key("warning"));
 }

@@ -26,6 +26,11 @@ async fn instant(query: &str) -> Vec<String> {
 async fn arithmetic_matches_series_by_their_labels() {
     for (query, expected) in [
         ("90 * ({ kind = client } | N) / ({} | N)", "=30"),
+        ("{ .absent } | N", "=0"),
+        ("{ .absent } | N by (name)", ""),
+        ("({ .absent } | N) / ({} | N)", "=0"),
+        ("{} | N by (.absent, .other)", "nil=3"),
+        ("({} | N by (.absent, .other)) + ({} | N by (.other, .absent))", "nil=6"),
         ("20 - ({} | N) * 2 - 4", "=10"),
         ("-({} | N) + 7 / 2 + 1.0 / 4", "=0.25"),
         ("({} | N by (status)) - ({} | N)", "error=-2 unset=-1"),

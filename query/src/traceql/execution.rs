@@ -27,6 +27,8 @@ pub struct MetricsExecution {
 pub struct MetricsResult {
     /// Durations are in seconds.
     pub series: Vec<Series>,
+    /// Whether any span was aggregated. If not, counts still have a series of zeros.
+    pub has_spans: bool,
     /// The number of traces that were evaluated as a whole, summed over the requests.
     pub inspected_traces: u64,
 }
@@ -126,6 +128,10 @@ impl MetricsExecution {
     /// If a request remains.
     pub fn finish(self, limits: &Limits, budget: &ScanBudget) -> Result<MetricsResult, QueryError> {
         let intervals = self.intervals;
+        let has_spans = match &self.state {
+            State::Series { replies, .. } => replies.iter().any(|reply| !reply.series.is_empty()),
+            State::Compare { request, .. } => request.values.iter().any(|values| !values.is_empty()),
+        };
         let series = match self.state {
             State::Series { aggregations, expression, exemplars_max, replies } => {
                 let mut all =
@@ -138,7 +144,7 @@ impl MetricsExecution {
                 counts.expect("no request remains").into_series(intervals, limits, budget)?
             }
         };
-        Ok(MetricsResult { series, inspected_traces: self.inspected_traces })
+        Ok(MetricsResult { series, has_spans, inspected_traces: self.inspected_traces })
     }
 }
 

@@ -7,6 +7,7 @@ use oteld_store::scan::ScanBudget;
 
 use super::ast::{Aggregation, Field, MetricsFunction};
 use super::display::duration_text;
+use super::item::NIL;
 use super::metrics::{Exemplar, Group, Intervals, MetricsReply, Summary, check_limit};
 use super::names::ValueKind;
 use crate::footprint::{btree_bytes, grow};
@@ -69,15 +70,18 @@ pub(super) fn series(
 ) -> Result<Vec<Series>, QueryError> {
     let mut all = Vec::new();
     let unit = if query.field.as_ref().is_some_and(Field::is_duration) { 1e9 } else { 1.0 };
-    for (group, by_interval) in &reply.series {
-        let numbers = GroupAggregates { labels: labels(&query.by, group), by_interval, intervals, unit };
-        let count = numbers.series_count(query);
+    // An ungrouped count of no spans is 0, so an error ratio is defined when there are no errors.
+    let no_spans = (&Group::new(), &BTreeMap::new());
+    let is_zero = reply.series.is_empty() && query.by.is_empty() && query.field.is_none();
+    for (group, by_interval) in reply.series.iter().chain(is_zero.then_some(no_spans)) {
+        let aggregates = GroupAggregates { labels: labels(&query.by, group), by_interval, intervals, unit };
+        let count = aggregates.series_count(query);
         // Check the limits again: leaves omit empty intervals, but count series are filled with zeros.
         check_size(all.len() + count, intervals, limits)?;
         let text_bytes: usize = group.iter().flatten().map(|(_, text)| text.len()).sum();
-        budget.reserve(text_bytes + count * numbers.series_bytes(query))?;
-        let mut series = numbers.series(query);
-        numbers.attach_exemplars(query, &mut series, budget)?;
+        budget.reserve(text_bytes + count * aggregates.series_bytes(query))?;
+        let mut series = aggregates.series(query);
+        aggregates.attach_exemplars(query, &mut series, budget)?;
         all.extend(series);
     }
     Ok(all)
@@ -163,8 +167,12 @@ impl GroupAggregates<'_> {
                 return series.collect();
             }
         };
-        let is_alone = query.by.is_empty();
-        let labels = if is_alone { self.labels_with(NAME_LABEL, name.into()) } else { self.labels.clone() };
+        // As in Tempo, every series has a label.
+        let labels = match query.by.first() {
+            None => self.labels_with(NAME_LABEL, name.into()),
+            Some(field) if self.labels.is_empty() => self.labels_with(&field.to_string(), NIL.into()),
+            Some(_) => self.labels.clone(),
+        };
         vec![Series::new(labels, samples)]
     }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use oteld_store::scan::ScanBudget;
 
 use super::ast::{ArithmeticOp, SeriesStage};
-use super::item::{Item, arithmetic};
+use super::item::{Item, NIL, arithmetic};
 use super::series::{NAME_LABEL, Series};
 use crate::QueryError;
 use crate::text::value_text;
@@ -54,7 +54,10 @@ fn ungrouped_name(all: &[Series]) -> Option<String> {
 
 /// Returns a key that is independent of the order of the labels. The `Debug` form distinguishes the value types.
 fn matching_key(series: &Series) -> String {
-    format!("{:?}", BTreeMap::from_iter(series.labels.iter().map(|(name, value)| (name, value))))
+    // The group that lacks all fields is named after the first one.
+    let is_nil = matches!(&series.labels[..], [(_, value)] if value_text(value) == NIL);
+    let labels = series.labels.iter().filter(|_| !is_nil);
+    format!("{:?}", BTreeMap::from_iter(labels.map(|(name, value)| (name, value))))
 }
 
 fn update(series: &mut Series, other: Option<&Series>, apply: impl Fn(f64, f64) -> Option<f64>) {

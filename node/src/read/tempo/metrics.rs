@@ -87,7 +87,7 @@ pub(super) fn response(found: MergedResult<MetricsResult>, is_range: bool) -> Re
         },
         false => SeriesBody::Instant { labels: Labels(labels), value: samples.into_values().next() },
     };
-    let MetricsResult { series, inspected_traces } = found.value;
+    let MetricsResult { series, inspected_traces, .. } = found.value;
     let metrics = search_metrics(inspected_traces, found.bytes_scanned, &found.incomplete);
     Response { series: series.into_iter().map(body).collect(), metrics }
 }

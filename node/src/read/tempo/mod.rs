@@ -249,8 +249,8 @@ async fn metrics(
         read(&state, &params, move |params, limits| metrics::parse_params(params, limits, is_range, now))
             .await?;
     let found = traces::metrics(&state, &context.tenant()?, execution).await?;
-    let (is_empty, incomplete, budget) =
-        (found.value.series.is_empty(), found.incomplete.clone(), found.budget.clone());
+    let is_empty = found.value.series.is_empty() || !found.value.has_spans;
+    let (incomplete, budget) = (found.incomplete.clone(), found.budget.clone());
     // Serializing millions of samples takes seconds, so use the blocking pool.
     let respond = move || json_response(&metrics::response(found, is_range), budget);
     Ok(list_response(state.env.tasks.blocking(respond).await?, is_empty, &incomplete)?)
