@@ -85,3 +85,14 @@ async fn exemplars_name_the_trace_with_the_greatest_value() {
         assert_eq!(exemplars(parameters, "{} | rate() by (name)").await.len(), count);
     }
 }
+
+#[tokio::test]
+async fn default_steps_equal_those_of_tempo() {
+    let api = Api { router: oteld::read::tempo::router(), incomplete: Vec::new() };
+    for (minutes, seconds) in [(1, 1), (7, 1), (15, 3), (30, 5), (60, 15), (180, 45), (300, 60)] {
+        let uri = format!("/tempo/api/metrics/query_range?q=%7B%7D%7Crate()&end={T0}&since={minutes}m");
+        let samples = &api.get(&uri).await.json()["series"][0]["samples"];
+        let millis = |index: usize| samples[index]["timestampMs"].as_str().unwrap().parse::<u64>().unwrap();
+        assert_eq!(millis(1) - millis(0), seconds * 1000, "{minutes}");
+    }
+}

@@ -21,7 +21,7 @@ const SECOND: u64 = 1_000_000_000;
 const LOOKBACK_NANOS: u64 = 3600 * SECOND;
 
 /// Approximate number of steps in a range query without a `step` parameter.
-const STEPS: u64 = 120;
+const STEPS: u64 = 240;
 
 /// Parses the parameters of an instant or range metrics query. `now` is in Unix nanoseconds.
 pub(super) fn parse_params(
@@ -36,14 +36,20 @@ pub(super) fn parse_params(
     let query = traceql::parse_metrics(text, limits.query_length_max)?;
     let time = time(params, now)?;
     let intervals = if is_range {
-        let steps = (time.end - time.start) / STEPS / SECOND * SECOND;
-        let step = params.read("step", seconds_or_duration)?.unwrap_or(steps.max(SECOND));
+        let step = params.read("step", seconds_or_duration)?.unwrap_or(default_step(&time));
         Intervals::aligned(time, step, limits.steps_max)?
     } else {
         Intervals::one(time)
     };
     let exemplars_max = params.read("exemplars", str::parse::<usize>)?.filter(|_| is_range);
     Ok(MetricsExecution::new(query, intervals, exemplars_max.unwrap_or(0)))
+}
+
+/// Returns a round step in nanoseconds that gives about [`STEPS`] steps.
+fn default_step(time: &Range<u64>) -> u64 {
+    let seconds = (time.end - time.start) / STEPS / SECOND;
+    let unit = [60, 5, 1].into_iter().find(|unit| *unit <= seconds);
+    unit.map_or(1, |unit| seconds / unit * unit) * SECOND
 }
 
 /// Parses the time range into Unix nanoseconds. `end` defaults to now, and `start` to `since` before the end.
