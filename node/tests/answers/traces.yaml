@@ -337,3 +337,13 @@
       with: { q: '{ span.zone != resource.zone }' }
       json:
         /traces/0/spanSet/spans/0/attributes: [{ key: zone, value: { stringValue: a } }, { key: zone, value: { stringValue: b } }]
+
+- name: listed values can be inserted into a query
+  source: Tempo 3.0.3, which lists no durations
+  spans:
+    - { trace: 'a1', id: '1', name: x, ago: 60, seconds: 2, resource: { zones: [a, b] } }
+  ask:
+    - { get: /tempo/api/v2/search/tag/resource.zones/values, json: { /tagValues/0/value: a, /tagValues/1/value: b } }
+    - { get: /tempo/api/v2/search/tag/duration/values, json: { /tagValues: [{ type: duration, value: 2s }] } }
+    - { get: /tempo/api/search/tags, with: { scope: intrinsic }, json: { /tagNames/6: 'link:spanID' } }
+    - { get: /tempo/api/search/tags, with: { scope: trace }, json: { /tagNames: [] } }

@@ -149,8 +149,8 @@ impl fmt::Display for Aggregate {
     }
 }
 
-/// Formats a duration like Go: `1h2m3.5s`, `1.5s`, `250ms`, `0s`.
-pub(super) fn duration_text(nanos: i128) -> String {
+/// Formats nanoseconds like Go: `1h2m3.5s`, `1.5s`, `250ms`, `0s`.
+pub fn duration_text(nanos: i128) -> String {
     const SMALL_UNITS: [(u128, &str); 3] = [(1_000_000, "ms"), (1_000, "µs"), (1, "ns")];
     const SECOND: u128 = 1_000_000_000;
     const MINUTE: u128 = 60 * SECOND;

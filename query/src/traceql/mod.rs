@@ -49,6 +49,7 @@ use crate::{LeafContext, QueryError, QueryErrorKind};
 pub use by_id::{TracesReply, TracesRequest};
 pub use compare::{CompareReply, CompareRequest};
 pub use dependencies::{DependenciesReply, DependenciesRequest};
+pub use display::duration_text;
 pub use execution::{MetricsExecution, MetricsResult};
 pub use metrics::{MetricsReply, MetricsRequest};
 pub use names::{Name, NamesOf, NamesReply, NamesRequest, ValueKind};

@@ -219,12 +219,10 @@ impl Names<'_> {
                 names.add_values(&Column::of_subjects([subject].into_iter(), &filter, field));
             });
         }
-        if let Field::Attribute { scope: AttributeScope::Resource, key } = field
+        if let Field::Attribute { scope: AttributeScope::Resource, .. } = field
             && *query == Spanset::all()
         {
-            return self.of_streams(|names, stream| {
-                stream.resource.attributes.get(key).into_iter().for_each(|value| names.add(value_name(value)))
-            });
+            return self.listed_values(field).map(drop);
         }
         let collect = |names: &mut Self, mut batch: ColumnBatch<'_>| {
             batch.retain(&filter.candidates(&batch, names.context.budget.profile())?);
@@ -451,16 +449,6 @@ fn operation(entry: &AnyValue) -> Option<(&str, &str, u8)> {
         return None;
     };
     Some((service, name, *kind as u8))
-}
-
-fn value_name(value: &AnyValue) -> Name {
-    let kind = match value {
-        AnyValue::Bool(_) => ValueKind::Bool,
-        AnyValue::Int(_) => ValueKind::Int,
-        AnyValue::Double(_) => ValueKind::Float,
-        _ => ValueKind::String,
-    };
-    Name::Value { kind, text: value_text(value).into_owned() }
 }
 
 /// Converts a value to the (type, text) form used in value listings and grouping keys.

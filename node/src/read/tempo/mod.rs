@@ -202,7 +202,7 @@ async fn tags_v1(
 ) -> Result<Response, TempoError> {
     let params = Params::parse(query)?;
     let query = read(&state, &params, tags::tags_query).await?;
-    let only_intrinsics = query.request.is_none();
+    let only_intrinsics = query.with_intrinsics && query.request.is_none();
     let found = names(&state, &context, &params, query.request).await?;
     Ok(mark_partial(Json(tags::tags_v1(found.value, only_intrinsics)).into_response(), &found.incomplete))
 }

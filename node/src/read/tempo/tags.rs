@@ -12,24 +12,29 @@ use super::search;
 use crate::read::traces::Params;
 
 /// Searchable TraceQL intrinsics, as listed by Tempo.
-const INTRINSICS: [&str; 20] = [
+const INTRINSICS: [&str; 25] = [
     "duration",
     "event:name",
     "event:timeSinceStart",
     "instrumentation:name",
     "instrumentation:version",
     "kind",
+    "link:spanID",
+    "link:traceID",
     "name",
     "rootName",
     "rootServiceName",
     "span:duration",
+    "span:id",
     "span:kind",
     "span:name",
+    "span:parentID",
     "span:status",
     "span:statusMessage",
     "status",
     "statusMessage",
     "trace:duration",
+    "trace:id",
     "trace:rootName",
     "trace:rootService",
     "traceDuration",
@@ -68,7 +73,8 @@ fn typed_query(params: &Params, limits: &Limits) -> Option<Spanset> {
 pub(super) fn tags_query(params: &Params, limits: &Limits) -> Result<TagsQuery, QueryError> {
     let scopes: BTreeSet<AttributeScope> = match params.get("scope") {
         None | Some("none") => SCOPES.iter().map(|(_, scope)| *scope).collect(),
-        Some(INTRINSIC) => BTreeSet::new(),
+        // Traces have no attributes.
+        Some(INTRINSIC | "trace") => BTreeSet::new(),
         Some(name) => match SCOPES.iter().find(|(known, _)| *known == name) {
             Some((_, scope)) => [*scope].into(),
             None => return Err(QueryError::bad(format!("invalid scope: {name}"))),
@@ -76,7 +82,7 @@ pub(super) fn tags_query(params: &Params, limits: &Limits) -> Result<TagsQuery, 
     };
     let time_unix_nano = search::time(params)?;
     Ok(TagsQuery {
-        with_intrinsics: scopes.len() != 1,
+        with_intrinsics: matches!(params.get("scope"), None | Some("none" | INTRINSIC)),
         request: (!scopes.is_empty())
             .then(|| NamesOf::Attributes { scopes, query: typed_query(params, limits) })
             .map(|of| NamesRequest { of, time_unix_nano }),
@@ -153,6 +159,9 @@ pub(super) fn values_v2(reply: NamesReply) -> Json {
 /// represent a missing root span.
 fn values(reply: NamesReply) -> impl Iterator<Item = (ValueKind, String)> {
     reply.names.into_iter().filter_map(|name| match name {
+        Name::Value { kind: kind @ ValueKind::Duration, text } => {
+            Some((kind, text.parse().map_or(text, traceql::duration_text)))
+        }
         Name::Value { kind, text } if !text.is_empty() => Some((kind, text)),
         _ => None,
     })
