@@ -289,7 +289,7 @@
       json: { /traces/0/spanSet/spans/0/attributes: [{ key: nestedSetParent, value: { intValue: '-1' } }] }
 
 - name: results have the values of the event that matched
-  source: Tempo 3.0.3
+  source: docs/queries.md; Tempo 3.0.3 agrees for metrics labels and tag values, but not for pipelines and aggregates
   spans:
     - trace: 'a1'
       id: '1'
