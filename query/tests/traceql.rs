@@ -147,7 +147,7 @@ fn queries_find_the_traces_that_match() {
         ("{ traceDuration > 3s }", &[1]),
         (r#"{ rootName = "POST /buy" }"#, &[2]),
         (r#"{ rootServiceName = "shop" }"#, &[2, 1]),
-        (r#"{ rootServiceName != "shop" }"#, &[]),
+        (r#"{ rootServiceName != "shop" }"#, &[3]),
         ("{ nestedSetParent < 0 }", &[2, 1]),
         (r#"{ resource.service.name = "db" }"#, &[1]),
         (r#"{ .service.name = "db" }"#, &[1]),
@@ -486,7 +486,7 @@ fn values_are_listed_with_their_kinds() {
         ("ratio", "{}", ValueKind::Float, vec!["0.5"]),
         ("urgent", "{}", ValueKind::Bool, vec!["true"]),
         ("status", "{}", ValueKind::Keyword, vec!["error", "unset"]),
-        ("rootName", "{}", ValueKind::String, vec!["GET /", "POST /buy"]),
+        ("rootName", "{}", ValueKind::String, vec!["", "GET /", "POST /buy"]),
         ("nothing", "{}", ValueKind::String, vec![]),
     ];
     for (field, query, kind, texts) in table {
