@@ -33,6 +33,7 @@ const SEARCHES: &[&str] = &[
     "{} &>> {}",
     "{} | { span.n > 0 }",
     "{} | by(span.text)",
+    "{} | by(span.n > 99)",
     "{} | coalesce()",
     "{} | select(span.text)",
     "{} | count() > 0",
