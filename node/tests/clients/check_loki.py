@@ -106,9 +106,8 @@ def check_tenant(checks, oteld, queries, otelctl):
     oteld.wait("the rule applies", lambda: push([[str(time.time_ns()), "pin1"]]) and "***" in read_lines(shop, "till"))
     values = [["1", "too old"], [str(time.time_ns()), "kept"]]
     statuses = [push(values, {"Idempotency-Key": key}) for key in "aab"]
-    checks.equal("a partly rejected request succeeds", statuses, [204] * 3)
+    checks.equal("a partly rejected request is reported", statuses, [400] * 3)
     checks.equal("idempotency keys keep equal entries apart", read_lines(shop, "till", '|= "kept"'), ["kept"] * 2)
-    oteld.wait("the rejection is logged", lambda: "ingest.age_max" in oteld.output())
     checks.equal("other tenants see nothing", read_lines(queries, "till"), [])
 
 
@@ -129,6 +128,7 @@ def main():
     try:
         oteld.wait("the cluster accepts Loki push", lambda: post(queries.url + PUSH, {"streams": []}) == 204)
         check_javascript(checks, queries, options.script)
+        oteld.wait("winston-loki's rejected line is logged", lambda: "ingest.age_max" in oteld.output())
         check_python(checks, oteld, queries, f"http://{address}")
         check_order(checks, queries)
         check_tenant(checks, oteld, queries, options.binaries / "otelctl")

@@ -30,6 +30,7 @@ async function logWithWinston() {
     json: client === "winston-json",
     labels,
     interval: 0.1,
+    replaceTimestamp: false,
     format: winston.format.printf(({ message }) => message),
     gracefulShutdown: false,
     onConnectionError: () => proxy.emit("lost"),
@@ -38,6 +39,9 @@ async function logWithWinston() {
   lines.slice(0, lines.length / 2).forEach((line) => logger.warn(line));
   await once(proxy, "lost");
   lines.slice(lines.length / 2).forEach((line) => logger.warn(line));
+  // If oteld answered this line with 400, the transport would never stop resending its batch.
+  logger.warn({ message: "too old", timestamp: 1000 });
+  transport.batcher.options.onConnectionError = () => process.exit(1);
   await new Promise(setImmediate);
   logger.close();
   await transport.flush();

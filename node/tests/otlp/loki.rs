@@ -45,3 +45,11 @@ async fn push_is_retryable_until_all_nodes_support_it() {
     }
     assert_eq!(server.only().rows.len(), 1);
 }
+
+#[tokio::test]
+async fn a_sender_with_a_user_agent_is_told_of_rejected_entries() {
+    let (server, headers) = (Server::start().await, [JSON, ("user-agent", "promtail/3.5")]);
+    assert_eq!(push(&server, &headers, ONE_VALID_ENTRY).await, 400);
+    assert_eq!(server.only().rows.len(), 1);
+    assert_eq!(push(&server, &headers, br#"{"streams":[{"values":[["1","x"]]}]}"#).await, 204);
+}

@@ -1,13 +1,11 @@
 //! Loki push: `POST /loki/api/v1/push`, for log agents and logging libraries (`docs/ingest-loki.md`).
 
-use std::sync::atomic::Ordering;
-
 use axum::Router;
 use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
 use axum::routing::post;
-use http::header::{CONTENT_ENCODING, CONTENT_TYPE, ORIGIN};
+use http::header::{CONTENT_ENCODING, CONTENT_TYPE, ORIGIN, USER_AGENT};
 use http::request::Parts;
 use http::{HeaderMap, StatusCode};
 use oteld_ingest::Occurrence;
@@ -44,8 +42,8 @@ async fn handle(State(state): State<ReceiveState>, request: Request) -> Response
     let count = state.metrics.of(Signal::Logs, protocol);
     count.requested();
     match push(&state, protocol, &head, &mut body).await {
-        // Even if entries were rejected: after a 400, some clients resend them with every later request.
-        Ok(_) => StatusCode::NO_CONTENT.into_response(),
+        // After a 400, winston-loki resends the batch with every later request. It sends no `User-Agent`.
+        Ok(ingested) => state.acknowledge(ingested, &head, head.headers.contains_key(USER_AGENT)),
         Err(failure) => {
             refuse(&state, count, &failure, &head, &mut body).await;
             // Agents retry only 429 and 5xx.
@@ -119,16 +117,8 @@ impl ReceiveState {
             // Each attempt has other rows, which replicas must not take for duplicates.
             request.id = Occurrence { id: request.id, ..occurrence }.id_with_time();
         }
-        let tenant = request.tenant.clone();
         let (ingested, _) = self.write(prepared).await?;
         self.metrics.undated_entries.inc_by(undated as u64);
-        // The response cannot carry the reason, so it is logged, at most once a minute.
-        let minute = occurrence.arrived_unix_nano / 60_000_000_000;
-        if let Some(rejection) = &ingested.rejection
-            && self.metrics.rejection_logged_minute.swap(minute, Ordering::Relaxed) != minute
-        {
-            tracing::warn!(tenant = %tenant.0, reason = %rejection.message, "rejected entries of a Loki push");
-        }
         Ok(ingested)
     }
 }

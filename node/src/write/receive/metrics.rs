@@ -96,7 +96,7 @@ pub struct ReceiveMetrics {
     counters: [[Counters; Protocol::ALL.len()]; Signal::ALL.len()],
     /// Acknowledged entries of Loki push that had no valid timestamp.
     pub undated_entries: Counter,
-    /// The Unix minute in which rejected entries of Loki push were last logged.
+    /// The Unix minute in which a rejection that the sender was not told of was last logged.
     pub(super) rejection_logged_minute: AtomicU64,
 }
 

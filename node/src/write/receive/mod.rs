@@ -11,7 +11,8 @@ mod logs;
 mod loki;
 mod remote_write;
 
-pub mod body;
+pub mod acknowledge;
+mod body;
 mod times;
 
 mod failure;

@@ -4,9 +4,9 @@ use axum::Router;
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
 use axum::routing::post;
+use http::StatusCode;
 use http::header::{CONTENT_ENCODING, CONTENT_TYPE};
 use http::request::Parts;
-use http::{HeaderMap, StatusCode};
 use oteld_ingest::decode::{RemoteWriteVersion, WrittenCounts};
 use oteld_store::model::Signal;
 
@@ -15,7 +15,6 @@ use super::failure::Failure;
 use super::http::{PROTOBUF, receive_export, refuse, retry_after, unsupported};
 use super::metrics::Protocol;
 use super::{Export, ReceiveState};
-use crate::write::request::IngestOutcome;
 
 /// Sent by vmagent and vmalert while they compress with zstd.
 const VICTORIA_METRICS_VERSION: &str = "x-victoriametrics-remote-write-version";
@@ -43,7 +42,11 @@ async fn handle(state: &ReceiveState, request: Request) -> Response {
         Err(failure) => Err(failure),
     };
     let (written, response) = match outcome {
-        Ok(ingested) => (ingested.written, success(&ingested, &parts.headers)),
+        Ok(ingested) => {
+            // After a 400, vmagent resends the request and gives up zstd.
+            let tolerates_error = !parts.headers.contains_key(VICTORIA_METRICS_VERSION);
+            (ingested.written, state.acknowledge(ingested, &parts, tolerates_error))
+        }
         Err(failure) => {
             refuse(state, count, &failure, &parts, &mut body).await;
             (None, (status_of(&failure), retry_after(&failure), failure.message).into_response())
@@ -66,17 +69,6 @@ fn status_of(failure: &Failure) -> StatusCode {
         StatusCode::PAYLOAD_TOO_LARGE => StatusCode::BAD_REQUEST,
         StatusCode::REQUEST_TIMEOUT => StatusCode::SERVICE_UNAVAILABLE,
         other => other,
-    }
-}
-
-/// Builds the response to an acknowledged write. Like Prometheus, returns 400 if some samples were rejected:
-/// clients log that and do not retry. The exception is vmagent, which would resend the request and give up zstd.
-fn success(ingested: &IngestOutcome, headers: &HeaderMap) -> Response {
-    match &ingested.rejection {
-        Some(rejection) if rejection.rejected > 0 && !headers.contains_key(VICTORIA_METRICS_VERSION) => {
-            (StatusCode::BAD_REQUEST, rejection.message.clone()).into_response()
-        }
-        Some(_) | None => StatusCode::NO_CONTENT.into_response(),
     }
 }
 
