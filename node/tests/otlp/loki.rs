@@ -53,3 +53,11 @@ async fn a_sender_with_a_user_agent_is_told_of_rejected_entries() {
     assert_eq!(server.only().rows.len(), 1);
     assert_eq!(push(&server, &headers, br#"{"streams":[{"values":[["1","x"]]}]}"#).await, 204);
 }
+
+#[tokio::test]
+async fn deflate_needs_no_zlib_header() {
+    let (server, member) = (Server::start().await, gzip(ONE_VALID_ENTRY));
+    let raw = &member[10..member.len() - 8];
+    assert_eq!(push(&server, &[JSON, ("content-encoding", "deflate")], raw).await, 204);
+    assert_eq!(server.only().rows.len(), 1);
+}

@@ -20,7 +20,7 @@ pub(super) enum Encoding {
     Identity,
     Gzip,
     Zstd,
-    /// The zlib format, which HTTP calls `deflate`.
+    /// The zlib format, which HTTP calls `deflate`, or raw DEFLATE, which Loki expects under that name.
     Deflate,
     /// The Snappy block format, used by Prometheus remote write.
     Snappy,
@@ -126,6 +126,9 @@ pub(super) fn decompress<'a>(
             return Ok(Cow::Borrowed(body));
         }
         Encoding::Gzip => read_all(flate2::bufread::MultiGzDecoder::new(body), body.len(), ticket, "gzip")?,
+        Encoding::Deflate if !has_zlib_header(body) => {
+            read_all(flate2::bufread::DeflateDecoder::new(body), body.len(), ticket, "deflate")?
+        }
         Encoding::Deflate => {
             read_all(flate2::bufread::ZlibDecoder::new(body), body.len(), ticket, "deflate")?
         }
@@ -140,6 +143,12 @@ pub(super) fn decompress<'a>(
         }
     };
     Ok(Cow::Owned(message))
+}
+
+/// Checks the compression method and the check bits (RFC 1950, section 2.2).
+fn has_zlib_header(body: &[u8]) -> bool {
+    body.first_chunk::<2>()
+        .is_some_and(|header| header[0] & 0x0f == 8 && u16::from_be_bytes(*header).is_multiple_of(31))
 }
 
 /// Decompresses in one pass, and starts again with a larger buffer if the message does not fit. A streaming decoder
