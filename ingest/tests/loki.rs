@@ -65,6 +65,8 @@ fn the_json_of_real_clients_is_accepted() {
             r#"{"stream":{"a":true,"b":null,"c":""},"values":[["NaN",""]]}"#,
             "a=true service.name=unknown_service|1000||",
         ),
+        (r#"{"values":[["5","x",[]]]}"#, "service.name=unknown_service|5|x|"),
+        (r#"{"values":[["5","x",[7]]]}"#, "service.name=unknown_service|5|x|metadata=[7]"),
         (r#"{"values":[["5e3","\ud83d."]]}"#, "service.name=unknown_service|5000|\u{fffd}.|"),
         (
             r#"{"labels":"{job=\"j\"}","entries":[{"ts":"1970-01-01T01:00:01.5+01:00","line":"x"}]}"#,

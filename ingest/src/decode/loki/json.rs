@@ -85,6 +85,11 @@ fn entry<'m>(decoder: &mut Decoder<'_>, lexer: &mut Lexer<'m>) -> Result<Option<
         ("ts" | "timestamp", _) => text(lexer).map(|text| time_unix_nano = timestamp(&text).unwrap_or(0)),
         ("line", _) => text(lexer).map(|text| line = Some(text)),
         ("structuredMetadata", Some(b'{')) => pairs(decoder, lexer, &mut metadata),
+        ("structuredMetadata", _) => match text(lexer)? {
+            // PHP and Lua encode an empty map as an array.
+            value if value == "[]" => Ok(()),
+            value => decoder.push(&mut metadata, ("metadata".into(), value)),
+        },
         _ => skip(lexer),
     };
     match lexer.peek() {
