@@ -39,7 +39,7 @@ const LINE_LEVELS: [&str; 8] = [UNKNOWN, "trace", "debug", "info", "warn", "erro
 
 /// Detects the level of lines without a severity number when a segment is written, so that Grafana's volume by level
 /// does not read the lines. Increment the version with any change to the detection rules or to the parsers they use.
-pub const LEVEL_CLASSIFIER: RecordClassifier = RecordClassifier { version: 2, classify };
+pub const LEVEL_CLASSIFIER: RecordClassifier = RecordClassifier { version: 3, classify };
 
 fn classify(line: LogLine<'_>) -> u8 {
     if of_severity_number(line.severity_number).is_some() {

@@ -5,8 +5,6 @@
 
 use std::borrow::Cow;
 
-use super::logfmt::code_point;
-
 /// Maximum nesting depth of objects, which bounds the recursion of callers.
 const DEPTH_MAX: usize = 128;
 
@@ -164,8 +162,8 @@ pub(in super::super) fn text(value: &str) -> Cow<'_, str> {
     }
 }
 
-/// An unknown escape, as in `C:\data`, keeps its backslash.
-fn unescape(mut text: &str) -> String {
+/// Resolves the escapes of a JSON or logfmt string. An unknown escape, as in `C:\data`, keeps its backslash.
+pub(super) fn unescape(mut text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     while let Some((plain, rest)) = text.split_once('\\') {
         let (character, len) = match rest.bytes().next() {
@@ -175,10 +173,7 @@ fn unescape(mut text: &str) -> String {
             Some(b'n') => ('\n', 1),
             Some(b'r') => ('\r', 1),
             Some(b't') => ('\t', 1),
-            Some(b'u') => match code_point(&rest[1..]) {
-                (_, 0) => ('\\', 0),
-                (character, len) => (character, len + 1),
-            },
+            Some(b'u') => code_point(&rest[1..]).map_or(('\\', 0), |(character, len)| (character, len + 1)),
             _ => ('\\', 0),
         };
         out.push_str(plain);
@@ -186,4 +181,17 @@ fn unescape(mut text: &str) -> String {
         text = &rest[len..];
     }
     out + text
+}
+
+/// Decodes the hex digits after `\u`, including surrogate pairs (RFC 8259, section 7). Returns the character
+/// and the number of bytes consumed.
+fn code_point(digits: &str) -> Option<(char, usize)> {
+    let unit = |text: &str| text.get(..4).and_then(|digits| u16::from_str_radix(digits, 16).ok());
+    let first = unit(digits)?;
+    let second = digits[4..].strip_prefix("\\u").and_then(unit);
+    let mut decoded = char::decode_utf16([first].into_iter().chain(second));
+    Some(match decoded.next() {
+        Some(Ok(c)) => (c, if c.len_utf16() == 2 { 10 } else { 4 }),
+        _ => (char::REPLACEMENT_CHARACTER, 4),
+    })
 }

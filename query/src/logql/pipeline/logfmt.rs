@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 
 use super::LabelSink;
+use super::json_scanner::unescape;
 
 /// Extracts `fields`, given as (label, key), or all keys if `fields` is empty. If a listed key repeats, its
 /// last value wins. Malformed pairs are skipped, or end the line with an error if `strict`. Keys without a value are
@@ -55,19 +56,15 @@ pub(in super::super) fn find<'a>(line: &'a str, names: &[&str]) -> Option<Cow<'a
 
 /// Consumes one `key=value` pair from `rest`. Consumes at least one character, even on error.
 fn pair<'a>(rest: &mut &'a str) -> Result<(&'a str, Cow<'a, str>), &'static str> {
-    let end = token_len(rest, b'=');
-    let (key, after) = rest.split_at(end);
-    if key.is_empty() {
-        *rest = &rest[1..];
-        return Err("logfmt value has no key");
-    }
-    let Some(value) = after.strip_prefix('=') else {
-        *rest = after;
-        return if key.contains('"') {
-            Err("logfmt key contains a quote")
-        } else {
-            Ok((key, Cow::Borrowed("")))
-        };
+    let (key, after) = rest.split_at(token_len(rest, b'='));
+    let value = match after.as_bytes().first() {
+        Some(b'"') => return Err(skip_word(rest, "logfmt key contains a quote")),
+        _ if key.is_empty() => return Err(skip_word(rest, "logfmt value has no key")),
+        Some(b'=') => &after[1..],
+        _ => {
+            *rest = after;
+            return Ok((key, Cow::Borrowed("")));
+        }
     };
     if let Some(quoted) = value.strip_prefix('"') {
         return match unquote(quoted) {
@@ -83,16 +80,26 @@ fn pair<'a>(rest: &mut &'a str) -> Result<(&'a str, Cow<'a, str>), &'static str>
     }
     let end = token_len(value, b' ');
     *rest = &value[end..];
+    if rest.starts_with('"') {
+        return Err(skip_word(rest, "unquoted logfmt value contains a quote"));
+    }
     Ok((key, Cow::Borrowed(&value[..end])))
 }
 
-/// Returns the length of `text` up to the first whitespace or `delimiter`.
+/// Consumes the rest of a malformed pair, and returns `reason`.
+fn skip_word(rest: &mut &str, reason: &'static str) -> &'static str {
+    *rest = rest.trim_start_matches(|c: char| !c.is_whitespace());
+    reason
+}
+
+/// Returns the length of `text` up to the first whitespace, quote or `delimiter`.
 #[inline]
 fn token_len(text: &str, delimiter: u8) -> usize {
-    let ascii = text.bytes().take_while(|byte| byte.is_ascii_graphic() && *byte != delimiter).count();
+    let ascii = text.bytes().take_while(|byte| matches!(byte, b'#'..=b'~') && *byte != delimiter).count();
     match text.as_bytes().get(ascii) {
         Some(byte) if *byte != delimiter && *byte != b' ' => {
-            let end = text[ascii..].find(|c: char| c == char::from(delimiter) || c.is_whitespace());
+            let end =
+                text[ascii..].find(|c: char| c == char::from(delimiter) || c == '"' || c.is_whitespace());
             end.map_or(text.len(), |end| ascii + end)
         }
         _ => ascii,
@@ -105,42 +112,11 @@ fn unquote(quoted: &str) -> Option<(Cow<'_, str>, &str)> {
     if let Some(after) = quoted[plain..].strip_prefix('"') {
         return Some((Cow::Borrowed(&quoted[..plain]), after));
     }
-    let mut text = String::new();
-    let mut chars = quoted.char_indices();
-    while let Some((at, c)) = chars.next() {
-        match c {
-            '"' => return Some((Cow::Owned(text), &quoted[at + 1..])),
-            '\\' => match chars.next()?.1 {
-                'n' => text.push('\n'),
-                't' => text.push('\t'),
-                'r' => text.push('\r'),
-                'b' => text.push('\x08'),
-                'f' => text.push('\x0c'),
-                'u' => {
-                    let (c, length) = code_point(chars.as_str());
-                    text.push(c);
-                    // The digits are ASCII: as many characters as bytes.
-                    chars.by_ref().take(length).for_each(drop);
-                }
-                other => text.push(other),
-            },
-            _ => text.push(c),
-        }
+    let mut end = plain;
+    while quoted.as_bytes()[end] == b'\\' {
+        end += 2 + memchr::memchr2(b'"', b'\\', quoted.as_bytes().get(end + 2..)?)?;
     }
-    None
-}
-
-/// Decodes the hex digits after `\u`, including surrogate pairs (RFC 8259, section 7). Returns the character
-/// and the number of bytes consumed.
-pub(super) fn code_point(digits: &str) -> (char, usize) {
-    let unit = |text: &str| text.get(..4).and_then(|digits| u16::from_str_radix(digits, 16).ok());
-    let Some(first) = unit(digits) else { return (char::REPLACEMENT_CHARACTER, 0) };
-    let second = digits[4..].strip_prefix("\\u").and_then(unit);
-    let mut decoded = char::decode_utf16([first].into_iter().chain(second));
-    match decoded.next() {
-        Some(Ok(c)) => (c, if c.len_utf16() == 2 { 10 } else { 4 }),
-        _ => (char::REPLACEMENT_CHARACTER, 4),
-    }
+    Some((unescape(&quoted[..end]).into(), &quoted[end + 1..]))
 }
 
 #[cfg(test)]
@@ -155,7 +131,7 @@ mod tests {
             (r#"k="C:\\temp\\new" x=1"#, r"C:\temp\new"),
             (r#"k="\t\u00e9\ud83d\ude00." x=1"#, "\té😀."),
             (r#"k="\ud83d!" x=1"#, "\u{fffd}!"),
-            (r#"k="é \/ \u12" x=1"#, "é / \u{fffd}12"),
+            (r#"k="é \/ \u12" x=1"#, r"é / \u12"),
             (r#"k="" k="later" x=1"#, "later"),
         ] {
             assert_eq!(find(line, &["k"]).as_deref(), Some(value), "{line}");

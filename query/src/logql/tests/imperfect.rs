@@ -29,6 +29,10 @@ fn parsers_keep_the_fields_before_an_error() {
         ("text", "json a", "__error__=JSONParserErr"),
         (r#"{"a":"x"}"#, "unpack", ""),
         (r#"{"a":"x","_entry":"e","a":"y","n":1}"#, "unpack", "a=x"),
+        (r#"{"url":"/p?a=b","msg":"user id=5"}"#, "logfmt", ""),
+        (r#""a"=1 =x=y b=x"y c=/p?q=1!"#, "logfmt", "c=/p?q=1!"),
+        (r#""a"=1 b=2"#, "logfmt --strict", "__error__=LogfmtParserErr"),
+        (r#"a="C:\dir\é" b="\"#, "logfmt", r"a=C:\dir\é"),
         (r#"a=1 b="open"#, "logfmt --strict", "__error__=LogfmtParserErr a=1"),
     ] {
         assert_eq!(show(&parsed(line, stages)), expected, "{line} | {stages}");
