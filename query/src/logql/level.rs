@@ -137,7 +137,7 @@ fn search_json(
 }
 
 /// Returns the level of the first level keyword in the line, ignoring case. Parts of longer names, such as
-/// `java.lang.Error` or `ERR-123`, do not count.
+/// `java.lang.Error` or `ERR-123`, and of paths and URLs do not count.
 fn of_words(line: &str) -> &'static str {
     const WORDS: [(&str, &str); 9] = [
         ("trace", "trace"),
@@ -153,7 +153,9 @@ fn of_words(line: &str) -> &'static str {
     let words = line.split(|c: char| !c.is_alphanumeric() && !matches!(c, '_' | '.' | '-'));
     let level = |word: &str| {
         let word = word.trim_matches(['.', '-']);
-        WORDS.iter().find(|(name, _)| word.eq_ignore_ascii_case(name)).map(|(_, level)| *level)
+        let (_, level) = WORDS.iter().find(|(name, _)| word.eq_ignore_ascii_case(name))?;
+        let before = &line[..word.as_ptr().addr() - line.as_ptr().addr()];
+        (!before.ends_with(['/', '?', '&'])).then_some(*level)
     };
     words.into_iter().find_map(level).unwrap_or(UNKNOWN)
 }
@@ -204,6 +206,9 @@ mod tests {
             (r#"{"msg":"ERROR: no trace"}"#, "error"),
             ("something is wrong: error.", "error"),
             ("java.lang.Error: x", "unknown"),
+            ("GET /error?debug=1&trace=0 200", "unknown"),
+            ("GET /api/info [WARNING/Worker-1]", "warn"),
+            ("severity=info level=error lvl=debug", "error"),
             ("ERR-123", "unknown"),
         ] {
             assert_eq!(detect(&record(0), &[], line), level, "{line}");

@@ -42,16 +42,19 @@ pub(in super::super) fn extract(
     }
 }
 
-/// Returns the first non-empty value in a logfmt line whose key is in `names`.
-pub(in super::super) fn find<'a>(line: &'a str, names: &[&str]) -> Option<Cow<'a, str>> {
-    let mut rest = line.trim_start();
-    while !rest.is_empty() {
-        match pair(&mut rest) {
-            Ok((key, value)) if !value.is_empty() && names.contains(&key) => return Some(value),
-            _ => rest = rest.trim_start(),
+/// Returns the first non-empty value of the earliest of `names` that has one.
+pub(in super::super) fn find<'a>(line: &'a str, mut names: &[&str]) -> Option<Cow<'a, str>> {
+    let (mut rest, mut best) = (line.trim_start(), None);
+    while !rest.is_empty() && !names.is_empty() {
+        if let Ok((key, value)) = pair(&mut rest)
+            && !value.is_empty()
+            && let Some(index) = names.iter().position(|name| *name == key)
+        {
+            (best, names) = (Some(value), &names[..index]);
         }
+        rest = rest.trim_start();
     }
-    None
+    best
 }
 
 /// Consumes one `key=value` pair from `rest`. Consumes at least one character, even on error.
