@@ -9,6 +9,9 @@ pub(super) const JSON_ERROR: &str = "JSONParserErr";
 
 const NOT_AN_OBJECT: &str = "the line is not a JSON object";
 
+/// The key of the original line in a packed line.
+const PACKED_ENTRY: &str = "_entry";
+
 /// One step of a path such as `a.b[0]["c d"]`.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Step {
@@ -21,7 +24,7 @@ pub(super) enum Step {
 pub(super) fn extract(line: &str, fields: &[(String, Vec<Step>)], labels: &mut impl LabelSink) {
     let mut scanner = Scanner::new(line);
     let result = if !fields.is_empty() {
-        select(scanner, fields, labels)
+        if line.is_empty() { Ok(()) } else { select(scanner, fields, labels) }
     } else if scanner.enter(b'{') {
         flatten(&mut scanner, &mut String::new(), labels)
     } else {
@@ -58,7 +61,8 @@ fn flatten(
     Ok(())
 }
 
-/// Extracts `fields`, and reads no further than the last of them. A field that follows an error counts as missing.
+/// Extracts `fields`, and reads no further than the last of them. A field that is invalid or follows a structural
+/// error counts as missing.
 fn select(
     mut scanner: Scanner<'_>,
     fields: &[(String, Vec<Step>)],
@@ -72,7 +76,7 @@ fn select(
                     *value = find(scanner, &path[1..]);
                 }
             }
-            if values.iter().all(Option::is_some) || scanner.value().is_err() {
+            if values.iter().all(Option::is_some) || scanner.skip().is_err() {
                 break;
             }
         }
@@ -93,12 +97,12 @@ fn find<'a>(mut scanner: Scanner<'a>, path: &[Step]) -> Option<&'a str> {
         match step {
             Step::Key(key) if scanner.enter(b'{') => {
                 while scanner.key().ok()?? != *key {
-                    scanner.value().ok()?;
+                    scanner.skip().ok()?;
                 }
             }
             Step::Index(index) if scanner.enter(b'[') => {
                 for position in 0..=*index {
-                    if !scanner.has_next(b']').ok()? || position < *index && scanner.value().is_err() {
+                    if !scanner.has_next(b']').ok()? || position < *index && scanner.skip().is_err() {
                         return None;
                     }
                 }
@@ -112,28 +116,39 @@ fn find<'a>(mut scanner: Scanner<'a>, path: &[Step]) -> Option<&'a str> {
 /// Extracts the labels from a line written by Promtail's `pack` stage, and returns the original line. An object without
 /// `_entry` is not a packed line, and yields nothing.
 pub(super) fn unpack(line: &str, labels: &mut impl LabelSink) -> Option<String> {
-    let entry =
-        packed_entry(line, |_, _| {}).inspect_err(|reason| labels.fail(JSON_ERROR, || (*reason).to_owned()));
-    entry.ok()??;
-    packed_entry(line, |key, value| labels.extract(key, &text(value)))
-        .ok()?
-        .map(|entry| text(entry).into_owned())
+    if line.is_empty() {
+        return None;
+    }
+    // The first pass extracts nothing, because `_entry` usually comes last.
+    let mut entry = None;
+    if let Err(reason) =
+        visit_strings(line, |key, value| entry = entry.or((key == PACKED_ENTRY).then_some(value)))
+    {
+        labels.fail(JSON_ERROR, || reason.to_owned());
+        return None;
+    }
+    let entry = text(entry?).into_owned();
+    let extract = |key: &str, value| {
+        if key != PACKED_ENTRY {
+            labels.extract(key, &text(value));
+        }
+    };
+    visit_strings(line, extract).ok().map(|()| entry)
 }
 
-/// Returns the source of `_entry`, and visits the other strings. `pack` writes no other types.
-fn packed_entry(line: &str, mut visit: impl FnMut(&str, &str)) -> json_scanner::Result<Option<&str>> {
-    let (mut scanner, mut entry) = (Scanner::new(line), None);
+/// Visits the key and source of each string in an object. `pack` writes no other types.
+fn visit_strings<'a>(line: &'a str, mut visit: impl FnMut(&str, &'a str)) -> json_scanner::Result<()> {
+    let mut scanner = Scanner::new(line);
     if !scanner.enter(b'{') {
         return Err(NOT_AN_OBJECT);
     }
     while let Some(key) = scanner.key()? {
-        match scanner.value()? {
-            value if !value.starts_with('"') => {}
-            value if key == "_entry" => entry = entry.or(Some(value)),
-            value => visit(&key, value),
+        let value = scanner.value()?;
+        if value.starts_with('"') {
+            visit(&key, value);
         }
     }
-    Ok(entry)
+    Ok(())
 }
 
 /// Parses a JSON path made of dot-separated keys, `[0]` and `["any key"]`.

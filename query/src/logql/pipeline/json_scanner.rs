@@ -77,7 +77,7 @@ impl<'a> Scanner<'a> {
         let (first, start) = (self.peek().ok_or(TRUNCATED)?, self.position);
         match first {
             b'"' => _ = self.skip_string()?,
-            b'[' => self.skip_array()?,
+            b'[' => self.skip_brackets(b'[', b']')?,
             b'{' => {
                 self.enter(b'{');
                 while self.key()?.is_some() {
@@ -85,19 +85,32 @@ impl<'a> Scanner<'a> {
                 }
             }
             _ => {
-                let rest = &self.line.as_bytes()[start..];
-                // A number at the end of the line may have lost digits.
-                let len = rest
-                    .iter()
-                    .position(|byte| matches!(byte, b',' | b'}' | b']' | ..=b' '))
-                    .ok_or(TRUNCATED)?;
-                if !matches!(&rest[..len], [b'-' | b'0'..=b'9', ..] | b"true" | b"false" | b"null") {
+                if !matches!(self.literal()?, [b'-' | b'0'..=b'9', ..] | b"true" | b"false" | b"null") {
                     return Err("expected a JSON value");
                 }
-                self.position += len;
             }
         }
         Ok(&self.line[start..self.position])
+    }
+
+    /// Consumes a value without validating it, so that words such as `NaN` do not hide the following fields.
+    pub(super) fn skip(&mut self) -> Result<()> {
+        match self.peek().ok_or(TRUNCATED)? {
+            b'"' => self.skip_string().map(drop),
+            b'[' => self.skip_brackets(b'[', b']'),
+            b'{' => self.skip_brackets(b'{', b'}'),
+            _ => self.literal().map(drop),
+        }
+    }
+
+    /// Consumes an unquoted value. At the end of the line, it may have lost digits, and is an error.
+    #[inline]
+    fn literal(&mut self) -> Result<&'a [u8]> {
+        let rest = &self.line.as_bytes()[self.position..];
+        let len =
+            rest.iter().position(|byte| matches!(byte, b',' | b'}' | b']' | ..=b' ')).ok_or(TRUNCATED)?;
+        self.position += len;
+        Ok(&rest[..len])
     }
 
     #[inline]
@@ -134,7 +147,7 @@ impl<'a> Scanner<'a> {
     }
 
     /// Finds the matching bracket without validating the elements.
-    fn skip_array(&mut self) -> Result<()> {
+    fn skip_brackets(&mut self, open: u8, close: u8) -> Result<()> {
         let mut depth = 0_usize;
         loop {
             let byte = self.peek().ok_or(TRUNCATED)?;
@@ -143,7 +156,7 @@ impl<'a> Scanner<'a> {
                 continue;
             }
             self.position += 1;
-            depth = depth + usize::from(byte == b'[') - usize::from(byte == b']');
+            depth = depth + usize::from(byte == open) - usize::from(byte == close);
             if depth == 0 {
                 return Ok(());
             }

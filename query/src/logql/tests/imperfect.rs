@@ -33,6 +33,8 @@ fn parsers_keep_the_fields_before_an_error() {
         (r#""a"=1 =x=y b=x"y c=/p?q=1!"#, "logfmt", "c=/p?q=1!"),
         (r#""a"=1 b=2"#, "logfmt --strict", "__error__=LogfmtParserErr"),
         (r#"a="C:\dir\é" b="\"#, "logfmt", r"a=C:\dir\é"),
+        (r#"{"a":NaN,"x":{"y":None,"z":"}"},"b":{"n":True,"c":2}}"#, r#"json a, c="b.c""#, "a= c=2"),
+        ("", "json a | unpack", ""),
         (r#"a=1 b="open"#, "logfmt --strict", "__error__=LogfmtParserErr a=1"),
     ] {
         assert_eq!(show(&parsed(line, stages)), expected, "{line} | {stages}");
