@@ -69,7 +69,6 @@ pub fn group_streams(entries: Vec<Entry>, categorized: bool) -> Vec<LogStream> {
         if !categorized {
             let more = entry.metadata.iter().chain(&entry.parsed);
             labels.extend(more.map(|(name, value)| (name.clone(), value.clone())));
-            labels.retain(|_, value| !value.is_empty());
         }
         streams.entry(labels).or_default().push(entry);
     }

@@ -39,9 +39,9 @@ impl Parser {
             Parser::Pattern(pattern) => pattern.extract(line, labels),
             Parser::Regexp(regex) => {
                 for (name, found) in regex.capture_names().zip(regex.captures(line)?.iter()) {
-                    name.zip(found)
-                        .into_iter()
-                        .for_each(|(name, found)| labels.extract(name, found.as_str()));
+                    if let Some(name) = name {
+                        labels.extract(name, found.map_or("", |found| found.as_str()));
+                    }
                 }
             }
         }

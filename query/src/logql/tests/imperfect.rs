@@ -135,3 +135,9 @@ fn all_pushed_labels_are_stream_labels_and_supply_the_level() {
     assert_eq!(show(&entry.stream), "a_b=1 key_1st=x level=WARNING service_name=s");
     assert_eq!(show(&entry.metadata), "detected_level=warn level_extracted=info");
 }
+
+#[test]
+fn log_queries_return_empty_parsed_labels() {
+    let text = r#"{service_name="s"} | logfmt --keep-empty | regexp `(?P<b>x)?` | keep a, b"#;
+    assert_eq!(show(&group_streams(entries(&[row("s", 1, "a", &[])], text), false)[0].labels), "a= b=");
+}
