@@ -126,8 +126,10 @@ fn compile(stage: &Stage) -> Result<CompiledStage, QueryError> {
             fields: fields.clone(),
         }),
         Stage::Unpack => CompiledStage::Parser(Parser::Unpack),
-        // ANSI colours: ECMA-48, "Select Graphic Rendition".
-        Stage::Decolorize => CompiledStage::Parser(Parser::Decolorize(matcher::regex("\\x1b\\[[0-9;]*m")?)),
+        // Colours, cursor movements and erasures: ECMA-48, section 5.4, "Control sequences".
+        Stage::Decolorize => {
+            CompiledStage::Parser(Parser::Decolorize(matcher::regex(r"\x1b\[[0-?]*[ -/]*[@-~]")?))
+        }
         Stage::Pattern(text) => CompiledStage::Parser(Parser::Pattern(Pattern::new(text)?)),
         Stage::Regexp(text) => {
             let regex = matcher::regex(text)?;

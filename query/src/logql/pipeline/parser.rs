@@ -16,7 +16,7 @@ pub(super) enum Parser {
         fields: Vec<(String, String)>,
     },
     Unpack,
-    /// Strips the ANSI colour codes that the regular expression matches.
+    /// Strips the ANSI control sequences that the regular expression matches.
     Decolorize(Regex),
     Pattern(Pattern),
     Regexp(Regex),

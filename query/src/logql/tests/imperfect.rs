@@ -35,6 +35,7 @@ fn parsers_keep_the_fields_before_an_error() {
         (r#"a="C:\dir\é" b="\"#, "logfmt", r"a=C:\dir\é"),
         (r#"{"a":NaN,"x":{"y":None,"z":"}"},"b":{"n":True,"c":2}}"#, r#"json a, c="b.c""#, "a= c=2"),
         ("", "json a | unpack", ""),
+        ("\x1b[2K\x1b[?25la=\x1b[1;31m1\x1b[m\x1b[K", "decolorize | logfmt", "a=1"),
         (r#"a=1 b="open"#, "logfmt --strict", "__error__=LogfmtParserErr a=1"),
     ] {
         assert_eq!(show(&parsed(line, stages)), expected, "{line} | {stages}");
