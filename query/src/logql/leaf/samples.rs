@@ -172,7 +172,8 @@ enum FatalErrors {
     /// No error is fatal: the query groups by `__error__`, so errors appear in the result, or only
     /// parsers whose output is unused can fail.
     None,
-    /// Parser errors are ignored because the query uses no parsed labels. Other errors are fatal.
+    /// Parser errors are ignored because the query uses no parsed labels, or selects the errors to accept.
+    /// Other errors are fatal.
     AllExceptParsers,
     All,
 }
@@ -184,6 +185,9 @@ impl FatalErrors {
             return FatalErrors::None;
         }
         let stages = &range.query.stages;
+        if referenced_labels(stages, range.unwrap.as_ref()).is_some_and(|names| names.contains(ERROR)) {
+            return FatalErrors::AllExceptParsers;
+        }
         let parser = stages.iter().position(Stage::is_parser).unwrap_or(stages.len());
         let is_read =
             referenced_labels(&stages[parser..], range.unwrap.as_ref()).is_none_or(|names| !names.is_empty());

@@ -70,6 +70,7 @@ fn a_truncated_line_fails_a_metric_query_only_if_a_label_in_use_is_missing() {
     for (text, value) in [
         ("sum by (a) (count_over_time(S [1m]))", 2.0),
         ("sum by (a) (sum_over_time(S | unwrap n [1m]))", 7.0),
+        ("sum by (a) (sum_over_time(S | __error__!=`` | unwrap n [1m]))", 5.0),
         ("sum by (a) (count_over_time(S | __error__=`` [1m]))", 1.0),
     ] {
         assert_eq!(vector(&rows, &query(text), 9), [("a=x".to_owned(), value)], "{text}");
