@@ -127,7 +127,7 @@ pub fn plan(text: &str, parameters: QueryParameters, limits: &Limits) -> Result<
             let is_intermediate = !matches!(node, Node::Range(_));
             for range in &ranges {
                 Pipeline::new(&range.query.stages)?;
-                range.unwrap.as_ref().map(CompiledUnwrap::new).transpose()?;
+                CompiledUnwrap::of_range(range)?;
             }
             Ok(Plan::Metric {
                 node,
@@ -215,7 +215,11 @@ fn lower(expression: MetricExpr, ranges: &mut Vec<RangeAggregation>) -> Node {
             Node::Range(ranges.len() - 1)
         }
         MetricExpr::Aggregate { op, parameter, grouping, of } => match (*of, grouping.unwrap_or_default()) {
-            (MetricExpr::Range(range), grouping) if absorbs(&range, op) => {
+            (MetricExpr::Range(range), mut grouping) if absorbs(&range, op) => {
+                // In Loki, `sum` is the only outer aggregation that can group by the unwrapped label.
+                if let Some(unwrap) = range.unwrap.as_ref().filter(|_| op != VectorOp::Sum) {
+                    grouping.labels.retain(|label| *label != unwrap.label);
+                }
                 lower(MetricExpr::Range(RangeAggregation { grouping: Some(grouping), ..range }), ranges)
             }
             (of, grouping) => Node::Aggregate { op, parameter, grouping, of: Box::new(lower(of, ranges)) },

@@ -28,7 +28,7 @@ pub(super) fn samples(
     let (budget, profile) = (context.budget, context.budget.profile());
     let selector = StreamSelector::new(&range.query.selector, budget)?;
     let pipeline = Pipeline::of_range(range)?;
-    let unwrap = range.unwrap.as_ref().map(CompiledUnwrap::new).transpose()?;
+    let unwrap = CompiledUnwrap::of_range(range)?;
     let sampler = Sampler::new(range, &pipeline, unwrap.as_ref());
     let (mut groups, mut windows) = (Groups::new(budget), Windows::new(context, range, request));
     let scope = scope(context, request.steps.covered(range.range_nanos, range.offset_nanos));

@@ -271,6 +271,9 @@ impl<'a> Frame<'a, '_> {
             self.fail(UNWRAP_ERROR, &samples.iter().map(Option::is_none).collect::<Vec<_>>())?;
         }
         unwrap.filters.iter().try_for_each(|filter| self.filter_labels(filter))?;
+        if unwrap.keeps_label {
+            return Ok(());
+        }
         let unparsed = match has_failures {
             true => {
                 self.take_label(&unwrap.label)?.null_if(|value| convert(value, unwrap.conversion).is_some())

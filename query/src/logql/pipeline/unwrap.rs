@@ -1,6 +1,6 @@
 //! The `unwrap` stage: a label's value becomes the sample.
 
-use super::super::ast::{Conversion, Unwrap};
+use super::super::ast::{Conversion, RangeAggregation};
 use super::filter::{CompiledFilter, convert};
 use super::{LabelSink, RowLabels};
 use crate::QueryError;
@@ -12,12 +12,22 @@ pub(in super::super) struct CompiledUnwrap {
     pub(super) label: String,
     pub(super) conversion: Conversion,
     pub(super) filters: Vec<CompiledFilter>,
+    /// Whether the aggregation groups by the unwrapped label, which is otherwise removed.
+    pub(super) keeps_label: bool,
 }
 
 impl CompiledUnwrap {
-    pub(in super::super) fn new(unwrap: &Unwrap) -> Result<Self, QueryError> {
+    pub(in super::super) fn of_range(range: &RangeAggregation) -> Result<Option<Self>, QueryError> {
+        let Some(unwrap) = &range.unwrap else { return Ok(None) };
+        let keeps_label =
+            range.grouping.as_ref().is_some_and(|by| !by.without && by.labels.contains(&unwrap.label));
         let filters = unwrap.filters.iter().map(CompiledFilter::new).collect::<Result<_, _>>()?;
-        Ok(CompiledUnwrap { label: unwrap.label.clone(), conversion: unwrap.conversion, filters })
+        Ok(Some(CompiledUnwrap {
+            label: unwrap.label.clone(),
+            conversion: unwrap.conversion,
+            filters,
+            keeps_label,
+        }))
     }
 
     /// Yields the names of the labels that the stage and its filters read.
@@ -25,7 +35,7 @@ impl CompiledUnwrap {
         self.filters.iter().flat_map(CompiledFilter::labels).chain([self.label.as_str()])
     }
 
-    /// Parses the unwrapped label as the row's sample and removes the label. Returns `None` if the label is
+    /// Parses the unwrapped label as the row's sample. Returns `None` if the label is
     /// missing or a subsequent filter drops the row.
     pub(in super::super) fn sample(&self, labels: &mut RowLabels) -> Option<f64> {
         let text = labels.get(&self.label).filter(|text| !text.is_empty())?.to_owned();
@@ -35,7 +45,7 @@ impl CompiledUnwrap {
         }
         // The filters may read the unwrapped label.
         let passes = self.filters.iter().all(|filter| filter.matches(labels));
-        if value.is_some() {
+        if value.is_some() && !self.keeps_label {
             labels.remove(&self.label);
         }
         passes.then(|| value.unwrap_or(0.0))

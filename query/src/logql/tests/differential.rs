@@ -129,7 +129,7 @@ fn interpret_with<'a>(
 /// Returns the value of each series at each step, or `None` if a row in a window has a fatal error.
 fn model(rows: &[LogRow], range: &RangeAggregation, steps: Steps) -> Option<BTreeMap<(Labels, u64), f64>> {
     let (grouping, mut windows) = (range.grouping.as_ref().unwrap(), BTreeMap::<_, Vec<(u64, f64)>>::new());
-    let unwrap = range.unwrap.as_ref().map(|unwrap| CompiledUnwrap::new(unwrap).unwrap());
+    let unwrap = CompiledUnwrap::of_range(range).unwrap();
     let outputs = interpret_with(rows, &range.query.selector, &Pipeline::of_range(range).unwrap());
     for (time, _, PipelineOutput { line, mut labels }) in outputs {
         let Some(value) =

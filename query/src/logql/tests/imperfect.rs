@@ -143,3 +143,15 @@ fn log_queries_return_empty_parsed_labels() {
     let text = r#"{service_name="s"} | logfmt --keep-empty | regexp `(?P<b>x)?` | keep a, b"#;
     assert_eq!(show(&group_streams(entries(&[row("s", 1, "a", &[])], text), false)[0].labels), "a= b=");
 }
+
+#[test]
+fn a_grouping_may_keep_the_unwrapped_label() {
+    for (text, labels) in [
+        ("max_over_time(R) by (n)", "n=2"),
+        ("sum by (n) (sum_over_time(R))", "n=2"),
+        ("max by (n) (max_over_time(R))", ""),
+    ] {
+        let text = text.replace('R', r#"{service_name="s"} | logfmt | unwrap n [1m]"#);
+        assert_eq!(vector(&[row("s", 1, "n=2", &[])], &text, 9), [(labels.to_owned(), 2.0)], "{text}");
+    }
+}
