@@ -69,6 +69,8 @@ fn result(op: BinaryOp, returns_bool: bool, left: f64, right: f64, kept: f64) ->
         BinaryOp::Add => left + right,
         BinaryOp::Sub => left - right,
         BinaryOp::Mul => left * right,
+        // Unlike in PromQL, so a ratio with an empty denominator exceeds no threshold.
+        BinaryOp::Div if right == 0.0 => f64::NAN,
         BinaryOp::Div => left / right,
         BinaryOp::Mod => left % right,
         BinaryOp::Pow => left.powf(right),

@@ -260,3 +260,8 @@ fn the_series_limit_applies_to_the_result_of_an_aggregation() {
     assert!(matches!(top(3), Ok(QueryResult::Matrix(series)) if series.len() == 3));
     assert_eq!(top(4).unwrap_err().kind, QueryErrorKind::Limit);
 }
+
+#[test]
+fn division_by_zero_gives_nan() {
+    assert!(vector(&[], "vector(1) / vector(0)", 9)[0].1.is_nan());
+}
