@@ -2,20 +2,20 @@
 
 use crate::QueryError;
 
-/// Duration units and their lengths in seconds: those of Go's `time.ParseDuration` plus Prometheus'
+/// Duration units and their lengths in nanoseconds: those of Go's `time.ParseDuration` plus Prometheus'
 /// additions.
 const UNITS: [(&str, f64); 11] = [
-    ("ns", 1e-9),
-    ("us", 1e-6),
-    ("µs", 1e-6),
-    ("μs", 1e-6),
-    ("ms", 1e-3),
-    ("s", 1.0),
-    ("m", 60.0),
-    ("h", 3600.0),
-    ("d", 86_400.0),
-    ("w", 7.0 * 86_400.0),
-    ("y", 365.0 * 86_400.0),
+    ("ns", 1.0),
+    ("us", 1e3),
+    ("µs", 1e3),
+    ("μs", 1e3),
+    ("ms", 1e6),
+    ("s", 1e9),
+    ("m", 60e9),
+    ("h", 3600e9),
+    ("d", 86_400e9),
+    ("w", 7.0 * 86_400e9),
+    ("y", 365.0 * 86_400e9),
 ];
 
 /// Parses a Go-style duration into seconds: an optional sign, then numbers with units in any order, or a bare `0`.
@@ -28,13 +28,14 @@ pub fn duration_seconds(text: &str) -> Option<f64> {
         return Some(0.0);
     }
     let is_numeric = |c: char| c.is_ascii_digit() || c == '.';
-    let mut seconds = 0.0;
+    let mut nanos = 0.0_f64;
     loop {
         let (number, tail) = rest.split_at(rest.find(|c| !is_numeric(c))?);
         let (unit, tail) = tail.split_at(tail.find(is_numeric).unwrap_or(tail.len()));
-        seconds += number.parse::<f64>().ok()? * UNITS.iter().find(|(name, _)| *name == unit)?.1;
+        nanos += number.parse::<f64>().ok()? * UNITS.iter().find(|(name, _)| *name == unit)?.1;
         if tail.is_empty() {
-            return Some(sign * seconds);
+            // Whole nanoseconds make equal durations compare equal, whatever their units.
+            return Some(sign * nanos.round() / 1e9);
         }
         rest = tail;
     }
@@ -100,6 +101,16 @@ mod tests {
         }
         assert_eq!(duration_nanos("5m"), Some(300_000_000_000));
         assert_eq!(duration_nanos("99999999999w"), None);
+    }
+
+    #[test]
+    fn the_unit_does_not_affect_the_value() {
+        for ms in 0..10_000 {
+            let seconds = f64::from(ms) / 1000.0;
+            for text in [format!("{ms}ms"), format!("{ms}000us"), format!("{seconds}s")] {
+                assert_eq!(duration_seconds(&text), Some(seconds), "{text}");
+            }
+        }
     }
 
     #[test]
