@@ -1,11 +1,11 @@
 //! Parses byte sizes in LogQL queries and log lines.
 
-/// Parses a size such as `5KB`, `1.5MiB` or `42B` into bytes. Units are powers of 1000, or of 1024 with an
+/// Parses a size such as `5KB`, `1.5MiB` or `1,024B` into whole bytes. Units are powers of 1000, or of 1024 with an
 /// `i`. The default unit is bytes.
 pub(super) fn bytes(text: &str) -> Option<f64> {
     let text = text.trim();
-    let digits = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
-    let number: f64 = text[..digits].parse().ok()?;
+    let digits = text.find(|c: char| !c.is_ascii_digit() && c != '.' && c != ',').unwrap_or(text.len());
+    let number: f64 = text[..digits].parse().or_else(|_| text[..digits].replace(',', "").parse()).ok()?;
     let unit = text[digits..].trim_start().to_ascii_lowercase();
     let scale = match unit.as_str() {
         "" | "b" => 1.0,
@@ -23,7 +23,7 @@ pub(super) fn bytes(text: &str) -> Option<f64> {
         "ei" | "eib" => 1024f64.powi(6),
         _ => return None,
     };
-    Some(number * scale)
+    Some((number * scale).trunc())
 }
 
 #[cfg(test)]
@@ -32,8 +32,15 @@ mod tests {
 
     #[test]
     fn sizes_support_decimal_and_binary_units() {
-        for (text, size) in [("5KB", 5e3), ("1.5MiB", 1_572_864.0), ("42B", 42.0), ("7", 7.0), ("2 kb", 2e3)]
-        {
+        for (text, size) in [
+            ("5KB", 5e3),
+            ("1.5MiB", 1_572_864.0),
+            ("42B", 42.0),
+            ("1,024", 1024.0),
+            ("1.1KiB", 1126.0),
+            ("7", 7.0),
+            ("2 kb", 2e3),
+        ] {
             assert_eq!(bytes(text), Some(size), "{text}");
         }
         for text in ["", "KB", "5m5", "-1KB"] {
