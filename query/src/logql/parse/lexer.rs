@@ -115,10 +115,14 @@ pub(super) fn error_prefix(text: &str, at: usize) -> String {
 fn skip(input: &mut &str) {
     loop {
         *input = input.trim_start();
-        if !input.starts_with('#') {
+        if input.starts_with('#') || input.starts_with("//") {
+            *input = input.split_once('\n').map_or("", |(_, rest)| rest);
+        } else if let Some((_, rest)) = input.strip_prefix("/*").and_then(|comment| comment.split_once("*/"))
+        {
+            *input = rest;
+        } else {
             return;
         }
-        *input = input.split_once('\n').map_or("", |(_, rest)| rest);
     }
 }
 
@@ -279,6 +283,11 @@ mod tests {
         assert_eq!(one("1e-3"), TokenKind::Quantity(Quantity::Number(0.001)));
         assert_eq!(one(".5"), TokenKind::Quantity(Quantity::Number(0.5)));
         assert!(tokens("5parsecs").is_err());
+    }
+
+    #[test]
+    fn comments_have_three_forms() {
+        assert_eq!(kinds("1 # a\n/ // b\n/*/ c\n*/ 2"), kinds("1 / 2"));
     }
 
     #[test]
