@@ -125,10 +125,7 @@ pub fn plan(text: &str, parameters: QueryParameters, limits: &Limits) -> Result<
             let mut ranges = Vec::new();
             let node = lower(expression, &mut ranges);
             let is_intermediate = !matches!(node, Node::Range(_));
-            for range in &ranges {
-                Pipeline::new(&range.query.stages)?;
-                CompiledUnwrap::of_range(range)?;
-            }
+            ranges.iter().try_for_each(validate_range)?;
             Ok(Plan::Metric {
                 node,
                 request: SamplesRequest { ranges, steps, accepts_packed: true, is_intermediate },
@@ -136,6 +133,23 @@ pub fn plan(text: &str, parameters: QueryParameters, limits: &Limits) -> Result<
             })
         }
     }
+}
+
+/// Finds the errors that the parser leaves to compilation, such as invalid patterns.
+pub(super) fn validate(query: Query) -> Result<(), QueryError> {
+    match query {
+        Query::Logs(query) => Pipeline::new(&query.stages).map(drop),
+        Query::Metric(expression) => {
+            let mut ranges = Vec::new();
+            lower(expression, &mut ranges);
+            ranges.iter().try_for_each(validate_range)
+        }
+    }
+}
+
+fn validate_range(range: &RangeAggregation) -> Result<(), QueryError> {
+    Pipeline::new(&range.query.stages)?;
+    CompiledUnwrap::of_range(range).map(drop)
 }
 
 fn check_range(start: u64, end: u64) -> Result<(), QueryError> {

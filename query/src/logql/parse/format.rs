@@ -1,5 +1,6 @@
 //! Formats a query. Only the space between tokens changes, so the meaning cannot.
 
+use super::super::plan::validate;
 use super::lexer::{self, Token, TokenKind};
 use super::log::BARE_STAGES;
 use crate::QueryError;
@@ -17,9 +18,9 @@ type Word<'a> = (&'a str, bool);
 /// Returns `text` with uniform spacing and without comments. A long query gets one line per stage.
 ///
 /// # Errors
-/// Same as [`parse`](super::parse).
+/// If the query is invalid, or longer than `length_max` bytes.
 pub fn format_query(text: &str, length_max: usize) -> Result<String, QueryError> {
-    super::parse(text, length_max)?;
+    validate(super::parse(text, length_max)?)?;
     let (mut tokens, mut out) = (lexer::tokens(text)?, String::new());
     tokens.pop();
     let word = |(index, token): (usize, &Token)| (&text[token.at..token.end], has_space(&tokens[..=index]));
@@ -85,6 +86,13 @@ fn closing_parenthesis(words: &[Word<'_>]) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn invalid_stages_are_reported() {
+        for text in ["{a=`b`} | pattern `<a> <a>`", "sum(rate({a=`b`} | regexp `(` [1m]))"] {
+            assert!(format_query(text, 1000).is_err(), "{text}");
+        }
+    }
 
     #[test]
     fn spacing_is_uniform_and_long_queries_are_split() {
