@@ -15,7 +15,7 @@ pub struct DetectedField {
     pub label: String,
     pub values: BTreeSet<String>,
     /// The parsers (`json`, `logfmt`) needed to extract the field from the line. Empty for structured
-    /// metadata and for labels that the query already extracts.
+    /// metadata and for labels that only other stages set.
     pub parsers: BTreeSet<&'static str>,
     /// The field's path from the root of the JSON document. Empty for non-JSON fields.
     pub json_path: Vec<String>,
@@ -46,25 +46,28 @@ pub fn detect_fields(entries: &[Entry]) -> Vec<DetectedField> {
                 add(&mut fields, name, value, None, &[]);
             }
         }
+        // A field that the query extracts still names its parser, or it would pass for structured metadata.
+        let mut add_parsed = |name: &str, value: &str, parser, path: &[String]| {
+            add(&mut fields, name, entry.parsed.get(name).map_or(value, String::as_str), Some(parser), path);
+        };
         let mut scanner = Scanner::new(&entry.line);
         if scanner.enter(b'{') && { scanner }.key().is_ok() {
             // The fields that precede an error count, as in the `json` stage.
             _ = walk(&mut scanner, &mut Vec::new(), &mut |path, value| {
                 let mut name = sanitized(&path.join("_")).into_owned();
+                if name.starts_with(char::is_numeric) {
+                    name.insert(0, '_');
+                }
                 // Resolve name collisions the way the `json` stage does.
                 while entry.stream.contains_key(&name) || entry.metadata.contains_key(&name) {
                     name.push_str(EXTRACTED);
                 }
-                if !entry.parsed.contains_key(&name) {
-                    add(&mut fields, &name, value, Some("json"), path);
-                }
+                add_parsed(&name, value, "json", path);
             });
         } else {
             let mut labels = RowLabels::new(entry.stream.clone(), entry.metadata.clone());
             logfmt::extract(&entry.line, false, false, &[], &mut labels);
-            for (name, value) in labels.parsed.iter().filter(|(name, _)| !entry.parsed.contains_key(*name)) {
-                add(&mut fields, name, value, Some("logfmt"), &[]);
-            }
+            labels.parsed.iter().for_each(|(name, value)| add_parsed(name, value, "logfmt", &[]));
         }
     }
     fields.into_values().collect()

@@ -155,3 +155,10 @@ fn a_grouping_may_keep_the_unwrapped_label() {
         assert_eq!(vector(&[row("s", 1, "n=2", &[])], &text, 9), [(labels.to_owned(), 2.0)], "{text}");
     }
 }
+
+#[test]
+fn parsers_in_the_query_do_not_change_the_detected_fields() {
+    let rows = [row("s", 1, r#"{"a":{"b":"/p?x=1"},"5xx":2}"#, &[]), row("s", 2, "c=3", &[])];
+    let fields = |stages| detect_fields(&entries(&rows, &format!(r#"{{service_name="s"}} {stages}"#)));
+    assert_eq!(fields("| json | logfmt"), fields(""));
+}
