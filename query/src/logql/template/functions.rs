@@ -11,6 +11,7 @@ use regex::{Captures, Regex};
 use super::super::matcher;
 use super::super::quantity;
 use super::alert::Context;
+use super::decimal;
 use super::printf::printf;
 use super::time;
 use super::value::Value;
@@ -140,16 +141,15 @@ const FUNCTIONS: &[Function] = &[
     function("mod", 2, 2, |_, a| a[0].int().checked_rem(a[1].int()).map(Value::Int).ok_or_else(by_zero)),
     function("max", 1, ANY, |_, a| Ok(Value::Int(a.iter().map(Value::int).max().unwrap_or(0)))),
     function("min", 1, ANY, |_, a| Ok(Value::Int(a.iter().map(Value::int).min().unwrap_or(0)))),
-    function("addf", 1, ANY, |_, a| Ok(Value::Float(a.iter().map(Value::float).sum()))),
-    function("subf", 1, ANY, |_, a| Ok(Value::Float(a[1..].iter().fold(a[0].float(), |l, r| l - r.float())))),
-    function("mulf", 1, ANY, |_, a| Ok(Value::Float(a.iter().map(Value::float).product()))),
-    function("divf", 1, ANY, |_, a| Ok(Value::Float(a[1..].iter().fold(a[0].float(), |l, r| l / r.float())))),
-    function("maxf", 1, ANY, |_, a| {
-        Ok(Value::Float(a.iter().map(Value::float).fold(f64::NEG_INFINITY, f64::max)))
+    function("addf", 1, ANY, |_, a| Ok(fold_floats(a, decimal::add))),
+    function("subf", 1, ANY, |_, a| Ok(fold_floats(a, |left, right| decimal::add(left, -right)))),
+    function("mulf", 1, ANY, |_, a| Ok(fold_floats(a, decimal::multiply))),
+    function("divf", 1, ANY, |_, a| match a[1..].iter().any(|divisor| divisor.float() == 0.0) {
+        true => Err(by_zero()),
+        false => Ok(fold_floats(a, decimal::divide)),
     }),
-    function("minf", 1, ANY, |_, a| {
-        Ok(Value::Float(a.iter().map(Value::float).fold(f64::INFINITY, f64::min)))
-    }),
+    function("maxf", 1, ANY, |_, a| Ok(fold_floats(a, f64::max))),
+    function("minf", 1, ANY, |_, a| Ok(fold_floats(a, f64::min))),
     function("ceil", 1, 1, |_, a| Ok(Value::Float(a[0].float().ceil()))),
     function("floor", 1, 1, |_, a| Ok(Value::Float(a[0].float().floor()))),
     function("round", 2, 3, |_, a| {
@@ -161,9 +161,7 @@ const FUNCTIONS: &[Function] = &[
     }),
     function("int", 1, 1, |_, a| Ok(Value::Int(a[0].int()))),
     function("float64", 1, 1, |_, a| Ok(Value::Float(a[0].float()))),
-    function("bytes", 1, 1, |_, a| {
-        Ok(Value::Int(measured(quantity::bytes, text(a, 0)?, "a size in bytes")?.float() as i64))
-    }),
+    function("bytes", 1, 1, |_, a| measured(quantity::bytes, text(a, 0)?, "a size in bytes")),
     function("duration", 1, 1, |_, a| measured(duration_seconds, text(a, 0)?, "a duration")),
     function("duration_seconds", 1, 1, |_, a| measured(duration_seconds, text(a, 0)?, "a duration")),
     // Times. `LeafRequest::bind_now` replaces the calls of `now`.
@@ -409,8 +407,12 @@ fn url_decoded(text: &str) -> Result<String, String> {
     Ok(String::from_utf8_lossy(&decoded).into_owned())
 }
 
+fn fold_floats(arguments: &[Value], operation: fn(f64, f64) -> f64) -> Value {
+    Value::Float(arguments[1..].iter().map(Value::float).fold(arguments[0].float(), operation))
+}
+
 fn by_zero() -> String {
-    "integer divide by zero".to_owned()
+    "cannot divide by zero".to_owned()
 }
 
 fn measured(read: fn(&str) -> Option<f64>, text: &str, what: &str) -> Result<Value, String> {

@@ -4,6 +4,7 @@
 //! functions, and because a template that runs for every line needs resource limits.
 
 pub mod alert;
+mod decimal;
 mod functions;
 mod parse;
 mod printf;

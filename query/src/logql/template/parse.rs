@@ -184,8 +184,9 @@ fn tokens(text: &str) -> Result<(Vec<Token<'_>>, &str), QueryError> {
             let text = string_literal(&mut rest).ok_or_else(|| bad("unterminated or invalid string"))?;
             tokens.push(Token::Literal(Value::Text(text)));
         } else if is_number {
-            let end =
-                rest[1..].find(|c: char| !c.is_alphanumeric() && c != '.').map_or(rest.len(), |end| end + 1);
+            let end = rest[1..]
+                .find(|c: char| !c.is_alphanumeric() && !matches!(c, '.' | '-' | '+'))
+                .map_or(rest.len(), |end| end + 1);
             tokens.push(Token::Literal(number(&rest[..end])?));
             rest = &rest[end..];
         } else if word > 0 {

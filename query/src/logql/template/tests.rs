@@ -84,9 +84,26 @@ fn templates_render_as_in_go() {
 }
 
 #[test]
+fn template_arithmetic_matches_loki() {
+    for (template, text) in [
+        (
+            "{{ addf 0.1 0.2 }} {{ subf 1 0.9 }} {{ mulf `2.567` 100 }} {{ mulf 1e-3 5 }}",
+            "0.3 0.1 256.7 0.005",
+        ),
+        ("{{ divf 0.3 0.1 }} {{ divf -2 3 }} {{ divf 1 3000 }}", "3 -0.6666666666666667 0.0003333333333333"),
+        ("{{ addf 1e300 1e-300 }} {{ divf 1e300 2 }}", "1e+300 5e+299"),
+        ("{{ int `-2.9` }} {{ add `2.567` 1 }} {{ int `2.x` }}", "-2 3 0"),
+        ("{{ bytes `3MB` }} {{ gt (bytes `1kB`) 5.0 }}", "3e+06 true"),
+    ] {
+        assert_eq!(fill(template).as_deref(), Ok(text), "{template}");
+    }
+}
+
+#[test]
 fn runtime_errors_are_reported() {
     for (template, reason) in [
         ("{{ eq .status 200 }}", "incompatible types"),
+        ("{{ divf 1 .none }}", "divide by zero"),
         ("{{ div 1 0 }}", "divide by zero"),
         ("{{ regexReplaceAll \"(\" .level \"\" }}", "error parsing regexp"),
         ("{{ repeat 9999999 .level }}", "bytes of text"),

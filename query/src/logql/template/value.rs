@@ -128,7 +128,8 @@ impl Value {
             Value::Float(value) => *value as i64,
             Value::Bool(value) => i64::from(*value),
             Value::Text(text) => {
-                let whole = text.split_once('.').filter(|(_, rest)| rest.bytes().all(|digit| digit == b'0'));
+                let whole =
+                    text.split_once('.').filter(|(_, rest)| rest.bytes().all(|digit| digit.is_ascii_digit()));
                 whole.map_or(text.as_str(), |(whole, _)| whole).parse().unwrap_or(0)
             }
             _ => 0,
