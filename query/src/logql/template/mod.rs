@@ -337,11 +337,23 @@ impl Run<'_> {
                     arguments.extend(piped);
                     let value = function.call(&self.scope, &arguments)?;
                     self.count_value(&value)?;
-                    value
+                    // A missing label is empty, unlike a missing JSON field.
+                    let is_missing_label = matches!(value, Value::Nil)
+                        && function.name == "index"
+                        && operands.first().is_some_and(|operand| self.is_label_set(operand, dot));
+                    if is_missing_label { "".into() } else { value }
                 }
             });
         }
         piped.ok_or_else(|| "empty template pipeline".to_owned())
+    }
+
+    fn is_label_set(&self, operand: &Operand, dot: &Dot) -> bool {
+        operand.fields.is_empty()
+            && matches!(
+                (&operand.start, dot, self.root),
+                (Start::Dot, Dot::Labels(_), _) | (Start::Root, _, Dot::Labels(_))
+            )
     }
 
     fn set(&mut self, name: &str, value: Value, declares: bool) -> Result<(), String> {
@@ -378,6 +390,9 @@ impl Run<'_> {
             (Start::Pipeline(pipeline), _) => self.pipeline(pipeline, dot)?,
         };
         self.count_value(&start)?;
+        if matches!(start, Value::Nil) {
+            return Ok(start);
+        }
         // The maps of an alert template are label sets, in which a missing value is empty.
         let missing = || if self.scope.alert.is_some() { "".into() } else { Value::Nil };
         fields.iter().try_fold(start, |value, field| match value {

@@ -100,6 +100,16 @@ fn template_arithmetic_matches_loki() {
 }
 
 #[test]
+fn missing_values_do_not_fail_a_template() {
+    for (template, text) in [
+        ("<{{ index . `no` | upper }}{{ index $ `none` }}>", "<>"),
+        ("{{ (fromJson `x`).a }} {{ index (fromJson `{}`) `a` }}", "<no value> <no value>"),
+    ] {
+        assert_eq!(fill(template).as_deref(), Ok(text), "{template}");
+    }
+}
+
+#[test]
 fn runtime_errors_are_reported() {
     for (template, reason) in [
         ("{{ eq .status 200 }}", "incompatible types"),
