@@ -129,6 +129,8 @@ const FUNCTIONS: &[Function] = &[
     }),
     function("urlencode", 1, 1, |_, a| text(a, 0).map(|text| Value::Text(url_encoded(text)))),
     function("urlquery", 1, 1, |_, a| text(a, 0).map(|text| Value::Text(url_encoded(text)))),
+    function("html", 1, 1, |_, a| bounded(html_escaped(&a[0].show()))),
+    function("js", 1, 1, |_, a| bounded(js_escaped(&a[0].show()))),
     function("urldecode", 1, 1, |_, a| url_decoded(text(a, 0)?).map(Value::Text)),
     function("fromJson", 1, 1, |_, a| {
         Ok(serde_json::from_str::<serde_json::Value>(text(a, 0)?).map_or(Value::Nil, Value::from))
@@ -231,6 +233,7 @@ pub(super) fn time_method(unix_nano: i128, name: &str) -> Result<Value, String> 
         "UnixMicro" => count(1000),
         "UnixNano" => count(1),
         "Year" => part("2006"),
+        "YearDay" => part("002"),
         "Day" => part("2"),
         "Hour" => part("15"),
         "Minute" => part("4"),
@@ -336,7 +339,7 @@ fn title(text: &str) -> Value {
     let mut starts = true;
     let each = text.chars().flat_map(|c| {
         let shown: String = if starts { c.to_uppercase().collect() } else { c.to_string() };
-        starts = !(c.is_alphanumeric() || matches!(c, '_' | '\''));
+        starts = !(c.is_alphanumeric() || c == '_');
         shown.chars().collect::<Vec<_>>()
     });
     Value::Text(each.collect())
@@ -364,15 +367,35 @@ fn indented(count: i64, text: &str) -> Result<Value, String> {
     replaced(text, "\n", &format!("\n{indent}"), -1).and_then(|text| bounded(indent.clone() + &text.show()))
 }
 
-/// Truncates `text` or pads it with spaces to exactly `count` characters.
+/// Truncates `text` or pads it with spaces to exactly `count` characters, unless `count` is negative.
 fn aligned(count: i64, text: &str, left: bool) -> Result<Value, String> {
-    let wanted = usize::try_from(count).map_err(|_| "template function got a negative count".to_owned())?;
+    let Ok(wanted) = usize::try_from(count) else { return Ok(text.into()) };
     let length = text.chars().count();
     if length >= wanted {
         return Ok(truncated(if left { count } else { -count }, text));
     }
     let spaces = repeated(" ", (wanted - length) as i64)?;
     Ok(Value::Text(if left { format!("{text}{spaces}") } else { format!("{spaces}{text}") }))
+}
+
+fn html_escaped(text: &str) -> String {
+    let entities = [('&', "&amp;"), ('<', "&lt;"), ('>', "&gt;"), ('"', "&#34;"), ('\'', "&#39;")];
+    entities.into_iter().fold(text.to_owned(), |text, (c, entity)| text.replace(c, entity))
+}
+
+/// Escapes `text` for a JavaScript string literal.
+fn js_escaped(text: &str) -> String {
+    let mut escaped = String::with_capacity(text.len());
+    for c in text.chars() {
+        match c {
+            '\\' | '\'' | '"' => escaped.extend(['\\', c]),
+            '\0'..' ' | '<' | '>' | '&' | '=' | '\u{2028}' | '\u{2029}' => {
+                escaped.push_str(&format!("\\u{:04X}", u32::from(c)))
+            }
+            _ => escaped.push(c),
+        }
+    }
+    escaped
 }
 
 /// Encodes `text` as `application/x-www-form-urlencoded` (WHATWG URL).

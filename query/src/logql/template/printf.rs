@@ -24,7 +24,7 @@ pub(super) fn printf(format: &str, arguments: &[Value]) -> String {
     let mut rest = format;
     while let Some((before, after)) = rest.split_once('%') {
         out.push_str(before);
-        let (flags, after) = flags(after);
+        let (flags, after) = flags(after, &mut arguments);
         let Some(verb) = after.chars().next() else {
             out.push_str("%!(NOVERB)");
             return out;
@@ -35,7 +35,7 @@ pub(super) fn printf(format: &str, arguments: &[Value]) -> String {
             continue;
         }
         match arguments.next() {
-            Some(value) => out.push_str(&pad(verbatim(verb, &flags, value), &flags, verb)),
+            Some(value) => out.push_str(&pad(verbatim(verb, &flags, value), &flags)),
             None => out.push_str(&format!("%!{verb}(MISSING)")),
         }
     }
@@ -47,7 +47,8 @@ pub(super) fn printf(format: &str, arguments: &[Value]) -> String {
     out
 }
 
-fn flags(text: &str) -> (Flags, &str) {
+/// Parses the flags at the start of `text`. A width or precision of `*` consumes an argument.
+fn flags<'a>(text: &'a str, arguments: &mut std::slice::Iter<'_, Value>) -> (Flags, &'a str) {
     let mut flags = Flags::default();
     let mut rest = text;
     while let Some(flag) = rest.chars().next() {
@@ -61,7 +62,13 @@ fn flags(text: &str) -> (Flags, &str) {
         }
         rest = &rest[1..];
     }
-    let number = |rest: &mut &str| {
+    let mut number = |rest: &mut &str| {
+        if let Some(after) = rest.strip_prefix('*') {
+            *rest = after;
+            let number = arguments.next().map_or(0, Value::int);
+            flags.left |= number < 0;
+            return WIDTH_MAX.min(number.unsigned_abs() as usize);
+        }
         let digits = rest.find(|c: char| !c.is_ascii_digit()).unwrap_or(rest.len());
         let number = rest[..digits].parse().unwrap_or(0);
         *rest = &rest[digits..];
@@ -88,6 +95,7 @@ fn verbatim(verb: char, flags: &Flags, value: &Value) -> String {
     };
     match (verb, value) {
         ('v', Value::Int(_) | Value::Float(_)) if !flags.plus => sign(value.show()),
+        ('T', _) => value.kind().to_owned(),
         ('v', _) => value.show(),
         ('s', Value::Text(text)) => cut(text),
         ('s', Value::Time(_) | Value::List(_) | Value::Map(_)) => value.show(),
@@ -139,7 +147,7 @@ pub(super) fn significant(value: f64, digits: usize) -> String {
     }
 }
 
-fn pad(text: String, flags: &Flags, verb: char) -> String {
+fn pad(text: String, flags: &Flags) -> String {
     let missing = flags.width.saturating_sub(text.chars().count());
     if missing == 0 {
         return text;
@@ -147,9 +155,7 @@ fn pad(text: String, flags: &Flags, verb: char) -> String {
     if flags.left {
         return text + &" ".repeat(missing);
     }
-    if !flags.zero
-        || matches!(verb, 'v' | 's' | 'q') && !text.starts_with(|c: char| c.is_ascii_digit() || c == '-')
-    {
+    if !flags.zero {
         return " ".repeat(missing) + &text;
     }
     let digits = text.find(|c| !matches!(c, '+' | '-' | ' ')).unwrap_or(0);

@@ -110,6 +110,17 @@ fn missing_values_do_not_fail_a_template() {
 }
 
 #[test]
+fn text_functions_match_loki() {
+    for (template, text) in [
+        (r#"{{ html `<'">&` }} {{ js `<a='\` }}"#, r"&lt;&#39;&#34;&gt;&amp; \u003Ca\u003D\'\\"),
+        ("{{ printf `%T %*d %05s` .level 4 2 `a` }}", "string    2 0000a"),
+        ("{{ title `e'f` }} {{ alignLeft -1 .level }} {{ __timestamp__.YearDay }}", "E'F warn 128"),
+    ] {
+        assert_eq!(fill(template).as_deref(), Ok(text), "{template}");
+    }
+}
+
+#[test]
 fn runtime_errors_are_reported() {
     for (template, reason) in [
         ("{{ eq .status 200 }}", "incompatible types"),
