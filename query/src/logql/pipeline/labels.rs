@@ -95,7 +95,7 @@ impl RowLabels {
         }
     }
 
-    pub(in super::super) fn has_error(&self) -> bool {
+    pub(super) fn has_error(&self) -> bool {
         self.get(ERROR).is_some()
     }
 

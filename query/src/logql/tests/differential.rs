@@ -131,6 +131,8 @@ fn model(rows: &[LogRow], range: &RangeAggregation, steps: Steps) -> Option<BTre
     let (grouping, mut windows) = (range.grouping.as_ref().unwrap(), BTreeMap::<_, Vec<(u64, f64)>>::new());
     let unwrap = CompiledUnwrap::of_range(range).unwrap();
     let outputs = interpret_with(rows, &range.query.selector, &Pipeline::of_range(range).unwrap());
+    let reads_errors = !grouping.without
+        && pipeline::referenced_labels(&range.query.stages, range.unwrap.as_ref()).unwrap().contains(ERROR);
     for (time, _, PipelineOutput { line, mut labels }) in outputs {
         let Some(value) =
             unwrap.as_ref().map_or(Some(line.len() as f64), |unwrap| unwrap.sample(&mut labels))
@@ -142,7 +144,9 @@ fn model(rows: &[LogRow], range: &RangeAggregation, steps: Steps) -> Option<BTre
         let time = time + range.offset_nanos as u64;
         let ends = (0..steps.count() as u32).map(|step| steps.time_unix_nano(step));
         for end in ends.filter(|end| end - range.range_nanos < time && time <= *end) {
-            if labels.has_error() && !grouping.labels.iter().any(|label| label == ERROR) {
+            if labels.get(ERROR).is_some_and(|error| !(reads_errors && error.ends_with("ParserErr")))
+                && !grouping.labels.iter().any(|label| label == ERROR)
+            {
                 return None;
             }
             windows.entry((group.clone(), end)).or_default().push((time, value));
