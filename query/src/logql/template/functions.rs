@@ -18,7 +18,7 @@ use super::value::Value;
 use crate::duration::duration_seconds;
 
 /// Maximum output size of a template function. Bounded because templates run for every line.
-const TEXT_BYTES_MAX: usize = 1 << 20;
+pub(super) const TEXT_BYTES_MAX: usize = 1 << 20;
 
 /// Maximum number of cached regular expressions per template. A template can build a different pattern for
 /// every log line, so the cache needs a limit.

@@ -1,5 +1,6 @@
 //! `printf` with Go's verbs (package fmt).
 
+use super::functions::TEXT_BYTES_MAX;
 use super::value::{Value, float};
 
 /// Maximum `printf` width and precision. Bounded because padding costs memory for every line.
@@ -18,13 +19,24 @@ struct Flags {
 }
 
 /// Formats `arguments` according to `format`. As in Go, mismatches are reported inline, e.g. `%!s(MISSING)`.
-pub(super) fn printf(format: &str, arguments: &[Value]) -> String {
+/// Stops once the output exceeds [`TEXT_BYTES_MAX`], because indexes such as `%[1]s` can repeat a large argument.
+pub(super) fn printf(format: &str, values: &[Value]) -> String {
     let mut out = String::new();
-    let mut arguments = arguments.iter();
+    let (mut arguments, mut has_index) = (values.iter(), false);
     let mut rest = format;
-    while let Some((before, after)) = rest.split_once('%') {
+    while let Some((before, after)) = rest.split_once('%')
+        && out.len() <= TEXT_BYTES_MAX
+    {
         out.push_str(before);
-        let (flags, after) = flags(after, &mut arguments);
+        let (flags, mut after) = flags(after, &mut arguments);
+        let mut problem = "MISSING";
+        if let Some((index, tail)) =
+            after.strip_prefix('[').map(|text| text.split_once(']').unwrap_or_default())
+        {
+            let selected = index.parse::<usize>().ok().and_then(|index| values.get(index.checked_sub(1)?..));
+            (arguments, has_index, problem, after) =
+                (selected.unwrap_or_default().iter(), true, "BADINDEX", tail);
+        }
         let Some(verb) = after.chars().next() else {
             out.push_str("%!(NOVERB)");
             return out;
@@ -36,12 +48,12 @@ pub(super) fn printf(format: &str, arguments: &[Value]) -> String {
         }
         match arguments.next() {
             Some(value) => out.push_str(&pad(verbatim(verb, &flags, value), &flags)),
-            None => out.push_str(&format!("%!{verb}(MISSING)")),
+            None => out.push_str(&format!("%!{verb}({problem})")),
         }
     }
     out.push_str(rest);
     let extra: Vec<String> = arguments.map(|value| format!("{}={}", value.kind(), value.show())).collect();
-    if !extra.is_empty() {
+    if !extra.is_empty() && !has_index {
         out.push_str(&format!("%!(EXTRA {})", extra.join(", ")));
     }
     out

@@ -113,6 +113,7 @@ fn missing_values_do_not_fail_a_template() {
 fn text_functions_match_loki() {
     for (template, text) in [
         (r#"{{ html `<'">&` }} {{ js `<a='\` }}"#, r"&lt;&#39;&#34;&gt;&amp; \u003Ca\u003D\'\\"),
+        ("{{ printf `%[2]s %[1]s %s %.1[3]f %[9]d` `a` `b` 0.5 1 }}", "b a b 0.5 %!d(BADINDEX)"),
         ("{{ printf `%T %*d %05s` .level 4 2 `a` }}", "string    2 0000a"),
         ("{{ title `e'f` }} {{ alignLeft -1 .level }} {{ __timestamp__.YearDay }}", "E'F warn 128"),
     ] {
@@ -128,6 +129,7 @@ fn runtime_errors_are_reported() {
         ("{{ div 1 0 }}", "divide by zero"),
         ("{{ regexReplaceAll \"(\" .level \"\" }}", "error parsing regexp"),
         ("{{ repeat 9999999 .level }}", "bytes of text"),
+        ("{{ printf (repeat 99999 `%[1]s`) (repeat 999999 `x`) }}", "bytes of text"),
         ("{{ lower 5 }}", "expected string"),
         ("{{ lower }}", "wrong number of arguments"),
         ("{{ .level.name }}", "can't evaluate field name"),
