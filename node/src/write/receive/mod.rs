@@ -11,7 +11,7 @@ mod logs;
 mod loki;
 mod remote_write;
 
-pub mod acknowledge;
+mod acknowledge;
 mod body;
 mod times;
 
