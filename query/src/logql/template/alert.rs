@@ -66,14 +66,14 @@ impl AlertTemplate {
 }
 
 /// The functions that are the same as in LogQL.
-const SHARED: &str = "and or not eq ne lt le gt ge len slice print println printf urlquery title";
+const SHARED: &str = "and or not eq ne lt le gt ge len slice print println printf urlquery html js title";
 
 fn lookup(name: &str) -> Result<Function, QueryError> {
     let found = match name {
         "toUpper" => Function::named("upper"),
         "toLower" => Function::named("lower"),
         "urlQueryEscape" => Function::named("urlquery"),
-        "toDuration" | "tmpl" | "call" | "html" | "js" => {
+        "toDuration" | "tmpl" | "call" => {
             return Err(QueryError::not_supported(format!("the template function {name}")));
         }
         _ if SHARED.split(' ').any(|shared| shared == name) => Function::named(name),
