@@ -65,8 +65,8 @@ impl Postings {
             if lists.len() <= index as usize {
                 lists.resize_with(index as usize + 1, RoaringBitmap::new);
             }
-            // Fails only if a series has the same attribute twice.
-            let _ = lists[index as usize].try_push(self.len);
+            // `try_push` is far slower for common labels (findings/roaring-push-scans-dense-containers.sh).
+            lists[index as usize].insert(self.len);
         };
         add(&mut self.resources, view.owner.resource);
         add(&mut self.scopes, view.owner.scope);
