@@ -1,4 +1,4 @@
-//! Serves the web console's bundle, `console/dist`, from the binary (`docs/adr/0034-web-console.md`).
+//! Serves the web console's bundle, `node/console/dist`, from the binary (`docs/adr/0034-web-console.md`).
 //!
 //! The files contain no data and need no credentials. The console calls the public APIs with the user's token.
 
@@ -17,10 +17,10 @@ use rust_embed::{Embed, EmbeddedFile};
 const ROOT: &str = "/ui/";
 
 /// The console's development server sends the same policy.
-const CONTENT_SECURITY_POLICY: &str = include_str!("../../console/csp.txt").trim_ascii();
+const CONTENT_SECURITY_POLICY: &str = include_str!("../console/csp.txt").trim_ascii();
 
 #[derive(Embed)]
-#[folder = "../console/dist"]
+#[folder = "console/dist"]
 struct Bundle;
 
 struct Asset {

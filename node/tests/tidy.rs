@@ -14,29 +14,39 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
     ("sampling", &[]),
     ("policy", &[]),
     ("env", &[]),
-    ("cache", &["env"]),
-    ("proto", &[]),
-    ("store", &["ids", "env"]),
-    ("ingest", &["policy", "store", "env"]),
-    ("query", &["sampling", "store", "env"]),
-    ("rules", &["query"]),
-    ("cluster", &["ids", "policy", "sampling", "proto", "env"]),
-    ("client", &["ids", "policy", "sampling", "proto", "rules"]),
+    ("node/cache", &["env"]),
+    ("proto/rpc", &[]),
+    ("node/store", &["ids", "env"]),
+    ("node/ingest", &["policy", "node/store", "env"]),
+    ("node/query", &["sampling", "node/store", "env"]),
+    ("node/rules", &["node/query"]),
+    ("cluster", &["ids", "policy", "sampling", "proto/rpc", "env"]),
+    ("client", &["ids", "policy", "sampling", "proto/rpc", "node/rules"]),
     (
         "node",
         &[
-            "ids", "policy", "sampling", "env", "cache", "store", "ingest", "query", "cluster", "proto",
-            "client", "rules",
+            "ids",
+            "policy",
+            "sampling",
+            "env",
+            "node/cache",
+            "node/store",
+            "node/ingest",
+            "node/query",
+            "cluster",
+            "proto/rpc",
+            "client",
+            "node/rules",
         ],
     ),
-    ("jepsen-lite", &["ids", "client", "node", "env", "store", "cluster", "query"]),
+    ("jepsen-lite", &["ids", "client", "node", "env", "node/store", "cluster", "node/query"]),
     ("benches", &["ids", "client", "env"]),
 ];
 
 /// The top-level modules that each top-level module may import, by crate. The graph is acyclic.
 const MAY_IMPORT: &[(&str, &[(&str, &str)])] = &[
     (
-        "store",
+        "node/store",
         &[
             // Data model and encodings.
             ("model", ""),
@@ -63,7 +73,7 @@ const MAY_IMPORT: &[(&str, &[(&str, &str)])] = &[
             ("maintenance", "engine tiering error"),
             ("scan", "model column attributes series index page segment manifest memtable engine"),
             (
-                "store",
+                "node/store",
                 "model column batch segment manifest engine recovery write maintenance scan options error",
             ),
             ("objects", "segment tiering store error"),
@@ -112,11 +122,11 @@ const MAY_IMPORT: &[(&str, &[(&str, &str)])] = &[
 const ONLY_IN: &[(&str, &[&str], &str)] = &[
     ("openraft", &["cluster"], "consensus is for metadata"),
     ("sled", &["cluster"], "sled keeps the Raft log and nothing else"),
-    ("tonic", &["cluster", "proto", "node", "benches", "jepsen-lite"], "store and query know no network"),
+    ("tonic", &["cluster", "proto/rpc", "node", "benches", "jepsen-lite"], "store and query know no network"),
     ("axum", &["node", "client"], "store and query know no network; client only serves itself in tests"),
     ("reqwest", &["client", "node"], "store and query know no network"),
     ("opentelemetry-proto", &["node", "benches", "jepsen-lite"], "OTLP types end at decode"),
-    ("foyer", &["cache"], "the simulator must not link it"),
+    ("foyer", &["node/cache"], "the simulator must not link it"),
 ];
 
 /// Code fragments that may appear only under the given path.
@@ -161,12 +171,9 @@ fn dependencies(member: &str) -> BTreeSet<String> {
 }
 
 /// Returns the directory of a workspace package, or `None` for a third-party package.
-fn member_of(package: &str) -> Option<&str> {
-    match package {
-        "oteld" => Some("node"),
-        "jepsen-lite" => Some("jepsen-lite"),
-        _ => package.strip_prefix("oteld-"),
-    }
+fn member_of(package: &str) -> Option<String> {
+    let name = format!("[package]\nname = \"{package}\"");
+    members().into_iter().find(|member| read(&root().join(member).join("Cargo.toml")).contains(&name))
 }
 
 /// Every file with this extension below the folders, relative to the root, sorted.
@@ -178,7 +185,7 @@ fn files_below(folders: &[String], extension: &str) -> Vec<PathBuf> {
             fs::read_dir(&folder).expect("a folder of the workspace").map(|entry| entry.expect("an entry"))
         {
             let path = entry.path();
-            if path.is_dir() && entry.file_name() != "target" {
+            if path.is_dir() && entry.file_name() != "target" && entry.file_name() != "node_modules" {
                 folders.push(path);
             } else if path.extension().is_some_and(|found| found == extension) {
                 files.push(path.strip_prefix(root()).expect("below the root").to_owned());
@@ -186,12 +193,14 @@ fn files_below(folders: &[String], extension: &str) -> Vec<PathBuf> {
         }
     }
     files.sort();
+    // Crates nest, so a file can be below several folders.
+    files.dedup();
     files
 }
 
 /// Every Rust file of the workspace and the fuzz targets, relative to the root, sorted.
 fn rust_files() -> Vec<PathBuf> {
-    let files = files_below(&[members(), vec!["fuzz".to_owned()]].concat(), "rs");
+    let files = files_below(&members(), "rs");
     assert!(files.len() > 50, "the walk found {} files only", files.len());
     files
 }
@@ -224,7 +233,7 @@ fn dependencies_between_crates_point_one_way() {
         };
         for dependency in dependencies(&member) {
             if let Some(other) = member_of(&dependency)
-                && !allowed.contains(&other)
+                && !allowed.contains(&other.as_str())
             {
                 findings.push(format!("{member} depends on {dependency}"));
             }

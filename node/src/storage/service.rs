@@ -1,4 +1,4 @@
-//! The internal gRPC service of `proto/proto/node.proto`. Each handler delegates to the responsible
+//! The internal gRPC service of `proto/rpc/proto/node.proto`. Each handler delegates to the responsible
 //! component.
 
 use std::collections::BTreeSet;

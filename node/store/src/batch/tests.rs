@@ -256,7 +256,7 @@ fn the_documented_example_is_what_is_written() {
     };
     let batch = Batch::encode(Signal::Logs, vec![part]);
     let hex: String = batch.bytes().iter().map(|byte| format!("{byte:02x}")).collect();
-    let documented: String = include_str!("../../../docs/format/batch.md")
+    let documented: String = include_str!("../../../../docs/format/batch.md")
         .lines()
         .skip_while(|line| *line != "```hex")
         .skip(1)

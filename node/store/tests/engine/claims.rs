@@ -1,6 +1,6 @@
 //! Randomized test of the cursor invariant: for each shard, a replica holds everything that its peer held at
 //! the cursor's position. Replicas append, tail, copy snapshots, flush, compact, crash, and drop and rejoin
-//! shards. The correctness argument is in `store/src/manifest/log_gaps.rs`.
+//! shards. The correctness argument is in `node/store/src/manifest/log_gaps.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

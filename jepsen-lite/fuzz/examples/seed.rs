@@ -29,8 +29,8 @@ fn main() {
     }
     for (target, dir, suffix) in [
         ("otlp_json", "node/tests/otlp/examples", ".json"),
-        ("batch", "store/tests/golden", ".batch"),
-        ("segment", "store/tests/golden", ".seg"),
+        ("batch", "node/store/tests/golden", ".batch"),
+        ("segment", "node/store/tests/golden", ".seg"),
         ("cluster", "cluster/tests/golden", "commands"),
         ("cluster", "cluster/tests/golden", "state"),
     ] {
@@ -40,7 +40,7 @@ fn main() {
 
 /// Reads the files below a path of the repository whose names end with `suffix`.
 fn files(path: &Path, suffix: &str) -> Vec<Vec<u8>> {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(path);
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(path);
     if path.is_file() {
         return Vec::from_iter(
             path.to_string_lossy().ends_with(suffix).then(|| fs::read(&path).expect("a file")),

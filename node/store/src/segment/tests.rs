@@ -537,7 +537,7 @@ fn the_documented_example_is_what_is_written() {
     let id = AppliedId { request: crate::model::RequestId(0x22), digest: 0x33, shards: vec![Shard(4)] };
     writer.finish(&[id]).unwrap();
     let hex: String = fixture.bytes().iter().map(|byte| format!("{byte:02x}")).collect();
-    assert_eq!(hex, documented(include_str!("../../../docs/format/segment.md")));
+    assert_eq!(hex, documented(include_str!("../../../../docs/format/segment.md")));
 }
 
 /// The bytes in a document's `hex` block, without its comments.
