@@ -1,6 +1,6 @@
 //! The three OTLP signals, and the path to which each is sent.
 
-pub use oteld_ids::Signal;
+pub use oteld_types::Signal;
 
 /// Path of OTLP/HTTP (OTLP specification, "OTLP/HTTP request").
 pub fn http_path(signal: Signal) -> &'static str {

@@ -1,11 +1,54 @@
-//! The protocol of `otelctl import` (`docs/import.md`).
+//! Idempotent OTLP/JSON writes through the query port.
 
-/// Accepts OTLP/HTTP requests on the query port, at `/metrics`, `/logs` and `/traces` below this path.
-pub const IMPORT_PATH: &str = "/api/v1/import";
+use bytes::Bytes;
+use oteld_types::Signal;
+use reqwest::header::CONTENT_TYPE;
+use serde::de::Error;
+use serde::{Deserialize, Deserializer};
 
-/// Marks a log request as a range of the block of records that its idempotency key names. The value is the position
-/// of the request's first record in that block. Requests may overlap, and each record is stored once.
-pub const RECORD_OFFSET_HEADER: &str = "oteld-record-offset";
+use super::{Client, ClientError};
+use oteld_api::import::{IMPORT_PATH, RECORD_OFFSET_HEADER};
 
-/// Number of records in a block. The identities of stored records depend on it.
-pub const BLOCK_RECORDS: u32 = 1024;
+/// An OTLP/JSON export request that is safe to repeat.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ImportRequest {
+    pub signal: Signal,
+    pub idempotency_key: String,
+    /// See [`RECORD_OFFSET_HEADER`].
+    pub record_offset: Option<u32>,
+    pub body: Bytes,
+}
+
+/// OTLP's `partial_success`. It is a warning if no item was rejected.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct PartialSuccess {
+    #[serde(alias = "rejectedDataPoints", alias = "rejectedLogRecords", alias = "rejectedSpans")]
+    #[serde(deserialize_with = "from_string")]
+    pub rejected: usize,
+    pub error_message: String,
+}
+
+fn from_string<'de, D: Deserializer<'de>>(deserializer: D) -> Result<usize, D::Error> {
+    String::deserialize(deserializer)?.parse().map_err(D::Error::custom)
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct ExportResponse {
+    partial_success: Option<PartialSuccess>,
+}
+
+impl Client {
+    /// Sends a request once, and returns when the accepted items are durable.
+    pub async fn import(&self, request: &ImportRequest) -> Result<Option<PartialSuccess>, ClientError> {
+        let url = self.url(&format!("{IMPORT_PATH}/{}", request.signal.name()));
+        let mut post = (self.http.post(url.clone()).body(request.body.clone()))
+            .header(CONTENT_TYPE, "application/json")
+            .header("idempotency-key", &request.idempotency_key);
+        if let Some(offset) = request.record_offset {
+            post = post.header(RECORD_OFFSET_HEADER, offset);
+        }
+        Ok(self.send::<ExportResponse>(post, &url).await?.partial_success)
+    }
+}

@@ -1,89 +1,36 @@
-//! Types for alerting and recording rules. The statuses follow Prometheus' HTTP API: durations are in seconds, and times
-//! are RFC 3339.
+//! Requests for alerting and recording rules.
 
-use std::collections::BTreeMap;
+use serde::Deserialize;
+use serde_json::Value;
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use super::{Client, ClientError};
+use oteld_api::admin::ChangeResponse;
+use oteld_api::rules::{CHANGE_RULES_PATH, ChangeRules, GroupStatus};
 
-pub const CHANGE_RULES_PATH: &str = "/api/v1/admin/rules";
-
-/// An atomic change of a tenant's rule files.
-#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub struct ChangeRules {
-    pub tenant: String,
-    /// The YAML text of the files to create or replace, by name.
-    #[serde(default)]
-    pub load: BTreeMap<String, String>,
-    /// `promql` or `logql`. By default, the language of each expression is detected.
-    pub language: Option<String>,
-    /// The names of the files to delete.
-    #[serde(default)]
-    pub delete: Vec<String>,
-    /// Whether to delete all files that are not in `load`.
-    #[serde(default)]
-    pub prune: bool,
+#[derive(Deserialize)]
+struct RulesResponse {
+    data: Groups,
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct GroupStatus {
-    pub name: String,
-    pub file: String,
-    pub rules: Vec<RuleStatus>,
-    pub interval: f64,
-    pub limit: usize,
-    pub evaluation_time: f64,
-    pub last_evaluation: String,
-    /// The front that evaluated the group last; empty before the first evaluation. Not part of Prometheus' API.
-    pub evaluator: String,
+#[derive(Deserialize)]
+struct Groups {
+    groups: Vec<GroupStatus>,
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct RuleStatus {
-    /// `alerting` or `recording`.
-    #[serde(rename = "type")]
-    pub kind: String,
-    pub name: String,
-    pub query: String,
-    /// `promql` or `logql`. Not part of Prometheus' API.
-    pub language: String,
-    pub labels: BTreeMap<String, String>,
-    /// `ok`, `err`, or `unknown` before the first evaluation.
-    pub health: String,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub last_error: Option<String>,
-    pub evaluation_time: f64,
-    pub last_evaluation: String,
-    #[serde(flatten)]
-    pub alerting: Option<AlertingStatus>,
-}
+impl Client {
+    /// Lists the rule groups of the tenant with their active alerts, sorted by file and name.
+    pub async fn rule_groups(&self) -> Result<Vec<GroupStatus>, ClientError> {
+        Ok(self.get::<RulesResponse>("/api/v1/rules", &[]).await?.data.groups)
+    }
 
-/// The fields that only an alerting rule has.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct AlertingStatus {
-    /// `inactive`, `pending` or `firing`.
-    pub state: String,
-    /// The rule's `for`.
-    pub duration: f64,
-    pub keep_firing_for: f64,
-    pub annotations: BTreeMap<String, String>,
-    pub alerts: Vec<AlertStatus>,
-}
+    /// Returns whether the front is configured to send alerts.
+    pub async fn has_alertmanager(&self) -> Result<bool, ClientError> {
+        Ok(self.get::<Value>("/api/v1/alertmanagers", &[]).await?["data"]["activeAlertmanagers"][0]
+            .is_object())
+    }
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct AlertStatus {
-    pub labels: BTreeMap<String, String>,
-    pub annotations: BTreeMap<String, String>,
-    /// `pending` or `firing`.
-    pub state: String,
-    pub active_at: String,
-    /// Set if the alert fires although the expression no longer returns it.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub keep_firing_since: Option<String>,
-    pub value: String,
+    /// Loads or deletes rule files. Changes nothing if any file is invalid.
+    pub async fn change_rules(&self, change: &ChangeRules) -> Result<ChangeResponse, ClientError> {
+        self.post(CHANGE_RULES_PATH, change).await
+    }
 }

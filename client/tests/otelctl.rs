@@ -11,7 +11,7 @@ use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
 use axum::routing::{get, post};
 use axum::{Json, Router};
-use oteld_client::admin::{
+use oteld_api::admin::{
     CLUSTER_STATUS_PATH, COMPARE_PATH, ChangeNode, ClusterStatus, ErrorBody, MetaMember, MetaRole,
     MetaStatus, MoveStep, NODES_PATH, NodeChange, NodeState, NodeStatus, ORPHANS_PATH, REBALANCE_PATH,
     REPLICAS_PATH, RETENTION_PATH, ReplicaDigest, ReplicaState, ReplicaStatus, Role, SHARDS_PATH,

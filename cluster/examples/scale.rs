@@ -16,7 +16,7 @@ use oteld_cluster::handle::patch;
 use oteld_cluster::plan::{PlannedMove, next_moves, place_new};
 use oteld_cluster::rebalance::{Rebalance, next_rebalance, next_rebalance_moves};
 use oteld_cluster::state::{ClusterState, FEATURE_LEVEL, MoveStep, NodeState, Roles, Settings, ShardEntry};
-use oteld_ids::{ClusterId, LogPrefix, MetaId, MoveId, NodeId, ReplicaId, Shard};
+use oteld_types::{ClusterId, LogPrefix, MetaId, MoveId, NodeId, ReplicaId, Shard};
 use xxhash_rust::xxh3::xxh3_64;
 
 const ROUND: Duration = Duration::from_millis(200);

@@ -3,7 +3,7 @@
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 
-use oteld_ids::{NodeId, ReplicaId, Shard};
+use oteld_types::{NodeId, ReplicaId, Shard};
 
 use crate::placement::{Candidate, Loads};
 use crate::state::{ClusterState, ShardEntry};

@@ -9,11 +9,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use bytes::Bytes;
-use oteld_ids::{
+use oteld_types::policy::{HashKey, TenantPolicy, Token, TokenId};
+use oteld_types::sampling::{Policy, TailCounts, TailPolicy};
+use oteld_types::{
     ClusterId, Epoch, Incarnation, LogPrefix, MetaId, MoveId, NodeId, ReplicaId, Shard, Signal, Window,
 };
-use oteld_policy::{HashKey, TenantPolicy, Token, TokenId};
-use oteld_sampling::{Policy, TailCounts, TailPolicy};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 

@@ -1,7 +1,7 @@
 //! Decides when an unreachable storage node can be declared dead, which re-replicates its shards, and when a
 //! dead node is reactivated. These are pure functions; the meta leader supplies liveness from heartbeats.
 
-use oteld_ids::NodeId;
+use oteld_types::NodeId;
 
 use crate::command::Command;
 use crate::plan::without_majority;
@@ -57,7 +57,7 @@ pub fn cannot_lose(state: &ClusterState, node: NodeId) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use oteld_ids::{ClusterId, MetaId, ReplicaId};
+    use oteld_types::{ClusterId, MetaId, ReplicaId};
 
     use super::*;
     use crate::state::{FEATURE_LEVEL, Roles, Settings};

@@ -1,6 +1,6 @@
 //! Finds shards that permanently lost their quorum and chooses the replica sets to recover them with.
 
-use oteld_ids::{Epoch, MoveId, NodeId, ReplicaId, Shard};
+use oteld_types::{Epoch, MoveId, NodeId, ReplicaId, Shard};
 
 use crate::command::Command;
 use crate::plan::{exists, place_new, without_majority};

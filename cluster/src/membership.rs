@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use oteld_ids::{Incarnation, MetaId};
+use oteld_types::{Incarnation, MetaId};
 use serde::{Deserialize, Serialize};
 
 /// A member's record in the Raft membership. It includes the random id (incarnation) of the member's data

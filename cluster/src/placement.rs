@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
-use oteld_ids::{NodeId, Shard};
+use oteld_types::{NodeId, Shard};
 
 use crate::ring::Ring;
 

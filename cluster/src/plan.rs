@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use oteld_ids::{Epoch, MoveId, NodeId, ReplicaId, Shard};
+use oteld_types::{Epoch, MoveId, NodeId, ReplicaId, Shard};
 use serde::Serialize;
 
 use crate::balance::{Weights, loads};
@@ -141,7 +141,7 @@ pub(crate) fn limit_new_replicas(
 #[cfg(test)]
 mod tests {
 
-    use oteld_ids::{ClusterId, LogPrefix, MetaId};
+    use oteld_types::{ClusterId, LogPrefix, MetaId};
 
     use super::*;
     use crate::balance::swaps;

@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use oteld_ids::{Epoch, MoveId, NodeId, ReplicaId, Shard};
+use oteld_types::{Epoch, MoveId, NodeId, ReplicaId, Shard};
 
 use crate::balance::{Swap, Weights, swaps};
 use crate::command::Command;
@@ -147,7 +147,7 @@ pub fn voluntary_moves(state: &ClusterState) -> Vec<(Shard, Epoch, MoveId)> {
 
 #[cfg(test)]
 mod tests {
-    use oteld_ids::{ClusterId, LogPrefix, MetaId};
+    use oteld_types::{ClusterId, LogPrefix, MetaId};
     use proptest::prelude::*;
 
     use super::*;

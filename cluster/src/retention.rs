@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use oteld_ids::Window;
+use oteld_types::Window;
 use thiserror::Error;
 
 /// Largest forward clock jump that retention accepts immediately. The cluster records the time every two

@@ -6,7 +6,7 @@
 use std::hash::{Hash, Hasher};
 
 use consistent_hash::{Node, RingHash, StaticHashRing};
-use oteld_ids::{NodeId, Shard};
+use oteld_types::{NodeId, Shard};
 use xxhash_rust::xxh3::{Xxh3Default, xxh3_64};
 
 /// Number of hash ring positions per storage node. Few are needed, because placement balances load explicitly

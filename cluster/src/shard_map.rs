@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use oteld_ids::{Epoch, NodeId, ReplicaId, Shard, Window};
+use oteld_types::{Epoch, NodeId, ReplicaId, Shard, Window};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 

@@ -10,7 +10,7 @@ use std::collections::{BTreeSet, HashSet, VecDeque};
 use std::hash::{BuildHasherDefault, Hasher};
 
 use oteld_cluster::shard_map::{Check, Member, ShardConfig, check_epoch};
-use oteld_ids::{Epoch, NodeId, ReplicaId};
+use oteld_types::{Epoch, NodeId, ReplicaId};
 
 /// A set of stores as a bitmask.
 type Set = u8;

@@ -1,12 +1,12 @@
 //! `otelctl similar`, `otelctl errors` and `otelctl patterns`.
 
 use clap::{Args, ValueEnum};
-use oteld_client::analysis::{
+use oteld_api::analysis::{
     ErrorParameters, ErrorSource, Errors, SimilarParameters, SimilarTraces, TraceOverview,
 };
-use oteld_client::client::analysis::{PatternParameters, Patterns};
-use oteld_client::client::{Client, ClientError};
-use oteld_client::data::Time;
+use oteld_api::data::Time;
+use oteld_client::analysis::{PatternParameters, Patterns};
+use oteld_client::{Client, ClientError};
 
 use crate::arguments::{Output, parse_time};
 use crate::status_table::table;

@@ -1,8 +1,8 @@
 //! `otelctl cardinality`: shows series counts by metric and label.
 
 use clap::Args;
-use oteld_client::client::cardinality::{Cardinality, CardinalityRequest, NamedCount};
-use oteld_client::client::{Client, ClientError};
+use oteld_client::cardinality::{Cardinality, CardinalityRequest, NamedCount};
+use oteld_client::{Client, ClientError};
 
 use crate::arguments::{Output, parse_time};
 use crate::status_table::table;

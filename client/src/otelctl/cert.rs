@@ -13,7 +13,7 @@ use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use clap::{Args, Subcommand};
-use oteld_client::NODE_CERTIFICATE_NAME;
+use oteld_api::NODE_CERTIFICATE_NAME;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
-use oteld_client::client::{Client, ClientError, Credentials};
+use oteld_client::{Client, ClientError, Credentials};
 use reqwest::{Certificate, Identity};
 
 use crate::cert::{ADMIN_TOKEN, CA_CERTIFICATE};
@@ -64,7 +64,7 @@ impl Connection {
             let text = std::fs::read_to_string(path)
                 .map_err(|error| format!("cannot read the token file: {error}"))?;
             credentials.token =
-                Some(oteld_policy::Secret::in_file(&text).next().ok_or("the token file is empty")?);
+                Some(oteld_types::policy::Secret::in_file(&text).next().ok_or("the token file is empty")?);
         }
         if let Some((certificate, key)) = self.cert_file.as_ref().zip(self.key_file.as_ref()) {
             let identity = Identity::from_pem(format!("{}\n{}", read(certificate)?, read(key)?).as_bytes());

@@ -1,9 +1,9 @@
 //! `otelctl diagnose`: ranks the services that changed from a baseline, or shows the critical path of a trace.
 
 use clap::Args;
-use oteld_client::analysis::{Anomalies, AnomalyParameters, Breakdown, Call, Evidence, EvidenceKind, Period};
-use oteld_client::client::{Client, ClientError};
-use oteld_client::data::Time;
+use oteld_api::analysis::{Anomalies, AnomalyParameters, Breakdown, Call, Evidence, EvidenceKind, Period};
+use oteld_api::data::Time;
+use oteld_client::{Client, ClientError};
 
 use crate::analysis::{cell, describe_trace, milliseconds, time_argument, trace_id_argument, whole_seconds};
 use crate::arguments::Output;

@@ -1,7 +1,7 @@
 //! Renders a query profile as text: the plan, the scan counters and the time per stage.
 
 use bytesize::ByteSize;
-use oteld_client::profile::{Counters, LeafCall, LeafProfile, QueryProfile, StageTime};
+use oteld_api::profile::{Counters, LeafCall, LeafProfile, QueryProfile, StageTime};
 
 use crate::status_table::table;
 

@@ -25,11 +25,9 @@ mod topology;
 use std::process::ExitCode;
 
 use clap::Parser;
-use oteld_client::admin::{
-    ChangeReplicas, ChangeRetention, ConfirmTime, OrphanedObjects, RecoverMeta, Verdict,
-};
-use oteld_client::client::{Client, ClientError, Language, QueryTime};
-use oteld_ids::rollup::Resolution;
+use oteld_api::admin::{ChangeReplicas, ChangeRetention, ConfirmTime, OrphanedObjects, RecoverMeta, Verdict};
+use oteld_client::{Client, ClientError, Language, QueryTime};
+use oteld_types::rollup::Resolution;
 use serde::Serialize;
 
 use arguments::{
@@ -267,7 +265,7 @@ fn print(output: Output, value: &impl Serialize, table: impl FnOnce() -> String)
 
 fn advice(error: &ClientError) -> Option<&'static str> {
     match error {
-        ClientError::NoResponse { cause, .. } if cause == oteld_client::client::TIMED_OUT => {
+        ClientError::NoResponse { cause, .. } if cause == oteld_client::TIMED_OUT => {
             Some("To wait longer, pass --timeout SECONDS.")
         }
         ClientError::NoResponse { cause, .. } if cause.to_lowercase().contains("certificate") => Some(

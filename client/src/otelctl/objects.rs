@@ -6,8 +6,8 @@ use std::process::ExitCode;
 use bytesize::ByteSize;
 use futures_util::{StreamExt, stream};
 use indicatif::ProgressBar;
-use oteld_client::admin::objects::{ForgetObjects, ObjectInventory, ObjectState, TieredObject, VerifyObject};
-use oteld_client::client::{Client, ClientError};
+use oteld_api::admin::objects::{ForgetObjects, ObjectInventory, ObjectState, TieredObject, VerifyObject};
+use oteld_client::{Client, ClientError};
 
 use crate::arguments::Arguments;
 use crate::status_table::table;

@@ -1,7 +1,7 @@
 //! `otelctl rollups`.
 
-use oteld_client::client::{Client, ClientError};
-use oteld_client::rollups::Rollups;
+use oteld_api::rollups::Rollups;
+use oteld_client::{Client, ClientError};
 
 use crate::arguments::Output;
 use crate::status_table::{format_retention, table};

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
-use oteld_client::client::{Client, ClientError};
-use oteld_client::rules::{AlertStatus, ChangeRules, GroupStatus};
+use oteld_api::rules::{AlertStatus, ChangeRules, GroupStatus};
+use oteld_client::{Client, ClientError};
 use oteld_rules::{Language, RuleKind};
 
 use crate::arguments::Arguments;

@@ -4,9 +4,9 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
-use oteld_client::admin::sampling::{ChangeSampling, SamplingStatus};
-use oteld_client::client::{Client, ClientError};
-use oteld_sampling::{AdaptivePolicy, AdaptiveStage, Policy, Rates, Rule, TailCounts, TailPolicy};
+use oteld_api::admin::sampling::{ChangeSampling, SamplingStatus};
+use oteld_client::{Client, ClientError};
+use oteld_types::sampling::{AdaptivePolicy, AdaptiveStage, Policy, Rates, Rule, TailCounts, TailPolicy};
 
 use crate::arguments::Arguments;
 use crate::status_table::table;

@@ -1,8 +1,8 @@
 //! `otelctl services`.
 
 use clap::Args;
-use oteld_client::client::{Client, ClientError};
-use oteld_client::services::{Dependency, Service, ServiceParameters, ServiceStatistics, SpanStatistics};
+use oteld_api::services::{Dependency, Service, ServiceParameters, ServiceStatistics, SpanStatistics};
+use oteld_client::{Client, ClientError};
 
 use crate::analysis::{RangeArguments, cell, milliseconds, whole_seconds};
 use crate::arguments::Output;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytesize::ByteSize;
 use comfy_table::{CellAlignment, Table, presets};
 use indicatif::HumanDuration;
-use oteld_client::admin::{
+use oteld_api::admin::{
     ClusterStatus, LostShard, NodeStatus, OrphanedObjects, RebalanceStatus, ReplicaState, ReplicaStatus,
     RetentionStatus, ShardComparison, ShardLayout, ShardStatus, StorageStatus,
 };

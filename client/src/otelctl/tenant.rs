@@ -2,9 +2,9 @@
 
 use bytesize::ByteSize;
 use clap::{Args, Subcommand};
-use oteld_client::admin::access::{ChangeTenant, TenantList, TenantStatus};
-use oteld_client::client::{Client, ClientError};
-use oteld_policy::{Quota, RedactionRules, TenantPolicy};
+use oteld_api::admin::access::{ChangeTenant, TenantList, TenantStatus};
+use oteld_client::{Client, ClientError};
+use oteld_types::policy::{Quota, RedactionRules, TenantPolicy};
 
 use crate::arguments::Arguments;
 use crate::status_table::table;

@@ -3,9 +3,9 @@
 use std::num::NonZeroU32;
 
 use clap::Subcommand;
-use oteld_client::admin::access::{CreateToken, TokenStatus};
-use oteld_client::client::{Client, ClientError};
-use oteld_policy::{Grant, Scope};
+use oteld_api::admin::access::{CreateToken, TokenStatus};
+use oteld_client::{Client, ClientError};
+use oteld_types::policy::{Grant, Scope};
 
 use crate::arguments::{Arguments, now_unix_nano};
 use crate::status_table::table;

@@ -5,10 +5,10 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use indicatif::{BinaryBytes, ProgressBar, ProgressStyle};
-use oteld_client::admin::{
+use oteld_api::admin::{
     ChangeReplicas, NodeChange, NodeState, RebalanceChange, RebalanceState, RebalanceStatus, ShardStatus,
 };
-use oteld_client::client::{Client, ClientError};
+use oteld_client::{Client, ClientError};
 use tokio::time::Instant;
 
 use crate::EXIT_REFUSED;

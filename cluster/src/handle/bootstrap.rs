@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use oteld_ids::{Incarnation, MetaId};
-use oteld_proto::meta::{JoinRequest, MetaMember, ProbeReply, ProbeRequest, join_reply};
+use oteld_rpc::meta::{JoinRequest, MetaMember, ProbeReply, ProbeRequest, join_reply};
+use oteld_types::{Incarnation, MetaId};
 use thiserror::Error;
 
 use super::directory::{Directory, DirectoryError, snapshot_path, vote_path};

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use oteld_proto::meta::ProbeRequest;
+use oteld_rpc::meta::ProbeRequest;
 
 use super::Inner;
 use crate::state::{Node, NodeState};

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use oteld_env::Net;
-use oteld_proto::meta::{ProposeRequest, ReadRequest};
+use oteld_rpc::meta::{ProposeRequest, ReadRequest};
 use tonic::Status;
 
 use super::leader_rpc::{self, Reply};

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use oteld_env::Env;
-use oteld_ids::{Incarnation, MetaId};
+use oteld_types::{Incarnation, MetaId};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 

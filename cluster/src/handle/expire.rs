@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use oteld_ids::NodeId;
+use oteld_types::NodeId;
 use tokio::time::Instant;
 
 use super::Inner;

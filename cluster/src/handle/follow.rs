@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use oteld_env::Disk;
-use oteld_proto::meta::{HeartbeatRequest, WatchRequest};
+use oteld_rpc::meta::{HeartbeatRequest, WatchRequest};
 use tokio::sync::watch;
 use tonic::Status;
 

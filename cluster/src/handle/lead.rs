@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use oteld_ids::{ClusterId, Incarnation, MetaId, NodeId};
+use oteld_types::{ClusterId, Incarnation, MetaId, NodeId};
 use tokio::time::{Instant, timeout};
 
 use super::Inner;

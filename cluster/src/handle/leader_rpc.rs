@@ -5,8 +5,8 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
-use oteld_proto::meta::meta_client::MetaClient;
-use oteld_proto::meta::{ProposeReply, ReadReply, propose_reply, read_reply};
+use oteld_rpc::meta::meta_client::MetaClient;
+use oteld_rpc::meta::{ProposeReply, ReadReply, propose_reply, read_reply};
 use thiserror::Error;
 use tokio::time::Instant;
 use tonic::transport::Channel;

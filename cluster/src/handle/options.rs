@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use oteld_ids::ReplicaId;
+use oteld_types::ReplicaId;
 
 use crate::membership::Founder;
 use crate::raft::SimulatedLog;

@@ -66,7 +66,7 @@ pub(super) fn apply_patch(last: &ClusterState, mut patch: ClusterState) -> Clust
 
 #[cfg(test)]
 mod tests {
-    use oteld_ids::{Epoch, Shard};
+    use oteld_types::{Epoch, Shard};
 
     use super::*;
     use crate::shard_map::ShardConfig;

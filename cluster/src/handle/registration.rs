@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use oteld_env::Disk;
-use oteld_ids::NodeId;
+use oteld_types::NodeId;
 
 use super::{Inner, ProposeError};
 use crate::checked_file;

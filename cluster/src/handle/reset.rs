@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use oteld_proto::meta::{HeartbeatRequest, PrepareRecoveryRequest, ReadRequest, RecoverRequest, read_reply};
+use oteld_rpc::meta::{HeartbeatRequest, PrepareRecoveryRequest, ReadRequest, RecoverRequest, read_reply};
 use tokio::time::{Instant, timeout};
 use tonic::Code;
 

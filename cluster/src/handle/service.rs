@@ -8,14 +8,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::Stream;
-use oteld_ids::Incarnation;
-use oteld_proto::meta::meta_server::Meta;
-use oteld_proto::meta::{
+use oteld_rpc::meta::meta_server::Meta;
+use oteld_rpc::meta::{
     HeartbeatReply, HeartbeatRequest, JoinReply, JoinRequest, NotLeader, PrepareRecoveryReply,
     PrepareRecoveryRequest, ProbeReply, ProbeRequest, ProposeReply, ProposeRequest, RaftReply, RaftRequest,
     ReadReply, ReadRequest, RecoverReply, RecoverRequest, StatusReply, StatusRequest, WatchReply,
     WatchRequest, join_reply, propose_reply, read_reply,
 };
+use oteld_types::Incarnation;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};

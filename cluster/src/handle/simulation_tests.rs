@@ -6,7 +6,7 @@ use std::task::{Context, Poll};
 
 use futures_util::stream;
 use oteld_env::{Clock, Conn, Random, RealDisk, Tasks};
-use oteld_ids::ReplicaId;
+use oteld_types::ReplicaId;
 use tempfile::TempDir;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tonic::transport::Server;

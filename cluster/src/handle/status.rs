@@ -3,10 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use oteld_ids::MetaId;
-use oteld_proto::meta::{
-    MemberStatus as MemberMessage, MetaMember, NodeHeartbeat, StatusReply, StatusRequest,
-};
+use oteld_rpc::meta::{MemberStatus as MemberMessage, MetaMember, NodeHeartbeat, StatusReply, StatusRequest};
+use oteld_types::MetaId;
 use serde::Serialize;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
@@ -177,7 +175,7 @@ async fn log_member_leader_changes(mut metrics: watch::Receiver<Metrics>, logged
 }
 
 /// Converts a meta member to its protobuf representation.
-pub(super) fn member_message(id: oteld_ids::MetaId, node: MetaNode, voter: bool) -> MetaMember {
+pub(super) fn member_message(id: oteld_types::MetaId, node: MetaNode, voter: bool) -> MetaMember {
     let incarnation = incarnation_bytes(node.incarnation);
     MetaMember { id: id.0, name: node.name, address: node.address, incarnation, voter }
 }

@@ -10,9 +10,9 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use oteld_env::FaultyDisk;
-use oteld_ids::{ClusterId, MetaId, NodeId, ReplicaId};
-use oteld_proto::meta::ProbeRequest;
-use oteld_proto::meta::meta_server::Meta;
+use oteld_rpc::meta::ProbeRequest;
+use oteld_rpc::meta::meta_server::Meta;
+use oteld_types::{ClusterId, MetaId, NodeId, ReplicaId};
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
 use tonic::transport::Server;

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use oteld_ids::MetaId;
+use oteld_types::MetaId;
 use parking_lot::Mutex;
 
 use crate::membership::{Founder, MetaNode};
@@ -70,7 +70,7 @@ impl Drop for Attempt<'_> {
 
 #[cfg(test)]
 mod tests {
-    use oteld_ids::Incarnation;
+    use oteld_types::Incarnation;
 
     use super::*;
 

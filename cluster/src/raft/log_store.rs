@@ -10,7 +10,7 @@ use openraft::{
     ErrorSubject, ErrorVerb, OptionalSend, RaftLogId, RaftLogReader, StorageError, StorageIOError, Vote,
 };
 use oteld_env::Tasks;
-use oteld_ids::MetaId;
+use oteld_types::MetaId;
 use serde::de::DeserializeOwned;
 
 use super::full_disk::disk_error;

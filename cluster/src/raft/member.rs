@@ -8,8 +8,8 @@ use std::time::Duration;
 use openraft::error::{CheckIsLeaderError, ClientWriteError, Fatal, InitializeError, RaftError};
 use openraft::{ChangeMembers, Config, Raft, ServerState, SnapshotPolicy};
 use oteld_env::Env;
-use oteld_ids::MetaId;
-use oteld_proto::meta::RaftCall;
+use oteld_rpc::meta::RaftCall;
+use oteld_types::MetaId;
 use thiserror::Error;
 use tokio::sync::watch;
 

@@ -16,7 +16,7 @@ mod state_machine;
 
 use std::io::Cursor;
 
-use oteld_ids::MetaId;
+use oteld_types::MetaId;
 use serde::{Deserialize, Serialize};
 
 use crate::command::{Applied, Command, Rejected};

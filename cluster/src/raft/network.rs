@@ -13,9 +13,9 @@ use openraft::raft::{
     VoteRequest, VoteResponse,
 };
 use oteld_env::{Dialer, Net, PeerTls};
-use oteld_ids::MetaId;
-use oteld_proto::meta::meta_client::MetaClient;
-use oteld_proto::meta::{RaftCall, RaftRequest};
+use oteld_rpc::meta::meta_client::MetaClient;
+use oteld_rpc::meta::{RaftCall, RaftRequest};
+use oteld_types::MetaId;
 use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use openraft::{CommittedLeaderId, Membership, SnapshotMeta, StoredMembership, Vote};
 use oteld_env::Disk;
-use oteld_ids::MetaId;
+use oteld_types::MetaId;
 
 use super::log_store::{PURGED, VOTE};
 use super::state_machine::StoredSnapshot;

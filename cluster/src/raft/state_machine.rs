@@ -11,7 +11,7 @@ use openraft::{
     StoredMembership,
 };
 use oteld_env::Env;
-use oteld_ids::MetaId;
+use oteld_types::MetaId;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use openraft::StorageError;
 use openraft::testing::{StoreBuilder, Suite};
 use oteld_env::{Env, Random, RealDisk};
-use oteld_ids::MetaId;
+use oteld_types::MetaId;
 use tempfile::TempDir;
 
 use super::log_store::LogStore;

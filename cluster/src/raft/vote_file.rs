@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use openraft::{RaftLogId, Vote};
 use oteld_env::Disk;
-use oteld_ids::MetaId;
+use oteld_types::MetaId;
 use serde::{Deserialize, Serialize};
 
 use super::log_store::{entry, last_log_id, purged, vote};

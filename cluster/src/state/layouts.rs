@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use oteld_ids::{Epoch, NodeId, ReplicaId, Shard, Window};
+use oteld_types::{Epoch, NodeId, ReplicaId, Shard, Window};
 
 use super::{ClusterState, ShardLayout};
 use crate::command::{Applied, Rejected};

@@ -18,7 +18,7 @@ pub(crate) mod types;
 
 use std::collections::BTreeMap;
 
-use oteld_ids::{ClusterId, MetaId, NodeId, ReplicaId, Shard, Signal};
+use oteld_types::{ClusterId, MetaId, NodeId, ReplicaId, Shard, Signal};
 use serde::{Deserialize, Serialize};
 
 use crate::command::{Applied, Command, Rejected};

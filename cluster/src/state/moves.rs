@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use oteld_ids::{Epoch, LogPrefix, MoveId, NodeId, ReplicaId, Shard};
+use oteld_types::{Epoch, LogPrefix, MoveId, NodeId, ReplicaId, Shard};
 
 use super::shards::members;
 use super::{ClusterState, Loss, Move, MoveStep, ShardEntry};

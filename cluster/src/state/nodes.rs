@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use oteld_ids::{ClusterId, Incarnation, MetaId, NodeId, ReplicaId};
+use oteld_types::{ClusterId, Incarnation, MetaId, NodeId, ReplicaId};
 
 use super::{ClusterState, FEATURE_LEVEL, MetaMember, Node, NodeState, Settings};
 use crate::command::{Applied, Rejected};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use oteld_policy::{HashKey, Quota, RedactionRules, TenantPolicy, Token, TokenId, Tokens};
+use oteld_types::policy::{HashKey, Quota, RedactionRules, TenantPolicy, Token, TokenId, Tokens};
 use serde::{Deserialize, Serialize};
 
 use super::tenants::check_text;

@@ -2,7 +2,7 @@
 //! surviving copies, then restarts all counters at values derived from the recovery's generation
 //! (PROTOCOL, G2).
 
-use oteld_ids::{Epoch, Incarnation, MetaId, MoveId, NodeId, Shard};
+use oteld_types::{Epoch, Incarnation, MetaId, MoveId, NodeId, Shard};
 
 use super::{ClusterState, MetaMember, Move, MoveStep, ShardEntry};
 use crate::shard_map::Member;
@@ -113,7 +113,7 @@ fn restart_move(shard: &mut ShardEntry, epoch: Epoch) {
 
 #[cfg(test)]
 mod tests {
-    use oteld_ids::{ClusterId, ReplicaId, Window};
+    use oteld_types::{ClusterId, ReplicaId, Window};
 
     use super::*;
     use crate::shard_map::ShardConfig;

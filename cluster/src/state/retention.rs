@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use oteld_ids::internal_tenant::{retention_parent, sampled_tenant};
-use oteld_ids::rollup::Resolution;
-use oteld_ids::{Signal, Window};
+use oteld_types::internal_tenant::{retention_parent, sampled_tenant};
+use oteld_types::rollup::Resolution;
+use oteld_types::{Signal, Window};
 
 use super::ClusterState;
 use crate::command::Applied;

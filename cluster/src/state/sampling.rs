@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use oteld_sampling::{AdaptiveStage, HeadSchedule, Policy, TailCounts, TailPolicy};
+use oteld_types::sampling::{AdaptiveStage, HeadSchedule, Policy, TailCounts, TailPolicy};
 use serde::{Deserialize, Serialize};
 
 use super::ClusterState;
@@ -21,7 +21,7 @@ pub struct TenantSampling {
     /// The time in Unix nanoseconds at which the latest change of the policy or the factor took effect.
     pub changed_unix_nano: u64,
     /// Spans that start before this time, in Unix nanoseconds, are only in the tenant's
-    /// [`sampled_tenant`](oteld_ids::internal_tenant::sampled_tenant). It is the start of a window, and never decreases.
+    /// [`sampled_tenant`](oteld_types::internal_tenant::sampled_tenant). It is the start of a window, and never decreases.
     pub tail_until_unix_nano: u64,
     pub tail_counts: TailCounts,
 }
@@ -136,8 +136,8 @@ fn conflict(tenant: &str) -> Rejected {
 
 #[cfg(test)]
 mod tests {
-    use oteld_ids::{ClusterId, Signal, Window};
-    use oteld_sampling::{AdaptivePolicy, Rates, Threshold};
+    use oteld_types::sampling::{AdaptivePolicy, Rates, Threshold};
+    use oteld_types::{ClusterId, Signal, Window};
 
     use super::*;
     use crate::command::Command;

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use oteld_ids::{Epoch, MoveId, NodeId, ReplicaId, Shard};
+use oteld_types::{Epoch, MoveId, NodeId, ReplicaId, Shard};
 
 use super::{ClusterState, NodeState, ShardEntry};
 use crate::command::{Applied, Rejected};

@@ -1,6 +1,6 @@
 //! Tenants and named settings.
 
-use oteld_ids::Signal;
+use oteld_types::Signal;
 
 use super::{ClusterState, Limits, retention};
 use crate::command::{Applied, Rejected};

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use oteld_ids::{Epoch, Incarnation, LogPrefix, MoveId, Window};
+use oteld_types::{Epoch, Incarnation, LogPrefix, MoveId, Window};
 use proptest::prelude::*;
 
 use super::*;

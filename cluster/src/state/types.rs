@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use oteld_ids::{Epoch, Incarnation, LogPrefix, MoveId, ReplicaId, Shard, Signal, Window};
+use oteld_types::{Epoch, Incarnation, LogPrefix, MoveId, ReplicaId, Shard, Signal, Window};
 use serde::{Deserialize, Serialize};
 
 use crate::shard_map::{Member, ShardConfig};

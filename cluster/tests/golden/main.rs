@@ -13,11 +13,11 @@ use std::path::{Path, PathBuf};
 
 use oteld_cluster::command::Command;
 use oteld_cluster::state::{ClusterState, Limits, NodeState, Roles, Settings};
-use oteld_ids::{
+use oteld_types::policy::{Grant, HashKey, Quota, RedactionRules, Scope, Secret, TenantPolicy, Token};
+use oteld_types::sampling::{AdaptivePolicy, AdaptiveStage, Policy, Rates, Rule, TailCounts, TailPolicy};
+use oteld_types::{
     ClusterId, Epoch, Incarnation, LogPrefix, MetaId, MoveId, NodeId, ReplicaId, Shard, Signal, Window,
 };
-use oteld_policy::{Grant, HashKey, Quota, RedactionRules, Scope, Secret, TenantPolicy, Token};
-use oteld_sampling::{AdaptivePolicy, AdaptiveStage, Policy, Rates, Rule, TailCounts, TailPolicy};
 
 fn folder() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden")

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hyper::Request;
-use oteld_ids::Window;
+use oteld_types::Window;
 use tokio::time::Instant;
 
 use super::probe::{PROTOBUF, noise};

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hyper::Request;
-use oteld_client::admin::{COMPARE_PATH, ReplicaDigest, SHARDS_PATH, ShardComparison, ShardStatus};
+use oteld_api::admin::{COMPARE_PATH, ReplicaDigest, SHARDS_PATH, ShardComparison, ShardStatus};
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 

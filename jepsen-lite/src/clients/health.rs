@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hyper::Request;
-use oteld_client::admin::{CLUSTER_STATUS_PATH, ClusterStatus, Verdict};
+use oteld_api::admin::{CLUSTER_STATUS_PATH, ClusterStatus, Verdict};
 use tokio::time::Instant;
 
 use super::Shared;

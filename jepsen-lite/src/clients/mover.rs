@@ -9,7 +9,7 @@ use oteld_cluster::handle::client::{MetaClient, MetaResponse};
 use oteld_cluster::plan::place_new;
 use oteld_cluster::shard_map::Member;
 use oteld_cluster::state::{ClusterState, ShardEntry};
-use oteld_ids::{MoveId, NodeId, ReplicaId, Window};
+use oteld_types::{MoveId, NodeId, ReplicaId, Window};
 use tokio::time::timeout;
 
 use super::{Phase, Shared};

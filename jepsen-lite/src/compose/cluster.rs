@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::Duration;
 
-use oteld_client::admin::{CLUSTER_STATUS_PATH, ClusterStatus};
+use oteld_api::admin::{CLUSTER_STATUS_PATH, ClusterStatus};
 use tokio::time::Instant;
 
 use super::container::{Attachment, Container};

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use oteld_client::admin::{CLUSTER_STATUS_PATH, ClusterStatus, NodeState};
+use oteld_api::admin::{CLUSTER_STATUS_PATH, ClusterStatus, NodeState};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 

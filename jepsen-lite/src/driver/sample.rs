@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use oteld_client::admin::{CLUSTER_STATUS_PATH, ClusterStatus, ReplicaStatus, SHARDS_PATH, ShardStatus};
+use oteld_api::admin::{CLUSTER_STATUS_PATH, ClusterStatus, ReplicaStatus, SHARDS_PATH, ShardStatus};
 use tokio::task::JoinSet;
 use tokio::time::MissedTickBehavior;
 

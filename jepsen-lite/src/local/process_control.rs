@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::slice::from_ref;
 use std::time::Duration;
 
-use oteld_client::admin::{ChangeNode, NODES_PATH, NodeChange, SHARDS_PATH, ShardStatus};
+use oteld_api::admin::{ChangeNode, NODES_PATH, NodeChange, SHARDS_PATH, ShardStatus};
 use oteld_env::Random;
 use oteld_env::faults::{FaultCommand, FaultStats};
 use tokio::time::Instant;

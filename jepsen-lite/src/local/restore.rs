@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use oteld_client::admin::{COMPARE_PATH, ShardComparison};
+use oteld_api::admin::{COMPARE_PATH, ShardComparison};
 use tokio::time::{Instant, sleep};
 
 use super::cluster::{Cluster, Options};

@@ -10,10 +10,10 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use oteld_cluster::shard_map::{Member, ShardConfig};
-use oteld_ids::{LogPosition, LogPrefix, ReplicaId, Shard};
 use oteld_store::model::identity::{request_id_of, request_id_of_key};
 use oteld_store::model::{Signal, Tenant, Window};
 use oteld_store::{DroppedBefore, Store, TailError};
+use oteld_types::{LogPosition, LogPrefix, ReplicaId, Shard};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::START_UNIX_NANO;

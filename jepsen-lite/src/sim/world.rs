@@ -19,7 +19,7 @@ use oteld_cluster::state::{ClusterState, ShardEntry};
 use oteld_env::clock::SIMULATION_EPOCH_NANOS;
 use oteld_env::disk::SimDisk;
 use oteld_env::{Clock, Env, ObjectStores, Random, SimObjects, Tasks, WorkQueue};
-use oteld_ids::Window;
+use oteld_types::Window;
 use tokio::sync::watch;
 
 use crate::clients::{Front, LostResponses, NodeAddress, Plan, Targets};

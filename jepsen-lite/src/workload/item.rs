@@ -1,7 +1,7 @@
 //! Workload items. An item's content is derived from `(run, writer, sequence)`, so any item read back can be
 //! verified.
 
-pub use oteld_ids::Signal;
+pub use oteld_types::Signal;
 
 /// `service.name` of everything that the workload writes.
 pub const SERVICE: &str = "jepsen";

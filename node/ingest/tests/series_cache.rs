@@ -6,10 +6,10 @@ use oteld_ingest::Occurrence;
 use oteld_ingest::admit::{Admission, AdmitOptions};
 use oteld_ingest::decode::{DecodeContext, RemoteWriteOptions, decode_protobuf, decode_remote_write};
 use oteld_ingest::route::route;
-use oteld_policy::{HashKey, RedactionRules, Redactor};
 use oteld_store::batch::{Batch, PartRows, SeriesCache, SeriesRef};
 use oteld_store::column::TableFormat;
 use oteld_store::model::{RequestId, Rows, Shard, Signal, Split, Splits, Tenant};
+use oteld_types::policy::{HashKey, RedactionRules, Redactor};
 
 const MINUTE: u64 = 60_000_000_000;
 

@@ -7,15 +7,15 @@ use axum::extract::rejection::JsonRejection;
 use axum::extract::{Path, State};
 use axum::routing::{get, post};
 use axum::{Extension, Json, Router};
-use oteld_client::admin::ChangeResponse;
-use oteld_client::admin::access::{
+use oteld_api::admin::ChangeResponse;
+use oteld_api::admin::access::{
     ChangeTenant, CreateToken, NewToken, REVOKE_PATH, TENANTS_PATH, TOKENS_PATH, TenantList, TenantStatus,
     TokenStatus,
 };
 use oteld_cluster::command::{Command, Rejected};
 use oteld_cluster::handle::ProposeError;
 use oteld_cluster::state::ClusterState;
-use oteld_policy::{Grant, HashKey, Token, TokenId};
+use oteld_types::policy::{Grant, HashKey, Token, TokenId};
 
 use super::gather::Gatherer;
 use super::http::ApiResult;

@@ -8,18 +8,18 @@ use std::time::Duration;
 use axum::body::Body;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
-use oteld_client::admin::backup::{
+use oteld_api::admin::backup::{
     BackupSources, BackupStore, ExportSegments, ExportedSegments, RetentionFloor, SegmentFile, StoreSnapshot,
     TakeSnapshot,
 };
 use oteld_cluster::command::Command;
 use oteld_cluster::shard_map::Member;
 use oteld_cluster::state::ClusterState;
-use oteld_ids::{ReplicaId, Shard, Signal};
-use oteld_proto::node::node_client::NodeClient;
-use oteld_proto::node::{
+use oteld_rpc::node::node_client::NodeClient;
+use oteld_rpc::node::{
     Envelope, Refusal, SnapshotCutRequest, SnapshotFileRequest, SnapshotRequest, SnapshotSegment,
 };
+use oteld_types::{ReplicaId, Shard, Signal};
 use tokio::time::timeout;
 use tonic::Status;
 use tonic::transport::Channel;

@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use oteld_client::admin::{ReplicaDigest, ShardComparison};
+use oteld_api::admin::{ReplicaDigest, ShardComparison};
 use oteld_cluster::shard_map::{Member, ShardConfig};
-use oteld_ids::{ClusterId, ReplicaId};
-use oteld_proto::node::DigestsRequest;
+use oteld_rpc::node::DigestsRequest;
 use oteld_store::model::Shard;
+use oteld_types::{ClusterId, ReplicaId};
 use tokio::time::timeout;
 
 use super::gather::Gatherer;

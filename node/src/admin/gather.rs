@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use oteld_client::admin::{MetaMember, MetaRole, MetaStatus};
+use oteld_api::admin::{MetaMember, MetaRole, MetaStatus};
 use oteld_cluster::handle::{MetaHandle, Status};
 use oteld_cluster::state::{ClusterState, Node};
 use oteld_env::Env;
-use oteld_ids::NodeId;
+use oteld_types::NodeId;
 use tokio::sync::watch;
 use tokio::time::timeout;
 

@@ -10,15 +10,15 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
-use oteld_client::admin::backup::{
+use oteld_api::admin::backup::{
     BackupSources, COMPLETED_PATH, CompletedBackup, ExportSegments, SNAPSHOTS_PATH, SOURCES_PATH,
     SourcesParameters, StoreSnapshot, TakeSnapshot,
 };
-use oteld_client::admin::objects::{
+use oteld_api::admin::objects::{
     FORGET_PATH, ForgetObjects, OBJECTS_PATH, ObjectInventory, VERIFY_PATH, VerifiedObject, VerifyObject,
 };
-use oteld_client::admin::sampling::{ChangeSampling, SAMPLING_PATH, SamplingStatus};
-use oteld_client::admin::{
+use oteld_api::admin::sampling::{ChangeSampling, SAMPLING_PATH, SamplingStatus};
+use oteld_api::admin::{
     AcceptLoss, CLUSTER_STATUS_PATH, COMPARE_PATH, CONFIRM_TIME_PATH, ChangeNode, ChangeRebalance,
     ChangeReplicas, ChangeResponse, ChangeRetention, ChangeShardCount, ClusterStatus, CompareParameters,
     ConfirmTime, ErrorBody, LAYOUTS_PATH, LOSSES_PATH, LostShard, MoveShard, NODES_PATH, NodeStatus,
@@ -26,7 +26,7 @@ use oteld_client::admin::{
     RebalanceStatus, RecoverMeta, RetentionStatus, SHARDS_PATH, STORAGE_PATH, ShardComparison, ShardLayout,
     ShardStatus, StorageStatus,
 };
-use oteld_ids::Shard;
+use oteld_types::Shard;
 
 use super::gather::Gatherer;
 use super::topology::{self, AdminError};

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use oteld_client::admin::MetaRole;
+use oteld_api::admin::MetaRole;
 use oteld_cluster::state::{ClusterState, Node, NodeState};
-use oteld_ids::NodeId;
+use oteld_types::NodeId;
 
 use super::verdict::ClusterReport;
 
@@ -136,9 +136,9 @@ pub(super) fn notes(gathered: &ClusterReport) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use oteld_client::admin::{MetaMember, Verdict};
+    use oteld_api::admin::{MetaMember, Verdict};
     use oteld_cluster::state::Roles;
-    use oteld_ids::ReplicaId;
+    use oteld_types::ReplicaId;
 
     use super::*;
     use crate::admin::verdict::cluster_status;

@@ -4,17 +4,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use oteld_client::admin::ChangeResponse;
-use oteld_client::admin::objects::{
+use oteld_api::admin::ChangeResponse;
+use oteld_api::admin::objects::{
     ForgetObjects, ObjectInventory, ObjectState, TieredObject, UnreferencedObject, VerifiedObject,
     VerifyObject,
 };
 use oteld_cluster::state::{ClusterState, Node, NodeState};
 use oteld_env::Object;
-use oteld_ids::{NodeId, Shard, Signal, Window};
-use oteld_proto::node::ObjectRepairRequest;
-use oteld_proto::node::object_repair_request::Action;
+use oteld_rpc::node::ObjectRepairRequest;
+use oteld_rpc::node::object_repair_request::Action;
 use oteld_store::{ObjectFault, ObjectReference};
+use oteld_types::{NodeId, Shard, Signal, Window};
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
@@ -116,7 +116,7 @@ impl Gatherer {
             _ => failed(status.message()),
         })?;
         match reply.into_inner() {
-            oteld_proto::node::ObjectRepairReply { refusal: Some(refusal), .. } => {
+            oteld_rpc::node::ObjectRepairReply { refusal: Some(refusal), .. } => {
                 Err(failed(&refusal.message))
             }
             reply => rmp_serde::from_slice(&reply.result).map_err(|error| failed(&error.to_string())),

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use oteld_client::admin::{OrphanedObjects, Verdict};
+use oteld_api::admin::{OrphanedObjects, Verdict};
 use oteld_cluster::state::{ClusterState, Node, NodeState};
-use oteld_ids::{NodeId, ReplicaId};
-use oteld_proto::node::{ObjectsRequest, ReplicaObjects};
+use oteld_rpc::node::{ObjectsRequest, ReplicaObjects};
+use oteld_types::{NodeId, ReplicaId};
 use tokio::time::timeout;
 
 use super::gather::Gatherer;

@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use oteld_client::admin::{ChangeResponse, RecoverMeta};
+use oteld_api::admin::{ChangeResponse, RecoverMeta};
 use oteld_cluster::shard_map::Member;
 use oteld_cluster::state::{ClusterState, Node, NodeState};
-use oteld_ids::{NodeId, ReplicaId};
-use oteld_proto::node::MetadataRequest;
+use oteld_rpc::node::MetadataRequest;
+use oteld_types::{NodeId, ReplicaId};
 use tokio::time::timeout;
 
 use super::gather::Gatherer;

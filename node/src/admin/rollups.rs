@@ -1,14 +1,14 @@
-//! Enables and disables rollups. Their retention is that of an internal tenant ([`oteld_ids::rollup`]).
+//! Enables and disables rollups. Their retention is that of an internal tenant ([`oteld_types::rollup`]).
 
 use std::collections::BTreeSet;
 
-use oteld_client::admin::ChangeRetention;
+use oteld_api::admin::ChangeRetention;
 use oteld_cluster::command::Command;
 use oteld_cluster::retention::{parse_retention, retention_text};
 use oteld_cluster::state::ClusterState;
-use oteld_ids::Signal;
-use oteld_ids::internal_tenant::owner_of;
-use oteld_ids::rollup::Resolution;
+use oteld_types::Signal;
+use oteld_types::internal_tenant::owner_of;
+use oteld_types::rollup::Resolution;
 
 use super::topology::AdminError;
 
@@ -82,7 +82,7 @@ pub(super) fn check_raw_retention(state: &ClusterState, tenant: Option<&str>) ->
 #[cfg(test)]
 mod tests {
     use oteld_cluster::state::FEATURE_LEVEL;
-    use oteld_ids::ClusterId;
+    use oteld_types::ClusterId;
 
     use super::*;
 

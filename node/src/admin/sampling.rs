@@ -1,11 +1,11 @@
 //! Reports and changes the sampling policies of tenants.
 
-use oteld_client::admin::ChangeResponse;
-use oteld_client::admin::sampling::{ChangeSampling, SamplingStatus};
+use oteld_api::admin::ChangeResponse;
+use oteld_api::admin::sampling::{ChangeSampling, SamplingStatus};
 use oteld_cluster::command::Command;
 use oteld_cluster::state::{ClusterState, TenantSampling};
-use oteld_ids::Signal;
-use oteld_sampling::Policy;
+use oteld_types::Signal;
+use oteld_types::sampling::Policy;
 
 use super::access::check_tenant;
 use super::gather::Gatherer;

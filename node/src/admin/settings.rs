@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use oteld_client::admin::{ChangeReplicas, ChangeResponse, ChangeRetention, ChangeShardCount, ConfirmTime};
+use oteld_api::admin::{ChangeReplicas, ChangeResponse, ChangeRetention, ChangeShardCount, ConfirmTime};
 use oteld_cluster::command::Command;
 use oteld_cluster::plan::place_new;
 use oteld_cluster::retention::{CONFIRMED_TIME, LEAP_MAX, parse_retention, retention_text};
 use oteld_cluster::state::{ClusterState, REPLICATION_FACTOR, SHARDS_MAX, retention_setting};
-use oteld_ids::rollup::Resolution;
-use oteld_ids::{Signal, Window};
+use oteld_types::rollup::Resolution;
+use oteld_types::{Signal, Window};
 
 use super::gather::Gatherer;
 use super::rollups;
@@ -268,7 +268,7 @@ fn retention_command(
 mod tests {
     use oteld_cluster::shard_map::ShardConfig;
     use oteld_cluster::state::{FEATURE_LEVEL, Move, MoveStep, Node, NodeState, Roles, ShardEntry};
-    use oteld_ids::{Epoch, MoveId, NodeId, ReplicaId, Shard};
+    use oteld_types::{Epoch, MoveId, NodeId, ReplicaId, Shard};
 
     use super::*;
 

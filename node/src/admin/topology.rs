@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use oteld_client::admin::{
+use oteld_api::admin::{
     ChangeResponse, LostShard, MetaRole, NodeChange, PlannedMove, RebalanceChange, RebalanceState,
     RebalanceStatus,
 };
@@ -15,7 +15,7 @@ use oteld_cluster::loss::{self, lost_shards};
 use oteld_cluster::rebalance::{Rebalance, planned, voluntary_moves};
 use oteld_cluster::shard_map::Member;
 use oteld_cluster::state::{ClusterState, Node, NodeState, ShardEntry};
-use oteld_ids::{MoveId, NodeId, Shard};
+use oteld_types::{MoveId, NodeId, Shard};
 use thiserror::Error;
 
 use super::gather::Gatherer;
@@ -390,7 +390,7 @@ fn copy_seconds(gathered: &ClusterReport, moves: &[PlannedMove]) -> Option<u64> 
 
 #[cfg(test)]
 mod tests {
-    use oteld_client::admin::MetaMember;
+    use oteld_api::admin::MetaMember;
 
     use super::*;
     use crate::admin::verdict::tests::cluster;

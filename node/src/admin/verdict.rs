@@ -3,14 +3,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use oteld_client::admin::{
+use oteld_api::admin::{
     ClusterStatus, MetaStatus, MoveStep, NodeState, NodeStatus, ReplicaState, ReplicaStatus, RetentionStatus,
     Role, ShardLayout, ShardStatus, ShardTotals, StorageStatus, Verdict,
 };
 use oteld_cluster::plan::without_majority;
 use oteld_cluster::shard_map::{Member, ShardConfig};
 use oteld_cluster::state::{self, ClusterState, ShardEntry};
-use oteld_ids::{NodeId, ReplicaId, Shard, Signal};
+use oteld_types::{NodeId, ReplicaId, Shard, Signal};
 
 use super::membership;
 use crate::peers::failure_detector::{self, Unreachable};
@@ -96,7 +96,7 @@ pub(super) fn retention(state: &ClusterState) -> Vec<RetentionStatus> {
         floor_unix_nano: state.floors.get(&signal).copied().unwrap_or(0),
     });
     let own = state.tenants.iter().flat_map(|(tenant, entry)| {
-        let rollups = oteld_ids::rollup::Resolution::split_tenant(tenant);
+        let rollups = oteld_types::rollup::Resolution::split_tenant(tenant);
         let owner = rollups.map_or(&**tenant, |(owner, _)| owner);
         entry.limits.retention_seconds.iter().map(move |(signal, seconds)| RetentionStatus {
             signal: rollups.map_or(signal.name(), |(_, resolution)| resolution.name()).to_owned(),
@@ -315,7 +315,7 @@ fn assess_health(gathered: &ClusterReport, under_replicated: u32) -> (Verdict, V
 #[cfg(test)]
 pub(super) mod tests {
     use oteld_cluster::state::{Node, Roles, Settings, ShardEntry};
-    use oteld_ids::{ClusterId, Epoch, Shard};
+    use oteld_types::{ClusterId, Epoch, Shard};
 
     use super::*;
 

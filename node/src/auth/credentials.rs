@@ -3,7 +3,7 @@
 use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD, Engine};
 use http::header::{AUTHORIZATION, SEC_WEBSOCKET_PROTOCOL};
 use http::{HeaderMap, HeaderValue};
-use oteld_policy::Secret;
+use oteld_types::policy::Secret;
 
 use super::Denial;
 use crate::tenancy::TENANT_HEADER;

@@ -6,7 +6,7 @@ use axum::extract::Request;
 use axum::response::{IntoResponse, Response};
 use http::header::WWW_AUTHENTICATE;
 use http::{HeaderValue, StatusCode};
-use oteld_policy::{Scope, TokenError};
+use oteld_types::policy::{Scope, TokenError};
 
 use crate::rejection::reject;
 

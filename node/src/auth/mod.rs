@@ -14,7 +14,7 @@ mod audit;
 use std::time::Duration;
 
 use oteld_env::Env;
-use oteld_policy::{Scope, Secret, TokenError, TokenHash};
+use oteld_types::policy::{Scope, Secret, TokenError, TokenHash};
 use parking_lot::RwLock;
 use tokio::time::timeout;
 

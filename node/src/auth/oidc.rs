@@ -9,7 +9,7 @@ use jsonwebtoken::errors::ErrorKind;
 use jsonwebtoken::jwk::{Jwk, PublicKeyUse};
 use jsonwebtoken::{AlgorithmFamily, DecodingKey, Validation};
 use oteld_env::Env;
-use oteld_policy::{Scope, Secret};
+use oteld_types::policy::{Scope, Secret};
 use reqwest::Client;
 use serde::Deserialize;
 use serde_json::Value;

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use oteld_policy::{Grant, Scope, TokenId};
 use oteld_store::model::Tenant;
+use oteld_types::policy::{Grant, Scope, TokenId};
 
 use super::Denial;
 

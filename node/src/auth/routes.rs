@@ -9,7 +9,7 @@ use axum::handler::Handler;
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::Response;
 use http::request::Parts;
-use oteld_policy::Scope;
+use oteld_types::policy::Scope;
 use tower_http::cors::CorsLayer;
 
 use super::audit::AuditRecord;

@@ -13,8 +13,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use oteld_cluster::retention::parse_retention;
-use oteld_ids::Signal;
 use oteld_query::Limits;
+use oteld_types::Signal;
 use serde::{Deserialize, Serialize};
 
 pub use load::{ConfigError, load};

@@ -1,6 +1,6 @@
 //! The configuration of TLS, authentication and the audit log. See `docs/security.md`.
 
-use oteld_policy::Scope;
+use oteld_types::policy::Scope;
 use reqwest::Url;
 use rustls::pki_types::DnsName;
 use serde::{Deserialize, Serialize};
@@ -83,7 +83,7 @@ impl Default for TlsConfig {
             cert_file: String::new(),
             key_file: String::new(),
             ca_file: String::new(),
-            node_name: oteld_client::NODE_CERTIFICATE_NAME.into(),
+            node_name: oteld_api::NODE_CERTIFICATE_NAME.into(),
             node_mode: TlsMode::Require,
             client_mode: TlsMode::Require,
             public_cert_file: String::new(),

@@ -11,7 +11,7 @@ use std::time::Duration;
 use opentelemetry_proto::tonic::collector::logs::v1::logs_service_client::LogsServiceClient;
 use opentelemetry_proto::tonic::collector::metrics::v1::metrics_service_client::MetricsServiceClient;
 use opentelemetry_proto::tonic::collector::trace::v1::trace_service_client::TraceServiceClient;
-use oteld_client::rules::ChangeRules;
+use oteld_api::rules::ChangeRules;
 use oteld_env::Env;
 use tokio::time::sleep;
 use tonic::{Request, Status};

@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use oteld_ids::internal_tenant::is_internal;
 use oteld_query::analysis::Merge;
 use oteld_query::analysis::versions::TenantsRequest;
 use oteld_query::promql::rollup::{
@@ -17,6 +16,7 @@ use oteld_query::promql::rollup::{
 };
 use oteld_query::{QueryError, QueryErrorKind};
 use oteld_store::model::{Resolution, Rows, Shard, Signal, Tenant, Window};
+use oteld_types::internal_tenant::is_internal;
 use tokio::time::{Instant, sleep};
 use tracing::info;
 use xxhash_rust::xxh3::xxh3_64_with_seed;

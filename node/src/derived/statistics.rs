@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use oteld_ids::internal_tenant::is_internal;
 use oteld_query::analysis::statistics::Minute;
 use oteld_query::analysis::statistics::checkpoints::{
     Checkpoint, Checkpoints, CheckpointsRequest, due_times,
@@ -19,6 +18,7 @@ use oteld_query::analysis::statistics::fingerprints::{Fingerprints, Fingerprints
 use oteld_query::analysis::versions::{TenantsRequest, VersionsRequest};
 use oteld_query::{QueryError, QueryErrorKind};
 use oteld_store::model::{MetricRow, Rows, Signal, Tenant, Window};
+use oteld_types::internal_tenant::is_internal;
 use tokio::time::{Instant, sleep};
 use tracing::warn;
 

@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use oteld_cluster::shard_map::{Member, ShardConfig};
-use oteld_ids::{LogPrefix, Shard};
-use oteld_proto::node::{CaughtUpRequest, Envelope, FenceRequest, FencedShard, Refusal};
+use oteld_rpc::node::{CaughtUpRequest, Envelope, FenceRequest, FencedShard, Refusal};
+use oteld_types::{LogPrefix, Shard};
 use tokio::time::timeout;
 use tracing::debug;
 

@@ -17,7 +17,7 @@ use oteld_cluster::rebalance::{Rebalance, next_rebalance, next_rebalance_moves};
 use oteld_cluster::shard_map::Member;
 use oteld_cluster::state::{ClusterState, Node, NodeState, ShardEntry};
 use oteld_env::Env;
-use oteld_ids::{MoveId, Shard};
+use oteld_types::{MoveId, Shard};
 use tokio::time::{sleep, timeout};
 use tracing::{debug, error, info};
 

@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 use oteld_cluster::command::Command;
 use oteld_cluster::shard_map::Member;
 use oteld_cluster::state::ClusterState;
-use oteld_ids::{ReplicaId, Shard};
+use oteld_types::{ReplicaId, Shard};
 
 use crate::moves::client::{MoveClient, ShardConfigs, store};
 

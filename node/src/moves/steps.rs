@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use oteld_cluster::command::Command;
 use oteld_cluster::shard_map::{Member, majority};
 use oteld_cluster::state::{Move, MoveStep, ShardEntry};
-use oteld_ids::ReplicaId;
+use oteld_types::ReplicaId;
 
 use crate::peers::positions::Positions;
 
@@ -68,7 +68,7 @@ fn positions(moving: &Move) -> Positions {
 #[cfg(test)]
 mod tests {
     use oteld_cluster::shard_map::ShardConfig;
-    use oteld_ids::{Epoch, LogPrefix, MoveId, NodeId, Shard};
+    use oteld_types::{Epoch, LogPrefix, MoveId, NodeId, Shard};
 
     use super::*;
 

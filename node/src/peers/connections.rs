@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use hyper_util::rt::TokioIo;
 use oteld_env::{Dialer, Env};
-use oteld_proto::node::StatusRequest;
-use oteld_proto::node::node_client::NodeClient;
-use oteld_proto::ruler::ruler_client::RulerClient;
+use oteld_rpc::node::StatusRequest;
+use oteld_rpc::node::node_client::NodeClient;
+use oteld_rpc::ruler::ruler_client::RulerClient;
 use parking_lot::Mutex;
 use tonic::transport::{Channel, Endpoint, Uri};
 
@@ -123,7 +123,7 @@ fn connect_lazily(env: &Env, address: &str, purpose: Purpose) -> Channel {
 mod tests {
     use futures_util::future::join_all;
     use oteld_env::Net;
-    use oteld_proto::node::StatusRequest;
+    use oteld_rpc::node::StatusRequest;
     use tokio::net::TcpSocket;
     use tokio::time::{Instant, timeout};
 

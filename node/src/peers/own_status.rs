@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use oteld_client::admin::access::TenantUsage;
-use oteld_ids::{ReplicaId, Shard, Window};
+use oteld_api::admin::access::TenantUsage;
 use oteld_store::SegmentUsage;
+use oteld_types::{ReplicaId, Shard, Window};
 use serde::{Deserialize, Serialize};
 
 /// A node's self-reported status. For compatibility between versions, fields may only be added.

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use oteld_ids::{LogPosition, LogPrefix, ReplicaId, Shard};
-use oteld_proto::node::{FencedShard, LogPosition as WirePosition, ReplicaPosition};
+use oteld_rpc::node::{FencedShard, LogPosition as WirePosition, ReplicaPosition};
+use oteld_types::{LogPosition, LogPrefix, ReplicaId, Shard};
 
 use crate::peers::envelope::{replica_bytes, replica_of};
 

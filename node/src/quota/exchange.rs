@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use oteld_client::admin::access::TenantUsage;
+use oteld_api::admin::access::TenantUsage;
 use oteld_cluster::state::Node;
 use oteld_env::Tasks;
 use tokio::time::{sleep, timeout};

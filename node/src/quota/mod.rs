@@ -12,10 +12,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use oteld_client::admin::access::TenantUsage;
+use oteld_api::admin::access::TenantUsage;
 use oteld_cluster::state::ClusterState;
-use oteld_policy::{Quota, RedactionRules, Redactor};
 use oteld_store::model::Tenant;
+use oteld_types::policy::{Quota, RedactionRules, Redactor};
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;

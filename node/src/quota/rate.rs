@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use oteld_policy::Quota;
+use oteld_types::policy::Quota;
 use tokio::time::Instant;
 
 /// An idle tenant saves up this many seconds of its rate.

@@ -5,9 +5,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use oteld_policy::{Quota, Redactor};
 use oteld_store::batch::SeriesRef;
 use oteld_store::model::{MetricRow, Tenant};
+use oteld_types::policy::{Quota, Redactor};
 use parking_lot::Mutex;
 use thiserror::Error;
 use tokio::time::{Instant, sleep, timeout_at};

@@ -8,7 +8,7 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use futures_util::StreamExt;
 use http::header::CACHE_CONTROL;
-use oteld_client::profile::{EXPLAIN_HEADER, QueryProfile, StageTime};
+use oteld_api::profile::{EXPLAIN_HEADER, QueryProfile, StageTime};
 use serde_json::Value;
 use tokio::time::Instant;
 

@@ -12,13 +12,13 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use oteld_cluster::shard_map::{Member, ShardMap};
 use oteld_env::{Priority, Stage, Stages};
-use oteld_ids::{NodeId, ReplicaId};
-use oteld_proto::node::refusal::Reason;
-use oteld_proto::node::{LeafRequest as WireRequest, Refusal, ShardEpoch};
 use oteld_query::promql::rollup::{RollupPolicy, RollupTier};
 use oteld_query::{LeafReply, LeafRequest, Limits, QueryError, QueryErrorKind, traceql};
+use oteld_rpc::node::refusal::Reason;
+use oteld_rpc::node::{LeafRequest as WireRequest, Refusal, ShardEpoch};
 use oteld_store::model::{Resolution, Shard, Signal, Tenant};
 use oteld_store::scan::{QueryMemory, ScanBudget};
+use oteld_types::{NodeId, ReplicaId};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use oteld_client::profile::{LeafCall, QueryProfile, StageTime};
+use oteld_api::profile::{LeafCall, QueryProfile, StageTime};
 use oteld_env::{Stage, Stages};
 use parking_lot::Mutex;
 use tokio::time::Instant;

@@ -8,7 +8,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
 use http::StatusCode;
-use oteld_client::rules::{AlertStatus, AlertingStatus, GroupStatus, RuleStatus};
+use oteld_api::rules::{AlertStatus, AlertingStatus, GroupStatus, RuleStatus};
 use oteld_query::promql::labels::Matchers;
 use oteld_query::promql::number::format_sample;
 use oteld_query::promql::{Labels, parse_selector};

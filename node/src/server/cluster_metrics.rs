@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use oteld_client::admin::{MetaRole, NodeState, ShardTotals, Verdict};
+use oteld_api::admin::{MetaRole, NodeState, ShardTotals, Verdict};
 use parking_lot::Mutex;
 
 use crate::admin::backup::last_backup_unix_seconds;

@@ -6,7 +6,7 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::routing::get;
 use axum::{Json, Router};
-use oteld_client::data::{HEALTH_PATH, Health};
+use oteld_api::data::{HEALTH_PATH, Health};
 use oteld_env::Env;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::watch;

@@ -23,8 +23,8 @@ use oteld_cluster::handle::{DirectoryError, MetaHandle, MetaLog, MetaOptions, My
 use oteld_cluster::membership::Founder;
 use oteld_cluster::state::{ClusterState, Roles, Settings};
 use oteld_env::{Backoff, Env, Stages};
-use oteld_ids::Signal;
 use oteld_store::{OpenError, Store};
+use oteld_types::Signal;
 use thiserror::Error;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use oteld_cluster::handle::{MyNode, Registration, Status};
 use oteld_cluster::shard_map::majority;
 use oteld_cluster::state::{ClusterState, Node, ShardEntry};
-use oteld_ids::{ReplicaId, Shard};
+use oteld_types::{ReplicaId, Shard};
 
 use crate::peers::failure_detector::Unreachable;
 
@@ -75,7 +75,7 @@ pub(super) fn voter_blocker(own: Option<&Status>) -> Option<String> {
 mod tests {
     use oteld_cluster::shard_map::{Member, ShardConfig};
     use oteld_cluster::state::{NodeState, Roles};
-    use oteld_ids::{Epoch, NodeId};
+    use oteld_types::{Epoch, NodeId};
 
     use super::*;
 

@@ -5,9 +5,9 @@ use std::net::SocketAddr;
 use axum::middleware::from_fn;
 use axum::routing::{any, get, post};
 use axum::{Json, Router};
-use oteld_client::data::OPENAPI_PATH;
-use oteld_client::openapi;
-use oteld_policy::Scope;
+use oteld_api::data::OPENAPI_PATH;
+use oteld_api::openapi;
+use oteld_types::policy::Scope;
 
 use super::connections::{self, Connections};
 use super::front::Front;

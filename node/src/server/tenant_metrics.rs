@@ -1,6 +1,6 @@
 //! The usage and limits of each tenant on a front.
 
-use oteld_client::admin::access::TenantUsage;
+use oteld_api::admin::access::TenantUsage;
 use oteld_store::model::Tenant;
 
 use crate::quota::Tenants;

@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use oteld_env::{Stage, Stages};
-use oteld_ids::Epoch;
-use oteld_proto::node::part_reply::Outcome;
-use oteld_proto::node::refusal::Reason;
-use oteld_proto::node::{AppendReply, AppendRequest, PartReply, Refusal};
+use oteld_rpc::node::part_reply::Outcome;
+use oteld_rpc::node::refusal::Reason;
+use oteld_rpc::node::{AppendReply, AppendRequest, PartReply, Refusal};
 use oteld_store::batch::Batch;
 use oteld_store::{AppendError, AppendOutcome, Store};
+use oteld_types::Epoch;
 
 use crate::peers::envelope::refuse;
 use crate::storage::fence::{Fence, Verdict};

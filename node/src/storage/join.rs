@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use oteld_env::Env;
 use oteld_env::objects::BlockCacheOptions;
-use oteld_ids::ClusterId;
 use oteld_store::column::TableFormat;
 use oteld_store::{OpenError, Store, StoreOptions, Tiering};
+use oteld_types::ClusterId;
 use thiserror::Error;
 use tokio_util::sync::CancellationToken;
 use tracing::error;

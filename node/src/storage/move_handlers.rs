@@ -2,9 +2,9 @@
 //! (PROTOCOL, M2 and M3).
 
 use oteld_cluster::shard_map::{ShardConfig, majority};
-use oteld_ids::{LogPrefix, ReplicaId, Shard};
-use oteld_proto::node::{CaughtUpReply, CaughtUpRequest, FenceReply, FenceRequest, FencedShard, Refusal};
+use oteld_rpc::node::{CaughtUpReply, CaughtUpRequest, FenceReply, FenceRequest, FencedShard, Refusal};
 use oteld_store::Store;
+use oteld_types::{LogPrefix, ReplicaId, Shard};
 
 use crate::peers::positions::{Positions, fenced_from_wire, to_wire};
 use crate::storage::fence::Fence;
@@ -66,7 +66,7 @@ pub(super) fn holds_fenced(
 #[cfg(test)]
 mod tests {
     use oteld_cluster::shard_map::Member;
-    use oteld_ids::{Epoch, NodeId};
+    use oteld_types::{Epoch, NodeId};
 
     use super::*;
 

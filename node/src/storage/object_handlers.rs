@@ -1,9 +1,9 @@
 //! Handles the admin API's requests to inspect and repair this replica's data in the object store.
 
 use oteld_env::Env;
-use oteld_proto::node::object_repair_request::Action;
-use oteld_proto::node::refusal::Reason;
-use oteld_proto::node::{
+use oteld_rpc::node::object_repair_request::Action;
+use oteld_rpc::node::refusal::Reason;
+use oteld_rpc::node::{
     ObjectRepairReply, ObjectRepairRequest, ObjectsReply, ObjectsRequest, Refusal, ReplicaObjects,
 };
 use oteld_store::{Store, StoreError};

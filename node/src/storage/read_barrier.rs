@@ -10,11 +10,11 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use oteld_cluster::shard_map::{Member, ShardConfig};
-use oteld_ids::{LogPrefix, ReplicaId};
-use oteld_proto::node::refusal::Reason;
-use oteld_proto::node::{CheckRequest, Envelope, Refusal, ShardEpoch, WriteBackRequest};
+use oteld_rpc::node::refusal::Reason;
+use oteld_rpc::node::{CheckRequest, Envelope, Refusal, ShardEpoch, WriteBackRequest};
 use oteld_store::model::Shard;
 use oteld_store::{Pin, Store};
+use oteld_types::{LogPrefix, ReplicaId};
 use tokio::time::{Instant, timeout_at};
 
 use crate::cluster_view::ClusterView;

@@ -9,10 +9,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
 use oteld_env::{Env, bound};
-use oteld_ids::{LogPrefix, ReplicaId};
-use oteld_proto::node::node_server::{Node, NodeServer};
-use oteld_proto::node::refusal::Reason;
-use oteld_proto::node::{
+use oteld_rpc::node::node_server::{Node, NodeServer};
+use oteld_rpc::node::refusal::Reason;
+use oteld_rpc::node::{
     AppendReply, AppendRequest, CaughtUpReply, CaughtUpRequest, CheckReply, CheckRequest, ClaimReply,
     ClaimRequest, DigestsReply, DigestsRequest, Envelope, FenceReply, FenceRequest, FetchReply, FetchRequest,
     FindLogsReply, FindLogsRequest, LeafReply, LeafRequest, MetadataReply, MetadataRequest,
@@ -23,6 +22,7 @@ use oteld_proto::node::{
 };
 use oteld_store::model::{Shard, Signal, Window};
 use oteld_store::{Store, TailError};
+use oteld_types::{LogPrefix, ReplicaId};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{Instant, timeout};
 use tokio_stream::wrappers::ReceiverStream;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use hyper_util::rt::TokioIo;
 use opentelemetry_otlp::WithTonicConfig;
 use oteld_env::{Conn, Env};
-use oteld_policy::Secret;
+use oteld_types::policy::Secret;
 use rustls::pki_types::ServerName;
 use tonic::metadata::AsciiMetadataValue;
 use tonic::service::interceptor::{InterceptedService, Interceptor};

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use oteld_query::traceql::trace::service_name;
-use oteld_sampling::{HeadSchedule, Threshold};
 use oteld_store::model::{RequestId, Rows, SpanRow, Tenant};
+use oteld_types::sampling::{HeadSchedule, Threshold};
 use parking_lot::Mutex;
 use xxhash_rust::xxh3::Xxh3Default;
 
@@ -78,8 +78,8 @@ fn sample(schedule: &HeadSchedule, id: RequestId, rows: &mut Vec<SpanRow>) -> Re
 
 #[cfg(test)]
 mod tests {
-    use oteld_sampling::Rates;
     use oteld_store::model::{Span, Stream, StreamId};
+    use oteld_types::sampling::Rates;
 
     use super::*;
 

@@ -4,7 +4,7 @@ use axum::extract::{Query, State};
 use axum::routing::get;
 use axum::{Extension, Json, Router};
 use http::{StatusCode, Uri};
-use oteld_sampling::{AdaptiveStage, Rates};
+use oteld_types::sampling::{AdaptiveStage, Rates};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -77,7 +77,7 @@ fn strategy(rates: &Rates, factor: f64, service: &str) -> Value {
 
 #[cfg(test)]
 mod tests {
-    use oteld_sampling::Rule;
+    use oteld_types::sampling::Rule;
 
     use super::*;
 

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use oteld_ids::{LogPosition, LogPrefix};
+use oteld_types::{LogPosition, LogPrefix};
 use thiserror::Error;
 
 use crate::segment::SegmentError;

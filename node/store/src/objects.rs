@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use oteld_env::{Object, ObjectReads};
-use oteld_ids::ReplicaId;
+use oteld_types::ReplicaId;
 
 use crate::error::StoreError;
 use crate::segment::ObjectFault;

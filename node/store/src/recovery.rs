@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use oteld_env::{Disk, Env};
-use oteld_ids::{Boot, LogPosition, ReplicaId};
+use oteld_types::{Boot, LogPosition, ReplicaId};
 use tokio::sync::watch;
 
 use crate::batch::definition_cache::DefinitionCache;

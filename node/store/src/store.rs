@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use oteld_env::Env;
-use oteld_ids::{Boot, LogPosition, LogPrefix, ReplicaId};
+use oteld_types::{Boot, LogPosition, LogPrefix, ReplicaId};
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::task::JoinHandle;

@@ -5,9 +5,9 @@ use std::net::SocketAddr;
 
 use oteld::config::Config;
 use oteld::server::Node;
-use oteld_client::admin::access::TOKENS_PATH;
+use oteld_api::admin::access::TOKENS_PATH;
 use oteld_env::Env;
-use oteld_policy::Scope;
+use oteld_types::policy::Scope;
 use reqwest::{Method, RequestBuilder};
 use serde_json::json;
 use tempfile::TempDir;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use oteld_client::profile::{EXPLAIN_HEADER, QueryProfile, StageTime};
+use oteld_api::profile::{EXPLAIN_HEADER, QueryProfile, StageTime};
 
 use crate::harness::{Cluster, Node};
 use crate::process::until;

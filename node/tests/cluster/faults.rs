@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use oteld_client::admin::Verdict;
+use oteld_api::admin::Verdict;
 
 use crate::harness::{Cluster, STORAGE_NODES};
 use crate::load::Load;

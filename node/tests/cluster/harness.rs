@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use oteld_client::admin::{CLUSTER_STATUS_PATH, COMPARE_PATH, ClusterStatus, ShardComparison, Verdict};
+use oteld_api::admin::{CLUSTER_STATUS_PATH, COMPARE_PATH, ClusterStatus, ShardComparison, Verdict};
 use tempfile::TempDir;
 
 use crate::ports::free_ports;

@@ -1,6 +1,6 @@
 //! Tests the status and readiness of nodes that join, leave and return.
 
-use oteld_client::admin::Verdict;
+use oteld_api::admin::Verdict;
 use serde_json::json;
 
 use crate::harness::{Cluster, client};

@@ -1,6 +1,6 @@
 //! Tests shard moves under load: to a wiped node, to a joining node and away from a draining node.
 
-use oteld_client::admin::{ClusterStatus, Verdict};
+use oteld_api::admin::{ClusterStatus, Verdict};
 use serde_json::json;
 
 use crate::harness::Cluster;
@@ -11,7 +11,7 @@ async fn a_wiped_storage_node_is_healed_under_load_without_an_operator() {
     let mut cluster = Cluster::start().await;
     let load = Load::start(&[cluster.front(1), cluster.front(2)]);
     load.acknowledges(60, "before any fault").await;
-    let replica = |status: oteld_client::admin::ClusterStatus| status.nodes[4].replica.clone().unwrap();
+    let replica = |status: oteld_api::admin::ClusterStatus| status.nodes[4].replica.clone().unwrap();
     let before = replica(cluster.verdict(Verdict::Healthy).await);
     cluster.storage[2].kill();
     cluster.storage[2].wipe();

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use oteld_client::admin::Verdict;
+use oteld_api::admin::Verdict;
 use tempfile::TempDir;
 
 use crate::ctl::{flip_bit, has_otelctl, segment_files, single_node};

@@ -1,6 +1,6 @@
 //! Tests disaster recovery after a majority of the nodes is permanently lost.
 
-use oteld_client::admin::{ClusterStatus, Verdict};
+use oteld_api::admin::{ClusterStatus, Verdict};
 use serde_json::json;
 
 use crate::harness::Cluster;

@@ -2,7 +2,7 @@
 
 use std::process::{Command, Output};
 
-use oteld_client::admin::{MetaRole, Verdict};
+use oteld_api::admin::{MetaRole, Verdict};
 
 use tempfile::TempDir;
 

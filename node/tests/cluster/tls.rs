@@ -1,6 +1,6 @@
 //! Tests mutual TLS, the reloading of certificates, and enabling TLS on a running cluster.
 
-use oteld_client::admin::Verdict;
+use oteld_api::admin::Verdict;
 use tempfile::TempDir;
 
 use crate::ctl::{has_otelctl, single_node};

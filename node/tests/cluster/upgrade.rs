@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use oteld_client::admin::Verdict;
+use oteld_api::admin::Verdict;
 
 use crate::harness::{Cluster, STORAGE_NODES, client};
 use crate::load::Load;

@@ -11,9 +11,9 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use oteld::peers::READ_BARRIER_TIMEOUT;
-use oteld_client::admin::Verdict;
+use oteld_api::admin::Verdict;
 use oteld_cluster::command::{Applied, Command};
-use oteld_ids::{Epoch, MoveId, Shard};
+use oteld_types::{Epoch, MoveId, Shard};
 use tokio::time::Instant;
 use world::{Cluster, wait_until, wait_until_at_once};
 

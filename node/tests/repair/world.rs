@@ -7,18 +7,18 @@ use std::time::Duration;
 
 use oteld::config::{Config, ListenConfig, MetaConfig, NodeConfig, Role, StatisticsConfig, StorageConfig};
 use oteld::server::Node;
-use oteld_client::admin::{
+use oteld_api::admin::{
     CLUSTER_STATUS_PATH, ClusterStatus, NODES_PATH, NodeStatus, SHARDS_PATH, ShardStatus, Verdict,
 };
 use oteld_cluster::command::{Applied, Command, Rejected};
 use oteld_env::Env;
-use oteld_ids::{NodeId, ReplicaId};
-use oteld_proto::meta::ProposeRequest;
-use oteld_proto::meta::meta_client::MetaClient;
-use oteld_proto::meta::propose_reply::Outcome;
+use oteld_rpc::meta::ProposeRequest;
+use oteld_rpc::meta::meta_client::MetaClient;
+use oteld_rpc::meta::propose_reply::Outcome;
 use oteld_store::model::{Shard, Tenant};
 use oteld_store::scan::{Order, ScanBudget, ScanScope, read_logs};
 use oteld_store::{Store, StoreOptions};
+use oteld_types::{NodeId, ReplicaId};
 use serde_json::json;
 use tokio::time::{Instant, sleep, timeout};
 

@@ -8,7 +8,7 @@ mod world;
 
 use std::collections::BTreeSet;
 
-use oteld_client::admin::{ConfirmTime, Verdict};
+use oteld_api::admin::{ConfirmTime, Verdict};
 use world::{Cluster, HOUR_NANOS, now};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

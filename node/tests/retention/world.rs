@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use oteld::config::{Config, ListenConfig, MetaConfig, NodeConfig, RetentionConfig, Role, StatisticsConfig};
 use oteld::server::Node;
-use oteld_client::admin::{CLUSTER_STATUS_PATH, CONFIRM_TIME_PATH, ClusterStatus, ConfirmTime};
+use oteld_api::admin::{CLUSTER_STATUS_PATH, CONFIRM_TIME_PATH, ClusterStatus, ConfirmTime};
 use oteld_env::{Clock, Env};
 use oteld_store::model::{Shard, Tenant};
 use oteld_store::scan::{Order, ScanBudget, ScanScope, read_logs};

@@ -1,7 +1,7 @@
 //! Tests the trace endpoints of oteld's own API.
 
-use oteld_client::analysis::{Breakdown, Errors, SimilarTraces};
-use oteld_client::data::{Spans, Traces};
+use oteld_api::analysis::{Breakdown, Errors, SimilarTraces};
+use oteld_api::data::{Spans, Traces};
 use serde::de::DeserializeOwned;
 use serde_json::json;
 

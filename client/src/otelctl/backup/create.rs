@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytesize::ByteSize;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use oteld_client::client::Client;
+use oteld_client::Client;
 use serde::Serialize;
 use tokio::time::sleep;
 

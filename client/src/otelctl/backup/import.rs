@@ -4,8 +4,8 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytesize::ByteSize;
-use oteld_client::admin::objects::ObjectState;
-use oteld_client::client::Client;
+use oteld_api::admin::objects::ObjectState;
+use oteld_client::Client;
 
 use super::target::Target;
 use super::upload::{self, Upload};

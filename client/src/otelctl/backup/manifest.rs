@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use oteld_client::admin::backup::{BackupSources, RetentionFloor, SegmentFile};
+use oteld_api::admin::backup::{BackupSources, RetentionFloor, SegmentFile};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use xxhash_rust::xxh3::xxh3_64;

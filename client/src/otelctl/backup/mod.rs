@@ -23,7 +23,7 @@ use std::process::ExitCode;
 
 use bytesize::ByteSize;
 use indicatif::{ProgressBar, ProgressStyle};
-use oteld_client::client::ClientError;
+use oteld_client::ClientError;
 use serde::Serialize;
 use xxhash_rust::xxh3::xxh3_64;
 

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use oteld_client::admin::backup::{BackupSources, RestoreParameters, SegmentFile};
-use oteld_client::admin::{ChangeRetention, RetentionStatus};
-use oteld_client::client::Client;
-use oteld_ids::internal_tenant::{owner_of, retention_parent};
-use oteld_ids::rollup::Resolution;
+use oteld_api::admin::backup::{BackupSources, RestoreParameters, SegmentFile};
+use oteld_api::admin::{ChangeRetention, RetentionStatus};
+use oteld_client::Client;
+use oteld_types::internal_tenant::{owner_of, retention_parent};
+use oteld_types::rollup::Resolution;
 use serde::Serialize;
 
 use super::manifest::{Backup, BackupWindow, Catalog, SEGMENTS};

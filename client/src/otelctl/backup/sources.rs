@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use indicatif::ProgressBar;
-use oteld_client::admin::backup::{BackupStore, StoreSnapshot, TakeSnapshot};
-use oteld_client::client::{Client, ClientError};
+use oteld_api::admin::backup::{BackupStore, StoreSnapshot, TakeSnapshot};
+use oteld_client::{Client, ClientError};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 

@@ -12,7 +12,7 @@ use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::prefix::PrefixStore;
 use object_store::{ObjectStore, ObjectStoreExt, parse_url_opts};
-use oteld_client::admin::backup::SEGMENT_FOOTER_BYTES;
+use oteld_api::admin::backup::SEGMENT_FOOTER_BYTES;
 use reqwest::Url;
 use xxhash_rust::xxh3::Xxh3;
 

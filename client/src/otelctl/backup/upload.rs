@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, TryFutureExt, TryStreamExt, stream};
 use indicatif::ProgressBar;
-use oteld_client::admin::backup::{BackupSources, RestoreParameters, RestoreProgress};
-use oteld_client::client::{Client, ClientError};
+use oteld_api::admin::backup::{BackupSources, RestoreParameters, RestoreProgress};
+use oteld_client::{Client, ClientError};
 use reqwest::Body;
 use serde::Serialize;
 use tokio::time::{Instant, sleep};

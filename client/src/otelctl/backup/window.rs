@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures_util::future::try_join_all;
 use indicatif::ProgressBar;
 use object_store::buffered::BufWriter;
-use oteld_client::admin::backup::{BackupSources, ExportSegments, SegmentFile};
-use oteld_client::client::{Client, ClientError};
+use oteld_api::admin::backup::{BackupSources, ExportSegments, SegmentFile};
+use oteld_client::{Client, ClientError};
 use tokio::io::AsyncWriteExt;
 
 use super::BackupError;

@@ -23,7 +23,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesOrdered;
 use indicatif::{ProgressBar, ProgressStyle};
-use oteld_client::client::{Client, ClientError};
+use oteld_client::{Client, ClientError};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 

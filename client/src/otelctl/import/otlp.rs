@@ -1,7 +1,7 @@
 //! Converts a line of OTLP/JSON to a request. The server validates the items.
 
-use oteld_client::client::import::ImportRequest;
-use oteld_ids::Signal;
+use oteld_client::import::ImportRequest;
+use oteld_types::Signal;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::Value;

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::time::UNIX_EPOCH;
 
 use indicatif::ProgressBar;
-use oteld_client::client::import::ImportRequest;
+use oteld_client::import::ImportRequest;
 use serde::{Deserialize, Serialize};
 
 use super::lines::{Input, LINE_BYTES_MAX, Line, Lines, Position};

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use indicatif::ProgressBar;
-use oteld_client::client::import::{ImportRequest, PartialSuccess};
-use oteld_client::client::{Client, ClientError};
-use oteld_ids::Signal;
+use oteld_client::import::{ImportRequest, PartialSuccess};
+use oteld_client::{Client, ClientError};
+use oteld_types::Signal;
 use tokio::time::{Instant, sleep};
 
 use super::reader::{Chunk, Payload};

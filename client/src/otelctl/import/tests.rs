@@ -2,7 +2,7 @@
 
 use std::io::{self, Read, Write};
 
-use oteld_client::client::import::ImportRequest;
+use oteld_client::import::ImportRequest;
 
 use super::lines::{LINE_BYTES_MAX, Lines};
 use super::options::Parsing;

@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::Path;
 
-use oteld_client::client::import::ImportRequest;
-use oteld_client::import::BLOCK_RECORDS;
-use oteld_ids::Signal;
+use oteld_api::import::BLOCK_RECORDS;
+use oteld_client::import::ImportRequest;
+use oteld_types::Signal;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};

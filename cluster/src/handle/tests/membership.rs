@@ -1,6 +1,6 @@
 //! Tests nodes that join and leave a running cluster.
 
-use oteld_proto::meta::HeartbeatRequest;
+use oteld_rpc::meta::HeartbeatRequest;
 
 use super::*;
 use crate::state::{FEATURE_LEVEL, NodeState};

@@ -1,6 +1,6 @@
 //! Tests nodes that watch the metadata without being meta members.
 
-use oteld_proto::meta::WatchRequest;
+use oteld_rpc::meta::WatchRequest;
 use tokio_stream::StreamExt;
 
 use super::*;

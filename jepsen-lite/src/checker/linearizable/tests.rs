@@ -3,7 +3,7 @@
 use oteld_cluster::command::{Command, Rejected};
 use oteld_cluster::state::{ClusterState, Settings};
 use oteld_env::Random;
-use oteld_ids::{ClusterId, MetaId};
+use oteld_types::{ClusterId, MetaId};
 use proptest::prelude::*;
 
 use super::brute_force::{is_linearizable, set};

@@ -1,4 +1,4 @@
-// The read-only part of the admin API (client/src/admin.rs).
+// The read-only part of the admin API (proto/api/src/admin.rs).
 import { ADMIN_API, get } from "./http";
 
 export type Verdict = "healthy" | "degraded" | "unavailable";

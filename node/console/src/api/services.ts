@@ -1,4 +1,4 @@
-// Service statistics, error groups and anomalies (client/src/services.rs, client/src/analysis.rs).
+// Service statistics, error groups and anomalies (proto/api/src/services.rs, proto/api/src/analysis.rs).
 import { rfc3339, type TimeRange } from "../model/time";
 import { get, rangeParams, type Query } from "./http";
 import type { Call } from "./traces";

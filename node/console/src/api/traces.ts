@@ -1,4 +1,4 @@
-// Tempo's search API, and the JSON API for single traces (client/src/data.rs, client/src/analysis.rs).
+// Tempo's search API, and the JSON API for single traces (proto/api/src/data.rs, proto/api/src/analysis.rs).
 import { align, type Grid, type Labels, type Matrix } from "../model/series";
 import { SECOND, toMillis, type TimeRange } from "../model/time";
 import { isPlainSelection } from "../model/traceql";

@@ -36,9 +36,9 @@ mod traces;
 
 use std::sync::Arc;
 
-use oteld_policy::Redactor;
 use oteld_store::batch::{SeriesCache, SeriesLookup, SeriesRef};
 use oteld_store::model::{Attributes, Rows, Signal, Tenant};
+use oteld_types::policy::Redactor;
 use thiserror::Error;
 use xxhash_rust::xxh3::xxh3_64;
 

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use oteld_policy::{KeyAction, MASK};
 use oteld_store::model::{AnyValue, Attributes};
+use oteld_types::policy::{KeyAction, MASK};
 
 use super::{ARC_BYTES, DecodeError, Decoder};
 

@@ -4,12 +4,12 @@ use std::fmt;
 use std::ops::Range;
 
 use foldhash::HashSet;
-use oteld_sampling::TraceState;
 use oteld_store::model::{Signal, SpanRow};
 use oteld_store::scan::{
     ColumnBatch, Deduplication, Field, Flow, Phase, Predicate, Projection, Scalar, ScanBudget, ScanError,
     ScanRequest,
 };
+use oteld_types::sampling::TraceState;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use oteld_env::Random;
-use oteld_sampling::{Rates, Rule};
 use oteld_store::Floors;
 use oteld_store::model::{RequestId, Rows, Span, SpanRow};
 use oteld_store::scan::ScanBudget;
+use oteld_types::sampling::{Rates, Rule};
 
 use super::*;
 use crate::analysis::errors::ErrorsRequest;

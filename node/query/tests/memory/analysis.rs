@@ -12,9 +12,9 @@ use oteld_query::analysis::statistics::fingerprints::FingerprintsRequest;
 use oteld_query::analysis::{Request, merge};
 use oteld_query::sampling::SelectRequest;
 use oteld_query::{LeafRequest, Limits, QueryError};
-use oteld_sampling::{Rates, TailPolicy};
 use oteld_store::model::{Rows, Shard, Signal, Window};
 use oteld_store::scan::ScanBudget;
+use oteld_types::sampling::{Rates, TailPolicy};
 
 use crate::harness::{Harness, SECOND, START};
 use crate::logql::logs;

@@ -7,8 +7,8 @@ use oteld_cluster::command::Command;
 use oteld_cluster::state::TenantSampling;
 use oteld_query::QueryError;
 use oteld_query::sampling::CountRequest;
-use oteld_sampling::{AdaptiveStage, Observation};
 use oteld_store::model::Tenant;
+use oteld_types::sampling::{AdaptiveStage, Observation};
 
 use super::SamplingTasks;
 use crate::admin::sampling::CHANGE_DELAY_NANOS;

@@ -13,8 +13,8 @@ use std::time::Duration;
 use oteld_cluster::command::{Applied, Command};
 use oteld_cluster::handle::ProposeError;
 use oteld_query::{QueryError, QueryErrorKind};
-use oteld_sampling::Policy;
 use oteld_store::model::Tenant;
+use oteld_types::sampling::Policy;
 use tokio::time::sleep;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 

@@ -11,8 +11,8 @@ use oteld_query::analysis::statistics::fingerprints::FingerprintsRequest;
 use oteld_query::analysis::versions::VersionsRequest;
 use oteld_query::sampling::{MARGIN_NANOS, SelectRequest, sampled_tenant};
 use oteld_query::{QueryError, QueryErrorKind};
-use oteld_sampling::{TailCounts, TailPolicy};
 use oteld_store::model::{Rows, Shard, Signal, SpanRow, Tenant, Window};
+use oteld_types::sampling::{TailCounts, TailPolicy};
 use tokio::time::Instant;
 use tracing::info;
 

@@ -4,8 +4,8 @@ use std::cmp::Reverse;
 use std::ops::Range;
 
 use axum::extract::Path;
-use oteld_client::analysis::{self as api, AnomalyParameters, ErrorParameters, SimilarParameters};
-use oteld_client::data::{self, NoParameters};
+use oteld_api::analysis::{self as api, AnomalyParameters, ErrorParameters, SimilarParameters};
+use oteld_api::data::{self, NoParameters};
 use oteld_query::QueryError;
 use oteld_query::analysis::breakdown::Breakdown;
 use oteld_query::analysis::diagnosis::{self, Evidence, EvidenceKind, Observation};

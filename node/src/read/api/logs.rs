@@ -1,6 +1,6 @@
 //! The endpoint for log records, on top of a LogQL log query.
 
-use oteld_client::data::{LogParameters, LogRecord, Logs};
+use oteld_api::data::{LogParameters, LogRecord, Logs};
 use oteld_query::logql::{self, Direction, Entry, QueryParameters, QueryResult, QueryTime};
 use oteld_query::{QueryError, regexp};
 

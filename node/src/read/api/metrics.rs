@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use axum::response::Response;
-use oteld_client::data::{Metric, MetricParameters, Metrics, Point, Series};
+use oteld_api::data::{Metric, MetricParameters, Metrics, Point, Series};
 use oteld_query::promql::{
     self, Catalog, CatalogWhat, Data, LOOKBACK_MS, MatrixSeries, MetadataEntry, Plan, QueryOutput, Timeline,
     merge_catalogs,

@@ -1,4 +1,4 @@
-//! oteld's own query API: plain JSON endpoints for scripts, and analyses. `oteld_client` defines the parameters and
+//! oteld's own query API: plain JSON endpoints for scripts, and analyses. `oteld_api` defines the parameters and
 //! responses.
 
 mod request;
@@ -12,9 +12,9 @@ mod rollups;
 
 use axum::Router;
 use axum::routing::get;
-use oteld_client::rollups::ROLLUPS_PATH;
-use oteld_client::services::STATISTICS_PATH;
-use oteld_client::{analysis, data};
+use oteld_api::rollups::ROLLUPS_PATH;
+use oteld_api::services::STATISTICS_PATH;
+use oteld_api::{analysis, data};
 
 use crate::read::leaf_client::ReadState;
 

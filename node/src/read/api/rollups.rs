@@ -1,7 +1,7 @@
 //! The endpoint for the state of a tenant's rollups.
 
-use oteld_client::data::NoParameters;
-use oteld_client::rollups::{RollupStatus, Rollups};
+use oteld_api::data::NoParameters;
+use oteld_api::rollups::{RollupStatus, Rollups};
 use oteld_query::promql::rollup::{Coverage, CoverageRequest, Day, DayState, RollupPolicy, RollupTier};
 use oteld_store::model::Resolution;
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 
-use oteld_client::services::{self as api, ServiceParameters};
+use oteld_api::services::{self as api, ServiceParameters};
 use oteld_query::QueryError;
 use oteld_query::analysis::statistics::checkpoints::{CheckpointsRequest, due_times, inner_windows};
 use oteld_query::analysis::statistics::compute::ComputeRequest;

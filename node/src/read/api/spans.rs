@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use axum::extract::Path;
 use axum::response::Response;
-use oteld_client::data::{NoParameters, Span, SpanEvent, SpanParameters, Trace, Traces};
+use oteld_api::data::{NoParameters, Span, SpanEvent, SpanParameters, Trace, Traces};
 use oteld_query::QueryError;
 use oteld_query::traceql::ast::{kind_name, status_name};
 use oteld_query::traceql::trace::{duration_nanos, service_name};
@@ -118,7 +118,7 @@ pub(super) async fn fetch(context: &Context, id: &str) -> Result<MergedResult<Ve
     if found.value.is_empty() { Err(Failure::of_missing_trace(&found.incomplete).into()) } else { Ok(found) }
 }
 
-/// Same as [`oteld_client::data::Spans`], with spans that are converted one at a time.
+/// Same as [`oteld_api::data::Spans`], with spans that are converted one at a time.
 #[derive(Serialize)]
 struct LazySpans<'a, L> {
     spans: L,

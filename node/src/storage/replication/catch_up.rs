@@ -12,14 +12,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use oteld_cluster::shard_map::ShardConfig;
 use oteld_env::{Env, bound};
-use oteld_ids::LogPrefix;
-use oteld_proto::node::{
+use oteld_rpc::node::{
     SnapshotCutReply, SnapshotCutRequest, SnapshotFileReply, SnapshotFileRequest, SnapshotIdsRequest,
     SnapshotReply, SnapshotRequest, SnapshotSegment,
 };
 use oteld_store::model::{Shard, Signal, Window};
 use oteld_store::segment::{AppliedId, SegmentInfo};
 use oteld_store::{HeldIds, HeldLog, SegmentOffer, Source, StoreError};
+use oteld_types::LogPrefix;
 use tokio::time::{Instant, sleep_until, timeout};
 use tonic::Streaming;
 use tracing::{debug, info, warn};

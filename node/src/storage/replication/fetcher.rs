@@ -7,16 +7,16 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use oteld_env::bound;
-use oteld_ids::{LogPosition, LogPrefix, ReplicaId};
-use oteld_proto::node::node_client::NodeClient;
-use oteld_proto::node::refusal::Reason;
-use oteld_proto::node::{
+use oteld_rpc::node::node_client::NodeClient;
+use oteld_rpc::node::refusal::Reason;
+use oteld_rpc::node::{
     Envelope, FetchReply, FetchRequest, LogPosition as WirePosition, Refusal, ShardSince,
     TailEntry as WireEntry, TailInstall as WireInstall, TailReply, TailRequest,
 };
 use oteld_store::batch::Batch;
 use oteld_store::model::{RequestId, Shard, Signal, Window};
 use oteld_store::{Source, Store, TailEntry, TailInstall, TailPage};
+use oteld_types::{LogPosition, LogPrefix, ReplicaId};
 use thiserror::Error;
 use tokio::sync::watch;
 use tokio::time::timeout;

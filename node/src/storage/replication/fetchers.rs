@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use oteld_cluster::shard_map::{ShardConfig, majority};
 use oteld_env::{Backoff, Env};
-use oteld_ids::{LogPrefix, NodeId, ReplicaId};
-use oteld_proto::node::Refusal;
+use oteld_rpc::node::Refusal;
 use oteld_store::Store;
 use oteld_store::model::Shard;
+use oteld_types::{LogPrefix, NodeId, ReplicaId};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};

@@ -9,15 +9,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::Stream;
 use oteld_env::{Env, bound};
-use oteld_ids::ReplicaId;
-use oteld_proto::node::refusal::Reason;
-use oteld_proto::node::{
+use oteld_rpc::node::refusal::Reason;
+use oteld_rpc::node::{
     AppliedId as WireId, HeldLog as WireHeldLog, Refusal, SnapshotCutReply, SnapshotFileReply,
     SnapshotIdsReply, SnapshotReply, SnapshotSegment,
 };
 use oteld_store::model::{RequestId, Shard, Signal, Tenant, Window};
 use oteld_store::segment::{AppliedId, SegmentInfo};
 use oteld_store::{HeldLog, SegmentOffer, Snapshot, Store, StoreError};
+use oteld_types::ReplicaId;
 use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::mpsc;

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use oteld_cluster::shard_map::{Member, ShardConfig};
-use oteld_proto::node::FindLogsRequest;
+use oteld_rpc::node::FindLogsRequest;
 use oteld_store::model::{LogRow, Rows, Shard, Window};
 use tokio::time::{Instant, timeout_at};
 use tonic::Code;

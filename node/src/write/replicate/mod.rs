@@ -16,10 +16,10 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use oteld_cluster::shard_map::{Member, ShardConfig};
 use oteld_env::{Env, Stage};
-use oteld_ids::NodeId;
 use oteld_store::batch::{PartRows, SeriesCache, SeriesRef};
 use oteld_store::column::TableFormat;
 use oteld_store::model::{Signal, Tenant, Window};
+use oteld_types::NodeId;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 

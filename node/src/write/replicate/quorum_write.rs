@@ -8,11 +8,11 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use oteld_cluster::shard_map::{Member, ShardConfig, Tally};
 use oteld_env::Backoff;
-use oteld_ids::{Epoch, ReplicaId};
-use oteld_proto::node::part_reply::Outcome;
-use oteld_proto::node::{AppendReply, Envelope, PartReply};
+use oteld_rpc::node::part_reply::Outcome;
+use oteld_rpc::node::{AppendReply, Envelope, PartReply};
 use oteld_store::batch::{Batch, PartRows, SeriesRef};
 use oteld_store::model::{Shard, Signal};
+use oteld_types::{Epoch, ReplicaId};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use oteld_env::Env;
-use oteld_proto::node::refusal::Reason;
-use oteld_proto::node::{AppendReply, AppendRequest, Envelope};
+use oteld_rpc::node::refusal::Reason;
+use oteld_rpc::node::{AppendReply, AppendRequest, Envelope};
 use oteld_store::batch::Batch;
 use parking_lot::Mutex;
 use thiserror::Error;

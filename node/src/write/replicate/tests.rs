@@ -2,9 +2,9 @@
 
 use oteld_cluster::state::{ClusterState, ShardEntry};
 use oteld_env::Random;
-use oteld_ids::{Epoch, ReplicaId, Shard};
 use oteld_store::model::RequestId;
 use oteld_store::model::sample::Sample;
+use oteld_types::{Epoch, ReplicaId, Shard};
 use tokio::sync::watch;
 
 use super::*;

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use oteld_proto::node::log_attempt::State;
+use oteld_rpc::node::log_attempt::State;
 use tokio::time::Instant;
 
 use super::rule::CLIENT_TIMEOUT_MIN;

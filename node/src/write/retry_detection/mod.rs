@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use oteld_env::Random;
-use oteld_proto::node::{ClaimReply, ClaimRequest};
+use oteld_rpc::node::{ClaimReply, ClaimRequest};
 use oteld_store::model::RequestId;
 use parking_lot::Mutex;
 use tokio::time::Instant;

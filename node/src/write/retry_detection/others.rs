@@ -5,8 +5,8 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::future::join_all;
-use oteld_proto::node::log_attempt::State;
-use oteld_proto::node::{ClaimReply, ClaimRequest, LogAttempt, Occurrence};
+use oteld_rpc::node::log_attempt::State;
+use oteld_rpc::node::{ClaimReply, ClaimRequest, LogAttempt, Occurrence};
 use oteld_store::model::RequestId;
 use tokio::time::{Instant, timeout};
 

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use oteld_proto::node::log_attempt::State;
+use oteld_rpc::node::log_attempt::State;
 use tokio::time::Instant;
 
 /// Shortest request timeout that clients are assumed to use.

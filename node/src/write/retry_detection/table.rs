@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::time::Duration;
 
-use oteld_proto::node::log_attempt::State;
+use oteld_rpc::node::log_attempt::State;
 use oteld_store::model::RequestId;
 use tokio::time::Instant;
 

@@ -8,7 +8,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use oteld_proto::node::{ClaimReply, ClaimRequest};
+use oteld_rpc::node::{ClaimReply, ClaimRequest};
 use parking_lot::Mutex;
 use proptest::prelude::*;
 use tokio::task::{LocalSet, yield_now};
@@ -395,7 +395,7 @@ impl OtherFronts for PreviousVersion {
     }
 
     async fn claim(&self, _: &str, request: ClaimRequest) -> Option<ClaimReply> {
-        let taken = oteld_proto::node::Occurrence { id: request.held, first_age_ms: 10 };
+        let taken = oteld_rpc::node::Occurrence { id: request.held, first_age_ms: 10 };
         Some(ClaimReply { taken: Some(taken), ..ClaimReply::default() })
     }
 }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use oteld_env::bound;
-use oteld_ids::{LogPosition, LogPrefix};
+use oteld_types::{LogPosition, LogPrefix};
 
 use crate::batch::Batch;
 use crate::engine::read_back::LoadedEntries;
@@ -425,7 +425,7 @@ impl IndexEntry {
 mod tests {
     use std::sync::Arc;
 
-    use oteld_ids::ReplicaId;
+    use oteld_types::ReplicaId;
 
     use super::*;
     use crate::manifest::log_gaps::Source;

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use oteld_env::{Env, is_indeterminate};
-use oteld_ids::{Boot, LogPosition, ReplicaId};
+use oteld_types::{Boot, LogPosition, ReplicaId};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, Semaphore, mpsc, oneshot, watch};
 use tokio::time::Instant;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use oteld_ids::LogPosition;
+use oteld_types::LogPosition;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedMutexGuard, OwnedSemaphorePermit, mpsc, oneshot, watch};
 

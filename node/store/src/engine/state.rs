@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use oteld_ids::{LogPosition, LogPrefix, ReplicaId};
+use oteld_types::{LogPosition, LogPrefix, ReplicaId};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 

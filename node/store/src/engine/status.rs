@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use oteld_ids::LogPosition;
+use oteld_types::LogPosition;
 use serde::Serialize;
 
 use crate::engine::state::State;

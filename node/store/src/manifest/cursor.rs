@@ -1,6 +1,6 @@
 //! Replication cursors: how much of each peer's log this replica has stored (PROTOCOL, STATE).
 
-use oteld_ids::LogPrefix;
+use oteld_types::LogPrefix;
 use serde::{Deserialize, Serialize};
 
 /// How much of a peer's log this store has durably replicated for one shard.

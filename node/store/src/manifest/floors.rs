@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use oteld_ids::internal_tenant::find_floor;
+use oteld_types::internal_tenant::find_floor;
 use serde::{Deserialize, Serialize};
 
 use crate::model::{Signal, Tenant, Window};

@@ -75,7 +75,7 @@ pub(crate) fn decode(seq: u64, bytes: &[u8]) -> Result<Manifest, FrameError> {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use oteld_ids::{LogPosition, LogPrefix, ReplicaId};
+    use oteld_types::{LogPosition, LogPrefix, ReplicaId};
 
     use super::*;
     use crate::manifest::cursor::Cursor;

@@ -31,7 +31,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use oteld_ids::{LogPosition, LogPrefix, ReplicaId};
+use oteld_types::{LogPosition, LogPrefix, ReplicaId};
 use serde::{Deserialize, Serialize};
 
 use crate::model::Shard;

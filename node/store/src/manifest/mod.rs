@@ -12,7 +12,7 @@ pub(crate) mod log_gaps;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use oteld_ids::{Boot, ReplicaId};
+use oteld_types::{Boot, ReplicaId};
 use serde::{Deserialize, Serialize};
 
 use crate::manifest::cursor::Cursor;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use oteld_ids::Shard;
+use oteld_types::Shard;
 
 /// The body digests applied under one request id, each with its shards. There is usually one. There can be
 /// several if a client reuses an idempotency key and different replicas accept different bodies.

@@ -5,8 +5,8 @@ use std::borrow::Borrow;
 use std::fmt;
 use std::sync::Arc;
 
-use oteld_ids::internal_tenant::{owner_of, owner_of_sampled};
-use oteld_ids::{Shard, Signal, Window};
+use oteld_types::internal_tenant::{owner_of, owner_of_sampled};
+use oteld_types::{Shard, Signal, Window};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::Xxh3;
 

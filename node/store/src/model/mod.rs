@@ -30,5 +30,5 @@ pub use span::{Span, SpanEvent, SpanLink};
 pub use text::value_text;
 pub use value::{AnyValue, Attributes};
 
-pub use oteld_ids::rollup::Resolution;
-pub use oteld_ids::{Shard, Signal, Window, internal_tenant};
+pub use oteld_types::rollup::Resolution;
+pub use oteld_types::{Shard, Signal, Window, internal_tenant};

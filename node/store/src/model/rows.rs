@@ -3,7 +3,7 @@
 use std::convert::Infallible;
 use std::sync::Arc;
 
-use oteld_ids::Signal;
+use oteld_types::Signal;
 
 use super::identity::RequestId;
 use super::log::LogRecord;

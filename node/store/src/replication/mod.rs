@@ -9,7 +9,7 @@ pub mod snapshot;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use oteld_ids::{LogPosition, LogPrefix, ReplicaId};
+use oteld_types::{LogPosition, LogPrefix, ReplicaId};
 
 use crate::compaction::digest::ShardDigest;
 use crate::manifest::dropped_shards::DroppedBefore;

@@ -6,7 +6,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use oteld_env::Disk;
-use oteld_ids::{LogPosition, LogPrefix, ReplicaId};
+use oteld_types::{LogPosition, LogPrefix, ReplicaId};
 
 use crate::batch::Batch;
 use crate::engine::Engine;

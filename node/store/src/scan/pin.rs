@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
-use oteld_ids::LogPosition;
+use oteld_types::LogPosition;
 
 use super::incremental::{ScanCheckpoint, scan_since};
 use super::listing::span_dictionary;

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use oteld_env::{Disk, DiskFile, Object, Objects};
-use oteld_ids::ReplicaId;
+use oteld_types::ReplicaId;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 

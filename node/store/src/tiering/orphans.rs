@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use futures_util::future::try_join_all;
-use oteld_ids::ReplicaId;
+use oteld_types::ReplicaId;
 
 use super::objects::{LIST_OBJECTS, failed};
 use crate::engine::Engine;

@@ -1,7 +1,7 @@
 //! Binary encoding of WAL file headers and commit group headers.
 
 use bytes::{Buf, BufMut};
-use oteld_ids::{Boot, ReplicaId};
+use oteld_types::{Boot, ReplicaId};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::WalEnd;

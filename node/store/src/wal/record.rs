@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes};
-use oteld_ids::{LogPrefix, ReplicaId};
+use oteld_types::{LogPrefix, ReplicaId};
 
 use crate::batch::{Definition, Kind};
 use crate::model::Shard;

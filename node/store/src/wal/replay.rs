@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::BytesMut;
 use oteld_env::{Disk, DiskFile};
-use oteld_ids::{LogPosition, ReplicaId};
+use oteld_types::{LogPosition, ReplicaId};
 
 use super::WalEnd;
 use super::file::{self, Group};

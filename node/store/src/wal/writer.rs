@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use oteld_env::{Disk, DiskFile, is_resource_exhausted};
-use oteld_ids::{Boot, LogPosition, ReplicaId};
+use oteld_types::{Boot, LogPosition, ReplicaId};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::WalEnd;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use futures_util::FutureExt;
 use oteld_env::Stage;
-use oteld_ids::LogPosition;
+use oteld_types::LogPosition;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 

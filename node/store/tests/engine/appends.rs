@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 
 use oteld_env::Disk;
 use oteld_env::disk::{Fault, On};
-use oteld_ids::{LogPosition, LogPrefix, ReplicaId};
 use oteld_store::batch::Batch;
 use oteld_store::canonical::row_bytes;
 use oteld_store::column::TableFormat;
 use oteld_store::model::{Rows, Shard, Signal, Window};
 use oteld_store::{AppendError, AppendOutcome, TailError};
+use oteld_types::{LogPosition, LogPrefix, ReplicaId};
 
 use crate::world::{Request, START, World, members, raise_floor, tail_all};
 

@@ -6,9 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use oteld_env::Random;
-use oteld_ids::LogPrefix;
 use oteld_store::model::{Shard, Window};
 use oteld_store::{DroppedBefore, Snapshot, Store, TailError, TailInstall};
+use oteld_types::LogPrefix;
 
 use crate::snapshots::copy;
 use crate::world::{Request, SHARDS, World};

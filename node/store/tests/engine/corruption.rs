@@ -4,10 +4,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use oteld_env::Disk;
-use oteld_ids::{LogPosition, LogPrefix};
 use oteld_store::model::{Shard, Signal, Tenant};
 use oteld_store::scan::{Order, ScanBudget, ScanError, ScanScope, read_logs};
 use oteld_store::{OpenError, Store, StoreError, TailError};
+use oteld_types::{LogPosition, LogPrefix};
 
 use crate::world::{Request, SHARDS, START, World};
 

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use oteld_ids::{LogPrefix, ReplicaId};
 use oteld_store::AppendOutcome;
 use oteld_store::model::{Shard, Signal, Window};
+use oteld_types::{LogPrefix, ReplicaId};
 
 use crate::snapshots::{all, catch_up, filled, pull, world};
 use crate::world::{Request, START, World, members};

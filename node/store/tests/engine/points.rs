@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use oteld_env::disk::POINTS;
 use oteld_env::{Env, FaultyDisk};
-use oteld_ids::ReplicaId;
 use oteld_store::model::{Shard, Window};
 use oteld_store::{FenceEntry, OpenError, Store, StoreError};
+use oteld_types::ReplicaId;
 
 use crate::snapshots::{all, catch_up, filled, world};
 use crate::tiering;

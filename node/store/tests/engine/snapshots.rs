@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use oteld_env::disk::{Fault, On};
-use oteld_ids::{LogPosition, LogPrefix};
 use oteld_store::model::{Shard, Signal, Window};
 use oteld_store::{
     OpenError, SegmentOffer, Snapshot, Source, Store, StoreError, TailError, TailInstall, TailPage,
 };
+use oteld_types::{LogPosition, LogPrefix};
 
 use crate::world::{Request, SHARDS, START, World, members, raise_floor};
 

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use oteld_env::{Env, Random};
-use oteld_ids::{LogPosition, LogPrefix};
 use oteld_store::model::{Shard, Signal, Window};
 use oteld_store::{AppendError, AppendOutcome, Store, StoreOptions};
+use oteld_types::{LogPosition, LogPrefix};
 
 use crate::world::{Request, SHARDS, START, World, tail_all};
 

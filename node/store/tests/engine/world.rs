@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use memchr::memmem::Finder;
 use oteld_env::{Clock, Env, Net, ObjectStores, Random, SimDisk, Tasks};
-use oteld_ids::LogPrefix;
 use oteld_store::batch::{Batch, PartRows};
 use oteld_store::canonical::{row_bytes, value_bytes};
 use oteld_store::column::TableFormat;
@@ -20,6 +19,7 @@ use oteld_store::scan::{
     ScanRequest, ScanScope, TextFilter, TopLogs, ValueTest,
 };
 use oteld_store::{AppendError, AppendOutcome, Floors, OpenError, Store, StoreOptions, TailEntry, TailError};
+use oteld_types::LogPrefix;
 
 use crate::reads;
 

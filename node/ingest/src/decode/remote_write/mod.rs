@@ -13,9 +13,9 @@ mod series;
 
 use std::sync::Arc;
 
-use oteld_policy::Redactor;
 use oteld_store::model::metric::FLAG_NO_RECORDED_VALUE;
 use oteld_store::model::{Point, PointValue, Rows};
+use oteld_types::policy::Redactor;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use self::rows::RowBuilder;

@@ -19,7 +19,7 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use oteld_ids::LogPosition;
+use oteld_types::LogPosition;
 use parking_lot::MutexGuard;
 use tokio::sync::oneshot;
 

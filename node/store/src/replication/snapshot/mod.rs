@@ -13,7 +13,7 @@ mod staging;
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 
-use oteld_ids::{LogPosition, LogPrefix, ReplicaId};
+use oteld_types::{LogPosition, LogPrefix, ReplicaId};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 use oteld_env::{Disk, Random, SimDisk};
-use oteld_ids::Boot;
+use oteld_types::Boot;
 
 use super::*;
 use crate::wal::record::Record;

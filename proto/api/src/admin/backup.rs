@@ -12,7 +12,7 @@
 //! A snapshot expires three minutes after its last use. Only fronts serve restores, which take [`RestoreParameters`]
 //! in the query string and respond with 422 if the file is corrupt.
 
-use oteld_ids::internal_tenant::find_floor;
+use oteld_types::internal_tenant::find_floor;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

@@ -4,13 +4,13 @@ use bytes::Bytes;
 use reqwest::{Body, Response, StatusCode, Url, header};
 
 use super::{Client, ClientError, message_of, root_cause};
-use crate::admin::ChangeResponse;
-use crate::admin::backup::{
+use oteld_api::admin::ChangeResponse;
+use oteld_api::admin::backup::{
     BackupSources, COMPLETED_PATH, CompletedBackup, ExportSegments, ExportedSegments, RESTORE_PATH,
     RestoreParameters, RestoreProgress, SEGMENT_TYPE, SNAPSHOTS_PATH, SOURCES_PATH, SegmentFile,
     StoreSnapshot, TakeSnapshot,
 };
-use crate::admin::objects::{
+use oteld_api::admin::objects::{
     FORGET_PATH, ForgetObjects, OBJECTS_PATH, ObjectInventory, VERIFY_PATH, VerifiedObject, VerifyObject,
 };
 

@@ -6,7 +6,7 @@ use std::fmt;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::Threshold;
+use crate::sampling::Threshold;
 
 /// Limits on the rules of one stage. Every node holds a copy of them.
 const RULES_MAX: usize = 200;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU32;
 
-use oteld_policy::{Grant, Scope, Secret, TenantPolicy, TokenId};
+use oteld_types::policy::{Grant, Scope, Secret, TenantPolicy, TokenId};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

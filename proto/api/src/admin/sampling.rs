@@ -1,6 +1,6 @@
 //! The sampling policy endpoints. See `docs/sampling.md`.
 
-use oteld_sampling::{Policy, TailCounts};
+use oteld_types::sampling::{Policy, TailCounts};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::AdaptivePolicy;
+use crate::sampling::AdaptivePolicy;
 
 const FACTOR_MIN: f64 = 1e-6;
 /// A deviation from the budget of up to this fraction is tolerated, because every change can split traces in progress.
@@ -40,7 +40,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::AdaptiveStage;
+    use crate::sampling::AdaptiveStage;
 
     /// Runs 30 rounds of 30 s with a budget of 100 traces per second. Returns the stored rate after each.
     fn simulate(mut factor: f64, offered_per_second: f64, capacity_per_second: f64) -> Vec<f64> {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use oteld_policy::Secret;
+use oteld_types::policy::Secret;
 use reqwest::header::{AUTHORIZATION, HeaderMap, HeaderValue};
 use reqwest::{Certificate, Identity, Url};
 

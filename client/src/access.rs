@@ -1,10 +1,10 @@
 //! Requests for tokens and tenant policies.
 
-use oteld_policy::TokenId;
+use oteld_types::policy::TokenId;
 
 use super::{Client, ClientError};
-use crate::admin::ChangeResponse;
-use crate::admin::access::{
+use oteld_api::admin::ChangeResponse;
+use oteld_api::admin::access::{
     ChangeTenant, CreateToken, NewToken, REVOKE_PATH, TENANTS_PATH, TOKENS_PATH, TenantList, TokenStatus,
 };
 

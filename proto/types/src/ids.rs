@@ -3,16 +3,10 @@
 //! Each has a stable text form: decimal for counters, 32 hexadecimal digits for random ids. Counters
 //! serialize as numbers. Random ids serialize as text in human-readable formats and as 16 bytes otherwise.
 
-mod log_position;
-pub mod rollup;
-pub mod internal_tenant;
-
 use std::fmt;
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
-
-pub use log_position::{Boot, LogPosition, LogPrefix};
 
 /// An error parsing an identifier from text.
 #[derive(Debug, PartialEq, Eq)]

@@ -5,7 +5,7 @@ use std::ops::AddAssign;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Rates, Threshold};
+use crate::sampling::{Rates, Threshold};
 
 /// The number of versions that are remembered.
 const RATES_VERSIONS_MAX: usize = 8;

@@ -1,0 +1,14 @@
+//! The paths, parameters and responses of oteld's own HTTP API, and its OpenAPI document.
+
+pub mod admin;
+pub mod analysis;
+pub mod data;
+pub mod import;
+pub mod openapi;
+pub mod profile;
+pub mod rollups;
+pub mod rules;
+pub mod services;
+
+/// The DNS name that `otelctl cert` puts into node certificates, and the default of `tls.node_name`.
+pub const NODE_CERTIFICATE_NAME: &str = "node.oteld.internal";

@@ -1,0 +1,15 @@
+//! The types that storage, cluster metadata, RPCs and the HTTP API share: identifiers and policies.
+//!
+//! This crate has no I/O and reads no clock, so every node derives the same decision from the same policy.
+
+mod ids;
+mod log_position;
+pub mod rollup;
+pub mod internal_tenant;
+pub mod policy;
+pub mod sampling;
+
+pub use ids::{
+    ClusterId, Epoch, Incarnation, MetaId, MoveId, NodeId, ParseIdError, ReplicaId, Shard, Signal, Window,
+};
+pub use log_position::{Boot, LogPosition, LogPrefix};
