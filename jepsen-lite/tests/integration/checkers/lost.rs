@@ -4,7 +4,7 @@ use jepsen_lite::checker::Guarantee::*;
 use jepsen_lite::history::event::{Event, Outcome, Read, ReadApi, Scope, Write};
 use jepsen_lite::workload::item::Signal;
 
-use crate::model::*;
+use super::model::*;
 
 const SEEDS: std::ops::Range<u64> = 0..8;
 

@@ -1,5 +1,5 @@
 //! Measures history size and checking time. Run manually:
-//! `cargo test --release -p jepsen-lite --test checkers -- --ignored --nocapture`.
+//! `cargo test --release -p jepsen-lite --test integration speed -- --ignored --nocapture`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use jepsen_lite::verdict::judge;
 use jepsen_lite::workload::item::Signal;
 use tokio::time::Instant;
 
-use crate::model::Random;
+use super::model::Random;
 
 const WRITES: u64 = 1_000_000;
 const WRITERS: u64 = 16;

@@ -6,7 +6,7 @@ use jepsen_lite::history::event::{Died, Event, Outcome};
 use jepsen_lite::verdict::Judgement;
 use jepsen_lite::workload::item::Signal;
 
-use crate::model::*;
+use super::model::*;
 
 #[test]
 fn epochs_and_terms_that_fall_are_found() {

@@ -3,7 +3,7 @@
 use jepsen_lite::verdict::Judgement;
 use proptest::prelude::*;
 
-use crate::model::clean;
+use super::model::clean;
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]

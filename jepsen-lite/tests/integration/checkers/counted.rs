@@ -4,7 +4,7 @@ use jepsen_lite::checker::Guarantee::*;
 use jepsen_lite::history::event::{Outcome, Read, ReadApi};
 use jepsen_lite::workload::item::Signal;
 
-use crate::model::*;
+use super::model::*;
 
 #[test]
 fn an_item_that_is_there_twice_is_found() {

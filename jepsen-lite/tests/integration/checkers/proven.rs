@@ -8,7 +8,7 @@ use jepsen_lite::nemesis::fault::FaultKind;
 use jepsen_lite::verdict::{Judgement, judge};
 use jepsen_lite::workload::item::Signal;
 
-use crate::model::*;
+use super::model::*;
 
 #[track_caller]
 fn unknown(history: &History, word: &str) {
