@@ -9,7 +9,6 @@ use oteld_cluster::shard_map::{ShardConfig, ShardMap};
 use oteld_cluster::state::{ClusterState, FEATURE_LEVEL, ShardLayout};
 use oteld_env::Env;
 use oteld_rpc::node::Refusal;
-use oteld_store::column::TableFormat;
 use oteld_store::model::{Split, Splits};
 use oteld_types::{ClusterId, NodeId, ReplicaId, Shard, Window};
 use parking_lot::RwLock;
@@ -82,32 +81,6 @@ impl ClusterView {
             let _ = timeout(WAIT_MAX, self.changes().wait_for(is_raised)).await;
         }
         self.feature_level()
-    }
-
-    /// The format of batches and segments that every node can read.
-    pub fn table_format(&self) -> TableFormat {
-        match self.feature_level() {
-            ..2 => TableFormat::Positional,
-            2 => TableFormat::ById,
-            3 => TableFormat::NamedByBlake3,
-            4 => TableFormat::Templates,
-            5..8 => TableFormat::ByMetric,
-            8 => TableFormat::Compressed,
-            9 | 10 => TableFormat::Indexed,
-            11 => TableFormat::SeriesIndexed,
-            12 => TableFormat::ByResource,
-            _ => TableFormat::HistogramColumns,
-        }
-    }
-
-    /// Whether every node supports sharing tiered objects between replicas.
-    pub fn shares_objects(&self) -> bool {
-        self.feature_level() >= 7
-    }
-
-    /// Whether every node can follow a shared object to a copy without expired tenants.
-    pub fn purges_objects(&self) -> bool {
-        self.feature_level() >= 10
     }
 
     /// The rules that map rows to shards; `None` until shards have been assigned to nodes.

@@ -8,7 +8,6 @@ use std::path::{Path, PathBuf};
 use libfuzzer_sys as _;
 use oteld_fuzz::{dataset, store};
 use oteld_query::{Limits, logql, promql, traceql};
-use oteld_store::column::TableFormat;
 use oteld_store::model::Signal;
 
 type AddSeed<'a> = &'a mut dyn FnMut(&str, &[u8]);
@@ -172,20 +171,19 @@ fn queries(add: AddSeed<'_>) {
     }
 }
 
-/// Adds small batches and segments of every format. Unlike most golden segments, these are not compressed with zstd,
+/// Adds small batches and segments. Unlike most golden segments, these are not compressed with zstd,
 /// which rejects most mutations.
 async fn generated_files(add: AddSeed<'_>) {
     let lines: Vec<String> =
         (0..80_u64).map(|row| format!("GET /items/{row} took {} ms", row.pow(7))).collect();
     let lines: Vec<&str> = lines.iter().map(String::as_str).collect();
-    for (format, seed) in TableFormat::ALL.into_iter().chain([TableFormat::default(); 12]).zip(1..) {
+    for seed in 1..=22 {
         let disk = store::disk();
         let store = store::open(disk.clone()).await.expect("an empty store opens");
-        store.set_table_format(format);
         for signal in Signal::ALL {
             let is_repetitive = signal == Signal::Logs && seed % 4 == 0;
             let rows = if is_repetitive { dataset::log_rows(&lines) } else { dataset::rows(signal, seed, 4) };
-            let batch = dataset::batch(format, seed, rows);
+            let batch = dataset::batch(seed, rows);
             add("batch", &batch.bytes_for(&|_| false));
             store.append(&batch, &[0]).await.expect("a valid batch");
         }

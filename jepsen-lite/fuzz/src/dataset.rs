@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use oteld_env::Random;
 use oteld_store::batch::{Batch, PartRows};
-use oteld_store::column::TableFormat;
 use oteld_store::model::sample::Sample;
 use oteld_store::model::*;
 
@@ -64,8 +63,8 @@ pub fn log_rows(lines: &[&str]) -> Rows {
 }
 
 /// Encodes `rows` as the only part of a batch.
-pub fn batch(format: TableFormat, request: u64, rows: Rows) -> Batch {
+pub fn batch(request: u64, rows: Rows) -> Batch {
     let (signal, request) = (rows.signal(), RequestId(request.into()));
     let part = PartRows { request, digest: 1, tenant: Tenant::default(), shard: Shard(0), epoch: 0, rows };
-    Batch::encode_as(format, signal, vec![part])
+    Batch::encode(signal, vec![part])
 }

@@ -9,7 +9,6 @@ use oteld_ingest::decode::{
 use oteld_ingest::route::route;
 use oteld_store::batch::{Batch, PartRows, SeriesCache};
 use oteld_store::canonical::row_bytes;
-use oteld_store::column::TableFormat;
 use oteld_store::model::{RequestId, Rows, Shard, Signal, Split, Splits, Tenant};
 
 pub fn protobuf(signal: Signal, data: &[u8]) {
@@ -55,7 +54,7 @@ fn round_trip(decode: impl Fn(DecodeContext<'_>, &mut Ticket) -> Result<DecodedR
         let mut parts: Vec<_> = route(tenant, request, &splits, rows).into_iter().map(part).collect();
         let all: Vec<usize> = (0..parts.len()).collect();
         series_cache.define(&mut parts, 1);
-        let sent = Batch::encode_cached(TableFormat::default(), signal, parts).bytes_for(&|_| false);
+        let sent = Batch::encode_cached(signal, parts).bytes_for(&|_| false);
         let received = Batch::parse(sent).and_then(|batch| batch.decode_parts(&all));
         assert!(canonical(received.expect("a replica decodes the batch")) == expected, "the rows changed");
     };

@@ -7,7 +7,6 @@ use oteld_query::promql::{Execution, LOOKBACK_MS, Plan, Timeline};
 use oteld_query::traceql::metrics::Intervals;
 use oteld_query::traceql::{NamesOf, NamesRequest, SearchRequest};
 use oteld_query::{LeafContext, Limits, QueryError, logql, promql, traceql};
-use oteld_store::column::TableFormat;
 use oteld_store::model::{Shard, Signal, Tenant};
 use oteld_store::scan::{Pin, QueryMemory, RowSet, Scan, ScanBudget};
 
@@ -23,10 +22,7 @@ static DATA: LazyLock<Pin> = LazyLock::new(|| {
         let store = store::open(store::disk()).await.expect("an empty store opens");
         let (metrics, spans) = (dataset::rows(Signal::Metrics, 1, 64), dataset::rows(Signal::Traces, 1, 8));
         for rows in [metrics, spans, dataset::log_rows(&dataset::LINES)] {
-            store
-                .append(&dataset::batch(TableFormat::default(), 0, rows), &[0])
-                .await
-                .expect("a valid batch");
+            store.append(&dataset::batch(0, rows), &[0]).await.expect("a valid batch");
         }
         store.flush().await.expect("valid rows");
         store.pin()

@@ -10,7 +10,6 @@ use std::time::Duration;
 use oteld_env::{Disk, Env, Random, SimDisk, Tasks};
 use oteld_query::logql::LEVEL_CLASSIFIER;
 use oteld_store::batch::Batch;
-use oteld_store::column::TableFormat;
 use oteld_store::model::{Series, Shard, Signal, Tenant};
 use oteld_store::scan::*;
 use oteld_store::segment::Segment;
@@ -33,8 +32,7 @@ static FILES: LazyLock<BTreeMap<PathBuf, Vec<u8>>> = LazyLock::new(|| {
         for request in [1, 2] {
             store.flush().await.expect("valid rows");
             for signal in Signal::ALL {
-                let batch =
-                    dataset::batch(TableFormat::default(), request, dataset::rows(signal, request, 1));
+                let batch = dataset::batch(request, dataset::rows(signal, request, 1));
                 store.append(&batch, &[0]).await.expect("a valid batch");
             }
         }

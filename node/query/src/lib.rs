@@ -39,7 +39,6 @@
 //! ```
 
 pub mod analysis;
-mod cache;
 pub mod duration;
 pub mod error;
 pub mod footprint;

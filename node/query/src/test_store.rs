@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use oteld_env::{Env, Random};
 use oteld_store::batch::{Batch, PartRows};
-use oteld_store::column::TableFormat;
 use oteld_store::model::identity::stream_id;
 use oteld_store::model::{
     AnyValue, Attributes, RequestId, Resource, Rows, Scope, Shard, Stream, Tenant, Window,
@@ -32,7 +31,6 @@ impl TestStore {
             min_free_bytes: 0,
             background: false,
             compact_fan_in: 2,
-            table_format: TableFormat::Indexed,
             record_classifier: Some(crate::logql::LEVEL_CLASSIFIER),
             ..StoreOptions::default()
         };

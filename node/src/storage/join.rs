@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use oteld_env::Env;
 use oteld_env::objects::BlockCacheOptions;
-use oteld_store::column::TableFormat;
 use oteld_store::{OpenError, Store, StoreOptions, Tiering};
 use oteld_types::ClusterId;
 use thiserror::Error;
@@ -71,10 +70,7 @@ pub async fn open(env: &Env, config: &Config) -> Result<Store, OpenError> {
             tiering: tiering.clone(),
             scrub_bytes_per_second: objects.scrub_bytes_per_second,
             scrub_interval: objects.scrub_interval,
-            // Use the oldest format until the metadata shows that all peers support a newer one.
-            table_format: TableFormat::Positional,
             record_classifier: Some(oteld_query::logql::LEVEL_CLASSIFIER),
-            may_share: false,
             ..StoreOptions::default()
         };
         let failed = match Store::open(env.clone(), options.clone()).await {
@@ -188,19 +184,11 @@ pub fn spawn_quarantine_cleanup(
     env.tasks.spawn(stop.run_until_cancelled_owned(predecessors.run()));
 }
 
-/// Passes cluster metadata changes to the store: which storage formats all nodes support, and which replicas
-/// still exist. Runs until the metadata channel closes.
+/// Tells the store which replicas still exist. Runs until the metadata channel closes.
 async fn follow_metadata(store: Store, view: ClusterView) {
     let mut changes = view.changes();
     loop {
         changes.borrow_and_update();
-        store.set_table_format(view.table_format());
-        if view.shares_objects() {
-            store.allow_sharing();
-        }
-        if view.purges_objects() {
-            store.allow_purging();
-        }
         let replicas = view.state().replicas();
         if replicas.contains(&store.replica()) {
             store.retain_cursors(&replicas);

@@ -195,6 +195,9 @@ impl Restore {
         let received = match kept {
             Ok(()) => self.env.tasks.blocking(open).await.map_err(|error| match error {
                 SegmentError::Corrupt { source, .. } => corrupt(source),
+                SegmentError::Incompatible { source, .. } => {
+                    (StatusCode::BAD_REQUEST, format!("cannot restore the file: {source}"))
+                }
                 error => (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()),
             }),
             Err(refusal) => Err(refusal),

@@ -1,10 +1,12 @@
 //! The store's error types.
 
 use std::io;
+use std::path::Path;
 
 use oteld_types::{LogPosition, LogPrefix};
 use thiserror::Error;
 
+use crate::format::IncompatibleFormat;
 use crate::segment::SegmentError;
 
 /// An error opening a data directory.
@@ -31,11 +33,16 @@ pub enum OpenError {
         "{segments} segments of this store are in an object store, but none is configured: restore object_store.url"
     )]
     NoObjects { segments: usize },
-    #[error("{path} was written by a newer version ({what})")]
-    Newer { path: String, what: String },
+    /// Another build wrote a file in a different format. The file is intact, and was not modified.
+    #[error("cannot open {path}: {source}, or start with an empty data directory")]
+    Incompatible { path: String, source: IncompatibleFormat },
 }
 
 impl OpenError {
+    pub(crate) fn incompatible(path: &Path, source: IncompatibleFormat) -> OpenError {
+        OpenError::Incompatible { path: path.display().to_string(), source }
+    }
+
     pub(crate) fn io(what: impl Into<String>) -> impl FnOnce(io::Error) -> OpenError {
         let what = what.into();
         move |source| OpenError::Io { what, source }

@@ -38,6 +38,8 @@
 //! ```
 
 pub mod model;
+mod cache;
+mod format;
 pub mod column;
 pub mod attributes;
 mod entities;
@@ -65,12 +67,14 @@ pub mod objects;
 pub mod replication;
 pub mod scan;
 
+pub use cache::ByteCache;
 pub use column::canonical;
 pub use compaction::digest::ShardDigest;
 pub use engine::log_index::{TailEntry, TailPage};
 pub use engine::status::StoreStatus;
 pub use engine::usage::SegmentUsage;
 pub use error::{AppendError, OpenError, StoreError, TailError};
+pub use format::IncompatibleFormat;
 pub use manifest::FenceEntry;
 pub use manifest::cursor::Cursor;
 pub use manifest::dropped_shards::DroppedBefore;
@@ -79,7 +83,7 @@ pub use manifest::log_gaps::{Source, TailInstall};
 pub use options::{StoreOptions, Tiering};
 pub use replication::drop_shards::ShardDrop;
 pub use replication::snapshot::{HeldIds, HeldLog, IncomingSegment, SegmentOffer, Snapshot};
-pub use scan::pin::Pin;
+pub use scan::Pin;
 pub use segment::ObjectFault;
 pub use store::Store;
 pub use tiering::orphans::ReplicaObjects;

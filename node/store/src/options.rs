@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use oteld_env::Objects;
 
-use crate::column::TableFormat;
 use crate::model::RecordClassifier;
 
 /// The directory, the limits and the thresholds of a store.
@@ -62,14 +61,8 @@ pub struct StoreOptions {
     pub scrub_bytes_per_second: u64,
     /// Minimum time between two verifications of an intact object by the scrubber.
     pub scrub_interval: Duration,
-    /// Format of new segments, until [`crate::Store::set_table_format`] sets another.
-    pub table_format: TableFormat,
     /// Classifies the log records in new segments; `None` stores no classes.
     pub record_classifier: Option<RecordClassifier>,
-    /// Whether every replica's version supports sharing tiered segments in the object store. If false,
-    /// tiering is off until [`crate::Store::allow_sharing`] is called, and purging until
-    /// [`crate::Store::allow_purging`] is.
-    pub may_share: bool,
     /// Memory limit in bytes for the data held by all running queries together.
     pub query_memory_bytes_max: u64,
     /// Whether flushes, compactions and tiering run in the background. If false, call
@@ -119,9 +112,7 @@ impl Default for StoreOptions {
             tiering: None,
             scrub_bytes_per_second: 1 << 20,
             scrub_interval: Duration::from_hours(7 * 24),
-            table_format: TableFormat::default(),
             record_classifier: None,
-            may_share: true,
             query_memory_bytes_max: 1 << 30,
             background: true,
         }

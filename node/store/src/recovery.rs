@@ -28,9 +28,9 @@ use crate::segment::location::objects_folder;
 use crate::segment::open::{OpenSegment, SegmentContext};
 use crate::segment::open::{file_number, is_received, local_path};
 use crate::segment::set::SegmentSet;
-use crate::segment::{SegmentError, SegmentFile, SegmentSummary, is_missing_or_truncated};
+use crate::segment::{SegmentError, SegmentFile, SegmentMeta, is_missing_or_truncated};
 use crate::wal::definitions::DefinitionLocation;
-use crate::wal::file::Group;
+use crate::wal::file::{self as wal_file, Group};
 use crate::wal::record::Record;
 use crate::wal::replay::{ReplayVisitor, WalFacts, replay};
 use crate::wal::writer::{WalFile, WalOptions, WalWriter};
@@ -50,16 +50,13 @@ pub(crate) struct RecoveredStore {
 /// Recovers the store in `options.dir`, or creates one. Blocking.
 ///
 /// # Errors
-/// Fails if the directory is locked, unreadable or corrupt; see [`OpenError`]. Acknowledged data is left
-/// unchanged.
+/// Fails if the directory is locked, unreadable, corrupt or of another build; see [`OpenError`]. Acknowledged
+/// data is left unchanged.
 pub(crate) fn recover(env: &Env, options: &StoreOptions) -> Result<RecoveredStore, OpenError> {
     let disk = &env.disk;
     let lock = prepare_directory(&**disk, options)?;
     let begun_unix_nano = env.clock.now_unix_nanos();
-    let mut manifest = match ManifestLog::open(disk.clone(), &options.dir)? {
-        Some(manifest) => manifest,
-        None => first_manifest(env, options)?,
-    };
+    let mut manifest = open_manifest(env, options)?;
     let current = manifest.current().clone();
     if let Some(what) = &current.lost {
         return Err(OpenError::loss(what));
@@ -104,11 +101,9 @@ pub(crate) fn recover(env: &Env, options: &StoreOptions) -> Result<RecoveredStor
     end_boots(&mut next, &replayed.ends)?;
     next.boots.insert(boot.counter, BootRecord { nonce: boot.nonce, end: None });
     next.next_segment = next.next_segment.max(first_free);
-    // Persist the segment summaries that older versions did not write.
-    next.segments = segments.0.iter().map(|segment| segment.meta.clone()).collect();
     next.cursors = rebuild.cursors.clone();
     next.wal_end = wal.end();
-    next.gaps = Some(rebuild.log.gaps().clone());
+    next.gaps = rebuild.log.gaps().clone();
     next.wal_flushed = rebuild.log.summaries(next.wal_kept, next.wal_floor);
     disk.crash_point("boot.before_commit");
     manifest.commit(next.clone()).map_err(OpenError::io("cannot write the manifest"))?;
@@ -121,7 +116,7 @@ pub(crate) fn recover(env: &Env, options: &StoreOptions) -> Result<RecoveredStor
         segments: Arc::new(segments),
         log: rebuild.log,
         position: LogPosition { boot: boot.counter, sequence: 0 },
-        floors: Arc::new(next.all_floors()),
+        floors: Arc::new(next.floors.clone()),
         dropped: Arc::new(next.dropped.clone()),
         entries: next.entries.clone(),
         ends: next.ends(),
@@ -169,7 +164,7 @@ pub(crate) fn recover_lost(
         segments: Arc::default(),
         log: LogIndex::default(),
         position: LogPosition { boot: boot.counter, sequence: 0 },
-        floors: Arc::new(current.all_floors()),
+        floors: Arc::new(current.floors.clone()),
         dropped: Arc::new(current.dropped.clone()),
         entries: current.entries.clone(),
         ends: current.ends(),
@@ -197,18 +192,41 @@ fn prepare_directory(disk: &dyn Disk, options: &StoreOptions) -> Result<Director
     for dir in [Some(options.dir.as_path()), parent].into_iter().flatten() {
         disk.sync_dir(dir).map_err(OpenError::io(format!("cannot sync {}", dir.display())))?;
     }
-    let lock = match disk.lock(&options.dir.join("LOCK")) {
-        Ok(lock) => DirectoryLock(lock),
+    match disk.lock(&options.dir.join("LOCK")) {
+        Ok(lock) => Ok(DirectoryLock(lock)),
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-            return Err(OpenError::Locked { dir: options.dir.display().to_string() });
+            Err(OpenError::Locked { dir: options.dir.display().to_string() })
         }
-        Err(source) => {
-            return Err(OpenError::Io { what: format!("cannot lock {}", options.dir.display()), source });
-        }
-    };
-    let clean = |dir: &Path| OpenError::io(format!("cannot remove temporary files in {}", dir.display()));
-    disk.remove_interrupted(&options.dir).map_err(clean(&options.dir))?;
-    Ok(lock)
+        Err(source) => Err(OpenError::Io { what: format!("cannot lock {}", options.dir.display()), source }),
+    }
+}
+
+/// Opens or creates the manifest, unless the directory has files of another build.
+fn open_manifest(env: &Env, options: &StoreOptions) -> Result<ManifestLog, OpenError> {
+    let opened = ManifestLog::open(env.disk.clone(), &options.dir);
+    // This check takes precedence, because a missing or corrupt manifest gets the directory quarantined.
+    let segments = if let Ok(Some(log)) = &opened { &log.current().segments[..] } else { &[] };
+    check_formats(&*env.disk, options, segments)?;
+    let opened = opened?;
+
+    let what = format!("cannot remove temporary files in {}", options.dir.display());
+    env.disk.remove_interrupted(&options.dir).map_err(OpenError::io(what))?;
+    opened.map_or_else(|| first_manifest(env, options), Ok)
+}
+
+/// Fails if another build wrote a file that recovery might truncate or delete. Skips the manifest's `segments`, which
+/// are checked when they are opened.
+fn check_formats(disk: &dyn Disk, options: &StoreOptions, segments: &[SegmentMeta]) -> Result<(), OpenError> {
+    let list = |dir: &Path| disk.list(dir).map_err(OpenError::io(format!("cannot list {}", dir.display())));
+    for path in list(&wal_dir(options))?.iter().filter(|path| wal_file::seq_of(path).is_some()) {
+        wal_file::check_format(disk, path)?;
+    }
+    let dir = segments_dir(options);
+    let referenced: BTreeSet<_> = segments.iter().map(|meta| local_path(&dir, meta)).collect();
+    for path in list(&dir)?.iter().filter(|path| !referenced.contains(*path)) {
+        SegmentFile::check_format(disk, path).map_err(|error| open_error(error, path))?;
+    }
+    Ok(())
 }
 
 /// Creates the first manifest, with a new replica id. Fails if WAL or segment files already exist.
@@ -247,13 +265,7 @@ fn open_segments(
                 path.display()
             )));
         }
-        let mut meta = meta.clone();
-        if meta.outline.is_none() {
-            let file = SegmentFile::open_at(&home.location(&meta, &path))
-                .map_err(|error| open_error(error, &path))?;
-            meta.outline = Some(SegmentSummary::of(&file));
-        }
-        segments.push(Arc::new(OpenSegment::new(meta, path, home.clone())));
+        segments.push(Arc::new(OpenSegment::new(meta.clone(), path, home.clone())));
     }
     let mut first_free = manifest.next_segment;
     let cluster = manifest.cluster.filter(|_| home.objects.is_some());
@@ -280,9 +292,7 @@ fn open_error(error: SegmentError, path: &Path) -> OpenError {
         SegmentError::Io { source, .. } if !is_missing_or_truncated(&source) => {
             OpenError::Io { what: format!("cannot read segment {}", path.display()), source }
         }
-        SegmentError::Corrupt { source: source @ FormatError::Version { .. }, .. } => {
-            OpenError::Unreadable { path: path.display().to_string(), reason: source.to_string() }
-        }
+        SegmentError::Incompatible { source, .. } => OpenError::incompatible(path, source),
         error => OpenError::loss(format!("segment {}: {error}", path.display())),
     }
 }
@@ -376,7 +386,7 @@ impl ReplayVisitor for Rebuild {
     fn flushed(&mut self, file: WalFile, end: u64) -> io::Result<()> {
         let summary = match self.flushed.remove(&file.seq) {
             Some(summary) => Some(summary),
-            // An older version wrote the manifest.
+            // The manifest released the file, but it was not deleted before the restart.
             None => read_back(&*self.disk, &file, end)?.map(|read| read.summary()),
         };
         match summary {

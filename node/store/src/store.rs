@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use oteld_env::Env;
 use oteld_types::{Boot, LogPosition, LogPrefix, ReplicaId};
@@ -11,7 +11,6 @@ use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::task::JoinHandle;
 
 use crate::batch::Batch;
-use crate::column::TableFormat;
 use crate::engine::Engine;
 use crate::engine::queue::{Command, queue, queue_units_max};
 use crate::engine::request_ids::Origin;
@@ -25,8 +24,8 @@ use crate::manifest::floors::Floors;
 use crate::model::{RequestId, Shard, Signal, Tenant, Window};
 use crate::options::StoreOptions;
 use crate::recovery::{self, RecoveredStore};
+use crate::scan::Pin;
 use crate::scan::QueryMemory;
-use crate::scan::pin::Pin;
 use crate::write::append::AppendOutcome;
 use crate::write::group_commit;
 
@@ -101,13 +100,10 @@ impl Store {
             has_seen_objects: AtomicBool::new(false),
             object_verification: Mutex::default(),
             is_disk_low: AtomicBool::new(false),
-            may_share: AtomicBool::new(options.may_share),
-            may_purge: AtomicBool::new(options.may_share),
             expired_tenants: Mutex::default(),
             verified_copies: Mutex::default(),
             tiering_files: Mutex::default(),
             home,
-            table_format: Mutex::new(options.table_format),
             lock: Mutex::new(Some(lock)),
             env: env.clone(),
             options,
@@ -412,23 +408,6 @@ impl Store {
     /// Returns the retention floor of a tenant and signal in Unix nanoseconds, or 0 if none is set.
     pub fn floor(&self, tenant: &Tenant, signal: Signal) -> u64 {
         self.engine().state.lock().floors.of(signal, tenant)
-    }
-
-    /// Sets the table format for new segments. Peers copy segment files during catch-up, so all of them must
-    /// support the format.
-    pub fn set_table_format(&self, format: TableFormat) {
-        *self.engine().table_format.lock() = format;
-    }
-
-    /// Enables tiering. Call once all replicas run a version that supports shared objects.
-    pub fn allow_sharing(&self) {
-        self.engine().may_share.store(true, Ordering::Relaxed);
-    }
-
-    /// Enables replacing shared objects by copies without expired tenants. Call once all replicas run a version that
-    /// supports it.
-    pub fn allow_purging(&self) {
-        self.engine().may_purge.store(true, Ordering::Relaxed);
     }
 
     /// Sizes, counts and health of the store.

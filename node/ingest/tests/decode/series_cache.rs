@@ -7,7 +7,6 @@ use oteld_ingest::admit::{Admission, AdmitOptions};
 use oteld_ingest::decode::{DecodeContext, RemoteWriteOptions, decode_protobuf, decode_remote_write};
 use oteld_ingest::route::route;
 use oteld_store::batch::{Batch, PartRows, SeriesCache, SeriesRef};
-use oteld_store::column::TableFormat;
 use oteld_store::model::{RequestId, Rows, Shard, Signal, Split, Splits, Tenant};
 use oteld_types::policy::{HashKey, RedactionRules, Redactor};
 
@@ -102,7 +101,7 @@ impl Front {
         let mut parts: Vec<_> =
             route(tenant, request, &splits, self.decode(message)).into_iter().map(part).collect();
         self.cache.define(&mut parts, self.now_unix_nano);
-        Batch::encode_cached(TableFormat::default(), Signal::Metrics, parts)
+        Batch::encode_cached(Signal::Metrics, parts)
     }
 
     /// Returns the rows of each shard, as a replica without cached definitions decodes them.

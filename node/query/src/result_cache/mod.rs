@@ -15,12 +15,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use itertools::{EitherOrBoth, Itertools};
+use oteld_store::ByteCache;
 use oteld_store::model::{Signal, Tenant, Window};
 use oteld_store::scan::{HA_REACH_NANOS_MAX, ScanBudget, SourceVersion};
 
 use crate::QueryError;
 use crate::analysis::versions::{SourceVersions, VersionsRequest};
-use crate::cache::ByteCache;
 use crate::promql::Timeline;
 pub use series::CachedSeries;
 

@@ -7,7 +7,8 @@ use std::sync::Arc;
 use oteld_store::model::{AnyValue, Series, Signal, SpanRow, Stream, Tenant};
 use oteld_store::scan::{
     BatchVisitor, Flow, Listing, Order, PointProjection, Predicate, Projection, Scan, ScanBudget,
-    ScanCheckpoint, ScanError, ScanRequest, ScanScope, SelectSeries, SeriesSamples, SourceVisitor,
+    ScanCheckpoint, ScanError, ScanMetadata, ScanRequest, ScanScope, SelectSeries, SeriesSamples,
+    SourceVisitor,
 };
 
 use super::sampled_tenant;
@@ -123,26 +124,6 @@ impl Scan for SampledScan<'_> {
         self.inner.scan_since(checkpoint, request, budget, visit)
     }
 
-    fn retention_floor(&self, signal: Signal, tenant: &Tenant) -> u64 {
-        self.inner.retention_floor(signal, tenant)
-    }
-
-    fn each_source(
-        &self,
-        signal: Signal,
-        scope: &ScanScope,
-        budget: &ScanBudget,
-        visit: SourceVisitor<'_>,
-    ) -> Result<(), ScanError> {
-        self.inner.each_source(signal, scope, budget, visit)?;
-        self.sampled(signal, scope)
-            .map_or(Ok(()), |sampled| self.inner.each_source(signal, &sampled, budget, visit))
-    }
-
-    fn tenants(&self, signal: Signal) -> Result<BTreeSet<Tenant>, ScanError> {
-        self.inner.tenants(signal)
-    }
-
     /// Holds the sampled spans of all requested traces in memory, charged to the budget.
     fn traces_by_id(
         &self,
@@ -179,6 +160,28 @@ impl Scan for SampledScan<'_> {
             let _ = older.into_values().try_for_each(visit);
         }
         Ok(())
+    }
+}
+
+impl ScanMetadata for SampledScan<'_> {
+    fn each_source(
+        &self,
+        signal: Signal,
+        scope: &ScanScope,
+        budget: &ScanBudget,
+        visit: SourceVisitor<'_>,
+    ) -> Result<(), ScanError> {
+        self.inner.each_source(signal, scope, budget, visit)?;
+        self.sampled(signal, scope)
+            .map_or(Ok(()), |sampled| self.inner.each_source(signal, &sampled, budget, visit))
+    }
+
+    fn retention_floor(&self, signal: Signal, tenant: &Tenant) -> u64 {
+        self.inner.retention_floor(signal, tenant)
+    }
+
+    fn tenants(&self, signal: Signal) -> Result<BTreeSet<Tenant>, ScanError> {
+        self.inner.tenants(signal)
     }
 
     fn segment_counts(&self, signal: Signal, scope: &ScanScope) -> (usize, usize) {

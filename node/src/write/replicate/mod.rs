@@ -17,7 +17,6 @@ use futures_util::stream::FuturesUnordered;
 use oteld_cluster::shard_map::{Member, ShardConfig};
 use oteld_env::{Env, Stage};
 use oteld_store::batch::{PartRows, SeriesCache, SeriesRef};
-use oteld_store::column::TableFormat;
 use oteld_store::model::{Signal, Tenant, Window};
 use oteld_types::NodeId;
 use parking_lot::Mutex;
@@ -170,10 +169,8 @@ impl Replicator {
             set_write.parts.push(PartRows { request: id, digest, tenant, shard, epoch, rows });
             set_write.entries.push(entry);
         }
-        if self.view.table_format() >= TableFormat::SeriesIndexed {
-            let now_unix_nano = self.env.clock.now_unix_nanos();
-            sets.values_mut().for_each(|write| self.series_cache.define(&mut write.parts, now_unix_nano));
-        }
+        let now_unix_nano = self.env.clock.now_unix_nanos();
+        sets.values_mut().for_each(|write| self.series_cache.define(&mut write.parts, now_unix_nano));
         Ok(sets)
     }
 }

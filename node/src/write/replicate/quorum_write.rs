@@ -119,8 +119,7 @@ impl<'a> QuorumWrite<'a> {
             open.push(OpenPart { request, tally: Tally::new(entry) });
         }
         let is_small = rows.iter().map(|part| part.rows.len()).sum::<usize>() <= INLINE_ROWS_MAX;
-        let format = replicas.view.table_format();
-        let encode = move || Batch::encode_cached(format, signal, rows);
+        let encode = move || Batch::encode_cached(signal, rows);
         let batch = if is_small { encode() } else { replicas.env.tasks.blocking(encode).await };
         QuorumWrite { replicas, begun, deadline, batch, parts: open, requests }
     }

@@ -3,7 +3,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::definition::{Contents, Subject};
+use super::definition::{Contents, Kind};
 use super::{Batch, Definition, Inner};
 use crate::column::{FormatError, Reader, Selection};
 use crate::entities;
@@ -11,10 +11,9 @@ use crate::model::{MetricRow, Signal, Stream};
 use crate::page::{OpenPage, PageColumns};
 use crate::series::SeriesList;
 
-/// The decoded resources, scopes and streams of a batch. Series are not kept in decoded form.
+/// The decoded streams of a batch. Series are not kept in decoded form.
 #[derive(Debug)]
 pub(super) struct BatchDictionary {
-    contents: Contents,
     /// The streams that log records or spans reference by index.
     streams: Vec<Arc<Stream>>,
     /// Byte offset of the encoded rows within the batch body.
@@ -31,7 +30,6 @@ pub(super) fn open(
     let count = Reader::new(bytes, "batch rows").check_count(batch.row_count() as u64)?;
     Ok(OpenPage {
         columns: PageColumns::Loaded(bytes.into()),
-        format: batch.layout.format,
         signal: batch.layout.signal,
         summary: None,
         runs: None,
@@ -52,22 +50,19 @@ impl Batch {
 
     /// Yields the resolved series lists. Points reference series by index into the concatenated lists.
     pub(crate) fn series_lists(&self) -> impl Iterator<Item = &Definition> {
-        let is_list = |definition: &&Definition| {
-            matches!(definition.kind.subject, Subject::SeriesList | Subject::SeriesTable)
-        };
-        self.0.definitions.iter().flatten().map(|definition| &**definition).filter(is_list)
-    }
-
-    /// Decodes one of [`Batch::series_lists`].
-    pub(crate) fn decode_list(&self, list: &Definition) -> Result<SeriesList, FormatError> {
-        list.series_list(&cached_dictionary(&self.0)?.contents)
+        self.0
+            .definitions
+            .iter()
+            .flatten()
+            .map(|definition| &**definition)
+            .filter(|definition| definition.kind == Kind::SeriesList)
     }
 
     /// Materializes the visible rows of `page`, which was opened from this metrics batch.
     pub(super) fn metric_rows(&self, page: &OpenPage<'_>) -> Result<Vec<MetricRow>, FormatError> {
         let (mut lists, mut count) = (Vec::new(), 0);
         for list in self.series_lists() {
-            let list = self.decode_list(list)?;
+            let list = SeriesList::decode(&list.bytes)?;
             let start = count;
             count += list.columns.len();
             lists.push((start, list));
@@ -105,18 +100,11 @@ fn decode_dictionary(batch: &Inner) -> Result<BatchDictionary, FormatError> {
     let mut contents = Contents::default();
     batch.definitions.iter().flatten().try_for_each(|definition| contents.add(definition))?;
     if batch.layout.signal == Signal::Metrics {
-        return Ok(BatchDictionary { contents, streams: Vec::new(), page_start: 0 });
+        return Ok(BatchDictionary { streams: Vec::new(), page_start: 0 });
     }
     let body = &batch.bytes[batch.body.clone()];
     let mut reader = Reader::new(body, "batch streams");
     let count = reader.count()?;
-    let format = batch.layout.format;
-    let streams =
-        entities::decode_streams(&mut reader, format, count, &contents.resources, &contents.scopes)?;
-    // Only series lists look up resources and scopes later.
-    Ok(BatchDictionary {
-        contents: Contents::default(),
-        streams,
-        page_start: body.len() - reader.remaining(),
-    })
+    let streams = entities::decode_streams(&mut reader, count, &contents.resources, &contents.scopes)?;
+    Ok(BatchDictionary { streams, page_start: body.len() - reader.remaining() })
 }

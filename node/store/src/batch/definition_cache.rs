@@ -89,11 +89,10 @@ impl DefinitionCache {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::batch::{Kind, Subject};
-    use crate::column::TableFormat;
+    use crate::batch::Kind;
 
     fn definition(number: u8) -> Definition {
-        Definition::new(Kind::new(Subject::Scope, TableFormat::ById), vec![number; 100].into())
+        Definition::new(Kind::Scope, vec![number; 100].into())
     }
 
     #[test]

@@ -1,22 +1,21 @@
 //! Encodes a batch: its distinct resources, scopes and series, followed by all its rows in columnar form.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::definition::{Definition, Kind, Subject};
+use super::definition::{Definition, Kind};
 use super::layout::{Layout, Part, Reference, Request};
 use super::series_cache::Reference as SeriesReference;
 use super::{Batch, PartRows, SeriesRef};
-use crate::column::{Effort, TableFormat, put_varint};
-use crate::entities::{self, Entities, Owner, SeriesSet, StreamSet};
-use crate::model::{MetricRow, RequestId, Rows, Series, Signal, Stream};
+use crate::column::{Effort, put_varint};
+use crate::entities::{self, Entities, StreamSet};
+use crate::model::{RequestId, Rows, Signal};
 use crate::page;
 use crate::series::SeriesTable;
 
-pub(super) fn encode(format: TableFormat, signal: Signal, mut parts: Vec<PartRows<SeriesRef>>) -> Batch {
-    let format = format.of_batches(signal);
+pub(super) fn encode(signal: Signal, mut parts: Vec<PartRows<SeriesRef>>) -> Batch {
     parts.sort_by_key(|part| (part.shard, part.request));
     let mut requests = Requests::default();
     let header = |part: &PartRows<SeriesRef>| {
@@ -33,9 +32,9 @@ pub(super) fn encode(format: TableFormat, signal: Signal, mut parts: Vec<PartRow
     };
     let headers = parts.iter().map(header).collect();
     let (mut body, parts) = (Vec::new(), parts.into_iter().map(|part| part.rows));
-    let (cached, embedded) = match format >= TableFormat::SeriesIndexed {
-        true => encode_listed_points(&mut body, format, &parts.collect::<Vec<_>>()),
-        false => (Vec::new(), encode_rows(&mut body, format, signal, parts)),
+    let (cached, embedded) = match signal {
+        Signal::Metrics => encode_points(&mut body, &parts.collect::<Vec<_>>()),
+        Signal::Logs | Signal::Traces => (Vec::new(), encode_records(&mut body, signal, parts)),
     };
     let reference = |definition: &Arc<Definition>, is_embedded: bool| Reference {
         kind: definition.kind,
@@ -44,7 +43,6 @@ pub(super) fn encode(format: TableFormat, signal: Signal, mut parts: Vec<PartRow
     };
     let references = cached.iter().map(|list| reference(list, false));
     let layout = Layout {
-        format,
         signal,
         definitions: references
             .chain(embedded.iter().map(|definition| reference(definition, true)))
@@ -57,11 +55,10 @@ pub(super) fn encode(format: TableFormat, signal: Signal, mut parts: Vec<PartRow
     Batch::build(layout, cached.into_iter().chain(embedded).map(Some).collect(), &body)
 }
 
-/// Appends a page of points that reference series tables. Returns the cached lists, followed by a list of the other
+/// Appends a page of points that reference series lists. Returns the cached lists, followed by a list of the other
 /// series, if any.
-fn encode_listed_points(
+fn encode_points(
     body: &mut Vec<u8>,
-    format: TableFormat,
     parts: &[Rows<SeriesRef>],
 ) -> (Vec<Arc<Definition>>, Vec<Arc<Definition>>) {
     let rows = parts.iter().flat_map(|rows| if let Rows::Metrics(rows) = rows { &rows[..] } else { &[] });
@@ -91,34 +88,38 @@ fn encode_listed_points(
     uncached_rows.sort_by_key(|(_, series)| series.id);
     let mut table = SeriesTable::default();
     uncached_rows.iter().for_each(|(row, series)| references[*row] = count + table.insert(series));
-    page::encode_points(body, Effort::Fast, format, rows.map(|row| (&row.point).into()), &references);
-    let list = || Arc::new(Definition::new(Kind::SERIES_TABLE, table.into_list().encode().into()));
+    page::encode_points(body, Effort::Fast, rows.map(|row| (&row.point).into()), &references);
+    let list = || Arc::new(Definition::new(Kind::SeriesList, table.into_list().encode().into()));
     (cached, (!uncached_rows.is_empty()).then(list).into_iter().collect())
 }
 
-/// Appends the streams and the page of log records or spans, or a page of points in a legacy format. Returns the
-/// definitions that they use.
-fn encode_rows(
+/// Appends the streams and the page of log records or spans. Returns the definitions that they use.
+fn encode_records(
     body: &mut Vec<u8>,
-    format: TableFormat,
     signal: Signal,
     parts: impl Iterator<Item = Rows<SeriesRef>>,
 ) -> Vec<Arc<Definition>> {
-    let (mut encoder, mut references, mut all) = (Encoder::new(format), Vec::new(), Rows::new(signal));
+    let mut entities = Entities::default();
+    let mut streams = StreamSet::default();
+    let mut references = Vec::new();
+    let mut all = Rows::new(signal);
     for rows in parts {
-        let rows = rows.materialize().expect("a cached series list was encoded by this process");
+        let rows = rows.materialize().expect("only points reference cached series");
         match &rows {
-            Rows::Metrics(rows) => encoder.index_series(rows, &mut references),
-            Rows::Logs(rows) => references.extend(rows.iter().map(|row| encoder.index_stream(&row.stream))),
-            Rows::Traces(rows) => references.extend(rows.iter().map(|row| encoder.index_stream(&row.stream))),
+            Rows::Metrics(_) => unreachable!("the batch has log records or spans"),
+            Rows::Logs(rows) => {
+                references.extend(rows.iter().map(|row| streams.index(&row.stream, &mut entities)))
+            }
+            Rows::Traces(rows) => {
+                references.extend(rows.iter().map(|row| streams.index(&row.stream, &mut entities)))
+            }
         }
         all.append(rows);
     }
-    if signal != Signal::Metrics {
-        encoder.put_streams(body);
-    }
-    page::encode(body, Effort::Fast, format, &all, &references);
-    encoder.definitions
+    put_varint(body, streams.items.len() as u64);
+    entities::encode_streams(body, Effort::Fast, &streams.items);
+    page::encode(body, Effort::Fast, &all, &references);
+    definitions_of(entities)
 }
 
 /// The distinct requests of the batch being encoded.
@@ -138,134 +139,9 @@ impl Requests {
     }
 }
 
-/// Collects the distinct resources, scopes, series lists and streams of the batch being encoded.
-struct Encoder {
-    format: TableFormat,
-    entities: Entities,
-    definitions: Vec<Arc<Definition>>,
-    by_hash: HashMap<u128, u32>,
-    /// Maps a resource index in `entities` to its index in `definitions`; `scopes` does the same for scopes.
-    resources: HashMap<u32, u32>,
-    scopes: HashMap<u32, u32>,
-    /// Total number of series added to the batch so far, which is also the index of the next series.
-    series: u32,
-    list_starts: HashMap<u32, u32>,
-    streams: StreamSet,
-}
-
-impl Encoder {
-    fn new(format: TableFormat) -> Self {
-        let (definitions, by_hash, resources, scopes) = Default::default();
-        let (series, list_starts, streams) = Default::default();
-        let entities = Entities::new(format);
-        Encoder { format, entities, definitions, by_hash, resources, scopes, series, list_starts, streams }
-    }
-
-    /// Adds an encoded resource, scope or series list unless already present. Returns its index in
-    /// `definitions`.
-    fn define(&mut self, subject: Subject, bytes: Vec<u8>) -> u32 {
-        let definition = Definition::new(Kind::new(subject, self.format), bytes.into());
-        *self.by_hash.entry(definition.hash).or_insert_with(|| {
-            self.definitions.push(Arc::new(definition));
-            self.definitions.len() as u32 - 1
-        })
-    }
-
-    /// Adds the series of `rows` to the batch and appends each row's batch-wide series index to `names`.
-    ///
-    /// Series are grouped into one list per metric and sorted by id. The same series then always produce the
-    /// same list, which replicas can cache.
-    fn index_series(&mut self, rows: &[MetricRow], names: &mut Vec<u32>) {
-        let mut series = SeriesSet::default();
-        let of_rows: Vec<u32> =
-            rows.iter().map(|row| series.index(&row.series, &mut self.entities)).collect();
-        let mut list_of: BTreeMap<Owner, usize> = BTreeMap::new();
-        let mut lists: Vec<(Owner, Vec<u32>)> = Vec::new();
-        for (index, (_, owner)) in series.items.iter().enumerate() {
-            let list = *list_of.entry(*owner).or_insert_with(|| {
-                lists.push((*owner, Vec::new()));
-                lists.len() - 1
-            });
-            lists[list].1.push(index as u32);
-        }
-        let mut slot = vec![0; series.items.len()];
-        for (owner, mut list) in lists {
-            list.sort_by_key(|index| series.items[*index as usize].0.id);
-            let items: Vec<&Series> = list.iter().map(|index| &*series.items[*index as usize].0).collect();
-            let start = self.define_list(owner, &items);
-            for (index, name) in list.into_iter().zip(start..) {
-                slot[index as usize] = name;
-            }
-        }
-        names.extend(of_rows.into_iter().map(|index| slot[index as usize]));
-    }
-
-    /// Adds a series list to the batch unless already present. Returns the batch-wide index of its first
-    /// series.
-    fn define_list(&mut self, owner: Owner, items: &[&Series]) -> u32 {
-        let (resource, scope) = self.define_owner(owner);
-        let mut bytes = Vec::new();
-        bytes.extend(self.definitions[resource as usize].hash.to_le_bytes());
-        bytes.extend(self.definitions[scope as usize].hash.to_le_bytes());
-        bytes.extend_from_slice(&self.entities.metrics.encoded[owner.metric as usize]);
-        put_varint(&mut bytes, items.len() as u64);
-        entities::encode_series(&mut bytes, Effort::Fast, self.format, items);
-        let list = self.define(Subject::SeriesList, bytes);
-        *self.list_starts.entry(list).or_insert_with(|| {
-            self.series += items.len() as u32;
-            self.series - items.len() as u32
-        })
-    }
-
-    fn index_stream(&mut self, stream: &Arc<Stream>) -> u32 {
-        self.streams.index(stream, &mut self.entities)
-    }
-
-    /// Appends the stream table to `body`. Each stream stores an index into the batch's resources and an
-    /// index into its scopes.
-    fn put_streams(&mut self, body: &mut Vec<u8>) {
-        let streams = std::mem::take(&mut self.streams.items);
-        for (_, owner) in &streams {
-            self.define_owner(*owner);
-        }
-        let mut slot = vec![0; self.definitions.len()];
-        for subject in [Subject::Resource, Subject::Scope] {
-            let of_kind = self.definitions.iter().enumerate().filter(|(_, of)| of.kind.subject == subject);
-            for (number, (index, _)) in of_kind.enumerate() {
-                slot[index] = number as u32;
-            }
-        }
-        let owner = |owner: &Owner| Owner {
-            resource: slot[self.resources[&owner.resource] as usize],
-            scope: slot[self.scopes[&owner.scope] as usize],
-            metric: 0,
-        };
-        let table: Vec<(&Stream, Owner)> =
-            streams.iter().map(|(stream, of)| (&**stream, owner(of))).collect();
-        put_varint(body, table.len() as u64);
-        entities::encode_streams(body, Effort::Fast, self.format, &table);
-    }
-
-    /// Adds the resource and scope of `owner` to `definitions` if missing, and returns their indices there.
-    fn define_owner(&mut self, owner: Owner) -> (u32, u32) {
-        let resource = match self.resources.get(&owner.resource) {
-            Some(known) => *known,
-            None => {
-                let bytes = self.entities.resources.encoded[owner.resource as usize].clone();
-                let index = self.define(Subject::Resource, bytes);
-                self.resources.insert(owner.resource, index);
-                index
-            }
-        };
-        let scope = match self.scopes.get(&owner.scope) {
-            Some(known) => *known,
-            None => {
-                let bytes = self.entities.scopes.encoded[owner.scope as usize].clone();
-                let index = self.define(Subject::Scope, bytes);
-                self.scopes.insert(owner.scope, index);
-                index
-            }
-        };
-        (resource, scope)
-    }
+/// Returns the resources, followed by the scopes. Streams reference each by its index among those of its kind.
+fn definitions_of(entities: Entities) -> Vec<Arc<Definition>> {
+    let resources = entities.resources.encoded.into_iter().map(|bytes| (Kind::Resource, bytes));
+    let scopes = entities.scopes.encoded.into_iter().map(|bytes| (Kind::Scope, bytes));
+    resources.chain(scopes).map(|(kind, bytes)| Arc::new(Definition::new(kind, bytes.into()))).collect()
 }

@@ -6,20 +6,11 @@ use std::collections::BTreeMap;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::definition::Kind;
-use crate::column::{
-    Effort, FormatError, Reader, Selection, Table, TableFormat, integers, put_varint, table,
-};
+use crate::column::{Effort, FormatError, Reader, Selection, Table, integers, put_varint, table};
 use crate::entities::collect;
+use crate::format::BATCH;
 use crate::model::{RequestId, Shard, Signal, Tenant};
 
-const MAGIC: [u8; 4] = *b"OTLB";
-/// Maps the version byte of a batch to its table format.
-const VERSIONS: [(u8, TableFormat); 4] = [
-    (2, TableFormat::Positional),
-    (3, TableFormat::ById),
-    (4, TableFormat::NamedByBlake3),
-    (5, TableFormat::SeriesIndexed),
-];
 /// Length in bytes of the header fields that precede the checksum.
 const PREFIX: usize = 16;
 /// Length in bytes of the fixed-size part of the header.
@@ -59,7 +50,6 @@ pub(super) struct Part {
 /// A decoded batch header.
 #[derive(Clone, Debug)]
 pub(super) struct Layout {
-    pub(super) format: TableFormat,
     pub(super) signal: Signal,
     pub(super) definitions: Vec<Reference>,
     pub(super) requests: Vec<Request>,
@@ -103,9 +93,8 @@ impl Layout {
         self.encode_parts(&mut out);
         put_varint(&mut out, self.body_len as u64);
         out.extend(self.body_checksum.to_le_bytes());
-        out[..4].copy_from_slice(&MAGIC);
-        let version = VERSIONS.into_iter().find(|(_, format)| *format == self.format);
-        out[4] = version.expect("every format has a version").0;
+        out[..4].copy_from_slice(&BATCH.magic);
+        out[4] = BATCH.version;
         out[5] = self.signal.code();
         let len = u32::try_from(out.len() - FIXED).expect("a batch is below 4 GiB");
         out[8..12].copy_from_slice(&len.to_le_bytes());
@@ -117,7 +106,7 @@ impl Layout {
     fn encode_parts(&self, out: &mut Vec<u8>) {
         put_varint(out, self.parts.len() as u64);
         let parts = || self.parts.iter();
-        table::write(out, Effort::Fast, self.format, |table| {
+        table::write(out, Effort::Fast, |table| {
             let mut numbers = |column, number: fn(&Part) -> u64| {
                 table.column(column, |out, effort| integers::encode_u64(out, effort, parts().map(number)));
             };
@@ -134,30 +123,22 @@ impl Layout {
     pub(super) fn parse(bytes: &[u8]) -> Result<(Self, usize), FormatError> {
         let mut reader = Reader::new(bytes, "batch");
         let prefix = reader.take(PREFIX)?;
-        if prefix[..4] != MAGIC {
-            return Err(FormatError::Magic { what: "a batch" });
-        }
-        let known = VERSIONS.into_iter().find(|(version, _)| *version == prefix[4]);
-        let (_, format) = known.ok_or(FormatError::Version { what: "batch", version: prefix[4] })?;
-        let signal = Signal::from_code(prefix[5]).ok_or(FormatError::Invalid { what: "signal" })?;
-        if prefix[6..8] != [0; 2] || prefix[12..16] != [0; 4] {
-            return Err(FormatError::Invalid { what: "reserved bytes in batch header" });
-        }
         let checksum = reader.u64()?;
         let len = u32::from_le_bytes([prefix[8], prefix[9], prefix[10], prefix[11]]) as usize;
         let header = reader.take(len)?;
         if !crate::checksum_matches(header_checksum(prefix, header), checksum) {
             return Err(FormatError::Checksum { what: "batch header" });
         }
-        let layout = Layout::parse_variable(format, signal, Reader::new(header, "batch header"))?;
+        BATCH.check(&prefix[..4], prefix[4]).map_err(FormatError::Incompatible)?;
+        let signal = Signal::from_code(prefix[5]).ok_or(FormatError::Invalid { what: "signal" })?;
+        if prefix[6..8] != [0; 2] || prefix[12..16] != [0; 4] {
+            return Err(FormatError::Invalid { what: "reserved bytes in batch header" });
+        }
+        let layout = Layout::parse_variable(signal, Reader::new(header, "batch header"))?;
         Ok((layout, FIXED + len))
     }
 
-    fn parse_variable(
-        format: TableFormat,
-        signal: Signal,
-        mut reader: Reader<'_>,
-    ) -> Result<Self, FormatError> {
+    fn parse_variable(signal: Signal, mut reader: Reader<'_>) -> Result<Self, FormatError> {
         let mut tenants = Vec::new();
         for _ in 0..items(&mut reader, 1)? {
             let len = reader.length()?;
@@ -177,7 +158,7 @@ impl Layout {
             let tenant = usize::try_from(reader.varint()?).ok().and_then(|index| tenants.get(index)).cloned();
             requests.push(Request { id, digest, tenant: tenant.ok_or_else(|| reader.invalid())? });
         }
-        let parts = parse_parts(&mut reader, format, requests.len())?;
+        let parts = parse_parts(&mut reader, requests.len())?;
         let sorted = parts.is_sorted_by_key(|part| (part.shard, requests[part.request as usize].id));
         let rows = parts.iter().try_fold(0_u32, |rows, part| rows.checked_add(part.rows));
         if !sorted || rows.is_none() {
@@ -186,7 +167,7 @@ impl Layout {
         let body_len = usize::try_from(reader.varint()?).map_err(|_| reader.invalid())?;
         let body_checksum = reader.u64()?;
         reader.finish()?;
-        Ok(Layout { format, signal, definitions, requests, parts, body_len, body_checksum })
+        Ok(Layout { signal, definitions, requests, parts, body_len, body_checksum })
     }
 }
 
@@ -204,13 +185,9 @@ mod part {
     pub(super) const TIME_SPAN: Column = Column::first(6);
 }
 
-fn parse_parts(
-    reader: &mut Reader<'_>,
-    format: TableFormat,
-    requests: usize,
-) -> Result<Vec<Part>, FormatError> {
+fn parse_parts(reader: &mut Reader<'_>, requests: usize) -> Result<Vec<Part>, FormatError> {
     let all = Selection::all(reader.count()?);
-    let mut table = Table::open(reader, format)?;
+    let mut table = Table::open(reader)?;
     let mut of_request = table
         .read_required(part::REQUEST, &all, |reader, all| integers::decode_indices(reader, all, requests))?
         .into_iter();

@@ -18,12 +18,10 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
 pub use crate::column::FormatError;
-use crate::column::{Reader, TableFormat};
+use crate::column::Reader;
 use crate::model::{RequestId, Rows, Series, Shard, Signal, Tenant};
 use crate::page::{OpenPage, Projection};
 use decode::BatchDictionary;
-#[cfg(test)]
-pub(crate) use definition::Subject;
 pub(crate) use definition::{Definition, Kind};
 use layout::Layout;
 pub use series_cache::{CacheMiss, SeriesCache, SeriesLookup, SeriesRef};
@@ -98,26 +96,13 @@ impl Batch {
     /// If any rows belong to a different signal, or the batch reaches 4 GiB. Request validation on the front
     /// node prevents both.
     pub fn encode(signal: Signal, parts: Vec<PartRows>) -> Batch {
-        Batch::encode_as(TableFormat::default(), signal, parts)
+        Batch::encode_cached(signal, parts.into_iter().map(PartRows::convert).collect())
     }
 
-    /// Encodes `parts` in the given table format, which every reader of the batch must support.
-    ///
-    /// # Panics
-    /// Same as [`Batch::encode`].
-    pub fn encode_as(format: TableFormat, signal: Signal, parts: Vec<PartRows>) -> Batch {
-        Batch::encode_cached(format, signal, parts.into_iter().map(PartRows::convert).collect())
-    }
-
-    /// Same as [`Batch::encode_as`], but [`Batch::bytes`] omits the lists of cached series. [`Batch::bytes_for`]
+    /// Same as [`Batch::encode`], but [`Batch::bytes`] omits the lists of cached series. [`Batch::bytes_for`]
     /// includes those that a replica lacks.
-    pub fn encode_cached(format: TableFormat, signal: Signal, parts: Vec<PartRows<SeriesRef>>) -> Batch {
-        encode::encode(format, signal, parts)
-    }
-
-    /// Returns the table format that the batch is encoded in.
-    pub(crate) fn table_format(&self) -> TableFormat {
-        self.0.layout.format
+    pub fn encode_cached(signal: Signal, parts: Vec<PartRows<SeriesRef>>) -> Batch {
+        encode::encode(signal, parts)
     }
 
     /// Parses a batch from untrusted bytes. Validates the magic number, version, checksums and header bounds,
@@ -289,8 +274,7 @@ impl Batch {
         }
         let chosen = Vec::from_iter(BTreeSet::from_iter(parts.iter().copied()));
         let list_bytes: usize = self.series_lists().map(|list| list.bytes.len()).sum();
-        let is_sparse = self.table_format() >= TableFormat::SeriesIndexed
-            && list_bytes > LIST_BYTES_PER_POINT_MAX * self.row_count() as usize;
+        let is_sparse = list_bytes > LIST_BYTES_PER_POINT_MAX * self.row_count() as usize;
         if chosen.len() == self.parts().len() && !is_sparse {
             return self.with_definitions();
         }
@@ -300,7 +284,7 @@ impl Batch {
             let PartHeader { request, digest, tenant, shard, epoch, .. } = header.clone();
             PartRows { request, digest, tenant, shard, epoch, rows }
         };
-        Ok(Batch::encode_as(self.0.layout.format, self.signal(), headers.zip(rows).map(part).collect()))
+        Ok(Batch::encode(self.signal(), headers.zip(rows).map(part).collect()))
     }
 
     /// Returns a self-contained copy of the batch that embeds every resource, scope and series definition it

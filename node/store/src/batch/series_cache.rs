@@ -279,7 +279,7 @@ fn build_list(
             series.len() as u32 - 1
         }));
     }
-    let definition = Arc::new(Definition::new(Kind::SERIES_TABLE, Bytes::from(table.into_list().encode())));
+    let definition = Arc::new(Definition::new(Kind::SeriesList, Bytes::from(table.into_list().encode())));
     (Arc::new(CachedList { definition, tenant: tenant.clone(), series: series.into() }), positions)
 }
 

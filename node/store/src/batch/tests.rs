@@ -8,8 +8,6 @@ use crate::column::canonical::row_bytes;
 use crate::model::sample::Sample;
 use crate::model::{AnyValue, LogRecord, LogRow, Resource, Scope, Stream, StreamId};
 
-const FORMATS: [TableFormat; TableFormat::ALL.len()] = TableFormat::ALL;
-
 fn parts(seed: u64, signal: Signal, sizes: &[usize]) -> Vec<PartRows> {
     let random = Random::from_seed(seed);
     sizes
@@ -74,9 +72,9 @@ proptest! {
 
     #[test]
     fn every_field_of_every_row_round_trips(seed: u64, sizes in proptest::collection::vec(0_usize..40, 0..6)) {
-        for (signal, format) in Signal::ALL.into_iter().flat_map(|signal| FORMATS.map(|format| (signal, format))) {
+        for signal in Signal::ALL {
             let parts = sorted(parts(seed, signal, &sizes));
-            let batch = Batch::encode_as(format, signal, parts.clone());
+            let batch = Batch::encode(signal, parts.clone());
             assert_holds(&batch, &parts);
             let parsed = Batch::parse(batch.bytes().clone()).unwrap();
             assert_holds(&parsed, &parts);
@@ -148,8 +146,8 @@ proptest! {
     #[test]
     fn hostile_bytes_with_good_checksums_are_an_error_or_rows(seed: u64, flips in 1_usize..4) {
         let random = Random::from_seed(seed);
-        for (signal, format) in Signal::ALL.into_iter().flat_map(|signal| FORMATS.map(|format| (signal, format))) {
-            let batch = Batch::encode_as(format, signal, parts(seed, signal, &[3, 9]));
+        for signal in Signal::ALL {
+            let batch = Batch::encode(signal, parts(seed, signal, &[3, 9]));
             for _ in 0..20 {
                 let mut layout = batch.0.layout.clone();
                 let ranges = carried(&batch).into_iter().chain([batch.0.body.clone()]);
@@ -263,5 +261,5 @@ fn the_documented_example_is_what_is_written() {
         .take_while(|line| *line != "```")
         .map(|line| line.split('#').next().unwrap_or_default().replace(' ', ""))
         .collect();
-    assert_eq!(hex, documented);
+    assert!(hex == documented, "the encoder wrote:\n{hex}");
 }

@@ -2,6 +2,8 @@
 
 use thiserror::Error;
 
+use crate::format::IncompatibleFormat;
+
 /// An error in decoding a batch or a segment.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum FormatError {
@@ -9,8 +11,8 @@ pub enum FormatError {
     Truncated { what: &'static str },
     #[error("data is not {what}: wrong magic number")]
     Magic { what: &'static str },
-    #[error("{what} has format version {version}, which this oteld release does not support")]
-    Version { what: &'static str, version: u8 },
+    #[error(transparent)]
+    Incompatible(IncompatibleFormat),
     #[error("checksum mismatch in {what}")]
     Checksum { what: &'static str },
     #[error("cannot decode data: invalid {what}")]

@@ -42,7 +42,7 @@ pub fn encode_u64(out: &mut Vec<u8>, effort: Effort, values: impl IntoIterator<I
     encode(out, effort, values.into_iter().map(|value| value as i64));
 }
 
-/// Appends a column of timestamps, using scaled blocks at any effort. Readers must support them.
+/// Appends a column of timestamps, using scaled blocks at any effort.
 pub(crate) fn encode_scaled(out: &mut Vec<u8>, effort: Effort, values: impl IntoIterator<Item = u64>) {
     each_block(values.into_iter().map(|value| value as i64), |block| put_block(out, effort, block, true));
 }

@@ -31,7 +31,7 @@ pub use scalar::Scalar;
 pub use selection::Selection;
 pub use selection::retain_by_mask;
 pub(crate) use table::ColumnSource;
-pub use table::{Column, Table, TableFormat, TableWriter};
+pub use table::{Column, Table, TableWriter};
 pub(crate) use vector::is_constant;
 pub use vector::{TextVectorBuilder, Vector};
 
@@ -40,10 +40,9 @@ pub use vector::{TextVectorBuilder, Vector};
 pub enum Effort {
     /// Fastest encoding, used for write batches: byte-aligned integers and no compression.
     Fast,
-    /// For segments: bit packing, delta and decimal encoding, lz4.
+    /// Bit packing, delta and decimal encoding, lz4.
     Small,
-    /// Same as `Small`, but also splits strings into templates and variables. The oldest releases cannot read
-    /// it.
+    /// For segment pages: same as `Small`, but also splits strings into templates and variables.
     Smallest,
     /// For columns that will be compressed with zstd: like `Smallest`, but byte-aligned and without lz4.
     Compressed,

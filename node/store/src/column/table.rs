@@ -3,124 +3,56 @@
 //!
 //! Layout: column count (varint), id and length of each column (varints), then the column data in the same
 //! order. Readers skip unknown columns and return default values for missing ones.
-//!
-//! The legacy positional format has no ids: its columns are concatenated and must be read in order.
 
 use std::borrow::Cow;
 use std::fmt::Debug;
 use std::ops::Range;
 
 use super::{Effort, FormatError, Reader, Selection, integers, put_varint};
-use crate::model::Signal;
-
-/// Table format version: determines how columns are located and which columns can exist.
-///
-/// Adding a data column requires a new version. Otherwise older nodes would accept the data and silently drop
-/// that column when writing segments.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum TableFormat {
-    /// Legacy format: columns have no ids and are identified by their position.
-    Positional,
-    ById,
-    /// Same as `ById`, but resource, scope and series definitions are identified by a collision-resistant
-    /// BLAKE3 hash instead of XXH3.
-    NamedByBlake3,
-    /// Same as `NamedByBlake3`, plus template encoding of string columns in segments.
-    Templates,
-    /// Same as `Templates`, but segments cluster points by metric name.
-    ByMetric,
-    /// Same as `ByMetric`, plus optional zstd compression of segment columns.
-    Compressed,
-    /// Same as `Compressed`, plus skip indexes and separately readable attributes in log and trace segments.
-    Indexed,
-    /// Same as `Indexed`, plus dictionary-encoded series in batches and segments, and their inverted index.
-    SeriesIndexed,
-    /// Same as `SeriesIndexed`, but segments cluster the series of a metric by service and resource.
-    ByResource,
-    /// Same as `ByResource`, but the fields of explicit-bucket histograms are separately readable in segments, and their
-    /// bucket counts are transposed.
-    #[default]
-    HistogramColumns,
-}
-
-impl TableFormat {
-    /// The newest format used for batches of logs and spans. Later formats only add encodings that are too slow for ingestion.
-    pub const LAST_OF_BATCHES: TableFormat = TableFormat::NamedByBlake3;
-    /// All formats, the oldest first.
-    pub const ALL: [TableFormat; 10] = [
-        TableFormat::Positional,
-        TableFormat::ById,
-        TableFormat::NamedByBlake3,
-        TableFormat::Templates,
-        TableFormat::ByMetric,
-        TableFormat::Compressed,
-        TableFormat::Indexed,
-        TableFormat::SeriesIndexed,
-        TableFormat::ByResource,
-        TableFormat::HistogramColumns,
-    ];
-
-    /// Returns the format in which batches of `signal` are encoded if all readers support this one.
-    #[must_use]
-    pub fn of_batches(self, signal: Signal) -> TableFormat {
-        match signal == Signal::Metrics && self >= TableFormat::SeriesIndexed {
-            true => TableFormat::SeriesIndexed,
-            false => self.min(TableFormat::LAST_OF_BATCHES),
-        }
-    }
-}
 
 /// Identifies a column within a table. Ids are never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Column {
     id: u32,
-    since: TableFormat,
+    is_added: bool,
 }
 
 impl Column {
-    /// Declares a column that has existed since the first table format. That format has no column ids, so
-    /// these columns must be written and read in a fixed order.
+    /// Declares a column of the first release.
     pub const fn first(id: u32) -> Self {
-        Column { id, since: TableFormat::Positional }
+        Column { id, is_added: false }
+    }
+
+    /// Declares a column of a later release. Existing tables lack it, so a reader must not require it.
+    ///
+    /// An older node would drop the column in a flush or compaction. Rows may have values for it only when the whole
+    /// cluster supports it.
+    pub const fn added(id: u32) -> Self {
+        Column { id, is_added: true }
     }
 
     pub(crate) fn id(self) -> u32 {
         self.id
     }
-
-    /// Declares a column introduced in format `since`. Tables without the column yield default values.
-    pub const fn added(id: u32, since: TableFormat) -> Self {
-        Column { id, since }
-    }
 }
 
 /// Appends a table to `out`. The `write` callback adds its columns.
-pub fn write(
-    out: &mut Vec<u8>,
-    effort: Effort,
-    format: TableFormat,
-    write: impl FnOnce(&mut TableWriter<'_>),
-) {
+pub fn write(out: &mut Vec<u8>, effort: Effort, write: impl FnOnce(&mut TableWriter<'_>)) {
     let start = out.len();
-    let effort = match effort {
-        Effort::Small if format >= TableFormat::Templates => Effort::Smallest,
-        effort => effort,
-    };
-    let mut table = TableWriter { out, effort, format, columns: [(0, 0); COLUMNS_MAX], count: 0 };
+    let mut table = TableWriter { out, effort, columns: [(0, 0); COLUMNS_MAX], count: 0 };
     write(&mut table);
     let (columns, count) = (table.columns, table.count);
-    if format != TableFormat::Positional {
-        // Append the directory and rotate it to the front. A batch has thousands of small tables, and this
-        // avoids an allocation for each.
-        let end = out.len();
-        put_varint(out, count as u64);
-        for (id, len) in &columns[..count] {
-            put_varint(out, u64::from(*id));
-            put_varint(out, *len as u64);
-        }
-        let directory_len = out.len() - end;
-        out[start..].rotate_right(directory_len);
+
+    // Append the directory and rotate it to the front. A batch has thousands of small tables, and this
+    // avoids an allocation for each.
+    let end = out.len();
+    put_varint(out, count as u64);
+    for (id, len) in &columns[..count] {
+        put_varint(out, u64::from(*id));
+        put_varint(out, *len as u64);
     }
+    let directory_len = out.len() - end;
+    out[start..].rotate_right(directory_len);
 }
 
 /// Maximum number of columns that can be written to one table.
@@ -131,27 +63,19 @@ const COLUMNS_MAX: usize = 32;
 pub struct TableWriter<'o> {
     out: &'o mut Vec<u8>,
     effort: Effort,
-    format: TableFormat,
     /// Id and byte length of each non-empty column. Only the first `count` entries are valid.
     columns: [(u32, usize); COLUMNS_MAX],
     count: usize,
 }
 
 impl TableWriter<'_> {
-    /// Returns whether the columns will be compressed with zstd after encoding.
-    pub(crate) fn is_compressed(&self) -> bool {
-        self.effort == Effort::Compressed
+    /// Returns whether the table belongs to a batch, which omits the layouts that are too slow for ingestion.
+    pub(crate) fn is_batch(&self) -> bool {
+        self.effort == Effort::Fast
     }
 
-    pub(crate) fn format(&self) -> TableFormat {
-        self.format
-    }
-
-    /// Adds a column whose data `write` appends. Does nothing if the table format predates the column.
+    /// Adds a column whose data `write` appends.
     pub fn column(&mut self, column: Column, write: impl FnOnce(&mut Vec<u8>, Effort)) {
-        if self.format < column.since {
-            return;
-        }
         let start = self.out.len();
         write(self.out, self.effort);
         self.note(column, start);
@@ -161,7 +85,7 @@ impl TableWriter<'_> {
     pub fn table(&mut self, column: Column, rows: usize, write_columns: impl FnOnce(&mut TableWriter<'_>)) {
         let start = self.out.len();
         if rows > 0 {
-            write(self.out, self.effort, self.format, write_columns);
+            write(self.out, self.effort, write_columns);
         }
         self.note(column, start);
     }
@@ -190,7 +114,7 @@ pub(crate) fn write_encoded(out: &mut Vec<u8>, columns: &[(u32, Cow<'_, [u8]>)])
     columns.iter().for_each(|(_, bytes)| out.extend_from_slice(bytes));
 }
 
-/// Returns the id and byte range of each column of an encoded table. Requires a table format with column ids.
+/// Returns the id and byte range of each column of an encoded table.
 pub(crate) fn column_ranges(bytes: &[u8]) -> Result<Vec<(u32, Range<usize>)>, FormatError> {
     let mut reader = Reader::new(bytes, "table");
     let count = reader.varint()?;
@@ -222,17 +146,11 @@ pub(crate) trait ColumnSource: Debug {
 
 /// A table that is being read.
 #[derive(Debug)]
-pub struct Table<'r, 'a> {
-    columns: Columns<'r, 'a>,
-    /// Number of input bytes after the end of the table. Unused for legacy tables without column ids.
+pub struct Table<'a> {
+    columns: Vec<(u32, ColumnBytes<'a>)>,
+    /// Number of input bytes after the end of the table.
     rest: usize,
     what: FormatError,
-}
-
-#[derive(Debug)]
-enum Columns<'r, 'a> {
-    Positional(&'r mut Reader<'a>),
-    ById(Vec<(u32, ColumnBytes<'a>)>),
 }
 
 /// The data of a column, either in memory or not loaded yet.
@@ -256,14 +174,10 @@ impl<'a> ColumnBytes<'a> {
     }
 }
 
-impl<'r, 'a> Table<'r, 'a> {
-    /// Parses the column directory of a table. Once all columns have been read, `reader` is positioned after
-    /// the table.
-    pub fn open(reader: &'r mut Reader<'a>, format: TableFormat) -> Result<Self, FormatError> {
+impl<'a> Table<'a> {
+    /// Parses the column directory of a table, and advances `reader` to the end of the table.
+    pub fn open(reader: &mut Reader<'a>) -> Result<Self, FormatError> {
         let what = reader.invalid();
-        if format == TableFormat::Positional {
-            return Ok(Table { columns: Columns::Positional(reader), rest: 0, what });
-        }
         let count = reader.varint()?;
         if count > reader.remaining() as u64 {
             return Err(what);
@@ -278,45 +192,34 @@ impl<'r, 'a> Table<'r, 'a> {
             let len = usize::try_from(directory.varint()?).map_err(|_| reader.invalid())?;
             columns.push((id, ColumnBytes::Loaded(reader.part(len)?)));
         }
-        Ok(Table { columns: Columns::ById(columns), rest: reader.remaining(), what })
+        Ok(Table { columns, rest: reader.remaining(), what })
     }
 
     /// Creates a table that loads columns from `source` on demand. `what` describes it in error messages.
     pub(crate) fn lazy(source: &'a dyn ColumnSource, what: &'static str) -> Self {
         let columns = source.ids().iter().enumerate();
         let columns = columns.map(|(slot, id)| (*id, ColumnBytes::Lazy(source, slot))).collect();
-        Table { columns: Columns::ById(columns), rest: 0, what: FormatError::Invalid { what } }
+        Table { columns, rest: 0, what: FormatError::Invalid { what } }
     }
 
     /// Fails if there are trailing bytes after the table. Call after reading all columns.
     pub(crate) fn finish(&self) -> Result<(), FormatError> {
-        let rest = match &self.columns {
-            Columns::Positional(reader) => reader.remaining(),
-            Columns::ById(_) => self.rest,
-        };
-        if rest == 0 { Ok(()) } else { Err(self.invalid()) }
+        if self.rest == 0 { Ok(()) } else { Err(self.invalid()) }
     }
 
-    /// Hides the `unwanted` columns, so that reading them yields default values. Has no effect on legacy
-    /// tables without column ids.
+    /// Hides the `unwanted` columns, so that reading them yields default values.
     pub fn exclude(&mut self, unwanted: &[Column]) {
-        if let Columns::ById(columns) = &mut self.columns {
-            columns.retain(|(id, _)| unwanted.iter().all(|column| column.id != *id));
-        }
+        self.columns.retain(|(id, _)| unwanted.iter().all(|column| column.id != *id));
     }
 
-    /// Returns whether the table contains `column`. Always false for legacy tables without column ids.
+    /// Returns whether the table contains `column`.
     pub fn has(&self, column: Column) -> bool {
-        match &self.columns {
-            Columns::Positional(_) => false,
-            Columns::ById(columns) => columns.iter().any(|(id, _)| *id == column.id),
-        }
+        self.columns.iter().any(|(id, _)| *id == column.id)
     }
 
-    /// Returns a reader over `column` without consuming it; `None` if the table lacks the column or column ids.
+    /// Returns a reader over `column` without consuming it; `None` if the table lacks the column.
     pub(crate) fn reader(&mut self, column: Column) -> Result<Option<Reader<'a>>, FormatError> {
-        let Columns::ById(columns) = &mut self.columns else { return Ok(None) };
-        let found = columns.iter_mut().find(|(id, _)| *id == column.id);
+        let found = self.columns.iter_mut().find(|(id, _)| *id == column.id);
         found.map(|(_, bytes)| bytes.reader().cloned()).transpose()
     }
 
@@ -343,6 +246,7 @@ impl<'r, 'a> Table<'r, 'a> {
         selection: &Selection,
         decode: impl FnOnce(&mut Reader<'a>, &Selection) -> Result<Vec<T>, FormatError>,
     ) -> Result<Vec<T>, FormatError> {
+        debug_assert!(!column.is_added, "existing tables lack column {}", column.id);
         match self.find(column, selection, decode)? {
             Some(values) => Ok(values),
             None if selection.count() == 0 => Ok(Vec::new()),
@@ -357,21 +261,13 @@ impl<'r, 'a> Table<'r, 'a> {
         selection: &Selection,
         decode: impl FnOnce(&mut Reader<'a>, &Selection) -> Result<T, FormatError>,
     ) -> Result<Option<T>, FormatError> {
-        match &mut self.columns {
-            Columns::Positional(reader) if column.since == TableFormat::Positional => {
-                decode(reader, selection).map(Some)
-            }
-            Columns::Positional(_) => Ok(None),
-            Columns::ById(columns) => {
-                let Some((_, bytes)) = columns.iter_mut().find(|(id, _)| *id == column.id) else {
-                    return Ok(None);
-                };
-                let reader = bytes.reader()?;
-                let values = decode(reader, selection)?;
-                // Leftover bytes mean that the data does not match the length in the directory.
-                if reader.remaining() > 0 { Err(reader.invalid()) } else { Ok(Some(values)) }
-            }
-        }
+        let Some((_, bytes)) = self.columns.iter_mut().find(|(id, _)| *id == column.id) else {
+            return Ok(None);
+        };
+        let reader = bytes.reader()?;
+        let values = decode(reader, selection)?;
+        // Leftover bytes mean that the data does not match the length in the directory.
+        if reader.remaining() > 0 { Err(reader.invalid()) } else { Ok(Some(values)) }
     }
 
     /// Decodes `column`, which holds each row's list length. Returns the lengths of the selected rows, and a
@@ -383,29 +279,9 @@ impl<'r, 'a> Table<'r, 'a> {
         items: Column,
         selection: &Selection,
     ) -> Result<(Vec<usize>, Selection), FormatError> {
-        let room = match &mut self.columns {
-            Columns::Positional(_) => None,
-            Columns::ById(columns) => {
-                let items = columns.iter_mut().find(|(id, _)| *id == items.id);
-                Some(match items {
-                    Some((_, bytes)) => bytes.reader()?.clone(),
-                    None => Reader::new(&[], "list items"),
-                })
-            }
-        };
-        let all = Selection::all(selection.count());
-        let counts: Vec<u32> = match room {
-            // The items follow the lengths, and `decode_counts` does the size check.
-            None => {
-                let Columns::Positional(reader) = &mut self.columns else { unreachable!("matched above") };
-                return integers::decode_counts(reader, selection);
-            }
-            Some(room) => {
-                let counts = self.read(column, &all, integers::decode_as::<u32>)?;
-                room.check_count(counts.iter().map(|count| u64::from(*count)).sum())?;
-                counts
-            }
-        };
+        let room = self.reader(items)?.unwrap_or_else(|| Reader::new(&[], "list items"));
+        let counts = self.read(column, &Selection::all(selection.count()), integers::decode_as::<u32>)?;
+        room.check_count(counts.iter().map(|count| u64::from(*count)).sum())?;
         let items = selection.nested(counts.iter().map(|count| *count as usize));
         Ok((selection.take(counts.into_iter().map(|count| count as usize).collect()), items))
     }
@@ -415,22 +291,17 @@ impl<'r, 'a> Table<'r, 'a> {
         &mut self,
         column: Column,
         rows: usize,
-        read: impl FnOnce(Table<'_, 'a>) -> Result<T, FormatError>,
+        read: impl FnOnce(Table<'a>) -> Result<T, FormatError>,
     ) -> Result<T, FormatError> {
-        match &mut self.columns {
-            _ if rows == 0 => Ok(T::default()),
-            Columns::Positional(reader) => {
-                read(Table { columns: Columns::Positional(reader), rest: 0, what: self.what.clone() })
-            }
-            Columns::ById(columns) => {
-                let found = columns.iter_mut().find(|(id, _)| *id == column.id);
-                let (_, bytes) = found.ok_or_else(|| self.what.clone())?;
-                let reader = bytes.reader()?;
-                reader.check_count(rows as u64)?;
-                let values = read(Table::open(reader, TableFormat::ById)?)?;
-                if reader.remaining() > 0 { Err(reader.invalid()) } else { Ok(values) }
-            }
+        if rows == 0 {
+            return Ok(T::default());
         }
+        let found = self.columns.iter_mut().find(|(id, _)| *id == column.id);
+        let (_, bytes) = found.ok_or_else(|| self.what.clone())?;
+        let reader = bytes.reader()?;
+        reader.check_count(rows as u64)?;
+        let values = read(Table::open(reader)?)?;
+        if reader.remaining() > 0 { Err(reader.invalid()) } else { Ok(values) }
     }
 }
 
@@ -443,7 +314,7 @@ mod tests {
 
     const NUMBERS: Column = Column::first(1);
     const NAMES: Column = Column::first(2);
-    const MORE: Column = Column::added(9, TableFormat::ById);
+    const MORE: Column = Column::added(9);
 
     fn numbers(out: &mut Vec<u8>, effort: Effort) {
         integers::encode(out, effort, [5, 6, 7]);
@@ -456,10 +327,10 @@ mod tests {
     /// The decoded `NUMBERS`, `NAMES` and `MORE` columns.
     type Values = (Vec<i64>, Vec<u8>, Vec<i64>);
 
-    fn read(bytes: &[u8], format: TableFormat) -> Result<Values, FormatError> {
+    fn read(bytes: &[u8]) -> Result<Values, FormatError> {
         let mut reader = Reader::new(bytes, "test");
         let all = Selection::all(3);
-        let mut table = Table::open(&mut reader, format)?;
+        let mut table = Table::open(&mut reader)?;
         let numbers = table.read(NUMBERS, &all, integers::decode)?;
         let names = table.read(NAMES, &all, bytes::decode_arrays::<1>)?;
         let more = table.read(MORE, &all, integers::decode)?;
@@ -469,29 +340,27 @@ mod tests {
 
     #[test]
     fn an_older_table_gives_defaults_and_a_newer_one_is_read_without_what_is_new() {
-        for format in TableFormat::ALL {
-            let mut old = Vec::new();
-            write(&mut old, Effort::Small, format, |table| {
-                table.column(NUMBERS, numbers);
-                table.column(NAMES, names);
-            });
-            assert_eq!(read(&old, format), Ok((vec![5, 6, 7], b"abc".to_vec(), vec![0; 3])), "{format:?}");
-        }
+        let mut old = Vec::new();
+        write(&mut old, Effort::Small, |table| {
+            table.column(NUMBERS, numbers);
+            table.column(NAMES, names);
+        });
+        assert_eq!(read(&old), Ok((vec![5, 6, 7], b"abc".to_vec(), vec![0; 3])));
         let mut new = Vec::new();
-        write(&mut new, Effort::Small, TableFormat::ById, |table| {
-            table.column(Column::added(77, TableFormat::ById), names);
+        write(&mut new, Effort::Small, |table| {
+            table.column(Column::added(77), names);
             table.column(MORE, numbers);
             table.column(NAMES, names);
         });
-        assert_eq!(read(&new, TableFormat::ById), Ok((vec![0; 3], b"abc".to_vec(), vec![5, 6, 7])));
+        assert_eq!(read(&new), Ok((vec![0; 3], b"abc".to_vec(), vec![5, 6, 7])));
     }
 
     proptest! {
         #[test]
         fn hostile_tables_are_an_error_or_values(bytes: Vec<u8>) {
-            let _ = read(&bytes, TableFormat::ById);
+            let _ = read(&bytes);
             let mut reader = Reader::new(&bytes, "test");
-            if let Ok(mut table) = Table::open(&mut reader, TableFormat::ById) {
+            if let Ok(mut table) = Table::open(&mut reader) {
                 let _ = table.counts(NUMBERS, NAMES, &Selection::all(3));
             }
         }

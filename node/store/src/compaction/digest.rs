@@ -11,7 +11,7 @@ use crate::column::canonical::value_bytes;
 use crate::engine::Engine;
 use crate::error::StoreError;
 use crate::manifest::floors::Floors;
-use crate::model::{Shard, Signal, Tenant};
+use crate::model::{Shard, Tenant};
 use crate::segment::RowKey;
 use crate::segment::open::OpenSegment;
 
@@ -35,14 +35,8 @@ pub(crate) fn add_window(
     digests: &mut BTreeMap<Shard, ShardDigest>,
 ) -> Result<(), StoreError> {
     let inputs = read_all(inputs)?;
-    // Any order will do, and that of the inputs needs no sorting.
-    let format = inputs.iter().map(|input| input.table_format()).max().unwrap_or_default();
-    each_row(engine, format, taken, &inputs, floors, |shard, tenant, key, row| {
+    each_row(engine, taken, &inputs, floors, |shard, tenant, key, row| {
         if take(key.time_unix_nano)? {
-            // The span kind is already hashed as part of the value. Omit it from the key, so that digests
-            // match older versions whose keys did not include it.
-            let is_span = inputs[0].info().signal == Signal::Traces;
-            let key = RowKey { ordinal: if is_span { 0 } else { key.ordinal }, ..key };
             let digest = digests.entry(shard).or_default();
             digest.rows += 1;
             digest.hash = digest.hash.wrapping_add(hash(tenant, key, value_bytes(&row)));

@@ -187,7 +187,7 @@ impl Engine {
         let is_more = kept > manifest.wal_kept;
         manifest.wal_kept = kept.max(manifest.wal_kept);
         manifest.wal_flushed = state.log.summaries(manifest.wal_kept, manifest.wal_floor);
-        manifest.gaps = Some(gaps);
+        manifest.gaps = gaps;
         is_more
     }
 

@@ -9,7 +9,6 @@ use oteld_env::bound;
 use super::record_merge::sort_and_deduplicate;
 use super::series_merge::{MergeInput, SeriesMerge};
 use crate::batch::Batch;
-use crate::column::TableFormat;
 use crate::engine::quarantine::{Quarantine, UndecodableBatch, decode, decode_with};
 use crate::engine::{Engine, segments_dir};
 use crate::error::{StoreError, write_error};
@@ -181,9 +180,8 @@ fn write_segment(
 ) -> Result<Option<Arc<OpenSegment>>, FlushError> {
     let id = engine.new_segment_id();
     let path = segment_path(&segments_dir(&engine.options), id);
-    let format = engine.table_format_over(groups.values().flatten().map(|part| part.batch.table_format()));
     let unfinished = PartialFileGuard::new(&engine.home.trash, &path);
-    let mut output = Output { engine, path: &path, format, signal, window, floors, writer: None };
+    let mut output = Output { engine, path: &path, signal, window, floors, writer: None };
     match signal {
         Signal::Metrics => output.write_points(groups, heads)?,
         Signal::Logs | Signal::Traces => output.write_rows(groups)?,
@@ -201,7 +199,6 @@ fn write_segment(
 struct Output<'a> {
     engine: &'a Engine,
     path: &'a Path,
-    format: TableFormat,
     signal: Signal,
     window: Window,
     floors: &'a Floors,
@@ -214,7 +211,7 @@ impl Output<'_> {
             Some(writer) => writer,
             unopened => {
                 let disk = &*self.engine.env.disk;
-                let created = SegmentWriter::create(disk, self.path, self.format, self.signal, self.window);
+                let created = SegmentWriter::create(disk, self.path, self.signal, self.window);
                 let created = created.map_err(|error| write_error(&error))?;
                 unopened.insert(created.with_classifier(self.engine.options.record_classifier))
             }
@@ -241,8 +238,8 @@ impl Output<'_> {
 
     /// Merges the heads of the buckets to which `groups` belong.
     fn write_points(&mut self, groups: &Groups, buckets: &[PinnedBucket]) -> Result<(), StoreError> {
-        let Output { engine, format, window, floors, .. } = *self;
-        let mut merge = SeriesMerge::new(format);
+        let Output { engine, window, floors, .. } = *self;
+        let mut merge = SeriesMerge::default();
         for ((shard, tenant), parts) in groups {
             engine.check_open()?;
             let windows: BTreeSet<Window> = parts.iter().map(MemPart::window).collect();
@@ -254,13 +251,7 @@ impl Output<'_> {
             let inputs = heads.iter().filter_map(|(source, parts, head)| {
                 let time_unix_nano = window.start_unix_nano()..window.end_unix_nano();
                 let filter = HeadFilter { parts: *parts, time_unix_nano, projection: PointProjection::All };
-                Some(MergeInput::of_head(
-                    *source,
-                    head,
-                    &head.find_group(*shard, tenant)?.entries,
-                    filter,
-                    format,
-                ))
+                Some(MergeInput::of_head(*source, head, &head.find_group(*shard, tenant)?.entries, filter))
             });
             merge.merge_group(
                 inputs.collect(),

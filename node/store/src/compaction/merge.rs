@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use super::record_merge::{self, MergeRow};
 use super::series_merge::{MergeInput, SeriesMerge};
-use crate::column::TableFormat;
 use crate::engine::{Engine, segments_dir};
 use crate::error::{StoreError, write_error};
 use crate::manifest::dropped_shards::DroppedShards;
@@ -70,8 +69,7 @@ fn write_file(
     let (signal, window) = inputs.first().expect("a merge has inputs").key();
     let is_final = engine.is_final_merge(inputs);
     let inputs = read_all(inputs)?;
-    let format = engine.table_format_over(inputs.iter().map(|input| input.table_format()));
-    let mut writer = SegmentWriter::create(&*engine.env.disk, path, format, signal, window)
+    let mut writer = SegmentWriter::create(&*engine.env.disk, path, signal, window)
         .map_err(|error| write_error(&error))?
         .with_classifier(engine.options.record_classifier);
     // Compressed data stays compressed when it is merged with late data.
@@ -80,17 +78,10 @@ fn write_file(
     }
     let mut count = 0_u64;
     if signal == Signal::Metrics {
-        each_series(
-            engine,
-            format,
-            target.selection,
-            &inputs,
-            floors,
-            |shard, tenant, dictionary, chunk| {
-                count += 1;
-                writer.push_series(shard, tenant, dictionary, chunk).map_err(|error| write_error(&error))
-            },
-        )?;
+        each_series(engine, target.selection, &inputs, floors, |shard, tenant, dictionary, chunk| {
+            count += 1;
+            writer.push_series(shard, tenant, dictionary, chunk).map_err(|error| write_error(&error))
+        })?;
     } else {
         each_record(
             engine,
@@ -141,17 +132,18 @@ pub(crate) fn segment_read_error(segment: &OpenSegment, error: &SegmentError) ->
         (SegmentError::Io { doing, source, .. }, _) => {
             StoreError::Io { what: format!("{doing} {}", segment.source_name()), reason: source.to_string() }
         }
+        (SegmentError::Incompatible { source, .. }, _) => {
+            StoreError::Io { what: format!("read {}", segment.source_name()), reason: source.to_string() }
+        }
         (SegmentError::Corrupt { .. }, _) => {
             StoreError::Corrupt { what: segment.path().display().to_string(), reason: error.to_string() }
         }
     }
 }
 
-/// Visits the merged, deduplicated rows of one time window's segments in the key order of `format`, skipping
-/// expired rows.
+/// Visits the merged, deduplicated rows of one time window's segments in key order, skipping expired rows.
 pub(crate) fn each_row(
     engine: &Engine,
-    format: TableFormat,
     taken: ShardSelection<'_>,
     inputs: &[LoadedSegment<'_>],
     floors: &Floors,
@@ -159,9 +151,9 @@ pub(crate) fn each_row(
 ) -> Result<(), StoreError> {
     let signal = inputs.first().expect("a union has inputs").info().signal;
     if signal == Signal::Metrics {
-        return each_series(engine, format, taken, inputs, floors, |shard, tenant, dictionary, chunk| {
+        return each_series(engine, taken, inputs, floors, |shard, tenant, dictionary, chunk| {
             let mut rows = chunk.take_rows_by_time(dictionary).into_iter();
-            rows.try_for_each(|row| visit(shard, tenant, RowKey::of(&row, format), row.into()))
+            rows.try_for_each(|row| visit(shard, tenant, RowKey::of(&row), row.into()))
         });
     }
     each_record(engine, taken, inputs, floors, visit)
@@ -187,16 +179,15 @@ fn each_record<R: MergeRow>(
 /// Same as [`each_row`] for metrics, but visits the points of one series id at a time, as [`SeriesMerge`] yields them.
 fn each_series(
     engine: &Engine,
-    format: TableFormat,
     taken: ShardSelection<'_>,
     inputs: &[LoadedSegment<'_>],
     floors: &Floors,
     mut visit: impl FnMut(Shard, &Tenant, &Dictionary, &mut SeriesChunk) -> Result<(), StoreError>,
 ) -> Result<(), StoreError> {
-    let mut merge = SeriesMerge::new(format);
+    let mut merge = SeriesMerge::default();
     for (shard, tenant) in groups(inputs, taken) {
         engine.check_open()?;
-        let input = |(source, segment, pages)| series_input(source, segment, pages, format);
+        let input = |(source, segment, pages)| series_input(source, segment, pages);
         let mut of_group: Vec<_> = group_pages(inputs, taken, shard, &tenant).collect();
         // A series whose runs arrive in time order needs no sorting.
         of_group.sort_by_key(|(_, segment, _)| segment.info().min_time_unix_nano);
@@ -211,7 +202,6 @@ fn series_input<'a>(
     source: usize,
     segment: &'a LoadedSegment<'a>,
     pages: Range<usize>,
-    format: TableFormat,
 ) -> Result<MergeInput<'a>, StoreError> {
     let failed = |error| segment_read_error(segment.open, &error);
     let (file, mut series) = (segment.file().map_err(failed)?, segment.series_reader());
@@ -219,11 +209,7 @@ fn series_input<'a>(
     let chunks = pages.map(move |page| {
         segment.open.check_loss(segment.series_chunk(&*file, &mut series, page)).map_err(failed)
     });
-    if RowKey::has_same_order(segment.table_format(), format) {
-        return Ok(MergeInput { source, dictionary, chunks: Box::new(chunks) });
-    }
-    let sorted = SeriesChunk::sorted(chunks.collect::<Result<_, _>>()?, dictionary, format);
-    Ok(MergeInput { source, dictionary, chunks: Box::new(std::iter::once(Ok(sorted))) })
+    Ok(MergeInput { source, dictionary, chunks: Box::new(chunks) })
 }
 
 /// Yields the index, segment and pages of each input that has rows of a shard and tenant.

@@ -185,8 +185,7 @@ impl Engine {
             if window.iter().any(|segment| segment.meta.is_installed) { &local } else { &incomplete };
         // A segment with no merge partner is rewritten alone to compress it.
         let is_uncompressed = |segment: &&Arc<OpenSegment>| {
-            let outline = segment.meta.outline.as_ref();
-            !segment.is_tiered() && outline.is_some_and(|outline| outline.unpacked_bytes == Some(0))
+            !segment.is_tiered() && segment.meta.summary.uncompressed_bytes == 0
         };
         let alone = || Some(vec![window.iter().find(is_uncompressed)?.meta.id]);
         let idle = || {
@@ -316,10 +315,9 @@ impl Engine {
 }
 
 fn candidate(segment: &Arc<OpenSegment>) -> Candidate {
-    let SegmentMeta { id, level, info, outline, .. } = &segment.meta;
+    let SegmentMeta { id, level, info, summary, .. } = &segment.meta;
     // Use the uncompressed size. Otherwise segments too large to merge would become eligible once compressed.
-    let uncompressed = outline.as_ref().and_then(|outline| outline.unpacked_bytes);
-    Candidate { id: *id, level: *level, bytes: info.bytes.max(uncompressed.unwrap_or_default()) }
+    Candidate { id: *id, level: *level, bytes: info.bytes.max(summary.uncompressed_bytes) }
 }
 
 /// Returns true if a segment has rows in any shard that has not been dropped.

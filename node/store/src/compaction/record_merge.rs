@@ -32,7 +32,7 @@ impl MergeRow for SegmentRow {
         floor_unix_nano: u64,
     ) -> Result<Vec<(RowKey, Self)>, SegmentError> {
         let rows = SegmentRow::all(segment.page(page)?).into_iter();
-        let rows = rows.map(|row| (RowKey::of(&row, segment.table_format()), row));
+        let rows = rows.map(|row| (RowKey::of(&row), row));
         Ok(rows.filter(|(key, _)| key.time_unix_nano >= floor_unix_nano).collect())
     }
 

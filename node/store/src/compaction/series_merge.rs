@@ -2,8 +2,8 @@
 
 use oteld_env::bound;
 
+use crate::column::FormatError;
 use crate::column::canonical::{dedup_rows, point_supersedes};
-use crate::column::{FormatError, TableFormat};
 use crate::error::StoreError;
 use crate::memtable::{Head, HeadFilter};
 use crate::model::{Point, SeriesId};
@@ -24,15 +24,9 @@ pub(crate) struct MergeInput<'a> {
 
 impl<'a> MergeInput<'a> {
     /// Reads the series `entries` of a head.
-    pub(crate) fn of_head(
-        source: usize,
-        head: &'a Head,
-        entries: &[u32],
-        filter: HeadFilter,
-        format: TableFormat,
-    ) -> Self {
+    pub(crate) fn of_head(source: usize, head: &'a Head, entries: &[u32], filter: HeadFilter) -> Self {
         let (table, dictionary) = (head.table(), head.table().dictionary());
-        let key = |entry: &u32| (RowKey::of_series(dictionary, table.get(*entry), format), *entry);
+        let key = |entry: &u32| (RowKey::of_series(dictionary, table.get(*entry)), *entry);
         let mut sorted: Vec<_> = entries.iter().map(key).collect();
         sorted.sort_unstable();
         let mut next = 0;
@@ -67,21 +61,20 @@ struct Cursor<'a> {
 
 impl Cursor<'_> {
     /// Moves to the run `self.run`, which may be the first of the next chunk.
-    fn seek(&mut self, format: TableFormat) -> Result<(), StoreError> {
+    fn seek(&mut self) -> Result<(), StoreError> {
         self.key = None;
         while self.run == self.chunk.ends.len() {
             let Some(chunk) = self.input.chunks.next() else { return Ok(()) };
             (self.chunk, self.run) = (chunk?, 0);
         }
-        self.key = Some(RowKey::of_series(self.input.dictionary, self.chunk.series.get(self.run), format));
+        self.key = Some(RowKey::of_series(self.input.dictionary, self.chunk.series.get(self.run)));
         Ok(())
     }
 }
 
 /// Merges the groups of one output segment.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct SeriesMerge {
-    format: TableFormat,
     builder: DictionaryBuilder,
     remappings: Vec<Remapping>,
     /// The points of the current series id, with one run per variant.
@@ -89,12 +82,6 @@ pub(crate) struct SeriesMerge {
 }
 
 impl SeriesMerge {
-    /// Creates a merge whose inputs are in the key order of `format`.
-    pub(crate) fn new(format: TableFormat) -> Self {
-        let (builder, remappings, current) = Default::default();
-        SeriesMerge { format, builder, remappings, current }
-    }
-
     /// Visits the points of each series id, in key order, without those before `floor_unix_nano`. The chunk has one run
     /// per variant, sorted by time, and no timestamp occurs twice in it. The dictionary is the same in all calls.
     pub(crate) fn merge_group(
@@ -105,7 +92,7 @@ impl SeriesMerge {
     ) -> Result<(), StoreError> {
         let cursor = |input| Cursor { input, chunk: SeriesChunk::default(), run: 0, key: None };
         let mut cursors: Vec<Cursor<'_>> = inputs.into_iter().map(cursor).collect();
-        cursors.iter_mut().try_for_each(|cursor| cursor.seek(self.format))?;
+        cursors.iter_mut().try_for_each(|cursor| cursor.seek())?;
         while let Some(key) = cursors.iter().filter_map(|cursor| cursor.key).min() {
             self.current.series.clear();
             self.current.ends.clear();
@@ -114,7 +101,7 @@ impl SeriesMerge {
                 while cursor.key == Some(key) {
                     self.add_run(cursor);
                     cursor.run += 1;
-                    cursor.seek(self.format)?;
+                    cursor.seek()?;
                 }
             }
             let times = &self.current.points.times;

@@ -203,12 +203,10 @@ impl LogIndex {
 
     /// Restores the log gaps from the manifest. Call after WAL replay, once the new file is started.
     ///
-    /// If files numbered `kept` or higher are missing, the log is truncated to the oldest remaining file. If
-    /// the manifest predates gap tracking (`known` is `None`), it is truncated to the newest file.
-    pub(crate) fn recover(&mut self, known: Option<LogGaps>, kept: u64) {
+    /// If files numbered `kept` or higher are missing, the log is truncated to the oldest remaining file.
+    pub(crate) fn recover(&mut self, known: LogGaps, kept: u64) {
         let gone = self.gaps.gone;
-        let newest = self.files.back().map(|file| file.wal.start).unwrap_or_default();
-        self.gaps = known.unwrap_or(LogGaps { gone: newest, ..LogGaps::default() });
+        self.gaps = known;
         self.gaps.truncate_all(gone);
         if self.files.front().is_some_and(|file| file.wal.seq > kept) {
             self.gaps.truncate_all(self.first());
@@ -568,14 +566,12 @@ mod tests {
         let known = LogGaps { gone_of: [(Shard(0), at(1, 2))].into(), ..LogGaps::default() };
         let all = BTreeSet::from([Shard(0), Shard(1)]);
         for (known, kept, forgets, after, is_there) in [
-            (Some(known.clone()), 2, false, at(1, 1), false),
-            (Some(known.clone()), 2, false, at(1, 2), true),
-            (Some(known.clone()), 2, true, at(1, 2), false),
+            (known.clone(), 2, false, at(1, 1), false),
+            (known.clone(), 2, false, at(1, 2), true),
+            (known.clone(), 2, true, at(1, 2), false),
             // A file that should have been retained is missing.
-            (Some(known.clone()), 1, false, at(1, 3), false),
-            (Some(known), 1, false, at(1, 4), true),
-            (None, 2, false, at(1, 4), false),
-            (None, 2, false, at(2, 0), true),
+            (known.clone(), 1, false, at(1, 3), false),
+            (known, 1, false, at(1, 4), true),
         ] {
             let files = [(2, 1, 0, 2), (3, 1, 2, 2), (4, 1, 4, 0)];
             let mut index = index(if kept == 1 { &files[2..] } else { &files });

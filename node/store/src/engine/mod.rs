@@ -24,7 +24,6 @@ use tokio::time::Instant;
 use self::queue::Command;
 use self::state::{State, WriteState};
 use crate::batch::definition_cache::DefinitionCache;
-use crate::column::TableFormat;
 use crate::engine::state::FrozenMemtable;
 use crate::error::lost_text;
 use crate::error::{AppendError, StoreError};
@@ -70,8 +69,6 @@ pub(crate) struct Engine {
     pub exporting: Arc<tokio::sync::Mutex<()>>,
     /// Serializes dropping shards with request id lookups and snapshot installs. Lock before `manifest`.
     pub loading: Arc<tokio::sync::Mutex<()>>,
-    /// Table format for new segments.
-    pub table_format: Mutex<TableFormat>,
     /// The next segment id to allocate.
     pub next_segment: AtomicU64,
     pub home: SegmentContext,
@@ -80,10 +77,6 @@ pub(crate) struct Engine {
     pub object_verification: Mutex<ObjectVerification>,
     /// True while disk space is low, so that idle time windows are tiered regardless of age.
     pub is_disk_low: AtomicBool,
-    /// True once every replica's version supports sharing tiered segments in the object store.
-    pub may_share: AtomicBool,
-    /// True once every replica's version can follow a shared object to its purged copy.
-    pub may_purge: AtomicBool,
     pub expired_tenants: Mutex<ExpiredTenants>,
     /// The names of the objects that were copied from a peer's object store and have been verified.
     pub verified_copies: Mutex<BTreeSet<String>>,
@@ -186,13 +179,6 @@ impl Engine {
             return Err(error(format!("{free} bytes are free on the disk and {needed} are needed")));
         }
         Ok(())
-    }
-
-    /// Returns the table format for a new segment: the newest among the inputs' formats and the configured
-    /// one. Writing an older format than an input's would lose columns, and the configured format can lag
-    /// just after startup.
-    pub(crate) fn table_format_over(&self, inputs: impl Iterator<Item = TableFormat>) -> TableFormat {
-        inputs.fold(*self.table_format.lock(), TableFormat::max)
     }
 
     /// Freezes the active memtable between two WAL group commits.

@@ -22,10 +22,8 @@ pub struct SegmentUsage {
     /// Stored bytes by time window age: under 1 day, 1 to 7 days, 7 to 30 days, and older.
     pub bytes_by_age: [u64; 4],
     /// The portion of the stored bytes that is in the object store.
-    #[serde(default)]
     pub tiered_bytes: u64,
     /// True if the data is in objects shared between replicas, in which case every replica reports it.
-    #[serde(default)]
     pub is_shared: bool,
     /// Start time of the oldest time window that has rows.
     pub oldest_unix_nano: u64,
@@ -45,7 +43,7 @@ impl Engine {
             let start = info.window.start_unix_nano();
             let days = now_unix_nano.saturating_sub(info.window.end_unix_nano()) / DAY_NANOS;
             let age = AGES.partition_point(|age| *age <= days);
-            let tenants = segment.meta.outline.as_ref().and_then(|summary| summary.tenants.as_ref());
+            let tenants = segment.meta.summary.tenants.as_ref();
             let mut add = |tenant, rows: u64, bytes: u64| {
                 let [rows, bytes] = [rows, bytes].map(|all| (all as f64 * share) as u64);
                 let of = stored.entry((info.signal, tenant, is_shared)).or_insert_with(|| SegmentUsage {

@@ -1,16 +1,16 @@
-//! Columnar table encodings of resources, scopes, metrics, series and streams. A batch encodes each resource,
-//! scope and series list separately; a segment has one table per entity type.
+//! Columnar table encodings of resources, scopes, metrics and streams. A batch encodes the resource and scope of a
+//! stream separately; segments and series dictionaries have one table per entity type.
 
 mod group;
 
 use std::sync::Arc;
 
-pub(crate) use group::{Entities, Owner, SeriesSet, StreamSet};
+pub(crate) use group::{Entities, Owner, StreamSet};
 
 use crate::attributes;
-use crate::column::{Effort, FormatError, Reader, Selection, Table, TableFormat, bytes, integers, table};
+use crate::column::{Effort, FormatError, Reader, Selection, Table, bytes, integers, table};
 use crate::model::identity::{kind_code, kind_from_code};
-use crate::model::{Attributes, Metric, Resource, Scope, Series, SeriesId, Stream, StreamId};
+use crate::model::{Metric, Resource, Scope, Stream, StreamId};
 
 /// Column ids of the resource table.
 mod resource {
@@ -22,13 +22,8 @@ mod resource {
 }
 
 /// Appends a table of resources.
-pub(crate) fn encode_resources(
-    out: &mut Vec<u8>,
-    effort: Effort,
-    format: TableFormat,
-    resources: &[&Resource],
-) {
-    table::write(out, effort, format, |table| {
+pub(crate) fn encode_resources(out: &mut Vec<u8>, effort: Effort, resources: &[&Resource]) {
+    table::write(out, effort, |table| {
         table.column(resource::DROPPED_ATTRIBUTES, |out, effort| {
             let dropped = resources.iter().map(|resource| i64::from(resource.dropped_attributes_count));
             integers::encode(out, effort, dropped);
@@ -45,11 +40,10 @@ pub(crate) fn encode_resources(
 /// Reads a table of `count` resources.
 pub(crate) fn decode_resources(
     reader: &mut Reader<'_>,
-    format: TableFormat,
     count: usize,
 ) -> Result<Vec<Arc<Resource>>, FormatError> {
     let selection = &Selection::all(count);
-    let mut table = Table::open(reader, format)?;
+    let mut table = Table::open(reader)?;
     let mut dropped = table.read(resource::DROPPED_ATTRIBUTES, selection, integers::decode_as)?.into_iter();
     let mut schema_urls = table.read(resource::SCHEMA_URL, selection, bytes::decode_strings)?.into_iter();
     let mut attributes = table.read(resource::ATTRIBUTES, selection, attributes::decode)?.into_iter();
@@ -74,8 +68,8 @@ mod scope {
 }
 
 /// Appends a table of scopes.
-pub(crate) fn encode_scopes(out: &mut Vec<u8>, effort: Effort, format: TableFormat, scopes: &[&Scope]) {
-    table::write(out, effort, format, |table| {
+pub(crate) fn encode_scopes(out: &mut Vec<u8>, effort: Effort, scopes: &[&Scope]) {
+    table::write(out, effort, |table| {
         table.column(scope::NAME, |out, effort| strings(out, effort, scopes, |scope| &scope.name));
         table.column(scope::VERSION, |out, effort| strings(out, effort, scopes, |scope| &scope.version));
         table.column(scope::DROPPED_ATTRIBUTES, |out, effort| {
@@ -91,13 +85,9 @@ pub(crate) fn encode_scopes(out: &mut Vec<u8>, effort: Effort, format: TableForm
 }
 
 /// Reads a table of `count` scopes.
-pub(crate) fn decode_scopes(
-    reader: &mut Reader<'_>,
-    format: TableFormat,
-    count: usize,
-) -> Result<Vec<Arc<Scope>>, FormatError> {
+pub(crate) fn decode_scopes(reader: &mut Reader<'_>, count: usize) -> Result<Vec<Arc<Scope>>, FormatError> {
     let all = Selection::all(count);
-    let mut table = Table::open(reader, format)?;
+    let mut table = Table::open(reader)?;
     let mut names = table.read(scope::NAME, &all, bytes::decode_strings)?.into_iter();
     let mut versions = table.read(scope::VERSION, &all, bytes::decode_strings)?.into_iter();
     let mut dropped = table.read(scope::DROPPED_ATTRIBUTES, &all, integers::decode_as)?.into_iter();
@@ -127,12 +117,12 @@ mod metric {
 }
 
 /// Appends a table of metrics.
-pub(crate) fn encode_metrics(out: &mut Vec<u8>, effort: Effort, format: TableFormat, metrics: &[&Metric]) {
+pub(crate) fn encode_metrics(out: &mut Vec<u8>, effort: Effort, metrics: &[&Metric]) {
     let kind = |metric: &&Metric| {
         let [kind, monotonic, temporality] = kind_code(metric.kind);
         i64::from(u32::from_be_bytes([0, kind, monotonic, temporality]))
     };
-    table::write(out, effort, format, |table| {
+    table::write(out, effort, |table| {
         table.column(metric::NAME, |out, effort| strings(out, effort, metrics, |metric| &metric.name));
         table.column(metric::UNIT, |out, effort| strings(out, effort, metrics, |metric| &metric.unit));
         table.column(metric::DESCRIPTION, |out, effort| {
@@ -146,13 +136,9 @@ pub(crate) fn encode_metrics(out: &mut Vec<u8>, effort: Effort, format: TableFor
 }
 
 /// Reads a table of `count` metrics.
-pub(crate) fn decode_metrics(
-    reader: &mut Reader<'_>,
-    format: TableFormat,
-    count: usize,
-) -> Result<Vec<Arc<Metric>>, FormatError> {
+pub(crate) fn decode_metrics(reader: &mut Reader<'_>, count: usize) -> Result<Vec<Arc<Metric>>, FormatError> {
     let all = Selection::all(count);
-    let mut table = Table::open(reader, format)?;
+    let mut table = Table::open(reader)?;
     let mut names = table.read(metric::NAME, &all, bytes::decode_strings)?.into_iter();
     let mut units = table.read(metric::UNIT, &all, bytes::decode_strings)?.into_iter();
     let mut descriptions = table.read(metric::DESCRIPTION, &all, bytes::decode_strings)?.into_iter();
@@ -171,54 +157,26 @@ pub(crate) fn decode_metrics(
     })
 }
 
-/// Column ids of the series and stream tables. Series and stream ids are 16 bytes, big-endian.
-mod named {
+/// Column ids of the stream table. Stream ids are 16 bytes, big-endian.
+mod stream {
     use crate::column::Column;
 
     pub(super) const ID: Column = Column::first(1);
-    /// Attributes of a series.
-    pub(super) const ATTRIBUTES: Column = Column::first(2);
     /// Column with each stream's index into the resource list of the batch or segment.
     pub(super) const RESOURCE: Column = Column::first(3);
     pub(super) const SCOPE: Column = Column::first(4);
 }
 
-/// Appends a table of series ids and attributes. Their resources, scopes and metrics are stored separately.
-pub(crate) fn encode_series(out: &mut Vec<u8>, effort: Effort, format: TableFormat, series: &[&Series]) {
-    table::write(out, effort, format, |table| {
-        table.column(named::ID, |out, effort| ids(out, effort, series.iter().map(|series| series.id.0)));
-        table.column(named::ATTRIBUTES, |out, effort| {
-            attributes::encode(out, effort, series.iter().map(|series| &series.attributes));
-        });
-    });
-}
-
-/// Reads the ids and attributes of the selected series.
-pub(crate) fn decode_series(
-    reader: &mut Reader<'_>,
-    format: TableFormat,
-    selection: &Selection,
-) -> Result<Vec<(SeriesId, Attributes)>, FormatError> {
-    let mut table = Table::open(reader, format)?;
-    let ids = table.read_required(named::ID, selection, bytes::decode_arrays)?;
-    let ids = ids.into_iter().map(|id| SeriesId(u128::from_be_bytes(id)));
-    Ok(ids.zip(table.read(named::ATTRIBUTES, selection, attributes::decode)?).collect())
-}
-
 /// Appends a table of streams: id, resource index and scope index.
-pub(crate) fn encode_streams(
-    out: &mut Vec<u8>,
-    effort: Effort,
-    format: TableFormat,
-    streams: &[(&Stream, Owner)],
-) {
-    table::write(out, effort, format, |table| {
-        table
-            .column(named::ID, |out, effort| ids(out, effort, streams.iter().map(|(stream, _)| stream.id.0)));
-        table.column(named::RESOURCE, |out, effort| {
+pub(crate) fn encode_streams(out: &mut Vec<u8>, effort: Effort, streams: &[(Arc<Stream>, Owner)]) {
+    table::write(out, effort, |table| {
+        table.column(stream::ID, |out, effort| {
+            ids(out, effort, streams.iter().map(|(stream, _)| stream.id.0))
+        });
+        table.column(stream::RESOURCE, |out, effort| {
             integers::encode(out, effort, streams.iter().map(|(_, owner)| i64::from(owner.resource)));
         });
-        table.column(named::SCOPE, |out, effort| {
+        table.column(stream::SCOPE, |out, effort| {
             integers::encode(out, effort, streams.iter().map(|(_, owner)| i64::from(owner.scope)));
         });
     });
@@ -227,21 +185,22 @@ pub(crate) fn encode_streams(
 /// Decodes a table of `count` streams, resolving their indices against `resources` and `scopes`.
 pub(crate) fn decode_streams(
     reader: &mut Reader<'_>,
-    format: TableFormat,
     count: usize,
     resources: &[Arc<Resource>],
     scopes: &[Arc<Scope>],
 ) -> Result<Vec<Arc<Stream>>, FormatError> {
     let all = Selection::all(count);
-    let mut table = Table::open(reader, format)?;
-    let mut ids = table.read_required(named::ID, &all, bytes::decode_arrays)?.into_iter();
+    let mut table = Table::open(reader)?;
+    let mut ids = table.read_required(stream::ID, &all, bytes::decode_arrays)?.into_iter();
     let mut of_resource = table
-        .read_required(named::RESOURCE, &all, |reader, all| {
+        .read_required(stream::RESOURCE, &all, |reader, all| {
             integers::decode_indices(reader, all, resources.len())
         })?
         .into_iter();
     let mut of_scope = table
-        .read_required(named::SCOPE, &all, |reader, all| integers::decode_indices(reader, all, scopes.len()))?
+        .read_required(stream::SCOPE, &all, |reader, all| {
+            integers::decode_indices(reader, all, scopes.len())
+        })?
         .into_iter();
     collect(table.invalid(), count, || {
         Some(Arc::new(Stream {

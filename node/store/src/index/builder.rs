@@ -9,7 +9,7 @@ use super::dictionaries::{DictionariesBuilder, Listing};
 use super::ngrams::{self, NgramSet};
 use super::{FILTER_KINDS, KeySummary, PageSummary, ZoneMap, trace_id_hash, value_hasher};
 use crate::attributes::Shapes;
-use crate::column::{RecentRows, Scalar, TableFormat, canonical};
+use crate::column::{RecentRows, Scalar, canonical};
 use crate::model::Stream;
 
 /// Maximum number of attribute columns listed for a page. More usually means that keys are generated.
@@ -57,8 +57,6 @@ pub(crate) struct SpanColumns<'a> {
 /// Accumulates the filters and dictionaries of a segment.
 #[derive(Debug, Default)]
 pub(crate) struct IndexBuilder {
-    /// False for formats that record only the attribute keys of pages.
-    is_enabled: bool,
     /// The filter of each page, by kind.
     filters: [Vec<Vec<u8>>; FILTER_KINDS],
     dictionaries: DictionariesBuilder,
@@ -68,15 +66,11 @@ pub(crate) struct IndexBuilder {
 }
 
 impl IndexBuilder {
-    pub(crate) fn new(format: TableFormat) -> Self {
-        IndexBuilder { is_enabled: format >= TableFormat::Indexed, ..IndexBuilder::default() }
-    }
-
     /// Indexes the next page, which has log records and takes `page_bytes` on disk.
     pub(crate) fn add_logs(&mut self, logs: &LogColumns<'_>, page_bytes: usize) -> PageSummary {
         self.values.clear();
         self.values.extend(logs.trace_ids.chunk_by(|a, b| a == b).map(|run| trace_id_hash(&run[0])));
-        let available = self.filter_bytes(page_bytes);
+        let available = page_bytes * FILTERS_PERCENT / 100;
         if available >= STRIPES {
             let [words, identifiers] = self.ngrams.get_or_insert_default();
             words.clear();
@@ -105,12 +99,10 @@ impl IndexBuilder {
         page_bytes: usize,
     ) -> PageSummary {
         self.values.clear();
-        let mut keys = self.add_attributes(spans.attributes, self.is_enabled.then_some(group));
-        if self.is_enabled {
-            let events = self.add_attributes(spans.event_attributes, None);
-            self.dictionaries.add_spans(group, spans);
-            keys.extend(events.into_iter().map(|key| KeySummary { is_event: true, ..key }));
-        }
+        let mut keys = self.add_attributes(spans.attributes, Some(group));
+        let events = self.add_attributes(spans.event_attributes, None);
+        self.dictionaries.add_spans(group, spans);
+        keys.extend(events.into_iter().map(|key| KeySummary { is_event: true, ..key }));
         let (mut has_unique_spans, mut ids) = (true, Vec::new());
         let mut rows = spans.span_and_parent_ids.iter().zip(spans.kinds);
         for trace in spans.trace_ids.chunk_by(|a, b| a == b) {
@@ -131,11 +123,7 @@ impl IndexBuilder {
             has_unique_spans,
             ..PageSummary::default()
         };
-        self.finish_page(summary, self.filter_bytes(page_bytes), false)
-    }
-
-    fn filter_bytes(&self, page_bytes: usize) -> usize {
-        if self.is_enabled { page_bytes * FILTERS_PERCENT / 100 } else { 0 }
+        self.finish_page(summary, page_bytes * FILTERS_PERCENT / 100, false)
     }
 
     /// Builds the filters of the current page in `available` bytes.

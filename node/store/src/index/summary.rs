@@ -5,26 +5,30 @@ use std::sync::Arc;
 
 use super::FILTER_KINDS;
 use super::bloom::{FilterShape, PROBES_MAX};
-use crate::column::{Column, FormatError, Selection, Table, TableFormat, TableWriter, bytes, integers};
+use crate::column::{Column, FormatError, Selection, Table, TableWriter, bytes, integers};
 
 /// Column with `n + 1` for a page that lists `n` attribute keys, or 0 if its keys are not listed.
-const KEY_COUNT: Column = Column::added(13, TableFormat::ById);
-const KEY: Column = Column::added(14, TableFormat::ById);
+const KEY_COUNT: Column = Column::first(13);
+const KEY: Column = Column::first(14);
 /// Columns with one value per listed key: its types, minimum and maximum.
-const KEY_FIELDS: [Column; 3] = [added(16), added(17), added(18)];
+const KEY_FIELDS: [Column; 3] = [Column::first(16), Column::first(17), Column::first(18)];
 /// Columns with one value per page: the two zone maps, key uniqueness and the three filter shapes.
-const PAGE_FIELDS: [Column; 8] =
-    [added(19), added(20), added(21), added(22), added(23), added(24), added(25), added(26)];
+const PAGE_FIELDS: [Column; 8] = [
+    Column::first(19),
+    Column::first(20),
+    Column::first(21),
+    Column::first(22),
+    Column::first(23),
+    Column::first(24),
+    Column::first(25),
+    Column::first(26),
+];
 
 /// Columns with the number of body sizes of each page, and these sizes.
-const BODY_BYTES_COUNT: Column = added(27);
-const BODY_BYTES: Column = added(28);
+const BODY_BYTES_COUNT: Column = Column::first(27);
+const BODY_BYTES: Column = Column::first(28);
 /// Bit in the stored types of a key that marks an event attribute.
 const EVENT_FLAG: i64 = 1 << 8;
-
-const fn added(id: u32) -> Column {
-    Column::added(id, TableFormat::Indexed)
-}
 
 /// Bounds of the numbers in a column, rounded outwards. The extremes of `i64` stand for infinities.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,10 +80,8 @@ pub(crate) struct KeySummary {
 /// The statistics of a log or trace page. The default excludes nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct PageSummary {
-    /// The attribute columns; `None` if the page has too many or the file does not list them.
+    /// The attribute columns; `None` if the page has too many.
     pub keys: Option<Vec<KeySummary>>,
-    /// Whether `keys` includes event attributes.
-    pub lists_events: bool,
     /// Severity numbers of log records, or status codes of spans.
     pub levels: ZoneMap,
     /// Span durations in nanoseconds.
@@ -94,7 +96,7 @@ pub(crate) struct PageSummary {
 impl PageSummary {
     /// Returns the columns of row attributes or of event attributes; `None` if they are not listed.
     pub(crate) fn attributes(&self, of_events: bool) -> Option<impl Iterator<Item = &KeySummary>> {
-        let keys = self.keys.as_ref().filter(|_| self.lists_events || !of_events)?;
+        let keys = self.keys.as_ref()?;
         Some(keys.iter().filter(move |key| key.is_event == of_events))
     }
 
@@ -121,7 +123,6 @@ impl PageSummary {
         };
         Some(PageSummary {
             keys: None,
-            lists_events: true,
             body_bytes: Vec::new(),
             levels: ZoneMap { min: fields[0], max: fields[1] },
             durations: ZoneMap { min: fields[2], max: fields[3] },
@@ -166,39 +167,34 @@ pub(crate) fn encode_summaries(table: &mut TableWriter<'_>, pages: &[&PageSummar
     }
 }
 
-/// Reads the summaries of `pages` pages. Statistics that the file lacks exclude nothing.
-pub(crate) fn decode_summaries(
-    table: &mut Table<'_, '_>,
-    pages: usize,
-) -> Result<Vec<PageSummary>, FormatError> {
+/// Reads the summaries of `pages` pages.
+pub(crate) fn decode_summaries(table: &mut Table<'_>, pages: usize) -> Result<Vec<PageSummary>, FormatError> {
     let counts: Vec<u32> = table.read(KEY_COUNT, &Selection::all(pages), integers::decode_as)?;
     let total = counts.iter().map(|count| count.saturating_sub(1) as usize).sum();
     let names = table.read_required(KEY, &Selection::all(total), bytes::decode_strings)?;
-    let unknown = |key| KeySummary { key, is_event: false, types: u8::MAX, numbers: ZoneMap::default() };
-    let mut keys: Vec<KeySummary> = names.into_iter().map(unknown).collect();
-    let mut summaries = vec![PageSummary::default(); pages];
-    if table.has(PAGE_FIELDS[0]) {
-        for (key, [types, min, max]) in keys.iter_mut().zip(read_fields(table, KEY_FIELDS, total)?) {
-            (key.types, key.is_event, key.numbers) =
-                (types as u8, types & EVENT_FLAG != 0, ZoneMap { min, max });
-        }
-        let decoded = read_fields(table, PAGE_FIELDS, pages)?.into_iter().map(PageSummary::from_fields);
-        summaries = decoded.collect::<Option<_>>().ok_or_else(|| table.invalid())?;
-        let (counts, all) = table.counts(BODY_BYTES_COUNT, BODY_BYTES, &Selection::all(pages))?;
-        let mut sizes = table.read(BODY_BYTES, &all, integers::decode_as)?.into_iter();
-        for (summary, count) in summaries.iter_mut().zip(counts) {
-            summary.body_bytes = sizes.by_ref().take(count).collect();
-        }
-    }
-    let mut keys = keys.into_iter();
-    for (summary, count) in summaries.iter_mut().zip(counts) {
+    let mut keys =
+        names.into_iter().zip(read_fields(table, KEY_FIELDS, total)?).map(|(key, [types, min, max])| {
+            KeySummary {
+                key,
+                is_event: types & EVENT_FLAG != 0,
+                types: types as u8,
+                numbers: ZoneMap { min, max },
+            }
+        });
+    let (size_counts, all) = table.counts(BODY_BYTES_COUNT, BODY_BYTES, &Selection::all(pages))?;
+    let mut sizes = table.read(BODY_BYTES, &all, integers::decode_as)?.into_iter();
+
+    let decoded = read_fields(table, PAGE_FIELDS, pages)?.into_iter().map(PageSummary::from_fields);
+    let mut summaries: Vec<_> = decoded.collect::<Option<_>>().ok_or_else(|| table.invalid())?;
+    for ((summary, count), size_count) in summaries.iter_mut().zip(counts).zip(size_counts) {
+        summary.body_bytes = sizes.by_ref().take(size_count).collect();
         summary.keys = count.checked_sub(1).map(|count| keys.by_ref().take(count as usize).collect());
     }
     Ok(summaries)
 }
 
 fn read_fields<const N: usize>(
-    table: &mut Table<'_, '_>,
+    table: &mut Table<'_>,
     columns: [Column; N],
     count: usize,
 ) -> Result<Vec<[i64; N]>, FormatError> {

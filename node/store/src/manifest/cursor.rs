@@ -5,7 +5,6 @@ use serde::{Deserialize, Serialize};
 
 /// How much of a peer's log this store has durably replicated for one shard.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
 pub struct Cursor {
     /// The configuration epoch at which this store joined the shard's replica set. If the store leaves and
     /// rejoins, older cursors are invalid: leaving deleted the shard's data (PROTOCOL, M5).

@@ -10,7 +10,6 @@ use crate::model::{Signal, Tenant, Window};
 
 /// Retention floors per signal and tenant, in Unix nanoseconds of event time. A missing floor is 0.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
 pub struct Floors {
     /// Default retention floors, for tenants without an entry in `own`.
     pub everyone: BTreeMap<Signal, u64>,

@@ -4,18 +4,9 @@ use bytes::{Buf, BufMut};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::Manifest;
-use crate::segment::SegmentMeta;
+use crate::format::{BATCH, IncompatibleFormat, MANIFEST, SEGMENT, WAL};
 
-const MAGIC: &[u8; 8] = b"OTELDMF1";
-/// The newest manifest format version. Increment it when an older reader would misinterpret the new format.
-const VERSION: u32 = 6;
-/// Manifest version written if some segments are tiered but none is shared between replicas. Sharing requires
-/// a newer version, since releases limited to this one would delete objects that other replicas need.
-const VERSION_OWN_OBJECTS: u32 = 5;
-/// Manifest version written if all segments are on local disk. Tiering requires a newer version, since
-/// releases limited to this one would report tiered segments as lost.
-const VERSION_ALL_LOCAL: u32 = 4;
-/// Size of the header: magic, version, reserved bytes, sequence number and payload length.
+/// Size of the header: magic, four versions, reserved bytes, sequence number and payload length.
 const HEADER_BYTES: usize = 8 + 4 + 4 + 8 + 8;
 const CHECKSUM_BYTES: usize = 8;
 
@@ -23,20 +14,15 @@ const CHECKSUM_BYTES: usize = 8;
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum FrameError {
     Corrupt(String),
-    Newer { version: u32 },
+    Incompatible(IncompatibleFormat),
 }
 
 /// Encodes the file of manifest `seq`: header, MessagePack map of named fields, xxh3-64 over both.
 pub(crate) fn encode(seq: u64, manifest: &Manifest) -> Vec<u8> {
     let payload = rmp_serde::to_vec_named(manifest).expect("a manifest is plain data in memory");
     let mut out = Vec::with_capacity(HEADER_BYTES + payload.len() + CHECKSUM_BYTES);
-    out.put_slice(MAGIC);
-    let version = |segment: &SegmentMeta| match segment.tiered {
-        Some(_) if segment.is_shared() => VERSION,
-        Some(_) => VERSION_OWN_OBJECTS,
-        None => VERSION_ALL_LOCAL,
-    };
-    out.put_u32_le(manifest.segments.iter().map(version).max().unwrap_or(VERSION_ALL_LOCAL));
+    out.put_slice(&MANIFEST.magic);
+    out.put_slice(&[MANIFEST.version, WAL.version, BATCH.version, SEGMENT.version]);
     out.put_u32_le(0);
     out.put_u64_le(seq);
     out.put_u64_le(payload.len() as u64);
@@ -54,22 +40,24 @@ pub(crate) fn decode(seq: u64, bytes: &[u8]) -> Result<Manifest, FrameError> {
     }
     let (framed, mut checksum) = bytes.split_at(bytes.len() - CHECKSUM_BYTES);
     let (mut header, payload) = framed.split_at(HEADER_BYTES);
-    if !header.starts_with(MAGIC) {
-        return Err(corrupt("bad magic number"));
-    }
     if !crate::checksum_matches(xxh3_64(framed), checksum.get_u64_le()) {
         return Err(corrupt("checksum mismatch"));
     }
-    header.advance(MAGIC.len());
-    let version = header.get_u32_le();
-    if version > VERSION {
-        return Err(FrameError::Newer { version });
-    }
-    header.advance(4);
+    check_formats(header).map_err(FrameError::Incompatible)?;
+    header.advance(8 + 4 + 4);
     if header.get_u64_le() != seq || header.get_u64_le() != payload.len() as u64 {
         return Err(corrupt("the manifest header does not match the file name or length"));
     }
     rmp_serde::from_slice(payload).map_err(|error| FrameError::Corrupt(error.to_string()))
+}
+
+/// The header has the versions of all formats, so that a build rejects the directory before it modifies any file.
+fn check_formats(header: &[u8]) -> Result<(), IncompatibleFormat> {
+    let (magic, versions) = header.split_at(MANIFEST.magic.len());
+    MANIFEST.check(magic, versions[0])?;
+    WAL.check_version(versions[1])?;
+    BATCH.check_version(versions[2])?;
+    SEGMENT.check_version(versions[3])
 }
 
 #[cfg(test)]
@@ -102,7 +90,7 @@ mod tests {
         let position = LogPosition { boot: 1, sequence: 2 };
         let install = InstallRecord { position, source };
         let gone_of = [(Shard(2), position)].into();
-        manifest.gaps = Some(LogGaps { gone: position, gone_of, installs: vec![install] });
+        manifest.gaps = LogGaps { gone: position, gone_of, installs: vec![install] };
         manifest.dropped.0.insert(Shard(9), 11);
         manifest.lost = Some("a disk".to_owned());
         manifest
@@ -120,7 +108,7 @@ mod tests {
         for at in 0..bytes.len() {
             let mut corrupt = bytes.clone();
             corrupt[at] ^= 1;
-            assert!(decode(6, &corrupt).is_err(), "byte {at}");
+            assert!(matches!(decode(6, &corrupt), Err(FrameError::Corrupt(_))), "byte {at}");
             assert!(decode(6, &bytes[..at]).is_err(), "length {at}");
         }
     }
@@ -128,7 +116,7 @@ mod tests {
     #[test]
     fn floors_round_trip_and_are_raised_once() {
         let mut manifest = manifest();
-        assert_eq!(manifest.all_floors(), floors());
+        assert_eq!(manifest.floors, floors());
         assert!(!manifest.raise_floors(&floors()));
     }
 }

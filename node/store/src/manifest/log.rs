@@ -36,9 +36,7 @@ impl ManifestLog {
         let bytes = disk.read(&newest).map_err(OpenError::io(format!("cannot read {path}")))?;
         let manifest = frame::decode(seq, &bytes).map_err(|error| match error {
             FrameError::Corrupt(reason) => OpenError::ManifestCorrupt { path: path.clone(), reason },
-            FrameError::Newer { version } => {
-                OpenError::Newer { path: path.clone(), what: format!("manifest version {version}") }
-            }
+            FrameError::Incompatible(source) => OpenError::incompatible(&newest, source),
         })?;
         // The rename that made it visible may not be durable yet.
         disk.sync_dir(dir).map_err(OpenError::io(format!("cannot sync {}", dir.display())))?;

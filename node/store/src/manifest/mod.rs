@@ -19,7 +19,7 @@ use crate::manifest::cursor::Cursor;
 use crate::manifest::dropped_shards::DroppedShards;
 use crate::manifest::floors::Floors;
 use crate::manifest::log_gaps::LogGaps;
-use crate::model::{Shard, Signal, Tenant};
+use crate::model::Shard;
 use crate::segment::{ObjectFault, SegmentMeta};
 use crate::wal::WalEnd;
 
@@ -59,39 +59,26 @@ pub(crate) struct Manifest {
     pub boots: BTreeMap<u64, BootRecord>,
     pub entries: BTreeMap<Shard, FenceEntry>,
     pub cursors: BTreeMap<ReplicaId, BTreeMap<Shard, Cursor>>,
-    /// Per-tenant retention floors, in Unix nanoseconds of event time. Older rows are expired.
-    pub floors: BTreeMap<Signal, BTreeMap<Tenant, u64>>,
-    /// Default retention floors, for tenants without an entry in `floors`.
-    #[serde(default)]
-    pub floors_of_everyone: BTreeMap<Signal, u64>,
-    /// The cluster metadata version that the retention floors come from.
-    #[serde(default)]
-    pub floors_version: u64,
+    pub floors: Floors,
     /// The live segments, unordered.
     pub segments: Vec<SegmentMeta>,
     pub next_segment: u64,
     /// WAL files below this number are flushed.
     pub wal_floor: u64,
     /// WAL files numbered below this are no longer retained for peers and can be deleted.
-    #[serde(default)]
     pub wal_kept: u64,
     /// Summaries of the flushed WAL files retained for peers, keyed by file number, so that startup need not
     /// read them.
-    #[serde(default)]
     pub wal_flushed: BTreeMap<u64, FileSummary>,
     /// How far the WAL was synced when this manifest was written.
     pub wal_end: WalEnd,
-    /// Gaps in the replication log; `None` if the manifest predates gap tracking.
-    #[serde(default, rename = "unlisted")]
-    pub gaps: Option<LogGaps>,
+    /// Gaps in the replication log.
+    pub gaps: LogGaps,
     /// Tombstones of dropped shards.
-    #[serde(default, rename = "left")]
     pub dropped: DroppedShards,
     /// Description of the first detected loss of synced data, if any (PROTOCOL, LOSS).
-    #[serde(default)]
     pub lost: Option<String>,
     /// The referenced objects that are known to be missing or corrupt, by name.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub object_faults: BTreeMap<String, ObjectFault>,
 }
 
@@ -104,16 +91,14 @@ impl Manifest {
             boots: BTreeMap::new(),
             entries: BTreeMap::new(),
             cursors: BTreeMap::new(),
-            floors: BTreeMap::new(),
-            floors_of_everyone: BTreeMap::new(),
-            floors_version: 0,
+            floors: Floors::default(),
             segments: Vec::new(),
             next_segment: 1,
             wal_floor: 1,
             wal_kept: 1,
             wal_flushed: BTreeMap::new(),
             wal_end: WalEnd::default(),
-            gaps: Some(LogGaps::default()),
+            gaps: LogGaps::default(),
             dropped: DroppedShards::default(),
             lost: None,
             object_faults: BTreeMap::new(),
@@ -135,23 +120,12 @@ impl Manifest {
         self.boots.iter().map(|(counter, record)| (*counter, record.nonce)).collect()
     }
 
-    /// All retention floors.
-    pub(crate) fn all_floors(&self) -> Floors {
-        Floors {
-            everyone: self.floors_of_everyone.clone(),
-            own: self.floors.clone(),
-            version: self.floors_version,
-        }
-    }
-
     /// Raises the retention floors to `newer`, never lowering one. Returns true if a floor changed.
     pub(crate) fn raise_floors(&mut self, newer: &Floors) -> bool {
-        let mut floors = self.all_floors();
+        let mut floors = self.floors.clone();
         let changed = floors.raise(newer);
         if changed {
-            self.floors_of_everyone = floors.everyone;
-            self.floors = floors.own;
-            self.floors_version = floors.version;
+            self.floors = floors;
         }
         changed
     }

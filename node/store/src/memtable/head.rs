@@ -15,7 +15,7 @@ use super::distributions::Distributions;
 use crate::batch::{Batch, FormatError};
 use crate::model::{PointValue, Shard, Tenant};
 use crate::page::{Cell, PointColumns, PointProjection, PointRef, Samples};
-use crate::series::SeriesTable;
+use crate::series::{SeriesList, SeriesTable};
 
 /// Estimated memory of the head per point, and per byte of a series list, in bytes.
 pub(super) const POINT_BYTES: u64 = 20;
@@ -199,7 +199,7 @@ impl Head {
         let page = batch.open(&parts.iter().map(|part| part.index).collect::<Vec<_>>())?;
         for list in batch.series_lists() {
             if !self.lists.contains_key(&list.hash) {
-                self.lists.insert(list.hash, self.table.import(&batch.decode_list(list)?).into());
+                self.lists.insert(list.hash, self.table.import(&SeriesList::decode(&list.bytes)?).into());
             }
             let entries = self.lists[&list.hash].clone();
             let start = count;

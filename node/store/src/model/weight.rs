@@ -1,20 +1,14 @@
 //! Estimates the in-memory size of values, counting the fields that a client can make large.
 
-use super::{
-    AnyValue, Attributes, Exemplar, LogRecord, Point, PointValue, Series, Span, SpanEvent, SpanLink,
-};
+use super::{AnyValue, Attributes, Exemplar, LogRecord, PointValue, Series, Span, SpanEvent, SpanLink};
 
 /// The size of a log record or span, of a span's event or link, and of an attribute, without their strings and values.
 pub(crate) const RECORD_BYTES: usize = 128;
 pub(crate) const ITEM_BYTES: usize = 64;
 pub(crate) const ATTRIBUTE_BYTES: usize = 8;
 
-pub(crate) fn of_point(point: &Point) -> usize {
-    of_point_parts(&point.value, &point.exemplars)
-}
-
 #[inline]
-pub(crate) fn of_point_parts(value: &PointValue, exemplars: &[Exemplar]) -> usize {
+pub(crate) fn of_point(value: &PointValue, exemplars: &[Exemplar]) -> usize {
     let exemplar = |exemplar: &Exemplar| 64 + of_attributes(&exemplar.filtered_attributes);
     64 + of_point_value(value) + exemplars.iter().map(exemplar).sum::<usize>()
 }

@@ -6,11 +6,11 @@ use std::ops::Range;
 
 use super::{OpenPage, Projection, attributes_of};
 use crate::attributes::{self, AttributeCells, Layout};
-use crate::column::{Column, FormatError, Reader, Selection, Table, TableFormat, ValueHeap, values};
+use crate::column::{Column, FormatError, Reader, Selection, Table, ValueHeap, values};
 use crate::model::{Attributes, Signal};
 
 /// The layout of a split attribute table. The following ids are its value columns.
-const LAYOUT: Column = Column::added(32, TableFormat::Indexed);
+const LAYOUT: Column = Column::first(32);
 
 /// A table is split only if it has at most this many columns, of at least this average size in bytes. Every
 /// page column costs about 14 bytes in the directory.
@@ -18,7 +18,7 @@ const COLUMNS_MAX: usize = 256;
 const COLUMN_BYTES_MIN: usize = 256;
 
 fn value_column(index: usize) -> Column {
-    Column::added(LAYOUT.id() + 1 + index as u32, TableFormat::Indexed)
+    Column::first(LAYOUT.id() + 1 + index as u32)
 }
 
 pub(super) fn is_split_column(id: u32) -> bool {
@@ -52,7 +52,7 @@ pub(crate) fn split_attributes(
 
 /// Materializes the attributes of the selected rows. `whole` is the column of an unsplit table.
 pub(super) fn decode(
-    table: &mut Table<'_, '_>,
+    table: &mut Table<'_>,
     whole: Column,
     selection: &Selection,
     projection: &Projection<'_>,
@@ -74,7 +74,7 @@ pub(super) fn decode(
 
 /// Same as [`decode`] for all attributes, but stores their values in `heap`.
 pub(super) fn decode_cells(
-    table: &mut Table<'_, '_>,
+    table: &mut Table<'_>,
     whole: Column,
     selection: &Selection,
     heap: &mut ValueHeap,

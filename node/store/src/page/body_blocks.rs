@@ -5,12 +5,11 @@ use std::ops::Range;
 
 use super::logs::{BODY, BODY_LENGTH};
 use crate::column::{
-    Column, FormatError, Reader, Scalar, Selection, Table, TableFormat, TableWriter, integers, put_varint,
-    values,
+    Column, FormatError, Reader, Scalar, Selection, Table, TableWriter, integers, put_varint, values,
 };
 
 /// The row count of each block (varints). The following ids are the blocks, each encoded like [`BODY`].
-const BLOCK_ROWS: Column = Column::added(300, TableFormat::Indexed);
+const BLOCK_ROWS: Column = Column::first(300);
 const BLOCKS_MAX: usize = 16;
 
 /// A block ends with the stream in which it reaches this many bytes, or at the latest at [`BLOCK_GROWTH_MAX`] times
@@ -22,7 +21,7 @@ const BLOCK_GROWTH_MAX: usize = 4;
 const BODY_BYTES_MIN: usize = 8;
 
 fn block_column(index: usize) -> Column {
-    Column::added(BLOCK_ROWS.id() + 1 + index as u32, TableFormat::Indexed)
+    Column::first(BLOCK_ROWS.id() + 1 + index as u32)
 }
 
 pub(super) fn is_block_column(id: u32) -> bool {
@@ -47,8 +46,11 @@ fn blocks_of(bodies: &[Scalar<'_>], streams: &[u32]) -> Vec<Range<usize>> {
     blocks
 }
 
-/// Adds `bodies` and their lengths to `table`. `streams` has the stream reference of each row.
+/// Adds `bodies` to `table`, in a segment with their lengths. `streams` has the stream reference of each row.
 pub(super) fn encode(table: &mut TableWriter<'_>, bodies: &[Scalar<'_>], streams: &[u32]) {
+    if table.is_batch() {
+        return table.column(BODY, |out, effort| values::encode_mixed(out, effort, bodies));
+    }
     let mut encoded_bytes = 0;
     let mut put = |table: &mut TableWriter<'_>, column, bodies: &[Scalar<'_>]| {
         table.column(column, |out, effort| {
@@ -57,7 +59,7 @@ pub(super) fn encode(table: &mut TableWriter<'_>, bodies: &[Scalar<'_>], streams
             encoded_bytes += out.len() - start;
         });
     };
-    let blocks = if table.format() >= TableFormat::Indexed { blocks_of(bodies, streams) } else { Vec::new() };
+    let blocks = blocks_of(bodies, streams);
     if blocks.len() < 2 {
         put(table, BODY, bodies);
     } else {
@@ -83,7 +85,7 @@ pub(super) fn encode(table: &mut TableWriter<'_>, bodies: &[Scalar<'_>], streams
 
 /// Returns the columns that hold the bodies of the selected rows, each with the selection within it.
 pub(super) fn selected_blocks(
-    table: &mut Table<'_, '_>,
+    table: &mut Table<'_>,
     selection: &Selection,
 ) -> Result<Vec<(Column, Selection)>, FormatError> {
     let Some(reader) = table.reader(BLOCK_ROWS)? else { return Ok(vec![(BODY, selection.clone())]) };
@@ -108,7 +110,7 @@ fn read_blocks(mut reader: Reader<'_>, rows: usize) -> Result<Vec<Range<usize>>,
 
 /// Decodes the selected bodies. `decode` reads the values of one type code from a block.
 pub(super) fn decode<T: Clone + Default>(
-    table: &mut Table<'_, '_>,
+    table: &mut Table<'_>,
     selection: &Selection,
     mut decode: impl FnMut(&mut Reader<'_>, u8, &Selection) -> Result<Vec<T>, FormatError>,
 ) -> Result<Vec<T>, FormatError> {
@@ -125,7 +127,7 @@ pub(super) fn decode<T: Clone + Default>(
 }
 
 /// Hides the bodies, so that [`decode`] yields empty values.
-pub(super) fn exclude(table: &mut Table<'_, '_>) {
+pub(super) fn exclude(table: &mut Table<'_>) {
     table.exclude(&[BODY, BLOCK_ROWS]);
 }
 
@@ -183,12 +185,12 @@ mod tests {
         ) {
             let (streams, rows) = rows(shapes);
             prop_assert!(blocks_of(&rows).len() <= BLOCKS_MAX);
-            let (mut bytes, format, mask) = (Vec::new(), TableFormat::Indexed, &mask[..rows.len()]);
+            let mut bytes = Vec::new();
+            let mask = &mask[..rows.len()];
             let references: Vec<u32> = rows.iter().map(|row| row.stream.id.0 as u32).collect();
-            super::super::encode(&mut bytes, Effort::Small, format, &Rows::Logs(rows.clone()), &references);
+            super::super::encode(&mut bytes, Effort::Smallest, &Rows::Logs(rows.clone()), &references);
             let page = OpenPage {
                 columns: PageColumns::Loaded(bytes.into()),
-                format,
                 signal: Signal::Logs,
                 summary: None,
                 times: None,

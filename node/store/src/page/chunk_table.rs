@@ -51,7 +51,7 @@ impl ChunkTable {
     /// Decodes the selected rows. Rejects every table that the row decoders reject, so that a flush cannot copy a corrupt
     /// value into a segment.
     pub(super) fn decode(
-        table: &mut Table<'_, '_>,
+        table: &mut Table<'_>,
         schema: Schema,
         selection: &Selection,
         heap: &mut ValueHeap,
@@ -109,7 +109,7 @@ impl ChunkTable {
                 }
                 FieldType::ListItems(schema) => {
                     let (starts, items) = lists.pop_front().expect("the lengths of a list precede its items");
-                    let decode = |mut table: Table<'_, '_>| {
+                    let decode = |mut table: Table<'_>| {
                         Ok(vec![ChunkTable::decode(&mut table, schema, &items, heap)?])
                     };
                     ChunkColumn::List { starts, items: table.table(column, items.count(), decode)?.pop() }

@@ -13,7 +13,7 @@ use super::{OpenPage, PageColumns, Projection, REFERENCE, body_blocks, logs, met
 use crate::attributes::AttributeColumn;
 use crate::column::gather::{self, Positions, SparsePositions};
 use crate::column::search::{self, TextFilter};
-use crate::column::{Column, Effort, FormatError, Selection, TableFormat, Vector, retain_by_mask, values};
+use crate::column::{Column, Effort, FormatError, Selection, Vector, retain_by_mask, values};
 use crate::model::{LogRow, RecordClassifier, RequestId, Rows, Signal, SpanRow, Stream};
 
 /// The selection vector of a whole page, and the stream indices of a page with one stream.
@@ -89,7 +89,7 @@ impl<'a> ColumnBatch<'a> {
         page: OpenPage<'_>,
         visit: impl FnOnce(ColumnBatch<'_>) -> Result<T, E>,
     ) -> Result<T, E> {
-        let page = &page.with_column_ids()?;
+        let page = &page;
         let rows = match ALL_ROWS.get(..page.rows.len()).filter(|_| page.rows.is_all()) {
             Some(rows) => rows.into(),
             None => {
@@ -122,13 +122,14 @@ impl<'a> ColumnBatch<'a> {
             Rows::Traces(rows) => rows.iter().map(|row| index(&row.stream)).collect(),
             Rows::Metrics(_) => unreachable!("metrics are scanned by series"),
         };
-        let (mut bytes, format, signal) = (Vec::new(), TableFormat::LAST_OF_BATCHES, rows.signal());
-        super::encode(&mut bytes, Effort::Fast, format, &rows, &references);
+        let mut bytes = Vec::new();
+        let signal = rows.signal();
+        super::encode(&mut bytes, Effort::Fast, &rows, &references);
         drop(rows);
         let (columns, streams) = (PageColumns::Loaded(bytes.into()), &streams);
         let rows = Selection::all(references.len());
         ColumnBatch::of_page(
-            OpenPage { columns, format, signal, summary: None, times: None, streams, runs: None, rows },
+            OpenPage { columns, signal, summary: None, times: None, streams, runs: None, rows },
             visit,
         )
     }
@@ -364,8 +365,7 @@ impl<'a> ColumnBatch<'a> {
 
     /// Returns whether each span has no parent id.
     pub fn are_roots(&self) -> Result<Vec<bool>, FormatError> {
-        let distances = self.page.column(spans::PARENT_DISTANCE)?;
-        let Some(mut reader) = distances.filter(|_| self.page.format >= TableFormat::Indexed) else {
+        let Some(mut reader) = self.page.column(spans::PARENT_DISTANCE)? else {
             return Ok(self.parent_ids()?.into_iter().map(|id| id == [0; 8]).collect());
         };
         let distances = gather::all_integers(&mut reader, self.page.rows.count())?;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::record_chunk::{FieldType, Schema};
 use super::record_columns::{RecordColumns, Values};
 use super::{Projection, attribute_columns, body_blocks};
-use crate::column::{Column, FormatError, Selection, Table, TableFormat, bytes, integers, values};
+use crate::column::{Column, FormatError, Selection, Table, bytes, integers, values};
 use crate::entities::collect;
 use crate::model::{LogRecord, LogRow, RequestId, Stream};
 
@@ -25,10 +25,9 @@ pub(super) const TRACE_ID: Column = Column::first(13);
 pub(super) const SPAN_ID: Column = Column::first(14);
 /// Length of each body in bytes, so that volume queries need not read the bodies. Present only in large
 /// segment pages whose bodies are all strings.
-pub(super) const BODY_LENGTH: Column = Column::added(15, TableFormat::Indexed);
-/// Omitted if no record has an arrival time. It has no format of its own: an older store that drops it loses only the
-/// order of records with equal timestamps.
-pub(super) const ARRIVAL: Column = Column::added(17, TableFormat::ById);
+pub(super) const BODY_LENGTH: Column = Column::first(15);
+/// Omitted if no record has an arrival time.
+pub(super) const ARRIVAL: Column = Column::first(17);
 
 pub(super) const SCHEMA: Schema = &[
     (REQUEST, FieldType::LongId),
@@ -47,7 +46,7 @@ pub(super) const SCHEMA: Schema = &[
     (ARRIVAL, FieldType::OptionalU64),
 ];
 
-pub(super) fn leave_out(table: &mut Table<'_, '_>, parts: &Projection<'_>) {
+pub(super) fn leave_out(table: &mut Table<'_>, parts: &Projection<'_>) {
     if !parts.body {
         body_blocks::exclude(table);
     }
@@ -88,7 +87,7 @@ pub(super) fn columns(rows: &[LogRow]) -> RecordColumns<'_> {
 }
 
 pub(super) fn decode(
-    table: &mut Table<'_, '_>,
+    table: &mut Table<'_>,
     selection: &Selection,
     names: Vec<usize>,
     streams: &[Arc<Stream>],

@@ -1,13 +1,12 @@
 //! Page columns for metric points and their exemplars.
 
-use std::borrow::Cow;
 use std::ops::Range;
 
 use super::samples::{PointProjection, Samples};
 use super::{OpenPage, PointColumns, PointRef, REFERENCE, lists, points, put_ids, put_times, write_page};
 use crate::attributes;
 use crate::column::{
-    Column, Effort, FormatError, Selection, Table, TableFormat, TableWriter, bytes, integers, retain_by_mask,
+    Column, Effort, FormatError, Selection, Table, TableWriter, bytes, integers, retain_by_mask,
 };
 use crate::entities::collect;
 use crate::model::Exemplar;
@@ -24,24 +23,23 @@ const EXEMPLARS: Column = Column::first(7);
 pub(crate) fn encode_points<'a>(
     out: &mut Vec<u8>,
     effort: Effort,
-    format: TableFormat,
     points: impl Iterator<Item = PointRef<'a>> + Clone,
     references: &[u32],
 ) {
-    write_page(out, effort, format, references, |table| encode(table, points));
+    write_page(out, effort, references, |table| encode(table, points));
 }
 
 pub(super) fn encode<'a>(table: &mut TableWriter<'_>, points: impl Iterator<Item = PointRef<'a>> + Clone) {
-    let (points, is_scaled) = (|| points.clone(), table.format() >= TableFormat::SeriesIndexed);
-    let put_times = |out: &mut Vec<u8>, effort, times: Vec<u64>| match is_scaled {
-        true => integers::encode_scaled(out, effort, times),
-        false => integers::encode_u64(out, effort, times),
-    };
+    let points = || points.clone();
     let times: Vec<u64> = points().map(|point| point.time_unix_nano).collect();
     let count = times.len();
-    table.column(TIME, |out, effort| put_times(out, effort, times));
+    table.column(TIME, |out, effort| integers::encode_scaled(out, effort, times));
     table.column(START_TIME, |out, effort| {
-        put_times(out, effort, points().map(|point| point.start_time_unix_nano).collect());
+        integers::encode_scaled(
+            out,
+            effort,
+            points().map(|point| point.start_time_unix_nano).collect::<Vec<_>>(),
+        );
     });
     table
         .column(FLAGS, |out, effort| integers::encode(out, effort, points().map(|point| point.flags.into())));
@@ -53,16 +51,11 @@ pub(super) fn encode<'a>(table: &mut TableWriter<'_>, points: impl Iterator<Item
     table.table(EXEMPLARS, exemplars.len(), |table| encode_exemplars(table, &exemplars));
 }
 
-/// Selects metric points by series and time range.
-pub(crate) struct PointFilter<'a> {
-    /// For each series in the page's dictionary, its index in the scan result, or [`UNSELECTED`] to skip it.
-    pub slots: &'a [u32],
+/// Selects the time range and the fields of metric points.
+pub(crate) struct PointFilter {
     pub time_unix_nano: Range<u64>,
     pub projection: PointProjection,
 }
-
-/// Marks a series that the scan does not select, in place of its index in the scan result.
-pub(crate) const UNSELECTED: u32 = u32::MAX;
 
 /// Sorted row ranges of the selected series, each paired with the series' index in the scan result.
 pub(crate) type SlotRanges = Vec<(Range<usize>, u32)>;
@@ -105,18 +98,13 @@ impl OpenPage<'_> {
         })
     }
 
-    /// Returns the matching points of a segment page. `ranges` gives the rows of the selected series, if known.
+    /// Returns the matching points of a segment page. `ranges` gives the rows of the selected series.
     pub(crate) fn samples(
         &self,
-        ranges: Option<&SlotRanges>,
-        filter: &PointFilter<'_>,
+        ranges: &SlotRanges,
+        filter: &PointFilter,
     ) -> Result<(SlotEnds, Samples), FormatError> {
-        // Columns are read in storage order, as legacy pages without column ids require.
         self.table(|table| {
-            let ranges = match ranges {
-                Some(ranges) => Cow::Borrowed(ranges),
-                None => Cow::Owned(find_ranges(table, self.rows.count(), filter.slots)?),
-            };
             match ranges.last() {
                 None => return Ok(Default::default()),
                 Some((last, _)) if last.end > self.rows.count() => return Err(table.invalid()),
@@ -124,7 +112,7 @@ impl OpenPage<'_> {
             }
             let rows = Selection::of(self.rows.count(), ranges.iter().map(|(rows, _)| rows.clone()));
             let mut times = table.read(TIME, &rows, integers::decode_u64)?;
-            let (in_time, ends) = clip_to_time(&ranges, &mut times, &filter.time_unix_nano);
+            let (in_time, ends) = clip_to_time(ranges, &mut times, &filter.time_unix_nano);
             if times.is_empty() {
                 return Ok(Default::default());
             }
@@ -134,19 +122,6 @@ impl OpenPage<'_> {
             ))
         })
     }
-}
-
-/// Derives the rows of the selected series from the reference column. `slots` is [`PointFilter::slots`].
-fn find_ranges(table: &mut Table<'_, '_>, rows: usize, slots: &[u32]) -> Result<SlotRanges, FormatError> {
-    let references = table.read_required(REFERENCE, &Selection::all(rows), |reader, rows| {
-        integers::decode_indices(reader, rows, slots.len())
-    })?;
-    let mut end = 0;
-    let runs = references.chunk_by(|a, b| a == b).map(|run| {
-        end += run.len();
-        (end - run.len()..end, slots[run[0]])
-    });
-    Ok(runs.filter(|(_, slot)| *slot != UNSELECTED).collect())
 }
 
 /// Removes the `times` of `ranges` that are outside `bounds`, and returns the remaining rows. The rows of a series are
@@ -171,7 +146,7 @@ fn clip_to_time(
 }
 
 fn decode_samples(
-    table: &mut Table<'_, '_>,
+    table: &mut Table<'_>,
     selection: &Selection,
     times: Vec<u64>,
     projection: PointProjection,
@@ -216,7 +191,7 @@ fn encode_exemplars(table: &mut TableWriter<'_>, exemplars: &[&Exemplar]) {
     });
 }
 
-fn decode_exemplars(mut table: Table<'_, '_>, selection: &Selection) -> Result<Vec<Exemplar>, FormatError> {
+fn decode_exemplars(mut table: Table<'_>, selection: &Selection) -> Result<Vec<Exemplar>, FormatError> {
     let mut times = table.read(exemplar::TIME, selection, integers::decode_u64)?.into_iter();
     let values = table.table(exemplar::VALUE, selection.count(), |table| points::decode(table, selection))?;
     let mut values = values.into_iter();

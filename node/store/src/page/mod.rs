@@ -25,8 +25,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use crate::column::{
-    Column, ColumnSource, Effort, FormatError, Reader, Selection, Table, TableFormat, TableWriter, bytes,
-    integers, table,
+    Column, ColumnSource, Effort, FormatError, Reader, Selection, Table, TableWriter, bytes, integers, table,
 };
 use crate::entities::collect;
 use crate::index::PageSummary;
@@ -35,7 +34,7 @@ pub(crate) use attribute_columns::split_attributes;
 pub use column_batch::{ColumnBatch, Field, StreamColumn};
 pub(crate) use column_names::column_name;
 pub use histograms::{HistogramRef, HistogramRun};
-pub(crate) use metrics::{PointFilter, SlotRanges, UNSELECTED, encode_points};
+pub(crate) use metrics::{PointFilter, SlotRanges, encode_points};
 pub(crate) use point_columns::{PointColumns, PointRef};
 pub(crate) use record_chunk::{RecordChunk, RecordRef, RecordRuns};
 pub(crate) use record_classes::append_record_classes;
@@ -46,25 +45,24 @@ pub use samples::{PointProjection, ValueRef};
 const REFERENCE: Column = Column::first(1);
 
 /// Encodes `rows` as a page. `names` has the dictionary index of each row's series or stream.
-pub(crate) fn encode(out: &mut Vec<u8>, effort: Effort, format: TableFormat, rows: &Rows, names: &[u32]) {
+pub(crate) fn encode(out: &mut Vec<u8>, effort: Effort, rows: &Rows, names: &[u32]) {
     assert_eq!(rows.len(), names.len(), "every row references a series or stream");
     match rows {
-        Rows::Metrics(rows) => write_page(out, effort, format, names, |table| {
+        Rows::Metrics(rows) => write_page(out, effort, names, |table| {
             metrics::encode(table, rows.iter().map(|row| PointRef::from(&row.point)));
         }),
-        Rows::Logs(rows) => logs::columns(rows).encode(out, effort, format, names),
-        Rows::Traces(rows) => spans::columns(rows).encode(out, effort, format, names),
+        Rows::Logs(rows) => logs::columns(rows).encode(out, effort, names),
+        Rows::Traces(rows) => spans::columns(rows).encode(out, effort, names),
     }
 }
 
 fn write_page(
     out: &mut Vec<u8>,
     effort: Effort,
-    format: TableFormat,
     references: &[u32],
     write_columns: impl FnOnce(&mut TableWriter<'_>),
 ) {
-    table::write(out, effort, format, |table| {
+    table::write(out, effort, |table| {
         table.column(REFERENCE, |out, effort| {
             integers::encode(out, effort, references.iter().map(|index| i64::from(*index)));
         });
@@ -109,10 +107,9 @@ pub(crate) enum PageColumns<'a> {
 }
 
 /// A segment page or a write batch, opened for reading together with the streams that its rows
-/// reference. Columns can be read individually, except in the legacy positional page format.
+/// reference. Columns can be read individually.
 pub(crate) struct OpenPage<'a> {
     pub(crate) columns: PageColumns<'a>,
-    pub(crate) format: TableFormat,
     pub(crate) signal: Signal,
     /// The page's statistics from the segment directory; `None` for a batch.
     pub(crate) summary: Option<&'a PageSummary>,
@@ -131,12 +128,10 @@ impl OpenPage<'_> {
     /// Opens the page's column table and passes it to `read`.
     fn table<'p, T>(
         &'p self,
-        read: impl FnOnce(&mut Table<'_, 'p>) -> Result<T, FormatError>,
+        read: impl FnOnce(&mut Table<'p>) -> Result<T, FormatError>,
     ) -> Result<T, FormatError> {
         match &self.columns {
-            PageColumns::Loaded(bytes) => {
-                read(&mut Table::open(&mut Reader::new(bytes, "page"), self.format)?)
-            }
+            PageColumns::Loaded(bytes) => read(&mut Table::open(&mut Reader::new(bytes, "page"))?),
             PageColumns::Lazy(source) => read(&mut Table::lazy(&**source, "page")),
         }
     }
@@ -150,23 +145,6 @@ impl OpenPage<'_> {
                 index.map(|index| Ok(Reader::new(source.bytes(index)?, "column"))).transpose()
             }
         }
-    }
-
-    /// Transcodes a page in the legacy positional format, so that its columns can be read individually.
-    fn with_column_ids(self) -> Result<Self, FormatError> {
-        if self.format != TableFormat::Positional {
-            return Ok(self);
-        }
-        let rows = self.read(&self.rows, &Projection::ALL)?;
-        let references = self.table(|table| table.read(REFERENCE, &self.rows, integers::decode_as))?;
-        let (mut bytes, format) = (Vec::new(), TableFormat::ById);
-        encode(&mut bytes, Effort::Fast, format, &rows, &references);
-        Ok(OpenPage {
-            columns: PageColumns::Loaded(bytes.into()),
-            format,
-            rows: Selection::all(rows.len()),
-            ..self
-        })
     }
 
     /// Materializes the selected log records or spans, decoding only the fields in the projection `parts`.
@@ -183,7 +161,7 @@ impl OpenPage<'_> {
 }
 
 fn decode(
-    table: &mut Table<'_, '_>,
+    table: &mut Table<'_>,
     signal: Signal,
     selection: &Selection,
     streams: &[Arc<Stream>],

@@ -35,10 +35,7 @@ pub(super) fn encode(table: &mut TableWriter<'_>, rows: &[&SparseHistogram]) {
     });
 }
 
-pub(super) fn decode(
-    mut table: Table<'_, '_>,
-    rows: &Selection,
-) -> Result<Vec<SparseHistogram>, FormatError> {
+pub(super) fn decode(mut table: Table<'_>, rows: &Selection) -> Result<Vec<SparseHistogram>, FormatError> {
     let mut schemas = table.read(SCHEMA, rows, integers::decode_as)?.into_iter();
     let mut reset_hints = table.read(RESET_HINT, rows, integers::decode_u64)?.into_iter();
     let mut counts = table.read(COUNT, rows, floats::decode)?.into_iter();

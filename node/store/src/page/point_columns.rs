@@ -55,7 +55,7 @@ impl PointColumns {
     /// Estimates the size of a point as a row, in bytes.
     #[inline]
     pub(crate) fn weight(&self, row: usize) -> usize {
-        weight::of_point_parts(&self.values[row], self.exemplars.get(row).map_or(&[], Vec::as_slice))
+        weight::of_point(&self.values[row], self.exemplars.get(row).map_or(&[], Vec::as_slice))
     }
 
     #[inline]

@@ -7,7 +7,7 @@ use super::histograms::{BucketLayout, Histograms};
 use super::samples::{Cell, PointProjection, ValueColumn};
 use super::{lists, native_histograms, put_numbers};
 use crate::column::{
-    Column, Effort, FormatError, Reader, Selection, Table, TableFormat, TableWriter, bytes, floats, integers,
+    Column, Effort, FormatError, Reader, Selection, Table, TableWriter, bytes, floats, integers,
 };
 use crate::entities::collect;
 use crate::model::{ExponentialBuckets, ExponentialHistogram, Histogram, PointValue, Quantile, Summary};
@@ -19,7 +19,6 @@ const DOUBLES: Column = Column::first(3);
 const HISTOGRAMS: Column = Column::first(4);
 const EXPONENTIAL_HISTOGRAMS: Column = Column::first(5);
 const SUMMARIES: Column = Column::first(6);
-/// Needs no table format of its own: the column exists only with values of kind 6, which older versions reject.
 const NATIVE_HISTOGRAMS: Column = Column::first(7);
 
 /// The columns of explicit-bucket histograms.
@@ -45,15 +44,11 @@ const NESTED: HistogramColumns = HistogramColumns {
 
 /// In the page itself, so that a scan reads and decompresses only the columns of its projection.
 const IN_PAGE: HistogramColumns = HistogramColumns {
-    totals: [page_column(8), page_column(9), page_column(10), page_column(11)],
-    buckets: page_column(12),
+    totals: [Column::first(8), Column::first(9), Column::first(10), Column::first(11)],
+    buckets: Column::first(12),
     order: BucketOrder::BucketMajor,
-    bounds: page_column(13),
+    bounds: Column::first(13),
 };
-
-const fn page_column(id: u32) -> Column {
-    Column::added(id, TableFormat::HistogramColumns)
-}
 
 /// Adds the `rows` values of a page of points, as the table `column`.
 pub(super) fn encode_page<'a>(
@@ -62,7 +57,8 @@ pub(super) fn encode_page<'a>(
     rows: usize,
     values: impl Iterator<Item = &'a PointValue> + Clone,
 ) {
-    let (is_split, mut histograms) = (page.format() >= TableFormat::HistogramColumns, Vec::new());
+    let is_split = !page.is_batch();
+    let mut histograms = Vec::new();
     page.table(column, rows, |table| encode_values(table, values, is_split.then_some(&mut histograms)));
     if !histograms.is_empty() {
         encode_histograms(page, &IN_PAGE, &histograms);
@@ -71,7 +67,7 @@ pub(super) fn encode_page<'a>(
 
 /// Decodes the selected values that [`encode_page`] added.
 pub(super) fn decode_page(
-    page: &mut Table<'_, '_>,
+    page: &mut Table<'_>,
     column: Column,
     selection: &Selection,
     projection: PointProjection,
@@ -92,7 +88,7 @@ pub(super) fn encode<'a>(table: &mut TableWriter<'_>, values: impl Iterator<Item
 }
 
 /// Decodes the selected values that [`encode`] wrote.
-pub(super) fn decode(table: Table<'_, '_>, selection: &Selection) -> Result<Vec<PointValue>, FormatError> {
+pub(super) fn decode(table: Table<'_>, selection: &Selection) -> Result<Vec<PointValue>, FormatError> {
     decode_values(table, selection, PointProjection::All, None).map(ValueColumn::into_values)
 }
 
@@ -146,7 +142,7 @@ fn encode_values<'a>(
 
 /// If `split` is set, it receives the rows of the selected explicit-bucket histograms, which the caller must decode.
 fn decode_values(
-    mut table: Table<'_, '_>,
+    mut table: Table<'_>,
     selection: &Selection,
     projection: PointProjection,
     split: Option<&mut Selection>,
@@ -157,10 +153,8 @@ fn decode_values(
         return Err(table.invalid());
     }
     let of_kind = |kind: u8| selection.nested_equal(&kinds, kind);
-    // Most selections have one kind. A positional table must still be read to its end.
-    let may_skip = table.has(KIND);
-    let is_only =
-        |rows: &Selection| rows.len() == selection.len() && (may_skip || rows.count() == selection.count());
+    // Most selections have one kind.
+    let is_only = |rows: &Selection| rows.len() == selection.len();
     let of_cells = |cells| Ok(ValueColumn { cells, ..ValueColumn::default() });
     let rows = of_kind(1);
     let ints = table.read(INTEGERS, &rows, integers::decode)?;
@@ -177,7 +171,7 @@ fn decode_values(
     match split {
         Some(split) => *split = rows,
         None => {
-            let decode = |mut table: Table<'_, '_>| decode_histograms(&mut table, &NESTED, &rows, projection);
+            let decode = |mut table: Table<'_>| decode_histograms(&mut table, &NESTED, &rows, projection);
             histograms = table.table(HISTOGRAMS, rows.count(), decode)?;
         }
     }
@@ -279,36 +273,28 @@ fn encode_histograms(table: &mut TableWriter<'_>, columns: &HistogramColumns, hi
 }
 
 fn decode_histograms(
-    table: &mut Table<'_, '_>,
+    table: &mut Table<'_>,
     columns: &HistogramColumns,
     selection: &Selection,
     projection: PointProjection,
 ) -> Result<Histograms, FormatError> {
     let [count, sum, min, max] = columns.totals;
     let counts = table.read(count, selection, integers::decode_u64)?;
-    // A positional table cannot exclude columns, so they are decoded and then dropped.
-    let mut optional = |column, since| match projection >= since {
-        true => table.read(column, selection, read_optional),
-        false => {
-            table.exclude(&[column]);
-            table.find(column, selection, read_optional).map(|_| Vec::new())
-        }
+    let mut optional = |column, since| {
+        if projection >= since { table.read(column, selection, read_optional) } else { Ok(Vec::new()) }
     };
     let sums = optional(sum, PointProjection::Sum)?;
     let mins = optional(min, PointProjection::Values)?;
     let maxs = optional(max, PointProjection::Values)?;
     let totals = Histograms { counts, sums, mins, maxs, ..Histograms::default() };
     if projection < PointProjection::Buckets {
-        table.exclude(&[columns.buckets, columns.bounds]);
+        return Ok(totals);
     }
     let buckets =
         table.find(columns.buckets, selection, |reader, rows| columns.order.decode(reader, rows))?;
     let bucket_count = buckets.as_ref().map_or(0, |(_, counts)| counts.len());
     let bounds =
         table.find(columns.bounds, selection, |reader, rows| decode_bounds(reader, rows, bucket_count))?;
-    if projection < PointProjection::Buckets {
-        return Ok(totals);
-    }
     let (lengths, bucket_counts) = buckets.unwrap_or_else(|| (vec![0; selection.len()], Vec::new()));
     let (bounds, bound_lists) = bounds.unwrap_or_else(|| (vec![0; selection.len()], vec![Arc::default()]));
     let mut end = 0;
@@ -379,7 +365,7 @@ fn encode_exponential(table: &mut TableWriter<'_>, histograms: &[&ExponentialHis
 }
 
 fn decode_exponential(
-    mut table: Table<'_, '_>,
+    mut table: Table<'_>,
     selection: &Selection,
 ) -> Result<Vec<ExponentialHistogram>, FormatError> {
     let mut counts = table.read(histogram::COUNT, selection, integers::decode_u64)?.into_iter();
@@ -441,7 +427,7 @@ fn encode_summaries(table: &mut TableWriter<'_>, summaries: &[&Summary]) {
     });
 }
 
-fn decode_summaries(mut table: Table<'_, '_>, selection: &Selection) -> Result<Vec<Summary>, FormatError> {
+fn decode_summaries(mut table: Table<'_>, selection: &Selection) -> Result<Vec<Summary>, FormatError> {
     let mut counts = table.read(summary::COUNT, selection, integers::decode_u64)?.into_iter();
     let mut sums = table.read(summary::SUM, selection, floats::decode)?.into_iter();
     let mut quantiles = table.read(summary::QUANTILES, selection, read_quantiles)?.into_iter();

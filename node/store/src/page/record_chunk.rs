@@ -7,7 +7,7 @@ use std::sync::Arc;
 use super::chunk_table::{self, ChunkColumn, ChunkTable, Run};
 use super::record_columns::RecordColumns;
 use super::{OpenPage, PageColumns, Projection, REFERENCE, logs, spans};
-use crate::column::{Column, Effort, FormatError, Selection, TableFormat, ValueHeap, integers};
+use crate::column::{Column, Effort, FormatError, Selection, ValueHeap, integers};
 use crate::model::{Rows, Signal, Stream, weight};
 
 /// The columns of a table in the order in which they are written.
@@ -157,7 +157,7 @@ impl RecordRef {
             Rows::Logs(rows) => &rows[0].stream,
             Rows::Traces(rows) => &rows[0].stream,
         };
-        let encode = |out: &mut Vec<u8>, format| super::encode(out, Effort::Fast, format, row, &[0]);
+        let encode = |out: &mut Vec<u8>| super::encode(out, Effort::Fast, row, &[0]);
         let chunk = single_row_page(row.signal(), stream, encode).record_chunk();
         RecordRef { chunk: Rc::new(chunk.expect("the page was just encoded")), row: 0 }
     }
@@ -166,7 +166,7 @@ impl RecordRef {
     pub(crate) fn materialize(&self) -> Rows {
         let columns =
             chunk_table::gather(schema_of(self.signal()), &[self.chunk.run(self.row..self.row + 1)]);
-        let encode = |out: &mut Vec<u8>, format| columns.encode(out, Effort::Fast, format, &[0]);
+        let encode = |out: &mut Vec<u8>| columns.encode(out, Effort::Fast, &[0]);
         let page = single_row_page(self.signal(), self.stream(), encode);
         page.read(&page.rows, &Projection::ALL).expect("the page was just encoded")
     }
@@ -203,16 +203,11 @@ impl RecordRef {
     }
 }
 
-fn single_row_page(
-    signal: Signal,
-    stream: &Arc<Stream>,
-    encode: impl FnOnce(&mut Vec<u8>, TableFormat),
-) -> OpenPage<'_> {
-    let (mut bytes, format) = (Vec::new(), TableFormat::ById);
-    encode(&mut bytes, format);
+fn single_row_page(signal: Signal, stream: &Arc<Stream>, encode: impl FnOnce(&mut Vec<u8>)) -> OpenPage<'_> {
+    let mut bytes = Vec::new();
+    encode(&mut bytes);
     OpenPage {
         columns: PageColumns::Loaded(bytes.into()),
-        format,
         signal,
         summary: None,
         times: None,

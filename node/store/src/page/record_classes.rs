@@ -2,12 +2,12 @@
 
 use std::ops::Range;
 
-use crate::column::{Column, Effort, TableFormat, integers, put_varint};
+use crate::column::{Column, Effort, integers, put_varint};
 use crate::index::LogColumns;
 use crate::model::{LogLine, RecordClassifier};
 
 /// The classifier's version (varint), followed by the class of each record (integers).
-pub(super) const CLASSES: Column = Column::added(16, TableFormat::Indexed);
+pub(super) const CLASSES: Column = Column::first(16);
 
 /// Appends the column to an encoded `page`, and its id and byte range to `columns`.
 pub(crate) fn append_record_classes(

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::spans::{self, SpanId};
 use super::{body_blocks, logs, put_ids, write_page};
 use crate::attributes::Shapes;
-use crate::column::{Column, Effort, Scalar, TableFormat, TableWriter, bytes, integers};
+use crate::column::{Column, Effort, Scalar, TableWriter, bytes, integers};
 use crate::index::{LogColumns, SpanColumns};
 use crate::model::Stream;
 
@@ -58,9 +58,9 @@ macro_rules! values {
 
 impl RecordColumns<'_> {
     /// Appends the page to `out`. `references` has the dictionary index of each row's stream.
-    pub(crate) fn encode(&self, out: &mut Vec<u8>, effort: Effort, format: TableFormat, references: &[u32]) {
+    pub(crate) fn encode(&self, out: &mut Vec<u8>, effort: Effort, references: &[u32]) {
         assert_eq!(self.len, references.len(), "every row references a stream");
-        write_page(out, effort, format, references, |table| self.write(table, references));
+        write_page(out, effort, references, |table| self.write(table, references));
     }
 
     fn write(&self, table: &mut TableWriter<'_>, references: &[u32]) {

@@ -246,7 +246,7 @@ impl Samples {
         let ValueColumn { cells, histograms, boxed } = &self.values;
         cells.capacity() * (2 * size_of::<u64>() + size_of::<u32>() + size_of::<Cell>())
             + histograms.memory_bytes()
-            + boxed.iter().map(|value| 64 + weight::of_point_parts(value, &[])).sum::<usize>()
-            + self.exemplars.iter().map(|of| weight::of_point_parts(&PointValue::None, of)).sum::<usize>()
+            + boxed.iter().map(|value| 64 + weight::of_point(value, &[])).sum::<usize>()
+            + self.exemplars.iter().map(|of| weight::of_point(&PointValue::None, of)).sum::<usize>()
     }
 }

@@ -9,7 +9,7 @@ use super::record_columns::{RecordColumns, Values};
 use super::{Projection, attribute_columns, lists, put_ids};
 use crate::attributes;
 use crate::column::gather::{self, Positions};
-use crate::column::{Column, FormatError, Selection, Table, TableFormat, TableWriter, bytes, integers};
+use crate::column::{Column, FormatError, Selection, Table, TableWriter, bytes, integers};
 use crate::entities::collect;
 use crate::model::{Span, SpanEvent, SpanLink, SpanRow, Stream};
 
@@ -35,7 +35,7 @@ pub(super) const EVENTS: Column = Column::first(19);
 pub(super) const LINKS: Column = Column::first(20);
 /// A span's row index minus its parent's row index, or 0 if the parent is not in the page. If this column is
 /// present, [`PARENT_SPAN_ID`] has values only for rows with distance 0.
-pub(super) const PARENT_DISTANCE: Column = Column::added(21, TableFormat::Compressed);
+pub(super) const PARENT_DISTANCE: Column = Column::first(21);
 
 pub(super) const SCHEMA: Schema = &[
     (TRACE_ID, FieldType::LongId),
@@ -58,7 +58,7 @@ pub(super) const SCHEMA: Schema = &[
     (LINKS, FieldType::ListItems(link::SCHEMA)),
 ];
 
-pub(super) fn leave_out(table: &mut Table<'_, '_>, parts: &Projection<'_>) {
+pub(super) fn leave_out(table: &mut Table<'_>, parts: &Projection<'_>) {
     if !parts.events {
         table.exclude(&[EVENT_COUNT, EVENTS, LINK_COUNT, LINKS]);
     }
@@ -101,7 +101,7 @@ pub(super) type SpanId = [u8; 8];
 pub(super) fn encode_ids(table: &mut TableWriter<'_>, rows: &[[SpanId; 2]]) {
     table.column(SPAN_ID, |out, effort| put_ids(out, effort, rows, |[id, _]| id));
     let mut orphans: Vec<SpanId> = rows.iter().map(|[_, parent]| *parent).collect();
-    if table.is_compressed() || table.format() >= TableFormat::Indexed {
+    if !table.is_batch() {
         let mut slots: HashMap<u64, i64> =
             rows.iter().map(|[id, _]| u64::from_le_bytes(*id)).zip(0..).collect();
         // Roots always have distance 0, even if a span has the invalid id 0.
@@ -119,7 +119,7 @@ pub(super) fn encode_ids(table: &mut TableWriter<'_>, rows: &[[SpanId; 2]]) {
 
 /// Decodes the span ids and parent span ids of the selected rows.
 pub(super) fn decode_ids(
-    table: &mut Table<'_, '_>,
+    table: &mut Table<'_>,
     selection: &Selection,
 ) -> Result<(Vec<SpanId>, Vec<SpanId>), FormatError> {
     if !table.has(PARENT_DISTANCE) {
@@ -146,7 +146,7 @@ pub(super) fn decode_ids(
 }
 
 pub(super) fn decode(
-    table: &mut Table<'_, '_>,
+    table: &mut Table<'_>,
     selection: &Selection,
     names: Vec<usize>,
     streams: &[Arc<Stream>],
@@ -229,7 +229,7 @@ fn event_columns<'a>(events: &[&'a SpanEvent]) -> RecordColumns<'a> {
     RecordColumns { len: events().len(), columns }
 }
 
-fn decode_events(mut table: Table<'_, '_>, selection: &Selection) -> Result<Vec<SpanEvent>, FormatError> {
+fn decode_events(mut table: Table<'_>, selection: &Selection) -> Result<Vec<SpanEvent>, FormatError> {
     let mut times = table.read(event::TIME, selection, integers::decode_u64)?.into_iter();
     let mut names = table.read(event::NAME, selection, bytes::decode_strings)?.into_iter();
     let mut attributes = table.read(event::ATTRIBUTES, selection, attributes::decode)?.into_iter();
@@ -278,7 +278,7 @@ fn link_columns<'a>(links: &[&'a SpanLink]) -> RecordColumns<'a> {
     RecordColumns { len: links().len(), columns }
 }
 
-fn decode_links(mut table: Table<'_, '_>, selection: &Selection) -> Result<Vec<SpanLink>, FormatError> {
+fn decode_links(mut table: Table<'_>, selection: &Selection) -> Result<Vec<SpanLink>, FormatError> {
     let mut trace_ids = table.read(link::TRACE_ID, selection, bytes::decode_arrays)?.into_iter();
     let mut span_ids = table.read(link::SPAN_ID, selection, bytes::decode_arrays)?.into_iter();
     let mut trace_states = table.read(link::TRACE_STATE, selection, bytes::decode_strings)?.into_iter();

@@ -60,7 +60,7 @@ impl ShardDrop<'_> {
                         .for_each(|held| held.retain(|shard, _| !gone.contains(shard)));
                     manifest.next_segment = manifest.next_segment.max(below);
                     manifest.dropped.0.extend(dropped);
-                    manifest.gaps.get_or_insert_default().drop_shards(&gone);
+                    manifest.gaps.drop_shards(&gone);
                     true
                 },
                 move |state| {

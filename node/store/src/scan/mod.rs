@@ -6,28 +6,13 @@
 
 pub mod budget;
 mod profile;
-mod batches;
-mod incremental;
-mod versions;
-mod listing;
 mod predicate;
-mod prune;
-mod overlaps;
-pub mod pin;
-mod span_set;
-mod pin_source;
+mod snapshot;
+mod series;
+mod records;
+mod versions;
+mod dispatch;
 pub mod reference;
-mod dedup;
-mod dedup_content;
-mod trace_comparison;
-mod split_traces;
-mod top_logs;
-mod series_selection;
-mod series_points;
-mod series_samples;
-mod ha_selection;
-mod series_listing;
-mod times;
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -47,16 +32,16 @@ pub use crate::page::{
 };
 pub use crate::series::{LabelSource, SeriesLabel};
 pub use budget::{MemoryReservation, QueryMemory, ScanBudget};
-pub use ha_selection::{HA_REACH_NANOS_MAX, HaSelection, ha_deduplicated_samples};
-pub use incremental::ScanCheckpoint;
-pub use pin::Pin;
 pub use predicate::{KeyPattern, ListedSegments, Predicate, ValueTest};
 pub use profile::{Counter, Phase, PhaseTimer, Profile};
+pub use records::incremental::ScanCheckpoint;
+pub use records::top_logs::{TopLogs, read_logs};
 pub use reference::RowSet;
-pub use series_listing::SeriesListing;
-pub use series_samples::SeriesSamples;
-pub use series_selection::{SelectSeries, SeriesPredicate};
-pub use top_logs::{TopLogs, read_logs};
+pub use series::ha_selection::{HA_REACH_NANOS_MAX, HaSelection, ha_deduplicated_samples};
+pub use series::listing::SeriesListing;
+pub use series::samples::SeriesSamples;
+pub use series::selection::{SelectSeries, SeriesPredicate};
+pub use snapshot::Pin;
 pub use versions::{SourceVersion, SourceVisitor};
 
 /// The tenant, shards and time range that a scan covers.
@@ -201,7 +186,7 @@ pub enum ScanError {
 }
 
 /// Read access to an immutable snapshot of a node's metrics, logs and traces.
-pub trait Scan: Send + Sync {
+pub trait Scan: ScanMetadata {
     /// Returns the series that match `select` and have a point in scope, sorted by id. `select` is called
     /// once per series, in unspecified order.
     fn series(
@@ -266,8 +251,21 @@ pub trait Scan: Send + Sync {
         self.scan(request, budget, visit).map(|()| ScanCheckpoint::default())
     }
 
-    /// Visits the segments and memtable buckets that may have rows in scope. Reads no rows. A row can be in several
-    /// sources.
+    /// Visits the in-scope spans of each requested trace, sorted by (start, span id, kind). Traces are visited in
+    /// id order, and omitted if they have no such span. Memory use does not grow with the number of traces.
+    fn traces_by_id(
+        &self,
+        scope: &ScanScope,
+        budget: &ScanBudget,
+        trace_ids: &BTreeSet<[u8; 16]>,
+        projection: &Projection<'_>,
+        visit: &mut dyn FnMut(Vec<SpanRow>) -> ControlFlow<()>,
+    ) -> Result<(), ScanError>;
+}
+
+/// The metadata of a snapshot, which is available without reading rows.
+pub trait ScanMetadata: Send + Sync {
+    /// Visits the segments and memtable buckets that may have rows in scope. A row can be in several sources.
     fn each_source(
         &self,
         signal: Signal,
@@ -277,7 +275,7 @@ pub trait Scan: Send + Sync {
     ) -> Result<(), ScanError>;
 
     /// Returns the number of rows that the segments in scope hold for its tenant and shards, counting every stored copy.
-    /// Returns `None` if a memtable may have rows in scope. Reads no rows.
+    /// Returns `None` if a memtable may have rows in scope.
     fn flushed_rows(&self, _: Signal, _: &ScanScope, _: &ScanBudget) -> Result<Option<u64>, ScanError> {
         Ok(None)
     }
@@ -289,17 +287,6 @@ pub trait Scan: Send + Sync {
 
     /// Returns the tenants that have rows of `signal` in any shard, and possibly some whose rows were deleted.
     fn tenants(&self, signal: Signal) -> Result<BTreeSet<Tenant>, ScanError>;
-
-    /// Visits the in-scope spans of each requested trace, sorted by (start, span id, kind). Traces are visited in
-    /// id order, and omitted if they have no such span. Memory use does not grow with the number of traces.
-    fn traces_by_id(
-        &self,
-        scope: &ScanScope,
-        budget: &ScanBudget,
-        trace_ids: &BTreeSet<[u8; 16]>,
-        projection: &Projection<'_>,
-        visit: &mut dyn FnMut(Vec<SpanRow>) -> ControlFlow<()>,
-    ) -> Result<(), ScanError>;
 
     /// Returns the numbers of local and of tiered segments that a scan of `scope` would consider.
     fn segment_counts(&self, _signal: Signal, _scope: &ScanScope) -> (usize, usize) {

@@ -31,7 +31,7 @@ pub enum Predicate<'a> {
     TraceIds(BTreeSet<[u8; 16]>),
     /// The [text](crate::model::value_text) of the log body contains the string, ignoring ASCII case.
     BodyContains(String),
-    /// The row is not in a segment that [`Scan::span_dictionary`](super::Scan::span_dictionary) has answered for.
+    /// The row is not in a segment that [`span_dictionary`](super::ScanMetadata::span_dictionary) has answered for.
     Unlisted(ListedSegments),
     And(Vec<Predicate<'a>>),
     /// False if there are no operands.

@@ -7,10 +7,10 @@ use std::sync::Arc;
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::times::Times;
+use super::snapshot::Times;
 use super::{
-    BatchVisitor, ColumnBatch, PointProjection, Projection, Scan, ScanBudget, ScanError, ScanRequest,
-    ScanScope, SelectSeries, SeriesSamples, SourceVersion, SourceVisitor,
+    BatchVisitor, ColumnBatch, PointProjection, Projection, Scan, ScanBudget, ScanError, ScanMetadata,
+    ScanRequest, ScanScope, SelectSeries, SeriesSamples, SourceVersion, SourceVisitor,
 };
 use crate::model::{
     LogRow, MetricRow, Point, Rows, Series, SeriesId, Shard, Signal, SpanRow, Stream, Tenant,
@@ -156,6 +156,20 @@ impl Scan for RowSet {
         if rows.is_empty() { Ok(()) } else { ColumnBatch::of_rows(rows, visit).map(drop) }
     }
 
+    fn traces_by_id(
+        &self,
+        scope: &ScanScope,
+        _: &ScanBudget,
+        trace_ids: &BTreeSet<[u8; 16]>,
+        _: &Projection<'_>,
+        visit: &mut dyn FnMut(Vec<SpanRow>) -> ControlFlow<()>,
+    ) -> Result<(), ScanError> {
+        let _ = self.traces(scope, |id| trace_ids.contains(id)).try_for_each(visit);
+        Ok(())
+    }
+}
+
+impl ScanMetadata for RowSet {
     /// All rows form one source. Rows are only added, so their number identifies its version.
     fn each_source(
         &self,
@@ -183,18 +197,6 @@ impl Scan for RowSet {
             Signal::Logs => self.logs.iter().map(|(tenant, ..)| tenant.clone()).collect(),
             Signal::Traces => self.spans.iter().map(|(tenant, ..)| tenant.clone()).collect(),
         })
-    }
-
-    fn traces_by_id(
-        &self,
-        scope: &ScanScope,
-        _: &ScanBudget,
-        trace_ids: &BTreeSet<[u8; 16]>,
-        _: &Projection<'_>,
-        visit: &mut dyn FnMut(Vec<SpanRow>) -> ControlFlow<()>,
-    ) -> Result<(), ScanError> {
-        let _ = self.traces(scope, |id| trace_ids.contains(id)).try_for_each(visit);
-        Ok(())
     }
 }
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{Xxh3Default, xxh3_64_with_seed};
 
-use super::pin_source::in_segment;
+use super::snapshot::in_segment;
 use super::{Pin, Scan, ScanBudget, ScanError, ScanScope};
 use crate::model::{Shard, Signal, Tenant};
 use crate::segment::set::SegmentSet;
@@ -28,7 +28,7 @@ pub struct SourceVersion {
 /// Receives the version of a source, and a snapshot of only that source.
 pub type SourceVisitor<'a> = &'a mut dyn FnMut(SourceVersion, &dyn Scan) -> Result<(), ScanError>;
 
-/// Implements [`Scan::each_source`].
+/// Implements [`ScanMetadata::each_source`](super::ScanMetadata::each_source).
 pub(super) fn each_source(
     pin: &Pin,
     signal: Signal,

@@ -77,6 +77,7 @@ impl ColumnSource for FileColumns<'_> {
                 _ if !self.segment.is_tiered() => error.to_string(),
                 (_, Some(fault)) => format!("the object is {fault}"),
                 (SegmentError::Io { source, .. }, None) => source.to_string(),
+                (SegmentError::Incompatible { source, .. }, None) => source.to_string(),
                 (SegmentError::Corrupt { source, .. }, None) => source.to_string(),
             })
         })?;

@@ -7,57 +7,37 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::skip_index::IndexSections;
 use super::{Group, PAGE_ROWS_MAX, PageColumn, PageInfo};
 use crate::column::{
-    Effort, FormatError, Reader, Selection, Table, TableFormat, TableWriter, bytes, integers, put_varint,
-    table,
+    Effort, FormatError, Reader, Selection, Table, TableWriter, bytes, integers, put_varint, table,
 };
 use crate::entities::collect;
-use crate::index::{decode_summaries, encode_summaries};
+use crate::format::SEGMENT;
+use crate::index::{PageSummary, decode_summaries, encode_summaries};
 use crate::model::{Shard, Signal, Tenant, Window};
 
-const MAGIC: [u8; 4] = *b"OTLS";
-/// Maps the version byte of a segment file to its table format.
-const VERSIONS: [(u8, TableFormat); 10] = [
-    (1, TableFormat::Positional),
-    (2, TableFormat::ById),
-    (2, TableFormat::NamedByBlake3),
-    (3, TableFormat::Templates),
-    (4, TableFormat::ByMetric),
-    (5, TableFormat::Compressed),
-    (6, TableFormat::Indexed),
-    (7, TableFormat::SeriesIndexed),
-    (8, TableFormat::ByResource),
-    (9, TableFormat::HistogramColumns),
-];
 pub(super) const HEADER_LEN: u64 = 8;
 pub(crate) const FOOTER_LEN: u64 = 40;
 
-fn version_of(format: TableFormat) -> u8 {
-    let version = VERSIONS.into_iter().find(|(_, of)| *of == format);
-    version.expect("every format has a version").0
-}
-
 /// Encodes the segment file header: magic number, version and signal.
-pub(super) fn header(format: TableFormat, signal: Signal) -> [u8; HEADER_LEN as usize] {
-    let [a, b, c, d] = MAGIC;
-    [a, b, c, d, version_of(format), signal.code(), 0, 0]
+pub(super) fn header(signal: Signal) -> [u8; HEADER_LEN as usize] {
+    let [a, b, c, d] = SEGMENT.magic;
+    [a, b, c, d, SEGMENT.version, signal.code(), 0, 0]
 }
 
 /// Column ids of the directory's group table, which has one row per (shard, tenant).
 mod group {
-    use crate::column::{Column, TableFormat};
+    use crate::column::Column;
 
     pub(super) const SHARD: Column = Column::first(1);
     pub(super) const TENANT: Column = Column::first(2);
     pub(super) const PAGES: Column = Column::first(3);
     pub(super) const ENTRIES: Column = Column::first(4);
-    /// Optional column with the row count of each series or stream. If it is absent, readers locate a series
-    /// by scanning rows, so adding it required no new format version.
-    pub(super) const ENTRY_ROWS: Column = Column::added(5, TableFormat::ById);
+    /// The row count of each series or stream.
+    pub(super) const ENTRY_ROWS: Column = Column::first(5);
 }
 
 /// Column ids of the directory's page table: lengths, checksums and zone maps.
 mod page {
-    use crate::column::{Column, TableFormat};
+    use crate::column::Column;
 
     pub(super) const ROWS: Column = Column::first(1);
     pub(super) const BYTES: Column = Column::first(2);
@@ -66,23 +46,17 @@ mod page {
     pub(super) const LAST_ID: Column = Column::first(5);
     pub(super) const FIRST_TIME: Column = Column::first(6);
     pub(super) const LAST_TIME: Column = Column::first(7);
-    /// Optional column with the latest span end time of each trace page. Older writers omit it; readers then
-    /// assume that spans last at most [`super::SPAN_NANOS_ASSUMED`].
-    pub(super) const LAST_END: Column = Column::added(8, TableFormat::ById);
-    /// Optional column with the number of data columns in each page. The `COLUMN_*` columns give their ids,
-    /// lengths and checksums. If these are absent, readers load whole pages.
-    pub(super) const COLUMNS: Column = Column::added(9, TableFormat::ById);
-    pub(super) const COLUMN_ID: Column = Column::added(10, TableFormat::ById);
-    pub(super) const COLUMN_BYTES: Column = Column::added(11, TableFormat::ById);
-    pub(super) const COLUMN_CHECKSUM: Column = Column::added(12, TableFormat::ById);
+    /// The latest span end time of each page. Only trace segments have it.
+    pub(super) const LAST_END: Column = Column::first(8);
+    /// The number of data columns in each page. The `COLUMN_*` columns give their ids, lengths and checksums.
+    pub(super) const COLUMNS: Column = Column::first(9);
+    pub(super) const COLUMN_ID: Column = Column::first(10);
+    pub(super) const COLUMN_BYTES: Column = Column::first(11);
+    pub(super) const COLUMN_CHECKSUM: Column = Column::first(12);
     // Columns 13, 14 and 16 to 28 hold the page summaries; see `index`.
     /// Uncompressed length of each page column; 0 if the column is not compressed.
-    pub(super) const COLUMN_UNCOMPRESSED: Column = Column::added(15, TableFormat::Compressed);
+    pub(super) const COLUMN_UNCOMPRESSED: Column = Column::first(15);
 }
-
-/// Maximum span duration (one hour) assumed for old pages that do not record span end times. A query may miss
-/// a longer span unless its time range includes the span's start.
-const SPAN_NANOS_ASSUMED: u64 = 3_600_000_000_000;
 
 /// Length and checksum of a contiguous section of a segment file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -112,7 +86,7 @@ pub(super) struct Directory {
     pub(super) id_count: u64,
     pub(super) groups: Vec<Group>,
     pub(super) pages: Vec<PageInfo>,
-    /// Row count of each series or stream; empty if the file does not record it.
+    /// Row count of each series or stream.
     pub(super) entry_rows: Vec<u32>,
 }
 
@@ -132,44 +106,36 @@ impl Directory {
         self.groups.last().map_or(0, |group| group.entries.end)
     }
 
-    pub(super) fn encode(&self, format: TableFormat) -> Vec<u8> {
+    pub(super) fn encode(&self) -> Vec<u8> {
         let mut out = vec![self.signal.code()];
         out.extend(self.window.0.to_le_bytes());
         for section in [self.definitions, self.ids] {
             out.extend(section.len.to_le_bytes());
             out.extend(section.checksum.to_le_bytes());
         }
-        if format >= TableFormat::Compressed {
-            put_varint(&mut out, self.compressed.map_or(0, |bytes| bytes + 1));
-        }
+        put_varint(&mut out, self.compressed.map_or(0, |bytes| bytes + 1));
         put_varint(&mut out, self.id_count);
         put_varint(&mut out, self.groups.len() as u64);
-        table::write(&mut out, Effort::Small, format, |table| {
+        table::write(&mut out, Effort::Smallest, |table| {
             encode_groups(table, &self.groups, &self.entry_rows);
         });
         put_varint(&mut out, self.pages.len() as u64);
-        table::write(&mut out, Effort::Small, format, |table| encode_pages(table, self.signal, &self.pages));
-        if format >= TableFormat::Indexed {
-            self.indexes.encode(&mut out);
-        }
+        table::write(&mut out, Effort::Smallest, |table| encode_pages(table, self.signal, &self.pages));
+        self.indexes.encode(&mut out);
         out
     }
 
-    pub(super) fn decode(bytes: &[u8], format: TableFormat) -> Result<Self, FormatError> {
+    pub(super) fn decode(bytes: &[u8]) -> Result<Self, FormatError> {
         let mut reader = Reader::new(bytes, "directory");
         let signal = Signal::from_code(reader.byte()?).ok_or(FormatError::Invalid { what: "signal" })?;
         let window = Window(reader.u64()?);
         let definitions = Section { len: reader.u64()?, checksum: reader.u64()? };
         let ids = Section { len: reader.u64()?, checksum: reader.u64()? };
-        let compressed =
-            if format >= TableFormat::Compressed { reader.varint()?.checked_sub(1) } else { None };
+        let compressed = reader.varint()?.checked_sub(1);
         let id_count = reader.varint()?;
-        let (mut groups, entry_rows) = decode_groups(&mut reader, format)?;
-        let mut pages = decode_pages(&mut reader, signal, format)?;
-        let indexes = match format >= TableFormat::Indexed {
-            true => IndexSections::decode(&mut reader, &pages)?,
-            false => IndexSections::default(),
-        };
+        let (mut groups, entry_rows) = decode_groups(&mut reader)?;
+        let mut pages = decode_pages(&mut reader, signal)?;
+        let indexes = IndexSections::decode(&mut reader, &pages)?;
         reader.finish()?;
         for (number, group) in groups.iter_mut().enumerate() {
             let of_group =
@@ -183,7 +149,7 @@ impl Directory {
             let rows = entry_rows.get(group.entries.clone()).unwrap_or_default();
             rows.iter().map(|rows| u64::from(*rows)).sum::<u64>() == group.rows
         };
-        if !entry_rows.is_empty() && !groups.iter().all(fits) {
+        if !groups.iter().all(fits) {
             return Err(FormatError::Invalid { what: "series or stream row counts" });
         }
         if groups.last().map_or(0, |group| group.pages.end) != pages.len() {
@@ -223,14 +189,11 @@ fn encode_groups(table: &mut TableWriter<'_>, groups: &[Group], name_rows: &[u32
     });
 }
 
-/// Decodes the (shard, tenant) groups and, if recorded, the row count of each series or stream.
-fn decode_groups(
-    reader: &mut Reader<'_>,
-    format: TableFormat,
-) -> Result<(Vec<Group>, Vec<u32>), FormatError> {
+/// Decodes the (shard, tenant) groups and the row count of each series or stream.
+fn decode_groups(reader: &mut Reader<'_>) -> Result<(Vec<Group>, Vec<u32>), FormatError> {
     let count = reader.count()?;
     let all = Selection::all(count);
-    let mut table = Table::open(reader, format)?;
+    let mut table = Table::open(reader)?;
     let mut shards = table.read_required(group::SHARD, &all, integers::decode_as)?.into_iter();
     let mut tenants = table.read_required(group::TENANT, &all, bytes::decode_strings)?.into_iter();
     let mut pages = table.read_required(group::PAGES, &all, integers::decode_as::<u32>)?.into_iter();
@@ -245,10 +208,7 @@ fn decode_groups(
             entries: next(&mut name, names.next()? as usize)?,
         })
     })?;
-    let name_rows = match table.has(group::ENTRY_ROWS) {
-        true => table.read(group::ENTRY_ROWS, &Selection::all(name), integers::decode_as)?,
-        false => Vec::new(),
-    };
+    let name_rows = table.read_required(group::ENTRY_ROWS, &Selection::all(name), integers::decode_as)?;
     Ok((groups, name_rows))
 }
 
@@ -297,14 +257,10 @@ fn encode_pages(table: &mut TableWriter<'_>, signal: Signal, pages: &[PageInfo])
     }
 }
 
-fn decode_pages(
-    reader: &mut Reader<'_>,
-    signal: Signal,
-    format: TableFormat,
-) -> Result<Vec<PageInfo>, FormatError> {
+fn decode_pages(reader: &mut Reader<'_>, signal: Signal) -> Result<Vec<PageInfo>, FormatError> {
     let count = reader.count()?;
     let all = Selection::all(count);
-    let mut table = Table::open(reader, format)?;
+    let mut table = Table::open(reader)?;
     let mut rows = table.read_required(page::ROWS, &all, integers::decode_u64)?.into_iter();
     let mut lengths = table.read_required(page::BYTES, &all, integers::decode_u64)?.into_iter();
     let mut checksums = table.read_required(page::CHECKSUM, &all, integers::decode_u64)?.into_iter();
@@ -312,25 +268,24 @@ fn decode_pages(
     let mut last_ids = table.read_required(page::LAST_ID, &all, bytes::decode_arrays)?.into_iter();
     let mut first_times = table.read_required(page::FIRST_TIME, &all, integers::decode_u64)?.into_iter();
     let mut last_times = table.read_required(page::LAST_TIME, &all, integers::decode_u64)?.into_iter();
-    // Zero if the column is missing.
     let mut last_ends = table.read(page::LAST_END, &all, integers::decode_u64)?.into_iter();
     let mut columns = decode_columns(&mut table, count)?.into_iter();
-    let mut summaries = decode_summaries(&mut table, count)?.into_iter();
+    let mut summaries = match signal {
+        Signal::Metrics => vec![PageSummary::default(); count].into_iter(),
+        Signal::Logs | Signal::Traces => decode_summaries(&mut table, count)?.into_iter(),
+    };
     let mut end = HEADER_LEN;
     collect(table.invalid(), count, || {
         let (offset, bytes) = (end, lengths.next()?);
         end = end.checked_add(bytes)?;
         let time_unix_nano = first_times.next()?..=last_times.next()?;
-        let last_start = *time_unix_nano.end();
-        let last_end_unix_nano = match (signal, last_ends.next()?) {
-            (Signal::Traces, 0) => last_start.saturating_add(SPAN_NANOS_ASSUMED),
-            (_, last_end) => last_end.max(last_start),
-        };
+        let last_end_unix_nano = last_ends.next()?.max(*time_unix_nano.end());
         let ids = u128::from_be_bytes(first_ids.next()?)..=u128::from_be_bytes(last_ids.next()?);
         let columns = columns.next()?;
         let rows = rows.next()?;
         let in_columns = columns.iter().try_fold(0_u64, |sum, column| sum.checked_add(column.bytes));
         if ids.is_empty()
+            || columns.is_empty()
             || time_unix_nano.is_empty()
             || in_columns.is_none_or(|sum| sum > bytes)
             || rows > PAGE_ROWS_MAX as u64
@@ -353,11 +308,8 @@ fn decode_pages(
     })
 }
 
-/// Decodes the column metadata of each page. The lists are empty if the file does not record it.
-fn decode_columns(table: &mut Table<'_, '_>, pages: usize) -> Result<Vec<Vec<PageColumn>>, FormatError> {
-    if !table.has(page::COLUMNS) {
-        return Ok(vec![Vec::new(); pages]);
-    }
+/// Decodes the column metadata of each page.
+fn decode_columns(table: &mut Table<'_>, pages: usize) -> Result<Vec<Vec<PageColumn>>, FormatError> {
     let (counts, of_pages) = table.counts(page::COLUMNS, page::COLUMN_ID, &Selection::all(pages))?;
     let mut ids = table.read(page::COLUMN_ID, &of_pages, integers::decode_as)?.into_iter();
     let mut lengths = table.read(page::COLUMN_BYTES, &of_pages, integers::decode_u64)?.into_iter();
@@ -375,7 +327,6 @@ fn decode_columns(table: &mut Table<'_, '_>, pages: usize) -> Result<Vec<Vec<Pag
 /// The fixed-size footer of a segment file, which locates the directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Footer {
-    pub(super) format: TableFormat,
     pub(super) directory: Section,
     /// xxh3 of everything before the footer.
     pub(super) file_checksum: u64,
@@ -387,8 +338,8 @@ impl Footer {
         out.extend(self.directory.len.to_le_bytes());
         out.extend(self.directory.checksum.to_le_bytes());
         out.extend(self.file_checksum.to_le_bytes());
-        out.extend([version_of(self.format), 0, 0, 0]);
-        out.extend(MAGIC);
+        out.extend([SEGMENT.version, 0, 0, 0]);
+        out.extend(SEGMENT.magic);
         out.extend(xxh3_64(&out).to_le_bytes());
         out
     }
@@ -397,16 +348,13 @@ impl Footer {
         let mut reader = Reader::new(bytes, "footer");
         let directory = Section { len: reader.u64()?, checksum: reader.u64()? };
         let file_checksum = reader.u64()?;
-        let version: [u8; 4] = reader.array()?;
-        if reader.array()? != MAGIC {
-            return Err(FormatError::Magic { what: "a segment" });
-        }
+        let [version, ..]: [u8; 4] = reader.array()?;
+        let magic: [u8; 4] = reader.array()?;
         if !crate::checksum_matches(xxh3_64(&bytes[..FOOTER_LEN as usize - 8]), reader.u64()?) {
             return Err(FormatError::Checksum { what: "footer" });
         }
-        let known = VERSIONS.into_iter().find(|(known, _)| version == [*known, 0, 0, 0]);
-        let (_, format) = known.ok_or(FormatError::Version { what: "segment", version: version[0] })?;
-        Ok(Footer { format, directory, file_checksum })
+        SEGMENT.check(&magic, version).map_err(FormatError::Incompatible)?;
+        Ok(Footer { directory, file_checksum })
     }
 }
 
@@ -415,21 +363,17 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::index::{KeySummary, PageSummary};
+    use crate::index::KeySummary;
 
     proptest! {
         #[test]
         fn hostile_directories_are_an_error_or_a_directory(
             bytes: Vec<u8>,
-            by_id: bool,
             is_compressed: bool,
             is_traces: bool,
             flips in proptest::collection::vec(any::<(usize, u8)>(), 0..4),
         ) {
-            for format in TableFormat::ALL {
-                let _ = Directory::decode(&bytes, format);
-            }
-            let is_compressed = by_id && is_compressed;
+            let _ = Directory::decode(&bytes);
             let column = PageColumn { id: 1, bytes: 90, checksum: 7, uncompressed_bytes: u64::from(is_compressed) * 200 };
             let key = |key: &str| {
                 KeySummary { key: key.into(), is_event: false, types: u8::MAX, numbers: Default::default() }
@@ -444,8 +388,8 @@ mod tests {
                 last_end_unix_nano: if is_traces { 9 } else { 4 },
                 offset: HEADER_LEN,
                 checksum: 9,
-                columns: if by_id { vec![column] } else { Vec::new() },
-                summary: PageSummary { keys: by_id.then(|| vec![key("a"), key("b")]), ..PageSummary::default() },
+                columns: vec![column],
+                summary: PageSummary { keys: Some(vec![key("a"), key("b")]), ..PageSummary::default() },
             };
             let group = Group { shard: Shard(1), tenant: Tenant::default(), rows: 3, pages: 0..1, entries: 0..2 };
             let directory = Directory {
@@ -458,24 +402,15 @@ mod tests {
                 id_count: 0,
                 groups: vec![group],
                 pages: vec![page],
-                entry_rows: if by_id { vec![1, 2] } else { Vec::new() },
+                entry_rows: vec![1, 2],
             };
-            let format = match (by_id, is_compressed) {
-                (false, _) => TableFormat::Positional,
-                (true, false) => TableFormat::ById,
-                (true, true) => TableFormat::Compressed,
-            };
-            let mut bytes = directory.encode(format);
-            let mut expected = directory;
-            if is_traces && !by_id {
-                expected.pages[0].last_end_unix_nano = 4 + SPAN_NANOS_ASSUMED;
-            }
-            prop_assert_eq!(Directory::decode(&bytes, format)?, expected);
+            let mut bytes = directory.encode();
+            prop_assert_eq!(Directory::decode(&bytes)?, directory);
             for (at, value) in flips {
                 let at = at % bytes.len();
                 bytes[at] = value;
             }
-            let _ = Directory::decode(&bytes, format);
+            let _ = Directory::decode(&bytes);
         }
     }
 }

@@ -13,7 +13,8 @@ use super::location::SegmentLocation;
 use super::row_ends::RowEnds;
 use super::series_index::StoredSeries;
 use super::{AppliedId, Group, PageInfo, SegmentError, SegmentInfo, TenantShare, ids, writer};
-use crate::column::{FormatError, TableFormat, compression};
+use crate::column::{FormatError, compression};
+use crate::format::SEGMENT;
 use crate::model::{RequestId, Shard, Signal, Tenant};
 use crate::page::column_name;
 
@@ -30,7 +31,6 @@ const WHOLE_BYTES_MAX: u64 = 4 << 20;
 #[derive(Debug)]
 pub struct SegmentFile {
     pub(super) location: SegmentLocation,
-    format: TableFormat,
     info: SegmentInfo,
     pub(super) directory: Directory,
     row_ends: RowEnds,
@@ -45,7 +45,13 @@ fn read_footer(file: &dyn DiskFile, path: &Path) -> Result<(Footer, u64), Segmen
         start.ok_or_else(|| SegmentError::corrupt(path)(FormatError::Truncated { what: "segment" }))?;
     let mut footer = [0; FOOTER_LEN as usize];
     file.read_exact_at(start, &mut footer).map_err(SegmentError::io("read", path))?;
-    Ok((Footer::decode(&footer).map_err(SegmentError::corrupt(path))?, start))
+    match Footer::decode(&footer) {
+        Ok(footer) => Ok((footer, start)),
+        Err(FormatError::Incompatible(source)) => {
+            Err(SegmentError::Incompatible { path: path.to_owned(), source })
+        }
+        Err(source) => Err(SegmentError::corrupt(path)(source)),
+    }
 }
 
 impl SegmentFile {
@@ -54,6 +60,21 @@ impl SegmentFile {
         let file = place.open().map_err(SegmentError::io("open", place.path()))?;
         let (footer, start) = read_footer(&*file, place.path())?;
         Ok(start + FOOTER_LEN == info.bytes && footer.file_checksum == info.checksum)
+    }
+
+    /// Fails if another build wrote the segment or index file at `path`. An incomplete or corrupt file passes.
+    pub(crate) fn check_format(disk: &dyn Disk, path: &Path) -> Result<(), SegmentError> {
+        let check = || {
+            let file = disk.open(path, false).map_err(SegmentError::io("open", path))?;
+            let mut first = [0; HEADER_LEN as usize];
+            file.read_exact_at(0, &mut first).map_err(SegmentError::io("read", path))?;
+            // An incomplete file of this build can end with user data that mimics a footer.
+            if SEGMENT.check(&first[..4], first[4]).is_ok() {
+                return Ok(());
+            }
+            read_footer(&*file, path).map(drop)
+        };
+        check().or_else(|error| if error.is_loss() { Ok(()) } else { Err(error) })
     }
 
     /// Opens a file and reads its footer and directory.
@@ -73,10 +94,10 @@ impl SegmentFile {
             return Err(corrupt(FormatError::Truncated { what: "directory" }));
         };
         let bytes = read_section(&*file, path, directory_start, footer.directory, "directory")?;
-        let mut directory = Directory::decode(&bytes, footer.format).map_err(corrupt)?;
+        let mut directory = Directory::decode(&bytes).map_err(corrupt)?;
         let mut first = [0; HEADER_LEN as usize];
         file.read_exact_at(0, &mut first).map_err(SegmentError::io("read", path))?;
-        if first != header(footer.format, directory.signal) {
+        if first != header(directory.signal) {
             return Err(corrupt(FormatError::Magic { what: "a segment" }));
         }
         // Sections must be contiguous, so that a checksum covers every byte.
@@ -94,17 +115,11 @@ impl SegmentFile {
         let last_end_unix_nano = directory.pages.iter().map(|page| page.last_end_unix_nano).max();
         Ok(SegmentFile {
             location: place.clone(),
-            format: footer.format,
             info,
             row_ends,
             directory,
             last_end_unix_nano: last_end_unix_nano.unwrap_or_default(),
         })
-    }
-
-    /// Returns the table format that the segment is encoded in.
-    pub(crate) fn table_format(&self) -> TableFormat {
-        self.format
     }
 
     /// Opens the file. The handle can be reused to read several pages.
@@ -150,13 +165,13 @@ impl SegmentFile {
                 self.directory.pages_end()..self.directory.definitions_offset(),
             )
             .map(|stored| SegmentDictionary::Series(Box::new(stored))),
-            false => definitions::decode(&bytes, self.format, self.info.signal, count),
+            false => definitions::decode(&bytes, count),
         };
         dictionary.map_err(SegmentError::corrupt(self.path()))
     }
 
     fn has_series_index(&self) -> bool {
-        self.info.signal == Signal::Metrics && self.format >= TableFormat::SeriesIndexed
+        self.info.signal == Signal::Metrics
     }
 
     fn read_definitions(&self) -> Result<Vec<u8>, SegmentError> {
@@ -193,14 +208,14 @@ impl SegmentFile {
     /// Same as [`SegmentFile::ids`], restricted to requests for which `take` returns true.
     pub fn ids_of(&self, take: impl Fn(RequestId) -> bool) -> Result<Vec<AppliedId>, SegmentError> {
         let (bytes, count) = (self.read_ids()?, self.directory.id_count);
-        ids::decode(&bytes, self.format, count, take).map_err(SegmentError::corrupt(self.path()))
+        ids::decode(&bytes, count, take).map_err(SegmentError::corrupt(self.path()))
     }
 
     /// Returns the segment's sorted request ids, without digests or shards. An id is repeated if it was used
     /// with several bodies.
     pub fn requests(&self) -> Result<Vec<RequestId>, SegmentError> {
         let (bytes, count) = (self.read_ids()?, self.directory.id_count);
-        ids::decode_requests(&bytes, self.format, count).map_err(SegmentError::corrupt(self.path()))
+        ids::decode_requests(&bytes, count).map_err(SegmentError::corrupt(self.path()))
     }
 
     fn read_ids(&self) -> Result<Vec<u8>, SegmentError> {
@@ -237,8 +252,8 @@ impl SegmentFile {
         pages.map(|page| (page, &self.directory.pages[page]))
     }
 
-    /// Returns where each series' or stream's rows end within its (shard, tenant) group; empty if the file
-    /// does not record it. If several dictionary entries have the same id, their rows are interleaved and
+    /// Returns where each series' or stream's rows end within its (shard, tenant) group.
+    /// If several dictionary entries have the same id, their rows are interleaved and
     /// only the last entry's end is meaningful.
     pub(crate) fn row_ends(&self) -> &RowEnds {
         &self.row_ends
@@ -334,7 +349,7 @@ impl SegmentFile {
     pub(crate) fn write_index(&self, disk: &dyn Disk, path: &Path) -> std::io::Result<u64> {
         let (from, to) = (self.file().map_err(std::io::Error::other)?, disk.open(path, true)?);
         let start = self.directory.definitions_offset() + self.directory.definitions.len;
-        to.write_all_at(0, &header(self.format, self.info.signal))?;
+        to.write_all_at(0, &header(self.info.signal))?;
         let mut at = start;
         while at < self.info.bytes {
             let mut piece = vec![0; (self.info.bytes - at).min(CHUNK_BYTES) as usize];

@@ -3,7 +3,7 @@
 
 use super::AppliedId;
 use crate::column::{
-    Column, Effort, FormatError, Reader, Selection, Table, TableFormat, bytes, integers, put_varint, table,
+    Column, Effort, FormatError, Reader, Selection, Table, bytes, integers, put_varint, table,
 };
 use crate::entities::collect;
 use crate::model::{RequestId, Shard};
@@ -14,13 +14,13 @@ const DIGEST: Column = Column::first(2);
 /// The shard set of each request, as a string of delta-encoded varints. Equal sets share a dictionary entry.
 const SHARDS: Column = Column::first(3);
 
-pub(super) fn encode(format: TableFormat, ids: &[AppliedId]) -> Vec<u8> {
+pub(super) fn encode(ids: &[AppliedId]) -> Vec<u8> {
     let mut ids: Vec<&AppliedId> = ids.iter().collect();
     ids.sort();
     let requests: Vec<[u8; 16]> = ids.iter().map(|id| id.request.0.to_be_bytes()).collect();
     let sets: Vec<Vec<u8>> = ids.iter().map(|id| encode_shards(&id.shards)).collect();
     let mut out = Vec::new();
-    table::write(&mut out, Effort::Small, format, |table| {
+    table::write(&mut out, Effort::Smallest, |table| {
         table.column(REQUEST, |out, effort| {
             bytes::encode(out, effort, &requests.iter().map(|id| &id[..]).collect::<Vec<_>>());
         });
@@ -33,27 +33,22 @@ pub(super) fn encode(format: TableFormat, ids: &[AppliedId]) -> Vec<u8> {
 }
 
 /// Decodes only the request ids, skipping digests and shard sets.
-pub(super) fn decode_requests(
-    bytes: &[u8],
-    format: TableFormat,
-    count: u64,
-) -> Result<Vec<RequestId>, FormatError> {
+pub(super) fn decode_requests(bytes: &[u8], count: u64) -> Result<Vec<RequestId>, FormatError> {
     let mut reader = Reader::new(bytes, "applied ids");
     let all = Selection::all(reader.check_count(count)?);
-    let requests = Table::open(&mut reader, format)?.read_required(REQUEST, &all, bytes::decode_arrays)?;
+    let requests = Table::open(&mut reader)?.read_required(REQUEST, &all, bytes::decode_arrays)?;
     Ok(requests.into_iter().map(|id| RequestId(u128::from_be_bytes(id))).collect())
 }
 
 /// Decodes the entries of the requests for which `take` returns true.
 pub(super) fn decode(
     bytes: &[u8],
-    format: TableFormat,
     count: u64,
     take: impl Fn(RequestId) -> bool,
 ) -> Result<Vec<AppliedId>, FormatError> {
     let mut reader = Reader::new(bytes, "applied ids");
     let all = Selection::all(reader.check_count(count)?);
-    let mut table = Table::open(&mut reader, format)?;
+    let mut table = Table::open(&mut reader)?;
     let mut requests: Vec<[u8; 16]> = table.read_required(REQUEST, &all, bytes::decode_arrays)?;
     let is_taken = |id: &[u8; 16]| take(RequestId(u128::from_be_bytes(*id)));
     let taken = requests.iter().enumerate().filter(|(_, id)| is_taken(id)).map(|(index, _)| index..index + 1);

@@ -2,7 +2,6 @@
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::column::TableFormat;
 use crate::column::canonical::RowRef;
 use crate::model::identity::resource_sort_hash;
 use crate::model::{Metric, SeriesId};
@@ -13,7 +12,7 @@ use crate::series::{Dictionary, SeriesView};
 /// ordinal) for log records, and (trace id, start, span id, kind) for spans.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RowKey {
-    /// For points, the hashes of the metric name and of the resource, as far as the format sorts by them. A selector
+    /// For points, the hashes of the metric name and of the resource. A selector
     /// then finds its series in few pages. 0 for other signals.
     pub prefix: u64,
     /// Series, stream or trace id. Trace ids are interpreted as big-endian integers.
@@ -27,30 +26,20 @@ pub struct RowKey {
 }
 
 #[inline]
-fn prefix(metric: &Metric, resource_hash: impl FnOnce() -> u32, format: TableFormat) -> u64 {
-    let metric = if format >= TableFormat::ByMetric { xxh3_64(metric.name.as_bytes()) << 32 } else { 0 };
-    if format >= TableFormat::ByResource { metric | u64::from(resource_hash()) } else { metric }
+fn prefix(metric: &Metric, resource_hash: u32) -> u64 {
+    xxh3_64(metric.name.as_bytes()) << 32 | u64::from(resource_hash)
 }
 
 impl RowKey {
-    /// Returns whether two formats sort points in the same order.
-    pub(crate) fn has_same_order(a: TableFormat, b: TableFormat) -> bool {
-        [TableFormat::ByMetric, TableFormat::ByResource].iter().all(|since| (a >= *since) == (b >= *since))
-    }
-
-    /// Returns false if the keys are of points that the format clusters under different metric names.
+    /// Returns false if the keys are of points that are clustered under different metric names.
     pub(crate) fn has_metric_of(&self, other: &RowKey) -> bool {
         self.prefix >> 32 == other.prefix >> 32
     }
 
     /// Returns the part of the sort key that the points of a series share.
     #[inline]
-    pub(crate) fn of_series(
-        dictionary: &Dictionary,
-        view: SeriesView<'_>,
-        format: TableFormat,
-    ) -> (u64, SeriesId) {
-        (prefix(dictionary.metric_of(view), || dictionary.resource_sort_hash(view), format), view.id)
+    pub(crate) fn of_series(dictionary: &Dictionary, view: SeriesView<'_>) -> (u64, SeriesId) {
+        (prefix(dictionary.metric_of(view), dictionary.resource_sort_hash(view)), view.id)
     }
 
     /// Returns the sort key of each log record or span of `chunk`, with a reference to it.
@@ -64,11 +53,11 @@ impl RowKey {
         })
     }
 
-    /// Returns the sort key of `row` in a segment of the given format.
-    pub fn of<'r>(row: impl Into<RowRef<'r>>, format: TableFormat) -> Self {
+    /// Returns the sort key of `row`.
+    pub fn of<'r>(row: impl Into<RowRef<'r>>) -> Self {
         match row.into() {
             RowRef::Metric(row) => RowKey {
-                prefix: prefix(&row.series.metric, || resource_sort_hash(&row.series.resource), format),
+                prefix: prefix(&row.series.metric, resource_sort_hash(&row.series.resource)),
                 id: row.series.id.0,
                 time_unix_nano: row.point.time_unix_nano,
                 item: 0,
@@ -86,7 +75,6 @@ impl RowKey {
                 id: u128::from_be_bytes(row.span.trace_id),
                 time_unix_nano: row.span.start_time_unix_nano,
                 item: u128::from(u64::from_be_bytes(row.span.span_id)),
-                // The kind sorts last, so that files written before it joined the key remain sorted.
                 ordinal: u32::from(row.span.kind),
             },
         }
@@ -104,7 +92,7 @@ mod tests {
         let (unit, description, metadata) = (Arc::default(), Arc::default(), Attributes::default());
         let metric = Metric { name: name.into(), unit, description, kind: MetricKind::Gauge, metadata };
         let resource = Resource { attributes: attributes.into_iter().collect(), ..Resource::default() };
-        prefix(&metric, || resource_sort_hash(&resource), TableFormat::ByResource)
+        prefix(&metric, resource_sort_hash(&resource))
     }
 
     #[test]

@@ -37,8 +37,9 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
+use crate::column::FormatError;
 use crate::column::canonical::RowRef;
-use crate::column::{FormatError, TableFormat};
+use crate::format::IncompatibleFormat;
 use crate::index::PageSummary;
 use crate::model::{LogRow, MetricRow, RequestId, Rows, Shard, Signal, SpanRow, Tenant, Window};
 pub(crate) use directory::FOOTER_LEN;
@@ -140,12 +141,8 @@ pub(crate) struct SegmentMeta {
     /// Compaction level: 0 after a flush, incremented by each compaction.
     pub level: u32,
     pub info: SegmentInfo,
-    /// Summary statistics; `None` if an older release wrote the manifest.
-    #[serde(default)]
-    pub outline: Option<SegmentSummary>,
-    /// When the newest rows of this segment were added to the store. Compaction preserves the value. 0 if an
-    /// older release wrote the manifest.
-    #[serde(default)]
+    pub summary: SegmentSummary,
+    /// When the newest rows of this segment were added to the store. Compaction preserves the value.
     pub added_unix_nano: u64,
     /// Whether this segment or one of its compaction inputs was copied from a peer, so that other segments may have the
     /// same rows.
@@ -157,8 +154,12 @@ pub(crate) struct SegmentMeta {
 }
 
 impl SegmentMeta {
+    /// Creates the entry of a file that has not been opened. Its summary is provisional, and must be replaced by
+    /// [`SegmentSummary::of`] before the entry is committed.
     pub(crate) fn new(id: u64, level: u32, info: SegmentInfo, added_unix_nano: u64) -> Self {
-        SegmentMeta { id, level, info, outline: None, added_unix_nano, is_installed: false, tiered: None }
+        let summary =
+            SegmentSummary { last_end_unix_nano: info.max_time_unix_nano, ..SegmentSummary::default() };
+        SegmentMeta { id, level, info, summary, added_unix_nano, is_installed: false, tiered: None }
     }
 
     /// Returns the segment's size on local disk in bytes.
@@ -183,20 +184,16 @@ impl SegmentMeta {
 }
 
 /// Summary statistics of a segment, available without opening its file.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SegmentSummary {
-    /// For traces, the latest span end time (estimated for old files). For metrics and logs, the latest event
-    /// time.
+    /// For traces, the latest span end time. For metrics and logs, the latest event time.
     pub last_end_unix_nano: u64,
     /// Stored size of each shard's pages in bytes, in the order of [`SegmentInfo::shards`].
     pub shard_bytes: Vec<u64>,
     /// Row count and size per tenant, sorted by tenant; `None` if there are too many tenants.
-    #[serde(default)]
     pub tenants: Option<Vec<TenantShare>>,
-    /// File size with all pages decompressed; 0 if not compressed, `None` if the format does not support
-    /// compression.
-    #[serde(default)]
-    pub unpacked_bytes: Option<u64>,
+    /// File size with all pages decompressed; 0 if not compressed.
+    pub uncompressed_bytes: u64,
 }
 
 /// Row count and stored size of one tenant's data in a segment.
@@ -218,8 +215,7 @@ impl SegmentSummary {
             last_end_unix_nano: file.last_end_unix_nano(),
             shard_bytes: file.shard_bytes(),
             tenants: Some(file.tenant_shares()).filter(|tenants| tenants.len() <= SUMMARY_TENANTS_MAX),
-            unpacked_bytes: (file.table_format() >= TableFormat::Compressed)
-                .then(|| file.uncompressed_bytes()),
+            uncompressed_bytes: file.uncompressed_bytes(),
         }
     }
 }
@@ -250,12 +246,11 @@ pub struct PageInfo {
     pub ids: RangeInclusive<u128>,
     /// Earliest and latest event time in the page.
     pub time_unix_nano: RangeInclusive<u64>,
-    /// For traces, the latest span end time (estimated for old files). For metrics and logs, the latest event
-    /// time.
+    /// For traces, the latest span end time. For metrics and logs, the latest event time.
     pub last_end_unix_nano: u64,
     offset: u64,
     checksum: u64,
-    /// Metadata for reading the page's columns individually; empty if the file does not record it.
+    /// Metadata for reading the page's columns individually.
     columns: Vec<PageColumn>,
     pub(crate) summary: PageSummary,
 }
@@ -285,6 +280,8 @@ pub enum SegmentError {
     Io { doing: &'static str, path: PathBuf, source: io::Error },
     #[error("segment {} is corrupt: {source}", path.display())]
     Corrupt { path: PathBuf, source: FormatError },
+    #[error("cannot read segment {}: {source}", path.display())]
+    Incompatible { path: PathBuf, source: IncompatibleFormat },
 }
 
 /// Returns whether `error` indicates a missing or truncated file.
@@ -300,6 +297,7 @@ impl SegmentError {
     pub(crate) fn is_loss(&self) -> bool {
         match self {
             SegmentError::Io { source, .. } => is_missing_or_truncated(source),
+            SegmentError::Incompatible { .. } => false,
             SegmentError::Corrupt { source, .. } => matches!(
                 source,
                 FormatError::Checksum { .. }
@@ -317,7 +315,7 @@ impl SegmentError {
             SegmentError::Corrupt { source: FormatError::Checksum { what }, .. } => {
                 in_object.contains(what).then_some(ObjectFault::Corrupt)
             }
-            SegmentError::Corrupt { .. } => None,
+            SegmentError::Corrupt { .. } | SegmentError::Incompatible { .. } => None,
             SegmentError::Io { source, .. } => Some(source.get_ref()?.downcast_ref::<ObjectLost>()?.0),
         }
     }

@@ -181,9 +181,6 @@ impl LoadedSegment<'_> {
         index: usize,
     ) -> Result<OpenPage<'_>, SegmentError> {
         let page = &self.segment.pages()[index];
-        if page.columns.is_empty() {
-            return self.open.check_loss(self.segment.read_page(&**file, index));
-        }
         let columns = FileColumns::new(self.open, file.clone(), page);
         self.segment.page_of(PageColumns::Lazy(Box::new(columns)), index)
     }
@@ -216,11 +213,11 @@ impl OpenSegment {
     ) -> Result<Self, SegmentError> {
         if meta.tiered.is_some() {
             // Only the index is local. Fetch nothing else until a query needs it.
-            meta.outline = Some(SegmentSummary::of(&SegmentFile::open_at(&home.location(&meta, path))?));
+            meta.summary = SegmentSummary::of(&SegmentFile::open_at(&home.location(&meta, path))?);
             return Ok(OpenSegment::new(meta, path.to_owned(), home));
         }
         let segment = Arc::new(Segment::open(home.disk.clone(), path)?);
-        meta.outline = Some(SegmentSummary::of(&segment));
+        meta.summary = SegmentSummary::of(&segment);
         let adopted = OpenSegment::new(meta, path.to_owned(), home);
         // The next append will need the request filter.
         *adopted.filter.lock() = Some(Arc::new(RequestFilter::new(&segment.requests()?)));
@@ -261,28 +258,27 @@ impl OpenSegment {
         LoadedSegment { open: self, segment }
     }
 
-    /// Returns the latest span end time (estimated for old files); for metrics and logs, the latest time.
+    /// Returns the latest span end time; for metrics and logs, the latest time.
     pub(crate) fn last_end_unix_nano(&self) -> u64 {
-        let summary = self.meta.outline.as_ref();
-        summary.map_or(self.meta.info.max_time_unix_nano, |summary| summary.last_end_unix_nano)
+        self.meta.summary.last_end_unix_nano
     }
 
     /// Returns the stored size of each shard's rows in bytes.
     pub(crate) fn shard_bytes(&self) -> impl Iterator<Item = (Shard, u64)> {
-        let bytes = self.meta.outline.iter().flat_map(|summary| summary.shard_bytes.iter().copied());
+        let bytes = self.meta.summary.shard_bytes.iter().copied();
         self.meta.info.shards.iter().copied().zip(bytes)
     }
 
     /// Returns the segment's tenants, sorted. May block on I/O if the manifest does not list them.
     pub(crate) fn tenants(&self) -> Result<Vec<Tenant>, SegmentError> {
-        let known = self.meta.outline.as_ref().and_then(|summary| summary.tenants.clone());
+        let known = self.meta.summary.tenants.clone();
         let shares = known.map_or_else(|| Ok(self.directory()?.tenant_shares()), Ok)?;
         Ok(shares.into_iter().map(|share| share.tenant).collect())
     }
 
     /// Returns false if the manifest shows that the segment has no rows of `tenant`.
     pub(crate) fn may_have_tenant(&self, tenant: &Tenant) -> bool {
-        let shares = self.meta.outline.as_ref().and_then(|summary| summary.tenants.as_ref());
+        let shares = self.meta.summary.tenants.as_ref();
         shares.is_none_or(|shares| shares.iter().any(|share| share.tenant == *tenant))
     }
 

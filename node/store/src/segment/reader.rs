@@ -73,7 +73,6 @@ impl Segment {
     pub(crate) fn series_reader(&self) -> SeriesReader<'_> {
         match &self.dictionary {
             SegmentDictionary::Series(stored) => SeriesReader::of_segment(stored, &self.file),
-            SegmentDictionary::LegacySeries(table) => SeriesReader::of_table(table),
             SegmentDictionary::Streams(_) => panic!("only metrics segments have series"),
         }
     }
@@ -83,31 +82,30 @@ impl Segment {
         self.groups().partition_point(|group| group.entries.end <= entry as usize)
     }
 
-    /// Returns the rows of a series within its group; `None` if they are interleaved or the file does not record them.
+    /// Returns the rows of a series within its group.
     #[inline]
-    pub(crate) fn rows_of(&self, entry: u32) -> Option<Range<u64>> {
-        (self.has_runs && self.row_ends().are_known()).then(|| self.row_ends().rows(entry as usize))
+    pub(crate) fn rows_of(&self, entry: u32) -> Range<u64> {
+        self.row_ends().rows(entry as usize)
     }
 
     /// Returns a range of pages that includes all points of a series.
     pub(crate) fn pages_of_entry(&self, entry: u32) -> Range<usize> {
         let all = self.groups()[self.group_of(entry)].pages.clone();
-        let Some(rows) = self.rows_of(entry) else { return all };
+        let rows = self.rows_of(entry);
         let pages = &self.pages()[all.clone()];
         all.start + pages.partition_point(|page| page.first_row + page.rows <= rows.start)
             ..all.start + pages.partition_point(|page| page.first_row < rows.end)
     }
 
     /// Returns which series or stream each row of a page belongs to, as run-length pairs of (dictionary
-    /// index, row count). Returns `None` for trace segments, and for files with duplicate ids or without
-    /// per-series row counts.
+    /// index, row count). Returns `None` for trace segments, and for files with duplicate ids.
     ///
     /// # Panics
     /// If `page` is out of range.
     pub(crate) fn runs(&self, page: usize) -> Option<Vec<(usize, usize)>> {
         let page = &self.pages()[page];
         let names = self.groups()[page.group].entries.clone();
-        let ends = Some(self.row_ends()).filter(|ends| self.has_runs && ends.are_known())?;
+        let ends = self.has_runs.then(|| self.row_ends())?;
         let names = ends.after(names.clone(), page.first_row)..names.end;
         let (mut at, page_end) = (page.first_row, page.first_row + page.rows);
         let mut runs = Vec::new();
@@ -128,7 +126,7 @@ impl Segment {
     pub(crate) fn page_entries(&self, page: usize) -> Range<usize> {
         let page = &self.pages()[page];
         let (all, ends) = (self.groups()[page.group].entries.clone(), self.row_ends());
-        if !self.has_runs || !ends.are_known() || page.rows == 0 {
+        if !self.has_runs || page.rows == 0 {
             return all;
         }
         ends.after(all.clone(), page.first_row)
@@ -220,7 +218,6 @@ impl Segment {
         }
         Ok(OpenPage {
             columns,
-            format: self.table_format(),
             signal: self.info().signal,
             summary: Some(&page.summary),
             runs: if self.info().signal == Signal::Logs { self.runs(index) } else { None },

@@ -26,7 +26,7 @@ impl Run {
 }
 
 impl RowEnds {
-    /// Builds the boundaries from `rows`, the row count of each series or stream (empty if not recorded).
+    /// Builds the boundaries from `rows`, the row count of each series or stream.
     pub(super) fn new(groups: &[Group], rows: &[u32]) -> Self {
         let mut runs: Vec<Run> = Vec::new();
         for group in groups {
@@ -42,11 +42,6 @@ impl RowEnds {
             }
         }
         RowEnds(runs.into())
-    }
-
-    /// Returns whether the segment file records the row count of each series or stream.
-    pub(crate) fn are_known(&self) -> bool {
-        !self.0.is_empty()
     }
 
     /// Returns the exclusive end row of each series or stream in the dictionary index range `names`. All must

@@ -6,8 +6,7 @@ use std::sync::Arc;
 use oteld_env::DiskFile;
 
 use super::series_index::SeriesReader;
-use super::{RowKey, Segment, SegmentError};
-use crate::column::TableFormat;
+use super::{Segment, SegmentError};
 use crate::model::MetricRow;
 use crate::page::PointColumns;
 use crate::series::{Dictionary, SeriesColumns};
@@ -25,24 +24,6 @@ pub(crate) struct SeriesChunk {
 impl SeriesChunk {
     pub(crate) fn rows(&self, run: usize) -> Range<usize> {
         run.checked_sub(1).map_or(0, |previous| self.ends[previous])..self.ends[run]
-    }
-
-    /// Concatenates `chunks`, with the runs in the key order of `format`.
-    pub(crate) fn sorted(mut chunks: Vec<SeriesChunk>, dictionary: &Dictionary, format: TableFormat) -> Self {
-        let mut runs = Vec::new();
-        for (number, chunk) in chunks.iter().enumerate() {
-            let keys = chunk.series.iter().map(|view| RowKey::of_series(dictionary, view, format));
-            runs.extend(keys.enumerate().map(|(run, key)| (key, number, run)));
-        }
-        runs.sort_unstable();
-        let mut sorted = SeriesChunk::default();
-        for (_, number, run) in runs {
-            let (rows, chunk) = (chunks[number].rows(run), &mut chunks[number]);
-            sorted.series.push(chunk.series.get(run));
-            sorted.points.append(&mut chunk.points, rows);
-            sorted.ends.push(sorted.points.len());
-        }
-        sorted
     }
 
     /// Moves the points out as rows.

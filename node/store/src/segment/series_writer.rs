@@ -6,7 +6,6 @@ use oteld_env::bound;
 
 use super::directory::Section;
 use crate::column::{Effort, integers, put_varint};
-use crate::model::Series;
 use crate::series::{
     Dictionary, DictionaryBuilder, Postings, Remapping, SeriesColumns, SeriesView, encode_postings,
 };
@@ -31,29 +30,17 @@ pub(super) struct SeriesWriter {
     resource_times: Vec<(u64, u64)>,
 }
 
-/// The series of a point, in one of the two forms that a writer accepts.
-#[derive(Clone, Copy)]
-pub(super) enum SeriesInput<'a> {
-    Materialized(&'a Series),
-    /// All such series of one segment must use the same dictionary, which may grow.
-    Encoded(&'a Dictionary, SeriesView<'a>),
-}
-
 impl SeriesWriter {
     /// Returns the entry of a series with points at `times`. That is the previous entry if `may_continue` is set and
-    /// the series is the same, and otherwise a new one.
+    /// the series is the same, and otherwise a new one. All calls must pass the same dictionary, which may grow.
     pub(super) fn push(
         &mut self,
-        series: SeriesInput<'_>,
+        dictionary: &Dictionary,
+        series: SeriesView<'_>,
         times: RangeInclusive<u64>,
         may_continue: bool,
     ) -> u32 {
-        let mut view = match series {
-            SeriesInput::Materialized(series) => self.builder.add(series),
-            SeriesInput::Encoded(dictionary, view) => {
-                self.builder.import(dictionary, &mut self.remapping, view)
-            }
-        };
+        let mut view = self.builder.import(dictionary, &mut self.remapping, series);
         let resource = view.owner.resource as usize;
         self.resource_times.resize(self.resource_times.len().max(resource + 1), (u64::MAX, 0));
         let (first, last) = &mut self.resource_times[resource];

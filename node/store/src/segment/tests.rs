@@ -11,8 +11,8 @@ use super::series_index::StoredSeries;
 use super::*;
 use crate::column::canonical::row_bytes;
 use crate::column::search::TextFilter;
-use crate::column::{Effort, Selection, TableFormat};
-use crate::entities::{Entities, SeriesSet, StreamSet};
+use crate::column::{Effort, Selection};
+use crate::entities::{Entities, StreamSet};
 use crate::model::sample::Sample;
 use crate::model::{
     Attributes, Exemplar, Histogram, LogRecord, Metric, MetricKind, Point, PointValue, Resource, Rows, Scope,
@@ -22,6 +22,7 @@ use crate::page::{
     self, ColumnBatch, Field, OpenPage, PageColumns, PointFilter, PointProjection, Projection, RecordRef,
 };
 use crate::segment::open::{OpenSegment, SegmentContext};
+use crate::series::SeriesTable;
 use disk::OneFile;
 
 mod chunks;
@@ -41,27 +42,15 @@ fn rows_of(seed: u64, signal: Signal, groups: &[usize]) -> Sorted {
         let request = crate::model::RequestId(random.next_u128());
         let sample = Sample { tenant: tenant.clone(), time_unix_nano, request };
         for row in SegmentRow::all(sample.rows(&random, signal, *size)) {
-            sorted.insert((Shard(number as u32 / 2), tenant.clone(), key(&row)), row);
+            sorted.insert((Shard(number as u32 / 2), tenant.clone(), RowKey::of(&row)), row);
         }
     }
     sorted
 }
 
-/// Returns the sort key of `row` in the oldest segment format.
-fn key(row: &SegmentRow) -> RowKey {
-    RowKey::of(row, TableFormat::Positional)
-}
-
-/// Sorts `rows` in the order that segments of `format` require.
-fn in_order(rows: &Sorted, format: TableFormat) -> Vec<(&(Shard, Tenant, RowKey), &SegmentRow)> {
-    let mut rows: Vec<_> = rows.iter().collect();
-    rows.sort_by_key(|((shard, tenant, _), row)| (*shard, tenant.clone(), RowKey::of(*row, format)));
-    rows
-}
-
 fn weight(row: &SegmentRow) -> usize {
     match row {
-        SegmentRow::Metric(row) => weight::of_point(&row.point),
+        SegmentRow::Metric(row) => weight::of_point(&row.point.value, &row.point.exemplars),
         SegmentRow::Log(row) => weight::of_record(&row.record),
         SegmentRow::Span(row) => weight::of_span(&row.span),
     }
@@ -71,7 +60,13 @@ fn bits(row: &SegmentRow) -> Vec<u8> {
     row_bytes(row)
 }
 
-impl SegmentWriter {
+/// Writes a segment from materialized rows.
+struct RowWriter {
+    segment: SegmentWriter,
+    series: SeriesTable,
+}
+
+impl RowWriter {
     fn push(
         &mut self,
         shard: Shard,
@@ -79,39 +74,47 @@ impl SegmentWriter {
         row: impl Into<SegmentRow>,
     ) -> Result<(), SegmentError> {
         let row = row.into();
-        let key = key(&row);
+        let key = RowKey::of(&row);
         let rows = match row {
-            SegmentRow::Metric(row) => return self.push_point(shard, tenant, row),
+            SegmentRow::Metric(row) => {
+                let entry = self.series.insert(&row.series);
+                let mut chunk = SeriesChunk { ends: vec![1], ..SeriesChunk::default() };
+                chunk.series.push(self.series.get(entry));
+                chunk.points.push(row.point);
+                return self.segment.push_series(shard, tenant, self.series.dictionary(), &mut chunk);
+            }
             SegmentRow::Log(row) => Rows::Logs(vec![row]),
             SegmentRow::Span(row) => Rows::Traces(vec![row]),
         };
-        self.push_record(shard, tenant, key, RecordRef::of_row(&rows))
+        self.segment.push_record(shard, tenant, key, RecordRef::of_row(&rows))
     }
 }
-
-const FORMATS: [TableFormat; TableFormat::ALL.len()] = TableFormat::ALL;
 
 /// A segment file in memory.
 struct Fixture {
     disk: Arc<OneFile>,
+    is_compressed: bool,
 }
 
 impl Fixture {
     fn new() -> Self {
-        Fixture { disk: Arc::new(OneFile::default()) }
+        Fixture { disk: Arc::new(OneFile::default()), is_compressed: false }
     }
 
-    fn create(&self, format: TableFormat, signal: Signal, window: Window) -> SegmentWriter {
-        SegmentWriter::create(&*self.disk, Path::new("segment"), format, signal, window).unwrap()
+    fn create(&self, signal: Signal, window: Window) -> RowWriter {
+        let segment = SegmentWriter::create(&*self.disk, Path::new("segment"), signal, window).unwrap();
+        RowWriter { segment, series: SeriesTable::default() }
     }
 
-    fn write(&self, format: TableFormat, signal: Signal, rows: &Sorted, ids: &[AppliedId]) -> SegmentInfo {
-        let mut writer = self.create(format, signal, WINDOW);
-        writer.enable_compression();
-        for ((shard, tenant, _), row) in in_order(rows, format) {
+    fn write(&self, signal: Signal, rows: &Sorted, ids: &[AppliedId]) -> SegmentInfo {
+        let mut writer = self.create(signal, WINDOW);
+        if self.is_compressed {
+            writer.segment.enable_compression();
+        }
+        for ((shard, tenant, _), row) in rows {
             writer.push(*shard, tenant, row.clone()).unwrap();
         }
-        writer.finish(ids).unwrap()
+        writer.segment.finish(ids).unwrap()
     }
 
     fn open(&self) -> Result<Segment, SegmentError> {
@@ -173,13 +176,12 @@ fn assert_holds(segment: &Segment, rows: &Sorted) {
         let expected: Vec<_> = some.take(rows.iter().map(bits).collect());
         assert_eq!(found_alone.iter().map(bits).collect::<Vec<_>>(), expected);
         for row in rows {
-            let key = key(&row);
+            let key = RowKey::of(&row);
             assert!(page.ids.contains(&key.id) && page.time_unix_nano.contains(&key.time_unix_nano));
             found.push(((group.shard, group.tenant.clone(), key), bits(&row)));
         }
     }
-    let rows = in_order(rows, segment.table_format());
-    let expected: Vec<_> = rows.into_iter().map(|(key, row)| (key.clone(), bits(row))).collect();
+    let expected: Vec<_> = rows.iter().map(|(key, row)| (key.clone(), bits(row))).collect();
     assert_eq!(found, expected);
 }
 
@@ -188,11 +190,11 @@ proptest! {
 
     #[test]
     fn every_field_of_every_row_round_trips(seed: u64, groups in proptest::collection::vec(0_usize..60, 0..6)) {
-        let fixture = Fixture::new();
-        for (signal, format) in Signal::ALL.into_iter().flat_map(|signal| FORMATS.map(|format| (signal, format))) {
+        for (signal, is_compressed) in Signal::ALL.into_iter().flat_map(|signal| [(signal, false), (signal, true)]) {
+            let fixture = Fixture { is_compressed, ..Fixture::new() };
             let rows = rows_of(seed, signal, &groups);
             let ids = ids(seed, groups.len() * 5);
-            let info = fixture.write(format, signal, &rows, &ids);
+            let info = fixture.write(signal, &rows, &ids);
             let segment = fixture.open().unwrap();
             assert_holds(&segment, &rows);
             prop_assert_eq!(segment.info(), &info);
@@ -206,15 +208,17 @@ proptest! {
     #[test]
     fn hostile_pages_are_an_error_or_rows(seed: u64, flips in 1_usize..4) {
         let random = Random::from_seed(seed);
-        for (signal, format) in Signal::ALL.into_iter().flat_map(|signal| FORMATS.map(|format| (signal, format))) {
+        let efforts = [Effort::Fast, Effort::Smallest, Effort::Compressed];
+        for (signal, effort) in Signal::ALL.into_iter().flat_map(|signal| efforts.map(|effort| (signal, effort))) {
             let rows: Vec<_> = rows_of(seed, signal, &[40]).into_values().collect();
-            let (mut entities, mut series, mut streams) =
-                (Entities::new(format), SeriesSet::default(), StreamSet::default());
+            let mut entities = Entities::default();
+            let mut series = SeriesTable::default();
+            let mut streams = StreamSet::default();
             let mut page_rows = Rows::new(signal);
             let names: Vec<u32> = rows.into_iter().map(|row| match (&mut page_rows, row) {
                 (Rows::Metrics(rows), SegmentRow::Metric(row)) => {
                     rows.push(row.clone());
-                    series.index(&row.series, &mut entities)
+                    series.insert(&row.series)
                 }
                 (Rows::Logs(rows), SegmentRow::Log(row)) => {
                     rows.push(row.clone());
@@ -228,7 +232,7 @@ proptest! {
             }).collect();
             let streams: Vec<_> = streams.items.into_iter().map(|(stream, _)| stream).collect();
             let mut bytes = Vec::new();
-            page::encode(&mut bytes, Effort::Small, format, &page_rows, &names);
+            page::encode(&mut bytes, effort, &page_rows, &names);
             for _ in 0..50 {
                 let mut hostile = bytes.clone();
                 for _ in 0..flips {
@@ -236,14 +240,14 @@ proptest! {
                     hostile[at] = random.next_u64() as u8;
                 }
                 let rows = Selection::all(names.len());
-                let page = OpenPage { columns: PageColumns::Loaded((&hostile).into()), format, signal, summary: None, runs: None, times: None, streams: &streams, rows };
+                let page = OpenPage { columns: PageColumns::Loaded((&hostile).into()), signal, summary: None, runs: None, times: None, streams: &streams, rows };
                 let _ = page.read(&page.rows, &Projection::ALL);
-                let _ = page.points(series.items.len());
-                let _ = page.series_within(series.items.len(), &(0..u64::MAX));
+                let _ = page.points(series.len());
+                let _ = page.series_within(series.len(), &(0..u64::MAX));
                 read_columns(page);
                 let _ = StoredSeries::decode(&hostile, names.len(), 0..1000);
-                let _ = definitions::decode(&hostile, format, signal, names.len());
-                let _ = ids::decode(&hostile, format, names.len() as u64, |_| true);
+                let _ = definitions::decode(&hostile, names.len());
+                let _ = ids::decode(&hostile, names.len() as u64, |_| true);
             }
         }
     }
@@ -254,8 +258,8 @@ fn read_columns(page: OpenPage<'_>) {
     let signal = page.signal;
     if signal == Signal::Metrics {
         for projection in [PointProjection::Count, PointProjection::All] {
-            let filter = PointFilter { slots: &[0; 40], time_unix_nano: 0..u64::MAX, projection };
-            for ranges in [None, Some(&vec![(3..7, 0), (9..30, 1)])] {
+            let filter = PointFilter { time_unix_nano: 0..u64::MAX, projection };
+            for ranges in &[vec![(0..page.rows.count(), 0)], vec![(3..7, 0), (9..30, 1)]] {
                 if let Ok((_, samples)) = page.samples(ranges, &filter) {
                     samples.into_columns();
                 }
@@ -295,7 +299,7 @@ fn a_flip_of_any_byte_is_found() {
     let fixture = Fixture::new();
     for signal in Signal::ALL {
         let rows = rows_of(7, signal, &[2, 1]);
-        fixture.write(TableFormat::ById, signal, &rows, &ids(7, 2));
+        fixture.write(signal, &rows, &ids(7, 2));
         let good = fixture.bytes();
         for at in 0..good.len() {
             let mut corrupt = good.clone();
@@ -305,7 +309,8 @@ fn a_flip_of_any_byte_is_found() {
                 Err(_) => true,
                 Ok(segment) => {
                     let pages = (0..segment.pages().len()).any(|page| segment.page(page).is_err());
-                    segment.verify().is_err() && (pages || segment.ids().is_err())
+                    segment.verify().is_err()
+                        && (pages || segment.ids().is_err() || has_corrupt_postings(&segment))
                 }
             };
             assert!(found, "byte {at} of {} of {signal:?}", good.len());
@@ -313,10 +318,18 @@ fn a_flip_of_any_byte_is_found() {
     }
 }
 
+fn has_corrupt_postings(segment: &Segment) -> bool {
+    if segment.info().signal != Signal::Metrics {
+        return false;
+    }
+    let mut reader = segment.series_reader();
+    reader.dictionary().posting_keys().any(|key| reader.postings(key).is_err())
+}
+
 /// Returns a small in-memory log segment.
 pub(super) fn any_file() -> Arc<SegmentFile> {
     let fixture = Fixture::new();
-    fixture.write(TableFormat::ById, Signal::Logs, &rows_of(1, Signal::Logs, &[3]), &[]);
+    fixture.write(Signal::Logs, &rows_of(1, Signal::Logs, &[3]), &[]);
     Arc::new(SegmentFile::open(fixture.disk, Path::new("segment")).unwrap())
 }
 
@@ -340,7 +353,7 @@ fn lazy_columns_match_the_page_and_corruption_is_recorded_as_loss() {
     let fixture = Fixture::new();
     for signal in Signal::ALL {
         let rows = rows_of(8, signal, &[9]);
-        fixture.write(TableFormat::ById, signal, &rows, &[]);
+        fixture.write(signal, &rows, &[]);
         let expected: Vec<Vec<u8>> = rows.values().map(bits).collect();
         let (found, lost) = read_lazily(&fixture);
         assert_eq!(found.unwrap().iter().map(bits).collect::<Vec<_>>(), expected);
@@ -362,7 +375,7 @@ fn lazy_columns_match_the_page_and_corruption_is_recorded_as_loss() {
 #[test]
 fn a_truncated_or_extended_file_does_not_open() {
     let fixture = Fixture::new();
-    fixture.write(TableFormat::ById, Signal::Logs, &rows_of(3, Signal::Logs, &[3]), &[]);
+    fixture.write(Signal::Logs, &rows_of(3, Signal::Logs, &[3]), &[]);
     let good = fixture.bytes();
     for len in 0..good.len() {
         fixture.replace(&good[..len]);
@@ -379,7 +392,7 @@ fn series_streams_and_pages_are_found_by_tenant_and_shard() {
     let fixture = Fixture::new();
     for signal in Signal::ALL {
         let rows = rows_of(11, signal, &[20, 20, 20, 20]);
-        fixture.write(TableFormat::ById, signal, &rows, &[]);
+        fixture.write(signal, &rows, &[]);
         let segment = fixture.open().unwrap();
         let (tenant, shards) = (Tenant::new("other"), BTreeSet::from([Shard(1)]));
         let of_group = rows.iter().filter(|((shard, name, _), _)| *shard == Shard(1) && *name == tenant);
@@ -447,10 +460,10 @@ fn many_pages_of_a_regular_counter_cost_few_bytes_a_point() {
     for (series, points) in counters() {
         for point in points {
             let row = SegmentRow::Metric(MetricRow { series: series.clone(), point });
-            rows.insert((Shard(0), Tenant::default(), key(&row)), row);
+            rows.insert((Shard(0), Tenant::default(), RowKey::of(&row)), row);
         }
     }
-    let info = fixture.write(TableFormat::ById, Signal::Metrics, &rows, &[]);
+    let info = fixture.write(Signal::Metrics, &rows, &[]);
     let segment = fixture.open().unwrap();
     assert_eq!(segment.pages().len(), rows.len().div_ceil(PAGE_ROWS_MAX));
     assert_holds(&segment, &rows);
@@ -503,7 +516,7 @@ fn rows_out_of_order_or_outside_the_window_are_refused() {
         (Window(1), &[1][..], "window"),
     ] {
         let fixture = Fixture::new();
-        let mut writer = fixture.create(TableFormat::ById, Signal::Logs, window);
+        let mut writer = fixture.create(Signal::Logs, window);
         let mut rows = rows_of(5, Signal::Logs, groups).into_iter().rev();
         let error =
             rows.find_map(|((shard, tenant, _), row)| writer.push(shard, &tenant, row).err()).unwrap();
@@ -528,16 +541,17 @@ fn the_documented_example_is_what_is_written() {
         attributes: [("room", 7_i64)].into_iter().collect(),
     });
     let fixture = Fixture::new();
-    let mut writer = fixture.create(TableFormat::ById, Signal::Metrics, Window(0));
+    let mut writer = fixture.create(Signal::Metrics, Window(0));
     for (time_unix_nano, value) in [(1_000, 20.5), (2_000, 21.0)] {
         let value = PointValue::Double(value);
         let point = Point { time_unix_nano, start_time_unix_nano: 0, flags: 0, value, exemplars: Vec::new() };
         writer.push(Shard(4), &Tenant::default(), MetricRow { series: series.clone(), point }).unwrap();
     }
     let id = AppliedId { request: crate::model::RequestId(0x22), digest: 0x33, shards: vec![Shard(4)] };
-    writer.finish(&[id]).unwrap();
+    writer.segment.finish(&[id]).unwrap();
     let hex: String = fixture.bytes().iter().map(|byte| format!("{byte:02x}")).collect();
-    assert_eq!(hex, documented(include_str!("../../../../docs/format/segment.md")));
+    let expected = documented(include_str!("../../../../docs/format/segment.md"));
+    assert!(hex == expected, "the writer wrote:\n{hex}");
 }
 
 /// The bytes in a document's `hex` block, without its comments.

@@ -3,16 +3,13 @@
 
 use std::sync::Arc;
 
-use foldhash::HashMap;
-use parking_lot::Mutex;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::open::OpenSegment;
+use crate::cache::ByteCache;
 
-/// The cache is cleared when it would exceed this size in bytes.
+/// Capacity of the cache in bytes.
 const BYTES_MAX: usize = 16 << 20;
-/// Memory per entry in addition to its ids, in bytes.
-const ENTRY_BYTES: usize = 96;
 
 /// Identifies a comparison and its pages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -34,32 +31,25 @@ impl ComparisonKey {
 }
 
 /// The cached comparisons of one store.
-#[derive(Debug, Default)]
-pub(crate) struct TraceIdCache(Mutex<Entries>);
+#[derive(Debug)]
+pub(crate) struct TraceIdCache(ByteCache<ComparisonKey, Vec<u128>>);
 
-#[derive(Debug, Default)]
-struct Entries {
-    ids: HashMap<ComparisonKey, Arc<[u128]>>,
-    bytes: usize,
+impl Default for TraceIdCache {
+    fn default() -> Self {
+        TraceIdCache(ByteCache::new(BYTES_MAX as u64))
+    }
 }
 
 impl TraceIdCache {
-    pub(crate) fn get(&self, key: ComparisonKey) -> Option<Arc<[u128]>> {
-        self.0.lock().ids.get(&key).cloned()
+    pub(crate) fn get(&self, key: ComparisonKey) -> Option<Arc<Vec<u128>>> {
+        self.0.get(&key)
     }
 
     /// Does nothing if `ids` would take more than a sixteenth of the cache.
-    pub(crate) fn insert(&self, key: ComparisonKey, ids: Arc<[u128]>) {
-        let bytes = ENTRY_BYTES + size_of_val(&*ids);
-        if bytes > BYTES_MAX / 16 {
-            return;
-        }
-        let mut entries = self.0.lock();
-        if entries.bytes + bytes > BYTES_MAX {
-            *entries = Entries::default();
-        }
-        if entries.ids.insert(key, ids).is_none() {
-            entries.bytes += bytes;
+    pub(crate) fn insert(&self, key: ComparisonKey, ids: Arc<Vec<u128>>) {
+        let bytes = ids.capacity() * size_of::<u128>();
+        if bytes <= BYTES_MAX / 16 {
+            self.0.insert(key, ids, bytes);
         }
     }
 }
@@ -70,11 +60,13 @@ mod tests {
 
     #[test]
     fn the_cache_stays_within_its_limit() {
-        let (cache, ids) = (TraceIdCache::default(), Arc::<[u128]>::from(vec![7; 50_000]));
+        let cache = TraceIdCache::default();
+        let ids = Arc::new(vec![7; 50_000]);
         for key in (0..100).map(ComparisonKey) {
             cache.insert(key, ids.clone());
             assert!(cache.get(key).is_some());
-            assert!(cache.0.lock().ids.len() * size_of_val(&*ids) <= BYTES_MAX);
+            let cached = (0..100).filter_map(|key| cache.get(ComparisonKey(key)));
+            assert!(cached.count() * size_of_val(&ids[..]) <= BYTES_MAX);
         }
         cache.insert(ComparisonKey(100), vec![7; 100_000].into());
         assert!(cache.get(ComparisonKey(100)).is_none());

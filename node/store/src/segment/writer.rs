@@ -10,19 +10,19 @@ use oteld_env::{Disk, bound};
 
 use super::directory::{Directory, Footer, Section, header};
 use super::output::Output;
-use super::series_writer::{SeriesInput, SeriesWriter};
+use super::series_writer::SeriesWriter;
 use super::skip_index::IndexSections;
 use super::{
     AppliedId, Group, PAGE_BYTES_MAX, PAGE_ROWS_MAX, PageColumn, PageInfo, RowKey, SegmentError, SegmentInfo,
     SeriesChunk, definitions, ids,
 };
 use crate::column::compression::ColumnCompressor;
-use crate::column::{Effort, TableFormat, table};
-use crate::entities::{Entities, Owner, SeriesSet, StreamSet};
+use crate::column::{Effort, table};
+use crate::entities::{Entities, Owner, StreamSet};
 use crate::index::{IndexBuilder, PageSummary};
-use crate::model::{MetricRow, RecordClassifier, Series, Shard, Signal, Stream, Tenant, Window, weight};
+use crate::model::{RecordClassifier, Shard, Signal, Stream, Tenant, Window};
 use crate::page::{self, PointColumns, RecordRef, RecordRuns};
-use crate::series::Dictionary;
+use crate::series::{Dictionary, SeriesView};
 
 /// A segment with fewer bytes of pages than this gets no filters: it is cheap to scan, and their checksums would be
 /// a significant part of its size.
@@ -40,33 +40,24 @@ const METRIC_PAGE_BYTES_MIN: usize = 64 << 10;
 #[derive(Debug)]
 pub struct SegmentWriter {
     output: Output,
-    format: TableFormat,
     signal: Signal,
     window: Window,
     entities: Entities,
-    /// The series of a metrics segment, unless its format predates the series index.
+    /// The series of a metrics segment.
     series_index: Option<Box<SeriesWriter>>,
-    /// For older formats, the series of all (shard, tenant) groups written so far.
-    series: Vec<(Arc<Series>, Owner)>,
     streams: Vec<(Arc<Stream>, Owner)>,
     groups: Vec<Group>,
     pages: Vec<PageInfo>,
     /// The number of rows of each series or stream.
     entry_rows: Vec<u32>,
-    group: OpenGroup,
+    /// The streams of the (shard, tenant) group being written.
+    group_streams: StreamSet,
     page: OpenPage,
     last: Option<RowKey>,
     index: IndexBuilder,
     classifier: Option<RecordClassifier>,
     /// The zstd compressor; `None` unless compression is enabled.
     compressor: Option<ColumnCompressor>,
-}
-
-/// The series or streams of the (shard, tenant) group being written.
-#[derive(Debug, Default)]
-struct OpenGroup {
-    series: SeriesSet,
-    streams: StreamSet,
 }
 
 /// Buffered rows and statistics of the page being built.
@@ -108,51 +99,46 @@ impl SegmentWriter {
     pub fn create(
         disk: &dyn Disk,
         path: &Path,
-        format: TableFormat,
         signal: Signal,
         window: Window,
     ) -> Result<Self, SegmentError> {
         let mut output = Output::create(disk, path)?;
-        output.write(&header(format, signal))?;
+        output.write(&header(signal))?;
         Ok(SegmentWriter {
             output,
-            format,
             signal,
             window,
-            entities: Entities::new(format),
-            series_index: (signal == Signal::Metrics && format >= TableFormat::SeriesIndexed)
-                .then(Box::default),
-            series: Vec::new(),
+            entities: Entities::default(),
+            series_index: (signal == Signal::Metrics).then(Box::default),
             streams: Vec::new(),
             groups: Vec::new(),
             pages: Vec::new(),
             entry_rows: Vec::new(),
-            group: OpenGroup::default(),
+            group_streams: StreamSet::default(),
             page: OpenPage::new(),
             last: None,
-            index: IndexBuilder::new(format),
+            index: IndexBuilder::default(),
             classifier: None,
             compressor: None,
         })
     }
 
-    /// Stores the classes of log records, if the table format supports that.
+    /// Stores the classes of log records.
     #[must_use]
     pub(crate) fn with_classifier(self, classifier: Option<RecordClassifier>) -> Self {
         SegmentWriter { classifier, ..self }
     }
 
     /// Enables zstd compression for subsequent writes. It is slower, so it is meant for long-lived segments.
-    /// Has no effect if the table format does not support compression.
     pub(crate) fn enable_compression(&mut self) {
-        self.compressor = (self.format >= TableFormat::Compressed).then(|| match self.signal {
+        self.compressor = Some(match self.signal {
             Signal::Metrics => ColumnCompressor::new(),
             Signal::Logs | Signal::Traces => ColumnCompressor::with_long_matches(),
         });
     }
 
     fn effort(&self) -> Effort {
-        if self.compressor.is_some() { Effort::Compressed } else { Effort::Small }
+        if self.compressor.is_some() { Effort::Compressed } else { Effort::Smallest }
     }
 
     /// Appends a log record or span.
@@ -176,36 +162,9 @@ impl SegmentWriter {
         if ends_with_trace || !self.page.has_room(1, record.weight()) {
             self.finish_page()?;
         }
-        let stream = self.group.streams.index(record.stream(), &mut self.entities);
+        let stream = self.group_streams.index(record.stream(), &mut self.entities);
         self.count_row(stream, key, record.weight(), record.last_time_unix_nano());
         self.page.records.push(record);
-        Ok(())
-    }
-
-    /// Appends a materialized point.
-    ///
-    /// # Panics
-    /// Same as [`SegmentWriter::push_record`].
-    pub(crate) fn push_point(
-        &mut self,
-        shard: Shard,
-        tenant: &Tenant,
-        row: MetricRow,
-    ) -> Result<(), SegmentError> {
-        assert_eq!(self.signal, Signal::Metrics, "row does not match the segment's signal");
-        let (key, weight) = (RowKey::of(&row, self.format), weight::of_point(&row.point));
-        self.advance(shard, tenant, key, key.time_unix_nano)?;
-        if self.series_index.is_some() {
-            let mut points = PointColumns::default();
-            points.push(row.point);
-            return self.add_points(SeriesInput::Materialized(&row.series), key.id, &mut points, 0..1);
-        }
-        if !self.page.has_room(1, weight) {
-            self.finish_page()?;
-        }
-        let series = self.group.series.index(&row.series, &mut self.entities);
-        self.count_row(series, key, weight, key.time_unix_nano);
-        self.page.points.push(row.point);
         Ok(())
     }
 
@@ -221,20 +180,13 @@ impl SegmentWriter {
         dictionary: &Dictionary,
         chunk: &mut SeriesChunk,
     ) -> Result<(), SegmentError> {
-        if self.series_index.is_none() {
-            return chunk
-                .take_rows_by_time(dictionary)
-                .into_iter()
-                .try_for_each(|row| self.push_point(shard, tenant, row));
-        }
         for run in 0..chunk.ends.len() {
             let (rows, view) = (chunk.rows(run), chunk.series.get(run));
-            let ((prefix, id), times) =
-                (RowKey::of_series(dictionary, view, self.format), &chunk.points.times);
+            let ((prefix, id), times) = (RowKey::of_series(dictionary, view), &chunk.points.times);
             let key = RowKey { prefix, id: id.0, time_unix_nano: times[rows.start], item: 0, ordinal: 0 };
             self.last.take_if(|_| run > 0);
             self.advance(shard, tenant, key, times[rows.end - 1])?;
-            self.add_points(SeriesInput::Encoded(dictionary, view), id.0, &mut chunk.points, rows)?;
+            self.add_points(dictionary, view, &mut chunk.points, rows)?;
         }
         Ok(())
     }
@@ -271,15 +223,20 @@ impl SegmentWriter {
     /// Moves `rows` of `points`, which are sorted by time, into as many pages as they need.
     fn add_points(
         &mut self,
-        series: SeriesInput<'_>,
-        id: u128,
+        dictionary: &Dictionary,
+        series: SeriesView<'_>,
         points: &mut PointColumns,
         mut rows: Range<usize>,
     ) -> Result<(), SegmentError> {
         let may_continue =
             self.groups.last().is_some_and(|group| group.entries.start < self.entry_rows.len());
         let index = self.series_index.as_mut().expect("the segment has a series index");
-        let entry = index.push(series, points.times[rows.start]..=points.times[rows.end - 1], may_continue);
+        let entry = index.push(
+            dictionary,
+            series,
+            points.times[rows.start]..=points.times[rows.end - 1],
+            may_continue,
+        );
         self.entry_rows.resize(entry as usize + 1, 0);
         self.entry_rows[entry as usize] += rows.len() as u32;
         while !rows.is_empty() {
@@ -290,7 +247,11 @@ impl SegmentWriter {
             }
             if end > rows.start {
                 let page = &mut self.page;
-                page.cover(id, points.times[rows.start]..=points.times[end - 1], points.times[end - 1]);
+                page.cover(
+                    series.id.0,
+                    points.times[rows.start]..=points.times[end - 1],
+                    points.times[end - 1],
+                );
                 page.points.append(points, rows.start..end);
                 page.references.resize(page.points.len(), entry);
                 page.weight += weight;
@@ -303,9 +264,9 @@ impl SegmentWriter {
         Ok(())
     }
 
-    /// Adds a row to the page's references and statistics. `index` identifies its series or stream within the group.
+    /// Adds a row to the page's references and statistics. `index` identifies its stream within the group.
     fn count_row(&mut self, index: u32, key: RowKey, weight: usize, last_end: u64) {
-        let entry = self.series.len() + self.streams.len() + index as usize;
+        let entry = self.streams.len() + index as usize;
         if self.entry_rows.len() <= entry {
             self.entry_rows.resize(entry + 1, 0);
         }
@@ -330,9 +291,7 @@ impl SegmentWriter {
 
     fn finish_group(&mut self) -> Result<(), SegmentError> {
         self.finish_page()?;
-        let names = mem::take(&mut self.group);
-        self.series.extend(names.series.items);
-        self.streams.extend(names.streams.items);
+        self.streams.extend(mem::take(&mut self.group_streams).items);
         if let Some(group) = self.groups.last_mut() {
             group.pages.end = self.pages.len();
             group.entries.end = self.entry_rows.len();
@@ -350,15 +309,9 @@ impl SegmentWriter {
         let (bytes, columns, summary) = match self.signal {
             Signal::Metrics => {
                 let mut bytes = Vec::new();
-                page::encode_points(
-                    &mut bytes,
-                    self.effort(),
-                    self.format,
-                    page.points.iter(),
-                    &page.references,
-                );
-                let columns = self.column_ranges(&bytes);
-                let (bytes, columns) = self.store_columns(bytes, columns);
+                page::encode_points(&mut bytes, self.effort(), page.points.iter(), &page.references);
+                let columns = table::column_ranges(&bytes).expect("a page that was just written");
+                let (bytes, columns) = self.store_columns(&bytes, columns);
                 (bytes, columns, PageSummary::default())
             }
             Signal::Logs | Signal::Traces => self.encode_records(&page),
@@ -385,16 +338,15 @@ impl SegmentWriter {
         let (records, streams) = (page.records.gather(self.signal), page.records.streams());
         let logs = (self.signal == Signal::Logs).then(|| records.of_logs(&streams));
         let mut bytes = Vec::new();
-        records.encode(&mut bytes, self.effort(), self.format, &page.references);
-        let mut columns = self.column_ranges(&bytes);
-        if self.format >= TableFormat::Indexed {
-            page::split_attributes(self.signal, &bytes, streams.len(), &mut columns)
-                .expect("a page that was just written");
-            if let Some((classifier, logs)) = self.classifier.zip(logs.as_ref()) {
-                page::append_record_classes(classifier, logs, &mut bytes, &mut columns);
-            }
+        records.encode(&mut bytes, self.effort(), &page.references);
+        let mut columns = table::column_ranges(&bytes).expect("a page that was just written");
+
+        page::split_attributes(self.signal, &bytes, streams.len(), &mut columns)
+            .expect("a page that was just written");
+        if let Some((classifier, logs)) = self.classifier.zip(logs.as_ref()) {
+            page::append_record_classes(classifier, logs, &mut bytes, &mut columns);
         }
-        let (bytes, columns) = self.store_columns(bytes, columns);
+        let (bytes, columns) = self.store_columns(&bytes, columns);
         let summary = match logs {
             Some(logs) => self.index.add_logs(&logs, bytes.len()),
             None => {
@@ -404,24 +356,13 @@ impl SegmentWriter {
         (bytes, columns, summary)
     }
 
-    /// Returns the id and byte range of each column of an encoded page; none in the positional format.
-    fn column_ranges(&self, page: &[u8]) -> Vec<(u32, Range<usize>)> {
-        match self.format {
-            TableFormat::Positional => Vec::new(),
-            _ => table::column_ranges(page).expect("a table that was just written"),
-        }
-    }
-
     /// Builds the stored form of `page` from `columns`, compressing those that benefit from it. Returns it with its
     /// column metadata.
     fn store_columns(
         &mut self,
-        page: Vec<u8>,
+        page: &[u8],
         columns: Vec<(u32, Range<usize>)>,
     ) -> (Vec<u8>, Vec<PageColumn>) {
-        if self.format == TableFormat::Positional {
-            return (page, Vec::new());
-        }
         let mut infos = Vec::with_capacity(columns.len());
         let mut store = |(id, range): (u32, Range<usize>)| {
             let plain = &page[range];
@@ -467,17 +408,13 @@ impl SegmentWriter {
         self.finish_group()?;
         let (indexes, mut definitions) = match self.series_index.take() {
             Some(series) => {
-                let (index, definitions) = series.finish(self.effort());
+                let effort = if self.compressor.is_some() { Effort::Compressed } else { Effort::Small };
+                let (index, definitions) = series.finish(effort);
                 self.output.write(&index)?;
                 (IndexSections::new(&self.pages, Vec::new(), Section::of(&index)), definitions)
             }
             None => {
-                let (indexes, effort) = (self.write_indexes()?, self.effort());
-                let (series, streams) = (&self.series, &self.streams);
-                (
-                    indexes,
-                    definitions::encode(effort, self.format, self.signal, &self.entities, series, streams),
-                )
+                (self.write_indexes()?, definitions::encode(self.effort(), &self.entities, &self.streams))
             }
         };
         let packed = self.compressor.as_mut().map(|compressor| compressor.compress(&definitions));
@@ -486,7 +423,7 @@ impl SegmentWriter {
             unpacked_bytes = Some(definitions.len() as u64);
             definitions = packed;
         }
-        let encoded_ids = ids::encode(self.format, ids);
+        let encoded_ids = ids::encode(ids);
         self.output.write(&definitions)?;
         self.output.write(&encoded_ids)?;
         let directory = Directory {
@@ -501,10 +438,10 @@ impl SegmentWriter {
             pages: self.pages,
             entry_rows: self.entry_rows,
         };
-        let encoded = directory.encode(self.format);
+        let encoded = directory.encode();
         self.output.write(&encoded)?;
         let file_checksum = self.output.checksum();
-        let footer = Footer { format: self.format, directory: Section::of(&encoded), file_checksum };
+        let footer = Footer { directory: Section::of(&encoded), file_checksum };
         self.output.write(&footer.encode())?;
         Ok(info(&directory, self.output.finish()?, file_checksum))
     }

@@ -3,7 +3,6 @@
 use foldhash::HashMap;
 
 use super::Dictionary;
-use super::dictionary::TABLES;
 use crate::column::{Column, Effort, FormatError, Reader, Selection, Table, integers, table};
 use crate::entities::Owner;
 use crate::model::SeriesId;
@@ -68,10 +67,6 @@ impl SeriesColumns {
         self.terms.clear();
     }
 
-    pub(crate) fn memory_bytes(&self) -> usize {
-        size_of_val(&*self.ids) + size_of_val(&*self.owners) + 4 * (self.ends.len() + self.terms.len())
-    }
-
     /// Appends the series as a table. Their count is not stored.
     pub(crate) fn encode(&self, out: &mut Vec<u8>, effort: Effort, dictionary: &Dictionary) {
         let keys: Vec<u32> = self.terms.iter().map(|term| dictionary.terms[*term as usize].key).collect();
@@ -92,7 +87,7 @@ impl SeriesColumns {
             codes[next[*key as usize]] = dictionary.terms[*term as usize].code;
             next[*key as usize] += 1;
         }
-        table::write(out, effort, TABLES, |table| {
+        table::write(out, effort, |table| {
             table.column(ID, |out, _| self.ids.iter().for_each(|id| out.extend(id.0.to_be_bytes())));
             let mut column = |column, numbers: &[u32]| {
                 table.column(column, |out, effort| {
@@ -116,7 +111,7 @@ impl SeriesColumns {
         count: usize,
         dictionary: &Dictionary,
     ) -> Result<Self, FormatError> {
-        let mut table = Table::open(reader, TABLES)?;
+        let mut table = Table::open(reader)?;
         let ids = table.read_required(ID, &Selection::all(count), |reader, all| {
             let (ids, _) = reader.take(all.count().saturating_mul(16))?.as_chunks();
             Ok(ids.iter().map(|id| SeriesId(u128::from_be_bytes(*id))).collect())
@@ -157,7 +152,7 @@ impl SeriesColumns {
 }
 
 fn read_indices(
-    table: &mut Table<'_, '_>,
+    table: &mut Table<'_>,
     column: Column,
     count: usize,
     limit: usize,

@@ -4,15 +4,10 @@ use std::sync::Arc;
 
 use super::SeriesView;
 use crate::column::gather::all_indices;
-use crate::column::{
-    Effort, FormatError, Reader, Selection, TableFormat, bytes, integers, put_varint, values,
-};
+use crate::column::{Effort, FormatError, Reader, Selection, bytes, integers, put_varint, values};
 use crate::entities;
 use crate::model::identity::resource_sort_hash;
 use crate::model::{AnyValue, Attributes, Metric, Resource, Scope, Series, weight};
-
-/// The format of the dictionary's tables, whichever file or batch contains it.
-pub(super) const TABLES: TableFormat = TableFormat::NamedByBlake3;
 
 /// Estimated memory per dictionary element besides its text, in bytes.
 const ELEMENT_BYTES: usize = 96;
@@ -102,9 +97,9 @@ impl Dictionary {
         for count in [self.resources.len(), self.scopes.len(), self.metrics.len(), self.keys.len()] {
             put_varint(out, count as u64);
         }
-        entities::encode_resources(out, effort, TABLES, &borrow(&self.resources));
-        entities::encode_scopes(out, effort, TABLES, &borrow(&self.scopes));
-        entities::encode_metrics(out, effort, TABLES, &borrow(&self.metrics));
+        entities::encode_resources(out, effort, &borrow(&self.resources));
+        entities::encode_scopes(out, effort, &borrow(&self.scopes));
+        entities::encode_metrics(out, effort, &borrow(&self.metrics));
         bytes::encode(out, effort, &self.keys.iter().map(|key| key.name.as_bytes()).collect::<Vec<_>>());
         integers::encode(out, effort, self.keys.iter().map(|key| i64::from(key.type_code)));
         integers::encode(out, effort, self.keys.iter().map(|key| i64::from(key.is_repeated)));
@@ -120,9 +115,9 @@ impl Dictionary {
         let [resources, scopes, metrics, keys] =
             [reader.count()?, reader.count()?, reader.count()?, reader.count()?];
         let mut dictionary = Dictionary {
-            resources: entities::decode_resources(reader, TABLES, resources)?,
-            scopes: entities::decode_scopes(reader, TABLES, scopes)?,
-            metrics: entities::decode_metrics(reader, TABLES, metrics)?,
+            resources: entities::decode_resources(reader, resources)?,
+            scopes: entities::decode_scopes(reader, scopes)?,
+            metrics: entities::decode_metrics(reader, metrics)?,
             ..Dictionary::default()
         };
         dictionary.update_sort_hashes();

@@ -1,17 +1,17 @@
 //! Sorted label values with their posting lists. They are derived from a dictionary on first use, because only the
 //! query language knows which attributes form a label.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 
 use super::{Dictionary, PostingKey};
+use crate::cache::ByteCache;
 use crate::model::{AnyValue, Resource, value_text};
 
-/// Maximum number of cached indexes per dictionary.
-const INDEXES_MAX: usize = 32;
-/// The cached indexes of a dictionary have at most this many entries per resource, and per term.
+/// Cache capacity for the fixed size of each index, so that even a tiny dictionary can cache those of a query.
+const OVERHEAD_BYTES: usize = 8 << 10;
+/// The cache of a dictionary has room for this many entries per resource, and per term.
 const ENTRIES_PER_RESOURCE: usize = 12;
 const ENTRIES_PER_TERM: usize = 2;
 
@@ -129,35 +129,42 @@ impl LabelIndex {
     }
 }
 
-/// The label indexes of one dictionary, the least recently used first. The dictionary may grow.
-#[derive(Debug, Default)]
-pub(crate) struct LabelIndexCache(Mutex<VecDeque<(Box<str>, Arc<LabelIndex>)>>);
+/// The label indexes of one dictionary. The dictionary may grow.
+#[derive(Debug)]
+pub(crate) struct LabelIndexCache {
+    indexes: ByteCache<Box<str>, LabelIndex>,
+    /// Prevents concurrent callers from building the same index.
+    building: Mutex<()>,
+}
+
+impl Default for LabelIndexCache {
+    fn default() -> Self {
+        LabelIndexCache { indexes: ByteCache::new(OVERHEAD_BYTES as u64), building: Mutex::new(()) }
+    }
+}
 
 impl LabelIndexCache {
     /// Returns the index of `label`. Concurrent callers wait while it is built.
     pub(crate) fn get(&self, dictionary: &Dictionary, label: &dyn SeriesLabel) -> Arc<LabelIndex> {
-        let mut cache = self.0.lock();
-        let cached = cache.iter().position(|(id, _)| **id == *label.id()).and_then(|at| cache.remove(at));
-        let (id, mut index) = cached.unwrap_or_else(|| (label.id().into(), Arc::default()));
+        let _building = self.building.lock();
+        let mut index = self.indexes.get(label.id()).unwrap_or_default();
         if !index.is_current(dictionary) {
+            // Without the cache's reference, the index is usually extended in place.
+            let id: Box<str> = label.id().into();
+            self.indexes.remove(&id);
             Arc::make_mut(&mut index).update(dictionary, label);
+
+            let bytes = id.len() + size_of_val(&*index.entries);
+            self.indexes.resize((OVERHEAD_BYTES + Self::capacity_bytes(dictionary)) as u64);
+            self.indexes.insert(id, index.clone(), bytes);
         }
-        let mut entries = index.entries.len() + cache.iter().map(|(_, of)| of.entries.len()).sum::<usize>();
-        while (cache.len() >= INDEXES_MAX || entries > Self::entries_max(dictionary))
-            && let Some((_, evicted)) = cache.pop_front()
-        {
-            entries -= evicted.entries.len();
-        }
-        cache.push_back((id, index.clone()));
         index
     }
 
-    /// Returns the size of a full cache in bytes, without the text. Most values share it with the dictionary.
+    /// Returns the size of a full cache's entries in bytes, without the text. Most values share it with the dictionary.
     pub(crate) fn capacity_bytes(dictionary: &Dictionary) -> usize {
-        size_of::<LabelEntry>() * Self::entries_max(dictionary)
-    }
-
-    fn entries_max(dictionary: &Dictionary) -> usize {
-        ENTRIES_PER_RESOURCE * dictionary.resources.len() + ENTRIES_PER_TERM * dictionary.terms.len()
+        let entries =
+            ENTRIES_PER_RESOURCE * dictionary.resources.len() + ENTRIES_PER_TERM * dictionary.terms.len();
+        entries * size_of::<LabelEntry>()
     }
 }

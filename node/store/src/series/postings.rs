@@ -84,11 +84,6 @@ impl Postings {
             PostingKey::Term(index) => self.terms.get(index as usize),
         }
     }
-
-    pub(crate) fn memory_bytes(&self) -> usize {
-        let lists = self.resources.iter().chain(&self.scopes).chain(&self.metrics).chain(&self.terms);
-        lists.map(|list| 96 + list.serialized_size()).sum()
-    }
 }
 
 /// Appends a posting list as runs of consecutive entries: their count, then for each block of runs the distances from

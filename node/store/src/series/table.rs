@@ -95,14 +95,6 @@ impl SeriesTable {
         &self.label_indexes
     }
 
-    /// Estimates the memory usage in bytes. The builder holds a second copy of the dictionary's values.
-    pub(crate) fn memory_bytes(&self) -> usize {
-        2 * self.dictionary().memory_bytes()
-            + self.entries.columns.memory_bytes()
-            + self.postings.memory_bytes()
-            + LabelIndexCache::capacity_bytes(self.dictionary())
-    }
-
     pub(crate) fn into_list(self) -> SeriesList {
         SeriesList { dictionary: self.builder.into_dictionary(), columns: self.entries.columns }
     }

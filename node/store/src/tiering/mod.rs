@@ -237,9 +237,6 @@ impl Engine {
     /// Returns the unshared segments of each time window that is due for tiering: old enough, idle and with
     /// no compaction pending.
     fn due_windows(&self) -> DueWindows {
-        if !self.may_share.load(Ordering::Relaxed) {
-            return DueWindows::new();
-        }
         let (segments, dropped) = {
             let state = self.state.lock();
             (state.segments.clone(), state.dropped.clone())

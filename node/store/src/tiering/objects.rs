@@ -204,8 +204,7 @@ impl Engine {
             // and the directory may be a copy.
             let is_earlier = |name: &&String| {
                 boot_of(name).is_some_and(|(counter, nonce)| {
-                    counter < self.boot.counter
-                        && nonce.is_none_or(|nonce| nonces.get(&counter) == Some(&nonce))
+                    counter < self.boot.counter && nonces.get(&counter) == Some(&nonce)
                 })
             };
             trash.extend(own.unreferenced().filter(is_earlier).cloned());
@@ -419,11 +418,10 @@ fn is_gone(objects: &dyn Objects, object: &Object) -> bool {
     objects.read_uncached(object, 0, &mut [0]).is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
 }
 
-/// Parses the uploader's boot counter and nonce from the name of a private object. Older names have no nonce.
-fn boot_of(name: &str) -> Option<(u64, Option<u64>)> {
+/// Parses the uploader's boot counter and nonce from the name of a private object.
+fn boot_of(name: &str) -> Option<(u64, u64)> {
     match name.rsplit('/').next()?.split('-').collect::<Vec<_>>()[..] {
-        [counter, _] => Some((counter.parse().ok()?, None)),
-        [counter, nonce, _] => Some((counter.parse().ok()?, Some(u64::from_str_radix(nonce, 16).ok()?))),
+        [counter, nonce, _] => Some((counter.parse().ok()?, u64::from_str_radix(nonce, 16).ok()?)),
         _ => None,
     }
 }
@@ -454,11 +452,11 @@ pub(super) fn write(
     put.map_err(|error| failed("upload a segment to the object store", &error))
 }
 
-/// Skips another replica's object that is corrupt or missing. Returns an error if the object store is unavailable.
+/// Skips another replica's object that is corrupt, missing or incompatible. Fails if the object store is unavailable.
 pub(crate) fn skip_unreadable(object: &Object, error: &SegmentError) -> Result<(), StoreError> {
     if matches!(error, SegmentError::Io { source, .. } if !is_missing_or_truncated(source)) {
         return Err(failed("read a shared object", error));
     }
-    tracing::warn!(object = object.name, %error, "skipping another replica's object: corrupt or missing");
+    tracing::warn!(object = object.name, %error, "skipping another replica's unreadable object");
     Ok(())
 }

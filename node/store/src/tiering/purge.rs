@@ -6,7 +6,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use oteld_env::{Object, Objects, bound};
 use tokio::time::Instant;
@@ -56,7 +55,7 @@ impl Engine {
         objects: &Arc<dyn Objects>,
         folder: &str,
     ) -> Vec<TieredWindow> {
-        if !self.may_purge.load(Ordering::Relaxed) || state.next_poll.is_some_and(|at| Instant::now() < at) {
+        if state.next_poll.is_some_and(|at| Instant::now() < at) {
             return Vec::new();
         }
         let mut due = self.partly_expired().await;
@@ -257,7 +256,7 @@ impl PurgePass {
         let meta = SegmentMeta {
             id,
             info: file.info().clone(),
-            outline: Some(SegmentSummary::of(file)),
+            summary: SegmentSummary::of(file),
             tiered: Some(TieredSegment { object, file: id, end_start, shared_for }),
             ..segment.meta.clone()
         };

@@ -343,7 +343,7 @@ impl TieringPass {
         let level = inputs().map(|meta| meta.level).max().unwrap_or_default();
         let added_unix_nano = inputs().map(|meta| meta.added_unix_nano).max().unwrap_or_default();
         let meta = SegmentMeta::new(id, level, file.info().clone(), added_unix_nano);
-        SegmentMeta { outline: Some(SegmentSummary::of(file)), tiered: Some(tiered), ..meta }
+        SegmentMeta { summary: SegmentSummary::of(file), tiered: Some(tiered), ..meta }
     }
 }
 

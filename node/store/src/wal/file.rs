@@ -5,12 +5,13 @@ use std::path::{Path, PathBuf};
 
 use bytes::{Bytes, BytesMut};
 use memchr::memmem;
-use oteld_env::DiskFile;
+use oteld_env::{Disk, DiskFile};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::WalEnd;
 use super::group::{FileHeader, GROUP_MAGIC, GroupHeader, HEADER_BYTES};
 use super::record::Record;
+use crate::error::OpenError;
 
 /// Path of WAL file `seq`.
 pub(crate) fn path(dir: &Path, seq: u64) -> PathBuf {
@@ -51,6 +52,16 @@ impl Group {
         } else {
             Err("WAL commit group has trailing bytes after its last record".to_owned())
         }
+    }
+}
+
+/// Fails if another build wrote the WAL file at `path`. An incomplete or corrupt file passes.
+pub(crate) fn check_format(disk: &dyn Disk, path: &Path) -> Result<(), OpenError> {
+    let mut bytes = [0; HEADER_BYTES];
+    match disk.open(path, false).and_then(|file| file.read_exact_at(0, &mut bytes)) {
+        Ok(()) => FileHeader::check_format(&bytes).map_err(|source| OpenError::incompatible(path, source)),
+        Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(()),
+        Err(source) => Err(OpenError::Io { what: format!("cannot read {}", path.display()), source }),
     }
 }
 

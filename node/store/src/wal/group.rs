@@ -5,12 +5,14 @@ use oteld_types::{Boot, ReplicaId};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::WalEnd;
+use crate::format::{IncompatibleFormat, WAL};
 
 /// Size of a file header or a commit group header in bytes.
 pub(crate) const HEADER_BYTES: usize = 96;
 const CHECKSUM_AT: usize = HEADER_BYTES - 8;
-const FILE_MAGIC: &[u8; 8] = b"OTELDWL1";
-pub(crate) const GROUP_MAGIC: &[u8; 8] = b"OTELDWG1";
+/// Offset of the format version in a file header.
+const VERSION_AT: usize = 72;
+pub(crate) const GROUP_MAGIC: &[u8; 8] = b"OTELDGRP";
 
 /// The header of a WAL file.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -46,7 +48,7 @@ impl FileHeader {
     pub(crate) fn encode(&self) -> [u8; HEADER_BYTES] {
         let mut bytes = [0; HEADER_BYTES];
         let mut out = &mut bytes[..];
-        out.put_slice(FILE_MAGIC);
+        out.put_slice(&WAL.magic);
         out.put_u64_le(self.seq);
         out.put_u128_le(self.replica.0);
         out.put_u64_le(self.boot.counter);
@@ -54,12 +56,22 @@ impl FileHeader {
         out.put_u64_le(self.start_sequence);
         out.put_u64_le(self.previous.seq);
         out.put_u64_le(self.previous.offset);
+        bytes[VERSION_AT] = WAL.version;
         seal(bytes)
+    }
+
+    /// Fails if `bytes` are an intact header of another build. A torn or corrupt header passes.
+    pub(crate) fn check_format(bytes: &[u8; HEADER_BYTES]) -> Result<(), IncompatibleFormat> {
+        // A misdirected write can leave an intact group header here, which is corruption.
+        if !is_sealed(bytes) || bytes.starts_with(GROUP_MAGIC) {
+            return Ok(());
+        }
+        WAL.check(&bytes[..WAL.magic.len()], bytes[VERSION_AT])
     }
 
     /// Decodes a file header. Returns `None` if the magic or checksum is wrong.
     pub(crate) fn decode(bytes: &[u8; HEADER_BYTES]) -> Option<FileHeader> {
-        let mut fields = check(bytes, FILE_MAGIC)?;
+        let mut fields = check(bytes, &WAL.magic)?;
         Some(FileHeader {
             seq: fields.get_u64_le(),
             replica: ReplicaId(fields.get_u128_le()),
@@ -117,11 +129,13 @@ fn seal(mut bytes: [u8; HEADER_BYTES]) -> [u8; HEADER_BYTES] {
     bytes
 }
 
-fn check<'a>(bytes: &'a [u8; HEADER_BYTES], magic: &[u8; 8]) -> Option<&'a [u8]> {
+fn is_sealed(bytes: &[u8; HEADER_BYTES]) -> bool {
     let (fields, checksum) = bytes.split_at(CHECKSUM_AT);
-    let valid =
-        fields.starts_with(magic) && crate::checksum_matches(&xxh3_64(fields).to_le_bytes()[..], checksum);
-    valid.then(|| &fields[magic.len()..])
+    crate::checksum_matches(&xxh3_64(fields).to_le_bytes()[..], checksum)
+}
+
+fn check<'a>(bytes: &'a [u8; HEADER_BYTES], magic: &[u8; 8]) -> Option<&'a [u8]> {
+    bytes[..CHECKSUM_AT].strip_prefix(magic).filter(|_| is_sealed(bytes))
 }
 
 #[cfg(test)]

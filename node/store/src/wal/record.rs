@@ -163,7 +163,6 @@ fn decode_list(body: &mut Bytes) -> Result<Vec<u32>, &'static str> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::batch::Subject;
 
     fn encode(record: &Record) -> Vec<u8> {
         let mut out = Vec::new();
@@ -183,10 +182,7 @@ mod tests {
                 to: LogPrefix { boot: 3, nonce: 8, sequence: 4 },
                 shards: vec![(Shard(1), 6), (Shard(5), 2)],
             }),
-            Record::Definition(Arc::new(Definition::new(
-                Kind::new(Subject::Scope, Default::default()),
-                Bytes::from_static(b"scope"),
-            ))),
+            Record::Definition(Arc::new(Definition::new(Kind::Scope, Bytes::from_static(b"scope")))),
         ];
         let mut payload = Vec::new();
         for record in &records {

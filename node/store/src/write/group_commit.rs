@@ -282,7 +282,7 @@ async fn install(
                 manifest.next_segment = manifest.next_segment.max(meta.id + 1);
                 manifest.segments.push(meta);
             }
-            manifest.gaps.get_or_insert_default().installs.extend(recorded);
+            manifest.gaps.installs.extend(recorded);
             true
         },
         move |state| {

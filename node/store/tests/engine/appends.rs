@@ -6,7 +6,6 @@ use oteld_env::Disk;
 use oteld_env::disk::{Fault, On};
 use oteld_store::batch::Batch;
 use oteld_store::canonical::row_bytes;
-use oteld_store::column::TableFormat;
 use oteld_store::model::{Rows, Shard, Signal, Window};
 use oteld_store::{AppendError, AppendOutcome, TailError};
 use oteld_types::{LogPosition, LogPrefix, ReplicaId};
@@ -405,29 +404,4 @@ async fn what_is_acknowledged_after_a_failed_rotation_survives_a_crash() {
         }
         assert!(at > 4, "{at}");
     }
-}
-
-/// The version byte of each segment's header.
-fn segment_versions(world: &World) -> Vec<u8> {
-    let disk = &world.env().disk;
-    let segments = disk.list(&world.options.dir.join("segments")).unwrap();
-    segments.iter().map(|path| disk.read(path).unwrap()[4]).collect()
-}
-
-/// A store must not write data in an older table format than it arrived in, which could lose columns. This
-/// applies even if the store's configured format is out of date.
-#[tokio::test]
-async fn segments_are_never_of_an_older_format_than_their_inputs() {
-    let mut world = World::new(44);
-    world.options.table_format = TableFormat::Positional;
-    let store = world.open().await;
-    for _ in 0..world.options.compact_fan_in {
-        let request = Request::sample(&world.random, Signal::Traces, 4, START..START + 1000);
-        world.append(&store, &request).await;
-        store.flush().await.unwrap();
-    }
-    assert_eq!(segment_versions(&world), vec![2; world.options.compact_fan_in]);
-    store.compact().await.unwrap();
-    assert_eq!(segment_versions(&world), [2]);
-    world.check(&store.pin());
 }

@@ -7,7 +7,6 @@ use memchr::memmem::Finder;
 use oteld_env::Random;
 use oteld_store::batch::Batch;
 use oteld_store::canonical::attributes_bytes;
-use oteld_store::column::TableFormat;
 use oteld_store::model::{AnyValue, Attributes, LogRecord, Shard, Signal, Span};
 use oteld_store::scan::{
     ColumnBatch, Deduplication, Field, Flow, Predicate, Projection, Scalar, Scan, ScanBudget, ScanRequest,
@@ -22,20 +21,13 @@ async fn accessors_return_the_appended_values_of_the_selected_rows() {
     for seed in 0..24 {
         let mut world = dataset::world(seed as u64);
         world.options.full_compaction_after = Duration::ZERO;
-        world.options.table_format = *TableFormat::ALL
-            .iter()
-            .cycle()
-            .nth(seed)
-            .filter(|_| seed >= 12)
-            .unwrap_or(&TableFormat::default());
         // Only the largest size has split attribute columns.
         let count = [5, 150, 1500][seed % 3];
         let bodies = [Bodies::Mixed, Bodies::Templated, Bodies::Repeated, Bodies::Plain][seed % 4];
         for signal in [Signal::Logs, Signal::Traces] {
             let store = world.open().await;
             let mut request = dataset::request(&world.random, signal, count, bodies);
-            let format = world.options.table_format.min(TableFormat::LAST_OF_BATCHES);
-            let batch = Batch::encode_as(format, signal, request.part_rows(|_| true));
+            let batch = Batch::encode(signal, request.part_rows(|_| true));
             store.append(&batch, &Vec::from_iter(0..request.parts.len())).await.unwrap();
             // Leave a gap in the rows of the memtable batch.
             request.parts.retain(|(shard, _)| *shard != Shard(1));

@@ -2,7 +2,6 @@
 
 use oteld_env::Random;
 use oteld_store::canonical::{attributes_bytes, row_bytes};
-use oteld_store::column::TableFormat;
 use oteld_store::model::{AnyValue, Attributes, LogRow, Rows, Signal, SpanRow, Stream, Tenant, Window};
 use oteld_store::scan::{ColumnBatch, Projection};
 
@@ -77,10 +76,9 @@ pub(crate) enum Bodies {
     Plain,
 }
 
-/// Creates a world that writes the newest format and accepts large requests.
+/// Creates a world that accepts large requests.
 pub(crate) fn world(seed: u64) -> World {
     let mut world = World::new(seed);
-    world.options.table_format = TableFormat::default();
     world.options.memtable_bytes_max = 64 << 20;
     world.options.wal_file_bytes = 4 << 20;
     world

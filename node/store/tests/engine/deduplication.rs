@@ -8,13 +8,12 @@ use oteld_env::Random;
 use oteld_store::Store;
 use oteld_store::batch::Batch;
 use oteld_store::canonical::{row_bytes, value_bytes};
-use oteld_store::column::TableFormat;
 use oteld_store::model::{
     AnyValue, Attributes, LogRow, RequestId, Rows, Shard, Signal, Span, SpanRow, Tenant, Window,
 };
 use oteld_store::scan::{
     Counter, Deduplication, Flow, Listing, Order, Predicate, Projection, QueryMemory, Scan, ScanBudget,
-    ScanRequest, ScanScope, read_logs,
+    ScanMetadata, ScanRequest, ScanScope, read_logs,
 };
 use oteld_store::segment::PAGE_ROWS_MAX;
 
@@ -96,7 +95,6 @@ async fn a_restored_log_record_is_delivered_once() {
 async fn overlapping_requests_deliver_each_content_id_once_with_its_first_arrival() {
     for seed in 0..30 {
         let mut world = dataset::world(seed);
-        world.options.table_format = world.options.table_format.max(TableFormat::ById);
         let (store, random) = (world.open().await, world.random.clone());
         let sample = Request::sample(&random, Signal::Logs, 60, START..START + 2 * Window::NANOS);
         let (mut all, mut expected) = (Vec::new(), BTreeMap::new());
@@ -138,7 +136,6 @@ async fn a_limit_selects_the_same_records_with_and_without_retries() {
         (1, [&[0, 1, 0, 1, 2, 3, 4, 5, 5], &[0], &[5]]),
     ] {
         let mut world = dataset::world(1);
-        world.options.table_format = world.options.table_format.max(TableFormat::ById);
         let (store, sample) =
             (world.open().await, Request::sample(&world.random, Signal::Logs, 1, START..START + 1));
         let Some(Row::Log(template)) = Row::of_request(&sample).into_iter().next() else { unreachable!() };

@@ -9,11 +9,10 @@ use std::time::Duration;
 
 use oteld_env::objects::ReadPart;
 use oteld_env::{Disk, Object, Objects, Random, SimObjects};
-use oteld_store::column::TableFormat;
 use oteld_store::model::{AnyValue, Rows, Signal, value_text};
 use oteld_store::scan::{
-    Counter, Deduplication, Flow, KeyPattern, Listing, Predicate, Scan, ScanBudget, ScanError, ScanRequest,
-    ValueTest,
+    Counter, Deduplication, Flow, KeyPattern, Listing, Predicate, Scan, ScanBudget, ScanError, ScanMetadata,
+    ScanRequest, ValueTest,
 };
 use oteld_store::segment::SegmentFile;
 use oteld_store::{Store, Tiering};
@@ -113,16 +112,14 @@ fn each_predicate(row: &Row, random: &Random, visit: &dyn Fn(Predicate<'_>)) {
 #[tokio::test]
 async fn a_page_with_a_matching_row_is_never_pruned() {
     let cases = [
-        (Signal::Logs, Bodies::Templated, TableFormat::Indexed),
-        (Signal::Logs, Bodies::Plain, TableFormat::Indexed),
-        (Signal::Logs, Bodies::Mixed, TableFormat::Indexed),
-        (Signal::Traces, Bodies::Mixed, TableFormat::Indexed),
-        (Signal::Traces, Bodies::Mixed, TableFormat::Compressed),
+        (Signal::Logs, Bodies::Templated),
+        (Signal::Logs, Bodies::Plain),
+        (Signal::Logs, Bodies::Mixed),
+        (Signal::Traces, Bodies::Mixed),
     ];
     // Odd seeds enable the segment metadata cache.
-    for ((signal, bodies, format), seed) in cases.into_iter().zip((1..).step_by(2)) {
+    for ((signal, bodies), seed) in cases.into_iter().zip((1..).step_by(2)) {
         let mut world = dataset::world(seed);
-        world.options.table_format = format;
         let (store, rows) = filled(&mut world, signal, bodies).await;
         let (random, budget) = (&world.random, ScanBudget::unlimited());
         for row in rows.iter().step_by(17) {
@@ -138,7 +135,7 @@ async fn a_page_with_a_matching_row_is_never_pruned() {
                 );
             });
         }
-        assert_eq!(budget.profile().count(Counter::IndexBytes) > 0, format == TableFormat::Indexed);
+        assert!(budget.profile().count(Counter::IndexBytes) > 0);
     }
 }
 

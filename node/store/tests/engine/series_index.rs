@@ -8,7 +8,6 @@ use std::time::Duration;
 use oteld_env::Random;
 use oteld_store::Store;
 use oteld_store::batch::Batch;
-use oteld_store::column::TableFormat;
 use oteld_store::model::identity::series_id;
 use oteld_store::model::{
     AnyValue, Attributes, Histogram, Metric, MetricKind, MetricRow, Point, PointValue, RequestId, Resource,
@@ -195,8 +194,8 @@ fn random_request(random: &Random, minute: u64) -> Request {
     Request { signal: Signal::Metrics, id: RequestId(random.next_u128()), tenant, parts: split(rows) }
 }
 
-async fn append(store: &Store, format: TableFormat, request: &Request, model: &mut RowSet) {
-    let batch = Batch::encode_as(format, Signal::Metrics, request.part_rows(|_| true));
+async fn append(store: &Store, request: &Request, model: &mut RowSet) {
+    let batch = Batch::encode(Signal::Metrics, request.part_rows(|_| true));
     store.append(&batch, &Vec::from_iter(0..request.parts.len())).await.unwrap();
     request.parts.iter().for_each(|(shard, rows)| model.add(&request.tenant, *shard, rows.clone()));
 }
@@ -277,12 +276,9 @@ async fn selections_and_listings_equal_those_of_the_model() {
         let (world, mut model) = (World::new(seed), RowSet::default());
         let (store, random) = (world.open().await, &world.random);
         for step in 0..20 {
-            // The cluster is upgraded along the way.
-            let format = if step < 8 { world.options.table_format } else { TableFormat::default() };
-            store.set_table_format(format);
             let (earlier_pin, earlier_model) = (store.pin(), model.clone());
             let request = random_request(random, if step % 7 == 6 { 0 } else { step * 10 });
-            append(&store, format, &request, &mut model).await;
+            append(&store, &request, &mut model).await;
             if step % 3 == 2 {
                 check(&store.pin(), &model, random);
                 // The head now has points that this snapshot must not see.
@@ -298,7 +294,7 @@ async fn selections_and_listings_equal_those_of_the_model() {
 
 /// Stores 8 points each of 10 metrics, 40 pods and 25 routes.
 async fn fill(world: &mut World) -> (Store, RowSet) {
-    (world.options.table_format, world.options.memtable_bytes_max) = (TableFormat::default(), 64 << 20);
+    world.options.memtable_bytes_max = 64 << 20;
     let (store, mut model, tenant) = (world.open().await, RowSet::default(), Tenant::default());
     for minute in 1..=8 {
         let one = |number: u32| {
@@ -315,7 +311,7 @@ async fn fill(world: &mut World) -> (Store, RowSet) {
         let parts = split(Rows::Metrics((0..10_000).map(one).collect()));
         let request =
             Request { signal: Signal::Metrics, id: RequestId(minute.into()), tenant: tenant.clone(), parts };
-        append(&store, TableFormat::default(), &request, &mut model).await;
+        append(&store, &request, &mut model).await;
     }
     (store, model)
 }
@@ -354,7 +350,7 @@ async fn the_index_spares_materializing_series_and_passes_bound_the_memory() {
 
 /// Stores 20 points each of 100 pods and 20 routes of one metric, all in one shard.
 async fn fill_one_shard(world: &mut World, metric: &str) -> Store {
-    (world.options.table_format, world.options.memtable_bytes_max) = (TableFormat::default(), 64 << 20);
+    world.options.memtable_bytes_max = 64 << 20;
     let (store, tenant) = (world.open().await, Tenant::default());
     let one = |number: u64| {
         let resource = [("pod", format!("p{}", number % 100))].into_iter().collect();
@@ -363,7 +359,7 @@ async fn fill_one_shard(world: &mut World, metric: &str) -> Store {
     };
     let parts = vec![(Shard(0), Rows::Metrics((0..40_000).map(one).collect()))];
     let request = Request { signal: Signal::Metrics, id: RequestId(1), tenant, parts };
-    append(&store, TableFormat::default(), &request, &mut RowSet::default()).await;
+    append(&store, &request, &mut RowSet::default()).await;
     store
 }
 
@@ -411,7 +407,7 @@ async fn omitting_buckets_does_not_change_which_duplicate_wins() {
         let (id, parts) =
             (RequestId(start_time_unix_nano.into()), vec![(Shard(0), Rows::Metrics(vec![row]))]);
         let request = Request { signal: Signal::Metrics, id, tenant: tenant.clone(), parts };
-        append(&store, TableFormat::default(), &request, &mut RowSet::default()).await;
+        append(&store, &request, &mut RowSet::default()).await;
     };
     let read = || {
         let scope = ScanScope {

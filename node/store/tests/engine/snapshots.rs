@@ -286,7 +286,6 @@ async fn a_part_of_two_windows_is_whole_though_the_log_has_it_and_one_of_its_seg
 #[tokio::test]
 async fn a_peer_that_has_the_same_file_twice_is_copied_from() {
     let (mut peer_world, mut other_world) = (world(23), world(24));
-    other_world.options.table_format = peer_world.options.table_format;
     let (peer, other) = (peer_world.open().await, other_world.open().await);
     let request = Request::sample(&peer_world.random, Signal::Traces, 3, START..START + 1000);
     for (store, world) in [(&peer, &mut peer_world), (&other, &mut other_world)] {

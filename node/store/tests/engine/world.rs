@@ -9,7 +9,6 @@ use memchr::memmem::Finder;
 use oteld_env::{Clock, Env, Net, ObjectStores, Random, SimDisk, Tasks};
 use oteld_store::batch::{Batch, PartRows};
 use oteld_store::canonical::{row_bytes, value_bytes};
-use oteld_store::column::TableFormat;
 use oteld_store::model::sample::Sample;
 use oteld_store::model::{
     AnyValue, LogRow, MetricRow, RequestId, Rows, Series, Shard, Signal, SpanRow, Stream, Tenant, Window,
@@ -134,7 +133,6 @@ impl World {
             segment_cache_bytes_max: seed as usize % 2 * (64 << 20),
             compact_fan_in: 3,
             background: false,
-            table_format: TableFormat::ALL[seed as usize % TableFormat::ALL.len()],
             ..StoreOptions::default()
         };
         let disk = SimDisk::new(Random::from_seed(seed ^ 1), 1 << 30);
@@ -180,9 +178,7 @@ impl World {
     /// Appends a new request to the store and to the reference model.
     pub(crate) async fn append(&mut self, store: &Store, request: &Request) {
         let parts: Vec<usize> = (0..request.parts.len()).collect();
-        // A newer batch would make the store write newer segments.
-        let format = self.options.table_format.max(TableFormat::LAST_OF_BATCHES);
-        let batch = Batch::encode_as(format, request.signal, request.part_rows(|_| true));
+        let batch = Batch::encode(request.signal, request.part_rows(|_| true));
         let lean = Batch::parse(batch.bytes_for(&|hash| self.sent.contains(&hash))).unwrap();
         let outcome = match store.append(&lean, &parts).await {
             Err(AppendError::MissingDefinitions(missing)) => {

@@ -10,7 +10,7 @@
 //! | `POST /api/v1/admin/restore/segments` | segment file, as [`SEGMENT_TYPE`] | lines of [`RestoreProgress`] |
 //!
 //! A snapshot expires three minutes after its last use. Only fronts serve restores, which take [`RestoreParameters`]
-//! in the query string and respond with 422 if the file is corrupt.
+//! in the query string and respond with 422 if the file is corrupt, or 400 if another build wrote it.
 
 use oteld_types::internal_tenant::find_floor;
 use schemars::JsonSchema;

@@ -8,6 +8,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use foldhash::HashMap;
+use oteld_store::ByteCache;
 use oteld_store::model::Signal;
 use oteld_store::scan::{Deduplication, Flow, Predicate, Projection, Scan, ScanError, ScanRequest};
 use serde::{Deserialize, Serialize};
@@ -15,7 +16,6 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::super::Merge;
 use super::{Minute, influencing, reach};
-use crate::cache::ByteCache;
 use crate::traceql::scope_of;
 use crate::{LeafContext, QueryError};
 

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 
+use oteld_store::ByteCache;
 use oteld_store::model::{MetricKind, MetricRow, Point, PointValue, Resolution, Signal, Tenant, Window};
 use oteld_store::scan::{PointProjection, ScanScope, ValueRef};
 use serde::{Deserialize, Serialize};
@@ -15,7 +16,6 @@ use serde::{Deserialize, Serialize};
 use super::{Day, rollup_tenant, time_unix_nano};
 use crate::analysis::Merge;
 use crate::analysis::own_series::{OwnSeries, own_series};
-use crate::cache::ByteCache;
 use crate::traceql::scope_of;
 use crate::{LeafContext, QueryError};
 

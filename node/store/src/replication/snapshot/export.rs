@@ -146,8 +146,7 @@ impl Engine {
                 *surplus.entry(group.shard).or_default() += group.rows;
             }
         }
-        let format = self.table_format_over(inputs.iter().map(|input| input.table_format()));
-        merge::each_row(self, format, selection, &inputs, &Floors::default(), |shard, _, _, _| {
+        merge::each_row(self, selection, &inputs, &Floors::default(), |shard, _, _, _| {
             surplus.entry(shard).and_modify(|rows| *rows = rows.saturating_sub(1));
             Ok(())
         })?;

@@ -12,7 +12,7 @@ use crate::error::StoreError;
 use crate::model::{Signal, Window};
 use crate::segment::open::{PARTIAL, RECEIVED, is_received};
 use crate::segment::staging::{content_name, content_name_prefix};
-use crate::segment::{Segment, SegmentInfo};
+use crate::segment::{Segment, SegmentError, SegmentInfo};
 
 /// A segment file being received from a peer. If dropped unfinished, the transfer must start over.
 #[derive(Debug)]
@@ -61,7 +61,12 @@ pub(super) fn open_verified(
     info: &SegmentInfo,
 ) -> Result<Segment, StoreError> {
     let corrupt = |reason: String| StoreError::Corrupt { what: path.display().to_string(), reason };
-    let segment = Segment::open(disk.clone(), path).map_err(|error| corrupt(error.to_string()))?;
+    let segment = Segment::open(disk.clone(), path).map_err(|error| match error {
+        SegmentError::Incompatible { source, .. } => {
+            StoreError::Io { what: "open a received segment".to_owned(), reason: source.to_string() }
+        }
+        error => corrupt(error.to_string()),
+    })?;
     if segment.info() != info {
         return Err(corrupt("the received file does not match the segment that the peer offered".to_owned()));
     }

@@ -55,8 +55,6 @@ impl Engine {
             return Ok((Vec::new(), offers));
         };
         let is_same_store = peer_url == Some(objects.url());
-        // Older peers do not report their URL.
-        let is_other_store = peer_url.is_some() && !is_same_store;
         let ((_caller, is_over), engine) = (CancelOnDrop::new(), self.clone());
         let split = move || {
             let listing = match objects.list(&folder) {
@@ -78,7 +76,7 @@ impl Engine {
                     // A lost object cannot be copied, and a reference to it keeps the loss visible.
                     Some(_) if offer.is_lost => true,
                     Some(name) if is_listed(name) => {
-                        !is_other_store || engine.is_intact_copy(&objects, name, &offer.info)?
+                        is_same_store || engine.is_intact_copy(&objects, name, &offer.info)?
                     }
                     _ => false,
                 };

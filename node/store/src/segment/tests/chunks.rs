@@ -7,13 +7,12 @@ use crate::page::RecordRuns;
 /// An encoded page with one stream per row.
 struct EncodedPage {
     bytes: Vec<u8>,
-    format: TableFormat,
     signal: Signal,
     streams: Vec<Arc<Stream>>,
 }
 
 impl EncodedPage {
-    fn of(signal: Signal, effort: Effort, format: TableFormat, rows: &[SegmentRow]) -> Self {
+    fn of(signal: Signal, effort: Effort, rows: &[SegmentRow]) -> Self {
         let (mut all, mut streams, mut bytes) = (Rows::new(signal), Vec::new(), Vec::new());
         for row in rows.iter().cloned() {
             let (stream, one) = match row {
@@ -24,17 +23,14 @@ impl EncodedPage {
             streams.push(stream);
             all.append(one);
         }
-        page::encode(&mut bytes, effort, format, &all, &(0..rows.len() as u32).collect::<Vec<_>>());
-        EncodedPage { bytes, format, signal, streams }
+        page::encode(&mut bytes, effort, &all, &(0..rows.len() as u32).collect::<Vec<_>>());
+        EncodedPage { bytes, signal, streams }
     }
 
     fn open(&self, rows: Selection) -> OpenPage<'_> {
-        let (columns, &EncodedPage { format, signal, .. }) =
-            (PageColumns::Loaded((&self.bytes).into()), self);
         OpenPage {
-            columns,
-            format,
-            signal,
+            columns: PageColumns::Loaded((&self.bytes).into()),
+            signal: self.signal,
             summary: None,
             runs: None,
             times: None,
@@ -44,11 +40,11 @@ impl EncodedPage {
     }
 }
 
-fn any_kind() -> impl Strategy<Value = (Signal, TableFormat, Effort)> {
-    let efforts = vec![Effort::Fast, Effort::Small];
-    let select = (prop::sample::select(FORMATS.to_vec()), prop::sample::select(efforts));
-    (prop::sample::select(vec![Signal::Logs, Signal::Traces]), select)
-        .prop_map(|(signal, of)| (signal, of.0, of.1))
+fn any_kind() -> impl Strategy<Value = (Signal, Effort)> {
+    (
+        prop::sample::select(vec![Signal::Logs, Signal::Traces]),
+        prop::sample::select(vec![Effort::Fast, Effort::Smallest]),
+    )
 }
 
 proptest! {
@@ -57,7 +53,7 @@ proptest! {
     #[test]
     fn gathered_columns_encode_like_their_rows(
         seed: u64,
-        (signal, format, effort) in any_kind(),
+        (signal, effort) in any_kind(),
         sizes in prop::collection::vec(1_usize..150, 1..4),
         picks in prop::collection::vec((any::<prop::sample::Index>(), 1_usize..20), 1..30),
     ) {
@@ -65,7 +61,7 @@ proptest! {
         for (index, size) in sizes.into_iter().enumerate() {
             let all: Vec<_> = rows_of(seed ^ index as u64, signal, &[size]).into_values().collect();
             let selection = if index == 1 { Selection::patchy(all.len()) } else { Selection::all(all.len()) };
-            let page = EncodedPage::of(signal, effort, format, &all);
+            let page = EncodedPage::of(signal, effort, &all);
             records.extend(RowKey::of_records(page.open(selection.clone()).record_chunk()?));
             rows.extend(selection.take(all));
         }
@@ -73,7 +69,7 @@ proptest! {
         let (mut expected, mut runs) = (Vec::new(), RecordRuns::default());
         for (start, len) in picks {
             for (row, (record_key, record)) in rows.iter().zip(&records).skip(start.index(rows.len())).take(len) {
-                prop_assert_eq!((*record_key, record.weight()), (key(row), weight(row)));
+                prop_assert_eq!((*record_key, record.weight()), (RowKey::of(row), weight(row)));
                 let materialized = record.materialize();
                 prop_assert_eq!(record.last_time_unix_nano(), materialized.last_time_unix_nano(0));
                 prop_assert_eq!(bits(&SegmentRow::all(materialized)[0]), bits(row));
@@ -82,15 +78,15 @@ proptest! {
             }
         }
         let (mut bytes, references) = (Vec::new(), (0..expected.len() as u32).collect::<Vec<_>>());
-        runs.gather(signal).encode(&mut bytes, effort, format, &references);
-        prop_assert!(bytes == EncodedPage::of(signal, effort, format, &expected).bytes);
+        runs.gather(signal).encode(&mut bytes, effort, &references);
+        prop_assert!(bytes == EncodedPage::of(signal, effort, &expected).bytes);
     }
 
     /// Otherwise a flush would copy a corrupt value instead of quarantining its batch.
     #[test]
-    fn chunks_and_rows_agree_on_corrupt_pages(seed: u64, (signal, format, effort) in any_kind()) {
+    fn chunks_and_rows_agree_on_corrupt_pages(seed: u64, (signal, effort) in any_kind()) {
         let (random, rows) = (Random::from_seed(seed), rows_of(seed, signal, &[12]).into_values().collect::<Vec<_>>());
-        let mut page = EncodedPage::of(signal, effort, format, &rows);
+        let mut page = EncodedPage::of(signal, effort, &rows);
         let originals = RowKey::of_records(page.open(Selection::all(rows.len())).record_chunk()?);
         for _ in 0..100 {
             let at = random.in_range(0..page.bytes.len() as u64) as usize;

@@ -1,0 +1,60 @@
+//! The magic numbers and versions of the store's formats.
+//!
+//! A checksum covers each magic number and version, and readers verify it first. Unexpected values with a valid
+//! checksum come from another build. That must not be mistaken for corruption, to which a node responds by discarding
+//! data. Every version must therefore keep these fields and their checksum in place.
+
+use thiserror::Error;
+
+/// The identity of a format whose magic number has `N` bytes.
+pub(crate) struct Format<const N: usize> {
+    name: &'static str,
+    pub magic: [u8; N],
+    pub version: u8,
+}
+
+// A change to tables or pages increments the versions of both batches and segments.
+pub(crate) const BATCH: Format<4> = Format { name: "batch", magic: *b"OTBA", version: 1 };
+pub(crate) const SEGMENT: Format<4> = Format { name: "segment", magic: *b"OTSG", version: 1 };
+pub(crate) const WAL: Format<8> = Format { name: "WAL", magic: *b"OTELDWAL", version: 1 };
+pub(crate) const MANIFEST: Format<8> = Format { name: "manifest", magic: *b"OTELDMAN", version: 1 };
+
+impl<const N: usize> Format<N> {
+    /// Checks a magic number and version whose checksum the caller has verified.
+    pub(crate) fn check(&self, magic: &[u8], version: u8) -> Result<(), IncompatibleFormat> {
+        if magic != self.magic {
+            return Err(IncompatibleFormat { name: self.name, found: None, supported: self.version });
+        }
+        self.check_version(version)
+    }
+
+    /// Same as [`Format::check`], for a version alone.
+    pub(crate) fn check_version(&self, version: u8) -> Result<(), IncompatibleFormat> {
+        if version != self.version {
+            return Err(IncompatibleFormat {
+                name: self.name,
+                found: Some(version),
+                supported: self.version,
+            });
+        }
+        Ok(())
+    }
+}
+
+/// The data is intact, but another build of oteld wrote it in a format that this build does not read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
+#[error(
+    "the data was written by another development build of oteld ({name} format {}; this build reads only version \
+     {supported}) and cannot be migrated: use the build that wrote it",
+    describe(self.found)
+)]
+pub struct IncompatibleFormat {
+    name: &'static str,
+    /// The version of the data; `None` if its magic number differs.
+    found: Option<u8>,
+    supported: u8,
+}
+
+fn describe(version: Option<u8>) -> String {
+    version.map_or_else(|| "with another magic number".to_owned(), |version| format!("version {version}"))
+}

@@ -1,0 +1,158 @@
+//! Implements the scan interface for a [`Pin`], by passing its sources to the scans of series and of records.
+
+use std::collections::BTreeSet;
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+use super::records::batches;
+use super::records::incremental::{ScanCheckpoint, scan_since};
+use super::records::listing::span_dictionary;
+use super::records::split_traces::read_traces;
+use super::snapshot::{Pin, in_segment};
+use super::versions::{SourceVisitor, each_source};
+use super::{
+    BatchVisitor, Flow, Listing, PointProjection, Predicate, Projection, Scan, ScanBudget, ScanError,
+    ScanMetadata, ScanRequest, ScanScope, SelectSeries, SeriesListing, SeriesSamples, series,
+};
+use crate::model::{AnyValue, Series, Signal, SpanRow, Stream, Tenant};
+
+impl Scan for Pin {
+    fn series(
+        &self,
+        scope: &ScanScope,
+        budget: &ScanBudget,
+        select: &mut dyn SelectSeries,
+    ) -> Result<Vec<Arc<Series>>, ScanError> {
+        series::listing::all_series(&self.sources(Signal::Metrics, scope, budget), select)
+    }
+
+    fn list_series(
+        &self,
+        scope: &ScanScope,
+        budget: &ScanBudget,
+        select: &mut dyn SelectSeries,
+        listing: &mut dyn SeriesListing,
+    ) -> Result<(), ScanError> {
+        series::listing::list(&self.sources(Signal::Metrics, scope, budget), select, listing)
+    }
+
+    fn samples(
+        &self,
+        scope: &ScanScope,
+        budget: &ScanBudget,
+        projection: PointProjection,
+        select: &mut dyn SelectSeries,
+        visit: &mut dyn FnMut(SeriesSamples<'_>) -> ControlFlow<()>,
+    ) -> Result<(), ScanError> {
+        series::points::scan(&self.sources(Signal::Metrics, scope, budget), projection, select, visit)
+    }
+
+    fn streams(
+        &self,
+        signal: Signal,
+        scope: &ScanScope,
+        budget: &ScanBudget,
+    ) -> Result<Vec<Arc<Stream>>, ScanError> {
+        if signal == Signal::Metrics { Ok(Vec::new()) } else { self.sources(signal, scope, budget).streams() }
+    }
+
+    fn scan(
+        &self,
+        request: &ScanRequest<'_>,
+        budget: &ScanBudget,
+        visit: BatchVisitor<'_>,
+    ) -> Result<(), ScanError> {
+        let mut sources = self.sources(request.signal, request.scope, budget);
+        if let (Signal::Logs, (index, count @ 2..)) = (request.signal, self.log_partition) {
+            sources.partition(index, count);
+        }
+        batches::scan(&sources, request, visit)
+    }
+
+    fn scan_since(
+        &self,
+        checkpoint: &ScanCheckpoint,
+        request: &ScanRequest<'_>,
+        budget: &ScanBudget,
+        visit: BatchVisitor<'_>,
+    ) -> Result<ScanCheckpoint, ScanError> {
+        scan_since(self, checkpoint, request, budget, visit)
+    }
+
+    fn traces_by_id(
+        &self,
+        scope: &ScanScope,
+        budget: &ScanBudget,
+        trace_ids: &BTreeSet<[u8; 16]>,
+        projection: &Projection<'_>,
+        visit: &mut dyn FnMut(Vec<SpanRow>) -> ControlFlow<()>,
+    ) -> Result<(), ScanError> {
+        let ids: Vec<[u8; 16]> = trace_ids.iter().copied().collect();
+        read_traces(&self.sources(Signal::Traces, scope, budget), &ids, projection, &mut |traces| {
+            Ok(if traces.into_iter().try_for_each(&mut *visit).is_break() {
+                Flow::Stop
+            } else {
+                Flow::Continue
+            })
+        })
+    }
+}
+
+impl ScanMetadata for Pin {
+    fn each_source(
+        &self,
+        signal: Signal,
+        scope: &ScanScope,
+        budget: &ScanBudget,
+        visit: SourceVisitor<'_>,
+    ) -> Result<(), ScanError> {
+        each_source(self, signal, scope, budget, visit)
+    }
+
+    fn flushed_rows(
+        &self,
+        signal: Signal,
+        scope: &ScanScope,
+        budget: &ScanBudget,
+    ) -> Result<Option<u64>, ScanError> {
+        let (sources, mut rows) = (self.sources_without_parts(signal, scope, budget), 0);
+        if !sources.buckets.is_empty() {
+            return Ok(None);
+        }
+        for segment in &sources.segments {
+            let loaded = segment.read().map_err(in_segment(segment))?;
+            let pages = loaded.pages_of(&scope.tenant, sources.shards(segment));
+            rows += pages.map(|(_, page)| page.rows).sum::<u64>();
+        }
+        Ok(Some(rows))
+    }
+
+    fn retention_floor(&self, signal: Signal, tenant: &Tenant) -> u64 {
+        self.floor(signal, tenant)
+    }
+
+    fn tenants(&self, signal: Signal) -> Result<BTreeSet<Tenant>, ScanError> {
+        let buckets = self.buckets.iter().filter(|pinned| pinned.signal == signal);
+        let mut tenants: BTreeSet<Tenant> = buckets.flat_map(|pinned| pinned.bucket.tenants()).collect();
+        for segment in self.segments.0.iter().filter(|segment| segment.meta.info.signal == signal) {
+            tenants.extend(segment.tenants().map_err(in_segment(segment))?);
+        }
+        Ok(tenants)
+    }
+
+    fn segment_counts(&self, signal: Signal, scope: &ScanScope) -> (usize, usize) {
+        let budget = ScanBudget::unlimited();
+        let segments = self.sources(signal, scope, &budget).segments;
+        let tiered = segments.iter().filter(|segment| segment.is_tiered()).count();
+        (segments.len() - tiered, tiered)
+    }
+
+    fn span_dictionary(
+        &self,
+        scope: &ScanScope,
+        budget: &ScanBudget,
+        listing: &Listing,
+    ) -> Result<(Vec<AnyValue>, Predicate<'static>), ScanError> {
+        span_dictionary(&self.sources(Signal::Traces, scope, budget), listing)
+    }
+}

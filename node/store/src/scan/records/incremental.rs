@@ -1,0 +1,62 @@
+//! Incremental scans, with which a caller keeps data that it derives from rows up to date.
+
+use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
+use std::sync::{Arc, Weak};
+
+use super::batches;
+use crate::memtable::Bucket;
+use crate::scan::{BatchVisitor, Pin, ScanBudget, ScanError, ScanRequest, ScanScope};
+use crate::segment::open::OpenSegment;
+use crate::segment::set::SegmentSet;
+
+/// The segments and memtable batches that earlier incremental scans have read. It is valid for one store, signal, tenant
+/// and set of shards, and keeps no data alive.
+#[derive(Clone, Debug, Default)]
+pub struct ScanCheckpoint {
+    /// Ids and checksums.
+    segments: BTreeSet<(u64, u64)>,
+    /// Memtable buckets, each with the number of its request parts that were read.
+    buckets: Vec<(Weak<Bucket>, usize)>,
+}
+
+/// Implements [`Scan::scan_since`](crate::scan::Scan::scan_since).
+pub(crate) fn scan_since(
+    pin: &Pin,
+    checkpoint: &ScanCheckpoint,
+    request: &ScanRequest<'_>,
+    budget: &ScanBudget,
+    visit: BatchVisitor<'_>,
+) -> Result<ScanCheckpoint, ScanError> {
+    let ScanRequest { signal, scope, .. } = *request;
+    let overlaps = |times: RangeInclusive<u64>| {
+        *times.start() < scope.time_unix_nano.end && *times.end() >= scope.time_unix_nano.start
+    };
+    let key = |segment: &OpenSegment| (segment.meta.id, segment.meta.info.checksum);
+    let (mut next, mut new_segments) = (ScanCheckpoint::default(), Vec::new());
+    for segment in pin.segments.0.iter().filter(|segment| segment.meta.info.signal == signal) {
+        let (info, is_read) = (&segment.meta.info, checkpoint.segments.contains(&key(segment)));
+        if is_read || overlaps(info.min_time_unix_nano..=info.max_time_unix_nano) {
+            next.segments.insert(key(segment));
+            new_segments.extend((!is_read).then(|| segment.clone()));
+        }
+    }
+    let mut parts = Vec::new();
+    for pinned in pin.buckets.iter().filter(|pinned| pinned.signal == signal) {
+        let bucket = Arc::downgrade(&pinned.bucket);
+        let mut read =
+            checkpoint.buckets.iter().find(|(other, _)| other.ptr_eq(&bucket)).map_or(0, |of| of.1);
+        if read < pinned.len && pinned.bucket.times(&scope.tenant).is_some_and(overlaps) {
+            let is_in_scope = |shard, _| scope.shards.contains(&shard);
+            parts.extend(pinned.bucket.select(read..pinned.len, &scope.tenant, is_in_scope));
+            read = pinned.len;
+        }
+        next.buckets.push((bucket, read));
+    }
+    let mut unread = pin.clone();
+    (unread.buckets, unread.segments) = (Vec::new(), Arc::new(SegmentSet(new_segments)));
+    let scope = &ScanScope { time_unix_nano: 0..u64::MAX, ..scope.clone() };
+    let mut sources = unread.sources(signal, scope, budget);
+    sources.parts = parts;
+    batches::scan(&sources, &ScanRequest { scope, ..*request }, visit).map(|()| next)
+}

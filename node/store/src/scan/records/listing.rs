@@ -1,0 +1,52 @@
+//! Answers name and value listings from the dictionaries of trace segments.
+
+use foldhash::HashSet;
+
+use crate::column::{Reader, canonical};
+use crate::model::AnyValue;
+use crate::scan::snapshot::{Sources, in_segment};
+use crate::scan::{Counter, ListedSegments, Listing, Phase, Predicate, ScanError};
+use crate::segment::skip_index::IndexReader;
+
+/// No further dictionaries are read once this many entries are known.
+const ENTRIES_MAX: usize = 1 << 16;
+
+/// Implements [`ScanMetadata::span_dictionary`](crate::scan::ScanMetadata::span_dictionary).
+pub(crate) fn span_dictionary(
+    sources: &Sources<'_>,
+    listing: &Listing,
+) -> Result<(Vec<AnyValue>, Predicate<'static>), ScanError> {
+    let profile = sources.budget.profile();
+    let _timer = profile.time(Phase::Prune);
+    profile.describe(|| format!("read the segment dictionaries of {listing:?}"));
+    let (mut entries, mut listed, mut memory) =
+        (HashSet::<Vec<u8>>::default(), ListedSegments::default(), sources.budget.reservation());
+    let mut segments = sources.segments.clone();
+    segments.sort_by_key(|segment| !sources.has_whole(segment));
+    for segment in segments {
+        sources.budget.check()?;
+        if entries.len() >= ENTRIES_MAX {
+            break;
+        }
+        let directory = segment.directory().map_err(in_segment(segment))?;
+        let in_scope = directory.groups().iter().map(|group| {
+            group.tenant == sources.scope.tenant && sources.shards(segment).contains(&group.shard)
+        });
+        let (in_scope, mut index) = (in_scope.collect::<Vec<_>>(), IndexReader::new(segment, &directory));
+        let found = index.dictionary(listing, &in_scope).map_err(in_segment(segment))?;
+        profile.add(Counter::IndexBytes, index.bytes_read());
+        let Some(mut found) = found else { continue };
+        found.retain(|entry| !entries.contains(entry));
+        // A segment that is partly out of range must be scanned, unless it has nothing new.
+        if sources.has_whole(segment) || found.is_empty() {
+            memory.add(found.iter().map(|entry| 2 * (entry.len() + size_of::<AnyValue>())).sum())?;
+            entries.extend(found);
+            listed.0.insert(segment.meta.id);
+        }
+    }
+    let mut entries = Vec::from_iter(entries);
+    entries.sort_unstable();
+    let values =
+        entries.into_iter().map(|entry| canonical::read_value(&mut Reader::new(&entry, "dictionary entry")));
+    Ok((values.collect::<Result<_, _>>()?, Predicate::Unlisted(listed)))
+}

@@ -1,0 +1,12 @@
+//! Scans of log records and spans: prunes pages, reads the others as column batches, and drops duplicate rows.
+
+mod prune;
+pub(super) mod batches;
+mod dedup;
+mod dedup_content;
+mod trace_comparison;
+mod span_set;
+pub(super) mod split_traces;
+pub(super) mod incremental;
+pub(super) mod listing;
+pub(super) mod top_logs;

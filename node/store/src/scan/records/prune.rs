@@ -1,0 +1,228 @@
+//! Page pruning: evaluates a [`Predicate`] on the skip indexes of one segment.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use crate::column::values::{BOOL, DOUBLE, INT, TEXT};
+use crate::index::{FilterKind, KeySummary, ngrams, trace_id_hash, value_hasher};
+use crate::model::{Signal, Stream};
+use crate::scan::{KeyPattern, Predicate, ValueTest};
+use crate::segment::open::OpenSegment;
+use crate::segment::skip_index::IndexReader;
+use crate::segment::{SegmentError, SegmentFile};
+
+/// Maximum number of n-grams of one search string that are looked up. Each costs a read.
+const NGRAMS_MAX: usize = 48;
+
+/// Maximum number of trace ids that are looked up in filters. With more, nearly every page has a positive.
+const TRACE_IDS_MAX: usize = 512;
+
+/// Returns the subset of `pages`, ascending indices into the segment's pages, that may satisfy `predicate`,
+/// and the number of index bytes read.
+pub(super) fn prune(
+    segment: &OpenSegment,
+    directory: &SegmentFile,
+    predicate: &Predicate<'_>,
+    pages: Vec<usize>,
+) -> Result<(Vec<usize>, u64), SegmentError> {
+    let mut pruner =
+        Pruner { segment, directory, index: IndexReader::new(segment, directory), planned: None };
+    Ok((pruner.filter(predicate, pages)?, pruner.index.bytes_read()))
+}
+
+/// Starts fetching the parts of a tiered segment that [`prune`] will read.
+pub(super) fn prefetch(
+    segment: &OpenSegment,
+    directory: &SegmentFile,
+    predicate: &Predicate<'_>,
+    pages: Vec<usize>,
+) {
+    let (index, planned) = (IndexReader::new(segment, directory), Some(PlannedReads::default()));
+    let mut pruner = Pruner { segment, directory, index, planned };
+    let is_pruned = pruner.filter(predicate, pages).is_ok_and(|pages| pages.is_empty());
+    let Some(PlannedReads { keys, needs_streams }) = pruner.planned.filter(|_| !is_pruned) else { return };
+    keys.iter().for_each(|(kind, hash)| pruner.index.prefetch(*kind, *hash));
+    if needs_streams || keys.is_empty() {
+        // Pages are fetched only if no further read can prune them.
+        segment.prefetch(!needs_streams);
+    }
+}
+
+#[derive(Default)]
+struct PlannedReads {
+    keys: BTreeSet<(FilterKind, u64)>,
+    needs_streams: bool,
+}
+
+struct Pruner<'a> {
+    segment: &'a OpenSegment,
+    directory: &'a SegmentFile,
+    index: IndexReader<'a>,
+    /// If set, reads are only recorded here, and every lookup counts as a match.
+    planned: Option<PlannedReads>,
+}
+
+fn try_retain(
+    pages: Vec<usize>,
+    mut matches: impl FnMut(usize) -> Result<bool, SegmentError>,
+) -> Result<Vec<usize>, SegmentError> {
+    pages
+        .into_iter()
+        .filter_map(|page| matches(page).map(|is_match| is_match.then_some(page)).transpose())
+        .collect()
+}
+
+impl Pruner<'_> {
+    fn filter(&mut self, predicate: &Predicate<'_>, pages: Vec<usize>) -> Result<Vec<usize>, SegmentError> {
+        let infos = self.directory.pages();
+        match predicate {
+            _ if pages.is_empty() => Ok(pages),
+            Predicate::True => Ok(pages),
+            Predicate::Unlisted(listed) => {
+                Ok(if listed.0.contains(&self.segment.meta.id) { Vec::new() } else { pages })
+            }
+            Predicate::Stream { matches, .. } => self.by_streams(matches, pages),
+            Predicate::Attribute(key, test) => {
+                try_retain(pages, |page| self.may_have_attribute(page, false, *key, test))
+            }
+            Predicate::EventAttribute(key, test) => {
+                try_retain(pages, |page| self.may_have_attribute(page, true, *key, test))
+            }
+            Predicate::Level(range) => {
+                let range = f64::from(*range.start())..=f64::from(*range.end());
+                try_retain(pages, |page| Ok(infos[page].summary.levels.may_overlap(&range)))
+            }
+            Predicate::Duration(range) => {
+                try_retain(pages, |page| Ok(infos[page].summary.durations.may_overlap(range)))
+            }
+            Predicate::TraceIds(ids) => self.by_trace_ids(ids, pages),
+            Predicate::BodyContains(text) => {
+                let keys = ngrams::keys_of(text);
+                let mut sample = keys.iter().step_by(keys.len().div_ceil(NGRAMS_MAX).max(1));
+                sample.try_fold(pages, |pages, (kind, hash)| {
+                    try_retain(pages, |page| self.may_contain(page, *kind, *hash))
+                })
+            }
+            Predicate::And(parts) => parts.iter().try_fold(pages, |pages, part| self.filter(part, pages)),
+            Predicate::Or(parts) => {
+                let mut is_match = vec![false; infos.len()];
+                for part in parts {
+                    let undecided =
+                        pages.iter().copied().filter(|page| !is_match[*page] || self.planned.is_some());
+                    self.filter(part, undecided.collect())?
+                        .into_iter()
+                        .for_each(|page| is_match[page] = true);
+                }
+                try_retain(pages, |page| Ok(is_match[page]))
+            }
+        }
+    }
+
+    fn may_contain(&mut self, page: usize, kind: FilterKind, hash: u64) -> Result<bool, SegmentError> {
+        let Some(planned) = &mut self.planned else { return self.index.may_contain(page, kind, hash) };
+        if self.directory.pages()[page].summary.filters[kind as usize].width > 0 {
+            planned.keys.insert((kind, hash));
+        }
+        Ok(true)
+    }
+
+    fn by_streams(
+        &mut self,
+        matches: &dyn Fn(&Arc<Stream>) -> bool,
+        mut pages: Vec<usize>,
+    ) -> Result<Vec<usize>, SegmentError> {
+        if let Some(planned) = &mut self.planned {
+            planned.needs_streams = true;
+            return Ok(pages);
+        }
+        let segment = self.segment.read()?;
+        let mut results = foldhash::HashMap::default();
+        let mut is_match = |entry: usize| {
+            segment
+                .stream(entry)
+                .is_some_and(|stream| *results.entry(Arc::as_ptr(stream)).or_insert_with(|| matches(stream)))
+        };
+        // Often all streams agree. Checking that is worthwhile unless few of them are in the remaining pages.
+        let entries: usize =
+            pages.iter().map(|page| segment.groups()[segment.pages()[*page].group].entries.len()).sum();
+        if segment.distinct_streams().len() <= entries {
+            let mut results = segment.distinct_streams().map(&mut is_match);
+            if let Some(first) = results.next()
+                && results.all(|result| result == first)
+            {
+                return Ok(if first { pages } else { Vec::new() });
+            }
+        }
+        pages.retain(|page| segment.page_entries(*page).any(&mut is_match));
+        Ok(pages)
+    }
+
+    fn by_trace_ids(
+        &mut self,
+        ids: &BTreeSet<[u8; 16]>,
+        pages: Vec<usize>,
+    ) -> Result<Vec<usize>, SegmentError> {
+        let directory = self.directory;
+        // Only spans are sorted by trace id.
+        let range = |page: usize| match directory.info().signal {
+            Signal::Traces => directory.pages()[page].ids.clone(),
+            _ => 0..=u128::MAX,
+        };
+        if ids.len() > TRACE_IDS_MAX {
+            return try_retain(pages, |page| {
+                Ok(ids
+                    .range(range(page).start().to_be_bytes()..=range(page).end().to_be_bytes())
+                    .next()
+                    .is_some())
+            });
+        }
+        let mut candidates: Vec<_> = pages.into_iter().map(|page| (page, range(page), false)).collect();
+        for id in ids {
+            let (number, hash) = (u128::from_be_bytes(*id), trace_id_hash(id));
+            for (page, range, is_match) in &mut candidates {
+                if range.contains(&number) {
+                    *is_match |= self.may_contain(*page, FilterKind::Values, hash)?;
+                }
+            }
+        }
+        Ok(candidates.into_iter().filter_map(|(page, _, is_match)| is_match.then_some(page)).collect())
+    }
+
+    fn may_have_attribute(
+        &mut self,
+        page: usize,
+        of_events: bool,
+        key: KeyPattern<'_>,
+        test: &ValueTest<'_>,
+    ) -> Result<bool, SegmentError> {
+        let Some(columns) = self.directory.pages()[page].summary.attributes(of_events) else {
+            return Ok(true);
+        };
+        for column in columns.filter(|column| (key.matches)(&column.key, key.name)) {
+            if self.may_pass(page, column, test)? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    fn may_pass(
+        &mut self,
+        page: usize,
+        column: &KeySummary,
+        test: &ValueTest<'_>,
+    ) -> Result<bool, SegmentError> {
+        let code = column.types.is_power_of_two().then(|| column.types.ilog2() as u8);
+        Ok(match (test, code) {
+            (ValueTest::Equals(text), Some(TEXT)) => {
+                self.may_contain(page, FilterKind::Values, value_hasher(&column.key)(text))?
+            }
+            (ValueTest::Equals(text), Some(BOOL)) => text.parse::<bool>().is_ok(),
+            (ValueTest::Equals(text), Some(INT | DOUBLE)) => {
+                text.parse().is_ok_and(|number| column.numbers.may_overlap(&(number..=number)))
+            }
+            (ValueTest::Range(range), Some(INT | DOUBLE)) => column.numbers.may_overlap(range),
+            _ => true,
+        })
+    }
+}

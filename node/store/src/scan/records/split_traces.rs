@@ -1,0 +1,161 @@
+//! Withholds the traces that a scan cannot deliver page by page, and assembles them from all their pages at the end.
+
+use foldhash::{HashMap, HashSet};
+use oteld_env::bound;
+
+use super::batches;
+use super::span_set::SpanSet;
+use super::trace_comparison::find_split_traces;
+use crate::model::{Rows, Signal, SpanRow};
+use crate::scan::snapshot::{ScanChunk, Sources};
+use crate::scan::{
+    BatchVisitor, ColumnBatch, Counter, Deduplication, Flow, MemoryReservation, Order, Phase, Predicate,
+    Projection, ScanError, ScanRequest,
+};
+
+/// Maximum number of traces, and their size in bytes, that are assembled at once.
+const ASSEMBLED_TRACES_MAX: usize = 4096;
+const ASSEMBLED_BYTES_MAX: usize = 16 << 20;
+
+/// An ordered scan first assembles this many traces, and then four times as many per round, until the cutoff.
+const FIRST_ROUND_TRACES: usize = 128;
+
+/// The traces with duplicate spans and, for [`Deduplication::WholeTraces`], all that are not within one page.
+pub(super) struct SplitTraces<'a> {
+    sources: &'a Sources<'a>,
+    request: &'a ScanRequest<'a>,
+    ids: HashSet<u128>,
+    /// The traces of which the scan has met a candidate span, with the least [`Order::rank`] of such a span.
+    reached: HashMap<u128, u64>,
+    _ids_memory: MemoryReservation<'a>,
+    reached_memory: MemoryReservation<'a>,
+}
+
+impl<'a> SplitTraces<'a> {
+    pub(super) fn find(sources: &'a Sources<'a>, request: &'a ScanRequest<'a>) -> Result<Self, ScanError> {
+        let (mut _ids_memory, reached_memory) = (sources.budget.reservation(), sources.budget.reservation());
+        let ids = find_split_traces(sources, request.deduplication, &mut _ids_memory)?;
+        Ok(SplitTraces { sources, request, ids, reached: HashMap::default(), _ids_memory, reached_memory })
+    }
+
+    /// Deselects the spans of these traces.
+    pub(super) fn exclude(&mut self, batch: &mut ColumnBatch<'_>) -> Result<(), ScanError> {
+        let is_split = |id| self.ids.contains(&u128::from_be_bytes(id));
+        if self.ids.is_empty() || !batch.page_trace_ids()?.into_iter().any(is_split) {
+            return Ok(());
+        }
+        let mut mask = batch.test_traces(is_split)?;
+        let mut split = batch.subset(&mask);
+        if let Some(candidates) = self.request.candidates {
+            split.retain(&candidates(&split)?);
+        }
+        for (id, time) in split.trace_ids()?.into_iter().zip(split.times()?) {
+            let rank = self.reached.entry(u128::from_be_bytes(id)).or_insert(u64::MAX);
+            *rank = self.request.order.rank(*time).min(*rank);
+        }
+        mask.iter_mut().for_each(|is_split| *is_split = !*is_split);
+        batch.retain(&mask);
+        // `assemble` copies the entries.
+        self.reached_memory.resize(self.reached.capacity() * 2 * size_of::<(u128, u64)>())
+    }
+
+    /// Visits the deduplicated spans of these traces, a bounded number of whole traces at a time. Omits the traces
+    /// that rank after `rank_max` or a later cutoff.
+    pub(super) fn assemble(self, mut rank_max: u64, visit: BatchVisitor<'_>) -> Result<(), ScanError> {
+        let ScanRequest { order, projection, .. } = *self.request;
+        let mut pending: Vec<(u64, u128)> = self.reached.into_iter().map(|(id, rank)| (rank, id)).collect();
+        pending.sort_unstable();
+        let mut count =
+            if order == Order::Any { usize::MAX } else { bound("first round", FIRST_ROUND_TRACES) };
+        let (mut rest, mut flow) = (&pending[..], Flow::Continue);
+        while flow != Flow::Stop && rest.first().is_some_and(|(rank, _)| *rank <= rank_max) {
+            let (round, later) =
+                rest.split_at(rest.partition_point(|(rank, _)| *rank <= rank_max).min(count));
+            (rest, count) = (later, count.saturating_mul(4));
+            let ids = in_storage_order(self.sources, round.iter().map(|(_, id)| id.to_be_bytes()).collect())?;
+            read_traces(self.sources, &ids, &projection, &mut |traces| {
+                flow =
+                    ColumnBatch::of_rows(Rows::Traces(traces.into_iter().flatten().collect()), &mut *visit)?;
+                rank_max = rank_max.min(flow.rank_max(order));
+                Ok(flow)
+            })?;
+        }
+        Ok(())
+    }
+}
+
+/// Orders trace ids for reading: traces that arrived together share memtable batches, and traces with neighbouring ids
+/// share pages.
+fn in_storage_order(
+    sources: &Sources<'_>,
+    mut unordered: HashSet<[u8; 16]>,
+) -> Result<Vec<[u8; 16]>, ScanError> {
+    let mut ids = Vec::with_capacity(unordered.len());
+    for parts in &sources.parts {
+        let of_batch = sources.with_batch(&ScanChunk::Parts(parts), |batch| Ok(batch.page_trace_ids()?))?;
+        ids.extend(of_batch.into_iter().filter(|id| unordered.remove(id)));
+    }
+    let in_memory = ids.len();
+    ids.extend(unordered);
+    ids[in_memory..].sort_unstable();
+    Ok(ids)
+}
+
+/// Visits the traces `ids`, a bounded number of consecutive ones at a time, each time sorted by id.
+pub(crate) fn read_traces(
+    sources: &Sources<'_>,
+    mut ids: &[[u8; 16]],
+    projection: &Projection<'_>,
+    visit: &mut dyn FnMut(Vec<Vec<SpanRow>>) -> Result<Flow, ScanError>,
+) -> Result<(), ScanError> {
+    let mut count = bound("assembled traces", ASSEMBLED_TRACES_MAX);
+    while !ids.is_empty() {
+        let mut now = &ids[..count.min(ids.len())];
+        let mut memory = sources.budget.reservation();
+        let mut spans = gather(sources, &mut now, projection, &mut memory)?;
+        // Only complete rows can decide between two versions of a span.
+        if spans.has_duplicates && (projection.attributes.is_some() || !projection.events) {
+            drop(spans);
+            spans = gather(sources, &mut now, &Projection::ALL, &mut memory)?;
+        }
+        (ids, count) = (&ids[now.len()..], (now.len() + now.len() / 4 + 1).min(ASSEMBLED_TRACES_MAX));
+        if spans.bytes > 0 && visit(spans.into_traces())? == Flow::Stop {
+            break;
+        }
+    }
+    Ok(())
+}
+
+/// Reads the spans of the traces `ids`. If they are too large, shortens `ids` to those that it returns.
+fn gather(
+    sources: &Sources<'_>,
+    ids: &mut &[[u8; 16]],
+    projection: &Projection<'_>,
+    memory: &mut MemoryReservation<'_>,
+) -> Result<SpanSet, ScanError> {
+    let (profile, mut spans) = (sources.budget.profile(), SpanSet::default());
+    let bytes_max = ASSEMBLED_BYTES_MAX.min(sources.budget.memory_bytes_max() / 8);
+    let predicate = &Predicate::TraceIds(ids.iter().copied().collect());
+    let mut wanted: HashSet<[u8; 16]> = ids.iter().copied().collect();
+    let request = ScanRequest {
+        deduplication: Deduplication::Off,
+        ..ScanRequest::new(Signal::Traces, sources.scope, predicate)
+    };
+    batches::scan(sources, &request, &mut |mut batch| {
+        let _timer = profile.time(Phase::Materialize);
+        batch.retain_traces(|id| wanted.contains(&id))?;
+        if batch.is_empty() {
+            return Ok(Flow::Continue);
+        }
+        profile.add(Counter::RowsMaterialized, batch.len() as u64);
+        batch.spans(projection)?.into_iter().for_each(|row| spans.add(row));
+        while spans.bytes > bytes_max && ids.len() > 1 {
+            let postponed = ids.split_off_last().expect("there are several ids");
+            wanted.remove(postponed);
+            spans.remove(postponed);
+        }
+        memory.resize(spans.bytes)?;
+        Ok(Flow::Continue)
+    })?;
+    Ok(spans)
+}

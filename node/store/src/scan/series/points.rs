@@ -1,0 +1,350 @@
+//! The scan of points. It works in passes over a few shards each, so that its memory does not grow with the number of
+//! selected series.
+
+use std::collections::BTreeMap;
+use std::collections::hash_map::Entry;
+use std::ops::{ControlFlow, Range, RangeInclusive};
+use std::sync::Arc;
+
+use foldhash::HashMap;
+use oteld_env::bound;
+
+use super::samples::{SampleSet, SeriesSamples};
+use super::selection::{MetricSource, SelectSeries, ShardEntries};
+use crate::memtable::{Head, HeadFilter};
+use crate::model::{Series, SeriesId, Shard, weight};
+use crate::page::{PointFilter, PointProjection, Samples, SlotRanges};
+use crate::scan::snapshot::Sources;
+use crate::scan::{Counter, MemoryReservation, ScanError};
+use crate::segment::open::LoadedSegment;
+use crate::series::{Dictionary, SeriesView};
+
+/// Marks a series that the scan does not select, in place of its index in the scan result.
+const UNSELECTED: u32 = u32::MAX;
+
+/// Shards share a pass up to this many points.
+const PASS_POINTS: usize = 1 << 20;
+/// Scans of local data use smaller passes, whose points stay in the CPU cache. Each pass opens every source,
+/// so it gets at least `SOURCE_POINTS` per source.
+const SMALL_PASS_POINTS: u64 = 1 << 13;
+const SOURCE_POINTS: u64 = 1 << 11;
+/// A shard with this many times as many points is divided by series id. That decodes its pages more than once.
+const SHARD_FACTOR: u64 = 4;
+/// Counts a series of one source as this many points, for its labels and row ranges.
+const SERIES_POINTS: u64 = 4;
+/// Number of points that are read from a head before they are charged to the budget. Each chunk with exemplars decodes
+/// the head's batches again.
+const HEAD_CHUNK_POINTS: usize = 1 << 17;
+
+/// Implements [`Scan::samples`](crate::scan::Scan::samples).
+pub(crate) fn scan(
+    sources: &Sources<'_>,
+    projection: PointProjection,
+    select: &mut dyn SelectSeries,
+    visit: &mut dyn FnMut(SeriesSamples<'_>) -> ControlFlow<()>,
+) -> Result<(), ScanError> {
+    let points_max =
+        bound("pass points", PASS_POINTS).min(sources.budget.memory_bytes_max() / 256).max(1) as u64;
+    let mut shared_points_max = match sources.segments.iter().any(|segment| segment.is_tiered()) {
+        true => points_max,
+        false => SMALL_PASS_POINTS.max(SOURCE_POINTS * sources.metric_source_count() as u64).min(points_max),
+    };
+    let (mut selections, mut memory) = (Vec::new(), sources.budget.reservation());
+    let (mut shard_points, mut total) = (BTreeMap::<Shard, u64>::new(), 0);
+    // Most scans need one pass. It starts at once, so that it reads a tiered segment while that is cached.
+    let mut only_pass = Some(Pass::new(sources, projection, 0..=u128::MAX, 0));
+    let mut prefetch = sources.start_prefetch();
+    for index in 0..sources.metric_source_count() {
+        prefetch.next();
+        let source = sources.metric_source(index)?;
+        let selected = source.by_shard(sources, source.index().candidates(sources, select)?.as_ref());
+        for (shard, entries) in &selected {
+            let points = entries.iter().map(|entry| SERIES_POINTS + source.point_count(*entry)).sum::<u64>();
+            *shard_points.entry(*shard).or_default() += points;
+            total += points;
+            memory.add(size_of::<ShardEntries>() + 4 * entries.capacity())?;
+        }
+        if projection == PointProjection::All
+            && matches!(source, MetricSource::Head(..))
+            && !selected.is_empty()
+        {
+            // Every pass would decode the head's batches again.
+            shared_points_max = points_max;
+        }
+        source.count_pages(sources, &selected);
+        only_pass.take_if(|_| total > shared_points_max);
+        if let Some(pass) = &mut only_pass {
+            pass.read(&source, &selected, select)?;
+        }
+        selections.push(selected);
+    }
+    if let Some(pass) = only_pass.and_then(Pass::if_exact) {
+        return pass.points.each_series(&pass.series, sources.budget, visit).map(drop);
+    }
+    let mut series_count = 0;
+    for (shards, ids) in plan_passes(&shard_points, shared_points_max, SHARD_FACTOR * points_max) {
+        let mut projection = projection;
+        let pass = loop {
+            let mut pass = Pass::new(sources, projection, ids.clone(), series_count);
+            for (index, selected) in selections.iter().enumerate() {
+                let start = selected.partition_point(|(shard, _)| shard < shards.start());
+                let selected = &selected[start..selected.partition_point(|(shard, _)| shard <= shards.end())];
+                if !selected.is_empty() {
+                    pass.read(&sources.metric_source(index)?, selected, select)?;
+                }
+            }
+            match pass.if_exact() {
+                Some(pass) => break pass,
+                None => projection = PointProjection::Values,
+            }
+        };
+        series_count += pass.points.series_count();
+        if pass.points.each_series(&pass.series, sources.budget, visit)?.is_break() {
+            break;
+        }
+    }
+    Ok(())
+}
+
+/// Returns the shards and series ids of each pass, given the estimated number of points in each shard. Shards
+/// share a pass up to `points_max`, and a shard is divided above `shard_points_max`.
+fn plan_passes(
+    shard_points: &BTreeMap<Shard, u64>,
+    points_max: u64,
+    shard_points_max: u64,
+) -> Vec<(RangeInclusive<Shard>, RangeInclusive<u128>)> {
+    let (mut passes, mut room) = (Vec::<(RangeInclusive<Shard>, _)>::new(), 0_u64);
+    for (&shard, &points) in shard_points {
+        if let Some((shards, _)) = passes.last_mut().filter(|_| points <= room) {
+            *shards = *shards.start()..=shard;
+            room -= points;
+            continue;
+        }
+        // Ids are uniformly distributed.
+        let slices = u128::from(points.div_ceil(shard_points_max).clamp(1, 1 << 12));
+        let width = u128::MAX / slices;
+        let end = |slice| if slice + 1 == slices { u128::MAX } else { (slice + 1) * width - 1 };
+        passes.extend((0..slices).map(|slice| (shard..=shard, slice * width..=end(slice))));
+        room = points_max.saturating_sub(points);
+    }
+    passes
+}
+
+impl MetricSource<'_> {
+    /// Estimates the number of points of an entry. For segments, it ignores the scan's time range.
+    fn point_count(&self, entry: u32) -> u64 {
+        match self {
+            MetricSource::Head(head, filter) => head.point_count(entry, filter),
+            MetricSource::Segment(segment) => {
+                let rows = segment.rows_of(entry);
+                rows.end - rows.start
+            }
+        }
+    }
+
+    /// Records how many pages are in scope, and how many of them have no selected series.
+    fn count_pages(&self, sources: &Sources<'_>, selected: &[ShardEntries]) {
+        let MetricSource::Segment(segment) = self else { return };
+        let in_time = |pages: Range<usize>| {
+            let pages = segment.pages()[pages].iter();
+            pages.filter(|page| sources.times().may_have(page.time_unix_nano.clone(), u64::MAX)).count()
+                as u64
+        };
+        let groups = segment.groups_of(&sources.scope.tenant, sources.shards(segment.open));
+        let total: u64 = match sources.has_whole(segment.open) {
+            true => groups.map(|group| group.pages.len() as u64).sum(),
+            false => groups.map(|group| in_time(group.pages.clone())).sum(),
+        };
+        let (mut with_selected, mut next_page) = (0, 0);
+        for mut entries in selected.iter().map(|(_, entries)| &entries[..]) {
+            while let Some(pages) = entries.first().map(|entry| segment.pages_of_entry(*entry)) {
+                with_selected += in_time(pages.start.max(next_page).min(pages.end)..pages.end);
+                next_page = pages.end;
+                // Only the last entry of a page can continue in the next one.
+                let last = pages.last().map_or(0, |page| segment.page_entries(page).end.saturating_sub(1));
+                entries = &entries[entries.partition_point(|entry| (*entry as usize) < last).max(1)..];
+            }
+        }
+        let profile = sources.budget.profile();
+        profile.add(Counter::Pages, total);
+        profile.add(Counter::PagesPruned, total.saturating_sub(with_selected));
+    }
+}
+
+/// The series and points of one pass. The *slot* of a series is its index in `series`.
+struct Pass<'a> {
+    sources: &'a Sources<'a>,
+    projection: PointProjection,
+    ids: RangeInclusive<u128>,
+    /// The number of series with points in earlier passes.
+    earlier_series: usize,
+    series: Vec<Arc<Series>>,
+    /// [`UNSELECTED`] for a series that was tested and does not match.
+    slots: HashMap<SeriesId, u32>,
+    points: SampleSet,
+    memory: MemoryReservation<'a>,
+}
+
+impl<'a> Pass<'a> {
+    fn new(
+        sources: &'a Sources<'a>,
+        projection: PointProjection,
+        ids: RangeInclusive<u128>,
+        earlier_series: usize,
+    ) -> Self {
+        let ((series, slots, points), memory) = (Default::default(), sources.budget.reservation());
+        Pass { sources, projection, ids, earlier_series, series, slots, points, memory }
+    }
+
+    /// Returns `None` if the projection lacks fields that deduplication needs.
+    fn if_exact(mut self) -> Option<Self> {
+        (self.projection >= PointProjection::Values || !self.points.has_conflicting_histograms())
+            .then_some(self)
+    }
+
+    fn read(
+        &mut self,
+        source: &MetricSource<'_>,
+        selected: &[ShardEntries],
+        select: &mut dyn SelectSeries,
+    ) -> Result<(), ScanError> {
+        let mut index = source.index();
+        let (dictionary, mut slots) = (index.dictionary(), Vec::new());
+        for (_, entries) in selected {
+            for entry in entries {
+                match self.slot(dictionary, index.series(*entry)?, select)? {
+                    UNSELECTED => {}
+                    slot => slots.push((*entry, slot)),
+                }
+            }
+            if let (MetricSource::Segment(segment), false) = (source, slots.is_empty()) {
+                self.read_segment(segment, &slots)?;
+                slots.clear();
+            }
+        }
+        match source {
+            MetricSource::Head(head, filter) => self.read_head(head, filter, &slots),
+            MetricSource::Segment(_) => Ok(()),
+        }
+    }
+
+    #[inline]
+    fn slot(
+        &mut self,
+        dictionary: &Dictionary,
+        view: SeriesView<'_>,
+        select: &mut dyn SelectSeries,
+    ) -> Result<u32, ScanError> {
+        if !self.ids.contains(&view.id.0) {
+            return Ok(UNSELECTED);
+        }
+        let vacant = match self.slots.entry(view.id) {
+            Entry::Occupied(known) => return Ok(*known.get()),
+            Entry::Vacant(_) if !select.matches_metric(dictionary.metric_of(view)) => return Ok(UNSELECTED),
+            Entry::Vacant(vacant) => vacant,
+        };
+        let (series, mut bytes) = (dictionary.series(view), 2 * size_of::<(SeriesId, u32)>());
+        let slot = *vacant.insert(match select.matches(&series) {
+            true => {
+                bytes += weight::of_series(&series);
+                self.series.push(Arc::new(series));
+                self.series.len() as u32 - 1
+            }
+            false => UNSELECTED,
+        });
+        self.sources.budget.check()?;
+        self.memory.add(bytes).map(|()| slot)
+    }
+
+    /// Adds points, and checks the limits.
+    fn add(
+        &mut self,
+        ends: impl IntoIterator<Item = (u32, usize)>,
+        samples: Samples,
+    ) -> Result<(), ScanError> {
+        let bytes = self.points.add(ends, samples);
+        self.sources.budget.check_series_limit(self.earlier_series + self.points.series_count())?;
+        self.memory.add(bytes)
+    }
+
+    /// `slots` pairs entries with their slots.
+    fn read_head(
+        &mut self,
+        head: &Head,
+        filter: &HeadFilter,
+        mut slots: &[(u32, u32)],
+    ) -> Result<(), ScanError> {
+        let filter = HeadFilter { projection: self.projection, ..filter.clone() };
+        let points_max =
+            bound("head chunk", HEAD_CHUNK_POINTS).min(self.sources.budget.memory_bytes_max() / 8192);
+        while !slots.is_empty() {
+            let read = head.read(slots.iter().map(|(entry, _)| *entry), &filter, points_max);
+            let (ends, samples) = read.map_err(|error| ScanError::Corrupt {
+                what: "a memtable batch".to_owned(),
+                reason: error.to_string(),
+            })?;
+            self.sources.budget.profile().add(Counter::MemtableBatches, 1);
+            self.sources.budget.spend(samples.len() as u64, 16 * samples.len() as u64)?;
+            let read = slots.split_off(..ends.len()).expect("each run is of one entry");
+            self.add(read.iter().map(|(_, slot)| *slot).zip(ends), samples)?;
+        }
+        Ok(())
+    }
+
+    /// `slots` pairs ascending entries of one group with their slots.
+    fn read_segment(&mut self, segment: &LoadedSegment<'_>, slots: &[(u32, u32)]) -> Result<(), ScanError> {
+        let rows = |(entry, slot): &(u32, u32)| {
+            let rows = segment.rows_of(*entry);
+            (rows.start as usize..rows.end as usize, *slot)
+        };
+        let ranges: SlotRanges = slots.iter().map(rows).collect();
+        let (times, projection) = (self.sources.times(), self.projection);
+        let filter = PointFilter { time_unix_nano: times.bounds().0, projection };
+        let (first, last) =
+            (segment.pages_of_entry(slots[0].0), segment.pages_of_entry(slots[slots.len() - 1].0));
+        for index in first.start..last.end {
+            let page = &segment.pages()[index];
+            let rows = page.first_row as usize..page.first_row.saturating_add(page.rows) as usize;
+            let in_page = clip(&ranges, &rows);
+            if times.may_have(page.time_unix_nano.clone(), u64::MAX) && !in_page.is_empty() {
+                let (ends, samples) =
+                    self.sources.with_page(segment, index, |page| page.samples(&in_page, &filter))?;
+                self.add(ends, samples)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Clips `ranges` to the rows of a page, and makes them relative to its start.
+fn clip(ranges: &SlotRanges, page: &std::ops::Range<usize>) -> SlotRanges {
+    let first = ranges.partition_point(|(rows, _)| rows.end <= page.start);
+    let within = ranges[first..].iter().take_while(|(rows, _)| rows.start < page.end);
+    let relative = |row: usize| row.clamp(page.start, page.end) - page.start;
+    within.map(|(rows, slot)| (relative(rows.start)..relative(rows.end), *slot)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn every_series_of_every_shard_is_in_exactly_one_pass(
+            points in proptest::collection::btree_map(0..20_u32, 1..5_000_u64, 0..12),
+            id in prop_oneof![any::<u128>(), Just(0), Just(u128::MAX), Just(u128::MAX / 2)],
+        ) {
+            let points: BTreeMap<Shard, u64> = points.into_iter().map(|(shard, count)| (Shard(shard), count)).collect();
+            let passes = plan_passes(&points, 300, 1200);
+            for shard in points.keys() {
+                let count = passes.iter().filter(|(shards, ids)| shards.contains(shard) && ids.contains(&id)).count();
+                prop_assert_eq!(count, 1);
+            }
+            for (shards, _) in passes.iter().filter(|(shards, _)| shards.start() != shards.end()) {
+                prop_assert!(points.range(shards.clone()).map(|(_, count)| count).sum::<u64>() <= 300);
+            }
+        }
+    }
+}

@@ -1,0 +1,223 @@
+//! Collects the points of a scan in columnar form, and merges those of each series.
+
+use std::ops::{ControlFlow, Range};
+use std::sync::Arc;
+
+use crate::column::canonical::{dedup_rows, point_supersedes};
+use crate::model::{Exemplar, Point, Series};
+use crate::page::{Cell, HistogramRun, Samples, ValueRef};
+use crate::scan::{ScanBudget, ScanError};
+
+/// The points of one series as parallel columns, sorted and deduplicated by time. Never empty.
+#[derive(Clone, Copy, Debug)]
+pub struct SeriesSamples<'a> {
+    pub series: &'a Arc<Series>,
+    /// Timestamps in nanoseconds since the Unix epoch.
+    pub times_unix_nano: &'a [u64],
+    /// Start of each point's aggregation interval; 0 if unset.
+    pub start_times_unix_nano: &'a [u64],
+    pub flags: &'a [u32],
+    cells: &'a [Cell],
+    /// The columns that these are a part of, and the first row of that part.
+    samples: &'a Samples,
+    first: usize,
+}
+
+impl<'a> SeriesSamples<'a> {
+    pub(crate) fn new(series: &'a Arc<Series>, samples: &'a Samples, rows: Range<usize>) -> Self {
+        SeriesSamples {
+            series,
+            times_unix_nano: &samples.times[rows.clone()],
+            start_times_unix_nano: &samples.start_times[rows.clone()],
+            flags: &samples.flags[rows.clone()],
+            first: rows.start,
+            cells: &samples.values.cells[rows],
+            samples,
+        }
+    }
+
+    /// Returns the indices of the points.
+    pub fn rows(&self) -> Range<usize> {
+        0..self.times_unix_nano.len()
+    }
+
+    /// # Panics
+    /// If `row` is not one of [`SeriesSamples::rows`].
+    #[inline(always)]
+    pub fn value(&self, row: usize) -> ValueRef<'a> {
+        self.samples.values.get(self.cells[row])
+    }
+
+    /// Appends the values of the leading `rows` that are integers or doubles to `values`, and returns their number.
+    pub fn append_scalars(&self, rows: Range<usize>, values: &mut Vec<f64>) -> usize {
+        let cells = &self.cells[rows];
+        let len = cells.iter().take_while(|cell| matches!(cell, Cell::Int(_) | Cell::Double(_))).count();
+        values.extend(cells[..len].iter().map(|cell| match *cell {
+            Cell::Int(value) => value as f64,
+            Cell::Double(value) => value,
+            _ => f64::NAN,
+        }));
+        len
+    }
+
+    /// Returns a run of explicit-bucket histograms at the start of `rows`. It is empty if the first row has another kind
+    /// of value, or is not held as columns; [`SeriesSamples::value`] works for every row.
+    pub fn histogram_run(&self, rows: Range<usize>) -> HistogramRun<'a> {
+        let cells = &self.cells[rows];
+        let Some(&Cell::Histogram(first)) = cells.first() else { return HistogramRun::default() };
+        let len = cells.iter().take_while(|cell| matches!(cell, Cell::Histogram(_))).count();
+        self.samples.values.histograms.run(first..first + len)
+    }
+
+    /// Yields the exemplars, each with the row of its point.
+    pub fn exemplars(&self) -> impl Iterator<Item = (usize, &'a Exemplar)> + use<'a> {
+        let of_rows = self.samples.exemplars.iter().skip(self.first).take(self.cells.len());
+        of_rows.enumerate().flat_map(|(row, exemplars)| exemplars.iter().map(move |exemplar| (row, exemplar)))
+    }
+
+    /// Materializes the points.
+    pub fn points(&self) -> impl ExactSizeIterator<Item = Point> + use<'a> {
+        let samples = self.samples;
+        (self.first..self.first + self.cells.len()).map(|row| samples.point(row))
+    }
+}
+
+/// Consecutive rows of one chunk that belong to the same series, sorted by time.
+struct Run {
+    slot: u32,
+    chunk: u32,
+    rows: Range<u32>,
+    first_unix_nano: u64,
+    /// Whether the times increase strictly.
+    is_ascending: bool,
+}
+
+impl Run {
+    fn rows(&self) -> Range<usize> {
+        self.rows.start as usize..self.rows.end as usize
+    }
+
+    fn times<'a>(&self, chunks: &'a [Samples]) -> &'a [u64] {
+        &chunks[self.chunk as usize].times[self.rows()]
+    }
+}
+
+/// The points of one pass: the columns read from pages and heads, and the rows of each series in them.
+#[derive(Default)]
+pub(super) struct SampleSet {
+    chunks: Vec<Samples>,
+    runs: Vec<Run>,
+    /// Whether each slot has a point, and the number of slots that do.
+    has_points: Vec<bool>,
+    series_count: usize,
+}
+
+impl SampleSet {
+    /// Adds a chunk. `ends` has the slot of each run and where it ends. Returns the memory growth in bytes.
+    pub(super) fn add(&mut self, ends: impl IntoIterator<Item = (u32, usize)>, samples: Samples) -> usize {
+        if samples.times.is_empty() {
+            return 0;
+        }
+        let (chunk, mut start, mut bytes) = (self.chunks.len() as u32, 0, samples.memory_bytes());
+        for (slot, end) in ends {
+            let rows = std::mem::replace(&mut start, end as u32)..end as u32;
+            if rows.is_empty() {
+                continue;
+            }
+            let times = &samples.times[rows.start as usize..end];
+            let is_ascending = times.iter().zip(&times[1..]).fold(true, |all, (a, b)| all & (a < b));
+            self.runs.push(Run { slot, chunk, rows, first_unix_nano: times[0], is_ascending });
+            bytes += 2 * size_of::<Run>();
+            let slot = slot as usize;
+            if self.has_points.len() <= slot {
+                self.has_points.resize(slot + 1, false);
+            }
+            self.series_count += usize::from(!std::mem::replace(&mut self.has_points[slot], true));
+        }
+        self.chunks.push(samples);
+        bytes + 2 * size_of::<Samples>()
+    }
+
+    /// Returns the number of series with at least one point.
+    pub(super) fn series_count(&self) -> usize {
+        self.series_count
+    }
+
+    fn sort_runs(&mut self) {
+        self.runs.sort_by_key(|run| (run.slot, run.first_unix_nano));
+    }
+
+    /// Returns whether a series has different histograms, start times or flags at one timestamp. The fields outside the
+    /// projection could then decide which point wins.
+    pub(super) fn has_conflicting_histograms(&mut self) -> bool {
+        if self.chunks.iter().all(|chunk| chunk.values.histograms.counts.is_empty()) {
+            return false;
+        }
+        self.sort_runs();
+        let chunks = &self.chunks;
+        self.runs.chunk_by(|a, b| a.slot == b.slot).filter(|runs| !is_ascending(chunks, runs)).any(|runs| {
+            let rows = runs.iter().flat_map(|run| run.rows().map(|row| (&chunks[run.chunk as usize], row)));
+            let mut rows: Vec<(&Samples, usize)> = rows.collect();
+            rows.sort_by_key(|(chunk, row)| chunk.times[*row]);
+            rows.windows(2).any(|pair| {
+                let [(a, first), (b, second)] = [pair[0], pair[1]];
+                a.times[first] == b.times[second] && {
+                    let (a, b) = (a.point(first), b.point(second));
+                    point_supersedes(&a, &b) || point_supersedes(&b, &a)
+                }
+            })
+        })
+    }
+
+    /// Visits the merged points of each series. `series` is indexed by slot.
+    pub(super) fn each_series(
+        mut self,
+        series: &[Arc<Series>],
+        budget: &ScanBudget,
+        visit: &mut dyn FnMut(SeriesSamples<'_>) -> ControlFlow<()>,
+    ) -> Result<ControlFlow<()>, ScanError> {
+        self.sort_runs();
+        let (chunks, mut merged, mut memory) = (&mut self.chunks, Samples::default(), budget.reservation());
+        for runs in self.runs.chunk_by(|a, b| a.slot == b.slot) {
+            budget.check()?;
+            let (series, is_ascending) = (&series[runs[0].slot as usize], is_ascending(chunks, runs));
+            let found = match runs {
+                [run] if is_ascending => SeriesSamples::new(series, &chunks[run.chunk as usize], run.rows()),
+                runs => {
+                    merged.clear();
+                    runs.iter().for_each(|run| merged.append(&mut chunks[run.chunk as usize], run.rows()));
+                    memory.resize(memory.bytes().max(merged.memory_bytes()))?;
+                    if !is_ascending {
+                        merged = sort_and_deduplicate(merged);
+                    }
+                    SeriesSamples::new(series, &merged, 0..merged.len())
+                }
+            };
+            if visit(found).is_break() {
+                return Ok(ControlFlow::Break(()));
+            }
+        }
+        Ok(ControlFlow::Continue(()))
+    }
+}
+
+/// Returns whether the concatenated times of `runs` increase strictly.
+fn is_ascending(chunks: &[Samples], runs: &[Run]) -> bool {
+    runs.iter().all(|run| run.is_ascending)
+        && runs.windows(2).all(|pair| pair[0].times(chunks).last() < Some(&pair[1].first_unix_nano))
+}
+
+fn sort_and_deduplicate(mut all: Samples) -> Samples {
+    let mut rows: Vec<usize> = (0..all.len()).collect();
+    rows.sort_by_key(|row| all.times[*row]);
+    dedup_rows(
+        &mut rows,
+        |row| all.times[*row],
+        |new, held| point_supersedes(&all.point(*new), &all.point(*held)),
+    );
+    let mut kept = Samples::with_capacity(rows.len());
+    for run in rows.chunk_by(|a, b| a + 1 == *b) {
+        kept.append(&mut all, run[0]..run[0] + run.len());
+    }
+    kept
+}

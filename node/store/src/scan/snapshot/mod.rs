@@ -1,0 +1,12 @@
+//! The data that a scan reads: a pinned snapshot, and its memtable batches and segments in scope. The scans of series
+//! and of records build on this module, which uses neither.
+
+mod pin;
+mod times;
+mod overlaps;
+mod sources;
+
+pub(super) use overlaps::Overlaps;
+pub use pin::Pin;
+pub(super) use sources::{PREFETCH_SEGMENTS, PageRef, ScanChunk, Sources, in_segment};
+pub(super) use times::Times;

@@ -1,0 +1,111 @@
+//! A pin: a point-in-time snapshot of a store's memtables and segments, scanned as one set of rows.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+
+use oteld_types::LogPosition;
+
+use crate::engine::state::State;
+use crate::manifest::dropped_shards::DroppedShards;
+use crate::manifest::floors::{Floors, floor_of};
+use crate::memtable::PinnedBucket;
+use crate::model::{Shard, Signal, Tenant};
+use crate::segment::open::OpenSegment;
+use crate::segment::set::SegmentSet;
+use crate::segment::trace_id_cache::TraceIdCache;
+
+/// A read snapshot of a store. Cheap to create; prevents the deletion of its files until dropped.
+#[derive(Clone, Debug)]
+pub struct Pin {
+    pub(crate) buckets: Vec<PinnedBucket>,
+    pub(crate) segments: Arc<SegmentSet>,
+    pub(crate) dropped: Arc<DroppedShards>,
+    pub(super) trace_id_cache: Arc<TraceIdCache>,
+    floors: Arc<Floors>,
+    position: LogPosition,
+    /// The index of this partition of a log scan, and the number of partitions.
+    pub(crate) log_partition: (usize, usize),
+    /// Counts the rows read from memtables.
+    pub(super) rows_read: Arc<AtomicU64>,
+}
+
+impl Pin {
+    pub(crate) fn new(state: &State) -> Self {
+        let frozen = state.frozen.iter().filter(|_| !oteld_env::mutant("frozen-memtable-not-scanned"));
+        let frozen = frozen.flat_map(|frozen| frozen.memtable.pin());
+        Pin {
+            buckets: frozen.chain(state.memtable.pin()).collect(),
+            segments: state.segments.clone(),
+            dropped: state.dropped.clone(),
+            trace_id_cache: state.trace_id_cache.clone(),
+            floors: state.floors.clone(),
+            position: state.position,
+            log_partition: (0, 1),
+            rows_read: state.memtable.rows_read().clone(),
+        }
+    }
+
+    /// Returns the WAL position of the snapshot, which contains exactly the writes up to that position.
+    pub fn position(&self) -> LogPosition {
+        self.position
+    }
+
+    /// Returns a copy of the snapshot that excludes segments tiered to the object store.
+    pub fn without_objects(&self) -> Pin {
+        self.with_segments(|segment| !segment.is_tiered())
+    }
+
+    /// Returns a copy of the snapshot without the segments that are missing or corrupt in the object store;
+    /// `None` if no segment is affected.
+    pub fn without_lost_objects(&self) -> Option<Pin> {
+        let left = self.with_segments(|segment| segment.fault().is_none());
+        (left.segments.0.len() < self.segments.0.len()).then_some(left)
+    }
+
+    /// Returns a copy of the snapshot whose log scans cover partition `index` of `count`. For the same request, the
+    /// partitions together deliver every record, and all copies of a record are in one partition. Unlike
+    /// partitions by shard, they are balanced even if a query reads a single stream.
+    pub fn log_partition(&self, index: usize, count: usize) -> Pin {
+        Pin { log_partition: (index, count), ..self.clone() }
+    }
+
+    fn with_segments(&self, keep: impl Fn(&OpenSegment) -> bool) -> Pin {
+        let segments = self.segments.0.iter().filter(|segment| keep(segment)).cloned().collect();
+        Pin { segments: Arc::new(SegmentSet(segments)), ..self.clone() }
+    }
+
+    /// Returns the approximate data size of each shard in bytes, excluding dropped shards.
+    pub fn shard_bytes(&self) -> BTreeMap<Shard, u64> {
+        let mut bytes: BTreeMap<Shard, u64> = BTreeMap::new();
+        for pinned in &self.buckets {
+            pinned.bucket.each(pinned.len, |part| {
+                *bytes.entry(part.header().shard).or_default() += part.byte_count();
+            });
+        }
+        self.add_shard_bytes(&mut bytes, |_| true);
+        bytes
+    }
+
+    /// Returns, for each shard, the size in bytes of its data in object store segments shared between
+    /// replicas.
+    pub fn shared_bytes(&self) -> BTreeMap<Shard, u64> {
+        let mut bytes = BTreeMap::new();
+        self.add_shard_bytes(&mut bytes, |segment| segment.meta.is_shared());
+        bytes
+    }
+
+    fn add_shard_bytes(&self, bytes: &mut BTreeMap<Shard, u64>, take: impl Fn(&OpenSegment) -> bool) {
+        for segment in self.segments.0.iter().filter(|segment| take(segment)) {
+            for (shard, of_shard) in segment.shard_bytes() {
+                if !self.dropped.has(&segment.meta, shard) {
+                    *bytes.entry(shard).or_default() += of_shard;
+                }
+            }
+        }
+    }
+
+    pub(crate) fn floor(&self, signal: Signal, tenant: &Tenant) -> u64 {
+        floor_of(&self.floors, signal, tenant)
+    }
+}

@@ -1,0 +1,448 @@
+//! Finds the memtable batches and segment pages of a pinned snapshot that a scan needs to read.
+
+use std::cell::{OnceCell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, UNIX_EPOCH};
+
+use foldhash::HashMap;
+use oteld_env::DiskFile;
+
+use super::overlaps::Overlaps;
+use super::pin::Pin;
+use super::times::Times;
+use crate::column::FormatError;
+use crate::memtable::{MemParts, PinnedBucket};
+use crate::model::{Shard, Signal, Stream, StreamId, Window};
+use crate::page::OpenPage;
+use crate::scan::{ColumnBatch, Counter, ScanBudget, ScanError, ScanScope};
+use crate::segment::open::{LoadedSegment, OpenSegment};
+use crate::segment::trace_id_cache::TraceIdCache;
+use crate::segment::{PageInfo, Segment, SegmentError, SegmentFile};
+
+/// Number of segments to prefetch from the object store ahead of the scan.
+pub(crate) const PREFETCH_SEGMENTS: usize = 16;
+
+/// The unit of decoding in a scan: the selected rows of one memtable batch, or one segment page.
+pub(crate) enum ScanChunk<'a> {
+    Parts(&'a MemParts),
+    Page(PageRef<'a>),
+}
+
+/// Lightweight reference to a segment page. A scan may queue a year's worth of pages, so the segment's
+/// metadata is not loaded until the page is accessed.
+#[derive(Clone)]
+pub(crate) struct PageRef<'a> {
+    pub(crate) segment: &'a OpenSegment,
+    pub(crate) index: usize,
+    pub(crate) time_unix_nano: RangeInclusive<u64>,
+    pub(crate) rows: u64,
+    bytes: u64,
+    loaded: OnceCell<LoadedSegment<'a>>,
+}
+
+impl<'a> PageRef<'a> {
+    pub(crate) fn new(segment: &'a OpenSegment, index: usize, page: &PageInfo) -> Self {
+        let (time_unix_nano, rows, bytes) = (page.time_unix_nano.clone(), page.rows, page.bytes);
+        PageRef { segment, index, time_unix_nano, rows, bytes, loaded: OnceCell::new() }
+    }
+}
+
+impl ScanChunk<'_> {
+    /// Returns the earliest and latest event time in the chunk.
+    pub(crate) fn times(&self) -> (u64, u64) {
+        match self {
+            ScanChunk::Parts(parts) => {
+                let min = parts.headers().map(|part| part.min_time_unix_nano).min();
+                let max = parts.headers().map(|part| part.max_time_unix_nano).max();
+                (min.unwrap_or_default(), max.unwrap_or_default())
+            }
+            ScanChunk::Page(page) => (*page.time_unix_nano.start(), *page.time_unix_nano.end()),
+        }
+    }
+
+    /// Returns a function that converts a decoding error into a `ScanError` identifying this chunk's source.
+    pub(crate) fn corrupt(&self) -> impl Fn(FormatError) -> ScanError {
+        move |error| match self {
+            ScanChunk::Parts(_) => {
+                ScanError::Corrupt { what: "a memtable batch".to_owned(), reason: error.to_string() }
+            }
+            ScanChunk::Page(page) => {
+                ScanError::Corrupt { what: page.segment.source_name(), reason: error.to_string() }
+            }
+        }
+    }
+}
+
+/// The memtable batches and segments that may contain rows for a scan's signal, tenant, shards and time
+/// range.
+pub(crate) struct Sources<'a> {
+    pub(crate) scope: &'a ScanScope,
+    pub(crate) budget: &'a ScanBudget,
+    pub(crate) trace_id_cache: &'a TraceIdCache,
+    times: Times,
+    rows_read: &'a AtomicU64,
+    /// The memtable rows: request parts for logs and spans, and whole buckets for metrics.
+    pub(crate) parts: Vec<MemParts>,
+    pub(crate) buckets: Vec<&'a PinnedBucket>,
+    pub(crate) segments: Vec<&'a OpenSegment>,
+    /// Overrides the set of shards to scan, by segment id. Used for segments that still contain rows of
+    /// shards that this node has dropped.
+    narrowed: BTreeMap<u64, BTreeSet<Shard>>,
+    /// Id and open file of the current segment, reused across its pages. Only one file is kept open.
+    file: RefCell<Option<(u64, Arc<dyn DiskFile>)>>,
+    /// The most recently loaded segment, cached because consecutive pages often belong to the same segment.
+    last: RefCell<Option<(u64, Arc<Segment>)>>,
+    partition: Option<Partition>,
+}
+
+/// One thread's share of a log scan. Pages are assigned in turn, unless they may have duplicates or are tiered,
+/// which requires sequential reads. These pages and all memtable rows are assigned by shard.
+struct Partition {
+    index: usize,
+    count: usize,
+    shards: BTreeSet<Shard>,
+    overlaps: Overlaps,
+}
+
+impl Pin {
+    /// Returns the memtable batches and segments to scan for `signal` and `scope`, excluding expired rows.
+    pub(crate) fn sources<'a>(
+        &'a self,
+        signal: Signal,
+        scope: &'a ScanScope,
+        budget: &'a ScanBudget,
+    ) -> Sources<'a> {
+        let mut sources = self.sources_without_parts(signal, scope, budget);
+        if signal != Signal::Metrics {
+            sources.select_parts();
+        }
+        sources
+    }
+
+    /// Same as [`Pin::sources`], but with whole memtable buckets for every signal.
+    pub(crate) fn sources_without_parts<'a>(
+        &'a self,
+        signal: Signal,
+        scope: &'a ScanScope,
+        budget: &'a ScanBudget,
+    ) -> Sources<'a> {
+        let times = Times::new(signal, &scope.time_unix_nano, self.floor(signal, &scope.tenant));
+        Sources::new(self, signal, scope, times, budget)
+    }
+}
+
+impl<'a> Sources<'a> {
+    fn new(pin: &'a Pin, signal: Signal, scope: &'a ScanScope, times: Times, budget: &'a ScanBudget) -> Self {
+        let buckets = pin.buckets.iter().filter(|pinned| {
+            pinned.signal == signal
+                && pinned.bucket.times(&scope.tenant).is_some_and(|between| may_have(&times, signal, between))
+        });
+        let buckets = buckets.collect();
+        let mut narrowed = BTreeMap::new();
+        for segment in &pin.segments.0 {
+            let gone = pin.dropped.of(&segment.meta);
+            if !gone.is_disjoint(&scope.shards) {
+                narrowed.insert(segment.meta.id, scope.shards.difference(&gone).copied().collect());
+            }
+        }
+        let segments = pin.segments.0.iter().map(|segment| &**segment).filter(|segment| {
+            let info = &segment.meta.info;
+            let shards = shards_in(&narrowed, scope, segment);
+            info.signal == signal
+                && times
+                    .may_have(info.min_time_unix_nano..=info.max_time_unix_nano, segment.last_end_unix_nano())
+                && segment.may_have_tenant(&scope.tenant)
+                && info.shards.iter().any(|shard| shards.contains(shard))
+        });
+        let segments = segments.collect();
+        Sources {
+            scope,
+            budget,
+            trace_id_cache: &pin.trace_id_cache,
+            times,
+            rows_read: &pin.rows_read,
+            parts: Vec::new(),
+            buckets,
+            segments,
+            narrowed,
+            file: RefCell::default(),
+            last: RefCell::default(),
+            partition: None,
+        }
+    }
+
+    /// Replaces the memtable buckets with their request parts in scope.
+    fn select_parts(&mut self) {
+        for pinned in self.buckets.drain(..) {
+            let is_in_scope = |shard, between| {
+                self.scope.shards.contains(&shard) && may_have(&self.times, pinned.signal, between)
+            };
+            self.parts.extend(pinned.bucket.select(0..pinned.len, &self.scope.tenant, is_in_scope));
+        }
+    }
+
+    /// Restricts the sources to partition `index` of `count`.
+    pub(crate) fn partition(&mut self, index: usize, count: usize) {
+        let shards: BTreeSet<Shard> = self.scope.shards.iter().copied().skip(index).step_by(count).collect();
+        let overlaps = self.overlaps();
+        self.parts.retain_mut(|MemParts { batch, parts }| {
+            parts.retain(|part| shards.contains(&batch.parts()[*part].shard));
+            !parts.is_empty()
+        });
+        self.partition = Some(Partition { index, count, shards, overlaps });
+    }
+
+    /// Returns the requested shards, minus those whose rows in `segment` are logically deleted.
+    pub(crate) fn shards(&self, segment: &OpenSegment) -> &BTreeSet<Shard> {
+        shards_in(&self.narrowed, self.scope, segment)
+    }
+
+    /// Returns the scan's time bounds, narrowed to exclude expired rows.
+    pub(crate) fn times(&self) -> &Times {
+        &self.times
+    }
+
+    /// Starts prefetching the scan's segments. Each call to `next` on the result prefetches one more.
+    pub(crate) fn start_prefetch(&self) -> impl Iterator<Item = &'a OpenSegment> {
+        start_prefetch(self.segments.iter().copied())
+    }
+
+    /// Returns the indices of the pages of `segment` that may contain rows in scope.
+    pub(crate) fn pages_in_scope(&self, segment: &OpenSegment, directory: &SegmentFile) -> Vec<usize> {
+        let pages = directory.pages_of(&self.scope.tenant, self.shards(segment));
+        let pages = pages
+            .filter(|(_, page)| self.times.may_have(page.time_unix_nano.clone(), page.last_end_unix_nano));
+        let is_assigned = |(index, page): &(usize, &PageInfo)| match &self.partition {
+            Some(partition)
+                if segment.is_tiered() || partition.overlaps.touch(page.time_unix_nano.clone()) =>
+            {
+                partition.shards.contains(&directory.groups()[page.group].shard)
+            }
+            Some(partition) => (index + segment.meta.id as usize) % partition.count == partition.index,
+            None => true,
+        };
+        pages.filter(is_assigned).map(|(index, _)| index).collect()
+    }
+
+    /// Returns the pages in scope of the segments that are only partly within the time bounds.
+    fn partial_pages(&self) -> Result<Vec<PageRef<'a>>, ScanError> {
+        let mut pages = Vec::new();
+        for segment in self.segments.iter().filter(|segment| !self.has_whole(segment)) {
+            let directory = segment.directory().map_err(in_segment(segment))?;
+            let indices = self.pages_in_scope(segment, &directory).into_iter();
+            pages.extend(indices.map(|index| PageRef::new(segment, index, &directory.pages()[index])));
+        }
+        Ok(pages)
+    }
+
+    /// Returns the time ranges that may contain duplicate rows. Memtables are not deduplicated, so their
+    /// whole time range is always included.
+    pub(crate) fn overlaps(&self) -> Overlaps {
+        let headers = || self.parts.iter().flat_map(MemParts::headers);
+        let first = headers().map(|part| part.min_time_unix_nano).min();
+        let last = headers().map(|part| part.max_time_unix_nano).max();
+        let in_memory = first.zip(last).map(|(first, last)| first..=last);
+        let segments = self.segments.iter().map(|segment| {
+            let info = &segment.meta.info;
+            info.min_time_unix_nano..=info.max_time_unix_nano
+        });
+        Overlaps::of(segments.chain(in_memory.clone()).chain(in_memory))
+    }
+
+    /// Charges the rows and bytes of a chunk to the scan budget.
+    pub(crate) fn charge(&self, chunk: &ScanChunk<'_>) -> Result<(), ScanError> {
+        let (counter, rows, bytes) = match chunk {
+            ScanChunk::Parts(parts) => (Counter::MemtableBatches, parts.row_count(), parts.byte_count()),
+            ScanChunk::Page(page) => (Counter::PagesRead, page.rows, page.bytes),
+        };
+        if let ScanChunk::Parts(_) = chunk {
+            self.rows_read.fetch_add(rows, Ordering::Relaxed);
+        }
+        self.budget.profile().add(counter, 1);
+        self.budget.spend(rows, bytes)
+    }
+
+    /// Opens a chunk and charges it to the scan budget.
+    fn open<'p>(&self, chunk: &'p ScanChunk<'_>) -> Result<OpenPage<'p>, ScanError> {
+        self.charge(chunk)?;
+        self.open_again(chunk)
+    }
+
+    /// Calls `visit` with all rows of a chunk, and adds the chunk's source to column errors.
+    pub(crate) fn with_batch<T>(
+        &self,
+        chunk: &ScanChunk<'_>,
+        visit: impl FnOnce(ColumnBatch<'_>) -> Result<T, ScanError>,
+    ) -> Result<T, ScanError> {
+        ColumnBatch::of_page(self.open_again(chunk)?, visit).map_err(|error| match error {
+            ScanError::Column(error) => chunk.corrupt()(error),
+            error => error,
+        })
+    }
+
+    /// Opens a chunk that has already been charged to the scan budget.
+    fn open_again<'p>(&self, chunk: &'p ScanChunk<'_>) -> Result<OpenPage<'p>, ScanError> {
+        self.budget.check()?;
+        match chunk {
+            ScanChunk::Parts(parts) => parts.batch.open(&parts.parts).map_err(chunk.corrupt()),
+            ScanChunk::Page(page) => {
+                let segment = self.load_segment(page)?;
+                let (id, mut file) = (segment.open.meta.id, self.file.borrow_mut());
+                let file = match &mut *file {
+                    Some((opened, file)) if *opened == id => file,
+                    file => {
+                        let opened = segment.file().map_err(in_segment(segment.open))?;
+                        &mut file.insert((id, opened)).1
+                    }
+                };
+                segment.open_page(file, page.index).map_err(in_segment(segment.open))
+            }
+        }
+    }
+
+    /// Returns the segment that contains `page`, loading its series or stream dictionary if needed.
+    fn load_segment<'p, 's>(&self, page: &'p PageRef<'s>) -> Result<&'p LoadedSegment<'s>, ScanError> {
+        if let Some(known) = page.loaded.get() {
+            return Ok(known);
+        }
+        let id = page.segment.meta.id;
+        let last = self.last.borrow().clone().filter(|(last, _)| *last == id);
+        let reading = match last {
+            Some((_, segment)) => page.segment.loaded(segment),
+            None => read(page.segment)?,
+        };
+        *self.last.borrow_mut() = Some((id, reading.segment().clone()));
+        Ok(page.loaded.get_or_init(|| reading))
+    }
+
+    /// Calls `visit` for each stream that has a row in `chunk` within the scan's time range.
+    fn each_stream(
+        &self,
+        chunk: &ScanChunk<'_>,
+        visit: &mut dyn FnMut(&Arc<Stream>),
+    ) -> Result<(), ScanError> {
+        self.charge(chunk)?;
+        self.budget.profile().add(Counter::Pages, matches!(chunk, ScanChunk::Page(_)).into());
+        self.with_batch(chunk, |mut batch| {
+            let (min, max) = chunk.times();
+            self.times.filter(&mut batch, min..=max)?;
+            let mut references = batch.references()?;
+            references.dedup();
+            references.into_iter().for_each(|index| visit(&batch.page_streams()[index as usize]));
+            Ok(())
+        })
+    }
+
+    /// Charges a page of points to the scan budget, and calls `read` with it.
+    pub(crate) fn with_page<T>(
+        &self,
+        segment: &LoadedSegment<'_>,
+        index: usize,
+        read: impl FnOnce(&OpenPage<'_>) -> Result<T, FormatError>,
+    ) -> Result<T, ScanError> {
+        let page = PageRef::new(segment.open, index, &segment.pages()[index]);
+        let chunk = ScanChunk::Page(PageRef { loaded: segment.clone().into(), ..page });
+        read(&self.open(&chunk)?).map_err(chunk.corrupt())
+    }
+
+    /// Returns the streams with a row in the scan's scope, sorted by id. Reads rows only from chunks that are
+    /// partly out of range and may have a stream that was not found elsewhere.
+    pub(crate) fn streams(&self) -> Result<Vec<Arc<Stream>>, ScanError> {
+        let mut found: HashMap<StreamId, Arc<Stream>> = HashMap::default();
+        let add = |found: &mut HashMap<_, _>, stream: &Arc<Stream>| {
+            found.entry(stream.id).or_insert_with(|| stream.clone());
+        };
+        for segment in self.segments.iter().filter(|segment| self.has_whole(segment)) {
+            self.budget.check()?;
+            read(segment)?
+                .streams(&self.scope.tenant, self.shards(segment))
+                .for_each(|stream| add(&mut found, stream));
+        }
+        let pages = self.partial_pages()?.into_iter().map(ScanChunk::Page);
+        for chunk in self.parts.iter().map(ScanChunk::Parts).chain(pages) {
+            if let ScanChunk::Page(page) = &chunk {
+                let segment = self.load_segment(page)?;
+                if segment
+                    .page_entries(page.index)
+                    .filter_map(|entry| segment.stream(entry))
+                    .all(|stream| found.contains_key(&stream.id))
+                {
+                    continue;
+                }
+            }
+            self.each_stream(&chunk, &mut |stream| add(&mut found, stream))?;
+        }
+        let mut streams: Vec<_> = found.into_values().collect();
+        streams.sort_unstable_by_key(|stream| stream.id);
+        Ok(streams)
+    }
+
+    /// Returns whether all rows of `segment` are within the scan's time bounds.
+    pub(crate) fn has_whole(&self, segment: &OpenSegment) -> bool {
+        let info = &segment.meta.info;
+        self.times.have_all(info.min_time_unix_nano..=info.max_time_unix_nano)
+    }
+}
+
+/// Returns whether memtable rows with these event times can be in scope. Parts do not record when their spans end, so all
+/// that start before the end of the range are read.
+fn may_have(times: &Times, signal: Signal, between: RangeInclusive<u64>) -> bool {
+    let last_end = if signal == Signal::Traces { u64::MAX } else { *between.end() };
+    times.may_have(between, last_end)
+}
+
+/// Prefetches the first `PREFETCH_SEGMENTS` segments now, and one more on each call to `next` on the result.
+fn start_prefetch<'a>(
+    segments: impl Iterator<Item = &'a OpenSegment>,
+) -> impl Iterator<Item = &'a OpenSegment> {
+    let mut prefetch = segments.inspect(|segment| segment.prefetch(true));
+    prefetch.by_ref().take(PREFETCH_SEGMENTS).for_each(drop);
+    prefetch
+}
+
+fn read(segment: &OpenSegment) -> Result<LoadedSegment<'_>, ScanError> {
+    segment.read().map_err(in_segment(segment))
+}
+
+/// Returns a function that converts a read error of `segment` into the error shown to the query's client.
+///
+/// For a segment in the object store, the message names the affected signal and time range instead of a local
+/// path. All replicas then report the same text, and the query coordinator can show it once.
+pub(crate) fn in_segment(segment: &OpenSegment) -> impl FnOnce(SegmentError) -> ScanError {
+    move |error: SegmentError| {
+        let cause = match (&segment.meta.tiered, &error) {
+            (Some(tiered), _) if error.object_fault().is_some() => {
+                format!("object {} is missing or corrupt", tiered.object.name)
+            }
+            (Some(_), SegmentError::Io { source, .. }) if !error.is_loss() => {
+                // Strip the bucket's prefix, `cannot read OBJECT in URL: `.
+                let text = source.to_string();
+                let parts = text.strip_prefix("cannot read ").and_then(|rest| rest.split_once(": "));
+                parts.map_or(text.as_str(), |(_, cause)| cause).to_owned()
+            }
+            _ => {
+                let what = segment.path().display().to_string();
+                return ScanError::Corrupt { what, reason: error.to_string() };
+            }
+        };
+        let info = &segment.meta.info;
+        let time = |nanos: u64| humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_nanos(nanos));
+        let from = time(Window::of(info.min_time_unix_nano).start_unix_nano());
+        let to = time(Window::of(info.max_time_unix_nano).end_unix_nano());
+        // A scan stops at its first error, so the state of the remaining segments is unknown.
+        let what =
+            format!("tiered {} from {from} to {to} (and possibly other tiered data)", info.signal.name());
+        ScanError::Corrupt { what, reason: cause }
+    }
+}
+
+fn shards_in<'a>(
+    narrowed: &'a BTreeMap<u64, BTreeSet<Shard>>,
+    scope: &'a ScanScope,
+    segment: &OpenSegment,
+) -> &'a BTreeSet<Shard> {
+    narrowed.get(&segment.meta.id).unwrap_or(&scope.shards)
+}
