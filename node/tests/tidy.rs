@@ -83,6 +83,49 @@ const MAY_IMPORT: &[(&str, &[(&str, &str)])] = &[
         ],
     ),
     (
+        "node/query",
+        &[
+            // Foundations.
+            ("error", ""),
+            ("limits", ""),
+            ("leaf", "limits"),
+            ("cache", ""),
+            ("footprint", ""),
+            ("math", ""),
+            ("text", ""),
+            ("duration", "error"),
+            ("byte_size", ""),
+            ("string_literal", ""),
+            ("regexp", "error"),
+            ("labels", ""),
+            ("label_value", "error regexp"),
+            ("timeline", ""),
+            ("template", "error duration byte_size string_literal regexp labels"),
+            ("vectorized", "error leaf"),
+            ("own_series", ""),
+            ("versions", "error leaf"),
+            ("test_store", "limits leaf"),
+            // The engines do not import each other.
+            (
+                "promql",
+                "error limits leaf cache footprint math text duration regexp labels label_value timeline own_series test_store",
+            ),
+            (
+                "logql",
+                "error limits leaf footprint math text duration byte_size string_literal regexp label_value timeline template vectorized test_store",
+            ),
+            ("traceql", "error limits leaf footprint math text duration regexp vectorized test_store"),
+            // Users of the engines.
+            (
+                "analysis",
+                "error limits leaf cache footprint math text vectorized own_series versions test_store promql logql traceql",
+            ),
+            ("sampling", "error leaf test_store traceql analysis"),
+            ("result_cache", "error limits leaf cache timeline versions test_store promql logql"),
+            ("dispatch", "error leaf versions promql logql traceql analysis sampling"),
+        ],
+    ),
+    (
         "node",
         &[
             ("config", ""),

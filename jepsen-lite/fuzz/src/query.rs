@@ -5,8 +5,8 @@ use std::sync::{Arc, LazyLock};
 use oteld_query::logql::{Direction, QueryParameters, QueryResult, QueryTime};
 use oteld_query::promql::{Execution, LOOKBACK_MS, Plan, Timeline};
 use oteld_query::traceql::metrics::Intervals;
-use oteld_query::traceql::{NamesOf, NamesRequest, SearchRequest};
-use oteld_query::{LeafContext, Limits, QueryError, logql, promql, traceql};
+use oteld_query::traceql::{MetricsRound, NamesOf, NamesRequest, SearchRequest};
+use oteld_query::{LeafContext, Limits, QueryError, Request, logql, promql, traceql};
 use oteld_store::model::{Shard, Signal, Tenant};
 use oteld_store::scan::{Pin, QueryMemory, RowSet, Scan, ScanBudget};
 
@@ -58,7 +58,7 @@ fn execute_promql(scan: &dyn Scan, text: &str) {
         let mut execution =
             Execution::new(plan.or_else(|_| Plan::instant(text, end_ms, LOOKBACK_MS, &LIMITS))?);
         loop {
-            let reply = execution.request().map(|request| promql::leaf(context, &request)).transpose()?;
+            let reply = execution.request().map(|request| request.execute(context)).transpose()?;
             if execution.advance(Vec::from_iter(reply), &LIMITS, context.budget)?.is_some() {
                 return Ok(());
             }
@@ -105,8 +105,16 @@ fn plan_logql(text: &str) -> Result<logql::Plan, QueryError> {
 
 fn execute_logql(scan: &dyn Scan, plan: &logql::Plan) {
     execute(scan, |context| {
-        let reply = plan.request().map(|request| logql::leaf(context, &request)).transpose()?;
-        if let QueryResult::Entries(entries) = plan.finish(Vec::from_iter(reply), &LIMITS, context.budget)? {
+        let result = match plan {
+            logql::Plan::Entries(request) => {
+                request.finish(vec![request.execute(context)?], context.budget)?
+            }
+            logql::Plan::Metric(plan) => {
+                let reply = plan.request().map(|request| request.execute(context)).transpose()?;
+                plan.finish(Vec::from_iter(reply), &LIMITS, context.budget)?
+            }
+        };
+        if let QueryResult::Entries(entries) = result {
             logql::detect_fields(&entries);
         }
         Ok(())
@@ -123,14 +131,17 @@ pub fn traceql(text: &str) {
             limit: 10,
             spans_per_trace: 3,
         };
-        traceql::leaf(context, &traceql::LeafRequest::Search(request)).map(drop)
+        request.execute(context).map(drop)
     });
     execute(&*DATA, |context| {
         let query = traceql::parse_metrics(text, length_max)?;
         let intervals = Intervals::aligned(TIME_UNIX_NANO, MINUTE_NANOS, LIMITS.steps_max)?;
         let mut execution = traceql::MetricsExecution::new(query, intervals, 3);
         while let Some(request) = execution.request() {
-            execution.receive(vec![traceql::leaf(context, &request)?])?;
+            match request {
+                MetricsRound::Series(request) => execution.receive_series(vec![request.execute(context)?]),
+                MetricsRound::Compare(request) => execution.receive_counts(vec![request.execute(context)?]),
+            }
         }
         execution.finish(&LIMITS, context.budget).map(drop)
     });
@@ -138,6 +149,6 @@ pub fn traceql(text: &str) {
         let (field, query) =
             (traceql::parser::parse_field(text), traceql::parse_unfinished(text, length_max));
         let request = NamesRequest { of: NamesOf::Values { field, query }, time_unix_nano: TIME_UNIX_NANO };
-        traceql::leaf(context, &traceql::LeafRequest::Names(request)).map(drop)
+        request.execute(context).map(drop)
     });
 }

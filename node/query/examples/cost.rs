@@ -119,12 +119,15 @@ fn requests() -> Vec<LeafRequest> {
     let millis = (end / 1_000_000) as i64;
     let prom = |query: &str| {
         let plan = promql::Plan::instant(query, millis, promql::LOOKBACK_MS, &limits).unwrap();
-        LeafRequest::Prom(plan.leaf_request().unwrap())
+        LeafRequest::Samples(plan.leaf_request().unwrap())
     };
     let log = |query: &str| {
         let kind = QueryTime::Range { start_unix_nano: START, end_unix_nano: end, step_nanos: 60 * SECOND };
         let parameters = QueryParameters { kind, limit: 100, direction: Default::default() };
-        LeafRequest::Log(logql::plan(query, parameters, &limits).unwrap().request().unwrap())
+        match logql::plan(query, parameters, &limits).unwrap() {
+            logql::Plan::Entries(request) => LeafRequest::LogEntries(request),
+            logql::Plan::Metric(plan) => LeafRequest::LogSamples(plan.request().unwrap()),
+        }
     };
     let trace = |query: &str| {
         let query = traceql::parse(query, 1000).unwrap();
@@ -135,7 +138,7 @@ fn requests() -> Vec<LeafRequest> {
             limit: 20,
             spans_per_trace: 3,
         };
-        LeafRequest::Trace(traceql::LeafRequest::Search(request))
+        LeafRequest::Search(request)
     };
     vec![
         prom("sum by (job) (rate(requests_total[5m]))"),

@@ -2,7 +2,7 @@
 //!
 //! Prints each failure and the score of each file. Exits with 1 if anything fails, and with 2 if it finds no scripts.
 
-#[path = "../tests/promql/runner/mod.rs"]
+#[path = "../tests/engines/promql/runner/mod.rs"]
 mod runner;
 
 use std::process::ExitCode;

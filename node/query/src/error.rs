@@ -40,6 +40,11 @@ impl QueryError {
     pub fn not_supported(what: impl fmt::Display) -> Self {
         QueryError::new(QueryErrorKind::NotSupported, format!("{what} is not supported"))
     }
+
+    /// Creates the error for a reply that does not match its request.
+    pub(crate) fn wrong_reply() -> Self {
+        QueryError::new(QueryErrorKind::Internal, "a storage node sent a reply of the wrong type or shape")
+    }
 }
 
 impl fmt::Display for QueryError {

@@ -7,7 +7,7 @@ use oteld_env::{Env, Random};
 use oteld_store::batch::{Batch, PartRows};
 use oteld_store::model::identity::stream_id;
 use oteld_store::model::{
-    AnyValue, Attributes, RequestId, Resource, Rows, Scope, Shard, Stream, Tenant, Window,
+    AnyValue, Attributes, RecordClassifier, RequestId, Resource, Rows, Scope, Shard, Stream, Tenant, Window,
 };
 use oteld_store::scan::ScanBudget;
 use oteld_store::{Store, StoreOptions};
@@ -25,13 +25,18 @@ pub(crate) struct TestStore {
 
 impl TestStore {
     pub(crate) async fn empty() -> Self {
+        TestStore::open(None).await
+    }
+
+    /// Opens an empty store. Tests of logs pass the classifier that a node would use.
+    pub(crate) async fn open(record_classifier: Option<RecordClassifier>) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let options = StoreOptions {
             dir: dir.path().to_owned(),
             min_free_bytes: 0,
             background: false,
             compact_fan_in: 2,
-            record_classifier: Some(crate::logql::LEVEL_CLASSIFIER),
+            record_classifier,
             ..StoreOptions::default()
         };
         TestStore { store: Store::open(Env::real(), options).await.unwrap(), _dir: dir }
@@ -55,9 +60,12 @@ impl TestStore {
         self.store.append(&batch, &(0..batch.parts().len()).collect::<Vec<_>>()).await.unwrap();
     }
 
-    /// Distributes `chunks` over two segments and the memtable, and stores some of them twice.
     pub(crate) async fn new(random: &Random, chunks: impl IntoIterator<Item = (Shard, Rows)>) -> Self {
-        let store = TestStore::empty().await;
+        TestStore::empty().await.fill(random, chunks).await
+    }
+
+    /// Distributes `chunks` over two segments and the memtable, and stores some of them twice.
+    pub(crate) async fn fill(self, random: &Random, chunks: impl IntoIterator<Item = (Shard, Rows)>) -> Self {
         let mut writes: [BTreeMap<Shard, Rows>; 3] = Default::default();
         for (shard, rows) in chunks {
             for _ in 0..pick(random, &[1, 1, 1, 1, 1, 2]) {
@@ -68,10 +76,10 @@ impl TestStore {
             }
         }
         for (write, id) in writes.into_iter().zip(1..) {
-            store.store.flush().await.unwrap();
-            store.append(RequestId(id), write).await;
+            self.store.flush().await.unwrap();
+            self.append(RequestId(id), write).await;
         }
-        store
+        self
     }
 
     /// Runs `leaf` on each of three log partitions.

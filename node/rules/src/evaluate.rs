@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use oteld_query::alert_template::Context;
 use oteld_query::promql::{LOOKBACK_MS, Labels, STALE, Sample};
+use oteld_query::template::alert::Context;
 use oteld_query::{QueryError, QueryErrorKind};
 
 use crate::expand::expand;

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use oteld_query::alert_template::{AlertTemplate, Context};
 use oteld_query::promql::Labels;
+use oteld_query::template::alert::{AlertTemplate, Context};
 use oteld_query::{QueryError, QueryErrorKind};
 
 use crate::evaluate::{Vector, float_of};

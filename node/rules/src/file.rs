@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use oteld_query::alert_template::AlertTemplate;
 use oteld_query::duration::prometheus_duration_ms;
 use oteld_query::logql::{self, Direction, QueryParameters, QueryTime};
+use oteld_query::template::alert::AlertTemplate;
 use oteld_query::{Limits, QueryError, promql};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
@@ -288,7 +288,7 @@ fn plan_promql(text: &str) -> Result<promql::Plan, QueryError> {
     promql::Plan::instant(text, 0, promql::LOOKBACK_MS, &Limits::default())
 }
 
-fn plan_logql(text: &str) -> Result<logql::Plan, QueryError> {
+fn plan_logql(text: &str) -> Result<logql::MetricPlan, QueryError> {
     let kind = QueryTime::Range { start_unix_nano: 0, end_unix_nano: 0, step_nanos: 1_000_000_000 };
     match logql::plan(
         text,
@@ -298,7 +298,7 @@ fn plan_logql(text: &str) -> Result<logql::Plan, QueryError> {
         logql::Plan::Entries(_) => {
             Err(QueryError::bad("a rule needs a metric query, such as count_over_time(... [5m])"))
         }
-        plan => Ok(plan),
+        logql::Plan::Metric(plan) => Ok(plan),
     }
 }
 

@@ -12,14 +12,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use oteld_query::analysis::Request;
-use oteld_query::{QueryError, QueryErrorKind};
+use oteld_query::{Merge, QueryError, QueryErrorKind, Request};
 use oteld_store::batch::SeriesRef;
 use oteld_store::model::{RequestId, Rows, Splits, Tenant};
 use tracing::{info, warn};
 
 use crate::cluster_view::ClusterView;
-use crate::read::analysis;
+use crate::read::execute::run_merged;
 use crate::read::leaf_client::ReadState;
 use crate::write::{Ingest, WriteRequest};
 
@@ -41,9 +40,9 @@ impl DataAccess {
 
     async fn query<R>(&self, tenant: &Tenant, request: R) -> Result<R::Reply, QueryError>
     where
-        R: Request<Reply: Send + 'static> + 'static,
+        R: Request<Reply: Merge>,
     {
-        Ok(analysis::run(&self.read, tenant, request).await?.value)
+        Ok(run_merged(&self.read, tenant, request).await?.value)
     }
 
     /// Writes rows, each with its size in bytes, in as many requests as they need.

@@ -9,11 +9,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use oteld_query::analysis::Merge;
-use oteld_query::analysis::versions::TenantsRequest;
+use oteld_query::Merge;
 use oteld_query::promql::rollup::{
     BuildRequest, Coverage, CoverageRequest, Day, DayState, NewBlocks, rollup_tenant,
 };
+use oteld_query::versions::TenantsRequest;
 use oteld_query::{QueryError, QueryErrorKind};
 use oteld_store::model::{Resolution, Rows, Shard, Signal, Tenant, Window};
 use oteld_types::internal_tenant::is_internal;

@@ -15,7 +15,7 @@ use oteld_query::analysis::statistics::checkpoints::{
 };
 use oteld_query::analysis::statistics::compute::ComputeRequest;
 use oteld_query::analysis::statistics::fingerprints::{Fingerprints, FingerprintsRequest};
-use oteld_query::analysis::versions::{TenantsRequest, VersionsRequest};
+use oteld_query::versions::{TenantsRequest, VersionsRequest};
 use oteld_query::{QueryError, QueryErrorKind};
 use oteld_store::model::{MetricRow, Rows, Signal, Tenant, Window};
 use oteld_types::internal_tenant::is_internal;
@@ -65,9 +65,6 @@ impl StatisticsWriter {
         let mut failures = FailureLog::new("service statistics", &self.counters.failures);
         loop {
             sleep(self.until_next_round()).await;
-            if !self.data.read.leaf_client.has_source_versions() {
-                continue;
-            }
             let outcome = self
                 .update(Signal::Traces, &mut traces)
                 .await

@@ -13,7 +13,7 @@ use futures_util::{FutureExt, StreamExt};
 use oteld_cluster::shard_map::{Member, ShardMap};
 use oteld_env::{Priority, Stage, Stages};
 use oteld_query::promql::rollup::{RollupPolicy, RollupTier};
-use oteld_query::{LeafReply, LeafRequest, Limits, QueryError, QueryErrorKind, traceql};
+use oteld_query::{LeafReply, LeafRequest, Limits, QueryError, QueryErrorKind};
 use oteld_rpc::node::refusal::Reason;
 use oteld_rpc::node::{LeafRequest as WireRequest, Refusal, ShardEpoch};
 use oteld_store::model::{Resolution, Shard, Signal, Tenant};
@@ -178,7 +178,7 @@ impl FanOut {
     /// Returns the sorted shards that a request must read. A lookup by trace id needs only those that may hold the
     /// traces.
     fn shards_of(&self, tenant: &Tenant, request: &LeafRequest) -> Vec<Shard> {
-        if let LeafRequest::Trace(traceql::LeafRequest::Traces(request)) = request
+        if let LeafRequest::Traces(request) = request
             && let Some(splits) = self.view.splits()
         {
             // The traces' timestamps are unknown, so check every layout.
@@ -186,6 +186,34 @@ impl FanOut {
             return BTreeSet::from_iter(request.trace_ids.iter().flat_map(shards)).into_iter().collect();
         }
         self.view.with_shard_map(|map| map.iter().map(|(shard, _)| shard).collect())
+    }
+
+    /// Builds the fields of the RPC request that are the same for all storage nodes and rounds.
+    fn encode(
+        &self,
+        tenant: &Tenant,
+        request: &LeafRequest,
+        options: LeafOptions,
+    ) -> Result<WireRequest, QueryError> {
+        let internal = |error| {
+            QueryError::new(
+                QueryErrorKind::Internal,
+                format!("cannot serialize the storage node query: {error}"),
+            )
+        };
+        let tenant_memory_bytes_max = self.memory_limit(tenant);
+        let is_low_priority = Priority::current() == Priority::Low;
+        let limits = Limits { tenant_memory_bytes_max, is_low_priority, ..self.limits.clone() };
+        Ok(WireRequest {
+            envelope: None,
+            tenant: tenant.0.to_string(),
+            eventual: options.eventual,
+            timeout_ms: 0,
+            request: Bytes::from(request.encode().map_err(internal)?),
+            limits: Bytes::from(rmp_serde::to_vec_named(&limits).map_err(internal)?),
+            complete_ms_max: 0,
+            may_lack: false,
+        })
     }
 
     /// Queries one storage node and records the call in the request's profile.
@@ -244,7 +272,7 @@ impl FanOut {
             part.bytes_scanned += chunk.bytes_scanned;
         }
         let unpack = |packed: BytesMut| {
-            let reply: LeafReply = rmp_serde::from_slice(&packed).map_err(|error| {
+            let reply = LeafReply::decode(&packed).map_err(|error| {
                 LeafError::text(format!("cannot deserialize the query response: {error}"))
             })?;
             receiving.release(2 * packed.len());
@@ -317,7 +345,7 @@ impl FanOut {
             }
         }
         let failures = pending.failures.summary();
-        if answer.replies.is_empty() {
+        if answer.value.is_empty() {
             let reason = format!("no storage node could serve the query: {failures}");
             return Err(QueryError::new(QueryErrorKind::Unavailable, reason));
         }
@@ -413,10 +441,6 @@ impl LeafClient for FanOut {
             .unwrap_or(0)
     }
 
-    fn has_source_versions(&self) -> bool {
-        self.view.feature_level() >= 13
-    }
-
     fn rollup_policy(&self, Tenant(tenant): &Tenant) -> RollupPolicy {
         let state = self.view.state();
         let tier = |resolution: Resolution| {
@@ -435,28 +459,11 @@ impl LeafClient for FanOut {
         options: LeafOptions,
     ) -> Result<LeafResponses, QueryError> {
         let _timer = time_stage(&self.stages, Stage::FanOut);
-        let internal = |error| {
-            QueryError::new(
-                QueryErrorKind::Internal,
-                format!("cannot serialize the storage node query: {error}"),
-            )
-        };
-        let (tenant_memory_bytes_max, is_low_priority) =
-            (self.memory_limit(tenant), Priority::current() == Priority::Low);
-        let limits = Limits { tenant_memory_bytes_max, is_low_priority, ..self.limits.clone() };
-        let wire = WireRequest {
-            envelope: None,
-            tenant: tenant.0.to_string(),
-            eventual: options.eventual,
-            timeout_ms: 0,
-            request: Bytes::from(rmp_serde::to_vec_named(&request).map_err(internal)?),
-            limits: Bytes::from(rmp_serde::to_vec_named(&limits).map_err(internal)?),
-            complete_ms_max: 0,
-            may_divide: true,
-            may_lack: false,
-        };
+        let wire = self.encode(tenant, &request, options)?;
         let timeout_ms = options.timeout_ms.unwrap_or(self.limits.timeout_ms).min(self.limits.timeout_ms);
         let time = QueryDeadline::after(timeout_ms);
+
+        // Every shard starts as pending. It leaves that state once, so its rows cannot be counted twice.
         let mut known = self.shards_of(tenant, &request);
         if known.is_empty() {
             let reason = "the cluster has not placed its shards yet: not enough storage nodes have joined";
@@ -471,9 +478,13 @@ impl LeafClient for FanOut {
         let mut answer = LeafResponses { budget: budget.clone(), ..LeafResponses::default() };
         let mut exhausted = Vec::new();
         while !pending.shards.is_empty() {
+            // Assign each pending shard to an untried replica. Each round reads the shard map again, because a
+            // refusal may have updated it.
             let (leaves, without) = self.view.with_shard_map(|map| self.assign(map, &pending));
             pending.remove(without.iter().copied());
             exhausted.extend(without);
+
+            // Query those replicas concurrently. The shards of a failed call stay pending for the next round.
             let complete_ms_max = pending.complete_wait.as_millis() as u64;
             let round = WireRequest { complete_ms_max, ..wire.clone() };
             let mut requested = self.query_leaves(leaves, &round, time.deadline, &budget);
@@ -489,8 +500,9 @@ impl LeafClient for FanOut {
                     Err(error) => self.record_failure(member, &shards, error, &mut pending)?,
                 }
             }
+
+            // A response may have revealed a new shard layout (PROTOCOL, LAYOUTS). Query its shards too.
             if pending.shards.is_empty() {
-                // A response may have revealed a new shard layout (PROTOCOL, LAYOUTS).
                 self.view.until_complete(LAYOUT_TIMEOUT).await;
                 pending.shards = self.shards_of(tenant, &request);
                 pending.shards.retain(|shard| known.binary_search(shard).is_err());
@@ -498,6 +510,8 @@ impl LeafClient for FanOut {
                 known.sort_unstable();
             }
         }
+
+        // No replica has served the exhausted shards completely. Take the rows that are available, with a warning.
         if !exhausted.is_empty() {
             self.query_partial(&exhausted, known.len(), &wire, &mut pending, &mut answer, time).await?;
         }
@@ -524,7 +538,7 @@ struct LeafPart {
 
 impl LeafPart {
     fn add_to(self, answer: &mut LeafResponses) {
-        answer.replies.extend(self.replies);
+        answer.value.extend(self.replies);
         answer.rows_scanned += self.rows_scanned;
         answer.bytes_scanned += self.bytes_scanned;
     }

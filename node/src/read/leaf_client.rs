@@ -13,10 +13,13 @@ use oteld_store::model::Tenant;
 use oteld_store::scan::ScanBudget;
 use tokio::time::{Instant, timeout_at};
 
-/// The replies of all storage nodes to one query, with warnings and scan statistics.
+/// The replies of all storage nodes to one request, as they were transported.
+pub type LeafResponses = QueryOutcome<Vec<LeafReply>>;
+
+/// The replies of the storage nodes, or a result derived from them, with warnings and scan statistics.
 #[derive(Clone, Debug, Default)]
-pub struct LeafResponses {
-    pub replies: Vec<LeafReply>,
+pub struct QueryOutcome<T> {
+    pub value: T,
     /// Reasons why the result may be partial; empty if it is complete (guarantee P5). Every API must report
     /// them to the client and never cache a partial result.
     pub incomplete: Vec<String>,
@@ -27,7 +30,22 @@ pub struct LeafResponses {
     pub budget: Arc<ScanBudget>,
 }
 
-impl LeafResponses {
+impl<T> QueryOutcome<T> {
+    /// Converts the value, and keeps the warnings, the statistics and the budget.
+    pub(crate) fn map<U>(self, convert: impl FnOnce(T) -> U) -> QueryOutcome<U> {
+        let QueryOutcome { value, incomplete, rows_scanned, bytes_scanned, budget } = self;
+        QueryOutcome { value: convert(value), incomplete, rows_scanned, bytes_scanned, budget }
+    }
+
+    /// Same as [`Self::map`], for a conversion that can fail.
+    pub(crate) fn try_map<U>(
+        self,
+        convert: impl FnOnce(T) -> Result<U, QueryError>,
+    ) -> Result<QueryOutcome<U>, QueryError> {
+        let QueryOutcome { value, incomplete, rows_scanned, bytes_scanned, budget } = self;
+        Ok(QueryOutcome { value: convert(value)?, incomplete, rows_scanned, bytes_scanned, budget })
+    }
+
     /// Fails with [`QueryErrorKind::Unavailable`] if the result may be partial.
     pub(super) fn require_complete(self) -> Result<Self, QueryError> {
         if self.incomplete.is_empty() {
@@ -48,6 +66,8 @@ pub struct LeafOptions {
     pub timeout_ms: Option<u64>,
     /// Reads no rollups, even if the raw points have expired.
     pub only_raw: bool,
+    /// Neither reads nor updates the result cache.
+    pub bypasses_cache: bool,
 }
 
 /// A query's timeout and the resulting deadline.
@@ -91,11 +111,6 @@ pub trait LeafClient: Send + Sync {
     /// a layout, each series is in one shard.
     fn layout_start_unix_nano(&self, _time_unix_nano: u64) -> u64 {
         0
-    }
-
-    /// Returns whether all storage nodes can report the versions of their data.
-    fn has_source_versions(&self) -> bool {
-        true
     }
 
     /// Returns the rollup settings of a tenant. By default, it has no rollups.

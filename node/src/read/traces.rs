@@ -1,25 +1,13 @@
-//! Trace queries shared by the Jaeger and Tempo APIs.
+//! Parameters, errors and partial responses shared by the Jaeger and Tempo APIs.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
-use std::sync::Arc;
 
 use axum::extract::{Query, RawQuery};
 use axum::response::Response;
 use http::{HeaderValue, StatusCode, header};
-use oteld_env::Stage;
 use oteld_query::duration::parse_duration;
-use oteld_query::traceql::{
-    self, DependenciesReply, DependenciesRequest, LeafReply, MetricsExecution, MetricsResult, NamesReply,
-    NamesRequest, SearchReply, SearchRequest, TracesRequest, by_id, dependencies, names, search,
-};
-use oteld_query::{LeafReply as AnyReply, LeafRequest, QueryError, QueryErrorKind};
-use oteld_store::model::{SpanRow, Tenant};
-use oteld_store::scan::ScanBudget;
-use tokio::time::Instant;
+use oteld_query::{QueryError, QueryErrorKind};
 
-use crate::read::leaf_client::{LeafOptions, ReadState};
-use crate::read::profile::time_stage;
 use crate::tenancy::TenantError;
 
 /// The unbounded time range, in Unix nanoseconds.
@@ -56,159 +44,6 @@ impl Failure {
 }
 
 pub(super) const NOT_FOUND: &str = "trace not found";
-
-/// A result merged from all storage nodes, with any partial-result warnings.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct MergedResult<T> {
-    pub(crate) value: T,
-    /// Reasons why the result may be partial; empty if it is complete.
-    pub(crate) incomplete: Vec<String>,
-    pub(super) bytes_scanned: u64,
-    /// Keeps `value` charged while the response is built.
-    pub(super) budget: Arc<ScanBudget>,
-}
-
-impl<T> MergedResult<T> {
-    pub(super) fn map<U>(self, convert: impl FnOnce(T) -> U) -> MergedResult<U> {
-        let MergedResult { value, incomplete, bytes_scanned, budget } = self;
-        MergedResult { value: convert(value), incomplete, bytes_scanned, budget }
-    }
-}
-
-/// Spans by trace id, sorted by start time, span id and kind.
-pub(crate) type Traces = BTreeMap<[u8; 16], Vec<SpanRow>>;
-
-/// Runs a trace search on all shards and merges the results.
-pub(super) async fn search(
-    state: &ReadState,
-    tenant: &Tenant,
-    request: SearchRequest,
-) -> Result<MergedResult<SearchReply>, QueryError> {
-    let limit = request.limit;
-    query_leaves(state, tenant, traceql::LeafRequest::Search(request), move |replies| {
-        let replies = replies.into_iter().map(LeafReply::into_search).collect::<Result<_, _>>()?;
-        Ok(search::merge(replies, limit))
-    })
-    .await
-}
-
-/// Fetches whole traces by id. Unknown ids are omitted from the result.
-pub(crate) async fn by_id(
-    state: &ReadState,
-    tenant: &Tenant,
-    trace_ids: BTreeSet<[u8; 16]>,
-    time_unix_nano: Range<u64>,
-) -> Result<MergedResult<Traces>, QueryError> {
-    if trace_ids.is_empty() {
-        return Ok(MergedResult::default());
-    }
-    let request = traceql::LeafRequest::Traces(TracesRequest { trace_ids, time_unix_nano });
-    query_leaves(state, tenant, request, |replies| {
-        by_id::merge(replies.into_iter().map(LeafReply::into_traces).collect::<Result<_, _>>()?)
-    })
-    .await
-}
-
-/// Fetches up to `limit` service names, operations, attribute names or attribute values.
-pub(super) async fn names(
-    state: &ReadState,
-    tenant: &Tenant,
-    request: NamesRequest,
-    limit: usize,
-) -> Result<MergedResult<NamesReply>, QueryError> {
-    let mut found = query_leaves(state, tenant, traceql::LeafRequest::Names(request), move |replies| {
-        let replies = replies.into_iter().map(LeafReply::into_names).collect::<Result<_, _>>()?;
-        Ok(names::merge(replies, limit))
-    })
-    .await?;
-    found.incomplete.extend(found.value.incomplete.take());
-    Ok(found)
-}
-
-/// Counts the calls between services.
-pub(super) async fn dependencies(
-    state: &ReadState,
-    tenant: &Tenant,
-    time_unix_nano: Range<u64>,
-) -> Result<MergedResult<DependenciesReply>, QueryError> {
-    let request = traceql::LeafRequest::Dependencies(DependenciesRequest { time_unix_nano });
-    query_leaves(state, tenant, request, |replies| {
-        let replies = replies.into_iter().map(LeafReply::into_dependencies).collect::<Result<_, _>>()?;
-        dependencies::merge(replies)
-    })
-    .await
-}
-
-/// Runs a TraceQL metrics query on all shards.
-pub(super) async fn metrics(
-    state: &ReadState,
-    tenant: &Tenant,
-    mut execution: MetricsExecution,
-) -> Result<MergedResult<MetricsResult>, QueryError> {
-    let (mut incomplete, mut bytes_scanned, mut reply_budgets) = (BTreeSet::new(), 0, Vec::new());
-    let started = Instant::now();
-    while let Some(request) = execution.request() {
-        // The requests share the query's timeout.
-        let timeout_ms = Some(state.limits.timeout_ms.saturating_sub(started.elapsed().as_millis() as u64));
-        let options = LeafOptions { timeout_ms, ..LeafOptions::default() };
-        let receive = move |replies| execution.receive(replies).map(|()| execution);
-        let found = query_leaves_with(state, tenant, request, options, receive).await?;
-        execution = found.value;
-        incomplete.extend(found.incomplete);
-        bytes_scanned += found.bytes_scanned;
-        reply_budgets.push(found.budget);
-    }
-    let (limits, budget) = (state.limits.clone(), state.leaf_client.budget(tenant));
-    let finish = move || {
-        let value = execution.finish(&limits, &budget)?;
-        drop(reply_budgets);
-        Ok(MergedResult { value, incomplete: Vec::from_iter(incomplete), bytes_scanned, budget })
-    };
-    state.env.tasks.blocking(finish).await
-}
-
-async fn query_leaves<T: Send + 'static>(
-    state: &ReadState,
-    tenant: &Tenant,
-    request: traceql::LeafRequest,
-    merge: impl FnOnce(Vec<LeafReply>) -> Result<T, QueryError> + Send + 'static,
-) -> Result<MergedResult<T>, QueryError> {
-    query_leaves_with(state, tenant, request, LeafOptions::default(), merge).await
-}
-
-async fn query_leaves_with<T: Send + 'static>(
-    state: &ReadState,
-    tenant: &Tenant,
-    request: traceql::LeafRequest,
-    options: LeafOptions,
-    merge: impl FnOnce(Vec<LeafReply>) -> Result<T, QueryError> + Send + 'static,
-) -> Result<MergedResult<T>, QueryError> {
-    let answer = state.leaf_client.query(tenant, LeafRequest::Trace(request), options).await?;
-    let replies = answer
-        .replies
-        .into_iter()
-        .map(|reply| match reply {
-            AnyReply::Trace(reply) => Ok(reply),
-            _ => Err(QueryError::new(
-                QueryErrorKind::Internal,
-                "a storage node returned the wrong reply type for a trace request",
-            )),
-        })
-        .collect::<Result<_, _>>()?;
-    let _merging = time_stage(&state.env.stages, Stage::Merge);
-    let held = answer.budget.clone();
-    let merged = state.env.tasks.blocking(move || {
-        let merged = merge(replies);
-        drop(held);
-        merged
-    });
-    Ok(MergedResult {
-        value: merged.await?,
-        incomplete: answer.incomplete,
-        bytes_scanned: answer.bytes_scanned,
-        budget: answer.budget,
-    })
-}
 
 /// Adds `Warning` and `Cache-Control: no-store` headers if the result is partial.
 pub(super) fn mark_partial(mut response: Response, incomplete: &[String]) -> Response {

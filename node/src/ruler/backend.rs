@@ -11,9 +11,8 @@ use oteld_rules::{Backend, Language, Query, RuleKey, Vector};
 use oteld_store::model::{RequestId, Tenant};
 
 use super::{Ruler, samples};
-use crate::read::leaf_client::{LeafOptions, QueryDeadline};
-use crate::read::logs::{LogReplies, query_leaves};
-use crate::read::prometheus::query::execute;
+use crate::read::execute;
+use crate::read::leaf_client::{LeafOptions, QueryDeadline, QueryOutcome};
 
 const SAMPLES_PER_WRITE: usize = 5000;
 
@@ -65,7 +64,7 @@ impl TenantBackend {
             Data::Scalar { value, .. } => Ok(vec![(Labels::default(), Sample::Float(value))]),
             Data::String { .. } | Data::Matrix(_) => Err(wrong_type()),
         };
-        execute(read, &self.tenant, LeafOptions::default(), plan, to_vector).await
+        execute::promql::execute(read, &self.tenant, LeafOptions::default(), plan, to_vector).await
     }
 
     async fn logql(&self, Query { text, time_ms, .. }: Query) -> Result<Vector, QueryError> {
@@ -73,11 +72,9 @@ impl TenantBackend {
         let time_unix_nano = time_ms.max(0) as u64 * 1_000_000;
         let kind = QueryTime::Instant { time_unix_nano };
         let parameters = QueryParameters { kind, limit: 1, direction: Direction::Backward };
-        let plan = self.compute(move || logql::plan(&text, parameters, &limits)).await?;
-        let LogReplies { replies, budget, .. } =
-            query_leaves(read, &self.tenant, plan.request(), time_unix_nano).await?;
-        let limits = read.limits.clone();
-        let finish = move || match plan.finish(replies, &limits, &budget)? {
+        let mut plan = self.compute(move || logql::plan(&text, parameters, &limits)).await?;
+        plan.bind_now(time_unix_nano);
+        let to_vector = |outcome: QueryOutcome<QueryResult>| match outcome.value {
             QueryResult::Vector { samples, .. } => Ok(samples
                 .into_iter()
                 .map(|(labels, value)| (Labels::from_iter(labels), Sample::Float(value)))
@@ -85,7 +82,7 @@ impl TenantBackend {
             QueryResult::Scalar { value, .. } => Ok(vec![(Labels::default(), Sample::Float(value))]),
             QueryResult::Entries(_) | QueryResult::Matrix(_) => Err(wrong_type()),
         };
-        self.compute(finish).await
+        execute::logql::execute(read, &self.tenant, LeafOptions::default(), plan, to_vector).await
     }
 
     /// Stores a remote write request. Redaction does not apply: the labels come from stored data, and must not be hashed twice.

@@ -13,7 +13,6 @@ use oteld_rpc::node::{LeafRequest, Refusal};
 use oteld_store::Pin;
 use oteld_store::model::{Shard, Tenant};
 use oteld_store::scan::ScanBudget;
-use serde::Deserialize;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout_at};
 
@@ -96,8 +95,10 @@ impl Leaf {
         };
         let envelope = request.envelope.unwrap_or_default();
         let shards = self.barrier.fence.admit_all(&envelope).await?;
-        let query: oteld_query::LeafRequest = deserialize(&request.request, "the query")?;
-        let limits: Limits = deserialize(&request.limits, "the query limits")?;
+        let query = oteld_query::LeafRequest::decode(&request.request)
+            .map_err(|error| malformed("the query", &error))?;
+        let limits: Limits =
+            rmp_serde::from_slice(&request.limits).map_err(|error| malformed("the query limits", &error))?;
         let pin = match request.eventual || oteld_env::mutant("completeness-unchecked") {
             true => self.barrier.store.pin(),
             false => {
@@ -125,8 +126,7 @@ impl Leaf {
         let scanning = self.env.stages.time(Stage::Scan);
         let may_lack = request.may_lack;
         // Scans that may be retried are not parallelized, because each retry has its own budget.
-        let partitioning =
-            if request.may_divide && !may_lack { query.partitioning() } else { Partitioning::None };
+        let partitioning = if may_lack { Partitioning::None } else { query.partitioning() };
         let (parts, _cores) = Self::partition(&permits.idle_cores, &pin, &shards, partitioning);
         let shared = Arc::new((tenant, query, limits, place));
         let works = parts.into_iter().map(|(pin, shards)| {
@@ -217,14 +217,13 @@ fn execute_on_readable_data<T>(
 }
 
 fn serialize(reply: &oteld_query::LeafReply) -> Result<Bytes, QueryError> {
-    rmp_serde::to_vec_named(reply).map(Bytes::from).map_err(|error| {
+    reply.encode().map(Bytes::from).map_err(|error| {
         QueryError::new(QueryErrorKind::Internal, format!("cannot serialize the query result: {error}"))
     })
 }
 
-fn deserialize<'a, T: Deserialize<'a>>(bytes: &'a Bytes, what: &str) -> Result<T, Refusal> {
-    rmp_serde::from_slice(bytes)
-        .map_err(|error| refuse(Reason::Malformed, format!("cannot deserialize {what}: {error}")))
+fn malformed(what: &str, error: &rmp_serde::decode::Error) -> Refusal {
+    refuse(Reason::Malformed, format!("cannot deserialize {what}: {error}"))
 }
 
 /// Wraps a query error in an RPC error response for the node that coordinates the query.

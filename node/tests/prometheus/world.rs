@@ -12,12 +12,10 @@ use oteld::read::leaf_client::{LeafClient, LeafOptions, LeafResponses, ReadState
 use oteld::read::prometheus;
 use oteld_env::Env;
 use oteld_query::result_cache::ResultCache;
-use oteld_query::{LeafContext, LeafRequest, Limits, QueryError, leaf};
+use oteld_query::{LeafContext, LeafReply, LeafRequest, Limits, QueryError, leaf};
 use oteld_store::model::identity::series_id;
 use oteld_store::model::*;
 use oteld_store::scan::{QueryMemory, RowSet, ScanBudget};
-use serde::Serialize;
-use serde::de::DeserializeOwned;
 use tower::ServiceExt;
 
 /// Start time of the test data, in seconds since the Unix epoch.
@@ -74,15 +72,13 @@ impl LeafClient for Cluster {
             Mood::Unreachable => std::future::pending().await,
         };
         // Round-trip the request and response through the inter-node serialization.
-        let reply = carried(&leaf(&context, &carried(&request))?);
+        let request = LeafRequest::decode(&request.encode().expect("it encodes")).expect("it decodes");
+        let reply = leaf(&context, &request)?.encode().expect("it encodes");
+        let reply = LeafReply::decode(&reply).expect("it decodes");
         let memory = QueryMemory::new("query.memory_bytes_max", self.0.limits.memory_bytes_max);
         let budget = Arc::new(ScanBudget::with_memory(u64::MAX, u64::MAX, Arc::new(memory)));
-        Ok(LeafResponses { replies: vec![reply], incomplete, budget, ..LeafResponses::default() })
+        Ok(LeafResponses { value: vec![reply], incomplete, budget, ..LeafResponses::default() })
     }
-}
-
-fn carried<T: Serialize + DeserializeOwned>(message: &T) -> T {
-    rmp_serde::from_slice(&rmp_serde::to_vec_named(message).expect("it encodes")).expect("it decodes")
 }
 
 impl World {

@@ -11,7 +11,7 @@ use http_body_util::BodyExt;
 use oteld::read::leaf_client::{LeafClient, LeafOptions, LeafResponses, ReadState};
 use oteld_env::Env;
 use oteld_query::result_cache::ResultCache;
-use oteld_query::{LeafContext, LeafRequest, Limits, QueryError};
+use oteld_query::{LeafContext, LeafReply, LeafRequest, Limits, QueryError};
 use oteld_store::model::{
     AnyValue, Resource, Rows, Scope, Shard, Span, SpanEvent, SpanLink, SpanRow, Stream, Tenant,
     identity::stream_id,
@@ -42,7 +42,7 @@ impl LeafClient for Leaves {
         _: LeafOptions,
     ) -> Result<LeafResponses, QueryError> {
         // Round-trip requests and responses through the inter-node serialization.
-        let request: LeafRequest = rmp_serde::from_slice(&rmp_serde::to_vec(&request).unwrap()).unwrap();
+        let request = LeafRequest::decode(&request.encode().unwrap()).unwrap();
         let budget = ScanBudget::unlimited();
         let reply = |shard| {
             let context = LeafContext {
@@ -53,12 +53,12 @@ impl LeafClient for Leaves {
                 limits: &Limits::default(),
             };
             let reply = oteld_query::leaf(&context, &request);
-            reply.map(|reply| rmp_serde::from_slice(&rmp_serde::to_vec(&reply).unwrap()).unwrap())
+            reply.map(|reply| LeafReply::decode(&reply.encode().unwrap()).unwrap())
         };
         let replies = vec![reply(0)?, reply(1)?];
         let incomplete = self.incomplete.clone();
         Ok(LeafResponses {
-            replies,
+            value: replies,
             incomplete,
             rows_scanned: 4,
             bytes_scanned: 1234,

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::errors::ErrorGroups;
 use super::operations::{OperationProfile, SpanStatistics};
 use super::trace::Operation;
+use crate::leaf::Merge;
 
 /// Added to both self times of a ratio, so that changes of very short operations do not count.
 const LATENCY_FLOOR_MS: f64 = 5.0;
@@ -221,7 +222,7 @@ fn count_change(
 fn by_operation(profile: &OperationProfile) -> BTreeMap<&Operation, SpanStatistics> {
     let mut totals = BTreeMap::<_, SpanStatistics>::new();
     for ((operation, _), statistics) in &profile.spans {
-        super::Merge::merge(totals.entry(operation).or_default(), *statistics);
+        Merge::merge(totals.entry(operation).or_default(), *statistics);
     }
     totals
 }

@@ -12,14 +12,14 @@ use oteld_store::scan::{
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::Merge;
 use super::mask::mask;
+use crate::leaf::Merge;
 use crate::logql::ast::{LabelFilter, LogQuery, MatchOp, Matcher, Stage};
 use crate::logql::leaf::scan_lines;
 use crate::text::scalar_text;
-use crate::traceql::scope_of;
 use crate::traceql::trace::service_name;
-use crate::{LeafContext, QueryError, vectorized};
+use crate::vectorized;
+use crate::{LeafContext, QueryError};
 
 /// Maximum number of groups in one reply. Errors of further groups are only counted in total.
 const GROUPS_MAX: usize = 10_000;
@@ -234,7 +234,7 @@ impl Collector<'_> {
 
     fn add_spans(&mut self, context: &LeafContext<'_>) -> Result<(), QueryError> {
         let time = &self.request.time_unix_nano;
-        let (scope, predicate) = (scope_of(context, time), Predicate::Level(STATUS_ERROR..=STATUS_ERROR));
+        let (scope, predicate) = (context.scope(time), Predicate::Level(STATUS_ERROR..=STATUS_ERROR));
         let is_read = |key: &str| [EXCEPTION_MESSAGE, EXCEPTION_TYPE, ERROR_TYPE].contains(&key);
         let projection = Projection { attributes: Some(&is_read), ..Projection::ALL };
         let request = ScanRequest { projection, ..ScanRequest::new(Signal::Traces, &scope, &predicate) };
@@ -282,7 +282,7 @@ fn describe_failure(span: &Span) -> (&str, Option<&str>) {
     (attribute(EXCEPTION_TYPE).or_else(|| attribute(ERROR_TYPE)).unwrap_or_default(), message)
 }
 
-pub(super) fn leaf(context: &LeafContext<'_>, request: &ErrorsRequest) -> Result<ErrorGroups, QueryError> {
+pub(crate) fn leaf(context: &LeafContext<'_>, request: &ErrorsRequest) -> Result<ErrorGroups, QueryError> {
     let (needle, (pattern, reply)) = (request.text.as_deref().map(str::to_lowercase), Default::default());
     let mut collector = Collector { request, budget: context.budget, needle, pattern, reply };
     if request.source != Some(ErrorSource::Span) {

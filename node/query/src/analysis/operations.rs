@@ -6,9 +6,9 @@ use std::ops::Range;
 use foldhash::HashMap;
 use serde::{Deserialize, Serialize};
 
-use super::Merge;
 use super::breakdown::REPETITIONS_MIN;
 use super::trace::{MARGIN_NANOS, Operation, Operations, Trace, scan_traces};
+use crate::leaf::Merge;
 use crate::{LeafContext, QueryError, QueryErrorKind};
 
 /// A request for the profile of the traces that start in a time range.
@@ -128,7 +128,7 @@ impl Collector {
     }
 }
 
-pub(super) fn leaf(
+pub(crate) fn leaf(
     context: &LeafContext<'_>,
     request: &OperationsRequest,
 ) -> Result<OperationProfile, QueryError> {

@@ -9,15 +9,16 @@ use foldhash::HashMap;
 use oteld_store::scan::ScanBudget;
 use serde::{Deserialize, Serialize};
 
-use super::Merge;
 use super::drain::Drain;
 use super::mask::mask;
 use crate::footprint::btree_bytes;
+use crate::leaf::Merge;
+use crate::logql;
 use crate::logql::ast::{LogQuery, Query};
 use crate::logql::leaf::scan_lines;
 use crate::text::scalar_text;
 use crate::vectorized::Distinct;
-use crate::{LeafContext, Limits, QueryError, QueryErrorKind, logql};
+use crate::{LeafContext, Limits, QueryError, QueryErrorKind};
 
 /// Maximum number of distinct masked texts in one reply. Lines with further texts are only counted in total.
 const TEXTS_MAX: usize = 20_000;
@@ -91,7 +92,7 @@ impl Merge for LineCounts {
 }
 
 impl LineCounts {
-    pub(super) fn memory_bytes(&self) -> usize {
+    pub(crate) fn memory_bytes(&self) -> usize {
         let bytes =
             |(text, counts): (&String, &Counts)| 128 + text.len() + btree_bytes::<u64, u64>(counts.len());
         self.by_level.values().flatten().map(bytes).sum()
@@ -128,7 +129,7 @@ impl LineCounts {
     }
 }
 
-pub(super) fn leaf(context: &LeafContext<'_>, request: &PatternsRequest) -> Result<LineCounts, QueryError> {
+pub(crate) fn leaf(context: &LeafContext<'_>, request: &PatternsRequest) -> Result<LineCounts, QueryError> {
     let (budget, step_nanos) = (context.budget, request.step_nanos.max(1));
     // A key is the masked text, a line break and the level.
     let (mut ids, mut counts) = (HashMap::<String, usize>::default(), Vec::<Counts>::new());

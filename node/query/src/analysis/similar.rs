@@ -8,10 +8,10 @@ use oteld_store::model::SpanRow;
 use oteld_store::scan::ScanBudget;
 use serde::{Deserialize, Serialize};
 
+use super::VectorCache;
 use super::trace::{BARE_SPANS, Operations, Trace, TraceOverview, scan_traces, with_margin};
 use super::vector::TraceVector;
-use super::{Merge, VectorCache};
-use crate::traceql::scope_of;
+use crate::leaf::Merge;
 use crate::{LeafContext, QueryError};
 
 /// Similarities are rounded to multiples of the inverse of this, so that they order totally.
@@ -83,7 +83,7 @@ impl Ranking<'_> {
     }
 }
 
-pub(super) fn leaf(
+pub(crate) fn leaf(
     context: &LeafContext<'_>,
     request: &SimilarRequest,
     cache: &VectorCache,
@@ -132,7 +132,7 @@ fn look_up(context: &LeafContext<'_>, candidates: &[Candidate]) -> Result<Simila
         candidates.iter().map(|(Reverse(score), id)| (*id, *score)).collect();
     let (budget, mut found, mut result) = (context.budget, Vec::new(), Ok(()));
     if !scores.is_empty() {
-        let (scope, ids) = (scope_of(context, &(0..u64::MAX)), scores.keys().copied().collect());
+        let (scope, ids) = (context.scope(&(0..u64::MAX)), scores.keys().copied().collect());
         context.scan.traces_by_id(&scope, budget, &ids, &BARE_SPANS, &mut |rows| {
             // The temporary budget releases the memory of each trace.
             let temporary = budget.unspent();

@@ -17,12 +17,12 @@ use super::breakdown::Breakdown;
 use super::diagnosis::{EvidenceKind, Observation, Suspect, rank_services, repeated_calls};
 use super::errors::{ErrorSource, ErrorsRequest};
 use super::operations::OperationsRequest;
-use super::patterns::{Pattern, PatternsRequest};
+use super::patterns::{LineCounts, Pattern, PatternsRequest};
 use super::similar::{SimilarRequest, embed};
 use super::trace::{Operations, Trace};
-use super::{Request, merge};
+use crate::logql::LEVEL_CLASSIFIER;
 use crate::test_store::{SHARDS, START, TestStore, pick};
-use crate::{LeafCaches, LeafContext, LeafReply, LeafRequest, Limits};
+use crate::{LeafCaches, LeafContext, LeafReply, Limits, Merge, Request};
 
 const MS: u64 = 1_000_000;
 const HOUR: std::ops::Range<u64> = START..START + 3_600_000 * MS;
@@ -77,15 +77,20 @@ pub(super) fn in_memory(rows: impl IntoIterator<Item = Rows>) -> RowSet {
     set
 }
 
-fn execute<R: Request>(scan: &dyn Scan, caches: &LeafCaches, budget: &ScanBudget, request: R) -> R::Reply {
+fn execute<R: Request<Reply: Merge>>(
+    scan: &dyn Scan,
+    caches: &LeafCaches,
+    budget: &ScanBudget,
+    request: R,
+) -> R::Reply {
     let (tenant, shards) = (Tenant::default(), Arc::new((0..SHARDS).map(Shard).collect()));
     let context = LeafContext { scan, tenant, shards, budget, limits: &Limits::default() };
-    let reply = caches.execute(&context, &LeafRequest::Analysis(request.into())).unwrap();
-    merge::<R>(vec![rmp_serde::from_slice::<LeafReply>(&rmp_serde::to_vec_named(&reply).unwrap()).unwrap()])
-        .unwrap()
+    let reply = caches.execute(&context, &request.into()).unwrap();
+    let reply = LeafReply::decode(&reply.encode().unwrap()).unwrap();
+    Merge::merge_all(R::replies(vec![reply]).unwrap())
 }
 
-pub(super) fn run<R: Request>(scan: &dyn Scan, request: R) -> R::Reply {
+pub(super) fn run<R: Request<Reply: Merge>>(scan: &dyn Scan, request: R) -> R::Reply {
     execute(scan, &LeafCaches::default(), &ScanBudget::unlimited(), request)
 }
 
@@ -220,14 +225,13 @@ async fn patterns_do_not_depend_on_the_storage_and_match_their_lines() {
     let rows: Vec<LogRow> = (0..600).map(line).collect();
     let chunks =
         rows.chunks(5).zip(0..).map(|(rows, index)| (Shard(index % SHARDS), Rows::Logs(rows.to_vec())));
-    let (stored, model) = (TestStore::new(&random, chunks).await, in_memory([Rows::Logs(rows)]));
+    let stored = TestStore::open(Some(LEVEL_CLASSIFIER)).await.fill(&random, chunks).await;
+    let model = in_memory([Rows::Logs(rows)]);
     let (limits, budget) = (Limits::default(), ScanBudget::unlimited());
     let request = |query: &str| PatternsRequest::new(query, HOUR, 60_000 * MS, &limits).unwrap();
     let all = request(r#"{service_name="shop"}"#);
-    let replies = stored.on_log_partitions(&budget, |context| {
-        crate::leaf(context, &LeafRequest::Analysis(all.clone().into())).unwrap()
-    });
-    let patterns = merge::<PatternsRequest>(replies).unwrap().into_patterns(&budget).unwrap();
+    let replies = stored.on_log_partitions(&budget, |context| all.execute(context).unwrap());
+    let patterns = LineCounts::merge_all(replies).into_patterns(&budget).unwrap();
     assert_eq!(patterns, run(&model, all).into_patterns(&budget).unwrap());
 
     let count = |patterns: &[Pattern]| patterns.iter().flat_map(|of| of.counts.values()).sum::<u64>();

@@ -15,7 +15,6 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::errors::STATUS_ERROR;
 use crate::text::scalar_text;
-use crate::traceql::scope_of;
 use crate::traceql::stream_fields::{StreamField, StreamFields};
 use crate::traceql::trace::{duration_nanos, service_name};
 use crate::traceql::tree::{TreeNode, acyclic_parents};
@@ -270,7 +269,7 @@ pub(crate) fn scan_traces(
     operations: &mut Operations<'_>,
     visit: &mut dyn FnMut(&Trace) -> Result<(), QueryError>,
 ) -> Result<(), QueryError> {
-    let scope = scope_of(context, &time_unix_nano);
+    let scope = context.scope(&time_unix_nano);
     let request = ScanRequest {
         projection: BARE_SPANS,
         deduplication: Deduplication::WholeTraces,

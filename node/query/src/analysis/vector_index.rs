@@ -12,7 +12,6 @@ use oteld_store::scan::{Deduplication, Flow, Predicate, ScanCheckpoint, ScanRequ
 
 use super::trace::{BARE_SPANS, Operations, scan_traces, with_margin};
 use super::vector::TraceVector;
-use crate::traceql::scope_of;
 use crate::{LeafContext, QueryError};
 
 /// The indexes of a store use at most this fraction of its query memory, in addition to that memory.
@@ -109,7 +108,7 @@ impl VectorIndex {
         time: &Range<u64>,
         traces_max: usize,
     ) -> Result<bool, QueryError> {
-        let (budget, scope) = (context.budget, scope_of(context, &with_margin(time)));
+        let (budget, scope) = (context.budget, context.scope(&with_margin(time)));
         let request = ScanRequest {
             projection: BARE_SPANS,
             deduplication: Deduplication::Off,

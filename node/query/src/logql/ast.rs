@@ -54,7 +54,7 @@ pub enum Stage {
     Pattern(String),
     Regexp(String),
     Filter(LabelFilter),
-    LineFormat(Vec<TemplatePart>),
+    LineFormat(String),
     LabelFormat(Vec<(String, LabelSource)>),
     Drop(Vec<LabelPick>),
     Keep(Vec<LabelPick>),
@@ -129,22 +129,11 @@ pub enum Quantity {
     Bytes(f64),
 }
 
-/// A part of a `line_format` or `label_format` template.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum TemplatePart {
-    Text(String),
-    Label(String),
-    /// The current log line: `{{ __line__ }}`.
-    Line,
-    /// The source of a template that needs more than substitution, such as functions or control flow.
-    Program(String),
-}
-
 /// The source of a value that `label_format` sets.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum LabelSource {
     Rename(String),
-    Template(Vec<TemplatePart>),
+    Template(String),
 }
 
 /// An argument of `drop` or `keep`: a label name with an optional matcher on its value.

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::evaluate::Entry;
 use super::pipeline::json_scanner::{self, Scanner};
 use super::pipeline::{ERROR, ERROR_DETAILS, RowLabels, logfmt};
-use super::quantity;
 use super::view::{EXTRACTED, sanitized};
+use crate::byte_size;
 use crate::duration::duration_seconds;
 
 /// A field detected in a sample of log entries.
@@ -30,7 +30,7 @@ impl DetectedField {
             () if all(|value| value.parse::<f64>().is_ok()) => "float",
             () if all(|value| value.parse::<bool>().is_ok()) => "boolean",
             () if all(|value| duration_seconds(value).is_some()) => "duration",
-            () if all(|value| quantity::bytes(value).is_some()) => "bytes",
+            () if all(|value| byte_size::bytes(value).is_some()) => "bytes",
             () => "string",
         }
     }

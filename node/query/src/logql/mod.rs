@@ -1,18 +1,16 @@
 //! LogQL: Loki's query language over OpenTelemetry logs.
 //!
-//! Text → [`parse()`] → [`plan()`] (build the storage node request) → [`leaf()`] (select, filter and count
+//! Text → [`parse()`] → [`plan()`] (build the storage node request) → [`leaf`] (select, filter and count
 //! one node's rows) → [`evaluate`] (merge and compute on the front node). Unsupported features fail with
 //! [`QueryErrorKind::NotSupported`](crate::QueryErrorKind) instead of returning an empty result.
 
 pub mod ast;
-mod quantity;
 pub mod parse;
 mod matcher;
 pub mod view;
 mod selector;
 mod series_labels;
 mod level;
-pub(crate) mod template;
 mod pipeline;
 pub mod request;
 mod now;
@@ -24,11 +22,11 @@ mod fields;
 pub use ast::Matcher;
 pub use evaluate::{Entry, LogStream, QueryResult, Samples, group_streams};
 pub use fields::{DetectedField, detect_fields};
-pub use leaf::{LeafReply, StreamVolume, leaf};
+pub use leaf::{EntriesReply, SamplesReply, StreamVolume};
 pub use level::{LEVEL_CLASSIFIER, of_name as standard_level};
 pub use parse::{format_query, parse, parse_selector};
-pub use plan::{Plan, QueryParameters, QueryTime, plan};
-pub use request::{Direction, LeafRequest};
+pub use plan::{MetricPlan, Plan, QueryParameters, QueryTime, plan};
+pub use request::{Direction, EntriesRequest, SamplesRequest, StreamsRequest, VolumesRequest};
 pub use series_labels::SeriesLabels;
 pub use view::Labels;
 

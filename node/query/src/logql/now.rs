@@ -1,38 +1,33 @@
 //! The template function `now`. The front replaces it with a constant, so that all lines and storage nodes see one time.
 
-use super::ast::{LabelSource, LogQuery, Stage, TemplatePart};
-use super::request::LeafRequest;
-use super::template;
+use super::ast::{LabelSource, LogQuery, Stage};
+use super::plan::Plan;
+use crate::template;
 
-impl LeafRequest {
+impl Plan {
     /// Makes `now` return `unix_nano` in all templates, and returns whether any template uses it. Without this call, such
     /// a template fails for every line.
     pub fn bind_now(&mut self, unix_nano: u64) -> bool {
         let queries: Vec<&mut LogQuery> = match self {
-            LeafRequest::Entries(request) => vec![&mut request.query],
-            LeafRequest::Samples(request) => {
-                request.ranges.iter_mut().map(|range| &mut range.query).collect()
-            }
-            LeafRequest::Streams { .. } | LeafRequest::Volumes { .. } => Vec::new(),
+            Plan::Entries(request) => vec![&mut request.query],
+            Plan::Metric(plan) => plan.request.ranges.iter_mut().map(|range| &mut range.query).collect(),
         };
         let mut is_used = false;
-        for part in queries.into_iter().flat_map(|query| &mut query.stages).flat_map(templates).flatten() {
-            if let TemplatePart::Program(text) = part {
-                let bound = template::replace_word(text, "now", &format!("(unixToTime `{unix_nano:019}`)"));
-                is_used |= bound != *text;
-                *text = bound;
-            }
+        for text in queries.into_iter().flat_map(|query| &mut query.stages).flat_map(templates) {
+            let bound = template::replace_word(text, "now", &format!("(unixToTime `{unix_nano:019}`)"));
+            is_used |= bound != *text;
+            *text = bound;
         }
         is_used
     }
 }
 
-fn templates(stage: &mut Stage) -> Vec<&mut Vec<TemplatePart>> {
+fn templates(stage: &mut Stage) -> Vec<&mut String> {
     match stage {
-        Stage::LineFormat(parts) => vec![parts],
+        Stage::LineFormat(text) => vec![text],
         Stage::LabelFormat(assignments) => (assignments.iter_mut())
             .filter_map(
-                |(_, source)| if let LabelSource::Template(parts) = source { Some(parts) } else { None },
+                |(_, source)| if let LabelSource::Template(text) = source { Some(text) } else { None },
             )
             .collect(),
         _ => Vec::new(),

@@ -4,14 +4,13 @@ use oteld_store::model::Signal;
 use oteld_store::scan::ScanBudget;
 
 use super::ast::{Grouping, MatchOp, Matcher, MetricExpr, Query, RangeAggregation, RangeOp, VectorOp};
-use super::leaf::LeafReply;
+use super::leaf::{EntriesReply, SamplesReply};
 use super::parse;
 use super::pipeline::{CompiledUnwrap, Pipeline};
-use super::request::{Direction, EntriesRequest, LeafRequest, Node, SamplesRequest, Steps};
+use super::request::{Direction, EntriesRequest, Node, SamplesRequest, Steps};
 use super::view::Labels;
 use super::{QueryResult, evaluate};
-use crate::promql::Timeline;
-use crate::result_cache::RangeQuery;
+use crate::timeline::{RangeQuery, Timeline};
 use crate::{Limits, QueryError, QueryErrorKind};
 
 const NANOS_PER_MS: u64 = 1_000_000;
@@ -31,31 +30,28 @@ pub enum QueryTime {
     Range { start_unix_nano: u64, end_unix_nano: u64, step_nanos: u64 },
 }
 
-/// An executable query. Send [`Plan::request`] to all storage nodes and pass their replies to
-/// [`Plan::finish`].
+/// An executable query. Send the variant's request to all storage nodes, and pass their replies to its `finish`.
 #[derive(Clone, Debug)]
 pub enum Plan {
     Entries(EntriesRequest),
-    Metric { node: Node, request: SamplesRequest, instant: bool },
+    Metric(MetricPlan),
+}
+
+/// A metric query: the request for its range aggregations, and the expression to evaluate on the replies.
+#[derive(Clone, Debug)]
+pub struct MetricPlan {
+    pub(super) node: Node,
+    pub(super) request: SamplesRequest,
+    instant: bool,
 }
 
 impl Plan {
-    /// The request for every storage node; `None` when the query needs no rows.
-    pub fn request(&self) -> Option<LeafRequest> {
-        match self {
-            Plan::Entries(request) => Some(LeafRequest::Entries(request.clone())),
-            Plan::Metric { request, .. } if request.ranges.is_empty() => None,
-            Plan::Metric { request, .. } => Some(LeafRequest::Samples(request.clone())),
-        }
-    }
-
     /// Describes a metric query with the expression `text` to the result cache. Returns `None` for other queries, and if
     /// the steps are not whole milliseconds or the result depends on the current time.
     pub fn range_query(&self, text: &str) -> Option<RangeQuery> {
-        let Plan::Metric { request: SamplesRequest { ranges, steps, .. }, instant: false, .. } = self else {
-            return None;
-        };
-        if self.request()?.bind_now(0) {
+        let Plan::Metric(MetricPlan { request, instant: false, .. }) = self else { return None };
+        let SamplesRequest { ranges, steps, .. } = request;
+        if self.clone().bind_now(0) {
             return None;
         }
         let covered = ranges.iter().map(|range| steps.covered(range.range_nanos, range.offset_nanos));
@@ -70,25 +66,34 @@ impl Plan {
 
     /// Omits the steps of a metric query before `start_ms`, which must be the time of a step.
     pub fn start_at(&mut self, start_ms: i64) {
-        if let Plan::Metric { request, .. } = self {
+        if let Plan::Metric(MetricPlan { request, .. }) = self {
             request.steps.start_unix_nano = start_ms as u64 * NANOS_PER_MS;
         }
     }
+}
 
-    /// Merges the storage nodes' replies, in any order, and computes the query result. The caller charges
-    /// the replies; the result stays charged until `budget` is dropped.
+impl EntriesRequest {
+    /// Merges the storage nodes' replies, in any order. The caller charges the replies; the result stays charged until
+    /// `budget` is dropped.
+    pub fn finish(&self, replies: Vec<EntriesReply>, budget: &ScanBudget) -> Result<QueryResult, QueryError> {
+        evaluate::entries(self, replies, budget)
+    }
+}
+
+impl MetricPlan {
+    /// Returns the request for every storage node; `None` if the query reads no rows, such as `vector(1)`.
+    pub fn request(&self) -> Option<SamplesRequest> {
+        (!self.request.ranges.is_empty()).then(|| self.request.clone())
+    }
+
+    /// Same as [`EntriesRequest::finish`], and evaluates the expression.
     pub fn finish(
         &self,
-        replies: Vec<LeafReply>,
+        replies: Vec<SamplesReply>,
         limits: &Limits,
         budget: &ScanBudget,
     ) -> Result<QueryResult, QueryError> {
-        match self {
-            Plan::Entries(request) => evaluate::entries(request, replies, budget),
-            Plan::Metric { node, request, instant } => {
-                evaluate::metric(node, request, *instant, replies, limits, budget)
-            }
-        }
+        evaluate::metric(&self.node, &self.request, self.instant, replies, limits, budget)
     }
 }
 
@@ -126,11 +131,8 @@ pub fn plan(text: &str, parameters: QueryParameters, limits: &Limits) -> Result<
             let node = lower(expression, &mut ranges);
             let is_intermediate = !matches!(node, Node::Range(_));
             ranges.iter().try_for_each(validate_range)?;
-            Ok(Plan::Metric {
-                node,
-                request: SamplesRequest { ranges, steps, accepts_packed: true, is_intermediate },
-                instant,
-            })
+            let request = SamplesRequest { ranges, steps, is_intermediate };
+            Ok(Plan::Metric(MetricPlan { node, request, instant }))
         }
     }
 }

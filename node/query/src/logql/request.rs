@@ -18,22 +18,18 @@ pub enum Direction {
     Backward,
 }
 
-/// A LogQL request to a storage node. Times are nanoseconds since the Unix epoch.
+/// A request for the label sets of the streams that match any of the selectors, or of all streams if there are none.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum LeafRequest {
-    Entries(EntriesRequest),
-    Samples(SamplesRequest),
-    /// Lists the label sets of streams that match any of the selectors, or of all streams if there are no
-    /// selectors.
-    Streams {
-        selectors: Vec<Vec<Matcher>>,
-        time_unix_nano: Range<u64>,
-    },
-    /// Counts the entries and bytes of each matching stream.
-    Volumes {
-        selector: Vec<Matcher>,
-        time_unix_nano: Range<u64>,
-    },
+pub struct StreamsRequest {
+    pub selectors: Vec<Vec<Matcher>>,
+    pub time_unix_nano: Range<u64>,
+}
+
+/// A request for the entry and byte counts of each matching stream.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct VolumesRequest {
+    pub selector: Vec<Matcher>,
+    pub time_unix_nano: Range<u64>,
 }
 
 /// A request for the first `limit` entries that match a log query.
@@ -51,12 +47,8 @@ pub struct EntriesRequest {
 pub struct SamplesRequest {
     pub ranges: Vec<RangeAggregation>,
     pub steps: Steps,
-    /// Whether the front understands [`PackedValues`](super::leaf::PackedValues). Older fronts do not.
-    #[serde(default)]
-    pub accepts_packed: bool,
     /// Whether the front computes further on the series, as for `topk`. The series limit then applies only to its
     /// result, and memory limits bound the inputs.
-    #[serde(default)]
     pub is_intermediate: bool,
 }
 

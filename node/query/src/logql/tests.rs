@@ -55,22 +55,24 @@ fn run_over(
     for (index, row) in rows.iter().enumerate() {
         set.add(&Tenant::default(), Shard(index as u32 % leaves), Rows::Logs(vec![row.clone()]));
     }
-    let plan = plan(text, parameters, limits)?;
-    let mut replies = Vec::new();
-    if let Some(request) = plan.request() {
-        for shard in 0..leaves {
-            let budget = ScanBudget::unlimited();
-            let context = LeafContext {
-                scan: &set,
-                tenant: Tenant::default(),
-                shards: Arc::new(BTreeSet::from([Shard(shard)])),
-                budget: &budget,
-                limits,
-            };
-            replies.push(leaf(&context, &request)?);
+    let budgets: Vec<_> = (0..leaves).map(|_| ScanBudget::unlimited()).collect();
+    let contexts = budgets.iter().zip(0..).map(|(budget, shard)| LeafContext {
+        scan: &set,
+        tenant: Tenant::default(),
+        shards: Arc::new(BTreeSet::from([Shard(shard)])),
+        budget,
+        limits,
+    });
+    match plan(text, parameters, limits)? {
+        Plan::Entries(request) => {
+            let replies = contexts.map(|context| leaf::entries(&context, &request));
+            request.finish(replies.collect::<Result<_, _>>()?, &ScanBudget::unlimited())
+        }
+        Plan::Metric(plan) => {
+            let replies = contexts.filter_map(|context| Some(leaf::samples(&context, &plan.request()?)));
+            plan.finish(replies.collect::<Result<_, _>>()?, limits, &ScanBudget::unlimited())
         }
     }
-    plan.finish(replies, limits, &ScanBudget::unlimited())
 }
 
 fn range(start: u64, end: u64, step: u64) -> QueryParameters {

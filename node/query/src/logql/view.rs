@@ -19,6 +19,12 @@ use crate::text::value_text;
 /// A map from label names to values, sorted by name.
 pub type Labels = BTreeMap<String, String>;
 
+/// Estimates the size of a LogQL label set.
+pub(crate) fn log_labels_bytes(labels: &Labels) -> usize {
+    let text: usize = labels.iter().map(|(name, value)| name.len() + value.len()).sum();
+    size_of::<Labels>() + btree_bytes::<String, String>(labels.len()) + text
+}
+
 /// Suffix appended to a label name that is already in use.
 pub(super) const EXTRACTED: &str = "_extracted";
 

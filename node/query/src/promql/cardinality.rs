@@ -11,13 +11,14 @@ use oteld_store::model::{Metric, Series};
 use oteld_store::scan::{ScanBudget, SelectSeries, SeriesPredicate};
 use serde::{Deserialize, Serialize};
 
-use super::LeafReply;
 use super::index_selector::IndexSelector;
-use super::labels::{LabelView, METRIC_NAME, Matcher, Matchers};
+use super::labels::{LabelView, METRIC_NAME, Matchers};
 use super::leaf::scope;
 use super::promotion::Promotion;
+use super::{CardinalityRequest, describe};
 use crate::footprint::btree_bytes;
-use crate::{LeafContext, QueryError, QueryErrorKind};
+use crate::leaf::Merge;
+use crate::{LeafContext, QueryError};
 
 /// Size of a string and its count in a half-full map, without the text.
 const ENTRY_BYTES: usize = 2 * size_of::<(String, u64)>();
@@ -44,27 +45,20 @@ pub struct CardinalitySummary {
     pub series_by_label_pair: Vec<(String, u64)>,
 }
 
+impl Merge for Cardinality {
+    fn merge(&mut self, other: Self) {
+        for (name, values) in other.labels {
+            let counts = self.labels.entry(name).or_default();
+            values.into_iter().for_each(|(value, count)| *counts.entry(value).or_default() += count);
+        }
+    }
+}
+
 impl Cardinality {
     /// Estimates the memory size.
     pub(crate) fn bytes(&self) -> usize {
         let values = self.labels.values().flat_map(BTreeMap::keys).map(|value| ENTRY_BYTES + value.len());
         self.labels.keys().map(|name| name_bytes(name)).chain(values).sum()
-    }
-
-    /// Adds up the replies of all storage nodes. Fails if a reply has the wrong type.
-    pub fn merge(replies: Vec<LeafReply>) -> Result<Self, QueryError> {
-        let mut all = Cardinality::default();
-        for reply in replies {
-            let LeafReply::Cardinality(more) = reply else {
-                let message = "cardinality query failed: a storage node sent the wrong reply type";
-                return Err(QueryError::new(QueryErrorKind::Internal, message));
-            };
-            for (name, values) in more.labels {
-                let counts = all.labels.entry(name).or_default();
-                values.into_iter().for_each(|(value, count)| *counts.entry(value).or_default() += count);
-            }
-        }
-        Ok(all)
     }
 
     /// Returns the totals, and the `limit` largest counts of each kind.
@@ -113,9 +107,10 @@ fn largest<K: Ord>(
 /// there are no selectors.
 pub(crate) fn leaf(
     context: &LeafContext<'_>,
-    selectors: &[Vec<Matcher>],
-    (start_ms, end_ms): (i64, i64),
+    request: &CardinalityRequest,
 ) -> Result<Cardinality, QueryError> {
+    let CardinalityRequest { ref selectors, start_ms, end_ms } = *request;
+    describe::listing(context.budget.profile(), "series counts", selectors, start_ms, end_ms);
     let all = selectors.is_empty().then(Vec::new);
     let selectors = selectors.iter().chain(&all).map(|matchers| Matchers::new(matchers));
     let selectors: Vec<Matchers> = selectors.collect::<Result<_, _>>()?;

@@ -3,39 +3,28 @@
 use chrono::{DateTime, SecondsFormat};
 use oteld_store::scan::Profile;
 
-use super::{CatalogWhat, LeafRequest, Matcher, Selector};
+use super::{CatalogWhat, Matcher, Selector};
 
-/// Adds one plan line per selector of `request`.
-pub(crate) fn describe(request: &LeafRequest, profile: &Profile) {
-    let list = |what: &str, selectors: &[Vec<Matcher>], start_ms, end_ms| {
-        let all = selectors.is_empty().then(Vec::new);
-        for matchers in selectors.iter().chain(&all) {
-            profile.describe(|| format!("list {what} of {}", selection(matchers, start_ms, end_ms)));
-        }
-    };
-    match request {
-        LeafRequest::Samples(selectors) => {
-            selectors.iter().for_each(|selector| profile.describe(|| samples(selector)));
-        }
-        LeafRequest::Catalog { selectors, start_ms, end_ms, what } => {
-            let what = match what {
-                CatalogWhat::LabelNames => "label names",
-                CatalogWhat::LabelValues(_) => "label values",
-                CatalogWhat::Series => "series",
-                CatalogWhat::Metadata(_) => "metadata",
-            };
-            list(what, selectors, *start_ms, *end_ms);
-        }
-        LeafRequest::Cardinality { selectors, start_ms, end_ms } => {
-            list("series counts", selectors, *start_ms, *end_ms)
-        }
-        LeafRequest::Exemplars { selectors, start_ms, end_ms } => {
-            list("exemplars", selectors, *start_ms, *end_ms)
-        }
+/// Adds one plan line per selector of a request that lists `what`.
+pub(super) fn listing(profile: &Profile, what: &str, selectors: &[Vec<Matcher>], start_ms: i64, end_ms: i64) {
+    let all = selectors.is_empty().then(Vec::new);
+    for matchers in selectors.iter().chain(&all) {
+        profile.describe(|| format!("list {what} of {}", selection(matchers, start_ms, end_ms)));
     }
 }
 
-fn samples(selector: &Selector) -> String {
+/// Names the items of a catalog.
+pub(super) fn catalog(what: &CatalogWhat) -> &'static str {
+    match what {
+        CatalogWhat::LabelNames => "label names",
+        CatalogWhat::LabelValues(_) => "label values",
+        CatalogWhat::Series => "series",
+        CatalogWhat::Metadata(_) => "metadata",
+    }
+}
+
+/// Returns the plan line of a selector.
+pub(super) fn samples(selector: &Selector) -> String {
     let mut selection =
         selection(&selector.all_matchers(), selector.windows.start_ms(), selector.windows.last_ms);
     for span in &selector.rollups {

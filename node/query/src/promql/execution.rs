@@ -14,7 +14,7 @@ use super::merge::{Series, merge};
 use super::plan::Plan;
 use super::push_down::{Batch, PushedDown};
 use super::streaming::{PREFIX_MASK, PartialAggregate};
-use super::{LeafReply, LeafRequest, Selector};
+use super::{SamplesReply, SamplesRequest, Selector};
 use crate::{Limits, QueryError};
 
 /// Maximum number of raw series in a batch, and the number of raw samples that a batch aims for.
@@ -65,9 +65,9 @@ impl Execution {
     }
 
     /// Returns the request of the next round; `None` if the query needs no samples.
-    pub fn request(&self) -> Option<LeafRequest> {
+    pub fn request(&self) -> Option<SamplesRequest> {
         let (_, selectors) = self.round();
-        (!selectors.is_empty()).then_some(LeafRequest::Samples(selectors))
+        (!selectors.is_empty()).then_some(SamplesRequest(selectors))
     }
 
     /// Returns the selectors of the next round, and their indexes in the plan.
@@ -105,7 +105,7 @@ impl Execution {
     /// matching), [`crate::QueryErrorKind::Limit`] or [`crate::QueryErrorKind::Cancelled`].
     pub fn advance(
         &mut self,
-        mut replies: Vec<LeafReply>,
+        mut replies: Vec<SamplesReply>,
         limits: &Limits,
         budget: &ScanBudget,
     ) -> Result<Option<QueryOutput>, QueryError> {
@@ -116,10 +116,7 @@ impl Execution {
             .zip(&selectors)
             .filter_map(|(index, one)| Some((*index, one.aggregation.as_ref()?)));
         let pushed: Vec<(usize, &PushedDown)> = pushed.collect();
-        let Some(partials) = take_partials(&mut replies, pushed.len()) else {
-            self.fall_back();
-            return Ok(None);
-        };
+        let partials = partials_by_aggregation(&mut replies, pushed.len())?;
         let mut memory = budget.reservation();
         let mut merged = merge(replies, &selectors, limits, &mut memory)?;
         self.notes.warnings.append(&mut merged.warnings);
@@ -241,19 +238,19 @@ impl Progress {
     }
 }
 
-/// Removes the partial aggregates from the replies, and returns them by aggregation. Returns `None` if a
-/// storage node runs an older version, which ignores aggregations.
-fn take_partials(replies: &mut [LeafReply], count: usize) -> Option<Vec<Vec<PartialAggregate>>> {
+/// Removes the partial aggregates from the replies, which must have `count` each, and returns them by aggregation.
+fn partials_by_aggregation(
+    replies: &mut [SamplesReply],
+    count: usize,
+) -> Result<Vec<Vec<PartialAggregate>>, QueryError> {
     let mut all = vec![Vec::new(); count];
-    for reply in replies {
-        // The merge of the raw samples rejects other replies.
-        let LeafReply::Samples { aggregates, .. } = reply else { continue };
-        if aggregates.len() < count {
-            return None;
+    for SamplesReply { aggregates, .. } in replies {
+        if aggregates.len() != count {
+            return Err(QueryError::wrong_reply());
         }
         all.iter_mut().zip(std::mem::take(aggregates)).for_each(|(all, partial)| all.push(partial));
     }
-    Some(all)
+    Ok(all)
 }
 
 /// Returns how many raw series of average length fit into a batch.

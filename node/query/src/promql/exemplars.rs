@@ -9,15 +9,15 @@ use oteld_store::model::{Exemplar, PointValue};
 use oteld_store::scan::{PointProjection, SelectSeries, SeriesSamples, ValueRef};
 use serde::{Deserialize, Serialize};
 
-use super::LeafReply;
 use super::index_selector::{ExemplarSelector, IndexSelector, auxiliary_labels, matches_as_written};
 use super::instants::millis;
-use super::labels::{Labels, Matcher, Matchers};
+use super::labels::{Labels, Matchers};
 use super::leaf::{check_limit, scope};
 use super::promotion::Promotion;
 use super::samples::{Names, Part};
+use super::{ExemplarsRequest, describe};
 use crate::text::value_text;
-use crate::{LeafContext, Limits, QueryError, QueryErrorKind};
+use crate::{LeafContext, Limits, QueryError};
 
 /// OpenMetrics limit on the total characters in an exemplar's labels. The exemplar's OTLP
 /// `filtered_attributes` are omitted if they would exceed it.
@@ -58,9 +58,10 @@ impl PromExemplar {
 
 pub(crate) fn leaf(
     context: &LeafContext<'_>,
-    selectors: &[Vec<Matcher>],
-    (start_ms, end_ms): (i64, i64),
+    request: &ExemplarsRequest,
 ) -> Result<Vec<ExemplarSeries>, QueryError> {
+    let ExemplarsRequest { ref selectors, start_ms, end_ms } = *request;
+    describe::listing(context.budget.profile(), "exemplars", selectors, start_ms, end_ms);
     let selectors: Vec<Matchers> = selectors.iter().map(|m| Matchers::new(m)).collect::<Result<_, _>>()?;
     let mut all: BTreeMap<Labels, Vec<PromExemplar>> = BTreeMap::new();
     let promotion = Promotion::new(&context.limits.promoted_attributes);
@@ -177,22 +178,16 @@ fn in_order(all: BTreeMap<Labels, Vec<PromExemplar>>) -> Vec<ExemplarSeries> {
     sorted.collect()
 }
 
-/// Merges the exemplars from all storage nodes. Fails if a reply has the wrong type or the sample limit is
-/// exceeded.
-pub fn merge_exemplars(replies: Vec<LeafReply>, limits: &Limits) -> Result<Vec<ExemplarSeries>, QueryError> {
+/// Merges the exemplars from all storage nodes. Fails if the sample limit is exceeded.
+pub fn merge_exemplars(
+    replies: Vec<Vec<ExemplarSeries>>,
+    limits: &Limits,
+) -> Result<Vec<ExemplarSeries>, QueryError> {
     let mut all: BTreeMap<Labels, Vec<PromExemplar>> = BTreeMap::new();
     let mut count = 0;
-    for reply in replies {
-        let LeafReply::Exemplars(found) = reply else {
-            return Err(QueryError::new(
-                QueryErrorKind::Internal,
-                "exemplar query failed: a storage node sent the wrong reply type",
-            ));
-        };
-        for series in found {
-            count += series.exemplars.len();
-            all.entry(series.labels).or_default().extend(series.exemplars);
-        }
+    for series in replies.into_iter().flatten() {
+        count += series.exemplars.len();
+        all.entry(series.labels).or_default().extend(series.exemplars);
     }
     check_limit("exemplars", count, limits.samples_max)?;
     Ok(in_order(all))

@@ -21,41 +21,32 @@ use super::samples::{PART_LABELS, Parts};
 use super::series_labels::{LabelReader, SeriesLabels, StoredLabels, stream_of};
 use super::streaming::{LabelHasher, PartialAggregate, StreamingAggregation};
 use super::translate::{TARGET_INFO, source_labels};
-use super::{
-    LeafReply, LeafRequest, LeafSeries, Selector, cardinality, exemplars, listing, samples, target_info,
-};
+use super::{LeafSeries, SamplesReply, SamplesRequest, Selector, describe, samples, target_info};
 use crate::footprint::grow;
 use crate::{LeafContext, QueryError, QueryErrorKind};
 
-/// Executes a PromQL request on this node's rows. Blocking: do not call it on an async runtime thread.
+/// Reads or aggregates the samples of each selector.
 ///
 /// # Errors
 /// [`QueryErrorKind::Limit`] if the series or sample limit is exceeded, and any scan error.
-pub fn leaf(context: &LeafContext<'_>, request: &LeafRequest) -> Result<LeafReply, QueryError> {
-    match request {
-        LeafRequest::Samples(selectors) => {
-            let mut used = Usage::default();
-            let mut warnings = BTreeSet::new();
-            let mut sources = Sources::default();
-            let (mut selected, mut aggregates, mut ended) = (Vec::new(), Vec::new(), Vec::new());
-            for selector in selectors {
-                let (series, aggregate) =
-                    select(context, selector, &mut used, &mut sources, &mut ended, &mut warnings)?;
-                selected.push(series);
-                aggregates.extend(aggregate);
-            }
-            Ok(LeafReply::Samples { selected, warnings, sources: sources.labels, aggregates, ended })
-        }
-        LeafRequest::Catalog { selectors, start_ms, end_ms, what } => {
-            listing::leaf(context, selectors, (*start_ms, *end_ms), what).map(LeafReply::Catalog)
-        }
-        LeafRequest::Exemplars { selectors, start_ms, end_ms } => {
-            exemplars::leaf(context, selectors, (*start_ms, *end_ms)).map(LeafReply::Exemplars)
-        }
-        LeafRequest::Cardinality { selectors, start_ms, end_ms } => {
-            cardinality::leaf(context, selectors, (*start_ms, *end_ms)).map(LeafReply::Cardinality)
-        }
+pub(crate) fn leaf(
+    context: &LeafContext<'_>,
+    SamplesRequest(selectors): &SamplesRequest,
+) -> Result<SamplesReply, QueryError> {
+    selectors.iter().for_each(|selector| context.budget.profile().describe(|| describe::samples(selector)));
+    let mut used = Usage::default();
+    let mut warnings = BTreeSet::new();
+    let mut sources = Sources::default();
+    let mut selected = Vec::new();
+    let mut aggregates = Vec::new();
+    let mut ended = Vec::new();
+    for selector in selectors {
+        let (series, aggregate) =
+            select(context, selector, &mut used, &mut sources, &mut ended, &mut warnings)?;
+        selected.push(series);
+        aggregates.extend(aggregate);
     }
+    Ok(SamplesReply { selected, warnings, sources: sources.labels, aggregates, ended })
 }
 
 /// Running totals of the series and samples that a reply holds, for enforcing limits.
@@ -95,8 +86,7 @@ pub(crate) fn event_times(start_ms: i64, end_ms: i64) -> Range<u64> {
 
 /// Builds the scan scope for the time range `(start_ms, end_ms]`.
 pub(crate) fn scope(context: &LeafContext<'_>, start_ms: i64, end_ms: i64) -> ScanScope {
-    let time_unix_nano = event_times(start_ms, end_ms);
-    ScanScope { tenant: context.tenant.clone(), shards: context.shards.clone(), time_unix_nano }
+    context.scope(&event_times(start_ms, end_ms))
 }
 
 /// A resource and scope, with their index in the reply's `sources` table.
@@ -227,7 +217,7 @@ impl SeriesCollector<'_> {
         let (stream, source) = (stream_of(found), self.sources.intern(found, budget)?);
         budget.reserve(labels.bytes() + samples.heap_bytes())?;
         grow(&mut self.series, 1, budget)?;
-        self.series.push(LeafSeries { labels, stream, source, ..samples.to_wire(self.selector) });
+        self.series.push(LeafSeries { labels, stream, source, ..samples.to_wire() });
         Ok(())
     }
 

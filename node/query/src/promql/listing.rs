@@ -8,9 +8,8 @@ use oteld_store::model::remote_write::{Auxiliary, HELP_KEY, TYPE_KEY, UNIT_KEY};
 use oteld_store::model::{Metric, MetricKind, Resource, Series};
 use oteld_store::scan::{LabelSource, PointProjection, ScanScope, SelectSeries, SeriesLabel, SeriesListing};
 
-use super::CatalogWhat;
 use super::index_selector::{IndexSelector, StoredLabel};
-use super::labels::{LabelView, Labels, METRIC_NAME, Matcher, Matchers};
+use super::labels::{LabelView, Labels, METRIC_NAME, Matchers};
 use super::leaf::{check_limit, scope};
 use super::metadata::{Catalog, CatalogBuilder, MetadataEntry};
 use super::promotion::{Naming, Promotion, attribute_contributes};
@@ -20,15 +19,13 @@ use super::translate::{
     TARGET_INFO, has_target_info, is_untyped_prometheus, normalize_name, partial_target_info_labels,
     target_info_labels,
 };
+use super::{CatalogRequest, CatalogWhat, describe};
 use crate::{LeafContext, QueryError};
 
 /// Lists `what` of the series that match any of `selectors`, or of all series if there are none.
-pub(crate) fn leaf(
-    context: &LeafContext<'_>,
-    selectors: &[Vec<Matcher>],
-    (start_ms, end_ms): (i64, i64),
-    what: &CatalogWhat,
-) -> Result<Catalog, QueryError> {
+pub(crate) fn leaf(context: &LeafContext<'_>, request: &CatalogRequest) -> Result<Catalog, QueryError> {
+    let CatalogRequest { ref selectors, start_ms, end_ms, ref what } = *request;
+    describe::listing(context.budget.profile(), describe::catalog(what), selectors, start_ms, end_ms);
     let (promotion, scope) =
         (&Promotion::new(&context.limits.promoted_attributes), &scope(context, start_ms, end_ms));
     let mut output = Output { context, what, catalog: CatalogBuilder::default(), error: None };

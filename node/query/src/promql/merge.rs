@@ -19,8 +19,8 @@ use super::labels::{Labels, Matchers};
 use super::leaf::check_limit;
 use super::native::NativeHistogram;
 use super::rollup::OmittedSamples;
-use super::{Histograms, LeafReply, LeafSeries, STALE, Selector, identity, is_stale, target_info};
-use crate::{Limits, QueryError, QueryErrorKind};
+use super::{Histograms, LeafSeries, STALE, SamplesReply, Selector, identity, is_stale, target_info};
+use crate::{Limits, QueryError};
 
 /// Temporary memory per sample for interleaving several series by time.
 const INTERLEAVE_SAMPLE_BYTES: usize = 48;
@@ -74,7 +74,7 @@ pub(crate) struct MergedReplies {
 /// Merges the storage nodes' replies to a sample request for `selectors`. Labels and samples move from the
 /// replies into the result, so `memory` is charged only for growth.
 pub(crate) fn merge(
-    replies: Vec<LeafReply>,
+    replies: Vec<SamplesReply>,
     selectors: &[Selector],
     limits: &Limits,
     memory: &mut MemoryReservation<'_>,
@@ -84,23 +84,14 @@ pub(crate) fn merge(
     let mut slots: BTreeMap<Labels, u32> = BTreeMap::new();
     let mut samples = 0_usize;
     let mut markers = Vec::new();
-    for reply in replies {
-        let LeafReply::Samples { selected, warnings: more, mut sources, ended, .. } = reply else {
-            return Err(QueryError::new(
-                QueryErrorKind::Internal,
-                "PromQL query failed: a storage node sent the wrong reply type",
-            ));
-        };
+    for SamplesReply { selected, warnings: more, mut sources, ended, .. } in replies {
         if selected.len() != selectors.len() {
-            return Err(QueryError::new(
-                QueryErrorKind::Internal,
-                "PromQL query failed: a storage node returned results for the wrong number of selectors",
-            ));
+            return Err(QueryError::wrong_reply());
         }
         warnings.extend(more);
         memory.add(2 * size_of_val(&ended[..]))?;
         markers.extend(ended);
-        // Leaves running older versions do not send resource and scope labels.
+        // A synthesized `target_info` series has source 0, even if the reply lists no sources.
         if sources.is_empty() {
             sources.push(Labels::default());
         }
@@ -115,12 +106,7 @@ pub(crate) fn merge(
             for mut one in series {
                 one.unpack();
                 samples += one.times.len();
-                one.source = *sources.get(one.source as usize).ok_or_else(|| {
-                    QueryError::new(
-                        QueryErrorKind::Internal,
-                        "PromQL query failed: a storage node returned a series with an invalid resource index",
-                    )
-                })?;
+                one.source = *sources.get(one.source as usize).ok_or_else(QueryError::wrong_reply)?;
                 all.push(one);
             }
         }

@@ -8,12 +8,12 @@ use oteld_store::model::{Attributes, Metric, MetricKind};
 use oteld_store::scan::ScanBudget;
 use serde::{Deserialize, Deserializer, Serialize};
 
+use super::CatalogWhat;
 use super::labels::{LabelView, Labels, METRIC_NAME};
 use super::leaf::check_limit;
 use super::translate::{family_name, is_untyped_prometheus};
-use super::{CatalogWhat, LeafReply};
 use crate::footprint::btree_bytes;
-use crate::{Limits, QueryError, QueryErrorKind};
+use crate::{Limits, QueryError};
 
 /// Size of a string's or label set's slot in a half-full B-tree node.
 const SLOT_BYTES: usize = 48;
@@ -39,7 +39,6 @@ fn sorted_set<'de, D: Deserializer<'de>, T: Deserialize<'de> + Ord>(
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct MetadataEntry {
     /// `counter`, `gauge`, `histogram`, `gaugehistogram`, `summary`, `info`, `stateset` or `unknown`.
-    #[serde(rename = "type")]
     pub kind: String,
     pub help: String,
     pub unit: String,
@@ -222,29 +221,23 @@ impl CatalogBuilder {
 /// Merges the catalogs of all storage nodes.
 ///
 /// # Errors
-/// [`QueryErrorKind::Limit`] if the series limit is exceeded; [`QueryErrorKind::Internal`] if a reply has the
-/// wrong type.
+/// If the series limit is exceeded, or a catalog is not of the kind `what`.
 pub fn merge_catalogs(
-    replies: Vec<LeafReply>,
+    replies: Vec<Catalog>,
     what: &CatalogWhat,
     limits: &Limits,
 ) -> Result<Catalog, QueryError> {
     let mut all = CatalogBuilder::default().finish(what);
     for reply in replies {
         match (&mut all, reply) {
-            (Catalog::Strings(all), LeafReply::Catalog(Catalog::Strings(mut more))) => all.append(&mut more),
-            (Catalog::Series(all), LeafReply::Catalog(Catalog::Series(mut more))) => all.append(&mut more),
-            (Catalog::Metadata(all), LeafReply::Catalog(Catalog::Metadata(more))) => {
+            (Catalog::Strings(all), Catalog::Strings(mut more)) => all.append(&mut more),
+            (Catalog::Series(all), Catalog::Series(mut more)) => all.append(&mut more),
+            (Catalog::Metadata(all), Catalog::Metadata(more)) => {
                 for (family, entries) in more {
                     all.entry(family).or_default().extend(entries);
                 }
             }
-            _ => {
-                return Err(QueryError::new(
-                    QueryErrorKind::Internal,
-                    "metric metadata query failed: a storage node sent the wrong reply type",
-                ));
-            }
+            _ => return Err(QueryError::wrong_reply()),
         }
     }
     check_limit("series", all.len(), limits.series_max)?;

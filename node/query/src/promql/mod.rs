@@ -1,7 +1,7 @@
 //! PromQL over OpenTelemetry metrics.
 //!
 //! On the front node, [`Plan`] parses and validates a query and determines the samples it needs. On each
-//! storage node, [`leaf()`] selects, translates ([`translate`]) and extracts them. Back on the front node,
+//! storage node, a [`SamplesRequest`] selects, translates ([`translate`]) and extracts them. Back on the front node,
 //! [`Execution`] merges the replies and evaluates all steps at once, series by series. Aggregations are
 //! computed on the storage nodes (module `push_down`).
 //!
@@ -12,18 +12,18 @@
 //!   series. A query for their nonexistent classic buckets returns a warning.
 
 mod ast;
-mod cardinality;
+pub(crate) mod cardinality;
 mod describe;
 mod evaluate;
 mod execution;
-mod exemplars;
+pub(crate) mod exemplars;
 mod families;
 mod identity;
 mod index_selector;
 mod instants;
 pub mod labels;
-mod leaf;
-mod listing;
+pub(crate) mod leaf;
+pub(crate) mod listing;
 mod merge;
 mod metadata;
 mod native;
@@ -48,16 +48,15 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+pub use crate::timeline::Timeline;
 pub use cardinality::{Cardinality, CardinalitySummary};
-pub(crate) use describe::describe;
 pub use evaluate::{Data, MatrixSeries, QueryOutput, Sample};
 pub use execution::Execution;
 pub use exemplars::{ExemplarSeries, PromExemplar, merge_exemplars};
 pub use labels::{Labels, MatchOp, Matcher};
-pub use leaf::leaf;
 pub use metadata::{Catalog, MetadataEntry, merge_catalogs};
 pub use native::{NativeBucket, NativeHistogram};
-pub use plan::{LOOKBACK_MS, Plan, Timeline};
+pub use plan::{LOOKBACK_MS, Plan};
 pub use push_down::PushedDown;
 use rollup::{Access, OmittedSamples, RollupSpan};
 pub use streaming::PartialAggregate;
@@ -103,30 +102,18 @@ pub struct Selector {
     pub matchers: Vec<Matcher>,
     pub windows: Windows,
     /// If set, a match on one `target_info` series also returns all others with the same `job` and
-    /// `instance`. The front node needs them all to pick the newest. Older front nodes do not set this.
-    #[serde(default)]
+    /// `instance`. The front node needs them all to pick the newest.
     pub whole_targets: bool,
     /// Whether a series ends when its instance reports it with another `service_version`. Set for instant
     /// selectors if that label is promoted; range functions ignore the end of a series.
-    #[serde(default)]
     pub ends_old_versions: bool,
     /// Further matchers, which the front applies after it has merged the streams (module `identity`).
-    #[serde(default)]
     pub deferred: Vec<Matcher>,
-    /// Whether the front node supports the compact sample encoding in [`LeafSeries::packed`].
-    #[serde(default)]
-    pub packed: bool,
-    /// Whether the front node supports [`LeafSeries::packed_omitted`].
-    #[serde(default)]
-    pub packed_omitted: bool,
-    /// An aggregation for storage nodes to compute instead of returning samples. Older storage nodes ignore it.
-    #[serde(default)]
+    /// An aggregation for storage nodes to compute instead of returning samples.
     pub aggregation: Option<PushedDown>,
     /// What the query needs from the samples, which decides whether rollups can replace them.
-    #[serde(default)]
     pub access: Access,
     /// The time ranges to read from rollups, in ascending order. Raw points are read only after the last one.
-    #[serde(default)]
     pub rollups: Vec<RollupSpan>,
 }
 
@@ -137,18 +124,34 @@ impl Selector {
     }
 }
 
-/// A PromQL request to a storage node.
+/// A request for the samples of a query's selectors.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub enum LeafRequest {
-    /// Fetches the samples for a query's selectors.
-    Samples(Vec<Selector>),
-    /// Lists names, labels or metadata of the series that have a point in `(start_ms, end_ms]` and match any
-    /// of `selectors`. An empty selector list matches all series.
-    Catalog { selectors: Vec<Vec<Matcher>>, start_ms: i64, end_ms: i64, what: CatalogWhat },
-    /// Fetches the exemplars in `(start_ms, end_ms]` of the series that match any of `selectors`.
-    Exemplars { selectors: Vec<Vec<Matcher>>, start_ms: i64, end_ms: i64 },
-    /// Counts the series that [`LeafRequest::Catalog`] would select, by label value.
-    Cardinality { selectors: Vec<Vec<Matcher>>, start_ms: i64, end_ms: i64 },
+pub struct SamplesRequest(pub Vec<Selector>);
+
+/// A request for names, labels or metadata of the series that have a point in `(start_ms, end_ms]` and match any
+/// of `selectors`. An empty selector list matches all series.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct CatalogRequest {
+    pub selectors: Vec<Vec<Matcher>>,
+    pub start_ms: i64,
+    pub end_ms: i64,
+    pub what: CatalogWhat,
+}
+
+/// A request for the exemplars in `(start_ms, end_ms]` of the series that match any of `selectors`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ExemplarsRequest {
+    pub selectors: Vec<Vec<Matcher>>,
+    pub start_ms: i64,
+    pub end_ms: i64,
+}
+
+/// A request to count the series that a [`CatalogRequest`] would select, by label value.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct CardinalityRequest {
+    pub selectors: Vec<Vec<Matcher>>,
+    pub start_ms: i64,
+    pub end_ms: i64,
 }
 
 /// The kind of listing that a catalog request returns.
@@ -161,46 +164,30 @@ pub enum CatalogWhat {
     Metadata(Option<String>),
 }
 
-/// A storage node's reply to a PromQL request. The variant matches the request's variant.
+/// A storage node's reply to a [`SamplesRequest`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub enum LeafReply {
-    Samples {
-        /// The matching series of each selector, in request order.
-        selected: Vec<Vec<LeafSeries>>,
-        warnings: BTreeSet<String>,
-        /// Resource and scope labels, indexed by [`LeafSeries::source`].
-        #[serde(default)]
-        sources: Vec<Labels>,
-        /// One partial aggregate per selector with a [`Selector::aggregation`], in request order. For these
-        /// selectors, `selected` holds only the series that were not aggregated.
-        #[serde(default)]
-        aggregates: Vec<PartialAggregate>,
-        /// Stale markers that may end a series in another reply, as ([`LeafSeries::stream`], time in milliseconds).
-        #[serde(default)]
-        ended: Vec<(u64, i64)>,
-    },
-    Catalog(Catalog),
-    Exemplars(Vec<ExemplarSeries>),
-    Cardinality(Cardinality),
+pub struct SamplesReply {
+    /// The matching series of each selector, in request order.
+    pub selected: Vec<Vec<LeafSeries>>,
+    pub warnings: BTreeSet<String>,
+    /// Resource and scope labels, indexed by [`LeafSeries::source`].
+    pub sources: Vec<Labels>,
+    /// One partial aggregate per selector with a [`Selector::aggregation`], in request order. For these
+    /// selectors, `selected` holds only the series that were not aggregated.
+    pub aggregates: Vec<PartialAggregate>,
+    /// Stale markers that may end a series in another reply, as ([`LeafSeries::stream`], time in milliseconds).
+    pub ended: Vec<(u64, i64)>,
 }
 
-impl LeafReply {
+impl SamplesReply {
     /// Estimates the memory size after deserialization.
     pub(crate) fn bytes(&self) -> usize {
-        match self {
-            LeafReply::Samples { selected, sources, aggregates, ended, .. } => {
-                let series =
-                    selected.iter().flatten().map(|series| size_of_val(series) + series.heap_bytes());
-                series
-                    .chain(sources.iter().map(Labels::bytes))
-                    .chain(aggregates.iter().map(PartialAggregate::bytes))
-                    .chain([size_of_val(&ended[..])])
-                    .sum()
-            }
-            LeafReply::Catalog(catalog) => catalog.bytes(),
-            LeafReply::Exemplars(series) => series.iter().map(ExemplarSeries::bytes).sum(),
-            LeafReply::Cardinality(cardinality) => cardinality.bytes(),
-        }
+        let series = self.selected.iter().flatten().map(|series| size_of_val(series) + series.heap_bytes());
+        series
+            .chain(self.sources.iter().map(Labels::bytes))
+            .chain(self.aggregates.iter().map(PartialAggregate::bytes))
+            .chain([size_of_val(&self.ended[..])])
+            .sum()
     }
 }
 
@@ -209,10 +196,8 @@ impl LeafReply {
 pub struct LeafSeries {
     pub labels: Labels,
     /// The low 64 bits of the OpenTelemetry series id; 0 for the synthesized `target_info`.
-    #[serde(default)]
     pub stream: u64,
     /// Index of the series' resource and scope in the reply's `sources`.
-    #[serde(default)]
     pub source: u32,
     /// Whether the values have delta temporality.
     pub delta: bool,
@@ -225,17 +210,14 @@ pub struct LeafSeries {
     pub histograms: Histograms,
     /// Times at which the counter started from zero. A data point's start time is listed if it is later than
     /// the preceding sample.
-    #[serde(default)]
     pub births: Vec<i64>,
     /// Compact encoding of the samples: all timestamps, then all values, as 8-byte little-endian words. Sent
-    /// instead of `times` and `values` if the request sets [`Selector::packed`].
-    #[serde(default)]
+    /// instead of `times` and `values` for stored series.
     pub packed: Bytes,
     /// Summaries of the samples that rollups lack, sorted by time. Empty for raw samples.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub omitted: Vec<OmittedSamples>,
-    /// Fixed-width encoding of `omitted`. Sent instead of it if the request sets [`Selector::packed_omitted`], and the
-    /// series has no native histograms.
+    /// Fixed-width encoding of `omitted`. Sent instead of it if the series has no native histograms.
     #[serde(default, skip_serializing_if = "Bytes::is_empty")]
     pub packed_omitted: Bytes,
 }
@@ -272,7 +254,7 @@ impl LeafSeries {
     }
 
     /// Copies the samples into their wire form, leaving the labels, stream and source unset.
-    fn to_wire(&self, selector: &Selector) -> LeafSeries {
+    fn to_wire(&self) -> LeafSeries {
         let LeafSeries { delta, histograms, births, omitted, .. } = self;
         let mut sent = LeafSeries {
             delta: *delta,
@@ -280,19 +262,15 @@ impl LeafSeries {
             births: births.clone(),
             ..LeafSeries::default()
         };
-        if selector.packed_omitted && histograms.is_empty() {
+        if histograms.is_empty() {
             sent.packed_omitted = OmittedSamples::pack(omitted);
         } else {
             sent.omitted.clone_from(omitted);
         }
-        if selector.packed {
-            let mut bytes = Vec::with_capacity(16 * self.times.len());
-            self.times.iter().for_each(|time| bytes.extend_from_slice(&time.to_le_bytes()));
-            self.values.iter().for_each(|value| bytes.extend_from_slice(&value.to_le_bytes()));
-            sent.packed = bytes.into();
-        } else {
-            (sent.times, sent.values) = (self.times.clone(), self.values.clone());
-        }
+        let mut bytes = Vec::with_capacity(16 * self.times.len());
+        self.times.iter().for_each(|time| bytes.extend_from_slice(&time.to_le_bytes()));
+        self.values.iter().for_each(|value| bytes.extend_from_slice(&value.to_le_bytes()));
+        sent.packed = bytes.into();
         sent
     }
 

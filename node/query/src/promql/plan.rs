@@ -3,13 +3,12 @@
 use std::collections::BTreeMap;
 
 use oteld_store::model::Signal;
-use serde::{Deserialize, Serialize};
 
 use super::ast::{Kind, Node, Range, Shift};
 use super::labels::Matcher;
 use super::leaf::event_times;
-use super::{LeafRequest, Selector, planner, syntax};
-use crate::result_cache::RangeQuery;
+use super::{SamplesRequest, Selector, planner, syntax};
+use crate::timeline::{RangeQuery, Timeline};
 use crate::{Limits, QueryError};
 
 /// Default lookback delta of instant selectors; the same as in Prometheus.
@@ -18,32 +17,7 @@ pub const LOOKBACK_MS: i64 = 5 * 60 * 1000;
 /// Maximum absolute timestamp or duration, chosen so that adding a few of them cannot overflow.
 const TIME_MS_MAX: i64 = i64::MAX / 16;
 
-/// The times at which a query is evaluated, in milliseconds since the Unix epoch.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Timeline {
-    pub start_ms: i64,
-    pub end_ms: i64,
-    /// The step width. Must be positive; unused for instant queries.
-    pub step_ms: i64,
-}
-
 impl Timeline {
-    pub fn instant(time_ms: i64) -> Self {
-        Timeline { start_ms: time_ms, end_ms: time_ms, step_ms: 1 }
-    }
-
-    /// Returns the number of steps, or 0 if the end is before the start.
-    pub fn steps(&self) -> usize {
-        if self.end_ms < self.start_ms {
-            return 0;
-        }
-        ((self.end_ms - self.start_ms) / self.step_ms) as usize + 1
-    }
-
-    pub fn at(&self, step: usize) -> i64 {
-        self.start_ms + step as i64 * self.step_ms
-    }
-
     /// Returns a subquery's timeline: the multiples of `step_ms` that span the windows of all outer steps.
     pub(crate) fn inner(&self, shift: Shift, range_ms: i64, step_ms: i64) -> Timeline {
         let first = shift.apply(self.start_ms) - range_ms;
@@ -75,8 +49,8 @@ pub(crate) enum Root {
 
 impl Plan {
     /// Returns the first request for every storage node; `None` if the query needs no samples.
-    pub fn leaf_request(&self) -> Option<LeafRequest> {
-        (!self.selectors.is_empty()).then(|| LeafRequest::Samples(self.selectors.clone()))
+    pub fn leaf_request(&self) -> Option<SamplesRequest> {
+        (!self.selectors.is_empty()).then(|| SamplesRequest(self.selectors.clone()))
     }
 
     /// Returns a plan that fetches raw samples for all selectors and evaluates everything on the front node.

@@ -9,13 +9,14 @@ use super::ast::{
 use super::evaluate::constant;
 use super::identity::{STREAM_LABEL, VERSION_LABEL};
 use super::labels::{Labels, METRIC_NAME, MatchOp, Matcher, Matchers};
-use super::plan::{Plan, Root, Timeline, check_time};
+use super::plan::{Plan, Root, check_time};
 use super::push_down::{PushedDown, selector_of};
 use super::rollup::Access;
 use super::syntax::{At, Expr, Position, Subquery, Syntax, TimeModifiers, VectorSelector};
 use super::translate::{TARGET_INFO, label_name, normalize_name};
 use super::{Selector, Windows};
 use crate::regexp::whole_syntax;
+use crate::timeline::Timeline;
 use crate::{Limits, QueryError, QueryErrorKind};
 
 /// Default subquery step: Prometheus' default evaluation interval.
@@ -232,8 +233,6 @@ impl Planner<'_> {
             whole_targets,
             ends_old_versions,
             deferred,
-            packed: true,
-            packed_omitted: true,
             aggregation: None,
             access,
             rollups: Vec::new(),

@@ -21,29 +21,6 @@ use super::translate::{
 };
 use crate::text::value_text;
 
-/// The resource attributes that <https://prometheus.io/docs/guides/opentelemetry/> recommends to promote.
-pub const DEFAULT_PROMOTED_ATTRIBUTES: [&str; 19] = [
-    "service.instance.id",
-    "service.name",
-    "service.namespace",
-    "service.version",
-    "cloud.availability_zone",
-    "cloud.region",
-    "container.name",
-    "deployment.environment",
-    "deployment.environment.name",
-    "k8s.cluster.name",
-    "k8s.container.name",
-    "k8s.cronjob.name",
-    "k8s.daemonset.name",
-    "k8s.deployment.name",
-    "k8s.job.name",
-    "k8s.namespace.name",
-    "k8s.pod.name",
-    "k8s.replicaset.name",
-    "k8s.statefulset.name",
-];
-
 const JOB_SLOT: usize = 0;
 const INSTANCE_SLOT: usize = 1;
 

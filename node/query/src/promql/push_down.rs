@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use super::ast::{Aggregation, Extension, Grouping, Node, Operator, Range, RangeFunction, Shift};
 use super::evaluate::{Stage, constant};
-use super::plan::Timeline;
 use super::syntax::Position;
+use crate::timeline::Timeline;
 use crate::{Limits, QueryError};
 
 /// An aggregation over the series of one selector, as storage nodes compute it.
@@ -27,10 +27,7 @@ pub struct PushedDown {
     /// The parameter of `topk` and `bottomk`; otherwise 0.
     pub(crate) k: usize,
     pub(crate) batch: Batch,
-    /// Older storage nodes cannot ignore this, because they reject the selector's `access`.
-    #[serde(default)]
     pub(crate) extension: Option<Extension>,
-    #[serde(default)]
     pub(crate) positions: Positions,
 }
 
@@ -38,7 +35,7 @@ pub struct PushedDown {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Positions {
     pub(crate) function: Position,
-    /// One position per stage. Older fronts send none.
+    /// One position per stage.
     pub(crate) stages: Vec<Position>,
     pub(crate) aggregation: Position,
 }

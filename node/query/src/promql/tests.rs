@@ -18,8 +18,9 @@ use super::promotion::Promotion;
 use super::samples::{Names, parts_of};
 use super::translate::{TARGET_INFO, target_info_labels};
 use super::{
-    CatalogWhat, Labels, LeafReply, LeafRequest, Matcher, MetadataEntry, Selector, Windows, leaf,
-    merge_catalogs, merge_exemplars, parse_selector,
+    CatalogRequest, CatalogWhat, ExemplarsRequest, Labels, Matcher, MetadataEntry, SamplesReply,
+    SamplesRequest, Selector, Windows, exemplars, leaf, listing, merge_catalogs, merge_exemplars,
+    parse_selector,
 };
 use crate::Limits;
 use crate::test_store::{SHARDS, START, TestStore, attributes, expand, pick};
@@ -183,8 +184,8 @@ async fn catalogs_equal_the_model() {
                 }
             }
 
-            let request = LeafRequest::Catalog { selectors, start_ms, end_ms, what: what.clone() };
-            let replies = store.on_leaves(&budget, |context| leaf(context, &request).unwrap());
+            let request = CatalogRequest { selectors, start_ms, end_ms, what: what.clone() };
+            let replies = store.on_leaves(&budget, |context| listing::leaf(context, &request).unwrap());
             assert_eq!(merge_catalogs(replies, &what, &Limits::default()).unwrap(), expected, "{request:?}");
         }
     }
@@ -202,7 +203,7 @@ async fn selections_equal_the_model() {
             in_range.flat_map(|row| matching(row, &compiled)).map(|found| found.0).collect();
         non_empty += usize::from(!expected.is_empty());
 
-        let request = LeafRequest::Samples(vec![Selector {
+        let request = SamplesRequest(vec![Selector {
             access: Default::default(),
             rollups: Vec::new(),
             matchers: selectors.remove(0),
@@ -210,15 +211,12 @@ async fn selections_equal_the_model() {
             whole_targets: false,
             ends_old_versions: false,
             deferred: Vec::new(),
-            packed: false,
-            packed_omitted: false,
             aggregation: None,
         }]);
-        let replies: Vec<LeafReply> = store.on_leaves(&budget, |context| leaf(context, &request).unwrap());
-        let selected = replies.into_iter().flat_map(|reply| match reply {
-            LeafReply::Samples { selected, .. } => selected.into_iter().flatten().map(|series| series.labels),
-            other => panic!("{other:?}"),
-        });
+        let replies: Vec<SamplesReply> =
+            store.on_leaves(&budget, |context| leaf::leaf(context, &request).unwrap());
+        let selected =
+            replies.into_iter().flat_map(|reply| reply.selected).flatten().map(|series| series.labels);
         assert_eq!(selected.collect::<BTreeSet<_>>(), expected, "{request:?}");
     }
     assert!(non_empty > 200, "{non_empty}");
@@ -237,8 +235,8 @@ async fn an_exemplar_is_returned_once_if_any_selector_matches() {
         let expected = expected.count();
         total += expected;
 
-        let request = LeafRequest::Exemplars { selectors, start_ms, end_ms };
-        let replies = store.on_leaves(&budget, |context| leaf(context, &request).unwrap());
+        let request = ExemplarsRequest { selectors, start_ms, end_ms };
+        let replies = store.on_leaves(&budget, |context| exemplars::leaf(context, &request).unwrap());
         let found = merge_exemplars(replies, &Limits::default()).unwrap();
         assert_eq!(found.iter().map(|series| series.exemplars.len()).sum::<usize>(), expected, "{request:?}");
     }

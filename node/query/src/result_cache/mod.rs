@@ -10,7 +10,6 @@ mod tests;
 
 use std::any::Any;
 use std::collections::BTreeSet;
-use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -20,25 +19,14 @@ use oteld_store::model::{Signal, Tenant, Window};
 use oteld_store::scan::{HA_REACH_NANOS_MAX, ScanBudget, SourceVersion};
 
 use crate::QueryError;
-use crate::analysis::versions::{SourceVersions, VersionsRequest};
-use crate::promql::Timeline;
+use crate::timeline::{RangeQuery, Timeline};
+use crate::versions::{SourceVersions, VersionsRequest};
 pub use series::CachedSeries;
 
 const NANOS_PER_MS: i64 = 1_000_000;
 
 /// Shorter queries are not cached. Most of their steps are in memtables, so fetching versions would not pay.
 const RANGE_MS_MIN: i64 = Window::NANOS as i64 / NANOS_PER_MS + 1;
-
-/// A range query in which each step depends only on the rows near it.
-#[derive(Clone, Debug)]
-pub struct RangeQuery {
-    pub signal: Signal,
-    /// The expression, and any other parameter that affects the value of a step.
-    pub text: String,
-    pub steps: Timeline,
-    /// The event times that the query reads, in Unix nanoseconds. Its end moves with the last step.
-    pub time_unix_nano: Range<u64>,
-}
 
 impl RangeQuery {
     /// Returns the request whose reply [`ResultCache::lookup`] needs.

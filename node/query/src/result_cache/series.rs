@@ -4,8 +4,8 @@ use std::cmp::Ordering;
 use std::ops::Range;
 
 use super::NANOS_PER_MS;
-use crate::footprint::log_labels_bytes;
 use crate::logql::Samples;
+use crate::logql::view::log_labels_bytes;
 use crate::promql::MatrixSeries;
 
 /// A series of a range result.

@@ -1,5 +1,7 @@
 //! Compares cached results with fresh ones while a real store receives writes, flushes, compacts and expires rows.
 
+use std::ops::Range;
+
 use oteld_env::Random;
 use oteld_store::Floors;
 use oteld_store::model::identity::{series_id, stream_id};
@@ -12,7 +14,7 @@ use super::*;
 use crate::logql::{self, Direction, QueryParameters, QueryResult, QueryTime};
 use crate::promql::{Data, Execution, LOOKBACK_MS, MatrixSeries, Plan, QueryOutput};
 use crate::test_store::{START, TestStore, pick};
-use crate::{LeafContext, LeafReply, LeafRequest, Limits, analysis, leaf};
+use crate::{LeafContext, Limits, Request};
 
 const MINUTE_MS: i64 = 60_000;
 const COUNTER: MetricKind = MetricKind::Sum { monotonic: true, temporality: Temporality::Cumulative };
@@ -51,7 +53,7 @@ fn steps(first_minute: i64, last_minute: i64) -> Timeline {
 impl World {
     async fn new(seed: u64) -> Self {
         World {
-            data: TestStore::empty().await,
+            data: TestStore::open(Some(logql::LEVEL_CLASSIFIER)).await,
             random: Random::from_seed(seed),
             cache: Arc::new(ResultCache::new(8 << 20)),
         }
@@ -94,27 +96,29 @@ impl World {
         }
     }
 
-    fn leaf(&self, request: LeafRequest) -> LeafReply {
+    fn leaf<R: Request>(&self, request: R) -> R::Reply {
         let (scan, shards, budget) =
             (&self.data.store.pin(), Arc::new([Shard(0)].into()), &ScanBudget::unlimited());
-        leaf(
-            &LeafContext { scan, tenant: Tenant::default(), shards, budget, limits: &Limits::default() },
-            &request,
-        )
-        .unwrap()
+        request
+            .execute(&LeafContext {
+                scan,
+                tenant: Tenant::default(),
+                shards,
+                budget,
+                limits: &Limits::default(),
+            })
+            .unwrap()
     }
 
     fn lookup(&self, query: RangeQuery) -> Lookup {
-        let reply = self.leaf(LeafRequest::Analysis(query.versions_request().into()));
-        self.cache.lookup(&Tenant::default(), query, analysis::merge::<VersionsRequest>(vec![reply]).unwrap())
+        let reply = self.leaf(query.versions_request());
+        self.cache.lookup(&Tenant::default(), query, reply)
     }
 
     fn promql(&self, text: &str, steps: Timeline) -> QueryOutput {
         let limits = Limits::default();
         let mut execution = Execution::new(Plan::range(text, steps, LOOKBACK_MS, &limits).unwrap());
-        let LeafReply::Prom(reply) = self.leaf(LeafRequest::Prom(execution.request().unwrap())) else {
-            unreachable!()
-        };
+        let reply = self.leaf(execution.request().unwrap());
         execution.advance(vec![reply], &limits, &ScanBudget::unlimited()).unwrap().unwrap()
     }
 
@@ -128,9 +132,8 @@ impl World {
     }
 
     fn logql(&self, plan: &logql::Plan) -> Vec<logql::Samples> {
-        let LeafReply::Log(reply) = self.leaf(LeafRequest::Log(plan.request().unwrap())) else {
-            unreachable!()
-        };
+        let logql::Plan::Metric(plan) = plan else { unreachable!() };
+        let reply = self.leaf(plan.request().unwrap());
         let result = plan.finish(vec![reply], &Limits::default(), &ScanBudget::unlimited());
         let Ok(QueryResult::Matrix(series)) = result else { unreachable!() };
         series

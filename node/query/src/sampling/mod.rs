@@ -13,9 +13,8 @@ use oteld_store::scan::{Deduplication, Flow, Predicate, ScanRequest, ScanScope};
 use oteld_types::sampling::{TailCounts, TailPolicy, TraceFacts};
 use serde::{Deserialize, Serialize};
 
-use crate::analysis::Merge;
 use crate::analysis::trace::{BARE_SPANS, Operations, TimedSpan, scan_traces};
-use crate::traceql::scope_of;
+use crate::leaf::Merge;
 use crate::{LeafContext, QueryError};
 pub(crate) use scan::SampledScan;
 
@@ -151,7 +150,7 @@ fn retained_ids(
     context: &LeafContext<'_>,
     time_unix_nano: Range<u64>,
 ) -> Result<HashSet<[u8; 16]>, QueryError> {
-    let scope = ScanScope { tenant: sampled_tenant(&context.tenant), ..scope_of(context, &time_unix_nano) };
+    let scope = ScanScope { tenant: sampled_tenant(&context.tenant), ..context.scope(&time_unix_nano) };
     let request = ScanRequest {
         projection: BARE_SPANS,
         deduplication: Deduplication::Off,

@@ -10,11 +10,11 @@ use oteld_types::sampling::{Rates, Rule};
 
 use super::*;
 use crate::analysis::errors::ErrorsRequest;
-use crate::analysis::similar::{SimilarRequest, embed};
+use crate::analysis::similar::{SimilarRequest, SimilarTraces, embed};
 use crate::test_store::{SHARDS, START, TestStore, pick, stream};
 use crate::traceql::trace::service_name;
 use crate::traceql::{self, NamesOf, NamesRequest, SearchRequest, TracesRequest};
-use crate::{LeafCaches, LeafReply, LeafRequest, analysis};
+use crate::{LeafCaches, LeafReply, LeafRequest, Request};
 
 const SECOND: u64 = 1_000_000_000;
 
@@ -71,7 +71,7 @@ fn requests(rows: &[SpanRow], time: Range<u64>) -> Vec<LeafRequest> {
     let (trace_ids, time) = (rows.iter().map(|row| row.span.trace_id).collect(), || time.clone());
     let search = |text, limit| {
         let (query, trace_duration_nanos) = (traceql::parse(text, 99).unwrap(), (0, u64::MAX));
-        traceql::LeafRequest::Search(SearchRequest {
+        LeafRequest::Search(SearchRequest {
             query,
             time_unix_nano: time(),
             trace_duration_nanos,
@@ -79,9 +79,9 @@ fn requests(rows: &[SpanRow], time: Range<u64>) -> Vec<LeafRequest> {
             spans_per_trace: 9,
         })
     };
-    let names = |of| traceql::LeafRequest::Names(NamesRequest { of, time_unix_nano: time() });
+    let names = |of| LeafRequest::Names(NamesRequest { of, time_unix_nano: time() });
     let requests = [
-        traceql::LeafRequest::Traces(TracesRequest { trace_ids, time_unix_nano: time() }),
+        LeafRequest::Traces(TracesRequest { trace_ids, time_unix_nano: time() }),
         search("{}", 5),
         search("{}", 999),
         search("{ status = error }", 20),
@@ -89,13 +89,13 @@ fn requests(rows: &[SpanRow], time: Range<u64>) -> Vec<LeafRequest> {
         names(NamesOf::Operations { service: "x".to_owned() }),
     ];
     let errors = ErrorsRequest { time_unix_nano: time(), ..ErrorsRequest::default() };
-    requests.into_iter().map(LeafRequest::Trace).chain([LeafRequest::Analysis(errors.into())]).collect()
+    requests.into_iter().chain([errors.into()]).collect()
 }
 
 /// Describes the replies, without the statistics that depend on how the rows are stored.
 fn results(store: &TestStore, request: &LeafRequest) -> Vec<String> {
     store.on_leaves(&ScanBudget::unlimited(), |context| match crate::leaf(context, request).unwrap() {
-        LeafReply::Trace(traceql::LeafReply::Search(reply)) => format!("{:?}", reply.traces),
+        LeafReply::Search(reply) => format!("{:?}", reply.traces),
         reply => format!("{reply:?}"),
     })
 }
@@ -123,7 +123,7 @@ async fn traces_are_retained_whole_and_queries_read_them_once() {
         threshold: -1.0,
         limit: 999,
     };
-    let similar = LeafRequest::Analysis(similar.into());
+    let similar = LeafRequest::from(similar);
 
     for window in (0..3).map(|index| Window::of(START + index * Window::NANOS)) {
         let mut selected = RetainedTraces::default();
@@ -169,7 +169,7 @@ async fn traces_are_retained_whole_and_queries_read_them_once() {
                 }
             }
             let replies = store.on_leaves(&budget, |context| caches.execute(context, &similar).unwrap());
-            let found = analysis::merge::<SimilarRequest>(replies).unwrap().0;
+            let found = SimilarTraces::merge_all(SimilarRequest::replies(replies).unwrap()).0;
             let ids = BTreeSet::from_iter(rows.iter().filter(|row| exists(row)).map(|row| row.span.trace_id));
             assert_eq!(BTreeSet::from_iter(found.iter().map(|(_, trace)| trace.trace_id)), ids);
             store.store.flush().await.unwrap();

@@ -109,7 +109,7 @@ pub enum Stage {
     Select(Vec<Field>),
     /// Keeps the spansets that satisfy an aggregate comparison: `| count() > 2`.
     Having { left: SetValue, op: Op, right: SetValue },
-    /// Splits each spanset by a condition: `| by(duration > 1s)`. Storage nodes of earlier versions reject it.
+    /// Splits each spanset by a condition: `| by(duration > 1s)`.
     ByCondition(Expr),
 }
 

@@ -31,7 +31,7 @@ pub struct TracesReply {
 }
 
 /// Reads this storage node's spans of the requested traces.
-pub(super) fn leaf(context: &LeafContext<'_>, request: &TracesRequest) -> Result<TracesReply, QueryError> {
+pub(crate) fn leaf(context: &LeafContext<'_>, request: &TracesRequest) -> Result<TracesReply, QueryError> {
     let mut reply = TracesReply::default();
     let mut stream_indexes = BTreeMap::new();
     by_id(context, &request.time_unix_nano, &request.trace_ids, &SpanProjection::ALL, &mut |rows| {

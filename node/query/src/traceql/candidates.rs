@@ -8,7 +8,8 @@ use oteld_store::model::Signal;
 use oteld_store::scan::{Deduplication, Flow, Order, Phase, Predicate, ScanRequest, ScanScope};
 
 use super::filter::Filter;
-use crate::{LeafContext, QueryError, vectorized};
+use crate::vectorized;
+use crate::{LeafContext, QueryError};
 
 /// A span filter that matches more traces than this is not selective, and its lookup is abandoned.
 const SELECTIVE_TRACES_MAX: usize = 4096;
@@ -72,7 +73,7 @@ pub(super) fn by_selective_filters(
     range: &ScanScope,
     filter: &Filter,
 ) -> Result<Option<BTreeSet<[u8; 16]>>, QueryError> {
-    let (scope, parts) = (&super::scope_of(context, &(0..u64::MAX)), filter.root.required_filters());
+    let (scope, parts) = (&context.scope(&(0..u64::MAX)), filter.root.required_filters());
     if parts.len() < 2 {
         return Ok(None);
     }

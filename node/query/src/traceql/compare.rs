@@ -72,7 +72,7 @@ struct Tally {
 }
 
 /// Runs one pass on this storage node's spans.
-pub(super) fn leaf(context: &LeafContext<'_>, request: &CompareRequest) -> Result<CompareReply, QueryError> {
+pub(crate) fn leaf(context: &LeafContext<'_>, request: &CompareRequest) -> Result<CompareReply, QueryError> {
     let CompareRequest { comparison, intervals, values } = request;
     let (filter, selection) = (Filter::new(&comparison.of)?, Filter::new(&comparison.selection)?);
     let (time, buckets, profile) =

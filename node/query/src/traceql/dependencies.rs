@@ -34,11 +34,11 @@ pub struct DependenciesReply {
 }
 
 /// Counts the calls between services in this storage node's traces.
-pub(super) fn leaf(
+pub(crate) fn leaf(
     context: &LeafContext<'_>,
     request: &DependenciesRequest,
 ) -> Result<DependenciesReply, QueryError> {
-    let scope = super::scope_of(context, &request.time_unix_nano);
+    let scope = context.scope(&request.time_unix_nano);
     let scan = ScanRequest {
         projection: Projection { attributes: Some(&|_| false), events: false, ..Projection::ALL },
         deduplication: Deduplication::WholeTraces,

@@ -7,19 +7,27 @@ use super::compare::{CompareReply, CompareRequest};
 use super::metrics::{self, Intervals, MetricsReply, MetricsRequest};
 use super::series::{NAME_LABEL, Series, series};
 use super::series_operators::{combine, filter, limit_exemplars};
-use super::{LeafReply, LeafRequest};
 use crate::{Limits, QueryError};
 
 /// Upper bound on the exemplars of a result, regardless of the request.
 const EXEMPLARS_MAX: usize = 1000;
 
-/// A running metrics query. The caller sends each [`request`](Self::request) to all shards and passes the replies to
-/// [`receive`](Self::receive), until no request remains.
+/// A running metrics query. The caller sends each [`request`](Self::request) to all shards and passes the replies
+/// back, until no request remains.
 #[derive(Debug)]
 pub struct MetricsExecution {
     intervals: Intervals,
     state: State,
     inspected_traces: u64,
+}
+
+/// The next request of a metrics query.
+#[derive(Debug)]
+pub enum MetricsRound {
+    /// Pass the replies to [`MetricsExecution::receive_series`].
+    Series(Box<MetricsRequest>),
+    /// Pass the replies to [`MetricsExecution::receive_counts`].
+    Compare(Box<CompareRequest>),
 }
 
 /// The result of a metrics query.
@@ -68,11 +76,11 @@ impl MetricsExecution {
     }
 
     /// Returns the next request; `None` if all replies have been received.
-    pub fn request(&self) -> Option<LeafRequest> {
+    pub fn request(&self) -> Option<MetricsRound> {
         match &self.state {
             State::Series { aggregations, exemplars_max, replies, .. } => {
                 let Aggregation { of, function, field, by } = aggregations.get(replies.len())?.clone();
-                Some(LeafRequest::Metrics(MetricsRequest {
+                Some(MetricsRound::Series(Box::new(MetricsRequest {
                     query: of,
                     of: field,
                     with_histogram: matches!(
@@ -82,43 +90,38 @@ impl MetricsExecution {
                     by,
                     intervals: self.intervals,
                     with_exemplars: *exemplars_max > 0,
-                }))
+                })))
             }
             State::Compare { request, counts } => {
-                counts.is_none().then(|| LeafRequest::Compare(request.clone()))
+                counts.is_none().then(|| MetricsRound::Compare(request.clone()))
             }
         }
     }
 
-    /// Merges the replies to the current request, which must stay charged until the query ends. Fails if a reply has the
-    /// wrong type.
-    pub fn receive(&mut self, received: Vec<LeafReply>) -> Result<(), QueryError> {
-        match &mut self.state {
-            State::Series { replies, .. } => {
-                let merged = metrics::merge(
-                    received.into_iter().map(LeafReply::into_metrics).collect::<Result<_, _>>()?,
-                );
-                self.inspected_traces += merged.inspected_traces;
-                replies.push(merged);
-            }
-            State::Compare { request, counts } => {
-                let mut merged = CompareReply::default();
-                for reply in received {
-                    let LeafReply::Compare(reply) = reply else {
-                        return Err(super::wrong_variant("compare()"));
-                    };
-                    merged.merge(reply);
-                }
-                self.inspected_traces += merged.inspected_traces;
-                if request.values.is_some() {
-                    *counts = Some(merged);
-                } else {
-                    request.values = Some(merged.most_frequent(request.comparison.values_max));
-                    request.intervals = self.intervals;
-                }
-            }
+    /// Merges the replies to a [`MetricsRound::Series`], which must stay charged until the query ends.
+    ///
+    /// # Panics
+    /// If the query made no such request.
+    pub fn receive_series(&mut self, received: Vec<MetricsReply>) {
+        let State::Series { replies, .. } = &mut self.state else { panic!("no series were requested") };
+        let merged = metrics::merge(received);
+        self.inspected_traces += merged.inspected_traces;
+        replies.push(merged);
+    }
+
+    /// Same as [`Self::receive_series`], for a [`MetricsRound::Compare`].
+    pub fn receive_counts(&mut self, received: Vec<CompareReply>) {
+        let State::Compare { request, counts } = &mut self.state else { panic!("no counts were requested") };
+        let mut merged = CompareReply::default();
+        received.into_iter().for_each(|reply| merged.merge(reply));
+        self.inspected_traces += merged.inspected_traces;
+        if request.values.is_some() {
+            *counts = Some(merged);
+        } else {
+            // The first round selects the values, and the second counts them in each interval.
+            request.values = Some(merged.most_frequent(request.comparison.values_max));
+            request.intervals = self.intervals;
         }
-        Ok(())
     }
 
     /// Returns the result, which stays charged until `budget` is dropped. Fails if the series,

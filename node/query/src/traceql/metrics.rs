@@ -95,8 +95,6 @@ pub struct MetricsRequest {
     pub with_histogram: bool,
     pub by: Vec<Field>,
     pub intervals: Intervals,
-    /// Older storage nodes ignore this, and contribute no exemplars.
-    #[serde(default)]
     pub with_exemplars: bool,
 }
 
@@ -114,7 +112,7 @@ pub struct MetricsReply {
 }
 
 /// Computes the partial aggregates of a metrics query from this storage node's traces.
-pub(super) fn leaf(context: &LeafContext<'_>, request: &MetricsRequest) -> Result<MetricsReply, QueryError> {
+pub(crate) fn leaf(context: &LeafContext<'_>, request: &MetricsRequest) -> Result<MetricsReply, QueryError> {
     let (filter, budget) = (Filter::new(&request.query)?, context.budget);
     let (time, buckets) = (request.intervals.time_unix_nano(), request.intervals.buckets());
     let (groups, grid) = (Groups::new(budget), Grid::new(buckets.len(), budget));
@@ -181,7 +179,7 @@ impl Aggregator<'_> {
             for (cell, value) in cells.into_iter().zip(values.unwrap_or_default()) {
                 let histogram = &mut self.histograms[cell as usize];
                 let before = histogram.bytes();
-                histogram.add(value);
+                histogram.record(value, (1, value));
                 grown += histogram.bytes() - before;
             }
             self.memory.add(grown)?;
@@ -278,6 +276,21 @@ pub(super) fn check_limit(what: &str, count: usize, max: usize) -> Result<(), Qu
     }
     let message = format!("the query returns more {what} than the limit `query.{what}_max` of {max}");
     Err(QueryError::new(QueryErrorKind::Limit, message))
+}
+
+impl MetricsReply {
+    /// Estimates the memory size in bytes.
+    pub(crate) fn bytes(&self) -> usize {
+        let series = self.series.iter().map(|(group, intervals)| {
+            let text = group.iter().flatten().map(|(_, text)| text.len());
+            let buckets = intervals
+                .values()
+                .map(|one| one.buckets.bytes() + one.exemplar.as_deref().map_or(0, size_of_val));
+            let summaries = btree_bytes::<u32, Summary>(intervals.len());
+            size_of_val(&group[..]) + summaries + text.chain(buckets).sum::<usize>()
+        });
+        series.sum()
+    }
 }
 
 /// Merges the partial aggregates of all storage nodes.

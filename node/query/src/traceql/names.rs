@@ -53,7 +53,6 @@ pub enum NamesOf {
     /// Attribute names in the given scopes, optionally only from spans that match `query`.
     Attributes {
         scopes: BTreeSet<AttributeScope>,
-        #[serde(default)]
         query: Option<Spanset>,
     },
     /// Values of a field in the spans that a query selects.
@@ -110,8 +109,8 @@ pub struct NamesReply {
 }
 
 /// Collects the requested names from this storage node's spans and streams.
-pub(super) fn leaf(context: &LeafContext<'_>, request: &NamesRequest) -> Result<NamesReply, QueryError> {
-    let (scope, memory) = (super::scope_of(context, &request.time_unix_nano), context.budget.reservation());
+pub(crate) fn leaf(context: &LeafContext<'_>, request: &NamesRequest) -> Result<NamesReply, QueryError> {
+    let (scope, memory) = (context.scope(&request.time_unix_nano), context.budget.reservation());
     let mut names = Names { context, scope, reply: NamesReply::default(), pending: None, bytes: 0, memory };
     match &request.of {
         NamesOf::Services => names.of_streams(|names, stream| {

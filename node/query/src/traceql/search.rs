@@ -71,16 +71,12 @@ pub struct TraceSummary {
     /// The earliest matching spans of the first spanset.
     pub spans: Vec<SpanSummary>,
     /// The first spanset's `by()` group values and aggregates.
-    #[serde(default)]
     pub attributes: Vec<(String, AnyValue)>,
     /// The spansets after the first, if the pipeline produced several.
-    #[serde(default)]
     pub more_sets: Vec<SpanSetSummary>,
-    /// The span counts of the whole trace, sorted by service name; empty if a storage node is too old to report them.
-    #[serde(default)]
+    /// The span counts of the whole trace, sorted by service name.
     pub services: Vec<ServiceCounts>,
     /// The number of spans whose parent is not stored, if known.
-    #[serde(default)]
     pub orphans: Option<u64>,
 }
 
@@ -135,7 +131,7 @@ pub struct SpanSummary {
 
 /// Runs a search on this storage node. Tries the newest candidate traces first, and scans whole traces only if
 /// too few of them match.
-pub(super) fn leaf(context: &LeafContext<'_>, request: &SearchRequest) -> Result<SearchReply, QueryError> {
+pub(crate) fn leaf(context: &LeafContext<'_>, request: &SearchRequest) -> Result<SearchReply, QueryError> {
     if request.limit > context.limits.entries_max {
         return Err(QueryError::new(
             QueryErrorKind::Limit,
@@ -165,8 +161,7 @@ pub(super) fn leaf(context: &LeafContext<'_>, request: &SearchRequest) -> Result
 
     let is_speculative = filter.needs_whole() || reader.duration_nanos != (0..=u64::MAX);
     let count = if is_speculative { request.limit * CANDIDATES_PER_RESULT } else { request.limit };
-    let ranks =
-        candidates::newest(context, &super::scope_of(context, &request.time_unix_nano), filter, count)?;
+    let ranks = candidates::newest(context, &context.scope(&request.time_unix_nano), filter, count)?;
     if !is_speculative || ranks.len() <= SPECULATIVE_CANDIDATES_MAX {
         reader.fetch(&ranks.iter().map(|(_, id)| *id).collect(), &mut |facts, fragment| {
             search.visit(facts, fragment.latest)

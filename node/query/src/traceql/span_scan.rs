@@ -56,7 +56,7 @@ pub(super) fn scan(
         })?;
         return Ok(inspected);
     }
-    let (scope, predicate) = (&super::scope_of(context, &time), &filter.root.predicate());
+    let (scope, predicate) = (&context.scope(&time), &filter.root.predicate());
     let request = ScanRequest {
         candidates: Some(&|batch| filter.candidates(batch, profile)),
         ..ScanRequest::new(Signal::Traces, scope, predicate)

@@ -1,61 +1,12 @@
 //! The partial aggregate of a TraceQL metrics query, with an exponential histogram for quantiles.
 
-use std::collections::BTreeMap;
+use serde::{Deserialize, Serialize};
 
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
-
+use crate::math::ExponentialHistogram;
 use crate::vectorized::Statistics;
 
-/// Histogram buckets per power of two, which bounds the quantile error at about 2%.
-const BUCKETS_PER_DOUBLING: f64 = 32.0;
-
-/// The non-empty buckets of an exponential histogram in ascending order, as (index, (count, sum)). Bucket `n`
-/// holds the values in `(2^((n-1)/32), 2^(n/32)]`, and `i32::MIN` the non-positive values. Serialized as a map.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub struct Histogram(pub Vec<(i32, (u64, f64))>);
-
-impl Histogram {
-    pub(super) fn add(&mut self, value: f64) {
-        // The cast to an integer saturates.
-        let bucket = if value > 0.0 { (value.log2() * BUCKETS_PER_DOUBLING).ceil() as i32 } else { i32::MIN };
-        match self.0.binary_search_by_key(&bucket, |(index, _)| *index) {
-            Ok(position) => {
-                let (count, sum) = &mut self.0[position].1;
-                (*count, *sum) = (*count + 1, *sum + value);
-            }
-            Err(position) => self.0.insert(position, (bucket, (1, value))),
-        }
-    }
-
-    fn merge(&mut self, other: Histogram) {
-        self.0.extend(other.0);
-        self.0.sort_by_key(|(index, _)| *index);
-        self.0.dedup_by(|(index, (count, sum)), (kept_index, kept)| {
-            if index == kept_index {
-                *kept = (kept.0 + *count, kept.1 + *sum);
-            }
-            index == kept_index
-        });
-        self.0.shrink_to_fit();
-    }
-
-    /// The allocated memory in bytes.
-    pub(crate) fn bytes(&self) -> usize {
-        self.0.capacity() * size_of::<(i32, (u64, f64))>()
-    }
-}
-
-impl Serialize for Histogram {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_map(self.0.iter().copied())
-    }
-}
-
-impl<'de> Deserialize<'de> for Histogram {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        Ok(Histogram(BTreeMap::deserialize(deserializer)?.into_iter().collect()))
-    }
-}
+/// A count and a sum per bucket. 32 buckets per power of two bound the quantile error at about 2%.
+pub type Histogram = ExponentialHistogram<(u64, f64), 5>;
 
 /// Mergeable statistics of a set of values: count, sum, minimum, maximum and an optional histogram.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -94,7 +45,7 @@ impl Summary {
         self.max = self.max.max(other.max);
         self.count += other.count;
         self.sum += other.sum;
-        self.buckets.merge(other.buckets);
+        self.buckets.merge(other.buckets.0);
         if other.exemplar > self.exemplar {
             self.exemplar = other.exemplar;
         }
@@ -118,18 +69,14 @@ impl Summary {
     /// Rounds the upper bound of each non-empty bucket up to a power of two and yields the exponent.
     /// Exponents may repeat.
     pub fn powers(&self) -> impl Iterator<Item = i32> {
-        self.buckets.0.iter().map(|(bucket, _)| power_of(*bucket))
+        self.buckets.by_power().map(|(power, _)| power)
     }
 
     /// Returns the number of values in `(2^(power-1), 2^power]`.
     pub fn count_of_power(&self, power: i32) -> u64 {
-        let of_power = self.buckets.0.iter().filter(|(bucket, _)| power_of(*bucket) == power);
+        let of_power = self.buckets.by_power().filter(|(other, _)| *other == power);
         of_power.map(|(_, (count, _))| count).sum()
     }
-}
-
-fn power_of(bucket: i32) -> i32 {
-    (f64::from(bucket) / BUCKETS_PER_DOUBLING).ceil() as i32
 }
 
 #[cfg(test)]
@@ -138,7 +85,7 @@ mod tests {
 
     fn summary(values: impl Iterator<Item = f64> + Clone) -> Summary {
         let mut histogram = Histogram::default();
-        values.clone().for_each(|value| histogram.add(value));
+        values.clone().for_each(|value| histogram.record(value, (1, value)));
         Summary::new(&Statistics::of(values), histogram)
     }
 

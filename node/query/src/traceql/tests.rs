@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
+use std::ops::Range;
 
 use oteld_env::Random;
 use oteld_store::model::{RequestId, Rows, Shard, Span, SpanEvent, SpanLink, SpanRow};
@@ -113,7 +114,7 @@ fn values(filter: &Filter, subject: Subject<'_>, field: &Field) -> Vec<((ValueKi
 
 fn metrics_request(text: &str, intervals: Intervals) -> MetricsRequest {
     match MetricsExecution::new(parse_metrics(text, 9999).expect(text), intervals, 0).request() {
-        Some(LeafRequest::Metrics(request)) => request,
+        Some(MetricsRound::Series(request)) => *request,
         other => panic!("{other:?}"),
     }
 }
@@ -292,7 +293,14 @@ fn run_metrics(store: &TestStore, text: &str, intervals: Intervals) -> Vec<serie
     let budget = ScanBudget::unlimited();
     let mut execution = MetricsExecution::new(parse_metrics(text, 9999).expect(text), intervals, 0);
     while let Some(request) = execution.request() {
-        execution.receive(store.on_leaves(&budget, |context| leaf(context, &request).unwrap())).unwrap();
+        match request {
+            MetricsRound::Series(request) => execution.receive_series(
+                store.on_leaves(&budget, |context| metrics::leaf(context, &request).unwrap()),
+            ),
+            MetricsRound::Compare(request) => execution.receive_counts(
+                store.on_leaves(&budget, |context| compare::leaf(context, &request).unwrap()),
+            ),
+        }
     }
     execution.finish(&crate::Limits::default(), &budget).unwrap().series
 }

@@ -7,11 +7,11 @@ use foldhash::HashSet;
 use oteld_store::model::{Signal, SpanRow};
 use oteld_store::scan::{ColumnBatch, Counter, Deduplication, Flow, FormatError, Order, Phase, ScanRequest};
 
+use super::candidates;
 use super::columns::{per_row, trace_rows, trace_times};
 use super::filter::Filter;
 use super::projection::SpanProjection;
 use super::trace::{TraceFacts, appears_complete};
-use super::{candidates, scope_of};
 use crate::vectorized::combine;
 use crate::{LeafContext, QueryError};
 
@@ -71,7 +71,7 @@ impl<'a> TraceReader<'a> {
     /// Visits every trace that may match, roughly newest first.
     pub(super) fn scan(&mut self, visit: TraceVisitor<'_>) -> Result<(), QueryError> {
         let (context, profile) = (self.context, self.context.budget.profile());
-        let scope = &scope_of(context, &self.time);
+        let scope = &context.scope(&self.time);
         let joined = match candidates::by_selective_filters(context, scope, self.filter)? {
             Some(ids) if ids.len() <= FETCHED_TRACES_MAX => return self.fetch(&ids, visit),
             ids => ids.map(HashSet::from_iter),
@@ -218,7 +218,7 @@ pub(super) fn by_id(
     }
     let mut result = Ok(());
     projection.with_projection(|projection| {
-        context.scan.traces_by_id(&scope_of(context, time), context.budget, ids, projection, &mut |spans| {
+        context.scan.traces_by_id(&context.scope(time), context.budget, ids, projection, &mut |spans| {
             result = visit(spans);
             if result.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         })

@@ -9,9 +9,8 @@ use oteld_query::analysis::similar::{SimilarRequest, embed};
 use oteld_query::analysis::statistics::Minute;
 use oteld_query::analysis::statistics::compute::ComputeRequest;
 use oteld_query::analysis::statistics::fingerprints::FingerprintsRequest;
-use oteld_query::analysis::{Request, merge};
 use oteld_query::sampling::SelectRequest;
-use oteld_query::{LeafRequest, Limits, QueryError};
+use oteld_query::{Limits, Merge, QueryError, Request};
 use oteld_store::model::{Rows, Shard, Signal, Window};
 use oteld_store::scan::ScanBudget;
 use oteld_types::sampling::{Rates, TailPolicy};
@@ -22,14 +21,13 @@ use crate::traceql::spans;
 
 const TIME: Range<u64> = START..START + 1000 * SECOND;
 
-fn run<R: Request, T>(
+fn run<R: Request<Reply: Merge>, T>(
     harness: &mut Harness,
     request: R,
     finish: impl FnOnce(R::Reply, &ScanBudget) -> Result<T, QueryError>,
 ) {
-    let request = Some(LeafRequest::Analysis(request.into()));
-    harness.run(std::any::type_name::<R>(), request, |reply, budget| {
-        finish(merge::<R>(Vec::from_iter(reply))?, budget)
+    harness.run(std::any::type_name::<R>(), Some(request), |replies, budget| {
+        finish(Merge::merge_all(replies), budget)
     });
 }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use oteld_env::Env;
-use oteld_query::{LeafContext, LeafReply, LeafRequest, Limits, QueryError, QueryErrorKind};
+use oteld_query::{LeafContext, LeafReply, LeafRequest, Limits, QueryError, QueryErrorKind, Request};
 use oteld_store::batch::{Batch, PartRows};
 use oteld_store::model::{RequestId, Rows, Shard, Tenant, Window};
 use oteld_store::scan::{QueryMemory, ScanBudget};
@@ -63,12 +63,13 @@ impl Harness {
     }
 
     /// Runs `request` on the store, and `front` on the reply after a serialization round trip.
-    pub(crate) fn run<T>(
+    pub(crate) fn run<R: Request, T>(
         &mut self,
         name: &str,
-        request: Option<LeafRequest>,
-        front: impl FnOnce(Option<LeafReply>, &ScanBudget) -> Result<T, QueryError>,
+        request: Option<R>,
+        front: impl FnOnce(Vec<R::Reply>, &ScanBudget) -> Result<T, QueryError>,
     ) -> Outcome {
+        let request: Option<LeafRequest> = request.map(R::into);
         let (pin, limits) = (self.store.pin(), self.limits.clone());
         let reply = self.measure("leaf", name, LEAF_ALLOWANCE_BYTES, |budget| {
             let (tenant, shards) = (Tenant::default(), Arc::new([Shard(0)].into()));
@@ -76,14 +77,14 @@ impl Harness {
             request.as_ref().map(|request| oteld_query::leaf(&context, request)).transpose()
         });
         let Some(reply) = reply else { return Outcome::LeafLimit };
-        let wire = reply.map(|reply| rmp_serde::to_vec_named(&reply).unwrap());
+        let wire = reply.map(|reply| reply.encode().unwrap());
         let result = self.measure("front", name, FRONT_ALLOWANCE_BYTES, |budget| {
-            let Some(wire) = &wire else { return front(None, budget) };
+            let Some(wire) = &wire else { return front(Vec::new(), budget) };
             // Same charges as in the node's fan-out.
             budget.reservation().add(2 * wire.len())?;
-            let reply: LeafReply = rmp_serde::from_slice(wire).unwrap();
+            let reply = LeafReply::decode(wire).unwrap();
             budget.reserve(reply.decoded_bytes(wire.len()))?;
-            front(Some(reply), budget)
+            front(R::replies(vec![reply])?, budget)
         });
         if result.is_some() { Outcome::Success } else { Outcome::FrontLimit }
     }

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use oteld_query::Limits;
 use oteld_query::logql::{self, QueryParameters, QueryTime};
-use oteld_query::{LeafReply, LeafRequest, Limits};
 use oteld_store::model::identity::stream_id;
 use oteld_store::model::*;
 
@@ -103,17 +103,18 @@ fn run(harness: &mut Harness, query: &str, steps: u64) -> Outcome {
     let limits = Limits::default();
     let parameters = QueryParameters { kind, limit: limits.entries_max, direction: Default::default() };
     let plan = logql::plan(query, parameters, &limits).unwrap_or_else(|error| panic!("{query}: {error}"));
-    harness.run(
-        &format!("{steps} steps of {query}"),
-        plan.request().map(LeafRequest::Log),
-        |reply, budget| {
-            let replies = if let Some(LeafReply::Log(reply)) = reply { vec![reply] } else { Vec::new() };
-            if let logql::QueryResult::Entries(entries) = plan.finish(replies, &limits, budget)? {
+    let name = format!("{steps} steps of {query}");
+    match plan {
+        logql::Plan::Entries(request) => harness.run(&name, Some(request.clone()), |replies, budget| {
+            if let logql::QueryResult::Entries(entries) = request.finish(replies, budget)? {
                 logql::group_streams(entries, false);
             }
             Ok(())
-        },
-    )
+        }),
+        logql::Plan::Metric(plan) => {
+            harness.run(&name, plan.request(), |replies, budget| plan.finish(replies, &limits, budget))
+        }
+    }
 }
 
 #[test]
@@ -188,11 +189,8 @@ async fn many_json_fields_under_a_long_key_are_bounded() {
 async fn stream_listings_are_charged() {
     let mut harness = Harness::new(logs(12_000, 12_000, |_| "line".to_owned())).await;
     let (selector, time_unix_nano) = (logql::parse_selector(ALL, 100).unwrap(), START..START + SECOND);
-    let streams =
-        logql::LeafRequest::Streams { selectors: Vec::new(), time_unix_nano: time_unix_nano.clone() };
-    for (name, request) in
-        [("streams", streams), ("volumes", logql::LeafRequest::Volumes { selector, time_unix_nano })]
-    {
-        harness.run(name, Some(LeafRequest::Log(request)), |reply, _| Ok(reply));
-    }
+    let streams = logql::StreamsRequest { selectors: Vec::new(), time_unix_nano: time_unix_nano.clone() };
+    harness.run("streams", Some(streams), |replies, _| Ok(replies));
+    harness
+        .run("volumes", Some(logql::VolumesRequest { selector, time_unix_nano }), |replies, _| Ok(replies));
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use oteld_query::promql::{self, CatalogWhat, Execution, Plan, Timeline};
-use oteld_query::{LeafReply, LeafRequest, Limits};
+use oteld_query::{Limits, Merge};
 use oteld_store::model::identity::series_id;
 use oteld_store::model::*;
 
@@ -115,13 +115,6 @@ fn native(name: &str, temporality: Temporality, size: (u64, u64), drift: u64) ->
     })
 }
 
-fn replies(reply: Option<LeafReply>) -> Vec<promql::LeafReply> {
-    match reply {
-        Some(LeafReply::Prom(reply)) => vec![reply],
-        _ => Vec::new(),
-    }
-}
-
 /// Runs a query with one step per minute, or an instant query if `steps` is 1. The lookback is a day.
 fn run(harness: &mut Harness, query: &str, steps: i64) -> Outcome {
     let (limits, start_ms, step_ms) = (Limits::default(), START_MS + 60_000, 60_000);
@@ -131,9 +124,9 @@ fn run(harness: &mut Harness, query: &str, steps: i64) -> Outcome {
         _ => Plan::range(query, timeline, DAY_MS, &limits),
     };
     let plan = plan.unwrap_or_else(|error| panic!("{query}: {error}"));
-    let request = plan.leaf_request().map(LeafRequest::Prom);
-    harness.run(&format!("{steps} steps of {query}"), request, |reply, budget| {
-        Execution::new(plan).advance(replies(reply), &limits, budget).map(Option::unwrap)
+    let request = plan.leaf_request();
+    harness.run(&format!("{steps} steps of {query}"), request, |replies, budget| {
+        Execution::new(plan).advance(replies, &limits, budget).map(Option::unwrap)
     })
 }
 
@@ -291,23 +284,19 @@ async fn listings_and_exemplars_are_charged() {
             CatalogWhat::Series,
             CatalogWhat::Metadata(None),
         ] {
-            let request = promql::LeafRequest::Catalog {
-                selectors: selectors.clone(),
-                start_ms,
-                end_ms,
-                what: what.clone(),
-            };
-            harness.run(&format!("{what:?} of {selector}"), Some(LeafRequest::Prom(request)), |reply, _| {
-                promql::merge_catalogs(replies(reply), &what, &limits)
+            let request =
+                promql::CatalogRequest { selectors: selectors.clone(), start_ms, end_ms, what: what.clone() };
+            harness.run(&format!("{what:?} of {selector}"), Some(request), |replies, _| {
+                promql::merge_catalogs(replies, &what, &limits)
             });
         }
-        let request = promql::LeafRequest::Cardinality { selectors: selectors.clone(), start_ms, end_ms };
-        harness.run(&format!("cardinality of {selector}"), Some(LeafRequest::Prom(request)), |reply, _| {
-            Ok(promql::Cardinality::merge(replies(reply))?.summary(10))
+        let request = promql::CardinalityRequest { selectors: selectors.clone(), start_ms, end_ms };
+        harness.run(&format!("cardinality of {selector}"), Some(request), |replies, _| {
+            Ok(promql::Cardinality::merge_all(replies).summary(10))
         });
-        let request = promql::LeafRequest::Exemplars { selectors, start_ms, end_ms };
-        harness.run(&format!("exemplars of {selector}"), Some(LeafRequest::Prom(request)), |reply, _| {
-            promql::merge_exemplars(replies(reply), &limits)
+        let request = promql::ExemplarsRequest { selectors, start_ms, end_ms };
+        harness.run(&format!("exemplars of {selector}"), Some(request), |replies, _| {
+            promql::merge_exemplars(replies, &limits)
         });
     }
 }

@@ -3,15 +3,16 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use oteld_query::Limits;
 use oteld_query::traceql::ast::{AttributeScope, Field, Spanset};
 use oteld_query::traceql::metrics::Intervals;
 use oteld_query::traceql::{
-    self, DependenciesRequest, LeafReply, LeafRequest, NamesOf, NamesRequest, SearchRequest, TracesRequest,
-    by_id, dependencies, names, search,
+    self, DependenciesRequest, MetricsExecution, MetricsRound, NamesOf, NamesRequest, SearchRequest,
+    TracesRequest, by_id, dependencies, names, search,
 };
+use oteld_query::{LeafRequest, Limits};
 use oteld_store::model::identity::stream_id;
 use oteld_store::model::*;
+use oteld_store::scan::ScanBudget;
 
 use crate::coverage::assert_covers;
 use crate::harness::{Harness, Outcome, SECOND, START};
@@ -119,17 +120,19 @@ fn lookups() -> Vec<LeafRequest> {
 }
 
 fn run(harness: &mut Harness, name: &str, request: LeafRequest) {
-    harness.run(name, Some(oteld_query::LeafRequest::Trace(request)), |reply, _| {
-        let Some(oteld_query::LeafReply::Trace(reply)) = reply else { unreachable!() };
-        match reply {
-            LeafReply::Search(reply) => drop(search::merge(vec![reply], 5000)),
-            LeafReply::Traces(reply) => drop(by_id::merge(vec![reply])?),
-            LeafReply::Names(reply) => drop(names::merge(vec![reply], names::NAMES_MAX)),
-            LeafReply::Dependencies(reply) => drop(dependencies::merge(vec![reply])?),
-            LeafReply::Metrics(_) | LeafReply::Compare(_) => unreachable!("see run_metrics"),
+    match request {
+        LeafRequest::Search(request) => {
+            harness.run(name, Some(request), |replies, _| Ok(search::merge(replies, 5000)))
         }
-        Ok(())
-    });
+        LeafRequest::Traces(request) => harness.run(name, Some(request), |replies, _| by_id::merge(replies)),
+        LeafRequest::Names(request) => {
+            harness.run(name, Some(request), |replies, _| Ok(names::merge(replies, names::NAMES_MAX)))
+        }
+        LeafRequest::Dependencies(request) => {
+            harness.run(name, Some(request), |replies, _| dependencies::merge(replies))
+        }
+        _ => unreachable!("see run_metrics"),
+    };
 }
 
 fn metrics_text(function: &str, by: &str) -> String {
@@ -139,19 +142,25 @@ fn metrics_text(function: &str, by: &str) -> String {
 fn run_metrics(harness: &mut Harness, text: &str) -> Outcome {
     let (query, limits) = (traceql::parse_metrics(text, 1000).unwrap(), Limits::default());
     let intervals = Intervals::aligned(TIME, SECOND, limits.steps_max).unwrap();
-    let (mut running, mut outcome) =
-        (Some(traceql::MetricsExecution::new(query, intervals, 0)), Outcome::Success);
+    let (mut running, mut outcome) = (Some(MetricsExecution::new(query, intervals, 0)), Outcome::Success);
     while let Some(mut execution) = running.take() {
-        outcome =
-            harness.run(text, execution.request().map(oteld_query::LeafRequest::Trace), |reply, budget| {
-                let Some(oteld_query::LeafReply::Trace(reply)) = reply else { unreachable!() };
-                execution.receive(vec![reply])?;
-                match execution.request() {
-                    Some(_) => running = Some(execution),
-                    None => drop(execution.finish(&limits, budget)?),
-                }
-                Ok(())
-            });
+        let mut proceed = |execution: MetricsExecution, budget: &ScanBudget| {
+            match execution.request() {
+                Some(_) => running = Some(execution),
+                None => drop(execution.finish(&limits, budget)?),
+            }
+            Ok(())
+        };
+        outcome = match execution.request().unwrap() {
+            MetricsRound::Series(request) => harness.run(text, Some(*request), |replies, budget| {
+                execution.receive_series(replies);
+                proceed(execution, budget)
+            }),
+            MetricsRound::Compare(request) => harness.run(text, Some(request), |replies, budget| {
+                execution.receive_counts(replies);
+                proceed(execution, budget)
+            }),
+        };
     }
     outcome
 }

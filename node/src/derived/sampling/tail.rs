@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use oteld_cluster::command::Command;
 use oteld_query::analysis::statistics::fingerprints::FingerprintsRequest;
-use oteld_query::analysis::versions::VersionsRequest;
 use oteld_query::sampling::{MARGIN_NANOS, SelectRequest, sampled_tenant};
+use oteld_query::versions::VersionsRequest;
 use oteld_query::{QueryError, QueryErrorKind};
 use oteld_store::model::{Rows, Shard, Signal, SpanRow, Tenant, Window};
 use oteld_types::sampling::{TailCounts, TailPolicy};
@@ -18,7 +18,7 @@ use tracing::info;
 
 use super::SamplingTasks;
 use crate::derived::{FailureLog, splits};
-use crate::read::traces;
+use crate::read::execute;
 
 /// The longest wait for late spans to stop arriving, and the longest backoff after a failure, in rounds.
 const WAIT_ROUNDS_MAX: u32 = 60;
@@ -156,7 +156,7 @@ impl SamplingTasks {
             let (is_divisible, middle) = (traces.len() > 1, time.start.midpoint(time.end));
             if !is_divisible || traces.iter().map(|(_, spans)| u64::from(*spans)).sum::<u64>() <= READ_SPANS {
                 let ids = traces.iter().map(|(id, _)| *id).collect();
-                match traces::by_id(&self.data.read, tenant, ids, time.clone()).await {
+                match execute::traceql::by_id(&self.data.read, tenant, ids, time.clone()).await {
                     Err(error) if error.kind == QueryErrorKind::Limit && middle > time.start => {}
                     found => {
                         let mut spans = Vec::from_iter(found?.value.into_values().flatten());

@@ -12,15 +12,15 @@ use oteld_query::analysis::diagnosis::{self, Evidence, EvidenceKind, Observation
 use oteld_query::analysis::errors::{ErrorGroup, ErrorGroups, ErrorSource, ErrorsRequest};
 use oteld_query::analysis::operations::OperationsRequest;
 use oteld_query::analysis::similar::{SimilarRequest, embed};
-use oteld_query::analysis::versions::{SourceVersions, VersionsRequest};
 use oteld_query::analysis::{Operation, TraceOverview};
+use oteld_query::versions::{SourceVersions, VersionsRequest};
 use oteld_store::model::Signal;
 
 use super::render::{milliseconds, respond, timestamp};
 use super::request::{ApiRequest, ApiResult, Context, HOUR_NANOS, MINUTE_NANOS, invalid, ordered};
 use super::spans::fetch;
-use crate::read::analysis;
-use crate::read::traces::MergedResult;
+use crate::read::execute::run_merged;
+use crate::read::leaf_client::QueryOutcome;
 
 const DEFAULT_THRESHOLD: f64 = 0.5;
 /// By default, the search for similar traces extends this far before and after the given trace.
@@ -37,7 +37,7 @@ pub(super) async fn similar(
         return Err(invalid("threshold", format!("{threshold} is not between -1 and 1")).into());
     }
     let (start, end) = (context.time("start", &parameters.start)?, context.time("end", &parameters.end)?);
-    let MergedResult { value: rows, incomplete: mut warnings, budget, .. } = fetch(&context, &id).await?;
+    let QueryOutcome { value: rows, incomplete: mut warnings, budget, .. } = fetch(&context, &id).await?;
     let (vector, trace) = context.state.env.tasks.blocking(move || embed(&rows, &budget)).await?;
     // If only one bound is given, the other is a day beyond both it and the trace.
     let at = trace.start_unix_nano;
@@ -45,7 +45,7 @@ pub(super) async fn similar(
         ..end.unwrap_or(at.max(start.unwrap_or(at)).saturating_add(SIMILAR_RADIUS_NANOS));
     let time_unix_nano = ordered(["start", "end"], time)?;
     let request = SimilarRequest { trace_id: trace.trace_id, vector, time_unix_nano, threshold, limit };
-    let found = analysis::run(&context.state, &context.tenant, request).await?;
+    let found = run_merged(&context.state, &context.tenant, request).await?;
     warnings.extend(found.incomplete);
     warnings.dedup();
     let similar = found.value.0.into_iter().take(limit);
@@ -80,7 +80,7 @@ pub(super) async fn breakdown(
     Path(id): Path<String>,
     ApiRequest(context, _): ApiRequest<NoParameters>,
 ) -> ApiResult {
-    let MergedResult { value: rows, incomplete: warnings, budget, .. } = fetch(&context, &id).await?;
+    let QueryOutcome { value: rows, incomplete: warnings, budget, .. } = fetch(&context, &id).await?;
     let render = move || {
         let breakdown = Breakdown::of(&rows, &budget)?;
         let critical_path = breakdown.critical_path.into_iter().map(|span| api::CriticalSpan {
@@ -116,7 +116,7 @@ pub(super) async fn errors(ApiRequest(context, parameters): ApiRequest<ErrorPara
         service: parameters.service,
         text: parameters.q,
     };
-    let MergedResult { value, incomplete: warnings, budget, .. } = group_errors(&context, request).await?;
+    let QueryOutcome { value, incomplete: warnings, budget, .. } = group_errors(&context, request).await?;
     let render = move || {
         let mut groups = Vec::from_iter(value.groups);
         groups.sort_by_key(|(_, group)| Reverse(group.count));
@@ -132,8 +132,8 @@ pub(super) async fn errors(ApiRequest(context, parameters): ApiRequest<ErrorPara
 async fn group_errors(
     context: &Context,
     request: ErrorsRequest,
-) -> Result<MergedResult<ErrorGroups>, QueryError> {
-    let mut found = analysis::run(&context.state, &context.tenant, request).await?;
+) -> Result<QueryOutcome<ErrorGroups>, QueryError> {
+    let mut found = run_merged(&context.state, &context.tenant, request).await?;
     if let count @ 1.. = found.value.ungrouped {
         found.incomplete.push(format!("{count} errors are in no group, because the messages are too varied"));
     }
@@ -200,21 +200,21 @@ pub(super) async fn anomalies(ApiRequest(context, parameters): ApiRequest<Anomal
     Ok(context.state.env.tasks.blocking(render).await?)
 }
 
-async fn observe(context: &Context, time: &Range<u64>) -> Result<MergedResult<Observation>, QueryError> {
+async fn observe(context: &Context, time: &Range<u64>) -> Result<QueryOutcome<Observation>, QueryError> {
     let request = OperationsRequest { time_unix_nano: time.clone() };
-    let mut profile = analysis::run(&context.state, &context.tenant, request).await?;
+    let mut profile = run_merged(&context.state, &context.tenant, request).await?;
     let request = ErrorsRequest {
         time_unix_nano: time.clone(),
         source: Some(ErrorSource::Log),
         ..ErrorsRequest::default()
     };
-    let MergedResult { value: error_logs, incomplete, budget, .. } = group_errors(context, request).await?;
+    let QueryOutcome { value: error_logs, incomplete, budget, .. } = group_errors(context, request).await?;
     profile.budget.reserve(budget.peak_memory_bytes() as usize)?;
     profile.incomplete.extend(incomplete);
     let mut lacks_logs = false;
-    if error_logs.groups.is_empty() && context.state.leaf_client.has_source_versions() {
+    if error_logs.groups.is_empty() {
         let request = VersionsRequest { signal: Signal::Logs, time_unix_nano: time.clone() };
-        let SourceVersions(sources) = analysis::run(&context.state, &context.tenant, request).await?.value;
+        let SourceVersions(sources) = run_merged(&context.state, &context.tenant, request).await?.value;
         lacks_logs = sources.is_empty();
     }
     Ok(profile.map(|profile| Observation {

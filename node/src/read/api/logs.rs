@@ -6,7 +6,8 @@ use oteld_query::{QueryError, regexp};
 
 use super::render::{respond, timestamp};
 use super::request::{ApiRequest, ApiResult, invalid, quoted};
-use crate::read::logs::{LogReplies, query_leaves, wrong_reply};
+use crate::read::execute::logql::{execute, plan};
+use crate::read::leaf_client::{LeafOptions, QueryOutcome};
 use crate::read::traces::trace_id;
 
 const DEFAULT_LIMIT: usize = 100;
@@ -19,19 +20,13 @@ pub(super) async fn search(ApiRequest(context, parameters): ApiRequest<LogParame
         limit: context.limit(parameters.limit, DEFAULT_LIMIT)?,
         direction: Direction::Backward,
     };
-    let (text, limits) = (query_text(&parameters)?, state.limits.clone());
-    let plan = state.env.tasks.blocking(move || logql::plan(&text, query, &limits)).await?;
-    let LogReplies { replies, incomplete, budget, .. } =
-        query_leaves(state, &context.tenant, plan.request(), state.env.clock.now_unix_nanos()).await?;
-    let limits = state.limits.clone();
-    let render = move || {
-        let QueryResult::Entries(entries) = plan.finish(replies, &limits, &budget)? else {
-            return Err(wrong_reply());
-        };
+    let plan = plan(state, query_text(&parameters)?, query).await?;
+    let render = |QueryOutcome { value, incomplete, budget, .. }| {
+        let QueryResult::Entries(entries) = value else { unreachable!("a log query returns entries") };
         let body = Logs { logs: entries.into_iter().map(convert).collect(), warnings: incomplete };
         respond(&body, &body.warnings, budget)
     };
-    Ok(state.env.tasks.blocking(render).await?)
+    Ok(execute(state, &context.tenant, LeafOptions::default(), plan, render).await?)
 }
 
 fn query_text(parameters: &LogParameters) -> Result<String, QueryError> {

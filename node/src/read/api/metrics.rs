@@ -5,17 +5,18 @@ use std::sync::Arc;
 
 use axum::response::Response;
 use oteld_api::data::{Metric, MetricParameters, Metrics, Point, Series};
+use oteld_query::QueryError;
 use oteld_query::promql::{
-    self, Catalog, CatalogWhat, Data, LOOKBACK_MS, MatrixSeries, MetadataEntry, Plan, QueryOutput, Timeline,
-    merge_catalogs,
+    Catalog, CatalogRequest, CatalogWhat, Data, LOOKBACK_MS, MatrixSeries, MetadataEntry, Plan, QueryOutput,
+    Timeline, merge_catalogs,
 };
-use oteld_query::{LeafRequest, QueryError};
 use oteld_store::scan::ScanBudget;
 
 use super::render::{respond, timestamp};
 use super::request::{ApiRequest, ApiResult, Context, duration_nanos, invalid};
-use crate::read::leaf_client::{LeafOptions, QueryDeadline};
-use crate::read::prometheus::query::{execute, prom_replies};
+use crate::read::execute::promql::execute;
+use crate::read::execute::{merge, run};
+use crate::read::leaf_client::{LeafOptions, QueryDeadline, QueryOutcome};
 
 const NANOS_PER_MS: u64 = 1_000_000;
 const DEFAULT_STEPS: i64 = 100;
@@ -48,12 +49,10 @@ pub(super) async fn list_or_query(
 async fn list(Context { state, tenant, .. }: &Context, time_ms: Range<i64>) -> Result<Response, QueryError> {
     let what = CatalogWhat::Metadata(None);
     let (start_ms, end_ms) = (time_ms.start - 1, time_ms.end);
-    let request =
-        promql::LeafRequest::Catalog { selectors: Vec::new(), start_ms, end_ms, what: what.clone() };
-    let responses =
-        state.leaf_client.query(tenant, LeafRequest::Prom(request), LeafOptions::default()).await?;
-    let (budget, limits) = (responses.budget.clone(), state.limits.clone());
-    let (replies, warnings) = prom_replies(responses)?;
+    let request = CatalogRequest { selectors: Vec::new(), start_ms, end_ms, what: what.clone() };
+    let QueryOutcome { value: replies, incomplete, budget, .. } =
+        run(state, tenant, request, LeafOptions::default()).await?;
+    let limits = state.limits.clone();
     let render = move || {
         let mut metrics = Vec::new();
         if let Catalog::Metadata(families) = merge_catalogs(replies, &what, &limits)? {
@@ -62,10 +61,10 @@ async fn list(Context { state, tenant, .. }: &Context, time_ms: Range<i64>) -> R
                 metrics.extend(entries.into_iter().next_back().map(metric));
             }
         }
-        let body = Metrics { metrics, series: Vec::new(), warnings: warnings.into_iter().collect() };
+        let body = Metrics { metrics, series: Vec::new(), warnings: incomplete };
         respond(&body, &body.warnings, budget)
     };
-    state.env.tasks.blocking(render).await
+    merge(state, render).await
 }
 
 fn render(

@@ -7,7 +7,7 @@ use oteld_store::model::Resolution;
 
 use super::render::respond;
 use super::request::{ApiRequest, ApiResult};
-use crate::read::analysis;
+use crate::read::execute::run_merged;
 
 pub(super) async fn status(ApiRequest(context, NoParameters {}): ApiRequest<NoParameters>) -> ApiResult {
     let (state, tenant) = (&context.state, &context.tenant);
@@ -16,7 +16,7 @@ pub(super) async fn status(ApiRequest(context, NoParameters {}): ApiRequest<NoPa
     let mut body = Rollups { resolutions: Vec::new(), warnings: Vec::new() };
     if !policy.tiers.is_empty() {
         let request = CoverageRequest { days: Day(0)..end, resolutions: policy.resolutions().collect() };
-        let found = analysis::run(state, tenant, request).await?;
+        let found = run_merged(state, tenant, request).await?;
         let of_tier =
             |(resolution, tier): (&Resolution, &_)| describe(*resolution, tier, &policy, &found.value, end);
         body =

@@ -12,15 +12,15 @@ use oteld_query::analysis::statistics::fingerprints::FingerprintsRequest;
 use oteld_query::analysis::statistics::series::StoredRequest;
 use oteld_query::analysis::statistics::summary::{ServiceSummary, SpanTotals, Summary};
 use oteld_query::analysis::statistics::{Aggregates, Minute, influencing};
-use oteld_query::analysis::versions::VersionsRequest;
-use oteld_query::analysis::{Merge, Request};
 use oteld_query::promql::rollup::RollupPolicy;
+use oteld_query::versions::VersionsRequest;
+use oteld_query::{Merge, Request};
 use oteld_store::model::{Resolution, Signal, Window};
 use oteld_store::scan::ScanBudget;
 
 use super::render::{respond, timestamp};
 use super::request::{ApiRequest, ApiResult, Context};
-use crate::read::analysis;
+use crate::read::execute::run_merged;
 
 /// The minutes whose stored aggregates remain only in rollups.
 #[derive(Clone, Copy)]
@@ -63,11 +63,8 @@ struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    async fn query<R: Request<Reply: Send + 'static> + 'static>(
-        &mut self,
-        request: R,
-    ) -> Result<R::Reply, QueryError> {
-        let found = analysis::run(&self.context.state, &self.context.tenant, request).await?;
+    async fn query<R: Request<Reply: Merge>>(&mut self, request: R) -> Result<R::Reply, QueryError> {
+        let found = run_merged(&self.context.state, &self.context.tenant, request).await?;
         self.warnings.extend(found.incomplete);
         self.budgets.push(found.budget);
         Ok(found.value)
@@ -120,11 +117,6 @@ impl Reader<'_> {
 pub(super) async fn statistics(ApiRequest(context, parameters): ApiRequest<ServiceParameters>) -> ApiResult {
     let (requested, limit) =
         (context.range(&parameters.start, &parameters.end)?, context.limit(parameters.limit, 1000)?);
-    if !context.state.leaf_client.has_source_versions() {
-        return Err(
-            QueryError::not_supported("reading service statistics before all nodes are upgraded").into()
-        );
-    }
     let mut time =
         Minute::of(requested.start).start_unix_nano()..Minute::of(requested.end - 1).end_unix_nano();
     let expired = Expired::of(&context, &mut time);

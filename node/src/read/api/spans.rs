@@ -17,8 +17,10 @@ use serde::Serialize;
 
 use super::render::{attributes, milliseconds, respond, timestamp};
 use super::request::{self, ApiError, ApiRequest, ApiResult, Context, quoted};
+use crate::read::execute;
 use crate::read::json_body::lazy_list;
-use crate::read::traces::{self, ALL_TIME, Failure, MergedResult};
+use crate::read::leaf_client::QueryOutcome;
+use crate::read::traces::{self, ALL_TIME, Failure};
 
 const DEFAULT_LIMIT: usize = 100;
 
@@ -43,7 +45,7 @@ impl SpanFilter {
     }
 
     /// Finds the traces with the newest matching spans.
-    async fn search(&self, context: &Context) -> Result<MergedResult<SearchReply>, QueryError> {
+    async fn search(&self, context: &Context) -> Result<QueryOutcome<SearchReply>, QueryError> {
         let SpanParameters { service, operation, error, .. } = &self.parameters;
         let conditions = [
             service.as_ref().map(|service| format!("resource.service.name = {}", quoted(service))),
@@ -59,7 +61,7 @@ impl SpanFilter {
             limit: self.limit,
             spans_per_trace: 0,
         };
-        traces::search(&context.state, &context.tenant, request).await
+        execute::traceql::search(&context.state, &context.tenant, request).await
     }
 
     /// Applies the conditions of [`SpanFilter::search`] to a span.
@@ -73,7 +75,7 @@ impl SpanFilter {
 }
 
 pub(super) async fn search(ApiRequest(context, parameters): ApiRequest<SpanParameters>) -> ApiResult {
-    let MergedResult { value, incomplete, budget, .. } =
+    let QueryOutcome { value, incomplete, budget, .. } =
         SpanFilter::new(&context, parameters)?.search(&context).await?;
     let convert = |TraceSummary { trace_id, root, start_unix_nano, duration_nanos, .. }| {
         let (service, operation) = root.map(|root| (root.service_name, root.name)).unwrap_or_default();
@@ -87,9 +89,10 @@ pub(super) async fn search(ApiRequest(context, parameters): ApiRequest<SpanParam
 /// Lists the newest spans. They are all in the equally many traces that have the newest ones.
 pub(super) async fn newest(ApiRequest(context, parameters): ApiRequest<SpanParameters>) -> ApiResult {
     let filter = SpanFilter::new(&context, parameters)?;
-    let MergedResult { value: summaries, mut incomplete, .. } = filter.search(&context).await?;
+    let QueryOutcome { value: summaries, mut incomplete, .. } = filter.search(&context).await?;
     let ids = summaries.traces.iter().map(|trace| trace.trace_id).collect();
-    let found = traces::by_id(&context.state, &context.tenant, ids, filter.time_unix_nano.clone()).await?;
+    let found =
+        execute::traceql::by_id(&context.state, &context.tenant, ids, filter.time_unix_nano.clone()).await?;
     incomplete.extend(found.incomplete);
     incomplete.dedup();
     let render = move || {
@@ -111,9 +114,9 @@ pub(super) async fn of_trace(
 }
 
 /// Fetches the spans of a trace, sorted by start. Fails if there are none.
-pub(super) async fn fetch(context: &Context, id: &str) -> Result<MergedResult<Vec<SpanRow>>, ApiError> {
+pub(super) async fn fetch(context: &Context, id: &str) -> Result<QueryOutcome<Vec<SpanRow>>, ApiError> {
     let id = traces::trace_id(id)?;
-    let found = traces::by_id(&context.state, &context.tenant, [id].into(), ALL_TIME).await?;
+    let found = execute::traceql::by_id(&context.state, &context.tenant, [id].into(), ALL_TIME).await?;
     let found = found.map(|mut traces| traces.remove(&id).unwrap_or_default());
     if found.value.is_empty() { Err(Failure::of_missing_trace(&found.incomplete).into()) } else { Ok(found) }
 }

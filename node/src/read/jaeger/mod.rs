@@ -26,9 +26,11 @@ use self::params::{
 use self::shape::{
     DependencyLink, NO_SERVICE_NAME, Operation, ResponseError, jaeger_kind, jaeger_service, trace_id_text,
 };
-use super::traces::{self, ALL_TIME, Failure, MergedResult, NOT_FOUND, Params, Traces};
+use super::traces::{self, ALL_TIME, Failure, NOT_FOUND, Params};
+use crate::read::execute;
+use crate::read::execute::traceql::Traces;
 use crate::read::json_body::{json_response, lazy_list};
-use crate::read::leaf_client::ReadState;
+use crate::read::leaf_client::{QueryOutcome, ReadState};
 use crate::tenancy::RequestContext;
 
 /// Returns the Jaeger API routes, under `/jaeger/api`.
@@ -69,7 +71,7 @@ fn success<T>(
     data: impl Serialize,
     total: usize,
     mut errors: Vec<ResponseError>,
-    found: &MergedResult<T>,
+    found: &QueryOutcome<T>,
 ) -> Result<Response, JaegerError> {
     errors.extend(found.incomplete.iter().map(|msg| ResponseError {
         code: None,
@@ -88,7 +90,7 @@ fn success<T>(
 /// Responds with those of the traces `ids` that were found, in that order. Serializes them on the blocking pool.
 async fn traces_response(
     state: &ReadState,
-    found: MergedResult<Traces>,
+    found: QueryOutcome<Traces>,
     ids: Vec<[u8; 16]>,
     errors: Vec<ResponseError>,
 ) -> Result<Response, JaegerError> {
@@ -110,9 +112,9 @@ async fn services(
 async fn service_names(
     state: &ReadState,
     context: &RequestContext,
-) -> Result<MergedResult<BTreeSet<String>>, Failure> {
+) -> Result<QueryOutcome<BTreeSet<String>>, Failure> {
     let request = NamesRequest { of: NamesOf::Services, time_unix_nano: ALL_TIME };
-    let found = traces::names(state, &context.tenant()?, request, usize::MAX).await?;
+    let found = execute::traceql::names(state, &context.tenant()?, request, usize::MAX).await?;
     let service = |name| match name {
         Name::Service(name) => Some(jaeger_service(&name).to_owned()),
         _ => None,
@@ -125,10 +127,10 @@ async fn operations_of(
     state: &ReadState,
     context: &RequestContext,
     service: &str,
-) -> Result<MergedResult<Vec<(String, u8)>>, Failure> {
+) -> Result<QueryOutcome<Vec<(String, u8)>>, Failure> {
     let service = if service == NO_SERVICE_NAME { String::new() } else { service.to_owned() };
     let request = NamesRequest { of: NamesOf::Operations { service }, time_unix_nano: ALL_TIME };
-    let found = traces::names(state, &context.tenant()?, request, usize::MAX).await?;
+    let found = execute::traceql::names(state, &context.tenant()?, request, usize::MAX).await?;
     let pair = |name| match name {
         Name::Operation { name, kind } => Some((name, kind)),
         _ => None,
@@ -168,10 +170,10 @@ async fn search_whole(
     state: &ReadState,
     tenant: &Tenant,
     request: SearchRequest,
-) -> Result<(Vec<[u8; 16]>, MergedResult<Traces>), QueryError> {
-    let MergedResult { value, incomplete, .. } = traces::search(state, tenant, request).await?;
+) -> Result<(Vec<[u8; 16]>, QueryOutcome<Traces>), QueryError> {
+    let QueryOutcome { value, incomplete, .. } = execute::traceql::search(state, tenant, request).await?;
     let ids: Vec<_> = value.traces.into_iter().map(|trace| trace.trace_id).collect();
-    let mut whole = traces::by_id(state, tenant, ids.iter().copied().collect(), ALL_TIME).await?;
+    let mut whole = execute::traceql::by_id(state, tenant, ids.iter().copied().collect(), ALL_TIME).await?;
     whole.incomplete.extend(incomplete);
     whole.incomplete.sort();
     whole.incomplete.dedup();
@@ -190,7 +192,7 @@ async fn find_traces(
             traces_response(&state, whole, ids, Vec::new()).await
         }
         TracesQuery::Get { trace_ids, time_unix_nano } => {
-            let found = traces::by_id(&state, &tenant, trace_ids.clone(), time_unix_nano).await?;
+            let found = execute::traceql::by_id(&state, &tenant, trace_ids.clone(), time_unix_nano).await?;
             let missing = trace_ids.iter().filter(|id| !found.value.contains_key(*id));
             let errors = missing.map(|id| ResponseError {
                 code: None,
@@ -211,7 +213,7 @@ async fn get_trace(
 ) -> Result<Response, JaegerError> {
     let trace_id = traces::trace_id(&trace_id)?;
     let time = time_of_trace(&Params::parse(query)?)?;
-    let found = traces::by_id(&state, &context.tenant()?, [trace_id].into(), time).await?;
+    let found = execute::traceql::by_id(&state, &context.tenant()?, [trace_id].into(), time).await?;
     if !found.value.contains_key(&trace_id) {
         return Err(Failure::of_missing_trace(&found.incomplete).into());
     }
@@ -224,7 +226,7 @@ async fn dependencies(
     query: RawQuery,
 ) -> Result<Response, JaegerError> {
     let time = dependencies_time(&Params::parse(query)?, state.env.clock.now_unix_nanos())?;
-    let found = traces::dependencies(&state, &context.tenant()?, time).await?;
+    let found = execute::traceql::dependencies(&state, &context.tenant()?, time).await?;
     let links: Vec<DependencyLink> = found
         .value
         .calls

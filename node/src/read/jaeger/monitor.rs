@@ -17,10 +17,10 @@ use serde_json::{Value, json};
 
 use super::shape::{NO_SERVICE_NAME, jaeger_service};
 use super::{JaegerError, success};
+use crate::read::execute::promql::execute;
 use crate::read::json_body::{json_response, lazy_list};
-use crate::read::leaf_client::{LeafOptions, ReadState};
-use crate::read::prometheus::query::execute;
-use crate::read::traces::{Failure, MergedResult, Params};
+use crate::read::leaf_client::{LeafOptions, QueryOutcome, ReadState};
+use crate::read::traces::{Failure, Params};
 use crate::tenancy::RequestContext;
 
 /// The resolution of the statistics. A shorter range would often have no sample.
@@ -37,7 +37,7 @@ pub(super) async fn metrics(
     query: RawQuery,
 ) -> Result<Response, JaegerError> {
     let (subject, params) = match &*name {
-        "minstep" => return success(STEP_MS_MIN, 0, Vec::new(), &MergedResult::<()>::default()),
+        "minstep" => return success(STEP_MS_MIN, 0, Vec::new(), &QueryOutcome::<()>::default()),
         "latencies" => ("latencies", Params::parse(query)?),
         "calls" => ("call_rate", Params::parse(query)?),
         "errors" => ("error_rate", Params::parse(query)?),

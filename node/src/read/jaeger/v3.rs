@@ -22,11 +22,11 @@ use serde_json::{Value, json};
 use super::params::{Criteria, required_service, span_kind};
 use super::shape::jaeger_service;
 use super::{operations_of, search_whole, service_names};
+use crate::read::execute;
+use crate::read::execute::traceql::Traces;
 use crate::read::json_body::{json_response, lazy_list};
-use crate::read::leaf_client::ReadState;
-use crate::read::traces::{
-    self, ALL_TIME, Failure, MergedResult, Params, Traces, duration, list_response, rfc3339,
-};
+use crate::read::leaf_client::{QueryOutcome, ReadState};
+use crate::read::traces::{self, ALL_TIME, Failure, Params, duration, list_response, rfc3339};
 use crate::read::{trace_json, trace_proto};
 use crate::tenancy::RequestContext;
 
@@ -92,7 +92,8 @@ async fn summaries(
     Extension(context): Extension<RequestContext>,
     query: RawQuery,
 ) -> Result<Response, GatewayError> {
-    let found = traces::search(&state, &context.tenant()?, search_request(&parameters(query)?)?).await?;
+    let found =
+        execute::traceql::search(&state, &context.tenant()?, search_request(&parameters(query)?)?).await?;
     state.env.tasks.blocking(move || list("summaries", found.value.traces.iter().map(summary), &found)).await
 }
 
@@ -120,7 +121,7 @@ async fn get_trace(
     if start >= end {
         return Err(QueryError::bad("startTime must not be after endTime").into());
     }
-    let found = traces::by_id(&state, &context.tenant()?, [id].into(), start..end).await?;
+    let found = execute::traceql::by_id(&state, &context.tenant()?, [id].into(), start..end).await?;
     state.env.tasks.blocking(move || traces_response(&[id], found, is_raw)).await
 }
 
@@ -130,7 +131,7 @@ async fn dependencies(
     query: RawQuery,
 ) -> Result<Response, GatewayError> {
     let time = required_time(&parameters(query)?, "startTime", "endTime")?;
-    let found = traces::dependencies(&state, &context.tenant()?, time).await?;
+    let found = execute::traceql::dependencies(&state, &context.tenant()?, time).await?;
     let links = found.value.calls.iter().map(|((parent, child), calls)| {
         let (parent, child) = (jaeger_service(parent), jaeger_service(child));
         json!({ "parent": parent, "child": child, "callCount": calls.to_string() })
@@ -198,7 +199,7 @@ fn trace_id(text: &str) -> Result<[u8; 16], QueryError> {
 fn list<T>(
     key: &str,
     items: impl ExactSizeIterator<Item: Serialize> + Clone,
-    found: &MergedResult<T>,
+    found: &QueryOutcome<T>,
 ) -> Result<Response, GatewayError> {
     let is_empty = items.len() == 0;
     let response = json_response(&BTreeMap::from([(key, lazy_list(items))]), found.budget.clone())?;
@@ -234,7 +235,7 @@ fn summary(trace: &TraceSummary) -> Value {
 /// distinct ids, unless the client wants raw traces.
 fn traces_response(
     ids: &[[u8; 16]],
-    mut found: MergedResult<Traces>,
+    mut found: QueryOutcome<Traces>,
     is_raw: bool,
 ) -> Result<Response, GatewayError> {
     let mut spans = Vec::new();

@@ -9,8 +9,9 @@ use serde_json::json;
 
 use super::error::LokiError;
 use super::parameters::{Parameters, QUERY_SINCE_NANOS};
-use super::{query_leaves, respond};
-use crate::read::leaf_client::ReadState;
+use super::respond;
+use crate::read::execute::logql::{execute, plan};
+use crate::read::leaf_client::{LeafOptions, QueryOutcome, ReadState};
 
 /// Default `line_limit`: the number of log entries sampled for field detection.
 const LINES_DEFAULT: usize = 100;
@@ -71,15 +72,14 @@ async fn fields(
         limit: parameters.count("line_limit")?.unwrap_or(LINES_DEFAULT),
         direction: Direction::Backward,
     };
-    let (text, limits) = (parameters.query()?, state.limits.clone());
-    let plan = state.env.tasks.blocking(move || logql::plan(&text, query, &limits)).await?;
+    let plan = plan(state, parameters.query()?, query).await?;
     let not_logs = || LokiError::bad("fields are detected in log queries only");
-    let logql::Plan::Entries(request) = &plan else { return Err(not_logs()) };
-    let found = query_leaves(state, parameters, logql::LeafRequest::Entries(request.clone())).await?;
-    let limits = state.limits.clone();
-    let detect = move || match plan.finish(found.replies, &limits, &found.budget)? {
+    if !matches!(plan, logql::Plan::Entries(_)) {
+        return Err(not_logs());
+    }
+    let detect = move |found: QueryOutcome<QueryResult>| match found.value {
         QueryResult::Entries(entries) => Ok((detect_fields(&entries), found.incomplete)),
         _ => Err(not_logs()),
     };
-    state.env.tasks.blocking(detect).await
+    execute(state, &parameters.tenant, LeafOptions::default(), plan, detect).await
 }

@@ -8,15 +8,17 @@ use axum::extract::State;
 use axum::response::Response;
 use oteld_query::QueryError;
 use oteld_query::logql::{
-    self, Direction, Labels, LeafReply, LeafRequest, Matcher, QueryParameters, QueryResult, QueryTime,
+    Direction, Labels, Matcher, QueryParameters, QueryResult, QueryTime, VolumesRequest,
 };
 use serde_json::json;
 use tokio::time::Instant;
 
 use super::error::LokiError;
 use super::parameters::{LABELS_SINCE_NANOS, Parameters, QUERY_SINCE_NANOS};
-use super::{LogReplies, query_leaves, respond, wrong_reply};
-use crate::read::leaf_client::ReadState;
+use super::respond;
+use crate::read::execute::logql::{execute, plan};
+use crate::read::execute::run;
+use crate::read::leaf_client::{LeafOptions, QueryOutcome, ReadState};
 
 /// Entry count and total line bytes of each log stream.
 type Volumes = BTreeMap<Labels, (u64, u64)>;
@@ -28,10 +30,10 @@ pub(super) async fn stats(
     parameters: Parameters,
 ) -> Result<Response, LokiError> {
     let selector = parameters.selector(&state.env.tasks).await?.unwrap_or_default();
-    let (volumes, found) = volumes(&state, &parameters, selector, QUERY_SINCE_NANOS).await?;
-    let entries: u64 = volumes.values().map(|(entries, _)| entries).sum();
-    let bytes: u64 = volumes.values().map(|(_, bytes)| bytes).sum();
-    let body = json!({"streams": volumes.len(), "chunks": 0, "bytes": bytes, "entries": entries});
+    let found = volumes(&state, &parameters, selector, QUERY_SINCE_NANOS).await?;
+    let entries: u64 = found.value.values().map(|(entries, _)| entries).sum();
+    let bytes: u64 = found.value.values().map(|(_, bytes)| bytes).sum();
+    let body = json!({"streams": found.value.len(), "chunks": 0, "bytes": bytes, "entries": entries});
     respond::top_level(body, found.incomplete)
 }
 
@@ -51,9 +53,9 @@ pub(super) async fn volume(
     } else {
         targets.clone()
     };
-    let (volumes, found) = volumes(&state, &parameters, selector, LABELS_SINCE_NANOS).await?;
+    let found = volumes(&state, &parameters, selector, LABELS_SINCE_NANOS).await?;
     let mut bytes: BTreeMap<Labels, u64> = BTreeMap::new();
-    for (labels, (_, size)) in volumes {
+    for (labels, (_, size)) in found.value {
         if !targets.iter().all(|name| labels.contains_key(name)) {
             continue;
         }
@@ -101,14 +103,9 @@ pub(super) async fn volume_range(
     let (step_nanos, by, streams) = (parameters.step_nanos(&times)?, by.join(","), parameters.query()?);
     let text = format!("sum by ({by}) (bytes_over_time({streams}\n{filters} [{step_nanos}ns]))");
     let kind = QueryTime::Range { start_unix_nano: times.start, end_unix_nano: times.end, step_nanos };
-    let (query, limits) =
-        (QueryParameters { kind, limit, direction: Direction::Forward }, state.limits.clone());
-    let plan = state.env.tasks.blocking(move || logql::plan(&text, query, &limits)).await?;
-    let LogReplies { replies, incomplete, rows_scanned, bytes_scanned, budget } =
-        query_leaves(&state, &parameters, plan.request().expect("the query reads rows")).await?;
-    let limits = state.limits.clone();
-    let respond = move || {
-        let mut result = plan.finish(replies, &limits, &budget)?;
+    let plan = plan(&state, text, QueryParameters { kind, limit, direction: Direction::Forward }).await?;
+    let respond = move |outcome: QueryOutcome<QueryResult>| {
+        let QueryOutcome { value: mut result, incomplete, rows_scanned, bytes_scanned, budget } = outcome;
         if let QueryResult::Matrix(series) = &mut result {
             series.sort_by_cached_key(|one| {
                 Reverse(one.values.iter().map(|(_, bytes)| *bytes as u64).sum::<u64>())
@@ -118,7 +115,7 @@ pub(super) async fn volume_range(
         let spent = respond::QueryStats { rows_scanned, bytes_scanned, elapsed: started.elapsed() };
         respond::query(result, false, spent, incomplete, budget)
     };
-    state.env.tasks.blocking(respond).await
+    execute(&state, &parameters.tenant, LeafOptions::default(), plan, respond).await
 }
 
 fn aggregates_by_name(parameters: &Parameters) -> Result<bool, LokiError> {
@@ -138,16 +135,16 @@ async fn volumes(
     parameters: &Parameters,
     selector: Vec<Matcher>,
     since_nanos: u64,
-) -> Result<(Volumes, LogReplies), LokiError> {
-    let request = LeafRequest::Volumes { selector, time_unix_nano: parameters.times(since_nanos)? };
-    let mut found = query_leaves(state, parameters, request).await?;
-    let mut volumes = Volumes::new();
-    for reply in std::mem::take(&mut found.replies) {
-        let LeafReply::Volumes(streams) = reply else { return Err(wrong_reply().into()) };
-        for stream in streams {
-            let volume = volumes.entry(stream.labels).or_default();
-            *volume = (volume.0 + stream.entries, volume.1 + stream.bytes);
+) -> Result<QueryOutcome<Volumes>, LokiError> {
+    let request = VolumesRequest { selector, time_unix_nano: parameters.times(since_nanos)? };
+    let found = run(state, &parameters.tenant, request, LeafOptions::default()).await?;
+    Ok(found.map(|replies| {
+        let mut volumes = Volumes::new();
+        for stream in replies.into_iter().flatten() {
+            let (entries, bytes) = volumes.entry(stream.labels).or_default();
+            *entries += stream.entries;
+            *bytes += stream.bytes;
         }
-    }
-    Ok((volumes, found))
+        volumes
+    }))
 }

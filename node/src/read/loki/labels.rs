@@ -4,13 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use axum::extract::{Path, State};
 use axum::response::Response;
-use oteld_query::logql::{Labels, LeafReply, LeafRequest, Matcher};
+use oteld_query::logql::{Labels, Matcher, StreamsRequest};
 use serde_json::json;
 
 use super::error::LokiError;
 use super::parameters::{LABELS_SINCE_NANOS, Parameters};
-use super::{LogReplies, query_leaves, respond, wrong_reply};
-use crate::read::leaf_client::ReadState;
+use super::respond;
+use crate::read::execute::run;
+use crate::read::leaf_client::{LeafOptions, ReadState};
 
 /// Handles `labels`: returns the names of all stream labels.
 pub(super) async fn names(
@@ -67,12 +68,7 @@ async fn streams(
     selectors: Vec<Vec<Matcher>>,
 ) -> Result<(BTreeSet<Labels>, Vec<String>), LokiError> {
     let time_unix_nano = parameters.times(LABELS_SINCE_NANOS)?;
-    let request = LeafRequest::Streams { selectors, time_unix_nano };
-    let LogReplies { replies, incomplete, .. } = query_leaves(state, parameters, request).await?;
-    let mut streams = BTreeSet::new();
-    for reply in replies {
-        let LeafReply::Streams(found) = reply else { return Err(wrong_reply().into()) };
-        streams.extend(found);
-    }
-    Ok((streams, incomplete))
+    let request = StreamsRequest { selectors, time_unix_nano };
+    let found = run(state, &parameters.tenant, request, LeafOptions::default()).await?;
+    Ok((found.value.into_iter().flatten().collect(), found.incomplete))
 }

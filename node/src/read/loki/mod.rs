@@ -20,12 +20,10 @@ mod error;
 use axum::Router;
 use axum::routing::{MethodRouter, get};
 use oteld_query::QueryError;
-use oteld_query::logql::LeafRequest;
 
 use error::LokiError;
 
 use crate::read::leaf_client::ReadState;
-use crate::read::logs::{self, LogReplies, wrong_reply};
 
 /// Path prefix of all Loki endpoints.
 const PREFIX: &str = "/loki/api/v1";
@@ -64,16 +62,6 @@ pub fn router() -> Router<ReadState> {
         router = router.route(&format!("{PREFIX}/{path}"), get(refuse).post(refuse));
     }
     router
-}
-
-/// Runs [`logs::query_leaves`] for the client's tenant at the current time.
-async fn query_leaves(
-    state: &ReadState,
-    parameters: &parameters::Parameters,
-    request: impl Into<Option<LeafRequest>>,
-) -> Result<LogReplies, LokiError> {
-    Ok(logs::query_leaves(state, &parameters.tenant, request.into(), state.env.clock.now_unix_nanos())
-        .await?)
 }
 
 #[cfg(test)]

@@ -8,9 +8,8 @@ use serde_json::{Value, json};
 use super::error::LokiError;
 use super::parameters::{Parameters, QUERY_SINCE_NANOS};
 use super::respond;
-use crate::read::analysis;
-use crate::read::leaf_client::ReadState;
-use crate::read::traces::MergedResult;
+use crate::read::execute::run_merged;
+use crate::read::leaf_client::{QueryOutcome, ReadState};
 
 /// The default number of patterns, the same as Loki's maximum.
 const DEFAULT_LIMIT: usize = 300;
@@ -29,8 +28,8 @@ pub(super) async fn patterns(
     let limits = state.limits.clone();
     let request =
         state.env.tasks.blocking(move || PatternsRequest::new(&text, times, step_nanos, &limits)).await?;
-    let MergedResult { value, mut incomplete, budget, .. } =
-        analysis::run(&state, &parameters.tenant, request).await?;
+    let QueryOutcome { value, mut incomplete, budget, .. } =
+        run_merged(&state, &parameters.tenant, request).await?;
     if value.unclassified > 0 {
         let count = value.unclassified;
         incomplete.push(format!(

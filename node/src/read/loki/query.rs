@@ -1,20 +1,16 @@
 //! Loki's `query` and `query_range` endpoints.
 
-use std::collections::BTreeSet;
-
 use axum::extract::State;
 use axum::response::Response;
-use oteld_env::Stage;
-use oteld_query::logql::{self, QueryParameters, QueryResult, QueryTime};
-use oteld_query::result_cache::Evaluation;
+use oteld_query::logql::{QueryParameters, QueryTime};
 use tokio::time::Instant;
 
 use super::error::LokiError;
 use super::parameters::{Parameters, QUERY_SINCE_NANOS};
-use super::{LogReplies, query_leaves, respond};
-use crate::read::leaf_client::ReadState;
-use crate::read::profile::time_stage;
-use crate::read::result_cache::{self, BYPASS_PARAMETER};
+use super::respond;
+use crate::read::execute::logql::{execute_cached, plan};
+use crate::read::execute::result_cache::is_bypassed;
+use crate::read::leaf_client::{LeafOptions, QueryOutcome, ReadState};
 
 /// Handles `query`: evaluates a metric query at a single timestamp.
 pub(super) async fn instant(
@@ -44,35 +40,17 @@ async fn run(state: ReadState, parameters: Parameters, kind: QueryTime) -> Resul
     let started = Instant::now();
     let text = parameters.query()?;
     let (limit, direction) = (parameters.limit()?, parameters.direction()?);
-    let limits = state.limits.clone();
-    let planning = time_stage(&state.env.stages, Stage::Plan);
-    // Plan on the blocking pool: a malicious query's regexes can be slow to compile.
-    let planned = state.env.tasks.blocking(move || {
-        let plan = logql::plan(&text, QueryParameters { kind, limit, direction }, &limits)?;
-        Ok::<_, LokiError>((plan.range_query(&text), plan))
-    });
-    let (query, mut plan) = planned.await?;
-    drop(planning);
-    let lookup =
-        result_cache::lookup(&state, &parameters.tenant, query, parameters.get(BYPASS_PARAMETER)).await?;
-    if let Some(lookup) = &lookup {
-        plan.start_at(lookup.remaining().start_ms);
-    }
-    let found = query_leaves(&state, &parameters, plan.request()).await?;
-    let _merging = time_stage(&state.env.stages, Stage::Merge);
-    let (limits, categorized) = (state.limits.clone(), parameters.categorized);
-    let respond = move || {
-        let LogReplies { replies, mut incomplete, rows_scanned, bytes_scanned, budget } = found;
+    let plan = plan(&state, text.clone(), QueryParameters { kind, limit, direction }).await?;
+    let options =
+        LeafOptions { bypasses_cache: is_bypassed(parameters.get("nocache")), ..LeafOptions::default() };
+    let categorized = parameters.categorized;
+    let respond = move |outcome| {
+        let QueryOutcome { value, mut incomplete, rows_scanned, bytes_scanned, budget } = outcome;
         if !incomplete.is_empty() && oteld_env::mutant("partial-flag-swallowed-by-loki") {
             incomplete.clear();
         }
-        let mut result = plan.finish(replies, &limits, &budget)?;
-        if let (Some(lookup), QueryResult::Matrix(series)) = (lookup, &mut result) {
-            let (infos, has_warnings) = (&mut BTreeSet::new(), !incomplete.is_empty());
-            lookup.complete(Evaluation { series, infos, has_warnings }, &budget)?;
-        }
         let spent = respond::QueryStats { rows_scanned, bytes_scanned, elapsed: started.elapsed() };
-        respond::query(result, categorized, spent, incomplete, budget)
+        respond::query(value, categorized, spent, incomplete, budget)
     };
-    state.env.tasks.blocking(respond).await
+    execute_cached(&state, &parameters.tenant, options, &text, plan, respond).await
 }

@@ -18,18 +18,17 @@ use axum::extract::ws::{CloseFrame, Message, WebSocket, WebSocketUpgrade, close_
 use axum::response::Response;
 use axum::routing::{MethodRouter, get};
 use http::{HeaderMap, StatusCode, Uri};
-use oteld_query::logql::{
-    self, Direction, Entry, Labels, LeafRequest, Plan, QueryParameters, QueryResult, QueryTime,
-};
+use oteld_query::logql::{self, Direction, Entry, Labels, Plan, QueryParameters, QueryResult, QueryTime};
 use oteld_store::model::RequestId;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::error::LokiError;
 use super::parameters::{Parameters, QUERY_SINCE_NANOS};
-use super::{query_leaves, respond};
+use super::respond;
 use crate::auth::{SUBPROTOCOL_NAME, is_cross_origin};
-use crate::read::leaf_client::ReadState;
+use crate::read::execute::logql::execute;
+use crate::read::leaf_client::{LeafOptions, ReadState};
 use crate::tenancy::RequestContext;
 
 /// Maximum concurrent tails per front. Each tail polls the cluster outside the query concurrency limit.
@@ -169,13 +168,12 @@ impl Follower {
         let now = self.state.env.clock.now_unix_nanos();
         let Plan::Entries(request) = &mut self.plan else { return Ok(None) };
         request.time_unix_nano = self.cursor.times(now);
-        let (limit, request) = (request.limit, request.clone());
+        let limit = request.limit;
+        let tenant = &self.parameters.tenant;
         let found =
-            query_leaves(&self.state, &self.parameters, LeafRequest::Entries(request.clone())).await?;
-        let (plan, limits) = (Plan::Entries(request), self.state.limits.clone());
-        let entries =
-            self.state.env.tasks.blocking(move || plan.finish(found.replies, &limits, &found.budget)).await?;
-        let QueryResult::Entries(entries) = entries else { return Ok(None) };
+            execute(&self.state, tenant, LeafOptions::default(), self.plan.clone(), Ok::<_, LokiError>)
+                .await?;
+        let QueryResult::Entries(entries) = found.value else { return Ok(None) };
         let is_truncated = entries.len() >= limit;
         let missing = (!found.incomplete.is_empty()).then(|| found.incomplete.join("; "));
         let (entries, dropped) = self.cursor.take(now, entries, is_truncated, missing);

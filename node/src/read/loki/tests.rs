@@ -41,8 +41,8 @@ impl LeafClient for Leaves {
             return Err(QueryError::new(kind, "the leaves say no"));
         }
         let limits = Limits::default();
-        let bytes = rmp_serde::to_vec(&request).expect("a request encodes");
-        let request: LeafRequest = rmp_serde::from_slice(&bytes).expect("a request decodes");
+        let bytes = request.encode().expect("a request encodes");
+        let request = LeafRequest::decode(&bytes).expect("a request decodes");
         let mut answer = LeafResponses {
             incomplete: self.incomplete.clone(),
             rows_scanned: 3,
@@ -59,8 +59,8 @@ impl LeafClient for Leaves {
             };
             let reply = oteld_query::leaf(&context, &request)?;
             // Round-trip the reply through serialization, as between real nodes.
-            let bytes = rmp_serde::to_vec(&reply).expect("a reply encodes");
-            answer.replies.push(rmp_serde::from_slice::<LeafReply>(&bytes).expect("a reply decodes"));
+            let bytes = reply.encode().expect("a reply encodes");
+            answer.value.push(LeafReply::decode(&bytes).expect("a reply decodes"));
         }
         Ok(answer)
     }

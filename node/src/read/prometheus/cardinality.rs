@@ -1,15 +1,19 @@
 //! The Prometheus endpoint `status/tsdb`: series counts by metric and label. It also accepts `match[]`, `start`
 //! and `end`.
 
+use std::collections::BTreeSet;
+
 use axum::extract::State;
-use oteld_query::promql::{Cardinality, CardinalitySummary, LeafRequest};
+use oteld_query::Merge;
+use oteld_query::promql::{Cardinality, CardinalityRequest, CardinalitySummary};
 use serde_json::{Value, json};
 
 use super::error::ApiError;
 use super::params::{Params, parse_selectors};
-use super::query::{now_ms, prom_replies, query_leaves, with_timeout};
+use super::query::{now_ms, with_timeout};
 use super::respond::{ApiResult, Success};
-use crate::read::leaf_client::ReadState;
+use crate::read::execute::{merge, run};
+use crate::read::leaf_client::{QueryOutcome, ReadState};
 
 /// The default time range, which is about that of Prometheus' head block.
 const RANGE_MS: i64 = 2 * 3600 * 1000;
@@ -46,13 +50,13 @@ pub(super) async fn status_tsdb(State(state): State<ReadState>, params: Params) 
     let (limits, texts) = (state.limits.clone(), params.matches());
     let selectors = state.env.tasks.blocking(move || parse_selectors(&texts, &limits)).await?;
     with_timeout(options, async {
-        let request = LeafRequest::Cardinality { selectors, start_ms: start_ms - 1, end_ms };
-        let responses = query_leaves(&state, &params, request, options).await?;
-        let budget = responses.budget.clone();
-        let (replies, mut warnings) = prom_replies(responses).map_err(ApiError::execution)?;
+        let request = CardinalityRequest { selectors, start_ms: start_ms - 1, end_ms };
+        let QueryOutcome { value: replies, incomplete, budget, .. } =
+            run(&state, &params.tenant, request, options).await.map_err(ApiError::execution)?;
+        let mut warnings = BTreeSet::from_iter(incomplete);
         warnings.extend((start_ms > requested_start_ms).then(|| SHORTENED.to_owned()));
-        let merged = state.env.tasks.blocking(move || {
-            let data = render(&Cardinality::merge(replies)?.summary(limit), start_ms, end_ms);
+        let merged = merge(&state, move || {
+            let data = render(&Cardinality::merge_all(replies).summary(limit), start_ms, end_ms);
             Success::charged(&data.to_string(), &warnings, &budget)
         });
         merged.await.map_err(ApiError::execution)

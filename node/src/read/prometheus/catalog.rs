@@ -4,14 +4,15 @@ use std::collections::BTreeSet;
 
 use axum::extract::{Path, State};
 use oteld_query::QueryError;
-use oteld_query::promql::{Catalog, CatalogWhat, LeafRequest, is_quick_to_plan, merge_catalogs};
+use oteld_query::promql::{Catalog, CatalogRequest, CatalogWhat, is_quick_to_plan, merge_catalogs};
 use oteld_store::scan::ScanBudget;
 
 use super::error::ApiError;
 use super::params::{Params, parse_selectors, unescape_label_name};
-use super::query::{TRUNCATED, now_ms, prom_replies, query_leaves, with_timeout};
+use super::query::{TRUNCATED, now_ms, with_timeout};
 use super::respond::{ApiResult, Success, series_data, strings_data};
-use crate::read::leaf_client::ReadState;
+use crate::read::execute::{merge, run};
+use crate::read::leaf_client::{QueryOutcome, ReadState};
 
 /// Lookback of the `metadata` endpoint. oteld has no scrape targets, so it lists the metrics with recent
 /// samples.
@@ -58,14 +59,13 @@ async fn look_up(state: &ReadState, params: &Params, what: CatalogWhat) -> ApiRe
         return Err(ApiError::bad_data("no match[] parameter provided"));
     }
     with_timeout(options, async {
-        let request = LeafRequest::Catalog { selectors, start_ms: start_ms - 1, end_ms, what: what.clone() };
-        let responses = query_leaves(state, params, request, options).await?;
-        let budget = responses.budget.clone();
-        let (replies, warnings) = prom_replies(responses).map_err(ApiError::execution)?;
+        let request = CatalogRequest { selectors, start_ms: start_ms - 1, end_ms, what: what.clone() };
+        let QueryOutcome { value: replies, incomplete, budget, .. } =
+            run(state, &params.tenant, request, options).await.map_err(ApiError::execution)?;
         let limits = state.limits.clone();
-        let merged = state.env.tasks.blocking(move || {
+        let merged = merge(state, move || {
             let catalog = merge_catalogs(replies, &what, &limits)?;
-            render(catalog, limit, warnings, &budget)
+            render(catalog, limit, BTreeSet::from_iter(incomplete), &budget)
         });
         merged.await.map_err(ApiError::execution)
     })

@@ -8,7 +8,7 @@ mod cardinality;
 mod catalog;
 mod error;
 mod params;
-pub(crate) mod query;
+mod query;
 mod respond;
 mod status;
 

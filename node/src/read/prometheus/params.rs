@@ -11,6 +11,7 @@ use oteld_query::{Limits, QueryError};
 use oteld_store::model::Tenant;
 
 use super::error::ApiError;
+use crate::read::execute::result_cache::is_bypassed;
 use crate::read::leaf_client::LeafOptions;
 use crate::read::profile::record_form;
 use crate::tenancy::RequestContext;
@@ -119,7 +120,13 @@ impl Params {
                 ));
             }
         };
-        Ok(LeafOptions { eventual, only_raw, timeout_ms: Some(requested.min(limits.timeout_ms)) })
+        let bypasses_cache = is_bypassed(self.get("nocache"));
+        Ok(LeafOptions {
+            bypasses_cache,
+            eventual,
+            only_raw,
+            timeout_ms: Some(requested.min(limits.timeout_ms)),
+        })
     }
 }
 

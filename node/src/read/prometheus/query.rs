@@ -1,25 +1,17 @@
 //! Prometheus query endpoints: `query`, `query_range`, `query_exemplars`, `format_query`.
 
 use std::collections::BTreeSet;
-use std::ops::ControlFlow;
-use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::State;
-use oteld_env::Stage;
-use oteld_query::promql::{self, Data, Execution, LOOKBACK_MS, Plan, QueryOutput, Timeline};
-use oteld_query::result_cache::{Evaluation, Lookup};
-use oteld_query::{LeafReply, LeafRequest, QueryError, QueryErrorKind};
-use oteld_store::model::Tenant;
-use oteld_store::scan::ScanBudget;
+use oteld_query::promql::{self, Data, ExemplarsRequest, LOOKBACK_MS, Plan, QueryOutput, Timeline};
 
 use super::error::ApiError;
 use super::params::Params;
 use super::respond::{ApiResult, Success, exemplar_data};
-use crate::read::analysis;
-use crate::read::leaf_client::{LeafOptions, LeafResponses, ReadState};
-use crate::read::profile::time_stage;
-use crate::read::result_cache::{self, BYPASS_PARAMETER};
+use crate::read::execute::promql::{Query, execute_cached, plan};
+use crate::read::execute::{merge, run_optional};
+use crate::read::leaf_client::{LeafOptions, QueryOutcome, ReadState};
 
 /// Prometheus' warning text for a result truncated by `limit`.
 pub(super) const TRUNCATED: &str = "results truncated due to limit";
@@ -51,17 +43,14 @@ pub(super) async fn query_exemplars(State(state): State<ReadState>, params: Para
     let selectors = plan.map_err(ApiError::planning)?.selectors();
     let options = params.leaf_options(&state.limits)?;
     with_timeout(options, async {
-        let mut answer = LeafResponses::default();
-        if !selectors.is_empty() {
-            let request = promql::LeafRequest::Exemplars { selectors, start_ms: start_ms - 1, end_ms };
-            answer = query_leaves(&state, &params, request, options).await?;
-        }
-        let budget = answer.budget.clone();
-        let (replies, incomplete) = prom_replies(answer).map_err(ApiError::execution)?;
+        let request =
+            (!selectors.is_empty()).then_some(ExemplarsRequest { selectors, start_ms: start_ms - 1, end_ms });
+        let QueryOutcome { value: replies, incomplete, budget, .. } =
+            run_optional(&state, &params.tenant, request, options).await.map_err(ApiError::execution)?;
         let limits = state.limits.clone();
-        let merged = state.env.tasks.blocking(move || {
+        let merged = merge(&state, move || {
             let merged = promql::merge_exemplars(replies, &limits)?;
-            Success::charged(&exemplar_data(&merged), &incomplete, &budget)
+            Success::charged(&exemplar_data(&merged), &BTreeSet::from_iter(incomplete), &budget)
         });
         merged.await.map_err(ApiError::execution)
     })
@@ -95,111 +84,11 @@ async fn evaluate(state: &ReadState, params: &Params, steps: Timeline, is_instan
         Ok(Success::of_query(output, budget))
     };
     with_timeout(options, async {
-        let whole = plan(state, params, steps, is_instant).await?;
-        // An eventually consistent read can miss rows that the versions cover, and the cache has results from rollups.
-        let query = whole.range_query(&params.query()).filter(|_| !options.eventual && !options.only_raw);
-        // The versions do not describe the rollups of expired points.
-        let query = query.filter(|query| {
-            !state.leaf_client.rollup_policy(tenant).may_read_expired(query.time_unix_nano.start)
-        });
-        let lookup = result_cache::lookup(state, tenant, query, params.get(BYPASS_PARAMETER)).await;
-        if let Some(lookup) = lookup.map_err(ApiError::execution)? {
-            let remaining = plan(state, params, lookup.remaining(), false).await?;
-            let respond = move |output, budget: Arc<ScanBudget>| {
-                complete(lookup, output, &budget)?.map(|output| respond(output, budget)).transpose()
-            };
-            let response = execute(state, tenant, options, remaining, respond).await;
-            if let Some(response) = response.map_err(ApiError::execution)? {
-                return Ok(response);
-            }
-        }
-        execute(state, tenant, options, whole, respond).await.map_err(ApiError::execution)
+        let query = Query { text: params.query(), steps, lookback_ms: lookback_ms(params)?, is_instant };
+        let plan = plan(state, query.clone()).await.map_err(ApiError::planning)?;
+        execute_cached(state, tenant, options, query, plan, respond).await.map_err(ApiError::execution)
     })
     .await
-}
-
-async fn plan(
-    state: &ReadState,
-    params: &Params,
-    steps: Timeline,
-    is_instant: bool,
-) -> Result<Plan, ApiError> {
-    let _planning = time_stage(&state.env.stages, Stage::Plan);
-    let (text, lookback_ms, limits) = (params.query(), lookback_ms(params)?, state.limits.clone());
-    let is_quick = promql::is_quick_to_plan(&text);
-    let plan = move || match is_instant {
-        true => Plan::instant(&text, steps.start_ms, lookback_ms, &limits),
-        false => Plan::range(&text, steps, lookback_ms, &limits),
-    };
-    if is_quick { plan() } else { state.env.tasks.blocking(plan).await }.map_err(ApiError::planning)
-}
-
-/// Adds the cached steps to `output`. Returns `None` if the query must be evaluated as a whole instead.
-fn complete(
-    lookup: Lookup,
-    mut output: QueryOutput,
-    budget: &ScanBudget,
-) -> Result<Option<QueryOutput>, QueryError> {
-    let QueryOutput { data: Data::Matrix(series), warnings, infos, is_range_dependent: false } = &mut output
-    else {
-        return Ok((!lookup.abandon()).then_some(output));
-    };
-    lookup.complete(Evaluation { series, infos, has_warnings: !warnings.is_empty() }, budget)?;
-    Ok(Some(output))
-}
-
-/// Fetches the data of a plan in as many rounds as it needs, and passes the result to `respond` on the blocking pool,
-/// together with the budget to which it is charged.
-pub(crate) async fn execute<T: Send + 'static>(
-    state: &ReadState,
-    tenant: &Tenant,
-    options: LeafOptions,
-    mut plan: Plan,
-    mut respond: impl FnOnce(QueryOutput, Arc<ScanBudget>) -> Result<T, QueryError> + Send + 'static,
-) -> Result<T, QueryError> {
-    let mut incomplete = use_rollups(state, tenant, options, &mut plan).await?;
-    let mut execution = Execution::new(plan);
-    loop {
-        // Each round has its own budget, so the state of earlier rounds needs one while the leaves work.
-        let waiting = state.leaf_client.budget(tenant);
-        waiting.reserve(execution.bytes())?;
-        let answer = match execution.request() {
-            Some(request) => state.leaf_client.query(tenant, LeafRequest::Prom(request), options).await?,
-            None => LeafResponses { budget: state.leaf_client.budget(tenant), ..LeafResponses::default() },
-        };
-        drop(waiting);
-        let _merging = time_stage(&state.env.stages, Stage::Merge);
-        let budget = CancelledOnDrop(answer.budget.clone());
-        let (replies, warnings) = prom_replies(answer)?;
-        incomplete.extend(warnings);
-        let (limits, for_work, incomplete) = (state.limits.clone(), budget.0.clone(), incomplete.clone());
-        let work = state.env.tasks.blocking(move || {
-            let Some(mut output) = execution.advance(replies, &limits, &for_work)? else {
-                return Ok(ControlFlow::Continue((execution, respond)));
-            };
-            output.warnings.extend(incomplete);
-            respond(output, for_work).map(ControlFlow::Break)
-        });
-        (execution, respond) = match work.await? {
-            ControlFlow::Continue(unfinished) => unfinished,
-            ControlFlow::Break(response) => return Ok(response),
-        };
-    }
-}
-
-/// Makes a plan read rollups if they help. Returns warnings for the response.
-async fn use_rollups(
-    state: &ReadState,
-    tenant: &Tenant,
-    options: LeafOptions,
-    plan: &mut Plan,
-) -> Result<BTreeSet<String>, QueryError> {
-    let policy = state.leaf_client.rollup_policy(tenant);
-    let Some(request) = plan.coverage_request(&policy).filter(|_| !options.only_raw) else {
-        return Ok(BTreeSet::new());
-    };
-    let coverage = analysis::run_with(state, tenant, request, options).await?;
-    Ok(plan.use_rollups(&policy, &coverage.value).into_iter().chain(coverage.incomplete).collect())
 }
 
 /// Truncates the result to `series_max` series. Returns true if any were dropped.
@@ -220,15 +109,6 @@ fn truncate(data: &mut Data, series_max: usize) -> bool {
     before > series_max
 }
 
-/// Guard that cancels query evaluation when the request future is dropped.
-struct CancelledOnDrop(Arc<ScanBudget>);
-
-impl Drop for CancelledOnDrop {
-    fn drop(&mut self) {
-        self.0.cancel();
-    }
-}
-
 /// Runs `work`, failing with a timeout error after the request's timeout.
 pub(super) async fn with_timeout(options: LeafOptions, work: impl Future<Output = ApiResult>) -> ApiResult {
     match options.timeout_ms {
@@ -238,31 +118,4 @@ pub(super) async fn with_timeout(options: LeafOptions, work: impl Future<Output 
             Err(_) => Err(ApiError::timeout()),
         },
     }
-}
-
-pub(super) async fn query_leaves(
-    state: &ReadState,
-    params: &Params,
-    request: promql::LeafRequest,
-    options: LeafOptions,
-) -> Result<LeafResponses, ApiError> {
-    state
-        .leaf_client
-        .query(&params.tenant, LeafRequest::Prom(request), options)
-        .await
-        .map_err(ApiError::execution)
-}
-
-/// Extracts the PromQL replies and the partial-result warnings from the storage nodes' responses.
-pub(in crate::read) fn prom_replies(
-    answer: LeafResponses,
-) -> Result<(Vec<promql::LeafReply>, BTreeSet<String>), QueryError> {
-    let replies = answer.replies.into_iter().map(|reply| match reply {
-        LeafReply::Prom(reply) => Ok(reply),
-        _ => Err(QueryError::new(
-            QueryErrorKind::Internal,
-            "a storage node returned the wrong reply type for a PromQL request",
-        )),
-    });
-    Ok((replies.collect::<Result<_, _>>()?, answer.incomplete.into_iter().collect()))
 }

@@ -13,7 +13,8 @@ use oteld_store::model::AnyValue;
 use serde::{Serialize, Serializer};
 
 use super::search::{SearchMetrics, attributes, search_metrics};
-use crate::read::traces::{MergedResult, Params, rfc3339};
+use crate::read::leaf_client::QueryOutcome;
+use crate::read::traces::{Params, rfc3339};
 
 const SECOND: u64 = 1_000_000_000;
 
@@ -84,7 +85,7 @@ fn seconds_or_duration(text: &str) -> Result<u64, QueryError> {
 }
 
 /// Builds the response to a TraceQL metrics query.
-pub(super) fn response(found: MergedResult<MetricsResult>, is_range: bool) -> Response {
+pub(super) fn response(found: QueryOutcome<MetricsResult>, is_range: bool) -> Response {
     let body = |Series { labels, samples, exemplars }| match is_range {
         true => SeriesBody::Range {
             labels: Labels(labels),

@@ -24,9 +24,10 @@ use serde_json::json;
 
 use super::trace_json;
 use super::trace_proto::{self, PartialStatus, TraceByIdMetrics, TraceByIdResponse};
-use super::traces::{self, Failure, MergedResult, Params, list_response, mark_partial};
+use super::traces::{self, Failure, Params, list_response, mark_partial};
+use crate::read::execute;
 use crate::read::json_body::{charged_body, json_response};
-use crate::read::leaf_client::ReadState;
+use crate::read::leaf_client::{QueryOutcome, ReadState};
 use crate::tenancy::RequestContext;
 
 const PROTOBUF: &str = "application/protobuf";
@@ -94,11 +95,11 @@ async fn trace_response(
     trace_id: &str,
     context: &RequestContext,
     query: RawQuery,
-    respond: impl FnOnce(MergedResult<trace_proto::Trace>) -> Result<Response, QueryError> + Send + 'static,
+    respond: impl FnOnce(QueryOutcome<trace_proto::Trace>) -> Result<Response, QueryError> + Send + 'static,
 ) -> Result<Response, TempoError> {
     let trace_id = traces::trace_id(trace_id)?;
     let time = search::time(&Params::parse(query)?)?;
-    let mut found = traces::by_id(state, &context.tenant()?, [trace_id].into(), time).await?;
+    let mut found = execute::traceql::by_id(state, &context.tenant()?, [trace_id].into(), time).await?;
     let incomplete = found.incomplete.clone();
     let rows = found.value.remove(&trace_id).ok_or_else(|| Failure::of_missing_trace(&incomplete))?;
     let response =
@@ -124,7 +125,7 @@ async fn trace_v1(
     headers: HeaderMap,
     query: RawQuery,
 ) -> Result<Response, TempoError> {
-    let respond = move |found: MergedResult<trace_proto::Trace>| {
+    let respond = move |found: QueryOutcome<trace_proto::Trace>| {
         let mut response = match wants_protobuf(&headers) {
             true => protobuf(&found.value, found.budget)?,
             false => json_response(&trace_json::trace_v1(&found.value.resource_spans), found.budget)?,
@@ -145,7 +146,7 @@ async fn trace_v2(
     headers: HeaderMap,
     query: RawQuery,
 ) -> Result<Response, TempoError> {
-    let respond = move |found: MergedResult<trace_proto::Trace>| {
+    let respond = move |found: QueryOutcome<trace_proto::Trace>| {
         let message = found.incomplete.join("; ");
         if !wants_protobuf(&headers) {
             return json_response(&trace_json::trace_v2(&found.value.resource_spans, &message), found.budget);
@@ -174,7 +175,7 @@ async fn search(
 ) -> Result<Response, TempoError> {
     let params = Params::parse(query)?;
     let request = read(&state, &params, search::search_request).await?;
-    let found = traces::search(&state, &context.tenant()?, request).await?;
+    let found = execute::traceql::search(&state, &context.tenant()?, request).await?;
     let respond = move || {
         let response =
             json_response(&search::response(&found, params.get("q").is_some()), found.budget.clone())?;
@@ -188,10 +189,12 @@ async fn names(
     context: &RequestContext,
     params: &Params,
     request: Option<NamesRequest>,
-) -> Result<MergedResult<NamesReply>, TempoError> {
+) -> Result<QueryOutcome<NamesReply>, TempoError> {
     match request {
-        Some(request) => Ok(traces::names(state, &context.tenant()?, request, tags::limit(params)?).await?),
-        None => Ok(MergedResult::default()),
+        Some(request) => {
+            Ok(execute::traceql::names(state, &context.tenant()?, request, tags::limit(params)?).await?)
+        }
+        None => Ok(QueryOutcome::default()),
     }
 }
 
@@ -248,7 +251,7 @@ async fn metrics(
     let execution =
         read(&state, &params, move |params, limits| metrics::parse_params(params, limits, is_range, now))
             .await?;
-    let found = traces::metrics(&state, &context.tenant()?, execution).await?;
+    let found = execute::traceql::metrics(&state, &context.tenant()?, execution).await?;
     let is_empty = found.value.series.is_empty() || !found.value.has_spans;
     let (incomplete, budget) = (found.incomplete.clone(), found.budget.clone());
     // Serializing millions of samples takes seconds, so use the blocking pool.

@@ -14,7 +14,8 @@ use serde_json::Value as Json;
 
 use super::logfmt;
 use crate::read::json_body::lazy_list;
-use crate::read::traces::{ALL_TIME, MergedResult, Params, duration};
+use crate::read::leaf_client::QueryOutcome;
+use crate::read::traces::{ALL_TIME, Params, duration};
 use crate::read::{trace_json, trace_proto};
 
 /// Default maximum number of traces in a search result.
@@ -211,7 +212,7 @@ fn tag(key: String, value: String) -> Expr {
 }
 
 /// Builds the search response. `with_spans` includes the matching spans, for TraceQL searches.
-pub(super) fn response(found: &MergedResult<SearchReply>, with_spans: bool) -> impl Serialize {
+pub(super) fn response(found: &QueryOutcome<SearchReply>, with_spans: bool) -> impl Serialize {
     let mut traces: Vec<&TraceSummary> = found.value.traces.iter().collect();
     traces.sort_by_key(|trace| (std::cmp::Reverse(trace.start_unix_nano), trace.trace_id));
     SearchResponse {

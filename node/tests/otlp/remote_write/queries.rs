@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use oteld_ingest::decode::RemoteWriteVersion;
 use oteld_query::promql::{
-    self, Cardinality, Catalog, CatalogWhat, Data, Execution, LOOKBACK_MS, LeafReply, LeafRequest, Plan,
-    merge_catalogs, merge_exemplars, parse_selector,
+    self, Cardinality, CardinalityRequest, Catalog, CatalogRequest, CatalogWhat, Data, Execution,
+    ExemplarsRequest, LOOKBACK_MS, Plan, merge_catalogs, merge_exemplars, parse_selector,
 };
-use oteld_query::{LeafContext, Limits};
+use oteld_query::{LeafContext, Limits, Merge, Request};
 use oteld_store::model::{Rows, Shard, Tenant};
 use oteld_store::scan::{RowSet, ScanBudget};
 
@@ -31,12 +31,11 @@ impl Cluster {
         }
     }
 
-    fn replies(&self, request: &LeafRequest) -> Vec<LeafReply> {
+    fn replies<R: Request>(&self, request: &R) -> Vec<R::Reply> {
         let (tenant, shards, budget) =
             (Tenant::default(), Arc::new([Shard(0)].into()), &ScanBudget::unlimited());
         vec![
-            promql::leaf(&LeafContext { scan: &self.0, tenant, shards, budget, limits: &self.1 }, request)
-                .unwrap(),
+            request.execute(&LeafContext { scan: &self.0, tenant, shards, budget, limits: &self.1 }).unwrap(),
         ]
     }
 
@@ -54,7 +53,7 @@ impl Cluster {
 
     fn list(&self, what: CatalogWhat) -> Vec<String> {
         let request =
-            LeafRequest::Catalog { selectors: Vec::new(), start_ms: 0, end_ms: END_MS, what: what.clone() };
+            CatalogRequest { selectors: Vec::new(), start_ms: 0, end_ms: END_MS, what: what.clone() };
         match merge_catalogs(self.replies(&request), &what, &self.1).unwrap() {
             Catalog::Strings(strings) => strings.into_iter().collect(),
             Catalog::Series(series) => series.iter().map(ToString::to_string).collect(),
@@ -68,7 +67,7 @@ impl Cluster {
 
     fn exemplars(&self, selectors: &[&str]) -> Vec<String> {
         let selectors = selectors.iter().map(|text| parse_selector(text, &self.1).unwrap()).collect();
-        let replies = self.replies(&LeafRequest::Exemplars { selectors, start_ms: 4999, end_ms: 5000 });
+        let replies = self.replies(&ExemplarsRequest { selectors, start_ms: 4999, end_ms: 5000 });
         let found = merge_exemplars(replies, &self.1).unwrap();
         (found.iter())
             .flat_map(|series| {
@@ -178,8 +177,8 @@ fn exemplars_are_returned_as_sent_and_auxiliary_series_are_invisible() {
         assert_eq!(cluster.list(CatalogWhat::LabelNames), ["__name__", "job", "le"]);
         assert_eq!(cluster.list(CatalogWhat::LabelValues("__name__".to_owned())), ["m.x"]);
         let counts =
-            cluster.replies(&LeafRequest::Cardinality { selectors: Vec::new(), start_ms: 0, end_ms: END_MS });
-        let summary = Cardinality::merge(counts).unwrap().summary(1);
+            cluster.replies(&CardinalityRequest { selectors: Vec::new(), start_ms: 0, end_ms: END_MS });
+        let summary = Cardinality::merge_all(counts).summary(1);
         assert_eq!((summary.label_pairs, summary.series_by_label_pair[0].1), (3, 1));
     }
 }

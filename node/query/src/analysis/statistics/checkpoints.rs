@@ -10,13 +10,12 @@ use oteld_store::model::{MetricKind, MetricRow, Point, PointValue, Signal, Tenan
 use oteld_store::scan::{PointProjection, SourceVersion, ValueRef};
 use serde::{Deserialize, Serialize};
 
-use super::super::Merge;
-use super::super::own_series::{OwnSeries, own_series};
-use super::super::versions::SourceVersions;
 use super::fingerprints::Fingerprints;
 use super::series::SCOPE;
 use super::{Minute, SECOND_NANOS, influencing};
-use crate::traceql::scope_of;
+use crate::leaf::Merge;
+use crate::own_series::{OwnSeries, own_series};
+use crate::versions::SourceVersions;
 use crate::{LeafContext, QueryError};
 
 const METRIC: &str = "oteld_service_statistics_checkpoint";
@@ -170,13 +169,13 @@ impl Checkpoints {
     }
 }
 
-pub(in crate::analysis) fn leaf(
+pub(crate) fn leaf(
     context: &LeafContext<'_>,
     request: &CheckpointsRequest,
 ) -> Result<Checkpoints, QueryError> {
     let Range { start, end } = request.time_unix_nano;
     let (first, last) = (Window::of(start), Window::of(end.saturating_sub(1)));
-    let scope = scope_of(context, &(first.start_unix_nano() + 1..last.end_unix_nano().saturating_add(1)));
+    let scope = context.scope(&(first.start_unix_nano() + 1..last.end_unix_nano().saturating_add(1)));
     let (mut found, mut charged) = (Checkpoints::default(), Ok(()));
     context.scan.samples(
         &scope,

@@ -129,10 +129,7 @@ impl Subject {
     }
 }
 
-pub(in crate::analysis) fn leaf(
-    context: &LeafContext<'_>,
-    request: &ComputeRequest,
-) -> Result<Aggregates, QueryError> {
+pub(crate) fn leaf(context: &LeafContext<'_>, request: &ComputeRequest) -> Result<Aggregates, QueryError> {
     match request.signal {
         Signal::Traces => aggregate_spans(context, request),
         Signal::Logs => count_error_logs(context, request),

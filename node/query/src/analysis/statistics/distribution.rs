@@ -3,14 +3,17 @@
 use oteld_store::model::{ExponentialBuckets, ExponentialHistogram, Histogram};
 use serde::{Deserialize, Serialize};
 
+use crate::math;
 use crate::promql::NativeHistogram;
 
 /// Each doubling has 2^`SCALE` buckets, so a bucket is 9 % wider than its predecessor.
 const SCALE: i32 = 3;
-const PER_DOUBLING: i32 = 1 << SCALE;
+const PER_DOUBLING: i32 = Buckets::PER_DOUBLING;
+
+type Buckets = math::ExponentialHistogram<u64, SCALE>;
 
 /// The bucket indices of all durations that fit in 64 bits of nanoseconds.
-const INDICES: std::ops::Range<i32> = -20 * PER_DOUBLING..45 * PER_DOUBLING;
+const INDICES: std::ops::RangeInclusive<i32> = -20 * PER_DOUBLING + 1..=45 * PER_DOUBLING;
 
 /// The classic buckets end at 2^1 to 2^14 ms, like the defaults of Tempo's metrics generator.
 const CLASSIC_BOUNDS: i32 = 14;
@@ -20,10 +23,8 @@ const CLASSIC_BOUNDS: i32 = 14;
 pub struct Distribution {
     pub count: u64,
     pub sum_ms: f64,
-    /// Element `i` counts the durations in `(2^(n / 8), 2^((n + 1) / 8)]` ms, for `n = offset + i`. The remaining
-    /// durations are zero.
-    offset: i32,
-    buckets: Vec<u64>,
+    /// Counts the positive durations, in milliseconds. The remaining durations are zero.
+    buckets: Buckets,
 }
 
 impl Distribution {
@@ -35,10 +36,11 @@ impl Distribution {
     pub(super) fn of_native(histogram: &NativeHistogram) -> Self {
         let mut distribution =
             Distribution { sum_ms: histogram.sum, ..Distribution::of_count(histogram.count as u64) };
-        // Prometheus numbers a bucket by its upper bound.
-        for (index, count) in &histogram.positive {
-            distribution.add_parts(0, 0.0, index.saturating_sub(1), &[*count as u64]);
-        }
+        distribution.add_parts(
+            0,
+            0.0,
+            histogram.positive.iter().map(|(index, count)| (*index, *count as u64)),
+        );
         distribution
     }
 
@@ -49,57 +51,40 @@ impl Distribution {
         self.count += u64::from(weight);
         self.sum_ms += ms * f64::from(weight);
         if duration_nanos > 0 {
-            *self.bucket((ms.log2() * f64::from(PER_DOUBLING)).ceil() as i32 - 1) += u64::from(weight);
+            self.buckets.record(ms, u64::from(weight));
         }
-    }
-
-    #[inline]
-    fn bucket(&mut self, index: i32) -> &mut u64 {
-        let index = index.clamp(INDICES.start, INDICES.end - 1);
-        if self.buckets.is_empty() {
-            self.offset = index;
-        } else if index < self.offset {
-            self.buckets.splice(..0, (index..self.offset).map(|_| 0));
-            self.offset = index;
-        }
-        let position = (index - self.offset) as usize;
-        if self.buckets.len() <= position {
-            self.buckets.resize(position + 1, 0);
-        }
-        &mut self.buckets[position]
     }
 
     pub fn add(&mut self, other: &Distribution) {
-        self.add_parts(other.count, other.sum_ms, other.offset, &other.buckets);
+        self.add_parts(other.count, other.sum_ms, other.buckets.0.iter().copied());
     }
 
     /// Adds a histogram that [`Distribution::to_exponential`] returned.
     pub(super) fn add_exponential(&mut self, histogram: &ExponentialHistogram) {
         let ExponentialHistogram { count, sum, positive, .. } = histogram;
-        self.add_parts(*count, sum.unwrap_or_default(), positive.offset, &positive.bucket_counts);
+        // OpenTelemetry numbers a bucket by its lower bound.
+        let indices = positive.offset.min(*INDICES.end()) + 1..;
+        self.add_parts(*count, sum.unwrap_or_default(), indices.zip(positive.bucket_counts.iter().copied()));
     }
 
-    fn add_parts(&mut self, count: u64, sum_ms: f64, offset: i32, buckets: &[u64]) {
+    fn add_parts(&mut self, count: u64, sum_ms: f64, buckets: impl Iterator<Item = (i32, u64)>) {
         self.count = self.count.saturating_add(count);
         self.sum_ms += sum_ms;
-        for (index, more) in (offset.min(INDICES.end)..).zip(buckets).filter(|(_, more)| **more > 0) {
-            let bucket = self.bucket(index);
-            *bucket = bucket.saturating_add(*more);
-        }
+        let used = buckets.filter(|(_, count)| *count > 0);
+        self.buckets.merge(used.map(|(index, count)| (index.clamp(*INDICES.start(), *INDICES.end()), count)));
     }
 
     fn zero_count(&self) -> u64 {
-        self.buckets.iter().fold(self.count, |rest, count| rest.saturating_sub(*count))
+        self.buckets.0.iter().fold(self.count, |rest, (_, count)| rest.saturating_sub(*count))
     }
 
     /// Estimates a quantile between 0 and 1 in milliseconds, as PromQL does for a native histogram: by exponential
     /// interpolation within its bucket. Returns 0 if there are no durations.
     pub fn quantile_ms(&self, quantile: f64) -> f64 {
         let mut rank = quantile * self.count as f64 - self.zero_count() as f64;
-        for (index, count) in (self.offset..).zip(&self.buckets).map(|(index, count)| (index, *count as f64))
-        {
+        for (index, count) in self.buckets.0.iter().map(|(index, count)| (*index, *count as f64)) {
             if rank > 0.0 && rank <= count {
-                return ((f64::from(index) + rank / count) / f64::from(PER_DOUBLING)).exp2();
+                return ((f64::from(index) - 1.0 + rank / count) / f64::from(PER_DOUBLING)).exp2();
             }
             rank -= count;
         }
@@ -108,12 +93,18 @@ impl Distribution {
 
     /// Converts to a histogram of milliseconds.
     pub(super) fn to_exponential(&self) -> ExponentialHistogram {
+        let first = self.buckets.0.first().map_or(1, |(index, _)| *index);
+        let mut bucket_counts = Vec::new();
+        for (index, count) in &self.buckets.0 {
+            bucket_counts.resize((index - first) as usize, 0);
+            bucket_counts.push(*count);
+        }
         ExponentialHistogram {
             count: self.count,
             sum: Some(self.sum_ms),
             scale: SCALE,
             zero_count: self.zero_count(),
-            positive: ExponentialBuckets { offset: self.offset, bucket_counts: self.buckets.clone() },
+            positive: ExponentialBuckets { offset: first - 1, bucket_counts },
             ..ExponentialHistogram::default()
         }
     }
@@ -122,8 +113,8 @@ impl Distribution {
     pub(super) fn to_explicit(&self) -> Histogram {
         let mut bucket_counts = vec![0; CLASSIC_BOUNDS as usize + 1];
         bucket_counts[0] = self.zero_count();
-        for (index, count) in (self.offset..).zip(&self.buckets) {
-            bucket_counts[index.div_euclid(PER_DOUBLING).clamp(0, CLASSIC_BOUNDS) as usize] += count;
+        for (power, count) in self.buckets.by_power() {
+            bucket_counts[(power - 1).clamp(0, CLASSIC_BOUNDS) as usize] += count;
         }
         let explicit_bounds =
             (1..=CLASSIC_BOUNDS).map(|doublings| f64::from(1 << doublings) / 1000.0).collect();
@@ -139,7 +130,7 @@ impl Distribution {
 
     /// Estimates the memory size in bytes, including an entry in a map.
     pub(super) fn memory_bytes(&self) -> usize {
-        3 * size_of::<Self>() + self.buckets.capacity() * size_of::<u64>()
+        3 * size_of::<Self>() + self.buckets.bytes()
     }
 }
 

@@ -14,9 +14,8 @@ use oteld_store::scan::{Deduplication, Flow, Predicate, Projection, Scan, ScanEr
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::super::Merge;
 use super::{Minute, influencing, reach};
-use crate::traceql::scope_of;
+use crate::leaf::Merge;
 use crate::{LeafContext, QueryError};
 
 /// About a month of segments, for one tenant.
@@ -38,7 +37,6 @@ pub(super) struct Fingerprint {
     /// Whether any row belongs to the minute itself.
     pub has_rows: bool,
     /// Covers only those rows.
-    #[serde(default)]
     own_hash: u64,
 }
 
@@ -76,13 +74,13 @@ impl Default for FingerprintCache {
     }
 }
 
-pub(in crate::analysis) fn leaf(
+pub(crate) fn leaf(
     context: &LeafContext<'_>,
     request: &FingerprintsRequest,
     FingerprintCache(cache): &FingerprintCache,
 ) -> Result<Fingerprints, QueryError> {
     let (FingerprintsRequest { signal, time_unix_nano: time }, budget) = (request, context.budget);
-    let (mut all, scope) = (BTreeMap::<Minute, Fingerprint>::new(), scope_of(context, &influencing(time)));
+    let (mut all, scope) = (BTreeMap::<Minute, Fingerprint>::new(), context.scope(&influencing(time)));
     context.scan.each_source(*signal, &scope, budget, &mut |version, source| {
         let of_source = match cache.get(&version.hash) {
             Some(cached) => cached,
@@ -107,7 +105,7 @@ fn scan_source(
     signal: Signal,
     source: &dyn Scan,
 ) -> Result<Vec<(Minute, Fingerprint)>, ScanError> {
-    let scope = scope_of(context, &(0..u64::MAX));
+    let scope = context.scope(&(0..u64::MAX));
     let request = ScanRequest {
         projection: Projection { body: false, fields: false, attributes: Some(&|_| false), events: false },
         deduplication: Deduplication::Off,

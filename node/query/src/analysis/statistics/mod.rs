@@ -19,7 +19,7 @@ use std::ops::Range;
 use oteld_store::model::Window;
 use serde::{Deserialize, Serialize};
 
-use super::Merge;
+use crate::leaf::Merge;
 pub use distribution::Distribution;
 
 const SECOND_NANOS: u64 = 1_000_000_000;

@@ -13,11 +13,10 @@ use oteld_store::model::{
 use oteld_store::scan::{PointProjection, SeriesSamples, ValueRef};
 use serde::{Deserialize, Serialize};
 
-use super::super::Merge;
-use super::super::own_series::{Definition, OwnSeries, own_series};
 use super::{Aggregates, Distribution, Key, Measure, Minute};
+use crate::leaf::Merge;
+use crate::own_series::{Definition, OwnSeries, own_series};
 use crate::promql::rollup::sum_deltas;
-use crate::traceql::scope_of;
 use crate::{LeafContext, QueryError};
 
 /// The instrumentation scope that distinguishes these series from those of another generator.
@@ -104,7 +103,6 @@ pub struct StoredRequest {
     pub minutes: Range<Minute>,
     pub except: BTreeSet<Minute>,
     /// Further minutes, whose points have expired and are read from rollups.
-    #[serde(default)]
     pub rolled_up: Option<(Resolution, Range<Minute>)>,
 }
 
@@ -135,10 +133,7 @@ impl StoredRequest {
     }
 }
 
-pub(in crate::analysis) fn leaf(
-    context: &LeafContext<'_>,
-    request: &StoredRequest,
-) -> Result<StoredTotals, QueryError> {
+pub(crate) fn leaf(context: &LeafContext<'_>, request: &StoredRequest) -> Result<StoredTotals, QueryError> {
     let measures: &[Measure] = match request.signal {
         Signal::Traces => &[Measure::Spans, Measure::Calls, Measure::FailedCalls],
         Signal::Logs => &[Measure::ErrorLogs],
@@ -181,7 +176,7 @@ pub(in crate::analysis) fn leaf(
             },
         )?;
     }
-    let (scope, mut result) = (scope_of(context, &(start..end)), Ok(()));
+    let (scope, mut result) = (context.scope(&(start..end)), Ok(()));
     context.scan.samples(&scope, context.budget, PointProjection::Values, &mut select, &mut |samples| {
         result = add(samples.series, request.total(&samples));
         if result.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }

@@ -8,7 +8,6 @@ use oteld_store::scan::{RowSet, Scan, SourceVersion};
 use proptest::prelude::*;
 
 use super::super::tests::{in_memory, log, run, stream};
-use super::super::versions::SourceVersions;
 use super::checkpoints::{Checkpoint, Checkpoints, CheckpointsRequest, due_times};
 use super::compute::ComputeRequest;
 use super::fingerprints::{Fingerprints, FingerprintsRequest};
@@ -16,6 +15,7 @@ use super::series::StoredRequest;
 use super::summary::Summary;
 use super::*;
 use crate::test_store::{SHARDS, START, TestStore, pick};
+use crate::versions::SourceVersions;
 
 /// Straddles two windows.
 const TIME: Range<u64> = START - 6 * Minute::NANOS..START + 6 * Minute::NANOS;

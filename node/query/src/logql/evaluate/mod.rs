@@ -12,12 +12,12 @@ use oteld_store::model::RequestId;
 use oteld_store::scan::{MemoryReservation, ScanBudget};
 
 use super::ast::VectorOp;
-use super::leaf::{EntriesReply, LeafReply, SeriesPartials, too_many_series};
+use super::leaf::{EntriesReply, SamplesReply, SeriesPartials, too_many_series};
 use super::request::{Direction, EntriesRequest, Node, SamplesRequest};
 use super::series_labels::SeriesLabels;
-use super::view::Labels;
-use crate::footprint::{btree_bytes, log_labels_bytes};
-use crate::{Limits, QueryError, QueryErrorKind};
+use super::view::{Labels, log_labels_bytes};
+use crate::footprint::btree_bytes;
+use crate::{Limits, QueryError};
 
 /// The result of a LogQL query.
 #[derive(Clone, Debug, PartialEq)]
@@ -101,14 +101,13 @@ fn series_bytes(series: &BTreeMap<SeriesLabels, Values>) -> usize {
 
 pub(super) fn entries(
     request: &EntriesRequest,
-    replies: Vec<LeafReply>,
+    replies: Vec<EntriesReply>,
     budget: &ScanBudget,
 ) -> Result<QueryResult, QueryError> {
     let mut all = Vec::new();
-    for reply in replies {
-        let LeafReply::Entries(EntriesReply { streams, entries }) = reply else { return Err(wrong_reply()) };
+    for EntriesReply { streams, entries } in replies {
         for entry in entries {
-            let stream = streams.get(entry.stream as usize).ok_or_else(wrong_reply)?.clone();
+            let stream = streams.get(entry.stream as usize).ok_or_else(QueryError::wrong_reply)?.clone();
             all.push((entry, stream));
         }
     }
@@ -145,15 +144,14 @@ pub(super) fn metric(
     node: &Node,
     request: &SamplesRequest,
     instant: bool,
-    replies: Vec<LeafReply>,
+    replies: Vec<SamplesReply>,
     limits: &Limits,
     budget: &ScanBudget,
 ) -> Result<QueryResult, QueryError> {
     let mut ranges: Vec<Vec<Vec<SeriesPartials>>> = vec![Vec::new(); request.ranges.len()];
-    for reply in replies {
-        let LeafReply::Samples(samples) = reply else { return Err(wrong_reply()) };
+    for samples in replies {
         if samples.len() != ranges.len() {
-            return Err(wrong_reply());
+            return Err(QueryError::wrong_reply());
         }
         for (range, samples) in ranges.iter_mut().zip(samples) {
             range.push(samples);
@@ -280,8 +278,4 @@ impl Evaluation<'_> {
         debug_assert!(self.steps as usize <= self.limits.steps_max.max(1) + 2, "the plan checks the steps");
         BTreeMap::from([(SeriesLabels::default(), (0..self.steps).map(|step| (step, value)).collect())])
     }
-}
-
-fn wrong_reply() -> QueryError {
-    QueryError::new(QueryErrorKind::Internal, "LogQL query failed: a storage node sent the wrong reply type")
 }

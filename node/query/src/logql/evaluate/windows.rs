@@ -9,6 +9,7 @@ use super::super::leaf::{self, PackedValues, Partial, SeriesPartials};
 use super::super::request::Steps;
 use super::super::series_labels::SeriesLabels;
 use super::Values;
+use crate::math::{NonFinite, quantile};
 use crate::vectorized::Statistics;
 use crate::{Limits, QueryError};
 
@@ -110,7 +111,9 @@ impl Window<'_> {
             RangeOp::Max => self.partials().map(|partial| partial.max).reduce(f64::max)?,
             RangeOp::StdVar => variance(&self.values()),
             RangeOp::StdDev => variance(&self.values()).sqrt(),
-            RangeOp::Quantile => quantile(range.parameter.unwrap_or(f64::NAN), self.values()),
+            RangeOp::Quantile => {
+                quantile(range.parameter.unwrap_or(f64::NAN), self.values(), NonFinite::TotalOrder)
+            }
             RangeOp::First => self.timed().first()?.1,
             RangeOp::Last => self.timed().last()?.1,
         })
@@ -144,20 +147,4 @@ fn counter_rate(values: &[(u64, f64)], start_unix_nano: i128, seconds: f64) -> O
 pub(super) fn variance(values: &[f64]) -> f64 {
     let mean = Statistics::of(values.iter().copied()).sum() / values.len() as f64;
     Statistics::of(values.iter().map(|value| (value - mean).powi(2))).sum() / values.len() as f64
-}
-
-/// Computes the `q`-quantile with linear interpolation between samples, as Prometheus does.
-fn quantile(q: f64, mut values: Vec<f64>) -> f64 {
-    if values.is_empty() || q.is_nan() {
-        return f64::NAN;
-    }
-    if !(0.0..=1.0).contains(&q) {
-        return if q < 0.0 { f64::NEG_INFINITY } else { f64::INFINITY };
-    }
-    let rank = q * (values.len() - 1) as f64;
-    let (_, low, above) = values.select_nth_unstable_by(rank as usize, f64::total_cmp);
-    match above.iter().copied().min_by(f64::total_cmp) {
-        Some(high) if rank.fract() > 0.0 => *low * (1.0 - rank.fract()) + high * rank.fract(),
-        _ => *low,
-    }
 }

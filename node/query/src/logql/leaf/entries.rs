@@ -12,8 +12,7 @@ use super::super::request::{Direction, EntriesRequest};
 use super::super::selector::StreamSelector;
 use super::super::view::Labels;
 use super::lines::LineSelection;
-use super::scope;
-use crate::footprint::log_labels_bytes;
+use crate::logql::view::log_labels_bytes;
 use crate::{LeafContext, QueryError, QueryErrorKind};
 
 /// Maximum bytes of lines and labels per reply. Bounded because the front node buffers all storage nodes'
@@ -26,6 +25,17 @@ pub struct EntriesReply {
     /// Stream label sets, which entries reference by index.
     pub streams: Vec<Arc<Labels>>,
     pub entries: Vec<LeafEntry>,
+}
+
+impl EntriesReply {
+    /// Estimates the memory size after deserialization.
+    pub(crate) fn bytes(&self) -> usize {
+        let entries = self.entries.iter().map(|entry| {
+            let labels = log_labels_bytes(&entry.metadata) + log_labels_bytes(&entry.parsed);
+            size_of_val(entry) + entry.line.len() + labels
+        });
+        entries.chain(self.streams.iter().map(|labels| log_labels_bytes(labels))).sum()
+    }
 }
 
 /// A log entry that matches the query.
@@ -43,15 +53,13 @@ pub struct LeafEntry {
     pub metadata: Labels,
     /// Labels that the pipeline extracted.
     pub parsed: Labels,
-    /// The record's observed timestamp. 0 if it is unset or the storage node runs an older version.
-    #[serde(default)]
+    /// The record's observed timestamp. 0 if it is unset.
     pub observed_time_unix_nano: u64,
-    /// The record's arrival time. 0 if it was not recorded or the storage node runs an older version.
-    #[serde(default)]
+    /// The record's arrival time. 0 if it was not recorded.
     pub arrival_unix_nano: u64,
 }
 
-pub(super) fn entries(
+pub(crate) fn entries(
     context: &LeafContext<'_>,
     request: &EntriesRequest,
 ) -> Result<EntriesReply, QueryError> {
@@ -61,7 +69,7 @@ pub(super) fn entries(
         Direction::Forward => Order::OldestFirst,
         Direction::Backward => Order::NewestFirst,
     };
-    let scope = scope(context, request.time_unix_nano.clone());
+    let scope = context.scope(&request.time_unix_nano);
     let limit = request.limit.min(context.limits.entries_max);
     let mut top = TopLogs::new(order, limit, budget);
     let scan = ScanRequest {

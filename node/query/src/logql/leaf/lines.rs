@@ -9,7 +9,7 @@ use super::super::ast::LogQuery;
 use super::super::pipeline::{BatchPlan, Demand, Frame, Pipeline};
 use super::super::selector::StreamSelector;
 use super::super::view::LEVEL;
-use super::{row_projection, scope};
+use super::row_projection;
 use crate::vectorized::{self, BatchError};
 use crate::{LeafContext, QueryError};
 
@@ -69,7 +69,7 @@ pub(crate) fn scan_lines(
     consumer: &str,
     visit: LineVisitor<'_>,
 ) -> Result<(), QueryError> {
-    let scope = scope(context, time_unix_nano);
+    let scope = context.scope(&time_unix_nano);
     let request = ScanRequest::new(Signal::Logs, &scope, &Predicate::True);
     LineSelection::new(query, context.budget)?.scan(context, request, consumer, &mut |mut frame| {
         if frame.len() > 0 {

@@ -15,7 +15,7 @@ use super::super::request::SamplesRequest;
 use super::super::selector::StreamSelector;
 use super::super::view::Labels;
 use super::windows::{SeriesPartials, Windows};
-use super::{row_projection, scope, too_many_series};
+use super::{row_projection, too_many_series};
 use crate::text::scalar_text;
 use crate::vectorized::{self, BatchError, Distinct, Groups, Ids};
 use crate::{LeafContext, QueryError};
@@ -31,7 +31,7 @@ pub(super) fn samples(
     let unwrap = CompiledUnwrap::of_range(range)?;
     let sampler = Sampler::new(range, &pipeline, unwrap.as_ref());
     let (mut groups, mut windows) = (Groups::new(budget), Windows::new(context, range, request));
-    let scope = scope(context, request.steps.covered(range.range_nanos, range.offset_nanos));
+    let scope = context.scope(&request.steps.covered(range.range_nanos, range.offset_nanos));
     let predicate = pipeline.predicate(&selector, unwrap.as_ref());
     let scan = ScanRequest::new(Signal::Logs, &scope, &predicate);
     let by = sampler.by.map_or_else(|| "all labels".to_owned(), |labels| labels.join(", "));

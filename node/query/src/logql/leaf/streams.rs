@@ -1,21 +1,21 @@
 //! Lists log streams and measures their volume.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Range;
 use std::sync::Arc;
 
 use oteld_store::model::Signal;
 use oteld_store::scan::{Flow, FormatError, Phase, ScanRequest};
 use serde::{Deserialize, Serialize};
 
-use super::super::ast::Matcher;
 use super::super::matcher::CompiledSelector;
 use super::super::pipeline::Frame;
+use super::super::request::{StreamsRequest, VolumesRequest};
 use super::super::selector::StreamSelector;
 use super::super::view::{Labels, StreamView};
-use super::{scope, too_many_series};
-use crate::footprint::log_labels_bytes;
-use crate::{LeafContext, QueryError, vectorized};
+use super::too_many_series;
+use crate::logql::view::log_labels_bytes;
+use crate::vectorized;
+use crate::{LeafContext, QueryError};
 
 /// The entry and byte counts of one log stream.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -28,14 +28,13 @@ pub struct StreamVolume {
 
 /// Returns the distinct label sets of matching streams with rows in the time range. Several stored streams
 /// can map to the same label set.
-pub(super) fn streams(
+pub(crate) fn streams(
     context: &LeafContext<'_>,
-    selectors: &[Vec<Matcher>],
-    time_unix_nano: Range<u64>,
+    StreamsRequest { selectors, time_unix_nano }: &StreamsRequest,
 ) -> Result<Vec<Labels>, QueryError> {
     let selectors: Vec<_> =
         selectors.iter().map(|selector| CompiledSelector::new(selector)).collect::<Result<_, _>>()?;
-    let streams = context.scan.streams(Signal::Logs, &scope(context, time_unix_nano), context.budget)?;
+    let streams = context.scan.streams(Signal::Logs, &context.scope(time_unix_nano), context.budget)?;
     let mut found = BTreeSet::new();
     for stream in streams {
         let view = StreamView::new(&stream);
@@ -52,13 +51,12 @@ pub(super) fn streams(
 }
 
 /// Counts the entries and bytes of each matching stream by scanning its rows.
-pub(super) fn volumes(
+pub(crate) fn volumes(
     context: &LeafContext<'_>,
-    selector: &[Matcher],
-    time_unix_nano: Range<u64>,
+    VolumesRequest { selector, time_unix_nano }: &VolumesRequest,
 ) -> Result<Vec<StreamVolume>, QueryError> {
     let selector = StreamSelector::new(selector, context.budget)?;
-    let (scope, predicate) = (scope(context, time_unix_nano), selector.predicate());
+    let (scope, predicate) = (context.scope(time_unix_nano), selector.predicate());
     let scan = ScanRequest::new(Signal::Logs, &scope, &predicate);
     let mut volumes = foldhash::HashMap::default();
     vectorized::scan(context, &scan, &mut |batch| {

@@ -24,9 +24,21 @@ pub struct SeriesPartials {
     pub labels: SeriesLabels,
     /// (step index, partial aggregate) pairs. Steps without rows are omitted.
     pub steps: Vec<(u32, Partial)>,
-    /// The samples of a quantile or deviation in time order, if the request accepts them in this form.
+    /// The samples of a quantile or deviation in time order.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub packed: Vec<PackedValues>,
+}
+
+impl SeriesPartials {
+    /// Estimates the memory size after deserialization.
+    pub(crate) fn bytes(&self) -> usize {
+        let values = self.steps.iter().map(|(_, partial)| size_of_val(&partial.values[..]));
+        let packed = self.packed.iter().map(|packed| size_of_val(packed) + packed.values.len());
+        size_of::<Self>()
+            + self.labels.bytes()
+            + size_of_val(&self.steps[..])
+            + values.chain(packed).sum::<usize>()
+    }
 }
 
 /// Samples that belong to the same windows.
@@ -50,7 +62,7 @@ pub struct Partial {
 }
 
 impl Serialize for Partial {
-    /// Omits the field names. The derived deserializer of every version accepts a sequence.
+    /// Omits the field names. The derived deserializer accepts a sequence.
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         (self.rows, self.sum, self.min, self.max, &self.values).serialize(serializer)
     }
@@ -105,8 +117,7 @@ impl<'a> Windows<'a> {
             buckets,
             timed: Vec::new(),
             packed: Vec::new(),
-            packs_values: request.accepts_packed
-                && matches!(range.op, RangeOp::Quantile | RangeOp::StdDev | RangeOp::StdVar),
+            packs_values: matches!(range.op, RangeOp::Quantile | RangeOp::StdDev | RangeOp::StdVar),
             retained: 0,
             memory: context.budget.reservation(),
         }

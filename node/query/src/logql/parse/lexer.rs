@@ -3,15 +3,16 @@
 use std::fmt;
 
 use winnow::Result;
-use winnow::combinator::{alt, delimited, preceded, repeat};
+use winnow::combinator::alt;
 use winnow::error::{ContextError, ParserError};
 use winnow::prelude::*;
-use winnow::token::{any, literal, one_of, take_till, take_while};
+use winnow::token::{literal, one_of, take_while};
 
 use super::super::ast::Quantity;
-use super::super::quantity;
 use crate::QueryError;
+use crate::byte_size;
 use crate::duration::duration_seconds;
+use crate::string_literal::string_literal;
 
 /// A token and its byte range in the query.
 #[derive(Clone, Debug, PartialEq)]
@@ -130,7 +131,7 @@ fn token(input: &mut &str) -> Result<TokenKind> {
     let start = *input;
     let result = alt((
         identifier.map(|name: &str| TokenKind::Identifier(name.to_owned())),
-        alt((raw_string, quoted_string)).map(TokenKind::Text),
+        string_literal.map(TokenKind::Text),
         number.map(TokenKind::Quantity),
         symbol.map(TokenKind::Symbol),
     ))
@@ -161,72 +162,6 @@ fn symbol(input: &mut &str) -> Result<&'static str> {
     Err(ContextError::from_input(input))
 }
 
-/// Consumes a string literal at the start of `input` and returns its value.
-pub(super) fn string(input: &mut &str) -> Option<String> {
-    alt((raw_string, quoted_string)).parse_next(input).ok()
-}
-
-fn raw_string(input: &mut &str) -> Result<String> {
-    delimited('`', take_till(0.., '`'), '`').map(str::to_owned).parse_next(input)
-}
-
-fn quoted_string(input: &mut &str) -> Result<String> {
-    let bytes: Vec<Piece> = delimited('"', repeat(0.., piece), '"').parse_next(input)?;
-    let mut text = Vec::new();
-    for piece in bytes {
-        match piece {
-            Piece::Char(c) => text.extend_from_slice(c.encode_utf8(&mut [0; 4]).as_bytes()),
-            Piece::Byte(byte) => text.push(byte),
-        }
-    }
-    String::from_utf8(text).map_err(|_| ContextError::from_input(input))
-}
-
-/// An element of a string literal: a character, or a raw byte from a hex or octal escape.
-enum Piece {
-    Char(char),
-    Byte(u8),
-}
-
-fn piece(input: &mut &str) -> Result<Piece> {
-    alt((preceded('\\', escape), any.verify(|c: &char| !matches!(c, '"' | '\\' | '\n')).map(Piece::Char)))
-        .parse_next(input)
-}
-
-/// Parses a Go escape sequence (Go specification, "Rune literals").
-fn escape(input: &mut &str) -> Result<Piece> {
-    let kind = any.parse_next(input)?;
-    let plain = match kind {
-        'a' => '\x07',
-        'b' => '\x08',
-        'f' => '\x0c',
-        'n' => '\n',
-        'r' => '\r',
-        't' => '\t',
-        'v' => '\x0b',
-        '\\' | '"' | '\'' => kind,
-        'x' => return digits(input, 2, 16).map(|code| Piece::Byte(code as u8)),
-        'u' => return code_point(input, 4),
-        'U' => return code_point(input, 8),
-        '0'..='3' => {
-            let low = digits(input, 2, 8)?;
-            return Ok(Piece::Byte((kind as u32 - '0' as u32) as u8 * 64 + low as u8));
-        }
-        _ => return Err(ContextError::from_input(input)),
-    };
-    Ok(Piece::Char(plain))
-}
-
-fn code_point(input: &mut &str, count: usize) -> Result<Piece> {
-    let code = digits(input, count, 16)?;
-    char::from_u32(code).map(Piece::Char).ok_or_else(|| ContextError::from_input(input))
-}
-
-fn digits(input: &mut &str, count: usize, radix: u32) -> Result<u32> {
-    let digits = take_while(count..=count, move |c: char| c.is_digit(radix)).parse_next(input)?;
-    u32::from_str_radix(digits, radix).map_err(|_| ContextError::from_input(input))
-}
-
 /// Parses a number, duration or byte size literal.
 fn number(input: &mut &str) -> Result<Quantity> {
     let word = number_word.parse_next(input)?;
@@ -237,7 +172,7 @@ fn number(input: &mut &str) -> Result<Quantity> {
     value
         .map(Quantity::Number)
         .or_else(|| duration_seconds(word).map(Quantity::Duration))
-        .or_else(|| quantity::bytes(word).map(Quantity::Bytes))
+        .or_else(|| byte_size::bytes(word).map(Quantity::Bytes))
         .ok_or_else(|| ContextError::from_input(input))
 }
 

@@ -5,10 +5,10 @@ use super::super::ast::{
     Matcher, Stage, Unwrap,
 };
 use super::super::matcher::CompiledMatcher;
-use super::super::template;
 use super::Parser;
 use super::lexer::TokenKind;
 use crate::QueryError;
+use crate::template::Template;
 
 /// Maximum number of stages in a query. Every stage adds work for every line.
 const STAGES_MAX: usize = 64;
@@ -197,7 +197,7 @@ impl Parser<'_> {
             "line_format" => {
                 self.advance();
                 let text = self.string()?;
-                Ok(Stage::LineFormat(template::parts(&text)?))
+                Ok(Stage::LineFormat(valid_template(text)?))
             }
             "label_format" => {
                 self.advance();
@@ -248,7 +248,7 @@ impl Parser<'_> {
             }
             self.expect_symbol("=")?;
             let source = match self.peek() {
-                TokenKind::Text(_) => LabelSource::Template(template::parts(&self.string()?)?),
+                TokenKind::Text(_) => LabelSource::Template(valid_template(self.string()?)?),
                 _ => LabelSource::Rename(self.identifier()?),
             };
             assignments.push((label, source));
@@ -375,4 +375,9 @@ pub(super) fn reject_match_all(matchers: &[Matcher]) -> Result<(), QueryError> {
         "queries require at least one regexp or equality matcher that does not have an empty-compatible value. \
          For instance, app=~\".*\" does not meet this requirement, but app=~\".+\" will",
     ))
+}
+
+/// Returns `text` if it is a valid template. Storage nodes compile it again.
+fn valid_template(text: String) -> Result<String, QueryError> {
+    Template::new(&text).map(|_| text)
 }

@@ -45,11 +45,6 @@ pub fn parse_selector(text: &str, length_max: usize) -> Result<Vec<Matcher>, Que
     Ok(matchers)
 }
 
-/// Consumes a double-quoted or backtick-quoted string at the start of `text`.
-pub(super) fn string_literal(text: &mut &str) -> Option<String> {
-    lexer::string(text)
-}
-
 struct Parser<'a> {
     text: &'a str,
     tokens: Vec<Token>,

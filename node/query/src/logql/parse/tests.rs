@@ -93,9 +93,7 @@ fn parsers_take_their_arguments_and_label_filters_may_be_named_like_them() {
     assert_eq!(stages[1], Stage::Json { fields: vec![pair("x", "a.b"), pair("y", "y")] });
     assert_eq!(stages[2], Stage::Logfmt { strict: true, keep_empty: false, fields: vec![pair("k", "v")] });
     assert_eq!(stages[5], Stage::Filter(LabelFilter::Matches(matcher("json", MatchOp::Equal, "1"))));
-    let label = || TemplatePart::Label("x".to_owned());
-    let text = |text: &str| TemplatePart::Text(text.to_owned());
-    assert_eq!(stages[6], Stage::LineFormat(vec![label(), text(" "), TemplatePart::Line, text("!")]));
+    assert_eq!(stages[6], Stage::LineFormat("{{.x}} {{ __line__ }}!".to_owned()));
     assert_eq!(stages.len(), 9);
 }
 

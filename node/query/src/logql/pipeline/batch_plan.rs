@@ -4,10 +4,10 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use super::super::template::Template;
 use super::super::view::EXTRACTED;
 use super::parser::Parser;
 use super::{CompiledSource, CompiledStage, ERROR, ERROR_DETAILS, Pipeline};
+use crate::template::Template;
 
 /// The parts of a row that later stages or the result depend on.
 #[derive(Clone, Default)]

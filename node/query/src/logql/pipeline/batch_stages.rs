@@ -6,7 +6,6 @@ use std::sync::Arc;
 use oteld_store::scan::{Scalar, ScanError, TextVectorBuilder, Vector};
 
 use super::super::ast::Conversion;
-use super::super::template::Template;
 use super::super::view::may_become;
 use super::batch_plan::Step;
 use super::filter::{self, CompiledFilter, FILTER_ERROR};
@@ -19,6 +18,7 @@ use super::{
     BatchPlan, CompiledSource, CompiledStage, CompiledUnwrap, Demand, ERROR, Frame, LabelSink, RowLabels,
     TEMPLATE_ERROR,
 };
+use crate::template::Template;
 use crate::text::scalar_text;
 use crate::vectorized::{Distinct, combine, text_vector};
 

@@ -2,10 +2,10 @@
 
 use super::super::ast::{CompareOp, Conversion, LabelFilter, MatchOp, Matcher, Quantity};
 use super::super::matcher::CompiledMatcher;
-use super::super::quantity;
 use super::ip::IpRange;
 use super::{LabelSink, RowLabels};
 use crate::QueryError;
+use crate::byte_size;
 use crate::duration::duration_seconds;
 
 /// The `__error__` value for a label that a comparison cannot parse.
@@ -106,7 +106,7 @@ pub(super) fn convert(text: &str, conversion: Conversion) -> Option<f64> {
     match conversion {
         Conversion::None => text.parse().ok(),
         Conversion::Duration => duration_seconds(text),
-        Conversion::Bytes => quantity::bytes(text),
+        Conversion::Bytes => byte_size::bytes(text),
     }
 }
 

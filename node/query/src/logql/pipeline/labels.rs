@@ -5,6 +5,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use super::super::view::{EXTRACTED, Labels, may_become, sanitized};
+use crate::template::LineLabels;
 
 /// The label that holds the error type when a pipeline stage fails.
 pub(in super::super) const ERROR: &str = "__error__";
@@ -107,6 +108,16 @@ impl RowLabels {
         }
         all.retain(|_, value| !value.is_empty());
         all
+    }
+}
+
+impl LineLabels for RowLabels {
+    fn get(&self, name: &str) -> Option<&str> {
+        RowLabels::get(self, name)
+    }
+
+    fn all(&self) -> Labels {
+        RowLabels::all(self)
     }
 }
 

@@ -35,9 +35,9 @@ pub(super) use unwrap::CompiledUnwrap;
 
 use super::ast::{LabelPick, LabelSource, RangeAggregation, Stage};
 use super::matcher::{self, CompiledMatcher};
-use super::template::Template;
 use super::view::{self, StreamView};
 use crate::QueryError;
+use crate::template::Template;
 use filter::CompiledFilter;
 use line_filter::CompiledLine;
 use parser::Parser;

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use super::super::ast::{LabelFilter, LabelSource, Stage, Unwrap};
-use super::super::template;
 use super::super::view::EXTRACTED;
+use crate::template;
 
 /// Returns the names of the labels that the stages and `unwrap` read, or `None` if a template may read any
 /// label. Parser, `drop` and `keep` stages contribute no names. See also [`add_originals`].
@@ -17,12 +17,12 @@ pub(in super::super) fn referenced_labels(
     for stage in stages {
         match stage {
             Stage::Filter(filter) => filter_reads(filter, &mut names),
-            Stage::LineFormat(parts) => reads_some &= template::reads(parts, &mut names),
+            Stage::LineFormat(text) => reads_some &= template::reads(text, &mut names),
             Stage::LabelFormat(assignments) => {
                 for (_, source) in assignments {
                     match source {
                         LabelSource::Rename(from) => names.extend([from.clone()]),
-                        LabelSource::Template(parts) => reads_some &= template::reads(parts, &mut names),
+                        LabelSource::Template(text) => reads_some &= template::reads(text, &mut names),
                     }
                 }
             }

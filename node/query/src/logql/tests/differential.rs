@@ -105,7 +105,7 @@ async fn dataset(random: &Random) -> (Vec<LogRow>, TestStore) {
     };
     let rows: Vec<LogRow> = (0..400).map(row).collect();
     let chunks = rows.iter().map(|row| (Shard(row.ordinal % SHARDS), Rows::Logs(vec![row.clone()])));
-    let store = TestStore::new(random, chunks).await;
+    let store = TestStore::open(Some(LEVEL_CLASSIFIER)).await.fill(random, chunks).await;
     (rows, store)
 }
 
@@ -187,9 +187,18 @@ fn random_plan(random: &Random, rule: &str) -> (String, Plan) {
 }
 
 fn execute(store: &TestStore, plan: &Plan, budget: &ScanBudget) -> Result<QueryResult, QueryError> {
-    let replies: Result<_, _> =
-        store.on_log_partitions(budget, |context| leaf(context, &plan.request().unwrap()));
-    plan.finish(replies?, &Limits::default(), budget)
+    match plan {
+        Plan::Entries(request) => {
+            let replies: Result<_, _> =
+                store.on_log_partitions(budget, |context| leaf::entries(context, request));
+            request.finish(replies?, budget)
+        }
+        Plan::Metric(plan) => {
+            let replies: Result<_, _> =
+                store.on_log_partitions(budget, |context| leaf::samples(context, &plan.request));
+            plan.finish(replies?, &Limits::default(), budget)
+        }
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -227,9 +236,8 @@ async fn metric_queries_equal_the_model() {
     let (random, budget, mut non_empty) = (&Random::from_seed(2), ScanBudget::unlimited(), 0);
     let (rows, store) = dataset(random).await;
     for _ in 0..1000 {
-        let (text, mut plan) = random_plan(random, "$metric");
-        let Plan::Metric { request, .. } = &mut plan else { panic!("{text}") };
-        request.accepts_packed = pick(random, &[true, false]);
+        let (text, plan) = random_plan(random, "$metric");
+        let Plan::Metric(MetricPlan { request, .. }) = &plan else { panic!("{text}") };
         match (model(&rows, &request.ranges[0], request.steps), execute(&store, &plan, &budget)) {
             (None, Err(error)) => assert!(error.message.starts_with("pipeline error"), "{text}: {error}"),
             (Some(mut expected), Ok(QueryResult::Matrix(series))) => {
@@ -264,12 +272,11 @@ async fn volumes_equal_the_model() {
             *volume = (volume.0 + 1, volume.1 + output.line.len() as u64);
         }
         let (request, mut found) =
-            (LeafRequest::Volumes { selector: query.selector.clone(), time_unix_nano }, BTreeMap::new());
-        for reply in
-            store.on_log_partitions::<_, Vec<_>>(&ScanBudget::unlimited(), |context| leaf(context, &request))
-        {
-            let Ok(LeafReply::Volumes(volumes)) = reply else { panic!("{reply:?}") };
-            for StreamVolume { labels, entries, bytes } in volumes {
+            (VolumesRequest { selector: query.selector.clone(), time_unix_nano }, BTreeMap::new());
+        for reply in store.on_log_partitions::<_, Vec<_>>(&ScanBudget::unlimited(), |context| {
+            leaf::volumes(context, &request)
+        }) {
+            for StreamVolume { labels, entries, bytes } in reply.unwrap() {
                 let volume = found.entry(labels).or_insert((0, 0));
                 *volume = (volume.0 + entries, volume.1 + bytes);
             }
@@ -296,7 +303,10 @@ fn plans_keep_only_the_stages_and_fields_in_use() {
             budget,
             limits,
         };
-        leaf(&context, &plan(query, range(0, 60, 60), limits).unwrap().request().unwrap()).unwrap();
+        match plan(query, range(0, 60, 60), limits).unwrap() {
+            Plan::Entries(request) => drop(leaf::entries(&context, &request).unwrap()),
+            Plan::Metric(plan) => drop(leaf::samples(&context, &plan.request).unwrap()),
+        }
         let plan = budget.profile().plan().concat();
         assert!(plan.starts_with(&format!("select streams | {expected}")), "{query}: {plan}");
     }

@@ -4,7 +4,7 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
-use twox_hash::XxHash64;
+use xxhash_rust::xxh64::xxh64;
 
 use super::super::ast::{Aggregation, Grouping, Node};
 use super::super::labels::Labels;
@@ -231,7 +231,7 @@ fn prometheus_hash(labels: &Labels) -> u64 {
         }
         bytes.extend_from_slice(text.as_bytes());
     }
-    XxHash64::oneshot(0, &bytes)
+    xxh64(&bytes, 0)
 }
 
 /// Returns the result of a group with histograms, given that of their [`HistogramSum`].

@@ -26,11 +26,9 @@ enum Level {
 pub(crate) struct Annotations {
     pub(crate) warnings: BTreeSet<String>,
     infos: BTreeSet<String>,
-    /// The first position in the query that caused each annotation. Older storage nodes send none.
-    #[serde(default)]
+    /// The first position in the query that caused each annotation.
     positions: BTreeMap<String, Position>,
     /// See [`QueryOutput::is_range_dependent`].
-    #[serde(default)]
     pub(crate) is_range_dependent: bool,
 }
 

@@ -9,7 +9,7 @@ use super::cell::{SCALE, UNSCALED_MAX};
 use super::sum::Sum;
 use super::{Finding, Findings, Sample};
 
-/// Serialized as the pair of `total` and `weight`, which older nodes also read.
+/// Serialized as the pair of `total` and `weight`.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(from = "(Box<NativeHistogram>, f64)")]
 pub(super) struct HistogramSum {

@@ -1,5 +1,7 @@
 //! Sums, means, variances and quantiles with the same numerical precision as Prometheus.
 
+use crate::math::{self, NonFinite};
+
 /// A compensated sum (Kahan and Neumaier).
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Sum {
@@ -103,19 +105,8 @@ pub(crate) fn variance(values: &[f64]) -> f64 {
 }
 
 /// The quantile with linear interpolation between neighbours. NaN sorts first.
-pub(super) fn quantile(q: f64, mut values: Vec<f64>) -> f64 {
-    if values.is_empty() || q.is_nan() {
-        return f64::NAN;
-    }
-    if !(0.0..=1.0).contains(&q) {
-        return if q < 0.0 { f64::NEG_INFINITY } else { f64::INFINITY };
-    }
-    values.sort_by(|a, b| b.is_nan().cmp(&a.is_nan()).then_with(|| a.total_cmp(b)));
-    let rank = q * (values.len() - 1) as f64;
-    let lower = rank.floor() as usize;
-    let upper = (lower + 1).min(values.len() - 1);
-    let weight = rank - rank.floor();
-    values[lower] * (1.0 - weight) + values[upper] * weight
+pub(super) fn quantile(q: f64, values: Vec<f64>) -> f64 {
+    math::quantile(q, values, NonFinite::NanFirst)
 }
 
 /// Returns the smaller value, ignoring NaN unless both are NaN.

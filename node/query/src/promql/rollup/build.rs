@@ -21,7 +21,7 @@ use super::block::{self, Header};
 use super::downsample::downsample;
 use super::envelope::{self, Generation};
 use super::{rollup_tenant, time_unix_nano};
-use crate::analysis::Merge;
+use crate::leaf::Merge;
 use crate::{LeafContext, QueryError, QueryErrorKind};
 
 /// A larger reply fails with a limit error, and the front divides the request.

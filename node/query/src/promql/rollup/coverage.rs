@@ -14,9 +14,8 @@ use oteld_store::scan::{PointProjection, ScanScope, ValueRef};
 use serde::{Deserialize, Serialize};
 
 use super::{Day, rollup_tenant, time_unix_nano};
-use crate::analysis::Merge;
-use crate::analysis::own_series::{OwnSeries, own_series};
-use crate::traceql::scope_of;
+use crate::leaf::Merge;
+use crate::own_series::{OwnSeries, own_series};
 use crate::{LeafContext, QueryError};
 
 const SCOPE: &str = "oteld.rollups";
@@ -141,7 +140,7 @@ pub(crate) fn coverage(
 ) -> Result<Coverage, QueryError> {
     let windows = request.days.start.windows().start..request.days.end.windows().start;
     let (raw, mut found, budget) =
-        (scope_of(context, &time_unix_nano(&windows)), Coverage::default(), context.budget);
+        (context.scope(&time_unix_nano(&windows)), Coverage::default(), context.budget);
     context.scan.each_source(Signal::Metrics, &raw, budget, &mut |version, source| {
         let rows = match cache.get(&version.hash) {
             Some(rows) => Some(*rows),

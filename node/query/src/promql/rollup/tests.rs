@@ -9,10 +9,11 @@ use oteld_store::model::*;
 use oteld_store::scan::{RowSet, Scan, ScanBudget};
 use proptest::prelude::*;
 
-use super::super::{Data, Execution, LOOKBACK_MS, Plan, QueryOutput, Timeline, leaf};
+use super::super::leaf::leaf;
+use super::super::{Data, Execution, LOOKBACK_MS, Plan, QueryOutput, Timeline};
 use super::block::BlockReader;
 use super::*;
-use crate::analysis::own_series::own_series;
+use crate::own_series::own_series;
 use crate::test_store::{TestStore, pick};
 use crate::{LeafContext, Limits};
 

@@ -1,0 +1,269 @@
+//! The table of all leaf requests. It pairs each request with its reply type and the function that executes it.
+//!
+//! Callers use the typed [`Request`]. Only the transport sees the enums [`LeafRequest`] and [`LeafReply`].
+
+use serde::{Deserialize, Serialize};
+
+use crate::analysis::statistics::{self, checkpoints, compute, fingerprints, series};
+use crate::analysis::{self, errors, operations, patterns, similar};
+use crate::logql;
+use crate::logql::view::log_labels_bytes;
+use crate::promql::{self, rollup};
+use crate::sampling::{self, SampledScan};
+use crate::traceql;
+use crate::versions;
+use crate::{LeafContext, QueryError};
+
+/// The part of a query that runs on every storage node (a leaf).
+pub trait Request: Clone + Into<LeafRequest> + Send + 'static {
+    /// The result for one set of shards.
+    type Reply: Send + 'static;
+
+    /// Unwraps transported replies. Fails if any of them belongs to another type of request.
+    fn replies(replies: Vec<LeafReply>) -> Result<Vec<Self::Reply>, QueryError>;
+
+    /// Same as [`leaf()`], with a typed reply.
+    fn execute(&self, context: &LeafContext<'_>) -> Result<Self::Reply, QueryError> {
+        let reply = leaf(context, &self.clone().into())?;
+        Ok(Self::replies(vec![reply])?.remove(0))
+    }
+}
+
+/// Expands rows of the form `Variant(Request) -> Reply = function;`. The function takes the context and the request.
+/// If the row ends with `, field`, it also takes that field of [`LeafCaches`].
+macro_rules! requests {
+    ($($variant:ident($request:ty) -> $reply:ty = $execute:path $(, $cache:ident)?;)*) => {
+        /// Any [`Request`], as it is sent to a storage node.
+        #[derive(Clone, Debug, Serialize, Deserialize)]
+        pub enum LeafRequest {
+            $($variant($request),)*
+        }
+
+        /// A storage node's reply. The variant matches that of the [`LeafRequest`].
+        #[derive(Clone, Debug, Serialize, Deserialize)]
+        pub enum LeafReply {
+            $($variant($reply),)*
+        }
+
+        fn dispatch(
+            context: &LeafContext<'_>,
+            request: &LeafRequest,
+            caches: &LeafCaches,
+        ) -> Result<LeafReply, QueryError> {
+            match request {
+                $(LeafRequest::$variant(request) => {
+                    $execute(context, request $(, &caches.$cache)?).map(LeafReply::$variant)
+                })*
+            }
+        }
+
+        $(impl From<$request> for LeafRequest {
+            fn from(request: $request) -> Self {
+                LeafRequest::$variant(request)
+            }
+        }
+
+        impl Request for $request {
+            type Reply = $reply;
+
+            fn replies(replies: Vec<LeafReply>) -> Result<Vec<$reply>, QueryError> {
+                let mut typed = Vec::with_capacity(replies.len());
+                for reply in replies {
+                    let LeafReply::$variant(reply) = reply else { return Err(QueryError::wrong_reply()) };
+                    typed.push(reply);
+                }
+                Ok(typed)
+            }
+        })*
+    };
+}
+
+requests! {
+    // PromQL and rollups.
+    Samples(promql::SamplesRequest) -> promql::SamplesReply = promql::leaf::leaf;
+    Catalog(promql::CatalogRequest) -> promql::Catalog = promql::listing::leaf;
+    Exemplars(promql::ExemplarsRequest) -> Vec<promql::ExemplarSeries> = promql::exemplars::leaf;
+    Cardinality(promql::CardinalityRequest) -> promql::Cardinality = promql::cardinality::leaf;
+    Coverage(rollup::CoverageRequest) -> rollup::Coverage = rollup::coverage, row_counts;
+    Rollups(rollup::BuildRequest) -> rollup::NewBlocks = rollup::build;
+
+    // LogQL.
+    LogEntries(logql::EntriesRequest) -> logql::EntriesReply = logql::leaf::entries;
+    LogSamples(logql::SamplesRequest) -> logql::SamplesReply = logql::leaf::samples;
+    LogStreams(logql::StreamsRequest) -> Vec<logql::Labels> = logql::leaf::streams;
+    LogVolumes(logql::VolumesRequest) -> Vec<logql::StreamVolume> = logql::leaf::volumes;
+
+    // TraceQL.
+    Search(traceql::SearchRequest) -> traceql::SearchReply = traceql::search::leaf;
+    Traces(traceql::TracesRequest) -> traceql::TracesReply = traceql::by_id::leaf;
+    Names(traceql::NamesRequest) -> traceql::NamesReply = traceql::names::leaf;
+    Dependencies(traceql::DependenciesRequest) -> traceql::DependenciesReply = traceql::dependencies::leaf;
+    SpanMetrics(traceql::MetricsRequest) -> traceql::MetricsReply = traceql::metrics::leaf;
+    Compare(Box<traceql::CompareRequest>) -> traceql::CompareReply = traceql::compare::leaf;
+
+    // Analyses.
+    Patterns(patterns::PatternsRequest) -> patterns::LineCounts = patterns::leaf;
+    Errors(errors::ErrorsRequest) -> errors::ErrorGroups = errors::leaf;
+    Similar(similar::SimilarRequest) -> similar::SimilarTraces = similar::leaf, trace_vectors;
+    Operations(operations::OperationsRequest) -> operations::OperationProfile = operations::leaf;
+
+    // Service statistics.
+    Fingerprints(fingerprints::FingerprintsRequest) -> fingerprints::Fingerprints = fingerprints::leaf, fingerprints;
+    Checkpoints(checkpoints::CheckpointsRequest) -> checkpoints::Checkpoints = checkpoints::leaf;
+    Compute(compute::ComputeRequest) -> statistics::Aggregates = compute::leaf;
+    Stored(series::StoredRequest) -> series::StoredTotals = series::leaf;
+
+    // Sampling.
+    TraceCount(sampling::CountRequest) -> sampling::TraceCount = sampling::count;
+    Retained(sampling::SelectRequest) -> sampling::RetainedTraces = sampling::select;
+
+    // Store metadata.
+    Versions(versions::VersionsRequest) -> versions::SourceVersions = versions::leaf;
+    Tenants(versions::TenantsRequest) -> versions::TenantNames = versions::tenants;
+}
+
+/// How a storage node runs a request in parallel. The front merges the partitions' replies like those of nodes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Partitioning {
+    /// Each partition would repeat most of the work, as in a lookup or an unfiltered search.
+    None,
+    ByShard,
+    /// See [`Pin::log_partition`](oteld_store::Pin::log_partition).
+    ByLogPage,
+}
+
+impl LeafRequest {
+    /// Serializes to MessagePack with named fields. The codecs are not generic, so only this crate compiles them.
+    pub fn encode(&self) -> Result<Vec<u8>, rmp_serde::encode::Error> {
+        rmp_serde::to_vec_named(self)
+    }
+
+    /// Deserializes the output of [`Self::encode`].
+    pub fn decode(bytes: &[u8]) -> Result<Self, rmp_serde::decode::Error> {
+        rmp_serde::from_slice(bytes)
+    }
+
+    /// Returns how to divide the request among the cores of a storage node.
+    pub fn partitioning(&self) -> Partitioning {
+        match self {
+            Self::LogEntries(request) if request.query.stages.is_empty() => Partitioning::None,
+            Self::Names(request) if !request.of.has_filter() => Partitioning::None,
+            Self::Traces(request) if request.trace_ids.len() == 1 => Partitioning::None,
+            Self::LogEntries(_) | Self::LogSamples(_) | Self::LogVolumes(_) | Self::Patterns(_) => {
+                Partitioning::ByLogPage
+            }
+            Self::Samples(_)
+            | Self::Search(_)
+            | Self::Traces(_)
+            | Self::Names(_)
+            | Self::Dependencies(_)
+            | Self::SpanMetrics(_)
+            | Self::Compare(_)
+            | Self::Errors(_)
+            | Self::Operations(_)
+            | Self::Compute(_)
+            | Self::Stored(_)
+            | Self::TraceCount(_) => Partitioning::ByShard,
+            // Each set of shards would have its own vector index.
+            Self::Similar(_) => Partitioning::None,
+            // Versions depend on the set of shards, which must not vary with the number of idle cores.
+            Self::Versions(_) | Self::Fingerprints(_) | Self::Coverage(_) => Partitioning::None,
+            Self::Catalog(_)
+            | Self::Exemplars(_)
+            | Self::Cardinality(_)
+            | Self::Rollups(_)
+            | Self::LogStreams(_)
+            | Self::Checkpoints(_)
+            | Self::Retained(_)
+            | Self::Tenants(_) => Partitioning::None,
+        }
+    }
+
+    /// Returns whether the request includes the spans that tail sampling retained. Service statistics must not: they were
+    /// stored before the other spans were dropped.
+    fn reads_sampled_spans(&self) -> bool {
+        matches!(
+            self,
+            Self::Search(_)
+                | Self::Traces(_)
+                | Self::Names(_)
+                | Self::Dependencies(_)
+                | Self::SpanMetrics(_)
+                | Self::Compare(_)
+                | Self::Errors(_)
+                | Self::Similar(_)
+                | Self::Operations(_)
+        )
+    }
+}
+
+impl LeafReply {
+    /// Serializes to MessagePack with named fields.
+    pub fn encode(&self) -> Result<Vec<u8>, rmp_serde::encode::Error> {
+        rmp_serde::to_vec_named(self)
+    }
+
+    /// Deserializes the output of [`Self::encode`].
+    pub fn decode(bytes: &[u8]) -> Result<Self, rmp_serde::decode::Error> {
+        rmp_serde::from_slice(bytes)
+    }
+
+    /// Estimates the size of a reply that was deserialized from `wire_bytes` bytes. Packed samples keep their
+    /// size, whereas short labels grow more than tenfold.
+    pub fn decoded_bytes(&self, wire_bytes: usize) -> usize {
+        match self {
+            Self::Samples(reply) => reply.bytes(),
+            Self::Catalog(catalog) => catalog.bytes(),
+            Self::Exemplars(series) => series.iter().map(promql::ExemplarSeries::bytes).sum(),
+            Self::Cardinality(counts) => counts.bytes(),
+            Self::LogEntries(reply) => reply.bytes(),
+            Self::LogSamples(ranges) => ranges.iter().flatten().map(logql::leaf::SeriesPartials::bytes).sum(),
+            Self::LogStreams(streams) => streams.iter().map(log_labels_bytes).sum(),
+            Self::LogVolumes(volumes) => volumes.iter().map(|volume| log_labels_bytes(&volume.labels)).sum(),
+            Self::SpanMetrics(reply) => reply.bytes(),
+            Self::Compare(reply) => reply.bytes(),
+            // These replies consist of structs with named fields, and their item counts are limited.
+            Self::Search(_) | Self::Traces(_) | Self::Names(_) | Self::Dependencies(_) => 2 * wire_bytes,
+            // The remaining estimates include the memory for merging, which `Merge` does not charge.
+            Self::Patterns(counts) => counts.memory_bytes(),
+            Self::Compute(aggregates) | Self::Stored(series::StoredTotals(aggregates)) => {
+                2 * aggregates.memory_bytes()
+            }
+            Self::Rollups(_) | Self::Retained(_) => 3 * wire_bytes,
+            Self::Coverage(_)
+            | Self::Errors(_)
+            | Self::Similar(_)
+            | Self::Operations(_)
+            | Self::Fingerprints(_)
+            | Self::Checkpoints(_)
+            | Self::TraceCount(_)
+            | Self::Versions(_)
+            | Self::Tenants(_) => 6 * wire_bytes,
+        }
+    }
+}
+
+/// Data that the queries of one store derive from its rows and keep for later queries.
+#[derive(Debug, Default)]
+pub struct LeafCaches {
+    trace_vectors: analysis::VectorCache,
+    fingerprints: fingerprints::FingerprintCache,
+    row_counts: rollup::RowCountCache,
+}
+
+impl LeafCaches {
+    /// Executes a request on this node's rows. Blocking and CPU-heavy: do not call it on an async runtime thread.
+    pub fn execute(&self, context: &LeafContext<'_>, request: &LeafRequest) -> Result<LeafReply, QueryError> {
+        if request.reads_sampled_spans()
+            && let Some(scan) = SampledScan::new(context.scan, &context.tenant)
+        {
+            return dispatch(&LeafContext { scan: &scan, ..context.clone() }, request, self);
+        }
+        dispatch(context, request, self)
+    }
+}
+
+/// Same as [`LeafCaches::execute`], without keeping anything.
+pub fn leaf(context: &LeafContext<'_>, request: &LeafRequest) -> Result<LeafReply, QueryError> {
+    LeafCaches::default().execute(context, request)
+}

@@ -1,0 +1,495 @@
+//! Template functions: the builtins of Go's `text/template` and the ones in Loki's "Template functions"
+//! documentation.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use regex::{Captures, Regex};
+
+use super::alert::Context;
+use super::decimal;
+use super::printf::printf;
+use super::time;
+use super::value::Value;
+use crate::byte_size;
+use crate::duration::duration_seconds;
+use crate::regexp;
+
+/// Maximum output size of a template function. Bounded because templates run for every line.
+pub(super) const TEXT_BYTES_MAX: usize = 1 << 20;
+
+/// Maximum number of cached regular expressions per template. A template can build a different pattern for
+/// every log line, so the cache needs a limit.
+const REGEXES_MAX: usize = 64;
+
+/// Context that template functions receive in addition to their arguments.
+pub(super) struct Scope<'a> {
+    pub(super) line: &'a str,
+    pub(super) time_unix_nano: u64,
+    pub(super) regexes: &'a Regexes,
+    /// Set only for the templates of alerting rules.
+    pub(super) alert: Option<&'a Context>,
+}
+
+/// A template's cache of compiled regular expressions.
+#[derive(Default)]
+pub(super) struct Regexes(RefCell<BTreeMap<String, Regex>>);
+
+impl Regexes {
+    pub(super) fn get(&self, pattern: &str) -> Result<Regex, String> {
+        if let Some(regex) = self.0.borrow().get(pattern) {
+            return Ok(regex.clone());
+        }
+        let regex = regexp::anywhere(pattern).map_err(|error| error.message)?;
+        let mut known = self.0.borrow_mut();
+        if known.len() == REGEXES_MAX {
+            known.clear();
+        }
+        known.insert(pattern.to_owned(), regex.clone());
+        Ok(regex)
+    }
+}
+
+type Call = fn(&Scope<'_>, &[Value]) -> Result<Value, String>;
+
+/// A template function with its minimum and maximum argument counts.
+#[derive(Clone, Copy)]
+pub(super) struct Function {
+    pub(super) name: &'static str,
+    arguments: (usize, usize),
+    call: Call,
+}
+
+impl std::fmt::Debug for Function {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(self.name)
+    }
+}
+
+pub(super) const ANY: usize = usize::MAX;
+
+pub(super) const fn function(name: &'static str, least: usize, most: usize, call: Call) -> Function {
+    Function { name, arguments: (least, most), call }
+}
+
+const FUNCTIONS: &[Function] = &[
+    function("__line__", 0, 0, |scope, _| Ok(scope.line.into())),
+    function("__timestamp__", 0, 0, |scope, _| Ok(Value::Time(scope.time_unix_nano.into()))),
+    // String functions that take the piped value as their last argument.
+    function("ToLower", 1, 1, |_, a| text(a, 0).map(|text| Value::Text(text.to_lowercase()))),
+    function("ToUpper", 1, 1, |_, a| text(a, 0).map(|text| Value::Text(text.to_uppercase()))),
+    function("lower", 1, 1, |_, a| text(a, 0).map(|text| Value::Text(text.to_lowercase()))),
+    function("upper", 1, 1, |_, a| text(a, 0).map(|text| Value::Text(text.to_uppercase()))),
+    function("title", 1, 1, |_, a| text(a, 0).map(title)),
+    function("trunc", 2, 2, |_, a| Ok(truncated(a[0].int(), text(a, 1)?))),
+    function("substr", 3, 3, |_, a| Ok(substring(a[0].int(), a[1].int(), text(a, 2)?))),
+    function("replace", 3, 3, |_, a| replaced(text(a, 2)?, text(a, 0)?, text(a, 1)?, -1)),
+    function("trim", 1, 1, |_, a| text(a, 0).map(|text| text.trim().into())),
+    function("trimAll", 2, 2, |_, a| Ok(text(a, 1)?.trim_matches(one_of(text(a, 0)?)).into())),
+    function("trimPrefix", 2, 2, |_, a| Ok(without_prefix(text(a, 1)?, text(a, 0)?).into())),
+    function("trimSuffix", 2, 2, |_, a| Ok(without_suffix(text(a, 1)?, text(a, 0)?).into())),
+    function("indent", 2, 2, |_, a| indented(a[0].int(), text(a, 1)?)),
+    function("nindent", 2, 2, |_, a| {
+        Ok(Value::Text(format!("\n{}", indented(a[0].int(), text(a, 1)?)?.show())))
+    }),
+    function("repeat", 2, 2, |_, a| repeated(text(a, 1)?, a[0].int()).map(Value::Text)),
+    function("contains", 2, 2, |_, a| Ok(Value::Bool(text(a, 1)?.contains(text(a, 0)?)))),
+    function("hasPrefix", 2, 2, |_, a| Ok(Value::Bool(text(a, 1)?.starts_with(text(a, 0)?)))),
+    function("hasSuffix", 2, 2, |_, a| Ok(Value::Bool(text(a, 1)?.ends_with(text(a, 0)?)))),
+    function("alignLeft", 2, 2, |_, a| aligned(a[0].int(), text(a, 1)?, true)),
+    function("alignRight", 2, 2, |_, a| aligned(a[0].int(), text(a, 1)?, false)),
+    // String functions with the argument order of Go's `strings` package.
+    function("Replace", 4, 4, |_, a| replaced(text(a, 0)?, text(a, 1)?, text(a, 2)?, a[3].int())),
+    function("Trim", 2, 2, |_, a| Ok(text(a, 0)?.trim_matches(one_of(text(a, 1)?)).into())),
+    function("TrimLeft", 2, 2, |_, a| Ok(text(a, 0)?.trim_start_matches(one_of(text(a, 1)?)).into())),
+    function("TrimRight", 2, 2, |_, a| Ok(text(a, 0)?.trim_end_matches(one_of(text(a, 1)?)).into())),
+    function("TrimPrefix", 2, 2, |_, a| Ok(without_prefix(text(a, 0)?, text(a, 1)?).into())),
+    function("TrimSuffix", 2, 2, |_, a| Ok(without_suffix(text(a, 0)?, text(a, 1)?).into())),
+    function("TrimSpace", 1, 1, |_, a| text(a, 0).map(|text| text.trim().into())),
+    // Regular expressions and encodings.
+    function("regexReplaceAll", 3, 3, |scope, a| {
+        let (regex, new) = (scope.regexes.get(text(a, 0)?)?, text(a, 2)?);
+        // Each group reference can expand to the whole match.
+        let groups = new.matches('$').count();
+        regex_replaced(&regex, text(a, 1)?, groups, &mut |found, out| found.expand(new, out))
+    }),
+    function("regexReplaceAllLiteral", 3, 3, |scope, a| {
+        let (regex, new) = (scope.regexes.get(text(a, 0)?)?, text(a, 2)?);
+        regex_replaced(&regex, text(a, 1)?, 0, &mut |_, out| out.push_str(new))
+    }),
+    function("count", 2, 2, |scope, a| {
+        Ok(Value::Int(scope.regexes.get(text(a, 0)?)?.find_iter(text(a, 1)?).count() as i64))
+    }),
+    function("b64enc", 1, 1, |_, a| text(a, 0).map(|text| Value::Text(BASE64.encode(text)))),
+    function("b64dec", 1, 1, |_, a| {
+        let bytes = BASE64.decode(text(a, 0)?).map_err(|error| error.to_string())?;
+        Ok(Value::Text(String::from_utf8_lossy(&bytes).into_owned()))
+    }),
+    function("urlencode", 1, 1, |_, a| text(a, 0).map(|text| Value::Text(url_encoded(text)))),
+    function("urlquery", 1, 1, |_, a| text(a, 0).map(|text| Value::Text(url_encoded(text)))),
+    function("html", 1, 1, |_, a| bounded(html_escaped(&a[0].show()))),
+    function("js", 1, 1, |_, a| bounded(js_escaped(&a[0].show()))),
+    function("urldecode", 1, 1, |_, a| url_decoded(text(a, 0)?).map(Value::Text)),
+    function("fromJson", 1, 1, |_, a| {
+        Ok(serde_json::from_str::<serde_json::Value>(text(a, 0)?).map_or(Value::Nil, Value::from))
+    }),
+    // Arithmetic. String arguments are parsed as numbers.
+    function("add", 1, ANY, |_, a| Ok(Value::Int(a.iter().fold(0, |sum, a| sum.wrapping_add(a.int()))))),
+    function("sub", 2, 2, |_, a| Ok(Value::Int(a[0].int().wrapping_sub(a[1].int())))),
+    function("mul", 1, ANY, |_, a| Ok(Value::Int(a.iter().fold(1, |all, a| all.wrapping_mul(a.int()))))),
+    function("div", 2, 2, |_, a| a[0].int().checked_div(a[1].int()).map(Value::Int).ok_or_else(by_zero)),
+    function("mod", 2, 2, |_, a| a[0].int().checked_rem(a[1].int()).map(Value::Int).ok_or_else(by_zero)),
+    function("max", 1, ANY, |_, a| Ok(Value::Int(a.iter().map(Value::int).max().unwrap_or(0)))),
+    function("min", 1, ANY, |_, a| Ok(Value::Int(a.iter().map(Value::int).min().unwrap_or(0)))),
+    function("addf", 1, ANY, |_, a| Ok(fold_floats(a, decimal::add))),
+    function("subf", 1, ANY, |_, a| Ok(fold_floats(a, |left, right| decimal::add(left, -right)))),
+    function("mulf", 1, ANY, |_, a| Ok(fold_floats(a, decimal::multiply))),
+    function("divf", 1, ANY, |_, a| match a[1..].iter().any(|divisor| divisor.float() == 0.0) {
+        true => Err(by_zero()),
+        false => Ok(fold_floats(a, decimal::divide)),
+    }),
+    function("maxf", 1, ANY, |_, a| Ok(fold_floats(a, f64::max))),
+    function("minf", 1, ANY, |_, a| Ok(fold_floats(a, f64::min))),
+    function("ceil", 1, 1, |_, a| Ok(Value::Float(a[0].float().ceil()))),
+    function("floor", 1, 1, |_, a| Ok(Value::Float(a[0].float().floor()))),
+    function("round", 2, 3, |_, a| {
+        let scale = 10_f64.powi(a[1].int().clamp(-300, 300) as i32);
+        let from = a.get(2).map_or(0.5, Value::float);
+        let scaled = a[0].float() * scale;
+        let up = scaled - scaled.floor() >= from;
+        Ok(Value::Float((scaled.floor() + f64::from(u8::from(up))) / scale))
+    }),
+    function("int", 1, 1, |_, a| Ok(Value::Int(a[0].int()))),
+    function("float64", 1, 1, |_, a| Ok(Value::Float(a[0].float()))),
+    function("bytes", 1, 1, |_, a| measured(byte_size::bytes, text(a, 0)?, "a size in bytes")),
+    function("duration", 1, 1, |_, a| measured(duration_seconds, text(a, 0)?, "a duration")),
+    function("duration_seconds", 1, 1, |_, a| measured(duration_seconds, text(a, 0)?, "a duration")),
+    // Times. `logql::Plan::bind_now` replaces the calls of `now`.
+    function("now", 0, 0, |_, _| Err("the current time is not available in this request".to_owned())),
+    function("toDate", 2, 2, |_, a| time::parse(text(a, 0)?, "UTC", text(a, 1)?).map(Value::Time)),
+    function("toDateInZone", 3, 3, |_, a| {
+        time::parse(text(a, 0)?, text(a, 1)?, text(a, 2)?).map(Value::Time)
+    }),
+    function("date", 2, 2, |_, a| Ok(Value::Text(time::format(text(a, 0)?, nanos(&a[1])?)))),
+    function("unixEpoch", 1, 1, |_, a| Ok(Value::Text((nanos(&a[0])? / 1_000_000_000).to_string()))),
+    function("unixEpochMillis", 1, 1, |_, a| Ok(Value::Text((nanos(&a[0])? / 1_000_000).to_string()))),
+    function("unixEpochNanos", 1, 1, |_, a| Ok(Value::Text(nanos(&a[0])?.to_string()))),
+    function("unixToTime", 1, 1, |_, a| from_epoch(text(a, 0)?)),
+    // Logic and comparisons. `and` and `or` return one of their arguments.
+    function("default", 2, 2, |_, a| Ok(a[usize::from(a[1].is_true())].clone())),
+    function("and", 1, ANY, |_, a| Ok(a.iter().find(|a| !a.is_true()).unwrap_or(&a[a.len() - 1]).clone())),
+    function("or", 1, ANY, |_, a| Ok(a.iter().find(|a| a.is_true()).unwrap_or(&a[a.len() - 1]).clone())),
+    function("not", 1, 1, |_, a| Ok(Value::Bool(!a[0].is_true()))),
+    function("eq", 2, ANY, |_, a| {
+        let equal = a[1..].iter().map(|other| a[0].equals(other).ok_or_else(|| incomparable(a)));
+        Ok(Value::Bool(equal.collect::<Result<Vec<_>, _>>()?.contains(&true)))
+    }),
+    function("ne", 2, 2, |_, a| {
+        a[0].equals(&a[1]).map(|same| Value::Bool(!same)).ok_or_else(|| incomparable(a))
+    }),
+    function("lt", 2, 2, |_, a| ordered(a, std::cmp::Ordering::is_lt)),
+    function("le", 2, 2, |_, a| ordered(a, std::cmp::Ordering::is_le)),
+    function("gt", 2, 2, |_, a| ordered(a, std::cmp::Ordering::is_gt)),
+    function("ge", 2, 2, |_, a| ordered(a, std::cmp::Ordering::is_ge)),
+    function("len", 1, 1, |_, a| match &a[0] {
+        Value::Text(text) => Ok(Value::Int(text.len() as i64)),
+        Value::List(values) => Ok(Value::Int(values.len() as i64)),
+        Value::Map(fields) => Ok(Value::Int(fields.len() as i64)),
+        other => Err(format!("len of type {}", other.kind())),
+    }),
+    function("index", 1, ANY, |_, a| a[1..].iter().try_fold(a[0].clone(), |of, at| indexed(&of, at))),
+    function("slice", 1, 3, |_, a| {
+        slice(&a[0], &a[1..]).ok_or_else(|| "invalid operand or index".to_owned())
+    }),
+    function("print", 0, ANY, |_, a| {
+        // Go separates two operands if neither is a string.
+        let is_spaced = |index: usize| {
+            index > 0 && !a[index - 1..=index].iter().any(|value| matches!(value, Value::Text(_)))
+        };
+        Ok(Value::Text(
+            (0..a.len()).map(|index| " ".repeat(is_spaced(index).into()) + &a[index].show()).collect(),
+        ))
+    }),
+    function("println", 0, ANY, |_, a| {
+        Ok(Value::Text(a.iter().map(Value::show).collect::<Vec<_>>().join(" ") + "\n"))
+    }),
+    function("printf", 1, ANY, |_, a| bounded(printf(text(a, 0)?, &a[1..]))),
+];
+
+/// The method `Format` of a time, which is its first argument.
+pub(super) const FORMAT_METHOD: Function =
+    function("Format", 2, 2, |_, a| Ok(Value::Text(time::format(text(a, 1)?, nanos(&a[0])?))));
+
+/// Calls a method of a time that takes no arguments.
+pub(super) fn time_method(unix_nano: i128, name: &str) -> Result<Value, String> {
+    let count = |unit_nanos| Value::Int(unix_nano.div_euclid(unit_nanos) as i64);
+    let part = |layout| Value::Int(Value::Text(time::format(layout, unix_nano)).int());
+    Ok(match name {
+        "UTC" | "Local" => Value::Time(unix_nano),
+        "Unix" => count(1_000_000_000),
+        "UnixMilli" => count(1_000_000),
+        "UnixMicro" => count(1000),
+        "UnixNano" => count(1),
+        "Year" => part("2006"),
+        "YearDay" => part("002"),
+        "Day" => part("2"),
+        "Hour" => part("15"),
+        "Minute" => part("4"),
+        "Second" => part("5"),
+        "Month" => Value::Text(time::format("January", unix_nano)),
+        "Weekday" => Value::Text(time::format("Monday", unix_nano)),
+        _ => return Err(format!("the method {name} of time.Time is not supported")),
+    })
+}
+
+impl Function {
+    pub(super) fn named(name: &str) -> Option<Function> {
+        FUNCTIONS.iter().find(|function| function.name == name).copied()
+    }
+
+    /// Calls the template function.
+    ///
+    /// # Errors
+    /// Returns a message if the number, types or values of the arguments are invalid.
+    pub(super) fn call(self, scope: &Scope<'_>, arguments: &[Value]) -> Result<Value, String> {
+        let (least, most) = self.arguments;
+        if arguments.len() < least || arguments.len() > most {
+            return Err(format!("wrong number of arguments for {}: {}", self.name, arguments.len()));
+        }
+        (self.call)(scope, arguments).map_err(|reason| format!("{}: {reason}", self.name))
+    }
+}
+
+pub(super) fn text(arguments: &[Value], slot: usize) -> Result<&str, String> {
+    match &arguments[slot] {
+        Value::Text(text) => Ok(text),
+        other => Err(format!("argument {} is {}, expected string", slot + 1, other.kind())),
+    }
+}
+
+fn too_long() -> String {
+    format!("result exceeds the limit of {TEXT_BYTES_MAX} bytes of text")
+}
+
+fn bounded(text: String) -> Result<Value, String> {
+    match text.len() > TEXT_BYTES_MAX {
+        true => Err(too_long()),
+        false => Ok(Value::Text(text)),
+    }
+}
+
+/// Replaces each match in `text` with the output of `replace`. `groups` is the maximum number of group
+/// references per replacement, used to bound the output size.
+pub(super) fn regex_replaced(
+    regex: &Regex,
+    text: &str,
+    groups: usize,
+    replace: &mut dyn FnMut(&Captures<'_>, &mut String),
+) -> Result<Value, String> {
+    let (mut out, mut end) = (String::new(), 0);
+    for found in regex.captures_iter(text) {
+        let whole = found.get_match();
+        if out.len() + whole.len().saturating_mul(groups) > TEXT_BYTES_MAX {
+            return Err(too_long());
+        }
+        out.push_str(&text[end..whole.start()]);
+        replace(&found, &mut out);
+        end = whole.end();
+    }
+    out.push_str(&text[end..]);
+    bounded(out)
+}
+
+fn repeated(text: &str, count: i64) -> Result<String, String> {
+    let count = usize::try_from(count).map_err(|_| "template function got a negative count".to_owned())?;
+    match text.len().saturating_mul(count) > TEXT_BYTES_MAX {
+        true => Err(too_long()),
+        false => Ok(text.repeat(count)),
+    }
+}
+
+fn replaced(text: &str, old: &str, new: &str, count: i64) -> Result<Value, String> {
+    let count = usize::try_from(count).unwrap_or(usize::MAX);
+    let more = new.len().saturating_mul(text.len() + 1);
+    if new.len() > old.len().max(1)
+        && more > TEXT_BYTES_MAX
+        && text.matches(old).count() * new.len() > TEXT_BYTES_MAX
+    {
+        return Err(too_long());
+    }
+    Ok(Value::Text(text.replacen(old, new, count)))
+}
+
+fn one_of(characters: &str) -> impl Fn(char) -> bool + Copy + '_ {
+    move |c| characters.contains(c)
+}
+
+fn without_prefix<'a>(text: &'a str, prefix: &str) -> &'a str {
+    text.strip_prefix(prefix).unwrap_or(text)
+}
+
+fn without_suffix<'a>(text: &'a str, suffix: &str) -> &'a str {
+    text.strip_suffix(suffix).unwrap_or(text)
+}
+
+/// Capitalizes the first letter of each word.
+fn title(text: &str) -> Value {
+    let mut starts = true;
+    let each = text.chars().flat_map(|c| {
+        let shown: String = if starts { c.to_uppercase().collect() } else { c.to_string() };
+        starts = !(c.is_alphanumeric() || c == '_');
+        shown.chars().collect::<Vec<_>>()
+    });
+    Value::Text(each.collect())
+}
+
+/// Returns the first `count` characters, or the last ones if `count` is negative.
+fn truncated(count: i64, text: &str) -> Value {
+    let length = text.chars().count();
+    let wanted = usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX);
+    Value::Text(match count < 0 {
+        true => text.chars().skip(length.saturating_sub(wanted)).collect(),
+        false => text.chars().take(wanted).collect(),
+    })
+}
+
+/// Returns the characters in `start..end`. A negative bound means the start or end of the text.
+fn substring(start: i64, end: i64, text: &str) -> Value {
+    let start = usize::try_from(start).unwrap_or(0);
+    let end = usize::try_from(end).unwrap_or(usize::MAX);
+    Value::Text(text.chars().skip(start).take(end.saturating_sub(start)).collect())
+}
+
+fn indented(count: i64, text: &str) -> Result<Value, String> {
+    let indent = repeated(" ", count)?;
+    replaced(text, "\n", &format!("\n{indent}"), -1).and_then(|text| bounded(indent.clone() + &text.show()))
+}
+
+/// Truncates `text` or pads it with spaces to exactly `count` characters, unless `count` is negative.
+fn aligned(count: i64, text: &str, left: bool) -> Result<Value, String> {
+    let Ok(wanted) = usize::try_from(count) else { return Ok(text.into()) };
+    let length = text.chars().count();
+    if length >= wanted {
+        return Ok(truncated(if left { count } else { -count }, text));
+    }
+    let spaces = repeated(" ", (wanted - length) as i64)?;
+    Ok(Value::Text(if left { format!("{text}{spaces}") } else { format!("{spaces}{text}") }))
+}
+
+fn html_escaped(text: &str) -> String {
+    let entities = [('&', "&amp;"), ('<', "&lt;"), ('>', "&gt;"), ('"', "&#34;"), ('\'', "&#39;")];
+    entities.into_iter().fold(text.to_owned(), |text, (c, entity)| text.replace(c, entity))
+}
+
+/// Escapes `text` for a JavaScript string literal.
+fn js_escaped(text: &str) -> String {
+    let mut escaped = String::with_capacity(text.len());
+    for c in text.chars() {
+        match c {
+            '\\' | '\'' | '"' => escaped.extend(['\\', c]),
+            '\0'..' ' | '<' | '>' | '&' | '=' | '\u{2028}' | '\u{2029}' => {
+                escaped.push_str(&format!("\\u{:04X}", u32::from(c)))
+            }
+            _ => escaped.push(c),
+        }
+    }
+    escaped
+}
+
+/// Encodes `text` as `application/x-www-form-urlencoded` (WHATWG URL).
+fn url_encoded(text: &str) -> String {
+    let mut encoded = String::with_capacity(text.len());
+    for byte in text.bytes() {
+        match byte {
+            b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'_' | b'.' | b'~' => encoded.push(byte.into()),
+            b' ' => encoded.push('+'),
+            _ => encoded.push_str(&format!("%{byte:02X}")),
+        }
+    }
+    encoded
+}
+
+fn url_decoded(text: &str) -> Result<String, String> {
+    let mut decoded = Vec::with_capacity(text.len());
+    let mut rest = text.as_bytes();
+    while let Some((first, after)) = rest.split_first() {
+        rest = after;
+        match first {
+            b'+' => decoded.push(b' '),
+            b'%' => {
+                let digits = after.get(..2).and_then(|digits| std::str::from_utf8(digits).ok());
+                let byte = digits.and_then(|digits| u8::from_str_radix(digits, 16).ok());
+                decoded.push(byte.ok_or_else(|| "invalid URL escape".to_owned())?);
+                rest = &after[2..];
+            }
+            _ => decoded.push(*first),
+        }
+    }
+    Ok(String::from_utf8_lossy(&decoded).into_owned())
+}
+
+fn fold_floats(arguments: &[Value], operation: fn(f64, f64) -> f64) -> Value {
+    Value::Float(arguments[1..].iter().map(Value::float).fold(arguments[0].float(), operation))
+}
+
+fn by_zero() -> String {
+    "cannot divide by zero".to_owned()
+}
+
+fn measured(read: fn(&str) -> Option<f64>, text: &str, what: &str) -> Result<Value, String> {
+    read(text).map(Value::Float).ok_or_else(|| format!("{text:?} is not {what}"))
+}
+
+fn nanos(value: &Value) -> Result<i128, String> {
+    match value {
+        Value::Time(nanos) => Ok(*nanos),
+        Value::Int(seconds) => Ok(i128::from(*seconds) * 1_000_000_000),
+        other => Err(format!("expected a time, got {}", other.kind())),
+    }
+}
+
+/// Parses a Unix timestamp, inferring its unit (days, seconds, milli-, micro- or nanoseconds) from the digit
+/// count.
+fn from_epoch(text: &str) -> Result<Value, String> {
+    let number: i128 = text.parse().map_err(|_| format!("{text:?} is not a number"))?;
+    Ok(Value::Time(match text.len() {
+        5 => number * 86_400 * 1_000_000_000,
+        10 => number * 1_000_000_000,
+        13 => number * 1_000_000,
+        16 => number * 1000,
+        19 => number,
+        _ => return Err(format!("{text:?} is not a Unix timestamp of 5, 10, 13, 16 or 19 digits")),
+    }))
+}
+
+fn incomparable(arguments: &[Value]) -> String {
+    let kinds: Vec<_> = arguments.iter().map(Value::kind).collect();
+    format!("incompatible types for comparison: {}", kinds.join(", "))
+}
+
+fn ordered(a: &[Value], fits: fn(std::cmp::Ordering) -> bool) -> Result<Value, String> {
+    a[0].compare(&a[1]).map(|order| Value::Bool(fits(order))).ok_or_else(|| incomparable(a))
+}
+
+pub(super) fn indexed(of: &Value, at: &Value) -> Result<Value, String> {
+    match (of, at) {
+        (Value::Map(fields), Value::Text(key)) => Ok(fields.get(key).cloned().unwrap_or(Value::Nil)),
+        (Value::List(values), Value::Int(index)) => {
+            let found = usize::try_from(*index).ok().and_then(|index| values.get(index));
+            found.cloned().ok_or_else(|| format!("index out of range: {index}"))
+        }
+        _ => Err(format!("cannot index {} with {}", of.kind(), at.kind())),
+    }
+}
+
+fn slice(of: &Value, bounds: &[Value]) -> Option<Value> {
+    let bound =
+        |index: usize, default| bounds.get(index).map_or(Some(default), |at| usize::try_from(at.int()).ok());
+    match of {
+        Value::Text(text) => text.get(bound(0, 0)?..bound(1, text.len())?).map(Value::from),
+        Value::List(values) => Some(Value::List(values.get(bound(0, 0)?..bound(1, values.len())?)?.to_vec())),
+        _ => None,
+    }
+}

@@ -1,0 +1,62 @@
+//! Lists the versions of the segments and memtables that hold a tenant's rows, and the tenants that have rows.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+use oteld_store::model::Signal;
+use oteld_store::scan::SourceVersion;
+use serde::{Deserialize, Serialize};
+
+use crate::leaf::Merge;
+use crate::{LeafContext, QueryError};
+
+/// A request for the versions of the sources that a scan of a time range would read.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct VersionsRequest {
+    pub signal: Signal,
+    pub time_unix_nano: Range<u64>,
+}
+
+/// If two replies have the same sources for a time, the rows at that time are the same.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct SourceVersions(pub BTreeSet<SourceVersion>);
+
+impl Merge for SourceVersions {
+    fn merge(&mut self, other: Self) {
+        self.0.extend(other.0);
+    }
+}
+
+pub(crate) fn leaf(
+    context: &LeafContext<'_>,
+    request: &VersionsRequest,
+) -> Result<SourceVersions, QueryError> {
+    let (scope, mut versions) = (context.scope(&request.time_unix_nano), BTreeSet::new());
+    context.scan.each_source(request.signal, &scope, context.budget, &mut |version, _| {
+        versions.insert(version);
+        context.budget.reserve(4 * size_of::<SourceVersion>())
+    })?;
+    Ok(SourceVersions(versions))
+}
+
+/// A request for the names of the tenants that may have rows of a signal. The request's own tenant is irrelevant.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct TenantsRequest {
+    pub signal: Signal,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct TenantNames(pub BTreeSet<String>);
+
+impl Merge for TenantNames {
+    fn merge(&mut self, other: Self) {
+        self.0.extend(other.0);
+    }
+}
+
+pub(crate) fn tenants(
+    context: &LeafContext<'_>,
+    request: &TenantsRequest,
+) -> Result<TenantNames, QueryError> {
+    Ok(TenantNames(context.scan.tenants(request.signal)?.iter().map(|tenant| tenant.0.to_string()).collect()))
+}

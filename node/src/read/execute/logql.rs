@@ -1,0 +1,87 @@
+//! Executes LogQL queries: planning, the result cache and the leaf request.
+
+use std::collections::BTreeSet;
+
+use oteld_env::Stage;
+use oteld_query::QueryError;
+use oteld_query::logql::{self, Plan, QueryParameters, QueryResult};
+use oteld_query::result_cache::Evaluation;
+use oteld_store::model::Tenant;
+
+use super::{merge, result_cache, run, run_optional};
+use crate::read::leaf_client::{LeafOptions, QueryOutcome, ReadState};
+use crate::read::profile::time_stage;
+
+/// Parses and plans a query on the blocking pool, because its regular expressions can be slow to compile.
+pub(crate) async fn plan(
+    state: &ReadState,
+    text: String,
+    parameters: QueryParameters,
+) -> Result<Plan, QueryError> {
+    let _timer = time_stage(&state.env.stages, Stage::Plan);
+    let limits = state.limits.clone();
+    state.env.tasks.blocking(move || logql::plan(&text, parameters, &limits)).await
+}
+
+/// Same as [`execute`], but evaluates only the steps that the result cache lacks. `plan` is the plan of `text`.
+pub(crate) async fn execute_cached<T: Send + 'static, E: From<QueryError> + Send + 'static>(
+    state: &ReadState,
+    tenant: &Tenant,
+    options: LeafOptions,
+    text: &str,
+    mut plan: Plan,
+    respond: impl FnOnce(QueryOutcome<QueryResult>) -> Result<T, E> + Send + 'static,
+) -> Result<T, E> {
+    let lookup = result_cache::lookup(state, tenant, plan.range_query(text), options).await?;
+    if let Some(lookup) = &lookup {
+        plan.start_at(lookup.remaining().start_ms);
+    }
+    let complete = move |mut outcome: QueryOutcome<QueryResult>| {
+        if let (Some(lookup), QueryResult::Matrix(series)) = (lookup, &mut outcome.value) {
+            let has_warnings = !outcome.incomplete.is_empty();
+            let evaluation = Evaluation { series, infos: &mut BTreeSet::new(), has_warnings };
+            lookup.complete(evaluation, &outcome.budget)?;
+        }
+        respond(outcome)
+    };
+    execute(state, tenant, options, plan, complete).await
+}
+
+/// Runs a plan, and passes the result to `respond` on the blocking pool. In templates, `now` is the current time unless
+/// the caller has bound it.
+pub(crate) async fn execute<T: Send + 'static, E: From<QueryError> + Send + 'static>(
+    state: &ReadState,
+    tenant: &Tenant,
+    options: LeafOptions,
+    mut plan: Plan,
+    respond: impl FnOnce(QueryOutcome<QueryResult>) -> Result<T, E> + Send + 'static,
+) -> Result<T, E> {
+    plan.bind_now(state.env.clock.now_unix_nanos());
+    let finish = fetch(state, tenant, options, plan).await?;
+    merge(state, move || respond(finish()?)).await
+}
+
+/// Blocking work that computes a query's result from its replies.
+type Finish = Box<dyn FnOnce() -> Result<QueryOutcome<QueryResult>, QueryError> + Send>;
+
+/// Runs the leaf request of either kind of plan.
+async fn fetch(
+    state: &ReadState,
+    tenant: &Tenant,
+    options: LeafOptions,
+    plan: Plan,
+) -> Result<Finish, QueryError> {
+    match plan {
+        Plan::Entries(request) => {
+            let outcome = run(state, tenant, request.clone(), options).await?;
+            let budget = outcome.budget.clone();
+            Ok(Box::new(move || outcome.try_map(|replies| request.finish(replies, &budget))))
+        }
+        Plan::Metric(plan) => {
+            let outcome = run_optional(state, tenant, plan.request(), options).await?;
+            let budget = outcome.budget.clone();
+            let limits = state.limits.clone();
+            Ok(Box::new(move || outcome.try_map(|replies| plan.finish(replies, &limits, &budget))))
+        }
+    }
+}

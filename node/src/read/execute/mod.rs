@@ -1,0 +1,62 @@
+//! Query execution, independent of HTTP. The APIs, the ruler and the background jobs all read through this module.
+//!
+//! [`run`] is the only caller of the leaf client. The submodules drive the queries that need planning, several rounds
+//! or the result cache. Callers pass a `respond` closure to them, so that one task on the blocking pool both merges
+//! the replies and formats the result.
+
+pub(crate) mod promql;
+pub(crate) mod logql;
+pub(crate) mod traceql;
+pub(super) mod result_cache;
+
+use oteld_env::Stage;
+use oteld_query::{Merge, QueryError, Request};
+use oteld_store::model::Tenant;
+
+use crate::read::leaf_client::{LeafOptions, QueryOutcome, ReadState};
+use crate::read::profile::time_stage;
+
+/// Runs `request` on all shards, and returns the replies in any order.
+///
+/// This function is compiled for each request type, so logic that all requests share belongs in the fan-out.
+pub(crate) async fn run<R: Request>(
+    state: &ReadState,
+    tenant: &Tenant,
+    request: R,
+    options: LeafOptions,
+) -> Result<QueryOutcome<Vec<R::Reply>>, QueryError> {
+    state.leaf_client.query(tenant, request.into(), options).await?.try_map(R::replies)
+}
+
+/// Same as [`run`], but returns no replies if the query reads no rows and thus has no request.
+pub(crate) async fn run_optional<R: Request>(
+    state: &ReadState,
+    tenant: &Tenant,
+    request: Option<R>,
+    options: LeafOptions,
+) -> Result<QueryOutcome<Vec<R::Reply>>, QueryError> {
+    match request {
+        Some(request) => run(state, tenant, request, options).await,
+        None => Ok(QueryOutcome { budget: state.leaf_client.budget(tenant), ..QueryOutcome::default() }),
+    }
+}
+
+/// Same as [`run`] with the default options, and merges the replies.
+pub(crate) async fn run_merged<R: Request<Reply: Merge>>(
+    state: &ReadState,
+    tenant: &Tenant,
+    request: R,
+) -> Result<QueryOutcome<R::Reply>, QueryError> {
+    let replies = run(state, tenant, request, LeafOptions::default()).await?;
+    Ok(merge(state, move || replies.map(Merge::merge_all)).await)
+}
+
+/// Runs `work` on the blocking pool, as the merge stage of the query. `work` must own the budget of the replies, so that
+/// they stay charged if the caller is cancelled.
+pub(crate) async fn merge<T: Send + 'static>(
+    state: &ReadState,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> T {
+    let _timer = time_stage(&state.env.stages, Stage::Merge);
+    state.env.tasks.blocking(work).await
+}

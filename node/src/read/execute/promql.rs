@@ -1,0 +1,144 @@
+//! Executes PromQL queries: planning, the result cache, rollups and the rounds of leaf requests.
+
+use std::collections::BTreeSet;
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+use oteld_env::Stage;
+use oteld_query::promql::rollup::Coverage;
+use oteld_query::promql::{Data, Execution, Plan, QueryOutput, Timeline, is_quick_to_plan};
+use oteld_query::result_cache::{Evaluation, Lookup};
+use oteld_query::{Merge, QueryError};
+use oteld_store::model::Tenant;
+use oteld_store::scan::ScanBudget;
+
+use super::{merge, result_cache, run, run_optional};
+use crate::read::leaf_client::{LeafOptions, QueryOutcome, ReadState};
+use crate::read::profile::time_stage;
+
+/// A PromQL expression and its evaluation times.
+#[derive(Clone)]
+pub(crate) struct Query {
+    pub text: String,
+    pub steps: Timeline,
+    pub lookback_ms: i64,
+    /// Whether this is an instant query at the first step.
+    pub is_instant: bool,
+}
+
+/// Parses and plans a query, on the blocking pool if that may be slow.
+pub(crate) async fn plan(state: &ReadState, query: Query) -> Result<Plan, QueryError> {
+    let _timer = time_stage(&state.env.stages, Stage::Plan);
+    let Query { text, steps, lookback_ms, is_instant } = query;
+    let limits = state.limits.clone();
+    let is_quick = is_quick_to_plan(&text);
+    let plan = move || {
+        if is_instant {
+            Plan::instant(&text, steps.start_ms, lookback_ms, &limits)
+        } else {
+            Plan::range(&text, steps, lookback_ms, &limits)
+        }
+    };
+    if is_quick { plan() } else { state.env.tasks.blocking(plan).await }
+}
+
+/// Same as [`execute`], but evaluates only the steps that the result cache lacks. `whole` is the [`plan`] of `query`.
+pub(crate) async fn execute_cached<T: Send + 'static>(
+    state: &ReadState,
+    tenant: &Tenant,
+    options: LeafOptions,
+    query: Query,
+    whole: Plan,
+    respond: impl FnOnce(QueryOutput, Arc<ScanBudget>) -> Result<T, QueryError> + Copy + Send + 'static,
+) -> Result<T, QueryError> {
+    // The versions do not describe the rollups of expired points.
+    let cacheable = whole.range_query(&query.text).filter(|query| {
+        !state.leaf_client.rollup_policy(tenant).may_read_expired(query.time_unix_nano.start)
+    });
+    if let Some(lookup) = result_cache::lookup(state, tenant, cacheable, options).await? {
+        let remaining = plan(state, Query { steps: lookup.remaining(), ..query }).await?;
+        let respond = move |output, budget: Arc<ScanBudget>| {
+            complete(lookup, output, &budget)?.map(|output| respond(output, budget)).transpose()
+        };
+        if let Some(response) = execute(state, tenant, options, remaining, respond).await? {
+            return Ok(response);
+        }
+    }
+    execute(state, tenant, options, whole, respond).await
+}
+
+/// Adds the cached steps to `output`. Returns `None` if the query must be evaluated as a whole instead.
+fn complete(
+    lookup: Lookup,
+    mut output: QueryOutput,
+    budget: &ScanBudget,
+) -> Result<Option<QueryOutput>, QueryError> {
+    let QueryOutput { data: Data::Matrix(series), warnings, infos, is_range_dependent: false } = &mut output
+    else {
+        return Ok((!lookup.abandon()).then_some(output));
+    };
+    lookup.complete(Evaluation { series, infos, has_warnings: !warnings.is_empty() }, budget)?;
+    Ok(Some(output))
+}
+
+/// Fetches the data of a plan in as many rounds as it needs, and passes the result to `respond` on the blocking pool,
+/// together with the budget to which it is charged.
+pub(crate) async fn execute<T: Send + 'static>(
+    state: &ReadState,
+    tenant: &Tenant,
+    options: LeafOptions,
+    mut plan: Plan,
+    mut respond: impl FnOnce(QueryOutput, Arc<ScanBudget>) -> Result<T, QueryError> + Send + 'static,
+) -> Result<T, QueryError> {
+    let mut warnings = use_rollups(state, tenant, options, &mut plan).await?;
+    let mut execution = Execution::new(plan);
+    loop {
+        // Each round has its own budget, so the state of earlier rounds needs one while the leaves work.
+        let waiting = state.leaf_client.budget(tenant);
+        waiting.reserve(execution.bytes())?;
+        let QueryOutcome { value: replies, incomplete, budget, .. } =
+            run_optional(state, tenant, execution.request(), options).await?;
+        drop(waiting);
+        warnings.extend(incomplete);
+
+        // The blocking task takes the query's state, and returns it if another round is needed.
+        let _cancel = CancelledOnDrop(budget.clone());
+        let limits = state.limits.clone();
+        let round = merge(state, move || {
+            let Some(mut output) = execution.advance(replies, &limits, &budget)? else {
+                return Ok(ControlFlow::Continue((execution, warnings, respond)));
+            };
+            output.warnings.extend(warnings);
+            respond(output, budget).map(ControlFlow::Break)
+        });
+        (execution, warnings, respond) = match round.await? {
+            ControlFlow::Continue(unfinished) => unfinished,
+            ControlFlow::Break(response) => return Ok(response),
+        };
+    }
+}
+
+/// Makes a plan read rollups if they help. Returns warnings for the response.
+async fn use_rollups(
+    state: &ReadState,
+    tenant: &Tenant,
+    options: LeafOptions,
+    plan: &mut Plan,
+) -> Result<BTreeSet<String>, QueryError> {
+    let policy = state.leaf_client.rollup_policy(tenant);
+    let Some(request) = plan.coverage_request(&policy).filter(|_| !options.only_raw) else {
+        return Ok(BTreeSet::new());
+    };
+    let replies = run(state, tenant, request, options).await?;
+    let coverage = merge(state, move || replies.map(Coverage::merge_all)).await;
+    Ok(plan.use_rollups(&policy, &coverage.value).into_iter().chain(coverage.incomplete).collect())
+}
+
+/// Guard that cancels query evaluation when the request future is dropped.
+struct CancelledOnDrop(Arc<ScanBudget>);
+
+impl Drop for CancelledOnDrop {
+    fn drop(&mut self) {
+        self.0.cancel();
+    }
+}

@@ -1,0 +1,30 @@
+//! Looks up range queries in the front's result cache.
+
+use oteld_query::QueryError;
+use oteld_query::result_cache::Lookup;
+use oteld_query::timeline::RangeQuery;
+use oteld_store::model::Tenant;
+
+use super::run_merged;
+use crate::read::leaf_client::{LeafOptions, ReadState};
+
+/// Returns whether the value of the APIs' `nocache` parameter bypasses the cache.
+pub(in crate::read) fn is_bypassed(nocache: Option<&str>) -> bool {
+    matches!(nocache, Some("1" | "true"))
+}
+
+/// Returns the cached steps of a query; `None` if it must run without the cache.
+pub(super) async fn lookup(
+    state: &ReadState,
+    tenant: &Tenant,
+    query: Option<RangeQuery>,
+    options: LeafOptions,
+) -> Result<Option<Lookup>, QueryError> {
+    // An eventually consistent read can miss rows that the versions cover, and the cache has results from rollups.
+    let is_allowed = !options.bypasses_cache && !options.eventual && !options.only_raw;
+    let Some(query) = query.filter(|query| is_allowed && state.results.accepts(&query.steps)) else {
+        return Ok(None);
+    };
+    let versions = run_merged(state, tenant, query.versions_request()).await?;
+    Ok(versions.incomplete.is_empty().then(|| state.results.lookup(tenant, query, versions.value)))
+}
