@@ -1,4 +1,4 @@
-//! The consistent-hash ring that ranks the storage nodes for each shard, and assigns rule groups to fronts.
+//! The consistent-hash ring that ranks the storage nodes for each shard, and assigns background work to fronts.
 //!
 //! The ranking is a preference for planning. The shard map records where replicas are, so changing the ring
 //! moves no data.

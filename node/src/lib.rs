@@ -15,6 +15,7 @@ pub mod quota;
 pub mod storage;
 pub mod write;
 pub mod read;
+mod jobs;
 pub mod derived;
 pub mod ruler;
 pub mod moves;

@@ -3,7 +3,7 @@
 use std::error::Error;
 
 /// Every file of the internal protocol, below `proto/`.
-const FILES: &[&str] = &["proto/meta.proto", "proto/node.proto", "proto/ruler.proto"];
+const FILES: &[&str] = &["proto/meta.proto", "proto/node.proto", "proto/ruler.proto", "proto/jobs.proto"];
 
 fn main() -> Result<(), Box<dyn Error>> {
     for file in FILES {

@@ -1,7 +1,7 @@
-//! Background tasks of a front that derive data from stored rows: service statistics, rollups and sampled traces.
+//! Periodic jobs of a front that derive data from stored rows: service statistics, rollups and sampled traces.
 //!
 //! They access rows only through the query path and the write path. Their writes are idempotent, and sampling commits its
-//! progress by compare-and-set, so any number of fronts may run them.
+//! progress by compare-and-set, so it is safe if two fronts believe that they own the same work.
 
 pub mod statistics;
 pub mod rollups;
@@ -9,14 +9,12 @@ pub mod sampling;
 
 use std::mem::take;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use oteld_query::analysis::Request;
 use oteld_query::{QueryError, QueryErrorKind};
 use oteld_store::batch::SeriesRef;
 use oteld_store::model::{RequestId, Rows, Splits, Tenant};
-use tracing::{info, warn};
 
 use crate::cluster_view::ClusterView;
 use crate::read::analysis;
@@ -94,29 +92,4 @@ impl DataAccess {
 fn splits(view: &ClusterView) -> Result<Splits, QueryError> {
     view.splits()
         .ok_or_else(|| QueryError::new(QueryErrorKind::Unavailable, "the shard layout is not known yet"))
-}
-
-/// Logs and counts the failed rounds of a task.
-struct FailureLog<'a> {
-    /// The data that the task updates.
-    subject: &'static str,
-    total: &'a AtomicU64,
-    consecutive: u64,
-}
-
-impl<'a> FailureLog<'a> {
-    fn new(subject: &'static str, total: &'a AtomicU64) -> Self {
-        FailureLog { subject, total, consecutive: 0 }
-    }
-
-    fn record(&mut self, outcome: &Result<(), QueryError>) {
-        // A single failure is normal while nodes start or stop.
-        match (outcome, self.consecutive) {
-            (Err(error), 1) => warn!(%error, "cannot update the {}; retrying", self.subject),
-            (Ok(()), 2..) => info!("the {} are being updated again", self.subject),
-            _ => {}
-        }
-        self.consecutive = if outcome.is_ok() { 0 } else { self.consecutive + 1 };
-        self.total.fetch_add(outcome.is_err().into(), Ordering::Relaxed);
-    }
 }

@@ -1,7 +1,6 @@
-//! The background task of a front that builds rollups (`docs/adr/0030-rollups.md`).
+//! The periodic job of a front that builds rollups (`docs/adr/0030-rollups.md`).
 //!
-//! Its durable state is in the checkpoints. To avoid duplicate work, the fronts are ranked for each tenant and day, and a
-//! front builds a day only after those ahead of it have had their time.
+//! Its durable state is in the checkpoints. Each day of a tenant has one owner, so the fronts share a backfill.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -9,23 +8,24 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use async_trait::async_trait;
 use oteld_query::analysis::Merge;
 use oteld_query::analysis::versions::TenantsRequest;
 use oteld_query::promql::rollup::{
     BuildRequest, Coverage, CoverageRequest, Day, DayState, NewBlocks, rollup_tenant,
 };
 use oteld_query::{QueryError, QueryErrorKind};
+use oteld_rpc::jobs::Job;
 use oteld_store::model::{Resolution, Rows, Shard, Signal, Tenant, Window};
 use oteld_types::internal_tenant::is_internal;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 use tracing::info;
-use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::{DataAccess, FailureLog, splits};
+use super::{DataAccess, splits};
 use crate::cluster_view::ClusterView;
+use crate::jobs::ownership::Share;
+use crate::jobs::periodic::PeriodicJob;
 
-/// The time, in rounds, that a front waits for each front ahead of it.
-const TAKEOVER_ROUNDS: u32 = 10;
 /// The time, in rounds, after which a day is built although it still receives points.
 const UNFLUSHED_ROUNDS: u32 = 60;
 /// A tenant gets this much time per round, or the time for one day if that is longer.
@@ -45,8 +45,6 @@ pub struct RollupCounters {
 pub struct RollupWriter {
     pub data: DataAccess,
     pub view: ClusterView,
-    /// The name of this node.
-    pub name: String,
     /// The time between rounds. Must be positive.
     pub interval: Duration,
     pub counters: Arc<RollupCounters>,
@@ -54,7 +52,7 @@ pub struct RollupWriter {
 
 /// What a front remembers of a day between rounds.
 #[derive(Default)]
-struct DayProgress {
+pub(crate) struct DayProgress {
     /// The time since which the day has needed a build.
     due_since: Option<Instant>,
     /// The state that prompted the last build. Duplicate rows keep a day outdated until they are compacted.
@@ -64,10 +62,15 @@ struct DayProgress {
 }
 
 impl DayProgress {
-    /// Returns the resolutions to build now, given their states and this front's rank.
-    fn due(&mut self, states: &[(Resolution, DayState)], rank: u32, interval: Duration) -> Vec<Resolution> {
+    /// Returns the resolutions to build now, given their states and whether this front owns the day.
+    fn due(
+        &mut self,
+        states: &[(Resolution, DayState)],
+        is_owner: bool,
+        interval: Duration,
+    ) -> Vec<Resolution> {
         let is_unflushed = states.iter().any(|(_, state)| *state == DayState::Unflushed);
-        self.has_changed |= is_unflushed && rank == 0;
+        self.has_changed |= is_unflushed && is_owner;
         let is_due = |(resolution, state): &&(Resolution, DayState)| match state {
             DayState::Current => self.has_changed,
             DayState::Unflushed => true,
@@ -78,45 +81,52 @@ impl DayProgress {
             self.due_since = None;
             return due;
         }
-        let rounds = rank * TAKEOVER_ROUNDS + if is_unflushed { UNFLUSHED_ROUNDS } else { 0 };
+        let rounds = if is_unflushed { UNFLUSHED_ROUNDS } else { 0 };
         let has_waited =
             self.due_since.get_or_insert_with(Instant::now).elapsed() >= interval.saturating_mul(rounds);
-        if has_waited { due } else { Vec::new() }
+        // A former owner still builds a change that it saw, because the new owner may be unable to detect it.
+        if has_waited && (is_owner || self.has_changed) { due } else { Vec::new() }
     }
 }
 
-impl RollupWriter {
-    /// Runs until the future is dropped.
-    pub async fn run(self) {
-        let (mut progress, mut failures) =
-            (BTreeMap::new(), FailureLog::new("rollups", &self.counters.failures));
-        loop {
-            sleep(self.interval).await;
-            if self.view.state().tenants.keys().any(|tenant| Resolution::split_tenant(tenant).is_some()) {
-                failures.record(&self.update(&mut progress).await);
-            }
-        }
+#[async_trait]
+impl PeriodicJob for RollupWriter {
+    const JOB: Job = Job::Rollups;
+    const SUBJECT: &'static str = "rollups";
+    const FAILS_OVER_ON_ERRORS: bool = true;
+
+    type Progress = BTreeMap<String, BTreeMap<Day, DayProgress>>;
+
+    fn until_next_round(&self) -> Duration {
+        self.interval
     }
 
-    /// Updates all tenants, even if one fails. Returns the first error.
-    async fn update(
-        &self,
-        progress: &mut BTreeMap<String, BTreeMap<Day, DayProgress>>,
-    ) -> Result<(), QueryError> {
+    fn is_in_use(&self) -> bool {
+        self.view.state().tenants.keys().any(|tenant| Resolution::split_tenant(tenant).is_some())
+    }
+
+    fn failures(&self) -> &AtomicU64 {
+        &self.counters.failures
+    }
+
+    async fn round(&self, share: &Share, progress: &mut Self::Progress) -> Result<(), QueryError> {
         let mut tenants =
             self.data.query(&Tenant::default(), TenantsRequest { signal: Signal::Metrics }).await?.0;
         tenants.retain(|name| !is_internal(name));
         progress.retain(|name, _| tenants.contains(name));
         let mut outcome = Ok(());
         for name in tenants {
-            outcome =
-                outcome.and(self.update_tenant(&Tenant::new(&name), progress.entry(name).or_default()).await);
+            outcome = outcome
+                .and(self.update_tenant(share, &Tenant::new(&name), progress.entry(name).or_default()).await);
         }
         outcome
     }
+}
 
+impl RollupWriter {
     async fn update_tenant(
         &self,
+        share: &Share,
         tenant: &Tenant,
         progress: &mut BTreeMap<Day, DayProgress>,
     ) -> Result<(), QueryError> {
@@ -135,12 +145,12 @@ impl RollupWriter {
             progress.retain(|day, _| days.contains(day));
             let due = days.into_iter().filter_map(|day| {
                 let states = policy.buildable_states(&coverage, day);
-                let rank = self.rank(tenant, day);
-                let due = progress.entry(day).or_default().due(&states, rank, self.interval);
-                (!due.is_empty() && !attempted.contains(&day)).then_some((rank, day, due, states))
+                let is_owner = share.has_period(&tenant.0, day.0);
+                let due = progress.entry(day).or_default().due(&states, is_owner, self.interval);
+                (!due.is_empty() && !attempted.contains(&day)).then_some((day, due, states))
             });
             // The oldest day expires first, and a query reads raw points from the first outdated day on.
-            let Some((_, day, resolutions, states)) = due.min_by_key(|(rank, day, ..)| (*rank, *day)) else {
+            let Some((day, resolutions, states)) = due.min_by_key(|(day, ..)| *day) else {
                 break;
             };
             attempted.insert(day);
@@ -156,17 +166,6 @@ impl RollupWriter {
             }
         }
         outcome
-    }
-
-    /// Returns the number of fronts that are ahead of this one for a day (rendezvous hashing).
-    fn rank(&self, tenant: &Tenant, day: Day) -> u32 {
-        let seed = xxh3_64_with_seed(tenant.0.as_bytes(), day.0);
-        let score = |name: &str| xxh3_64_with_seed(name.as_bytes(), seed);
-        let state = self.view.state();
-        state
-            .current_nodes()
-            .filter(|(_, node)| node.roles.front && score(&node.name) > score(&self.name))
-            .count() as u32
     }
 
     /// Writes the missing and outdated blocks of a day, and then its checkpoints.
@@ -240,33 +239,39 @@ impl RollupWriter {
 
 #[cfg(test)]
 mod tests {
+    use tokio::time::sleep;
+
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_day_waits_for_its_flush_and_for_higher_ranked_fronts() {
+    async fn owner_builds_a_day_after_its_flush() {
         let (minute, hourly) = (Duration::from_mins(1), |state| [(Resolution::Hour, state)]);
         let (mut first, mut second) = (DayProgress::default(), DayProgress::default());
-        assert!(first.due(&hourly(DayState::Current), 0, minute).is_empty());
-        assert!(first.due(&hourly(DayState::Unflushed), 0, minute).is_empty());
+        assert!(first.due(&hourly(DayState::Current), true, minute).is_empty());
+        assert!(first.due(&hourly(DayState::Unflushed), true, minute).is_empty());
         assert_eq!(
-            first.due(&hourly(DayState::Current), 0, minute),
+            first.due(&hourly(DayState::Current), true, minute),
             [Resolution::Hour],
             "values may have been replaced"
         );
+        assert_eq!(
+            first.due(&hourly(DayState::Current), false, minute),
+            [Resolution::Hour],
+            "as a former owner"
+        );
 
-        assert!(second.due(&hourly(DayState::Outdated(7)), 1, minute).is_empty());
-        sleep(minute * TAKEOVER_ROUNDS).await;
-        assert_eq!(second.due(&hourly(DayState::Outdated(7)), 1, minute), [Resolution::Hour]);
+        assert!(second.due(&hourly(DayState::Outdated(7)), false, minute).is_empty());
+        assert_eq!(second.due(&hourly(DayState::Outdated(7)), true, minute), [Resolution::Hour]);
         second.built = hourly(DayState::Outdated(7)).into();
         assert!(
-            second.due(&hourly(DayState::Outdated(7)), 1, minute).is_empty(),
+            second.due(&hourly(DayState::Outdated(7)), true, minute).is_empty(),
             "the extra rows are duplicates"
         );
 
-        assert!(second.due(&hourly(DayState::Unflushed), 0, minute).is_empty());
+        assert!(second.due(&hourly(DayState::Unflushed), true, minute).is_empty());
         sleep(minute * UNFLUSHED_ROUNDS).await;
         assert_eq!(
-            second.due(&hourly(DayState::Unflushed), 0, minute),
+            second.due(&hourly(DayState::Unflushed), true, minute),
             [Resolution::Hour],
             "points keep arriving"
         );

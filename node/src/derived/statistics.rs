@@ -1,7 +1,7 @@
-//! The background task of a front that stores service statistics as metrics (`docs/adr/0029-service-statistics.md`).
+//! The periodic job of a front that stores service statistics as metrics (`docs/adr/0029-service-statistics.md`).
 //!
-//! All of its durable state is in the checkpoints, and its writes are idempotent. Every front runs it without
-//! coordination, and skips a window that another front has just checked.
+//! All of its durable state is in the checkpoints, and its writes are idempotent. Each window of a tenant has one
+//! owner, so the fronts share a backfill. A new owner skips a window that its predecessor has just checked.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use async_trait::async_trait;
 use oteld_query::analysis::statistics::Minute;
 use oteld_query::analysis::statistics::checkpoints::{
     Checkpoint, Checkpoints, CheckpointsRequest, due_times,
@@ -17,12 +18,15 @@ use oteld_query::analysis::statistics::compute::ComputeRequest;
 use oteld_query::analysis::statistics::fingerprints::{Fingerprints, FingerprintsRequest};
 use oteld_query::analysis::versions::{TenantsRequest, VersionsRequest};
 use oteld_query::{QueryError, QueryErrorKind};
+use oteld_rpc::jobs::Job;
 use oteld_store::model::{MetricRow, Rows, Signal, Tenant, Window};
 use oteld_types::internal_tenant::is_internal;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 use tracing::warn;
 
-use super::{DataAccess, FailureLog};
+use super::DataAccess;
+use crate::jobs::ownership::Share;
+use crate::jobs::periodic::PeriodicJob;
 
 /// A minute is aggregated once it ended this long ago. SDKs export spans within 5 s by default.
 const EXPORT_DELAY_NANOS: u64 = 10_000_000_000;
@@ -58,35 +62,42 @@ pub struct StatisticsWriter {
     pub counters: Arc<StatisticsCounters>,
 }
 
-impl StatisticsWriter {
-    /// Runs until the future is dropped.
-    pub async fn run(self) {
-        let (mut traces, mut logs) = (BTreeMap::new(), BTreeMap::new());
-        let mut failures = FailureLog::new("service statistics", &self.counters.failures);
-        loop {
-            sleep(self.until_next_round()).await;
-            if !self.data.read.leaf_client.has_source_versions() {
-                continue;
-            }
-            let outcome = self
-                .update(Signal::Traces, &mut traces)
-                .await
-                .and(self.update(Signal::Logs, &mut logs).await);
-            failures.record(&outcome);
-        }
-    }
+#[async_trait]
+impl PeriodicJob for StatisticsWriter {
+    const JOB: Job = Job::Statistics;
+    const SUBJECT: &'static str = "service statistics";
+    const FAILS_OVER_ON_ERRORS: bool = true;
 
-    /// Rounds start soon after a minute becomes eligible. The jitter usually lets one front finish before the others start.
+    /// The checks of traces and of logs, by tenant.
+    type Progress = [BTreeMap<String, CheckTimes>; 2];
+
+    /// Rounds start soon after a minute becomes eligible.
     fn until_next_round(&self) -> Duration {
         let interval = self.interval.as_nanos() as u64;
-        let phase =
-            (interval / 4).min(Minute::NANOS / 4) + self.data.read.env.random.in_range(0..interval / 6 + 1);
+        let phase = (interval / 4).min(Minute::NANOS / 4);
         Duration::from_nanos(interval - self.data.now_unix_nanos() % interval + phase)
     }
 
+    fn is_in_use(&self) -> bool {
+        true
+    }
+
+    fn failures(&self) -> &AtomicU64 {
+        &self.counters.failures
+    }
+
+    async fn round(&self, share: &Share, progress: &mut Self::Progress) -> Result<(), QueryError> {
+        let [traces, logs] = progress;
+        let outcome = self.update(share, Signal::Traces, traces).await;
+        outcome.and(self.update(share, Signal::Logs, logs).await)
+    }
+}
+
+impl StatisticsWriter {
     /// Updates all tenants, even if one fails. Returns the first error.
     async fn update(
         &self,
+        share: &Share,
         signal: Signal,
         checks: &mut BTreeMap<String, CheckTimes>,
     ) -> Result<(), QueryError> {
@@ -100,14 +111,16 @@ impl StatisticsWriter {
         tenants.rotate_left(first as usize);
         for name in tenants {
             let tenant = Tenant::new(&name);
-            outcome = outcome
-                .and(self.update_tenant(&tenant, signal, checks.entry(name).or_default(), deadline).await);
+            outcome = outcome.and(
+                self.update_tenant(share, &tenant, signal, checks.entry(name).or_default(), deadline).await,
+            );
         }
         outcome
     }
 
     async fn update_tenant(
         &self,
+        share: &Share,
         tenant: &Tenant,
         signal: Signal,
         checks: &mut CheckTimes,
@@ -121,7 +134,9 @@ impl StatisticsWriter {
         checks.retain(|window, _| due.contains_key(window));
         let (mut outcome, mut count) = (Ok(()), 0);
         for (window, due_unix_nano) in due.into_iter().rev() {
-            if (floor..now).contains(&window.start_unix_nano()) && checks.get(&window) < Some(&due_unix_nano)
+            if (floor..now).contains(&window.start_unix_nano())
+                && checks.get(&window) < Some(&due_unix_nano)
+                && share.has_period(&tenant.0, window.start_unix_nano())
             {
                 let checked = self.update_window(tenant, signal, window, due_unix_nano).await;
                 outcome = outcome.and(checked.map(|time| _ = checks.insert(window, time)));

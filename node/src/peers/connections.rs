@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use hyper_util::rt::TokioIo;
 use oteld_env::{Dialer, Env};
+use oteld_rpc::jobs::jobs_client::JobsClient;
 use oteld_rpc::node::StatusRequest;
 use oteld_rpc::node::node_client::NodeClient;
 use oteld_rpc::ruler::ruler_client::RulerClient;
@@ -87,6 +88,11 @@ impl Peers {
     /// Returns a client for the states of rule groups on the front at `address`.
     pub fn ruler_client(&self, address: &str) -> RulerClient<Channel> {
         RulerClient::new(self.channel(address, Purpose::Calls)).max_decoding_message_size(MESSAGE_BYTES_MAX)
+    }
+
+    /// Returns a client that probes the periodic jobs of the front at `address`.
+    pub fn jobs_client(&self, address: &str) -> JobsClient<Channel> {
+        JobsClient::new(self.channel(address, Purpose::Calls))
     }
 
     fn channel(&self, address: &str, purpose: Purpose) -> Channel {

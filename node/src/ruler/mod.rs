@@ -25,27 +25,24 @@ use tokio_util::sync::CancellationToken;
 use self::catalog::Catalog;
 use self::metrics::Counters;
 use self::notify::Alertmanager;
-use self::replication::Assignment;
 use self::states::StateTable;
-use crate::cluster_view::ClusterView;
 use crate::config::{Config, ConfigError, RulesConfig};
 use crate::derived::DataAccess;
+use crate::jobs::ownership::{LocalFront, Ownership};
 use crate::peers::connections::Peers;
 use crate::write::receive::ReceiveState;
 
 /// The rule evaluator of a front.
 pub struct Ruler {
     env: Env,
-    node_name: String,
+    local: LocalFront,
     started_at_ms: i64,
     config: RulesConfig,
     external: External,
-    view: ClusterView,
     data: DataAccess,
     receive: ReceiveState,
-    readiness: watch::Receiver<Result<(), String>>,
     catalog: watch::Sender<Arc<Catalog>>,
-    assignment: watch::Sender<Assignment>,
+    ownership: Ownership,
     states: watch::Sender<StateTable>,
     query_permits: Semaphore,
     alertmanagers: Vec<Alertmanager>,
@@ -54,28 +51,25 @@ pub struct Ruler {
 
 impl Ruler {
     /// Fails if the credentials for Alertmanager cannot be read.
-    pub fn new(
+    pub(crate) fn new(
         config: &Config,
-        view: ClusterView,
+        local: LocalFront,
         data: DataAccess,
         receive: ReceiveState,
-        readiness: watch::Receiver<Result<(), String>>,
     ) -> Result<Arc<Self>, ConfigError> {
         let (env, rules) = (data.read.env.clone(), &config.rules);
         Ok(Arc::new(Ruler {
-            node_name: config.node.name.clone(),
+            local: local.clone(),
             started_at_ms: (env.clock.now_unix_nanos() / 1_000_000) as i64,
             config: rules.clone(),
             external: External {
                 labels: rules.external_labels.iter().filter_map(|label| label.split_once('=')).collect(),
                 url: rules.external_url.trim_end_matches('/').to_owned(),
             },
-            view,
             data,
             receive,
-            readiness,
             catalog: watch::Sender::default(),
-            assignment: watch::Sender::default(),
+            ownership: Ownership::new("rule groups", local),
             states: watch::Sender::new(StateTable::new(env.clock.now_unix_nanos())),
             query_permits: Semaphore::new(rules.concurrency_max.min(Semaphore::MAX_PERMITS)),
             alertmanagers: Alertmanager::from_config(&env, rules)?,

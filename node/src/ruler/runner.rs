@@ -28,7 +28,7 @@ impl Ruler {
     /// Follows the rules in the metadata. The task of a group ends when the group is deleted or `stop` is cancelled.
     pub(super) async fn run_groups(self: &Arc<Self>, stop: &CancellationToken) {
         let (mut changes, mut tasks) =
-            (self.view.changes(), BTreeMap::<GroupId, watch::Sender<Arc<Group>>>::new());
+            (self.local.view.changes(), BTreeMap::<GroupId, watch::Sender<Arc<Group>>>::new());
         loop {
             let (metadata, previous) = (changes.borrow_and_update().clone(), self.catalog());
             if metadata.rule_files != previous.source {
@@ -79,9 +79,10 @@ struct GroupTask {
 
 impl GroupTask {
     async fn run(mut self, mut definition: watch::Receiver<Arc<Group>>) {
-        let (ruler, mut assignment) = (self.ruler.clone(), self.ruler.assignment.subscribe());
+        let ruler = self.ruler.clone();
+        let mut assignment = ruler.ownership.changes();
         // An evaluation during startup would fail, and delay the first result by an interval.
-        if ruler.readiness.clone().wait_for(Result::is_ok).await.is_err() {
+        if ruler.local.readiness.clone().wait_for(Result::is_ok).await.is_err() {
             return;
         }
         while definition.has_changed().is_ok() {
@@ -149,7 +150,7 @@ impl GroupTask {
         log_health(id, group, &previous.state, &state);
         let snapshot = Snapshot {
             id: id.clone(),
-            evaluator: ruler.node_name.clone(),
+            evaluator: ruler.local.name.clone(),
             state,
             is_own: true,
             ..Snapshot::default()

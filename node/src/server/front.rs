@@ -16,8 +16,10 @@ use crate::cluster_view::ClusterView;
 use crate::config::{Config, ConfigError};
 use crate::derived::DataAccess;
 use crate::derived::rollups::RollupWriter;
-use crate::derived::sampling::{SamplingCounters, SamplingTasks};
+use crate::derived::sampling::{AdaptiveSampling, SamplingCounters, SamplingTasks, TailSampling};
 use crate::derived::statistics::StatisticsWriter;
+use crate::jobs::ownership::LocalFront;
+use crate::jobs::periodic::{JobRunner, PeriodicJob};
 use crate::peers::connections::{BATCH_BYTES_MAX, Peers};
 use crate::quota::{QuotaOptions, Tenants};
 use crate::read::fan_out::FanOut;
@@ -43,6 +45,7 @@ pub(super) struct Front {
     pub restore: Restore,
     pub statistics: StatisticsWriter,
     pub rollups: RollupWriter,
+    pub jobs: Arc<JobRunner>,
     pub ruler: Arc<Ruler>,
     pub head_sampler: Arc<HeadSampler>,
     pub sampling: Arc<SamplingCounters>,
@@ -115,12 +118,20 @@ impl Front {
             read: ReadState { leaf_client: Arc::new(fan_out.internal()), ..read.clone() },
             ingest,
         };
-        let ruler = Ruler::new(config, view.clone(), data.clone(), receive.clone(), readiness)?;
-        let (interval, counters) = (config.statistics.interval, Arc::default());
-        let statistics = StatisticsWriter { data: data.clone(), interval, counters };
-        let (name, interval) = (config.node.name.clone(), config.rollups.interval);
-        let rollups = RollupWriter { data, view: view.clone(), name, interval, counters: Arc::default() };
-        let (sampling, view) = (Arc::default(), view.clone());
+        let local_front = LocalFront { name: config.node.name.clone(), view: view.clone(), readiness };
+        let jobs = JobRunner::new(local_front.clone(), peers.clone());
+        let ruler = Ruler::new(config, local_front, data.clone(), receive.clone())?;
+        let statistics = StatisticsWriter {
+            data: data.clone(),
+            interval: config.statistics.interval,
+            counters: Arc::default(),
+        };
+        let rollups = RollupWriter {
+            data,
+            view: view.clone(),
+            interval: config.rollups.interval,
+            counters: Arc::default(),
+        };
         Ok(Front {
             receive,
             read,
@@ -129,10 +140,11 @@ impl Front {
             restore,
             statistics,
             rollups,
+            jobs,
             ruler,
             head_sampler,
-            sampling,
-            view,
+            sampling: Arc::default(),
+            view: view.clone(),
         })
     }
 
@@ -157,13 +169,18 @@ impl Front {
             interval: config.sampling.interval,
             counters: self.sampling.clone(),
         };
-        env.tasks.spawn(stop.clone().run_until_cancelled_owned(sampling.run()));
+        self.spawn_job(env, AdaptiveSampling(sampling.clone()), stop);
+        self.spawn_job(env, TailSampling(sampling), stop);
         if !self.statistics.interval.is_zero() {
-            env.tasks.spawn(stop.clone().run_until_cancelled_owned(self.statistics.clone().run()));
+            self.spawn_job(env, self.statistics.clone(), stop);
         }
         if !self.rollups.interval.is_zero() {
-            env.tasks.spawn(stop.clone().run_until_cancelled_owned(self.rollups.clone().run()));
+            self.spawn_job(env, self.rollups.clone(), stop);
         }
+    }
+
+    fn spawn_job(&self, env: &Env, job: impl PeriodicJob + 'static, stop: &CancellationToken) {
+        env.tasks.spawn(stop.clone().run_until_cancelled_owned(self.jobs.clone().run(job)));
     }
 
     /// Returns the RPC handler that other front nodes call to check whether a log request is a retry.

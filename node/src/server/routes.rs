@@ -40,7 +40,8 @@ impl Node {
         let mut between_nodes =
             grpc_health.clone().add_service(self.meta.service()).add_service(service.into_server());
         if let Some(front) = front {
-            between_nodes = between_nodes.add_service(front.ruler.service());
+            between_nodes =
+                between_nodes.add_service(front.ruler.service()).add_service(front.jobs.service());
         }
         let between_nodes = between_nodes.into_axum_router().layer(from_fn(not_found::require_grpc));
         bound.node = self.serve("other nodes", NODE_LISTENER, &listen.node, between_nodes).await?;

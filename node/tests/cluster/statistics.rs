@@ -159,6 +159,50 @@ async fn hourly_statistics_outlive_those_of_minutes() {
     assert_eq!(body["services"][0]["requests"]["count"], 60, "the range is widened to the hour: {body}");
 }
 
+/// Stores an error log in each of ten windows, so that every front of the ring is likely to own some.
+async fn store_errors(front: &Front, line: &str) {
+    for window in 1..=10 {
+        front.store(&logs("db", [(now() - window * 2 * HOUR, format!("ERROR {line}"))]), Way::Grpc).await;
+    }
+}
+
+async fn until_errors_are_counted(cluster: &Cluster, expected: f64) {
+    until("the error logs are counted", async || {
+        // Statistics skip the inner windows of unflushed data.
+        cluster.equal_replicas().await;
+        let count = cluster.front(1).prometheus_value("sum(increase(logs_error_records_total[1d]))").await?;
+        if count == expected { Ok(()) } else { Err(count.to_string()) }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn disabled_and_frozen_fronts_own_no_statistics() {
+    let mut cluster = Cluster::prepare();
+    cluster.fronts[0].configure("statistics: { interval: 1s }");
+    for node in cluster.nodes_mut() {
+        node.start();
+    }
+    cluster.all_ready().await;
+    store_errors(cluster.front(1), "disabled").await;
+    until_errors_are_counted(&cluster, 10.0).await;
+
+    cluster.fronts[1].stop().await;
+    cluster.fronts[1].configure("statistics: { interval: 1s }");
+    cluster.fronts[1].start();
+    cluster.all_ready().await;
+    until("both fronts are in the ring", async || {
+        let output = cluster.fronts[0].output();
+        let is_shared =
+            |line: &str| line.contains("assigning the service statistics") && line.contains("front-2");
+        if output.lines().any(is_shared) { Ok(()) } else { Err(output) }
+    })
+    .await;
+    cluster.fronts[1].freeze();
+    store_errors(cluster.front(1), "frozen").await;
+    until_errors_are_counted(&cluster, 20.0).await;
+}
+
 async fn check_jaeger_monitor(front: &Front, end_ms: u64) {
     let end_ms = end_ms.to_string();
     let range = [("endTs", &*end_ms), ("lookback", "0"), ("ratePer", "60000"), ("groupByOperation", "true")];

@@ -17,3 +17,9 @@ pub mod node {
 pub mod ruler {
     tonic::include_proto!("oteld.ruler.v1");
 }
+
+/// The RPC by which fronts divide periodic jobs.
+#[allow(clippy::all, unreachable_pub, missing_docs, reason = "generated")]
+pub mod jobs {
+    tonic::include_proto!("oteld.jobs.v1");
+}

@@ -1,41 +1,67 @@
 //! Measures the rate of stored traces and the load of the nodes, and commits the factor that follows from them.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use oteld_cluster::command::Command;
 use oteld_cluster::state::TenantSampling;
 use oteld_query::QueryError;
 use oteld_query::sampling::CountRequest;
+use oteld_rpc::jobs::Job;
 use oteld_store::model::Tenant;
+use oteld_types::NodeId;
 use oteld_types::sampling::{AdaptiveStage, Observation};
 
 use super::SamplingTasks;
 use crate::admin::sampling::CHANGE_DELAY_NANOS;
-use crate::derived::FailureLog;
+use crate::jobs::ownership::Share;
+use crate::jobs::periodic::PeriodicJob;
 
 /// The time, in rounds, that SDKs get to fetch a change. By default, they poll once a minute.
 const POLL_ROUNDS: u64 = 2;
 
-impl SamplingTasks {
-    pub(super) async fn run_adaptive(&self) {
-        let (mut throttled, mut failures) =
-            (BTreeMap::new(), FailureLog::new("adaptive sampling rates", &self.counters.failures));
-        loop {
-            let (tenants, report) = self.next_round(|policy| policy.adaptive.is_some()).await;
-            let current =
-                BTreeMap::from_iter(report.own.iter().map(|(node, own)| (*node, own.throttled_writes)));
-            let is_overloaded = throttled.iter().any(|(node, before)| current.get(node) > Some(before));
-            throttled = current;
-            let mut outcome = Ok(());
-            for tenant in &tenants {
-                outcome =
-                    outcome.and(self.adjust(tenant, &report.state.sampling[&*tenant.0], is_overloaded).await);
-            }
-            failures.record(&outcome);
-        }
+/// The job that adjusts the adaptive factors.
+pub(crate) struct AdaptiveSampling(pub SamplingTasks);
+
+#[async_trait]
+impl PeriodicJob for AdaptiveSampling {
+    const JOB: Job = Job::AdaptiveSampling;
+    const SUBJECT: &'static str = "adaptive sampling rates";
+    const FAILS_OVER_ON_ERRORS: bool = true;
+
+    /// The throttled writes of each node at the previous round. Every front tracks them, to be able to take over.
+    type Progress = BTreeMap<NodeId, u64>;
+
+    fn until_next_round(&self) -> Duration {
+        self.0.interval
     }
 
+    fn is_in_use(&self) -> bool {
+        self.0.view.state().sampling.values().any(|sampling| sampling.policy.adaptive.is_some())
+    }
+
+    fn failures(&self) -> &AtomicU64 {
+        &self.0.counters.failures
+    }
+
+    async fn round(&self, share: &Share, throttled: &mut Self::Progress) -> Result<(), QueryError> {
+        let report = self.0.gatherer.gather().await;
+        let current = BTreeMap::from_iter(report.own.iter().map(|(node, own)| (*node, own.throttled_writes)));
+        let is_overloaded = throttled.iter().any(|(node, before)| current.get(node) > Some(before));
+        *throttled = current;
+        let mut outcome = Ok(());
+        for (name, sampling) in &report.state.sampling {
+            if share.has_tenant(name) {
+                outcome = outcome.and(self.0.adjust(&Tenant::new(name), sampling, is_overloaded).await);
+            }
+        }
+        outcome
+    }
+}
+
+impl SamplingTasks {
     /// Does nothing until the current factor has been in effect long enough to measure its result.
     async fn adjust(
         &self,

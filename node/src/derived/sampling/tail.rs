@@ -3,21 +3,25 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use async_trait::async_trait;
 use oteld_cluster::command::Command;
 use oteld_query::analysis::statistics::fingerprints::FingerprintsRequest;
 use oteld_query::analysis::versions::VersionsRequest;
 use oteld_query::sampling::{MARGIN_NANOS, SelectRequest, sampled_tenant};
 use oteld_query::{QueryError, QueryErrorKind};
+use oteld_rpc::jobs::Job;
 use oteld_store::model::{Rows, Shard, Signal, SpanRow, Tenant, Window};
 use oteld_types::sampling::{TailCounts, TailPolicy};
 use tokio::time::Instant;
 use tracing::info;
 
 use super::SamplingTasks;
-use crate::derived::{FailureLog, splits};
+use crate::derived::splits;
+use crate::jobs::ownership::Share;
+use crate::jobs::periodic::PeriodicJob;
 use crate::read::traces;
 
 /// The longest wait for late spans to stop arriving, and the longest backoff after a failure, in rounds.
@@ -29,7 +33,7 @@ const READ_SPANS: u64 = 10_000;
 
 /// What a front remembers of a tenant between rounds.
 #[derive(Default)]
-struct Progress {
+pub(crate) struct Progress {
     /// The rounds in which late spans were arriving. Once their window is sampled, fronts reject them.
     waited_rounds: u32,
     /// The last failure, and the remaining rounds of its backoff. Each attempt writes its copies again.
@@ -37,33 +41,60 @@ struct Progress {
     backoff_rounds: u32,
 }
 
-impl SamplingTasks {
-    pub(super) async fn run_tail(&self) {
-        let mut by_tenant = BTreeMap::<Tenant, Progress>::new();
-        let mut failures = FailureLog::new("tail-sampled traces", &self.counters.failures);
-        loop {
-            let (tenants, _) = self.next_round(|policy| policy.tail.is_some()).await;
-            by_tenant.retain(|tenant, _| tenants.contains(tenant));
-            for tenant in tenants {
-                let Progress { waited_rounds, failure, backoff_rounds } =
-                    by_tenant.entry(tenant.clone()).or_default();
-                if let Some((_, remaining @ 1..)) = failure {
-                    *remaining -= 1;
-                    continue;
-                }
-                *failure = self
-                    .sample_tenant(&tenant, waited_rounds)
-                    .await
-                    .err()
-                    .map(|error| (error, *backoff_rounds));
-                *backoff_rounds =
-                    if failure.is_some() { WAIT_ROUNDS_MAX.min(2 * *backoff_rounds + 1) } else { 0 };
-            }
-            let failure = by_tenant.values().find_map(|progress| progress.failure.clone());
-            failures.record(&failure.map_or(Ok(()), |(error, _)| Err(error)));
-        }
+/// The job that applies the tail policies.
+pub(crate) struct TailSampling(pub SamplingTasks);
+
+#[async_trait]
+impl PeriodicJob for TailSampling {
+    const JOB: Job = Job::TailSampling;
+    const SUBJECT: &'static str = "tail-sampled traces";
+    /// Each attempt writes its copies again, so further fronts would defeat the backoff.
+    const FAILS_OVER_ON_ERRORS: bool = false;
+
+    type Progress = BTreeMap<Tenant, Progress>;
+
+    fn until_next_round(&self) -> Duration {
+        self.0.interval
     }
 
+    fn is_in_use(&self) -> bool {
+        self.0.view.state().sampling.values().any(|sampling| sampling.policy.tail.is_some())
+    }
+
+    fn failures(&self) -> &AtomicU64 {
+        &self.0.counters.failures
+    }
+
+    async fn round(&self, share: &Share, by_tenant: &mut Self::Progress) -> Result<(), QueryError> {
+        let mut tenants = Vec::new();
+        for (name, sampling) in &self.0.view.state().sampling {
+            if sampling.policy.tail.is_some() && share.has_tenant(name) {
+                tenants.push(Tenant::new(name));
+            }
+        }
+        by_tenant.retain(|tenant, _| tenants.contains(tenant));
+        for tenant in tenants {
+            let Progress { waited_rounds, failure, backoff_rounds } =
+                by_tenant.entry(tenant.clone()).or_default();
+            if let Some((_, remaining @ 1..)) = failure {
+                *remaining -= 1;
+                continue;
+            }
+            *failure = self
+                .0
+                .sample_tenant(&tenant, waited_rounds)
+                .await
+                .err()
+                .map(|error| (error, *backoff_rounds));
+            *backoff_rounds =
+                if failure.is_some() { WAIT_ROUNDS_MAX.min(2 * *backoff_rounds + 1) } else { 0 };
+        }
+        let failure = by_tenant.values().find_map(|progress| progress.failure.clone());
+        failure.map_or(Ok(()), |(error, _)| Err(error))
+    }
+}
+
+impl SamplingTasks {
     async fn sample_tenant(&self, tenant: &Tenant, waited_rounds: &mut u32) -> Result<(), QueryError> {
         let (state, deadline, signal) = (self.view.state(), Instant::now() + TENANT_BUDGET, Signal::Traces);
         let mut due = state.tail_sampling_due(&tenant.0);

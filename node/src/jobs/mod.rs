@@ -1,0 +1,6 @@
+//! Divides background work among the fronts (`docs/adr/0040-ownership-of-background-work.md`).
+//!
+//! `ownership` assigns each unit of work to one responding front. `periodic` runs the jobs that work in rounds.
+
+pub(crate) mod ownership;
+pub(crate) mod periodic;
