@@ -7,7 +7,7 @@ use oteld_env::Disk;
 use serde_json::{Map, Value};
 use thiserror::Error;
 
-use super::Config;
+use super::{Config, parse_yaml};
 
 /// Variables that start with `OTELD_` and are not configuration.
 const OTHER_VARIABLES: &[&str] = &["OTELD_LOG", "OTELD_HEALTH_ENDPOINT", "OTELD_MUTANT"];
@@ -32,7 +32,7 @@ pub enum ConfigError {
     #[error("cannot read the configuration file {path}: {reason}")]
     Unreadable { path: PathBuf, reason: std::io::Error },
     #[error("the configuration file {path} is not valid YAML: {reason}")]
-    NotYaml { path: PathBuf, reason: serde_yaml_ng::Error },
+    NotYaml { path: PathBuf, reason: String },
     #[error("unknown key `{key}` in {layer}{}", nearest_text(.nearest))]
     UnknownKey { key: String, layer: String, nearest: Option<String> },
     #[error("`{key}`: {reason}")]
@@ -58,7 +58,7 @@ pub fn load(
         let bytes =
             disk.read(path).map_err(|reason| ConfigError::Unreadable { path: path.to_owned(), reason })?;
         let not_yaml = |reason| ConfigError::NotYaml { path: path.to_owned(), reason };
-        let overlay: Value = serde_yaml_ng::from_slice(&bytes).map_err(not_yaml)?;
+        let overlay = parse_yaml(&bytes).map_err(not_yaml)?;
         let source = path.display().to_string();
         layers.push((flatten(overlay, &source)?, source));
     }

@@ -4,6 +4,7 @@ mod units;
 mod profile;
 mod rules;
 mod security;
+mod yaml;
 mod load;
 mod validate;
 mod memory;
@@ -23,6 +24,7 @@ pub use profile::Profile;
 pub use rules::RulesConfig;
 pub use security::{AuditConfig, AuthConfig, OidcConfig, TlsConfig, TlsMode, is_secure_url};
 pub use validate::{check_address, check_origin};
+pub use yaml::parse_yaml;
 
 /// A role of a node, which can have any combination of roles.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

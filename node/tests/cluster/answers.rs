@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::path::Path;
 
+use oteld::config::parse_yaml;
 use serde::Deserialize;
 use serde_json::{Map, Value as Json, json};
 use tempfile::TempDir;
@@ -84,7 +85,9 @@ fn files() -> BTreeMap<String, Vec<Case>> {
     let tables = files.filter(|path| path.extension().is_some_and(|extension| extension == "yaml"));
     let read = |path: std::path::PathBuf| {
         let text = std::fs::read_to_string(&path).unwrap();
-        let cases = serde_yaml_ng::from_str(&text).unwrap_or_else(|error| panic!("{path:?}: {error}"));
+        let tree = parse_yaml(text.as_bytes()).unwrap_or_else(|error| panic!("{path:?}: {error}"));
+        let cases =
+            serde_path_to_error::deserialize(tree).unwrap_or_else(|error| panic!("{path:?}: {error}"));
         (path.file_stem().unwrap().to_str().unwrap().to_owned(), cases)
     };
     tables.map(read).collect()
