@@ -28,7 +28,7 @@ fn main() {
         add(target, store::newest_file(prefix).1);
     }
     for (target, dir, suffix) in [
-        ("otlp_json", "node/tests/otlp/examples", ".json"),
+        ("otlp_json", "node/tests/api/otlp/examples", ".json"),
         ("batch", "node/store/tests/golden", ".batch"),
         ("segment", "node/store/tests/golden", ".seg"),
         ("cluster", "cluster/tests/golden", "commands"),

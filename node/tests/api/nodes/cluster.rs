@@ -5,17 +5,19 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use oteld::config::{Config, ListenConfig, MetaConfig, NodeConfig, Role, StatisticsConfig, StorageConfig};
+use oteld::config::{
+    Config, ListenConfig, MetaConfig, NodeConfig, RetentionConfig, Role, StatisticsConfig, StorageConfig,
+};
 use oteld::server::Node;
 use oteld_api::admin::{
     CLUSTER_STATUS_PATH, ClusterStatus, NODES_PATH, NodeStatus, SHARDS_PATH, ShardStatus, Verdict,
 };
 use oteld_cluster::command::{Applied, Command, Rejected};
-use oteld_env::Env;
+use oteld_env::{Clock, Env};
 use oteld_rpc::meta::ProposeRequest;
 use oteld_rpc::meta::meta_client::MetaClient;
 use oteld_rpc::meta::propose_reply::Outcome;
-use oteld_store::model::{Shard, Tenant};
+use oteld_store::model::{LogRow, Shard, Tenant};
 use oteld_store::scan::{Order, ScanBudget, ScanScope, read_logs};
 use oteld_store::{Store, StoreOptions};
 use oteld_types::{NodeId, ReplicaId};
@@ -24,7 +26,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::ports::free_ports;
 
-const SHARDS: u32 = 4;
+pub(crate) const SHARDS: u32 = 4;
 const ROWS_PER_REQUEST: u64 = 10;
 /// Event time of the first row: 2026-01-01T00:00:00Z.
 const T0: u64 = 1_767_225_600_000_000_000;
@@ -33,10 +35,13 @@ const TIMEOUT: Duration = Duration::from_secs(40);
 pub(crate) struct Cluster {
     dir: tempfile::TempDir,
     ports: [u16; 4],
+    /// The settings that all nodes share.
+    base: Config,
+    /// The adjustable clocks of the storage nodes. A restart resets a clock to real time.
+    pub(crate) clocks: [Clock; 3],
     storage: Vec<Option<Node>>,
     front: Option<Node>,
-    client: reqwest::Client,
-    replicas: u32,
+    pub(crate) client: reqwest::Client,
     requests: u64,
     /// Minimum free disk space for each storage node, in bytes. Applied at its next start.
     pub(crate) min_free_bytes: [u64; 3],
@@ -49,28 +54,48 @@ impl Cluster {
         Cluster::with_replicas(3).await
     }
 
-    /// Starts the cluster with the given replication factor.
+    /// Starts the cluster with the given replication factor. Its nodes flush and truncate their WALs early.
     pub(crate) async fn with_replicas(replicas: u32) -> Cluster {
+        let meta = MetaConfig { replication_factor: replicas, ..MetaConfig::default() };
+        let storage = StorageConfig {
+            memtable_bytes_max: 64 << 10,
+            wal_retention_bytes: 0,
+            ..StorageConfig::default()
+        };
+        Cluster::with_config(Config { meta, storage, ..Config::default() }).await
+    }
+
+    /// Starts the cluster with the given retention period for all signals.
+    pub(crate) async fn with_retention(period: &str) -> Cluster {
+        Cluster::with_config(Config { retention: RetentionConfig::all(period), ..Config::default() }).await
+    }
+
+    async fn with_config(base: Config) -> Cluster {
         let mut cluster = Cluster {
             dir: tempfile::tempdir().unwrap(),
             ports: free_ports(),
+            base,
+            clocks: std::array::from_fn(|_| Clock::real()),
             storage: vec![None, None, None],
             front: None,
             client: reqwest::Client::new(),
-            replicas,
             requests: 0,
             min_free_bytes: [0; 3],
             written: 0,
         };
+        cluster.start_all().await;
+        cluster
+    }
+
+    async fn start_all(&mut self) {
         for index in 0..3 {
-            cluster.start_storage_unready(index).await;
+            self.start_storage_unready(index).await;
         }
-        let front = Node::start(Env::real(), cluster.config(3)).await.unwrap();
-        for node in cluster.storage.iter().flatten().chain([&front]) {
+        let front = Node::start(Env::real(), self.config(3)).await.unwrap();
+        for node in self.storage.iter().flatten().chain([&front]) {
             timeout(TIMEOUT, node.ready()).await.unwrap();
         }
-        cluster.front = Some(front);
-        cluster
+        self.front = Some(front);
     }
 
     fn config(&self, index: usize) -> Config {
@@ -96,18 +121,15 @@ impl Cluster {
             meta: MetaConfig {
                 members: (0..3).map(|index| format!("node-{}={}", index + 1, address(index))).collect(),
                 expected_storage_nodes: 3,
-                replication_factor: self.replicas,
                 shards: SHARDS,
-                ..MetaConfig::default()
+                ..self.base.meta.clone()
             },
             storage: StorageConfig {
-                memtable_bytes_max: 64 << 10,
                 min_free_bytes: self.min_free_bytes.get(index).copied().unwrap_or_default(),
-                wal_retention_bytes: 0,
-                ..StorageConfig::default()
+                ..self.base.storage.clone()
             },
             statistics: StatisticsConfig { interval: Duration::ZERO },
-            ..Config::default()
+            ..self.base.clone()
         }
     }
 
@@ -123,7 +145,9 @@ impl Cluster {
     }
 
     pub(crate) async fn start_storage_unready(&mut self, index: usize) {
-        let node = Node::start(Env::real(), self.config(index)).await.unwrap();
+        let env = Env::real();
+        self.clocks[index] = env.clock.clone();
+        let node = Node::start(env, self.config(index)).await.unwrap();
         self.storage[index] = Some(node);
     }
 
@@ -132,15 +156,33 @@ impl Cluster {
     }
 
     pub(crate) async fn stop(mut self) {
+        self.stop_all().await;
+    }
+
+    pub(crate) async fn restart(&mut self) {
+        self.stop_all().await;
+        self.start_all().await;
+    }
+
+    async fn stop_all(&mut self) {
         self.stop_front().await;
         for node in self.storage.iter_mut().filter_map(Option::take) {
             node.stop().await;
         }
     }
 
+    pub(crate) fn front(&self) -> &Node {
+        self.front.as_ref().expect("the front is running")
+    }
+
+    /// Returns the running storage nodes.
+    pub(crate) fn storage_nodes(&self) -> impl Iterator<Item = &Node> {
+        self.storage.iter().flatten()
+    }
+
     /// Sends `requests` log requests, retrying each until it is acknowledged.
     pub(crate) async fn write(&mut self, requests: u64) {
-        let address = self.front.as_ref().unwrap().addresses().otlp_http.unwrap();
+        let address = self.front().addresses().otlp_http.unwrap();
         for _ in 0..requests {
             let record = |row: u64| {
                 let time = T0 + (self.requests * ROWS_PER_REQUEST + row) * 1_000_000;
@@ -184,21 +226,25 @@ impl Cluster {
 
     /// Sends one log record with an idempotency key, without retrying. Returns the HTTP status.
     pub(crate) async fn write_once_under(&self, key: &str, body: &str) -> u16 {
-        let address = self.front.as_ref().unwrap().addresses().otlp_http.unwrap();
-        let record = json!({ "timeUnixNano": T0.to_string(), "body": { "stringValue": body } });
+        self.log_request(T0, body).header("idempotency-key", key).send().await.unwrap().status().as_u16()
+    }
+
+    /// Builds a request with one log record.
+    pub(crate) fn log_request(&self, time_unix_nano: u64, body: &str) -> reqwest::RequestBuilder {
+        let address = self.front().addresses().otlp_http.unwrap();
+        let record = json!({ "timeUnixNano": time_unix_nano.to_string(), "body": { "stringValue": body } });
         let service = json!({ "key": "service.name", "value": { "stringValue": "shop" } });
         let request = json!({ "resourceLogs": [{
             "resource": { "attributes": [service] },
             "scopeLogs": [{ "logRecords": [record] }],
         }] });
-        let request = self.client.post(format!("http://{address}/v1/logs")).json(&request);
-        request.header("idempotency-key", key).send().await.unwrap().status().as_u16()
+        self.client.post(format!("http://{address}/v1/logs")).json(&request)
     }
 
     /// Counts the rows with a LogQL query; `None` if it fails or is partial. A line filter forces pages to be
     /// read, since a plain count needs only segment metadata.
     pub(crate) async fn count_rows(&self) -> Option<u64> {
-        let address = self.front.as_ref().unwrap().addresses().query.unwrap();
+        let address = self.front().addresses().query.unwrap();
         let time = (T0 / 1_000_000_000 + 3600).to_string();
         let query = r#"sum(count_over_time({service_name="shop"} != "not there" [2h]))"#;
         let query = [("query", query), ("time", &time)];
@@ -213,7 +259,7 @@ impl Cluster {
 
     /// Every shard, as the admin API shows it.
     pub(crate) async fn shards(&self) -> Vec<ShardStatus> {
-        self.get_json(self.front.as_ref().unwrap(), SHARDS_PATH).await
+        self.get_json(self.front(), SHARDS_PATH).await
     }
 
     /// Whether the admin API calls the cluster healthy.
@@ -223,7 +269,7 @@ impl Cluster {
 
     /// Returns each storage node's id and current replica id, by node name.
     pub(crate) async fn stores(&self) -> BTreeMap<String, (NodeId, ReplicaId)> {
-        let nodes: Vec<NodeStatus> = self.get_json(self.front.as_ref().unwrap(), NODES_PATH).await;
+        let nodes: Vec<NodeStatus> = self.get_json(self.front(), NODES_PATH).await;
         let store = |node: NodeStatus| {
             let replica = u128::from_str_radix(&node.replica?, 16).unwrap();
             Some((node.name, (NodeId(node.id), ReplicaId(replica))))
@@ -260,7 +306,7 @@ impl Cluster {
 
     /// Fetches the cluster status from the front.
     pub(crate) async fn status(&self) -> ClusterStatus {
-        self.get_json(self.front.as_ref().unwrap(), CLUSTER_STATUS_PATH).await
+        self.get_json(self.front(), CLUSTER_STATUS_PATH).await
     }
 
     /// Fetches the cluster status from storage node `index`.
@@ -270,7 +316,7 @@ impl Cluster {
 
     /// Returns the index of the node that a front queries first for shard 0.
     pub(crate) async fn first_queried(&self) -> usize {
-        let shards: Vec<ShardStatus> = self.get_json(self.front.as_ref().unwrap(), SHARDS_PATH).await;
+        let shards: Vec<ShardStatus> = self.get_json(self.front(), SHARDS_PATH).await;
         let name = &shards[0].replicas[0].node;
         (0..3).find(|index| self.config(*index).node.name == *name).unwrap()
     }
@@ -299,6 +345,11 @@ pub(crate) async fn stored_rows(dir: &Path) -> u64 {
 
 /// Counts the distinct rows of `shards` in a stopped node's store.
 pub(crate) async fn stored_rows_of(dir: &Path, shards: std::ops::Range<u32>) -> u64 {
+    stored_logs(dir, shards).await.len() as u64
+}
+
+/// Reads the distinct rows of `shards` in a stopped node's store.
+pub(crate) async fn stored_logs(dir: &Path, shards: std::ops::Range<u32>) -> Vec<LogRow> {
     let options =
         StoreOptions { dir: dir.to_owned(), background: false, min_free_bytes: 0, ..StoreOptions::default() };
     let store = Store::open(Env::real(), options).await.unwrap();
@@ -310,7 +361,7 @@ pub(crate) async fn stored_rows_of(dir: &Path, shards: std::ops::Range<u32>) -> 
     let rows =
         read_logs(&store.pin(), &scope, &ScanBudget::unlimited(), Order::OldestFirst, usize::MAX).unwrap();
     store.close().await;
-    rows.len() as u64
+    rows
 }
 
 /// Corrupts four bytes in the first page of the largest segment in a stopped node's store.
@@ -339,17 +390,25 @@ pub(crate) fn copy_dir(from: &Path, to: &Path) {
 
 /// Polls until the condition is true. Panics on timeout, mentioning `what`.
 pub(crate) async fn wait_until(what: &str, is_so: impl AsyncFn() -> bool) {
-    wait(what, Duration::from_millis(100), is_so).await;
+    wait(what, Duration::from_millis(100), async || is_so().await.then_some(())).await;
 }
 
 /// Like [`wait_until`], but polls every millisecond to catch short-lived states.
 pub(crate) async fn wait_until_at_once(what: &str, is_so: impl AsyncFn() -> bool) {
-    wait(what, Duration::from_millis(1), is_so).await;
+    wait(what, Duration::from_millis(1), async || is_so().await.then_some(())).await;
 }
 
-async fn wait(what: &str, delay: Duration, is_so: impl AsyncFn() -> bool) {
+/// Polls until the closure returns a value. Panics on timeout, mentioning `what`.
+pub(crate) async fn until<T>(what: &str, poll: impl AsyncFn() -> Option<T>) -> T {
+    wait(what, Duration::from_millis(50), poll).await
+}
+
+async fn wait<T>(what: &str, delay: Duration, poll: impl AsyncFn() -> Option<T>) -> T {
     let deadline = Instant::now() + TIMEOUT;
-    while !is_so().await {
+    loop {
+        if let Some(value) = poll().await {
+            return value;
+        }
         assert!(Instant::now() < deadline, "waited too long until {what}");
         sleep(delay).await;
     }

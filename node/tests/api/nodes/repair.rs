@@ -1,12 +1,5 @@
 //! Tests the repair of replicas after downtime or data loss, with full nodes in one process over loopback.
 
-#![allow(clippy::disallowed_methods, reason = "tests use real sockets, and copy directories")]
-#![allow(clippy::unwrap_used, reason = "a test may")]
-
-#[path = "../ports/mod.rs"]
-mod ports;
-mod world;
-
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
@@ -15,7 +8,10 @@ use oteld_api::admin::Verdict;
 use oteld_cluster::command::{Applied, Command};
 use oteld_types::{Epoch, MoveId, Shard};
 use tokio::time::Instant;
-use world::{Cluster, wait_until, wait_until_at_once};
+
+use super::cluster::{
+    Cluster, copy_dir, corrupt_page, stored_rows, stored_rows_of, wait_until, wait_until_at_once,
+};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_was_away_for_longer_than_the_logs_of_its_peers_catches_up_by_a_snapshot() {
@@ -37,7 +33,7 @@ async fn a_node_that_was_away_for_longer_than_the_logs_of_its_peers_catches_up_b
     cluster.stop_storage(2).await;
     cluster.stop_front().await;
     for dir in [store, others] {
-        assert_eq!(world::stored_rows(&dir).await, cluster.written, "{}", dir.display());
+        assert_eq!(stored_rows(&dir).await, cluster.written, "{}", dir.display());
     }
 }
 
@@ -47,7 +43,7 @@ async fn a_rolled_back_store_is_detected_and_replaced() {
     cluster.write(5).await;
     let store = cluster.stop_storage(2).await;
     let older = store.with_file_name("older");
-    world::copy_dir(&store, &older);
+    copy_dir(&store, &older);
     cluster.start_storage(2).await;
     cluster.write(5).await;
     // Force a quorum without the first node, so that the second replicates the third's WAL up to here.
@@ -111,7 +107,7 @@ async fn heals(mut cluster: Cluster, store: PathBuf) {
     cluster.write(5).await;
     wait_until("the counts are exact", async || cluster.count_rows().await == Some(cluster.written)).await;
     cluster.stop_storage(2).await;
-    assert_eq!(world::stored_rows(&store).await, cluster.written);
+    assert_eq!(stored_rows(&store).await, cluster.written);
     cluster.stop().await;
 }
 
@@ -155,7 +151,7 @@ async fn a_cancelled_move_leaves_nothing_and_a_finished_one_moves_the_rows() {
     let mut rows = BTreeMap::new();
     for name in stores.keys() {
         let dir = cluster.stop_storage(index(name)).await;
-        rows.insert(name.clone(), world::stored_rows_of(&dir, 0..1).await);
+        rows.insert(name.clone(), stored_rows_of(&dir, 0..1).await);
     }
     cluster.stop_front().await;
     assert!(rows[&newcomer] > 0, "the shard has rows");
@@ -171,7 +167,7 @@ async fn a_corrupt_page_fails_no_query_and_takes_its_replica_out() {
     }
     let index = cluster.first_queried().await;
     let store = cluster.stop_storage(index).await;
-    world::corrupt_page(&store);
+    corrupt_page(&store);
     cluster.start_storage(index).await;
     // The first query or compaction to read the page detects the corruption. No query may fail.
     wait_until("the damage is found", async || {

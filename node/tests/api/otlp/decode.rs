@@ -8,8 +8,8 @@ use proptest::prelude::*;
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint};
 
-use crate::generate::Choices;
-use crate::oracle::{self, REQUEST};
+use crate::otlp::generate::Choices;
+use crate::otlp::oracle::{self, REQUEST};
 
 fn decode(signal: Signal, message: &[u8]) -> Result<DecodedRequest, DecodeError> {
     let admission = Admission::new(AdmitOptions::default());

@@ -15,8 +15,8 @@ use tonic::codec::CompressionEncoding;
 use tonic::{Code, Request};
 use tonic_types::StatusExt;
 
-use crate::http::{expected, one_span, sample};
-use crate::server::Server;
+use crate::otlp::http::{expected, one_span, sample};
+use crate::otlp::server::Server;
 
 #[tokio::test]
 async fn every_signal_and_compression_arrives_whole() {

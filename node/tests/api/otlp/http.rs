@@ -11,9 +11,9 @@ use prost::Message;
 use tonic_types::pb;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::generate::Choices;
-use crate::oracle;
-use crate::server::{Server, deflate, gzip, zstd};
+use crate::otlp::generate::Choices;
+use crate::otlp::oracle;
+use crate::otlp::server::{Server, deflate, gzip, zstd};
 
 /// Generates an encoded request with more than three valid rows.
 pub(crate) fn sample(signal: Signal) -> Vec<u8> {

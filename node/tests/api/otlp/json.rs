@@ -11,9 +11,9 @@ use proptest::prelude::*;
 use prost::Message;
 use serde_json::json;
 
-use crate::generate::Choices;
-use crate::oracle::{self, without_fingerprints};
-use crate::server::{Server, gzip};
+use crate::otlp::generate::Choices;
+use crate::otlp::oracle::{self, without_fingerprints};
+use crate::otlp::server::{Server, gzip};
 
 fn decode(signal: Signal, text: &str) -> Result<DecodedRequest, DecodeError> {
     let admission = Admission::new(AdmitOptions::default());

@@ -12,8 +12,8 @@ use tonic::Code;
 use tonic::codec::CompressionEncoding;
 use tonic_types::StatusExt;
 
-use crate::http::one_span;
-use crate::server::{Server, deflate, gzip, zstd};
+use crate::otlp::http::one_span;
+use crate::otlp::server::{Server, deflate, gzip, zstd};
 
 const LIMIT: usize = 1 << 20;
 

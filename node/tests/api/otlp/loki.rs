@@ -1,6 +1,6 @@
 //! Tests the headers and statuses of Loki push.
 
-use crate::server::{Server, gzip};
+use crate::otlp::server::{Server, gzip};
 
 const JSON: (&str, &str) = ("content-type", "application/json; charset=utf-8");
 const GZIP: (&str, &str) = ("content-encoding", "gzip");

@@ -1,8 +1,6 @@
 //! Ingestion tests for OTLP and Prometheus remote write: compares the decoder with prost, and exercises the
 //! receivers over loopback sockets.
 
-#![allow(clippy::unwrap_used, reason = "a test that fails says where")]
-
 mod decode;
 mod grpc;
 mod http;

@@ -5,7 +5,7 @@ use std::process::Command;
 use oteld_store::model::{PointValue, Rows, Tenant};
 use serde_json::Value;
 
-use crate::server::Server;
+use crate::otlp::server::Server;
 
 /// Runs `send_otlp.py` with the Python of `OTELD_TEST_PYTHON`, which has tests/clients/requirements.txt installed.
 async fn send(server: &Server) -> Value {

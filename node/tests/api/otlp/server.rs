@@ -15,7 +15,7 @@ use oteld_ingest::admit::{Admission, AdmitOptions};
 use oteld_store::model::{Rows, Signal, Tenant};
 use parking_lot::Mutex;
 
-use crate::oracle::without_fingerprints;
+use crate::otlp::oracle::without_fingerprints;
 
 /// Fake write path that records requests, or fails with a preset error.
 #[derive(Default)]

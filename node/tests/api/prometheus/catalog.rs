@@ -5,10 +5,11 @@ use oteld_env::Env;
 use oteld_store::model::{Histogram, MetricKind, Point, PointValue, Temporality};
 use serde_json::{Value, json};
 
-use crate::world::{COUNTER, START, World, point};
+use crate::prometheus::fixture::{COUNTER, START, point};
+use crate::stub::StubCluster;
 
-fn world() -> World {
-    let mut world = World::default();
+fn world() -> StubCluster {
+    let mut world = StubCluster::default();
     world.add("calls", "", COUNTER, &[("http.method", "GET")], vec![point(0, PointValue::Int(1))]);
     world.add("old", "", MetricKind::Gauge, &[("legacy", "yes")], vec![point(100, PointValue::Int(1))]);
     let histogram = Histogram {
@@ -120,7 +121,7 @@ async fn cardinality_has_the_format_of_prometheus() {
 
 #[tokio::test]
 async fn grafana_takes_it_for_prometheus() {
-    let world = World::default();
+    let world = StubCluster::default();
     let (status, body) = world.get("status/buildinfo").await;
     assert_eq!(status, StatusCode::OK);
     assert!(body.contains(r#""version":"3."#) && !body.contains("features"), "{body}");

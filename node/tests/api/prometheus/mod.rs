@@ -2,4 +2,5 @@
 
 mod catalog;
 mod query;
-mod world;
+
+mod fixture;

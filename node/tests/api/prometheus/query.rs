@@ -5,10 +5,11 @@ use http::{Request, StatusCode};
 use oteld_query::{QueryError, QueryErrorKind};
 use oteld_store::model::{Exemplar, MetricKind, Point, PointValue};
 
-use crate::world::{COUNTER, Mood, START, World, point};
+use crate::prometheus::fixture::{COUNTER, START, point};
+use crate::stub::{Health, StubCluster};
 
-fn world() -> World {
-    let mut world = World::default();
+fn world() -> StubCluster {
+    let mut world = StubCluster::default();
     for (path, values) in [("/", [0.5, 1.5]), ("/\"q\"", [f64::INFINITY, f64::NAN])] {
         let points =
             values.into_iter().zip([0, 10]).map(|(v, seconds)| point(seconds, PointValue::Double(v)));
@@ -19,7 +20,8 @@ fn world() -> World {
 
 #[tokio::test]
 async fn a_scalar_needs_no_cluster() {
-    let world = World { mood: Mood::Failing(QueryError::bad("not asked")), ..World::default() };
+    let world =
+        StubCluster { health: Health::Failing(QueryError::bad("not asked")), ..StubCluster::default() };
     for path in ["query?query=1%2B1&time=1700000000.5", "query?query=1%2B1&time=2023-11-14T22:13:20.5Z"] {
         assert_eq!(world.data(path).await, r#"{"resultType":"scalar","result":[1700000000.500,"2"]}"#);
     }
@@ -138,7 +140,7 @@ async fn what_the_cluster_says_keeps_its_meaning() {
         (QueryErrorKind::Unavailable, 503, "unavailable"),
         (QueryErrorKind::Internal, 500, "internal"),
     ] {
-        let world = World { mood: Mood::Failing(QueryError::new(kind, "because")), ..world() };
+        let world = StubCluster { health: Health::Failing(QueryError::new(kind, "because")), ..world() };
         let (found, body) = world.get("query?query=load").await;
         assert_eq!(found.as_u16(), status);
         assert!(body.contains(error_type) && body.contains("because"), "{body}");
@@ -147,7 +149,8 @@ async fn what_the_cluster_says_keeps_its_meaning() {
 
 #[tokio::test]
 async fn an_answer_that_may_miss_rows_says_so() {
-    let world = World { mood: Mood::Incomplete("node 3 was not reached"), ..world() };
+    let world =
+        StubCluster { health: Health::Incomplete(vec!["node 3 was not reached".to_owned()]), ..world() };
     for path in ["query?query=load", "labels", "series?match[]=load", "query_exemplars?query=load"] {
         let (status, body) = world.get(path).await;
         assert_eq!(status, StatusCode::OK);
@@ -157,7 +160,7 @@ async fn an_answer_that_may_miss_rows_says_so() {
 
 #[tokio::test(start_paused = true)]
 async fn a_query_ends_with_its_time() {
-    let world = World { mood: Mood::Unreachable, ..world() };
+    let world = StubCluster { health: Health::Unreachable, ..world() };
     for path in ["query?query=load", "query?query=load&timeout=5s", "labels?timeout=1m"] {
         let (status, body) = world.get(path).await;
         assert_eq!(status, StatusCode::SERVICE_UNAVAILABLE);
@@ -216,7 +219,7 @@ async fn exemplars_are_found_by_the_series_of_a_query() {
         span_id: [0; 8],
         filtered_attributes: [("user.id", "u1")].into_iter().collect(),
     };
-    let mut world = World::default();
+    let mut world = StubCluster::default();
     let points =
         (0..2).map(|i| Point { exemplars: vec![exemplar.clone()], ..point(10 * i, PointValue::Int(1)) });
     world.add("calls", "", COUNTER, &[], points.collect());
@@ -246,8 +249,8 @@ async fn a_query_is_laid_out() {
 }
 
 /// Returns a fixture and a range query that yields 110,000 samples: ten series with 11,000 steps each.
-fn long() -> (World, String) {
-    let mut world = World::default();
+fn long() -> (StubCluster, String) {
+    let mut world = StubCluster::default();
     for path in 0..10 {
         let points = (0..40).map(|n| point(n * 290, PointValue::Int(n as i64))).collect();
         world.add("load", "", MetricKind::Gauge, &[("url.path", &path.to_string())], points);

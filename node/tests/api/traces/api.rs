@@ -5,7 +5,7 @@ use oteld_api::data::{Spans, Traces};
 use serde::de::DeserializeOwned;
 use serde_json::json;
 
-use crate::shop::{Api, BUY_TRACE, GET_TRACE, T0};
+use crate::traces::shop::{Api, BUY_TRACE, GET_TRACE, T0};
 
 fn api() -> Api {
     Api { router: oteld::read::api::router(), incomplete: Vec::new() }

@@ -2,7 +2,7 @@
 
 use serde_json::{Value as Json, json};
 
-use crate::shop::{Api, BUY_TRACE, GET_TRACE, T0};
+use crate::traces::shop::{Api, BUY_TRACE, GET_TRACE, T0};
 
 fn api() -> Api {
     Api { router: oteld::read::jaeger::router(), incomplete: Vec::new() }

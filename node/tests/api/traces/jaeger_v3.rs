@@ -2,7 +2,8 @@
 
 use serde_json::{Value as Json, json};
 
-use crate::shop::{Api, BUY_TRACE, GET_TRACE, Reply};
+use crate::stub::Reply;
+use crate::traces::shop::{Api, BUY_TRACE, GET_TRACE};
 
 const DAY: &str = "query.startTimeMin=2026-01-01T00:00:00.000Z&query.start_time_max=2026-01-02T00:00:00Z";
 

@@ -1,24 +1,19 @@
-//! Test fixture: traces of an example shop, and a `LeafClient` that serves them.
+//! Test fixture: traces of an example shop, and a client that queries them.
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use axum::Router;
 use axum::body::Body;
 use bytes::Bytes;
-use http::{HeaderMap, Request, StatusCode};
-use http_body_util::BodyExt;
-use oteld::read::leaf_client::{LeafClient, LeafOptions, LeafResponses, ReadState};
-use oteld_env::Env;
-use oteld_query::result_cache::ResultCache;
-use oteld_query::{LeafContext, LeafRequest, Limits, QueryError};
+use http::Request;
+use oteld::read::leaf_client::ReadState;
 use oteld_store::model::{
     AnyValue, Resource, Rows, Scope, Shard, Span, SpanEvent, SpanLink, SpanRow, Stream, Tenant,
     identity::stream_id,
 };
-use oteld_store::scan::{RowSet, ScanBudget};
-use serde_json::Value as Json;
-use tower::ServiceExt;
+use oteld_store::scan::RowSet;
+
+use crate::stub::{Health, Reply, StubCluster};
 
 /// Base time of the fixture's traces in Unix seconds: 2026-01-01T00:00:00Z.
 pub(crate) const T0: u64 = 1_767_225_600;
@@ -26,63 +21,6 @@ const SECOND: u64 = 1_000_000_000;
 
 pub(crate) const GET_TRACE: &str = "000102030405060708090a0b0c0d0e0f";
 pub(crate) const BUY_TRACE: &str = "00000000000000000000000000000abc";
-
-/// A stub cluster of two query leaves with one shard each.
-struct Leaves {
-    rows: RowSet,
-    incomplete: Vec<String>,
-}
-
-#[async_trait]
-impl LeafClient for Leaves {
-    async fn query(
-        &self,
-        tenant: &Tenant,
-        request: LeafRequest,
-        _: LeafOptions,
-    ) -> Result<LeafResponses, QueryError> {
-        // Round-trip requests and responses through the inter-node serialization.
-        let request: LeafRequest = rmp_serde::from_slice(&rmp_serde::to_vec(&request).unwrap()).unwrap();
-        let budget = ScanBudget::unlimited();
-        let reply = |shard| {
-            let context = LeafContext {
-                scan: &self.rows,
-                tenant: tenant.clone(),
-                shards: Arc::new([Shard(shard)].into()),
-                budget: &budget,
-                limits: &Limits::default(),
-            };
-            let reply = oteld_query::leaf(&context, &request);
-            reply.map(|reply| rmp_serde::from_slice(&rmp_serde::to_vec(&reply).unwrap()).unwrap())
-        };
-        let replies = vec![reply(0)?, reply(1)?];
-        let incomplete = self.incomplete.clone();
-        Ok(LeafResponses {
-            replies,
-            incomplete,
-            rows_scanned: 4,
-            bytes_scanned: 1234,
-            ..LeafResponses::default()
-        })
-    }
-}
-
-/// A buffered HTTP response.
-pub(crate) struct Reply {
-    pub(crate) status: StatusCode,
-    pub(crate) headers: HeaderMap,
-    pub(crate) body: Bytes,
-}
-
-impl Reply {
-    pub(crate) fn json(&self) -> Json {
-        serde_json::from_slice(&self.body).unwrap_or_else(|e| panic!("{e}: {}", self.text()))
-    }
-
-    pub(crate) fn text(&self) -> String {
-        String::from_utf8_lossy(&self.body).into_owned()
-    }
-}
 
 pub(crate) struct Api {
     pub(crate) router: Router<ReadState>,
@@ -96,24 +34,19 @@ impl Api {
     }
 
     pub(crate) async fn get_with(&self, uri: &str, headers: &[(&str, &str)]) -> Reply {
-        let state = ReadState {
-            results: Arc::new(ResultCache::new(1 << 20)),
-            env: Env::real(),
-            leaf_client: Arc::new(Leaves { rows: shop(), incomplete: self.incomplete.clone() }),
-            limits: Arc::new(Limits::default()),
+        let cluster = StubCluster {
+            rows: shop(),
+            shard_max: 1,
+            health: Health::Incomplete(self.incomplete.clone()),
+            rows_scanned: 4,
+            bytes_scanned: 1234,
+            ..StubCluster::default()
         };
         let mut request = Request::get(uri);
         for (name, value) in headers {
             request = request.header(*name, *value);
         }
-        let request = request.body(Body::empty()).unwrap();
-        let response = oteld::tenancy::with_context(self.router.clone().with_state(state))
-            .oneshot(request)
-            .await
-            .unwrap();
-        let (parts, body) = response.into_parts();
-        let body = body.collect().await.unwrap().to_bytes();
-        Reply { status: parts.status, headers: parts.headers, body }
+        cluster.serve(self.router.clone(), request.body(Body::empty()).unwrap()).await
     }
 }
 

@@ -4,7 +4,7 @@ use opentelemetry_proto::tonic::trace::v1::{ResourceSpans, TracesData};
 use prost::Message;
 use serde_json::{Value as Json, json};
 
-use crate::shop::{Api, GET_TRACE, T0, bytes_of};
+use crate::traces::shop::{Api, GET_TRACE, T0, bytes_of};
 
 fn api() -> Api {
     Api { router: oteld::read::tempo::router(), incomplete: Vec::new() }

@@ -2,7 +2,7 @@
 
 use serde_json::{Value as Json, json};
 
-use crate::shop::{Api, BUY_TRACE, GET_TRACE, T0};
+use crate::traces::shop::{Api, BUY_TRACE, GET_TRACE, T0};
 
 async fn series(endpoint: &str, query: &str) -> Vec<Json> {
     let query: String = query.bytes().map(|byte| format!("%{byte:02x}")).collect();

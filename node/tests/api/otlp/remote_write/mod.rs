@@ -14,7 +14,7 @@ use oteld_store::model::{PointValue, Rows};
 use prost::Message;
 
 use self::messages::*;
-use crate::server::{Server, gzip, zstd};
+use crate::otlp::server::{Server, gzip, zstd};
 
 const SECOND: u64 = 1_000_000_000;
 
