@@ -1,0 +1,15 @@
+//! Ingestion tests for OTLP and Prometheus remote write: compares the decoder with prost, and exercises the
+//! receivers over loopback sockets.
+
+mod decode;
+mod grpc;
+mod http;
+mod json;
+mod limits;
+mod loki;
+mod remote_write;
+mod sdk;
+
+mod generate;
+mod oracle;
+mod server;
