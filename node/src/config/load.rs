@@ -12,21 +12,6 @@ use super::Config;
 /// Variables that start with `OTELD_` and are not configuration.
 const OTHER_VARIABLES: &[&str] = &["OTELD_LOG", "OTELD_HEALTH_ENDPOINT", "OTELD_MUTANT"];
 
-/// Renamed keys that are still accepted, as (old, new).
-const ALIASES: &[(&str, &str)] = &[
-    ("ingest.timeout_ms", "ingest.timeout"),
-    ("ingest.past_max_ms", "ingest.age_max"),
-    ("ingest.future_max_ms", "ingest.clock_skew_max"),
-    ("meta.replace_after_seconds", "meta.replace_after"),
-    ("storage.settled_after_ms", "storage.full_compaction_after"),
-    ("storage.settled_after_ms", "object_store.upload_takeover_after"),
-    ("storage.wal_keep_bytes", "storage.wal_retention_bytes"),
-    ("object_store.after_ms", "object_store.tier_after"),
-    ("query.timeout_ms", "query.timeout"),
-    ("query.queries_max", "query.concurrency_max"),
-    ("telemetry.interval_ms", "telemetry.interval"),
-];
-
 #[derive(Debug, Error)]
 pub enum ConfigError {
     #[error("cannot read the configuration file {path}: {reason}")]
@@ -150,8 +135,7 @@ fn from_environment(
         if !name.starts_with("OTELD_") || OTHER_VARIABLES.contains(&name.as_str()) {
             continue;
         }
-        let mut keys = known.keys().map(String::as_str).chain(ALIASES.iter().map(|(old, _)| *old));
-        if let Some(key) = keys.find(|key| variable_of(key) == name) {
+        if let Some(key) = known.keys().find(|key| variable_of(key) == name) {
             settings.push((key.to_owned(), Value::String(text)));
         } else if !is_kubernetes_service_variable(&name, &text) {
             let variables: Vec<String> = known.keys().map(|key| variable_of(key)).collect();
@@ -162,24 +146,6 @@ fn from_environment(
     Ok(settings)
 }
 
-/// Replaces old keys by current ones. They come first in the result, so that a current key overrides its alias.
-fn resolve_aliases(settings: Vec<(String, Value)>) -> Vec<(String, Value)> {
-    let (old, current): (Vec<_>, Vec<_>) =
-        settings.into_iter().partition(|(key, _)| ALIASES.iter().any(|(old, _)| old == key));
-    let renamed = old.into_iter().flat_map(|(key, value)| {
-        let number = value.as_u64().or_else(|| value.as_str()?.trim().parse().ok());
-        let value = match (number, key.rsplit('_').next()) {
-            (Some(number), Some(unit @ ("ms" | "seconds"))) => format!("{number}{unit}").into(),
-            _ => value,
-        };
-        ALIASES
-            .iter()
-            .filter(move |(old, _)| *old == key)
-            .map(move |(_, new)| ((*new).to_owned(), value.clone()))
-    });
-    renamed.chain(current).collect()
-}
-
 /// Applies one layer to `tree`. Text is converted to a list or a number if the key's default is one.
 fn apply(
     tree: &mut Value,
@@ -187,7 +153,7 @@ fn apply(
     layer: &str,
     known: &BTreeMap<String, Value>,
 ) -> Result<(), ConfigError> {
-    for (key, value) in resolve_aliases(settings) {
+    for (key, value) in settings {
         let Some(default) = known.get(&key) else {
             let sections = known.keys().filter_map(|key| key.split_once('.')).map(|(section, _)| section);
             let candidates = known.keys().map(String::as_str).chain(sections);
@@ -371,42 +337,6 @@ mod tests {
             "telemetry: {endpoint: 'http://front-1:4317'}",
         ] {
             load_text(yaml, &[]).expect(yaml);
-        }
-    }
-
-    #[test]
-    fn old_keys_remain_aliases_and_keep_their_units() {
-        let load_flags = |flags: &[(&str, &str)]| {
-            load(
-                &RealDisk::new(),
-                None,
-                [],
-                flags.iter().map(|(key, text)| (key.to_string(), text.to_string())),
-            )
-            .unwrap()
-        };
-        for (old, _) in ALIASES {
-            let text = match old.rsplit('_').next() {
-                Some("ms") => "1m30s",
-                Some("seconds") => "25h",
-                _ => "90000",
-            };
-            let new: Vec<_> =
-                ALIASES.iter().filter(|alias| alias.0 == *old).map(|alias| (alias.1, text)).collect();
-            let expected = load_flags(&new);
-            assert_ne!(expected, Config::default());
-            assert_eq!(load_flags(&[(old, "90000")]), expected, "{old}");
-            assert_eq!(
-                load_flags(&[&new[..], &[(old, "7")]].concat()),
-                expected,
-                "the new key overrides {old}"
-            );
-            assert_eq!(load_text("", &[(&variable_of(old), text)]).unwrap(), expected, "{old}");
-            assert_eq!(
-                load_text(&format!("{}: 90000", old.replace('.', ":\n  ")), &[]).unwrap(),
-                expected,
-                "{old}"
-            );
         }
     }
 

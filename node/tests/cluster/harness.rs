@@ -47,7 +47,7 @@ impl Node {
              listen:\n  node: 127.0.0.1:{node_port}\n  query: 127.0.0.1:{query}\n  \
              otlp_grpc: 127.0.0.1:{grpc}\n  otlp_http: 127.0.0.1:{http}\n\
              meta: {{ members: {members:?}, expected_storage_nodes: {STORAGE_NODES}, replication_factor: 3 }}\n\
-             ingest: {{ timeout_ms: {INGEST_TIMEOUT_MS} }}\n"
+             ingest: {{ timeout: {INGEST_TIMEOUT_MS}ms }}\n"
         );
         std::fs::write(&config, text).unwrap();
         let log = dir.join(format!("{name}.log"));
@@ -58,8 +58,8 @@ impl Node {
     pub(crate) fn start(&mut self) {
         assert!(self.process.is_none(), "{} runs already", self.name);
         let mut arguments = vec!["run", "--config", self.config.to_str().unwrap()];
-        // Most tests expect only the metrics that they send. Earlier builds lack the setting.
-        if self.binary == oteld() && !std::fs::read_to_string(&self.config).unwrap().contains("statistics:") {
+        // Most tests expect only the metrics that they send.
+        if !std::fs::read_to_string(&self.config).unwrap().contains("statistics:") {
             arguments.push("--set=statistics.interval=0s");
         }
         self.process = Some(Process::start_binary(&self.binary, &arguments, &self.log));
