@@ -277,7 +277,7 @@ impl Client {
         if response.headers.contains_key(EXPLAIN_HEADER) {
             return parse_response(&response.body, &response.url);
         }
-        let cause = "no query profile; the node may run an older version".to_owned();
+        let cause = "no query profile".to_owned();
         Err(ClientError::Unexpected { url: response.successful()?.url.to_string(), cause })
     }
 

@@ -2,8 +2,7 @@
 //! [`ClusterState::apply`](crate::state::ClusterState::apply).
 //!
 //! Commands are stored in the Raft log, so their serialized names are a persistent format: fields may be
-//! added with a default, but never renamed or redefined. The commands in [`DRAFTS`] are unused and may still
-//! change.
+//! added with a default, but never renamed or redefined. A new command needs a [`Feature`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -12,16 +11,12 @@ use bytes::Bytes;
 use oteld_types::policy::{HashKey, TenantPolicy, Token, TokenId};
 use oteld_types::sampling::{Policy, TailCounts, TailPolicy};
 use oteld_types::{
-    ClusterId, Epoch, Incarnation, LogPrefix, MetaId, MoveId, NodeId, ReplicaId, Shard, Signal, Window,
+    ClusterId, Epoch, Incarnation, LogPrefix, MetaId, MoveId, NodeId, ReplicaId, Shard, Window,
 };
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use crate::state::types::{Limits, NodeState, Roles, Settings};
-
-/// Names of commands that no code proposes yet, so their encoding may still change. Before first using one,
-/// remove it from this list and add it to the compatibility test's golden files.
-pub const DRAFTS: [&str; 1] = ["RaiseFloor"];
 
 /// A change to the cluster metadata, replicated through the Raft log.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -117,10 +112,6 @@ pub enum Command {
 
     /// Atomically stores or, for `None`, deletes rule files of a tenant. The metadata does not interpret their contents.
     SetRuleFiles { tenant: String, files: BTreeMap<String, Option<Bytes>> },
-
-    // Drafts, see [`DRAFTS`].
-    /// Raises a retention floor, the event time below which rows are expired. A lower value has no effect.
-    RaiseFloor { tenant: String, signal: Signal, floor_unix_nano: u64 },
 }
 
 /// The effect of an accepted command.

@@ -370,8 +370,6 @@ mod tests {
         assert!(regained * 2 > received, "{regained} of {received}; chance would give a quarter");
     }
 
-    /// Earlier versions placed shards without the hash ring. An upgrade must not move them if they are
-    /// balanced.
     #[test]
     fn a_balanced_placement_stays_even_if_the_ring_prefers_another() {
         let mut world = World::new(&[0; 8], 3);

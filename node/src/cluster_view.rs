@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use oteld_cluster::shard_map::{ShardConfig, ShardMap};
-use oteld_cluster::state::{ClusterState, FEATURE_LEVEL, ShardLayout};
+use oteld_cluster::state::{ClusterState, ShardLayout};
 use oteld_env::Env;
 use oteld_rpc::node::Refusal;
 use oteld_store::column::TableFormat;
@@ -67,47 +67,19 @@ impl ClusterView {
         self.state.borrow().cluster
     }
 
-    /// The cluster's feature level: the highest format and protocol version that every node supports.
-    pub fn feature_level(&self) -> u32 {
-        self.state.borrow().feature_level
-    }
-
-    /// Same as [`Self::feature_level`], but waits briefly if the leader is about to raise it. A new cluster accepts writes
-    /// a moment before it leaves level 1.
-    pub async fn raised_feature_level(&self) -> u32 {
-        const WAIT_MAX: Duration = Duration::from_secs(1);
-        if self.feature_level() < FEATURE_LEVEL {
-            let is_raised = |state: &Arc<ClusterState>| state.feature_level >= state.feature_level_known();
-            // Without the meta group, the current level applies.
-            let _ = timeout(WAIT_MAX, self.changes().wait_for(is_raised)).await;
-        }
-        self.feature_level()
-    }
-
     /// The format of batches and segments that every node can read.
     pub fn table_format(&self) -> TableFormat {
-        match self.feature_level() {
-            ..2 => TableFormat::Positional,
-            2 => TableFormat::ById,
-            3 => TableFormat::NamedByBlake3,
-            4 => TableFormat::Templates,
-            5..8 => TableFormat::ByMetric,
-            8 => TableFormat::Compressed,
-            9 | 10 => TableFormat::Indexed,
-            11 => TableFormat::SeriesIndexed,
-            12 => TableFormat::ByResource,
-            _ => TableFormat::HistogramColumns,
-        }
+        TableFormat::HistogramColumns
     }
 
     /// Whether every node supports sharing tiered objects between replicas.
     pub fn shares_objects(&self) -> bool {
-        self.feature_level() >= 7
+        true
     }
 
     /// Whether every node can follow a shared object to a copy without expired tenants.
     pub fn purges_objects(&self) -> bool {
-        self.feature_level() >= 10
+        true
     }
 
     /// The rules that map rows to shards; `None` until shards have been assigned to nodes.

@@ -108,7 +108,7 @@ fn leaf_times(calls: &[LeafCall]) -> String {
 fn notes(profile: &QueryProfile) -> String {
     let notes = profile.leaves.iter().filter_map(|call| match (&call.error, &call.profile) {
         (Some(error), _) => Some(format!("{}: {error}", call.node)),
-        (None, None) => Some(format!("{}: no profile; the node runs an older version", call.node)),
+        (None, None) => Some(format!("{}: no profile", call.node)),
         (None, Some(_)) => None,
     });
     let omitted = profile.leaves_omitted;

@@ -28,7 +28,6 @@ impl Inner {
     /// Returns the random process id of the node at `address`, if it responds and is named `name`.
     pub(super) async fn process_at(&self, name: &str, address: &str) -> Option<u64> {
         let reply = self.probe(address).await?;
-        // Older versions do not report a process id.
-        (reply.name == name && reply.process != 0).then_some(reply.process)
+        (reply.name == name).then_some(reply.process)
     }
 }

@@ -124,7 +124,7 @@ async fn follow_at(inner: &Inner, address: &str) -> Result<(), Status> {
     let mut client =
         inner.channels.client(address).map_err(|error| Status::invalid_argument(error.to_string()))?;
     let after = inner.state.borrow().changed_at;
-    let mut replies = client.watch(WatchRequest { after, patches: true }).await?.into_inner();
+    let mut replies = client.watch(WatchRequest { after }).await?.into_inner();
     let mut last: Option<Arc<ClusterState>> = None;
     while let Some(reply) = replies.message().await? {
         let state = ClusterState::decode(&reply.state)

@@ -8,7 +8,6 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use oteld_rpc::meta::{HeartbeatRequest, PrepareRecoveryRequest, ReadRequest, RecoverRequest, read_reply};
 use tokio::time::{Instant, timeout};
-use tonic::Code;
 
 use super::Inner;
 use crate::raft::MESSAGE_BYTES_MAX;
@@ -214,8 +213,6 @@ async fn prepare_at(inner: &Inner, address: &str, generation: u64) -> Result<(),
     let request = PrepareRecoveryRequest { generation, cluster: inner.cluster_bytes() };
     match timeout(LEADERSHIP_TIMEOUT * 2, client.prepare_recovery(request)).await {
         Ok(Ok(_)) => Ok(()),
-        // The node runs an older version. The higher generation still supersedes the lower one (PROTOCOL, G4).
-        Ok(Err(status)) if status.code() == Code::Unimplemented => Ok(()),
         Ok(Err(status)) => Err(failed(status.message())),
         Err(_) => Err(failed("the request timed out")),
     }

@@ -248,7 +248,7 @@ async fn send_states(
     request: WatchRequest,
     sender: mpsc::Sender<Result<WatchReply, Status>>,
 ) {
-    let WatchRequest { mut after, patches } = request;
+    let WatchRequest { mut after } = request;
     let mut last: Option<Arc<ClusterState>> = None;
     let mut states = member.watch();
     let mut metrics = member.metrics();
@@ -264,7 +264,7 @@ async fn send_states(
             if sender.send(Ok(reply)).await.is_err() {
                 return;
             }
-            last = patches.then_some(state);
+            last = Some(state);
         }
         tokio::select! {
             biased;

@@ -27,7 +27,7 @@ pub use layouts::SHARDS_MAX;
 pub use policies::Policies;
 pub use recovery::INDEXES_AHEAD;
 pub use retention::retention_setting;
-pub use rules::{RULES_LEVEL, RuleFiles};
+pub use rules::RuleFiles;
 pub use sampling::TenantSampling;
 pub use shards::REPLICATION_FACTOR;
 pub use types::{
@@ -155,9 +155,6 @@ impl ClusterState {
                 self.policies.set(tenant, &expect, *policy, hash_key)
             }
             Command::SetRuleFiles { tenant, files } => self.set_rule_files(&tenant, files),
-            Command::RaiseFloor { tenant, signal, floor_unix_nano } => {
-                self.raise_floor(tenant, signal, floor_unix_nano)
-            }
             Command::AdvanceTime { unix_nano } => Ok(self.advance_time(unix_nano)),
             Command::SetSetting { name, expect, to } => self.set_setting(name, expect, to),
         }

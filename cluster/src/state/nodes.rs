@@ -7,10 +7,6 @@ use oteld_types::{ClusterId, Incarnation, MetaId, NodeId, ReplicaId};
 use super::{ClusterState, FEATURE_LEVEL, MetaMember, Node, NodeState, Settings};
 use crate::command::{Applied, Rejected};
 
-/// Feature level from which removing a stateless front deletes its record. Fronts may be replaced at any rate, so
-/// their records would otherwise grow without bound.
-const DELETES_FRONTS_LEVEL: u32 = 10;
-
 impl ClusterState {
     /// Returns the ids of all stores that belong to a current node or appear in a replica set.
     pub fn replicas(&self) -> BTreeSet<ReplicaId> {
@@ -100,7 +96,8 @@ impl ClusterState {
         node.state = to;
         if to == NodeState::Removed {
             node.replica = None;
-            if node.roles.is_stateless() && self.feature_level >= DELETES_FRONTS_LEVEL {
+            // Fronts may be replaced at any rate, so their records would grow without bound.
+            if node.roles.is_stateless() {
                 self.nodes.remove(&id);
             }
         }

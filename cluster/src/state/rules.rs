@@ -8,9 +8,6 @@ use super::ClusterState;
 use super::tenants::check_text;
 use crate::command::{Applied, Rejected};
 
-/// Minimum feature level that supports rules.
-pub const RULES_LEVEL: u32 = 17;
-
 /// Maximum compressed size of all rule files. Every node saves them with each change of the metadata.
 const RULE_BYTES_MAX: usize = 8 << 20;
 

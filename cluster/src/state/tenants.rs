@@ -9,9 +9,6 @@ use crate::retention::parse_retention;
 /// Maximum length of a setting name, setting value or tenant name, in bytes.
 pub(super) const TEXT_LENGTH_MAX: usize = 4096;
 
-/// The feature level from which changing a retention override leaves the floors of existing overrides alone.
-const KEPT_FLOORS_LEVEL: u32 = 14;
-
 impl ClusterState {
     /// Returns the tenant's limits, or the defaults if none are set.
     pub fn limits(&self, tenant: &str) -> Limits {
@@ -33,11 +30,8 @@ impl ClusterState {
             return Err(Rejected::Differs { what: format!("limits of tenant {tenant}"), actual: None });
         }
         // The tenant's own retention floors apply from now on, so start them at the inherited floors.
-        // An existing override keeps its floor, which may be lower. Older versions raise that too, and all members of
-        // the meta group must compute the same state.
-        let is_new = |signal: &&Signal| {
-            self.feature_level < KEPT_FLOORS_LEVEL || !known.retention_seconds.contains_key(signal)
-        };
+        // An existing override keeps its floor, which may be lower.
+        let is_new = |signal: &&Signal| !known.retention_seconds.contains_key(signal);
         let signals = limits.retention_seconds.keys().filter(is_new);
         let inherited: Vec<_> =
             signals.map(|signal| (*signal, self.inherited_floor(&tenant, *signal))).collect();
@@ -47,20 +41,6 @@ impl ClusterState {
             *floor = inherited.max(*floor);
         }
         entry.limits = limits;
-        Ok(Applied::Done)
-    }
-
-    pub(super) fn raise_floor(
-        &mut self,
-        tenant: String,
-        signal: Signal,
-        floor_unix_nano: u64,
-    ) -> Result<Applied, Rejected> {
-        check_text("tenant", &tenant)?;
-        if floor_unix_nano <= self.floor(&tenant, signal) {
-            return Ok(Applied::Unchanged);
-        }
-        self.tenants.entry(tenant).or_default().floors.insert(signal, floor_unix_nano);
         Ok(Applied::Done)
     }
 

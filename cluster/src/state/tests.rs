@@ -234,16 +234,6 @@ fn a_directory_keeps_its_member_id() {
     assert_eq!(state.apply(13, allocate(1)), Ok(Applied::Meta(MetaId(4))));
 }
 
-#[test]
-fn a_floor_never_falls() {
-    let mut state = formed(1, 1);
-    let raise =
-        |floor| Command::RaiseFloor { tenant: "t".into(), signal: Signal::Logs, floor_unix_nano: floor };
-    assert_eq!(state.apply(11, raise(10)), Ok(Applied::Done));
-    assert_eq!(state.apply(12, raise(9)), Ok(Applied::Unchanged));
-    assert_eq!(state.tenants["t"].floors[&Signal::Logs], 10);
-}
-
 const HOUR_NANOS: u64 = 3600 * 1_000_000_000;
 /// The tests' current time in Unix nanoseconds, in the middle of a two-hour time window.
 const NOW: u64 = 10_001 * HOUR_NANOS;
@@ -322,11 +312,6 @@ fn any_command() -> impl Strategy<Value = Command> {
         (shard, epoch, id).prop_map(|(shard, expect, id)| Command::CancelMove { shard, expect, id }),
         (0u64..9, 2u32..6, prop::collection::vec(Just(pairs(&[1, 2, 3])), 0..3))
             .prop_map(|(from, expect, sets)| Command::ChangeShardCount { from: Window(from), expect, sets }),
-        (0u64..20).prop_map(|floor| Command::RaiseFloor {
-            tenant: "t".into(),
-            signal: Signal::Metrics,
-            floor_unix_nano: floor
-        }),
         (0u64..40).prop_map(|hours| Command::AdvanceTime { unix_nano: hours * HOUR_NANOS }),
         (any_limits(), any_limits(), 0u64..3).prop_map(|(expect, limits, tenant)| Command::SetLimits {
             tenant: ["t", "u", "v"][tenant as usize].into(),

@@ -36,7 +36,7 @@ pub struct Node {
     pub state: NodeState,
     /// Id of the node's store as of its last registration; `None` without the storage role.
     pub replica: Option<ReplicaId>,
-    #[serde(default)]
+    /// Highest feature level that the node's binary supports.
     pub feature_level: u32,
 }
 

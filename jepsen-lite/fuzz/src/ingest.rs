@@ -32,7 +32,7 @@ pub fn json(data: &[u8]) {
 pub fn remote_write(data: &[u8]) {
     for version in [RemoteWriteVersion::V1, RemoteWriteVersion::V2] {
         let ha_replica_labels = ["replica".to_owned()].into();
-        let options = RemoteWriteOptions { version, ha_replica_labels, is_samples_only: false };
+        let options = RemoteWriteOptions { version, ha_replica_labels };
         round_trip(|context, ticket| decode_remote_write(context, &options, data, ticket));
     }
 }
@@ -49,7 +49,7 @@ fn round_trip(decode: impl Fn(DecodeContext<'_>, &mut Ticket) -> Result<DecodedR
     let signal = rows.signal();
     let expected = canonical(rows.clone().materialize().expect("accepted rows are valid"));
     let check = |rows| {
-        let splits = Splits { first: Split { version: 2, first: Shard(0), shards: 2 }, later: Vec::new() };
+        let splits = Splits { first: Split { version: 1, first: Shard(0), shards: 2 }, later: Vec::new() };
         let part =
             |(shard, rows)| PartRows { request, digest: 1, tenant: tenant.clone(), shard, epoch: 1, rows };
         let mut parts: Vec<_> = route(tenant, request, &splits, rows).into_iter().map(part).collect();

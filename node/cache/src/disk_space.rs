@@ -38,7 +38,6 @@ impl DiskLayout {
     ///
     /// The tier takes at most half of the space that is available beyond `min_free_bytes`.
     pub(crate) fn prepare(options: &BlockCacheOptions) -> io::Result<Option<DiskLayout>> {
-        remove_legacy_blocks(&options.dir)?;
         let mut layouts = list(&options.dir)?;
         layouts.retain(|path| file_name(path).starts_with(DIR_PREFIX));
         let mut available = RealDisk::new().free_bytes(&options.dir)?;
@@ -92,13 +91,6 @@ impl DiskLayout {
         }
         Ok(())
     }
-}
-
-/// Deletes the one-file-per-block cache of earlier versions, whose file names start with a 128-bit hash.
-fn remove_legacy_blocks(dir: &Path) -> io::Result<()> {
-    let is_block =
-        |path: &PathBuf| file_name(path).get(..32).is_some_and(|hash| u128::from_str_radix(hash, 16).is_ok());
-    list(dir)?.into_iter().filter(is_block).try_for_each(fs::remove_file)
 }
 
 fn file_name(path: &Path) -> &str {

@@ -102,8 +102,8 @@ async fn invalidation_reaches_blocks_in_the_write_buffer() {
 #[tokio::test]
 async fn disk_space_is_reserved_and_released_at_startup() {
     let dir = tempfile::tempdir().unwrap();
-    let (legacy, unrelated) = (dir.path().join(format!("{:032x}", 7)), dir.path().join("marked-url"));
-    [&legacy, &unrelated].iter().for_each(|file| fs::write(file, "x").unwrap());
+    let unrelated = dir.path().join("marked-url");
+    fs::write(&unrelated, "x").unwrap();
     for (mib, min_free_bytes, expected) in [(320, 0, 320), (96, 0, 96), (40, 0, 40), (40, u64::MAX, 0)] {
         let options = BlockCacheOptions { disk_bytes_max: mib * MIB, min_free_bytes, ..options(dir.path()) };
         let cache = filled(&options, 1).await;
@@ -114,7 +114,7 @@ async fn disk_space_is_reserved_and_released_at_startup() {
         assert_eq!(lookup(&cache, 0).await, Some(CacheTier::Memory));
         cache.blocks.close().await.unwrap();
     }
-    assert!(!legacy.exists() && unrelated.exists());
+    assert!(unrelated.exists());
 }
 
 #[tokio::test]

@@ -95,7 +95,7 @@ impl Front {
 
     /// Decodes, routes and encodes a request.
     fn batch(&self, message: &[u8]) -> Batch {
-        let splits = Splits { first: Split { version: 2, first: Shard(0), shards: 8 }, later: Vec::new() };
+        let splits = Splits { first: Split { version: 1, first: Shard(0), shards: 8 }, later: Vec::new() };
         let (request, tenant) = (RequestId(1), &self.tenant);
         let part =
             |(shard, rows)| PartRows { request, digest: 1, tenant: tenant.clone(), shard, epoch: 1, rows };

@@ -55,7 +55,6 @@ pub struct Alert {
     pub absent_since_ms: Option<i64>,
     pub resolved_at_ms: Option<i64>,
     /// The alert does not resolve before this time.
-    #[serde(default)]
     hold_until_ms: i64,
 }
 

@@ -23,9 +23,6 @@ use super::topology::AdminError;
 use crate::auth::AuditDetail;
 use crate::tenancy::{TENANT_LENGTH_MAX, parse_tenant};
 
-/// Minimum cluster feature level that supports access policies.
-const POLICIES_LEVEL: u32 = 16;
-
 pub(super) fn router() -> Router<Gatherer> {
     Router::new()
         .route(TOKENS_PATH, get(list_tokens).post(create_token))
@@ -51,7 +48,7 @@ async fn create_token(
     let grant = Grant { name, tenant, scopes, created_unix_seconds, expires_unix_seconds };
     grant.validate().map_err(AdminError::Invalid)?;
     let (id, token) = loop {
-        let state = gatherer.read_policies().await?;
+        let state = gatherer.latest_state().await?;
         let random = [(); 2].map(|()| gatherer.env.random.next_u128());
         let (id, secret) = state.policies.tokens.next(state.cluster.unwrap_or_default().0, random);
         let token = Box::new(Token { hash: secret.hash(), grant: grant.clone() });
@@ -72,7 +69,7 @@ async fn create_token(
 }
 
 async fn revoke_token(State(gatherer): State<Gatherer>, Path(id): Path<String>) -> ApiResult<ChangeResponse> {
-    let last_id = gatherer.read_policies().await?.policies.tokens.last_id;
+    let last_id = gatherer.latest_state().await?.policies.tokens.last_id;
     let id = id.parse().ok().filter(|id| (1..=last_id).contains(id));
     let id =
         id.ok_or_else(|| AdminError::NotFound("no token has this id; see `otelctl token list`".to_owned()))?;
@@ -99,7 +96,7 @@ async fn change_tenant(
     let ChangeTenant { tenant, all_tenants, policy, expect } = request?.0;
     let (tenant, rules) = (select_tenant(tenant, all_tenants)?, policy.redaction.clone());
     gatherer.env.tasks.blocking(move || rules.validate()).await.map_err(AdminError::Invalid)?;
-    let current = gatherer.read_policies().await?.policies.get(tenant.as_deref());
+    let current = gatherer.latest_state().await?.policies.get(tenant.as_deref());
     let subject = tenant.as_ref().map_or("all tenants".to_owned(), |tenant| format!("tenant {tenant}"));
     let mut message =
         format!("policy of {subject} {}", if current == policy { "unchanged" } else { "updated" });
@@ -113,17 +110,6 @@ async fn change_tenant(
 }
 
 impl Gatherer {
-    /// Returns the latest metadata. Fails unless all nodes can enforce policies.
-    async fn read_policies(&self) -> Result<Arc<ClusterState>, AdminError> {
-        let state = self.latest_state().await?;
-        let reason = "cannot change tokens, limits or redaction: some nodes run a version that does not support them; upgrade them first";
-        if state.feature_level < POLICIES_LEVEL {
-            Err(AdminError::Conflict(reason.to_owned()))
-        } else {
-            Ok(state)
-        }
-    }
-
     /// Returns a warning if any reachable node ignores tokens.
     async fn unauthenticated_nodes(&self) -> Option<String> {
         let names = Vec::from_iter(

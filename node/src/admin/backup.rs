@@ -32,9 +32,6 @@ use crate::peers::envelope::{envelope, epoch_with_config};
 /// Timeout for a store to catch up, flush and return a snapshot.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// Minimum cluster feature level that supports backup snapshots.
-const SINCE_LEVEL: u32 = 5;
-
 /// The cluster setting that holds the start of the last complete backup, in Unix seconds.
 const LAST_BACKUP_SETTING: &str = "backup.last";
 
@@ -51,11 +48,6 @@ impl Gatherer {
         let cluster = cluster.ok_or_else(|| {
             AdminError::Conflict("cannot back up: the cluster has no shards yet".to_owned())
         })?;
-        if state.feature_level < SINCE_LEVEL {
-            return Err(AdminError::Conflict(
-                "cannot back up: some nodes run a version without backup support; upgrade them first".into(),
-            ));
-        }
         let (stores, unreachable) = sources(&gathered, avoid);
         let store = |(member, shards): (Member, Vec<Shard>)| BackupStore {
             node: name_of(state, member.node),

@@ -187,7 +187,7 @@ mod tests {
             cluster_status(&gathered).reasons.concat()
         };
         assert_eq!(reasons(Some("s3://b/a")), "");
-        assert_eq!(reasons(None), "", "an older version does not report its URL");
+        assert_eq!(reasons(None), "", "a node without the storage role reports no URL");
         assert!(reasons(Some("s3://b/x")).contains("s3://b/a on n1, n2; s3://b/x on n3"));
         assert!(reasons(Some("")).contains("none on n3"));
     }

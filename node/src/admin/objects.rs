@@ -111,10 +111,7 @@ impl Gatherer {
         let request = ObjectRepairRequest { envelope: Some(envelope), action: action.into(), names };
         let limit = if action == Action::References { REFERENCES_TIMEOUT } else { REPAIR_TIMEOUT };
         let reply = timeout(limit, self.peers.client(&node.address).object_repair(request)).await;
-        let reply = reply.map_err(|_| failed("timed out"))?.map_err(|status| match status.code() {
-            tonic::Code::Unimplemented => failed("its version cannot verify objects; upgrade it"),
-            _ => failed(status.message()),
-        })?;
+        let reply = reply.map_err(|_| failed("timed out"))?.map_err(|status| failed(status.message()))?;
         match reply.into_inner() {
             oteld_rpc::node::ObjectRepairReply { refusal: Some(refusal), .. } => {
                 Err(failed(&refusal.message))

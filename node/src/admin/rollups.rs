@@ -12,9 +12,6 @@ use oteld_types::rollup::Resolution;
 
 use super::topology::AdminError;
 
-/// Minimum cluster feature level that supports rollups.
-const ROLLUPS_LEVEL: u32 = 14;
-
 /// A day is rolled up after it has ended, so its first raw points must be retained for longer than a day.
 const RAW_RETENTION_SECONDS_MIN: u64 = 2 * 86_400;
 
@@ -24,11 +21,6 @@ pub(super) fn retention_command(
     resolution: Resolution,
     change: &ChangeRetention,
 ) -> Result<(Command, String), AdminError> {
-    if state.feature_level < ROLLUPS_LEVEL {
-        return Err(AdminError::Conflict(
-            "cannot configure rollups: some nodes run a version that does not support them; upgrade them first".to_owned(),
-        ));
-    }
     let own = change.keep.as_deref().map(parse_retention).transpose();
     let own = own.map_err(|error| AdminError::Invalid(error.to_string()))?;
     let owner = change.tenant.as_deref().unwrap_or_default();
@@ -81,7 +73,6 @@ pub(super) fn check_raw_retention(state: &ClusterState, tenant: Option<&str>) ->
 
 #[cfg(test)]
 mod tests {
-    use oteld_cluster::state::FEATURE_LEVEL;
     use oteld_types::ClusterId;
 
     use super::*;
@@ -104,11 +95,6 @@ mod tests {
     #[test]
     fn rollups_outlive_raw_points_and_are_deleted_only_with_confirmation() {
         let mut state = ClusterState { cluster: Some(ClusterId(1)), ..ClusterState::default() };
-        assert!(
-            matches!(apply(&mut state, None, Some("100d"), false), Err(AdminError::Conflict(_))),
-            "an older cluster"
-        );
-        state.feature_level = FEATURE_LEVEL;
         state.settings.retention_seconds.insert(Signal::Metrics, 86_400);
         assert_eq!(check_raw_retention(&state, None), None);
         apply(&mut state, None, Some("100d"), false).unwrap();

@@ -11,7 +11,6 @@ use oteld_api::admin::ChangeResponse;
 use oteld_api::rules::{CHANGE_RULES_PATH, ChangeRules};
 use oteld_cluster::command::{Command, Rejected};
 use oteld_cluster::handle::ProposeError;
-use oteld_cluster::state::RULES_LEVEL;
 use oteld_rules::Language;
 
 use super::access::check_tenant;
@@ -41,10 +40,6 @@ impl Gatherer {
         let language = language.map(|name| name.parse()).transpose().map_err(AdminError::Invalid)?;
         let mut files = self.env.tasks.blocking(move || compile(load, language)).await?;
         let state = self.latest_state().await?;
-        if state.feature_level < RULES_LEVEL {
-            let reason = "cannot change rules: some nodes run a version that does not support them; upgrade them first";
-            return Err(AdminError::Conflict(reason.to_owned()));
-        }
         let of_tenant = state.rule_files.iter().filter(|((owner, _), _)| *owner == tenant);
         let stored = BTreeMap::from_iter(of_tenant.map(|((_, name), content)| (name, content)));
         if let Some(name) = delete.iter().find(|name| !stored.contains_key(name)) {

@@ -12,9 +12,6 @@ use super::gather::Gatherer;
 use super::topology::AdminError;
 use super::verdict::ClusterReport;
 
-/// Minimum cluster feature level that supports sampling.
-const SAMPLING_LEVEL: u32 = 15;
-
 /// A change of head sampling applies to the spans that start this much later. By then, every front should know of it.
 pub const CHANGE_DELAY_NANOS: u64 = 2_000_000_000;
 
@@ -36,7 +33,7 @@ impl Gatherer {
         change.policy.validate().map_err(|error| AdminError::Invalid(error.to_string()))?;
         let state = self.latest_state().await?;
         let current = state.sampling_policy(&tenant);
-        check_change(&state, &current, &change)
+        check_change(&current, &change)
             .map_err(|reason| AdminError::Conflict(format!("cannot change the sampling policy: {reason}")))?;
         let message = describe(&state, &tenant, &current, &change.policy);
         let from_unix_nano = self.env.clock.now_unix_nanos() + CHANGE_DELAY_NANOS;
@@ -46,11 +43,9 @@ impl Gatherer {
     }
 }
 
-fn check_change(state: &ClusterState, current: &Policy, change: &ChangeSampling) -> Result<(), &'static str> {
+fn check_change(current: &Policy, change: &ChangeSampling) -> Result<(), &'static str> {
     let splits_traces = |policy: &Policy| policy.head.as_ref().is_some_and(|rates| !rates.is_uniform());
-    if state.feature_level < SAMPLING_LEVEL {
-        Err("some nodes run a version that does not support sampling; upgrade them first")
-    } else if change.expect.as_ref().is_some_and(|expect| expect != current) {
+    if change.expect.as_ref().is_some_and(|expect| expect != current) {
         Err("it differs from `expect`, because it was changed concurrently; retry")
     } else if change.policy.tail.is_some() && change.policy.tail != current.tail && !change.may_delete {
         Err("`tail` permanently deletes stored traces; pass --yes (`may_delete`) to confirm")

@@ -17,9 +17,6 @@ use super::topology::AdminError;
 /// Maximum replication factor.
 const REPLICAS_MAX: u32 = 7;
 
-/// Minimum cluster feature level that supports changing the shard count.
-const LAYOUTS_LEVEL: u32 = 6;
-
 /// Extra delay before a new shard count takes effect. It allows for clock skew and for the change to reach
 /// all nodes.
 const LAYOUT_MARGIN: Duration = Duration::from_secs(600);
@@ -27,9 +24,6 @@ const LAYOUT_MARGIN: Duration = Duration::from_secs(600);
 /// A shard count change is rejected if the local clock is further than this ahead of the time in the cluster
 /// metadata. That time normally lags by at most a day.
 const CLOCK_AHEAD_MAX: Duration = Duration::from_secs(3 * 86_400);
-
-/// Minimum cluster feature level that supports per-tenant retention.
-const TENANT_RETENTION_LEVEL: u32 = 5;
 
 /// Time allowed for the meta leader to advance the cluster time after an operator has confirmed it.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(15);
@@ -158,11 +152,6 @@ fn shard_count_command(
     let last = last.ok_or_else(|| {
         AdminError::Conflict("cannot change the shard count: the cluster has no shards yet".to_owned())
     })?;
-    if state.feature_level < LAYOUTS_LEVEL {
-        return Err(AdminError::Conflict(
-            "cannot change the shard count: some nodes run a version that does not support it; upgrade them first".to_owned(),
-        ));
-    }
     if shards == last.shards {
         return Err(AdminError::Invalid(format!("the shard count is already {shards}")));
     }
@@ -248,12 +237,6 @@ fn retention_command(
             format!("retention of {} set to {kept}", signal.name()),
         ));
     };
-    if state.feature_level < TENANT_RETENTION_LEVEL {
-        return Err(AdminError::Conflict(
-            "cannot set per-tenant retention: some nodes run a version that does not support it; upgrade them first"
-                .to_owned(),
-        ));
-    }
     let expect = state.limits(tenant);
     let mut limits = expect.clone();
     match own {
@@ -309,8 +292,6 @@ mod tests {
             last_move: None,
         };
         state.shards = (0..4).map(entry).collect();
-        assert!(matches!(change(&state, 8), Err(AdminError::Conflict(_))), "an older cluster");
-        state.feature_level = FEATURE_LEVEL;
         assert!(matches!(change(&state, 4), Err(AdminError::Invalid(_))), "as it is");
         assert!(matches!(change(&state, 0), Err(AdminError::Invalid(_))));
         let from = |state: &ClusterState| match change(state, 8) {
@@ -339,11 +320,6 @@ mod tests {
             assert!(matches!(retention_command(&state, &wrong), Err(AdminError::Invalid(_))), "{wrong:?}");
         }
         let of_tenant = change("logs", Some("7d"), Some("shop"));
-        assert!(
-            matches!(retention_command(&state, &of_tenant), Err(AdminError::Conflict(_))),
-            "an older cluster"
-        );
-        state.feature_level = FEATURE_LEVEL;
         let unsure = ChangeRetention { may_delete: false, ..of_tenant.clone() };
         assert!(matches!(retention_command(&state, &unsure), Err(AdminError::Conflict(_))), "it deletes");
         let longer = ChangeRetention { keep: Some("forever".into()), ..unsure };

@@ -55,16 +55,9 @@ impl From<ProposeError> for AdminError {
 }
 
 impl Gatherer {
-    /// Reads the metadata through the leader. A new cluster is ready just before the leader raises its feature level, so
-    /// this raises the level first if that is due.
+    /// Reads the metadata through the leader.
     pub(super) async fn latest_state(&self) -> Result<std::sync::Arc<ClusterState>, AdminError> {
-        let state = self.meta.read().await.map_err(|error| AdminError::Unavailable(error.to_string()))?;
-        let to = state.feature_level_known();
-        if state.shards.is_empty() || to <= state.feature_level {
-            return Ok(state);
-        }
-        self.commit(Command::RaiseFeatureLevel { to }).await?;
-        Ok(self.meta.state())
+        self.meta.read().await.map_err(|error| AdminError::Unavailable(error.to_string()))
     }
 
     /// Commits a metadata command and waits until this node's copy of the metadata reflects it. The client's

@@ -453,7 +453,7 @@ pub(super) mod tests {
 
     #[test]
     fn only_the_shards_that_lag_are_under_replicated() {
-        // A node of an older version does not name the shards.
+        // A starting node does not name the shards.
         for (lagging_shards, under_replicated) in [([Shard(1)].into(), 1), (BTreeSet::new(), 2)] {
             let mut gathered = cluster(3, 3, 3);
             gathered

@@ -65,9 +65,6 @@ impl StatisticsWriter {
         let mut failures = FailureLog::new("service statistics", &self.counters.failures);
         loop {
             sleep(self.until_next_round()).await;
-            if !self.data.read.leaf_client.has_source_versions() {
-                continue;
-            }
             let outcome = self
                 .update(Signal::Traces, &mut traces)
                 .await

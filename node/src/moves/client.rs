@@ -77,12 +77,7 @@ impl MoveClient {
             let envelope = Some(self.envelope(member, &entries, &carried));
             let request = CaughtUpRequest { envelope, shards: shards.clone() };
             let mut client = self.connections.client(&self.view.address(member.node)?);
-            let requested = async {
-                match self.view.feature_level() {
-                    ..2 => client.holds(request).await,
-                    _ => client.check_caught_up(request).await,
-                }
-            };
+            let requested = client.check_caught_up(request);
             let reply = timeout(RPC_TIMEOUT, requested).await.ok()?.ok()?.into_inner();
             match reply.refusal {
                 Some(refusal) => carried = self.configs_for_retry(member, &refusal, &carried)?,

@@ -37,9 +37,6 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout for fetching a node's shard sizes.
 const SHARD_SIZES_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Minimum cluster feature level that allows several commands in one Raft log entry.
-const SINCE_LEVEL: u32 = 6;
-
 /// Starts and advances the cluster's shard moves. Active only on the metadata Raft leader.
 pub struct Driver {
     pub env: Env,
@@ -90,7 +87,7 @@ impl Driver {
             info!(%shard, "cancelling a shard move: a target replica is gone");
             Command::CancelMove { shard, expect, id }
         });
-        self.propose_all(&state, hopeless.collect()).await;
+        self.propose_all(hopeless.collect()).await;
         if let Some(command) = open_next(&state, &self.client).await {
             info!("opening the new shards for writes: a quorum of each old shard knows the new layout");
             self.propose(command).await;
@@ -113,7 +110,7 @@ impl Driver {
                 info!(%shard, ?new, "starting a shard move");
                 Command::StartMove { shard, expect, id: MoveId(self.env.random.next_u128()), new }
             };
-            self.propose_all(&state, moves.into_iter().map(start).collect()).await;
+            self.propose_all(moves.into_iter().map(start).collect()).await;
         }
         let state = self.meta.state();
         let answers = self.poll_stores(&state).await;
@@ -121,7 +118,7 @@ impl Driver {
         let step = |shard: &&ShardEntry| {
             next_command(shard, &answers.get(&shard.shard).cloned().unwrap_or_default())
         };
-        self.propose_all(&state, moving.iter().filter_map(step).collect()).await;
+        self.propose_all(moving.iter().filter_map(step).collect()).await;
         !moving.is_empty()
     }
 
@@ -173,13 +170,12 @@ impl Driver {
         answers
     }
 
-    /// Proposes the commands as one Raft entry if all nodes support that, otherwise one by one. Batching
-    /// avoids a metadata update per shard when many shards move, as after a disk loss.
-    async fn propose_all(&self, state: &ClusterState, mut commands: Vec<Command>) {
-        if state.feature_level >= SINCE_LEVEL && commands.len() > 1 {
-            commands = vec![Command::Each { commands }];
-        }
-        for command in commands {
+    /// Proposes the commands as one Raft entry. Batching avoids a metadata update per shard when many shards move, as
+    /// after a disk loss.
+    async fn propose_all(&self, mut commands: Vec<Command>) {
+        if commands.len() > 1 {
+            self.propose(Command::Each { commands }).await;
+        } else if let Some(command) = commands.pop() {
             self.propose(command).await;
         }
     }

@@ -41,9 +41,9 @@ pub struct OwnStatus {
     pub copy_bytes_per_second: Option<u64>,
     /// True while the store may lack rows that a majority of a shard's replicas has.
     pub catching_up: bool,
-    /// The shards to which `catching_up` applies. Empty if the node is starting or runs an older version.
+    /// The shards to which `catching_up` applies. Empty if the node is starting.
     pub lagging_shards: BTreeSet<Shard>,
-    /// The node's `object_store.url`; `None` without the storage role, or if the node runs an older version.
+    /// The node's `object_store.url`; `None` without the storage role.
     pub object_store_url: Option<String>,
     /// The spans that head sampling dropped since the node started, by tenant.
     pub head_dropped_spans: BTreeMap<String, u64>,

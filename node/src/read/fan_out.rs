@@ -413,10 +413,6 @@ impl LeafClient for FanOut {
             .unwrap_or(0)
     }
 
-    fn has_source_versions(&self) -> bool {
-        self.view.feature_level() >= 13
-    }
-
     fn rollup_policy(&self, Tenant(tenant): &Tenant) -> RollupPolicy {
         let state = self.view.state();
         let tier = |resolution: Resolution| {

@@ -93,11 +93,6 @@ pub trait LeafClient: Send + Sync {
         0
     }
 
-    /// Returns whether all storage nodes can report the versions of their data.
-    fn has_source_versions(&self) -> bool {
-        true
-    }
-
     /// Returns the rollup settings of a tenant. By default, it has no rollups.
     fn rollup_policy(&self, _tenant: &Tenant) -> RollupPolicy {
         RollupPolicy::default()

@@ -18,7 +18,7 @@ pub(super) async fn lookup(
     query: Option<RangeQuery>,
     bypass: Option<&str>,
 ) -> Result<Option<Lookup>, QueryError> {
-    let is_allowed = !matches!(bypass, Some("1" | "true")) && state.leaf_client.has_source_versions();
+    let is_allowed = !matches!(bypass, Some("1" | "true"));
     let Some(query) = query.filter(|query| is_allowed && state.results.accepts(&query.steps)) else {
         return Ok(None);
     };

@@ -275,13 +275,7 @@ impl ReadBarrier {
                 position: Some(to_wire(position)),
             };
             let mut client = self.connections.client(&address);
-            let written = async {
-                match self.view.feature_level() {
-                    ..2 => client.hold(request).await,
-                    _ => client.write_back(request).await,
-                }
-            };
-            let reply = timeout_at(deadline, written).await;
+            let reply = timeout_at(deadline, client.write_back(request)).await;
             let reply = reply.map_err(|_| StepError::Text("did not respond in time"))??.into_inner();
             reply.refusal.map_or(Ok(()), |refusal| Err(StepError::Refused(refusal)))
         };

@@ -447,14 +447,6 @@ impl Node for NodeService {
         Ok(Response::new(answered.await.unwrap_or_else(refused)))
     }
 
-    async fn hold(&self, request: Request<WriteBackRequest>) -> Result<Response<WriteBackReply>, Status> {
-        self.write_back(request).await
-    }
-
-    async fn holds(&self, request: Request<CaughtUpRequest>) -> Result<Response<CaughtUpReply>, Status> {
-        self.check_caught_up(request).await
-    }
-
     async fn digests(&self, request: Request<DigestsRequest>) -> Result<Response<DigestsReply>, Status> {
         let DigestsRequest { envelope, before_unix_nano } = request.into_inner();
         let read = async {

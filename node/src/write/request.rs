@@ -4,16 +4,11 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use oteld_cluster::state::FEATURE_LEVEL;
 pub use oteld_ingest::Rejection;
 use oteld_ingest::decode::WrittenCounts;
 use oteld_store::batch::SeriesRef;
-use oteld_store::model::identity::SPLIT_VERSION;
 use oteld_store::model::{RequestId, Rows, Shard, Signal, Split, Tenant, Window};
 use thiserror::Error;
-
-/// The feature level of native histograms, auxiliary series and HA deduplication.
-pub(super) const REMOTE_WRITE_LEVEL: u32 = 17;
 
 /// A decoded export request, ready to be routed.
 #[derive(Clone, Debug, PartialEq)]
@@ -60,16 +55,6 @@ pub trait Ingest: Send + Sync {
     /// Returns the tenant's retention floor in Unix nanoseconds: older rows are acknowledged but discarded.
     /// Used only to inform the client, never for routing.
     fn floor(&self, tenant: &Tenant, signal: Signal) -> u64;
-
-    /// Returns the cluster's version of the sharding algorithm.
-    fn split_version(&self) -> u32 {
-        SPLIT_VERSION
-    }
-
-    /// Returns the cluster's feature level. May wait briefly for a raise that is due.
-    async fn feature_level(&self) -> u32 {
-        FEATURE_LEVEL
-    }
 
     /// The latest time that the cluster's nodes agreed on, in Unix nanoseconds; up to a few hours old, or 0
     /// if unknown.

@@ -19,8 +19,7 @@ use http::{HeaderMap, StatusCode, header};
 use oteld_api::admin::ErrorBody;
 use oteld_api::admin::backup::{RESTORE_PATH, RestoreParameters, RestoreProgress, SEGMENT_TYPE};
 use oteld_env::Env;
-use oteld_store::model::remote_write::FLAG_HA_REPLICA;
-use oteld_store::model::{PointValue, RequestId, Rows, Shard, Signal, Split, Tenant};
+use oteld_store::model::{RequestId, Rows, Shard, Signal, Split, Tenant};
 use oteld_store::segment::{Group, PageInfo, Segment, SegmentError};
 use oteld_types::internal_tenant::{find_floor, owner_of, sampled_tenant};
 use tokio::sync::mpsc;
@@ -28,7 +27,7 @@ use tokio::time::{Instant, sleep};
 use tokio_stream::wrappers::ReceiverStream;
 use xxhash_rust::xxh3::xxh3_128;
 
-use crate::write::request::{Ingest, REMOTE_WRITE_LEVEL, Restored, WriteError, WriteRequest};
+use crate::write::request::{Ingest, Restored, WriteError, WriteRequest};
 
 /// Maximum number of pages restored concurrently.
 const PAGES_MAX: usize = 8;
@@ -305,11 +304,6 @@ impl Restore {
             Err(error) => return Err(error.to_string()),
         };
         retain_times(&mut rows, &selection.times(&tenant));
-        if needs_remote_write_level(&rows) && self.ingest.feature_level().await < REMOTE_WRITE_LEVEL {
-            return Err(
-                "some nodes do not support native histograms and HA pairs; upgrade them first".to_owned()
-            );
-        }
         let selected = rows.len() as u64;
         let tenant = self.destination(tenant, &rows);
         let floor = self.ingest.floor(&tenant, rows.signal());
@@ -340,13 +334,4 @@ impl Restore {
             }
         }
     }
-}
-
-/// Returns whether nodes below [`REMOTE_WRITE_LEVEL`] would reject or misread any row.
-fn needs_remote_write_level(rows: &Rows) -> bool {
-    let Rows::Metrics(rows) = rows else { return false };
-    let mut points = rows.iter().map(|row| &row.point);
-    points.any(|point| {
-        matches!(point.value, PointValue::NativeHistogram(_)) || point.flags & FLAG_HA_REPLICA != 0
-    })
 }

@@ -37,16 +37,6 @@ async fn the_headers_of_clients_are_accepted_and_those_of_web_forms_are_not() {
 }
 
 #[tokio::test]
-async fn push_is_retryable_until_all_nodes_support_it() {
-    let server = Server::start().await;
-    for (level, status) in [(16, 503), (17, 204)] {
-        *server.ingest.feature_level.lock() = Some(level);
-        assert_eq!(push(&server, &[JSON], ONE_VALID_ENTRY).await, status);
-    }
-    assert_eq!(server.only().rows.len(), 1);
-}
-
-#[tokio::test]
 async fn a_sender_with_a_user_agent_is_told_of_rejected_entries() {
     let (server, headers) = (Server::start().await, [JSON, ("user-agent", "promtail/3.5")]);
     assert_eq!(push(&server, &headers, ONE_VALID_ENTRY).await, 400);

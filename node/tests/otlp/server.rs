@@ -22,17 +22,12 @@ use crate::oracle::without_fingerprints;
 pub(crate) struct MemoryIngest {
     pub(crate) requests: Mutex<Vec<WriteRequest>>,
     pub(crate) error: Mutex<Option<WriteError>>,
-    pub(crate) feature_level: Mutex<Option<u32>>,
 }
 
 #[async_trait]
 impl Ingest for MemoryIngest {
     fn floor(&self, _: &Tenant, _: Signal) -> u64 {
         0
-    }
-
-    async fn feature_level(&self) -> u32 {
-        self.feature_level.lock().unwrap_or(u32::MAX)
     }
 
     async fn write(&self, mut request: WriteRequest) -> Result<WriteOutcome, WriteError> {

@@ -44,7 +44,7 @@ pub struct LeafCall {
     pub elapsed_us: u64,
     /// The reason why the call failed or did not finish.
     pub error: Option<String>,
-    /// The node's latest report. `None` if the node runs an older version or did not respond.
+    /// The node's latest report. `None` if the node did not respond.
     pub profile: Option<LeafProfile>,
 }
 

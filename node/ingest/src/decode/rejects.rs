@@ -22,7 +22,6 @@ pub(super) enum Reason {
     Buckets,
     Bounds,
     BucketOffset,
-    NativeHistogram,
     HistogramSchema,
     HistogramSpans,
     HistogramCount,
@@ -56,9 +55,6 @@ impl Reason {
             }
             Reason::Bounds => "explicit_bounds must increase",
             Reason::BucketOffset => "the bucket offset and count exceed 32 bits",
-            Reason::NativeHistogram => {
-                "some nodes run a version without native histograms; upgrade them first"
-            }
             Reason::HistogramSchema => "the schema of a native histogram must be -53, or from -4 to 52",
             Reason::HistogramSpans => {
                 "the spans of a native histogram overlap, are out of range, or do not match its buckets"

@@ -212,7 +212,7 @@ async fn observe(context: &Context, time: &Range<u64>) -> Result<MergedResult<Ob
     profile.budget.reserve(budget.peak_memory_bytes() as usize)?;
     profile.incomplete.extend(incomplete);
     let mut lacks_logs = false;
-    if error_logs.groups.is_empty() && context.state.leaf_client.has_source_versions() {
+    if error_logs.groups.is_empty() {
         let request = VersionsRequest { signal: Signal::Logs, time_unix_nano: time.clone() };
         let SourceVersions(sources) = analysis::run(&context.state, &context.tenant, request).await?.value;
         lacks_logs = sources.is_empty();

@@ -120,11 +120,6 @@ impl Reader<'_> {
 pub(super) async fn statistics(ApiRequest(context, parameters): ApiRequest<ServiceParameters>) -> ApiResult {
     let (requested, limit) =
         (context.range(&parameters.start, &parameters.end)?, context.limit(parameters.limit, 1000)?);
-    if !context.state.leaf_client.has_source_versions() {
-        return Err(
-            QueryError::not_supported("reading service statistics before all nodes are upgraded").into()
-        );
-    }
     let mut time =
         Minute::of(requested.start).start_unix_nano()..Minute::of(requested.end - 1).end_unix_nano();
     let expired = Expired::of(&context, &mut time);

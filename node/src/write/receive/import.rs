@@ -19,7 +19,7 @@ use super::{ReceiveState, idempotency_key};
 /// the block, so without them, files that start alike would hide each other's lines.
 const HASH_BITS: u32 = u32::BITS - BLOCK_RECORDS.ilog2();
 
-/// The import routes. They are separate from `/v1/logs`, where an older front would ignore the record offset.
+/// The import routes. Unlike `/v1/logs`, they accept a record offset.
 pub fn import_router(state: ReceiveState) -> Router {
     let add = |router: Router<ReceiveState>, signal: Signal| {
         let handler = move |State(state): State<ReceiveState>, request: Request| async move {

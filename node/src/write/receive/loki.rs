@@ -20,9 +20,6 @@ use super::metrics::Protocol;
 use super::{Export, PreparedWrite, ReceiveState};
 use crate::write::request::IngestOutcome;
 
-/// Below this feature level, some storage nodes would not show pushed labels as stream labels.
-const FEATURE_LEVEL: u32 = 17;
-
 /// Serves the paths at which Loki accepts logs: push, its legacy path, and OTLP.
 pub fn loki_router(state: ReceiveState) -> Router {
     let otlp = |State(state): State<ReceiveState>, request: Request| async move {
@@ -66,12 +63,6 @@ async fn push(
         Encoding::Identity if protocol == Protocol::LokiProtobuf => Encoding::Snappy,
         encoding => encoding,
     };
-    if state.ingest.feature_level().await < FEATURE_LEVEL {
-        return Err(Failure::unavailable(
-            "cannot accept Loki push: the cluster is starting, or some nodes run a version that does not support it; \
-             upgrade them first",
-        ));
-    }
     export(state, Signal::Logs, protocol, encoding, head, body).await
 }
 

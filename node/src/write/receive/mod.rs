@@ -27,7 +27,7 @@ use bytes::Bytes;
 use oteld_env::{Clock, Random, Stage, Stages, Tasks};
 use oteld_query::sampling::sampled_tenant;
 use oteld_store::batch::SeriesCache;
-use oteld_store::model::identity::{SPLIT_VERSION, records_id_of, request_id_of, request_id_of_key};
+use oteld_store::model::identity::{records_id_of, request_id_of, request_id_of_key};
 use oteld_store::model::{Rows, Signal, Tenant};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -46,9 +46,7 @@ pub use self::times::EventTimes;
 use crate::quota::{Tenants, WritePermit};
 use crate::tenancy::RequestContext;
 use crate::write::head_sampling::HeadSampler;
-use crate::write::request::{
-    Ingest, IngestOutcome, REMOTE_WRITE_LEVEL, WriteError, WriteOutcome, WriteRequest,
-};
+use crate::write::request::{Ingest, IngestOutcome, WriteError, WriteOutcome, WriteRequest};
 use crate::write::retry_detection::{ConnectionRequest, RetryDetector};
 use oteld_ingest::Occurrence;
 use oteld_ingest::admit::{Admission, Ticket};
@@ -154,10 +152,6 @@ impl ReceiveState {
         let count = self.metrics.of(export.signal, export.protocol);
         let is_compressed = export.encoding != Encoding::Identity;
         ticket.wait_for_decoding(body.len(), is_compressed).await;
-        export.split_version = self.ingest.split_version();
-        if export.protocol == Protocol::RemoteWrite {
-            export.remote_write.is_samples_only = self.ingest.feature_level().await < REMOTE_WRITE_LEVEL;
-        }
         let (export, body_charge) = (Arc::new(export), ticket.charged());
         let (prepared, mut ticket) = self.prepare(&export, &body, ticket, None).await?;
         ticket.release_unused();
@@ -244,8 +238,6 @@ struct Export {
     record_offset: Option<u32>,
     /// The client connection that the request arrived on, if known.
     client: Option<ConnectionRequest>,
-    /// The cluster's version of the sharding algorithm, on which the ids of log records depend.
-    split_version: u32,
     remote_write: RemoteWriteOptions,
     /// Set once the request is admitted.
     permit: Option<WritePermit>,
@@ -278,7 +270,6 @@ impl Export {
             idempotency_key,
             record_offset: import::record_offset(&head.headers)?,
             client,
-            split_version: SPLIT_VERSION,
             remote_write: RemoteWriteOptions::default(),
             permit: None,
         })
@@ -312,7 +303,7 @@ impl Export {
         });
         let id = occurrence.id;
         let records = match self.idempotency_key {
-            Some(_) => Occurrence { id: records_id_of(id, digest, self.split_version), ..occurrence },
+            Some(_) => Occurrence { id: records_id_of(id, digest), ..occurrence },
             None => occurrence,
         };
         let redactor = self.permit.as_ref().and_then(|permit| permit.redactor.as_deref());

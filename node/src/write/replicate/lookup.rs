@@ -8,7 +8,6 @@ use oteld_cluster::shard_map::{Member, ShardConfig};
 use oteld_rpc::node::FindLogsRequest;
 use oteld_store::model::{LogRow, Rows, Shard, Window};
 use tokio::time::{Instant, timeout_at};
-use tonic::Code;
 
 use crate::cluster_view::ClusterView;
 use crate::peers::connections::Peers;
@@ -71,8 +70,6 @@ async fn find(
     let address = view.address(member.node).ok_or("the replica's address is unknown")?;
     match peers.client(&address).find_logs(message).await.map(tonic::Response::into_inner) {
         Ok(reply) => reply.refusal.map_or(Ok(reply.digests), |refusal| Err(refusal.message)),
-        // A replica of the previous version must not block writes during a rolling upgrade.
-        Err(status) if status.code() == Code::Unimplemented => Ok(Vec::new()),
         Err(status) => Err(status.message().to_owned()),
     }
 }

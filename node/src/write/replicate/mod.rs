@@ -86,14 +86,6 @@ impl Ingest for Replicator {
         self.view.state().storage_floor(&tenant.0, signal)
     }
 
-    fn split_version(&self) -> u32 {
-        self.view.state().settings.split_version
-    }
-
-    async fn feature_level(&self) -> u32 {
-        self.view.raised_feature_level().await
-    }
-
     fn agreed_unix_nano(&self) -> u64 {
         self.view.state().time_unix_nano
     }

@@ -6,12 +6,12 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use oteld_rpc::node::log_attempt::State;
-use oteld_rpc::node::{ClaimReply, ClaimRequest, LogAttempt, Occurrence};
+use oteld_rpc::node::{ClaimReply, ClaimRequest, LogAttempt};
 use oteld_store::model::RequestId;
 use tokio::time::{Instant, timeout};
 
 use super::Arrival;
-use super::rule::{Attempt, Classification, classify};
+use super::rule::Attempt;
 use super::table::Table;
 use crate::cluster_view::ClusterView;
 use crate::peers::connections::Peers;
@@ -47,7 +47,6 @@ impl Survey {
             front: others.own_name().to_owned(),
             body: request_id_bytes(arrival.body),
             held: held.map(request_id_bytes).unwrap_or_default(),
-            age_ms: age_ms(arrival.began),
         };
         let (names, sent, request) = (others.names(), Instant::now(), &request);
         let claims = names.iter().map(|name| async move {
@@ -59,11 +58,7 @@ impl Survey {
         });
         for (reply, uncertainty, wins_ties) in join_all(claims).await {
             survey.is_incomplete |= reply.is_none();
-            let ClaimReply { taken, open, mut attempts, failed, repeats } = reply.unwrap_or_default();
-            if let Some(taken) = taken.filter(|_| attempts.is_empty()) {
-                let (state, age_ms) = (State::Unconfirmed.into(), taken.first_age_ms);
-                attempts.push(LogAttempt { state, age_ms, ended_age_ms: Some(age_ms) });
-            }
+            let ClaimReply { attempts, failed, repeats } = reply.unwrap_or_default();
             survey.attempts.extend(attempts.iter().map(|attempt| Attempt {
                 state: attempt.state(),
                 began: before(sent, attempt.age_ms),
@@ -71,9 +66,7 @@ impl Survey {
                 uncertainty,
                 yields: wins_ties && attempt.state() == State::InFlight,
             }));
-            survey
-                .failed
-                .extend(failed.iter().chain(open.as_ref().map(|open| &open.id)).filter_map(request_id_of));
+            survey.failed.extend(failed.iter().filter_map(request_id_of));
             survey.repeats |= repeats;
         }
         survey
@@ -87,18 +80,13 @@ pub(super) fn reply(table: &mut Table, request: &ClaimRequest, wins_ties: bool) 
     if let Some(held) = held {
         table.claim(body, held, wins_ties);
     }
-    let mut attempts = table.attempts(held.or(latest).unwrap_or(body), None);
-    attempts.iter_mut().for_each(|attempt| attempt.yields = wins_ties && attempt.state == State::InFlight);
-    let classified = classify(before(Instant::now(), request.age_ms), &attempts, latest.is_some());
-    let is_taken = held.is_some() && classified.is_some_and(Classification::is_separate);
+    let attempts = table.attempts(held.or(latest).unwrap_or(body), None);
     let to_wire = |attempt: &Attempt| LogAttempt {
         state: attempt.state.into(),
         age_ms: age_ms(attempt.began),
         ended_age_ms: attempt.ended.map(age_ms),
     };
     ClaimReply {
-        taken: is_taken.then(|| Occurrence { id: request.held.clone(), first_age_ms: request.age_ms }),
-        open: None,
         attempts: attempts.iter().map(to_wire).collect(),
         failed: table.failed(body).map(request_id_bytes).collect(),
         repeats: latest.is_some(),

@@ -380,34 +380,3 @@ async fn a_retry_that_comes_while_the_first_attempt_is_in_flight_is_the_same_req
     assert_eq!(acknowledged(begin(&fronts[1], true, None)).await, BODY);
     assert!(first.acknowledge(true).await);
 }
-
-/// A front of the previous version, which reports only that a request owns the id.
-struct PreviousVersion;
-
-#[async_trait]
-impl OtherFronts for PreviousVersion {
-    fn own_name(&self) -> &str {
-        "new"
-    }
-
-    fn names(&self) -> Vec<String> {
-        vec!["old".to_owned()]
-    }
-
-    async fn claim(&self, _: &str, request: ClaimRequest) -> Option<ClaimReply> {
-        let taken = oteld_rpc::node::Occurrence { id: request.held, first_age_ms: 10 };
-        Some(ClaimReply { taken: Some(taken), ..ClaimReply::default() })
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn identical_requests_at_fronts_of_consecutive_versions_are_both_stored() {
-    let front = RetryDetector::new(Random::from_seed(1), Some(Box::new(PreviousVersion)));
-    assert_ne!(acknowledged(begin(&front, true, None)).await, BODY);
-
-    let front = RetryDetector::new(Random::from_seed(1), None);
-    assert_eq!(acknowledged(begin(&front, true, None)).await, BODY);
-    let body = crate::peers::envelope::request_id_bytes(BODY);
-    let claim = ClaimRequest { body: body.clone(), held: body, ..ClaimRequest::default() };
-    assert!(front.handle_claim(&claim).taken.is_some());
-}

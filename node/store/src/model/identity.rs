@@ -92,9 +92,8 @@ impl RequestId {
     }
 }
 
-/// The [`Split::version`] of new clusters. In version 2, the id of a log record always selects its shard, so a restore
-/// can route the record as its request was routed. In version 1, that is untrue for requests with an idempotency key.
-pub const SPLIT_VERSION: u32 = 2;
+/// The [`Split::version`] of new clusters.
+pub const SPLIT_VERSION: u32 = 1;
 
 /// A sharding rule: deterministically hashes rows to a contiguous range of shards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -240,12 +239,12 @@ pub fn request_id_of_key(tenant: &Tenant, signal: Signal, idempotency_key: &str)
 ///
 /// If a client reuses the key, replicas may accept different bodies for it. Hashing in the body digest keeps
 /// their records from being discarded as duplicates of each other.
-pub fn records_id_of(request: RequestId, digest: u64, split_version: u32) -> RequestId {
+pub fn records_id_of(request: RequestId, digest: u64) -> RequestId {
     let mut hash = CanonicalHash::new(b"request-records");
     hash.raw(&request.0.to_be_bytes());
     hash.raw(&digest.to_be_bytes());
-    // These bits select the shard.
-    let kept = if split_version == 1 { 0 } else { u128::from(SPREAD - 1) };
+    // These bits select the shard, so that a restore routes a record as its request was routed.
+    let kept = u128::from(SPREAD - 1);
     RequestId(hash.finish_128() & !kept | request.0 & kept)
 }
 

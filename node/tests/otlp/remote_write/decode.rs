@@ -24,7 +24,7 @@ pub(super) struct Front {
 impl Front {
     pub(super) fn new(version: RemoteWriteVersion) -> Self {
         let ha_replica_labels = ["__replica__".to_owned()].into();
-        let options = RemoteWriteOptions { version, ha_replica_labels, is_samples_only: false };
+        let options = RemoteWriteOptions { version, ha_replica_labels };
         Front { options, redactor: None, cache: SeriesCache::new(1 << 20) }
     }
 
@@ -237,20 +237,5 @@ fn redaction_applies_to_exemplars_and_metadata() {
             );
             rules.drop.insert("span_id".into());
         }
-    }
-}
-
-#[test]
-fn older_nodes_receive_only_plain_samples() {
-    for version in VERSIONS {
-        let (mut front, mut sent) = (Front::new(version), everything());
-        front.options.is_samples_only = true;
-        assert!(front.rows(&sent).unwrap_err().contains("upgrade them first"));
-        sent.timeseries.pop();
-        let rows = front.rows(&sent).unwrap();
-        assert_eq!((rows.len(), rows[0].point.flags), (1, 0));
-        assert_eq!(rows[0].series.attributes.get_str("__replica__"), Some("a"));
-        front.options.is_samples_only = false;
-        assert_eq!(front.rows(&sent).unwrap()[0].series.attributes.get_str("__replica__"), None);
     }
 }

@@ -42,15 +42,12 @@ pub struct RemoteWriteOptions {
     pub version: RemoteWriteVersion,
     /// The names of the labels that identify the replica of an HA pair. They are removed from the series.
     pub ha_replica_labels: Arc<[String]>,
-    /// Set while some nodes can store only plain samples. Native histograms are then rejected, auxiliary series are not
-    /// written, and replica labels stay.
-    pub is_samples_only: bool,
 }
 
 impl RemoteWriteOptions {
     /// Hashes the options. The same bytes can decode to other rows under another fingerprint.
     pub fn fingerprint(&self) -> u64 {
-        let seed = xxh3_64_with_seed(&[self.version as u8, self.is_samples_only.into()], 0);
+        let seed = xxh3_64_with_seed(&[self.version as u8], 0);
         self.ha_replica_labels.iter().fold(seed, |hash, label| xxh3_64_with_seed(label.as_bytes(), hash))
     }
 }

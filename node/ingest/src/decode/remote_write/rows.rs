@@ -54,7 +54,7 @@ impl<'a, 'm> RowBuilder<'a, 'm> {
             // An empty label is equivalent to an absent one.
             _ if value.is_empty() => {}
             NAME_KEY => current.name = value,
-            _ if !options.is_samples_only && options.ha_replica_labels.iter().any(|label| label == name) => {
+            _ if options.ha_replica_labels.iter().any(|label| label == name) => {
                 current.replica = HaReplica::named(value.as_bytes());
             }
             _ => {
@@ -89,7 +89,6 @@ impl<'a, 'm> RowBuilder<'a, 'm> {
     /// Reads a `Histogram`.
     pub(super) fn histogram(&mut self, reader: Reader<'_>) -> Result<(), DecodeError> {
         match histogram::decode(&mut self.decoder, reader)? {
-            _ if self.options.is_samples_only => self.reject(Reason::NativeHistogram),
             Ok(point) => self.point(point)?,
             Err(reason) => self.reject(reason),
         }
@@ -113,9 +112,6 @@ impl<'a, 'm> RowBuilder<'a, 'm> {
         value: f64,
         time_unix_nano: u64,
     ) -> Result<(), DecodeError> {
-        if self.options.is_samples_only {
-            return Ok(());
-        }
         if time_unix_nano == 0 {
             self.reject(Reason::PointTime);
             return Ok(());
@@ -226,7 +222,7 @@ impl<'a, 'm> RowBuilder<'a, 'm> {
         family: &'m str,
         metadata: Metadata<'m>,
     ) -> Result<(), DecodeError> {
-        if self.options.is_samples_only || family.is_empty() || metadata == Metadata::default() {
+        if family.is_empty() || metadata == Metadata::default() {
             return Ok(());
         }
         let parts = SeriesParts { auxiliary: Some(Auxiliary::Metadata), name: family, labels: &[], metadata };
