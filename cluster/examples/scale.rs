@@ -133,7 +133,12 @@ fn main() {
     let (nodes, shards) = (numbers.next().unwrap_or(200), numbers.next().unwrap_or(4096));
     let mut world = World { state: ClusterState::default(), index: 0, moves: 0, weights: Weights::EVEN };
     let settings = Settings { replication_factor: 3, shards, ..Settings::default() };
-    world.apply(Command::InitCluster { cluster: ClusterId(1), settings, next_meta: MetaId(2) });
+    world.apply(Command::InitCluster {
+        cluster: ClusterId(1),
+        settings,
+        next_meta: MetaId(2),
+        feature_level: FEATURE_LEVEL,
+    });
     (0..nodes).for_each(|_| world.join());
     let sets = place_new(&world.state, 0..shards, 3);
     let counts = sets.iter().flatten().fold(BTreeMap::<NodeId, u32>::new(), |mut counts, (node, _)| {

@@ -2,7 +2,7 @@
 //! [`ClusterState::apply`](crate::state::ClusterState::apply).
 //!
 //! Commands are stored in the Raft log, so their serialized names are a persistent format: fields may be
-//! added with a default, but never renamed or redefined. A new command needs a [`Feature`].
+//! added with a default, but never renamed or redefined. A new command needs a [`Feature`](crate::state::Feature).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -22,8 +22,8 @@ use crate::state::types::{Limits, NodeState, Roles, Settings};
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Command {
     /// Initializes the cluster with its id and settings; always the first command. `next_meta` is the first
-    /// Raft member id not used by a founding member.
-    InitCluster { cluster: ClusterId, settings: Settings, next_meta: MetaId },
+    /// Raft member id not used by a founding member, and `feature_level` is the level of the leader's binary.
+    InitCluster { cluster: ClusterId, settings: Settings, next_meta: MetaId, feature_level: u32 },
     /// Registers a node, or updates the record of the node with the same name. Proposed at node startup.
     RegisterNode {
         name: String,
@@ -112,6 +112,9 @@ pub enum Command {
 
     /// Atomically stores or, for `None`, deletes rule files of a tenant. The metadata does not interpret their contents.
     SetRuleFiles { tenant: String, files: BTreeMap<String, Option<Bytes>> },
+
+    /// Sets the setting `test.marker`. Stands for a command of the next release in upgrade tests.
+    SetTestMarker,
 }
 
 /// The effect of an accepted command.
@@ -180,4 +183,13 @@ pub enum Rejected {
     Differs { what: String, actual: Option<String> },
     #[error("node {node} only supports feature levels up to {known}; upgrade it first")]
     FeatureUnknown { node: NodeId, known: u32 },
+    #[error(
+        "the change requires feature level {required}, but the cluster is at level {level}; upgrade all nodes first"
+    )]
+    FeatureDisabled { required: u32, level: u32 },
+    #[error(
+        "this binary supports feature levels up to {supported}, but the cluster is at level {level} and cannot be \
+         downgraded; run the same version as the other nodes"
+    )]
+    OutdatedBinary { supported: u32, level: u32 },
 }

@@ -65,8 +65,12 @@ mod tests {
     fn cluster(nodes: u64) -> ClusterState {
         let mut state = ClusterState::default();
         let settings = Settings { replication_factor: 3, shards: 4, ..Settings::default() };
-        let mut commands =
-            vec![Command::InitCluster { cluster: ClusterId(1), settings, next_meta: MetaId(2) }];
+        let mut commands = vec![Command::InitCluster {
+            cluster: ClusterId(1),
+            settings,
+            next_meta: MetaId(2),
+            feature_level: FEATURE_LEVEL,
+        }];
         commands.extend((1..=nodes).map(|node| Command::RegisterNode {
             name: format!("n{node}"),
             address: "a:1".into(),

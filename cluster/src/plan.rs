@@ -163,7 +163,12 @@ mod tests {
         apply(
             &mut state,
             index,
-            Command::InitCluster { cluster: ClusterId(1), settings, next_meta: MetaId(2) },
+            Command::InitCluster {
+                cluster: ClusterId(1),
+                settings,
+                next_meta: MetaId(2),
+                feature_level: FEATURE_LEVEL,
+            },
         );
         (1..=nodes).for_each(|node| add(&mut state, index, node));
         let sets = place_new(&state, 0..32, 3);

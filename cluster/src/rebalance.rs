@@ -168,7 +168,12 @@ mod tests {
         fn new(zones: &[u8], replication_factor: u32) -> World {
             let mut world = World { state: ClusterState::default(), index: 0, moves: 0 };
             let settings = Settings { replication_factor, shards: SHARDS, ..Settings::default() };
-            world.apply(Command::InitCluster { cluster: ClusterId(1), settings, next_meta: MetaId(2) });
+            world.apply(Command::InitCluster {
+                cluster: ClusterId(1),
+                settings,
+                next_meta: MetaId(2),
+                feature_level: FEATURE_LEVEL,
+            });
             zones.iter().for_each(|zone| world.join(*zone));
             let sets = place_new(&world.state, 0..SHARDS, replication_factor);
             world.apply(Command::PlaceShards { sets });

@@ -70,6 +70,9 @@ struct RunOptions {
     /// Inject the faults that FILE describes: for fault tests only, never in production
     #[arg(long, value_name = "FILE")]
     faults: Option<PathBuf>,
+    /// Support the next feature level, for upgrade tests; has no effect in release builds
+    #[arg(long, hide = true)]
+    simulate_next_release: bool,
 }
 
 #[derive(Args)]
@@ -166,8 +169,9 @@ async fn check_health(
 
 fn load_config(env: &Env, options: RunOptions) -> Result<Config, String> {
     let environment: BTreeMap<String, String> = std::env::vars().collect();
-    config::load(&*env.disk, options.config.as_deref(), environment, options.set)
-        .map_err(|error| error.to_string())
+    let config = config::load(&*env.disk, options.config.as_deref(), environment, options.set)
+        .map_err(|error| error.to_string())?;
+    Ok(Config { simulates_next_release: options.simulate_next_release, ..config })
 }
 
 fn check_config(env: &Env, options: RunOptions) -> Result<(), String> {

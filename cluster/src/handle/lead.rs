@@ -94,7 +94,12 @@ fn next_command(inner: &Inner, member: &Member, state: &ClusterState) -> Option<
     if state.cluster.is_none() {
         let cluster = ClusterId(inner.env.random.next_u128());
         let next_meta = member.members().keys().max().copied().unwrap_or_default().next();
-        return Some(Command::InitCluster { cluster, settings: inner.options.settings.clone(), next_meta });
+        return Some(Command::InitCluster {
+            cluster,
+            settings: inner.options.settings.clone(),
+            next_meta,
+            feature_level: inner.options.feature_level(),
+        });
     }
     if state.shards.is_empty()
         && state.placeable().len() >= state.settings.expected_storage_nodes.max(1) as usize
@@ -102,7 +107,8 @@ fn next_command(inner: &Inner, member: &Member, state: &ClusterState) -> Option<
         let sets = place_new(state, 0..state.settings.shards, state.settings.replication_factor);
         return Some(Command::PlaceShards { sets });
     }
-    let known = state.feature_level_known();
+    // After a rollback, the record of this node overstates its level until it has registered again.
+    let known = state.common_feature_level().min(inner.options.feature_level());
     (!state.shards.is_empty() && known > state.feature_level)
         .then_some(Command::RaiseFeatureLevel { to: known })
 }

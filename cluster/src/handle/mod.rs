@@ -420,6 +420,7 @@ impl Inner {
     }
 
     async fn propose(&self, command: Command) -> Result<Applied, ProposeError> {
+        self.state.borrow().check_features(&command)?;
         let timeout = self.options.timing.propose;
         if let Some(member) = self.member() {
             match member.write(command.clone(), timeout).await {

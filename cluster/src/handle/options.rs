@@ -6,7 +6,7 @@ use oteld_types::ReplicaId;
 
 use crate::membership::Founder;
 use crate::raft::SimulatedLog;
-use crate::state::{Roles, Settings};
+use crate::state::{FEATURE_LEVEL, Feature, Roles, Settings};
 
 /// Details of the local node, registered with the meta group at every startup.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,6 +40,8 @@ pub struct MetaOptions {
     pub snapshot_entries: u64,
     /// Number of Raft log entries retained after a snapshot, so that slightly lagging members can catch up.
     pub kept_entries: u64,
+    /// Makes the node support the next feature level, for upgrade tests. Has no effect in release builds.
+    pub simulates_next_release: bool,
 }
 
 impl MetaOptions {
@@ -55,6 +57,16 @@ impl MetaOptions {
             front_expiry: Duration::from_secs(60),
             snapshot_entries: 1000,
             kept_entries: 200,
+            simulates_next_release: false,
+        }
+    }
+
+    /// Returns the highest feature level that this node supports.
+    pub(super) fn feature_level(&self) -> u32 {
+        if cfg!(debug_assertions) && self.simulates_next_release {
+            Feature::TestMarker.level()
+        } else {
+            FEATURE_LEVEL
         }
     }
 }

@@ -14,7 +14,7 @@ use oteld_types::NodeId;
 use super::{Inner, ProposeError};
 use crate::checked_file;
 use crate::command::{Applied, Command};
-use crate::state::{ClusterState, FEATURE_LEVEL, Node, NodeState};
+use crate::state::{ClusterState, Node, NodeState};
 
 const RETRY_BACKOFF: Duration = Duration::from_millis(200);
 pub(super) const REJECTED_BACKOFF: Duration = Duration::from_secs(5);
@@ -36,7 +36,8 @@ pub enum Registration {
     Removed,
 }
 
-fn node_id_path(dir: &Path) -> PathBuf {
+/// Returns the path of the file that holds the node id.
+pub(super) fn node_id_path(dir: &Path) -> PathBuf {
     dir.join("node")
 }
 
@@ -114,7 +115,7 @@ impl Inner {
     fn is_up_to_date(&self, node: &Node) -> bool {
         let my = &self.my;
         (&node.address, &node.zone, node.roles) == (&my.address, &my.zone, my.roles)
-            && (node.replica, node.feature_level) == (my.replica, FEATURE_LEVEL)
+            && (node.replica, node.feature_level) == (my.replica, self.options.feature_level())
     }
 
     /// Returns whether the local copy of the metadata lists this node as removed.
@@ -156,6 +157,6 @@ pub(super) fn command(inner: &Inner) -> Command {
         roles: my.roles,
         zone: my.zone,
         replica: my.replica,
-        feature_level: FEATURE_LEVEL,
+        feature_level: inner.options.feature_level(),
     }
 }

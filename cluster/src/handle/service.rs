@@ -23,7 +23,7 @@ use tonic::{Request, Response, Status};
 use super::bootstrap::parse_incarnation;
 use super::reset::MemberReset;
 use super::{Inner, lead, status};
-use crate::command::Command;
+use crate::command::{Command, Rejected};
 use crate::handle::patch::PatchCache;
 use crate::handle::status::member_message;
 use crate::raft::{CallError, Member, ReadError, WriteError};
@@ -53,6 +53,15 @@ impl MetaService {
             return Ok(());
         }
         Err(Status::failed_precondition("metadata RPC rejected: the calling node belongs to another cluster"))
+    }
+
+    /// Returns the reason why `command` must not enter the Raft log, if any.
+    async fn check_proposal(&self, command: &Command) -> Option<Rejected> {
+        let supported = self.inner.state.borrow().check_features(command);
+        match supported {
+            Ok(()) => self.inner.check_registration(command).await,
+            Err(rejected) => Some(rejected),
+        }
     }
 
     fn not_leader(&self) -> NotLeader {
@@ -137,7 +146,7 @@ impl Meta for MetaService {
             Err(not_leader) => propose_reply::Outcome::NotLeader(not_leader),
             Ok(member)
                 if member.is_leader()
-                    && let Some(rejected) = self.inner.check_registration(&command).await =>
+                    && let Some(rejected) = self.check_proposal(&command).await =>
             {
                 propose_reply::Outcome::Rejected(pack(rmp_serde::to_vec_named(&rejected))?)
             }

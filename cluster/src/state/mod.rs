@@ -4,6 +4,7 @@
 //! The state is serialized as MessagePack with named fields, so fields can be added with a default. It
 //! contains no hash maps, so equal states serialize to equal bytes.
 
+mod features;
 mod layouts;
 mod moves;
 mod nodes;
@@ -23,6 +24,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::command::{Applied, Command, Rejected};
 
+pub use features::{FEATURE_LEVEL, Feature};
 pub use layouts::SHARDS_MAX;
 pub use policies::Policies;
 pub use recovery::INDEXES_AHEAD;
@@ -35,32 +37,13 @@ pub use types::{
     TenantEntry,
 };
 
-/// Highest feature level that this binary supports. Each level enables:
-/// - 1: the initial formats;
-/// - 2: columns addressed by id in batches and segments; the `WriteBack` and `CheckCaughtUp` RPCs;
-/// - 3: resource, scope and series definitions identified by BLAKE3 hashes;
-/// - 4: text templates in segments;
-/// - 5: points sorted by metric in segments;
-/// - 6: multiple shard layouts, and batches of commands in one Raft log entry;
-/// - 7: objects shared between replicas;
-/// - 8: compressed columns in segments;
-/// - 9: skip indexes and separate attribute columns in segments;
-/// - 10: purged copies of shared objects; the record of a removed stateless front is deleted;
-/// - 11: dictionary-encoded series in batches and segments, and their inverted index;
-/// - 12: series sorted by resource in segments;
-/// - 13: separate histogram columns in segments; queries for source versions and service statistics;
-/// - 14: rollups; changing a retention override no longer raises its floor to the default;
-/// - 15: sampling;
-/// - 16: tokens, tenant limits and redaction;
-/// - 17: rules; Loki push; native histograms, exemplars, metadata and HA pairs in remote write.
-pub const FEATURE_LEVEL: u32 = 17;
-
 /// The cluster metadata replicated by Raft: nodes, shard map, tenants and settings.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ClusterState {
     /// The cluster id; `None` until the cluster is initialized.
     pub cluster: Option<ClusterId>,
+    /// Determines the enabled features; see [`ClusterState::supports`].
     pub feature_level: u32,
     pub settings: Settings,
     pub nodes: BTreeMap<NodeId, Node>,
@@ -109,8 +92,8 @@ impl ClusterState {
     }
 
     fn dispatch(&mut self, command: Command) -> Result<Applied, Rejected> {
-        if let Command::InitCluster { cluster, settings, next_meta } = command {
-            return self.init_cluster(cluster, settings, next_meta);
+        if let Command::InitCluster { cluster, settings, next_meta, feature_level } = command {
+            return self.init_cluster(cluster, settings, next_meta, feature_level);
         }
         if self.cluster.is_none() {
             return Err(Rejected::NotInitialised);
@@ -157,6 +140,9 @@ impl ClusterState {
             Command::SetRuleFiles { tenant, files } => self.set_rule_files(&tenant, files),
             Command::AdvanceTime { unix_nano } => Ok(self.advance_time(unix_nano)),
             Command::SetSetting { name, expect, to } => self.set_setting(name, expect, to),
+            Command::SetTestMarker => {
+                self.set_setting("test.marker".to_owned(), None, Some("set".to_owned()))
+            }
         }
     }
 

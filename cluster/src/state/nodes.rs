@@ -1,10 +1,10 @@
-//! Nodes, Raft member ids and the feature level.
+//! Cluster initialization, nodes and Raft member ids.
 
 use std::collections::BTreeSet;
 
 use oteld_types::{ClusterId, Incarnation, MetaId, NodeId, ReplicaId};
 
-use super::{ClusterState, FEATURE_LEVEL, MetaMember, Node, NodeState, Settings};
+use super::{ClusterState, MetaMember, Node, NodeState, Settings};
 use crate::command::{Applied, Rejected};
 
 impl ClusterState {
@@ -20,6 +20,7 @@ impl ClusterState {
         cluster: ClusterId,
         settings: Settings,
         next_meta: MetaId,
+        feature_level: u32,
     ) -> Result<Applied, Rejected> {
         if let Some(known) = self.cluster {
             let again = known == cluster;
@@ -30,7 +31,7 @@ impl ClusterState {
             return Err(Rejected::Invalid("settings".to_owned(), reason));
         }
         self.cluster = Some(cluster);
-        self.feature_level = 1;
+        self.feature_level = feature_level;
         self.settings = settings;
         self.next_node = NodeId(1);
         self.next_meta = next_meta;
@@ -47,11 +48,10 @@ impl ClusterState {
             return Err(Rejected::Invalid("node".to_owned(), reason));
         }
         if node.feature_level < self.feature_level {
-            let reason = format!(
-                "its binary knows feature level {} at most, but the cluster is at {}; upgrade the node",
-                node.feature_level, self.feature_level
-            );
-            return Err(Rejected::Invalid("node".to_owned(), reason));
+            return Err(Rejected::OutdatedBinary {
+                supported: node.feature_level,
+                level: self.feature_level,
+            });
         }
         let known = self.node_by_name(&node.name).map(|(id, known)| (id, known.clone()));
         let id = known.as_ref().map_or(self.next_node, |(id, _)| *id);
@@ -117,24 +117,5 @@ impl ClusterState {
         self.next_meta = id.next();
         self.meta_members.insert(id, MetaMember { name, incarnation });
         Ok(Applied::Meta(id))
-    }
-
-    /// Returns the highest feature level supported by every node and by this binary. Once the cluster is
-    /// raised to it, nodes write the new formats and older binaries are rejected.
-    pub fn feature_level_known(&self) -> u32 {
-        let levels = self.current_nodes().map(|(_, node)| node.feature_level);
-        levels.min().unwrap_or(self.feature_level).min(FEATURE_LEVEL)
-    }
-
-    pub(super) fn raise_feature_level(&mut self, to: u32) -> Result<Applied, Rejected> {
-        if to <= self.feature_level {
-            return Ok(Applied::Unchanged);
-        }
-        let lagging = self.current_nodes().find(|(_, node)| node.feature_level < to);
-        if let Some((node, known)) = lagging {
-            return Err(Rejected::FeatureUnknown { node, known: known.feature_level });
-        }
-        self.feature_level = to;
-        Ok(Applied::Done)
     }
 }

@@ -19,7 +19,12 @@ fn formed(nodes: u64, shards: u32) -> ClusterState {
         split_version: 1,
         ..Settings::default()
     };
-    let init = Command::InitCluster { cluster: ClusterId(1), settings, next_meta: MetaId(4) };
+    let init = Command::InitCluster {
+        cluster: ClusterId(1),
+        settings,
+        next_meta: MetaId(4),
+        feature_level: FEATURE_LEVEL,
+    };
     assert_eq!(state.apply(1, init), Ok(Applied::Done));
     for node in 1..=nodes {
         assert_eq!(state.apply(1 + node, register(node)), Ok(Applied::Node(NodeId(node))));

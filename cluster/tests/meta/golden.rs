@@ -1,8 +1,8 @@
-//! Compatibility test with golden files of the Raft commands and metadata written by earlier versions. Every
-//! later version must decode them and compute the same state from the same commands.
+//! Golden files of the Raft commands and the metadata, one directory per feature level. Every later release must decode
+//! them and compute the same state from the same commands.
 //!
-//! Before merging a change to the metadata format, add the next numbered directory with
-//! `cargo test -p oteld-cluster --test golden -- --ignored`.
+//! After a change to the metadata format, write the directory of the current, unreleased level with
+//! `cargo test -p oteld-cluster --test meta write_golden_files -- --ignored`.
 
 #![allow(clippy::unwrap_used, reason = "tests may panic")]
 #![allow(clippy::disallowed_methods, reason = "reads files of the repository")]
@@ -12,7 +12,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use oteld_cluster::command::Command;
-use oteld_cluster::state::{ClusterState, Limits, NodeState, Roles, Settings};
+use oteld_cluster::state::{ClusterState, FEATURE_LEVEL, Limits, NodeState, Roles, Settings};
 use oteld_types::policy::{Grant, HashKey, Quota, RedactionRules, Scope, Secret, TenantPolicy, Token};
 use oteld_types::sampling::{AdaptivePolicy, AdaptiveStage, Policy, Rates, Rule, TailCounts, TailPolicy};
 use oteld_types::{
@@ -23,7 +23,7 @@ fn folder() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden")
 }
 
-/// Returns the golden file directories, one per format version, oldest first.
+/// Returns the golden file directories, one per feature level, oldest first.
 fn versions() -> Vec<PathBuf> {
     let entries = fs::read_dir(folder()).unwrap().map(|entry| entry.unwrap().path());
     let mut versions: Vec<PathBuf> = entries.filter(|path| path.is_dir()).collect();
@@ -60,7 +60,7 @@ fn commands() -> Vec<Command> {
         roles: Roles { front: true, storage: true, meta: node == 1 },
         zone: Some(format!("zone-{node}")),
         replica: Some(replica(node)),
-        feature_level: 1,
+        feature_level: FEATURE_LEVEL,
     };
     let set = |nodes: [u64; 3]| nodes.map(|node| (NodeId(node), replica(node))).to_vec();
     let position = |sequence: u64| LogPrefix { boot: 2, nonce: 9, sequence };
@@ -72,7 +72,12 @@ fn commands() -> Vec<Command> {
         split_version: 1,
         retention_seconds: [(Signal::Logs, 86_400)].into(),
     };
-    let mut commands = vec![Command::InitCluster { cluster: ClusterId(5), settings, next_meta: MetaId(2) }];
+    let mut commands = vec![Command::InitCluster {
+        cluster: ClusterId(5),
+        settings,
+        next_meta: MetaId(2),
+        feature_level: FEATURE_LEVEL,
+    }];
     commands.extend((1..=4).map(register));
     commands.extend([
         Command::AllocateMeta { name: "node-2".into(), incarnation: Incarnation(11) },
@@ -175,9 +180,9 @@ fn a_repeated_command_does_not_restore_a_revoked_token() {
 }
 
 #[test]
-#[ignore = "writes the files of a new version"]
-fn write_the_next_version() {
-    let version = folder().join((versions().len() + 1).to_string());
+#[ignore = "overwrites the files of the current feature level"]
+fn write_golden_files() {
+    let version = folder().join(FEATURE_LEVEL.to_string());
     fs::create_dir_all(&version).unwrap();
     fs::write(version.join("commands"), rmp_serde::to_vec_named(&commands()).unwrap()).unwrap();
     fs::write(version.join("state"), apply_all(commands()).encode()).unwrap();

@@ -56,6 +56,9 @@ pub struct Config {
     pub rules: RulesConfig,
     pub sampling: SamplingConfig,
     pub telemetry: TelemetryConfig,
+    /// Makes a debug build support the next feature level, for upgrade tests. Not a configuration key.
+    #[serde(skip)]
+    pub simulates_next_release: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

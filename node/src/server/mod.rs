@@ -353,5 +353,10 @@ fn meta_options(config: &Config, log: MetaLog) -> MetaOptions {
         retention_seconds: config.retention.seconds(),
     };
     let replace_after = config.meta.replace_after;
-    MetaOptions { log, replace_after, ..MetaOptions::new(founders(config), settings) }
+    MetaOptions {
+        log,
+        replace_after,
+        simulates_next_release: config.simulates_next_release,
+        ..MetaOptions::new(founders(config), settings)
+    }
 }

@@ -47,7 +47,10 @@ fn the_model_is_the_setting_of_the_metadata() {
                 let mut state = ClusterState::default();
                 let settings = Settings { replication_factor: 1, shards: 1, ..Settings::default() };
                 let cluster = ClusterId(1);
-                let named = state.apply(1, Command::InitCluster { cluster, settings, next_meta: MetaId(2) });
+                let named = state.apply(
+                    1,
+                    Command::InitCluster { cluster, settings, next_meta: MetaId(2), feature_level: 1 },
+                );
                 named.expect("a new cluster takes its name");
                 state.options.extend(text(value).map(|value| ("x".to_owned(), value)));
                 let command = Command::SetSetting { name: "x".into(), expect: text(expect), to: text(to) };

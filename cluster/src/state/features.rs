@@ -1,0 +1,130 @@
+//! Feature levels, which let nodes of two consecutive releases run in one cluster during a rolling upgrade.
+//!
+//! Each node registers the highest level that its binary supports. Once all nodes support a higher level, the meta
+//! leader raises the cluster's. Before that, no node uses a new [`Feature`], so any node can be rolled back. After it,
+//! the previous release is rejected.
+
+use super::ClusterState;
+use crate::command::{Applied, Command, Rejected};
+
+/// Highest feature level that this binary supports, and the level of a new cluster. Rises at most once per release.
+pub const FEATURE_LEVEL: u32 = 1;
+
+/// A format, command or RPC that the previous release would reject or misread. Check [`ClusterState::supports`] before
+/// using one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Feature {
+    /// Enables [`Command::SetTestMarker`]. Stands for a feature of the next release in upgrade tests; release builds
+    /// never reach its level.
+    TestMarker,
+}
+
+impl Feature {
+    /// Returns the feature level that enables this feature.
+    pub fn level(self) -> u32 {
+        match self {
+            Feature::TestMarker => FEATURE_LEVEL + 1,
+        }
+    }
+}
+
+impl ClusterState {
+    /// Returns whether nodes may use `feature`. The level only rises, so a stale copy of the metadata is safe to ask.
+    pub fn supports(&self, feature: Feature) -> bool {
+        self.feature_level >= feature.level()
+    }
+
+    /// Rejects a command that needs an unsupported feature. Must run before the command enters the Raft log, because
+    /// a member of the previous release could not decode the entry.
+    pub(crate) fn check_features(&self, command: &Command) -> Result<(), Rejected> {
+        let feature = match command {
+            Command::Each { commands } => {
+                return commands.iter().try_for_each(|each| self.check_features(each));
+            }
+            Command::SetTestMarker => Feature::TestMarker,
+            _ => return Ok(()),
+        };
+        if self.supports(feature) {
+            return Ok(());
+        }
+        Err(Rejected::FeatureDisabled { required: feature.level(), level: self.feature_level })
+    }
+
+    /// Returns the highest feature level that every registered node supports.
+    pub(crate) fn common_feature_level(&self) -> u32 {
+        let levels = self.current_nodes().map(|(_, node)| node.feature_level);
+        levels.min().unwrap_or(self.feature_level)
+    }
+
+    pub(super) fn raise_feature_level(&mut self, to: u32) -> Result<Applied, Rejected> {
+        if to <= self.feature_level {
+            return Ok(Applied::Unchanged);
+        }
+        let lagging = self.current_nodes().find(|(_, node)| node.feature_level < to);
+        if let Some((node, known)) = lagging {
+            return Err(Rejected::FeatureUnknown { node, known: known.feature_level });
+        }
+        self.feature_level = to;
+        Ok(Applied::Done)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use oteld_types::{ClusterId, MetaId, NodeId};
+
+    use super::*;
+    use crate::state::{Roles, Settings};
+
+    const NEXT: u32 = FEATURE_LEVEL + 1;
+
+    fn cluster(feature_level: u32) -> ClusterState {
+        let settings = Settings { replication_factor: 1, shards: 1, ..Settings::default() };
+        let init =
+            Command::InitCluster { cluster: ClusterId(1), settings, next_meta: MetaId(2), feature_level };
+        let mut state = ClusterState::default();
+        state.dispatch(init).unwrap();
+        state
+    }
+
+    fn register(state: &mut ClusterState, name: &str, feature_level: u32) -> Result<Applied, Rejected> {
+        state.dispatch(Command::RegisterNode {
+            name: name.to_owned(),
+            address: format!("{name}:7070"),
+            roles: Roles { front: true, ..Roles::default() },
+            zone: None,
+            replica: None,
+            feature_level,
+        })
+    }
+
+    #[test]
+    fn new_cluster_starts_at_its_founders_level() {
+        assert!(!cluster(FEATURE_LEVEL).supports(Feature::TestMarker));
+        assert!(cluster(NEXT).supports(Feature::TestMarker));
+    }
+
+    #[test]
+    fn batch_cannot_bypass_feature_check() {
+        let batch = Command::Each { commands: vec![Command::SetTestMarker] };
+        cluster(FEATURE_LEVEL).check_features(&batch).unwrap_err();
+        cluster(NEXT).check_features(&batch).unwrap();
+    }
+
+    #[test]
+    fn rollback_and_raise_exclude_each_other() {
+        let mut state = cluster(FEATURE_LEVEL);
+        register(&mut state, "a", NEXT).unwrap();
+        register(&mut state, "b", NEXT).unwrap();
+        assert_eq!(state.common_feature_level(), NEXT);
+
+        let mut rolled_back = state.clone();
+        register(&mut rolled_back, "b", FEATURE_LEVEL).unwrap();
+        let lagging = Rejected::FeatureUnknown { node: NodeId(2), known: FEATURE_LEVEL };
+        assert_eq!(rolled_back.raise_feature_level(NEXT), Err(lagging));
+
+        assert_eq!(state.raise_feature_level(NEXT), Ok(Applied::Done));
+        let outdated = Rejected::OutdatedBinary { supported: FEATURE_LEVEL, level: NEXT };
+        assert_eq!(register(&mut state, "b", FEATURE_LEVEL), Err(outdated));
+    }
+}
