@@ -14,6 +14,7 @@
 pub mod dead_nodes;
 mod checked_file;
 pub mod command;
+mod edition;
 pub mod handle;
 pub mod balance;
 pub mod loss;

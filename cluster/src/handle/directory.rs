@@ -134,7 +134,8 @@ pub(super) fn snapshot_path(dir: &Path) -> PathBuf {
     dir.join("snapshot")
 }
 
-fn identity_path(dir: &Path) -> PathBuf {
+/// Returns the path of the member's identity file.
+pub(super) fn identity_path(dir: &Path) -> PathBuf {
     dir.join("member")
 }
 

@@ -22,7 +22,8 @@ const RETRY_BACKOFF: Duration = Duration::from_millis(200);
 const HEARTBEAT: Duration = Duration::from_secs(1);
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(3);
 
-fn saved_path(dir: &Path) -> PathBuf {
+/// Returns the path of the saved copy of the metadata.
+pub(super) fn saved_path(dir: &Path) -> PathBuf {
     dir.join("state")
 }
 

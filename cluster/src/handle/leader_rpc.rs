@@ -9,10 +9,10 @@ use oteld_rpc::meta::meta_client::MetaClient;
 use oteld_rpc::meta::{ProposeReply, ReadReply, propose_reply, read_reply};
 use thiserror::Error;
 use tokio::time::Instant;
-use tonic::transport::Channel;
 use tonic::{ConnectError, Status};
 
 use super::Inner;
+use crate::edition::EditionChannel;
 use crate::raft::{AppliedState, WriteOutcome};
 use crate::state::ClusterState;
 
@@ -70,7 +70,7 @@ impl Inner {
         request: F,
     ) -> Result<T, LeaderRpcError>
     where
-        F: Fn(MetaClient<Channel>) -> R,
+        F: Fn(MetaClient<EditionChannel>) -> R,
         R: Future<Output = Result<Reply<T>, Status>>,
     {
         let deadline = Instant::now() + timeout;

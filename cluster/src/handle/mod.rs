@@ -6,6 +6,7 @@ mod leader_rpc;
 mod bootstrap;
 mod call_back;
 pub mod client;
+mod compatibility;
 mod directory;
 mod expire;
 mod follow;
@@ -44,7 +45,9 @@ use leader_rpc::LeaderRpcError;
 use patch::PatchCache;
 use reset::{MemberReset, PreparedRecovery};
 
+pub use crate::edition::EditionServer;
 pub use crate::membership::Founder;
+pub use compatibility::{Incompatibility, check_compatibility};
 pub use directory::DirectoryError;
 pub use options::{MetaLog, MetaOptions, MyNode, Timing};
 pub use patch::patch;
@@ -143,7 +146,8 @@ impl Drop for BackgroundTasks {
 
 impl MetaHandle {
     /// Opens the metadata in `dir`, which must not be shared, and starts the background tasks. A node with
-    /// the meta role forms, resumes or joins the Raft group; other nodes only watch it.
+    /// the meta role forms, resumes or joins the Raft group; other nodes only watch it. Call
+    /// [`check_compatibility`] first.
     ///
     /// Does not wait for the group: the initial state is the saved copy, if any. The caller must serve
     /// [`MetaHandle::service`] at `my.address` so that other nodes can reach this one.
@@ -225,10 +229,11 @@ impl MetaHandle {
     }
 
     /// Returns this node's gRPC service for Raft and metadata RPCs.
-    pub fn service(&self) -> MetaServer<MetaService> {
-        MetaServer::new(MetaService { inner: self.inner.clone() })
+    pub fn service(&self) -> EditionServer<MetaServer<MetaService>> {
+        let server = MetaServer::new(MetaService { inner: self.inner.clone() })
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
-            .max_encoding_message_size(MESSAGE_BYTES_MAX)
+            .max_encoding_message_size(MESSAGE_BYTES_MAX);
+        EditionServer::new(server)
     }
 
     /// Commits a command through the current leader and returns its effect.

@@ -24,6 +24,7 @@ use crate::state::{Roles, Settings};
 
 mod recovery;
 mod duplicate_name;
+mod edition;
 mod membership;
 mod watch;
 

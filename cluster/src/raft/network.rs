@@ -23,6 +23,7 @@ use tonic::transport::{Channel, Endpoint, Uri};
 
 use super::addresses::Addresses;
 use super::{Types, to_msgpack};
+use crate::edition::EditionChannel;
 use crate::membership::{Founder, MetaNode};
 
 /// Maximum size of a meta RPC message. It must fit the entire cluster metadata.
@@ -40,7 +41,7 @@ pub(crate) struct Channels {
     net: Net,
     tls: Option<PeerTls>,
     addresses: Arc<Addresses>,
-    open: Arc<Mutex<BTreeMap<String, Channel>>>,
+    open: Arc<Mutex<BTreeMap<String, EditionChannel>>>,
 }
 
 impl Channels {
@@ -53,12 +54,15 @@ impl Channels {
     ///
     /// # Errors
     /// If the address is malformed.
-    pub(crate) fn client(&self, address: &str) -> Result<MetaClient<Channel>, tonic::transport::Error> {
+    pub(crate) fn client(
+        &self,
+        address: &str,
+    ) -> Result<MetaClient<EditionChannel>, tonic::transport::Error> {
         let mut open = self.open.lock();
         let channel = match open.get(address) {
             Some(channel) => channel.clone(),
             None => {
-                let channel = self.connect(address)?;
+                let channel = EditionChannel::new(self.connect(address)?, address);
                 open.insert(address.to_owned(), channel.clone());
                 channel
             }

@@ -19,7 +19,9 @@ use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use oteld_cluster::handle::{DirectoryError, MetaHandle, MetaLog, MetaOptions, MyNode, Status};
+use oteld_cluster::handle::{
+    DirectoryError, Incompatibility, MetaHandle, MetaLog, MetaOptions, MyNode, Status, check_compatibility,
+};
 use oteld_cluster::membership::Founder;
 use oteld_cluster::state::{ClusterState, Roles, Settings};
 use oteld_env::{Backoff, Env, Stages};
@@ -57,6 +59,8 @@ pub enum StartError {
     Config(#[from] ConfigError),
     #[error("cannot listen on {address} for {what}: {error}; `{key}` sets the address")]
     Listen { what: &'static str, key: &'static str, address: String, error: io::Error },
+    #[error("cannot use the data directory: {0}")]
+    Incompatible(#[from] Incompatibility),
     #[error("cannot open the store: {0}")]
     Store(#[from] OpenError),
     #[error("cannot open the metadata: {0}")]
@@ -103,13 +107,7 @@ impl Node {
         let peer_tls = security.tls.as_ref().and_then(|tls| tls.for_peers());
         // Give each node its own stage timers, since a process may run several nodes.
         let env = Env { stages: Arc::default(), peer_tls, ..env };
-        let store = match config.has(Role::Storage) {
-            true => Some(join::open(&env, &config).await?),
-            false => None,
-        };
-        let meta_dir = config.node.data_dir.join("meta");
-        let my = my_node(&config, store.as_ref());
-        let meta = MetaHandle::open(env.clone(), &meta_dir, my, meta_options(&config, log)).await?;
+        let (store, meta) = open_data_dir(&env, &config, log).await?;
         let view = ClusterView::follow(&env, meta.watch());
         let peers = Peers::new(env.clone());
         let parts: Arc<OnceLock<StorageParts>> = Arc::default();
@@ -300,6 +298,29 @@ impl Node {
             store.close().await;
         }
     }
+}
+
+/// Opens the store, if the node has the storage role, and the metadata.
+async fn open_data_dir(
+    env: &Env,
+    config: &Config,
+    log: MetaLog,
+) -> Result<(Option<Store>, MetaHandle), StartError> {
+    let meta_dir = config.node.data_dir.join("meta");
+    let options = meta_options(config, log);
+
+    // Opening the store already writes, and an incompatible directory must stay unchanged.
+    let check = {
+        let disk = env.disk.clone();
+        let meta_dir = meta_dir.clone();
+        let options = options.clone();
+        move || check_compatibility(&*disk, &meta_dir, &options)
+    };
+    env.tasks.blocking(check).await?;
+
+    let store = if config.has(Role::Storage) { Some(join::open(env, config).await?) } else { None };
+    let meta = MetaHandle::open(env.clone(), &meta_dir, my_node(config, store.as_ref()), options).await?;
+    Ok((store, meta))
 }
 
 fn my_node(config: &Config, store: Option<&Store>) -> MyNode {

@@ -11,10 +11,8 @@ use oteld_api::admin::{
     CLUSTER_STATUS_PATH, ClusterStatus, NODES_PATH, NodeStatus, SHARDS_PATH, ShardStatus, Verdict,
 };
 use oteld_cluster::command::{Applied, Command, Rejected};
+use oteld_cluster::handle::client::{MetaClient, MetaResponse};
 use oteld_env::Env;
-use oteld_rpc::meta::ProposeRequest;
-use oteld_rpc::meta::meta_client::MetaClient;
-use oteld_rpc::meta::propose_reply::Outcome;
 use oteld_store::model::{Shard, Tenant};
 use oteld_store::scan::{Order, ScanBudget, ScanScope, read_logs};
 use oteld_store::{Store, StoreOptions};
@@ -233,19 +231,14 @@ impl Cluster {
 
     /// Commits a command, through whichever storage node leads the meta group.
     pub(crate) async fn propose(&self, command: Command) -> Result<Applied, Rejected> {
-        let packed = rmp_serde::to_vec_named(&command).unwrap();
+        let client = MetaClient::new(oteld_env::Net::Tcp);
         let deadline = Instant::now() + TIMEOUT;
         loop {
             for port in &self.ports[..3] {
-                let endpoint = tonic::transport::Endpoint::from_shared(format!("http://127.0.0.1:{port}"));
-                let Ok(channel) = endpoint.unwrap().connect().await else { continue };
-                let mut client = MetaClient::new(channel);
-                let request = ProposeRequest { packed: packed.clone().into(), ..ProposeRequest::default() };
-                let Ok(reply) = client.propose(request).await else { continue };
-                match reply.into_inner().outcome {
-                    Some(Outcome::Applied(bytes)) => return Ok(rmp_serde::from_slice(&bytes).unwrap()),
-                    Some(Outcome::Rejected(bytes)) => return Err(rmp_serde::from_slice(&bytes).unwrap()),
-                    _ => {}
+                if let MetaResponse::Done(committed) =
+                    client.propose(&format!("127.0.0.1:{port}"), &command).await
+                {
+                    return committed.answer;
                 }
             }
             assert!(Instant::now() < deadline, "no node accepted the command");

@@ -2,6 +2,7 @@
 //!
 //! This crate has no I/O and reads no clock, so every node derives the same decision from the same policy.
 
+mod edition;
 mod ids;
 mod log_position;
 pub mod rollup;
@@ -9,6 +10,7 @@ pub mod internal_tenant;
 pub mod policy;
 pub mod sampling;
 
+pub use edition::{FORMAT_EDITION, ForeignEdition, check_edition};
 pub use ids::{
     ClusterId, Epoch, Incarnation, MetaId, MoveId, NodeId, ParseIdError, ReplicaId, Shard, Signal, Window,
 };
