@@ -58,8 +58,6 @@ impl Gatherer {
             cluster_id: cluster.to_string(),
             unix_nano: self.env.clock.now_unix_nanos(),
             split_version: state.settings.split_version,
-            // Report 0 so that older clients do not mistake several layouts for one.
-            shard_count: if state.later_layouts.is_empty() { state.shards.len() as u32 } else { 0 },
             layouts: layouts(state),
             retention: retention(state),
             floors: floors(state),

@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use oteld_api::admin::backup::{BackupSources, RetentionFloor, SegmentFile};
+use oteld_api::admin::backup::{BackupSources, SegmentFile};
+use oteld_types::{FORMAT_EDITION, check_edition};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
-use xxhash_rust::xxh3::xxh3_64;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::BackupError;
 use super::target::{FileDigest, Target};
@@ -15,8 +16,8 @@ use crate::time;
 const BACKUPS: &str = "backups";
 pub(super) const SEGMENTS: &str = "segments";
 
-/// The version of new manifests. Version 1 had a flat list of files and no checksum.
-const FORMAT: u32 = 2;
+/// The version of the manifest format.
+const FORMAT: u32 = 1;
 
 /// The source cluster's settings and the files of one backup.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -97,20 +98,17 @@ impl BackupFile {
 #[derive(Serialize, Deserialize)]
 struct Envelope<'a> {
     format: u32,
-    /// xxh3-64 of the bytes of `backup`.
+    /// The [`FORMAT_EDITION`] of the writer.
+    #[serde(default)]
+    edition: u8,
+    /// xxh3-64 of the bytes of `backup`, seeded with `edition`.
     checksum: Option<String>,
     #[serde(borrow)]
     backup: Option<&'a RawValue>,
 }
 
-#[derive(Deserialize)]
-struct Version1 {
-    cluster: BackupSources,
-    files: Vec<BackupFile>,
-}
-
-fn checksum(backup: &RawValue) -> String {
-    format!("{:016x}", xxh3_64(backup.get().as_bytes()))
+fn checksum(edition: u8, backup: &RawValue) -> String {
+    format!("{:016x}", xxh3_64_with_seed(backup.get().as_bytes(), edition.into()))
 }
 
 impl Backup {
@@ -124,45 +122,35 @@ impl Backup {
 
     pub(super) fn encode(&self) -> Vec<u8> {
         let backup = serde_json::value::to_raw_value(self).expect("a manifest is serializable");
-        let envelope = Envelope { format: FORMAT, checksum: Some(checksum(&backup)), backup: Some(&backup) };
+        let envelope = Envelope {
+            format: FORMAT,
+            edition: FORMAT_EDITION,
+            checksum: Some(checksum(FORMAT_EDITION, &backup)),
+            backup: Some(&backup),
+        };
         serde_json::to_vec(&envelope).expect("a manifest is serializable")
     }
 
     fn decode(bytes: &[u8]) -> Result<Backup, String> {
         let corrupt = |error: serde_json::Error| format!("is corrupt: {error}");
-        match serde_json::from_slice(bytes).map_err(corrupt)? {
-            Envelope { format: 1, .. } => serde_json::from_slice(bytes).map(Backup::upgrade).map_err(corrupt),
-            Envelope { format: FORMAT, checksum: Some(expected), backup: Some(backup) }
-                if checksum(backup) == expected =>
-            {
+        let envelope: Envelope<'_> = serde_json::from_slice(bytes).map_err(corrupt)?;
+        if envelope.format > FORMAT && envelope.edition == FORMAT_EDITION {
+            return Err(format!("has the unsupported format version {}; upgrade otelctl", envelope.format));
+        }
+        if envelope.checksum != envelope.backup.map(|backup| checksum(envelope.edition, backup)) {
+            return Err("is corrupt: checksum mismatch".to_owned());
+        }
+        check_edition(envelope.edition).map_err(|foreign| {
+            format!(
+                "was written by {foreign}; restore it with that build, and use another target for new backups"
+            )
+        })?;
+        match envelope {
+            Envelope { format: FORMAT, backup: Some(backup), .. } => {
                 serde_json::from_str(backup.get()).map_err(corrupt)
             }
-            Envelope { format: FORMAT, .. } => Err("is corrupt: checksum mismatch".to_owned()),
-            Envelope { format, .. } => {
-                Err(format!("has the unsupported format version {format}; upgrade otelctl"))
-            }
+            _ => Err("is corrupt: invalid `format` or missing `backup`".to_owned()),
         }
-    }
-
-    fn upgrade(Version1 { mut cluster, files }: Version1) -> Backup {
-        let floors = cluster.retention.iter().cloned();
-        let floors = floors.map(|of| RetentionFloor {
-            signal: of.signal,
-            tenant: of.tenant,
-            floor_unix_nano: of.floor_unix_nano,
-        });
-        cluster.floors = floors.collect();
-        let mut windows: BTreeMap<WindowKey, Vec<BackupFile>> = BTreeMap::new();
-        files
-            .into_iter()
-            .for_each(|file| windows.entry(WindowKey::of(&file.segment)).or_default().push(file));
-        let windows = windows.into_iter().map(|(key, files)| BackupWindow {
-            key,
-            id_digest: None,
-            files,
-            missing: Vec::new(),
-        });
-        Backup { cluster, windows: windows.collect(), gaps: Vec::new() }
     }
 }
 
@@ -222,25 +210,36 @@ impl Catalog {
 mod tests {
     use super::*;
 
-    const VERSION_1: &str = r#"{"format": 1,
-        "cluster": {"cluster_id": "c", "unix_nano": 1, "split_version": 1, "shard_count": 4, "stores": [],
-            "retention": [{"signal": "logs", "tenant": "shop", "seconds": 3600, "floor_unix_nano": 7200000000000}]},
-        "files": [{"name": "segments/r/1.seg", "segment": 1, "signal": "logs", "rows": 2, "bytes": 300,
-            "checksum": "00000000000000ff", "min_time_unix_nano": 5, "max_time_unix_nano": 6, "shards": [0]}]}"#;
+    const BACKUP: &str = r#"{"gaps": [],
+        "cluster": {"cluster_id": "c", "unix_nano": 1, "split_version": 1, "stores": [], "retention": [],
+            "layouts": [{"from_unix_nano": 0, "first_shard": 0, "shards": 4}],
+            "floors": [{"signal": "logs", "tenant": "shop", "floor_unix_nano": 7200000000000}],
+            "accepted_losses": 0, "unreachable_shards": []},
+        "windows": [{"key": {"start_unix_nano": 0, "signal": "logs"}, "id_digest": null,
+            "files": [{"name": "segments/r/1.seg", "segment": 1, "signal": "logs", "rows": 2, "bytes": 300,
+                "checksum": "00000000000000ff", "min_time_unix_nano": 5, "max_time_unix_nano": 6,
+                "shards": [0], "tenants": ["shop"]}]}]}"#;
 
     #[test]
-    fn a_version_1_manifest_is_readable_and_keeps_its_floors() {
-        let backup = Backup::decode(VERSION_1.as_bytes()).unwrap();
-        assert_eq!(backup.files().map(|file| &*file.name).collect::<Vec<_>>(), ["segments/r/1.seg"]);
-        assert_eq!(
-            [Some("shop"), Some("other")].map(|tenant| backup.cluster.floor("logs", tenant)),
-            [7_200_000_000_000, 0]
-        );
+    fn foreign_manifest_is_rejected() {
+        let manifest = |header: &str, edition| {
+            let checksum = checksum(edition, serde_json::from_str(BACKUP).unwrap());
+            format!(r#"{{{header}, "checksum": "{checksum}", "backup": {BACKUP}}}"#)
+        };
+        let next = FORMAT_EDITION + 1;
+        for foreign in [
+            manifest(&format!(r#""format": 1, "edition": {next}"#), next),
+            manifest(r#""format": 2"#, 0),
+            r#"{"format": 1, "cluster": {}, "files": []}"#.to_owned(),
+        ] {
+            let error = Backup::decode(foreign.as_bytes()).unwrap_err();
+            assert!(error.contains("another development build"), "{error}");
+        }
     }
 
     #[test]
     fn every_changed_bit_of_a_manifest_is_detected() {
-        let backup = Backup::decode(VERSION_1.as_bytes()).unwrap();
+        let backup: Backup = serde_json::from_str(BACKUP).unwrap();
         let encoded = backup.encode();
         assert_eq!(Backup::decode(&encoded), Ok(backup));
         for bit in 0..encoded.len() * 8 {

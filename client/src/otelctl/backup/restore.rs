@@ -47,8 +47,7 @@ pub(super) async fn restore(
     let (stored, mut uploads) = (source.list(SEGMENTS).await?, Vec::new());
     for window in &windows {
         let has_tenant = |tenants: &[String]| {
-            tenants.is_empty()
-                || common.tenant.as_ref().is_none_or(|tenant| tenants.iter().any(|of| owner_of(of) == tenant))
+            common.tenant.as_ref().is_none_or(|tenant| tenants.iter().any(|of| owner_of(of) == tenant))
         };
         for file in window.files.iter().filter(|file| has_tenant(&file.segment.tenants)) {
             let (name, content) = (file.name.clone(), window.key.to_string());
@@ -125,8 +124,7 @@ fn parameters_of(
     let floors = cluster.floors.iter().filter(|floor| floor.signal == segment.signal);
     let floors = floors.filter_map(|floor| {
         let tenant = floor.tenant.as_ref().filter(|tenant| {
-            segment.tenants.is_empty()
-                || segment.tenants.iter().any(|of| of == *tenant || retention_parent(of) == Some(tenant))
+            segment.tenants.iter().any(|of| of == *tenant || retention_parent(of) == Some(tenant))
         })?;
         Some(format!("{tenant}:{},", floor.floor_unix_nano))
     });

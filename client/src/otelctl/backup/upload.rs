@@ -112,8 +112,8 @@ pub(super) fn with_layout(
     let layout = source.layout_at(time_unix_nano);
     RestoreParameters {
         split_version: Some(source.split_version),
-        first_shard: Some(layout.first_shard),
-        shard_count: Some(layout.shards),
+        first_shard: layout.map(|layout| layout.first_shard),
+        shard_count: layout.map(|layout| layout.shards),
         ..parameters
     }
 }

@@ -45,22 +45,16 @@ pub struct BackupSources {
     pub unix_nano: u64,
     /// Version of the function that assigns rows to shards.
     pub split_version: u32,
-    /// Number of shards; 0 if the count has ever changed, in which case `layouts` applies.
-    pub shard_count: u32,
-    /// Shard layouts, oldest first. Empty in backups from older versions, which had a single layout.
-    #[serde(default)]
+    /// Shard layouts, oldest first.
     pub layouts: Vec<ShardLayout>,
     /// Retention by signal.
     pub retention: Vec<RetentionStatus>,
-    /// All retention floors. Empty in backups from older versions, for which `retention` has them.
-    #[serde(default)]
+    /// All retention floors.
     pub floors: Vec<RetentionFloor>,
     pub stores: Vec<BackupStore>,
     /// The number of shard losses that an operator has accepted. Backups with a lower number may have the lost rows.
-    #[serde(default)]
     pub accepted_losses: u64,
     /// The shards that have no reachable replica.
-    #[serde(default)]
     pub unreachable_shards: Vec<u32>,
 }
 
@@ -88,11 +82,9 @@ impl BackupSources {
             .unwrap_or(0)
     }
 
-    /// Returns the shard layout that covers the given event time.
-    pub fn layout_at(&self, time_unix_nano: u64) -> ShardLayout {
-        let mut layouts = self.layouts.iter().rev();
-        let found = layouts.find(|layout| layout.from_unix_nano <= time_unix_nano);
-        found.copied().unwrap_or(ShardLayout { from_unix_nano: 0, first_shard: 0, shards: self.shard_count })
+    /// Returns the shard layout that covers the given event time, if any.
+    pub fn layout_at(&self, time_unix_nano: u64) -> Option<ShardLayout> {
+        self.layouts.iter().rfind(|layout| layout.from_unix_nano <= time_unix_nano).copied()
     }
 }
 
@@ -164,14 +156,13 @@ pub struct SegmentFile {
     pub max_time_unix_nano: u64,
     /// Shards to restore from this file; rows of other shards are ignored.
     pub shards: Vec<u32>,
-    /// The tenants with rows in the file. Empty in backups from older versions.
-    #[serde(default)]
+    /// The tenants with rows in the file.
     pub tenants: Vec<String>,
     /// The shared object that holds the segment in the source cluster, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub object: Option<String>,
     /// In a snapshot, a digest of the request ids of `shards`, as 16 hexadecimal digits. The wrapping sum over all
-    /// shards of a window identifies its rows, whichever replicas and segments hold them. Absent from older nodes.
+    /// shards of a window identifies its rows, whichever replicas and segments hold them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub id_digest: Option<String>,
 }
