@@ -40,7 +40,7 @@ fn node(name: &str, state: NodeState) -> NodeStatus {
 fn status(verdict: Verdict) -> ClusterStatus {
     let healthy = verdict == Verdict::Healthy;
     ClusterStatus {
-        feature_level: Some(16),
+        feature_level: Some(1),
         cluster_id: Some("feedfacefeedfacefeedfacefeedface".into()),
         verdict,
         reasons: if healthy { vec![] } else { vec!["storage-3 does not answer".into()] },

@@ -1,7 +1,6 @@
 //! The admin API for tokens, tenant limits and redaction rules.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use axum::extract::rejection::JsonRejection;
 use axum::extract::{Path, State};
@@ -14,7 +13,6 @@ use oteld_api::admin::access::{
 };
 use oteld_cluster::command::{Command, Rejected};
 use oteld_cluster::handle::ProposeError;
-use oteld_cluster::state::ClusterState;
 use oteld_types::policy::{Grant, HashKey, Token, TokenId};
 
 use super::gather::Gatherer;

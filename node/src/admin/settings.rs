@@ -307,7 +307,7 @@ mod tests {
 
     #[test]
     fn retention_has_a_signal_and_a_time() {
-        let mut state = ClusterState::default();
+        let state = ClusterState::default();
         let change = |signal: &str, keep: Option<&str>, tenant: Option<&str>| ChangeRetention {
             signal: signal.to_owned(),
             keep: keep.map(str::to_owned),

@@ -70,20 +70,16 @@ pub struct ClusterStatus {
     pub cluster_id: Option<String>,
     pub verdict: Verdict,
     /// Reasons why the verdict is not `healthy`: one sentence each, the worst first. Empty when healthy.
-    #[serde(default)]
     pub reasons: Vec<String>,
     /// Conditions that do not reduce redundancy or affect the verdict, such as a drained node.
-    #[serde(default)]
     pub notes: Vec<String>,
     pub meta: MetaStatus,
     /// All nodes, sorted by name.
     pub nodes: Vec<NodeStatus>,
     pub shards: ShardTotals,
     /// Default retention of each signal, followed by tenant overrides.
-    #[serde(default)]
     pub retention: Vec<RetentionStatus>,
     /// The cluster's feature level. A version that supports only a lower level cannot join.
-    #[serde(default)]
     pub feature_level: Option<u32>,
 }
 
@@ -168,7 +164,6 @@ pub struct NodeStatus {
     /// Number of shards with a replica on this node.
     pub shards: u32,
     /// Approximate total size of the node's shards, in bytes.
-    #[serde(default)]
     pub shard_bytes: Option<u64>,
     /// Disk space used by the node's segments and WAL, in bytes.
     pub disk_bytes: Option<u64>,
@@ -316,7 +311,6 @@ pub struct StorageStatus {
     /// Bytes by data age: up to 1 day, 1 to 7 days, 7 to 30 days, and older.
     pub bytes_by_age: [u64; 4],
     /// The part of the total bytes that is in the object store.
-    #[serde(default)]
     pub tiered_bytes: u64,
     pub oldest_unix_nano: u64,
 }

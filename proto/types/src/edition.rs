@@ -1,15 +1,23 @@
 //! The format edition, which keeps incompatible development builds apart (ADR 39).
 
-use thiserror::Error;
+use std::fmt;
 
 /// Marks data directories, backups and meta RPCs. Until the first release, increment it with every incompatible change to
 /// a stored or transmitted format. Releases keep it and use feature levels instead. Unmarked data has edition 0.
 pub const FORMAT_EDITION: u8 = 1;
 
 /// The edition of data or of a node, if it differs from [`FORMAT_EDITION`]. Displays as a noun phrase.
-#[derive(Clone, Copy, Debug, Error, PartialEq, Eq)]
-#[error("another development build of oteld (format edition {0}; this build has edition {FORMAT_EDITION})")]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ForeignEdition(pub u8);
+
+impl fmt::Display for ForeignEdition {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let ForeignEdition(edition) = self;
+        write!(f, "another development build of oteld (format edition {edition}, expected {FORMAT_EDITION})")
+    }
+}
+
+impl std::error::Error for ForeignEdition {}
 
 /// Fails unless `edition` is the edition of this build.
 pub fn check_edition(edition: u8) -> Result<(), ForeignEdition> {

@@ -144,7 +144,7 @@ impl ReceiveState {
 
     async fn export_admitted(
         &self,
-        mut export: Export,
+        export: Export,
         body: Bytes,
         mut ticket: Ticket,
     ) -> Result<IngestOutcome, Failure> {
