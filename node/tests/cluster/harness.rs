@@ -34,6 +34,7 @@ pub(crate) struct Node {
     log: PathBuf,
     address: Front,
     binary: PathBuf,
+    flags: &'static [&'static str],
     process: Option<Process>,
 }
 
@@ -52,12 +53,13 @@ impl Node {
         std::fs::write(&config, text).unwrap();
         let log = dir.join(format!("{name}.log"));
         let address = Front::at(query, grpc, http);
-        Node { name, config, data, log, address, binary: oteld(), process: None }
+        Node { name, config, data, log, address, binary: oteld(), flags: &[], process: None }
     }
 
     pub(crate) fn start(&mut self) {
         assert!(self.process.is_none(), "{} runs already", self.name);
         let mut arguments = vec!["run", "--config", self.config.to_str().unwrap()];
+        arguments.extend(self.flags);
         // Most tests expect only the metrics that they send.
         if !std::fs::read_to_string(&self.config).unwrap().contains("statistics:") {
             arguments.push("--set=statistics.interval=0s");
@@ -88,9 +90,25 @@ impl Node {
         self.process.as_ref().unwrap().freeze();
     }
 
-    /// Sets the binary to run at the node's next start.
-    pub(crate) fn set_binary(&mut self, binary: &Path) {
+    /// Sets the binary and the additional flags of `oteld run` for the node's next start.
+    pub(crate) fn set_binary(&mut self, binary: &Path, flags: &'static [&'static str]) {
         self.binary = binary.to_owned();
+        self.flags = flags;
+    }
+
+    /// Starts the node, waits for it to exit with an error, and returns its output.
+    pub(crate) async fn fails_to_start(&mut self) -> String {
+        self.start();
+        let mut process = self.process.take().unwrap();
+        let status =
+            until(&format!("{} exits", self.name), async || process.ended().ok_or("it runs".to_owned()))
+                .await;
+        assert_eq!(status.code(), Some(1), "{}", process.output());
+        process.output()
+    }
+
+    pub(crate) fn data_dir(&self) -> &Path {
+        &self.data
     }
 
     /// Sends SIGTERM and waits for the node to exit successfully.
@@ -232,6 +250,11 @@ impl Cluster {
         let url = format!("{}/api/v1/admin/{path}", self.front(1).query);
         let answer = self.http.post(url).json(&body).send().await.unwrap();
         (answer.status().as_u16(), answer.text().await.unwrap())
+    }
+
+    /// Returns the inter-node addresses of the meta members.
+    pub(crate) fn meta_addresses(&self) -> impl Iterator<Item = &str> {
+        self.members.iter().map(|member| member.split_once('=').unwrap().1)
     }
 
     /// Returns a client for the front with the 1-based index `number`.
