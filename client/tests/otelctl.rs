@@ -133,7 +133,7 @@ async fn serve(verdict: Verdict) -> String {
         .route(
             STORAGE_PATH,
             get(|| async {
-                of_tenants(json!({"rows": 1, "bytes_by_age": [7, 0, 0, 0], "oldest_unix_nano": 1}))
+                of_tenants(json!({"rows": 1, "tiered_bytes": 0, "bytes_by_age": [7, 0, 0, 0], "oldest_unix_nano": 1}))
             }),
         )
         .route(RETENTION_PATH, get(|| async { of_tenants(json!({"seconds": 0, "floor_unix_nano": 0})) }))
