@@ -44,6 +44,8 @@ pub const FLUSHES: &str = "flushes";
 pub const COMPACTIONS: &str = "compactions";
 /// Counts completed changes of a shard's replica set.
 pub const MOVES_FINISHED: &str = "moves_finished";
+/// Is 1 if all nodes ended the run at the next feature level.
+pub const UPGRADED: &str = "upgraded";
 /// Counts shards that moved, or started moving, off a drained node.
 pub const SHARDS_LEFT: &str = "shards_left";
 /// Counts the times a storage node left a shard's replica set and rejoined it without restarting in between.

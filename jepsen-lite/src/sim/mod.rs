@@ -260,6 +260,7 @@ fn add_clients(
 }
 
 fn end_of(world: &mut World, trace: &Trace, recorder: &Recorder, failures: Vec<String>) -> End {
+    let is_upgraded = world.is_upgraded();
     let counters = world.counters();
     let counted = |name: &str| counters.get(name).copied().unwrap_or(0);
     let coverage = [
@@ -268,6 +269,7 @@ fn end_of(world: &mut World, trace: &Trace, recorder: &Recorder, failures: Vec<S
         (evidence::COMPACTIONS, counted("oteld.store.compactions")),
         (evidence::TIERINGS, counted("oteld.store.segments_tiered")),
         (evidence::SEGMENTS_INSTALLED, counted("oteld.store.segments_installed")),
+        (evidence::UPGRADED, u64::from(is_upgraded)),
         (evidence::PARTIAL_READS, recorder.live().partial),
         (evidence::MOVES_FINISHED, trace.seen().moves_finished),
     ];

@@ -15,7 +15,7 @@ use oteld::server::Node;
 use oteld_cluster::handle::MetaLog;
 use oteld_cluster::raft::SimulatedLog;
 use oteld_cluster::shard_map::Member;
-use oteld_cluster::state::{ClusterState, ShardEntry};
+use oteld_cluster::state::{ClusterState, Feature, ShardEntry};
 use oteld_env::clock::SIMULATION_EPOCH_NANOS;
 use oteld_env::disk::SimDisk;
 use oteld_env::{Clock, Env, ObjectStores, Random, SimObjects, Tasks, WorkQueue};
@@ -76,6 +76,8 @@ pub(super) struct Shape {
     /// Whether the simulation may randomly reduce internal size limits (pages, batches, queues) below their
     /// production values.
     pub(super) may_shrink_bounds: bool,
+    /// Whether each restart switches a node between this release and the simulated next one.
+    pub(super) alternates_releases: bool,
     pub(super) plan: Plan,
 }
 
@@ -92,6 +94,7 @@ impl Shape {
             retention: "forever",
             work_wait_max: Duration::from_millis(20),
             may_shrink_bounds: true,
+            alternates_releases: false,
             plan: plan(),
         }
     }
@@ -321,6 +324,12 @@ impl World {
         running.map(sample).collect()
     }
 
+    /// Returns whether every node is running, and may use the features of the simulated next release.
+    pub(super) fn is_upgraded(&self) -> bool {
+        let is_upgraded = |node: &Rc<Node>| node.cluster().supports(Feature::TestMarker);
+        self.machines.values().all(|machine| machine.node.borrow().as_ref().is_some_and(is_upgraded))
+    }
+
     /// Returns metric totals across running and exited processes.
     pub(super) fn counters(&mut self) -> BTreeMap<&'static str, u64> {
         for machine in self.machines.values().cloned().collect::<Vec<_>>() {
@@ -387,8 +396,11 @@ fn add_machine(
         name: name.to_owned(),
     });
     let host = machine.clone();
+    let alternates_releases = shape.alternates_releases;
     sim.host(name, move || {
-        let (machine, config) = (host.clone(), config.clone());
+        let machine = host.clone();
+        let simulates_next_release = alternates_releases && machine.boots.get() % 2 == 1;
+        let config = Config { simulates_next_release, ..config.clone() };
         async move {
             loop {
                 run_node(seed, &machine, &config).await?;

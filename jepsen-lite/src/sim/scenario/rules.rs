@@ -486,4 +486,19 @@ pub(super) const RULES: &[Scenario] = &[
         },
         proof: &[evidence::KILLED, evidence::LEADER_HIT],
     },
+    Scenario {
+        name: "rolling-upgrade-with-a-rollback",
+        known_from: "ADR 39",
+        what: "all nodes restart into the next release; one is rolled back before the feature level rises",
+        shape: with_alternating_releases,
+        faults: |script| {
+            let [first, second, third] = script.in_turn(0);
+            let order =
+                [first.clone(), script.front(0), second, first.clone(), third, script.front(1), first];
+            for (node, step) in order.into_iter().zip(0..) {
+                script.add(1_500 + 4_000 * step, 500, Fault::Power { nodes: vec![node] });
+            }
+        },
+        proof: &[evidence::KILLED, evidence::UPGRADED],
+    },
 ];

@@ -139,3 +139,8 @@ pub(super) fn changes_its_shards() -> Shape {
 pub(super) fn never_flushes() -> Shape {
     Shape { memtable_bytes_max: 256 << 20, ..three() }
 }
+
+/// A cluster in which a node's first restart upgrades it, the second rolls it back, and so on.
+pub(super) fn with_alternating_releases() -> Shape {
+    Shape { alternates_releases: true, ..three() }
+}
