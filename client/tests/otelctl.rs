@@ -40,7 +40,7 @@ fn node(name: &str, state: NodeState) -> NodeStatus {
 fn status(verdict: Verdict) -> ClusterStatus {
     let healthy = verdict == Verdict::Healthy;
     ClusterStatus {
-        feature_level: Some(16),
+        feature_level: Some(1),
         cluster_id: Some("feedfacefeedfacefeedfacefeedface".into()),
         verdict,
         reasons: if healthy { vec![] } else { vec!["storage-3 does not answer".into()] },
@@ -133,7 +133,7 @@ async fn serve(verdict: Verdict) -> String {
         .route(
             STORAGE_PATH,
             get(|| async {
-                of_tenants(json!({"rows": 1, "bytes_by_age": [7, 0, 0, 0], "oldest_unix_nano": 1}))
+                of_tenants(json!({"rows": 1, "tiered_bytes": 0, "bytes_by_age": [7, 0, 0, 0], "oldest_unix_nano": 1}))
             }),
         )
         .route(RETENTION_PATH, get(|| async { of_tenants(json!({"seconds": 0, "floor_unix_nano": 0})) }))

@@ -168,7 +168,12 @@ mod tests {
         fn new(zones: &[u8], replication_factor: u32) -> World {
             let mut world = World { state: ClusterState::default(), index: 0, moves: 0 };
             let settings = Settings { replication_factor, shards: SHARDS, ..Settings::default() };
-            world.apply(Command::InitCluster { cluster: ClusterId(1), settings, next_meta: MetaId(2) });
+            world.apply(Command::InitCluster {
+                cluster: ClusterId(1),
+                settings,
+                next_meta: MetaId(2),
+                feature_level: FEATURE_LEVEL,
+            });
             zones.iter().for_each(|zone| world.join(*zone));
             let sets = place_new(&world.state, 0..SHARDS, replication_factor);
             world.apply(Command::PlaceShards { sets });
@@ -370,8 +375,6 @@ mod tests {
         assert!(regained * 2 > received, "{regained} of {received}; chance would give a quarter");
     }
 
-    /// Earlier versions placed shards without the hash ring. An upgrade must not move them if they are
-    /// balanced.
     #[test]
     fn a_balanced_placement_stays_even_if_the_ring_prefers_another() {
         let mut world = World::new(&[0; 8], 3);

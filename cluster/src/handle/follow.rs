@@ -22,7 +22,8 @@ const RETRY_BACKOFF: Duration = Duration::from_millis(200);
 const HEARTBEAT: Duration = Duration::from_secs(1);
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(3);
 
-fn saved_path(dir: &Path) -> PathBuf {
+/// Returns the path of the saved copy of the metadata.
+pub(super) fn saved_path(dir: &Path) -> PathBuf {
     dir.join("state")
 }
 
@@ -124,7 +125,7 @@ async fn follow_at(inner: &Inner, address: &str) -> Result<(), Status> {
     let mut client =
         inner.channels.client(address).map_err(|error| Status::invalid_argument(error.to_string()))?;
     let after = inner.state.borrow().changed_at;
-    let mut replies = client.watch(WatchRequest { after, patches: true }).await?.into_inner();
+    let mut replies = client.watch(WatchRequest { after }).await?.into_inner();
     let mut last: Option<Arc<ClusterState>> = None;
     while let Some(reply) = replies.message().await? {
         let state = ClusterState::decode(&reply.state)

@@ -71,7 +71,8 @@ impl JobRunner {
         self.running.lock().insert(J::JOB, Availability::Ready);
         loop {
             sleep(job.until_next_round()).await;
-            if !job.is_in_use() {
+            // Until the cluster has formed, there is no data, and every query would fail.
+            if !job.is_in_use() || self.local.view.splits().is_none() {
                 continue;
             }
             let share = self.acquire_share(J::JOB, &ownership, &mut candidates).await;
