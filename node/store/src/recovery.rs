@@ -56,6 +56,8 @@ pub(crate) fn recover(env: &Env, options: &StoreOptions) -> Result<RecoveredStor
     let disk = &env.disk;
     let lock = prepare_directory(&**disk, options)?;
     let begun_unix_nano = env.clock.now_unix_nanos();
+
+    // The manifest determines which files must exist. A loss recorded in it is permanent (PROTOCOL, LOSS).
     let mut manifest = match ManifestLog::open(disk.clone(), &options.dir)? {
         Some(manifest) => manifest,
         None => first_manifest(env, options)?,
@@ -64,10 +66,14 @@ pub(crate) fn recover(env: &Env, options: &StoreOptions) -> Result<RecoveredStor
     if let Some(what) = &current.lost {
         return Err(OpenError::loss(what));
     }
+
     let objects = options.tiering.as_ref().map(|tiering| tiering.objects.clone());
     let home = SegmentContext::new(disk.clone(), options.segment_cache_bytes_max, objects);
     home.faults.0.lock().clone_from(&current.object_faults);
     let (segments, first_free) = open_segments(&home, options, &current)?;
+
+    // Rebuild the memtable, the log index and the cursors from the WAL. The manifest's record of synced
+    // positions helps to distinguish a torn tail from lost data.
     let mut rebuild = Rebuild::new(env, options, &current);
     let facts = WalFacts {
         replica: current.replica,
@@ -79,6 +85,9 @@ pub(crate) fn recover(env: &Env, options: &StoreOptions) -> Result<RecoveredStor
     if replayed.torn_bytes > 0 {
         tracing::info!(bytes = replayed.torn_bytes, "truncated a torn, unacknowledged write from the WAL");
     }
+
+    // Start a new boot, so that no position from before the restart is assigned again (PROTOCOL, failure 5).
+    // Its WAL file must exist before the manifest references it.
     let boot = Boot {
         counter: current.last_boot().map_or(0, |boot| boot.counter) + 1,
         nonce: env.random.next_u64(),
@@ -100,6 +109,8 @@ pub(crate) fn recover(env: &Env, options: &StoreOptions) -> Result<RecoveredStor
     rebuild.log.recover(current.gaps.clone(), current.wal_kept);
     let quarantined =
         quarantine::count(&**disk, options).map_err(OpenError::io("cannot list quarantined batches"))?;
+
+    // One commit ends the earlier boots and records the new one, before the store publishes any position.
     let mut next = current;
     end_boots(&mut next, &replayed.ends)?;
     next.boots.insert(boot.counter, BootRecord { nonce: boot.nonce, end: None });
@@ -113,6 +124,8 @@ pub(crate) fn recover(env: &Env, options: &StoreOptions) -> Result<RecoveredStor
     disk.crash_point("boot.before_commit");
     manifest.commit(next.clone()).map_err(OpenError::io("cannot write the manifest"))?;
     disk.crash_point("boot.recorded");
+
+    // Request ids need no loading: unflushed ids are in the memtable, and segments are searched on demand.
     let state = State {
         ids: RequestIds::default(),
         memtable: rebuild.memtable,
@@ -133,6 +146,7 @@ pub(crate) fn recover(env: &Env, options: &StoreOptions) -> Result<RecoveredStor
         wal_floor: next.wal_floor,
         counters: Counters { torn_bytes: replayed.torn_bytes, quarantined, ..Counters::default() },
     };
+
     let rows: u64 = state.memtable.rows().values().sum();
     let took = env.clock.now_unix_nanos().saturating_sub(begun_unix_nano);
     tracing::info!(
@@ -236,6 +250,8 @@ fn open_segments(
     if tiered > 0 && home.objects.is_none() {
         return Err(OpenError::NoObjects { segments: tiered });
     }
+
+    // A segment is synced before the manifest references it, so a mismatch cannot be a torn write.
     let (mut segments, mut named) = (Vec::new(), BTreeSet::new());
     for meta in &manifest.segments {
         let path = local_path(&dir, meta);
@@ -255,6 +271,9 @@ fn open_segments(
         }
         segments.push(Arc::new(OpenSegment::new(meta, path, home.clone())));
     }
+
+    // Unreferenced files are left over from interrupted work. Received and staged segments stay, so that a
+    // catch-up can resume. The numbers of deleted files are skipped too.
     let mut first_free = manifest.next_segment;
     let cluster = manifest.cluster.filter(|_| home.objects.is_some());
     let folder = cluster.map(|cluster| objects_folder(cluster, manifest.replica));
@@ -342,6 +361,8 @@ impl Rebuild {
                 batch.parts().len()
             ));
         }
+
+        // Index the parts even if the batch cannot be decoded, because every position needs an entry.
         IndexEntry::of(&batch, accepted.iter().copied(), batch_offset).for_each(|entry| self.log.push(entry));
         let resolved = self.resolve(&batch).unwrap_or_else(|error| {
             // The checksums match, so a restart would not help. The next flush quarantines the batch.

@@ -269,12 +269,17 @@ impl Store {
     pub async fn raise_entries(&self, raised: BTreeMap<Shard, FenceEntry>) -> Result<(), StoreError> {
         let newer =
             |known: Option<&FenceEntry>, entry: &FenceEntry| known.is_none_or(|k| k.epoch < entry.epoch);
+
+        // Skip the manifest lock if no epoch is newer. The commit checks again, because a concurrent call may
+        // raise an epoch first.
         {
             let state = self.engine().state.lock();
             if !raised.iter().any(|(shard, entry)| newer(state.entries.get(shard), entry)) {
                 return Ok(());
             }
         }
+
+        // The fence becomes visible only once it is durable (PROTOCOL, E3).
         let published = raised.clone();
         let disk = &self.engine().env.disk;
         disk.crash_point("entry.before_commit");

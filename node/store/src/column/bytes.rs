@@ -130,12 +130,15 @@ impl Dictionary {
         let mut hashes: Vec<u64> = Vec::new();
         let (mut indices, mut recent) = (Vec::with_capacity(values.len()), RecentRows::new());
         for (row, value) in values.iter().enumerate() {
+            // Rows often borrow the same slice, and comparing addresses avoids hashing it again.
             let same =
                 recent.replace(value.as_ptr() as u64, row).filter(|other| ptr::eq(values[*other], *value));
             if let Some(other) = same {
                 indices.push(indices[other]);
                 continue;
             }
+
+            // Open addressing with linear probing. An entry is the first row that has its value.
             let hash = xxh3_64(value);
             let mut slot = hash as usize & (table.len() - 1);
             loop {
@@ -157,12 +160,15 @@ impl Dictionary {
                     _ => slot = (slot + 1) & (table.len() - 1),
                 }
             }
+
             // Segments try for longer: a few hundred distinct values look unique at first, and queries are much
             // faster on dictionary codes.
             let entries_max = if effort == Effort::Fast { row / 2 + 16 } else { row - row / 8 + 32 };
             if entries.len() > entries_max.min(values.len() / 2) {
                 return None;
             }
+
+            // A load factor of at most one half keeps probes short and guarantees a free slot.
             if entries.len() * 2 > table.len() {
                 table = vec![FREE; table.len() * 2];
                 for (entry, hash) in hashes.iter().enumerate() {

@@ -232,11 +232,15 @@ fn scale<const EXPONENT: u8>(values: &[i64], scaled: &mut [i64]) -> Option<u8> {
 /// Appends a bit-packed or delta block (modes 1 to 4). Requires `min != max`.
 fn encode_varied(out: &mut Vec<u8>, effort: Effort, values: &[i64], (min, max): (i64, i64)) {
     let widest = bits(max.wrapping_sub(min) as u64);
+
+    // Fast encoding skips the size estimates and uses byte-aligned widths.
     if effort == Effort::Fast {
         out.push(PACKED);
         put_packed(out, values.iter().copied(), min, widest.next_multiple_of(8));
         return;
     }
+
+    // Estimate frame-of-reference packing of both the values and their deltas, and write only the smaller.
     let plain = Plan::of(effort, values.iter().copied(), min, widest);
     let mut deltas = [0; BLOCK];
     let deltas = &mut deltas[..values.len() - 1];
@@ -247,6 +251,7 @@ fn encode_varied(out: &mut Vec<u8>, effort: Effort, values: &[i64], (min, max): 
     let widest_delta = bits(max_delta.wrapping_sub(min_delta) as u64);
     let mut delta = Plan::of(effort, deltas.iter().copied(), min_delta, widest_delta);
     let mut base = min_delta;
+
     // Timestamps jump back at series boundaries. A base above these deltas turns them into exceptions.
     let mut ordered = [0; BLOCK];
     let ordered = &mut ordered[..deltas.len()];
@@ -258,6 +263,7 @@ fn encode_varied(out: &mut Vec<u8>, effort: Effort, values: &[i64], (min, max): 
             (delta, base) = (plan, above);
         }
     }
+
     // Delta encoding spends up to ten bytes on the first value; five is a good enough estimate.
     if delta.bytes + 5 < plain.bytes {
         out.push(if delta.exceptions > 0 { DELTA_EXCEPTIONS } else { DELTA });

@@ -60,6 +60,9 @@ fn find_in(
             }
             None => Some(start..start),
         };
+
+        // The strings are contiguous, so one search skips all strings before the next occurrence. The search
+        // resumes only once that occurrence has been passed.
         let mut next = next_from(start);
         for len in &lengths[range.clone()] {
             if next.as_ref().is_some_and(|next| next.start < start) {
@@ -69,6 +72,7 @@ fn find_in(
                 std::str::from_utf8(&run[start..start + len])
                     .map_err(|_| FormatError::Invalid { what: "UTF-8" })
             };
+            // An occurrence that crosses the end of the string is not a match.
             let has_needle = next.as_ref().is_some_and(|next| next.end <= start + len);
             found.push(has_needle && (is_decided || (filter.matches)(text()?)));
             start += len;

@@ -51,6 +51,7 @@ pub(super) fn encode(texts: &[&[u8]], effort: Effort) -> Option<Vec<u8>> {
     let mut of_texts = Vec::with_capacity(texts.len());
     let mut template = Vec::new();
     let mut values = Vec::new();
+
     for (number, text) in texts.iter().enumerate() {
         template.clear();
         values.clear();
@@ -63,6 +64,7 @@ pub(super) fn encode(texts: &[&[u8]], effort: Effort) -> Option<Vec<u8>> {
                 groups.len() - 1
             }
         };
+        // The limit grows with the texts seen, so unsuitable input is abandoned early.
         if groups.len() > TEMPLATES_MIN + number / TEXTS_PER_TEMPLATE {
             return None;
         }
@@ -70,8 +72,13 @@ pub(super) fn encode(texts: &[&[u8]], effort: Effort) -> Option<Vec<u8>> {
         groups[slot].values.extend_from_slice(&values);
         of_texts.push(slot as i64);
     }
+
+    // Order the templates by first use, so that the output is independent of hash map order.
     let mut templates = vec![&[][..]; groups.len()];
     slots.iter().for_each(|(template, slot)| templates[*slot] = template);
+
+    // Transpose each template's values into one column per variable. The values of a variable are similar,
+    // and numeric ones can use the integer codec.
     let (mut kinds, mut numbers, mut others) = (Vec::new(), Vec::new(), Vec::new());
     for group in &groups {
         let variables = group.values.len() / group.texts;
@@ -85,6 +92,7 @@ pub(super) fn encode(texts: &[&[u8]], effort: Effort) -> Option<Vec<u8>> {
             }
         }
     }
+
     let mut out = Vec::new();
     put_varint(&mut out, templates.len() as u64);
     bytes::encode_plain(&mut out, effort, &templates);

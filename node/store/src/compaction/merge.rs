@@ -78,6 +78,7 @@ fn write_file(
     if is_final || inputs.iter().any(|input| input.is_compressed()) {
         writer.enable_compression();
     }
+
     let mut count = 0_u64;
     if signal == Signal::Metrics {
         each_series(
@@ -106,9 +107,14 @@ fn write_file(
             },
         )?;
     }
+
+    // The selection and the retention floors may have removed every row.
     if count == 0 {
         return Ok(None);
     }
+
+    // The output inherits the request ids, so that retries remain duplicates, and the newest arrival time, so
+    // that a merge does not count as new data.
     let info = writer.finish(&merged_ids(&inputs, target.selection)?).map_err(|error| write_error(&error))?;
     let added = inputs.iter().map(|input| input.open.meta.added_unix_nano).max().unwrap_or_default();
     let is_installed = inputs.iter().any(|input| input.open.meta.is_installed);

@@ -64,6 +64,8 @@ impl Engine {
             let state = self.state.lock();
             (state.segments.clone(), state.floors.clone())
         };
+
+        // The highest floor rules out most segments without I/O. Only the others need a check per tenant.
         let may_expire = |segment: &Arc<OpenSegment>| {
             let (signal, window) = segment.key();
             floors.highest(signal) >= window.end_unix_nano()
@@ -72,6 +74,7 @@ impl Engine {
         if segments.is_empty() {
             return Ok(());
         }
+
         let find = move || {
             let mut expired = BTreeSet::new();
             for segment in segments {
@@ -96,6 +99,7 @@ impl Engine {
         if expired.is_empty() {
             return Ok(());
         }
+
         tracing::info!(segments = expired.len(), "deleting segments below the retention floor");
         self.commit_segments(expired, Vec::new(), Vec::new(), |_| ()).await
     }

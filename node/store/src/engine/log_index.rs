@@ -275,11 +275,15 @@ impl LogIndex {
         if self.gaps.is_truncated(after, shards) {
             return Err(TailError::BelowStart { start: self.start() }.into());
         }
+
+        // Entries of other shards do not fill the page, so a second limit bounds the work. They still advance
+        // `covered`, which lets the peer's cursor pass them.
         let mut page = Page { entries: Vec::new(), installs: Vec::new(), covered: after, has_more: false };
         let (mut looked_at, looked_at_max) = (0, bound("log entries", SCANNED_ENTRIES_MAX));
         'files: for file in self.files.iter().filter(|file| file.end() > after) {
             let entries = match file.entries() {
                 Ok(entries) => entries,
+                // The summary proves that the file is irrelevant, so it need not be loaded.
                 Err(_) if file.summary.shards.is_disjoint(shards) => &[],
                 Err(unread) if page.covered == after => return Err(PageError::Unloaded(unread)),
                 Err(_) => {
@@ -287,6 +291,7 @@ impl LogIndex {
                     break;
                 }
             };
+
             let skip = if file.wal.start < after { after.sequence - file.wal.start.sequence } else { 0 };
             for (index, entry) in entries.iter().enumerate().skip(skip as usize) {
                 if page.entries.len() >= entries_max || looked_at >= looked_at_max {

@@ -266,6 +266,8 @@ impl Engine {
         change: impl FnOnce(&mut Manifest) -> bool + Send + 'static,
         publish: impl FnOnce(&mut State) -> T + Send + 'static,
     ) -> Result<Option<T>, StoreError> {
+        // The blocking task owns the lock, so cancelling the caller cannot separate a commit from its
+        // publication.
         let mut log = self.manifest.clone().lock_owned().await;
         let engine = self.clone();
         let work = move || {
@@ -279,19 +281,24 @@ impl Engine {
                         _ => StoreError::Closed,
                     });
                 }
+                // Every commit also checkpoints the cursors and the synced end of the WAL.
                 next.cursors = state.cursors.clone();
                 next.wal_end = state.wal_end;
             }
             if !change(&mut next) {
                 return Ok(None);
             }
+
             log.commit(next).map_err(|error| {
                 let reason = format!("cannot write the manifest: {error}");
+                // The new manifest may or may not be durable. Only recovery can determine which.
                 if is_indeterminate(&error) {
                     engine.state.lock().fail(&reason);
                 }
                 StoreError::ReadOnly { reason }
             })?;
+
+            // Publish before unlocking, so that changes become visible in commit order.
             let published = publish(&mut engine.state.lock());
             drop(log);
             Ok(Some(published))

@@ -159,6 +159,7 @@ impl IndexBuilder {
         for column in &attributes.columns {
             let (hash, mut recent) = (value_hasher(column.key), RecentRows::new());
             distinct.clear();
+            // Deduplication is best effort: it only saves work below, and a repeated value is harmless.
             for (row, value) in column.values.iter().copied().enumerate() {
                 let mut earlier = |key| recent.replace(key, row).map(|other| column.values[other]);
                 let is_new = match value {
@@ -174,6 +175,8 @@ impl IndexBuilder {
                     distinct.push(value);
                 }
             }
+
+            // A column has a single type, so the first non-numeric value ends the iteration.
             let numbers = ZoneMap::of(distinct.iter().map_while(|value| match value {
                 Scalar::Int(value) => Some(*value as f64),
                 Scalar::Double(value) => Some(*value),

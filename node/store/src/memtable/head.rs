@@ -230,16 +230,22 @@ impl Head {
                 (ValueKind::Distribution, self.distributions.push(value, previous.map(|sample| sample.bits)))
             }
         };
+
+        // The points of one scrape share their times and flags, so a sample stores only an index to them.
         let PointRef { time_unix_nano, start_time_unix_nano, flags, exemplars, .. } = point;
         let stamp =
             Stamp { time_unix_nano, start_time_unix_nano, flags, kind, has_exemplars: !exemplars.is_empty() };
         let stamp = self.intern(stamp);
+
+        // Defer sorting, so that an out-of-order point is still a plain append.
         let HeadSeries { samples, is_sorted, .. } = &mut self.series[entry as usize];
         let is_later = |last: &Sample| self.stamps[last.stamp as usize].time_unix_nano > time_unix_nano;
         if *is_sorted && samples.last().is_some_and(is_later) {
             *is_sorted = false;
             self.unsorted.push(entry);
         }
+
+        // Grow by half instead of doubling, because spare capacity is multiplied by the number of series.
         if samples.len() == samples.capacity() {
             samples.reserve_exact(GROWTH_MIN.max(samples.len() / 2));
         }
@@ -316,6 +322,7 @@ impl Head {
         filter: &HeadFilter,
         points_max: usize,
     ) -> Result<(Vec<usize>, Samples), FormatError> {
+        // Select the sample ranges first, so that the output columns can be preallocated.
         let (mut selected, mut capacity) = (Vec::new(), 0);
         for entry in entries {
             selected.push(self.in_time(entry, filter));
@@ -324,6 +331,7 @@ impl Head {
                 break;
             }
         }
+
         let (mut ends, mut found) = (Vec::with_capacity(selected.len()), Samples::with_capacity(capacity));
         let (mut of_entry, mut with_exemplars) = (Vec::new(), Vec::new());
         for samples in selected {
@@ -336,6 +344,7 @@ impl Head {
             found.times.extend(of_entry.iter().map(|(_, stamp)| stamp.time_unix_nano));
             found.start_times.extend(of_entry.iter().map(|(_, stamp)| stamp.start_time_unix_nano));
             found.flags.extend(of_entry.iter().map(|(_, stamp)| stamp.flags));
+            // Move the cells out, because decoding a distribution borrows the rest of `found.values`.
             let mut cells = std::mem::take(&mut found.values.cells);
             cells.extend(of_entry.iter().map(|(sample, stamp)| match stamp.kind {
                 ValueKind::None => Cell::None,
@@ -348,6 +357,8 @@ impl Head {
             found.values.cells = cells;
             ends.push(found.len());
         }
+
+        // Samples carry only a flag for exemplars, which are read together for all entries.
         self.read_exemplars(with_exemplars, &mut found)?;
         Ok((ends, found))
     }

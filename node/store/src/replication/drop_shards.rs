@@ -46,6 +46,9 @@ impl ShardDrop<'_> {
         // Taking this lock earlier could deadlock: the caller locks the epochs, which waits for appends, and
         // an append may wait for this lock. No holder of this lock waits for the epochs.
         let loading = self.engine.loading.clone().lock_owned().await;
+
+        // No file is rewritten here. A watermark hides the shards in all existing segments, while segments
+        // written after a rejoin have higher numbers. Compaction reclaims the space later.
         let below = self.engine.next_segment.load(Ordering::Relaxed);
         let dropped: BTreeMap<Shard, u64> = shards.iter().map(|shard| (*shard, below)).collect();
         let published = dropped.clone();
@@ -69,6 +72,7 @@ impl ShardDrop<'_> {
                         .cursors
                         .values_mut()
                         .for_each(|held| held.retain(|shard, _| !shards.contains(shard)));
+                    // A cached id would suppress the pull of its part after a rejoin.
                     state.ids.invalidate_lookups();
                     state.log.drop_shards(&shards);
                     state.counters.shards_dropped += shards.len() as u64;

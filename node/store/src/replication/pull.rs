@@ -58,6 +58,7 @@ impl Store {
     /// # Errors
     /// Fails if a position is not in the log or the WAL cannot be read.
     pub async fn read_parts(&self, positions: &[LogPosition]) -> Result<Vec<Batch>, StoreError> {
+        // Group the positions by batch, so that each batch is read once, in WAL order.
         let locate = |state: &State| {
             let mut by_batch: BTreeMap<(u64, u64), (LogLocation, Vec<usize>)> = BTreeMap::new();
             for position in positions {
@@ -71,6 +72,7 @@ impl Store {
             Ok(Ok(by_batch))
         };
         let by_batch = self.engine().with_log(locate).await??;
+
         let disk = self.engine().env.disk.clone();
         let read = move || {
             let one = |(location, parts): (LogLocation, _)| {
@@ -85,6 +87,7 @@ impl Store {
                 Err(StoreError::NoSuchPosition(positions.first().copied().unwrap_or_default()))
             }
             Err((seq, error)) => {
+                // Stop serving a corrupt file, so that peers fall back to a snapshot instead of retrying.
                 if matches!(error, StoreError::Corrupt { .. }) {
                     self.engine().abandon_log(seq).await?;
                 }

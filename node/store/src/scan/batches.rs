@@ -64,6 +64,9 @@ impl<'a> BatchScan<'a> {
         let rank = |(min, max), unordered| {
             if order == Order::Any { unordered } else { order.rank(min).min(order.rank(max)) }
         };
+
+        // Tasks are ranked by the first row that they could yield. A segment expands into its pages only at
+        // the head of the queue, so segments beyond the visitor's cutoff are never pruned or read.
         let mut queue = Queue::default();
         sources
             .parts
@@ -77,11 +80,14 @@ impl<'a> BatchScan<'a> {
                 Task::Prune(segment),
             );
         }
+
+        // The first tiered segment fills the readahead window, and each later one advances it by one.
         let tiered = queue.tasks.values().filter_map(|task| match task {
             Task::Prune(segment) if segment.is_tiered() => Some(*segment),
             _ => None,
         });
         let (mut upcoming, mut readahead) = (tiered.collect::<Vec<_>>().into_iter(), PREFETCH_SEGMENTS);
+
         while let Some(((first, _), task)) = queue.tasks.pop_first()
             && first <= self.rank_max
         {

@@ -57,7 +57,9 @@ impl<'a> LogDeduplicator<'a> {
         if !self.overlaps.touch(min..=max) {
             return Ok(());
         }
+
         let _timer = self.sources.budget.profile().time(Phase::Deduplicate);
+        // Content ids are unique per record, so tracking them by request would cost memory for every row.
         let mut requests = batch.page_requests()?;
         if requests.iter().any(|id| id.content_hash().is_some()) {
             self.content.filter(chunk, batch, &self.overlaps)?;
@@ -66,8 +68,10 @@ impl<'a> LogDeduplicator<'a> {
                 return Ok(());
             }
         }
+
         match chunk {
             ScanChunk::Parts(_) => {
+                // A memtable can hold duplicates of its own, so its records are always checked.
                 let times = if Window::of(min) == Window::of(max) { &[min] } else { batch.times()? };
                 for window in times.iter().copied().map(Window::of).collect::<BTreeSet<_>>() {
                     self.add_requests(window, None, &requests)?;
@@ -83,6 +87,8 @@ impl<'a> LogDeduplicator<'a> {
                 if state.conflicts.contains(&id) {
                     self.retain_new(batch)?;
                 } else {
+                    // No other source has shared a request with this segment so far. The page's records are
+                    // loaded only if one does.
                     state.deferred.push((page.segment, page.index));
                 }
             }

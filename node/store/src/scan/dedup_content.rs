@@ -65,6 +65,7 @@ impl<'a> ContentDeduplicator<'a> {
             // An unordered scan does not return to earlier windows.
             self.windows.retain(|window, _| *window >= page.segment.meta.info.window);
         }
+
         let (candidates, mut mask) = (candidates(batch, overlaps)?, vec![true; batch.len()]);
         let group = |record: &Candidate| (record.stream, Window::of(record.time_unix_nano));
         for records in candidates.chunk_by(|a, b| group(a) == group(b)) {
@@ -73,6 +74,9 @@ impl<'a> ContentDeduplicator<'a> {
             let times = records.iter().map(|record| record.time_unix_nano);
             let (min, max) = times.fold((u64::MAX, 0), |(min, max), time| (min.min(time), max.max(time)));
             let state = self.windows.entry(window).or_default();
+
+            // Load the ids of earlier pages that may hold copies. Pages of the same segment cannot, because a
+            // segment has no duplicates.
             let source = page.map(|page| page.segment.meta.id);
             let conflicts = |run: &mut Run<'_>| {
                 run.times.0 <= max && min <= run.times.1 && Some(run.segment.meta.id) != source
@@ -84,7 +88,9 @@ impl<'a> ContentDeduplicator<'a> {
                 state.load(self.sources, &run, overlaps)?;
                 self.memory.add(state.bytes() - bytes)?;
             }
+
             if let Some(page) = page {
+                // Remember only the page and its time range until another source overlaps it.
                 records.iter().for_each(|record| mask[record.row] = !state.seen.contains(&record.key));
                 let run = Run { segment: page.segment, page: page.index, times: (min, max) };
                 state.runs.entry(stream).or_default().push(run);

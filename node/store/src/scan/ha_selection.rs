@@ -95,6 +95,8 @@ fn visible_rows(times: &[u64], flags: &[u32]) -> Vec<usize> {
     let (before, after) = (neighbours(flags, rows.clone()), neighbours(flags, rows.clone().rev()));
     let is_value = |row: usize| flags[row] & FLAG_NO_RECORDED_VALUE == 0;
     let is_hidden = |row: usize| {
+        // Estimate the scrape interval from the replica's own neighbouring samples. Another replica hides the
+        // row only within 1.5 intervals, so that longer gaps are filled.
         let distance = |other: u32| times[row].abs_diff(times[other as usize]);
         let interval = before[row].own.map(distance).max(after[row].own.map(distance));
         let reach = interval.unwrap_or(u64::MAX).min(INTERVAL_NANOS_MAX) * 3 / 2;

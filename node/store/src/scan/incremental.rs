@@ -31,6 +31,8 @@ pub(super) fn scan_since(
     let overlaps = |times: RangeInclusive<u64>| {
         *times.start() < scope.time_unix_nano.end && *times.end() >= scope.time_unix_nano.start
     };
+
+    // Segments are immutable, so each is read once. The new checkpoint omits those that no longer exist.
     let key = |segment: &OpenSegment| (segment.meta.id, segment.meta.info.checksum);
     let (mut next, mut new_segments) = (ScanCheckpoint::default(), Vec::new());
     for segment in pin.segments.0.iter().filter(|segment| segment.meta.info.signal == signal) {
@@ -40,6 +42,9 @@ pub(super) fn scan_since(
             new_segments.extend((!is_read).then(|| segment.clone()));
         }
     }
+
+    // Memtable buckets are append-only, so a count marks the prefix already read. A weak reference identifies
+    // the bucket without retaining its rows after a flush.
     let mut parts = Vec::new();
     for pinned in pin.buckets.iter().filter(|pinned| pinned.signal == signal) {
         let bucket = Arc::downgrade(&pinned.bucket);
@@ -52,6 +57,9 @@ pub(super) fn scan_since(
         }
         next.buckets.push((bucket, read));
     }
+
+    // The checkpoint marks these sources as read, so scan them without time bounds. Otherwise a later call
+    // with another range would miss rows.
     let mut unread = pin.clone();
     (unread.buckets, unread.segments) = (Vec::new(), Arc::new(SegmentSet(new_segments)));
     let scope = &ScanScope { time_unix_nano: 0..u64::MAX, ..scope.clone() };

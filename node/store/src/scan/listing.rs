@@ -21,6 +21,8 @@ pub(super) fn span_dictionary(
     profile.describe(|| format!("read the segment dictionaries of {listing:?}"));
     let (mut entries, mut listed, mut memory) =
         (HashSet::<Vec<u8>>::default(), ListedSegments::default(), sources.budget.reservation());
+
+    // Read fully covered segments first, so that partly covered ones are more likely to have nothing new.
     let mut segments = sources.segments.clone();
     segments.sort_by_key(|segment| !sources.has_whole(segment));
     for segment in segments {
@@ -44,6 +46,8 @@ pub(super) fn span_dictionary(
             listed.0.insert(segment.meta.id);
         }
     }
+
+    // Sort, so that the result is independent of hash order.
     let mut entries = Vec::from_iter(entries);
     entries.sort_unstable();
     let values =

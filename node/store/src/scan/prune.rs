@@ -97,6 +97,8 @@ impl Pruner<'_> {
             }
             Predicate::TraceIds(ids) => self.by_trace_ids(ids, pages),
             Predicate::BodyContains(text) => {
+                // A matching page has all n-grams of the text, so probing a subset can add only false
+                // positives.
                 let keys = ngrams::keys_of(text);
                 let mut sample = keys.iter().step_by(keys.len().div_ceil(NGRAMS_MAX).max(1));
                 sample.try_fold(pages, |pages, (kind, hash)| {

@@ -46,6 +46,8 @@ pub(super) fn scan(
         true => points_max,
         false => SMALL_PASS_POINTS.max(SOURCE_POINTS * sources.metric_source_count() as u64).min(points_max),
     };
+
+    // Select the series of every source and estimate the points per shard, which determine the passes.
     let (mut selections, mut memory) = (Vec::new(), sources.budget.reservation());
     let (mut shard_points, mut total) = (BTreeMap::<Shard, u64>::new(), 0);
     // Most scans need one pass. It starts at once, so that it reads a tiered segment while that is cached.
@@ -75,9 +77,13 @@ pub(super) fn scan(
         }
         selections.push(selected);
     }
+
     if let Some(pass) = only_pass.and_then(Pass::if_exact) {
         return pass.points.each_series(&pass.series, sources.budget, visit).map(drop);
     }
+
+    // The single pass was too large or inexact. Partition by shard and series id, so that each pass sees all
+    // sources of its series and can deduplicate them.
     let mut series_count = 0;
     for (shards, ids) in plan_passes(&shard_points, shared_points_max, SHARD_FACTOR * points_max) {
         let mut projection = projection;
@@ -92,6 +98,7 @@ pub(super) fn scan(
             }
             match pass.if_exact() {
                 Some(pass) => break pass,
+                // Conflicting histograms are resolved by their full values, so repeat the pass with them.
                 None => projection = PointProjection::Values,
             }
         };

@@ -148,6 +148,7 @@ impl MetricSource<'_> {
         let mut selected: BTreeMap<Shard, Vec<u32>> = BTreeMap::new();
         match self {
             MetricSource::Head(head, _) => {
+                // A head interleaves the series of its groups, so each entry needs a lookup.
                 let groups = self.groups(sources);
                 let mut all = RoaringBitmap::new();
                 if candidates.is_none() {
@@ -164,6 +165,7 @@ impl MetricSource<'_> {
                 );
             }
             MetricSource::Segment(segment) => {
+                // In a segment, each group is a contiguous range of entries.
                 for group in segment.groups_of(&sources.scope.tenant, sources.shards(segment.open)) {
                     let range = group.entries.start as u32..group.entries.end as u32;
                     let entries: Vec<u32> = match candidates {
@@ -242,6 +244,8 @@ impl<'a> SeriesIndex<'a> {
         let profile = sources.budget.profile();
         let _timer = profile.time(Phase::Prune);
         let (dictionary, total) = (self.dictionary(), self.reader.len() as u64);
+
+        // The selector becomes an intersection of conjuncts, each a union of posting lists.
         let metrics = (0..).zip(&dictionary.metrics).filter(|(_, metric)| select.matches_metric(metric));
         let lists: Vec<_> = metrics.map(|(index, _)| PostingKey::Metric(index)).collect();
         let mut conjuncts = vec![Conjunct { lists, keys: Vec::new() }];
@@ -251,6 +255,9 @@ impl<'a> SeriesIndex<'a> {
             conjuncts.push(Conjunct { lists, keys: Vec::new() });
             select.each_predicate(&mut |predicate| conjuncts.push(Conjunct::of(&self.reader, predicate)));
         }
+
+        // Intersect the most selective conjuncts first. A superset suffices, so stop once reading the
+        // postings would cost more than checking the remaining candidates.
         let count =
             |conjunct: &Conjunct| conjunct.lists.iter().map(|key| self.reader.posting_count(*key)).sum();
         let mut conjuncts: Vec<(u64, Conjunct)> = conjuncts.into_iter().map(|of| (count(&of), of)).collect();
@@ -271,6 +278,7 @@ impl<'a> SeriesIndex<'a> {
                 None => matching,
             });
         }
+
         if self.segment.is_some() {
             profile.add(Counter::Segments, 1);
             profile.add(

@@ -178,10 +178,14 @@ impl Engine {
     /// Commits tiered time windows to the manifest, replacing this replica's segments with shared objects.
     /// Not cancel safe.
     pub(crate) async fn commit_tiered(self: &Arc<Self>, shared: TieredWindows) -> Result<(), StoreError> {
+        // Exclude compaction, so that it cannot replace an input between the check below and the commit.
         let _compacting = self.compacting.lock().await;
         self.check_open()?;
+
+        // The local index files must be durable before the manifest references them.
         let engine = self.clone();
         self.env.tasks.blocking(move || engine.sync_segments_dir()).await?;
+
         let (removed, outputs, purged) = {
             let state = self.state.lock();
             let known: BTreeSet<*const OpenSegment> = state.segments.0.iter().map(Arc::as_ptr).collect();
@@ -201,6 +205,7 @@ impl Engine {
         if removed.is_empty() {
             return Ok(());
         }
+
         self.env.disk.crash_point("tiering.before_commit");
         let moved = removed.len() as u64 - purged;
         if moved > 0 {

@@ -234,6 +234,7 @@ impl Engine {
             let end = window.end_unix_nano().saturating_add(EXPIRY_GRACE_NANOS);
             let is_live = |tenant: &&Tenant| floors.of(signal, tenant) < end;
             let is_retained = |known: &Option<Tenant>| known.as_ref().is_none_or(|tenant| is_live(&tenant));
+            // The object's tenants matter only if its window ends between the lowest and the highest floor.
             if !(floors.lowest(signal) + 1..=floors.highest(signal)).contains(&end)
                 || retained_for.get(&object.name).is_some_and(is_retained)
             {
@@ -243,6 +244,9 @@ impl Engine {
                 return true;
             }
             inspected += 1;
+
+            // Remember one live tenant per object, so that it is not opened again until that tenant expires.
+            // `None` marks an unreadable object, which is kept.
             let location =
                 SegmentLocation::whole_object(self.env.disk.clone(), objects.clone(), object.clone());
             let file = SegmentFile::open_at(&location);

@@ -65,12 +65,16 @@ impl Engine {
             *state = PurgeState::default();
             return Vec::new();
         }
+
+        // Stagger the replicas by rank, so that normally one rewrites an object and the others adopt its
+        // copy.
         for segment in &due {
             let (signal, window) = segment.key();
             let turn = || Instant::now() + self.takeover_after() * self.rank(signal, window);
             state.rewrite_at.entry(name_of(segment).to_owned()).or_insert_with(turn);
         }
         due.sort_by_key(|segment| state.rewrite_at[name_of(segment)]);
+
         let (floors, dropped) = {
             let state = self.state.lock();
             (state.floors.clone(), state.dropped.clone())
@@ -88,6 +92,8 @@ impl Engine {
         };
         let ready;
         (*state, ready) = self.env.tasks.blocking(run).await;
+
+        // Back off only if the pass made no progress.
         state.next_poll =
             ready.is_empty().then(|| Instant::now() + self.takeover_after() / POLLS_PER_TAKEOVER);
         ready

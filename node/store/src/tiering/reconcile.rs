@@ -174,6 +174,9 @@ impl TieringPass {
         if (file.info().signal, file.info().window) != self.inputs[0].key() || shards.is_empty() {
             return Ok(None);
         }
+
+        // Both request ids and rows must match (PROTOCOL, S2). The ids come first, because comparing them
+        // reads no pages.
         let is_compared = !oteld_env::mutant("shared-rows-not-compared");
         match file.ids() {
             Ok(ids) if is_compared => self.retain_matching_shards(&mut shards, ids)?,
@@ -183,6 +186,9 @@ impl TieringPass {
         if shards.is_empty() {
             return Ok(self.differs(object, "request ids"));
         }
+
+        // Open the object as a tiered segment to digest its rows. The guard discards the local index unless
+        // the object is adopted.
         let number = engine.new_segment_id();
         let path = index_path(&segments_dir(&engine.options), number);
         let unfinished = PartialFileGuard::new(&engine.home.trash, &path);
@@ -199,6 +205,8 @@ impl TieringPass {
         // store.
         let (cache_bytes_max, objects) = (engine.options.segment_cache_bytes_max, self.objects.clone());
         let home = SegmentContext::new(disk.clone(), cache_bytes_max, Some(objects));
+
+        // The local digests are computed once for all candidate objects.
         if progress.own.is_none() {
             progress.own = Some(self.digests(&self.inputs, &self.shards)?);
         }

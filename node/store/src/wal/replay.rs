@@ -71,6 +71,8 @@ pub(crate) fn replay(
     let files = find_files(disk, dir, facts)?;
     let mut result = WalReplay { end: facts.end, ..WalReplay::default() };
     for (index, found) in files.iter().enumerate() {
+        // Each file's header records the synced end of its predecessor, so only the newest file has an
+        // unknown length.
         let next = files.get(index + 1).map(|next| next.header.previous);
         if next.is_some_and(|previous| previous.seq != found.seq) {
             return Err(loss_at(found, "the next WAL file names a different predecessor"));
@@ -79,18 +81,23 @@ pub(crate) fn replay(
         let (seq, path) = (found.seq, found.path.clone());
         let wal = WalFile { seq, path, start, definitions: Arc::default() };
         let limit = next.map(|previous| previous.offset);
+
+        // The rows of a flushed file are in segments. The file is kept only for peers and needs no replay.
         let is_flushed = seq < facts.floor;
         if let (true, Some(end)) = (is_flushed, limit) {
             let taken = visit.flushed(wal, end);
             taken.map_err(OpenError::io(format!("cannot read {}", found.path.display())))?;
             continue;
         }
+
         let file = disk.open(&found.path, false);
         let file = file.map_err(OpenError::io(format!("cannot open {}", found.path.display())))?;
         visit.file(wal);
         let read = read_groups(found, &*file, found.header.previous, limit, visit)?;
         result.ends.insert(start.boot, read.last_sequence);
         result.end = WalEnd { seq: found.seq, offset: read.end };
+
+        // A file with a successor must end exactly as recorded. Only the newest file can have a torn tail.
         match limit {
             Some(limit) if read.end < limit => {
                 return Err(loss_at(
@@ -177,6 +184,8 @@ fn finish_last(
             ),
         ));
     }
+
+    // A group is written only after its predecessor is synced, so a later group proves a loss.
     // User data in a torn group may mimic a header, but cannot know the boot nonce or the previous group's
     // end.
     let follows = |header: &GroupHeader| {
@@ -192,6 +201,8 @@ fn finish_last(
             ),
         ));
     }
+
+    // Without evidence of a sync, the invalid bytes are treated as a torn, unacknowledged write.
     let torn = torn_bytes(file, end).map_err(io())?;
     file.set_len(end).map_err(io())?;
     // The replayed data is about to be published, but may never have been synced.
@@ -251,12 +262,17 @@ fn find_files(disk: &dyn Disk, dir: &Path, facts: &WalFacts) -> Result<Vec<Repla
             files.push(found);
         }
     }
+
+    // Every file from the flush floor to the last recorded sync may hold the only local copy of its rows.
     let first_needed = facts.floor.max(1);
     let last_needed = facts.end.seq;
     let held: Vec<u64> = files.iter().map(|found| found.seq).collect();
     if let Some(missing) = (first_needed..=last_needed).find(|seq| !held.contains(seq)) {
         return Err(OpenError::loss(format!("WAL file {missing} is missing from {}", dir.display())));
     }
+
+    // Peers can tail only a contiguous log, so files before the last gap are useless. The gap is harmless
+    // only if those files are flushed.
     let connected = files.windows(2).rposition(|pair| pair[0].seq + 1 != pair[1].seq).map_or(0, |at| at + 1);
     for found in files.drain(..connected) {
         if found.seq >= first_needed {

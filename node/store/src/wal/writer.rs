@@ -234,6 +234,7 @@ impl WalWriter {
             let mut at = self.end.offset + HEADER_BYTES as u64;
             let mut rest = chunks;
             match chunks {
+                // Copying a small first chunk behind the header saves a system call.
                 [first, others @ ..] if first.len() <= GATHER_BYTES_MAX => {
                     let mut start = Vec::with_capacity(HEADER_BYTES + first.len());
                     start.extend_from_slice(&header.encode());
@@ -254,10 +255,14 @@ impl WalWriter {
             self.abandoned = true;
             return Err(failure(&error, format!("cannot write to the WAL: {error}")));
         }
+
         self.disk.crash_point("wal.group_written");
         if oteld_env::mutant("ack-before-fsync") {
             return Ok(());
         }
+
+        // A failed fsync is final: the kernel may have discarded the dirty pages, so a retry could succeed
+        // without writing them (PROTOCOL, A3).
         let mut synced = self.file.sync_data();
         if synced.is_err() && oteld_env::mutant("failed-fsync-retried") {
             synced = self.file.sync_data();

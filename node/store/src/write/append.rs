@@ -68,9 +68,14 @@ impl Engine {
         if let Some(part) = parts.iter().find(|part| **part >= count) {
             return Err(AppendError::Format(format!("part index {part} is out of range for {count} parts")));
         }
+
+        // Pulled parts are not throttled, because read barriers wait for them.
         if origin == Origin::Client {
             self.throttle().await;
         }
+
+        // A part stays open if its id is reserved by another append, or must be looked up in segments.
+        // Neither can be awaited under the state lock, so the part is checked again in the next round.
         let mut answers: Vec<Option<AppendOutcome>> = vec![None; parts.len()];
         let mut open: Vec<usize> = (0..parts.len()).collect();
         while !open.is_empty() {
@@ -81,11 +86,14 @@ impl Engine {
                 reply.await.map_err(|_| AppendError::Closed)??;
                 round.reserved.iter().for_each(|place| answers[*place] = Some(AppendOutcome::Applied));
             }
+
+            // A duplicate is acknowledged only after its original is published (PROTOCOL, A1).
             for (place, mut outcome) in round.waiting {
                 // An error means that the other append failed. Either way, check the id again.
                 let _ = outcome.wait_for(|published| *published).await;
                 open.push(place);
             }
+
             if !round.unread.is_empty() {
                 let requests = round.unread.iter().map(|(_, request)| *request).collect();
                 let read = self.look_up(requests).await;
@@ -122,6 +130,9 @@ impl Engine {
         let room = self.queue_bytes.clone().acquire_many_owned(units);
         let room = room.await.map_err(|_| AppendError::Closed)?;
         let slot = self.queue.reserve().await.map_err(|_| AppendError::Closed)?;
+
+        // Check and reserve under one lock, so that concurrent appends cannot both find an id new
+        // (PROTOCOL, A3).
         let mut round = Round { reserved: Vec::new(), reply: None, waiting: Vec::new(), unread: Vec::new() };
         let mut in_no_segment = AbsentRequests::default();
         let mut reservation = Reservation::new(self.state.clone());
@@ -152,6 +163,9 @@ impl Engine {
             }
         }
         drop(state);
+
+        // Duplicates need no write, so they succeed even during a stall. On rejection, dropping the
+        // reservation releases the ids.
         if accepted.is_empty() {
             return Ok(round);
         }
@@ -159,6 +173,7 @@ impl Engine {
             self.wake_flush.notify_one();
             return Err(AppendError::Busy { reason });
         }
+
         let (reply, receiver) = oneshot::channel();
         slot.send(Command::Append(QueuedAppend { batch: batch.clone(), accepted, reservation, reply, room }));
         round.reply = Some(receiver);

@@ -120,6 +120,7 @@ async fn write(engine: &Arc<Engine>, wal: &mut Option<WalWriter>, group: Group) 
     if let Err(error) = engine.check_writable() {
         return refuse(group, &error);
     }
+
     let has_cursors = !group.cursors.is_empty();
     if has_cursors {
         engine.env.disk.crash_point("cursor.before_write");
@@ -128,6 +129,9 @@ async fn write(engine: &Arc<Engine>, wal: &mut Option<WalWriter>, group: Group) 
     let syncing = engine.env.stages.time(Stage::Fsync);
     let starts = with_wal(engine, wal, move |wal| wal.write(&records)).await;
     drop(syncing);
+
+    // Exhaustion is temporary, and the next successful group ends it. After any other failure the WAL's
+    // contents are unknown, so the store rejects writes until a restart (PROTOCOL, A3).
     match starts {
         Ok(starts) => {
             if has_cursors {
@@ -192,10 +196,13 @@ fn publish(engine: &Arc<Engine>, wal: &Option<WalWriter>, mut group: Group, star
         tracing::info!("accepting appends again");
         state.writes.send_replace(WriteState::Open);
     }
+
+    // The writer may have rotated to a new file for this group.
     if state.log.newest_seq() != Some(wal.end().seq) {
         let n = state.position.sequence;
         state.log.start_file(wal.current(n));
     }
+
     for (append, start) in group.appends.iter_mut().zip(starts) {
         let batch_offset = start + Record::batch_offset(append.accepted.len()) as u64;
         let accepted = append.accepted.iter().copied();
@@ -210,6 +217,8 @@ fn publish(engine: &Arc<Engine>, wal: &Option<WalWriter>, mut group: Group, star
     let position = state.position;
     let is_large = engine.is_memtable_full(&state);
     drop(state);
+
+    // Notify last, so that a reader that learns of the write also finds its rows (PROTOCOL, A4).
     engine.position.send_replace(position);
     if is_large {
         engine.wake_flush.notify_one();
@@ -256,6 +265,9 @@ async fn install(
     if let Err(error) = engine.check_writable() {
         return refused(error.to_string());
     }
+
+    // Installed rows have no WAL entry. A position of their own keeps a peer's cursor from covering them
+    // unnoticed.
     let n = match with_wal(engine, wal, WalWriter::skip_position).await {
         Ok(n) => n,
         Err(WriteFailure::Exhausted(reason)) => return refused(reason),
@@ -264,6 +276,7 @@ async fn install(
             return refused(reason);
         }
     };
+
     let position = LogPosition { boot: engine.boot.counter, sequence: n };
     let record = InstallRecord { position, source };
     let record = (!oteld_env::mutant("installed-rows-not-announced")).then_some(record);
@@ -274,6 +287,9 @@ async fn install(
         let wal = wal.as_ref().expect("with_wal() restores the writer");
         (wal.current(n), wal.end())
     };
+
+    // Rows, position and install record appear atomically, so a scan that sees the rows is pinned at or after
+    // the position.
     let staging = engine.home.staging.clone();
     engine.env.disk.crash_point("install.before_commit");
     let committed = engine.commit(

@@ -88,6 +88,8 @@ impl Engine {
         let mut offers = Vec::new();
         for inputs in windows.into_values() {
             self.check_open()?;
+
+            // Only shards with duplicate or expired rows need a rewrite.
             let mut merged = self.shards_with_duplicates(&inputs, selection(shards))?;
             for segment in &inputs {
                 let (expired, _) =
@@ -101,11 +103,15 @@ impl Engine {
                         .filter(|shard| !expired.is_empty() && shards.contains(shard)),
                 );
             }
+
+            // The original files supply the other shards. Marking the rewritten shards as dropped keeps their
+            // rows from being restored from both files.
             for segment in &inputs {
                 let mut offer = snapshot.offer(segment)?;
                 offer.dropped = BTreeSet::from_iter(offer.dropped).union(&merged).copied().collect();
                 offers.push(offer);
             }
+
             for shards in &in_chunks(&inputs, merged, self.options.compact_bytes_max) {
                 let selection = ShardSelection { shards: Some(shards), dropped: &snapshot.dropped };
                 let export = self.export_window(snapshot, &inputs, selection, &floors)?;
@@ -121,6 +127,7 @@ impl Engine {
         inputs: &[Arc<OpenSegment>],
         selection: ShardSelection<'_>,
     ) -> Result<BTreeSet<Shard>, StoreError> {
+        // Narrow the search by metadata, to shards that occur in two segments with overlapping time ranges.
         let mut suspects = BTreeSet::new();
         for (index, one) in inputs.iter().enumerate() {
             for other in &inputs[..index] {
@@ -138,6 +145,8 @@ impl Engine {
         if suspects.is_empty() {
             return Ok(suspects);
         }
+
+        // A merge yields each key once, so stored rows in excess of the merged rows are duplicates.
         let (inputs, selection) =
             (merge::read_all(inputs)?, ShardSelection { shards: Some(&suspects), ..selection });
         let mut surplus: BTreeMap<Shard, u64> = BTreeMap::new();

@@ -97,6 +97,8 @@ impl Engine {
         let engine = self.clone();
         let open = move || {
             let _naming = naming;
+
+            // Files are named by content, so a copy from an interrupted catch-up can be reused.
             if let Some(staged) = engine.home.staging.get(&info) {
                 if disk.exists(&staged.path).map_err(io("check for a received segment"))? {
                     return Ok(None);
@@ -113,12 +115,16 @@ impl Engine {
                     }
                 }
             }
+
+            // A catch-up must not consume the disk reserve, or the store would reject appends.
             let free = disk.free_bytes(&dir).map_err(io("determine the free disk space"))?;
             let needed = min_free_bytes.saturating_add(info.bytes);
             if free < needed {
                 let reason = format!("the disk is full: {free} bytes are free and {needed} are needed");
                 return Err(StoreError::ReadOnly { reason });
             }
+
+            // A partial file is unverified, so its transfer restarts from the beginning.
             let partial = partial_path(&dir, &info);
             let file: Arc<dyn DiskFile> =
                 disk.open(&partial, true).map_err(io("create a segment file"))?.into();

@@ -131,6 +131,7 @@ impl Engine {
             {
                 return Ok(());
             }
+
             // This file is deleted at the next startup: fetching it again is cheaper than tracking it.
             let path = dir.join(format!("{}.shared", content_name(&offer.info)));
             let unfinished = PartialFileGuard::new(&engine.home.trash, &path);
@@ -140,6 +141,8 @@ impl Engine {
                 file.sync_data()
             };
             write().map_err(receive::io("write the index of a shared segment"))?;
+
+            // Validate the index by opening the segment through it. On failure, the guard discards the file.
             let object = Object { name, bytes: offer.info.bytes };
             let shared_for = Some(offer.info.shards.iter().copied().collect());
             let file = engine.new_segment_id();
