@@ -342,6 +342,8 @@ impl<'a> Reader<'a> {
             self.take(1);
             self.out.push('^');
         }
+
+        // In Go, `]` is a literal if it comes first in the class.
         let begins = self.out.len();
         let mut first = true;
         while first || !self.rest.starts_with(']') {
@@ -354,6 +356,7 @@ impl<'a> Reader<'a> {
                 self.out.push_str(named);
                 continue;
             }
+
             let from = self.rest;
             let low = match self.class_char().ok_or_else(unclosed)?? {
                 Escaped::Class(class) => {
@@ -367,6 +370,8 @@ impl<'a> Reader<'a> {
                 Escaped::Char(c) => u32::from(c),
                 Escaped::Surrogate => SURROGATES.0,
             };
+
+            // A `-` directly before the closing bracket is a literal, not a range.
             let mut high = low;
             if self.rest.starts_with('-') && !self.rest.starts_with("-]") {
                 self.take(1);
@@ -387,8 +392,10 @@ impl<'a> Reader<'a> {
             }
             self.range(low, high);
         }
+
         self.take(1);
         if self.out.len() == begins {
+            // The regex crate has no syntax for an empty class, so use an empty intersection.
             self.out.push_str("a&&b");
         }
         self.out.push(']');

@@ -115,6 +115,9 @@ impl VectorIndex {
             deduplication: Deduplication::Off,
             ..ScanRequest::new(Signal::Traces, &scope, &Predicate::True)
         };
+
+        // First pass: find the traces with new spans, and a time range that includes their known earlier
+        // spans.
         let (mut changed, mut memory) = (HashSet::default(), budget.reservation());
         let (mut first, mut last, mut added) = (u64::MAX, 0, 0);
         let checkpoint = context.scan.scan_since(&self.checkpoint, &request, budget, &mut |batch| {
@@ -130,10 +133,13 @@ impl VectorIndex {
             memory.resize(changed.capacity() * 2 * size_of::<[u8; 16]>())?;
             Ok(if self.entries.len() + added > traces_max { Flow::Stop } else { Flow::Continue })
         })?;
+
         let len = self.entries.len() + added;
         if len > traces_max {
             return Ok(false);
         }
+
+        // Second pass: a vector depends on the whole trace, so recompute it from all spans.
         if !changed.is_empty() {
             memory.add(added * ENTRY_BYTES)?;
             if len > self.entries.capacity() {
@@ -153,6 +159,8 @@ impl VectorIndex {
                 Ok(())
             })?;
         }
+
+        // Advance the checkpoint last, so that a failed update is repeated.
         self.checkpoint = checkpoint;
         Ok(true)
     }

@@ -132,6 +132,8 @@ impl Execution {
         self.stalled_rounds += 1;
         for ((index, pushed), partials) in pushed.into_iter().zip(partials) {
             let state = progress_of(&mut self.aggregations, index);
+            // Partial aggregates with duplicates would count a series twice. Discard them, and request the
+            // duplicates as raw samples in the next round.
             if state.find_duplicates(&partials, budget)? {
                 state.batch_series = batch_series(&partials, pushed, limits).min(batch_series_max).max(1);
             } else {
@@ -143,12 +145,15 @@ impl Execution {
         }
         let held = self.aggregations.iter().flatten().map(|state| state.aggregator.series_count());
         check_limit("series", held.chain(selected.iter().map(Vec::len)).sum(), limits.series_max)?;
+
+        // New duplicates can appear in every round, so bound the rounds without progress.
         if self.aggregations.iter().flatten().any(|state| state.next.is_some()) {
             if self.stalled_rounds >= STALLED_ROUNDS_MAX {
                 self.fall_back();
             }
             return Ok(None);
         }
+
         let aggregated: Vec<_> =
             self.aggregations.iter().map(|state| Some(&state.as_ref()?.aggregator)).collect();
         let mut evaluator = Evaluator::new(&self.plan, &selected, &aggregated, limits, budget);

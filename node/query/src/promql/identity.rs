@@ -200,12 +200,15 @@ fn distinguishing_labels(sources: &[&Labels]) -> Vec<String> {
         sources.iter().flat_map(|labels| labels.iter().map(|(name, _)| name)).collect();
     names.sort_unstable_by_key(|name| (rank(name), *name));
     names.dedup();
+
     let mut chosen: Vec<String> = Vec::new();
     // Sources with the same number are not yet distinguished.
     let mut numbers = vec![0_usize; sources.len()];
     let mut told = 1;
     while told < sources.len() {
         let mut best: Option<(&str, Vec<usize>, usize)> = None;
+        // Partition refinement: a label splits each class of sources by its values. Only a strictly better
+        // label replaces `best`, so the preferred one wins a tie.
         for name in &names {
             let mut known = HashMap::new();
             let refined = sources.iter().zip(&numbers).map(|(labels, number)| {
@@ -217,6 +220,7 @@ fn distinguishing_labels(sources: &[&Labels]) -> Vec<String> {
                 best = Some((name, refined, known.len()));
             }
         }
+
         let Some((name, refined, count)) = best else { break };
         chosen.push(name.to_owned());
         (numbers, told) = (refined, count);

@@ -241,6 +241,9 @@ fn by_time(mut parts: Vec<LeafSeries>) -> LeafSeries {
         samples.extend(part.times.into_iter().zip(part.values.into_iter().zip(histograms)));
     }
     merged.omitted.sort_by_key(|omitted| omitted.before_ms);
+
+    // At equal timestamps the preferred sample sorts first and wins, regardless of the order of `parts`.
+    // Deltas are independent increments, so they are summed instead.
     samples.sort_by(|a, b| a.0.cmp(&b.0).then_with(|| preference(&a.1, &b.1)));
     for (time, (value, histogram)) in samples {
         match merged.values.last_mut() {

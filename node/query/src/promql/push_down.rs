@@ -75,12 +75,15 @@ impl PushedDown {
         timeline: Timeline,
         limits: &Limits,
     ) -> Option<Self> {
+        // Leaves can prune to the top `k` only if it is the same at every step.
         let k = match op {
             Aggregation::Topk | Aggregation::Bottomk => {
                 constant(param?).filter(|k| (1.0..=limits.series_max as f64).contains(k))? as usize
             }
             _ => 0,
         };
+
+        // Peel off the per-series operations from the outside in. Leaves apply them in the opposite order.
         let (mut stages, mut node) = (Vec::new(), expr);
         let mut positions = Positions { aggregation: at, ..Positions::default() };
         while let Some((stage, input)) = stage_of(node) {
@@ -88,6 +91,8 @@ impl PushedDown {
             positions.stages.insert(0, if let Node::Binary { at, .. } = node { *at } else { at });
             node = input;
         }
+
+        // The rest must be a selector, or a range function directly over one.
         let (function, argument, shift, extension) = match node {
             Node::Select { shift, .. } => (None, None, *shift, None),
             Node::OverRange { function, range: Range::Select { shift, extension, .. }, args, at }
@@ -105,6 +110,7 @@ impl PushedDown {
             }
             _ => return None,
         };
+
         let (grouping, batch) = (grouping.clone(), Batch::ALL);
         let pushed = PushedDown {
             function,

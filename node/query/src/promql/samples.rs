@@ -198,17 +198,21 @@ pub(crate) fn extract_scalars(
                 push_stored(series, time_ms, stored, memory)?;
                 continue;
             }
+            // Any other point ends the series, which needs no marker before its first sample.
             _ if series.times.is_empty() => continue,
             _ => {
                 push(series, time_ms, f64::from_bits(STALE), None);
                 continue;
             }
         };
+
         if let Some(start_ms) = gap_ms {
             push(series, start_ms, 0.0, None);
         }
         series.births.extend(birth_ms.filter(|_| is_counter));
         push(series, time_ms, value, None);
+
+        // Fast path: the following regular points need none of these checks and are copied in bulk.
         let regular = instants.regular_after(row);
         if !regular.is_empty() {
             rows.start += found.append_scalars(regular, &mut series.values);
@@ -379,6 +383,9 @@ impl Parts {
         };
         let as_floats =
             |values: &mut Vec<f64>, counts: &[u64]| values.extend(counts.iter().map(|count| *count as f64));
+
+        // OTLP counts are per bucket, but `le` buckets are cumulative. Keep one running total per point, so
+        // that each output series is appended in one piece.
         let width = run.bucket_counts.len() / run.counts.len();
         run_counts.clear();
         run_counts.resize(run.counts.len() - 1, 0);
@@ -390,6 +397,7 @@ impl Parts {
                 append_next(&|values| as_floats(values, run_counts));
             }
         }
+
         // The `+Inf` bucket and `_count`.
         (0..2).for_each(|_| append_next(&|values| as_floats(values, &run.counts[1..])));
         if let [Some(_), sums @ ..] = run.sums {

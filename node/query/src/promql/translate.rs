@@ -74,6 +74,9 @@ pub fn family_name(metric: &Metric) -> Option<String> {
     if tokens.is_empty() {
         return None;
     }
+
+    // Unit suffixes precede the type suffix. A unit that the name already has stays in place, whereas `total`
+    // and `ratio` move to the end.
     let (main, per) = unit_suffixes(&metric.unit);
     if !main.is_empty() && !tokens.contains(&main.as_str()) {
         tokens.push(if per.is_empty() { &main } else { main.trim_end_matches('_') });
@@ -89,6 +92,7 @@ pub fn family_name(metric: &Metric) -> Option<String> {
         tokens.retain(|token| *token != "ratio");
         tokens.push("ratio");
     }
+
     let name = tokens.join("_");
     match name.chars().next() {
         None => None,

@@ -34,6 +34,7 @@ pub(super) fn newest(
     let (predicate, profile) = (&filter.root.predicate(), context.budget.profile());
     let request = ScanRequest {
         order: Order::NewestFirst,
+        // Duplicates collapse into one rank per trace anyway.
         deduplication: Deduplication::Off,
         ..ScanRequest::new(Signal::Traces, scope, predicate)
     };
@@ -46,6 +47,8 @@ pub(super) fn newest(
             if ranks.len() == count && ranks.last() < Some(&(time, id)) {
                 continue;
             }
+
+            // A trace ranks by its newest candidate span, so replace its previous rank.
             let best = latest.entry(id).or_insert(time);
             ranks.remove(&(*best, id));
             *best = time.min(*best);
@@ -56,6 +59,8 @@ pub(super) fn newest(
                 latest.remove(&evicted);
             }
         }
+
+        // Once the set is full, spans older than its last entry cannot change it.
         Ok(ranks
             .last()
             .filter(|_| ranks.len() == count)
@@ -82,6 +87,7 @@ pub(super) fn by_selective_filters(
     if all_tiered > tiered || all_local > local + EXTRA_SEGMENTS_MAX {
         return Ok(None);
     }
+
     let mut pages_max = if all_local <= 2 * local { usize::MAX } else { LOOKUP_PAGES_MAX };
     let mut found: Option<BTreeSet<[u8; 16]>> = None;
     for part in parts {
@@ -94,6 +100,9 @@ pub(super) fn by_selective_filters(
             deduplication: Deduplication::Off,
             ..ScanRequest::new(Signal::Traces, scope, predicate)
         };
+
+        // An abandoned lookup has incomplete ids and is discarded. Skipping a filter only widens the
+        // superset.
         let (mut ids, mut pages, mut is_selective) = (BTreeSet::new(), 0, true);
         vectorized::scan(context, &request, &mut |mut batch| {
             let _timer = context.budget.profile().time(Phase::Filter);

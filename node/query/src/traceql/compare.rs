@@ -111,6 +111,8 @@ struct Counter<'a> {
 impl Counter<'_> {
     /// Counts the first value of each span that has a slot.
     fn add(&mut self, field: &Field, column: &Column, slots: &[Option<Slot>]) -> Result<(), ScanError> {
+        // Sort by subset and dictionary code, so that each distinct value is materialized once per subset
+        // instead of once per span.
         let Distinct { rows, indices } = Distinct::new(slots.len(), [&column.vector]);
         let cells = slots
             .iter()
@@ -118,6 +120,7 @@ impl Counter<'_> {
             .filter_map(|(slot, index)| slot.map(|slot| (slot.is_selected, index, slot.interval)));
         let mut cells: Vec<_> = cells.collect();
         cells.sort_unstable();
+
         let len = self.request.intervals.count as usize;
         for cells in cells.chunk_by(|a, b| a.0 == b.0) {
             let subset = (field.clone(), cells[0].0);
@@ -130,6 +133,7 @@ impl Counter<'_> {
             for cells in cells.chunk_by(|a, b| a.1 == b.1) {
                 let Some(value) = first_value(column, rows[cells[0].1 as usize]) else { continue };
                 let count = |counts: &mut [u64]| cells.iter().for_each(|cell| counts[cell.2 as usize] += 1);
+                // The total includes values that are not tracked individually.
                 count(&mut tally.total);
                 if let Some(counts) = tally.values.get_mut(&value) {
                     count(counts);

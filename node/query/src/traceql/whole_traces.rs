@@ -122,6 +122,8 @@ impl<'a> TraceReader<'a> {
     fn prefilter(&self, batch: &mut ColumnBatch<'_>) -> Result<(), FormatError> {
         let profile = self.context.budget.profile();
         let _timer = profile.time(Phase::Filter);
+
+        // One candidate span keeps its whole trace, because the query may depend on the other spans.
         let mut candidates = self.filter.candidates(batch, profile)?;
         if self.flow != Flow::Continue {
             candidates
@@ -137,6 +139,9 @@ impl<'a> TraceReader<'a> {
         let mut keep: Vec<bool> =
             extents.iter().map(|time| self.duration_nanos.contains(&(time.end - time.start))).collect();
         combine(&mut keep, &self.filter.may_match(batch, &traces)?, |a, b| a & b);
+
+        // Trace-level conditions can reject only a complete trace. Spans outside the scanned range could
+        // still make an incomplete one match.
         if keep.contains(&false) {
             let (mut span_ids, parent_ids) = (batch.span_ids()?, batch.parent_ids()?);
             for ((keep, rows), extent) in keep.iter_mut().zip(&traces).zip(extents) {

@@ -83,6 +83,8 @@ impl SpanCollector<'_> {
                 span.duration(),
                 span.weight,
             );
+
+            // A call is an edge between different services, or a root server span, whose client is unknown.
             let caller = match parent.map(|parent| &trace.spans[parent]) {
                 Some(parent) if parent.operation.service_hash == span.operation.service_hash => continue,
                 Some(parent) if reach(parent.start, parent.duration()).contains(&span.start) => Some(parent),
@@ -104,6 +106,8 @@ impl SpanCollector<'_> {
                 self.record(call(Measure::FailedCalls), minute, 0, weight);
             }
         }
+
+        // Reserve ahead, so that the shared budget is not updated for every trace.
         if self.bytes > self.memory.bytes() {
             self.memory.resize(self.bytes + self.bytes / 8)?;
         }

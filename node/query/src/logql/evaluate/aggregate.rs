@@ -33,6 +33,8 @@ pub(super) fn aggregate(
     if let VectorOp::StdDev | VectorOp::StdVar = op {
         return spread(op == VectorOp::StdDev, grouping, series, memory);
     }
+
+    // The remaining operators need only a running value and a count per group and step.
     let mut groups: BTreeMap<SeriesLabels, BTreeMap<u32, (f64, u64)>> = BTreeMap::new();
     for (labels, values) in series {
         let group = groups.entry(group_of(&labels, grouping)).or_default();
@@ -50,6 +52,7 @@ pub(super) fn aggregate(
         let state_bytes = btree_bytes::<u32, (f64, u64)>;
         memory.add(state_bytes(group.len()) - state_bytes(steps_before))?;
     }
+
     let finish = |(value, count): (f64, u64)| match op {
         VectorOp::Count => count as f64,
         VectorOp::Avg => value / count as f64,
@@ -109,6 +112,7 @@ fn select(
     series: BTreeMap<SeriesLabels, Values>,
     memory: &mut MemoryReservation<'_>,
 ) -> Result<BTreeMap<SeriesLabels, Values>, QueryError> {
+    // Slots follow label order, so comparing them breaks ties without comparing labels.
     let series: Vec<_> = series.into_iter().collect();
     let mut slots: BTreeMap<SeriesLabels, Vec<usize>> = BTreeMap::new();
     for (slot, (labels, _)) in series.iter().enumerate() {
@@ -120,6 +124,7 @@ fn select(
         }
         members.push(slot);
     }
+
     let mut kept: Vec<Values> = vec![Values::new(); series.len()];
     for slots in slots.into_values() {
         // The samples move from the ranking to the result, with spare capacity in both.
@@ -130,6 +135,8 @@ fn select(
                 steps.entry(*step).or_default().push((*value, slot));
             }
         }
+
+        // Each step is ranked on its own, so a group can yield more than `k` series over the range.
         for (step, mut values) in steps {
             if k < values.len() {
                 values.select_nth_unstable_by(k, |a, b| rank(greatest, a.0, b.0).then(a.1.cmp(&b.1)));

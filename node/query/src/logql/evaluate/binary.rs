@@ -116,9 +116,13 @@ fn many_to_one(
             }
         }
     }
+
     let mut results: BTreeMap<SeriesLabels, BTreeMap<u32, f64>> = BTreeMap::new();
     for (labels, values) in many {
         let Some(one) = ones.get(&signature(&labels, matching)) else { continue };
+
+        // The partner can change between steps, and with it the copied labels, so one input series can yield
+        // several results.
         let mut by_place: BTreeMap<usize, Values> = BTreeMap::new();
         for (step, value) in values {
             let Some((other, slot)) = one.get(&step) else { continue };
@@ -130,6 +134,7 @@ fn many_to_one(
             memory.add(labels.bytes() + btree_bytes::<u32, f64>(1))?;
             let result = results.entry(labels).or_default();
             for (step, value) in values {
+                // Copied labels can overwrite the only labels that distinguished two series.
                 if result.insert(step, value).is_some() {
                     let reason = "multiple matches for labels: grouping labels must ensure unique matches";
                     return Err(QueryError::bad(reason));
@@ -165,6 +170,8 @@ fn one_to_one(
             }
         }
     }
+
+    // Uniqueness is required per step: series with one signature are merged if they never overlap in time.
     let mut results: BTreeMap<SeriesLabels, BTreeMap<u32, f64>> = BTreeMap::new();
     for (labels, values) in left {
         let signature = signature(&labels, matching);
@@ -172,6 +179,7 @@ fn one_to_one(
         let mut kept = Vec::new();
         for (step, value) in values {
             let Some((right, met)) = other.get_mut(&step) else { continue };
+            // Check before applying the operator, so that a filtering comparison cannot hide an ambiguity.
             if std::mem::replace(met, true) {
                 return Err(many("left", &labels));
             }

@@ -23,6 +23,7 @@ pub(super) fn merge(
     let mut all = Vec::with_capacity(replies.iter().map(Vec::len).sum());
     replies.into_iter().for_each(|reply| all.extend(reply));
     all.sort_by(|a, b| a.labels.cmp(&b.labels));
+
     let (mut merged, mut samples) = (Vec::new(), 0);
     let mut partials = Vec::new();
     for parts in all.chunk_by_mut(|a, b| a.labels == b.labels) {
@@ -33,9 +34,12 @@ pub(super) fn merge(
         partials.sort_by(|a, b| a.0.cmp(&b.0).then(a.1.sum.total_cmp(&b.1.sum)));
         packed.sort_by_key(|packed| (packed.steps.start, packed.steps.end));
         samples += packed.iter().map(|packed| packed.values.len() / size_of::<f64>()).sum::<usize>();
+
         let mut values = Values::new();
         for partials in partials.chunk_by(|a, b| a.0 == b.0) {
             let step = partials[0].0;
+            // The starts and the ends of the step ranges both ascend, so those that cover a step are
+            // contiguous.
             let started = &packed[..packed.partition_point(|packed| packed.steps.start <= step)];
             let window = Window {
                 partials,
@@ -49,6 +53,7 @@ pub(super) fn merge(
             samples += 1 + window.partials().map(|partial| partial.values.len()).sum::<usize>();
             values.extend(window.value(range, steps.time_unix_nano(step)).map(|value| (step, value)));
         }
+
         merged.push((std::mem::take(&mut parts[0].labels), values));
         if samples > limits.samples_max {
             return Err(leaf::too_many_samples(limits.samples_max));

@@ -53,6 +53,7 @@ impl<'a> BatchPlan<'a> {
 /// Returns `None` if a stage cannot be vectorized: it reads error details or arbitrary labels, or its output
 /// depends on a name collision.
 fn live_steps<'a>(stages: &[&'a CompiledStage], mut live: Demand<'a>) -> Option<Vec<Step<'a>>> {
+    // Backward liveness analysis: `live` holds the labels and the line that later stages or the result read.
     let mut steps = Vec::new();
     for stage in stages.iter().copied().rev() {
         let labels =
@@ -62,6 +63,7 @@ fn live_steps<'a>(stages: &[&'a CompiledStage], mut live: Demand<'a>) -> Option<
             _ if live.labels.contains(ERROR_DETAILS) => return None,
             CompiledStage::Line(_) => live.line = true,
             CompiledStage::Filter(filter) => live.labels.extend(filter.labels()),
+            // Filters always run, because they drop rows. Any other stage is dead without a live output.
             _ if outputs.labels.is_empty() && !outputs.line => continue,
             CompiledStage::Parser(_) if outputs.labels.iter().any(|label| label.ends_with(EXTRACTED)) => {
                 return None;
@@ -83,6 +85,7 @@ fn live_steps<'a>(stages: &[&'a CompiledStage], mut live: Demand<'a>) -> Option<
         }
         steps.push(Step { stage, outputs });
     }
+
     steps.reverse();
     (!live.labels.contains(ERROR_DETAILS)).then_some(steps)
 }

@@ -30,6 +30,7 @@ impl Evaluator<'_> {
         pushed: Option<&Aggregator>,
         when: &Timeline,
     ) -> Result<Vec<Column>, QueryError> {
+        // A pushed-down aggregation yields either its final result or the member series to aggregate here.
         let groups = match pushed {
             Some(pushed) => match pushed.result(&mut self.notes, &mut self.reservation)? {
                 Some(columns) => return Ok(drop_empty(columns)),
@@ -37,6 +38,7 @@ impl Evaluator<'_> {
             },
             None => self.groups(expr, grouping, when)?,
         };
+
         let params = match (op, param) {
             (Aggregation::CountValues, Some(label)) => return self.count_values(groups, text(label)?, when),
             (_, Some(param)) => self.scalar(param, when)?,
@@ -54,6 +56,7 @@ impl Evaluator<'_> {
             Aggregation::Quantile => self.warn_of_quantiles(&params, param_at),
             _ => {}
         }
+
         let only_floats =
             !matches!(op, Aggregation::Sum | Aggregation::Avg | Aggregation::Count | Aggregation::Group);
         if only_floats && groups.values().flatten().any(Column::has_histograms) {
@@ -63,6 +66,8 @@ impl Evaluator<'_> {
             check_k(&params)?;
             return Ok(groups.into_values().flat_map(|g| select_k(op, g, &params, when)).collect());
         }
+
+        // The remaining operators reduce each group to one series, so its inputs can be released right away.
         let mut aggregated = Vec::with_capacity(groups.len());
         let (mut members, mut findings) = (Vec::new(), Findings::default());
         for (labels, group) in groups {
@@ -78,6 +83,7 @@ impl Evaluator<'_> {
                         checked_sum(sum, !members.is_empty(), &mut findings)
                     }
                     Aggregation::Count | Aggregation::Group => {
+                        // Only the number of members matters, so any float can stand in for a histogram.
                         members.extend(native().map(|histogram| histogram.count));
                         (!members.is_empty()).then(|| Sample::Float(reduce(op, &members, None)))
                     }

@@ -215,6 +215,8 @@ fn bucket_quantile(q: f64, buckets: &mut Vec<Bucket>) -> (f64, bool) {
     if buckets[buckets.len() - 1].upper_bound != f64::INFINITY {
         return (f64::NAN, false);
     }
+
+    // The search needs distinct bounds and cumulative counts, which rounding or partial data can violate.
     coalesce(buckets);
     let forced = make_monotonic(buckets);
     let last = buckets.len() - 1;
@@ -222,6 +224,8 @@ fn bucket_quantile(q: f64, buckets: &mut Vec<Bucket>) -> (f64, bool) {
     if last == 0 || observations == 0.0 || observations.is_nan() {
         return (f64::NAN, forced);
     }
+
+    // A bucket with an infinite bound cannot be interpolated, so its finite bound is the result.
     let mut rank = q * observations;
     let found = buckets[..last].iter().position(|bucket| bucket.count >= rank).unwrap_or(last);
     if found == last {
@@ -231,6 +235,8 @@ fn bucket_quantile(q: f64, buckets: &mut Vec<Bucket>) -> (f64, bool) {
     if found == 0 && bucket.upper_bound <= 0.0 {
         return (bucket.upper_bound, forced);
     }
+
+    // Assume a uniform distribution within the bucket. A positive first bucket starts at zero.
     let (mut lower_bound, mut count) = (0.0, bucket.count);
     if found > 0 {
         lower_bound = buckets[found - 1].upper_bound;
@@ -265,6 +271,8 @@ fn bucket_fraction(lower: f64, upper: f64, buckets: &mut Vec<Bucket>) -> f64 {
     if lower >= upper {
         return 0.0;
     }
+
+    // Estimates the rank of `value`, assuming a uniform distribution within its bucket.
     let below = |value: f64| {
         let mut lower_bound = if buckets[0].upper_bound <= 0.0 { f64::NEG_INFINITY } else { 0.0 };
         let mut rank = 0.0;
@@ -286,6 +294,8 @@ fn bucket_fraction(lower: f64, upper: f64, buckets: &mut Vec<Bucket>) -> f64 {
         }
         count
     };
+
+    // The counts were not made monotonic, so a rank can exceed the total.
     (below(upper).min(count) - below(lower).min(count)) / count
 }
 

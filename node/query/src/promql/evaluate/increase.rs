@@ -57,6 +57,9 @@ pub(super) fn change_native(
     let (known, is_counter) = (change_from_start_times(*window, kind), kind.is_counter_function());
     let mut samples: Vec<&NativeHistogram> = window.histograms.iter().flatten().map(|one| &**one).collect();
     let (nothing, added) = (samples[0].emptied(), usize::from(known.is_some()));
+
+    // With start times, the first sample contributes to the change too. Prepend its baseline: the preceding
+    // total of a delta series, or an empty histogram.
     if known.is_some() {
         let before = window.before().filter(|_| window.delta);
         samples.insert(0, before.and_then(|before| before.histogram).unwrap_or(&nothing));
@@ -66,6 +69,7 @@ pub(super) fn change_native(
         samples[at].is_reset_after(samples[at - 1])
             || at > added && window.start_time_before(at - added).is_some()
     };
+
     let mut difference = samples[last].clone();
     // If a reset follows the first sample, ignore that sample and its layout.
     let first = usize::from(is_counter && restarted(1));
@@ -77,11 +81,14 @@ pub(super) fn change_native(
     }
     if is_counter {
         difference.reduce(samples[1..].iter().map(|histogram| histogram.schema).min()?);
+        // Each reset discarded the counts before it, so add them back.
         for at in (first + 1..=last).filter(|at| restarted(*at)) {
             findings.add_to(&mut difference, samples[at - 1], 1.0)?;
         }
     }
     window.check_histogram_kind(0..=last - added, is_counter, findings);
+
+    // Extrapolate the total count, and scale all buckets alike to preserve the distribution.
     let mut factor = match known {
         Some(count) if difference.count != 0.0 => count / difference.count,
         Some(_) => 1.0,

@@ -29,19 +29,25 @@ impl Evaluator<'_> {
                 "this should be an info metric, with float samples: {labels}"
             )));
         }
+
+        // `current_infos` needs the info series sorted by name, with sample times as values.
         let (base, mut infos) = (self.vector(expr, when)?, self.timestamps(selector, shift, when)?);
         infos.sort_by(|a, b| name(a).cmp(name(b)));
         let identity = |column: &Column| column.labels.only(&[JOB, INSTANCE]);
         let mut by_target = infos.iter().into_group_map_by(|info| identity(info));
+        // A series with neither `job` nor `instance` identifies no target.
         by_target.remove(&Labels::default());
         let (info_metrics, memory, mut enriched) =
             (Matchers::new(&wanted.metrics)?, &mut self.reservation, Vec::new());
+
         for column in base {
             self.budget.spend(0, 0)?;
+            // Info series are not themselves enriched.
             if info_metrics.matches_name(name(&column)) {
                 enriched.push(column);
                 continue;
             }
+
             let target = by_target.get(&identity(&column)).map_or(&[][..], Vec::as_slice);
             let agrees: Vec<bool> = target.iter().map(|info| agree(&column.labels, &info.labels)).collect();
             // A series splits into several when its resource attributes change.

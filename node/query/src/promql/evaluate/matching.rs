@@ -113,6 +113,8 @@ pub(super) fn matched(
         }
         columns[slot].insert(step, result, memory)
     };
+
+    // Cardinality is checked per step: series of one match group conflict only if they overlap in time.
     let (mut partners, mut is_matched) = (vec![None; groups.count], vec![false; groups.count]);
     for step in
         (0..when.steps()).filter(|step| matching.fills() || many.iter().any(|column| column.is_at(*step)))
@@ -124,6 +126,7 @@ pub(super) fn matched(
                 return Err(many_to_many([&one[first].labels, &one[index].labels], matching));
             }
         }
+
         for index in many.iter().positions(|column| column.is_at(step)) {
             let group = many_groups[index];
             if partners[group].is_none() && matching.fill_right.is_none() {
@@ -136,11 +139,14 @@ pub(super) fn matched(
             }
             emit(step, (Some(index), partners[group]))?;
         }
+
         if matching.fill_left.is_some() {
             let mut unmatched = partners.iter().flatten().filter(|index| !is_matched[one_groups[**index]]);
             unmatched.try_for_each(|index| emit(step, (None, Some(*index))))?;
         }
     }
+
+    // Different pairs can yield the same labels, which is an error only if they share a step.
     merge_duplicates(columns).map_err(|_| {
         QueryError::bad("multiple matches for labels: grouping labels must ensure unique matches")
     })

@@ -96,6 +96,7 @@ pub(super) fn quantile(q: f64, histogram: &NativeHistogram, findings: &mut Findi
     if histogram.count == 0.0 || q.is_nan() {
         return f64::NAN;
     }
+
     let mut buckets = histogram.buckets();
     // With NaN observations, ranks can only be counted from below.
     let from_below = histogram.sum.is_nan() || q < 0.5;
@@ -113,6 +114,8 @@ pub(super) fn quantile(q: f64, histogram: &NativeHistogram, findings: &mut Findi
         }
     }
     count = count.min(histogram.count);
+
+    // NaN observations count towards the total but are in no bucket, so they rank above all values.
     if count_without_nan(histogram, &buckets) < histogram.count {
         if found.is_none() || count < rank {
             findings.insert(Finding::NanInQuantile("NaN"));
@@ -120,6 +123,8 @@ pub(super) fn quantile(q: f64, histogram: &NativeHistogram, findings: &mut Findi
         }
         findings.insert(Finding::NanInQuantile("skewed higher"));
     }
+
+    // Interpolation needs finite bounds. The zero bucket is halved if all other buckets are on one side.
     let Some(mut bucket) = found else { return 0.0 };
     match (histogram.has_custom_buckets(), bucket.lower, bucket.upper) {
         (true, f64::NEG_INFINITY, ..=0.0) => return bucket.upper,
@@ -133,11 +138,14 @@ pub(super) fn quantile(q: f64, histogram: &NativeHistogram, findings: &mut Findi
     if count < rank {
         return bucket.upper;
     }
+
     rank = if from_below { rank - (count - bucket.count) } else { count - rank };
     let fraction = rank / bucket.count;
     if is_linear(&bucket, histogram) {
         return bucket.lower + (bucket.upper - bucket.lower) * fraction;
     }
+
+    // Exponential buckets are interpolated on a logarithmic scale, mirrored for negative values.
     let (lower, upper) = (bucket.lower.abs().log2(), bucket.upper.abs().log2());
     if bucket.lower > 0.0 {
         (lower + (upper - lower) * fraction).exp2()

@@ -150,6 +150,8 @@ impl Aggregator {
             self.has_ignored_histogram = true;
             notes.add(Finding::IgnoredInAggregation(op), "", self.at);
         }
+
+        // A series that contributes no value must not create a group.
         if values.iter().all(|value| value.is_none() || (!counts && !sums && is_histogram(value))) {
             return Ok(());
         }
@@ -161,10 +163,13 @@ impl Aggregator {
                 ..Group::default()
             })
         });
+
+        // Operators without a fixed-size state per step keep member series instead.
         if width == 0 {
             self.add_member(index, labels, values);
             return self.charge(budget);
         }
+
         let group = &mut self.groups[index];
         let mut has_histograms = false;
         let float = |value: &Option<Sample>| match value.as_ref()? {
@@ -178,6 +183,8 @@ impl Aggregator {
         if !(sums && has_histograms) {
             return self.charge(budget);
         }
+
+        // Histograms are summed in a separate pass, which keeps the common float-only loop simple.
         let mut findings = Findings::default();
         for (step, value) in values.iter().enumerate() {
             let Some(Sample::Histogram(more)) = value else { continue };
@@ -304,6 +311,8 @@ impl Aggregator {
         let mut findings = Findings::default();
         for mut more in groups {
             budget.check()?;
+
+            // The group may come from another node, so validate its shape before indexing into it.
             let is_valid = more.cells.len() == width * steps
                 && [0, steps].contains(&more.histograms.len())
                 && more
@@ -314,17 +323,21 @@ impl Aggregator {
                 let message = "PromQL query failed: a storage node returned a malformed partial aggregate";
                 return Err(QueryError::new(QueryErrorKind::Internal, message));
             }
+
             more.pruned = Default::default();
             let sums = more.histograms.iter_mut().flatten().zip(std::mem::take(&mut more.compensations));
             sums.for_each(|(sum, compensation)| sum.compensation = compensation);
             if op == Aggregation::Quantile {
                 self.members += more.members.len();
             }
+
+            // A new group is moved in, together with the charge that the caller made for it.
             let Some(index) = self.find(&more.labels) else {
                 self.charged_bytes += more.bytes();
                 self.insert(more);
                 continue;
             };
+
             let group = &mut self.groups[index];
             if width > 0 {
                 let pairs = group.cells.chunks_exact_mut(width).zip(more.cells.chunks_exact(width));

@@ -140,6 +140,7 @@ fn put_differences(out: &mut Vec<u8>, values: &[i64], neighbours: &[usize]) {
 
 fn encode_series(out: &mut Vec<u8>, start_ms: i64, series: &LeafSeries) {
     let LeafSeries { times, values, births, omitted, .. } = series;
+    // A summary is located by the index of the sample after it, so it needs no timestamp of its own.
     let neighbours: Vec<usize> =
         omitted.iter().map(|of| times.partition_point(|ms| *ms < of.before_ms)).collect();
     let extremes = omitted.iter().flat_map(|of| [of.min, of.max]).filter(|value| !value.is_nan());
@@ -161,6 +162,9 @@ fn encode_series(out: &mut Vec<u8>, start_ms: i64, series: &LeafSeries) {
     put_integers(out, omitted.iter().map(|of| i64::from(of.count) - i64::from(of.hidden_changes)));
     put_floats(out, omitted.iter().map(|of| of.sum));
     put_integers(out, omitted.iter().map(|of| (of.squared_deviations.to_bits() >> DROPPED_BITS) as i64));
+
+    // Extremes are stored relative to the next sample, which keeps them small. Zero encodes an extreme that
+    // does not exceed the neighbours.
     for extreme in [|of: &OmittedSamples| of.min, |of: &OmittedSamples| of.max] {
         let distance = |(of, at): (&OmittedSamples, &usize)| match extreme(of) {
             value if value.is_nan() => 0,
@@ -204,11 +208,14 @@ impl EncodedSeries<'_> {
     pub(super) fn decode(mut self, access: Access) -> Result<LeafSeries, FormatError> {
         let (scale, has_histograms) = (Scale(self.reader.byte()?), self.reader.byte()? != 0);
         let (samples, summaries, births) = (self.reader.count()?, self.reader.count()?, self.reader.count()?);
+
+        // Each summary lies between two samples. The indexing below relies on this check.
         let neighbours = self.integers(summaries)?;
         let is_inner = |at: &i64| (1..samples as i64).contains(at);
         if samples == 0 || !neighbours.iter().all(is_inner) || !neighbours.is_sorted_by(|a, b| a < b) {
             return Err(self.reader.invalid());
         }
+
         let times = self.differences(self.start_ms, samples, &neighbours)?;
         let integers = self.differences(0, samples, &neighbours)?;
         let values = integers.iter().map(|integer| scale.to_float(*integer)).collect();
@@ -241,6 +248,7 @@ impl EncodedSeries<'_> {
                 ..OmittedSamples::default()
             });
         }
+
         if access != Access::Counter {
             self.gauge_fields(&mut omitted, scale, |index| integers[neighbours[index] as usize])?;
             for of in omitted.iter_mut().take_while(|_| has_histograms) {

@@ -94,6 +94,8 @@ fn run_end(raw: &LeafSeries, start: usize, bucket_ms: i64) -> usize {
 
 /// Summarizes the samples `inner`, whose neighbours are in the same run. Returns `None` if that overflows.
 fn summarize(raw: &LeafSeries, inner: Range<usize>) -> Option<OmittedSamples> {
+    // Include both neighbours, to see resets and changes at the edges. Deltas become a running total, so that
+    // the same logic applies to them.
     let mut values = raw.values[inner.start - 1..=inner.end].to_vec();
     if raw.delta {
         let mut total = Sum::default();
@@ -103,10 +105,14 @@ fn summarize(raw: &LeafSeries, inner: Range<usize>) -> Option<OmittedSamples> {
             *value = total.total();
         }
     }
+
     let &[first, ref omitted @ .., last] = &values[..] else { return None };
     let count = omitted.len() as f64;
     let (min, max) =
         omitted.iter().fold((first, first), |(min, max), value| (value.min(min), value.max(max)));
+
+    // A reader derives one reset or change from the neighbours alone. The `hidden_` fields hold only the
+    // remainder, so that none is counted twice.
     let resets = || values.windows(2).filter(|pair| pair[1] < pair[0]).map(|pair| pair[0]);
     let visible_reset = (last < first).then_some(first);
     let differs = |before: usize, after: usize| match raw.histogram(after).filter(|_| !raw.delta) {
@@ -114,6 +120,7 @@ fn summarize(raw: &LeafSeries, inner: Range<usize>) -> Option<OmittedSamples> {
         None => is_change(values[before + 1 - inner.start], values[after + 1 - inner.start]),
     };
     let changes = (inner.start..=inner.end).filter(|at| differs(at - 1, *at)).count();
+
     let summary = OmittedSamples {
         before_ms: raw.times[inner.end],
         count: u32::try_from(omitted.len()).ok()?,

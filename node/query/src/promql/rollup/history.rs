@@ -159,8 +159,11 @@ impl History {
             Access::Latest if delta => Access::Counter,
             access => access,
         };
+
+        // `None` caches the rejection of a part, so that its labels are matched once and it is never decoded.
         let mut parts: BTreeMap<Part, Option<(Labels, LeafSeries)>> = BTreeMap::new();
         for (mut block, until_ms) in self.readers().map_err(corrupt)? {
+            // A stale marker at the start of a block ends the series of the earlier blocks.
             if let Some(time_ms) = block.header.leading_marker_ms.filter(|time_ms| *time_ms < until_ms) {
                 let (times, values) = (vec![time_ms], vec![f64::from_bits(STALE)]);
                 let marker = LeafSeries { times, values, ..LeafSeries::default() };
@@ -175,6 +178,7 @@ impl History {
                 }
             }
         }
+
         if let Some(raw) = raw {
             for (part, more) in
                 Parts::default().extract_owned(names, raw, &is_selected, &selector.windows, memory)?

@@ -118,6 +118,9 @@ fn interpolate(
             out.omitted.push(omitted);
             continue;
         }
+
+        // Stored samples are copied lazily, up to each gap. The later neighbour waits for the next copy,
+        // because its value may change below.
         out.extend_from(series, copied..later);
         copied = later;
         if series.delta {
@@ -133,6 +136,7 @@ fn interpolate(
         }
         push_estimates(&mut out, series, later, &omitted, selector, memory)?;
     }
+
     out.extend_from(series, copied..series.times.len());
     *series = out;
     Ok(series.omitted.len() < summaries)
@@ -152,9 +156,11 @@ fn push_estimates(
     for index in 1..intervals {
         let time_ms = start_ms
             + (i128::from(omitted.before_ms - start_ms) * i128::from(index) / i128::from(intervals)) as i64;
+        // Deltas outside the windows are kept, because their shares must add up to the original total.
         if !series.delta && !selector.windows.contains(time_ms) {
             continue;
         }
+
         let fraction = index as f64 / intervals as f64;
         let (value, histogram) = match series.histogram(later - 1).zip(series.histogram(later)) {
             _ if series.delta => (last, series.histograms.get(later).cloned().flatten()),
@@ -164,11 +170,13 @@ fn push_estimates(
                 (histogram.count, Some(Arc::new(histogram)))
             }
             None if !first.is_finite() => (first, None),
+            // Samples that never decrease are interpolated like a counter, whichever function reads them.
             None if selector.access.is_counter() || omitted.hidden_resets == 0 && first <= last => {
                 (counter_at(fraction, first, last, omitted), None)
             }
             None => (gauge_at(index - 1, omitted), None),
         };
+
         memory.add(SAMPLE_BYTES)?;
         out.times.push(time_ms);
         out.values.push(value);
