@@ -100,6 +100,8 @@ impl<B: Backend> Evaluator<B> {
         let offset_ms = group.query_offset_ms.unwrap_or(self.default_offset_ms);
         let tick_at = |time_ms| Tick { time_ms, query_ms: time_ms - offset_ms, limit: group.limit };
         let (tick, mut incomplete) = (tick_at(time_ms), incomplete.clone());
+
+        // Rules run in order, because a rule may read the output of an earlier one.
         let (mut rules, mut write_outage) = (BTreeMap::new(), None);
         for (key, rule) in Vec::from_iter(group.keyed_rules()) {
             let (started_ms, state) = (self.backend.now_ms(), previous.rules.remove(&key));
@@ -114,6 +116,7 @@ impl<B: Backend> Evaluator<B> {
             if rule.for_ms > 0 && state.is_restoring(time_ms) {
                 self.open_series.entry(key).or_default().extend(series::as_pending(&state, time_ms));
             }
+
             let (error, write_error) = match output {
                 // Each further write would delay the alerts by its timeout.
                 Ok(_) if write_outage.is_some() => (None, write_outage.clone()),
@@ -121,6 +124,9 @@ impl<B: Backend> Evaluator<B> {
                 Err(error) => (Some(error), None),
             };
             write_outage = write_outage.or(write_error.clone().filter(is_outage));
+
+            // Propagate outages through recorded metrics, so that dependent alerts do not mistake missing
+            // input for a resolved condition.
             if rule.kind == RuleKind::Recording {
                 state.track_outage(error.iter().chain(&write_error).any(is_outage), time_ms);
                 incomplete.extend((lacks_input || state.outage_ms.is_some()).then(|| rule.name.clone()));
@@ -130,6 +136,8 @@ impl<B: Backend> Evaluator<B> {
             state.elapsed_ms = (self.backend.now_ms() - started_ms).max(0);
             rules.insert(key, state);
         }
+
+        // Rules that were removed from the group must not leave their series open.
         self.end_series(|key| !rules.contains_key(key), tick.query_ms).await;
         GroupState { time_ms, rules }
     }

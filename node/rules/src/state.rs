@@ -175,9 +175,11 @@ impl RuleState {
 
     /// Applies the result of the expression at `time_ms`, given as pending alerts.
     pub(crate) fn advance(&mut self, rule: &Rule, mut current: BTreeMap<Labels, Alert>, time_ms: i64) {
+        // During an outage or a hold, an absent series does not prove that its condition has ended.
         let may_resolve = self.outage_ms.is_none() && time_ms >= self.hold_until_ms;
         for (labels, mut previous) in std::mem::take(&mut self.alerts) {
             match (current.get_mut(&labels), previous.state()) {
+                // A resolved alert that returns starts over, and a pending alert that disappears is dropped.
                 (Some(_), AlertState::Inactive) => {}
                 (None, AlertState::Pending) if may_resolve => {}
                 (Some(alert), _) => {
@@ -192,17 +194,22 @@ impl RuleState {
                     {
                         previous.resolved_at_ms.get_or_insert(time_ms);
                     }
+                    // Keep resolved alerts for a while, so that their resolution can be sent again.
                     if previous.resolved_at_ms.is_none_or(|at_ms| time_ms - at_ms <= RESOLVED_RETENTION_MS) {
                         current.insert(labels, previous);
                     }
                 }
             }
         }
+
+        // Only alerts in the current result may start firing. Alerts that were merely carried over stay
+        // pending.
         for alert in current.values_mut().filter(|alert| alert.absent_since_ms.is_none()) {
             if time_ms - alert.active_at_ms >= rule.for_ms {
                 alert.fired_at_ms.get_or_insert(time_ms);
             }
         }
+
         self.started_at_ms.get_or_insert(time_ms);
         (self.alerts, self.advanced_at_ms) = (current, Some(time_ms));
     }

@@ -43,6 +43,8 @@ impl Gatherer {
                 "the meta group has a leader and a majority: there is nothing to recover from".to_owned(),
             ));
         }
+
+        // Any node may have seen the last commits of the lost group, so merge all reachable copies.
         let copies = self.copies().await;
         // This node has a copy even if it is a front that could not register.
         let own = (*self.meta.state()).clone();
@@ -54,6 +56,7 @@ impl Gatherer {
             AdminError::NoResponse("cannot recover: no node returned its cluster metadata".to_owned())
         })?;
         let (name, address) = recovery_node(&started, requested.node.as_deref(), &copies)?;
+
         let lost = requested.lost.iter().map(|name| Ok(find(&started, name)?.0));
         let lost = lost.collect::<Result<BTreeSet<NodeId>, AdminError>>()?;
         if let Some(id) = lost.iter().find(|id| copies.contains_key(id)) {
@@ -65,6 +68,9 @@ impl Gatherer {
         let names = |ids: &BTreeSet<NodeId>| {
             ids.iter().map(|id| name_of(&started, *id)).collect::<Vec<_>>().join(", ")
         };
+
+        // An unreachable store may know a newer replica set. Ignoring it could revive a set that has already
+        // deleted its data (PROTOCOL, G1 and G3).
         let needed: BTreeSet<NodeId> =
             possibly_newer_nodes(&started, &copies).difference(&lost).copied().collect();
         if !needed.is_empty() {
@@ -75,6 +81,7 @@ impl Gatherer {
                  `--lost NODE` for each node whose data is permanently lost"
             )));
         }
+
         let is_silent = |(id, node): &(&NodeId, &Node)| is_registered(node) && !copies.contains_key(id);
         let silent: BTreeSet<NodeId> = started.nodes.iter().filter(is_silent).map(|(id, _)| *id).collect();
         let silent = if silent.is_empty() {
@@ -90,6 +97,8 @@ impl Gatherer {
             );
             return Ok(ChangeResponse { message });
         }
+
+        // The survivors learn the generation first, which excludes a concurrent recovery (PROTOCOL, G5).
         for id in &lost {
             started.nodes.get_mut(id).expect("it was found by its name").state = NodeState::Down;
         }

@@ -81,16 +81,20 @@ impl Driver {
         }
         let even = Weights::EVEN;
         let weights = weights.as_ref().unwrap_or(&even);
+
         let lost = without_majority(&state);
         if lost.len() != *stuck {
             *stuck = lost.len();
             log_stuck(&lost);
         }
+
+        // A move to a lost store can never finish, and blocks other moves of its shard (PROTOCOL, M6).
         let hopeless = moves_to_lost_stores(&state).into_iter().map(|(shard, expect, id)| {
             info!(%shard, "cancelling a shard move: a target replica is gone");
             Command::CancelMove { shard, expect, id }
         });
         self.propose_all(&state, hopeless.collect()).await;
+
         if let Some(command) = open_next(&state, &self.client).await {
             info!("opening the new shards for writes: a quorum of each old shard knows the new layout");
             self.propose(command).await;
@@ -102,6 +106,8 @@ impl Driver {
             }
             self.propose(command).await;
         }
+
+        // Repairs and drains take priority over rebalancing.
         let mut moves = next_moves(&state, MOVES_MAX, weights);
         let is_rebalance = moves.is_empty();
         if is_rebalance {
@@ -115,6 +121,9 @@ impl Driver {
             };
             self.propose_all(&state, moves.into_iter().map(start).collect()).await;
         }
+
+        // Reread the state to include the moves just started. Each step depends only on committed state and
+        // the stores' responses, so a new leader can resume any move.
         let state = self.meta.state();
         let answers = self.poll_stores(&state).await;
         let moving: Vec<_> = state.shards.iter().filter(|shard| shard.moving.is_some()).collect();

@@ -43,11 +43,13 @@ impl Appender {
         self.fence.admit(&envelope).await?;
         let batch =
             Batch::parse(request.batch).map_err(|error| refuse(Reason::Malformed, error.to_string()))?;
+
         // From here until the rows are published no epoch changes.
         let epochs = self.fence.lock_epochs().await;
         let mut replies: Vec<PartReply> = Vec::with_capacity(batch.parts().len());
         let mut admitted: Vec<usize> = Vec::with_capacity(batch.parts().len());
         for (index, part) in batch.parts().iter().enumerate() {
+            // Parts are fenced individually, so that one stale shard does not fail the whole batch.
             let mut verdict = self.fence.check_rows(part.shard, Epoch(part.epoch), part.max_time_unix_nano);
             if matches!(verdict, Verdict::Stale(_)) && oteld_env::mutant("stale-epoch-accepted") {
                 verdict = Verdict::Ok;
@@ -60,6 +62,9 @@ impl Appender {
             }
             replies.push(reply_of(verdict, part.epoch));
         }
+
+        // The lock is held across the append, so the position that a later fence returns covers every part
+        // admitted here (PROTOCOL, M2).
         let mut epochs = Some(epochs);
         if oteld_env::mutant("append-not-fenced") {
             epochs.take();
@@ -67,6 +72,7 @@ impl Appender {
         }
         let outcomes = self.store.append(&batch, &admitted).await.map_err(refusal_of)?;
         drop(epochs);
+
         for (index, outcome) in admitted.into_iter().zip(outcomes) {
             replies[index].was_there = outcome == AppendOutcome::Duplicate;
             let outcome = match outcome {

@@ -216,6 +216,8 @@ impl Fence {
     /// Returns the refusal to send to the caller, including any newer configurations.
     pub async fn admit_all(&self, envelope: &Envelope) -> Result<Vec<Shard>, Refusal> {
         self.admit(envelope).await?;
+
+        // Check all shards before rejecting, so that one round trip corrects all stale or all missing epochs.
         let sender = replica_of(&envelope.from_replica);
         let mut shards = Vec::with_capacity(envelope.shards.len());
         let (mut stale, mut need, mut strangers) = (vec![], vec![], vec![]);
@@ -233,6 +235,8 @@ impl Fence {
                 Verdict::NotMember => strangers.push(message.shard),
             }
         }
+
+        // Epoch mismatches take precedence, because the caller can resolve them and retry (PROTOCOL, E2).
         if !stale.is_empty() {
             let message = "request rejected: the calling node's shard map is stale".to_owned();
             return Err(Refusal { reason: Reason::Stale.into(), message, shards: stale });

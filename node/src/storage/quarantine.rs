@@ -121,6 +121,9 @@ impl QuarantineCleaner {
                     return;
                 }
             };
+
+            // After a majority loss, these files may be the only copy. Deletion must stay both necessary and
+            // safe for the whole grace period, which gives other stores time to report a loss.
             let bytes = left.iter().map(|(_, bytes)| bytes).sum();
             let is_needed = self.is_space_needed(bytes);
             let needed_for = if is_needed { self.reason_to_keep().await } else { None };

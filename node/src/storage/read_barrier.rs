@@ -84,16 +84,22 @@ impl ReadBarrier {
             members
                 .extend(same[0].1.members().into_iter().filter(|member| member.replica != self.fence.me()));
         }
+
+        // Check all peers at once, so that the fastest ones form the quorum. A peer counts as checked once
+        // this replica has pulled up to its position (PROTOCOL, R2).
         let mut steps = Steps::new();
         for member in members {
             let check = self.check_and_pull(member, entries, deadline);
             steps.push(check.map(move |result| Step::Checked(member, result)).boxed());
         }
+
         let mut checked = BTreeSet::new();
         let mut rounds: Vec<Round> = Vec::new();
         let mut failures = Vec::new();
         let mut patience = Instant::now() + HEDGE;
         loop {
+            // Pin as soon as a quorum is checked. If progress stalls, hedge with the peers checked so far,
+            // unless the last round already included them all.
             let last = rounds.last();
             let is_stuck =
                 steps.is_empty() || patience <= Instant::now() || last.is_some_and(|r| r.has_failed);
@@ -105,10 +111,14 @@ impl ReadBarrier {
                 patience = Instant::now() + HEDGE;
                 self.start_round(entries, &checked, &mut rounds, &mut steps, deadline)?;
             }
+
+            // Earlier rounds keep running: any pin that is durable on a quorum is valid (PROTOCOL, R3).
             let done = rounds.iter().position(|round| missing(entries, &round.agreed).is_empty());
             if let Some(done) = done {
                 return Ok(rounds.swap_remove(done).pin);
             }
+
+            // The hedge timer matters only if a new round would include more peers.
             let has_more = rounds.last().map_or(!checked.is_empty(), |round| round.asked != checked);
             let wake = if has_more { patience.min(deadline) } else { deadline };
             match timeout_at(wake, steps.next()).await {
@@ -193,6 +203,9 @@ impl ReadBarrier {
                 (member, error)
             }
         };
+
+        // A refusal that names shards is an epoch mismatch and ends the barrier. After any other failure, the
+        // remaining peers may still form a quorum.
         match error {
             StepError::Refused(refusal) if !refusal.shards.is_empty() => Err(refusal),
             error => {
@@ -244,6 +257,8 @@ impl ReadBarrier {
             if oteld_env::mutant("pull-skipped") {
                 return Ok(());
             }
+
+            // The background fetchers do the pulling; the barrier only waits for their cursors.
             let position = reply.position.map(from_wire).unwrap_or_default();
             let shared =
                 entries.iter().filter(|(_, entry)| entry.has(member.replica)).map(|(shard, _)| **shard);

@@ -134,6 +134,7 @@ impl CatchUp<'_, '_> {
         // Requests can only name shards with a known configuration, so limit the catch-up to those.
         self.fetcher.shards.retain(|shard, _| self.fetcher.fence.shard_config(*shard).is_some());
         let shards: BTreeSet<Shard> = self.fetcher.shards.keys().copied().collect();
+        // The install compares this value again: dropping a shard meanwhile invalidates the id comparison.
         let compared = self.fetcher.store.dropped_before(&shards);
         // Read before contacting the peer, so that this is the earlier epoch if the peer leaves a shard and
         // rejoins.
@@ -141,12 +142,15 @@ impl CatchUp<'_, '_> {
         if let Some(shard) = shards.iter().find(|shard| !of_peer.contains_key(shard)) {
             return Err(FetchError::NotHeld { shard: shard.0 });
         }
+
+        // Compare by request id, because replicas flush and compact independently and have different files.
         let begun = Instant::now();
         let offered = self.peer_snapshot().await?;
         let mut lacking = self.missing_segments(&offered, &shards).await?;
         if !lacking.is_empty() && oteld_env::mutant("snapshot-segment-skipped") {
             lacking.pop();
         }
+
         let mut caught_up = CatchUpStats::default();
         if !lacking.is_empty() {
             info!(
@@ -162,6 +166,9 @@ impl CatchUp<'_, '_> {
             let (segments, bytes) = (received.len() as u64, received.iter().map(|o| o.info.bytes).sum());
             caught_up = CatchUpStats { segments, bytes };
             received.extend(shared);
+
+            // Install all files in one commit. A part can span windows, so a crash between separate commits
+            // could leave it marked as applied with rows missing.
             let source =
                 Source { replica: self.fetcher.peer, held: offered.published, shards: of_peer.clone() };
             let installed = self.fetcher.store.install_received(received, &shards, &compared, source).await;
@@ -170,6 +177,8 @@ impl CatchUp<'_, '_> {
             let ms = begun.elapsed().as_millis() as u64;
             info!(peer = self.name, segments, bytes, ms, "installed segments from the peer");
         }
+
+        // The cursor may skip to `covered` only now that all earlier data is durable locally (PROTOCOL, T2).
         self.fetcher.advance(offered.covered).await?;
         self.adopt_cursors(&offered, &of_peer).await?;
         debug!(peer = self.name, ms = begun.elapsed().as_millis() as u64, "snapshot catch-up finished");
@@ -197,10 +206,14 @@ impl CatchUp<'_, '_> {
                 }
             }
         }
+
         // A peer that left a shard and rejoined may no longer hold or list the rows it had at snapshot time.
         if self.fetcher.fence.memberships(self.fetcher.peer, &of_peer.keys().copied().collect()) != *of_peer {
             return Ok(());
         }
+
+        // The peer's cursors are recorded under this store's own join epoch, so a later rejoin invalidates
+        // them.
         let me = self.fetcher.fence.me();
         for HeldLog { replica, shard, held } in offered.held_logs.iter().filter(|held| held.replica != me) {
             let Some(since) = self.fetcher.shards.get(shard) else { continue };
@@ -264,9 +277,11 @@ impl CatchUp<'_, '_> {
             self.retain_missing(offer, shards, &mut ids, &mut held).await?;
             if !ids.is_empty() {
                 left += ids.len();
+                // Bound the memory for ids. At the limit, the segments are copied without a recheck.
                 lacking.push((offer, if left < IDS_MAX { ids } else { Vec::new() }));
             }
         }
+
         // Keep waiting while most missing parts arrive by other routes: from fronts, or from other peers'
         // WALs.
         let mut next = offered.recheck_at;
@@ -393,13 +408,19 @@ impl CatchUp<'_, '_> {
         while let Some(group) = groups.pop_front() {
             let from = received.len();
             received.extend(self.export(snapshot, &group).await?);
+
+            // Free the space of files from earlier attempts that are no longer offered. Files of later
+            // windows stay, because their exports may turn out identical.
             let infos: Vec<_> = received.iter().map(|offer| offer.info.clone()).collect();
             let later = groups.iter().flatten().map(|offer| (offer.info.signal, offer.info.window)).collect();
             let kept: Vec<_> = infos.iter().chain(shared.iter().map(|offer| &offer.info)).cloned().collect();
             self.fetcher.store.retain_received(&kept, &later).await.map_err(store_failed)?;
+
+            // The total is an estimate until the last group has been exported.
             let known: u64 = infos.iter().map(|info| info.bytes).sum();
             let to_come: u64 = groups.iter().flatten().map(|offer| bytes_of(offer, shards)).sum();
             self.progress.total.store(known + to_come, Ordering::Relaxed);
+
             for offer in &received[from..] {
                 while let Err(error) = self.copy_one(snapshot, offer).await {
                     self.fetcher.learn(error).await?;
@@ -479,6 +500,7 @@ impl CatchUp<'_, '_> {
 
     async fn copy_one(&mut self, snapshot: &Bytes, offer: &SegmentOffer) -> Result<(), FetchError> {
         let before = self.progress.bytes().0;
+        // `None` means that an earlier attempt already received this file.
         let incoming = self.fetcher.store.receive(offer.info.clone()).await.map_err(store_failed)?;
         if let Some(mut incoming) = incoming {
             let mut pieces = self.file(snapshot, offer.id, false).await?;

@@ -104,6 +104,7 @@ impl Fetcher<'_> {
     /// Runs one replication round: lists the peer's next WAL entries and durably stores those missing
     /// locally.
     pub async fn step(&mut self) -> Result<Progress, FetchError> {
+        // List ids before fetching bodies: most parts have already arrived directly from a front.
         let after = self.cursor();
         let reply = self.page(after).await?;
         let listed: Vec<TailEntry> = reply
@@ -117,6 +118,7 @@ impl Fetcher<'_> {
         if !lacking.is_empty() {
             debug!(peer = %self.peer, parts = lacking.len(), "fetching missing parts");
         }
+
         let covered = reply.covered.map(from_wire).unwrap_or(after);
         if !lacking.is_empty() && oteld_env::mutant("cursor-before-pull") {
             self.advance(covered).await?;
@@ -125,6 +127,7 @@ impl Fetcher<'_> {
         for entries in lacking.chunks(bound("fetched parts", FETCH_MAX)) {
             self.fetch(entries, &mut came).await?;
         }
+
         // Check against the received parts, not the store: parts below the retention floor are not stored,
         // yet not missing.
         let parts = lacking
@@ -134,6 +137,9 @@ impl Fetcher<'_> {
         if parts > 0 {
             return Err(FetchError::MissingParts { parts });
         }
+
+        // Rows that the peer installed from a snapshot have no WAL entries. The cursor may pass an install
+        // only once this replica has those rows too.
         let installs = reply.installs.iter().map(install_from_wire).collect::<Option<Vec<_>>>();
         let installs = installs
             .ok_or_else(|| FetchError::Malformed("invalid snapshot record in the tail response".into()))?;
@@ -141,6 +147,8 @@ impl Fetcher<'_> {
             self.wait_for_install(&install, after).await?;
             return Ok(Progress::More);
         }
+
+        // All data up to `covered` is now durable locally (PROTOCOL, T1).
         if !after.covers(&covered) {
             self.advance(covered).await?;
         }

@@ -195,6 +195,7 @@ impl Fetchers {
 
     fn adjust(self: &Arc<Self>) {
         let me = self.fence.me();
+        // Shards are paired with this replica's join epoch, because cursors are valid for one membership.
         let mut wanted: BTreeMap<ReplicaId, (NodeId, Memberships)> = BTreeMap::new();
         for (&shard, entry) in self.fence.shard_configs().iter() {
             let members = entry.members();
@@ -204,6 +205,7 @@ impl Fetchers {
                 shared.1.insert(shard, own.since_epoch.0);
             }
         }
+
         let mut peers = self.peers.write();
         peers.retain(|replica, peer| {
             let stays = wanted.contains_key(replica);
@@ -212,6 +214,8 @@ impl Fetchers {
             }
             stays
         });
+
+        // Groups that the plan keeps continue undisturbed; only the others are restarted.
         for (replica, (node, shards)) in wanted {
             let new_peer = || Peer { node, groups: Vec::new() };
             let peer = peers.entry(replica).or_insert_with(new_peer);

@@ -102,12 +102,17 @@ impl Snapshots {
             object_store: self.store.object_store_url().unwrap_or_default().to_owned(),
             ..SnapshotReply::default()
         };
+
+        // One lease per holder bounds the number of snapshots that keep obsolete segments on disk.
         {
             let mut leases = self.leases.lock();
             leases.retain(|_, lease| lease.holder != holder);
             let until = Instant::now() + LEASE;
             leases.insert(id, Lease { snapshot, holder, until });
         }
+
+        // Release the pin if the holder disappears. Renewals move the deadline, so reread it after each
+        // sleep.
         let leases = self.leases.clone();
         self.env.tasks.spawn(async move {
             loop {
@@ -119,6 +124,7 @@ impl Snapshots {
                 sleep_until(until).await;
             }
         });
+
         let rest = split_into_messages(offers, bound("offers", SEGMENTS_BYTES_MAX));
         let rest = rest.into_iter().map(|segments| SnapshotReply { segments, ..SnapshotReply::default() });
         Ok(std::iter::once(first).chain(rest).collect())

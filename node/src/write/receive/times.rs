@@ -111,6 +111,8 @@ fn remove_out_of_range<S>(
              event times: correct the clock and retry the request"
         )));
     }
+
+    // Explain only the first rejected item. A timestamp in the wrong unit is a common cause.
     let time = rows.event_time_unix_nano(first);
     let (distance, direction, key) = match time > now {
         true => (time - now, "ahead of", "ingest.clock_skew_max"),
@@ -128,6 +130,9 @@ fn remove_out_of_range<S>(
         rows.len(),
         Duration::from_nanos(distance).as_secs_f64() / 86_400.0,
     );
+
+    // A retry may see another clock and lose other items. The digest of the rejected positions gives each
+    // remainder its own request id (PROTOCOL, failure 8).
     let places: Vec<u8> = strange.iter().flat_map(|index| (*index as u64).to_le_bytes()).collect();
     remove(rows, &strange);
     Ok(Some(OutOfRangeItems { items: strange.len() as u64, digest: xxh3_64(&places), message }))

@@ -133,22 +133,30 @@ impl<'a> QuorumWrite<'a> {
             // Only small requests share a batch, so an oversized batch holds a single request.
             return self.refuse_as_too_large(bytes);
         }
+
         let mut backoff = RETRY_BACKOFF;
         let mut with_entries = false;
         loop {
+            // Acknowledgements accumulate across rounds, and completed parts are not sent again.
             let round = self.round(with_entries).await;
             self.drop_completed();
             if self.parts.is_empty() {
                 return report(None);
             }
+
             let problem = self.problem(&round);
             report(Some(problem.clone()));
             with_entries = round.need_entries;
             let newer = self.adopt_newer();
+
+            // Fail before the deadline if a quorum stays unreachable, so that the client can try another
+            // front.
             let hopeless = self.is_unreachable(&round) && self.begun.elapsed() >= UNREACHABLE_MAX;
             if hopeless || Instant::now() + backoff.peek() >= self.deadline {
                 return self.give_up(&problem);
             }
+
+            // A configuration mismatch needs no backoff, because the next round corrects it.
             if !newer && !with_entries {
                 tokio::time::sleep(backoff.next_delay(&self.replicas.env.random)).await;
             }
@@ -184,6 +192,8 @@ impl<'a> QuorumWrite<'a> {
                 }
             })
             .collect();
+
+        // Do not wait for the slowest replica. If it misses the batch, it pulls the parts from its peers.
         let round_end = self.deadline.min(Instant::now() + ROUND_TIMEOUT);
         let mut round = Round::default();
         while self.requests.iter().any(|request| request.done.is_some()) {
@@ -229,6 +239,8 @@ impl<'a> QuorumWrite<'a> {
             round.failures.insert(replica, refusal.message);
             return;
         }
+
+        // Replies are positional: they follow the order of the parts in the batch.
         let mut problem = None;
         for (index, part) in reply.parts.iter().enumerate().take(self.parts.len()) {
             match part.outcome() {
@@ -240,6 +252,7 @@ impl<'a> QuorumWrite<'a> {
                 }
                 Outcome::Stale => {
                     problem = Some("the replica has a newer shard map");
+                    // Only the view changes here. `adopt_newer` restarts the count after the round.
                     if let Ok(entry) = ShardConfig::decode(&part.entry) {
                         self.replicas.view.adopt(self.batch.parts()[index].shard, &entry);
                     }

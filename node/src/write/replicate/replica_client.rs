@@ -232,11 +232,15 @@ async fn run_stream(
     let mut replies: Streaming<AppendReply> = match opening.await {
         Ok(response) => response.into_inner(),
         Err(status) => {
+            // Register the append, so that it fails like any other in-flight append.
             let QueuedAppend { batch, credit, reply, .. } = first;
             waiting.insert(0, InFlightAppend { batch, credit, reply });
             return Err(ReplicaError::Unreachable(describe(address, &status)));
         }
     };
+
+    // `next` holds one append until the stream has capacity. Waiting for capacity in a branch of its own
+    // keeps replies flowing under backpressure.
     let mut next = Some(first);
     let mut sequence = 0;
     let closed = || ReplicaError::Broken(format!("storage node {address} closed the append stream"));

@@ -104,6 +104,9 @@ impl AttemptGuard {
     pub async fn choose_id(&mut self) -> (RequestId, IdSource) {
         let (inner, Arrival { body, began, .. }) = (self.detector.0.clone(), &self.arrival);
         let (body, began) = (*body, *began);
+
+        // Fast path: use the body's hash without consulting other fronts, unless local history shows that
+        // separate requests have this body (PROTOCOL, F4).
         if self.arrival.has_timestamps && self.rejected.is_empty() {
             let mut table = inner.table.lock();
             table.evict(Instant::now());
@@ -113,6 +116,9 @@ impl AttemptGuard {
                 return self.take(&mut table, body, IdSource::Body);
             }
         }
+
+        // An earlier attempt may have failed at any front, and may be stored nevertheless. Reusing its id
+        // lets the stores deduplicate the records.
         let mut survey = match self.survey.take() {
             Some(survey) => survey,
             None => Survey::of(inner.others.as_deref(), &self.arrival, None).await,
@@ -128,6 +134,9 @@ impl AttemptGuard {
             self.classification = Some(Classification::Retry);
             return self.take(&mut table, id, IdSource::FailedAttempt);
         }
+
+        // With no failed attempt to continue, this is a separate request. A random id keeps its records
+        // distinct from those of identical bodies.
         survey.attempts.extend(table.attempts(table.latest_repeat(body).unwrap_or(body), None));
         let classified =
             classify(began, &survey.attempts, true).map(|found| found.max(Classification::Request));

@@ -31,6 +31,7 @@ pub(super) fn decode(
     let (mut point, mut histogram) = (empty_point(0), Box::<SparseHistogram>::default());
     let (mut negative, mut positive) = (WireBuckets::default(), WireBuckets::default());
     while let Some(key) = reader.key()? {
+        // Fields 8 to 10 describe the negative buckets, and fields 11 to 13 the positive ones.
         let side = if key.number <= 10 { &mut negative } else { &mut positive };
         match key.number {
             1 => histogram.count = reader.varint(key)? as f64,
@@ -56,6 +57,8 @@ pub(super) fn decode(
             _ => reader.skip(key)?,
         }
     }
+
+    // Fields can arrive in any order, so the buckets are expanded only now, after charging their memory.
     let bucket_bytes = size_of::<(i32, f64)>() * (negative.len() + positive.len());
     decoder.ticket.charge(size_of::<SparseHistogram>() + bucket_bytes)?;
     if histogram.sum.to_bits() == STALE_MARKER {
