@@ -158,12 +158,16 @@ impl Balancer {
     fn best_swap(&self, is_allowed: &dyn Fn(NodeId, NodeId) -> bool) -> Option<Swap> {
         let by_load = self.loads.by_load();
         let mean = by_load.iter().map(|(load, _)| load).sum::<u64>() / (by_load.len() as u64).max(1);
+
+        // Try the heaviest donors and lightest receivers first. A difference within 5 % of the mean load is
+        // not worth a move.
         for &(high, from) in by_load.iter().rev() {
             let lighter = by_load.iter().take_while(|(low, _)| low + mean / 20 < high);
             for &(low, to) in lighter.filter(|(_, to)| is_allowed(from, *to)) {
                 let valid =
                     self.candidates(from, to, high - low).filter(|(swap, _)| self.stays_spread(*swap));
                 let Some(best_gain) = valid.map(|(_, gain)| gain).max() else { continue };
+
                 // Widen the ring's choice to nodes within 1 % of this load, and to moves at least half as useful.
                 let donors = by_load
                     .iter()

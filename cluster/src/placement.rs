@@ -115,14 +115,19 @@ impl Loads {
         let wanted = (replicas as usize).min(self.nodes.len());
         let mut chosen: Vec<NodeId> =
             kept.iter().copied().filter(|node| self.nodes.contains_key(node)).collect();
+        // To shrink a set, choose again among its members, so that no data has to be copied.
         let only = if chosen.len() > wanted { std::mem::take(&mut chosen) } else { Vec::new() };
+
         let mut used = self.used(&chosen);
         while chosen.len() < wanted {
             let is_eligible =
                 |node: &NodeId| !chosen.contains(node) && (only.is_empty() || only.contains(node));
+            // Zone diversity takes precedence over load.
             let cost = |entry: &NodeLoad| (used[entry.zone], entry.load);
             let eligible = self.nodes.iter().filter(|(node, _)| is_eligible(node));
             let (in_zone, load) = eligible.map(|(_, entry)| cost(entry)).min().expect("a node is left");
+
+            // Within the load bound, the ring decides, which keeps placement stable as nodes change.
             let mut ranking = self.ranking(shard).filter(is_eligible);
             let node = ranking.find(|node| cost(&self.nodes[node]) <= (in_zone, load + slack));
             let node = node.expect("the least loaded node is within the bound");

@@ -192,12 +192,16 @@ fn examine(env: &Env, dir: &Path, log: &dyn LogBackend) -> Result<DirectoryState
     let lost = |reason: &str| Ok(DirectoryState::Lost(reason.to_owned()));
     let voted = log.get("vote")?.is_some();
     let used = voted || log.last()?.is_some();
+
+    // A member whose log was rolled back could vote twice in one term (PROTOCOL, failure 15).
     match VoteFile::new(env.disk.clone(), vote_path(dir)).detect_rollback(log) {
         Ok(None) => {}
         Ok(Some(reason)) => return Ok(DirectoryState::Lost(reason)),
         Err(BackendError::Io(error)) if is_corruption(&error) => return lost(&error.to_string()),
         Err(error) => return Err(error.into()),
     }
+
+    // The identity file and the log must have the same incarnation, or one of them has been replaced.
     let identity = match checked_file::read(&*env.disk, &identity_path(dir)) {
         Ok(identity) => identity,
         Err(error) if is_corruption(&error) => return lost(&error.to_string()),
@@ -215,6 +219,8 @@ fn examine(env: &Env, dir: &Path, log: &dyn LogBackend) -> Result<DirectoryState
     if used && identity.id.is_none() {
         return lost("the Raft log is not empty but no member id is recorded");
     }
+
+    // Purged entries exist only in the snapshot, and a member with a snapshot must have recorded a vote.
     match checked_file::read(&*env.disk, &snapshot_path(dir)) {
         Ok(None) if log.get("purged")?.is_some() => {
             lost("the Raft log was purged but the snapshot is missing")

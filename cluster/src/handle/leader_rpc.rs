@@ -90,6 +90,7 @@ impl Inner {
                 if remaining.is_zero() {
                     return Err(LeaderRpcError::NoLeader(reason));
                 }
+                // A request that cannot be repeated gains nothing from an early timeout.
                 let patience = if repeatable { remaining.min(TRY_TIMEOUT) } else { remaining };
                 let client = match self.channels.client(&address) {
                     Ok(client) => client,
@@ -98,6 +99,7 @@ impl Inner {
                         continue;
                     }
                 };
+
                 match tokio::time::timeout(patience, request(client)).await {
                     Ok(Ok(Reply::Done(answer))) => {
                         *self.leader.lock() = Some(address);
@@ -110,6 +112,8 @@ impl Inner {
                             break;
                         }
                     }
+                    // In these three cases the request may have been applied, so a retry could apply it
+                    // twice.
                     Ok(Ok(Reply::Unknown(why))) if !repeatable => return Err(LeaderRpcError::Unknown(why)),
                     Ok(Err(status)) if !repeatable && !was_not_sent(&status) => {
                         return Err(LeaderRpcError::Unknown(format!("{address}: {status}")));
@@ -130,6 +134,7 @@ impl Inner {
                     }
                 }
             }
+
             self.leader.lock().take();
             tokio::time::sleep(ROUND_BACKOFF).await;
         }

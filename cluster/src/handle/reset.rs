@@ -98,6 +98,7 @@ impl Inner {
         if let Some(why) = &*self.stopped.borrow() {
             return Err(format!("the meta member of {name} has stopped: {why}"));
         }
+
         // Hold the lock until this node leads, so that a concurrent recovery finds the new leader.
         let prepared = self.prepared_recovery.lock().await;
         if prepared.is_some_and(|other| other.blocks(state.generation())) {
@@ -106,12 +107,15 @@ impl Inner {
         if self.has_confirmed_leader().await {
             return Err(HAS_LEADER.to_owned());
         }
+
         let changed_at = state.changed_at;
         tracing::warn!(
             changed_at,
             "the meta group has lost its quorum; forcing a new group with this node as its only member"
         );
         self.request_reset(MemberReset::ForceNewGroup(Arc::new(state)));
+
+        // The reset is asynchronous. Report success only once this node leads with the recovered state.
         let mut states = self.state.subscribe();
         let leads = async {
             let _ = states.wait_for(|state| state.changed_at >= changed_at).await;

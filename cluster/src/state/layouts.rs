@@ -36,9 +36,11 @@ impl ClusterState {
         sets: &[Vec<(NodeId, ReplicaId)>],
     ) -> Result<Applied, Rejected> {
         let layout = ShardLayout { from, first: Shard(expect), shards: sets.len() as u32, is_open: false };
+        // Recognize a retried command even if its layout has opened since.
         if self.later_layouts.last().is_some_and(|last| ShardLayout { is_open: false, ..*last } == layout) {
             return Ok(Applied::Unchanged);
         }
+
         let actual = self.shards.len();
         if actual != expect as usize || actual == 0 {
             return Err(Rejected::ShardCountIs { expected: expect, actual: actual as u32 });
@@ -58,6 +60,8 @@ impl ClusterState {
         {
             return Err(Rejected::ShardBusy { shard, id: moving.id });
         }
+
+        // The new shards stay closed until a majority of each old shard knows its end (PROTOCOL, L2).
         let placed = self.place(sets, Shard(expect), self.replication_factor())?;
         // Bumping the epoch fences off writers that do not know the old shards' end window.
         for shard in &mut self.shards[last.first.0 as usize..] {

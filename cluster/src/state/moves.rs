@@ -19,6 +19,7 @@ impl ClusterState {
         id: MoveId,
         new: &[(NodeId, ReplicaId)],
     ) -> Result<Applied, Rejected> {
+        // The move id makes a retried command a no-op, both during and after its move (PROTOCOL, failure 15).
         if self.move_ended(shard, id) {
             return Ok(Applied::Unchanged);
         }
@@ -31,6 +32,8 @@ impl ClusterState {
                 Err(Rejected::ShardBusy { shard, id: moving.id })
             };
         }
+
+        // Validate before any mutation, so that a rejected command leaves the state unchanged.
         let old = current.entry.old.clone();
         self.check_set(new, &old)?;
         let entry = self.shard_at(shard, expect)?;
@@ -40,6 +43,7 @@ impl ClusterState {
             let reason = "it is the same as the current replica set".to_owned();
             return Err(Rejected::Invalid("the replica set".to_owned(), reason));
         }
+
         entry.entry.new = Some(new);
         entry.entry.epoch = joint;
         entry.moving = Some(Move { id, step: MoveStep::Joint });
