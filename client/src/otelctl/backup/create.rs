@@ -83,6 +83,7 @@ async fn create_locked(
     let (backup, mut problems) = copy_all(&copier, options.retry_timeout).await?;
     bar.finish_and_clear();
 
+    // The copy relied on the initial listing to skip files, so confirm that they all still exist.
     copier.stored.replace(target.list(SEGMENTS).await?);
     if let Some(file) = backup.files().find(|file| !copier.is_stored(file)) {
         return Err(BackupError(format!(
@@ -90,8 +91,10 @@ async fn create_locked(
             file.name, target.name
         )));
     }
+
     // Colons are not portable in file names.
     let name = time::format(cluster.unix_nano).replace(':', "-");
+    // The manifest is the commit point: an interrupted backup leaves only unreferenced files.
     lock.check().await?;
     target.write(&path_of(&name), backup.encode()).await?;
     let report = Report { backup: BackupSummary::of(&name, &backup), new_bytes: copier.copied_bytes.get() };
@@ -104,6 +107,7 @@ async fn create_locked(
             ByteSize(report.new_bytes)
         )
     });
+
     if !backup.is_complete() {
         problems.extend(
             options.keep.map(|_| "no older backup was deleted, because this one is incomplete".to_owned()),
@@ -126,6 +130,7 @@ async fn copy_all(copier: &Copier<'_>, retry_timeout: Duration) -> Result<(Backu
         (BTreeMap::<WindowKey, BackupWindow>::new(), BTreeMap::<WindowKey, WindowCopy>::new());
     let (mut gaps, mut avoid, mut futile_attempts) = (BTreeSet::new(), BTreeSet::new(), 0);
     loop {
+        // Each attempt selects its sources again, avoiding nodes that have failed. Finished windows are kept.
         let sources = Sources::take(copier.client, copier.bar, &avoid, retry_timeout).await?;
         gaps.extend(sources.gaps.iter().cloned());
         let (done_before, mut pending) = (done.len(), Vec::new());
@@ -139,6 +144,7 @@ async fn copy_all(copier: &Copier<'_>, retry_timeout: Duration) -> Result<(Backu
             }
         }
         failed.retain(|key, _| !done.contains_key(key));
+
         let bytes = pending.iter().flat_map(|(_, sources)| sources).flat_map(|(_, segments)| segments);
         copier.bar.set_length(copier.bar.position() + bytes.map(|segment| segment.bytes).sum::<u64>());
         let copies = pending.into_iter().map(|(key, segments)| copier.copy(key, segments));
@@ -146,6 +152,7 @@ async fn copy_all(copier: &Copier<'_>, retry_timeout: Duration) -> Result<(Backu
         while let Some(copy) = copies.try_next().await? {
             let key = copy.window.key.clone();
             avoid.extend(copy.failures.keys().cloned());
+            // Of a window's failed copies, keep the one with the fewest missing files.
             if copy.failures.is_empty() {
                 failed.remove(&key);
                 done.insert(key, copy.window);
@@ -156,6 +163,8 @@ async fn copy_all(copier: &Copier<'_>, retry_timeout: Duration) -> Result<(Backu
                 failed.insert(key, copy);
             }
         }
+
+        // Only consecutive attempts without progress count towards the limit.
         futile_attempts = if done.len() > done_before { 0 } else { futile_attempts + 1 };
         let Some((key, copy)) = failed.first_key_value().filter(|_| futile_attempts < FUTILE_ATTEMPTS_MAX)
         else {
@@ -167,6 +176,8 @@ async fn copy_all(copier: &Copier<'_>, retry_timeout: Duration) -> Result<(Backu
             .suspend(|| eprintln!("cannot copy {} windows, such as {key}: {cause}; retrying", failed.len()));
         sleep(RETRY_BACKOFF).await;
     }
+
+    // A partial copy is better than none. The manifest records its missing files.
     done.extend(failed.into_iter().map(|(key, copy)| (key, copy.window)));
     let mut problems: Problems = gaps.iter().cloned().collect();
     for BackupWindow { key, files, missing, .. } in done.values() {

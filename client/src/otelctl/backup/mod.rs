@@ -148,12 +148,15 @@ async fn list(target: &Target, output: Output) -> Result<Problems, BackupError> 
 /// Verifies the length and checksum of every file of every backup.
 async fn verify(target: &Target) -> Result<Problems, BackupError> {
     let catalog = Catalog::load(target).await?;
+
+    // Incremental backups share files. Read each file once, and report all backups that depend on it.
     let mut files: BTreeMap<&str, (&BackupFile, BTreeSet<&str>)> = BTreeMap::new();
     for (name, backup) in &catalog.backups {
         for file in backup.files() {
             files.entry(&file.name).or_insert((file, BTreeSet::new())).1.insert(name);
         }
     }
+
     let (bar, mut problems) =
         (progress(files.values().map(|(file, _)| file.segment.bytes).sum()), Problems::new());
     for (name, (file, backups)) in &files {
@@ -170,6 +173,7 @@ async fn verify(target: &Target) -> Result<Problems, BackupError> {
         bar.inc(file.segment.bytes);
     }
     bar.finish_and_clear();
+
     println!(
         "{} backups, {} files, {} of them corrupt or missing",
         catalog.backups.len(),

@@ -16,6 +16,7 @@ pub(super) async fn prune(
     cluster_id: &str,
     keep: usize,
 ) -> Result<Problems, BackupError> {
+    // With fewer than `keep` complete backups, `oldest_kept` is `None` and no name compares as older.
     let complete = catalog.of_cluster(cluster_id).rev().filter(|(_, backup)| backup.is_complete());
     let oldest_kept = complete.map(|(name, _)| name).nth(keep - 1);
     let older = catalog.of_cluster(cluster_id).map(|(name, _)| name).filter(|name| Some(*name) < oldest_kept);
@@ -28,10 +29,14 @@ pub(super) async fn prune(
             );
         }
     }
+
+    // Delete manifests before files, so that an interruption leaves no backup with missing files.
     for name in &older {
         lock.check().await?;
         target.remove(&path_of(name)).await?;
     }
+
+    // Files are shared by all backups in the target, and an unreadable manifest could reference any of them.
     let (mut unreferenced, mut problems) = (Vec::new(), Problems::new());
     if catalog.unreadable.is_empty() {
         let kept = catalog.backups.iter().filter(|(name, _)| !older.contains(name));
@@ -45,6 +50,7 @@ pub(super) async fn prune(
             "cannot delete unreferenced files until this manifest is repaired or deleted: {error}"
         ));
     }
+
     for name in &unreferenced {
         lock.check().await?;
         target.remove(name).await?;

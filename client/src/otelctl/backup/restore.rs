@@ -36,6 +36,7 @@ pub(super) async fn restore(
     let catalog = Catalog::load(&source).await?;
     let (name, backup) = select(&catalog, options, &source.name)?;
     let client = arguments.connection.client(None)?;
+    // Retention comes first, because the cluster discards restored rows below its retention floor.
     restore_retention(&client, &backup.cluster, &common, options).await?;
 
     let is_selected =
@@ -44,6 +45,8 @@ pub(super) async fn restore(
     let windows: Vec<&BackupWindow> = backup.windows.iter().rev().filter(is_selected).collect();
     let missing = backup.gaps.iter().chain(windows.iter().flat_map(|window| &window.missing));
     let mut problems: Problems = missing.map(|what| format!("the backup is incomplete: {what}")).collect();
+
+    // A missing file is reported, but does not prevent restoring the others.
     let (stored, mut uploads) = (source.list(SEGMENTS).await?, Vec::new());
     for window in &windows {
         let has_tenant = |tenants: &[String]| {
@@ -61,6 +64,7 @@ pub(super) async fn restore(
             }
         }
     }
+
     let totals = upload::upload_all(&client, &source, &uploads, &mut problems).await?;
     let is_exact = windows.iter().all(|window| window.id_digest.is_some() || window.files.len() <= 1);
     print(arguments.output, &Report { backup: name, totals: &totals, is_exact }, || {
@@ -173,6 +177,7 @@ async fn restore_retention(
             .find(|other| (&other.signal, &other.tenant) == (signal, tenant))
             .map(|other| other.seconds)
     };
+
     let (mut changes, mut shortened) = (Vec::new(), Vec::new());
     // Tenant overrides come first, so that a shorter default does not delete their data in between.
     for RetentionStatus { signal, tenant, seconds, .. } in settings.iter().rev() {
@@ -200,6 +205,8 @@ async fn restore_retention(
             may_delete: options.yes,
         });
     }
+
+    // Ask for confirmation before the first change, so that a refusal leaves all settings intact.
     if !shortened.is_empty() && !options.yes {
         return Err(BackupError(format!(
             "{}. A shorter period permanently deletes older data; pass --yes to confirm",

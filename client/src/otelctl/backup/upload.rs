@@ -160,6 +160,8 @@ async fn send(
 ) -> Result<Result<RestoreProgress, String>, BackupError> {
     let (deadline, mut reads) = (Instant::now() + RETRY_TIMEOUT, 0);
     loop {
+        // A failed read of the body surfaces as a request error. Record it separately, so that an unreadable
+        // file is not mistaken for a cluster failure.
         let read_error = Arc::new(OnceLock::new());
         let outcome = match source.stream(&upload.name).await {
             Ok(chunks) => {
@@ -169,6 +171,8 @@ async fn send(
             }
             Err(error) => Err(error.0),
         };
+
+        // An invalid or unreadable file is skipped. A persistent cluster error aborts the restore.
         let cause = match read_error.get().cloned().map_or(outcome, Err) {
             Ok(Ok(restored)) => return Ok(Ok(restored)),
             Ok(Err(ClientError::Refused { status: 422, message, .. })) => return Ok(Err(message)),

@@ -79,6 +79,7 @@ impl Copier<'_> {
         let exports = segments.iter().map(|(source, segments)| self.export(&key, source, segments));
         let (mut files, mut failures) = (BTreeMap::<String, (&Source, BackupFile)>::new(), BTreeMap::new());
         for ((source, originals), exported) in segments.iter().zip(try_join_all(exports).await?) {
+            // If the export fails, the original segments still have all rows, possibly with duplicates.
             let exported = exported.unwrap_or_else(|cause| {
                 failures.insert(source.node.clone(), cause);
                 originals.iter().copied().cloned().collect()
@@ -91,6 +92,7 @@ impl Copier<'_> {
                 known.segment.shards = shards.into_iter().collect();
             }
         }
+
         let mut window =
             BackupWindow { key, id_digest: id_digest(&segments), files: Vec::new(), missing: Vec::new() };
         for (source, file) in files.into_values() {
@@ -109,6 +111,8 @@ impl Copier<'_> {
                 }
             }
         }
+
+        // Without a digest, the next backup copies the window again instead of reusing this copy.
         window.id_digest.take_if(|_| !failures.is_empty());
         Ok(WindowCopy { window, failures })
     }
