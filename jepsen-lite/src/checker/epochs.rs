@@ -64,6 +64,8 @@ impl Epochs {
     fn term(&mut self, sample: &Sample, found: &mut Violations) {
         let (term, at_us) = (sample.term, sample.at_us);
         let Some(member) = &sample.seen_by else { return };
+
+        // Members may be in different terms, so monotonicity is checked per member and observing node.
         let node = self.nodes.entry(sample.node.clone()).or_default();
         let (before, before_us) = node.terms.insert(member.clone(), (term, at_us)).unwrap_or((term, at_us));
         if term < before {
@@ -75,6 +77,8 @@ impl Epochs {
             );
             found.add(Guarantee::P6, at_us, what, None);
         }
+
+        // Election safety: all observers must agree on the leader of a term.
         let Some(leader) = &sample.leader else { return };
         let node = sample.node.clone();
         let first =

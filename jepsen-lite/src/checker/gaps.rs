@@ -77,6 +77,8 @@ impl Gaps {
             let Some(state) = ledger.writers.get(&key) else { continue };
             let of_kind =
                 if shown_before { lacks.intersect(&state.shown) } else { lacks.subtract(&state.shown) };
+
+            // Report an item once per kind of violation, however many reads miss it.
             let reported = self.reported.entry(key).or_default();
             let before = if gap.should_be_partial() { &mut reported.unsaid } else { &mut reported.late };
             let new = of_kind.subtract(before);
@@ -87,6 +89,7 @@ impl Gaps {
             reported.open.extend(&new);
             gap.missing.insert(*writer, new);
         }
+
         if gap.missing.is_empty() {
             return;
         }

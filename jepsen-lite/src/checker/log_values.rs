@@ -25,9 +25,11 @@ pub fn check(operations: &[MetaOp]) -> Option<(u64, String)> {
             changes.insert(index, operation);
         }
         if let Some(value) = to {
+            // A value with several possible writers cannot be attributed to one index.
             set_at.entry(value).and_modify(|known| *known = None).or_insert(index);
         }
     }
+
     operations.iter().find_map(|operation| {
         // The observed value, and the highest index visible to the operation.
         let (value, last) = match (operation.call, operation.outcome) {
@@ -40,6 +42,8 @@ pub fn check(operations: &[MetaOp]) -> Option<(u64, String)> {
             ) if set_at.get(&to) == Some(&Some(index)) => (value, index.checked_sub(1)?),
             _ => return None,
         };
+
+        // The value must have been written by index `last`, with no known change in between.
         let set = (*set_at.get(&value)?)?;
         let wrong = if set > last {
             format!("{} saw {value}, which was set later, at log index {set}", describe(operation))

@@ -130,6 +130,9 @@ impl Leaderless {
                 proven.stretches += 1;
                 proven.acknowledged += whole.acknowledged;
                 proven.complete += whole.complete;
+
+                // A sliding window detects a stall that the totals would hide. Windows without attempts prove
+                // nothing.
                 let windows = (from..=to - WINDOW).map(|from| (from, loss.sum(from, from + WINDOW)));
                 let no_write = windows.clone().find(|(_, sum)| sum.writes > 0 && sum.acknowledged == 0);
                 let no_read = windows.clone().find(|(_, sum)| sum.reads > 0 && sum.complete == 0);

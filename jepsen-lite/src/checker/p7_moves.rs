@@ -52,6 +52,9 @@ impl Moves {
         if read.partial || read.strange_count > 0 || read.digest == 0 {
             return;
         }
+
+        // Reads of one scope can return different items while writes continue. Their content is comparable
+        // only if the items are the same.
         let mut hasher = DefaultHasher::new();
         (&read.seen, &read.repeated, &read.echoes).hash(&mut hasher);
         let items = hasher.finish();
@@ -68,6 +71,7 @@ impl Moves {
             }
             return;
         };
+
         if before.items == items {
             self.compared += 1;
             if before.digest != read.digest {

@@ -19,6 +19,9 @@ pub(crate) fn probe(probe: &Probe, scene: &CheckContext, found: &mut Violations)
             let refused = status >= 400 && !probe.explained;
             refused.then(|| format!("rejected with {status} and no reason"))
         }
+
+        // A replica that missed the first body under an idempotency key may accept a second one
+        // (PROTOCOL, F).
         Some(200..300) if probe.stored == Some(true) && scene.has_peers && faulty() => None,
         Some(status @ 200..300) => {
             let lost = if probe.stored == Some(false) { " but not stored" } else { "" };

@@ -175,12 +175,14 @@ impl StoreInspector {
         {
             let held = store.cursor(peer.replica(), shard, since);
             let key = (store.replica(), peer.replica(), shard);
+            // Skip the prefix that was already verified, and entries from before the peer dropped the shard.
             let checked = self.0.checked.borrow().get(&key).copied().unwrap_or_default();
             let (dropped, since_drop) = self.last_drop(peer, shard);
             let from = if since_drop.covers(&checked) { since_drop } else { checked };
             if held.boot == 0 || !peer.has_published(&held) || from.covers(&held) {
                 continue;
             }
+
             let Some(lacking) = lacking(store, peer, shard, from, &held).await else { continue };
             // A store may have left and rejoined the shard since the cursor was read.
             if peer.dropped_before(&[shard].into()) != dropped
@@ -189,6 +191,8 @@ impl StoreInspector {
             {
                 continue;
             }
+
+            // Once retention has advanced, missing writes may simply have expired.
             if lacking > 0 && store.floor(&Tenant::default(), Signal::Logs) == 0 {
                 self.record_violation("T1", format!(
                     "a store's cursor for shard {shard} covers a peer's WAL up to {held}, but {lacking} writes are missing"

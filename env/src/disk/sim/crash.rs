@@ -75,6 +75,8 @@ impl Inner {
         self.faults.clear();
         self.points.disarm();
         self.powerless = false;
+
+        // Each directory keeps a random prefix of its unsynced changes, independently of the others.
         for dir in self.dirs.values_mut() {
             let kept = self.random.in_range(0..dir.unsynced.len() as u64 + 1) as usize;
             lost.dropped.names += (dir.unsynced.len() - kept) as u64;
@@ -83,6 +85,8 @@ impl Inner {
             }
             dir.current = dir.durable.clone();
         }
+
+        // A file without a surviving directory entry is lost, even if its contents were synced.
         let named: BTreeSet<u64> = self.dirs.values().flat_map(|dir| dir.current.values().copied()).collect();
         self.files.retain(|id, file| {
             let is_named = named.contains(id);
@@ -91,6 +95,9 @@ impl Inner {
             }
             is_named
         });
+
+        // Unlike directory changes, writes survive independently, so a later write can outlive an earlier
+        // one.
         for file in self.files.values_mut() {
             for write in std::mem::take(&mut file.unsynced) {
                 if let Some(bytes) = keep_some(&self.random, &mut file.durable, &write) {

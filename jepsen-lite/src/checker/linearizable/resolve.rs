@@ -72,11 +72,13 @@ fn promote_seen(operations: &mut [Operation]) {
             setters.entry(to).or_default().push(place);
         }
     }
+
     // The only operation that can have set a value.
     let only = |value: Value| match setters.get(&value).map(Vec::as_slice) {
         Some([place]) if value != INITIAL => Some(*place),
         _ => None,
     };
+
     // Values the register must have held, with their deadlines. The earliest deadline wins.
     let mut held: BinaryHeap<Reverse<(u64, Value)>> = BinaryHeap::new();
     for (place, operation) in operations.iter().enumerate() {
@@ -88,6 +90,9 @@ fn promote_seen(operations: &mut [Operation]) {
             _ => {}
         }
     }
+
+    // If its value was observed, an operation with an unknown outcome did apply. That in turn proves that the
+    // register held its expected value, so deadlines propagate back along the chain of writes.
     while let Some(Reverse((until_us, value))) = held.pop() {
         let Some(operation) = only(value).map(|place| &mut operations[place]) else { continue };
         let Effect::MaySet { expect, to } = operation.effect else { continue };

@@ -51,6 +51,7 @@ enum SearchError {
 }
 
 pub(super) fn search(history: &[MetaOp], operations: &[Operation], states_max: u64) -> Linearizability {
+    // An operation without a deadline gets no end event: it may apply at any later time, or never.
     let mut moments: Vec<(u64, Step, usize)> = Vec::with_capacity(operations.len() * 2);
     for (index, operation) in operations.iter().enumerate() {
         moments.push((operation.invoked_us, Step::Invoked, index));
@@ -60,6 +61,9 @@ pub(super) fn search(history: &[MetaOp], operations: &[Operation], states_max: u
         }
     }
     moments.sort_unstable();
+
+    // Replay the events in time order. The first one that leaves no valid linearization ends the
+    // counterexample.
     let mut search = Search::new(operations, states_max);
     let mut ended: Vec<usize> = Vec::new();
     for (_, step, index) in moments {
