@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs benches/grow.sh with one Docker container per node, and accepts the same options.
+# Runs `benches/run.py membership` with one Docker container per node, and accepts the same options.
 # Exit status: 0 passed, 1 failed, 77 Docker is unavailable.
 #
 # Environment: BINARIES          directory of oteld, otelctl and otelload (default: built by cargo, release profile)
@@ -14,10 +14,10 @@ no_engine() { say "skipped: $*"; exit 77; }
 trap 'stop_engine; rm -rf "$work"' EXIT
 
 if [ -z "${BINARIES:-}" ]; then
-  cargo build --release -p oteld -p oteld-client -p oteld-benches
+  cargo build --release
+  cargo build --release -p oteld-benches
   BINARIES=${CARGO_TARGET_DIR:-target}/release
 fi
-export BINARIES
 ensure_engine
 OTELD_BINARIES=$BINARIES docker/image.sh oteld:grow
-benches/grow.sh --image oteld:grow "$@"
+benches/run.py membership --bin "$BINARIES" --image oteld:grow "$@"

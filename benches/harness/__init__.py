@@ -1,1 +1,1 @@
-"""Runs servers, times queries and reports results for the search and metrics benchmarks."""
+"""Runs servers, generates load, times queries and reports results for all suites."""

@@ -37,6 +37,11 @@ def requests_for(label, queries):
     return {query.name: request for query in queries if (request := query.peer if label == PEER else query.oteld)}
 
 
+def rounds(server, queries):
+    """Returns the argument of `measure_all` that runs each query --repeat times."""
+    return list(requests_for(server.label, queries).items()) * server.options.repeat
+
+
 def measure(server, request, times):
     """Runs a request once, and returns its result including the earlier `times`."""
     timeout = server.options.timeout
@@ -78,6 +83,5 @@ def measure_all(server, requests, is_ingesting=False, may_restart=True):
         # A cancelled query that keeps running would slow down the next one.
         if "failure" in result and may_restart and not is_ingesting:
             if not server.is_running() or not server.wait_until_idle(0.5, 3):
-                server.stop()
-                server.start()
+                server.restart()
     return results

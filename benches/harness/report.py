@@ -63,6 +63,14 @@ def markdown(header, rows):
     return "\n".join(f"| {' | '.join(map(str, row + [''] * (len(header) - len(row))))} |" for row in rows)
 
 
+def print_rows(rows):
+    """Prints dictionaries with equal keys as a table, each as soon as it is measured."""
+    for index, row in enumerate(rows):
+        cells = [number(value) if isinstance(value, float) else value for value in row.values()]
+        text = markdown(list(row), [cells])
+        print(text.splitlines()[-1] if index else text, flush=True)
+
+
 def table(title, queries, columns, with_first=False):
     peer = next((column for column in columns if column.label == PEER), None)
     builds = [column for column in columns if peer and column is not peer]

@@ -1,30 +1,60 @@
 """Starts and stops a server, and measures its CPU time, memory and disk usage."""
 
 import contextlib
+import json
 import os
 import pathlib
 import socket
 import subprocess
 import time
+import urllib.error
 import urllib.parse
 import urllib.request
 
 OPENER = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 START_SECONDS_MAX = 120
 SETTLE_SECONDS_MAX = 1800
-# The default is an hour, after which stored bytes and latencies would change between two runs.
-FULL_COMPACTION_SECONDS = 15
+RETRY_SECONDS_MAX = 120
 # A server that uses less than this share of a core is idle.
 IDLE_CPU_MAX = 0.15
+
+assigned_ports = set()
 
 
 class BenchmarkError(Exception):
     """A failure that ends the benchmark."""
 
 
+def fail_if_any(problems):
+    if problems:
+        raise BenchmarkError("\n- ".join(["checks failed:", *problems]))
+
+
+def wait_until(description, condition, seconds_max=SETTLE_SECONDS_MAX):
+    deadline = time.monotonic() + seconds_max
+    while not condition():
+        if time.monotonic() > deadline:
+            raise BenchmarkError(f"timed out after {seconds_max} s waiting until {description}")
+        time.sleep(0.5)
+
+
+def output_of(*command):
+    """Runs a command that must succeed, and returns its standard output."""
+    result = subprocess.run(command, capture_output=True, text=True, check=False)
+    if result.returncode:
+        text = " ".join(map(str, command))
+        raise BenchmarkError(f"`{text}` exited with {result.returncode}: {result.stdout}{result.stderr}")
+    return result.stdout.strip()
+
+
 def free_address():
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        return f"127.0.0.1:{listener.getsockname()[1]}"
+    """Returns a loopback address that is neither in use nor assigned to a server that starts later."""
+    while True:
+        with socket.create_server(("127.0.0.1", 0)) as listener:
+            port = listener.getsockname()[1]
+        if port not in assigned_ports:
+            assigned_ports.add(port)
+            return f"127.0.0.1:{port}"
 
 
 def cpu_seconds(process):
@@ -42,29 +72,27 @@ def peak_mib(process):
     return 0
 
 
-def single_node_command(binary, data, query, otlp_http, node, settings):
-    """Returns the command line of a one-node oteld cluster that listens on three addresses. `settings` are `key=value`."""
-    common = [
-        f"node.data_dir={data}",
-        "meta.replication_factor=1",
-        "listen.otlp_grpc=",
-        f"listen.otlp_http={otlp_http}",
-        f"listen.query={query}",
-        f"listen.node={node}",
-    ]
-    return [binary, "run", *(f"--set={setting}" for setting in common + settings)]
-
-
 class Server:
     """The processes of one server.
 
-    A subclass defines `ready_path`, and `configure`, which sets `address` and returns a command line per process.
+    A subclass sets `listen`, its addresses by the names of oteld's listeners. It defines `commands`, which returns a
+    command line per process, and `check_ready`, which raises `OSError` until the server is ready.
     """
 
-    def __init__(self, label, binary, directory, options):
-        self.label, self.binary, self.directory, self.options = label, binary, directory, options
-        self.data = directory / "data"
-        self.processes, self.address = [], None
+    otlp_path = "/v1"
+
+    def __init__(self, label, options, binary, directory=None):
+        self.label = label
+        self.options = options
+        self.binary = binary
+        self.directory = options.data / (directory or label)
+        self.data = self.directory / "data"
+        self.listen = {}
+        self.processes = []
+
+    @property
+    def address(self):
+        return self.listen["query"]
 
     def __enter__(self):
         self.start()
@@ -74,21 +102,28 @@ class Server:
         self.stop()
 
     def start(self):
+        try:
+            self.launch()
+            self.wait_until_ready()
+        except BaseException:
+            self.stop()
+            raise
+
+    def launch(self):
         self.directory.mkdir(parents=True, exist_ok=True)
         pin = ["taskset", "-c", self.options.cpus] if self.options.cpus else []
         with open(self.directory / "log", "ab") as log:
-            self.processes = [subprocess.Popen(pin + command, stdout=log, stderr=log) for command in self.configure()]
+            self.processes = [subprocess.Popen(pin + command, stdout=log, stderr=log) for command in self.commands()]
+
+    def wait_until_ready(self):
         deadline = time.monotonic() + START_SECONDS_MAX
         while self.is_running() and time.monotonic() < deadline:
             with contextlib.suppress(OSError):
                 self.check_ready()
                 return
-            time.sleep(0.1)
-        self.stop()
-        raise BenchmarkError(f"cannot start {self.label}: see {log.name}")
-
-    def check_ready(self):
-        self.get(self.ready_path)
+            time.sleep(0.02)
+        log = (self.directory / "log").read_text(errors="replace").splitlines()
+        raise BenchmarkError("\n".join([f"cannot start {self.label}; its log ends with:", *log[-20:]]))
 
     def is_running(self):
         return all(process.poll() is None for process in self.processes)
@@ -103,11 +138,44 @@ class Server:
                 process.kill()
                 process.wait()
 
+    def kill(self):
+        for process in self.processes:
+            process.kill()
+            process.wait()
+
+    def restart(self):
+        self.stop()
+        self.start()
+
     def get(self, path, parameters=(), timeout=300):
         with OPENER.open(
             f"http://{self.address}{path}?{urllib.parse.urlencode(parameters)}", timeout=timeout
         ) as response:
             return response.read()
+
+    def json(self, path, **parameters):
+        return json.loads(self.get(path, parameters))
+
+    def timed(self, path, **parameters):
+        """Returns a JSON response and its latency in milliseconds."""
+        begun = time.perf_counter()
+        body = self.get(path, parameters)
+        elapsed = time.perf_counter() - begun
+        return json.loads(body), elapsed * 1000
+
+    def send(self, signal, body, content_type="application/x-protobuf"):
+        """Sends an OTLP request, and retries while the server applies backpressure. Returns the response."""
+        url = f"http://{self.listen['otlp_http']}{self.otlp_path}/{signal}"
+        request = urllib.request.Request(url, body, {"Content-Type": content_type})
+        deadline = time.monotonic() + RETRY_SECONDS_MAX
+        while True:
+            try:
+                with OPENER.open(request, timeout=RETRY_SECONDS_MAX) as response:
+                    return response.read()
+            except urllib.error.HTTPError as error:
+                if error.code not in (429, 503) or time.monotonic() > deadline:
+                    raise BenchmarkError(f"cannot load {self.label}: {error}: {error.read(300)}") from error
+                time.sleep(0.2)
 
     def warm_page_cache(self):
         """Reads the data files, so that the first queries do not measure the disk."""
@@ -128,11 +196,51 @@ class Server:
                 busy = time.monotonic()
         return True
 
+    def settle(self, quiet_seconds):
+        """Waits for the end of background work, such as compactions."""
+        if not self.wait_until_idle(quiet_seconds, SETTLE_SECONDS_MAX):
+            raise BenchmarkError(f"cannot measure {self.label}: it is still busy after {SETTLE_SECONDS_MAX} s")
+
+    def resources(self):
+        """Returns the current resource usage of the first process."""
+        if not self.is_running():
+            raise BenchmarkError(f"cannot measure {self.label}: it has exited")
+        proc = pathlib.Path(f"/proc/{self.processes[0].pid}")
+        return {
+            "open files": len(os.listdir(proc / "fd")),
+            "threads": len(os.listdir(proc / "task")),
+            "RSS, MiB": int((proc / "status").read_text().split("VmRSS:")[1].split()[0]) // 1024,
+        }
+
     def cpu_seconds(self):
         return sum(map(cpu_seconds, self.processes))
 
     def peak_mib(self):
         return sum(map(peak_mib, self.processes))
 
-    def size_mib(self, pattern):
-        return sum(file.stat().st_size for file in self.data.glob(pattern) if file.is_file()) / 2**20
+    def size_mib(self, pattern="**/*"):
+        size = 0
+        for file in self.data.glob(pattern):
+            # A compaction can delete a listed file.
+            with contextlib.suppress(FileNotFoundError):
+                size += file.stat().st_size if file.is_file() else 0
+        return size / 2**20
+
+
+class Victoria(Server):
+    """A single node of VictoriaMetrics, VictoriaLogs or VictoriaTraces."""
+
+    flags = ()
+
+    def commands(self):
+        self.listen = dict.fromkeys(("query", "otlp_http"), free_address())
+        common = [
+            f"-storageDataPath={self.data}",
+            f"-httpListenAddr={self.address}",
+            "-retentionPeriod=1y",
+            f"-search.maxQueryDuration={self.options.timeout}s",
+        ]
+        return [[self.binary, *common, *self.flags]]
+
+    def check_ready(self):
+        self.get("/health")

@@ -1,16 +1,14 @@
-#!/usr/bin/env python3
-"""Measures the quality and the speed of similar traces, anomalies, error groups and log patterns.
+"""Measure the quality and the speed of similar traces, anomalies, error groups and log patterns.
 
-    cargo build --release && cargo build --release -p oteld-benches
-    benches/analysis.py --incidents DIR --loghub DIR --spans 1000000
+    benches/run.py analysis --incidents DIR --loghub DIR --spans 1000000
 
---incidents takes traces with labelled faults, such as those of the Nezha data set (Yu et al., 2023): OTLP/JSON requests in
-`*.traces.jsonl.zst` and `*logs.jsonl.zst`, and `labels.jsonl` with one time window per line: `id`, `kind` (baseline,
-healthy or fault), `start` and `end` in Unix seconds, `baseline`, `service`, `fault`, and the ids of its `slowed` traces.
---loghub takes a checkout of github.com/logpai/loghub. Needs the `zstd` command. Prints a Markdown table.
+--incidents takes traces with labelled faults, such as those of the Nezha data set (Yu et al., 2023): OTLP/JSON requests
+in `*.traces.jsonl.zst` and `*logs.jsonl.zst`, and `labels.jsonl` with one time window per line: `id`, `kind` (baseline,
+healthy or fault), `start` and `end` in Unix seconds, `baseline`, `service`, `fault`, and the ids of its `slowed`
+traces.
+--loghub takes a checkout of github.com/logpai/loghub. Needs the `zstd` command.
 """
 
-import argparse
 import calendar
 import collections
 import csv
@@ -20,33 +18,21 @@ import re
 import statistics
 import subprocess
 import sys
-import tempfile
 import time
-import urllib.request
 
+from harness.command import UsageError
+from harness.load import Dataset
+from harness.oteld import Oteld
 from harness.report import markdown
-from harness.server import OPENER, Server, free_address, single_node_command
 
 LATENCY_FAULTS = {"cpu_contention", "cpu_consumed", "network_delay"}
 REQUESTS_PER_BATCH = 50
 
 
-class Oteld(Server):
-    ready_path = "/readyz"
-
-    def configure(self):
-        self.address, self.otlp, node = free_address(), free_address(), free_address()
-        settings = ["node.name=bench", f"meta.members=bench={node}", *self.options.set]
-        return [single_node_command(self.binary, self.data, self.address, self.otlp, node, settings)]
-
-    def send(self, signal, body, content_type="application/json"):
-        request = urllib.request.Request(f"http://{self.otlp}/v1/{signal}", body, {"Content-Type": content_type})
-        with OPENER.open(request) as response:
-            if b"rejected" in (text := response.read()):
-                print(f"warning: {text.decode(errors='replace')}", file=sys.stderr)
-
-    def json(self, path, **parameters):
-        return json.loads(self.get(path, parameters))
+def send_json(server, signal, request):
+    response = server.send(signal, json.dumps(request).encode(), "application/json")
+    if b"rejected" in response:
+        print(f"warning: {response.decode(errors='replace')}", file=sys.stderr)
 
 
 def load_incidents(server, directory):
@@ -55,7 +41,7 @@ def load_incidents(server, directory):
             lines = subprocess.run(["zstd", "-dc", path], capture_output=True, check=True).stdout.splitlines()
             for first in range(0, len(lines), REQUESTS_PER_BATCH):
                 items = [item for line in lines[first : first + REQUESTS_PER_BATCH] for item in json.loads(line)[key]]
-                server.send(signal, json.dumps({key: items}).encode())
+                send_json(server, signal, {key: items})
 
 
 def precision_at_five(server, windows, everything):
@@ -83,7 +69,9 @@ def measure_incidents(server, directory):
     for window in (of for of in windows if of["kind"] != "baseline"):
         baseline = by_id[window["baseline"]]
         times = {"start": window["start"], "end": window["end"]}
-        found = server.json("/api/v1/anomalies", baseline_start=baseline["start"], baseline_end=baseline["end"], **times)
+        found = server.json(
+            "/api/v1/anomalies", baseline_start=baseline["start"], baseline_end=baseline["end"], **times
+        )
         kind = "healthy windows" if window["kind"] == "healthy" else "code faults"
         kind = "latency faults" if window.get("fault") in LATENCY_FAULTS else kind
         outcomes[f"{kind}: anomaly reported"].append(found["is_anomalous"])
@@ -107,8 +95,10 @@ def grouping_accuracy(server, path):
     ]
     name = re.sub(r"\W", "", path.parent.name)
     resource = {"attributes": [{"key": "service.name", "value": {"stringValue": name}}]}
-    server.send("logs", json.dumps({"resourceLogs": [{"resource": resource, "scopeLogs": [{"logRecords": records}]}]}).encode())
-    found = server.json("/loki/api/v1/patterns", query=f'{{service_name="{name}"}}', start=start, step=1, limit=len(rows))
+    send_json(server, "logs", {"resourceLogs": [{"resource": resource, "scopeLogs": [{"logRecords": records}]}]})
+    found = server.json(
+        "/loki/api/v1/patterns", query=f'{{service_name="{name}"}}', start=start, step=1, limit=len(rows)
+    )
     sizes = collections.Counter(row["EventId"] for row in rows)
     groups = [[rows[second - start]["EventId"] for second, _ in pattern["samples"]] for pattern in found["data"]]
     return sum(len(group) for group in groups if len(set(group)) == 1 and len(group) == sizes[group[0]]) / len(rows)
@@ -120,48 +110,35 @@ def measure_patterns(server, directory):
     yield name, f"{statistics.mean(accuracies):.2f} ({min(accuracies):.2f})"
 
 
-def measure_latency(server, options):
-    end = int(time.time())
-    command = [options.otelgen, "traces", f"--items={options.spans}", f"--end={end}", "--seconds=3000"]
-    with subprocess.Popen(command, stdout=subprocess.PIPE) as process:
-        while length := process.stdout.read(4):
-            server.send("traces", process.stdout.read(int.from_bytes(length, "big")), "application/x-protobuf")
+def measure_latency(server, spans):
+    Dataset(items=spans, end=int(time.time()), seconds=3000).send(server, "traces")
     server.wait_until_idle(2, 120)
 
     def milliseconds(path, **parameters):
-        begun = time.monotonic()
-        server.get(path, parameters)
-        return (time.monotonic() - begun) * 1000
+        return server.timed(path, **parameters)[1]
 
     ids = [trace["trace_id"] for trace in server.json("/api/v1/traces", limit=201)["traces"]]
     first, *times = [milliseconds(f"/api/v1/traces/{id}/similar") for id in ids]
     count = server.json("/api/v1/anomalies", start="2h")["window"]["traces"]
     cuts = statistics.quantiles(times, n=20)
     yield f"similar traces among {count:,}: first, p50, p95 in ms", f"{first:.0f}, {cuts[9]:.1f}, {cuts[18]:.1f}"
-    yield f"anomalies in {options.spans:,} spans, ms", f"{milliseconds('/api/v1/anomalies'):.0f}"
-    yield f"error groups of {options.spans:,} spans, ms", f"{milliseconds('/api/v1/errors'):.0f}"
+    yield f"anomalies in {spans:,} spans, ms", f"{milliseconds('/api/v1/anomalies'):.0f}"
+    yield f"error groups of {spans:,} spans, ms", f"{milliseconds('/api/v1/errors'):.0f}"
 
 
-def main():
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--incidents", type=pathlib.Path, metavar="DIR", help="score similar traces and anomalies")
-    parser.add_argument("--loghub", type=pathlib.Path, metavar="DIR", help="score log patterns")
-    parser.add_argument("--spans", type=int, metavar="N", help="time the analyses on this many generated spans")
-    parser.add_argument("--oteld", default="target/release/oteld", metavar="BINARY", help="run this build")
-    parser.add_argument("--otelgen", default="target/release/otelgen", metavar="BINARY", help="use this generator")
-    parser.add_argument("--cpus", metavar="LIST", help="pin the server to these CPUs with taskset")
-    parser.add_argument("--set", action="append", default=[], metavar="KEY=VALUE", help="pass a setting to oteld")
-    options = parser.parse_args()
-    parts = [(measure_incidents, options.incidents), (measure_patterns, options.loghub)]
-    parts = [part for part in [*parts, (measure_latency, options.spans and options)] if part[1]]
+def add_options(add):
+    add("--incidents", type=pathlib.Path, metavar="DIR", help="score similar traces and anomalies")
+    add("--loghub", type=pathlib.Path, metavar="DIR", help="score log patterns")
+    add("--spans", type=int, metavar="N", help="time the analyses on this many generated spans")
+
+
+def run(options):
+    inputs = {measure_incidents: options.incidents, measure_patterns: options.loghub, measure_latency: options.spans}
+    parts = [(measure, argument) for measure, argument in inputs.items() if argument]
     if not parts:
-        parser.error("pass at least one of --incidents, --loghub and --spans")
+        raise UsageError("pass at least one of --incidents, --loghub and --spans")
     rows = []
     for measure, argument in parts:
-        with tempfile.TemporaryDirectory() as data, Oteld("oteld", options.oteld, pathlib.Path(data), options) as server:
+        with Oteld(measure.__name__, options) as server:
             rows.extend(map(list, measure(server, argument)))
     print(markdown(["measure", "result"], rows))
-
-
-if __name__ == "__main__":
-    main()

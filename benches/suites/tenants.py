@@ -1,34 +1,26 @@
-#!/usr/bin/env python3
-"""Measures the ingest CPU of TLS, tokens and redaction, and a tenant's latency while another floods. Needs Linux.
+"""Measure the ingest CPU of TLS, tokens and redaction, and a tenant's latency while another floods.
 
-    cargo build --release -p oteld -p oteld-client -p oteld-benches
-    benches/tenants.py cost
-    benches/tenants.py isolation
-
-Prints a Markdown table.
+benches/run.py tenants cost
+benches/run.py tenants isolation
 """
 
-import argparse
 import contextlib
 import http.client
 import http.server
 import itertools
 import multiprocessing
 import os
-import pathlib
 import random
 import ssl
 import statistics
-import subprocess
-import tempfile
 import threading
 import time
 import urllib.parse
 
-from harness.command import run_main
+from harness.load import Dataset, metricload
+from harness.oteld import Oteld
 from harness.report import markdown
-from harness.server import SETTLE_SECONDS_MAX, BenchmarkError, Server, free_address, single_node_command
-from search.servers import Dataset
+from harness.server import BenchmarkError, output_of
 
 FLOOD_CONNECTIONS = 64
 ROUNDS = 3
@@ -37,37 +29,33 @@ PANEL_QUERY = 'sum by (detected_level) (count_over_time({service_name=~".+"}[5m]
 SMALL_QUERY = '{service_name="checkout"} |= "quetzalcoatl"'
 
 
-class Cluster(Server):
-    """Nodes with all roles, each with a replica of every shard. Clients use the first."""
-
-    ready_path = "/readyz"
+class Cluster(Oteld):
+    """A cluster that can require TLS and tokens."""
 
     def __init__(self, label, nodes, options):
-        super().__init__(label, options.bin / "oteld", options.data / label, options)
-        self.nodes, self.tls, self.settings = nodes, None, ["statistics.interval=0s", *options.set]
+        super().__init__(label, options, ["statistics.interval=0s"], nodes)
+        self.tls = None
 
     def secure(self):
-        subprocess.run([self.options.bin / "otelctl", "cert", "init", "--secrets", self.directory], check=True, capture_output=True)
-        files = {"tls.cert": "localhost/tls.crt", "tls.key": "localhost/tls.key", "tls.ca": "ca.crt", "auth.admin_token": "admin.token"}
+        output_of(self.options.bin / "otelctl", "cert", "init", "--secrets", self.directory)
+        files = {
+            "tls.cert": "localhost/tls.crt",
+            "tls.key": "localhost/tls.key",
+            "tls.ca": "ca.crt",
+            "auth.admin_token": "admin.token",
+        }
         self.settings += [f"{key}_file={self.directory / file}" for key, file in files.items()]
         self.tls = ssl.create_default_context(cafile=self.directory / "ca.crt")
         return self
 
-    def configure(self):
-        addresses = [[free_address() for _ in range(3)] for _ in range(self.nodes)]
-        self.address, self.otlp, _ = addresses[0]
-        members = ",".join(f"n{n}={node}" for n, (_, _, node) in enumerate(addresses))
-        common = [f"meta.members={members}", f"meta.replication_factor={self.nodes}", *self.settings]
-        return [single_node_command(self.binary, self.data / str(n), *own, [f"node.name=n{n}", *common]) for n, own in enumerate(addresses)]
-
     def ctl(self, *arguments):
-        command = [self.options.bin / "otelctl", "--endpoint", self.address, *(["--secrets", self.directory] if self.tls else [])]
-        return subprocess.run([*command, *arguments], check=True, capture_output=True, text=True).stdout.strip()
+        secrets = ["--secrets", self.directory] if self.tls else []
+        return super().ctl(*secrets, *arguments)
 
-    def settle(self):
-        """Comparing replicas flushes the memtables."""
+    def flush(self):
+        """Flushes through otelctl, which has the credentials, and waits for the compactions."""
         self.ctl("shards", "compare", "0", "--timeout=5m")
-        self.wait_until_idle(1, SETTLE_SECONDS_MAX)
+        self.settle(1)
 
 
 class Client:
@@ -76,16 +64,22 @@ class Client:
     def __init__(self, cluster, tenant):
         self.headers = {"X-Scope-OrgID": tenant, "Content-Type": "application/x-protobuf"}
         if cluster.tls:
-            self.headers["Authorization"] = "Bearer " + cluster.ctl("token", "create", "--tenant", tenant, "--scope=write")
+            self.headers["Authorization"] = "Bearer " + cluster.ctl(
+                "token", "create", "--tenant", tenant, "--scope=write"
+            )
         self.reader, self.writer = (
-            http.client.HTTPSConnection(address, context=cluster.tls) if cluster.tls else http.client.HTTPConnection(address)
-            for address in (cluster.address, cluster.otlp)
+            http.client.HTTPSConnection(address, context=cluster.tls)
+            if cluster.tls
+            else http.client.HTTPConnection(address)
+            for address in (cluster.address, cluster.listen["otlp_http"])
         )
 
     def call(self, path, body=None, may_refuse=False):
         """Returns whether the request succeeded. Every write is new to the server."""
         connection = self.writer if body else self.reader
-        connection.request("POST" if body else "GET", path, body, self.headers | {"Idempotency-Key": os.urandom(8).hex()})
+        connection.request(
+            "POST" if body else "GET", path, body, self.headers | {"Idempotency-Key": os.urandom(8).hex()}
+        )
         response = connection.getresponse()
         text = response.read()
         if response.status >= 300 and not (may_refuse and response.status == 503):
@@ -93,12 +87,9 @@ class Client:
         return response.status < 300
 
 
-def dataset(options, items):
-    return Dataset(items=items, end=options.end, seconds=3600, seed=1, logs_dir=None)
-
-
-def writes(options, kind, items):
-    return [(f"/v1/{kind}", body) for body in dataset(options, items).requests(options.bin / "otelgen", kind)]
+def writes(options, signal, items):
+    dataset = Dataset(items=items, end=options.end, seconds=3600)
+    return [(f"/v1/{signal}", body) for body in dataset.requests(options, signal)]
 
 
 def remote_writes(options):
@@ -113,8 +104,7 @@ def remote_writes(options):
 
     with http.server.HTTPServer(("127.0.0.1", 0), Recorder) as server:
         threading.Thread(target=server.serve_forever, daemon=True).start()
-        flags = [f"--url=http://127.0.0.1:{server.server_port}/api/v1/write", f"--series={options.items // 10}", "--scrapes=40"]
-        subprocess.run([options.bin / "metricload", *flags, f"--end={options.end}"], check=True, stdout=subprocess.DEVNULL)
+        metricload(options, f"127.0.0.1:{server.server_port}", series=options.items // 10, scrapes=40, end=options.end)
         server.shutdown()
     return requests
 
@@ -132,17 +122,21 @@ def measure_cost(options):
             ("logs", writes(options, "logs", options.items)),
             ("spans", writes(options, "traces", options.items)),
             ("remote write", remote_writes(options)),
-            ("logs, 10 per request", writes(options, "logs", 10) * 3000),
+            ("logs, 10 per request", writes(options, "logs", 10) * options.small_requests),
         ]:
             before = [cluster.cpu_seconds() for cluster in clusters]
             for request, order in zip(requests, itertools.cycle(itertools.permutations(clients))):
                 for client in order:
                     client.call(*request)
             for cluster in clusters:
-                cluster.settle()
+                cluster.flush()
             used = [cluster.cpu_seconds() - start for cluster, start in zip(clusters, before)]
-            rows.append([name, *(f"{seconds:.2f} ({seconds / statistics.mean(used[:2]) - 1:+.1%})" for seconds in used)])
-    return markdown(["CPU of three nodes, s", "plain", "plain again", "TLS and tokens", "also limits and redaction"], rows)
+            rows.append(
+                [name, *(f"{seconds:.2f} ({seconds / statistics.mean(used[:2]) - 1:+.1%})" for seconds in used)]
+            )
+    return markdown(
+        ["CPU of three nodes, s", "plain", "plain again", "TLS and tokens", "also limits and redaction"], rows
+    )
 
 
 @contextlib.contextmanager
@@ -182,19 +176,23 @@ def probe(client, requests, seconds, latencies):
 
 
 def measure_isolation(options):
-    """Alternates quiet periods and floods. The quiet tenant queries logs and writes spans, so its queries do not slow down."""
+    """Alternates quiet periods and floods. The quiet tenant writes spans, so the logs that it queries do not grow."""
 
     def query(text):
         parameters = {"query": text, "start": options.end - 3600, "end": options.end, "step": 300, "nocache": 1}
         return ("/loki/api/v1/query_range?" + urllib.parse.urlencode(parameters),)
 
     logs, rows = writes(options, "logs", options.items), []
-    probes = {"panel": query(PANEL_QUERY), "small query": query(SMALL_QUERY), "write": writes(options, "traces", 100)[0]}
+    probes = {
+        "panel": query(PANEL_QUERY),
+        "small query": query(SMALL_QUERY),
+        "write": writes(options, "traces", 100)[0],
+    }
     with Cluster("shared", options.nodes, options) as cluster:
         quiet, noisy = Client(cluster, "quiet"), Client(cluster, "flood")
         for client, request in itertools.product((quiet, noisy), logs):
             client.call(*request)
-        cluster.settle()
+        cluster.flush()
         spans = writes(options, "traces", options.items // 10)
         for name, requests, queries, rate in [
             ("heavy queries", [query(HEAVY_QUERY)], "unlimited", "unlimited"),
@@ -206,35 +204,30 @@ def measure_isolation(options):
             cluster.ctl("tenant", "set", "flood", f"--concurrent-queries={queries}", f"--ingest-rate={rate}")
             (warm_up, alone, flooded), completed = ([[] for _ in probes] for _ in range(3)), 0
             for _ in range(ROUNDS):
-                cluster.wait_until_idle(0.5, SETTLE_SECONDS_MAX)
+                cluster.settle(0.5)
                 probe(quiet, probes.values(), options.seconds, alone)
                 with flood(cluster, requests) as successes:
                     probe(quiet, probes.values(), 1, warm_up)
                     completed -= successes.value
                     probe(quiet, probes.values(), options.seconds, flooded)
                     completed += successes.value
-            p99 = ([statistics.quantiles(of, n=100, method="inclusive")[98] for of in both] for both in zip(alone, flooded))
+            p99 = (
+                [statistics.quantiles(of, n=100, method="inclusive")[98] for of in both] for both in zip(alone, flooded)
+            )
             cells = [f"{before:.1f} → {after:.1f} ({after / before:.1f}×)" for before, after in p99]
             rows.append([name, f"{completed / ROUNDS / options.seconds:.1f}", *cells])
     return markdown(["flood", "its requests/s", *(f"{name} p99, ms" for name in probes)], rows)
 
 
-def main():
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    add = parser.add_argument
-    add("measurement", choices=["cost", "isolation"])
+def add_options(add):
+    add("measurement", choices=["cost", "isolation"], help="select the measurement")
     add("--items", type=int, default=1_000_000, help="load this many log records [%(default)s]")
     add("--seconds", type=float, default=8, help="make each quiet period and flood this long [%(default)s]")
     add("--nodes", type=int, default=1, help="measure isolation on this many nodes [%(default)s]")
-    add("--set", action="append", default=[], metavar="KEY=VALUE", help="configure the nodes")
-    add("--bin", type=pathlib.Path, default="target/release", metavar="DIR", help="run the builds in here [%(default)s]")
-    add("--cpus", metavar="LIST", help="pin the servers to these CPUs with taskset")
-    options = parser.parse_args()
-    with tempfile.TemporaryDirectory() as data:
-        options.data, options.end = pathlib.Path(data), int(time.time()) // 7200 * 7200 - 600
-        print((measure_cost if options.measurement == "cost" else measure_isolation)(options))
-    return 0
+    add("--small-requests", type=int, default=3000, metavar="N", help="measure the cost of this many [%(default)s]")
 
 
-if __name__ == "__main__":
-    run_main("tenants", main)
+def run(options):
+    options.end = int(time.time()) // 7200 * 7200 - 600
+    measure = measure_cost if options.measurement == "cost" else measure_isolation
+    print(measure(options))

@@ -1,4 +1,4 @@
-//! Generates the deterministic logs and traces of the search benchmark (`benches/search/`) as OTLP requests.
+//! Generates the deterministic logs and traces of the search benchmark (`benches/suites/search/`) as OTLP requests.
 //!
 //! Unlike the templates of [`crate::generate`], every item is distinct, so dictionaries and indexes see
 //! production cardinalities. [`metrics`] generates the workload of the metrics benchmark.
@@ -18,7 +18,7 @@ use wire::Value::Text;
 
 /// Number of log records, and of traces, that carry the rare values. It does not depend on the dataset size.
 const RARE_ITEMS: u64 = 5;
-// `benches/search/query.py` searches for these values.
+// `benches/suites/search/query.py` searches for these values.
 const RARE_WORD: &str = "quetzalcoatl";
 const RARE_REQUEST_ID: &str = "7c9e6679-7425-40de-a44b-e07fc1f90ae7";
 const RARE_TRACE_ID: u128 = 0x4bf9_2f35_77b3_4da6_a3ce_929d_0e0e_4736;

@@ -1,15 +1,13 @@
-#!/usr/bin/env python3
-"""Compares metrics ingest and PromQL queries of oteld builds with VictoriaMetrics. Needs Linux.
+"""Compare metrics ingest and PromQL queries between builds, and with VictoriaMetrics.
 
-    cargo build --release && cargo build --release -p oteld-benches
-    benches/metrics/run.py --data /tmp/metrics --series 1000000 --scrapes 20 --cpus 0 \\
+    benches/run.py metrics --data /tmp/metrics --series 1000000 --scrapes 20 --cpus 0 \\
         --oteld new=target/release/oteld --victoria-metrics victoria-metrics
-    benches/metrics/run.py --data /tmp/metrics --cpus 0 --oteld new=target/release/oteld --reuse --only 'p99'
+    benches/run.py metrics --data /tmp/metrics --cpus 0 --oteld new=target/release/oteld --reuse --only 'p99'
 
 The first run records the workload's parameters in the data directory. Servers run one at a time. Each is loaded as fast
 as it accepts data, queried before a flush, flushed and compacted, restarted, and queried again. Ingest CPU includes
-flush and compaction, and excludes the time during the queries. Prints Markdown tables, and exits with 1 if a query
-fails or servers disagree.
+flush and compaction, and excludes the time during the queries. A query that takes 3 s is not repeated. Fails if a
+query fails or servers disagree.
 """
 
 import contextlib
@@ -23,15 +21,14 @@ import sys
 import tempfile
 import time
 
-sys.path.append(str(pathlib.Path(__file__).resolve().parents[1]))
-
-import queries as definitions
 from harness import report
-from harness.command import option_parser, run_main
-from harness.measure import measure_all, requests_for
+from harness.command import UsageError, add_dataset_options, add_query_options, builds
+from harness.load import open_dataset
+from harness.measure import measure_all, requests_for, rounds
 from harness.report import PEER, Column
-from harness.server import BenchmarkError, cpu_seconds, peak_mib
-from servers import Oteld, VictoriaMetrics
+from harness.server import BenchmarkError, cpu_seconds, fail_if_any, peak_mib
+from suites.metrics import queries as definitions
+from suites.metrics.servers import Build, Peer
 
 PHASES = ("unflushed", "settled", "during ingest")
 # Background work that the load started must finish before the queries, or its CPU time would not be counted.
@@ -52,12 +49,11 @@ class Dataset:
     seed: int = 1
 
 
-def parse_options():
-    parser = option_parser(__doc__)
-    add = parser.add_argument
+def add_options(add):
+    add_query_options(add)
+    add_dataset_options(add)
     add("--victoria-metrics", metavar="BINARY", help="run this server, with the label `peer`")
     add("--reuse", action="store_true", help="keep loaded data instead of deleting it, and show saved peer results")
-    add("--metricload", default="target/release/metricload", metavar="BINARY", help="use this sender [%(default)s]")
     add("--series", type=int, help=f"keep this many series active [{Dataset.series}]")
     add("--pods", choices=("large", "small"), help=f"give a pod about 1,000 or 136 series [{Dataset.pods}]")
     add("--scrapes", type=int, help=f"load this many scrapes, 30 s apart [{Dataset.scrapes}]")
@@ -66,30 +62,12 @@ def parse_options():
     add("--connections", type=int, help=f"send over this many connections [{Dataset.connections}]")
     add("--replicas", type=int, choices=(1, 3), default=1, help="run this many oteld nodes and replicas [%(default)s]")
     add("--during-ingest", action="store_true", help="also query a copy of the data while scrapes arrive in real time")
-    options = parser.parse_args()
-    if not (options.oteld or options.victoria_metrics or options.saved or options.list):
-        parser.error("name at least one server")
-    return options
-
-
-def open_dataset(options):
-    """Returns the dataset of the data directory. A new one ends at the last full minute."""
-    file = options.data / "dataset.json"
-    keys = [field.name for field in dataclasses.fields(Dataset)]
-    given = {key: value for key in keys if (value := getattr(options, key, None)) is not None}
-    if not file.exists():
-        options.data.mkdir(parents=True, exist_ok=True)
-        file.write_text(json.dumps(vars(Dataset(end=int(time.time()) // 60 * 60, **given))))
-    dataset = Dataset(**json.loads(file.read_text()))
-    if dataset != dataclasses.replace(dataset, **given):
-        raise BenchmarkError(f"cannot reuse {options.data}: it contains {dataset}; use another directory")
-    return dataset
 
 
 @contextlib.contextmanager
 def sender(server, dataset, *flags):
-    urls = server.ingest_urls["otlp" if dataset.protocol == "otlp" else "remote-write"]
-    command = [server.options.metricload, *flags, *(f"--url={url}" for url in urls)]
+    urls = server.ingest_urls(dataset.protocol)
+    command = [server.options.bin / "metricload", *flags, *(f"--url={url}" for url in urls)]
     command += [f"--{key}={value}" for key, value in vars(dataset).items()]
     if other_cpus := os.sched_getaffinity(0) - os.sched_getaffinity(server.processes[0].pid):
         command = ["taskset", "-c", ",".join(map(str, other_cpus)), *command]
@@ -98,10 +76,6 @@ def sender(server, dataset, *flags):
             yield process
         finally:
             process.kill()
-
-
-def rounds(server, queries):
-    return list(requests_for(server.label, queries).items()) * server.options.repeat
 
 
 def by_node(title, values):
@@ -130,7 +104,7 @@ def load(server, dataset, queries):
         sent.update(json.loads(output))
         print(f"{server.label}: sent {sent}", file=sys.stderr)
         server.make_searchable()
-        server.wait_for_background_work(QUIET_SECONDS)
+        server.settle(QUIET_SECONDS)
 
     sent = {}
     with server:
@@ -206,26 +180,27 @@ def run_server(server, dataset, queries, options):
 
 
 def select_servers(options):
-    """Returns the servers in column order. A server without a binary only contributes saved results."""
-    servers = [Oteld(label, None, options) for label in options.saved if label != PEER]
-    servers += [Oteld(label, binary, options) for label, binary in options.oteld]
-    peer = VictoriaMetrics(PEER, options.victoria_metrics, options)
+    """Returns the servers in column order, each with whether it runs or only contributes saved results."""
+    servers = {Build(label, None, options): False for label in options.saved if label != PEER}
+    for label, binary in builds(options, options.victoria_metrics or options.saved):
+        servers[Build(label, binary, options)] = True
+    peer = Peer(PEER, options, options.victoria_metrics)
     if options.reuse and PEER not in options.reload and results_file(peer).exists():
-        peer.binary = None
-    elif not peer.binary and PEER not in options.saved:
-        return servers
-    return [*servers, peer]
+        servers[peer] = False
+    elif peer.binary or PEER in options.saved:
+        servers[peer] = bool(peer.binary)
+    return servers
 
 
 def ingest_table(columns):
     peer = next((column for column in columns if column.label == PEER), None)
-    builds = [column for column in columns if peer and column is not peer]
+    others = [column for column in columns if peer and column is not peer]
     rows = []
     for key in dict.fromkeys(key for column in columns for key in column.load):
         values = [report.number(column.load.get(key), 0 if key == "refused requests" else 1) for column in columns]
-        ratios = [build.load[key] / peer.load[key] if peer.load.get(key) else None for build in builds]
+        ratios = [build.load[key] / peer.load[key] if peer.load.get(key) else None for build in others]
         rows.append([key, *values, *(report.number(ratio, 2) for ratio in ratios)])
-    titles = [column.title for column in columns] + [f"{build.label} / peer" for build in builds]
+    titles = [column.title for column in columns] + [f"{build.label} / peer" for build in others]
     return report.markdown(["ingest", *titles], rows)
 
 
@@ -240,16 +215,17 @@ def query_column(server, phase, queries, is_saved):
     return Column(server.label, is_saved, {}, results)
 
 
-def main():
-    options = parse_options()
-    dataset = open_dataset(options)
+def run(options):
+    dataset = open_dataset(options, Dataset(end=int(time.time()) // 60 * 60))
     queries = [query for query in definitions.build(dataset) if options.only.search(query.name)]
+    if not queries:
+        raise UsageError("no query matches --only; see --list")
     if options.list:
         for query in queries:
             print(f"{query.name}\n    {query.oteld.path} {query.oteld.parameters}")
-        return 0
+        return
     servers = select_servers(options)
-    new = {server: run_server(server, dataset, queries, options) if server.binary else () for server in servers}
+    new = {server: run_server(server, dataset, queries, options) if runs else () for server, runs in servers.items()}
     print(
         f"{dataset.series:,} series in {dataset.pods} pods, {dataset.scrapes} scrapes, {dataset.protocol},",
         f"churn {dataset.churn} per scrape;",
@@ -264,10 +240,5 @@ def main():
         is_current = not any(new.values()) or any(phase in keys for keys in new.values())
         if is_current and any(column.results for column in columns):
             print(report.table(phase, queries, columns, with_first=True), end="\n\n")
-            problems += [f"- {phase}: {text}" for text in report.problems(queries, columns)]
-    print(*problems, sep="\n")
-    return 1 if problems else 0
-
-
-if __name__ == "__main__":
-    run_main("metrics", main)
+            problems += [f"{phase}: {text}" for text in report.problems(queries, columns)]
+    fail_if_any(problems)

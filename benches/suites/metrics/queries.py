@@ -82,7 +82,9 @@ def build(dataset, shift_seconds=0):
         oteld_labels = ("job" if is_otlp else "service", "instance")
         peer_labels = ("service_name", "service_instance_id") if is_otlp else oteld_labels
         extra = {"date": time.strftime("%F", time.gmtime(end))} if digest is cardinality else {}
-        return Query(name, request(*oteld_labels, nocache="1"), request(*peer_labels, nocache="1", **extra), tolerance, True)
+        return Query(
+            name, request(*oteld_labels, nocache="1"), request(*peer_labels, nocache="1", **extra), tolerance, True
+        )
 
     period = {"start": start, "end": end}
     matching = period | {"match[]": f"http_requests_total{{{ONE_SERVICE}}}"}

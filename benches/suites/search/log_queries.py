@@ -7,8 +7,8 @@ import dataclasses
 import itertools
 import json
 
-import query as q
 from harness.measure import Query, Request
+from suites.search import query as q
 
 ALL = '{service_name=~".+"}'
 SYNTHETIC = '{service_name=~".+", k8s_namespace_name!="real"}'

@@ -4,8 +4,8 @@ import dataclasses
 import itertools
 import json
 
-import query as q
 from harness.measure import Query, Request
+from suites.search import query as q
 
 # The peer assigns a span to a step by its end time, and oteld by its start time.
 STEP_TOLERANCE = 0.01

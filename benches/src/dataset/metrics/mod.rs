@@ -1,4 +1,4 @@
-//! Generates the workload of the metrics benchmark (`benches/metrics/`): periodic scrapes of Kubernetes pods.
+//! Generates the workload of the metrics benchmark (`benches/suites/metrics/`): periodic scrapes of Kubernetes pods.
 
 mod catalog;
 mod remote_write;
@@ -13,7 +13,7 @@ use clap::ValueEnum;
 use super::random::Random;
 use catalog::Service;
 
-/// The scrape interval. `benches/metrics/queries.py` depends on it.
+/// The scrape interval. `benches/suites/metrics/queries.py` depends on it.
 pub const INTERVAL_MS: u64 = 30_000;
 const JITTER_MS_MAX: u64 = 4;
 /// A request is sent when its first sample has this age, so it never has two scrapes of a series.
