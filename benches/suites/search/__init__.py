@@ -1,0 +1,161 @@
+"""Compare log and trace queries between builds, and with VictoriaLogs and VictoriaTraces.
+
+    benches/run.py search --items 1000000 --oteld old=/tmp/oteld --oteld new=target/release/oteld
+    benches/run.py search --data /tmp/search --oteld new=target/release/oteld \\
+        --victoria-logs victoria-logs --victoria-traces victoria-traces
+    benches/run.py search --data /tmp/search --oteld new=target/release/oteld --saved peer --only 'rare|absent'
+
+The first run records the dataset's parameters in the data directory. Each server is loaded once per signal, and
+servers run one at a time. A query that takes 3 s is not repeated. Fails if a query fails or servers disagree.
+"""
+
+import concurrent.futures
+import contextlib
+import dataclasses
+import json
+import pathlib
+import random
+import shutil
+import sys
+import tempfile
+import threading
+import time
+
+from harness import report
+from harness.command import UsageError, add_dataset_options, add_query_options, builds, positive
+from harness.load import Dataset, open_dataset
+from harness.measure import measure_all, requests_for, rounds
+from harness.report import Column
+from harness.server import BenchmarkError, fail_if_any
+from suites.search import log_queries, trace_queries
+from suites.search.servers import Build, Peer, load_once
+
+SIGNALS = {"logs": log_queries, "traces": trace_queries}
+# The batch size of otelgen.
+ITEMS_PER_REQUEST = 4096
+
+
+def add_options(add):
+    add_query_options(add)
+    add_dataset_options(add)
+    add("--victoria-logs", metavar="BINARY", help="run this server for logs, with the label `peer`")
+    add("--victoria-traces", metavar="BINARY", help="run this server for traces, with the label `peer`")
+    add("--items", type=positive, help="load this many items per signal [10000000]")
+    add("--logs-dir", type=lambda path: str(pathlib.Path(path).resolve()), metavar="DIR", help="mix in these log files")
+    add("--signal", choices=SIGNALS, help="run only this signal")
+    add("--random", type=int, default=10, help="add this many random queries per signal [%(default)s]")
+    add("--query-seed", type=int, default=1, help="seed the random queries [%(default)s]")
+    add(
+        "--during-ingest",
+        type=int,
+        nargs="?",
+        const=10_000,
+        metavar="RATE",
+        help="query a copy of the data while sending RATE items/s [%(const)s]; skips the cross-check",
+    )
+    add("--json", type=pathlib.Path, metavar="FILE", help="write all results to this file")
+
+
+def select_queries(signal, dataset, options):
+    combinations = list(SIGNALS[signal].combinations(dataset))
+    random.Random(options.query_seed).shuffle(combinations)
+    queries = SIGNALS[signal].fixed(dataset) + combinations[: options.random]
+    return [query for query in queries if options.only.search(query.name)]
+
+
+def ingest(server, dataset, options, stop):
+    """Sends new items into the last five minutes of the queried range until `stop`, and returns the achieved rate."""
+    live = dataclasses.replace(dataset, items=10**10, seconds=300, seed=dataset.seed + 1)
+    begun, items = time.monotonic(), 0
+    with contextlib.closing(live.requests(options, server.signal)) as requests:
+        for body in requests:
+            server.send(server.signal, body)
+            items += ITEMS_PER_REQUEST
+            if stop.wait(begun + items / options.during_ingest - time.monotonic()):
+                break
+    return items / (time.monotonic() - begun)
+
+
+def measure_during_ingest(server, dataset, queries, options):
+    with tempfile.TemporaryDirectory(dir=server.directory) as copy:
+        server.data = shutil.copytree(server.data, pathlib.Path(copy, "data"))
+        with server, concurrent.futures.ThreadPoolExecutor() as pool:
+            stop = threading.Event()
+            rate = pool.submit(ingest, server, dataset, options, stop)
+            try:
+                # Lets the memtable fill before the first query.
+                time.sleep(5)
+                results = measure_all(server, rounds(server, queries), is_ingesting=True)
+            finally:
+                stop.set()
+            return results, rate.result()
+
+
+def results_file(label, signal, options):
+    """Names the file after the conditions, so that results under different conditions are never mixed."""
+    name = f"results-cpus-{options.cpus or 'all'}-ingest-{options.during_ingest or 0}.json"
+    return options.data / f"{label}-{signal}" / name
+
+
+def run_server(server, dataset, queries, options):
+    print(f"{server.label}: preparing {server.directory}", file=sys.stderr)
+    load = load_once(server, dataset, options)
+    if options.during_ingest:
+        results, load["ingest during queries, items/s"] = measure_during_ingest(server, dataset, queries, options)
+    else:
+        with server:
+            server.wait_until_idle(0.5, 300)
+            results = measure_all(server, rounds(server, queries))
+    file = results_file(server.label, server.signal, options)
+    earlier = json.loads(file.read_text())["results"] if file.exists() else {}
+    file.write_text(json.dumps({"load": load, "results": earlier | results}, indent=1))
+    return Column(server.label, False, load, results)
+
+
+def saved_column(label, signal, queries, options):
+    """Reads earlier results, omitting queries whose requests have changed since."""
+    file = results_file(label, signal, options)
+    if not file.exists():
+        raise BenchmarkError(
+            f"cannot show saved results: {file} is missing; run {label} with the same --cpus and --during-ingest"
+        )
+    saved = json.loads(file.read_text())
+    current = {name: [request.path, request.parameters] for name, request in requests_for(label, queries).items()}
+    results = {name: result for name, result in saved["results"].items() if result["request"] == current.get(name)}
+    return Column(label, True, saved["load"], results)
+
+
+def print_requests(queries):
+    for query in queries:
+        print(query.name)
+        for request in filter(None, (query.oteld, query.peer)):
+            print(f"    {request.path}", *(f"{key}={value!r}" for key, value in request.parameters.items()))
+
+
+def run(options):
+    # The data ends at a full hour, so that all servers align steps alike.
+    dataset = open_dataset(options, Dataset(items=10_000_000, end=int(time.time()) // 3600 * 3600, seconds=36_000))
+    binaries = builds(options, options.victoria_logs or options.victoria_traces or options.saved)
+    selected = {
+        signal: select_queries(signal, dataset, options) for signal in SIGNALS if options.signal in (None, signal)
+    }
+    if not any(selected.values()):
+        raise UsageError("no query matches --only; see --list")
+    print(f"{dataset.items:,} items per signal over {dataset.seconds // 3600} hours; CPUs: {options.cpus or 'all'}\n")
+    output, problems = {"dataset": vars(dataset)}, []
+    for signal, queries in selected.items():
+        if options.list or not queries:
+            print_requests(queries)
+            continue
+        servers = [Build(label, binary, signal, options) for label, binary in binaries]
+        if peer := getattr(options, f"victoria_{signal}"):
+            servers.append(Peer(peer, signal, options))
+        columns = [saved_column(label, signal, queries, options) for label in options.saved]
+        columns += [run_server(server, dataset, queries, options) for server in servers]
+        if columns:
+            print(report.table(signal, queries, columns), end="\n\n", flush=True)
+        problems += [f"{signal}: {text}" for text in report.problems(queries, columns)]
+        output[signal] = [vars(column) for column in columns]
+    if options.json:
+        options.json.write_text(json.dumps(output, indent=1))
+    fail_if_any(problems)
