@@ -13,8 +13,8 @@ use oteld_api::admin::{
     CLUSTER_STATUS_PATH, ClusterStatus, NODES_PATH, NodeStatus, SHARDS_PATH, ShardStatus, Verdict,
 };
 use oteld_cluster::command::{Applied, Command, Rejected};
-use oteld_env::{Clock, Env};
 use oteld_cluster::handle::client::{MetaClient, MetaResponse};
+use oteld_env::{Clock, Env};
 use oteld_store::model::{LogRow, Shard, Tenant};
 use oteld_store::scan::{Order, ScanBudget, ScanScope, read_logs};
 use oteld_store::{Store, StoreOptions};
