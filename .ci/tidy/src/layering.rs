@@ -1,0 +1,316 @@
+//! Checks the top-level folders, and the dependencies between crates and between modules.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+use crate::fail_with;
+use crate::tree::{TIDY, members, read, root, rust_files};
+
+/// The top-level folders that may contain crates.
+const CRATE_FOLDERS: &[&str] = &["node", "client", "proto", "cluster", "jepsen-lite", "benches", "env", TIDY];
+
+/// The workspace crates that each crate may depend on.
+const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
+    ("proto/types", &[]),
+    ("proto/api", &["proto/types"]),
+    ("proto/rpc", &[]),
+    ("env", &[]),
+    (TIDY, &[]),
+    ("cluster", &["proto/types", "proto/rpc", "env"]),
+    ("node/cache", &["env"]),
+    ("node/store", &["proto/types", "env"]),
+    ("node/ingest", &["proto/types", "env", "node/store"]),
+    ("node/query", &["proto/types", "env", "node/store"]),
+    ("node/rules", &["node/query"]),
+    (
+        "node",
+        &[
+            "proto/types",
+            "proto/api",
+            "proto/rpc",
+            "env",
+            "cluster",
+            "node/cache",
+            "node/store",
+            "node/ingest",
+            "node/query",
+            "node/rules",
+        ],
+    ),
+    ("client", &["proto/types", "proto/api", "node/rules"]),
+    ("jepsen-lite", &["proto/types", "proto/api", "env", "cluster", "node", "node/store", "node/query"]),
+    ("benches", &["proto/types"]),
+];
+
+/// The top-level modules that each top-level module may import, by crate. The graph is acyclic.
+const MAY_IMPORT: &[(&str, &[(&str, &str)])] = &[
+    (
+        "node/store",
+        &[
+            // Data model and encodings.
+            ("model", ""),
+            ("cache", ""),
+            ("format", ""),
+            ("column", "model format"),
+            ("attributes", "model column"),
+            ("entities", "model column attributes"),
+            ("series", "model cache column entities"),
+            ("index", "model column attributes"),
+            ("page", "model column attributes entities index"),
+            ("batch", "model format column entities series page"),
+            // On-disk formats.
+            ("segment", "model cache format column entities series index page"),
+            ("error", "format segment"),
+            ("wal", "model format batch error"),
+            ("manifest", "model format segment wal error"),
+            // The engine and its operations.
+            ("options", "model"),
+            ("memtable", "model column series page batch"),
+            ("engine", "model column batch wal segment manifest memtable options error"),
+            ("recovery", "model batch wal segment manifest memtable engine options error"),
+            ("write", "model batch wal segment manifest memtable engine error"),
+            ("compaction", "model column series page batch wal segment manifest memtable engine error"),
+            ("tiering", "model column segment manifest engine compaction error"),
+            ("maintenance", "engine tiering error"),
+            ("scan", "model column attributes series index page segment manifest memtable engine"),
+            (
+                "store",
+                "model column batch segment manifest engine recovery write maintenance scan options error",
+            ),
+            ("objects", "segment tiering store error"),
+            (
+                "replication",
+                "model column batch wal segment manifest memtable engine compaction tiering store options error",
+            ),
+        ],
+    ),
+    (
+        "node/query",
+        &[
+            // Foundations.
+            ("error", ""),
+            ("limits", ""),
+            ("leaf", "limits"),
+            ("footprint", ""),
+            ("math", ""),
+            ("text", ""),
+            ("duration", "error"),
+            ("byte_size", ""),
+            ("string_literal", ""),
+            ("regexp", "error"),
+            ("labels", ""),
+            ("label_value", "error regexp"),
+            ("timeline", ""),
+            ("template", "error duration byte_size string_literal regexp labels"),
+            ("vectorized", "error leaf"),
+            ("own_series", ""),
+            ("versions", "error leaf"),
+            ("test_store", "limits leaf"),
+            // The engines do not import each other.
+            (
+                "promql",
+                "error limits leaf footprint math text duration regexp labels label_value timeline own_series test_store",
+            ),
+            (
+                "logql",
+                "error limits leaf footprint math text duration byte_size string_literal regexp label_value timeline template vectorized test_store",
+            ),
+            ("traceql", "error limits leaf footprint math text duration regexp vectorized test_store"),
+            // Users of the engines.
+            (
+                "analysis",
+                "error limits leaf footprint math text vectorized own_series versions test_store promql logql traceql",
+            ),
+            ("sampling", "error leaf test_store traceql analysis"),
+            ("result_cache", "error limits leaf timeline versions test_store promql logql"),
+            ("dispatch", "error leaf versions promql logql traceql analysis sampling"),
+        ],
+    ),
+    (
+        "node",
+        &[
+            ("config", ""),
+            ("faults", ""),
+            ("signals", ""),
+            ("tls", "config"),
+            ("telemetry", "config tls tenancy"),
+            ("tenancy", ""),
+            ("cluster_view", ""),
+            ("peers", "cluster_view"),
+            ("rejection", ""),
+            ("auth", "config tls tenancy cluster_view rejection"),
+            ("quota", "peers"),
+            // `write` and `read` import `storage` because a front uses its node's local store directly.
+            ("storage", "config cluster_view peers"),
+            ("write", "tenancy cluster_view peers rejection quota storage"),
+            ("read", "tenancy cluster_view peers rejection auth quota storage"),
+            ("moves", "cluster_view peers"),
+            ("admin", "tenancy peers auth"),
+            ("console", ""),
+            ("jobs", "cluster_view peers"),
+            ("ruler", "config tls telemetry tenancy peers rejection write read jobs derived"),
+            ("derived", "cluster_view write read jobs admin"),
+            (
+                "server",
+                "config tls telemetry cluster_view peers rejection auth quota storage write read jobs derived ruler moves admin console",
+            ),
+            ("demo", "config telemetry"),
+            ("dev", "config signals telemetry server demo"),
+            ("inspect", ""),
+            ("cli", "config faults signals tls telemetry server dev inspect"),
+        ],
+    ),
+];
+
+/// Third-party crates that only some crates may depend on, and why.
+const ONLY_IN: &[(&str, &[&str], &str)] = &[
+    ("openraft", &["cluster"], "consensus is for metadata"),
+    ("sled", &["cluster"], "sled keeps the Raft log and nothing else"),
+    ("tonic", &["cluster", "proto/rpc", "node", "benches", "jepsen-lite"], "store and query know no network"),
+    ("axum", &["node", "client"], "store and query know no network; client only serves itself in tests"),
+    ("reqwest", &["client", "node"], "store and query know no network"),
+    ("opentelemetry-proto", &["node", "benches", "jepsen-lite"], "OTLP types end at decode"),
+    ("foyer", &["node/cache"], "the simulator must not link it"),
+];
+
+/// Code fragments that may appear only under the given path.
+const WORDS_ONLY_IN: &[(&str, &str)] = &[
+    ("openraft::", "cluster/src/raft"),
+    ("sled::", "cluster/src/raft"),
+    ("oteld_cache", "node/src/main.rs"),
+];
+
+/// Returns the dependency names of a workspace member, including dev and build dependencies.
+fn dependencies(member: &str) -> BTreeSet<String> {
+    let mut names = BTreeSet::new();
+    let mut in_dependencies = false;
+    for line in read(&root().join(member).join("Cargo.toml")).lines() {
+        if let Some(table) = line.strip_prefix('[') {
+            in_dependencies = table.trim_end_matches(']').ends_with("dependencies");
+            continue;
+        }
+        let name: String =
+            line.chars().take_while(|c| c.is_ascii_alphanumeric() || *c == '-' || *c == '_').collect();
+        if in_dependencies && !name.is_empty() {
+            names.insert(name);
+        }
+    }
+    names
+}
+
+/// Returns the directory of a workspace package, or `None` for a third-party package.
+fn member_of(package: &str) -> Option<String> {
+    let name = format!("[package]\nname = \"{package}\"");
+    members().into_iter().find(|member| read(&root().join(member).join("Cargo.toml")).contains(&name))
+}
+
+#[test]
+fn dependencies_between_crates_point_one_way() {
+    let allowed: BTreeMap<&str, &[&str]> = MAY_DEPEND_ON.iter().copied().collect();
+    let mut findings = Vec::new();
+    for member in members() {
+        let Some(allowed) = allowed.get(member.as_str()) else {
+            findings.push(format!("{member} is not in MAY_DEPEND_ON"));
+            continue;
+        };
+        for dependency in dependencies(&member) {
+            if let Some(other) = member_of(&dependency)
+                && !allowed.contains(&other.as_str())
+            {
+                findings.push(format!("{member} depends on {dependency}"));
+            }
+        }
+    }
+    fail_with("crate dependencies not allowed by MAY_DEPEND_ON", &findings);
+}
+
+/// Returns the top-level modules referenced by a line of code in a file `depth` modules below the crate root.
+fn modules_named_in(line: &str, depth: usize) -> Vec<String> {
+    let up = "super::".repeat(depth);
+    let paths = line.split("crate::").skip(1).chain(line.split(&up).skip(1));
+    let first = |path: &str| path.chars().take_while(|c| c.is_ascii_lowercase() || *c == '_').collect();
+    paths.map(first).collect()
+}
+
+#[test]
+fn modules_import_one_way() {
+    let mut findings = Vec::new();
+    for (member, modules) in MAY_IMPORT {
+        let modules: BTreeMap<&str, Vec<&str>> =
+            modules.iter().map(|(module, allowed)| (*module, allowed.split(' ').collect())).collect();
+        let sources = Path::new(member).join("src");
+        for file in rust_files().into_iter().filter(|file| file.starts_with(&sources)) {
+            let within = file.strip_prefix(&sources).expect("below the sources").with_extension("");
+            let names: Vec<String> = within.iter().map(|part| part.to_string_lossy().into_owned()).collect();
+            let (own, depth) = (names[0].as_str(), names.iter().filter(|name| *name != "mod").count());
+            if ["lib", "main"].contains(&own) {
+                continue;
+            }
+            let Some(allowed) = modules.get(own) else {
+                findings.push(format!("{} is not in MAY_IMPORT", file.display()));
+                continue;
+            };
+            for (number, line) in read(&root().join(&file)).lines().enumerate() {
+                let named = if line.trim_start().starts_with("//") {
+                    Vec::new()
+                } else {
+                    modules_named_in(line, depth)
+                };
+                let is_wrong = |name: &String| {
+                    name != own && modules.contains_key(name.as_str()) && !allowed.contains(&name.as_str())
+                };
+                let wrong = named.into_iter().filter(is_wrong);
+                findings.extend(wrong.map(|name| format!("{}:{}: {name}", file.display(), number + 1)));
+            }
+        }
+    }
+    fail_with("module imports not allowed by MAY_IMPORT", &findings);
+}
+
+#[test]
+fn network_consensus_and_otlp_stay_in_their_crates() {
+    let mut findings = Vec::new();
+    for member in members() {
+        let dependencies = dependencies(&member);
+        for (name, allowed, why) in ONLY_IN {
+            if dependencies.contains(*name) && !allowed.contains(&member.as_str()) {
+                findings.push(format!("{member} depends on {name}: {why}"));
+            }
+        }
+    }
+    fail_with("third-party dependencies not allowed by ONLY_IN", &findings);
+}
+
+#[test]
+fn confined_crates_are_named_only_in_their_own_modules() {
+    let mut findings = Vec::new();
+    for file in rust_files() {
+        for (word, folder) in WORDS_ONLY_IN {
+            if file.starts_with(folder) || file.starts_with(TIDY) {
+                continue;
+            }
+            for (number, line) in read(&root().join(&file)).lines().enumerate() {
+                if line.contains(word) && !line.trim_start().starts_with("//") {
+                    findings.push(format!("{}:{}: {word}", file.display(), number + 1));
+                }
+            }
+        }
+    }
+    fail_with("used outside of its folder", &findings);
+}
+
+#[test]
+fn crates_stay_in_the_listed_folders() {
+    let mut findings = members();
+    findings.retain(|member| !CRATE_FOLDERS.iter().any(|folder| Path::new(member).starts_with(folder)));
+    fail_with("crates outside of CRATE_FOLDERS", &findings);
+}
+
+#[test]
+fn query_execution_is_independent_of_http() {
+    let mut files = rust_files();
+    files.retain(|file| file.starts_with("node/src/read/execute"));
+    assert!(!files.is_empty());
+    files.retain(|file| ["axum", "http::"].iter().any(|word| read(&root().join(file)).contains(word)));
+    assert!(files.is_empty(), "HTTP types belong in the handlers: {files:?}");
+}

@@ -1,0 +1,197 @@
+//! Checks the references to files, protocol rules, design decisions and planted bugs.
+
+use std::collections::BTreeSet;
+use std::fs;
+
+use crate::fail_with;
+use crate::tree::{TIDY, documents, files_below, members, read, root, rust_files};
+
+// Included by path, because `oteld-env` takes minutes to build.
+#[path = "../../../env/src/mutant.rs"]
+#[allow(dead_code, unreachable_pub, reason = "only the table is used")]
+mod mutant;
+
+/// Returns the names passed to `mutant` calls in the source text.
+fn mutants_planted_in(text: &str) -> impl Iterator<Item = &str> {
+    text.split("mutant(\"").skip(1).filter_map(|rest| rest.split('"').next())
+}
+
+#[test]
+fn every_mutant_of_the_table_is_planted_and_no_other() {
+    let named: BTreeSet<String> = mutant::ALL.iter().map(|mutant| mutant.name.to_owned()).collect();
+    let files = rust_files().into_iter().filter(|file| !file.starts_with(TIDY));
+    let texts: Vec<String> = files.map(|file| read(&root().join(file))).collect();
+    let planted: BTreeSet<String> =
+        texts.iter().flat_map(|text| mutants_planted_in(text)).map(str::to_owned).collect();
+    let findings: Vec<String> = named.symmetric_difference(&planted).cloned().collect();
+    fail_with("mutants missing from either the table or the code", &findings);
+}
+
+/// Extracts the repository paths that a document quotes in backticks, such as `docker/smoke.sh`.
+fn paths_named_in(document: &str) -> Vec<String> {
+    const ENDINGS: &[&str] = &[".rs", ".md", ".toml", ".yml", ".yaml", ".sh", ".proto", "/"];
+    let mut inside_fence = false;
+    let mut paths = Vec::new();
+    for line in document.lines() {
+        if line.trim_start().starts_with("```") {
+            inside_fence = !inside_fence;
+        } else if !inside_fence {
+            let quoted = line.split('`').skip(1).step_by(2);
+            let is_path = |text: &&str| {
+                ENDINGS.iter().any(|ending| text.ends_with(ending))
+                    && !text.starts_with(['/', '.', '*'])
+                    && text.chars().all(|c| c.is_ascii_alphanumeric() || "/-_.".contains(c))
+            };
+            paths.extend(quoted.filter(is_path).map(str::to_owned));
+        }
+    }
+    paths
+}
+
+/// Files that a document links to, relative to its own folder: `[text](format/wal.md#file)`.
+fn links_in(document: &str) -> impl Iterator<Item = &str> {
+    let links = document.split("](").skip(1).filter_map(|rest| rest.split([')', '#']).next());
+    links.filter(|link| !link.is_empty() && !link.contains("://"))
+}
+
+#[test]
+fn documents_name_files_that_exist() {
+    let mut findings = Vec::new();
+    let (mut paths, mut links) = (0, 0);
+    for document in documents() {
+        let text = read(&root().join(&document));
+        for path in paths_named_in(&text) {
+            paths += 1;
+            if !root().join(&path).exists() {
+                findings.push(format!("{}: `{path}`", document.display()));
+            }
+        }
+        for link in links_in(&text) {
+            links += 1;
+            if !root().join(&document).with_file_name(link).exists() {
+                findings.push(format!("{}: a link to {link}", document.display()));
+            }
+        }
+    }
+    assert!(paths > 100 && links > 10, "the documents name {paths} paths and {links} links only");
+    fail_with("documents refer to missing files", &findings);
+}
+
+/// Extracts words that look like section, rule or failure ids of `docs/protocol.md`: `LOSS`, `M3`,
+/// `failure 14`.
+fn protocol_names_in(text: &str) -> Vec<String> {
+    let words = text.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| !word.is_empty());
+    let (mut words, mut names) = (words.peekable(), Vec::new());
+    while let Some(word) = words.next() {
+        if word == "failure" {
+            let number = words.next_if(|next| next.parse::<u32>().is_ok());
+            names.extend(number.map(|number| format!("failure {number}")));
+        } else if word.starts_with(|c: char| c.is_ascii_uppercase()) && word == word.to_ascii_uppercase() {
+            names.push(word.to_owned());
+        }
+    }
+    names
+}
+
+/// Returns the ids defined in `docs/protocol.md`: sections from headings, and rules and failures from the
+/// first column of tables.
+fn protocol_anchors() -> BTreeSet<String> {
+    let anchor = |line: &str| {
+        let heading = line.strip_prefix("## ").and_then(|heading| heading.split(':').next());
+        let name = heading.or_else(|| line.strip_prefix("| ")?.split(" |").next())?;
+        (protocol_names_in(name) == [name]).then(|| name.to_owned())
+    };
+    let anchors: BTreeSet<String> =
+        read(&root().join("docs/protocol.md")).lines().filter_map(anchor).collect();
+    assert!(anchors.len() > 40, "docs/protocol.md has {} names only", anchors.len());
+    anchors
+}
+
+/// Reports invalid protocol citations in a line. A citation has the form `PROTOCOL, M3 and failure 14`, on
+/// one line, so that searching for an id finds all code that depends on it.
+fn wrong_citations(line: &str, anchors: &BTreeSet<String>) -> Vec<String> {
+    let mut wrong = Vec::new();
+    let mut pieces = line.split("PROTOCOL,");
+    let mut rest = pieces.next().unwrap_or_default().to_owned();
+    for piece in pieces {
+        let (cited, after) =
+            piece.split_at(piece.find([')', '.', ':', ';', '"', '`']).unwrap_or(piece.len()));
+        let names = protocol_names_in(cited);
+        if names.is_empty() {
+            wrong.push("no name follows PROTOCOL on the same line".to_owned());
+        }
+        let unknown = names.iter().filter(|name| !anchors.contains(*name));
+        wrong.extend(unknown.map(|name| format!("docs/protocol.md has no {name}")));
+        rest.push_str(after);
+    }
+    let comment = rest.split_once("//").map_or("", |(_, comment)| comment);
+    let is_rule = |name: &String| match name.as_bytes() {
+        [b'A' | b'E' | b'F' | b'M' | b'R' | b'T', b'1'..=b'9'] => true,
+        _ => name.starts_with("failure ") && anchors.contains(name),
+    };
+    let bare = protocol_names_in(comment).into_iter().filter(is_rule);
+    wrong.extend(bare.map(|name| format!("{name} is cited without PROTOCOL before it")));
+    wrong
+}
+
+#[test]
+fn the_protocol_is_cited_by_names_that_it_has() {
+    let anchors = protocol_anchors();
+    let code = rust_files().into_iter().chain(files_below(&members(), "proto"));
+    let mut findings = Vec::new();
+    for file in code.chain(documents()).filter(|file| !file.starts_with(TIDY)) {
+        for (number, line) in read(&root().join(&file)).lines().enumerate() {
+            let wrong = wrong_citations(line, &anchors).into_iter();
+            findings.extend(wrong.map(|wrong| format!("{}:{}: {wrong}", file.display(), number + 1)));
+        }
+    }
+    // A mutant that violates no protocol rule cites its guarantee instead.
+    for mutant in mutant::ALL.iter().filter(|mutant| mutant.rule != mutant.guarantee) {
+        if !anchors.contains(mutant.rule) {
+            findings.push(format!("the mutant {}: docs/protocol.md has no {}", mutant.name, mutant.rule));
+        }
+    }
+    fail_with("invalid protocol citations", &findings);
+}
+
+#[test]
+fn a_wrong_citation_of_the_protocol_is_noticed() {
+    let anchors = protocol_anchors();
+    let wrong = |line: &str| wrong_citations(line, &anchors).len();
+    for right in
+        ["/// Why (PROTOCOL, A1 to A4 and failure 14). WAL", r#"from: "PROTOCOL, LOSS","#, "let t = T1;"]
+    {
+        assert_eq!(wrong(right), 0, "{right}");
+    }
+    for line in [
+        "// (PROTOCOL, M9)",
+        "// (PROTOCOL, failure 17)",
+        "// (PROTOCOL, PULL)",
+        "// (PROTOCOL,",
+        "// see M3",
+    ] {
+        assert_eq!(wrong(line), 1, "{line}");
+    }
+}
+
+#[test]
+fn decisions_are_numbered_without_gaps_and_have_the_four_parts() {
+    let mut names: Vec<String> = fs::read_dir(root().join("docs/adr"))
+        .expect("docs/adr")
+        .map(|entry| entry.expect("an entry").file_name().to_string_lossy().into_owned())
+        .collect();
+    names.sort();
+    let mut findings = Vec::new();
+    for (index, name) in names.iter().enumerate() {
+        if !name.starts_with(&format!("{:04}-", index + 1)) {
+            findings.push(format!("{name}: expected number {:04}", index + 1));
+        }
+        let text = read(&root().join("docs/adr").join(name));
+        for part in ["## Context", "## Decision", "## Rejected", "## Consequences"] {
+            if !text.contains(part) {
+                findings.push(format!("{name}: no {part:?}"));
+            }
+        }
+    }
+    fail_with("docs/adr", &findings);
+}
