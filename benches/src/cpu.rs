@@ -24,13 +24,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_command_name_with_spaces_and_parentheses_does_not_shift_the_fields() {
+    fn command_name_may_contain_spaces_and_parentheses() {
         let stat = "42 (a b) c) S 1 42 42 0 -1 4194560 100 0 0 0 150 50 0 0 20 0 1 0 100 0 0";
         assert_eq!(parse_stat(stat), Some(2.0));
     }
 
     #[test]
-    fn a_truncated_line_gives_nothing() {
+    fn truncated_line_is_not_parsed() {
         assert_eq!(parse_stat("42 (a) S 1 2"), None);
     }
 }

@@ -81,7 +81,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_latency_lies_in_its_bucket_within_one_part_in_32(micros in 0u64..(1 << 39)) {
+        fn latency_bucket_error_is_bounded(micros in 0u64..(1 << 39)) {
             let upper = upper_bound(bucket_of(micros));
             prop_assert!(upper >= micros);
             prop_assert!(upper - micros <= micros / 32);

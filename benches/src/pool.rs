@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn a_counter_never_falls() {
+    fn counters_are_monotonic() {
         let template = Template::new(Field::Counter.mark(9).to_vec(), 1);
         let value = |number| {
             let request = template.request(1, number, 1 << 60);

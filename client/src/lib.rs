@@ -473,7 +473,7 @@ mod tests {
     }
 
     #[test]
-    fn a_prometheus_range_without_a_step_has_a_hundred() {
+    fn prometheus_range_defaults_to_a_hundred_steps() {
         let when = QueryTime::Range { start: TIME, end: TIME + 3_600_000_000_000, step: None };
         let (path, parameters) = query_parameters(Language::PromQl, "up", when);
         assert_eq!(path, "/prometheus/api/v1/query_range");
@@ -481,7 +481,7 @@ mod tests {
     }
 
     #[test]
-    fn the_message_is_found_in_every_apis_error() {
+    fn error_messages_are_extracted_for_every_api() {
         assert_eq!(
             message_of(br#"{"status":"error","errorType":"bad_data","error":"parse error"}"#),
             "parse error"
@@ -492,7 +492,7 @@ mod tests {
     }
 
     #[test]
-    fn an_endpoint_that_cannot_work_is_refused_at_once() {
+    fn invalid_endpoint_is_rejected_immediately() {
         for endpoint in ["ftp://host:8081", "http://", "host:port", ""] {
             let error = Client::new(endpoint, Duration::from_secs(1)).expect_err("refused").to_string();
             assert!(error.contains("http://host:port"), "{error}");

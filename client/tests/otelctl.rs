@@ -187,7 +187,7 @@ async fn the_exit_status_of_cluster_status_is_the_verdict() {
 }
 
 #[tokio::test]
-async fn cluster_status_shows_why_and_where_on_one_screen() {
+async fn cluster_status_summarizes_causes_and_locations() {
     let output = otelctl(&serve(Verdict::Degraded).await, &["cluster", "status"]).await;
     let screen = text(&output.stdout);
     for part in [
@@ -207,7 +207,7 @@ async fn cluster_status_shows_why_and_where_on_one_screen() {
 }
 
 #[tokio::test]
-async fn json_output_is_what_the_server_said() {
+async fn json_output_is_the_server_response() {
     let output = otelctl(&serve(Verdict::Degraded).await, &["cluster", "status", "-o", "json"]).await;
     let parsed: ClusterStatus = serde_json::from_slice(&output.stdout).expect("JSON");
     assert_eq!(parsed, status(Verdict::Degraded));
@@ -215,7 +215,7 @@ async fn json_output_is_what_the_server_said() {
 }
 
 #[tokio::test]
-async fn shards_compare_says_where_replicas_differ_and_fails_then() {
+async fn shards_compare_reports_divergence_and_fails() {
     let output = otelctl(&serve(Verdict::Healthy).await, &["shards", "compare", "0"]).await;
     assert_eq!(output.status.code(), Some(0));
     assert_eq!(text(&output.stdout), "1 shards compared: 1 equal, 0 different, 0 not verified\n");
@@ -255,7 +255,7 @@ async fn empty_and_missing_backup_targets_are_reported() {
 }
 
 #[tokio::test]
-async fn shards_list_shows_states_and_where_a_move_leads() {
+async fn shards_list_shows_states_and_move_destinations() {
     let output = otelctl(&serve(Verdict::Healthy).await, &["shards", "list"]).await;
     let screen = text(&output.stdout);
     assert!(screen.contains("storage-1, storage-3 (catching_up)"), "{screen}");
@@ -277,7 +277,7 @@ async fn a_connection_error_shows_the_url_and_advice() {
 }
 
 #[tokio::test]
-async fn a_server_that_is_not_oteld_is_named_as_such() {
+async fn non_oteld_server_is_reported() {
     let endpoint = format!("{}/other", serve(Verdict::Healthy).await);
     let output = otelctl(&endpoint, &["cluster", "status"]).await;
     assert_eq!(output.status.code(), Some(2));
@@ -301,7 +301,7 @@ async fn a_query_prints_a_table_and_its_warnings() {
 }
 
 #[tokio::test]
-async fn a_query_that_does_not_parse_shows_the_servers_reason() {
+async fn parse_error_shows_the_server_message() {
     let output = otelctl(&serve(Verdict::Healthy).await, &["query", "promql", "("]).await;
     assert_eq!(output.status.code(), Some(1));
     assert!(text(&output.stderr).contains("unexpected end of input"));
@@ -316,7 +316,7 @@ async fn log_queries_default_to_the_last_hour() {
 }
 
 #[tokio::test]
-async fn the_help_of_a_query_says_how_times_are_written() {
+async fn query_help_documents_time_formats() {
     let output = otelctl("", &["query", "logql", "--help"]).await;
     let help = text(&output.stdout);
     for part in ["single quotes", "15m", "2026-01-31T12:00:00Z", "unix seconds", "last hour"] {
@@ -325,7 +325,7 @@ async fn the_help_of_a_query_says_how_times_are_written() {
 }
 
 #[tokio::test]
-async fn a_drain_is_followed_until_the_node_holds_nothing() {
+async fn drain_is_followed_to_completion() {
     let left = Arc::new(AtomicU32::new(3));
     let nodes = move || {
         let shards = left.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)).unwrap_or(0);

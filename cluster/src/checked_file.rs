@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_flipped_bit_is_an_error_not_a_file() {
+    fn flipped_bit_is_detected() {
         let dir = tempfile::tempdir().expect("a directory");
         let (disk, path) = (RealDisk::new(), dir.path().join("file"));
         assert_eq!(read(&disk, &path).expect("reads"), None);

@@ -88,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_needed_for_quorum_can_be_drained_but_not_lost() {
+    fn quorum_critical_node_may_be_drained_not_lost() {
         let mut state = cluster(5);
         assert_eq!((cannot_drain(&state, NodeId(1)), cannot_lose(&state, NodeId(1))), (None, None));
         state.nodes.get_mut(&NodeId(2)).expect("it is there").state = NodeState::Down;
@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_sole_unreachable_and_replaceable_node_can_be_declared_dead() {
+    fn only_sole_unreachable_replaceable_node_is_declared_dead() {
         let alone =
             |state: &ClusterState, away: &[&str]| sole_unreachable(state, &|name| !away.contains(&name));
         let mut state = cluster(5);

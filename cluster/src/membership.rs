@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_first_founder_forms_the_group_and_only_with_all() {
+    fn only_first_founder_bootstraps_and_needs_all_founders() {
         let all = probes(vec![("a", probe(1)), ("b", probe(2)), ("c", probe(3))]);
         let two = probes(vec![("a", probe(1)), ("c", probe(3))]);
         let members = [(MetaId(1), node("a", 1)), (MetaId(2), node("b", 2)), (MetaId(3), node("c", 3))];
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn a_formed_group_is_joined_never_formed_again() {
+    fn existing_group_is_joined_not_bootstrapped() {
         let formed: BTreeMap<MetaId, MetaNode> =
             [(MetaId(1), node("a", 1)), (MetaId(2), node("b", 2)), (MetaId(3), node("c", 3))].into();
         let b = Probe { incarnation: Incarnation(2), members: formed, used: true };
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn a_removed_node_stops_voting_unless_it_is_the_last_voter() {
+    fn removed_node_stops_voting_unless_last_voter() {
         let nodes: BTreeMap<MetaId, MetaNode> = [(MetaId(1), node("a", 1)), (MetaId(2), node("b", 2))].into();
         let all: BTreeSet<MetaId> = nodes.keys().copied().collect();
         let next = next_voters(&all, &nodes, &all, &["b"].into());

@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn the_shards_of_a_node_have_their_other_replicas_on_many() {
+    fn peer_replicas_are_spread_over_many_nodes() {
         let sets = place_shards(Loads::new(&nodes(&[None; 10])), (0..100).map(Shard), 3);
         let mates = sets.iter().filter(|set| set.contains(&NodeId(1))).flatten();
         let distinct: std::collections::BTreeSet<&NodeId> = mates.collect();
@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn too_many_replicas_shrink_to_the_emptiest_in_all_zones() {
+    fn shrinking_keeps_least_loaded_nodes_across_zones() {
         let mut loads = Loads::new(&nodes(&[Some(0), Some(0), Some(1), Some(2), Some(2)]));
         loads.add(NodeId(1), 5);
         loads.add(NodeId(5), 5);
@@ -217,7 +217,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_shard_gets_distinct_nodes_over_all_zones_and_each_node_its_share(
+        fn placement_is_distinct_zone_aware_and_balanced(
             zones in prop::collection::vec(prop::option::of(0u8..4), 1..9),
             replicas in 1u32..6,
             shards in 1u32..200,

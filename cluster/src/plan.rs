@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn a_set_with_more_replicas_than_it_should_have_shrinks_to_those_that_stay() {
+    fn over_replicated_set_shrinks_to_remaining_members() {
         let mut index = 0;
         let mut state = cluster(5, &mut index);
         let shard = Shard(7);
@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_store_is_replaced_by_the_one_that_its_node_has_now() {
+    fn lost_store_is_replaced_on_the_same_node() {
         let mut index = 0;
         let mut state = cluster(3, &mut index);
         wipe(&mut state, &mut index, 2);
@@ -282,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_moves_where_no_majority_of_the_old_set_exists() {
+    fn no_move_starts_without_old_majority() {
         let mut index = 0;
         let mut state = cluster(3, &mut index);
         wipe(&mut state, &mut index, 2);
@@ -293,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn no_set_becomes_smaller_and_newcomers_stay_a_minority() {
+    fn sets_never_shrink_and_joiners_stay_a_minority() {
         let mut index = 0;
         let mut state = cluster(3, &mut index);
         let drain = |node| Command::SetNodeState {
@@ -315,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn a_move_whose_newcomer_is_gone_is_hopeless() {
+    fn move_to_lost_store_is_detected() {
         let mut index = 0;
         let mut state = cluster(5, &mut index);
         add(&mut state, &mut index, 6);

@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_joins_gets_its_share_and_nothing_else_moves() {
+    fn joining_node_gets_its_share_with_minimal_moves() {
         let mut world = World::new(&[0, 1, 2, 0], 3);
         assert_eq!(world.settle(), 0);
         world.join(1);
@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn replicas_do_not_leave_a_zone_whose_new_nodes_need_them() {
+    fn replicas_stay_in_zone_with_underloaded_new_nodes() {
         let mut world = World::new(&[1, 1, 0], 2);
         [2, 0, 1, 1].into_iter().for_each(|zone| world.join(zone));
         let copied = world.settle();
@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn only_moves_that_replace_nothing_can_be_called_off() {
+    fn only_voluntary_moves_can_be_cancelled() {
         let mut world = World::new(&[0, 1, 2, 0], 3);
         let start = |world: &mut World, planned: &PlannedMove| {
             world.moves += 1;
@@ -320,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn small_shards_move_together_and_large_ones_a_few_at_a_time() {
+    fn move_concurrency_depends_on_shard_size() {
         let mut world = World::new(&[0, 0, 0, 0], 3);
         world.join(0);
         world.apply(Rebalance::Running.set(&world.state));

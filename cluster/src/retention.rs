@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn a_majority_of_clocks_decides_and_the_leader_can_only_hold_back() {
+    fn agreed_time_follows_majority_capped_by_leader() {
         for (leader, nodes, clocks, expected) in [
             (100, 3, vec![100, 101, 99], Some(100)),
             (100, 3, vec![100, 9000, 99], Some(100)),
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leap_waits_and_a_step_or_a_first_time_does_not() {
+    fn only_large_forward_time_jumps_are_deferred() {
         let (hour, day) = (3600 * 1_000_000_000, Duration::from_secs(24 * 3600));
         let last = 1000 * 24 * hour;
         for (last, now, doubted, expected) in [
@@ -163,7 +163,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn nothing_is_dropped_before_its_time_nor_kept_a_window_longer(
+        fn data_expires_on_time_within_one_window(
             now in 0u64..2_000_000_000_000_000_000,
             seconds in 1u64..100_000_000,
         ) {
@@ -174,7 +174,7 @@ mod tests {
         }
 
         #[test]
-        fn a_minority_of_wrong_clocks_moves_the_agreed_time_nowhere(
+        fn minority_clock_skew_does_not_affect_agreed_time(
             nodes in 1usize..8,
             wrong in prop::collection::vec(0u64..1_000_000, 0..8),
         ) {

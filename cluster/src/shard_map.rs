@@ -348,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_read_back() {
+    fn shard_configurations_round_trip() {
         let entry = entry(7, &[1, 2, 3], Some(&[2, 3, 4]));
         assert_eq!(ShardConfig::decode(&entry.encode()).expect("decodes"), entry);
         assert!(ShardConfig::decode(b"nonsense").is_err());
@@ -356,7 +356,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn two_quorums_of_an_entry_share_a_store(
+        fn quorums_of_one_configuration_intersect(
             old in prop::collection::btree_set(0u128..8, 1..6),
             new in prop::option::of(prop::collection::btree_set(0u128..8, 1..6)),
             left in prop::collection::btree_set(0u128..8, 0..8),
@@ -374,7 +374,7 @@ mod tests {
         }
 
         #[test]
-        fn a_quorum_is_possible_exactly_when_the_others_are_one(
+        fn quorum_is_possible_iff_remaining_replicas_form_one(
             old in prop::collection::btree_set(0u128..8, 1..6),
             new in prop::option::of(prop::collection::btree_set(0u128..8, 1..6)),
             failed in prop::collection::btree_set(0u128..8, 0..8),
@@ -388,7 +388,7 @@ mod tests {
         }
 
         #[test]
-        fn a_map_never_goes_back(epochs in prop::collection::vec(0u64..20, 1..20)) {
+        fn shard_map_never_regresses(epochs in prop::collection::vec(0u64..20, 1..20)) {
             let mut map = ShardMap(vec![None]);
             let mut greatest = None;
             for epoch in epochs {

@@ -42,7 +42,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn delays_double_up_to_the_maximum_and_the_seed_decides_the_jitter() {
+    fn backoff_doubles_to_maximum_with_seeded_jitter() {
         let delays = |seed| {
             let random = Random::from_seed(seed);
             let mut backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(5));

@@ -111,7 +111,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_drift_grows_with_the_time_that_passes() {
+    fn drift_grows_with_elapsed_time() {
         let error = Error { offset_nanos: -5, drift_ppm: 500, since_nanos: 1_000_000 };
         assert_eq!(error.nanos_at(1_000_000), -5);
         assert_eq!(error.nanos_at(1_000_001_000_000), 500_000_000 - 5);

@@ -227,7 +227,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_row_of_the_table_is_whole() {
+    fn mutant_table_rows_are_complete() {
         let names: BTreeSet<&str> = ALL.iter().map(|mutant| mutant.name).collect();
         assert_eq!(names.len(), ALL.len(), "a name stands for one mutant");
         let promises: BTreeSet<String> = (1..=10).map(|number| format!("P{number}")).collect();
@@ -244,7 +244,7 @@ mod tests {
 
     #[cfg(not(debug_assertions))]
     #[test]
-    fn a_release_has_none() {
+    fn release_build_has_no_mutants() {
         for Mutant { name, .. } in ALL {
             assert_eq!(select(name), Err(UnknownMutant((*name).to_owned())));
             assert!(!mutant(name));

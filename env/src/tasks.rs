@@ -246,7 +246,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn work_that_a_runtime_did_not_start_before_it_ended_never_completes() {
+    fn unstarted_work_never_completes_after_runtime_shutdown() {
         let runtime = tokio::runtime::Runtime::new().unwrap();
         let handle = runtime.handle().clone();
         runtime.shutdown_background();

@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_tables_name_planted_bugs_and_scenarios_that_there_are() {
+    fn tables_reference_existing_mutants_and_scenarios() {
         let is_known = |name: &str| oteld_env::mutant::ALL.iter().any(|known| known.name == name);
         for (mutant, scenario) in SHOWN_BY {
             assert!(is_known(mutant), "{mutant}");

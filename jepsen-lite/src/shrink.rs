@@ -53,7 +53,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_needed_is_what_is_left() {
+    fn shrinking_finds_the_minimal_subset() {
         for needed in [&[3][..], &[0, 29], &[5, 6, 7], &[]] {
             let (kept, tries) = shrunk(30, needed);
             assert_eq!(kept, needed);
@@ -62,7 +62,7 @@ mod tests {
     }
 
     #[test]
-    fn with_few_tries_what_is_left_still_fails() {
+    fn incomplete_shrinking_still_reproduces_the_failure() {
         let all: Vec<u32> = (0..30).collect();
         let kept = shrink(&all, 5, |some| Ok::<_, ()>(some.contains(&17))).unwrap();
         assert!(kept.contains(&17) && kept.len() < 30);

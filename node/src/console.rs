@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn every_view_gets_the_page_but_a_missing_asset_does_not() {
+    async fn index_fallback_covers_views_but_not_assets() {
         assert_eq!(fetch("/", &[]).await.1["location"], "/ui/");
         for path in ["/ui/", "/ui/traces/4bf92f35?span=1", "/ui/services/checkout.js"] {
             let (status, headers, body) = fetch(path, &[]).await;

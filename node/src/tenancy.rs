@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_that_would_reach_into_paths_is_refused() {
+    fn path_traversal_in_tenant_name_is_rejected() {
         for name in ["a/../b", "..", "."] {
             let mut headers = HeaderMap::new();
             headers.insert(TENANT_HEADER, name.parse().expect("a header value"));

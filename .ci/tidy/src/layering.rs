@@ -205,7 +205,7 @@ fn member_of(package: &str) -> Option<String> {
 }
 
 #[test]
-fn dependencies_between_crates_point_one_way() {
+fn crate_dependencies_follow_the_layering() {
     let allowed: BTreeMap<&str, &[&str]> = MAY_DEPEND_ON.iter().copied().collect();
     let mut findings = Vec::new();
     for member in members() {
@@ -233,7 +233,7 @@ fn modules_named_in(line: &str, depth: usize) -> Vec<String> {
 }
 
 #[test]
-fn modules_import_one_way() {
+fn module_imports_follow_the_layering() {
     let mut findings = Vec::new();
     for (member, modules) in MAY_IMPORT {
         let modules: BTreeMap<&str, Vec<&str>> =

@@ -17,7 +17,7 @@ fn mutants_planted_in(text: &str) -> impl Iterator<Item = &str> {
 }
 
 #[test]
-fn every_mutant_of_the_table_is_planted_and_no_other() {
+fn mutant_table_matches_the_code() {
     let named: BTreeSet<String> = mutant::ALL.iter().map(|mutant| mutant.name.to_owned()).collect();
     let files = rust_files().into_iter().filter(|file| !file.starts_with(TIDY));
     let texts: Vec<String> = files.map(|file| read(&root().join(file))).collect();
@@ -135,7 +135,7 @@ fn wrong_citations(line: &str, anchors: &BTreeSet<String>) -> Vec<String> {
 }
 
 #[test]
-fn the_protocol_is_cited_by_names_that_it_has() {
+fn protocol_citations_are_valid() {
     let anchors = protocol_anchors();
     let code = rust_files().into_iter().chain(files_below(&members(), "proto"));
     let mut findings = Vec::new();
@@ -155,7 +155,7 @@ fn the_protocol_is_cited_by_names_that_it_has() {
 }
 
 #[test]
-fn a_wrong_citation_of_the_protocol_is_noticed() {
+fn invalid_protocol_citation_is_detected() {
     let anchors = protocol_anchors();
     let wrong = |line: &str| wrong_citations(line, &anchors).len();
     for right in
@@ -175,7 +175,7 @@ fn a_wrong_citation_of_the_protocol_is_noticed() {
 }
 
 #[test]
-fn decisions_are_numbered_without_gaps_and_have_the_four_parts() {
+fn adrs_are_consecutive_and_have_all_sections() {
     let mut names: Vec<String> = fs::read_dir(root().join("docs/adr"))
         .expect("docs/adr")
         .map(|entry| entry.expect("an entry").file_name().to_string_lossy().into_owned())

@@ -38,7 +38,7 @@ fn code_and_documents_use_standard_terms() {
 }
 
 #[test]
-fn every_file_says_what_it_is_for() {
+fn every_file_has_a_module_comment() {
     let findings: Vec<String> = rust_files()
         .into_iter()
         .filter(|file| !read(&root().join(file)).starts_with("//! "))
@@ -48,7 +48,7 @@ fn every_file_says_what_it_is_for() {
 }
 
 #[test]
-fn no_module_is_a_drawer() {
+fn modules_have_no_generic_names() {
     let findings: Vec<String> = rust_files()
         .into_iter()
         .filter(|file| {

@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn the_number_of_rare_records_does_not_depend_on_the_size() {
+    fn rare_record_count_is_independent_of_dataset_size() {
         for items in [503, 5000] {
             let records: Vec<_> = dataset(1, items)
                 .logs()

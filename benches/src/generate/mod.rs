@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_of_logs_has_as_many_records_as_asked() {
+    fn log_request_has_the_configured_record_count() {
         let templates = templates(Signal::Logs, 0, 20, 103).expect("templates");
         for template in &templates {
             let request =
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn every_parent_is_a_span_of_the_same_trace_and_ids_are_unique() {
+    fn span_ids_are_unique_and_parents_resolve() {
         let templates = templates(Signal::Traces, 0, 10, 64).expect("templates");
         let request =
             ExportTraceServiceRequest::decode(templates[0].request(1, 2, TIME)).expect("valid protobuf");

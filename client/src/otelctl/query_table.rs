@@ -223,7 +223,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn lines_of_several_streams_come_in_the_order_of_time() {
+    fn streams_are_interleaved_by_time() {
         let answer = json!({ "status": "success", "data": { "resultType": "streams", "stats": {}, "result": [
             { "stream": { "service_name": "b" }, "values": [["1700000000002000000", "second\n"]] },
             { "stream": { "service_name": "a" }, "values": [["1700000000001000000", "first", {}]] },
@@ -236,13 +236,13 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_vector_is_said_to_be_empty() {
+    fn empty_vector_is_reported() {
         let answer = json!({ "status": "success", "data": { "resultType": "vector", "result": [] } });
         assert_eq!(render(&answer), "no series");
     }
 
     #[test]
-    fn metrics_of_spans_are_shown_as_series() {
+    fn span_metrics_are_shown_as_series() {
         let labels = json!([{ "key": "resource.service.name", "value": { "stringValue": "shop" } }]);
         let range = json!({ "metrics": {}, "series": [
             { "labels": labels, "samples": [{ "timestampMs": "1700000000000", "value": 0.5 }] },
@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_shape_is_shown_as_it_is() {
+    fn unknown_result_type_is_printed_verbatim() {
         assert!(render(&json!({ "something": "else" })).contains("\"something\": \"else\""));
     }
 

@@ -317,7 +317,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sizes_and_ages_have_the_unit_that_reads_best() {
+    fn sizes_and_ages_use_readable_units() {
         assert_eq!(bytes(512), "512 B");
         assert_eq!(bytes(1_536), "1.5 KiB");
         assert_eq!(bytes(700 << 20), "700.0 MiB");

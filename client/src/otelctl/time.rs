@@ -68,7 +68,7 @@ mod tests {
     const NOW: u64 = 1_700_000_000_000_000_000;
 
     #[test]
-    fn the_ways_to_write_one_moment_agree() {
+    fn equivalent_time_formats_agree() {
         for text in [
             "1700000000",
             "2023-11-14T22:13:20Z",
@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn a_day_begins_at_midnight_and_times_are_written_as_they_are_read() {
+    fn dates_start_at_midnight_and_times_round_trip() {
         assert_eq!(parse("2023-11-14", NOW), parse("2023-11-14T00:00:00Z", NOW));
         assert_eq!(format(NOW + 5_000_000), "2023-11-14T22:13:20.005Z");
         assert_eq!(format(1_709_164_800_000_000_000), "2024-02-29T00:00:00.000Z");

@@ -191,7 +191,7 @@ fn simulate(seed: u64) {
 }
 
 #[test]
-fn a_simulated_group_survives_a_partition_of_its_leader_and_a_power_loss_of_all() {
+fn simulated_group_survives_leader_partition_and_power_loss() {
     for seed in 1..=3 {
         simulate(seed);
     }

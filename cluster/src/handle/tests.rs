@@ -181,7 +181,7 @@ fn take_leader(processes: &mut Vec<Process>) -> Process {
 }
 
 #[test]
-fn a_first_start_forms_one_group_places_the_shards_and_is_watched_everywhere() {
+fn bootstrap_forms_one_group_and_publishes_placement() {
     let mut places = places();
     places.push(place("front", false));
     let processes = start_all(&places);
@@ -228,7 +228,7 @@ fn the_group_survives_the_loss_and_return_of_its_leader() {
 /// Reads from a restarted leader must include all acknowledged writes. Such a leader resumes its old term, so
 /// it does not commit the no-op entry that normally brings the commit index up to date.
 #[test]
-fn a_leader_that_restarts_reads_nothing_older_than_it_acknowledged() {
+fn restarted_leader_serves_no_stale_reads() {
     let places = places();
     let mut rest = start_all(&places);
     for round in 0..5 {
@@ -251,7 +251,7 @@ fn a_leader_that_restarts_reads_nothing_older_than_it_acknowledged() {
 }
 
 #[test]
-fn members_that_all_moved_at_once_find_each_other() {
+fn members_reconnect_after_all_addresses_change() {
     let mut places = places();
     let processes = start_all(&places);
     assert_eq!(processes[0].set("x", "1").expect("is applied"), Applied::Done);
@@ -275,7 +275,7 @@ fn members_that_all_moved_at_once_find_each_other() {
 }
 
 #[test]
-fn a_member_that_lags_behind_the_log_catches_up_by_a_snapshot() {
+fn lagging_member_catches_up_by_snapshot() {
     let places = places();
     let mut rest = start_all(&places);
     let leader = take_leader(&mut rest);
@@ -300,7 +300,7 @@ fn a_member_that_lags_behind_the_log_catches_up_by_a_snapshot() {
 }
 
 #[test]
-fn a_member_that_lost_its_disk_comes_back_under_a_new_id() {
+fn wiped_member_rejoins_with_new_id() {
     let mut places = places();
     let mut rest = start_all(&places);
     let leader = take_leader(&mut rest);
@@ -379,7 +379,7 @@ async fn until_done<T>(places: &[TestNode], ask: impl AsyncFn(&str) -> MetaRespo
 }
 
 #[test]
-fn log_indexes_grow_with_every_command_and_reads_are_not_below_them() {
+fn log_indexes_are_monotonic_across_commands_and_reads() {
     let places = places();
     let mut processes = start_all(&places);
     let mut last = 0;
@@ -412,7 +412,7 @@ fn log_indexes_grow_with_every_command_and_reads_are_not_below_them() {
 }
 
 #[test]
-fn a_request_to_a_closed_port_was_not_sent_and_one_to_a_follower_names_the_leader() {
+fn closed_port_means_unsent_and_follower_redirects() {
     let places = places();
     let processes = start_all(&places);
     let leader = processes[0].leader();
@@ -433,7 +433,7 @@ fn a_request_to_a_closed_port_was_not_sent_and_one_to_a_follower_names_the_leade
 }
 
 #[test]
-fn a_member_that_was_given_an_id_says_so_before_it_runs() {
+fn probe_reports_assigned_id_before_member_starts() {
     let (fresh, given) = (places(), places());
     Directory::open(&Env::real(), given[1].dir.path(), &MetaLog::Sled)
         .and_then(|directory| {
@@ -451,7 +451,7 @@ fn a_member_that_was_given_an_id_says_so_before_it_runs() {
 }
 
 #[test]
-fn a_member_whose_log_came_back_older_joins_under_a_new_id() {
+fn rolled_back_member_rejoins_with_new_id() {
     let places = places();
     let mut processes = start_all(&places);
     let lost =
@@ -487,7 +487,7 @@ fn a_member_whose_log_came_back_older_joins_under_a_new_id() {
 }
 
 #[test]
-fn a_member_whose_disk_is_full_resumes_when_there_is_space() {
+fn member_resumes_after_full_disk() {
     let disk = Arc::new(FaultyDisk::new(1, false));
     let places = [place("a", true)];
     let env = Env { disk: disk.clone(), ..Env::real() };

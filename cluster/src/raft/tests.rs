@@ -88,7 +88,7 @@ fn entries(range: std::ops::Range<u64>, length: usize) -> Vec<Change> {
 }
 
 #[test]
-fn a_long_entry_reads_back_whole() {
+fn large_entry_round_trips() {
     let dir = tempfile::tempdir().expect("a directory");
     let lengths = [0, 1, (32 << 10) - 1, 32 << 10, (32 << 10) + 1, 300_000];
     {
@@ -121,7 +121,7 @@ fn long_entries_leave_no_file_that_sled_does_not_sync() {
 }
 
 #[test]
-fn a_log_with_a_hole_does_not_open() {
+fn log_with_gap_fails_to_open() {
     let dir = tempfile::tempdir().expect("a directory");
     {
         let log = open_log(dir.path()).expect("opens");
@@ -134,7 +134,7 @@ fn a_log_with_a_hole_does_not_open() {
 }
 
 #[test]
-fn a_log_opens_after_a_start_that_was_cut_off() {
+fn log_opens_after_interrupted_startup() {
     let dir = tempfile::tempdir().expect("a directory");
     {
         let log = open_log(dir.path()).expect("opens");
@@ -146,7 +146,7 @@ fn a_log_opens_after_a_start_that_was_cut_off() {
 }
 
 #[test]
-fn a_purged_log_must_begin_behind_the_purge() {
+fn purged_log_must_start_after_purge_point() {
     let dir = tempfile::tempdir().expect("a directory");
     let open = || open_log(dir.path());
     {
@@ -188,7 +188,7 @@ fn a_simulated_crash_loses_only_what_was_not_synced() {
 const CHILD: &str = "OTELD_TEST_SLED_CHILD";
 
 #[test]
-fn a_member_killed_in_mid_write_keeps_what_it_acknowledged() {
+fn acknowledged_entries_survive_kill_during_write() {
     if let Some(dir) = std::env::var_os(CHILD) {
         write_until_killed(Path::new(&dir));
     }
@@ -197,7 +197,7 @@ fn a_member_killed_in_mid_write_keeps_what_it_acknowledged() {
     let mut synced = 0;
     for _ in 0..4 {
         let mut child = Command::new(std::env::current_exe().expect("this binary"))
-            .args(["--exact", "raft::tests::a_member_killed_in_mid_write_keeps_what_it_acknowledged"])
+            .args(["--exact", "raft::tests::acknowledged_entries_survive_kill_during_write"])
             .arg("--nocapture")
             .env(CHILD, dir.path())
             .stdout(Stdio::piped())

@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_of_each_part_counts_and_moves_begin_again() {
+    fn recovery_merges_newest_state_and_restarts_moves() {
         // One store knows that the move finished, but the newest copy does not.
         let copies = [copy(70, 4, &[1, 2, 3], Some(&[2, 3, 4])), copy(60, 5, &[2, 3, 4], None)];
         let state = ClusterState::recovered(&copies, 1_800_000_000, NodeId(1)).unwrap();
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn a_set_is_surely_the_newest_when_a_majority_of_each_side_says_so() {
+    fn confirming_a_configuration_requires_a_joint_quorum() {
         for (new, answered, is_sure) in [
             (None, &[1, 2][..], true),
             (None, &[3], false),

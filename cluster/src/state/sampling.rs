@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn tail_sampling_raises_only_the_floor_of_the_unsampled_spans_and_only_when_due() {
+    fn tail_sampling_raises_only_unsampled_floor_when_due() {
         let mut state = ClusterState { cluster: Some(ClusterId(1)), ..ClusterState::default() };
         state.settings.retention_seconds.insert(Signal::Traces, 100 * 7200);
         apply(&mut state, Command::AdvanceTime { unix_nano: 1000 * Window::NANOS }).unwrap();

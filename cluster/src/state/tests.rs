@@ -111,7 +111,7 @@ fn a_move_goes_through_its_steps_in_order() {
 }
 
 #[test]
-fn a_cancelled_move_leaves_the_old_set_at_a_new_epoch() {
+fn cancelled_move_restores_old_set_at_new_epoch() {
     let mut state = three_and_one();
     let before = state.shards[0].entry.old.clone();
     assert_eq!(state.apply(11, start(1, &[2, 3, 4])), Ok(Applied::Epoch(Epoch(2))));
@@ -155,7 +155,7 @@ fn accepted_data_loss_is_recorded() {
 }
 
 #[test]
-fn a_shard_count_change_fences_the_old_shards_before_opening_the_new_ones() {
+fn resharding_fences_old_shards_before_opening_new_ones() {
     let mut state = formed(3, 2);
     let change = |state: &ClusterState, from, expect, shards| Command::ChangeShardCount {
         from: Window(from),
@@ -219,7 +219,7 @@ fn batched_commands_are_applied_or_rejected_independently() {
 }
 
 #[test]
-fn a_node_leaves_only_when_it_holds_nothing_and_its_id_never_returns() {
+fn only_empty_nodes_leave_and_ids_are_retired() {
     let mut state = three_and_one();
     let remove = |node, expect| Command::SetNodeState { node: NodeId(node), expect, to: NodeState::Removed };
     let held = state.apply(11, remove(1, NodeState::Active));

@@ -372,14 +372,14 @@ const REPLACE_ONE: (Set, Set) = (0b0111, 0b1110);
 const FIVE_TO_THREE: (Set, Set) = (0b11111, 0b00111);
 
 #[test]
-fn nothing_that_was_acknowledged_or_shown_is_missed_while_a_replica_is_replaced() {
+fn replica_replacement_preserves_acknowledged_and_observed_rows() {
     let (old, new) = REPLACE_ONE;
     let states = Search::new(old, new, Without::Nothing).run().unwrap_or_else(|missed| panic!("{missed:?}"));
     assert!(states > 1_000_000, "{states} states are not all");
 }
 
 #[test]
-fn without_any_of_the_rules_a_read_misses_something() {
+fn every_protocol_rule_is_necessary() {
     for (without, (old, new)) in [
         (Without::DurableFence, REPLACE_ONE),
         (Without::JointQuorum, REPLACE_ONE),

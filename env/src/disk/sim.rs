@@ -442,7 +442,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unsynced_rename_happens_or_does_not() {
+    fn unsynced_rename_is_atomic() {
         let mut seen = std::collections::BTreeSet::new();
         for seed in 0..50 {
             let disk = disk(seed);
@@ -459,7 +459,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_sync_loses_its_pages_even_when_the_next_one_succeeds() {
+    fn successful_sync_does_not_recover_failed_pages() {
         let disk = disk(1);
         let file = disk.open(Path::new("/d/a"), true).unwrap();
         disk.sync_dir(Path::new("/d")).unwrap();

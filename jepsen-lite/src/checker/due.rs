@@ -304,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn quantiles_are_upper_bounds_that_are_near() {
+    fn quantiles_are_tight_upper_bounds() {
         let mut visibility = Visibility::default();
         (1..=1000).for_each(|ms| visibility.add(ms * 1000, 1));
         let (half, most) = (visibility.quantile(50), visibility.quantile(99));

@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn indexes_that_grow_with_time_are_in_order_and_overlapping_operations_have_any() {
+    fn only_non_overlapping_operations_constrain_index_order() {
         let unknown = operation(CALL, MetaOutcome::Unknown, (0, 100));
         let history =
             [applied(5, (0, 10)), unknown, get(5, (11, 20)), applied(9, (21, 40)), refused(7, (30, 45))];
@@ -107,20 +107,20 @@ mod tests {
     }
 
     #[test]
-    fn an_index_that_two_commands_have_is_found() {
+    fn duplicate_log_index_is_detected() {
         assert_eq!(wrong(&[applied(5, (0, 10)), applied(5, (5, 12))]), [1]);
         assert_eq!(wrong(&[applied(5, (0, 10)), refused(5, (5, 12)), get(5, (5, 13))]), [1]);
     }
 
     #[test]
-    fn a_command_before_one_that_had_ended_is_found() {
+    fn real_time_order_violation_is_detected() {
         assert_eq!(wrong(&[applied(5, (0, 10)), applied(6, (0, 11)), applied(4, (11, 20))]), [2]);
         assert_eq!(wrong(&[get(5, (0, 10)), refused(5, (11, 20))]), [1], "a get had seen that index");
         assert_eq!(wrong(&[applied(5, (0, 10)), applied(0, (11, 20))]), [1], "no index at all");
     }
 
     #[test]
-    fn a_get_of_an_older_state_than_was_known_is_found() {
+    fn stale_read_index_is_detected() {
         assert_eq!(wrong(&[refused(5, (0, 10)), get(4, (11, 20))]), [1]);
         assert_eq!(wrong(&[get(5, (0, 10)), get(4, (11, 20)), get(4, (9, 21))]), [1]);
     }

@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_log_has_at_an_index_may_be_seen_there() {
+    fn values_consistent_with_log_index_are_accepted() {
         let differs = |actual, index| cas(None, 9, MetaOutcome::Differs { actual: Some(actual), index });
         let fits = [get(1, 10), get(1, 19), get(2, 20), get(2, 39), get(3, 30), get(4, 41), differs(1, 20)];
         for last in fits {
@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_set_later_or_is_gone_is_found_though_all_overlap() {
+    fn future_and_overwritten_values_are_detected_despite_overlap() {
         let differs = |actual, index| cas(None, 9, MetaOutcome::Differs { actual: Some(actual), index });
         let wrong = [get(1, 9), get(1, 20), get(2, 40), get(4, 39), differs(2, 20), differs(1, 21)];
         for last in wrong {

@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_change_is_found_in_its_register_alone() {
+    fn lost_update_is_attributed_to_its_register() {
         let mut history = clean();
         let MetaOutcome::Value { value, .. } = &mut history[5].outcome else { panic!("a get") };
         *value = None;
@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_index_that_goes_back_is_found_though_the_values_fit() {
+    fn index_regression_is_detected_despite_consistent_values() {
         let mut history = clean();
         let MetaOutcome::Value { index, .. } = &mut history[5].outcome else { panic!("a get") };
         *index = 1;

@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_says_time_items_faults_and_anomalies() {
+    fn progress_shows_time_items_faults_and_anomalies() {
         let mut line = Line::new(Duration::from_secs(60));
         line.show(&progress(Stage::Working, 10, 0));
         let text = line.text(&progress(Stage::Working, 12, 2));
@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_terminal_a_line_is_due_every_ten_seconds_and_at_a_new_stage() {
+    fn non_terminal_progress_prints_periodically_and_per_stage() {
         let mut line = Line::new(Duration::from_secs(60));
         assert!(line.is_due(&progress(Stage::Working, 0, 0)));
         line.printed = Some((Stage::Working, Duration::from_secs(3)));

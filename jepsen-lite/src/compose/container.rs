@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn a_container_goes_back_into_its_network_with_the_names_that_it_had() {
+    fn reconnected_container_keeps_its_network_aliases() {
         let networks = r#"{"p_default":{"IPAMConfig":null,"Aliases":["p-storage-1-1","storage-1","9dd802b5c78c"]},
                            "p_other":{"IPAMConfig":{"IPv4Address":"10.0.0.7"},"Aliases":null}}"#;
         let container = one(&state("running", true, false, false, 0), networks);

@@ -301,7 +301,7 @@ mod tests {
     use crate::nemesis::partition;
 
     #[test]
-    fn the_node_that_is_alone_is_found() {
+    fn isolated_node_is_identified() {
         let fault = |shape, count: usize| {
             let nodes: Vec<String> = (0..count).map(|number| format!("n{number}")).collect();
             Fault::Partition { shape, cut: partition::cut(shape, &nodes) }

@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_are_taken_by_their_names_and_other_services_left_out() {
+    fn node_services_are_selected_by_name() {
         let nodes = of(config()).unwrap();
         let storage = ["storage-1", "storage-2", "storage-10"].map(str::to_owned).to_vec();
         let expected = Topology { storage: storage.clone(), meta: storage, fronts: vec!["front-1".into()] };
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn ports_of_the_file_are_replaced_by_ones_of_the_run() {
+    fn compose_ports_are_overridden_per_run() {
         let nodes = of(config()).unwrap();
         let ports = |name: &str| nodes.document["services"][name]["ports"].as_array().unwrap().clone();
         assert_eq!((ports("front-1").len(), ports("storage-1").len()), (4, 2));
@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn a_meta_group_of_its_own_is_seen() {
+    fn dedicated_meta_group_is_detected() {
         let mut config = config();
         config["services"]["meta-1"] = json!({"image": "oteld:other", "networks": {"default": null}});
         let nodes = of(config).unwrap();

@@ -79,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_docker_cannot_do_is_refused_with_the_reason() {
+    fn unsupported_docker_faults_are_rejected_with_reason() {
         let topology = Topology::new(3, 0, 2);
         let can = |kind: &FaultKind| possible(*kind, &topology, 3).is_ok();
         let all: Vec<FaultKind> = FaultKind::ALL.into_iter().filter(can).collect();

@@ -123,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rows_that_a_start_read_back_are_found_in_its_log() {
+    fn replayed_row_count_is_parsed_from_log() {
         let log = "2026 INFO oteld: starting\n2026 INFO oteld_store: the store is open: segments loaded and WAL \
                    replayed replica=ab segments=2 wal_bytes=77 unflushed_rows=1234 ms=5\n";
         assert_eq!(rows_read_back(log), Some(1234));

@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn a_history_is_read_as_it_was_written() {
+    fn history_round_trips() {
         let dir = tempfile::tempdir().unwrap();
         write(dir.path(), &events()).finish().unwrap();
         let read: Vec<Event> = read(dir.path()).unwrap().map(Result::unwrap).collect();
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn a_killed_tool_loses_a_second_at_most_and_the_reader_says_so() {
+    fn truncated_history_is_reported_with_bounded_loss() {
         let dir = tempfile::tempdir().unwrap();
         let events = events();
         // Neither finished nor dropped, as after SIGKILL.

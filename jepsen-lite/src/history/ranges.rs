@@ -184,7 +184,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn ranges_are_the_sets_that_they_stand_for(a in changes(), b in changes(), from in 0..90u64, length in 0..40u64) {
+        fn ranges_match_the_set_model(a in changes(), b in changes(), from in 0..90u64, length in 0..40u64) {
             let ((a, plain_a), (b, plain_b)) = (both(&a), both(&b));
             let to = from + length;
             prop_assert_eq!(plain(&a), plain_a.clone());

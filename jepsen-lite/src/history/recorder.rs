@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_recorded_is_counted_kept_and_written() {
+    fn events_are_counted_retained_and_written() {
         let dir = tempfile::tempdir().unwrap();
         let start = Start { format: FORMAT, ..Start::default() };
         let writer = HistoryWriter::create(dir.path()).unwrap();

@@ -203,7 +203,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_node_has_ports_and_detours_of_its_own() {
+    fn nodes_have_distinct_ports_and_redirects() {
         let dir = tempfile::tempdir().unwrap();
         let options = Options {
             dir: dir.path().to_owned(),

@@ -49,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bits_flip_where_rows_are_and_nowhere_else() {
+    fn bit_flips_affect_only_row_data() {
         let dir = tempfile::tempdir().unwrap();
         let files: Vec<PathBuf> =
             ["wal/1", "segments/2", "manifest"].iter().map(|name| dir.path().join(name)).collect();

@@ -139,7 +139,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_link_is_whole_again_when_all_faults_are_over() {
+    fn link_heals_after_its_last_fault() {
         let link = LinkState::default();
         let slow = Rule { delay_ms: 5, bytes_per_second: Some(100), ..Rule::default() };
         link.impose(1, Some(Rule { cut: true, ..Rule::default() }));

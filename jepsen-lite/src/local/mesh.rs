@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn bytes_pass_both_ways_and_ends_too() {
+    async fn proxy_forwards_data_and_eof_both_ways() {
         let pair = pair().await;
         let (mut near, mut far) = pair.connect().await;
         near.write_all(b"hello").await.unwrap();
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_cut_swallows_one_way_and_breaks_the_connection_when_it_is_over() {
+    async fn one_way_partition_drops_data_then_breaks_connection() {
         let pair = pair().await;
         let (mut near, mut far) = pair.connect().await;
         pair.mesh.impose(1, &[link("b", "a")], Rule { cut: true, ..Rule::default() });
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_connection_into_a_cut_is_silent_until_it_is_over() {
+    async fn new_connection_stalls_until_partition_heals() {
         let pair = pair().await;
         pair.mesh.impose(1, &[link("a", "b")], Rule { cut: true, ..Rule::default() });
         let mut near = TcpStream::connect(&pair.proxy).await.unwrap();
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_was_held_comes_at_the_end_and_counts_as_delayed() {
+    async fn held_data_is_delivered_and_counted_as_delayed() {
         let pair = pair().await;
         let (mut near, mut far) = pair.connect().await;
         near.write_all(b"1").await.unwrap();
@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn delays_and_throttles_make_it_late() {
+    async fn delays_and_throttles_add_latency() {
         let pair = pair().await;
         let (mut near, mut far) = pair.connect().await;
         pair.mesh.impose(1, &[link("a", "b")], Rule { delay_ms: 80, ..Rule::default() });

@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn a_process_is_stopped_goes_on_and_is_killed() {
+    fn process_can_be_paused_resumed_and_killed() {
         let dir = tempfile::tempdir().unwrap();
         let mut process = Process::start(&launch(dir.path(), "echo here; read line < /dev/zero")).unwrap();
         until(|| (std::fs::read_to_string(dir.path().join("log")).unwrap() == "here\n").then_some(()));
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn an_end_is_seen_with_its_reason_and_the_log_goes_on() {
+    fn exit_reason_is_reported_and_log_is_appended() {
         let dir = tempfile::tempdir().unwrap();
         let mut first = Process::start(&launch(dir.path(), "echo one; kill -9 $$")).unwrap();
         let status = until(|| first.ended().unwrap());

@@ -392,7 +392,7 @@ mod tests {
     }
 
     #[test]
-    fn links_read_as_sides() {
+    fn links_are_described_as_partition_sides() {
         let table: [(&[(&str, &str)], &str); 5] = [
             (
                 &[("a", "b"), ("b", "a"), ("a", "c"), ("c", "a"), ("b", "c"), ("c", "b")],
@@ -409,7 +409,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fault_reads_back_from_its_json() {
+    fn fault_round_trips_through_json() {
         let fault = Fault::Link { links: links(&[("a", "b")]), how: LinkHow::Delay { ms: 7 } };
         let json = serde_json::to_string(&fault).unwrap();
         assert_eq!(serde_json::from_str::<Fault>(&json).unwrap(), fault);

@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_is_cut_off_where_it_loses_half_of_the_others() {
+    fn node_losing_half_its_peers_counts_as_isolated() {
         let nodes: Vec<String> = ["a", "b", "c", "d", "e"].map(str::to_owned).into();
         for (shape, cut_off) in [
             (Shape::Single, vec!["a"]),
@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn in_a_majority_ring_every_node_sees_a_majority_and_no_two_the_same() {
+    fn majority_ring_gives_each_node_a_distinct_majority() {
         for count in RING_NODES_MIN..=13 {
             let nodes = nodes(count);
             let seen = seen(&nodes, &cut(Shape::MajorityRing, &nodes));
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn shapes_cut_what_their_names_say() {
+    fn partition_shapes_cut_the_expected_links() {
         // By shape and number of nodes: how many nodes each node sees, itself included.
         let table: [(Shape, usize, &[usize]); 6] = [
             (Shape::Single, 4, &[1, 3, 3, 3]),
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn one_way_cuts_no_way_back() {
+    fn one_way_partition_keeps_reverse_links() {
         let nodes = nodes(3);
         let cut = cut(Shape::OneWay, &nodes);
         assert!(cut.iter().all(|(from, to)| !cut.contains(&(to.clone(), from.clone()))));

@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn a_seed_gives_the_same_schedule_and_another_seed_another() {
+    fn seed_determines_the_schedule() {
         for seed in 0..20 {
             assert_eq!(of(seed, 60_000), of(seed, 60_000));
             assert_ne!(of(seed, 60_000), of(seed + 1, 60_000));
@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn every_kind_strikes_within_a_minute_and_every_fault_ends() {
+    fn every_fault_kind_starts_promptly_and_ends() {
         for seed in 0..300 {
             let faults = of(seed, 50_000);
             let kinds: BTreeSet<FaultKind> = faults.iter().map(|timed| timed.fault.kind()).collect();
@@ -302,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_a_fault_stops_is_left_alone_by_others_that_stop() {
+    fn stopping_faults_never_overlap_on_one_node() {
         for seed in 0..50 {
             let faults = of(seed, 300_000);
             for (i, one) in faults.iter().enumerate().filter(|(_, one)| one.fault.stops_nodes()) {
@@ -315,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn one_replica_at_a_time_loses_everything_and_the_next_when_it_could_heal() {
+    fn destructive_faults_leave_time_to_heal() {
         let mut losses = 0;
         for seed in 0..100 {
             let faults = of(seed, 1_000_000);
@@ -331,14 +331,14 @@ mod tests {
     }
 
     #[test]
-    fn two_copies_are_never_made_one() {
+    fn two_replicas_get_no_destructive_faults() {
         let faults = schedule(1, &Topology::new(3, 0, 1), Cuts::Links, &FaultKind::ALL, 0, 600_000, 2);
         assert!(!faults.is_empty() && faults.iter().all(|timed| !timed.fault.destroys()));
         assert!(faults.iter().all(|timed| timed.fault.kind() != FaultKind::Meta));
     }
 
     #[test]
-    fn where_only_nodes_can_be_cut_each_partition_leaves_one_alone() {
+    fn node_level_partitions_isolate_one_node() {
         let topology = Topology::new(3, 0, 2);
         let mut alone = BTreeSet::new();
         for seed in 0..50 {

@@ -38,7 +38,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn storage_nodes_are_the_meta_members_where_none_are_dedicated() {
+    fn storage_nodes_are_meta_members_by_default() {
         let topology = Topology::new(2, 0, 1);
         assert_eq!(topology.all(), ["storage-1", "storage-2", "front-1"]);
         assert_eq!(topology.meta, topology.storage);

@@ -33,7 +33,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_of_a_text_is_markup() {
+    fn text_is_escaped() {
         assert_eq!(text("<script>&\u{7}\u{202e}"), "&lt;script&gt;&amp;\u{fffd}\u{fffd}");
         assert!(text(&"<".repeat(1_000_000)).len() < 10_000);
     }

@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_tells_of_an_old_epoch_changes_nothing() {
+    fn stale_epoch_reports_are_ignored() {
         let names = |text: &str| text.split(' ').map(str::to_owned).collect::<Vec<_>>();
         let answers =
             [(1, 1, "b a", None), (2, 2, "a b", Some("a c")), (3, 1, "b a", None), (4, 3, "a c", None)];
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn a_counter_that_starts_again_did_not_grow() {
+    fn counter_reset_is_not_an_increase() {
         let samples = [(1, 1, 5), (2, 1, 7), (3, 2, 0), (4, 2, 1)].map(|(at_us, boot, flushes)| {
             let (node, counters) = ("s1".to_owned(), [("flushes".to_owned(), flushes)].into());
             Sample { at_us, node, boot, counters, ..Sample::default() }

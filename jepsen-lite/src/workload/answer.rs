@@ -321,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn a_gauge_shows_its_item_with_the_greatest_value_sent_and_nothing_with_the_lesser_one() {
+    fn gauge_item_requires_the_greatest_value_sent() {
         let item = Item { writer: 3, sequence: 0 };
         let own = shown(RUN.value(item));
         assert_eq!((own.seen.get(&3).cloned(), own.strange_count), (Some(vec![(0, 1)]), 0));

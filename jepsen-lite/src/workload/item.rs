@@ -241,7 +241,7 @@ mod tests {
     const RUN: Run = Run { seed: 7, start_unix_nano: 1_767_225_600_000_000_000 };
 
     #[test]
-    fn an_item_is_found_again_and_a_forged_one_is_not() {
+    fn genuine_items_are_recognized_and_forged_ones_rejected() {
         for sequence in [0, 7, 41, 255, 256, 100_000] {
             let item = Item { writer: 3, sequence };
             assert_eq!(RUN.of_body(&RUN.body(item)), Some(Line::Item(item)));

@@ -74,7 +74,7 @@ fn judge(events: &[Event]) -> Verdict {
 }
 
 #[test]
-fn everything_that_happened_is_in_the_time_table() {
+fn timetable_includes_every_event() {
     let events = history(200);
     let page = render(&events, &judge(&events));
     let table = &page[page.find("Event timeline").unwrap()..];
@@ -92,7 +92,7 @@ fn everything_that_happened_is_in_the_time_table() {
 }
 
 #[test]
-fn a_lost_item_has_a_story_with_its_write_its_reads_and_what_was_near() {
+fn lost_item_report_shows_write_reads_and_context() {
     let events = history(200);
     let page = render(&events, &judge(&events));
     let from = page.find("<h2 id=\"story-0\">Timeline of logs item 4013 of writer 0</h2>").unwrap();
@@ -145,7 +145,7 @@ fn the_report_escapes_text_and_loads_no_external_resources() {
 }
 
 #[test]
-fn a_day_with_thousands_of_everything_stays_under_two_megabytes() {
+fn day_long_report_stays_under_two_megabytes() {
     let mut verdict = judge(&history(200));
     let violation = |n: u64| Violation {
         promise: Guarantee::P4,
@@ -160,7 +160,7 @@ fn a_day_with_thousands_of_everything_stays_under_two_megabytes() {
 }
 
 #[test]
-fn a_history_in_a_file_has_a_report_even_when_it_was_cut_off() {
+fn truncated_history_file_still_yields_a_report() {
     let dir = tempfile::tempdir().unwrap();
     let out = dir.path().join("report.html");
     let error = write(dir.path(), &out).unwrap_err();

@@ -51,7 +51,7 @@ fn allocated_mib(dir: &Path) -> u64 {
 
 // Time is paused so that a slow disk cannot trigger `FLUSH_TIMEOUT`.
 #[tokio::test(start_paused = true)]
-async fn a_burst_larger_than_memory_reaches_the_disk_and_survives_a_restart() {
+async fn burst_spills_to_disk_and_survives_restart() {
     let dir = tempfile::tempdir().unwrap();
     let cache = filled(&options(dir.path()), 256).await;
     assert!(cache.size_bytes(CacheTier::Memory) <= 8 * MIB);
@@ -133,7 +133,7 @@ async fn a_second_instance_leaves_the_files_of_the_first_alone() {
 }
 
 #[test]
-fn a_capacity_far_above_the_free_space_still_gives_a_disk_tier() {
+fn oversized_capacity_still_gives_a_disk_tier() {
     let dir = tempfile::tempdir().unwrap();
     let min_free_bytes = RealDisk::new().free_bytes(dir.path()).unwrap().saturating_sub(8192 * MIB);
     let options = BlockCacheOptions { disk_bytes_max: 1 << 50, min_free_bytes, ..options(dir.path()) };

@@ -372,7 +372,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_request_waits_for_memory_until_it_is_released_or_the_wait_times_out() {
+    async fn request_waits_for_memory_until_release_or_timeout() {
         let admission = admission();
         let mut large = admission.ticket();
         large.charge(740_000).unwrap();
@@ -437,7 +437,7 @@ mod tests {
     }
 
     #[test]
-    fn a_dropped_ticket_gives_its_memory_back() {
+    fn dropped_ticket_releases_its_memory() {
         let admission = admission();
         let mut ticket = admission.ticket();
         ticket.charge(500_000).unwrap();

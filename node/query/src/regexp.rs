@@ -439,7 +439,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn expressions_mean_what_they_mean_in_go() {
+    fn regex_semantics_match_go() {
         // (pattern, matching values, non-matching values)
         let cases: &[(&str, &[&str], &[&str])] = &[
             (r"\d+", &["12"], &["١٢", "a"]),

@@ -158,7 +158,7 @@ proptest! {
     }
 
     #[test]
-    fn an_alert_that_fired_during_a_failover_fires_for_as_long_as_it_is_late(
+    fn alert_delayed_by_failover_is_held_equally_long(
         missed in prop::collection::vec(any::<bool>(), 1..6),
     ) {
         let mut world = World::new("{alert: A, expr: input}");
@@ -248,7 +248,7 @@ fn the_series_of_a_moved_rule_continue() {
 }
 
 #[test]
-fn the_state_that_prometheus_wrote_is_restored_if_the_external_labels_match() {
+fn prometheus_state_is_restored_if_external_labels_match() {
     for (region, expected) in [("north", Firing), ("south", Pending), ("", Pending)] {
         let mut world = World::new("{alert: A, expr: input, for: 1h}");
         let labels =
@@ -261,7 +261,7 @@ fn the_state_that_prometheus_wrote_is_restored_if_the_external_labels_match() {
 }
 
 #[test]
-fn after_a_restart_an_alert_continues_if_its_data_returns_soon() {
+fn alert_survives_restart_if_data_returns_soon() {
     for (minutes_without_data, expected) in [(3, Firing), (10, Pending)] {
         let mut world = World::new("{alert: A, expr: input, for: 2m}");
         assert_eq!([true; 3].map(|input| world.step(input)), [Pending, Pending, Firing]);
@@ -272,7 +272,7 @@ fn after_a_restart_an_alert_continues_if_its_data_returns_soon() {
 }
 
 #[test]
-fn a_pending_alert_neither_ends_nor_fires_while_senders_catch_up() {
+fn pending_alert_is_held_while_senders_catch_up() {
     let mut world = World::new("{alert: A, expr: input, for: 2m}");
     world.step(true);
     world.storage.lock().unavailable.insert("input");

@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn two_meta_members_degrade_a_cluster_whose_shards_tolerate_a_failure() {
+    fn two_meta_members_degrade_a_fault_tolerant_cluster() {
         for (members, replicas, verdict, notes) in [
             (3, 3, Verdict::Healthy, 0),
             (2, 3, Verdict::Degraded, 0),

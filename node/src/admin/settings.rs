@@ -256,7 +256,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_replication_factor_is_limited_by_the_node_count_and_lowered_only_with_confirmation() {
+    fn replication_factor_is_bounded_and_lowering_needs_confirmation() {
         let mut state = ClusterState::default();
         for id in 1..=3_u64 {
             let node = Node {

@@ -389,7 +389,7 @@ mod tests {
     use crate::admin::verdict::tests::cluster;
 
     #[test]
-    fn a_meta_member_is_removed_only_if_the_rest_have_a_majority() {
+    fn meta_member_removal_requires_a_remaining_majority() {
         use MetaRole::{Follower, Unreachable};
         for (others, is_accepted) in
             [(&[Follower, Follower][..], true), (&[Follower, Unreachable], false), (&[], false)]

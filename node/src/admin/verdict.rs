@@ -370,7 +370,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_shard_is_whole_when_it_has_as_many_replicas_as_the_replication_factor() {
+    fn full_replication_is_relative_to_replication_factor() {
         let verdict = |nodes, placed, replication_factor| {
             let status = cluster_status(&cluster(nodes, placed, replication_factor));
             (status.verdict, status.shards.under_replicated)
@@ -396,7 +396,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_cluster_that_has_not_formed_names_who_is_missing() {
+    fn unformed_cluster_names_missing_nodes() {
         let unreachable = Unreachable::from([("storage-3".into(), "host:7070".into())]);
         let status = cluster_status(&ClusterReport { unreachable, ..ClusterReport::default() });
         assert_eq!(status.verdict, Verdict::Unavailable);
@@ -406,7 +406,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_store_that_was_replaced_serves_no_shard_though_the_metadata_here_is_older() {
+    fn replaced_store_serves_nothing_despite_stale_metadata() {
         let mut gathered = cluster(3, 3, 3);
         let fresh = |store| OwnStatus { replica: Some(ReplicaId(store)), ..OwnStatus::default() };
         let verdict = |gathered: &ClusterReport| {
@@ -433,7 +433,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_planned_move_is_healthy_while_the_old_replicas_are_intact() {
+    fn planned_move_with_intact_replicas_is_healthy() {
         let mut gathered = cluster(4, 3, 3);
         gathered.state.nodes.get_mut(&NodeId(3)).unwrap().state = state::NodeState::Draining;
         let entry = &mut gathered.state.shards[0].entry;

@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn subprotocols_carry_the_token_and_the_tenant_but_do_not_override_a_proxy() {
+    fn subprotocol_credentials_do_not_override_proxy_headers() {
         let offered = HeaderValue::from_static("oteld.v1, oteld.token.YWJj, oteld.tenant.c2hvcA");
         let mut headers = HeaderMap::from_iter([("sec-websocket-protocol".parse().unwrap(), offered)]);
         apply_subprotocols(&mut headers).unwrap();

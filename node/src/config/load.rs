@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_cluster_waits_for_as_many_storage_nodes_as_there_are_replicas() {
+    fn bootstrap_waits_for_one_storage_node_per_replica() {
         let founding = |yaml: &str| load_text(yaml, &[]).map(|config| config.meta.founding_storage_nodes());
         assert_eq!(founding(""), Ok(3));
         assert_eq!(founding("meta: {replication_factor: 1}"), Ok(1));

@@ -62,7 +62,7 @@ mod tests {
     }
 
     #[test]
-    fn a_large_machine_changes_nothing_and_a_small_one_is_not_overcommitted() {
+    fn memory_defaults_shrink_only_on_small_machines() {
         let mut config = Config::default();
         assert_eq!(config.share_memory(64 << 30), (32 << 30, Vec::new()));
         assert_eq!(config, Config::default());

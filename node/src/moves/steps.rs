@@ -106,7 +106,7 @@ mod tests {
     const NEW: &[u128] = &[1, 2, 4];
 
     #[test]
-    fn members_that_were_not_fenced_are_asked_until_the_end_and_new_ones_after_the_fence() {
+    fn fencing_continues_while_new_members_catch_up() {
         for (fenced, fence, holds) in [
             (None, &[1, 2, 3][..], &[][..]),
             (Some(&[1, 2][..]), &[3], &[1, 2, 4]),
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn a_step_is_taken_when_enough_members_answered() {
+    fn move_advances_once_enough_members_respond() {
         #[derive(Debug, PartialEq)]
         enum Step {
             None,

@@ -136,7 +136,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn calls_to_a_host_that_is_silent_do_not_wait_for_each_other() {
+    async fn calls_to_unresponsive_host_do_not_serialize() {
         // Fill the accept backlog, so that the kernel drops further connection attempts.
         let socket = TcpSocket::new_v4().unwrap();
         socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();

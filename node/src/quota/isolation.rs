@@ -140,7 +140,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_heaviest_tenants_are_noisy_and_only_beside_a_quiet_one() {
+    fn heaviest_tenants_are_noisy_only_beside_quiet_ones() {
         let cases: [(&[f64], usize); 6] = [
             (&[64.0], 0),
             (&[64.0, 40.0], 0),

@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_burst_beside_an_active_tenant_loses_its_priority_at_once() {
+    async fn burst_beside_active_tenant_loses_priority_immediately() {
         let tenants = Tenants::with_policies(Policies::default());
         run(&tenants, "quiet", 0).await.unwrap();
         let burst = join_all((0..3).map(|_| run(&tenants, "burst", 5))).await;
@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_flood_does_not_delay_another_tenant_and_loses_its_priority() {
+    async fn flood_loses_priority_without_delaying_other_tenants() {
         let (tenants, started) = (Tenants::with_policies(Policies::default()), Instant::now());
         let quiet = async {
             sleep(Duration::from_secs(1)).await;

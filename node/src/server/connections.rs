@@ -293,7 +293,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_new_connection_evicts_the_idlest_but_never_a_busy_one() {
+    async fn new_connection_evicts_only_the_longest_idle() {
         let connections = Connections::new("tests", 3);
         let [at_work, used, silent] = [(); 3].map(|()| connections.admit().unwrap());
         let request = at_work.request();

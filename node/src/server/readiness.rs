@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn a_front_starts_without_the_meta_group_but_a_new_storage_node_does_not() {
+    fn meta_outage_blocks_new_storage_but_not_fronts() {
         let front = MyNode { roles: Roles { front: true, ..Roles::default() }, replica: None, ..my(9) };
         let is_ready =
             |my: &MyNode| registration_blocker(&Registration::Unconfirmed, &cluster(), my).is_none();

@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn catching_up_with_any_majority_of_the_old_set_is_enough() {
+    fn catching_up_with_any_old_majority_suffices() {
         for (replicas, covered, holds) in [
             (&[1, 2][..], &[1, 2][..], true),
             (&[1, 2], &[1], false),

@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_outage_is_logged_when_it_begins_and_when_it_ends() {
+    fn outage_start_and_end_are_logged() {
         let mut failures = Failures::default();
         let outcomes = [true, false, true, false, false, false, false, true, true, false];
         let logged: Vec<bool> = outcomes.into_iter().map(|delivered| failures.add(delivered)).collect();

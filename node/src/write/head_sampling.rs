@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn two_attempts_share_an_id_only_if_they_have_the_same_rows() {
+    fn attempts_share_an_id_only_with_identical_rows() {
         let stream = Arc::new(Stream { id: StreamId(1), resource: Arc::default(), scope: Arc::default() });
         let row = |time: u8| {
             let span = Span { trace_id: [time; 16], start_time_unix_nano: time.into(), ..Span::default() };

@@ -158,7 +158,7 @@ fn build_info(front: &Front) -> RequestBuilder {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn tokens_are_revoked_expire_and_outlast_the_meta_group_without_leaking() {
+async fn token_lifecycle_survives_meta_outage_without_leaks() {
     if !has_otelctl() {
         return;
     }

@@ -51,7 +51,7 @@ struct Question {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_answer_of_the_table_is_right() {
+async fn queries_return_the_expected_results() {
     let dir = TempDir::new().unwrap();
     let ports = Ports::free();
     let mut arguments = ports.arguments(&dir.path().join("data"));

@@ -21,7 +21,7 @@ async fn store(front: &Front, time: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn backups_are_incremental_across_nodes_and_moves_and_report_what_they_lack() {
+async fn backups_stay_incremental_across_moves_and_report_gaps() {
     if !has_otelctl() {
         return;
     }
@@ -73,7 +73,7 @@ async fn backups_are_incremental_across_nodes_and_moves_and_report_what_they_lac
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_backup_after_the_loss_of_all_disks_does_not_displace_the_one_before() {
+async fn last_backup_before_total_loss_is_kept() {
     if !has_otelctl() {
         return;
     }
@@ -103,7 +103,7 @@ async fn a_backup_after_the_loss_of_all_disks_does_not_displace_the_one_before()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_restore_under_another_shard_count_meets_the_records_that_are_already_there() {
+async fn restore_deduplicates_across_shard_counts() {
     if !has_otelctl() {
         return;
     }

@@ -78,7 +78,7 @@ pub(crate) async fn terminate(mut process: Process) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_development_cluster_shows_itself_stops_cleanly_and_finds_its_data() {
+async fn dev_cluster_starts_stops_and_keeps_its_data() {
     let dir = TempDir::new().unwrap();
     let (data, log) = (dir.path().join("data"), dir.path().join("log"));
     let ports = Ports::free();
@@ -138,7 +138,7 @@ async fn a_development_cluster_shows_itself_stops_cleanly_and_finds_its_data() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_demo_blames_payment_and_a_restart_does_not_repeat_its_history() {
+async fn demo_blames_payment_and_backfills_only_once() {
     let (dir, ports) = (TempDir::new().unwrap(), Ports::free());
     let (arguments, front) = (ports.arguments(&dir.path().join("data")), ports.front());
     let arguments = Vec::from_iter(arguments.iter().map(String::as_str).chain(["--demo", "--nodes=1"]));

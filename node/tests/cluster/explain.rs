@@ -74,7 +74,7 @@ async fn every_api_explains_its_queries_on_request() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn slow_queries_are_logged_once_whether_they_succeed_fail_or_are_cancelled() {
+async fn slow_queries_are_logged_once_for_any_outcome() {
     let cluster = start(["slow_threshold: 1ns", "slow_threshold: 0"]).await;
     let front = cluster.front(1).clone();
     cluster.front(2).ask(LOKI, &[SHOP_LOGS]).await.unwrap();

@@ -9,7 +9,7 @@ use crate::load::Load;
 use crate::send::{Way, logs, metrics, now, spans};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn killing_any_storage_node_in_the_middle_of_a_load_loses_nothing() {
+async fn killing_any_storage_node_under_load_loses_nothing() {
     let mut cluster = Cluster::start().await;
     let load = Load::start(&[cluster.front(1), cluster.front(2)]);
     load.acknowledges(30, "before any fault").await;

@@ -35,7 +35,7 @@ fn checkpoints(dir: &Path) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn text_lines_are_stored_once_when_a_file_grows_or_rotates() {
+async fn growing_and_rotated_files_are_imported_once() {
     if !has_otelctl() {
         return;
     }
@@ -74,7 +74,7 @@ async fn text_lines_are_stored_once_when_a_file_grows_or_rotates() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_import_survives_the_death_of_the_front_and_its_own() {
+async fn import_survives_front_and_client_crashes() {
     if !has_otelctl() {
         return;
     }
@@ -118,7 +118,7 @@ async fn an_import_survives_the_death_of_the_front_and_its_own() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn failed_lines_are_reported_by_number_and_the_others_are_stored() {
+async fn failed_lines_are_reported_and_others_stored() {
     if !has_otelctl() {
         return;
     }

@@ -23,7 +23,7 @@ async fn start(ports: &Ports, data: &Path, log: &Path) -> Process {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn flushes_a_storm_of_connections_and_a_restart_need_few_file_descriptors() {
+async fn file_descriptor_usage_stays_bounded() {
     let own_files = raise_open_files_max().unwrap_or(u64::MAX);
     assert!(own_files > CONNECTIONS as u64 + 100, "this test needs more open files: ulimit -n");
     let dir = TempDir::new().unwrap();

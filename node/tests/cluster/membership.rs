@@ -7,7 +7,7 @@ use crate::harness::{Cluster, client};
 use crate::ports::free_ports;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_new_node_can_reuse_the_name_of_a_removed_meta_member() {
+async fn removed_meta_member_name_can_be_reused() {
     let mut cluster = Cluster::start().await;
     cluster.join("c");
     cluster.status_until("the new node has joined", |status| status.nodes.len() == 6).await;
@@ -46,7 +46,7 @@ async fn a_stalled_drain_leaves_every_shard_fully_replicated() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_storage_node_is_not_ready_while_it_is_empty_lagging_or_unreachable() {
+async fn empty_lagging_or_unreachable_storage_is_not_ready() {
     let mut cluster = Cluster::start().await;
     cluster.verdict(Verdict::Healthy).await;
     // With the second node stopped, the shards of the wiped store have no majority to copy from.
@@ -70,7 +70,7 @@ async fn a_storage_node_is_not_ready_while_it_is_empty_lagging_or_unreachable() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_front_deregisters_when_it_stops_and_registers_when_it_returns() {
+async fn front_deregisters_on_stop_and_registers_on_restart() {
     let mut cluster = Cluster::start().await;
     cluster.fronts[1].stop().await;
     // An expiry would be logged by the leader.

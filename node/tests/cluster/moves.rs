@@ -7,7 +7,7 @@ use crate::harness::Cluster;
 use crate::load::Load;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_wiped_storage_node_is_healed_under_load_without_an_operator() {
+async fn wiped_storage_node_heals_automatically_under_load() {
     let mut cluster = Cluster::start().await;
     let load = Load::start(&[cluster.front(1), cluster.front(2)]);
     load.acknowledges(60, "before any fault").await;
@@ -28,7 +28,7 @@ async fn a_wiped_storage_node_is_healed_under_load_without_an_operator() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn moves_go_on_after_the_newcomer_and_the_node_that_drives_them_are_killed() {
+async fn moves_resume_after_destination_and_driver_are_killed() {
     let mut cluster = Cluster::start().await;
     let load = Load::start(&[cluster.front(1), cluster.front(2)]);
     load.acknowledges(60, "before any fault").await;
@@ -97,7 +97,7 @@ async fn a_node_joins_and_another_one_leaves_under_load() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_can_be_given_up_as_soon_as_it_is_gone() {
+async fn unreachable_node_can_be_declared_lost_immediately() {
     let mut cluster = Cluster::start().await;
     cluster.join("a");
     let has_share = |status: &ClusterStatus| {
@@ -135,7 +135,7 @@ async fn the_number_of_replicas_changes_under_load() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_two_of_three_replicas_had_alone_can_be_given_up() {
+async fn majority_loss_can_be_accepted() {
     let mut cluster = Cluster::start().await;
     let load = Load::start(&[cluster.front(1)]);
     load.acknowledges(60, "before the loss").await;

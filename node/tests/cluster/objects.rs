@@ -60,7 +60,7 @@ fn file_name(path: &Path) -> &str {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_faulty_object_is_reported_by_name_and_can_be_repaired_restored_and_forgotten() {
+async fn faulty_object_is_reported_repaired_restored_and_forgotten() {
     if !has_otelctl() {
         return;
     }
@@ -109,7 +109,7 @@ fn files_of_tenant(dir: &Path) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_expired_tenant_leaves_bucket_and_backups_and_the_bucket_alone_restores_the_others() {
+async fn purged_bucket_and_backups_keep_only_live_tenants() {
     if !has_otelctl() {
         return;
     }
@@ -145,7 +145,7 @@ async fn an_expired_tenant_leaves_bucket_and_backups_and_the_bucket_alone_restor
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_second_restore_replaces_the_rows_of_an_object_that_the_scrubber_found_corrupt() {
+async fn second_restore_replaces_rows_of_corrupt_object() {
     if !has_otelctl() {
         return;
     }

@@ -65,7 +65,7 @@ impl Alone {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_loses_power_between_a_sync_and_its_answer_shows_what_it_acknowledged() {
+async fn acknowledged_rows_survive_power_loss_after_sync() {
     let alone = Alone::new();
     let (mut process, front) = (alone.start().await, &alone.front);
     assert!(process.output().contains("fault injection is enabled"));
@@ -90,7 +90,7 @@ async fn a_node_that_loses_power_between_a_sync_and_its_answer_shows_what_it_ack
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_whose_sync_failed_starts_its_store_again_by_itself() {
+async fn store_restarts_automatically_after_failed_sync() {
     let alone = Alone::new();
     let (mut process, front, time) = (alone.start().await, &alone.front, now());
     let record = |body: &str| logs("kept", [(time, body.to_owned())]);

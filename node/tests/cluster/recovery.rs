@@ -7,7 +7,7 @@ use crate::harness::Cluster;
 use crate::load::Load;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_last_of_three_nodes_brings_back_the_cluster_and_all_that_was_written() {
+async fn sole_survivor_recovers_cluster_and_data() {
     let mut cluster = Cluster::start().await;
     let load = Load::start(&[cluster.front(1)]);
     load.acknowledges(60, "before the loss").await;

@@ -8,7 +8,7 @@ use crate::process::until;
 use crate::send::{Way, logs, metrics, now, spans};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_restart_of_everything_finds_the_data() {
+async fn data_survives_full_cluster_restart() {
     let mut cluster = Cluster::start().await;
     let time = now();
     let front = cluster.front(1);

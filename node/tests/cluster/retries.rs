@@ -57,7 +57,7 @@ async fn send_in_vain(front: &Front, path: &str, content_type: &str, body: &[u8]
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_request_sent_again_to_another_front_counts_once() {
+async fn retry_at_another_front_counts_once() {
     let cluster = Cluster::start().await;
     let (one, two) = (cluster.front(1), cluster.front(2));
     let time = now() - 5_000_000_000;
@@ -134,7 +134,7 @@ async fn gated_proxy(address: &str, mut is_open: watch::Receiver<bool>) -> Strin
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_grpc_retry_after_a_timeout_on_a_surviving_connection_counts_once() {
+async fn grpc_retry_on_same_connection_counts_once() {
     let cluster = Cluster::start().await;
     let (front, time) = (cluster.front(1), now());
     front.store(&logs("warm-up", [(time, "ready".to_owned())]), Way::Grpc).await;
@@ -181,7 +181,7 @@ async fn identical_requests_without_timestamps_on_alternating_connections_are_al
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_idempotency_key_covers_records_without_timestamps_across_fronts_and_restarts() {
+async fn idempotency_key_deduplicates_untimed_records_across_front_restarts() {
     let mut cluster = Cluster::start().await;
     let before = now();
     let exports = [
@@ -222,7 +222,7 @@ async fn an_idempotency_key_covers_records_without_timestamps_across_fronts_and_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn equal_requests_that_were_answered_count_each() {
+async fn identical_acknowledged_requests_are_all_stored() {
     let cluster = Cluster::start().await;
     let (one, two) = (cluster.front(1), cluster.front(2));
     let time = now();
@@ -269,7 +269,7 @@ async fn equal_records_of_different_requests_are_all_kept() {
 
 /// Requests that are batched together still succeed or fail independently.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn of_many_requests_at_once_only_the_one_with_a_used_key_is_refused() {
+async fn key_conflict_does_not_fail_concurrent_requests() {
     let cluster = Cluster::start().await;
     let (one, two) = (cluster.front(1), cluster.front(2));
     let time = now() - 1_000_000_000;
@@ -294,7 +294,7 @@ async fn of_many_requests_at_once_only_the_one_with_a_used_key_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_record_far_from_now_costs_no_other_and_a_retry_that_a_later_clock_judges_counts_once() {
+async fn timestamp_rejection_is_per_record_and_retry_safe() {
     let cluster = Cluster::start().await;
     let (one, two) = (cluster.front(1), cluster.front(2));
     let time = now();
@@ -334,7 +334,7 @@ async fn a_record_far_from_now_costs_no_other_and_a_retry_that_a_later_clock_jud
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_new_shard_count_begins_after_the_rows_of_a_stopped_front() {
+async fn new_layout_starts_after_rows_of_stopped_front() {
     let mut cluster = Cluster::prepare();
     cluster.fronts[1].configure_ingest("clock_skew_max: 10d");
     cluster.nodes_mut().for_each(Node::start);

@@ -39,7 +39,7 @@ impl Cluster {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rollups_include_late_points_outlive_the_raw_points_and_are_restored() {
+async fn rollups_include_late_points_and_survive_expiry_and_restore() {
     let mut cluster = Cluster::prepare();
     for node in cluster.nodes_mut() {
         node.configure("rollups: { interval: 200ms }");

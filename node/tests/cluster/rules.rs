@@ -55,7 +55,7 @@ fn episodes(group: &Value) -> [String; 2] {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn alerts_survive_a_failover_a_lost_quorum_and_the_loss_of_all_fronts() {
+async fn alerts_survive_failover_quorum_loss_and_front_loss() {
     let mut cluster = Cluster::start().await;
     cluster.front(1).store_incident().await;
     let load = async || match cluster

@@ -95,7 +95,7 @@ impl Cluster {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn head_sampling_keeps_whole_traces_through_any_front_and_weights_the_statistics() {
+async fn head_sampling_keeps_whole_traces_and_weights_statistics() {
     let cluster = start_cluster().await;
     let rules = json!([{ "service": "db", "probability": 0.5 }]);
     for (policy, status, field) in [
@@ -164,7 +164,7 @@ async fn adaptive_sampling_lowers_the_served_probability_and_recovers() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn tail_sampling_retains_whole_traces_and_exact_statistics_despite_failed_nodes() {
+async fn tail_sampling_preserves_traces_and_statistics_despite_failures() {
     let mut cluster = start_cluster().await;
     let boundary = (now() / WINDOW - 6) * WINDOW;
     // Half of the old traces have their root in one window, and its child in the next.

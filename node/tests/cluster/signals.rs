@@ -8,7 +8,7 @@ use crate::harness::Cluster;
 use crate::send::{WAYS, Way, logs, metrics, now, post, spans};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_takes_all_three_signals_and_any_front_shows_them() {
+async fn any_front_serves_all_three_signals() {
     let cluster = Cluster::start().await;
     let (sender, reader) = (cluster.front(1), cluster.front(2));
     for (number, way) in WAYS.into_iter().enumerate() {

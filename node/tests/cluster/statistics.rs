@@ -51,7 +51,7 @@ async fn until_stored(front: &Front, expected: &Value) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn statistics_are_exact_under_retries_and_late_spans_and_outlive_their_rows() {
+async fn statistics_stay_exact_and_outlive_their_rows() {
     let mut cluster = Cluster::prepare();
     for node in cluster.nodes_mut() {
         node.configure("statistics: { interval: 2s }");

@@ -16,7 +16,7 @@ fn cluster_status(endpoint: &str) -> Option<Output> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_status_goes_from_healthy_to_degraded_to_unavailable_and_back() {
+async fn status_tracks_degradation_outage_and_recovery() {
     let mut cluster = Cluster::start().await;
     let endpoint = cluster.front(1).query.clone();
     // The exit status of otelctl reflects cluster health. If it is not built, only the admin API is checked.
@@ -94,7 +94,7 @@ async fn the_status_goes_from_healthy_to_degraded_to_unavailable_and_back() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_by_itself_keeps_single_copies_only_when_it_is_told_to() {
+async fn single_node_needs_explicit_replication_factor_of_one() {
     let dir = TempDir::new().unwrap();
     let http = reqwest::Client::new();
     for (replication, wanted) in [
@@ -126,7 +126,7 @@ async fn a_node_by_itself_keeps_single_copies_only_when_it_is_told_to() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_is_missing_from_a_cluster_that_forms_is_named() {
+async fn bootstrap_status_names_missing_nodes() {
     let mut cluster = Cluster::prepare();
     cluster.start_fronts();
     cluster.storage[0].start();

@@ -9,7 +9,7 @@ use crate::process::{PATIENCE, Process};
 use crate::send::{Front, now, post};
 
 #[tokio::test]
-async fn lines_come_by_themselves() {
+async fn tail_streams_new_lines() {
     let dir = TempDir::new().unwrap();
     let ports = Ports::free();
     let mut arguments = ports.arguments(&dir.path().join("data"));

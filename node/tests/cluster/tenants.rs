@@ -21,7 +21,7 @@ async fn change(cluster: &Cluster, line: &str, in_policy: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn limits_apply_to_one_tenant_and_lose_nothing_once_they_are_lifted() {
+async fn limits_are_per_tenant_and_lose_no_data() {
     if !has_otelctl() {
         return;
     }

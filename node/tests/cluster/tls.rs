@@ -9,7 +9,7 @@ use crate::load::Load;
 use crate::secure::{Secrets, responds};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn three_rolling_restarts_under_load_close_the_node_port_to_all_but_nodes() {
+async fn rolling_restarts_enable_mutual_tls_under_load() {
     if !has_otelctl() {
         return;
     }

@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn serialised_forms_read_back() {
+    fn serialized_forms_round_trip() {
         let id = ReplicaId(u128::MAX - 5);
         let packed = rmp_serde::to_vec_named(&id).expect("serializes");
         assert_eq!(rmp_serde::from_slice::<ReplicaId>(&packed).expect("deserializes"), id);

@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn a_prefix_covers_what_is_before_it_in_the_same_log() {
+    fn prefix_covers_earlier_positions_of_same_log() {
         for (one, other, covers) in [
             (prefix(2, 7, 3), prefix(2, 7, 3), true),
             (prefix(2, 7, 3), prefix(2, 7, 4), false),

@@ -148,7 +148,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_segments_are_imported_and_only_the_most_purged_copy_of_each() {
+    fn import_selects_most_purged_copy_of_each_segment() {
         let id = "0123456789abcdef0123456789abcdef";
         let names = [
             "shared/logs-7/a.seg",

@@ -26,7 +26,7 @@ fn requests(chunks: &[Result<Chunk, String>]) -> Vec<ImportRequest> {
 }
 
 #[test]
-fn every_prefix_and_resumed_suffix_has_the_requests_of_the_whole_file() {
+fn partial_and_resumed_imports_produce_the_same_requests() {
     let line = |n: usize| match n % 4 {
         _ if n == 1500 => "long".repeat(1 << 18) + "\n",
         0 => "  continued\r\n".to_owned(),

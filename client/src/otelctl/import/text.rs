@@ -140,7 +140,7 @@ mod tests {
     use crate::time::parse_moment;
 
     #[test]
-    fn dates_in_messages_are_ignored_and_equal_times_keep_their_order() {
+    fn embedded_dates_are_ignored_and_ties_keep_order() {
         let start = parse_moment("2023-12-20").unwrap();
         let parser = TimestampParser { options: Parsing::default(), modified_unix_nano: start };
         let mut state = TextState::new(start);

@@ -4,7 +4,7 @@ use super::*;
 use crate::handle::registration;
 
 #[test]
-fn a_duplicate_node_name_is_rejected_until_the_first_node_stops() {
+fn duplicate_node_name_is_rejected_while_original_runs() {
     let places = places();
     let processes = start_all(&places);
     let options = options(&places);

@@ -52,7 +52,7 @@ fn a_removed_member_rejoins_only_with_an_empty_directory() {
 }
 
 #[test]
-fn a_member_that_restarts_without_the_meta_role_leaves_the_group() {
+fn member_restarted_without_meta_role_leaves_group() {
     let places = places();
     let (processes, options) = (start_all(&places), options(&places));
     let mut d = place("d", true);
@@ -95,7 +95,7 @@ fn a_silent_front_expires_and_a_running_one_registers_again() {
 }
 
 #[test]
-fn a_wiped_node_does_not_reactivate_the_store_that_it_lost() {
+fn wiped_node_does_not_reactivate_lost_store() {
     let places = [place("a", true)];
     let leader = Process::start(&places[0], &options(&places));
     leader.wait(|state| state.cluster.is_some());

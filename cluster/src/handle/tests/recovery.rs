@@ -68,7 +68,7 @@ fn a_survivor_recovers_from_quorum_loss_and_admits_returning_members() {
 }
 
 #[test]
-fn a_new_member_recovers_from_a_cached_copy_if_all_members_are_lost() {
+fn cached_metadata_recovers_loss_of_all_members() {
     let mut places = places();
     places.push(place("front", false));
     let mut processes = start_all(&places);
@@ -121,6 +121,6 @@ fn only_one_of_two_concurrent_recoveries_succeeds() {
 }
 
 #[test]
-fn two_recoveries_that_missed_each_other_end_in_one_group() {
+fn independent_recoveries_converge_to_one_group() {
     assert!(recover_concurrently(false) >= 1);
 }

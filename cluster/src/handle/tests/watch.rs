@@ -23,7 +23,7 @@ fn watchers_of_a_member_that_leaves_follow_another_one() {
 }
 
 #[test]
-fn a_node_starts_from_its_saved_copy_while_the_group_is_down() {
+fn node_starts_from_cached_metadata_without_meta_group() {
     let mut places = places();
     places.push(place("front", false));
     let mut processes = start_all(&places);

@@ -33,7 +33,7 @@ fn durable_file(content: &[u8]) -> (tempfile::TempDir, FaultyDisk, PathBuf) {
 }
 
 #[test]
-fn unsynced_bytes_are_read_in_the_process_and_lost_with_it() {
+fn unsynced_bytes_are_readable_until_kill() {
     let (_dir, disk, path) = durable_file(b"durable");
     let file = disk.open(&path, false).unwrap();
     file.write_all_at(3, b"XYZ and more").unwrap();
@@ -45,7 +45,7 @@ fn unsynced_bytes_are_read_in_the_process_and_lost_with_it() {
 }
 
 #[test]
-fn synced_bytes_stay() {
+fn synced_bytes_are_durable() {
     let (_dir, disk, path) = durable_file(b"durable");
     let file = disk.open(&path, false).unwrap();
     file.set_len(2).unwrap();
@@ -57,7 +57,7 @@ fn synced_bytes_stay() {
 }
 
 #[test]
-fn what_is_cut_off_reads_as_zero_when_the_file_grows_again() {
+fn truncated_range_reads_as_zeros_after_extension() {
     let (_dir, disk, path) = durable_file(b"0123456789");
     let file = disk.open(&path, false).unwrap();
     file.set_len(4).unwrap();
@@ -69,7 +69,7 @@ fn what_is_cut_off_reads_as_zero_when_the_file_grows_again() {
 }
 
 #[test]
-fn a_new_file_is_there_after_a_kill_only_when_its_directory_was_synced() {
+fn new_file_survives_kill_only_after_directory_sync() {
     for synced in [false, true] {
         let (dir, disk, _) = durable_file(b"");
         let path = dir.path().join("new");
@@ -87,7 +87,7 @@ fn a_new_file_is_there_after_a_kill_only_when_its_directory_was_synced() {
 }
 
 #[test]
-fn a_name_can_be_durable_without_the_bytes() {
+fn directory_entry_can_be_durable_without_contents() {
     let (dir, disk, _) = durable_file(b"");
     let path = dir.path().join("new");
     disk.open(&path, true).unwrap().write_all_at(0, b"bytes").unwrap();
@@ -96,7 +96,7 @@ fn a_name_can_be_durable_without_the_bytes() {
 }
 
 #[test]
-fn an_unsynced_removal_comes_back() {
+fn unsynced_removal_is_rolled_back() {
     for synced in [false, true] {
         let (dir, disk, path) = durable_file(b"old");
         disk.remove_file(&path).unwrap();
@@ -127,7 +127,7 @@ fn an_unsynced_rename_over_a_file_leaves_the_old_one() {
 }
 
 #[test]
-fn a_directory_is_renamed_at_once_and_after_the_changes_before() {
+fn directory_rename_persists_itself_and_earlier_changes() {
     let (dir, disk, path) = durable_file(b"old");
     let (old, new) = (dir.path().join("old"), dir.path().join("new"));
     disk.create_dir_all(&old).unwrap();
@@ -139,7 +139,7 @@ fn a_directory_is_renamed_at_once_and_after_the_changes_before() {
 }
 
 #[test]
-fn a_replacement_is_durable_and_a_name_made_removed_and_made_again_is_the_last_file() {
+fn replaced_and_recreated_files_keep_latest_contents() {
     let (dir, disk, path) = durable_file(b"old");
     disk.replace(&path, b"new").unwrap();
     let again = dir.path().join("again");
@@ -159,7 +159,7 @@ fn a_replacement_is_durable_and_a_name_made_removed_and_made_again_is_the_last_f
 }
 
 #[test]
-fn all_handles_of_a_file_see_the_same_and_one_of_a_removed_file_goes_on() {
+fn handles_share_contents_and_outlive_removal() {
     let (dir, disk, path) = durable_file(b"shared");
     let (one, other) = (disk.open(&path, false).unwrap(), disk.open(&path, false).unwrap());
     one.write_all_at(0, b"S").unwrap();
@@ -177,7 +177,7 @@ fn all_handles_of_a_file_see_the_same_and_one_of_a_removed_file_goes_on() {
 }
 
 #[test]
-fn a_failed_sync_loses_its_pages_even_when_the_next_one_succeeds() {
+fn successful_sync_does_not_recover_failed_pages() {
     let (_dir, disk, path) = durable_file(b"durable");
     let file = disk.open(&path, false).unwrap();
     file.write_all_at(0, b"gone").unwrap();
@@ -214,7 +214,7 @@ fn faults_trigger_on_matching_operations_the_configured_number_of_times() {
 }
 
 #[test]
-fn a_full_disk_refuses_what_does_not_fit_until_a_file_is_removed() {
+fn full_disk_rejects_writes_until_space_is_freed() {
     let (dir, disk, path) = durable_file(&[1; 5000]);
     disk.set_capacity_bytes(Some(10));
     assert_eq!(disk.free_bytes(dir.path()).unwrap(), 10);
@@ -230,7 +230,7 @@ fn a_full_disk_refuses_what_does_not_fit_until_a_file_is_removed() {
 }
 
 #[test]
-fn a_slow_disk_takes_its_time() {
+fn slow_disk_adds_latency() {
     let (_dir, disk, path) = durable_file(b"");
     let file = disk.open(&path, false).unwrap();
     disk.inject(DiskFault { ms: 30, ..fault(DiskFaultKind::Slow, On::Sync) });
@@ -242,7 +242,7 @@ fn a_slow_disk_takes_its_time() {
 }
 
 #[test]
-fn some_of_what_was_not_synced_is_there_after_a_kill_and_some_is_not() {
+fn kill_loses_part_of_unsynced_data() {
     let (mut bytes, mut names) = (BTreeSet::new(), BTreeSet::new());
     for seed in 0..200 {
         let (dir, _, path) = durable_file(b"");
@@ -457,7 +457,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 300, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn a_random_run_reads_like_the_model_and_a_kill_leaves_what_was_synced(seed in any::<u64>(), steps in steps()) {
+    fn random_operations_and_kills_match_the_model(seed in any::<u64>(), steps in steps()) {
         let dir = tempfile::tempdir().unwrap();
         let disk = FaultyDisk::new(seed, true);
         let mut model = Model::default();

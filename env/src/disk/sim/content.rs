@@ -75,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_cut_off_reads_as_zero_when_the_file_grows_again() {
+    fn truncated_range_reads_as_zeros_after_extension() {
         let mut content = Content::default();
         content.write(4090, b"0123456789");
         content.set_len(4095);

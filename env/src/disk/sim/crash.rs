@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn an_armed_crash_point_cuts_the_power_on_its_nth_hit() {
+    fn crash_point_triggers_on_nth_hit() {
         let disk = SimDisk::new(Random::from_seed(1), 1 << 20);
         let (point, other) = ("wal.group_written", "wal.group_synced");
         disk.arm(point, 2);

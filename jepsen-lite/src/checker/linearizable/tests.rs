@@ -38,7 +38,7 @@ fn counterexample(history: &[MetaOp]) -> Counterexample {
 }
 
 #[test]
-fn the_model_is_the_setting_of_the_metadata() {
+fn model_matches_metadata_setting_semantics() {
     let values = [None, Some(1), Some(2), Some(3)];
     let text = |value: Option<u64>| value.map(|value| value.to_string());
     for value in values {
@@ -65,7 +65,7 @@ fn the_model_is_the_setting_of_the_metadata() {
 }
 
 #[test]
-fn a_stale_get_is_found_and_explained() {
+fn stale_read_is_detected_and_explained() {
     let history = [
         cas(None, Some(1), APPLIED, (0, 10)),
         cas(Some(1), Some(2), APPLIED, (20, 30)),
@@ -82,7 +82,7 @@ fn a_stale_get_is_found_and_explained() {
 }
 
 #[test]
-fn one_value_has_one_successor_and_a_refusal_tells_the_truth() {
+fn conflicting_successes_and_false_rejections_are_detected() {
     let first = cas(None, Some(1), APPLIED, (0, 10));
     let two_winners =
         [first.clone(), cas(Some(1), Some(2), APPLIED, (20, 30)), cas(Some(1), Some(3), APPLIED, (20, 30))];
@@ -94,7 +94,7 @@ fn one_value_has_one_successor_and_a_refusal_tells_the_truth() {
 }
 
 #[test]
-fn an_unknown_outcome_may_come_late_or_never_but_only_once_and_not_before_it_was_asked_for() {
+fn unknown_outcome_applies_at_most_once_after_invocation() {
     let unknown = cas(None, Some(1), UNKNOWN, (10, 20));
     let sees = |value, time| get(value, (time, time + 1));
     let holds = |gets: &[MetaOp]| {
@@ -248,7 +248,7 @@ proptest! {
     }
 
     #[test]
-    fn both_searches_agree_on_changed_histories(
+    fn both_searches_agree_on_mutated_histories(
         plans in plans(3),
         unique: bool,
         changes in prop::collection::vec((0..8usize, 0..7u8, prop::option::of(1..5u64)), 1..3),
@@ -265,7 +265,7 @@ proptest! {
     }
 
     #[test]
-    fn both_searches_agree_on_histories_of_no_register_at_all(
+    fn both_searches_agree_on_arbitrary_histories(
         raw in prop::collection::vec((0..30u64, 0..20u64, 0..5u64, 0..5u64, 0..6u8), 1..=7),
     ) {
         let value = |value: u64| value.checked_sub(1);
@@ -286,7 +286,7 @@ proptest! {
 }
 
 #[test]
-fn changed_histories_are_of_both_kinds() {
+fn mutated_histories_cover_both_verdicts() {
     use proptest::strategy::ValueTree;
     use proptest::test_runner::TestRunner;
     let mut runner = TestRunner::deterministic();

@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn faults_that_cannot_strike_are_refused_with_the_reason() {
+    fn unsupported_faults_are_rejected_with_reason() {
         let topology = Topology::new(5, 3, 2);
         let without_meta = Topology::new(5, 0, 2);
         for (asked, topology, rf, reason) in [
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_choice_there_are_all_faults_that_can_strike() {
+    fn all_supported_faults_are_enabled_by_default() {
         let topology = Topology::new(5, 3, 2);
         let all = of(&[], &topology, 3).unwrap();
         assert_eq!(all.len(), FaultKind::ALL.len() - 1);

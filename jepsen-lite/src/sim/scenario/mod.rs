@@ -122,7 +122,7 @@ mod tests {
     use crate::history::evidence;
 
     #[test]
-    fn every_scenario_has_a_name_of_its_own_and_faults_in_order() {
+    fn scenarios_have_unique_names_and_ordered_faults() {
         let mut names: Vec<&str> = Scenario::all().map(|scenario| scenario.name).collect();
         names.sort_unstable();
         names.dedup();
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn no_scenario_stops_a_node_that_another_of_its_faults_holds_stopped() {
+    fn scenarios_never_stop_a_stopped_node() {
         for scenario in Scenario::all() {
             let shape = (scenario.shape)();
             let faults = scenario.schedule(&shape.topology, 1, 0);

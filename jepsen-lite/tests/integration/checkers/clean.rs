@@ -15,7 +15,7 @@ proptest! {
 }
 
 #[test]
-fn the_model_has_what_the_checkers_look_at() {
+fn model_history_exercises_the_checkers() {
     let verdict = clean(7).verdict();
     let summary = &verdict.summary;
     assert!(summary.items > 5_000 && summary.partial > 5 && summary.counts > 50, "{verdict}");

@@ -7,7 +7,7 @@ use jepsen_lite::workload::item::Signal;
 use super::model::*;
 
 #[test]
-fn an_item_that_is_there_twice_is_found() {
+fn duplicate_item_is_detected() {
     let mut history = clean(1);
     let read = history.reads().find(|read| read.seen.contains_key(&1)).unwrap();
     let sequence = read.seen[&1][0].0;
@@ -48,7 +48,7 @@ fn show_echo(history: &mut History, number: (u32, u64), from_us: u64, change: im
 }
 
 #[test]
-fn identical_records_of_two_requests_that_became_one_are_found() {
+fn wrongly_deduplicated_records_are_detected() {
     for seed in 0..8 {
         let mut history = clean(seed);
         let (writer, number, last_us) = echo(&mut history);
@@ -58,7 +58,7 @@ fn identical_records_of_two_requests_that_became_one_are_found() {
 }
 
 #[test]
-fn an_identical_record_more_than_was_sent_is_found() {
+fn surplus_identical_record_is_detected() {
     let mut history = clean(2);
     let (writer, number, last_us) = echo(&mut history);
     assert!(show_echo(&mut history, (writer, number), last_us, |count| count + 1) > 0);
@@ -66,7 +66,7 @@ fn an_identical_record_more_than_was_sent_is_found() {
 }
 
 #[test]
-fn records_that_are_all_gone_are_lost() {
+fn entirely_missing_records_are_reported_lost() {
     let mut history = clean(2);
     let (writer, number, last_us) = echo(&mut history);
     assert!(show_echo(&mut history, (writer, number), last_us, |_| 0) > 0);
@@ -74,7 +74,7 @@ fn records_that_are_all_gone_are_lost() {
 }
 
 #[test]
-fn a_record_that_no_request_carries_is_a_phantom() {
+fn unsent_record_is_a_phantom() {
     let mut history = clean(2);
     let read = history.reads().find(|read| read.signal == Signal::Logs).unwrap();
     read.echoes.entry(0).or_default().push((read.scope.to - 1, 1));
@@ -83,7 +83,7 @@ fn a_record_that_no_request_carries_is_a_phantom() {
 }
 
 #[test]
-fn counts_above_what_was_sent_and_below_what_is_due_are_found() {
+fn overcounts_and_undercounts_are_detected() {
     for excess in [1_000_i64, -1] {
         let mut history = clean(3);
         let count = history.counts().filter(|count| !count.partial && count.total > 20).last().unwrap();
@@ -94,7 +94,7 @@ fn counts_above_what_was_sent_and_below_what_is_due_are_found() {
 }
 
 #[test]
-fn a_partial_count_may_be_low_and_not_high() {
+fn partial_count_may_only_undercount() {
     let mut history = clean(3);
     let count = history.counts().filter(|count| count.total > 20).last().unwrap();
     (count.partial, count.total) = (true, 0);
@@ -116,7 +116,7 @@ fn read_again(history: &mut History, way: ReadApi) -> Option<&mut Read> {
 }
 
 #[test]
-fn other_bytes_of_the_same_items_are_found() {
+fn changed_item_content_is_detected() {
     for way in [ReadApi::Search, ReadApi::TraceById] {
         let found = (0..30).map(clean).find_map(|mut history| {
             read_again(&mut history, way)?.digest += 1;

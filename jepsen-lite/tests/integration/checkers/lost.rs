@@ -24,7 +24,7 @@ fn covers(read: &Read, signal: Signal, writer: u32, sequence: u64) -> bool {
 }
 
 #[test]
-fn an_item_that_no_later_read_shows_is_lost_and_nothing_else() {
+fn permanently_missing_item_is_reported_only_as_lost() {
     for (seed, signal) in SEEDS.zip(Signal::ALL.into_iter().cycle()) {
         let mut history = clean(seed);
         let (writer, sequence, at_us) = acknowledged(&mut history, signal);
@@ -105,7 +105,7 @@ fn an_item_that_one_read_lacks_was_hidden() {
 }
 
 #[test]
-fn an_item_that_shows_late_is_not_visible_and_nothing_else() {
+fn late_item_violates_only_visibility() {
     for seed in SEEDS {
         let mut history = clean(seed);
         // Pick a write after the last fault, when all replicas are reachable.
@@ -129,7 +129,7 @@ fn an_item_that_shows_late_is_not_visible_and_nothing_else() {
 }
 
 #[test]
-fn a_partial_answer_that_says_that_it_is_complete_is_found() {
+fn unflagged_partial_result_is_detected() {
     let mut swallowed = 0;
     for seed in SEEDS {
         let mut history = clean(seed);
@@ -143,7 +143,7 @@ fn a_partial_answer_that_says_that_it_is_complete_is_found() {
 }
 
 #[test]
-fn answers_that_stay_partial_after_healing_are_found() {
+fn partial_results_after_healing_are_detected() {
     let mut history = clean(1);
     let read = history.reads().filter(|read| read.last).last().unwrap();
     read.partial = true;
@@ -153,7 +153,7 @@ fn answers_that_stay_partial_after_healing_are_found() {
 }
 
 #[test]
-fn a_session_does_not_see_less_at_the_same_moment() {
+fn session_reads_are_monotonic_at_equal_timestamps() {
     let mut history = clean(2);
     // The write is unacknowledged, so only the session's own read requires its items to be visible.
     let scope = Scope { writers: 0..1, from: 100_096, to: 100_352 };
@@ -175,7 +175,7 @@ fn a_session_does_not_see_less_at_the_same_moment() {
 }
 
 #[test]
-fn altered_bytes_are_no_item() {
+fn corrupt_item_is_not_recognized() {
     for seed in SEEDS {
         let mut history = clean(seed);
         let (writer, sequence, at_us) = acknowledged(&mut history, Signal::Metrics);
@@ -207,7 +207,7 @@ fn an_unsent_item_is_a_phantom() {
 }
 
 #[test]
-fn what_was_not_asked_for_and_what_is_sent_only_later_are_phantoms() {
+fn out_of_scope_and_future_items_are_phantoms() {
     let mut history = clean(4);
     let late = history
         .writes()
@@ -226,7 +226,7 @@ fn what_was_not_asked_for_and_what_is_sent_only_later_are_phantoms() {
 }
 
 #[test]
-fn a_refused_valid_write_is_found() {
+fn rejected_valid_write_is_detected() {
     let mut history = clean(5);
     let write = history
         .writes()

@@ -9,7 +9,7 @@ use jepsen_lite::workload::item::Signal;
 use super::model::*;
 
 #[test]
-fn epochs_and_terms_that_fall_are_found() {
+fn epoch_and_term_regressions_are_detected() {
     let mut history = clean(1);
     let sample = history.samples().filter(|sample| sample.node == "storage-2").nth(20).unwrap();
     let shard = sample.shards.get_mut(&5).unwrap();
@@ -33,7 +33,7 @@ fn members_may_be_in_different_terms() {
 }
 
 #[test]
-fn a_front_that_starts_again_may_know_less_for_a_while() {
+fn restarted_front_may_serve_stale_metadata() {
     let mut history = clean(1);
     let sample = history.samples().filter(|sample| sample.node == "front-1").last().unwrap();
     let shard = sample.shards.get_mut(&5).unwrap();
@@ -44,7 +44,7 @@ fn a_front_that_starts_again_may_know_less_for_a_while() {
 }
 
 #[test]
-fn two_sets_of_an_epoch_and_two_leaders_of_a_term_are_found() {
+fn conflicting_replica_sets_and_leaders_are_detected() {
     let mut history = clean(1);
     history.samples().nth(40).unwrap().shards.get_mut(&5).unwrap().set[0] = "storage-9".into();
     assert_eq!(history.broken(), [P6], "{}", history.verdict());
@@ -57,7 +57,7 @@ fn two_sets_of_an_epoch_and_two_leaders_of_a_term_are_found() {
 }
 
 #[test]
-fn bad_input_that_is_accepted_unexplained_or_breaks_something_is_found() {
+fn mishandled_invalid_input_is_detected() {
     let wrong = [(Some(200), true), (Some(404), true), (Some(400), false), (Some(500), true), (None, false)];
     for (status, explained) in wrong {
         // No fault is active at this time.
@@ -77,7 +77,7 @@ fn bad_input_that_is_accepted_unexplained_or_breaks_something_is_found() {
 }
 
 #[test]
-fn input_that_is_accepted_under_a_fault_must_be_stored_and_without_one_it_is_wrong() {
+fn accepted_probe_requires_a_fault_and_stored_data() {
     for (after_us, stored, broken) in [
         (8 * S, Some(true), vec![]),
         (8 * S, Some(false), vec![P8]),
@@ -100,7 +100,7 @@ fn input_that_is_accepted_under_a_fault_must_be_stored_and_without_one_it_is_wro
 }
 
 #[test]
-fn a_process_that_dies_by_itself_is_found_and_one_that_was_killed_is_not() {
+fn crashes_are_violations_but_injected_kills_are_not() {
     let died = |at_us: u64, node: &str| {
         let mut history = clean(1);
         history.events.push(Event::Died(Died {
@@ -120,7 +120,7 @@ fn a_process_that_dies_by_itself_is_found_and_one_that_was_killed_is_not() {
 }
 
 #[test]
-fn overload_without_a_delay_and_memory_over_the_budget_are_found() {
+fn missing_retry_delay_and_memory_overrun_are_detected() {
     let mut history = clean(1);
     history.probes().find(|probe| probe.kind == "overload").unwrap().retry_after = false;
     assert_eq!(history.broken(), [P9], "{}", history.verdict());
@@ -149,7 +149,7 @@ fn stopped(from_us: u64) -> History {
 }
 
 #[test]
-fn ingest_that_stops_while_a_shard_moves_is_found() {
+fn ingest_stall_during_move_is_detected() {
     let verdict = stopped(51 * S).verdict();
     assert_eq!(stopped(51 * S).broken(), [P7], "{verdict}");
     assert!(verdict.violations[0].what.contains("no logs were acknowledged"), "{verdict}");
@@ -157,7 +157,7 @@ fn ingest_that_stops_while_a_shard_moves_is_found() {
 }
 
 #[test]
-fn a_data_path_that_needs_a_leader_is_found() {
+fn leader_dependent_data_path_is_detected() {
     let mut history = clean(1);
     for write in history.writes().filter(|write| (META_US.0..META_US.1).contains(&write.invoked_us)) {
         write.outcome = Outcome::Unknown;
@@ -171,7 +171,7 @@ fn a_data_path_that_needs_a_leader_is_found() {
 }
 
 #[test]
-fn where_nothing_was_tried_without_a_leader_nothing_is_known() {
+fn idle_leaderless_period_is_inconclusive() {
     let mut history = clean(1);
     let inside = |at_us: u64| (META_US.0..META_US.1).contains(&at_us);
     history.events.retain(|event| match event {

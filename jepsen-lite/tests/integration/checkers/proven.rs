@@ -19,7 +19,7 @@ fn unknown(history: &History, word: &str) {
 }
 
 #[test]
-fn a_kind_that_never_struck_or_only_without_evidence_is_missing() {
+fn fault_kind_without_evidence_lacks_coverage() {
     let kinds = FaultKind::ALL.into_iter().filter(|kind| ![FaultKind::Store, FaultKind::Meta].contains(kind));
     for kind in kinds {
         let mut history = clean(1);
@@ -42,14 +42,14 @@ fn a_kind_that_never_struck_or_only_without_evidence_is_missing() {
 }
 
 #[test]
-fn faults_of_the_object_store_that_never_began_are_missing() {
+fn untriggered_object_store_faults_lack_coverage() {
     let mut history = clean(1);
     history.start.faults.push(FaultKind::Store);
     unknown(&history, "store faults: no such fault began");
 }
 
 #[test]
-fn what_must_happen_beside_faults_is_missing_by_name() {
+fn missing_coverage_is_reported_by_name() {
     for (name, word) in [(REPLAYED_ROWS, "replay"), (LEADER_HIT, "leader hit")] {
         let mut history = clean(1);
         let Some(Event::End(end)) = history.events.last_mut() else { panic!("an end") };
@@ -67,7 +67,7 @@ fn what_must_happen_beside_faults_is_missing_by_name() {
 }
 
 #[test]
-fn an_acknowledged_item_that_no_last_read_covers_is_unknown_and_not_lost() {
+fn item_outside_final_reads_is_unknown_not_lost() {
     let mut history = clean(1);
     let last =
         |event: &Event| matches!(event, Event::Read(read) if read.last && read.signal == Signal::Traces);
@@ -78,7 +78,7 @@ fn an_acknowledged_item_that_no_last_read_covers_is_unknown_and_not_lost() {
 }
 
 #[test]
-fn what_only_partial_answers_are_left_of_is_lost_once_everything_should_have_healed() {
+fn partial_final_reads_after_healing_count_as_loss() {
     let partial = || {
         let mut history = clean(1);
         let last = history.events.iter_mut().find_map(|event| match event {
@@ -103,7 +103,7 @@ fn what_only_partial_answers_are_left_of_is_lost_once_everything_should_have_hea
 }
 
 #[test]
-fn a_signal_without_acknowledgements_proves_nothing_of_it() {
+fn signal_without_acknowledgements_is_inconclusive() {
     let mut history = clean(1);
     history
         .writes()
@@ -115,7 +115,7 @@ fn a_signal_without_acknowledgements_proves_nothing_of_it() {
 }
 
 #[test]
-fn what_a_run_could_not_do_makes_it_invalid() {
+fn liveness_failure_invalidates_the_run() {
     let mut history = clean(1);
     let Some(Event::End(end)) = history.events.last_mut() else { panic!("an end") };
     end.failures.push("logs 0..256 cannot be read completely".into());
@@ -134,14 +134,14 @@ fn write(history: &History, events: usize) -> tempfile::TempDir {
 }
 
 #[test]
-fn a_saved_history_is_judged_as_it_was_when_it_was_made() {
+fn saved_history_gets_the_same_verdict() {
     let history = clean(1);
     let dir = write(&history, usize::MAX);
     assert_eq!(judge(dir.path()).unwrap(), history.verdict());
 }
 
 #[test]
-fn a_history_that_was_cut_off_is_unknown_and_its_violations_stay() {
+fn truncated_history_is_inconclusive_but_keeps_violations() {
     let mut history = clean(1);
     let dir = write(&history, history.events.len() - 1);
     let verdict = judge(dir.path()).unwrap();
@@ -161,7 +161,7 @@ fn a_history_that_was_cut_off_is_unknown_and_its_violations_stay() {
 }
 
 #[test]
-fn a_directory_without_a_history_is_an_error_in_words() {
+fn missing_history_gives_a_readable_error() {
     let dir = tempfile::tempdir().unwrap();
     let error = judge(dir.path()).unwrap_err();
     assert!(error.starts_with("cannot read the history ") && error.contains(NAME), "{error}");

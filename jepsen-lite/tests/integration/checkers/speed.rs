@@ -88,7 +88,7 @@ fn read(random: &mut Random, now_us: u64, ends: &BTreeMap<(Signal, u32), Vec<(u6
 
 #[test]
 #[ignore = "takes a while, and only means something in a release build"]
-fn a_day_of_100_000_items_a_second_stays_small_and_is_checked_in_minutes() {
+fn day_long_history_is_compact_and_checked_quickly() {
     let dir = tempfile::tempdir().unwrap();
     write(dir.path());
     let bytes = std::fs::metadata(dir.path().join(NAME)).unwrap().len();

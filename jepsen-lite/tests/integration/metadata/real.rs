@@ -111,7 +111,7 @@ impl Sink {
 }
 
 #[test]
-fn the_history_of_a_group_is_linear_across_a_change_of_the_leader() {
+fn metadata_is_linearizable_across_leader_change() {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
     let runtime = runtime.expect("a runtime");
     let sink = Sink { history: Rc::default(), applied: watch::Sender::new(0) };

@@ -158,7 +158,7 @@ fn simulate(seed: u64) -> Vec<Event> {
 }
 
 #[test]
-fn the_history_of_a_simulated_group_is_linear_under_cuts_and_power_losses() {
+fn metadata_is_linearizable_under_partitions_and_power_loss() {
     for seed in 1..=2 {
         let history = simulate(seed);
         let result = check(&history);

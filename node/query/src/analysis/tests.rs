@@ -144,7 +144,7 @@ fn similar_to(rows: &[SpanRow], threshold: f64, limit: usize) -> SimilarRequest 
 }
 
 #[test]
-fn traces_that_are_slow_in_the_same_place_are_the_most_similar() {
+fn traces_with_the_same_bottleneck_are_most_similar() {
     let shop = |id, db_ms: u64, pay_ms: u64| {
         trace(
             id,
@@ -211,7 +211,7 @@ async fn cached_vectors_follow_late_spans_flushes_and_deletions() {
 }
 
 #[tokio::test]
-async fn patterns_do_not_depend_on_the_storage_and_match_their_lines() {
+async fn patterns_match_their_lines_regardless_of_storage() {
     let random = Random::from_seed(6);
     let line = |ordinal: u32| {
         let (user, space) = (pick(&random, &["ann", "bob", "<nil>"]), pick(&random, &[" ", "  "]));
@@ -308,7 +308,7 @@ fn observe(work_ms: u64, network_ms: u64, change: impl Fn(&mut Vec<SpanRow>)) ->
 }
 
 #[test]
-fn the_faulty_service_ranks_first_and_a_healthy_window_has_no_suspect() {
+fn diagnosis_blames_faulty_service_only_in_unhealthy_window() {
     let baseline = observe(0, 0, |_| ());
     let first = |window: Observation| {
         let Suspect { service, evidence, .. } = rank_services(&window, &baseline).swap_remove(0);
@@ -339,7 +339,7 @@ fn the_faulty_service_ranks_first_and_a_healthy_window_has_no_suspect() {
 }
 
 #[test]
-fn error_logs_are_an_anomaly_only_if_the_baseline_has_logs() {
+fn error_log_anomaly_requires_baseline_logs() {
     let logs = in_memory([Rows::Logs((0..50).map(|ordinal| log("cart", ordinal, 17, "down")).collect())]);
     let error_logs = run(&logs, ErrorsRequest { time_unix_nano: HOUR, ..ErrorsRequest::default() });
     let window = Observation { error_logs, ..Observation::default() };

@@ -214,7 +214,7 @@ fn parsed_label_colliding_with_a_stream_label_gets_a_suffix() {
 }
 
 #[test]
-fn a_record_is_shown_as_loki_shows_it() {
+fn record_rendering_matches_loki() {
     let nested: Attributes = [("inner.key", "v")].into_iter().collect();
     let resource = Resource {
         attributes: [("k8s.pod.name", "p-1"), ("deployment.environment.name", "prod"), ("os", "linux")]
@@ -463,7 +463,7 @@ fn addresses_are_filtered_in_lines_and_labels() {
 }
 
 #[test]
-fn an_empty_variable_hides_nothing_and_a_space_is_an_and() {
+fn empty_regex_matches_all_and_space_means_and() {
     let rows = [
         row("cart", 1, "code=205 level=info", &[]),
         row("cart", 2, "code=209", &[]),

@@ -336,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn increments_of_all_series_add_up() {
+    fn deltas_of_all_series_are_summed() {
         let one = part(true, &[(1, 1.0), (2, 1.0)]);
         let other = part(true, &[(2, 5.0), (4, 1.0)]);
         assert_eq!(merged(vec![one, other]), vec![(1, 1.0), (2, 7.0), (4, 8.0)]);

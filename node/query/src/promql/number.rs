@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn samples_are_written_as_prometheus_writes_them() {
+    fn sample_formatting_matches_prometheus() {
         let cases = [
             (0.0, "0"),
             (-0.0, "-0"),

@@ -174,7 +174,7 @@ fn complete<S: CachedSeries>(lookup: Lookup, mut series: Vec<S>, has_warnings: b
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn cached_results_equal_fresh_ones_under_late_data_compaction_and_retention() {
+async fn cache_is_consistent_under_writes_compaction_and_retention() {
     for seed in 0..4 {
         let (world, mut now, mut floor) = (World::new(seed).await, 900, 0);
         world.write("a", 1..now).await;

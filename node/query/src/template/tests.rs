@@ -195,7 +195,7 @@ fn a_template_names_the_labels_that_it_reads() {
 
 proptest::proptest! {
     #[test]
-    fn no_text_makes_a_template_panic(text in r#"([{}]{2}|[ .$|()a-z0-9"`*/:=,-]|if |end|range |else ){0,30}"#) {
+    fn templates_never_panic(text in r#"([{}]{2}|[ .$|()a-z0-9"`*/:=,-]|if |end|range |else ){0,30}"#) {
         let _ = fill(&text);
     }
 }

@@ -179,7 +179,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations_are_written_as_go_writes_them() {
+    fn duration_formatting_matches_go() {
         let table = [
             (0, "0s"),
             (7, "7ns"),

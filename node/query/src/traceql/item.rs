@@ -163,7 +163,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_are_computed_in_the_type_that_holds_them() {
+    fn arithmetic_promotes_numeric_types() {
         let (int, duration) = (Item::Int, Item::Duration);
         let table = [
             (ArithmeticOp::Add, int(2), int(3), Some(int(5))),

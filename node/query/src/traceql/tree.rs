@@ -365,7 +365,7 @@ mod tests {
     }
 
     #[test]
-    fn a_server_that_shares_its_id_with_the_client_is_its_child() {
+    fn server_span_sharing_client_id_is_its_child() {
         let tree = Tree::of(&spans(&[
             (1, 0, SERVER, "web"),
             (2, 1, CLIENT, "web"),
@@ -377,7 +377,7 @@ mod tests {
     }
 
     #[test]
-    fn spans_that_share_an_id_are_told_apart() {
+    fn spans_sharing_an_id_are_distinguished() {
         let shared =
             spans(&[(2, 1, SERVER, "cart"), (2, 1, CLIENT, "web"), (3, 2, 1, "cart"), (4, 2, 1, "web")]);
         let next = [2, 2, 2, 2, 2, 2, 2, 3];

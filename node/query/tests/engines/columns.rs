@@ -126,7 +126,7 @@ fn key_of(one: &Rows) -> (Vec<u8>, Shard) {
 
 /// A span duplicated within the only request in the store is counted once.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_span_that_one_request_has_twice_counts_once() {
+async fn duplicate_span_within_request_counts_once() {
     let dir = tempfile::tempdir().unwrap();
     let options = StoreOptions {
         dir: dir.path().to_owned(),

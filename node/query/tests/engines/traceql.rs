@@ -209,13 +209,13 @@ fn summary_covers_the_whole_trace_and_the_queried_fields() {
 }
 
 #[test]
-fn a_trace_without_its_root_says_so() {
+fn missing_root_span_is_reported() {
     let reply = search(&shop(), request("{ .urgent }"));
     assert_eq!(reply.traces[0].root, None);
 }
 
 #[test]
-fn a_trace_that_reaches_out_of_the_range_is_judged_and_shown_as_a_whole() {
+fn trace_crossing_range_boundary_is_evaluated_whole() {
     let rows = shop();
     let within = |query: &str, seconds: Range<u64>| SearchRequest {
         time_unix_nano: seconds.start * SECOND..seconds.end * SECOND,
@@ -258,7 +258,7 @@ fn the_newest_traces_within_the_limit_are_found() {
 }
 
 #[test]
-fn a_join_finds_the_newest_matches_whatever_the_selectivity_of_its_sides() {
+fn join_finds_newest_matches_at_any_selectivity() {
     // One trace in `period` has a `b` span; every other one of these, and all remaining traces, have an `a` span.
     // The periods make the join fetch by id, restrict the scan, and abandon its lookups.
     for period in [100, 10, 2] {
@@ -281,7 +281,7 @@ fn a_join_finds_the_newest_matches_whatever_the_selectivity_of_its_sides() {
 }
 
 #[test]
-fn traces_of_one_time_are_chosen_by_id_whatever_the_order_of_rows() {
+fn timestamp_ties_are_broken_by_trace_id() {
     let row = |trace| span(trace, 1, 0, "s", "n", 5..6);
     let expected = vec![1, 2];
     for order in [[1, 2, 3], [3, 2, 1], [2, 3, 1]] {
@@ -303,7 +303,7 @@ fn merged_leaves_equal_a_single_leaf() {
 }
 
 #[test]
-fn a_trace_that_two_leaves_have_a_part_of_is_found_once() {
+fn trace_split_across_leaves_is_found_once() {
     let whole = vec![span(1, 1, 0, "shop", "root", 10..50), span(1, 2, 1, "shop", "child", 60..90)];
     let leaf = |spans: &[SpanRow]| {
         let request = request("{}");
@@ -324,7 +324,7 @@ fn a_trace_that_two_leaves_have_a_part_of_is_found_once() {
 }
 
 #[test]
-fn spans_shown_are_the_earliest_and_few() {
+fn span_limit_keeps_the_earliest_spans() {
     let spans = (1..=9).map(|id| span(1, id, u8::from(id > 1), "s", "n", u64::from(id)..10)).collect();
     let reply = search(&row_set(spans), SearchRequest { spans_per_trace: 2, ..request("{}") });
     let ids: Vec<u8> = reply.traces[0].spans.iter().map(|span| span.span_id[0]).collect();
@@ -346,7 +346,7 @@ fn a_cancelled_query_stops() {
 }
 
 #[test]
-fn traces_come_back_as_they_were_stored() {
+fn traces_round_trip() {
     let rows = shop();
     let get = |time: Range<u64>, shard| {
         let request =
@@ -399,7 +399,7 @@ fn calls_between_services_are_counted() {
 }
 
 #[test]
-fn structural_operators_and_stages_judge_whole_traces_whatever_the_range() {
+fn structural_operators_and_stages_evaluate_whole_traces() {
     let rows = shop();
     let within = |query: &str| SearchRequest { time_unix_nano: 11 * SECOND..12 * SECOND, ..request(query) };
     let table: [(&str, &[u8]); 6] = [
@@ -503,7 +503,7 @@ fn excess_names_are_truncated_and_reported() {
 }
 
 #[test]
-fn text_conditions_look_at_span_resource_and_events() {
+fn text_conditions_cover_span_resource_and_events() {
     use oteld_query::traceql::ast::Expr;
     let rows = shop();
     let table: [(&str, &str, &[u8]); 5] = [

@@ -320,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn every_line_comes_once_a_little_late_or_from_a_clock_ahead() {
+    fn late_and_future_lines_are_delivered_once() {
         let mut cursor = Cursor::new(50 * SECOND, 0);
         let mut lines = vec![40, 60, 61, 99];
         assert_eq!(poll(&mut cursor, 100, &lines, 100), (vec![60, 61, 99], None));
@@ -334,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn a_limit_is_where_a_tail_begins_and_later_what_it_drops() {
+    fn limit_bounds_the_backlog_and_drops_excess_lines() {
         let mut cursor = Cursor::new(0, 0);
         let mut lines: Vec<u64> = (90..100).collect();
         assert_eq!(poll(&mut cursor, 100, &lines, 3), (vec![97, 98, 99], None));
@@ -344,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sender_whose_clock_is_ahead_hides_no_others() {
+    fn fast_sender_clock_hides_no_lines() {
         let mut cursor = Cursor::new(0, 0);
         assert_eq!(poll(&mut cursor, 100, &[99, 105], 1), (vec![105], None));
         assert_eq!(poll(&mut cursor, 101, &[99, 105, 101], 10), (vec![101], None));
@@ -356,7 +356,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_of_shards_that_were_away_come_later() {
+    fn lines_of_unavailable_shards_are_delivered_later() {
         let mut cursor = Cursor::new(0, 0);
         assert_eq!(poll(&mut cursor, 100, &[99], 10), (vec![99], None));
         for now in 101..120 {

@@ -220,7 +220,7 @@ async fn categorized_labels_come_as_a_third_element_behind_their_flag() {
 }
 
 #[tokio::test]
-async fn the_limit_and_the_direction_choose_across_leaves() {
+async fn limit_and_direction_apply_across_leaves() {
     for (direction, expected) in [("forward", "level one"), ("BACKWARD", "three")] {
         let pairs = over_all(r#"{service_name=~".+"}"#, &[("limit", "1"), ("direction", direction)]);
         let body = json("query_range", &pairs).await;
@@ -261,7 +261,7 @@ async fn grafanas_health_check_is_answered() {
 }
 
 #[tokio::test]
-async fn the_drilldown_app_is_told_what_there_is() {
+async fn drilldown_limits_list_supported_features() {
     let limits = json("drilldown-limits", &[]).await;
     assert_eq!(limits["pattern_ingester_enabled"], true);
     assert_eq!(limits["limits"]["volume_enabled"], true);
@@ -407,7 +407,7 @@ async fn query_errors_map_to_http_statuses() {
 }
 
 #[tokio::test]
-async fn a_partial_result_says_so_everywhere() {
+async fn every_endpoint_flags_partial_results() {
     let query = r#"{service_name="cart"}"#;
     let metric = r#"sum(rate({service_name="cart"}[1m]))"#;
     for (path, query) in [
@@ -432,7 +432,7 @@ async fn a_partial_result_says_so_everywhere() {
 }
 
 #[tokio::test]
-async fn a_tenant_sees_only_its_own() {
+async fn tenants_are_isolated() {
     let mut request = get_of("labels", &[("start", "1588889220"), ("end", "1588889300")]);
     request.headers_mut().insert("X-Scope-OrgID", "other".parse().expect("a header value"));
     let (_, body) = send(leaves(), request).await;

@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn new_shards_start_apart_and_join_the_others_when_caught_up() {
+    fn new_shards_are_fetched_separately_until_caught_up() {
         let (old, new, both) = (held(&[(1, 1), (2, 1)]), held(&[(3, 5)]), held(&[(1, 1), (2, 1), (3, 5)]));
         let (rejoined, without) = (held(&[(1, 1), (2, 7)]), held(&[(1, 1)]));
         let (newer, all) = (held(&[(4, 6)]), held(&[(1, 1), (2, 1), (3, 5), (4, 6)]));

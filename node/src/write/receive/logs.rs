@@ -147,7 +147,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_digest_yields_its_arrival_time_only_for_the_same_body() {
+    fn digest_yields_arrival_time_only_for_same_body() {
         let (body, other) = (0x9e37_79b9_7f4a_7c15, 0x9e37_79b9_7f4a_7c15 << 1);
         let arrived = arrival_time(1_800_000_000_123_456_789);
         let (stored, now) = (digest_with_time(body, arrived), arrived + Window::NANOS);

@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_whose_own_clock_is_wrong_sends_the_client_elsewhere() {
+    fn wrong_node_clock_gives_a_retryable_error() {
         let times = EventTimes { clock: Clock::real(), past_max: 30 * DAY, future_max: DAY };
         let (now, day) = (times.clock.now_unix_nanos(), DAY.as_nanos() as u64);
         let rejected = |unix_nano, agreed_unix_nano, event_time| {

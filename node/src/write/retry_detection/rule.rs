@@ -110,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_body_that_is_not_known_to_repeat_is_presumed_to_be_retried() {
+    fn repeating_body_is_never_a_presumed_retry() {
         let start = Instant::now();
         let at = |ms: u64| start + Duration::from_millis(ms);
         // The request arrives at 10 s. Each other attempt takes 50 ms.

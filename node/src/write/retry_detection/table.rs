@@ -160,7 +160,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lookups_stay_small_if_all_requests_have_one_body_and_eviction_leaves_nothing() {
+    fn identical_bodies_keep_lookups_bounded_and_evict_fully() {
         let (mut table, body, now) = (Table::default(), RequestId(0), Instant::now());
         for number in 0..2_000 {
             let key = table.insert(body, RequestId(number % 2 * number), now, None);

@@ -219,7 +219,7 @@ proptest! {
 /// Bounds the error rate of retry detection across several front nodes, using fixed seeds. Detection is not
 /// exact (PROTOCOL, F4 in detail).
 #[test]
-fn several_fronts_are_seldom_wrong() {
+fn multiple_fronts_rarely_misclassify_requests() {
     for (one_in, wrong_max) in [(20, 2), (4, 30)] {
         for (fronts, requests) in [(2, 2), (2, 5), (3, 2), (3, 5)] {
             let is_wrong = |seed: &u64| {
@@ -240,7 +240,7 @@ fn several_fronts_are_seldom_wrong() {
 /// Three identical requests fail together and are retried on another front node after the minimum backoff.
 /// Each must be stored exactly once, despite latency between the nodes.
 #[test]
-fn requests_that_fail_together_are_told_apart_at_another_front() {
+fn concurrent_failed_requests_stay_distinct_across_fronts() {
     for seed in 0..200 {
         let random = Random::from_seed(seed);
         let runtime =
@@ -346,7 +346,7 @@ fn a_unique_request_is_stored_once_despite_front_failures() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_unconfirmed_response_makes_a_late_request_a_retry_only_if_it_has_timestamps() {
+async fn presumed_retry_after_unconfirmed_response_requires_timestamps() {
     for (has_timestamps, ids, classification) in
         [(true, 1, Classification::PresumedRetry), (false, 3, Classification::PresumedRequest)]
     {
@@ -361,7 +361,7 @@ async fn an_unconfirmed_response_makes_a_late_request_a_retry_only_if_it_has_tim
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_failed_request_without_timestamps_passes_its_id_to_one_retry() {
+async fn one_retry_inherits_failed_id_without_timestamps() {
     let fronts = fronts(2, &Random::from_seed(1));
     let (first, _) = begin(&fronts[0], false, None).choose_id().await;
     assert_eq!(acknowledged(begin(&fronts[1], false, None)).await, first);
@@ -371,7 +371,7 @@ async fn a_failed_request_without_timestamps_passes_its_id_to_one_retry() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_retry_that_comes_while_the_first_attempt_is_in_flight_is_the_same_request() {
+async fn retry_of_in_flight_attempt_is_deduplicated() {
     let fronts = fronts(2, &Random::from_seed(1));
     // The client times out without the front noticing.
     let mut first = begin(&fronts[0], true, None);

@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tree_that_declares_more_values_than_its_bytes_can_hold_is_refused() {
+    fn impossible_value_count_is_rejected() {
         // One column, a chain of 127 nodes, 127 rows at its end: 16,129 values, and no bytes for them.
         let mut out = vec![1];
         bytes::encode(&mut out, Effort::Fast, &[b"k"]);

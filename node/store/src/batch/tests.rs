@@ -119,7 +119,7 @@ proptest! {
     }
 
     #[test]
-    fn hostile_headers_with_good_checksums_are_an_error_or_a_batch(seed: u64, flips in 1_usize..4) {
+    fn malformed_headers_with_valid_checksums_never_panic(seed: u64, flips in 1_usize..4) {
         let random = Random::from_seed(seed);
         for signal in Signal::ALL {
             let bytes = Batch::encode(signal, parts(seed, signal, &[1, 3, 2])).bytes().to_vec();
@@ -144,7 +144,7 @@ proptest! {
 
     /// Decoding must not panic on malformed input with valid checksums, which an attacker can produce.
     #[test]
-    fn hostile_bytes_with_good_checksums_are_an_error_or_rows(seed: u64, flips in 1_usize..4) {
+    fn malformed_rows_with_valid_checksums_never_panic(seed: u64, flips in 1_usize..4) {
         let random = Random::from_seed(seed);
         for signal in Signal::ALL {
             let batch = Batch::encode(signal, parts(seed, signal, &[3, 9]));
@@ -214,7 +214,7 @@ fn omitted_definitions_must_be_resolved_before_decoding() {
 
 /// Reporting the same series in a different order yields the same series list hash.
 #[test]
-fn a_list_of_series_does_not_depend_on_the_order_of_its_points() {
+fn series_list_is_independent_of_point_order() {
     let parts = parts(3, Signal::Metrics, &[50]);
     let mut turned = parts.clone();
     let Rows::Metrics(rows) = &mut turned[0].rows else { unreachable!() };
@@ -229,7 +229,7 @@ fn a_list_of_series_does_not_depend_on_the_order_of_its_points() {
 
 /// The encoder's output matches the example in `docs/format/batch.md`.
 #[test]
-fn the_documented_example_is_what_is_written() {
+fn encoding_matches_the_documented_example() {
     let resource = Arc::new(Resource {
         attributes: [("service.name", "cart")].into_iter().collect(),
         ..Resource::default()

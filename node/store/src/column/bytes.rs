@@ -477,7 +477,7 @@ mod tests {
         }
 
         #[test]
-        fn hostile_bytes_are_an_error_or_strings(bytes: Vec<u8>, count in 0_usize..1000) {
+        fn string_decoding_never_panics(bytes: Vec<u8>, count in 0_usize..1000) {
             let _ = decode_strings(&mut Reader::new(&bytes, "strings"), &Selection::all(count));
             let _ = decode_strings(&mut Reader::new(&bytes, "strings"), &Selection::patchy(count));
         }
@@ -485,7 +485,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn texts_are_found_wherever_they_are(
+        fn substring_search_finds_every_position(
             texts in proptest::collection::vec("[abä]{0,4}", 0..60),
             needle in "[abä]{0,3}",
         ) {

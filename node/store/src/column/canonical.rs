@@ -444,7 +444,7 @@ mod tests {
     }
 
     #[test]
-    fn values_that_compare_equal_but_differ_in_bits_have_different_bytes() {
+    fn canonical_bytes_distinguish_bit_patterns_of_equal_values() {
         let bytes = |value: f64| attributes_bytes(&[("k", value)].into_iter().collect());
         assert_ne!(bytes(0.0), bytes(-0.0));
         assert_ne!(bytes(f64::NAN), bytes(-f64::NAN));

@@ -473,7 +473,7 @@ mod tests {
     }
 
     #[test]
-    fn regular_times_with_a_jump_between_series_cost_less_than_a_byte() {
+    fn regular_timestamps_cost_under_a_byte_across_series() {
         let values: Vec<i64> =
             (0..4096).map(|n| 1_800_000_000_000_000_000 + (n % 150) * 15_000_000_000 + n / 150).collect();
         let bytes = encoded(Effort::Small, &values);
@@ -481,7 +481,7 @@ mod tests {
     }
 
     #[test]
-    fn times_of_a_clock_that_ticks_in_milliseconds_cost_its_ticks() {
+    fn millisecond_timestamps_are_stored_as_ticks() {
         let values: Vec<i64> = (0..BLOCK as i64)
             .map(|n| 1_800_000_000_000_000_000 + (n * 15_000 + n * n % 7) * 1_000_000)
             .collect();
@@ -518,7 +518,7 @@ mod tests {
         }
 
         #[test]
-        fn hostile_bytes_are_an_error_or_integers(bytes: Vec<u8>, count in 0_usize..1000) {
+        fn integer_decoding_never_panics(bytes: Vec<u8>, count in 0_usize..1000) {
             let _ = decode(&mut Reader::new(&bytes, "integers"), &Selection::all(count));
             let _ = decode(&mut Reader::new(&bytes, "integers"), &Selection::patchy(count));
         }

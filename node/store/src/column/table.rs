@@ -339,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn an_older_table_gives_defaults_and_a_newer_one_is_read_without_what_is_new() {
+    fn missing_columns_default_and_unknown_columns_are_skipped() {
         let mut old = Vec::new();
         write(&mut old, Effort::Small, |table| {
             table.column(NUMBERS, numbers);
@@ -357,7 +357,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn hostile_tables_are_an_error_or_values(bytes: Vec<u8>) {
+        fn table_decoding_never_panics(bytes: Vec<u8>) {
             let _ = read(&bytes);
             let mut reader = Reader::new(&bytes, "test");
             if let Ok(mut table) = Table::open(&mut reader) {

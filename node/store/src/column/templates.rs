@@ -382,7 +382,7 @@ mod tests {
         }
 
         #[test]
-        fn hostile_bytes_are_an_error_or_texts(bytes: Vec<u8>, flips in proptest::collection::vec(any::<(usize, u8)>(), 1..4)) {
+        fn template_decoding_never_panics(bytes: Vec<u8>, flips in proptest::collection::vec(any::<(usize, u8)>(), 1..4)) {
             let lines: Vec<String> = (0..70).map(|n| format!("GET /{n} a{n}b {:04x}", n * 99)).collect();
             let slices: Vec<&[u8]> = lines.iter().map(String::as_bytes).collect();
             let mut hostile = encode(&slices, Effort::Small).unwrap();
@@ -399,7 +399,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_of_a_server_costs_its_values() {
+    fn templated_line_costs_only_its_variables() {
         let line = |n: u64| {
             let id = n.wrapping_mul(0x9e37_79b9_7f4a_7c15);
             format!("GET /api/cart answered {} in {} ms for session {id:016x}", 200 + n % 5, n * 7 % 300)

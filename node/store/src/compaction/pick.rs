@@ -110,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn merges_are_due_by_count_within_a_level_and_a_size() {
+    fn segment_count_per_level_and_size_triggers_compaction() {
         let due = |segments: &[(u64, u32, u64)]| {
             let candidate =
                 |(id, level, bytes): &(u64, u32, u64)| Candidate { id: *id, level: *level, bytes: *bytes };
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn an_idle_window_is_fully_compacted_except_for_small_late_segments() {
+    fn full_compaction_skips_small_late_segments() {
         let due = |bytes: &[u64]| {
             let candidate =
                 |(id, bytes): (usize, &u64)| Candidate { id: id as u64, level: id as u32, bytes: *bytes };

@@ -476,7 +476,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_ends_before_a_file_that_is_not_in_memory() {
+    fn page_stops_before_unloaded_file() {
         let all = BTreeSet::from([Shard(0), Shard(1)]);
         let mut index = index(&[(1, 1, 0, 2), (2, 1, 2, 3), (3, 2, 0, 0), (4, 2, 0, 2)]);
         let whole = index.page(at(1, 0), &all, 9).unwrap();

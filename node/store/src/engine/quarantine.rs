@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_batch_that_cannot_be_decoded_stops_neither_flushes_nor_starts() {
+    async fn undecodable_batch_blocks_neither_flush_nor_startup() {
         let random = Random::from_seed(1);
         let disk = SimDisk::new(Random::from_seed(2), 1 << 30);
         let env = Env {

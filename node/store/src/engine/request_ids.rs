@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pulled_part_waits_for_no_other_body_and_a_client_waits_for_any() {
+    fn only_client_appends_wait_for_conflicting_bodies() {
         let mut ids = RequestIds::default();
         let (_sender, outcome) = watch::channel(false);
         let waits = |ids: &RequestIds, part: PartId, origin| ids.blocking_append(&part, origin).is_some();

@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn twelve_bits_per_key_give_under_one_percent_of_false_positives() {
+    fn false_positive_rate_is_under_one_percent() {
         let hash = |key: u32| xxh3_64(&key.to_le_bytes());
         let shape = FilterShape::new(8192, 8192 * 12 / 8);
         let filter = shape.build((0..8192).map(hash));

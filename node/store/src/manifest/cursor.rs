@@ -34,7 +34,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cursor_grows_within_a_membership_and_starts_again_with_the_next() {
+    fn cursor_is_monotonic_and_resets_on_rejoin() {
         let mut cursor = Cursor { since: 3, held: prefix(2, 7, 5) };
         assert!(!cursor.advance(Cursor { since: 3, held: prefix(2, 7, 4) }));
         assert!(!cursor.advance(Cursor { since: 2, held: prefix(9, 7, 9) }), "of an earlier membership");

@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tenant_that_keeps_its_data_longer_is_below_everyone_and_never_falls() {
+    fn tenant_floor_is_monotonic_even_below_default() {
         let of = |floors: &Floors, tenant| floors.of(Signal::Logs, &Tenant::new(tenant));
         let mut known = Floors::default();
         assert!(known.raise(&floors(1, 10, &[("long", 5), ("short", 20)])));
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn sampled_spans_survive_metadata_that_was_recovered_from_an_older_copy() {
+    fn sampled_spans_survive_recovery_from_stale_metadata() {
         let mut known = floors(1, 10, &[("a", 90), ("a/sampled", 10)]);
         known.raise(&floors(2, 20, &[]));
         assert_eq!(["a", "a/sampled"].map(|tenant| known.of(Signal::Logs, &Tenant::new(tenant))), [90, 20]);
@@ -132,7 +132,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_floor_ever_falls(
+        fn floors_are_monotonic(
             states in prop::collection::vec((0u64..6, 0u64..9, prop::collection::vec((0u8..4, 0u64..9), 0..3)), 1..20)
         ) {
             let mut known = Floors::default();

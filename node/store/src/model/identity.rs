@@ -487,7 +487,7 @@ mod tests {
     }
 
     #[test]
-    fn the_rule_of_a_time_is_the_last_that_began() {
+    fn event_time_selects_the_shard_layout() {
         let split = |first, shards| Split { version: 1, first: Shard(first), shards };
         let (first, second, third) = (split(0, 64), split(64, 128), split(192, 4));
         let splits = Splits { first, later: vec![(Window(10), second), (Window(12), third)] };

@@ -150,7 +150,7 @@ mod tests {
         }
 
         #[test]
-        fn corrupt_bytes_are_an_error_or_counts(bytes: Vec<u8>, count in 0_usize..300) {
+        fn bucket_decoding_never_panics(bytes: Vec<u8>, count in 0_usize..300) {
             let _ = BucketOrder::BucketMajor.decode::<u64>(&mut Reader::new(&bytes, "buckets"), &Selection::patchy(count));
         }
     }

@@ -274,7 +274,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_tenant_is_limited_by_its_share_and_by_the_pool() {
+    fn tenant_share_and_pool_both_limit_memory() {
         let pool = Arc::new(QueryMemory::new("pool", 100));
         let query = |tenant| ScanBudget::with_memory(0, 0, pool.share(&Tenant::new(tenant), Some(60)));
         let running = query("a");

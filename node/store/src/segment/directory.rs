@@ -367,7 +367,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn hostile_directories_are_an_error_or_a_directory(
+        fn directory_decoding_never_panics(
             bytes: Vec<u8>,
             is_compressed: bool,
             is_traces: bool,

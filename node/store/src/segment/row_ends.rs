@@ -92,7 +92,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn ends_are_the_sums_of_the_rows(groups in prop::collection::vec(prop::collection::vec(0_u32..4, 1..9), 1..5)) {
+        fn row_ends_are_prefix_sums(groups in prop::collection::vec(prop::collection::vec(0_u32..4, 1..9), 1..5)) {
             let (mut of_groups, mut at) = (Vec::new(), 0);
             for rows in &groups {
                 let entries = at..at + rows.len();

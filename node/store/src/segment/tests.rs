@@ -206,7 +206,7 @@ proptest! {
 
     /// Decoding must not panic on malformed pages: an attacker or a bug can produce valid checksums.
     #[test]
-    fn hostile_pages_are_an_error_or_rows(seed: u64, flips in 1_usize..4) {
+    fn page_decoding_never_panics(seed: u64, flips in 1_usize..4) {
         let random = Random::from_seed(seed);
         let efforts = [Effort::Fast, Effort::Smallest, Effort::Compressed];
         for (signal, effort) in Signal::ALL.into_iter().flat_map(|signal| efforts.map(|effort| (signal, effort))) {
@@ -295,7 +295,7 @@ fn read_columns(page: OpenPage<'_>) {
 }
 
 #[test]
-fn a_flip_of_any_byte_is_found() {
+fn any_flipped_byte_is_detected() {
     let fixture = Fixture::new();
     for signal in Signal::ALL {
         let rows = rows_of(7, signal, &[2, 1]);
@@ -349,7 +349,7 @@ fn read_lazily(fixture: &Fixture) -> (Result<Vec<SegmentRow>, FormatError>, Opti
 }
 
 #[test]
-fn lazy_columns_match_the_page_and_corruption_is_recorded_as_loss() {
+fn lazy_columns_match_page_and_report_corruption() {
     let fixture = Fixture::new();
     for signal in Signal::ALL {
         let rows = rows_of(8, signal, &[9]);
@@ -454,7 +454,7 @@ fn counters() -> Vec<(Arc<Series>, Vec<Point>)> {
 }
 
 #[test]
-fn many_pages_of_a_regular_counter_cost_few_bytes_a_point() {
+fn regular_counter_costs_few_bytes_per_point() {
     let fixture = Fixture::new();
     let mut rows = Sorted::new();
     for (series, points) in counters() {
@@ -471,7 +471,7 @@ fn many_pages_of_a_regular_counter_cost_few_bytes_a_point() {
 }
 
 #[test]
-fn pages_stay_small_wherever_a_sender_puts_its_megabytes() {
+fn page_size_is_bounded_for_any_large_field() {
     let long: Arc<str> = "x".repeat(300_000).into();
     let attributes: Attributes = [("text", &*long)].into_iter().collect();
     let point =
@@ -526,7 +526,7 @@ fn rows_out_of_order_or_outside_the_window_are_refused() {
 
 /// The writer's output matches the example in `docs/format/segment.md`.
 #[test]
-fn the_documented_example_is_what_is_written() {
+fn encoding_matches_the_documented_example() {
     let series = Arc::new(Series {
         id: SeriesId(0x11),
         resource: Arc::new(Resource::default()),

@@ -276,7 +276,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_write_delay_rises_from_zero_to_its_maximum_before_a_stall() {
+    fn write_delay_ramps_up_before_a_stall() {
         let delays_ms = [0, 150, 155, 175, 200, 900].map(|bytes| write_delay(bytes, 100).as_millis());
         assert_eq!(delays_ms, [0, 0, 1, 125, 1000, 1000]);
     }

@@ -13,7 +13,7 @@ use oteld_types::{LogPosition, LogPrefix, ReplicaId};
 use crate::world::{Request, START, World, members, raise_floor, tail_all};
 
 #[tokio::test]
-async fn what_was_appended_is_seen_before_and_after_a_crash() {
+async fn appended_rows_survive_a_crash() {
     let mut world = World::new(1);
     let store = world.open().await;
     let before = store.pin();
@@ -32,7 +32,7 @@ async fn what_was_appended_is_seen_before_and_after_a_crash() {
 }
 
 #[tokio::test]
-async fn a_resent_request_counts_once_also_in_another_batch_and_after_a_crash() {
+async fn retries_are_deduplicated_across_batches_and_crashes() {
     let mut world = World::new(2);
     let store = world.open().await;
     let request = world.request();
@@ -58,7 +58,7 @@ fn bits(rows: &Rows) -> Vec<Vec<u8>> {
 /// Checks that a batch can omit a stream definition that the store already has, even from an earlier WAL
 /// file. A peer must be able to pull that batch both before and after a flush.
 #[tokio::test]
-async fn a_definition_that_is_known_need_not_be_sent_again() {
+async fn known_definitions_may_be_omitted() {
     let mut world = World::new(4);
     let store = world.open().await;
     let first = Request::sample(&world.random, Signal::Logs, 40, START..START + 1000);
@@ -104,7 +104,7 @@ async fn another_body_under_the_same_id_is_a_conflict() {
 }
 
 #[tokio::test]
-async fn a_pulled_part_is_stored_beside_another_body_under_its_id() {
+async fn pulled_part_is_stored_despite_id_conflict() {
     let mut world = World::new(12);
     let mut peer_world = World::new(13);
     let (store, peer) = (world.open().await, peer_world.open().await);
@@ -150,7 +150,7 @@ async fn a_pulled_part_is_stored_beside_another_body_under_its_id() {
 }
 
 #[tokio::test]
-async fn a_part_that_is_twice_in_a_batch_or_in_flight_is_applied_once() {
+async fn duplicates_in_batch_or_in_flight_apply_once() {
     let mut world = World::new(4);
     let store = world.open().await;
     let request = Request::sample(&world.random, Signal::Logs, 5, START..START + 1000);
@@ -168,7 +168,7 @@ async fn a_part_that_is_twice_in_a_batch_or_in_flight_is_applied_once() {
 }
 
 #[tokio::test]
-async fn rows_below_the_floor_are_invisible_and_dropped_and_the_floor_survives() {
+async fn retention_floor_hides_and_drops_rows_durably() {
     let mut world = World::new(5);
     let store = world.open().await;
     let old = Request::sample(&world.random, Signal::Logs, 9, START..START + 1000);
@@ -213,7 +213,7 @@ async fn after_a_failed_sync_nothing_is_acknowledged_until_a_restart() {
 }
 
 #[tokio::test]
-async fn what_a_restart_after_a_failed_sync_found_survives_the_next_crash() {
+async fn rows_recovered_after_failed_sync_are_durable() {
     let mut world = World::new(14);
     let store = world.open().await;
     let first = world.request();
@@ -235,7 +235,7 @@ async fn what_a_restart_after_a_failed_sync_found_survives_the_next_crash() {
 }
 
 #[tokio::test]
-async fn a_full_disk_rejects_writes_and_accepts_them_again_when_there_is_space() {
+async fn full_disk_rejects_writes_until_space_is_freed() {
     let mut world = World::new(7);
     let store = world.open().await;
     let requests: Vec<_> = (0..3).map(|_| world.request()).collect();
@@ -337,7 +337,7 @@ async fn a_lagging_peer_can_tail_flushed_wal_files() {
 }
 
 #[tokio::test]
-async fn a_cursor_with_another_nonce_and_the_same_boot_number_shows_that_data_was_lost() {
+async fn boot_nonce_mismatch_reveals_data_loss() {
     let mut world = World::new(10);
     let store = world.open().await;
     let shards: BTreeSet<_> = (0..3).map(Shard).collect();
@@ -396,7 +396,7 @@ async fn rotation_fails_at(seed: u64, at: u64) -> bool {
 }
 
 #[tokio::test]
-async fn what_is_acknowledged_after_a_failed_rotation_survives_a_crash() {
+async fn writes_acknowledged_after_failed_rotation_are_durable() {
     for seed in 11..15 {
         let mut at = 0;
         while rotation_fails_at(seed, at).await {

@@ -28,7 +28,7 @@ async fn window_digests(sources: &[(&Store, &[u32])]) -> BTreeMap<(Signal, Windo
 }
 
 #[tokio::test]
-async fn a_window_digest_changes_with_its_rows_and_with_nothing_else() {
+async fn window_digest_depends_only_on_rows() {
     for seed in 500..504 {
         let mut replicas = Replicas::new(seed, &[&[0, 1, 2], &[0, 1], &[1, 2]]).await;
         replicas.fill(30).await;

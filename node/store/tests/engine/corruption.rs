@@ -33,7 +33,7 @@ async fn crashed(seed: u64) -> (World, PathBuf, Vec<u64>) {
 }
 
 #[tokio::test]
-async fn corruption_in_the_last_group_is_a_torn_tail_and_before_it_a_loss() {
+async fn only_last_group_corruption_is_a_torn_tail() {
     let (mut world, wal, ends) = crashed(1).await;
     world.disk.flip_bit(&wal, ends[0] + 150, 3).unwrap();
     let error = world.try_open().await.unwrap_err();
@@ -68,7 +68,7 @@ async fn a_missing_or_truncated_wal_file_is_a_loss() {
 }
 
 #[tokio::test]
-async fn a_corrupt_wal_tail_after_a_clean_close_is_a_loss() {
+async fn corrupt_tail_after_clean_close_is_data_loss() {
     let mut world = World::new(4);
     let store = world.open().await;
     let request = world.request();
@@ -100,7 +100,7 @@ async fn a_corrupt_manifest_is_never_replaced_by_an_older_one() {
 }
 
 #[tokio::test]
-async fn a_directory_is_opened_once() {
+async fn data_directory_is_locked() {
     let world = World::new(6);
     let _store = world.open().await;
     assert!(matches!(world.try_open().await.unwrap_err(), OpenError::Locked { .. }));
@@ -143,7 +143,7 @@ fn scan_logs(store: &Store) -> Result<(), ScanError> {
 }
 
 #[tokio::test]
-async fn a_corrupt_page_that_a_scan_meets_is_a_loss_at_once_and_after_a_restart() {
+async fn corruption_found_by_scan_is_a_persistent_loss() {
     let (world, store) = with_a_corrupt_page(7, 1).await;
     assert_eq!(store.lost(), None);
     assert!(matches!(scan_logs(&store).unwrap_err(), ScanError::Corrupt { .. }));
@@ -159,7 +159,7 @@ async fn a_corrupt_page_that_a_scan_meets_is_a_loss_at_once_and_after_a_restart(
 }
 
 #[tokio::test]
-async fn a_corrupt_page_that_a_merge_or_a_copy_meets_is_a_loss() {
+async fn corruption_found_by_merge_or_copy_is_loss() {
     let (_world, store) = with_a_corrupt_page(8, 3).await;
     assert!(matches!(store.compact().await.unwrap_err(), StoreError::Corrupt { .. }));
     assert!(store.lost().is_some());

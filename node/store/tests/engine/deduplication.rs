@@ -92,7 +92,7 @@ async fn a_restored_log_record_is_delivered_once() {
 }
 
 #[tokio::test]
-async fn overlapping_requests_deliver_each_content_id_once_with_its_first_arrival() {
+async fn content_deduplication_keeps_the_first_arrival() {
     for seed in 0..30 {
         let mut world = dataset::world(seed);
         let (store, random) = (world.open().await, world.random.clone());
@@ -286,7 +286,7 @@ async fn append_one_span_per_trace(world: &mut World, store: &Store, count: u64,
 }
 
 #[tokio::test]
-async fn split_traces_are_assembled_only_if_they_have_a_candidate_before_the_cutoff() {
+async fn trace_assembly_requires_a_candidate_before_the_cutoff() {
     let mut world = dataset::world(1);
     let (store, scope) = (world.open().await, scope());
     append_one_span_per_trace(&mut world, &store, 3000, 1).await;
@@ -332,7 +332,7 @@ fn entries(row: &SpanRow, listing: &Listing) -> Vec<AnyValue> {
 }
 
 #[tokio::test]
-async fn a_segment_too_small_for_filters_lists_its_operations_without_a_scan() {
+async fn segment_without_filters_lists_operations_without_scanning() {
     let mut world = dataset::world(1);
     let store = world.open().await;
     let request = dataset::request(&world.random, Signal::Traces, 300, Bodies::Mixed);
@@ -346,7 +346,7 @@ async fn a_segment_too_small_for_filters_lists_its_operations_without_a_scan() {
 }
 
 #[tokio::test]
-async fn dictionaries_and_the_remaining_scan_list_exactly_the_entries_in_scope() {
+async fn dictionaries_and_residual_scan_give_exact_listings() {
     let mut world = dataset::world(1);
     let (store, mut all) = (world.open().await, Vec::new());
     // A segment with dictionaries and two tenants, a segment without dictionaries, and a memtable.

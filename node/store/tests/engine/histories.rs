@@ -106,7 +106,7 @@ async fn repeat(world: &mut World, store: &Store, requests: &mut Vec<Request>) {
 }
 
 #[tokio::test]
-async fn any_history_shows_what_was_acknowledged_once() {
+async fn any_history_returns_acknowledged_rows_once() {
     for seed in 0..8 {
         history(seed, 30).await;
     }
@@ -170,7 +170,7 @@ async fn fails_at(seed: u64, at: u64, fault: Fault) -> bool {
 }
 
 #[tokio::test]
-async fn power_loss_at_any_operation_loses_nothing_that_was_acknowledged() {
+async fn acknowledged_rows_survive_power_loss_at_any_operation() {
     let mut at = 0;
     while fails_at(100 + at % 7, at, Fault::PowerLoss).await {
         at += 1;
@@ -179,7 +179,7 @@ async fn power_loss_at_any_operation_loses_nothing_that_was_acknowledged() {
 }
 
 #[tokio::test]
-async fn an_error_at_any_operation_loses_nothing_that_was_acknowledged() {
+async fn acknowledged_rows_survive_error_at_any_operation() {
     let mut at = 0;
     while fails_at(200 + at % 7, at, Fault::Io).await {
         at += 1;
@@ -188,7 +188,7 @@ async fn an_error_at_any_operation_loses_nothing_that_was_acknowledged() {
 }
 
 #[tokio::test]
-async fn a_full_disk_at_any_operation_loses_nothing_that_was_acknowledged() {
+async fn acknowledged_rows_survive_full_disk_at_any_operation() {
     let mut at = 0;
     while fails_at(300 + at % 7, at, Fault::NoSpace).await {
         at += 1;
@@ -197,7 +197,7 @@ async fn a_full_disk_at_any_operation_loses_nothing_that_was_acknowledged() {
 }
 
 #[tokio::test]
-async fn windows_below_every_floor_are_deleted_and_a_pin_keeps_its_files() {
+async fn expired_windows_are_deleted_but_pins_keep_files() {
     let mut world = World::new(42);
     let store = world.open().await;
     for _ in 0..20 {
@@ -237,7 +237,7 @@ fn segment_files(world: &World) -> Vec<std::path::PathBuf> {
 }
 
 #[tokio::test]
-async fn a_flush_whose_commit_found_the_disk_full_is_committed_later_without_a_second_set() {
+async fn flush_commit_retried_after_full_disk_reuses_segments() {
     let mut at = 0;
     let (world, store) = loop {
         let mut world = World::new(43);
@@ -272,7 +272,7 @@ async fn a_flush_whose_commit_found_the_disk_full_is_committed_later_without_a_s
 }
 
 #[tokio::test]
-async fn a_flush_that_the_disk_cannot_hold_is_not_begun_and_appends_of_the_meantime_are_flushed_too() {
+async fn flush_waits_for_space_and_includes_later_appends() {
     let mut world = World::new(44);
     let store = world.open().await;
     let request = world.request();
@@ -343,7 +343,7 @@ async fn a_compaction_without_space_does_not_block_a_smaller_one() {
 }
 
 #[tokio::test]
-async fn a_compaction_whose_commit_found_the_disk_full_leaves_no_file() {
+async fn compaction_commit_on_full_disk_leaves_no_file() {
     let mut at = 0;
     loop {
         let mut world = World::new(46);

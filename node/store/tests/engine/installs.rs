@@ -8,7 +8,7 @@ use crate::snapshots::{all, catch_up, filled, pull, world};
 use crate::world::World;
 
 #[tokio::test]
-async fn passing_an_install_needs_a_snapshot_unless_the_source_log_is_replicated() {
+async fn passing_install_requires_snapshot_or_replicated_source_log() {
     let mut peer_world = world(9);
     let peer = filled(&mut peer_world, 9, 0).await;
     let mut store_world = world(10);
@@ -56,7 +56,7 @@ async fn passing_an_install_needs_a_snapshot_unless_the_source_log_is_replicated
 }
 
 #[tokio::test]
-async fn positions_go_on_after_an_install_in_the_same_boot() {
+async fn positions_continue_after_install_within_a_boot() {
     let mut peer_world = world(12);
     let peer = filled(&mut peer_world, 5, 0).await;
     let mut store_world = world(13);

@@ -24,7 +24,7 @@ fn without(world: &World) -> World {
 }
 
 #[tokio::test]
-async fn rows_ids_and_cursors_of_a_dropped_shard_are_gone_at_once_and_after_a_restart() {
+async fn shard_drop_is_immediate_complete_and_durable() {
     let mut world = world(60);
     let store = filled(&mut world, 30, 3).await;
     let request = Request::sample(&world.random, Signal::Logs, 30, START..START + Window::NANOS);
@@ -61,7 +61,7 @@ async fn rows_ids_and_cursors_of_a_dropped_shard_are_gone_at_once_and_after_a_re
 }
 
 #[tokio::test]
-async fn a_store_that_comes_back_to_a_shard_holds_all_of_it_again() {
+async fn rejoining_store_recovers_the_whole_shard() {
     for seed in 61..64 {
         let mut peer_world = world(seed);
         let peer = filled(&mut peer_world, 30, 0).await;
@@ -100,7 +100,7 @@ async fn a_peer_gets_nothing_of_a_dropped_shard() {
 }
 
 #[tokio::test]
-async fn fully_dropped_segments_are_deleted_even_when_the_disk_is_full() {
+async fn dropped_segments_are_deleted_despite_full_disk() {
     let mut world = world(72);
     let store = filled(&mut world, 10, 0).await;
     store.prepare_drop().await.unwrap().drop_shards(all()).await.unwrap();

@@ -20,7 +20,7 @@ fn logs(world: &World) -> Request {
 }
 
 #[tokio::test]
-async fn files_are_open_only_while_they_are_used_and_their_number_is_bounded() {
+async fn open_files_are_bounded_and_closed_when_idle() {
     let mut world = World::new(1);
     world.options.wal_retention_files = 8;
     let disk = GatedDisk::new(world.disk.clone());

@@ -42,7 +42,7 @@ async fn verification_detects_a_flipped_bit_anywhere_and_its_repair() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_scrubber_finds_corruption_at_its_rate_and_a_restart_keeps_the_result() {
+async fn scrubber_is_rate_limited_and_persists_findings() {
     const RATE: u64 = 1024;
     let (mut world, objects) = world(301);
     let store = filled(&mut world, 30).await;
@@ -67,7 +67,7 @@ async fn the_scrubber_finds_corruption_at_its_rate_and_a_restart_keeps_the_resul
 }
 
 #[tokio::test]
-async fn a_forgotten_object_takes_its_request_ids_along_and_unblocks_tiering() {
+async fn forgetting_an_object_drops_ids_and_unblocks_tiering() {
     let (mut world, objects) = world(302);
     let store = filled(&mut world, 0).await;
     let request = Request::sample(&world.random, Signal::Logs, 20, START..START + Window::NANOS);
@@ -96,7 +96,7 @@ async fn a_forgotten_object_takes_its_request_ids_along_and_unblocks_tiering() {
 }
 
 #[tokio::test]
-async fn copies_of_a_data_directory_never_use_the_same_object_name() {
+async fn cloned_data_directories_use_distinct_object_names() {
     let (_, objects) = world(303);
     let mut copies = Vec::new();
     for copy in 0..2 {
@@ -121,7 +121,7 @@ async fn copies_of_a_data_directory_never_use_the_same_object_name() {
 }
 
 #[tokio::test]
-async fn a_new_replica_copies_the_objects_that_its_own_bucket_lacks() {
+async fn new_replica_copies_objects_missing_from_its_bucket() {
     let (mut world, objects) = world(304);
     let store = filled(&mut world, 30).await;
     tier(&store).await;
@@ -153,7 +153,7 @@ async fn a_corrupt_copy_in_another_bucket_is_not_adopted() {
 }
 
 #[tokio::test]
-async fn a_replica_heals_during_an_outage_and_checks_the_objects_afterwards() {
+async fn replica_heals_during_outage_and_verifies_objects_later() {
     let mut replicas = Replicas::new(306, &[&[0, 1, 2], &[0, 1, 2]]).await;
     let newcomer = replicas.stores.remove(1);
     newcomer.tier().await.unwrap();
@@ -171,7 +171,7 @@ async fn a_replica_heals_during_an_outage_and_checks_the_objects_afterwards() {
 }
 
 #[tokio::test]
-async fn a_lost_object_does_not_block_a_catch_up_and_stays_visible() {
+async fn lost_object_stays_reported_without_blocking_catch_up() {
     let mut replicas = Replicas::new(307, &[&[0, 1, 2], &[0, 1, 2]]).await;
     let newcomer = replicas.stores.remove(1);
     replicas.fill(20).await;

@@ -14,7 +14,7 @@ use crate::snapshots::{all, catch_up_by, copy, filled, pull, world};
 use crate::world::{Request, START, World, members};
 
 #[tokio::test]
-async fn segments_that_were_compared_before_a_shard_was_dropped_are_not_installed() {
+async fn shard_drop_invalidates_pending_install() {
     let mut peer_world = world(28);
     let peer = filled(&mut peer_world, 6, 0).await;
     let store = world(29).open().await;
@@ -37,7 +37,7 @@ async fn slow(world: &World, queue: &WorkQueue) -> Store {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_snapshot_has_what_came_before_an_install_that_it_overlapped() {
+async fn snapshot_overlapping_an_install_includes_earlier_rows() {
     let (mut peer_world, mut store_world) = (world(30), world(31));
     let peer = peer_world.open().await;
     let installed = peer_world.request();

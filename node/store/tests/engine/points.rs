@@ -97,7 +97,7 @@ async fn power_goes_at(point: &'static str, nth: u64) -> bool {
 }
 
 #[tokio::test]
-async fn power_loss_at_any_crash_point_loses_nothing_that_was_acknowledged() {
+async fn acknowledged_rows_survive_every_crash_point() {
     for point in POINTS {
         let mut nth = 1;
         while power_goes_at(point, nth).await {
@@ -110,7 +110,7 @@ async fn power_loss_at_any_crash_point_loses_nothing_that_was_acknowledged() {
 /// Simulates a crash on real files: unsynced data is buffered in the disk wrapper and lost when it is
 /// dropped.
 #[tokio::test]
-async fn a_kill_on_real_files_loses_nothing_that_was_acknowledged() {
+async fn acknowledged_rows_survive_kill_on_real_disk() {
     for seed in 0..6 {
         let dir = tempfile::tempdir().unwrap();
         let mut killed = World::new(seed);

@@ -66,7 +66,7 @@ async fn local_segments_are_rewritten_without_an_expired_tenant() {
 }
 
 #[tokio::test]
-async fn a_replica_that_missed_two_purges_switches_to_the_last_copy() {
+async fn replica_that_missed_purges_adopts_latest_copy() {
     for seed in 410..416 {
         // The first replica rewrites shards that only the others hold.
         let mut replicas = tiered(seed, &[&[0, 1, 2], &[0, 1], &[1, 2]]).await;
@@ -92,7 +92,7 @@ async fn a_replica_that_missed_two_purges_switches_to_the_last_copy() {
 }
 
 #[tokio::test]
-async fn an_object_of_one_expired_tenant_is_deleted_even_if_a_restart_interrupts() {
+async fn fully_expired_object_is_deleted_despite_restart() {
     let mut replicas = Replicas::new(405, &[&[0, 1, 2]]).await;
     for (signal, tenant) in [(Signal::Logs, "first-gone"), (Signal::Traces, "default")] {
         let request = Request::sample(&replicas.worlds[0].random, signal, 20, START..START + Window::NANOS);
@@ -153,7 +153,7 @@ async fn an_original_outlives_its_replacement_by_the_takeover_interval() {
 }
 
 #[tokio::test]
-async fn live_rows_survive_and_expired_bytes_go_whatever_fails() {
+async fn purge_removes_only_expired_rows_under_faults() {
     let points = ["tiering.uploaded", "tiering.before_commit"];
     for seed in 440..460 {
         let mut replicas = tiered(seed, &[&[0, 1, 2], &[0, 1], &[1, 2]]).await;

@@ -23,7 +23,7 @@ fn request(world: &World) -> Request {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_flush_while_segments_are_read_for_ids_loses_none_of_them() {
+async fn flush_during_id_lookup_loses_no_ids() {
     let mut world = World::new(1);
     world.options.id_filter_bytes_max = 0;
     let store = world.open().await;
@@ -59,7 +59,7 @@ async fn a_flush_while_segments_are_read_for_ids_loses_none_of_them() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_dropped_store_keeps_its_directory_until_its_last_write_is_done() {
+async fn dropped_store_holds_lock_until_last_write_finishes() {
     let mut world = World::new(2);
     let disk = GatedDisk::new(world.disk.clone());
     let env = env(&world, &disk);

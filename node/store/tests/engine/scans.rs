@@ -33,7 +33,7 @@ async fn filled() -> (World, Store) {
 }
 
 #[tokio::test]
-async fn a_reader_of_the_first_logs_reads_little() {
+async fn limited_log_scan_terminates_early() {
     let (_world, store) = filled().await;
     for order in [Order::OldestFirst, Order::NewestFirst] {
         let budget = ScanBudget::unlimited();
@@ -43,7 +43,7 @@ async fn a_reader_of_the_first_logs_reads_little() {
 }
 
 #[tokio::test]
-async fn many_traces_are_read_in_one_go() {
+async fn trace_lookups_are_batched() {
     let (_world, store) = filled().await;
     let pin = store.pin();
     let all = ScanBudget::unlimited();
@@ -57,7 +57,7 @@ async fn many_traces_are_read_in_one_go() {
 }
 
 #[tokio::test]
-async fn a_scan_stops_at_its_budget_and_when_it_is_cancelled() {
+async fn scan_stops_on_exhausted_budget_or_cancellation() {
     let (_world, store) = filled().await;
     let pin = store.pin();
     let count = |budget: &ScanBudget| {
@@ -126,7 +126,7 @@ async fn series_of_segments_in_scope_are_listed_without_reading_pages() {
 }
 
 #[tokio::test]
-async fn a_scan_of_too_many_series_stops_while_they_are_gathered() {
+async fn series_limit_stops_scan_during_selection() {
     let (_world, store) = filled().await;
     let pin = store.pin();
     let budget = ScanBudget::unlimited();
@@ -151,7 +151,7 @@ async fn a_scan_of_too_many_series_stops_while_they_are_gathered() {
 }
 
 #[tokio::test]
-async fn a_span_that_runs_into_the_scope_is_read_where_it_began() {
+async fn overlapping_span_is_read_from_its_start_window() {
     let mut world = World::new(2);
     let store = world.open().await;
     let mut request = Request::sample(&world.random, Signal::Traces, 60, START..START + Window::NANOS / 2);
@@ -203,7 +203,7 @@ async fn a_column_predicate_filters_traces() {
 }
 
 #[tokio::test]
-async fn a_cutoff_ends_an_ordered_scan_early_and_keeps_the_rows_up_to_it() {
+async fn cutoff_ends_ordered_scan_without_losing_rows() {
     let (_world, store) = filled().await;
     let (pin, scope) = (store.pin(), scope());
     for signal in [Signal::Logs, Signal::Traces] {

@@ -380,7 +380,7 @@ async fn the_series_of_a_resource_share_pages() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn heads_are_built_in_the_background_and_their_histograms_count_towards_the_memtable() {
+async fn heads_build_in_background_and_charge_their_histograms() {
     let without_head = fill_one_shard(&mut World::new(1), "m0").await.status().memtable_bytes;
     let mut world = World::new(1);
     world.options.background = true;

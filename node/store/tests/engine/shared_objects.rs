@@ -94,7 +94,7 @@ impl Replicas {
 }
 
 #[tokio::test]
-async fn replicas_that_have_the_same_rows_keep_them_once() {
+async fn identical_replicas_share_one_copy() {
     for seed in 200..206 {
         let mut replicas = Replicas::new(seed, &[&[0, 1, 2], &[0, 1, 2], &[0, 1, 2]]).await;
         replicas.fill(30).await;
@@ -142,7 +142,7 @@ async fn replicas_with_some_shards_in_common_upload_each_once() {
 }
 
 #[tokio::test]
-async fn no_replica_deletes_a_row_or_an_id_that_the_object_lacks() {
+async fn replicas_keep_rows_and_ids_missing_from_object() {
     for seed in 220..230 {
         let mut replicas = Replicas::new(seed, &[&[0, 1, 2], &[0, 1, 2]]).await;
         replicas.fill(10).await;
@@ -188,7 +188,7 @@ async fn corrupt_and_foreign_objects_are_skipped() {
 }
 
 #[tokio::test]
-async fn rows_are_right_whatever_fails_while_all_replicas_upload_them() {
+async fn concurrent_uploads_preserve_rows_under_faults() {
     let points = ["tiering.uploaded", "tiering.before_commit", "compaction.before_commit"];
     for seed in 250..270 {
         let mut replicas = Replicas::new(seed, &[&[0, 1, 2], &[0, 1, 2], &[1, 2]]).await;

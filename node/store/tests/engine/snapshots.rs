@@ -170,7 +170,7 @@ pub(crate) async fn filled(world: &mut World, requests: usize, logged: usize) ->
 }
 
 #[tokio::test]
-async fn a_store_that_lacks_everything_shows_what_its_peer_shows() {
+async fn empty_store_catches_up_with_its_peer() {
     let mut peer_world = world(1);
     let peer = filled(&mut peer_world, 30, 0).await;
     let store_world = world(2);
@@ -213,7 +213,7 @@ async fn installed_parts_are_duplicates_before_and_after_a_restart() {
 }
 
 #[tokio::test]
-async fn only_segments_with_lacking_ids_are_copied_and_a_repeat_copies_none() {
+async fn only_segments_with_missing_ids_are_copied() {
     let mut peer_world = world(5);
     let peer = filled(&mut peer_world, 12, 0).await;
     let store_world = world(6);
@@ -237,7 +237,7 @@ async fn only_segments_with_lacking_ids_are_copied_and_a_repeat_copies_none() {
 }
 
 #[tokio::test]
-async fn what_the_log_still_has_is_pulled_and_not_installed() {
+async fn parts_in_wal_are_pulled_not_installed() {
     let mut peer_world = world(7);
     let peer = filled(&mut peer_world, 8, 0).await;
     let store_world = world(8);
@@ -256,7 +256,7 @@ async fn what_the_log_still_has_is_pulled_and_not_installed() {
 }
 
 #[tokio::test]
-async fn a_part_of_two_windows_is_whole_though_the_log_has_it_and_one_of_its_segments_is_copied() {
+async fn multi_window_part_stays_complete_after_partial_copy() {
     let mut peer_world = world(21);
     let peer = peer_world.open().await;
     for _ in 0..12 {
@@ -284,7 +284,7 @@ async fn a_part_of_two_windows_is_whole_though_the_log_has_it_and_one_of_its_seg
 }
 
 #[tokio::test]
-async fn a_peer_that_has_the_same_file_twice_is_copied_from() {
+async fn snapshot_with_duplicate_files_is_installed() {
     let (mut peer_world, mut other_world) = (world(23), world(24));
     let (peer, other) = (peer_world.open().await, other_world.open().await);
     let request = Request::sample(&peer_world.random, Signal::Traces, 3, START..START + 1000);
@@ -328,7 +328,7 @@ async fn rows_and_ids_of_other_shards_stay_out() {
 }
 
 #[tokio::test]
-async fn rows_below_the_floor_of_the_receiver_are_not_copied_and_stay_invisible() {
+async fn rows_below_receiver_floor_are_not_copied() {
     let mut peer_world = world(16);
     let peer = filled(&mut peer_world, 20, 0).await;
     let store_world = world(17);
@@ -380,7 +380,7 @@ async fn rows_below_the_floor_of_the_receiver_are_not_copied_and_stay_invisible(
 }
 
 #[tokio::test]
-async fn a_copy_that_is_not_the_offered_file_is_refused() {
+async fn mismatched_segment_copy_is_rejected() {
     let mut peer_world = world(18);
     let peer = filled(&mut peer_world, 4, 0).await;
     let store_world = world(19);
@@ -445,7 +445,7 @@ async fn fails_at(at: u64, fault: Fault) -> bool {
 }
 
 #[tokio::test]
-async fn a_failure_at_any_operation_of_an_install_leaves_all_of_it_or_nothing() {
+async fn install_is_atomic_under_any_failure() {
     for fault in [Fault::PowerLoss, Fault::Io, Fault::NoSpace] {
         let mut at = 0;
         while fails_at(at, fault).await {
@@ -456,7 +456,7 @@ async fn a_failure_at_any_operation_of_an_install_leaves_all_of_it_or_nothing() 
 }
 
 #[tokio::test]
-async fn segments_that_came_before_a_crash_are_not_copied_again() {
+async fn received_segments_are_reused_after_crash() {
     let mut peer_world = world(40);
     let peer = filled(&mut peer_world, 9, 0).await;
     let store_world = world(41);
@@ -502,7 +502,7 @@ async fn an_install_without_space_keeps_its_copies_for_the_next() {
 }
 
 #[tokio::test]
-async fn a_lost_replica_stops_serving_and_reports_the_remedy_also_after_a_restart() {
+async fn lost_replica_persistently_rejects_requests_with_remedy() {
     let mut world = world(50);
     let store = world.open().await;
     let request = world.request();

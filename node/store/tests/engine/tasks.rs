@@ -31,7 +31,7 @@ async fn append(store: Store, request: Request) -> Vec<AppendOutcome> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn callers_share_groups_and_each_request_counts_once_on_a_real_disk() {
+async fn group_commit_deduplicates_requests_on_real_disk() {
     let dir = tempfile::tempdir().unwrap();
     let options = StoreOptions {
         dir: dir.path().to_owned(),
@@ -106,7 +106,7 @@ async fn a_write_stall_is_reported_and_ends_after_a_flush() {
 }
 
 #[tokio::test]
-async fn flushed_wal_is_kept_for_peers_up_to_its_size_and_no_more() {
+async fn wal_retention_for_peers_is_bounded() {
     let mut world = World::new(4);
     world.options.wal_file_bytes = 8 << 10;
     world.options.wal_retention_bytes = 16 << 10;
@@ -159,7 +159,7 @@ fn in_windows_of_their_own(random: &Random, windows: std::ops::Range<u64>, rows:
 }
 
 #[tokio::test]
-async fn rows_in_very_many_windows_are_taken_no_faster_than_they_are_flushed() {
+async fn writes_to_many_windows_get_backpressure() {
     let mut world = World::new(11);
     world.options.memtable_windows_max = 20;
     let store = world.open().await;
@@ -187,7 +187,7 @@ async fn rows_in_very_many_windows_are_taken_no_faster_than_they_are_flushed() {
 }
 
 #[tokio::test]
-async fn many_parts_are_flushed_however_small_they_are() {
+async fn part_count_triggers_a_flush() {
     let mut world = World::new(13);
     world.options.memtable_parts_max = 20;
     world.options.background = true;

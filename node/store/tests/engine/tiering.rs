@@ -61,7 +61,7 @@ pub(crate) async fn tier(store: &Store) {
 }
 
 #[tokio::test]
-async fn rows_and_ids_are_the_same_in_the_object_store_and_go_with_their_retention() {
+async fn tiering_preserves_rows_and_ids_until_expiry() {
     for seed in 0..4 {
         let (mut world, objects) = world(seed);
         let store = filled(&mut world, 30).await;
@@ -97,7 +97,7 @@ async fn rows_and_ids_are_the_same_in_the_object_store_and_go_with_their_retenti
 }
 
 #[tokio::test]
-async fn nothing_is_lost_or_left_behind_when_calls_fail_and_the_power_goes() {
+async fn tiering_neither_loses_nor_leaks_under_faults() {
     for seed in 10..30 {
         let (mut world, objects) = world(seed);
         let mut store = filled(&mut world, 5).await;
@@ -142,7 +142,7 @@ async fn nothing_is_lost_or_left_behind_when_calls_fail_and_the_power_goes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn without_the_object_store_writes_go_on_and_old_rows_are_reported_missing() {
+async fn object_store_outage_affects_only_cold_reads() {
     let (mut world, objects) = world(40);
     let store = filled(&mut world, 10).await;
     tier(&store).await;
@@ -211,7 +211,7 @@ async fn a_lost_object_hides_its_own_rows_and_no_others() {
 }
 
 #[tokio::test]
-async fn a_store_does_not_open_without_the_object_store_that_it_needs() {
+async fn tiered_store_requires_object_store_to_open() {
     let (mut world, _) = world(50);
     let store = filled(&mut world, 10).await;
     tier(&store).await;
@@ -228,7 +228,7 @@ async fn a_store_does_not_open_without_the_object_store_that_it_needs() {
 }
 
 #[tokio::test]
-async fn peers_copy_segments_from_the_object_store_and_shards_that_left_are_not_shown() {
+async fn peers_copy_tiered_segments_without_dropped_shards() {
     let (mut world, objects) = world(60);
     let store = filled(&mut world, 30).await;
     tier(&store).await;

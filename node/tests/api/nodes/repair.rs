@@ -14,7 +14,7 @@ use super::cluster::{
 };
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_was_away_for_longer_than_the_logs_of_its_peers_catches_up_by_a_snapshot() {
+async fn node_behind_wal_retention_catches_up_by_snapshot() {
     let mut cluster = Cluster::start().await;
     cluster.write(5).await;
     let store = cluster.stop_storage(2).await;
@@ -112,7 +112,7 @@ async fn heals(mut cluster: Cluster, store: PathBuf) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cancelled_move_leaves_nothing_and_a_finished_one_moves_the_rows() {
+async fn cancelled_move_cleans_up_and_finished_move_transfers() {
     let mut cluster = Cluster::with_replicas(2).await;
     cluster.write(40).await;
     let stores = cluster.stores().await;
@@ -159,7 +159,7 @@ async fn a_cancelled_move_leaves_nothing_and_a_finished_one_moves_the_rows() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_corrupt_page_fails_no_query_and_takes_its_replica_out() {
+async fn corrupt_page_fails_its_replica_but_no_query() {
     let mut cluster = Cluster::start().await;
     while (0..3).any(|index| cluster.metric(index, "oteld.store.flushes") < 1) {
         cluster.write(20).await;
@@ -186,7 +186,7 @@ async fn a_corrupt_page_fails_no_query_and_takes_its_replica_out() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_full_disk_makes_no_query_wait_and_no_answer_partial() {
+async fn full_disk_neither_delays_nor_degrades_queries() {
     let mut cluster = Cluster::start().await;
     cluster.write(5).await;
     // Fill each node's disk in turn, to cover both the queried replica and its read barrier peers.
@@ -210,7 +210,7 @@ async fn a_full_disk_makes_no_query_wait_and_no_answer_partial() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_is_not_healthy_while_a_node_that_came_back_lacks_rows() {
+async fn cluster_is_unhealthy_while_restarted_node_lags() {
     let mut cluster = Cluster::start().await;
     cluster.write(5).await;
     for _ in 0..3 {
@@ -229,7 +229,7 @@ async fn a_cluster_is_not_healthy_while_a_node_that_came_back_lacks_rows() {
 /// A replica that was down cannot know that an idempotency key is in use, and accepts a second body for it.
 /// Peers replicate that body, so it is kept and acknowledged like any write on a majority.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn another_body_that_a_replica_took_while_it_lacked_the_first_is_stored_beside_it() {
+async fn conflicting_body_accepted_by_lagging_replica_is_kept() {
     let mut cluster = Cluster::start().await;
     cluster.stop_storage(2).await;
     assert_eq!(cluster.write_under("key", "first").await, 200);

@@ -12,7 +12,7 @@ use super::cluster::{Cluster, SHARDS, stored_logs, until};
 const HOUR_NANOS: u64 = 3600 * 1_000_000_000;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn old_windows_go_on_all_replicas_and_stay_gone() {
+async fn expired_windows_are_permanently_deleted_on_all_replicas() {
     let mut cluster = Cluster::with_retention("4h").await;
     let started = now();
     let (old, young) = (started - 3 * HOUR_NANOS, started + 2 * HOUR_NANOS);
@@ -50,7 +50,7 @@ async fn old_windows_go_on_all_replicas_and_stay_gone() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn after_a_long_downtime_the_cluster_is_healthy_and_an_operator_resumes_retention() {
+async fn long_downtime_keeps_health_but_pauses_retention() {
     let cluster = Cluster::with_retention("4h").await;
     let started = now();
     cluster.floors_reach(1).await;

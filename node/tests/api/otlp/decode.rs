@@ -162,7 +162,7 @@ fn nesting_ends_at_the_depth_of_every_protobuf_implementation() {
 }
 
 #[test]
-fn log_records_without_any_time_are_observed_when_they_arrive() {
+fn untimed_log_records_get_their_arrival_time() {
     let timeless = nested(2, &[]);
     let timed = nested(2, &[9, 1, 0, 0, 0, 0, 0, 0, 0]);
     let request = |records: &[&[u8]]| nested(1, &nested(2, &records.concat()));
@@ -234,7 +234,7 @@ fn a_message_of_empty_elements_cannot_outgrow_the_memory_limit() {
 
 /// Guards against quadratic cost: rehashing the resource for every scope would read 160 GB in this test.
 #[test]
-fn a_large_resource_with_many_scopes_costs_no_more_than_its_parts() {
+fn large_resource_is_shared_across_scopes() {
     let attribute = nested(1, &[nested(1, b"k"), nested(2, &nested(1, &vec![b'x'; 4 << 20]))].concat());
     let resource = nested(1, &attribute);
     let scope = nested(2, &nested(2, &[9, 1, 0, 0, 0, 0, 0, 0, 0]));
@@ -255,7 +255,7 @@ fn a_large_resource_with_many_scopes_costs_no_more_than_its_parts() {
 }
 
 #[test]
-fn a_point_without_a_value_is_rejected_unless_it_says_so() {
+fn point_without_value_is_rejected_unless_flagged() {
     use opentelemetry_proto::tonic::collector::metrics::v1::ExportMetricsServiceRequest;
     use opentelemetry_proto::tonic::metrics::v1::{
         Gauge, Metric, NumberDataPoint, ResourceMetrics, ScopeMetrics, metric,

@@ -49,7 +49,7 @@ async fn every_signal_and_compression_arrives_whole() {
 }
 
 #[tokio::test]
-async fn a_success_has_partial_success_only_when_there_is_something_to_say() {
+async fn partial_success_is_omitted_when_empty() {
     let server = Server::start().await;
     let mut client = TraceServiceClient::connect(server.url()).await.unwrap();
     let mut request = ExportTraceServiceRequest::decode(&one_span()[..]).unwrap();
@@ -80,7 +80,7 @@ async fn metadata_names_the_tenant_and_the_request() {
 }
 
 #[tokio::test]
-async fn errors_of_the_write_say_whether_to_retry() {
+async fn write_errors_indicate_retryability() {
     let server = Server::start().await;
     let mut client = TraceServiceClient::connect(server.url()).await.unwrap();
     let request = ExportTraceServiceRequest::decode(&one_span()[..]).unwrap();

@@ -173,7 +173,7 @@ async fn content_types_may_have_parameters_and_any_case() {
 }
 
 #[tokio::test]
-async fn errors_of_the_write_say_whether_to_retry() {
+async fn write_errors_indicate_retryability() {
     let server = Server::start().await;
     let reason = "why".to_owned();
     for (error, http, code, header) in [
@@ -197,7 +197,7 @@ async fn errors_of_the_write_say_whether_to_retry() {
 }
 
 #[tokio::test]
-async fn an_idempotency_key_names_the_request_whatever_its_bytes() {
+async fn idempotency_key_determines_the_request_id() {
     let server = Server::start().await;
     let tenant = Tenant::new("team-a");
     for body in [one_span(), sample(Signal::Traces)] {
@@ -228,7 +228,7 @@ async fn a_retry_in_another_compression_is_the_same_request() {
 }
 
 #[tokio::test]
-async fn pages_of_allowed_origins_may_send_and_read_every_answer() {
+async fn cors_covers_every_response_for_allowed_origins() {
     let ours = "https://shop.example";
     let server = Server::with_cors(AdmitOptions::default(), &[ours]).await;
     let client = reqwest::Client::new();

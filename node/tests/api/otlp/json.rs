@@ -63,7 +63,7 @@ fn example(name: &str) -> (Signal, &'static str, Vec<u8>) {
 }
 
 #[test]
-fn the_examples_of_opentelemetry_proto_make_the_rows_of_their_protobuf_form() {
+fn upstream_json_examples_match_their_protobuf_form() {
     for (name, rows) in [("metrics", 4), ("logs", 1), ("events", 1), ("trace", 1)] {
         let (signal, text, message) = example(name);
         let decoded = decode(signal, text).unwrap();
@@ -76,7 +76,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
 
     #[test]
-    fn json_makes_the_rows_that_protobuf_makes(seed: u64) {
+    fn json_and_protobuf_decode_to_identical_rows(seed: u64) {
         let mut choices = Choices { seed, finite: true };
         let metrics = choices.metrics();
         let logs = choices.logs();
@@ -121,7 +121,7 @@ fn integers_come_as_numbers_or_strings() {
 }
 
 #[test]
-fn doubles_come_as_numbers_or_as_the_three_names() {
+fn doubles_accept_numbers_nan_and_infinities() {
     assert_eq!(body(r#"{"doubleValue":3}"#), AnyValue::Double(3.0));
     assert_eq!(body(r#"{"doubleValue":"-1.5e3"}"#), AnyValue::Double(-1500.0));
     assert_eq!(body(r#"{"doubleValue":"-Infinity"}"#), AnyValue::Double(f64::NEG_INFINITY));
@@ -130,7 +130,7 @@ fn doubles_come_as_numbers_or_as_the_three_names() {
 }
 
 #[test]
-fn bytes_are_base64_of_either_alphabet_and_ids_are_hex_of_any_case() {
+fn base64_alphabets_and_hex_cases_are_accepted() {
     for text in ["+/8=", "-_8", "+/8"] {
         let value = body(&format!(r#"{{"bytesValue":"{text}"}}"#));
         assert_eq!(value, AnyValue::Bytes(vec![0xfb, 0xff].into()));
@@ -142,7 +142,7 @@ fn bytes_are_base64_of_either_alphabet_and_ids_are_hex_of_any_case() {
 }
 
 #[test]
-fn names_may_be_snake_case_unknown_names_are_ignored_and_null_is_the_default() {
+fn snake_case_unknown_fields_and_null_are_accepted() {
     let record = r#"{"time_unix_nano":"5","severity_text":"WARN","new":{"a":[1,{"b":null}]},"body":null,"flags":null}"#;
     let record = log_record(record);
     assert_eq!((record.time_unix_nano, &*record.severity_text), (5, "WARN"));
@@ -152,7 +152,7 @@ fn names_may_be_snake_case_unknown_names_are_ignored_and_null_is_the_default() {
 }
 
 #[test]
-fn of_members_that_exclude_each_other_the_last_one_counts() {
+fn last_oneof_member_wins() {
     assert_eq!(body(r#"{"stringValue":"a","intValue":2}"#), AnyValue::Int(2));
     assert_eq!(body(r#"{"stringValue":"a","stringValue":"b"}"#), AnyValue::from("b"));
     let arrays = r#"{"arrayValue":{"values":[{"intValue":1},{"intValue":2}]},"arrayValue":{"values":[{"intValue":3}]}}"#;
@@ -164,7 +164,7 @@ fn of_members_that_exclude_each_other_the_last_one_counts() {
 }
 
 #[test]
-fn a_point_that_is_not_a_number_is_kept() {
+fn nan_point_is_kept() {
     let text = r#"{"resourceMetrics":[{"scopeMetrics":[{"metrics":[{"name":"m","gauge":{"dataPoints":[
         {"timeUnixNano":"1","asDouble":"NaN"}]}}]}]}]}"#;
     let Rows::Metrics(rows) = decode(Signal::Metrics, text).unwrap().rows else { panic!("not metrics") };
@@ -172,7 +172,7 @@ fn a_point_that_is_not_a_number_is_kept() {
 }
 
 #[test]
-fn an_integer_beyond_64_bits_is_the_double_that_its_client_sends_over_protobuf() {
+fn integer_beyond_64_bits_becomes_a_double() {
     for (text, value) in [
         ("9223372036854775808", 9_223_372_036_854_775_808.0),
         ("\"18446744073709551615\"", 18_446_744_073_709_551_615.0),
@@ -213,7 +213,7 @@ fn an_invalid_item_does_not_affect_valid_ones() {
 }
 
 #[test]
-fn an_error_says_where_it_is() {
+fn errors_include_their_location() {
     let spans =
         |span: &str| format!(r#"{{"resourceSpans":[{{}},{{"scopeSpans":[{{"spans":[{{}},{span}]}}]}}]}}"#);
     let at = "resourceSpans[1].scopeSpans[0].spans[1]";
@@ -348,7 +348,7 @@ async fn rejections_and_errors_over_http_are_json_too() {
 }
 
 #[test]
-fn the_message_about_a_body_that_is_too_deep_is_short() {
+fn nesting_error_message_is_short() {
     let deep = format!(
         r#"{{"resourceLogs":[{{"scopeLogs":[{{"logRecords":[{{"timeUnixNano":"1","body":{}1{}}}]}}]}}]}}"#,
         r#"{"arrayValue":{"values":["#.repeat(300),

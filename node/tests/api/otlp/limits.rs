@@ -53,7 +53,7 @@ async fn a_body_over_the_limit_is_413_compressed_or_not() {
 }
 
 #[tokio::test]
-async fn a_message_over_the_limit_is_resource_exhausted_without_a_retry() {
+async fn oversized_message_is_non_retryable_resource_exhausted() {
     let server = small_server().await;
     for encoding in [None, Some(CompressionEncoding::Gzip), Some(CompressionEncoding::Zstd)] {
         let mut client = TraceServiceClient::connect(server.url()).await.unwrap();
@@ -72,7 +72,7 @@ async fn a_message_over_the_limit_is_resource_exhausted_without_a_retry() {
 
 /// A retryable error would make clients resend a request that can never succeed.
 #[tokio::test]
-async fn a_request_that_cannot_fit_in_memory_is_too_large_even_while_the_budget_is_used_up() {
+async fn too_large_takes_precedence_over_exhausted_budget() {
     let memory_wait_max = Duration::from_millis(100);
     let options =
         AdmitOptions { message_bytes_max: 64 * LIMIT, memory_bytes_max: 4 * LIMIT, memory_wait_max };
@@ -108,7 +108,7 @@ async fn a_zstd_frame_needs_no_memory_for_its_window() {
 }
 
 #[tokio::test]
-async fn a_used_up_budget_is_503_with_a_delay_until_memory_is_free_again() {
+async fn exhausted_budget_returns_503_with_retry_delay() {
     let server = small_server().await;
     let mut others = server.state.admission.ticket();
     others.charge(3 * LIMIT).unwrap();
@@ -149,7 +149,7 @@ async fn a_waiting_request_is_admitted_when_memory_is_released() {
 
 #[tokio::test]
 #[allow(clippy::disallowed_methods, reason = "tests use real sockets")]
-async fn a_client_that_never_finishes_its_body_is_cut_off_and_holds_nothing() {
+async fn stalled_body_times_out_and_releases_memory() {
     let server = Server::start().await;
     let mut socket = tokio::net::TcpStream::connect(server.addr()).await.unwrap();
     let head = "POST /v1/traces HTTP/1.1\r\nhost: x\r\ncontent-type: application/x-protobuf\r\n\

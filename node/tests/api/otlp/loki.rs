@@ -14,7 +14,7 @@ async fn push(server: &Server, headers: &[(&str, &str)], body: &[u8]) -> u16 {
 }
 
 #[tokio::test]
-async fn the_headers_of_clients_are_accepted_and_those_of_web_forms_are_not() {
+async fn client_headers_are_accepted_and_web_forms_rejected() {
     let server = Server::start().await;
     let snappy = &snap::raw::Encoder::new().compress_vec(b"\x0a\x05\x12\x03\x12\x01x").unwrap()[..];
     for (headers, body, status) in [
@@ -37,7 +37,7 @@ async fn the_headers_of_clients_are_accepted_and_those_of_web_forms_are_not() {
 }
 
 #[tokio::test]
-async fn a_sender_with_a_user_agent_is_told_of_rejected_entries() {
+async fn rejections_are_reported_to_senders_with_user_agent() {
     let (server, headers) = (Server::start().await, [JSON, ("user-agent", "promtail/3.5")]);
     assert_eq!(push(&server, &headers, ONE_VALID_ENTRY).await, 400);
     assert_eq!(server.only().rows.len(), 1);

@@ -20,7 +20,7 @@ async fn send(server: &Server) -> Value {
 
 #[tokio::test]
 #[ignore = "needs Python with tests/clients/requirements.txt; name it in OTELD_TEST_PYTHON"]
-async fn what_the_python_sdk_sends_arrives() {
+async fn python_sdk_exports_are_ingested() {
     let server = Server::start().await;
     let sent = send(&server).await;
     for protocol in ["grpc", "http"] {

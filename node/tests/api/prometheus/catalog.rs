@@ -120,7 +120,7 @@ async fn cardinality_has_the_format_of_prometheus() {
 }
 
 #[tokio::test]
-async fn grafana_takes_it_for_prometheus() {
+async fn grafana_detects_prometheus() {
     let world = StubCluster::default();
     let (status, body) = world.get("status/buildinfo").await;
     assert_eq!(status, StatusCode::OK);

@@ -58,7 +58,7 @@ async fn each_result_type_has_its_shape() {
 }
 
 #[tokio::test]
-async fn a_form_is_as_good_as_a_url() {
+async fn form_and_url_parameters_are_equivalent() {
     let request = Request::post("/prometheus/api/v1/query?time=7&query=2")
         .header("content-type", "application/x-www-form-urlencoded")
         .body(Body::from("query=vector(3)"))
@@ -132,7 +132,7 @@ async fn errors_have_prometheus_types_and_statuses() {
 }
 
 #[tokio::test]
-async fn what_the_cluster_says_keeps_its_meaning() {
+async fn cluster_errors_map_to_prometheus_errors() {
     for (kind, status, error_type) in [
         (QueryErrorKind::Limit, 422, "execution"),
         (QueryErrorKind::Timeout, 503, "timeout"),
@@ -148,7 +148,7 @@ async fn what_the_cluster_says_keeps_its_meaning() {
 }
 
 #[tokio::test]
-async fn an_answer_that_may_miss_rows_says_so() {
+async fn partial_result_is_flagged() {
     let world =
         StubCluster { health: Health::Incomplete(vec!["node 3 was not reached".to_owned()]), ..world() };
     for path in ["query?query=load", "labels", "series?match[]=load", "query_exemplars?query=load"] {
@@ -159,7 +159,7 @@ async fn an_answer_that_may_miss_rows_says_so() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_query_ends_with_its_time() {
+async fn query_times_out() {
     let world = StubCluster { health: Health::Unreachable, ..world() };
     for path in ["query?query=load", "query?query=load&timeout=5s", "labels?timeout=1m"] {
         let (status, body) = world.get(path).await;
@@ -169,7 +169,7 @@ async fn a_query_ends_with_its_time() {
 }
 
 #[tokio::test]
-async fn tenants_do_not_see_each_other() {
+async fn tenants_are_isolated() {
     let world = world();
     let request = |tenant: &str| {
         Request::get("/api/v1/query?query=load&time=1700000000")
@@ -186,7 +186,7 @@ async fn tenants_do_not_see_each_other() {
 }
 
 #[tokio::test]
-async fn notes_of_the_engine_are_passed_on() {
+async fn engine_annotations_are_returned() {
     let world = world();
     let (_, body) = world.get(&format!("query?query=rate(load[1m])&time={}", START + 10)).await;
     assert!(body.contains(r#""infos":["PromQL info: metric might not be a counter"#), "{body}");
@@ -197,7 +197,7 @@ async fn notes_of_the_engine_are_passed_on() {
 }
 
 #[tokio::test]
-async fn a_limit_cuts_series_and_says_so() {
+async fn limit_truncates_series_with_a_warning() {
     let world = world();
     for path in
         ["query?query=load&time=1700000000", "query_range?query=load&start=1700000000&end=1700000000&step=1"]
@@ -241,7 +241,7 @@ async fn exemplars_are_found_by_the_series_of_a_query() {
 }
 
 #[tokio::test]
-async fn a_query_is_laid_out() {
+async fn query_is_formatted() {
     assert_eq!(
         world().data("format_query?query=sum(++rate(+x[5m]))by(job)").await.replace(' ', ""),
         r#""sumby(job)(rate(x[5m]))""#
@@ -259,7 +259,7 @@ fn long() -> (StubCluster, String) {
 }
 
 #[tokio::test]
-async fn a_long_answer_is_whole() {
+async fn large_response_is_complete() {
     let (world, query) = long();
     let data: serde_json::Value = serde_json::from_str(&world.data(&query).await).unwrap();
     let series = data["result"].as_array().unwrap();

@@ -221,7 +221,7 @@ async fn failures_have_jaegers_shape() {
 }
 
 #[tokio::test]
-async fn another_tenants_traces_are_not_seen() {
+async fn tenants_are_isolated() {
     let other = [("x-scope-orgid", "other")];
     let reply = api().get_with(&format!("/jaeger/api/traces/{GET_TRACE}"), &other).await;
     assert_eq!(reply.status, 404);
@@ -230,7 +230,7 @@ async fn another_tenants_traces_are_not_seen() {
 }
 
 #[tokio::test]
-async fn a_partial_result_says_so_and_is_not_kept() {
+async fn partial_result_is_flagged_and_not_cached() {
     let partial = Api { incomplete: vec!["shard 3 was not reached".into()], ..api() };
     for uri in ["services", "traces?service=shop", &format!("traces/{GET_TRACE}")] {
         let reply = partial.get(&format!("/jaeger/api/{uri}")).await;

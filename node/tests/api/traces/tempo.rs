@@ -130,7 +130,7 @@ async fn an_unknown_trace_is_not_found() {
 }
 
 #[tokio::test]
-async fn a_partial_result_says_so_in_the_way_of_its_endpoint() {
+async fn each_endpoint_flags_partial_results() {
     let said = "199 oteld \"shard 3 was not 'reached'\"";
     let accept = [("accept", "application/protobuf")];
     let v2 = partial().get_with(&format!("/tempo/api/v2/traces/{GET_TRACE}"), &accept).await;

@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_is_valid_from_its_creation_until_it_expires_or_is_revoked() {
+    fn token_is_valid_until_expiry_or_revocation() {
         let (mut tokens, secret) = issued();
         assert_eq!(Tokens::default().verify(None, &secret, 0), Err(TokenError::TooNew));
         assert_eq!(Tokens::default().verify(Some(7), &secret, 0), Err(TokenError::TooNew));

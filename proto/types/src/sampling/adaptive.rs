@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn overload_lowers_the_rate_but_not_below_a_tenth_of_the_budget() {
+    fn overload_backoff_stops_at_a_tenth_of_budget() {
         assert!(simulate(1.0, 90.0, 30.0)[1..].iter().all(|rate| (15.0..=60.0).contains(rate)));
         assert_eq!(simulate(1.0, 90.0, 0.0)[29].round(), 10.0);
         assert_eq!(simulate(1.0, 5.0, 0.0)[29], 5.0);

@@ -176,7 +176,7 @@ fn error_logs_are_counted_by_service_and_minute() {
 }
 
 #[test]
-fn a_window_is_due_after_its_last_minute_and_after_writes_that_reach_it() {
+fn window_is_due_after_closing_and_late_writes() {
     let at = |minute: u64| START + minute * Minute::NANOS;
     let due = |sources: &[[u64; 3]]| {
         let version = |times: &[u64; 3]| {

@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn a_word_of_digits_is_a_number_a_duration_or_a_size() {
+    fn numeric_tokens_are_numbers_durations_or_sizes() {
         let one = |text: &str| kinds(text).remove(0);
         assert_eq!(one("5m"), TokenKind::Quantity(Quantity::Duration(300.0)));
         assert_eq!(one("10KB"), TokenKind::Quantity(Quantity::Bytes(10_000.0)));

@@ -84,7 +84,7 @@ fn label_filters_bind_and_before_or() {
 }
 
 #[test]
-fn parsers_take_their_arguments_and_label_filters_may_be_named_like_them() {
+fn parsers_take_arguments_and_are_not_reserved_words() {
     let text = r#"{a="b"} | json | json x="a.b", y | logfmt --strict k="v" | pattern "<x> y" | regexp "(?P<z>.)"
         | json="1" | line_format "{{.x}} {{ __line__ }}!" | label_format n=old, m="{{.x}}" | drop q, w="1""#;
     let stages = logs(text).stages;
@@ -190,7 +190,7 @@ fn excessive_nesting_and_length_are_rejected() {
 
 proptest::proptest! {
     #[test]
-    fn no_text_makes_the_parser_panic(text in r#"[{}()\[\]|=!~<>"`a-z0-9 .,+*/^-]{0,80}"#) {
+    fn parser_never_panics(text in r#"[{}()\[\]|=!~<>"`a-z0-9 .,+*/^-]{0,80}"#) {
         let _ = parse(&text, 16_384);
     }
 }

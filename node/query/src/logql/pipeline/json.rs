@@ -187,7 +187,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_stay_as_they_are_written() {
+    fn values_are_kept_verbatim() {
         let line = r#"{"price": 1.10, "id": 123456789012345678901234567890, "on": true, "none": null,
             "list": [1, "b"], "deep": {"say": "\"hi\"\u00e9", "more": {"x": 1e3}}}"#;
         let extracted = |fields: &[(&str, &str)]| {

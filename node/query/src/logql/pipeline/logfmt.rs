@@ -127,7 +127,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn quoted_values_lose_their_escapes() {
+    fn quoted_values_are_unescaped() {
         for (line, value) in [
             (r#"k="a\"b\n" x=1"#, "a\"b\n"),
             (r#"k="\\" x=1"#, "\\"),

@@ -64,7 +64,7 @@ proptest! {
 }
 
 #[test]
-fn a_truncated_line_fails_a_metric_query_only_if_a_label_in_use_is_missing() {
+fn truncated_line_fails_metrics_only_without_required_label() {
     let rows = [row("s", 1, r#"{"a":"x","n":2,"z":1}"#, &[]), row("s", 2, r#"{"a":"x","n":5,"z":"cu"#, &[])];
     let query = |text: &str| text.replace('S', r#"{service_name="s"} | json"#);
     for (text, value) in [

@@ -112,7 +112,7 @@ fn unwrapped_samples_are_summed_averaged_and_compared() {
 }
 
 #[test]
-fn a_row_that_does_not_parse_stops_a_metric_query_unless_it_is_filtered() {
+fn parse_error_fails_metric_query_unless_filtered() {
     let rows = shop();
     for text in [
         r#"count_over_time({service_name=~".+"} | json [10m])"#,
@@ -164,7 +164,7 @@ fn grouping_pushdown_preserves_sums() {
 }
 
 #[test]
-fn grafanas_health_check_is_one_sample_of_two() {
+fn grafana_health_check_evaluates_to_two() {
     assert_eq!(vector(&[], "vector(1)+vector(1)", 5), [(String::new(), 2.0)]);
     let scalar = run_over(1, &[], "2 ^ 3 ^ 2 - 12", instant(5), &Limits::default());
     assert_eq!(scalar, Ok(QueryResult::Scalar { time_unix_nano: 5 * SECOND, value: 500.0 }));

@@ -380,7 +380,7 @@ impl Cluster {
 }
 
 #[tokio::test]
-async fn rollups_are_read_only_if_they_cover_late_and_repeated_points_or_the_points_have_expired() {
+async fn stale_rollups_are_read_only_after_points_expire() {
     let policy =
         RollupPolicy { tiers: [(Resolution::Hour, RollupTier::default())].into(), floor_unix_nano: 0 };
     let (mut cluster, tenant) =

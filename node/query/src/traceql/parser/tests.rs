@@ -296,7 +296,7 @@ fn names_of_fields_are_read_with_or_without_scope() {
 
 proptest! {
     #[test]
-    fn any_text_gives_a_tree_or_an_error(text in r#"[{}()=!~<>&|." a-z0-9\\`:,µ+-]{0,60}"#) {
+    fn parser_never_panics(text in r#"[{}()=!~<>&|." a-z0-9\\`:,µ+-]{0,60}"#) {
         let _ = parse(&text, LENGTH_MAX);
         let _ = parse_metrics(&text, LENGTH_MAX);
         let _ = parse_unfinished(&text, LENGTH_MAX);

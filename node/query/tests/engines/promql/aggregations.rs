@@ -13,7 +13,7 @@ fn world() -> World {
 }
 
 #[test]
-fn groups_become_one_value() {
+fn aggregations_reduce_each_group() {
     let world = world();
     let cases = [
         ("sum(m{zone=\"x\"})", "{} 6"),
@@ -38,7 +38,7 @@ fn groups_become_one_value() {
 }
 
 #[test]
-fn the_greatest_and_least_keep_their_labels_in_order() {
+fn topk_and_bottomk_keep_labels_and_order() {
     let world = world();
     let cases = [
         ("topk(2, m)", "d10 c3"),
@@ -76,7 +76,7 @@ fn values_are_counted() {
 }
 
 #[test]
-fn large_numbers_do_not_swallow_small_ones() {
+fn summation_is_compensated() {
     let mut world = World::default();
     for (host, value) in [("a", 1e100), ("b", 1.0), ("c", -1e100)] {
         world.samples("m", GAUGE, &[("host", host)], 60.0, [value]);

@@ -37,7 +37,7 @@ fn rates_are_extrapolated_to_the_ends_of_the_window() {
 }
 
 #[test]
-fn a_series_that_begins_or_ends_inside_is_extrapolated_by_half_a_step() {
+fn partial_series_is_extrapolated_by_half_an_interval() {
     let world = counters();
     // The window (542, 602] has samples from 550 to 590, an increase of 40. The 8 s gap at the start is fully
     // extrapolated. The 12 s gap at the end exceeds 1.1 sample intervals, so only half an interval is added.
@@ -100,7 +100,7 @@ fn windows_are_summarized() {
 }
 
 #[test]
-fn lines_are_fitted() {
+fn linear_regression_fits_samples() {
     check(
         &counters(),
         300.0,

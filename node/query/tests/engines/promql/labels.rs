@@ -52,7 +52,7 @@ fn only_listed_attributes_are_promoted() {
 }
 
 #[test]
-fn a_point_attribute_overrides_a_promoted_attribute_but_not_the_job() {
+fn point_attributes_override_promoted_attributes_except_job() {
     let mut world = World::default();
     world.resource = vec![("service.name", "gateway")];
     gauge(&mut world, "calls", &[("service.name", "cart"), ("job", "other")], 0.0, 1.0);

@@ -67,7 +67,7 @@ fn rates_are_computed_per_bucket() {
 }
 
 #[test]
-fn a_counter_reset_is_not_a_fall() {
+fn counter_reset_is_compensated() {
     let counts: [&[u64]; 4] = [&[10, 10], &[20, 20], &[5, 5], &[15, 15]];
     let points: Vec<_> =
         counts.iter().zip(0..).map(|(c, i)| (f64::from(i) * 10.0, histogram(0, 0, c, 0, 1.0))).collect();

@@ -70,7 +70,7 @@ fn a_summary_has_quantiles() {
 }
 
 #[test]
-fn increments_have_the_rate_of_their_counter() {
+fn delta_and_cumulative_rates_agree() {
     let mut world = World::default();
     world.samples("d", DELTA, &[], 10.0, [5.0; 60]);
     world.samples("c", COUNTER, &[], 10.0, (0..60).map(|i| 1000.0 + f64::from(i) * 5.0));
@@ -83,7 +83,7 @@ fn increments_have_the_rate_of_their_counter() {
 }
 
 #[test]
-fn the_rate_of_increments_does_not_depend_on_what_else_is_read() {
+fn delta_rate_is_independent_of_other_reads() {
     let mut world = World::default();
     world.samples("d", DELTA, &[], 10.0, [1.0, 100.0, 0.0, 3.0, 250.0, 1.0, 90.0, 7.0].repeat(9));
     for seconds in (100..700).step_by(35) {
@@ -96,7 +96,7 @@ fn the_rate_of_increments_does_not_depend_on_what_else_is_read() {
 }
 
 #[test]
-fn a_lone_increment_has_a_rate() {
+fn single_delta_has_a_rate() {
     let mut world = World::default();
     let start_time_unix_nano = (START as u64 + 90) * 1_000_000_000;
     let point = Point { start_time_unix_nano, ..World::point(100.0, PointValue::Int(7)) };
@@ -193,7 +193,7 @@ fn concurrent_streams_get_a_distinguishing_label() {
 }
 
 #[test]
-fn equal_metrics_of_two_libraries_are_two() {
+fn same_metric_in_two_scopes_stays_separate() {
     let mut world = World::default();
     world.resource = vec![("service.name", "cart"), ("service.instance.id", "i")];
     for (scope, count) in [("http", 10), ("grpc", 30)] {
@@ -275,7 +275,7 @@ fn resource_attributes_are_target_info() {
 }
 
 #[test]
-fn a_stale_marker_ends_a_series_whose_samples_are_on_another_leaf() {
+fn stale_marker_applies_across_leaves() {
     // A new shard count takes effect at the start of a window, which is 6,400 s after the origin.
     let mut world = World::default();
     for (name, kind, value) in

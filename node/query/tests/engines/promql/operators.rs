@@ -44,7 +44,7 @@ fn scalars_are_computed() {
 }
 
 #[test]
-fn a_scalar_meets_every_element() {
+fn scalar_applies_to_every_element() {
     check(&[
         ("requests / 2", &["{method=\"del\"} 17", "{method=\"get\"} 300", "{method=\"post\"} 60"]),
         ("1000 - requests{method=\"get\"}", &["{method=\"get\"} 400"]),

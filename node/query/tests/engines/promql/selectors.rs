@@ -45,7 +45,7 @@ fn matchers_select_by_label() {
 }
 
 #[test]
-fn the_latest_sample_in_five_minutes_counts() {
+fn lookback_selects_latest_sample_within_five_minutes() {
     let mut world = World::default();
     world.samples("m", GAUGE, &[], 60.0, [1.0, 2.0]);
     let cases =
@@ -95,7 +95,7 @@ fn a_range_is_open_on_the_left() {
 }
 
 #[test]
-fn a_subquery_has_steps_at_multiples_of_its_own() {
+fn subquery_steps_are_aligned_to_their_interval() {
     let world = hosts();
     // 1700000000 is 20 s after a whole minute.
     assert_eq!(world.query("load{host=\"c\"}[3m:1m]", 240.0), "load{host=\"c\"} 1@100 2@160 3@220");
@@ -118,7 +118,7 @@ fn samples_between_windows_are_not_needed_for_the_answer() {
 }
 
 #[test]
-fn limits_stop_a_query_and_say_which() {
+fn exceeded_limit_is_named_in_the_error() {
     let mut world = hosts();
     world.limits.series_max = 2;
     let error = world.error("load", 60.0);
@@ -136,7 +136,7 @@ fn limits_stop_a_query_and_say_which() {
 }
 
 #[test]
-fn times_that_add_up_beyond_all_bounds_are_refused() {
+fn time_overflow_is_rejected() {
     let world = World::default();
     let nested = |inner: String, _| format!("max_over_time({inner}[15000000y:14000000y])");
     let query = (0..20).fold("x".to_owned(), nested);

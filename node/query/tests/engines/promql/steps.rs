@@ -86,7 +86,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 40, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn no_text_makes_the_engine_panic(
+    fn engine_never_panics_on_arbitrary_text(
         words in prop::collection::vec(prop::sample::select(vec![
             "m", "{", "}", "(", ")", "[", "]", "5m", ":", "1", "1e400", "\"", "'", "`", "a", "=", "=~", "!~", ",", "+",
             "-", "^", "by", "on", "ignoring", "group_left", "sum", "topk", "rate", "absent", "offset", "@", "start()",

@@ -218,7 +218,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn each_record_is_new_once(records in proptest::collection::vec((0_u128..5, 0_u32..200), 0..300)) {
+        fn duplicate_records_are_recognized(records in proptest::collection::vec((0_u128..5, 0_u32..200), 0..300)) {
             let (mut seen, mut model) = (DedupSet::default(), BTreeSet::new());
             for (request, ordinal) in records {
                 prop_assert_eq!(seen.insert(RequestId(request), ordinal), model.insert((request, ordinal)));

@@ -231,7 +231,7 @@ mod tests {
         }
 
         #[test]
-        fn while_one_replica_is_up_samples_are_neither_doubled_nor_missing(
+        fn one_live_replica_prevents_gaps_and_duplicates(
             (interval, shift) in (2..=300_u64).prop_flat_map(|interval| (Just(interval), 1..interval)),
             phases in prop::collection::vec((any::<bool>(), 1..8_usize), 1..8),
             failing in 0..2_usize,

@@ -43,7 +43,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_time_overlaps_where_two_sources_have_it(sources in proptest::collection::vec((0_u64..40, 0_u64..15), 0..8)) {
+        fn overlap_requires_two_sources(sources in proptest::collection::vec((0_u64..40, 0_u64..15), 0..8)) {
             let sources: Vec<_> = sources.into_iter().map(|(start, len)| start..=start + len).collect();
             let overlaps = Overlaps::of(sources.clone());
             for time in 0..60 {

@@ -63,7 +63,7 @@ fn read(disk: &SimDisk) -> (Result<WalReplay, OpenError>, usize) {
 }
 
 #[test]
-fn a_valid_group_after_the_recorded_end_of_a_file_is_a_loss() {
+fn valid_group_past_recorded_end_is_data_loss() {
     let disk = disk();
     let mut wal = writer(&disk);
     wal.write(&[part("first")]).unwrap();
@@ -91,7 +91,7 @@ fn a_valid_group_after_the_recorded_end_of_a_file_is_a_loss() {
 }
 
 #[test]
-fn a_batch_that_mimics_a_group_header_does_not_make_a_torn_tail_a_loss() {
+fn forged_header_in_torn_tail_is_not_loss() {
     for (boot, expected) in [(Boot { counter: BOOT.counter, nonce: BOOT.nonce ^ 1 }, true), (BOOT, false)] {
         let disk = disk();
         let mut wal = writer(&disk);

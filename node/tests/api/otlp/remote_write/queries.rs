@@ -78,7 +78,7 @@ impl Cluster {
 }
 
 #[test]
-fn an_ha_pair_counts_once_before_during_and_after_a_failover() {
+fn ha_pair_is_deduplicated_across_failover() {
     // The second shift gives equal timestamps, as recording rules have. The replicas' clocks differ by more than the first.
     for (shift, skew) in [(7, -9), (0, 2)] {
         let scrapes = |replica: &str, seconds: std::ops::Range<i64>, skew: i64| {
@@ -105,7 +105,7 @@ fn an_ha_pair_counts_once_before_during_and_after_a_failover() {
 }
 
 #[test]
-fn a_replaced_series_of_an_ha_pair_ends_when_both_replicas_have_ended_it() {
+fn ha_series_ends_when_both_replicas_end_it() {
     for (first, second) in [("a", "b"), ("b", "a")] {
         let mut cluster = Cluster::default();
         for (replica, start) in [(first, 10), (second, 17)] {
