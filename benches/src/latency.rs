@@ -101,7 +101,9 @@ mod tests {
 
     #[test]
     fn merged_halves_equal_the_whole() {
-        let (mut whole, mut left, mut right) = (Latency::default(), Latency::default(), Latency::default());
+        let mut whole = Latency::default();
+        let mut left = Latency::default();
+        let mut right = Latency::default();
         for micros in 0..10_000 {
             let latency = Duration::from_micros(micros * 7);
             whole.record(latency);

@@ -63,7 +63,8 @@ impl Template {
     /// Creates a template by locating the placeholders in an encoded request of `items` items.
     pub fn new(bytes: Vec<u8>, items: u64) -> Template {
         assert!(bytes.len() < u32::MAX as usize, "an encoded request is below 4 GiB");
-        let (mut fields, mut texts) = (Vec::new(), Vec::new());
+        let mut fields = Vec::new();
+        let mut texts = Vec::new();
         let mut at = 0;
         while at < bytes.len() {
             let rest = &bytes[at..];
@@ -164,7 +165,8 @@ mod tests {
         bytes.extend(Field::SpanId.mark(1));
         bytes.extend(TEXT_MARK.as_bytes());
         let template = Template::new(bytes, 1);
-        let (first, second) = (template.request(7, 0, 1 << 60), template.request(7, 1, 1 << 60));
+        let first = template.request(7, 0, 1 << 60);
+        let second = template.request(7, 1, 1 << 60);
         assert_eq!(first[..3], [1, 2, 3]);
         for range in [3..19, 19..27, 27..43] {
             assert_ne!(first[range.clone()], second[range]);

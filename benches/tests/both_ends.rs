@@ -26,7 +26,8 @@ impl NullServer {
         BufReader::new(stderr).read_line(&mut line).expect("the line with the addresses");
         let addresses: Vec<&str> = line.split_whitespace().filter(|word| word.starts_with("127.")).collect();
         let [grpc, http] = addresses[..] else { panic!("no two addresses in {line:?}") };
-        let (grpc, http) = (format!("http://{grpc}"), format!("http://{http}"));
+        let grpc = format!("http://{grpc}");
+        let http = format!("http://{http}");
         NullServer { process, grpc, http }
     }
 

@@ -355,7 +355,8 @@ impl Client {
             request = request.header("X-Scope-OrgID", tenant);
         }
         let response = request.send().await.map_err(no_answer)?;
-        let (status, headers) = (response.status(), response.headers().clone());
+        let status = response.status();
+        let headers = response.headers().clone();
         let body = response.bytes().await.map_err(no_answer)?;
         Ok(RawResponse { url, status, headers, body })
     }
@@ -422,7 +423,8 @@ fn span_metrics_parameters(query: &str, when: QueryTime) -> (&'static str, Vec<(
 /// Formats a timestamp for the API: decimal seconds for Prometheus, nanoseconds for Loki, whole seconds for
 /// Tempo.
 fn api_time(language: Language, unix_nano: u64) -> String {
-    let (seconds, nanos) = (unix_nano / 1_000_000_000, unix_nano % 1_000_000_000);
+    let seconds = unix_nano / 1_000_000_000;
+    let nanos = unix_nano % 1_000_000_000;
     match language {
         Language::PromQl => format!("{seconds}.{:03}", nanos / 1_000_000),
         Language::LogQl => unix_nano.to_string(),

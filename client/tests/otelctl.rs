@@ -345,7 +345,8 @@ async fn drain_is_followed_to_completion() {
     let endpoint = listen(router).await;
     let output = otelctl(&endpoint, &["node", "drain", "storage-1"]).await;
     assert_eq!(output.status.code(), Some(0));
-    let (said, progress) = (text(&output.stdout), text(&output.stderr));
+    let said = text(&output.stdout);
+    let progress = text(&output.stderr);
     assert!(said.contains("its shards move") && said.contains("can be shut down"), "{said}");
     assert!(
         progress.contains("shards left: 3, 1.00 MiB") && progress.contains("shards left: 1"),
@@ -409,7 +410,8 @@ async fn explain_prints_the_profile_of_a_failed_query() {
     let counters =
         json!({ "segments": 4, "segments_pruned": 1, "pages": 100, "pages_pruned": 70, "pages_read": 9 });
     let time = |name: &str, elapsed_us: u64| json!([{ "name": name, "elapsed_us": elapsed_us }]);
-    let (stages, phases) = (time("scan", 2500), time("prune", 300));
+    let stages = time("scan", 2500);
+    let phases = time("prune", 300);
     let leaf = json!({ "plan": ["scan spans"], "stages": stages, "phases": phases, "counters": counters });
     let leaves =
         json!([{ "node": "s1", "shards": 8, "elapsed_us": 1_500_000, "profile": leaf }, { "node": "s2" }]);

@@ -64,7 +64,8 @@ impl World {
     fn settle(&mut self) -> Cost {
         let mut cost = Cost::default();
         loop {
-            let (before, started) = (self.state.clone(), Instant::now());
+            let before = self.state.clone();
+            let started = Instant::now();
             let copied = self.round();
             cost.leader += started.elapsed();
             if self.state.changed_at == before.changed_at {
@@ -107,8 +108,11 @@ impl World {
 
 /// Returns the command that advances a shard's move, assuming that all stores have responded.
 fn step(shard: &ShardEntry) -> Option<Command> {
-    let (expect, moving, entry) = (shard.entry.epoch, shard.moving.as_ref()?, &shard.entry);
-    let (shard, id) = (shard.shard, moving.id);
+    let expect = shard.entry.epoch;
+    let moving = shard.moving.as_ref()?;
+    let entry = &shard.entry;
+    let shard = shard.shard;
+    let id = moving.id;
     Some(match moving.step {
         MoveStep::Joint => {
             let positions = entry.old.iter().map(|member| (member.replica, LogPrefix::default()));
@@ -130,7 +134,8 @@ fn timed<T>(work: impl Fn() -> T) -> (T, f64) {
 
 fn main() {
     let mut numbers = std::env::args().skip(1).map(|number| number.parse::<u32>().expect("a number"));
-    let (nodes, shards) = (numbers.next().unwrap_or(200), numbers.next().unwrap_or(4096));
+    let nodes = numbers.next().unwrap_or(200);
+    let shards = numbers.next().unwrap_or(4096);
     let mut world = World { state: ClusterState::default(), index: 0, moves: 0, weights: Weights::EVEN };
     let settings = Settings { replication_factor: 3, shards, ..Settings::default() };
     world.apply(Command::InitCluster {
@@ -169,7 +174,8 @@ fn main() {
     tell("a node joins", &World::join);
     tell("ten nodes join", &|world| (0..10).for_each(|_| world.join()));
     tell("a node is lost", &|world| {
-        let (expect, to) = (NodeState::Active, NodeState::Down);
+        let expect = NodeState::Active;
+        let to = NodeState::Down;
         world.apply(Command::SetNodeState { node: NodeId(7), expect, to });
     });
     world.join();
@@ -184,7 +190,9 @@ fn main() {
 
 /// Drains and reactivates three nodes in turn, and prints how many of their former shards they get back.
 fn drain_and_return(world: &mut World, label: &str) {
-    let (mut moved, mut received, mut regained) = (0, 0, 0);
+    let mut moved = 0;
+    let mut received = 0;
+    let mut regained = 0;
     for node in [1, 2, 3].map(NodeId) {
         let shards = |world: &World| -> BTreeSet<Shard> {
             world.state.shards_of(node).map(|entry| entry.shard).collect()

@@ -98,7 +98,8 @@ impl Balancer {
         let may_move = |shard: &&ShardEntry| {
             shard.moving.is_none() && shard.entry.old.iter().all(|member| stores.contains(&member.replica))
         };
-        let (mut shards, mut shards_by_node) = (BTreeMap::new(), BTreeMap::<_, BTreeSet<_>>::new());
+        let mut shards = BTreeMap::new();
+        let mut shards_by_node = BTreeMap::<_, BTreeSet<_>>::new();
         for shard in state.shards.iter().filter(may_move) {
             let nodes: Vec<NodeId> = shard.entry.old.iter().map(|member| member.node).collect();
             for node in &nodes {

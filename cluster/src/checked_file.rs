@@ -64,7 +64,8 @@ mod tests {
     #[test]
     fn flipped_bit_is_detected() {
         let dir = tempfile::tempdir().expect("a directory");
-        let (disk, path) = (RealDisk::new(), dir.path().join("file"));
+        let disk = RealDisk::new();
+        let path = dir.path().join("file");
         assert_eq!(read(&disk, &path).expect("reads"), None);
         write(&disk, &path, b"state").expect("writes");
         assert_eq!(read(&disk, &path).expect("reads").as_deref(), Some(&b"state"[..]));

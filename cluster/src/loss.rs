@@ -37,9 +37,10 @@ pub fn lost_shards(state: &ClusterState) -> Vec<LostShard> {
         let entry = &state.shard(shard)?.entry;
         let (left, lost): (Vec<Member>, Vec<Member>) =
             entry.old.iter().copied().partition(|member| exists(state, member));
-        let set = match left.is_empty() {
-            true => fresh,
-            false => left.iter().map(|member| (member.node, member.replica)).collect(),
+        let set = if left.is_empty() {
+            fresh
+        } else {
+            left.iter().map(|member| (member.node, member.replica)).collect()
         };
         Some(LostShard { shard, epoch: entry.epoch, lost, left, set })
     });

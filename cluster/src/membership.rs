@@ -79,7 +79,8 @@ pub fn first_step(
         let Some(probe) = probes.get(&founder.name) else {
             return Step::Wait(format!("{} is unreachable at {}", founder.name, founder.address));
         };
-        let (name, address) = (founder.name.clone(), founder.address.clone());
+        let name = founder.name.clone();
+        let address = founder.address.clone();
         members.insert(id, MetaNode { name, address, incarnation: probe.incarnation });
     }
     Step::Form(members)

@@ -47,7 +47,8 @@ struct NodeLoad {
 impl Loads {
     /// Starts every candidate with a load of zero.
     pub fn new(candidates: &[Candidate]) -> Self {
-        let (mut zones, mut indexes) = (Vec::new(), BTreeMap::new());
+        let mut zones = Vec::new();
+        let mut indexes = BTreeMap::new();
         let mut nodes = BTreeMap::new();
         for Candidate { node, name, zone } in candidates {
             let zone = zone.as_deref().map_or(Zone::Alone(*node), Zone::Named);
@@ -88,10 +89,12 @@ impl Loads {
     pub fn keeps_zones_balanced(&self) -> impl Fn(NodeId, NodeId) -> bool {
         let mut totals = vec![0_u128; self.zones.len()];
         self.nodes.values().for_each(|entry| totals[entry.zone] += u128::from(entry.load));
-        let (total, nodes) = (totals.iter().sum::<u128>(), self.nodes.len() as u128);
+        let total = totals.iter().sum::<u128>();
+        let nodes = self.nodes.len() as u128;
         let compare = move |zone: usize| (totals[zone] * nodes).cmp(&(total * self.zones[zone] as u128));
         move |from, to| {
-            let (from, to) = (self.nodes[&from].zone, self.nodes[&to].zone);
+            let from = self.nodes[&from].zone;
+            let to = self.nodes[&to].zone;
             from == to || compare(from).is_gt() && compare(to).is_lt()
         }
     }
@@ -236,7 +239,8 @@ mod tests {
             for zone in zones.iter().flatten() {
                 let held = nodes.iter().filter(|node| node.zone == Some(format!("zone-{zone}")));
                 let held = held.map(|node| sets.iter().flatten().filter(|holder| **holder == node.node).count());
-                let (least, most) = (held.clone().min().unwrap(), held.max().unwrap());
+                let least = held.clone().min().unwrap();
+                let most = held.max().unwrap();
                 prop_assert!(most - least <= 1, "nodes of one zone hold {least} to {most}");
             }
         }

@@ -204,7 +204,8 @@ mod tests {
     fn a_draining_node_is_replaced_and_nothing_else_moves() {
         let mut index = 0;
         let mut state = cluster(6, &mut index);
-        let (expect, to) = (NodeState::Active, NodeState::Draining);
+        let expect = NodeState::Active;
+        let to = NodeState::Draining;
         apply(&mut state, &mut index, Command::SetNodeState { node: NodeId(1), expect, to });
         let nodes: Vec<Candidate> = state.placeable().into_iter().map(|(candidate, _)| candidate).collect();
         let moves = plan_replacements(&state, &EVEN);
@@ -245,7 +246,8 @@ mod tests {
         let all: Vec<(NodeId, ReplicaId)> = (1..=5).map(|n| (NodeId(n), ReplicaId(n.into()))).collect();
         let holds = all.iter().map(|(_, replica)| *replica).collect();
         let positions = all.iter().map(|(_, replica)| (*replica, LogPrefix::default())).collect();
-        let (id, expect) = (MoveId(1), state.shard(shard).unwrap().entry.epoch);
+        let id = MoveId(1);
+        let expect = state.shard(shard).unwrap().entry.epoch;
         apply(&mut state, &mut index, Command::StartMove { shard, expect, id, new: all });
         apply(&mut state, &mut index, Command::RecordFence { shard, expect: expect.next(), id, positions });
         apply(&mut state, &mut index, Command::FinishMove { shard, expect: expect.next(), id, holds });

@@ -350,14 +350,16 @@ mod tests {
             held.map(|(_, shard)| weights.of(&world.state.shards[shard as usize])).sum()
         };
         let loads: Vec<u64> = (1..=4).map(load).collect();
-        let (least, most) = (loads.iter().min().unwrap(), loads.iter().max().unwrap());
+        let least = loads.iter().min().unwrap();
+        let most = loads.iter().max().unwrap();
         assert!(most * 10 < least * 12, "{loads:?}");
         assert_eq!(swaps(&world.state, &weights).next(), None);
     }
 
     #[test]
     fn a_removed_node_that_rejoins_gets_mostly_its_former_shards() {
-        let (mut received, mut regained) = (0, 0);
+        let mut received = 0;
+        let mut regained = 0;
         for node in (1..=12).map(NodeId) {
             let mut world = World::new(&[0; 12], 3);
             let before = world.sets();
@@ -432,8 +434,10 @@ mod tests {
             world.apply(Rebalance::Running.set(&world.state));
             let planned_before = planned(&world.state, &EVEN);
             prop_assert_eq!(&planned_before, &planned(&world.state, &EVEN));
-            let (before, copied) = (world.sets(), world.settle());
-            let (nodes, sets) = (world.candidates(), world.sets());
+            let before = world.sets();
+            let copied = world.settle();
+            let nodes = world.candidates();
+            let sets = world.sets();
             let places = Loads::new(&nodes);
             for set in &sets {
                 prop_assert!(places.is_spread(&set.iter().copied().collect::<Vec<_>>()));
@@ -441,7 +445,8 @@ mod tests {
             let held = |candidate: &Candidate| sets.iter().filter(|set| set.contains(&candidate.node)).count();
             for zone in nodes.iter().map(|candidate| &candidate.zone) {
                 let held = nodes.iter().filter(|candidate| candidate.zone == *zone).map(held);
-                let (least, most) = (held.clone().min().unwrap(), held.max().unwrap());
+                let least = held.clone().min().unwrap();
+                let most = held.max().unwrap();
                 prop_assert!(most - least <= 2, "nodes of zone {zone:?} hold {least} to {most}");
             }
             let needed: usize = before.iter().zip(&sets).map(|(before, after)| after.difference(before).count()).sum();

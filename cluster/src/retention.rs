@@ -141,7 +141,8 @@ mod tests {
 
     #[test]
     fn only_large_forward_time_jumps_are_deferred() {
-        let (hour, day) = (3600 * 1_000_000_000, Duration::from_secs(24 * 3600));
+        let hour = 3600 * 1_000_000_000;
+        let day = Duration::from_secs(24 * 3600);
         let last = 1000 * 24 * hour;
         for (last, now, doubted, expected) in [
             (last, last + 2 * hour, Duration::ZERO, Verdict::Accept),

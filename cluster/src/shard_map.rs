@@ -324,7 +324,8 @@ mod tests {
 
     #[test]
     fn the_greatest_epoch_wins() {
-        let (old, new) = (entry(3, &[1, 2, 3], None), entry(4, &[2, 3, 4], None));
+        let old = entry(3, &[1, 2, 3], None);
+        let new = entry(4, &[2, 3, 4], None);
         let me = ReplicaId(1);
         assert_eq!(check_config(&old, None, me), Check::Adopt);
         assert_eq!(check_config(&old, Some(&old), me), Check::Ok);
@@ -366,7 +367,8 @@ mod tests {
             let new: Option<Vec<u128>> = new.map(|new| new.into_iter().collect());
             let entry = entry(1, &old, new.as_deref());
             let ids = |set: &BTreeSet<u128>| set.iter().copied().map(ReplicaId).collect::<BTreeSet<_>>();
-            let (left, right) = (ids(&left), ids(&right));
+            let left = ids(&left);
+            let right = ids(&right);
             let quorum = entry.quorum();
             if quorum.is_reached(&left) && quorum.is_reached(&right) {
                 prop_assert!(left.intersection(&right).any(|replica| entry.has(*replica)));

@@ -35,7 +35,8 @@ pub struct ProcessUsage {
 pub fn process_usage() -> Option<ProcessUsage> {
     // Reused, so that a change of the clock does not change the start time.
     static SYSTEM: LazyLock<Option<Mutex<System>>> = LazyLock::new(|| System::new().ok().map(Mutex::new));
-    let (mut system, own) = (SYSTEM.as_ref()?.lock(), get_current_pid().ok()?);
+    let mut system = SYSTEM.as_ref()?.lock();
+    let own = get_current_pid().ok()?;
     let fields = ProcessRefreshKind::nothing().without_tasks().with_cpu().with_memory();
     system.refresh_processes_specifics(ProcessesToUpdate::Some(&[own]), false, fields);
     system.process(own).map(|process| ProcessUsage {

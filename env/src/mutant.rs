@@ -167,9 +167,10 @@ pub struct UnknownMutant(pub String);
 impl fmt::Display for UnknownMutant {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let UnknownMutant(name) = self;
-        match PLANTED {
-            true => write!(f, "there is no planted bug `{name}`"),
-            false => write!(f, "the planted bug `{name}` is in dev builds only, and this is a release build"),
+        if PLANTED {
+            write!(f, "there is no planted bug `{name}`")
+        } else {
+            write!(f, "the planted bug `{name}` is in dev builds only, and this is a release build")
         }
     }
 }

@@ -205,8 +205,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_redirect_applies_until_it_is_replaced() {
-        let (right, proxy) =
-            (Net::Tcp.bind("127.0.0.1:0").await.unwrap(), Net::Tcp.bind("127.0.0.1:0").await.unwrap());
+        let right = Net::Tcp.bind("127.0.0.1:0").await.unwrap();
+        let proxy = Net::Tcp.bind("127.0.0.1:0").await.unwrap();
         let address = |listener: &Listener| listener.local_addr().unwrap().to_string();
         let detours = Redirects::leak(BTreeMap::from([(address(&right), address(&proxy))]));
         let net = Net::Redirected(detours);

@@ -223,11 +223,12 @@ impl WorkQueue {
 
     /// Draws the delays before and after the next task, or returns `None` if it runs immediately.
     fn waits(&self, random: &Random) -> Option<(Duration, Duration)> {
-        let (slowed_us, wait_max_us) =
-            (self.0.slowed_us.load(Ordering::Relaxed), self.0.wait_max_us.load(Ordering::Relaxed));
-        let own_us = match wait_max_us > 0 && random.in_range(0..Self::ONE_WAITS_IN) == 0 {
-            true => random.in_range(0..wait_max_us) + 1,
-            false => 0,
+        let slowed_us = self.0.slowed_us.load(Ordering::Relaxed);
+        let wait_max_us = self.0.wait_max_us.load(Ordering::Relaxed);
+        let own_us = if wait_max_us > 0 && random.in_range(0..Self::ONE_WAITS_IN) == 0 {
+            random.in_range(0..wait_max_us) + 1
+        } else {
+            0
         };
         self.0.slowed.fetch_add(u64::from(slowed_us > 0), Ordering::Relaxed);
         let total_us = own_us + slowed_us;

@@ -45,9 +45,10 @@ pub fn simulator() -> Result<PathBuf, String> {
     let own =
         std::env::current_exe().map_err(|error| format!("cannot locate the current executable: {error}"))?;
     let path = own.with_file_name("jepsen-sim");
-    match path.exists() {
-        true => Ok(path),
-        false => Err(format!("{} is missing: build it with `cargo build -p jepsen-lite`", path.display())),
+    if path.exists() {
+        Ok(path)
+    } else {
+        Err(format!("{} is missing: build it with `cargo build -p jepsen-lite`", path.display()))
     }
 }
 

@@ -155,7 +155,8 @@ async fn check_health(
     HealthOptions { endpoint, wait }: &HealthOptions,
     mut signals: Signals,
 ) -> Result<(), String> {
-    let (env, started) = (Env::real(), Instant::now());
+    let env = Env::real();
+    let started = Instant::now();
     loop {
         let readiness = health::check_ready(&env, endpoint).await;
         if readiness.is_ok()

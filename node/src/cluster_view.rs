@@ -28,7 +28,8 @@ impl ClusterView {
         let mut map = ShardMap::default();
         map.adopt_state(&state.borrow().shards);
         let view = ClusterView { state, map: Arc::new(RwLock::new(map)) };
-        let (mut changes, map) = (view.state.clone(), view.map.clone());
+        let mut changes = view.state.clone();
+        let map = view.map.clone();
         env.tasks.spawn(async move {
             while changes.changed().await.is_ok() {
                 let state = changes.borrow_and_update().clone();

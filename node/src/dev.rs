@@ -322,7 +322,8 @@ fn welcome(options: &DevOptions, cluster: &ClusterState, retention: &str) -> Str
     let replicas = cluster.replication_factor();
     let count =
         |has: fn(&Roles) -> bool| cluster.current_nodes().filter(|(_, node)| has(&node.roles)).count();
-    let (nodes, members) = (count(|roles| roles.storage), count(|roles| roles.meta));
+    let nodes = count(|roles| roles.storage);
+    let members = count(|roles| roles.meta);
     let (scheme, curl, setup) = match options.secrets.as_deref().map(Path::display) {
         None => ("http", "curl -sS".to_owned(), String::new()),
         Some(dir) => (

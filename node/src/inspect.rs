@@ -36,8 +36,8 @@ pub(crate) fn describe(env: &Env, path: &Path) -> Result<String, SegmentError> {
     let mut shares = file.size_breakdown();
     shares.sort_by_key(|(_, bytes)| std::cmp::Reverse(*bytes));
     for (name, bytes) in shares {
-        let (share, per_row) =
-            (bytes as f64 * 100.0 / info.bytes as f64, bytes as f64 / info.rows.max(1) as f64);
+        let share = bytes as f64 * 100.0 / info.bytes as f64;
+        let per_row = bytes as f64 / info.rows.max(1) as f64;
         text += &format!("{name:<34}{bytes:>14}{share:>7.1} %{per_row:>10.2}\n");
     }
     Ok(text)

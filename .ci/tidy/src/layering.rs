@@ -242,7 +242,8 @@ fn module_imports_follow_the_layering() {
         for file in rust_files().into_iter().filter(|file| file.starts_with(&sources)) {
             let within = file.strip_prefix(&sources).expect("below the sources").with_extension("");
             let names: Vec<String> = within.iter().map(|part| part.to_string_lossy().into_owned()).collect();
-            let (own, depth) = (names[0].as_str(), names.iter().filter(|name| *name != "mod").count());
+            let own = names[0].as_str();
+            let depth = names.iter().filter(|name| *name != "mod").count();
             if ["lib", "main"].contains(&own) {
                 continue;
             }

@@ -57,7 +57,8 @@ fn links_in(document: &str) -> impl Iterator<Item = &str> {
 #[test]
 fn documents_name_files_that_exist() {
     let mut findings = Vec::new();
-    let (mut paths, mut links) = (0, 0);
+    let mut paths = 0;
+    let mut links = 0;
     for document in documents() {
         let text = read(&root().join(&document));
         for path in paths_named_in(&text) {
@@ -81,7 +82,8 @@ fn documents_name_files_that_exist() {
 /// `failure 14`.
 fn protocol_names_in(text: &str) -> Vec<String> {
     let words = text.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| !word.is_empty());
-    let (mut words, mut names) = (words.peekable(), Vec::new());
+    let mut words = words.peekable();
+    let mut names = Vec::new();
     while let Some(word) = words.next() {
         if word == "failure" {
             let number = words.next_if(|next| next.parse::<u32>().is_ok());

@@ -69,12 +69,14 @@ impl Counters {
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let arguments = Arguments::parse();
     let dropped = Arc::new(Counters::default());
-    let (grpc, http) = (TcpListener::bind(arguments.grpc).await?, TcpListener::bind(arguments.http).await?);
+    let grpc = TcpListener::bind(arguments.grpc).await?;
+    let http = TcpListener::bind(arguments.http).await?;
     eprintln!("OTLP/gRPC on {} OTLP/HTTP on {}", grpc.local_addr()?, http.local_addr()?);
     let mut servers = tokio::task::JoinSet::new();
     servers.spawn(serve_http(http, Arc::clone(&dropped)));
     servers.spawn(serve_grpc(grpc, Arc::clone(&dropped)));
-    let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut interrupt = signal(SignalKind::interrupt())?;
     tokio::select! {
         _ = terminate.recv() => {}
         _ = interrupt.recv() => {}

@@ -73,7 +73,8 @@ fn severity(record: &mut Message, level: &str) {
 }
 
 fn synthetic(record: &mut Message, service: usize, time_unix_nano: u64, is_rare: bool, random: &mut Random) {
-    let (mut client, call) = (Client::new(random), Call::new(random));
+    let mut client = Client::new(random);
+    let call = Call::new(random);
     let level = match call.status {
         500.. => "ERROR",
         400.. => "WARN",
@@ -89,7 +90,8 @@ fn synthetic(record: &mut Message, service: usize, time_unix_nano: u64, is_rare:
     let time = humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_nanos(time_unix_nano));
     let Client { request_id, user, address, agent, .. } = &client;
     let Call { method, path, status, size_bytes, duration_ms, .. } = &call;
-    let (table, count) = (random.pick(&TABLES), 1 + random.zipf(30));
+    let table = random.pick(&TABLES);
+    let count = 1 + random.zipf(30);
     let mut body = match service % 3 {
         0 => format!(
             "{time} {level} [{thread}] {address} {method} {path} returned {status} with {size_bytes} bytes \
@@ -123,8 +125,11 @@ fn synthetic(record: &mut Message, service: usize, time_unix_nano: u64, is_rare:
 }
 
 fn message(call: &Call, random: &mut Random) -> String {
-    let (table, peer) = (random.pick(&TABLES), random.pick(&SERVICES));
-    let (small, large, hash) = (1 + random.zipf(64), random.below(100_000_000), random.bits() >> 16);
+    let table = random.pick(&TABLES);
+    let peer = random.pick(&SERVICES);
+    let small = 1 + random.zipf(64);
+    let large = random.below(100_000_000);
+    let hash = random.bits() >> 16;
     if call.status >= 500 {
         let (_, cause) = random.pick(&FAILURES);
         return format!(

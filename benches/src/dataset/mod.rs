@@ -61,7 +61,8 @@ impl Dataset {
         items_per_call: u64,
         mut add: impl FnMut(u64, &mut Batch),
     ) -> impl Iterator<Item = Vec<u8>> {
-        let (calls, step) = (self.items / items_per_call, ITEMS_PER_REQUEST / items_per_call);
+        let calls = self.items / items_per_call;
+        let step = ITEMS_PER_REQUEST / items_per_call;
         let mut batch = Batch::new(&self.files);
         (0..calls).step_by(step as usize).map(move |first| {
             (first..calls.min(first + step)).for_each(|index| add(index, &mut batch));
@@ -154,7 +155,9 @@ mod tests {
 
     #[test]
     fn the_seed_determines_the_requests() {
-        let (first, same, other) = (dataset(1, 80), dataset(1, 80), dataset(2, 80));
+        let first = dataset(1, 80);
+        let same = dataset(1, 80);
+        let other = dataset(2, 80);
         assert!(first.logs().eq(same.logs()) && first.traces().eq(same.traces()));
         assert!(first.logs().ne(other.logs()) && first.traces().ne(other.traces()));
     }

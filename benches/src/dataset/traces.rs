@@ -44,7 +44,8 @@ struct Trace<'a> {
 pub(super) fn add(dataset: &Dataset, index: u64, batch: &mut Batch) {
     let mut random = Random::new(!dataset.seed, index);
     let rare = super::rare_ordinal(index, dataset.items / SPANS_PER_TRACE);
-    let (mut client, call) = (Client::new(&mut random), Call::new(&mut random));
+    let mut client = Client::new(&mut random);
+    let call = Call::new(&mut random);
     if rare.is_some() {
         client.request_id = RARE_REQUEST_ID.to_owned();
     }
@@ -81,7 +82,8 @@ impl Trace<'_> {
     }
 
     fn http(&mut self, span: Span, kind: u64, call: &Call, server: usize) {
-        let (agent, has_rare_tag) = (self.client.agent, self.is_rare && span.parent.is_none());
+        let agent = self.client.agent;
+        let has_rare_tag = self.is_rare && span.parent.is_none();
         self.write(span, kind, &[call.method, call.route].join(" "), |message, random| {
             message.attributes(ATTRIBUTES, &call.attributes());
             let peer = match kind {
@@ -99,7 +101,8 @@ impl Trace<'_> {
     }
 
     fn database(&mut self, parent: Span) {
-        let (span, table) = (self.child(parent), self.random.pick(&TABLES));
+        let span = self.child(parent);
+        let table = self.random.pick(&TABLES);
         self.write(span, KIND_CLIENT, &["SELECT", table].join(" "), |message, random| {
             let statement = format!("SELECT * FROM {table} WHERE owner = $1 LIMIT {}", 1 + random.zipf(50));
             let attributes = [

@@ -29,7 +29,8 @@ pub(super) fn template(first: usize, streams: usize, batch: usize) -> Template {
 
 fn record(first: usize, index: usize) -> LogRecord {
     let random = mix((first * 1_000_003 + index) as u64) as usize;
-    let (method, route) = (METHODS[random % METHODS.len()], ROUTES[random % ROUTES.len()]);
+    let method = METHODS[random % METHODS.len()];
+    let route = ROUTES[random % ROUTES.len()];
     let status = STATUSES[random / 7 % STATUSES.len()];
     let (severity_number, severity_text) = match status {
         500 => (17, "ERROR"),

@@ -35,7 +35,8 @@ pub fn templates(
             streams.div_ceil(RESOURCES_PER_REQUEST.min(batch)).max(TEMPLATES_MIN)
         }
     };
-    let (mut templates, mut bytes) = (Vec::new(), 0);
+    let mut templates = Vec::new();
+    let mut bytes = 0;
     for number in 0..count {
         let template = match signal {
             Signal::Metrics => metrics::template(first + number * batch, first + streams, batch),

@@ -34,7 +34,8 @@ pub(super) fn template(first: usize, streams: usize, batch: usize) -> Template {
 
 fn span(first: usize, index: usize) -> Span {
     let random = mix((first * 1_000_003 + index) as u64) as usize;
-    let (method, route) = (METHODS[random % METHODS.len()], ROUTES[random % ROUTES.len()]);
+    let method = METHODS[random % METHODS.len()];
+    let route = ROUTES[random % ROUTES.len()];
     let status = STATUSES[random / 7 % STATUSES.len()];
     let within = index % SPANS_PER_TRACE;
     let mut trace_id = Field::TraceId.mark(TRACE_INDEX_FIRST + index / SPANS_PER_TRACE).to_vec();

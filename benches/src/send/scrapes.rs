@@ -40,7 +40,8 @@ pub struct Totals {
 /// # Errors
 /// If a connection fails, or the server rejects data or does not acknowledge a request in time.
 pub async fn send(workload: Workload, urls: &[Uri], real_time: bool) -> Result<Totals, String> {
-    let (mut queues, mut connections) = (Vec::new(), JoinSet::new());
+    let mut queues = Vec::new();
+    let mut connections = JoinSet::new();
     for url in urls.iter().cycle().take(workload.queues) {
         let (queue, requests) = mpsc::channel(QUEUED_REQUESTS_MAX);
         queues.push(queue);
@@ -80,7 +81,8 @@ async fn drain(
     let mut connector = HttpConnector::new();
     connector.set_nodelay(true);
     let client = Client::builder(TokioExecutor::new()).build(connector);
-    let (mut totals, mut snappy) = (Totals::default(), snap::raw::Encoder::new());
+    let mut totals = Totals::default();
+    let mut snappy = snap::raw::Encoder::new();
     while let Some(request) = requests.recv().await {
         let body = match protocol {
             Protocol::Otlp => super::http::gzip(&request.body),

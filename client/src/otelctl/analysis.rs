@@ -168,8 +168,8 @@ pub(crate) fn whole_seconds(time: &str) -> String {
 }
 
 pub(crate) fn describe_trace(TraceOverview { trace, spans, failed_spans }: &TraceOverview) -> String {
-    let (root, duration) =
-        (cell(&format!("{}: {}", trace.service, trace.operation)), milliseconds(trace.duration_ms));
+    let root = cell(&format!("{}: {}", trace.service, trace.operation));
+    let duration = milliseconds(trace.duration_ms);
     format!(
         "{root} at {} took {duration}, with {spans} spans, of which {failed_spans} failed",
         whole_seconds(&trace.start)

@@ -90,7 +90,8 @@ fn create_authority(dir: &Path) -> Result<(), String> {
             dir.display()
         ));
     }
-    let (mut random, key) = (StdRng::from_os_rng(), new_key()?);
+    let mut random = StdRng::from_os_rng();
+    let key = new_key()?;
     // Clients find an issuer by its name, and trust two authorities during a rotation.
     let mut params =
         parameters(&format!("oteld CA {:08x}", random.random::<u32>()), Vec::new(), CA_LIFETIME)?;
@@ -129,11 +130,14 @@ fn issue(dir: &Path, name: &str, hosts: Vec<String>, lifetime: Duration) -> Resu
     let authority_key =
         KeyPair::from_pem(&read(&dir.join(CA_KEY))?).map_err(|_| format!("{CA_KEY} is not a PEM key"))?;
     let issuer = Issuer::from_ca_cert_pem(&authority, authority_key).map_err(failed)?;
-    let (subject, usages) = match hosts.is_empty() {
-        true => ("a client".to_owned(), vec![ClientAuth]),
-        false => (hosts.join(", "), vec![ServerAuth, ClientAuth]),
+    let (subject, usages) = if hosts.is_empty() {
+        ("a client".to_owned(), vec![ClientAuth])
+    } else {
+        (hosts.join(", "), vec![ServerAuth, ClientAuth])
     };
-    let (mut params, key, own) = (parameters(name, hosts, lifetime)?, new_key()?, dir.join(name));
+    let mut params = parameters(name, hosts, lifetime)?;
+    let key = new_key()?;
+    let own = dir.join(name);
     params.is_ca = IsCa::ExplicitNoCa;
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.extended_key_usages = usages;
@@ -147,7 +151,8 @@ fn issue(dir: &Path, name: &str, hosts: Vec<String>, lifetime: Duration) -> Resu
 }
 
 fn parameters(name: &str, hosts: Vec<String>, lifetime: Duration) -> Result<CertificateParams, String> {
-    let (mut params, now) = (CertificateParams::new(hosts).map_err(failed)?, SystemTime::now());
+    let mut params = CertificateParams::new(hosts).map_err(failed)?;
+    let now = SystemTime::now();
     params.distinguished_name.push(DnType::CommonName, name);
     (params.not_before, params.not_after) = ((now - CLOCK_SKEW).into(), (now + lifetime).into());
     Ok(params)
@@ -163,7 +168,8 @@ fn failed(error: rcgen::Error) -> String {
 
 /// Replaces a file atomically, because a running node may be reading it.
 fn write(dir: &Path, name: &str, text: &str, mode: u32) -> Result<(), String> {
-    let (path, temporary) = (dir.join(name), dir.join(format!("{name}.{}.tmp", std::process::id())));
+    let path = dir.join(name);
+    let temporary = dir.join(format!("{name}.{}.tmp", std::process::id()));
     let written = DirBuilder::new().recursive(true).mode(0o755).create(dir).and_then(|()| {
         let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(&temporary)?;
         file.write_all(text.as_bytes())?;
@@ -177,9 +183,10 @@ fn parse_name(text: &str) -> Result<String, String> {
     let is_label = |label: &str| {
         !label.is_empty() && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
     };
-    match text.split('.').all(is_label) || text.parse::<IpAddr>().is_ok() {
-        true => Ok(text.to_owned()),
-        false => Err("expected a host name or an IP address, without a port".to_owned()),
+    if text.split('.').all(is_label) || text.parse::<IpAddr>().is_ok() {
+        Ok(text.to_owned())
+    } else {
+        Err("expected a host name or an IP address, without a port".to_owned())
     }
 }
 

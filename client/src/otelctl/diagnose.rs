@@ -67,13 +67,14 @@ pub(crate) async fn run(
 }
 
 fn describe_call(call: &Call) -> String {
-    let (parent, child) = (cell(&call.parent_operation), cell(&call.operation));
+    let parent = cell(&call.parent_operation);
+    let child = cell(&call.operation);
     format!("{}: {parent} -> {}: {child}", cell(&call.parent_service), cell(&call.service))
 }
 
 fn describe_evidence(Evidence { kind, subject, expected, observed, .. }: &Evidence) -> String {
-    let (subject, times) =
-        (cell(subject), || format!("{} instead of {}", milliseconds(*observed), milliseconds(*expected)));
+    let subject = cell(subject);
+    let times = || format!("{} instead of {}", milliseconds(*observed), milliseconds(*expected));
     match kind {
         EvidenceKind::LocalLatency => format!("self time {}: {subject}", times()),
         EvidenceKind::CallLatency => format!("call overhead {}: {subject}", times()),
@@ -129,7 +130,8 @@ fn render_anomalies(anomalies: &Anomalies) -> String {
 fn render_breakdown(breakdown: &Breakdown) -> String {
     let total_ms =
         breakdown.critical_path.iter().map(|span| span.critical_ms).sum::<f64>().max(f64::MIN_POSITIVE);
-    let (mut path, mut omitted) = (table(&["SELF", "SHARE", "DURATION", "CRITICAL PATH"], &[0, 1, 2]), 0);
+    let mut path = table(&["SELF", "SHARE", "DURATION", "CRITICAL PATH"], &[0, 1, 2]);
+    let mut omitted = 0;
     for span in &breakdown.critical_path {
         if span.depth > 0 && 100.0 * span.duration_ms < SHOWN_PERCENT_MIN * total_ms {
             omitted += 1;

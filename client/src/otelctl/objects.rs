@@ -66,11 +66,12 @@ pub(crate) async fn forget(
         errors.iter().for_each(|error| eprintln!("otelctl: cannot forget objects: {error}"));
         return Ok(ExitCode::from(EXIT_REFUSED));
     }
-    print(arguments.output, &objects, || match objects.is_empty() {
-        true => {
+    print(arguments.output, &objects, || {
+        if objects.is_empty() {
             "No object is known to be missing or corrupt. `otelctl storage verify` reads them all.".to_owned()
+        } else {
+            faults(&objects)
         }
-        false => faults(&objects),
     });
     if objects.is_empty() {
         return Ok(ExitCode::SUCCESS);
@@ -120,7 +121,8 @@ fn faults(objects: &[TieredObject]) -> String {
             ObjectState::Corrupt => "corrupt",
             ObjectState::Missing => "missing",
         };
-        let (time, rows_text) = (time::format_window(object.start_unix_nano), object.rows.to_string());
+        let time = time::format_window(object.start_unix_nano);
+        let rows_text = object.rows.to_string();
         rows.add_row([state, &object.signal, &time, &rows_text, &object.name]);
     }
     rows.to_string()

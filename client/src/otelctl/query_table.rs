@@ -96,7 +96,8 @@ struct SpanSample {
 pub(crate) fn render(answer: &Value) -> String {
     let data = answer.get("data").and_then(|data| {
         // Loki puts statistics beside the result, so only the two fields that are needed are read.
-        let (kind, result) = (data.get("resultType")?, data.get("result")?);
+        let kind = data.get("resultType")?;
+        let result = data.get("result")?;
         serde_json::from_value::<Data>(serde_json::json!({ "resultType": kind, "result": result })).ok()
     });
     if let Some(data) = data {

@@ -29,7 +29,8 @@ fn render(response: &Rollups) -> String {
         rows.add_row([status.resolution.clone(), retention, status.days.to_string(), first, last, pending]);
     }
     let skipped = response.resolutions.iter().filter(|status| status.skipped_days > 0).map(|status| {
-        let (days, resolution) = (status.skipped_days, &status.resolution);
+        let days = status.skipped_days;
+        let resolution = &status.resolution;
         format!("\n{days} days of raw samples are too old to get {resolution} rollups.")
     });
     rows.to_string() + &skipped.collect::<String>()

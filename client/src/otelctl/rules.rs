@@ -73,8 +73,8 @@ pub(crate) async fn run(
     arguments: &Arguments,
     command: &RulesCommand,
 ) -> Result<ExitCode, ClientError> {
-    let (tenant, output) =
-        (arguments.tenant.clone().unwrap_or_else(|| "default".to_owned()), arguments.output);
+    let tenant = arguments.tenant.clone().unwrap_or_else(|| "default".to_owned());
+    let output = arguments.output;
     match command {
         RulesCommand::Check(sources) => {
             let (valid, is_valid) = validate(sources);
@@ -187,7 +187,8 @@ fn find_files(path: &Path, depth: usize) -> io::Result<Vec<PathBuf>> {
 }
 
 fn validate_file(argument: &Path, path: PathBuf, language: Option<Language>) -> Result<ValidFile, String> {
-    let (text, shown) = (read(&path)?, path.display().to_string());
+    let text = read(&path)?;
+    let shown = path.display().to_string();
     let file = oteld_rules::parse(&text, language)
         .map_err(|errors| Vec::from_iter(errors.iter().map(|error| error.in_file(&shown))).join("\n"))?;
     file.warnings.iter().for_each(|warning| eprintln!("warning: {}", warning.in_file(&shown)));

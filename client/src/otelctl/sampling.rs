@@ -105,7 +105,8 @@ pub(crate) async fn run(
     };
     let tenant = arguments.tenant.as_deref().unwrap_or("default");
     let policy = all.into_iter().find(|status| status.tenant == tenant).unwrap_or_default().policy;
-    let (tenant, expect) = (tenant.to_owned(), Some(policy.clone()));
+    let tenant = tenant.to_owned();
+    let expect = Some(policy.clone());
     let mut change = ChangeSampling { tenant, expect, policy, may_delete: false, may_split_traces: false };
     if let Err(reason) = command.edit(&mut change) {
         eprintln!("otelctl: cannot change the sampling policy: {reason}");
@@ -118,7 +119,8 @@ pub(crate) async fn run(
 
 impl SamplingCommand {
     fn edit(&self, change: &mut ChangeSampling) -> Result<(), &'static str> {
-        let (policy, keep_all) = (&mut change.policy, Rates::uniform(1.0));
+        let policy = &mut change.policy;
+        let keep_all = Rates::uniform(1.0);
         match self {
             SamplingCommand::Remote(rate) => rate.set_in(policy.remote.get_or_insert(keep_all)),
             SamplingCommand::Head { rate, partial_traces } => {
@@ -183,7 +185,8 @@ impl RuleSelector {
 
 impl RateArguments {
     fn set_in(&self, rates: &mut Rates) {
-        let (probability, operation) = (self.probability, self.selector.operation.clone());
+        let probability = self.probability;
+        let operation = self.selector.operation.clone();
         match (self.selector.service.clone(), self.selector.find(rates)) {
             (None, _) => rates.probability = probability,
             (Some(_), Some(index)) => rates.rules[index].probability = probability,

@@ -202,7 +202,8 @@ pub(crate) fn rebalance(status: &RebalanceStatus) -> String {
         ]);
     }
     let all: u64 = status.moves.iter().filter_map(|planned| planned.bytes).sum();
-    let (count, state) = (status.moves.len(), status.state);
+    let count = status.moves.len();
+    let state = status.state;
     let time = match status.seconds {
         Some(seconds) => {
             format!("about {} at the last measured copy rate", HumanDuration(Duration::from_secs(seconds)))
@@ -237,7 +238,8 @@ pub(crate) fn losses(losses: &[LostShard]) -> String {
 pub(crate) fn comparison(compared: &[ShardComparison]) -> String {
     let mut rows = table(&["SHARD", "EPOCH", "NODE", "ROWS", "HASH", ""], &[0, 1, 3]);
     let mut errors = BTreeSet::new();
-    let (mut different, mut unverified) = (0_usize, 0_usize);
+    let mut different = 0_usize;
+    let mut unverified = 0_usize;
     for shard in compared.iter().filter(|shard| !shard.equal) {
         for replica in &shard.replicas {
             errors.extend(replica.error.as_ref().map(|error| format!("{}: {error}\n", replica.node)));
@@ -262,7 +264,8 @@ pub(crate) fn comparison(compared: &[ShardComparison]) -> String {
     }
     let mut out = if different > 0 { format!("{rows}\n\n") } else { String::new() };
     out.extend(errors);
-    let (total, equal) = (compared.len(), compared.len() - different - unverified);
+    let total = compared.len();
+    let equal = compared.len() - different - unverified;
     let _ = write!(
         out,
         "{total} shards compared: {equal} equal, {different} different, {unverified} not verified"

@@ -95,8 +95,8 @@ fn render(tokens: &[TokenStatus]) -> String {
     let mut table = table(&["ID", "NAME", "TENANT", "SCOPES", "CREATED", "EXPIRES"], &[0]);
     for TokenStatus { id, grant } in tokens {
         let scopes = Vec::from_iter(grant.scopes.iter().map(Scope::to_string)).join(",");
-        let (tenant, created) =
-            (grant.tenant.as_deref().unwrap_or("<all>"), time::format(grant.created_unix_seconds * NANOS));
+        let tenant = grant.tenant.as_deref().unwrap_or("<all>");
+        let created = time::format(grant.created_unix_seconds * NANOS);
         table.add_row([&id.to_string(), &grant.name, tenant, &scopes, &created, &expiry(grant)]);
     }
     table.trim_fmt()

@@ -187,15 +187,17 @@ async fn follow(
     }
     let has_bytes = first.bytes > 0;
     let bar = ProgressBar::new(if has_bytes { first.bytes } else { first.shards });
-    let template = match has_bytes {
-        true => {
-            "{bar:30} {binary_bytes} of {binary_total_bytes}, {binary_bytes_per_sec}, about {eta} left; {msg}"
-        }
-        false => "{bar:30} {msg}",
+    let template = if has_bytes {
+        "{bar:30} {binary_bytes} of {binary_total_bytes}, {binary_bytes_per_sec}, about {eta} left; {msg}"
+    } else {
+        "{bar:30} {msg}"
     };
     bar.set_style(ProgressStyle::with_template(template).expect("the template is valid"));
     let is_seen = std::io::stderr().is_terminal();
-    let (mut now, mut said, mut heard, mut moved) = (first, None, Instant::now(), Instant::now());
+    let mut now = first;
+    let mut said = None;
+    let mut heard = Instant::now();
+    let mut moved = Instant::now();
     loop {
         let message = format!("shards left: {}", now.shards);
         if !is_seen && now.shards > 0 && said != Some(now.shards) {

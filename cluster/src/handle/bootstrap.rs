@@ -82,7 +82,10 @@ pub(super) async fn run(inner: Arc<Inner>, mut opened: Result<Directory, Directo
 async fn reset_member(inner: &Inner, how: MemberReset) -> Result<Directory, DirectoryError> {
     inner.stop_member().await;
     inner.used.store(false, Ordering::Release);
-    let (env, dir, log, my) = (&inner.env, inner.dir.clone(), inner.options.log.clone(), inner.my.clone());
+    let env = &inner.env;
+    let dir = inner.dir.clone();
+    let log = inner.options.log.clone();
+    let my = inner.my.clone();
     let begin = {
         let env = env.clone();
         move || Directory::reset(&env, &dir, &log, &my, &how)
@@ -112,9 +115,12 @@ async fn run_once(
 }
 
 async fn start(inner: &Inner, directory: Directory) -> Result<Arc<Member>, BootstrapError> {
-    let (incarnation, known, log) = (directory.incarnation, directory.id, directory.log.clone());
+    let incarnation = directory.incarnation;
+    let known = directory.id;
+    let log = directory.log.clone();
     *inner.directory.lock() = Some(directory);
-    let (mut members, mut is_told) = (None, false);
+    let mut members = None;
+    let mut is_told = false;
     let id = match known {
         Some(id) => id,
         None => loop {
@@ -161,7 +167,8 @@ async fn start(inner: &Inner, directory: Directory) -> Result<Arc<Member>, Boots
         },
     };
     inner.used.store(true, Ordering::Release);
-    let (env, dir) = (inner.env.clone(), inner.dir.clone());
+    let env = inner.env.clone();
+    let dir = inner.dir.clone();
     inner.env.tasks.blocking(move || Directory::persist_id(&env, &dir, incarnation, id)).await?;
     let options = MemberOptions {
         heartbeat: inner.options.timing.heartbeat,

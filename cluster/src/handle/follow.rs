@@ -50,7 +50,8 @@ pub(super) async fn save(inner: Arc<Inner>) {
     let mut states = inner.state.subscribe();
     while states.changed().await.is_ok() {
         let state = states.borrow_and_update().clone();
-        let (env, path) = (inner.env.clone(), saved_path(&inner.dir));
+        let env = inner.env.clone();
+        let path = saved_path(&inner.dir);
         let written =
             inner.env.tasks.blocking(move || checked_file::write(&*env.disk, &path, &state.encode()));
         if let Err(error) = written.await {
@@ -161,7 +162,8 @@ pub(super) async fn heartbeat(inner: Arc<Inner>) {
         } else {
             let ask = inner.call_leader(HEARTBEAT_TIMEOUT, true, |mut client| {
                 let heard_index = inner.state.borrow().changed_at;
-                let (name, cluster) = (name.clone(), inner.cluster_bytes());
+                let name = name.clone();
+                let cluster = inner.cluster_bytes();
                 let request = HeartbeatRequest {
                     name,
                     time_unix_nano,

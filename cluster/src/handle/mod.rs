@@ -171,16 +171,14 @@ impl MetaHandle {
         my: MyNode,
         options: MetaOptions,
     ) -> Result<Self, DirectoryError> {
-        let opened = match my.roles.meta {
-            true => Some(open_directory(&env, dir, &options.log).await),
-            false => None,
-        };
+        let opened = if my.roles.meta { Some(open_directory(&env, dir, &options.log).await) } else { None };
         // A full disk delays only the meta member. The node still starts, so that it can serve reads.
         let opened = match opened {
             Some(Err(error)) if !is_disk_full(&error) => return Err(error),
             opened => opened,
         };
-        let (disk, path) = (env.disk.clone(), dir.to_owned());
+        let disk = env.disk.clone();
+        let path = dir.to_owned();
         let load = move || {
             disk.create_dir_all(&path)?;
             disk.remove_interrupted(&path)?;
@@ -343,7 +341,9 @@ impl MetaHandle {
 async fn open_directory(env: &Env, dir: &Path, log: &MetaLog) -> Result<Directory, DirectoryError> {
     let deadline = Instant::now() + CLOSE_TIMEOUT;
     loop {
-        let (opened, dir, log) = (env.clone(), dir.to_owned(), log.clone());
+        let opened = env.clone();
+        let dir = dir.to_owned();
+        let log = log.clone();
         match env.tasks.blocking(move || Directory::open(&opened, &dir, &log)).await {
             Err(DirectoryError::InUse(_)) if Instant::now() < deadline => {
                 tokio::time::sleep(CLOSE_POLL_INTERVAL).await;

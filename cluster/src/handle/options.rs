@@ -46,7 +46,8 @@ pub struct MetaOptions {
 
 impl MetaOptions {
     pub fn new(members: Vec<Founder>, settings: Settings) -> Self {
-        let (timing, log) = (Timing::default(), MetaLog::Sled);
+        let timing = Timing::default();
+        let log = MetaLog::Sled;
         let replace_after = Duration::ZERO;
         MetaOptions {
             members,

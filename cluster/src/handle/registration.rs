@@ -126,7 +126,8 @@ impl Inner {
 
     async fn save_node_id(&self, id: NodeId) {
         if !self.my.roles.is_stateless() && *self.node_id.borrow() != Some(id) {
-            let (disk, path) = (self.env.disk.clone(), node_id_path(&self.dir));
+            let disk = self.env.disk.clone();
+            let path = node_id_path(&self.dir);
             let write = move || checked_file::write(&*disk, &path, &id.0.to_le_bytes());
             if let Err(error) = self.env.tasks.blocking(write).await {
                 tracing::warn!(%error, "cannot save the node id; the next start registers by name");

@@ -166,9 +166,10 @@ pub(super) async fn announce_leader(inner: &Inner, time_unix_nano: u64) {
         for (_, node) in state.current_nodes() {
             let is_heard =
                 heartbeats.get(&node.name).is_some_and(|heard| heard.at.elapsed() < HEARTBEAT_AGE_MAX);
-            match is_heard {
-                true => addresses.remove(&node.address),
-                false => addresses.insert(node.address.clone()),
+            if is_heard {
+                addresses.remove(&node.address)
+            } else {
+                addresses.insert(node.address.clone())
             };
         }
     }

@@ -59,7 +59,8 @@ fn clocks(inner: &Inner, state: &ClusterState) -> Option<u64> {
     let counts = |state: NodeState| !matches!(state, NodeState::Removed | NodeState::Down);
     let storage = state.nodes.values().filter(|node| node.roles.storage && counts(node.state));
     let heartbeats = inner.heartbeats.lock();
-    let (mut nodes, mut clocks) = (0, Vec::new());
+    let mut nodes = 0;
+    let mut clocks = Vec::new();
     for node in storage {
         nodes += 1;
         let heard = heartbeats.get(&node.name).map(|heard| (heard.at.elapsed(), heard.time_unix_nano));

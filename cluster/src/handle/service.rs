@@ -103,7 +103,8 @@ impl Meta for MetaService {
         let members = self.inner.member().map(|member| member.members()).unwrap_or_default();
         let members =
             members.into_iter().map(|(id, (node, voter))| member_message(id, node, voter)).collect();
-        let (name, process) = (self.inner.my.name.clone(), self.inner.process);
+        let name = self.inner.my.name.clone();
+        let process = self.inner.process;
         let used = self.inner.used.load(Ordering::Acquire) || self.inner.state.borrow().cluster.is_some();
         Ok(Response::new(ProbeReply { name, incarnation, members, used, process, called_back }))
     }

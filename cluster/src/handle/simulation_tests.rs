@@ -167,9 +167,11 @@ fn simulate(seed: u64) {
     let dirs: BTreeMap<&str, TempDir> =
         MEMBERS.into_iter().map(|name| (name, tempfile::tempdir().expect("a directory"))).collect();
     for (offset, name) in (1..).zip(MEMBERS) {
-        let (log, dir) = (logs[name].clone(), dirs[name].path().to_owned());
+        let log = logs[name].clone();
+        let dir = dirs[name].path().to_owned();
         sim.host(name, move || {
-            let (log, dir) = (log.clone(), dir.clone());
+            let log = log.clone();
+            let dir = dir.clone();
             async move { serve(name, seed * 10 + offset, &dir, log).await }
         });
     }

@@ -55,7 +55,9 @@ impl From<StatusReply> for Status {
         let member = |message: MemberMessage| {
             let MemberMessage { member, role, matched_index } = message;
             let member = member.unwrap_or_default();
-            let (id, name, address) = (MetaId(member.id), member.name, member.address);
+            let id = MetaId(member.id);
+            let name = member.name;
+            let address = member.address;
             MemberStatus { id, name, address, role, matched_index }
         };
         Status {
@@ -157,16 +159,17 @@ async fn log_member_leader_changes(mut metrics: watch::Receiver<Metrics>, logged
             tracing::info!(leader = name, term, "the meta group has a leader");
             *logged = leader;
         }
-        let changed = match leader.is_none() && logged.is_some() {
-            false => metrics.changed().await,
-            true => match timeout(LEADERLESS, metrics.wait_for(|now| now.current_leader.is_some())).await {
+        let changed = if leader.is_none() && logged.is_some() {
+            match timeout(LEADERLESS, metrics.wait_for(|now| now.current_leader.is_some())).await {
                 Ok(found) => found.map(drop),
                 Err(_) => {
                     tracing::warn!(term, "the meta group has no leader: topology changes are blocked");
                     *logged = None;
                     Ok(())
                 }
-            },
+            }
+        } else {
+            metrics.changed().await
         };
         if changed.is_err() {
             return;

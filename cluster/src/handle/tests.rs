@@ -137,7 +137,8 @@ impl Process {
             loop {
                 let Ok(state) = self.handle.read().await else { continue };
                 let expect = state.options.get(name).cloned();
-                let (name, to) = (name.to_owned(), Some(value.to_owned()));
+                let name = name.to_owned();
+                let to = Some(value.to_owned());
                 match self.handle.propose(Command::SetSetting { name, expect, to }).await {
                     Err(ProposeError::Unknown(_) | ProposeError::NoLeader(_)) => {}
                     answer => return answer,
@@ -324,7 +325,8 @@ fn wiped_member_rejoins_with_new_id() {
 
 #[test]
 fn a_node_of_another_cluster_is_refused() {
-    let (here, there) = (vec![place("a", true)], vec![place("a", true), place("x", false)]);
+    let here = vec![place("a", true)];
+    let there = vec![place("a", true), place("x", false)];
     let single = |places: &[TestNode]| {
         let mut options = options(places);
         options.settings.expected_storage_nodes = 1;
@@ -396,7 +398,8 @@ fn log_indexes_are_monotonic_across_commands_and_reads() {
                 last = proposed.log_index;
                 let stale = Command::SetSetting { name: "x".into(), expect: None, to: Some("y".into()) };
                 let refused = until_done(&places, async |at| client.propose(at, &stale).await).await;
-                let (what, actual) = ("x".to_owned(), value(n));
+                let what = "x".to_owned();
+                let actual = value(n);
                 assert_eq!(refused.answer, Err(Rejected::Differs { what, actual: actual.clone() }));
                 assert!(refused.log_index > last, "refused at {} after {last}", refused.log_index);
                 last = refused.log_index;
@@ -434,7 +437,8 @@ fn closed_port_means_unsent_and_follower_redirects() {
 
 #[test]
 fn probe_reports_assigned_id_before_member_starts() {
-    let (fresh, given) = (places(), places());
+    let fresh = places();
+    let given = places();
     Directory::open(&Env::real(), given[1].dir.path(), &MetaLog::Sled)
         .and_then(|directory| {
             Ok(Directory::persist_id(&Env::real(), given[1].dir.path(), directory.incarnation, MetaId(2))?)
@@ -528,7 +532,8 @@ fn member_resumes_after_full_disk() {
 
 #[test]
 fn a_directory_without_its_log_is_quarantined() {
-    let (env, dir) = (Env::real(), tempfile::tempdir().expect("a directory"));
+    let env = Env::real();
+    let dir = tempfile::tempdir().expect("a directory");
     let open = || Directory::open(&env, dir.path(), &MetaLog::Sled);
     let reopen = || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
@@ -536,7 +541,8 @@ fn a_directory_without_its_log_is_quarantined() {
         opened.expect("opens again")
     };
     let first = open().expect("opens");
-    let (incarnation, id) = (first.incarnation, MetaId(7));
+    let incarnation = first.incarnation;
+    let id = MetaId(7);
     assert!(matches!(open(), Err(DirectoryError::InUse(_))));
     Directory::persist_id(&env, dir.path(), incarnation, id).expect("writes");
     first.log.write(vec![crate::raft::Change::Put(0, vec![1])]).expect("writes");

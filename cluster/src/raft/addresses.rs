@@ -83,7 +83,8 @@ mod tests {
             address: "old:1".into(),
             incarnation: Incarnation::default(),
         };
-        let (a, other) = (node("a"), node("other"));
+        let a = node("a");
+        let other = node("other");
         let fail = |id, node| addresses.attempt(MetaId(id), node).address.clone();
         assert_eq!([fail(1, &a), fail(1, &a), fail(1, &a)], ["old:1", "new:1", "old:1"]);
         for _ in 0..2 {

@@ -131,7 +131,8 @@ impl RaftLogStorage<Types> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote<MetaId>) -> Result<(), StorageError<MetaId>> {
-        let (vote, promise) = (*vote, self.vote_file.clone());
+        let vote = *vote;
+        let promise = self.vote_file.clone();
         self.blocking(ErrorVerb::Write, ErrorSubject::Vote, move |backend| {
             // The mutant keeps the first vote, because a member with entries but no vote would not start.
             if oteld_env::mutant("vote-not-persisted") && self::vote(backend)?.is_some() {

@@ -73,7 +73,8 @@ impl StateMachine {
     /// # Errors
     /// If the snapshot file is unreadable or corrupt.
     pub(crate) async fn open(env: Env, path: PathBuf, log: Arc<dyn LogBackend>) -> std::io::Result<Self> {
-        let (disk, file) = (env.disk.clone(), path.clone());
+        let disk = env.disk.clone();
+        let file = path.clone();
         let bytes = env.tasks.blocking(move || checked_file::read(&*disk, &file)).await?;
         let mut applied = MachineState::default();
         let mut snapshot = None;
@@ -83,7 +84,8 @@ impl StateMachine {
             snapshot = Some(saved);
         }
         let publish = Arc::new(watch::Sender::new(applied.state.clone()));
-        let (applied, snapshot) = (Arc::new(Mutex::new(applied)), Arc::new(Mutex::new(snapshot)));
+        let applied = Arc::new(Mutex::new(applied));
+        let snapshot = Arc::new(Mutex::new(snapshot));
         Ok(StateMachine { env, path, _log: log, applied, snapshot, publish })
     }
 
@@ -100,7 +102,9 @@ impl StateMachine {
 
     async fn save(&self, saved: StoredSnapshot) -> Result<(), StorageError<MetaId>> {
         let signature = saved.meta.signature();
-        let (disk, path, bytes) = (self.env.disk.clone(), self.path.clone(), to_msgpack(&saved));
+        let disk = self.env.disk.clone();
+        let path = self.path.clone();
+        let bytes = to_msgpack(&saved);
         let written = self.env.tasks.blocking(move || checked_file::write(&*disk, &path, &bytes)).await;
         written.map_err(|error| StorageIOError::write_snapshot(Some(signature), disk_error(&error)))?;
         *self.snapshot.lock() = Some(saved);

@@ -247,8 +247,10 @@ fn write_until_killed(dir: &Path) -> ! {
 /// the data loss detected by comparing the two, if any.
 async fn broken_by(change: impl FnOnce(&SimulatedLog)) -> Option<String> {
     use openraft::storage::RaftLogStorage;
-    let (dir, disk) = (tempfile::tempdir().expect("a directory"), std::sync::Arc::new(RealDisk::new()));
-    let (log, promise) = (SimulatedLog::new(), VoteFile::new(disk, dir.path().join("promise")));
+    let dir = tempfile::tempdir().expect("a directory");
+    let disk = std::sync::Arc::new(RealDisk::new());
+    let log = SimulatedLog::new();
+    let promise = VoteFile::new(disk, dir.path().join("promise"));
     let mut store = LogStore::new(std::sync::Arc::new(log.clone()), promise.clone(), Env::real().tasks);
     let packed =
         |index| Change::Put(index, to_msgpack(&openraft::testing::blank_ent::<Types>(1, MetaId(1), index)));

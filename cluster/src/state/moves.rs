@@ -148,7 +148,8 @@ impl ClusterState {
             return Ok(Applied::Unchanged);
         }
         let current = &self.shard(shard).ok_or(Rejected::NoSuchShard(shard))?.entry;
-        let (known, old) = (current.members(), current.old.clone());
+        let known = current.members();
+        let old = current.old.clone();
         self.check_set(set, &known)?;
         let survives = |store: &&(NodeId, ReplicaId)| old.iter().any(|member| member.replica == store.1);
         let survivors = set.iter().filter(survives).count();

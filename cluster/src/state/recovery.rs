@@ -165,7 +165,8 @@ mod tests {
         let recover = |copy: &ClusterState, seconds, coordinator| {
             ClusterState::recovered(std::slice::from_ref(copy), seconds, NodeId(coordinator)).unwrap()
         };
-        let (now, lost) = (1_800_000_000, copy(70, 4, &[1, 2, 3], None));
+        let now = 1_800_000_000;
+        let lost = copy(70, 4, &[1, 2, 3], None);
         let next_second = recover(&lost, now + 1, 1);
         let slow_clock = recover(&next_second, 0, 1);
         let fast_clock = recover(&slow_clock, u64::MAX, 1);

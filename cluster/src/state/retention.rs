@@ -51,7 +51,8 @@ impl ClusterState {
             self.tenants.keys().filter_map(|tenant| Some((tenant.clone(), self.own_floor(tenant, signal)?)));
         let mut floors = BTreeMap::from_iter(own);
         for tenant in self.sampling.keys() {
-            let (expired, sampled) = (self.floor(tenant, signal), self.storage_floor(tenant, signal));
+            let expired = self.floor(tenant, signal);
+            let sampled = self.storage_floor(tenant, signal);
             if expired < sampled {
                 floors.extend([(tenant.clone(), sampled), (sampled_tenant(tenant), expired)]);
             }

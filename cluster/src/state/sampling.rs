@@ -147,7 +147,8 @@ mod tests {
     }
 
     fn set(state: &mut ClusterState, policy: Policy, from_unix_nano: u64) {
-        let (expect, policy) = (state.sampling_policy("t").into(), policy.into());
+        let expect = state.sampling_policy("t").into();
+        let policy = policy.into();
         apply(state, Command::SetSampling { tenant: "t".into(), expect, policy, from_unix_nano }).unwrap();
     }
 

@@ -37,7 +37,8 @@ impl ClusterState {
             return Err(Rejected::AlreadyPlaced);
         }
         if sets.len() as u64 != u64::from(self.settings.shards) {
-            let (expected, actual) = (self.settings.shards, sets.len() as u32);
+            let expected = self.settings.shards;
+            let actual = sets.len() as u32;
             return Err(Rejected::ShardCountIs { expected, actual });
         }
         self.shards = self.place(sets, Shard(0), self.settings.replication_factor)?;

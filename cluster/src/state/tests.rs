@@ -344,7 +344,8 @@ proptest! {
                 prop_assert_eq!(&state, &before, "{:?} must change nothing", result);
             }
             for tenant in ["t", "u", "x"] {
-                let (was, is) = (before.floor(tenant, Signal::Metrics), state.floor(tenant, Signal::Metrics));
+                let was = before.floor(tenant, Signal::Metrics);
+                let is = state.floor(tenant, Signal::Metrics);
                 prop_assert!(was <= is, "the floor of {tenant} fell from {was} to {is}");
             }
             for (was, is) in before.shards.iter().zip(&state.shards) {

@@ -126,7 +126,8 @@ fn commands() -> Vec<Command> {
 
 fn sampling_commands() -> [Command; 3] {
     let rules = vec![Rule { service: "cart".into(), operation: Some("GET".into()), probability: 0.25 }];
-    let (rates, tenant) = (Rates { probability: 0.5, rules }, || "shop".to_owned());
+    let rates = Rates { probability: 0.5, rules };
+    let tenant = || "shop".to_owned();
     let tail = TailPolicy { after_seconds: 86_400, slower_than_ms: Some(500), others: rates.clone() };
     let adaptive = Some(AdaptivePolicy { stage: AdaptiveStage::Head, traces_per_second: 10 });
     let policy =

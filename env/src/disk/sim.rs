@@ -421,7 +421,8 @@ mod tests {
 
     #[test]
     fn synced_bytes_survive_a_crash_and_unsynced_ones_may_not() {
-        let (mut lost, mut kept) = (0, 0);
+        let mut lost = 0;
+        let mut kept = 0;
         for seed in 0..50 {
             let disk = disk(seed);
             let path = Path::new("/d/a");

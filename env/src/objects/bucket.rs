@@ -102,7 +102,8 @@ impl Bucket {
 
     /// Returns a function that counts a failed request and converts its error.
     fn failed(&self, doing: &'static str, name: &str) -> impl Fn(Error) -> io::Error + use<> {
-        let (what, errors) = (format!("cannot {doing} {name} in {}", self.url), self.errors.clone());
+        let what = format!("cannot {doing} {name} in {}", self.url);
+        let errors = self.errors.clone();
         move |error| {
             let kind = match error {
                 Error::NotFound { .. } => io::ErrorKind::NotFound,
@@ -136,9 +137,13 @@ impl Bucket {
 
     /// Downloads a byte range and records whether the object store is reachable.
     fn get(&self, name: &str, part: Range<u64>) -> impl Future<Output = io::Result<Bytes>> + use<> {
-        let (store, path, outage) = (self.store.clone(), Path::from(name), self.outage.clone());
-        let (mark, errors) = (self.mark.clone(), self.errors.clone());
-        let (failed, what) = (self.failed("read", name), format!("cannot read {name} in {}", self.url));
+        let store = self.store.clone();
+        let path = Path::from(name);
+        let outage = self.outage.clone();
+        let mark = self.mark.clone();
+        let errors = self.errors.clone();
+        let failed = self.failed("read", name);
+        let what = format!("cannot read {name} in {}", self.url);
         async move {
             let read = async {
                 let error = match store.get_range(&path, part.clone()).await {
@@ -174,7 +179,8 @@ impl Bucket {
 
     /// Uploads an object unless its name is taken. Returns the hash of the source.
     fn create(&self, object: &Object, read: &mut ReadPart<'_>) -> io::Result<u64> {
-        let (path, failed) = (Path::from(object.name.as_str()), self.failed("write", &object.name));
+        let path = Path::from(object.name.as_str());
+        let failed = self.failed("write", &object.name);
         // Multipart uploads cannot be conditional, and some S3-compatible servers ignore the condition.
         match wait(self.store.head(&path)) {
             Ok(_) => return read_parts(object, read, |_| Ok(())),
@@ -210,7 +216,8 @@ impl Bucket {
     /// not exceed the per-request timeout.
     async fn sum(&self, object: &Object) -> object_store::Result<(u64, u64)> {
         let path = Path::from(object.name.as_str());
-        let (mut at, mut hash) = (0, Xxh3::new());
+        let mut at = 0;
+        let mut hash = Xxh3::new();
         while at < object.bytes {
             let end = object.bytes.min(at + PART_BYTES as u64);
             hash.update(&self.store.get_range(&path, at..end).await?);
@@ -249,7 +256,8 @@ impl Objects for Bucket {
 
     fn put(&self, object: &Object, read: &mut ReadPart<'_>) -> io::Result<()> {
         self.check_mounted()?;
-        let (name, written) = (&object.name, self.create(object, read)?);
+        let name = &object.name;
+        let written = self.create(object, read)?;
         let found = wait(self.sum(object)).map_err(self.failed("read back", name))?;
         if found != (object.bytes, written) {
             let what = format!(
@@ -324,7 +332,8 @@ mod tests {
 
     #[test]
     fn a_directory_store_supports_put_read_list_and_remove() {
-        let (dir, cached) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let dir = tempfile::tempdir().unwrap();
+        let cached = tempfile::tempdir().unwrap();
         let url = format!("file://{}/bucket", dir.path().display());
         let dir = cached.path().to_owned();
         let cache = BlockCacheOptions { dir, memory_bytes_max: 0, disk_bytes_max: 0, min_free_bytes: 0 };
@@ -365,7 +374,8 @@ mod tests {
     }
 
     fn directory_store(dir: &tempfile::TempDir) -> Bucket {
-        let (url, dir) = (format!("file://{}/bucket", dir.path().display()), dir.path().join("cache"));
+        let url = format!("file://{}/bucket", dir.path().display());
+        let dir = dir.path().join("cache");
         let cache = BlockCacheOptions { dir, memory_bytes_max: 0, disk_bytes_max: 0, min_free_bytes: 0 };
         Bucket::open(&url, &cache, None).unwrap()
     }

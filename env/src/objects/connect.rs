@@ -87,7 +87,8 @@ impl MountMarker {
     pub(super) fn put(named: StoreLocation<'_>, own_dir: &Path) -> io::Result<Option<MountMarker>> {
         let StoreLocation::Directory(dir) = named else { return Ok(None) };
         let url = format!("file://{dir}");
-        let (mark, known) = (Path::new(dir).join(MountMarker::NAME), own_dir.join(MountMarker::KNOWN));
+        let mark = Path::new(dir).join(MountMarker::NAME);
+        let known = own_dir.join(MountMarker::KNOWN);
         if std::fs::read_to_string(&known).is_ok_and(|marked| marked == url) {
             return Ok(Some(MountMarker(mark)));
         }

@@ -65,7 +65,8 @@ impl CachedReader {
             return Err(truncated(object));
         }
         while !into.is_empty() {
-            let (index, skip) = (offset / BLOCK_BYTES, (offset % BLOCK_BYTES) as usize);
+            let index = offset / BLOCK_BYTES;
+            let skip = (offset % BLOCK_BYTES) as usize;
             let len = into.len().min(BLOCK_BYTES as usize - skip);
             let cached = self.cache.get(key(object, index)).await;
             let block = match cached {
@@ -130,7 +131,9 @@ impl CachedReader {
     ) -> Download {
         let range = blocks.start * BLOCK_BYTES..(blocks.end * BLOCK_BYTES).min(object.bytes);
         let keys: Vec<BlockKey> = blocks.map(|index| key(object, index)).collect();
-        let (reader, task_keys, response) = (self.clone(), keys.clone(), fetch(range.clone()));
+        let reader = self.clone();
+        let task_keys = keys.clone();
+        let response = fetch(range.clone());
         let task = tokio::spawn(async move {
             let blocks = match response.await {
                 Ok(bytes) => Ok(reader.insert(&task_keys, &bytes, range.end - range.start).await),
@@ -338,25 +341,26 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig::with_cases(48))]
+            #![proptest_config(ProptestConfig::with_cases(48))]
 
-        #[test]
-        fn reads_are_exact_and_no_byte_is_downloaded_twice(
-            steps in prop::collection::vec((any::<bool>(), 0..OBJECT_BYTES, 0..10 * MIB, 0..8 * MIB), 1..9),
-        ) {
-            let fixture = Fixture::new();
-            tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(async {
-                for (is_prefetch, offset, len, readahead) in steps {
-                    match is_prefetch {
-                        true => fixture.prefetch(offset..offset + len),
-                        false => fixture.read(offset, len.min(OBJECT_BYTES - offset), readahead).await,
-                    }
-                }
-            });
-            let mut requests = fixture.take_requests();
-            requests.sort_unstable();
-            prop_assert!(requests.iter().all(|(start, end)| start < end && end - start <= 8 * MIB));
-            prop_assert!(requests.windows(2).all(|pair| pair[0].1 <= pair[1].0), "{requests:?}");
-        }
+            #[test]
+            fn reads_are_exact_and_no_byte_is_downloaded_twice(
+                steps in prop::collection::vec((any::<bool>(), 0..OBJECT_BYTES, 0..10 * MIB, 0..8 * MIB), 1..9),
+            ) {
+                let fixture = Fixture::new();
+                tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(async {
+                    for (is_prefetch, offset, len, readahead) in steps {
+                        if is_prefetch {
+    fixture.prefetch(offset..offset + len)
+    } else {
+    fixture.read(offset, len.min(OBJECT_BYTES - offset), readahead).await
     }
+                    }
+                });
+                let mut requests = fixture.take_requests();
+                requests.sort_unstable();
+                prop_assert!(requests.iter().all(|(start, end)| start < end && end - start <= 8 * MIB));
+                prop_assert!(requests.windows(2).all(|pair| pair[0].1 <= pair[1].0), "{requests:?}");
+            }
+        }
 }

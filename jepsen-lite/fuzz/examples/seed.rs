@@ -61,7 +61,8 @@ fn fixed(number: u8, value: u64) -> Vec<u8> {
 
 /// Adds protobuf requests. The field numbers are from opentelemetry-proto and Prometheus' `WriteRequest`.
 fn requests(add: AddSeed<'_>) {
-    let (text, one) = (|number, text: &str| field(number, &[text.as_bytes()]), 1_f64.to_bits());
+    let text = |number, text: &str| field(number, &[text.as_bytes()]);
+    let one = 1_f64.to_bits();
     let pair = |number, value: &[u8]| field(number, &[&text(1, "service.name"), &field(2, &[value])]);
     let nested = field(5, &[&field(1, &[&field(6, &[&pair(1, &fixed(4, one))])])]);
     let ids = |trace, span| [field(trace, &[&[1; 16]]), field(span, &[&[2; 8]])].concat();
@@ -75,9 +76,10 @@ fn requests(add: AddSeed<'_>) {
             "otlp_logs",
             &request(&[&fixed(1, 9), &text(3, "INFO"), &field(5, &[&value]), &attribute(6), &ids(9, 10)]),
         );
-        let (event, link) =
-            (field(11, &[&fixed(1, 9), &attribute(3)]), field(13, &[&ids(1, 2), &attribute(4)]));
-        let (times, status) = ([fixed(7, 8), fixed(8, 9)].concat(), field(15, &[&text(2, "failed")]));
+        let event = field(11, &[&fixed(1, 9), &attribute(3)]);
+        let link = field(13, &[&ids(1, 2), &attribute(4)]);
+        let times = [fixed(7, 8), fixed(8, 9)].concat();
+        let status = field(15, &[&text(2, "failed")]);
         add(
             "otlp_traces",
             &request(&[&ids(1, 2), &text(5, "GET"), &times, &attribute(9), &event, &link, &status]),

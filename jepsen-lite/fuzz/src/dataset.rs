@@ -51,7 +51,8 @@ pub fn rows(signal: Signal, seed: u64, count: usize) -> Rows {
 /// Returns one log record per line, in the stream `{service_name="a"}`.
 pub fn log_rows(lines: &[&str]) -> Rows {
     let attributes = [("service.name", "a")].into_iter().collect();
-    let (resource, scope) = (Arc::new(Resource { attributes, ..Resource::default() }), Arc::default());
+    let resource = Arc::new(Resource { attributes, ..Resource::default() });
+    let scope = Arc::default();
     let stream =
         Arc::new(Stream { id: identity::stream_id(&Tenant::default(), &resource, &scope), resource, scope });
     let row = |(line, ordinal): (&&str, u32)| {
@@ -64,7 +65,8 @@ pub fn log_rows(lines: &[&str]) -> Rows {
 
 /// Encodes `rows` as the only part of a batch.
 pub fn batch(request: u64, rows: Rows) -> Batch {
-    let (signal, request) = (rows.signal(), RequestId(request.into()));
+    let signal = rows.signal();
+    let request = RequestId(request.into());
     let part = PartRows { request, digest: 1, tenant: Tenant::default(), shard: Shard(0), epoch: 0, rows };
     Batch::encode(signal, vec![part])
 }

@@ -37,7 +37,9 @@ pub fn remote_write(data: &[u8]) {
 }
 
 fn round_trip(decode: impl Fn(DecodeContext<'_>, &mut Ticket) -> Result<DecodedRequest, DecodeError>) {
-    let (tenant, request, series_cache) = (&Tenant::default(), RequestId(1), &SeriesCache::new(1 << 20));
+    let tenant = &Tenant::default();
+    let request = RequestId(1);
+    let series_cache = &SeriesCache::new(1 << 20);
     let occurrence = Occurrence { id: request, arrived_unix_nano: 1 << 40 };
     let context = DecodeContext { redactor: None, tenant, occurrence, series_cache };
     let decode = || decode(context, &mut Admission::new(AdmitOptions::default()).ticket());

@@ -20,7 +20,8 @@ static LIMITS: LazyLock<Limits> =
 static DATA: LazyLock<Pin> = LazyLock::new(|| {
     store::block_on(async {
         let store = store::open(store::disk()).await.expect("an empty store opens");
-        let (metrics, spans) = (dataset::rows(Signal::Metrics, 1, 64), dataset::rows(Signal::Traces, 1, 8));
+        let metrics = dataset::rows(Signal::Metrics, 1, 64);
+        let spans = dataset::rows(Signal::Traces, 1, 8);
         for rows in [metrics, spans, dataset::log_rows(&dataset::LINES)] {
             store.append(&dataset::batch(0, rows), &[0]).await.expect("a valid batch");
         }
@@ -34,7 +35,8 @@ pub(crate) fn budget() -> ScanBudget {
 }
 
 fn execute(scan: &dyn Scan, query: impl FnOnce(&LeafContext<'_>) -> Result<(), QueryError>) {
-    let (tenant, shards) = (Tenant::default(), Arc::new([Shard(0)].into()));
+    let tenant = Tenant::default();
+    let shards = Arc::new([Shard(0)].into());
     let _ = query(&LeafContext { scan, tenant, shards, budget: &budget(), limits: &LIMITS });
 }
 
@@ -98,7 +100,8 @@ pub fn log_line(line: &str) {
 }
 
 fn plan_logql(text: &str) -> Result<logql::Plan, QueryError> {
-    let (start_unix_nano, end_unix_nano) = (TIME_UNIX_NANO.start, TIME_UNIX_NANO.end);
+    let start_unix_nano = TIME_UNIX_NANO.start;
+    let end_unix_nano = TIME_UNIX_NANO.end;
     let kind = QueryTime::Range { start_unix_nano, end_unix_nano, step_nanos: MINUTE_NANOS };
     logql::plan(text, QueryParameters { kind, limit: 10, direction: Direction::Backward }, &LIMITS)
 }
@@ -146,8 +149,8 @@ pub fn traceql(text: &str) {
         execution.finish(&LIMITS, context.budget).map(drop)
     });
     execute(&*DATA, |context| {
-        let (field, query) =
-            (traceql::parser::parse_field(text), traceql::parse_unfinished(text, length_max));
+        let field = traceql::parser::parse_field(text);
+        let query = traceql::parse_unfinished(text, length_max);
         let request = NamesRequest { of: NamesOf::Values { field, query }, time_unix_nano: TIME_UNIX_NANO };
         request.execute(context).map(drop)
     });

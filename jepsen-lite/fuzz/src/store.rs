@@ -91,7 +91,8 @@ pub fn newest_file(prefix: &str) -> (&'static PathBuf, &'static Vec<u8>) {
 
 /// Opens a store after replacing its newest file whose path starts with `prefix`.
 pub fn recover(prefix: &str, data: &[u8]) {
-    let (disk, (replaced, _)) = (disk(), newest_file(prefix));
+    let disk = disk();
+    let (replaced, _) = newest_file(prefix);
     FILES.iter().for_each(|(path, bytes)| write(&*disk, path, if path == replaced { data } else { bytes }));
     block_on(async {
         if let Ok(store) = open(disk).await {
@@ -102,7 +103,8 @@ pub fn recover(prefix: &str, data: &[u8]) {
 
 /// Decodes the pages of a segment and installs it, as a replica does during catch-up.
 pub fn segment(data: &[u8]) {
-    let (disk, path) = (disk(), Path::new("/store/input"));
+    let disk = disk();
+    let path = Path::new("/store/input");
     write(&*disk, path, data);
     let Ok(segment) = Segment::open(disk.clone(), path) else { return };
     let _ = (segment.ids(), segment.requests(), segment.size_breakdown());
@@ -119,7 +121,8 @@ async fn install(store: &Store, segment: &Segment, data: &[u8]) -> Result<(), Bo
     let mut incoming = store.receive(info.clone()).await?.ok_or("already received")?;
     incoming.write(data)?;
     incoming.finish()?;
-    let (shards, tenants) = (info.shards.iter().copied().collect(), vec![Tenant::default()]);
+    let shards = info.shards.iter().copied().collect();
+    let tenants = vec![Tenant::default()];
     let offer =
         SegmentOffer { id: 1, level: 0, info, tenants, dropped: Vec::new(), object: None, is_lost: false };
     let source = Source { replica: store.replica(), held: store.published(), shards: BTreeMap::new() };
@@ -136,8 +139,8 @@ async fn exercise(store: Store) {
 
 fn scan(pin: &Pin) {
     let shards = Arc::new([Shard(0), Shard(1)].into());
-    let (scope, budget) =
-        (&ScanScope { tenant: Tenant::default(), shards, time_unix_nano: 0..u64::MAX }, &budget());
+    let scope = &ScanScope { tenant: Tenant::default(), shards, time_unix_nano: 0..u64::MAX };
+    let budget = &budget();
     let _ = pin.samples(scope, budget, PointProjection::All, &mut |_: &Series| true, &mut |samples| {
         samples.points().for_each(drop);
         ControlFlow::Continue(())

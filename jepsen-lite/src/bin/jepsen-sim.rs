@@ -53,10 +53,7 @@ fn main() -> ExitCode {
     }
     mad_turmoil::rand::set_rng(StdRng::seed_from_u64(cli.seed));
     let _clocks = mad_turmoil::time::SimClocksGuard::init();
-    let trace = match cli.trace {
-        true => Trace::with_output(Box::new(std::io::stderr())),
-        false => Trace::default(),
-    };
+    let trace = if cli.trace { Trace::with_output(Box::new(std::io::stderr())) } else { Trace::default() };
     let options = SimOptions {
         seed: cli.seed,
         kinds: cli.faults.unwrap_or_else(|| KINDS.to_vec()),

@@ -79,7 +79,8 @@ impl TimedRanges {
             self.within(from, to).map(|(start, end, span)| (start, end, span.at_us)).collect();
         for (start, end, at_us) in &inside {
             let (begin, span) = self.spans.range(..=*start).next_back().expect("it was just found");
-            let (begin, span) = (*begin, *span);
+            let begin = *begin;
+            let span = *span;
             self.spans.remove(&begin);
             if begin < *start {
                 self.spans.insert(begin, Span { to: *start, ..span });
@@ -231,7 +232,8 @@ pub(crate) fn due_to<'a>(
 
 /// Returns the ranges of sequence numbers that `read` requested.
 pub(crate) fn requested_ranges(read: &Read) -> Vec<(u64, u64)> {
-    let (from, to) = (read.scope.from, read.scope.to);
+    let from = read.scope.from;
+    let to = read.scope.to;
     match read.way {
         ReadApi::Search => vec![(from, to)],
         ReadApi::TraceById => {
@@ -307,7 +309,8 @@ mod tests {
     fn quantiles_are_tight_upper_bounds() {
         let mut visibility = Visibility::default();
         (1..=1000).for_each(|ms| visibility.add(ms * 1000, 1));
-        let (half, most) = (visibility.quantile(50), visibility.quantile(99));
+        let half = visibility.quantile(50);
+        let most = visibility.quantile(99);
         assert!((500_000..=570_000).contains(&half), "{half}");
         assert!((990_000..=1_120_000).contains(&most), "{most}");
         assert_eq!(Visibility::default().quantile(50), 0);

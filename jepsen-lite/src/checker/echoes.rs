@@ -94,8 +94,8 @@ impl WriterEchoes {
             && first.get().iter().all(|sent| sent.completed_us + HORIZON_US < now_us)
         {
             let (number, all) = first.remove_entry();
-            let (acknowledged, sent) =
-                (all.iter().filter(|sent| sent.acknowledged).count() as u64, all.len() as u64);
+            let acknowledged = all.iter().filter(|sent| sent.acknowledged).count() as u64;
+            let sent = all.len() as u64;
             match self.find(number) {
                 Ok(place) => {
                     let packed = self.old[place];
@@ -139,7 +139,9 @@ impl Echoes {
                 let sent = book.map_or(0, |book| book.times(*number, 0).1);
                 let known = self.high.iter().any(|high| (high.writer, high.number) == (*writer, *number));
                 if *shown > sent && !known {
-                    let (read, writer, number) = (ReadRef::of(read), *writer, *number);
+                    let read = ReadRef::of(read);
+                    let writer = *writer;
+                    let number = *number;
                     self.high.push(Surplus { read, writer, number, shown: *shown, sent });
                 }
             }
@@ -180,7 +182,8 @@ impl Echoes {
 
     pub(crate) fn finish(self, whole: bool, scene: &CheckContext, found: &mut Violations) {
         for ((writer, number), short) in self.short {
-            let (due, read) = (short.due, short.read.describe(&scene.start));
+            let due = short.due;
+            let read = short.read.describe(&scene.start);
             let left = short.since.unwrap_or(short.shown).max(short.shown);
             let promise = if left == 0 { Guarantee::P1 } else { Guarantee::P3 };
             let what = format!(

@@ -62,7 +62,8 @@ impl Epochs {
     }
 
     fn term(&mut self, sample: &Sample, found: &mut Violations) {
-        let (term, at_us) = (sample.term, sample.at_us);
+        let term = sample.term;
+        let at_us = sample.at_us;
         let Some(member) = &sample.seen_by else { return };
 
         // Members may be in different terms, so monotonicity is checked per member and observing node.
@@ -107,7 +108,8 @@ fn one_set(
 ) {
     let mut set = set.to_vec();
     set.sort_unstable();
-    let (node, at_us) = (sample.node.clone(), sample.at_us);
+    let node = sample.node.clone();
+    let at_us = sample.at_us;
     let first = sets.entry((shard, epoch)).or_insert_with(|| Observation { what: set.clone(), node, at_us });
     if first.what != set {
         let what = format!(

@@ -230,7 +230,8 @@ impl Checkers {
             let mut sets = sample.shards.values().flat_map(|shard| shard.new.iter().chain([&shard.set]));
             self.scene.has_peers |= sets.any(|set| set.len() > 1);
         }
-        let (scene, found) = (&self.scene, &mut self.found);
+        let scene = &self.scene;
+        let found = &mut self.found;
         match event {
             Event::Write(write) => self.write(write),
             Event::Read(read) => self.read(read),
@@ -264,7 +265,8 @@ impl Checkers {
     }
 
     fn write(&mut self, write: &Write) {
-        let (scene, found) = (&self.scene, &mut self.found);
+        let scene = &self.scene;
+        let found = &mut self.found;
         self.durable.write(write, scene, found);
         self.exact.write(write, scene, found);
         self.echoes.write(write);
@@ -274,7 +276,8 @@ impl Checkers {
     }
 
     fn read(&mut self, read: &Read) {
-        let (scene, found) = (&self.scene, &mut self.found);
+        let scene = &self.scene;
+        let found = &mut self.found;
         self.phantoms.read(read, scene, found);
         self.exact.read(read, scene, found);
         self.echoes.read(read, scene, found);

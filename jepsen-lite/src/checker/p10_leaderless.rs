@@ -138,8 +138,9 @@ impl Leaderless {
                 let no_read = windows.clone().find(|(_, sum)| sum.reads > 0 && sum.complete == 0);
                 let at = |second: usize| loss.began_us + second as u64 * 1_000_000;
                 let within = |from: usize| {
-                    let (lost, from, to) =
-                        (seconds(loss.began_us), seconds(at(from)), seconds(at(from + WINDOW)));
+                    let lost = seconds(loss.began_us);
+                    let to = seconds(at(from + WINDOW));
+                    let from = seconds(at(from));
                     format!("the meta group lost its quorum at {lost}: from {from} to {to}")
                 };
                 if let Some((from, sum)) = no_write {

@@ -78,9 +78,10 @@ impl DurabilityChecker {
             let key = (read.signal, writer);
             let Some(state) = ledger.writers.get(&key) else { continue };
             let last = self.last.entry(key).or_default();
-            let (covered, shown) = match read.partial {
-                true => (&mut last.asked, &mut last.shown),
-                false => (&mut last.covered, &mut last.seen),
+            let (covered, shown) = if read.partial {
+                (&mut last.asked, &mut last.shown)
+            } else {
+                (&mut last.covered, &mut last.seen)
             };
             for (from, to) in requested_ranges(read) {
                 due_to(read, state, from, to).for_each(|(from, to, _)| covered.insert(from, to));

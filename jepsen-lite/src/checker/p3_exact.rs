@@ -57,7 +57,8 @@ impl CountChecker {
             if signal != write.signal || !early || !scope.writers.contains(&write.writer) {
                 continue;
             }
-            let (from, to) = (write.from.max(scope.from), write.to.min(scope.to));
+            let from = write.from.max(scope.from);
+            let to = write.to.min(scope.to);
             let known: Vec<(u64, u64)> = sent.map(|sent| sent.within(from, to).collect()).unwrap_or_default();
             let mut new = 0;
             lacking(from, to.max(from), &known, |from, to| new += slots_within(slots, from, to));
@@ -96,7 +97,8 @@ impl CountChecker {
     pub(crate) fn count(&mut self, count: &Count, scene: &CheckContext, found: &mut Violations) {
         let (signal, slots) = counted(count.of);
         let scope = &count.scope;
-        let (mut least, mut most) = (0, 0);
+        let mut least = 0;
+        let mut most = 0;
         if scope.writers.start < scope.writers.end {
             let writers = (signal, scope.writers.start)..(signal, scope.writers.end);
             for state in scene.ledger.writers.range(writers).map(|(_, state)| state) {

@@ -59,7 +59,8 @@ impl RecoveryChecker {
             self.partial += 1;
             self.first.get_or_insert_with(|| {
                 let by = front(&scene.start, place);
-                let (from, to) = (seconds(invoked_us), seconds(completed_us));
+                let from = seconds(invoked_us);
+                let to = seconds(completed_us);
                 (completed_us, format!("the {what} by {by} from {from} to {to}"))
             });
         }

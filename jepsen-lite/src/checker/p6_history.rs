@@ -97,7 +97,8 @@ mod tests {
             let from = 100 * u64::from(key);
             let index = from + 1;
             let mut add = |call, outcome, time: u64| {
-                let (invoked_us, completed_us) = (from + time, from + time + 5);
+                let invoked_us = from + time;
+                let completed_us = from + time + 5;
                 history.push(MetaOp { session: key, key, call, outcome, invoked_us, completed_us });
             };
             let to = Some(7 + u64::from(key));

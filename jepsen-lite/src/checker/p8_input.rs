@@ -68,7 +68,8 @@ pub(crate) fn died(died: &Died, scene: &CheckContext, found: &mut Violations) {
     if !explained {
         let faults = scene.faults.touching(died.at_us, died.at_us, AFTERMATH_US);
         let faults: Vec<usize> = faults.map(|(place, _)| place).collect();
-        let (node, at) = (&died.node, seconds(died.at_us));
+        let node = &died.node;
+        let at = seconds(died.at_us);
         let what =
             format!("{node} exited unexpectedly at {at}, {}: {}", scene.faults.describe(&faults), died.how);
         found.add(Guarantee::P8, died.at_us, what, None);

@@ -79,7 +79,8 @@ impl Overload {
                     format!("requests in flight hold {bytes} bytes of {node} at {at}; its budget is {budget}")
                 }
                 Memory::Resident => {
-                    let (bytes, budget) = (mib(bytes), mib(budget));
+                    let bytes = mib(bytes);
+                    let budget = mib(budget);
                     format!("{node} has {bytes} MiB resident at {at}; the limit is {budget} MiB")
                 }
             };

@@ -92,9 +92,10 @@ fn chosen(options: &MutantsOptions) -> Result<Vec<&'static Mutant>, String> {
         };
         return names.iter().map(find).collect();
     }
-    match options.all || options.turn.some.is_some() {
-        true => Ok(options.turn.choose(&mutant::ALL.iter().collect::<Vec<_>>())),
-        false => Err("no planted bugs selected: pass --all, --only NAMES, --some COUNT, or --list".into()),
+    if options.all || options.turn.some.is_some() {
+        Ok(options.turn.choose(&mutant::ALL.iter().collect::<Vec<_>>()))
+    } else {
+        Err("no planted bugs selected: pass --all, --only NAMES, --some COUNT, or --list".into())
     }
 }
 
@@ -112,9 +113,10 @@ fn attempt(
         for violation in &line.violations {
             // A violation in a run that never triggered the bug is not a detection and needs separate
             // investigation.
-            match line.mutant_struck > 0 && violation.promise.number() == mutant.guarantee {
-                true => drop(tried.caught.insert(line.seed)),
-                false => tried.also.push(violation.promise.number().to_owned()),
+            if line.mutant_struck > 0 && violation.promise.number() == mutant.guarantee {
+                tried.caught.insert(line.seed);
+            } else {
+                tried.also.push(violation.promise.number().to_owned())
             }
         }
         tried.also.extend(line.failures.first().map(|_| "liveness".to_owned()));

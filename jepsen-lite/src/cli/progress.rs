@@ -62,7 +62,8 @@ impl Line {
     }
 
     fn text(&self, progress: &Progress) -> String {
-        let (live, time) = (&progress.live, self.time.as_secs());
+        let live = &progress.live;
+        let time = self.time.as_secs();
         let at = match progress.stage {
             Stage::Starting => return "starting the cluster".into(),
             Stage::Working => format!("{}/{time} s", progress.elapsed.as_secs()),
@@ -76,7 +77,8 @@ impl Line {
             [] => "no fault".to_owned(),
             faults => faults.join(" + "),
         };
-        let (items, rate) = (live.acknowledged_items, self.per_second);
+        let items = live.acknowledged_items;
+        let rate = self.per_second;
         format!(
             "{at} | {items} items, {rate}/s | {} reads, {} partial | {anomalies} | {faults}",
             live.reads, live.partial

@@ -50,12 +50,14 @@ pub(crate) fn scenarios(options: &ScenariosOptions) -> Result<ExitCode, String> 
         }
     };
     let simulator = simulator()?;
-    let (mut broken, mut unknown) = (0, 0);
+    let mut broken = 0;
+    let mut unknown = 0;
     let seeds = options.seeds.end.saturating_sub(options.seeds.start);
     let mut totals = vec![Totals::default(); chosen.len()];
     // Queue the seeds of all scenarios together to keep every job busy.
     let run = |number: u64| {
-        let (place, seed) = ((number / seeds) as usize, options.seeds.start + number % seeds);
+        let place = (number / seeds) as usize;
+        let seed = options.seeds.start + number % seeds;
         let seed_options =
             SeedOptions { scenario: Some(chosen[place].name.into()), ..SeedOptions::default() };
         run_seed(&simulator, seed, &seed_options).map(|line| (place, line))

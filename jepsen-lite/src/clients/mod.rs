@@ -192,8 +192,10 @@ pub async fn until_ready(env: &Env, targets: &Targets, wait: Duration) -> Result
 /// compares replicas and checks the cluster status. Returns the liveness failures. Must run on a `LocalSet`.
 pub async fn run(env: Env, run: Run, plan: Plan, targets: Targets, driver: Driver) -> Vec<String> {
     let Driver { timeline, recorder, phase, inspect, lost_responses } = driver;
-    let (pool, calls) = (Pool::new(env.clone()), GrpcClient::new(env.clone()));
-    let (ends, acknowledged) = (RefCell::default(), RefCell::default());
+    let pool = Pool::new(env.clone());
+    let calls = GrpcClient::new(env.clone());
+    let ends = RefCell::default();
+    let acknowledged = RefCell::default();
     let shared = Rc::new(Shared {
         env,
         timeline,
@@ -226,7 +228,8 @@ pub async fn run(env: Env, run: Run, plan: Plan, targets: Targets, driver: Drive
         tokio::task::spawn_local(async move {
             let record = |event| shared.recorder.record(event);
             let stop = || shared.phase() != Phase::Work;
-            let (env, members) = (shared.env.clone(), shared.targets.meta.clone());
+            let env = shared.env.clone();
+            let members = shared.targets.meta.clone();
             meta::session(session, env, shared.timeline, members, record, stop).await;
         })
     }));

@@ -81,18 +81,18 @@ fn moves(shared: &Shared, state: &ClusterState) -> Vec<Command> {
         }
         // Usually replace one replica, as rebalancing does. Sometimes pick an arbitrary set, or resize the
         // set as a change of replication factor would.
-        let new = match shared.one_in(3) {
-            _ if old.len() > usual => some(shared, old.clone(), usual),
-            _ if others.len() >= 2 && shared.one_in(shared.plan.grow_one_in) => {
-                some(shared, stores.clone(), usual + 2)
-            }
-            true => some(shared, stores.clone(), old.len()),
-            false => {
-                let mut new = old.clone();
-                let leaves = random.in_range(0..new.len() as u64) as usize;
-                new[leaves] = others[random.in_range(0..others.len() as u64) as usize];
-                new
-            }
+        let replaces_all = shared.one_in(3);
+        let new = if old.len() > usual {
+            some(shared, old.clone(), usual)
+        } else if others.len() >= 2 && shared.one_in(shared.plan.grow_one_in) {
+            some(shared, stores.clone(), usual + 2)
+        } else if replaces_all {
+            some(shared, stores.clone(), old.len())
+        } else {
+            let mut new = old.clone();
+            let leaves = random.in_range(0..new.len() as u64) as usize;
+            new[leaves] = others[random.in_range(0..others.len() as u64) as usize];
+            new
         };
         let is_other = new.iter().collect::<BTreeSet<_>>() != old.iter().collect::<BTreeSet<_>>();
         if is_other {

@@ -240,7 +240,8 @@ async fn burst(shared: &Rc<Shared>) {
     let size = shared.plan.request_bytes_max as usize / 2;
     let requests = (0..BURST).map(|number| {
         let body = noise(&format!("{number:016} ").repeat(size / 17), shared.run.start_unix_nano);
-        let (kind, expect) = ("burst", &[200, 503][..]);
+        let kind = "burst";
+        let expect = &[200, 503][..];
         let request = post("/v1/logs", PROTOBUF);
         let bad = ProbeRequest { kind, expect, is_query: false, request, body: body.into() };
         let shared = shared.clone();

@@ -108,7 +108,8 @@ async fn until_complete(
 
 /// Picks a non-empty range of sequence numbers to read, usually the newest.
 fn some_cell(shared: &Shared, signal: Signal) -> Option<Scope> {
-    let (cell, end) = (shared.plan.cell, shared.end(signal));
+    let cell = shared.plan.cell;
+    let end = shared.end(signal);
     let cells = end.div_ceil(cell);
     let newest = cells.checked_sub(1)?;
     let which = match shared.env.random.in_range(0..3) {

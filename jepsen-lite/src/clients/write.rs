@@ -144,7 +144,8 @@ async fn start(shared: &Rc<Shared>, in_flight: &Arc<Semaphore>, block: Block) {
     tokio::task::spawn_local(async move {
         let deadline = Instant::now() + shared.plan.retry_timeout;
         let write = send(&shared, &block, deadline).await;
-        let (outcome, front) = (write.outcome, write.front as usize);
+        let outcome = write.outcome;
+        let front = write.front as usize;
         shared.recorder.record(Event::Write(write));
         if outcome == Outcome::Acknowledged {
             follow(&shared, &block, front + 1).await;
@@ -246,8 +247,10 @@ enum Attempt {
 
 async fn attempt(shared: &Shared, block: &Block, body: Body, front: usize) -> Attempt {
     let front = &shared.targets.fronts[front % shared.targets.fronts.len()];
-    let (tenant, wait) = (tenant_of(block.writer).1, shared.plan.write_timeout);
-    let (sent, idempotency_key) = (Bytes::from(body.bytes), block.idempotency_key());
+    let tenant = tenant_of(block.writer).1;
+    let wait = shared.plan.write_timeout;
+    let sent = Bytes::from(body.bytes);
+    let idempotency_key = block.idempotency_key();
     let mut headers = vec![(TENANT_HEADER, tenant.clone())];
     headers.extend(idempotency_key.clone().map(|key| (IDEMPOTENCY_KEY_HEADER, key)));
     let is_discarded = Cell::new(false);
@@ -268,7 +271,8 @@ async fn attempt(shared: &Shared, block: &Block, body: Body, front: usize) -> At
         Ok(answer) => answer,
         Err(no_answer) => {
             let ambiguous = matches!(no_answer, RequestError::Lost(_));
-            let (why, is_discarded) = (no_answer.reason().to_owned(), is_discarded.get());
+            let why = no_answer.reason().to_owned();
+            let is_discarded = is_discarded.get();
             return Attempt::Again { why, after: None, ambiguous, is_discarded };
         }
     };

@@ -81,7 +81,8 @@ impl Cluster {
     }
 
     fn compose(&self, command: &[&str]) -> Vec<String> {
-        let (project, file) = (&self.plan.options.project, self.file.display().to_string());
+        let project = &self.plan.options.project;
+        let file = self.file.display().to_string();
         words(&["compose", "--project-name", project, "--file", &file], &words(command, &[]))
     }
 

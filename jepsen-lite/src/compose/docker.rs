@@ -172,7 +172,8 @@ mod tests {
         let mut command = Command::new("/bin/sh");
         command.args(["-c", "sleep 1000 & wait"]).stdout(Stdio::piped()).process_group(0);
         let mut child = command.spawn().unwrap();
-        let (group, mut out) = (Pid::from_child(&child), child.stdout.take().unwrap());
+        let group = Pid::from_child(&child);
+        let mut out = child.stdout.take().unwrap();
         let thread = std::thread::Builder::new().spawn(move || drop(child.wait())).unwrap();
         drop(Job { group, thread: Some(thread) });
         // EOF means that every process holding the pipe has exited.

@@ -53,7 +53,9 @@ pub(super) fn nodes(
                     driver needs both, and meta-N for a dedicated meta group"
             .into());
     }
-    let (mut images, mut addresses, mut volumes) = (BTreeSet::new(), BTreeMap::new(), BTreeSet::new());
+    let mut images = BTreeSet::new();
+    let mut addresses = BTreeMap::new();
+    let mut volumes = BTreeSet::new();
     for (name, service) in &mut services {
         let service =
             service.as_object_mut().ok_or_else(|| format!("Compose service {name} is not a map"))?;
@@ -102,7 +104,8 @@ fn topology(services: &Map<String, Value>) -> Topology {
         places.sort_by_key(|((_, number), _)| *number);
         places.into_iter().map(|(_, name)| name).collect::<Vec<String>>()
     };
-    let (storage, meta) = (of("storage"), of("meta"));
+    let storage = of("storage");
+    let meta = of("meta");
     let meta = if meta.is_empty() { storage.clone() } else { meta };
     Topology { storage, meta, fronts: of("front") }
 }

@@ -102,7 +102,8 @@ impl<C: NodeControl> Nemesis<C> {
     }
 
     pub(super) async fn begin(&mut self, timed: &ScheduledFault) {
-        let (id, fault) = (timed.id, &timed.fault);
+        let id = timed.id;
+        let fault = &timed.fault;
         if fault.destroys() {
             if self.has_destroyed && !self.scene.seen.borrow().is_whole {
                 return self

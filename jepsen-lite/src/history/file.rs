@@ -222,7 +222,8 @@ mod tests {
         std::mem::forget(write(dir.path(), &events[..90]));
         let (read, errors): (Vec<_>, Vec<_>) = read(dir.path()).unwrap().partition(Result::is_ok);
         let read: Vec<Event> = read.into_iter().map(Result::unwrap).collect();
-        let (last, written) = (read.last().unwrap().at_us().unwrap(), events[89].at_us().unwrap());
+        let last = read.last().unwrap().at_us().unwrap();
+        let written = events[89].at_us().unwrap();
         assert!(written - last <= FLUSH_INTERVAL_US, "{last} of {written}");
         assert_eq!(read, events[..read.len()]);
         let error = errors.into_iter().next().unwrap().unwrap_err();

@@ -53,7 +53,8 @@ impl Ranges {
             from = *before;
         }
         while let Some((next, end)) = self.by_from.range(from..=to).next() {
-            let (next, end) = (*next, *end);
+            let next = *next;
+            let end = *end;
             to = to.max(end);
             self.by_from.remove(&next);
         }
@@ -75,7 +76,8 @@ impl Ranges {
             }
         }
         while let Some((next, end)) = self.by_from.range(from..to).next() {
-            let (next, end) = (*next, *end);
+            let next = *next;
+            let end = *end;
             self.by_from.remove(&next);
             if end > to {
                 self.by_from.insert(to, end);
@@ -158,7 +160,8 @@ mod tests {
 
     /// Applies the same changes to a `Ranges` and to a reference set.
     fn both(changes: &[(bool, u64, u64)]) -> (Ranges, BTreeSet<u64>) {
-        let (mut ranges, mut plain) = (Ranges::new(), BTreeSet::new());
+        let mut ranges = Ranges::new();
+        let mut plain = BTreeSet::new();
         for (add, from, length) in changes {
             let to = from + length;
             if *add {
@@ -185,7 +188,8 @@ mod tests {
     proptest! {
         #[test]
         fn ranges_match_the_set_model(a in changes(), b in changes(), from in 0..90u64, length in 0..40u64) {
-            let ((a, plain_a), (b, plain_b)) = (both(&a), both(&b));
+            let (a, plain_a) = both(&a);
+            let (b, plain_b) = both(&b);
             let to = from + length;
             prop_assert_eq!(plain(&a), plain_a.clone());
             let pieces: Vec<_> = a.iter().collect();

@@ -53,7 +53,8 @@ impl Recorder {
     /// Starts recording. If `keep` is set, events are also kept in memory.
     pub fn new(start: &Start, file: Option<HistoryWriter>, keep: bool) -> Recorder {
         let events = keep.then(Vec::new);
-        let (judge, live) = (Judge::new(start), Live::default());
+        let judge = Judge::new(start);
+        let live = Live::default();
         let recording = Recording { file, failed: None, events, judge, live, coverage: BTreeMap::new() };
         let recorder = Recorder(Rc::new(RefCell::new(Some(recording))));
         recorder.record(Event::Start(start.clone()));

@@ -23,7 +23,8 @@ pub(super) fn flip(random: &Random, files: &[PathBuf], bits: u32) -> io::Result<
         return Ok(0);
     }
     for _ in 0..bits {
-        let (mut at, bit) = (random.in_range(0..total), random.in_range(0..8));
+        let mut at = random.in_range(0..total);
+        let bit = random.in_range(0..8);
         for (path, bytes) in &sizes {
             if at < *bytes {
                 let file = OpenOptions::new().read(true).write(true).open(path)?;

@@ -35,12 +35,14 @@ impl Mesh {
         let pairs: Vec<Link> = pairs.filter(|(from, to)| from != to).collect();
         let links: BTreeMap<Link, Arc<LinkState>> =
             pairs.iter().map(|link| (link.clone(), Arc::default())).collect();
-        let (mut proxies, mut addresses) = (Vec::new(), BTreeMap::new());
+        let mut proxies = Vec::new();
+        let mut addresses = BTreeMap::new();
         for link in &pairs {
             let listener = TcpListener::bind(SocketAddr::new(ip, 0))?;
             listener.set_nonblocking(true)?;
             addresses.insert(link.clone(), listener.local_addr()?);
-            let (forth, back) = (links[link].clone(), links[&(link.1.clone(), link.0.clone())].clone());
+            let forth = links[link].clone();
+            let back = links[&(link.1.clone(), link.0.clone())].clone();
             proxies.push((listener, Path { target: nodes[&link.1], forth, back }));
         }
         let (stop, stopped) = oneshot::channel();

@@ -27,9 +27,11 @@ pub async fn run(
     clients: impl AsyncFnOnce(Work) -> Vec<String> + 'static,
     show: impl FnMut(&Progress),
 ) -> Result<RunResult, String> {
-    let (cluster, options) = (Cluster::prepare(options)?, options.clone());
+    let cluster = Cluster::prepare(options)?;
+    let options = options.clone();
     let clients_and_restore = async move |work: Work| {
-        let (front, recorder) = (work.nodes[&work.fronts[0]].query.clone(), work.recorder.clone());
+        let front = work.nodes[&work.fronts[0]].query.clone();
+        let recorder = work.recorder.clone();
         let mut failures = clients(work).await;
         if failures.is_empty() {
             match restore::check(&options, &front).await {

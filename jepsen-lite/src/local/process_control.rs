@@ -163,7 +163,8 @@ impl ProcessControl {
     }
 
     async fn change_node(&self, name: &str, change: NodeChange) -> Result<(), String> {
-        let (path, body) = (format!("{NODES_PATH}/{name}"), ChangeNode { change });
+        let path = format!("{NODES_PATH}/{name}");
+        let body = ChangeNode { change };
         self.request_any(async |address| post_json(address, &path, &body, ADMIN_WAIT).await).await
     }
 

@@ -91,9 +91,11 @@ async fn carry(mut near: TcpStream, target: SocketAddr, forth: Arc<LinkState>, b
 
 /// Connects to `target` once the link rules allow it. Returns `None` if the client connection must be reset.
 async fn dial(target: SocketAddr, forth: &LinkState, back: &LinkState) -> Option<TcpStream> {
-    let (mut there, mut and_back) = (forth.rules(), back.rules());
+    let mut there = forth.rules();
+    let mut and_back = back.rules();
     loop {
-        let (forth_rule, back_rule) = (*there.borrow_and_update(), *and_back.borrow_and_update());
+        let forth_rule = *there.borrow_and_update();
+        let back_rule = *and_back.borrow_and_update();
         if forth_rule.refuse {
             forth.count_reset();
             return None;
@@ -174,7 +176,8 @@ impl Writer<'_> {
     async fn run(mut self, mut chunks: mpsc::Receiver<Result<Chunk, Broken>>) -> Result<(), Broken> {
         // Holds at most one chunk, received from the channel but not yet deliverable.
         let mut next: VecDeque<Chunk> = VecDeque::new();
-        let (mut ended, mut failed) = (false, false);
+        let mut ended = false;
+        let mut failed = false;
         let mut was_cut = false;
         loop {
             let rule = *self.rules.borrow_and_update();

@@ -62,7 +62,8 @@ pub(super) async fn check(options: &Options, source: &str) -> Result<u64, String
 
 /// Runs `otelctl backup` or `otelctl restore` on the run's backup directory.
 async fn otelctl(options: &Options, address: &str, command: &str) -> Result<(), String> {
-    let (backup, log) = (options.dir.join("backup"), options.dir.join(format!("{command}.log")));
+    let backup = options.dir.join("backup");
+    let log = options.dir.join(format!("{command}.log"));
     let arguments = ["--endpoint", &format!("http://{address}"), command, &backup.display().to_string()];
     let launch = Launch {
         program: otelctl_beside(&options.oteld),
@@ -86,8 +87,8 @@ async fn otelctl(options: &Options, address: &str, command: &str) -> Result<(), 
 
 /// Waits until the replicas of every shard are equal, and returns the cluster's digest.
 async fn digest(address: &str) -> Result<Digest, String> {
-    let (path, deadline) =
-        (format!("{COMPARE_PATH}?before_unix_nano={}", u64::MAX), Instant::now() + STEP_WAIT);
+    let path = format!("{COMPARE_PATH}?before_unix_nano={}", u64::MAX);
+    let deadline = Instant::now() + STEP_WAIT;
     loop {
         let compared = get_json::<Vec<ShardComparison>>(address, &path, STEP_WAIT).await;
         match compared.and_then(|shards| shards.iter().try_fold(Digest::default(), add_shard)) {

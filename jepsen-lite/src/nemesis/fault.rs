@@ -360,7 +360,8 @@ fn describe_links(links: &[Link]) -> String {
     {
         return format!("all links of {} nodes", ends.len());
     }
-    let (mut both, mut one_way) = (BTreeMap::new(), BTreeMap::new());
+    let mut both = BTreeMap::new();
+    let mut one_way = BTreeMap::new();
     for &(from, to) in &all {
         let peers = if all.contains(&(to, from)) { &mut both } else { &mut one_way };
         peers.entry(from).or_insert_with(BTreeSet::new).insert(to);

@@ -46,7 +46,8 @@ impl ScheduledFault {
 
 impl fmt::Display for ScheduledFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (at, lasts) = (self.at_ms as f64 / 1e3, self.lasts_ms as f64 / 1e3);
+        let at = self.at_ms as f64 / 1e3;
+        let lasts = self.lasts_ms as f64 / 1e3;
         write!(f, "#{:<3} {at:>8.3} s for {lasts:>6.3} s  {:<9} {}", self.id, self.fault.kind(), self.fault)
     }
 }

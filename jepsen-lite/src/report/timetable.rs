@@ -245,7 +245,8 @@ mod tests {
     #[test]
     fn counter_reset_is_not_an_increase() {
         let samples = [(1, 1, 5), (2, 1, 7), (3, 2, 0), (4, 2, 1)].map(|(at_us, boot, flushes)| {
-            let (node, counters) = ("s1".to_owned(), [("flushes".to_owned(), flushes)].into());
+            let node = "s1".to_owned();
+            let counters = [("flushes".to_owned(), flushes)].into();
             Sample { at_us, node, boot, counters, ..Sample::default() }
         });
         let expected = [(2, "s1: flushes + 2"), (4, "s1: flushes + 1")];

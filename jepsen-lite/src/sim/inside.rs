@@ -109,7 +109,8 @@ impl StoreInspector {
             None => request_id_of(&tenant, signal, &body),
         };
         let digest = xxh3_64(&body);
-        let (stores, entries) = (self.stores(), self.entries());
+        let stores = self.stores();
+        let entries = self.entries();
         // Rows below the retention floor are acknowledged but not stored.
         if stores.values().any(|store| store.floor(&tenant, signal) > START_UNIX_NANO) {
             return;
@@ -212,7 +213,8 @@ async fn lacking(
     from: LogPrefix,
     to: &LogPrefix,
 ) -> Option<usize> {
-    let (shards, end) = (BTreeSet::from([shard]), to.position());
+    let shards = BTreeSet::from([shard]);
+    let end = to.position();
     let mut from = from;
     let mut lacking = 0;
     loop {

@@ -146,7 +146,8 @@ pub fn run_seed(options: &SimOptions, trace: &Trace) -> Result<SeedReport, Strin
 
 /// Builds the fault schedule for the seed or scenario, filtered by `options.only`.
 fn faults_of(options: &SimOptions, shape: &Shape, from_ms: u64) -> Vec<ScheduledFault> {
-    let (seed, topology) = (options.seed, &shape.topology);
+    let seed = options.seed;
+    let topology = &shape.topology;
     let all = match options.scenario {
         Some(scenario) => scenario.schedule(topology, seed, from_ms),
         None => {
@@ -224,7 +225,9 @@ fn add_clients(
     shared: &Rc<RefCell<Shared>>,
 ) {
     let targets = World::targets(&shape.topology);
-    let (recorder, shared, plan) = (recorder.clone(), shared.clone(), shape.plan.clone());
+    let recorder = recorder.clone();
+    let shared = shared.clone();
+    let plan = shape.plan.clone();
     let inside = StoreInspector::new(world.machines.clone(), recorder.clone());
     let drained = world.drained.subscribe();
     let lost_responses = world.lost_responses.clone();

@@ -343,7 +343,8 @@ fn flip_bits(machine: &Machine, bits: u32, evidence: &mut Evidence) {
         let file = &files[machine.random.in_range(0..files.len() as u64) as usize];
         let len = machine.disk.open(file, false).and_then(|open| open.len()).unwrap_or(0);
         if len > 0 {
-            let (offset, bit) = (machine.random.in_range(0..len), machine.random.in_range(0..8) as u8);
+            let offset = machine.random.in_range(0..len);
+            let bit = machine.random.in_range(0..8) as u8;
             let flipped = machine.disk.flip_bit(file, offset, bit);
             add(evidence, evidence::BITS_FLIPPED, u64::from(flipped.is_ok()));
         }

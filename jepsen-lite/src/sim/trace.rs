@@ -104,7 +104,8 @@ impl Trace {
 /// Whether events from this `tracing` call site belong in the simulation trace. Other call sites are disabled
 /// to avoid the cost of verbose libraries.
 fn is_part(metadata: &Metadata<'_>) -> bool {
-    let (target, level) = (metadata.target(), *metadata.level());
+    let target = metadata.target();
+    let level = *metadata.level();
     let is_ours = ["oteld", "jepsen", "turmoil"].iter().any(|prefix| target.starts_with(prefix));
     let least = if is_ours { Level::DEBUG } else { Level::WARN };
     metadata.is_event() && (level <= least || is_of_network(metadata))

@@ -126,7 +126,8 @@ impl Shape {
     pub(super) fn of_seed(seed: u64) -> Self {
         let random = Random::from_seed(seed ^ 0x5ade);
         let pick = |choices: &[u64]| choices[random.in_range(0..choices.len() as u64) as usize];
-        let (storage, meta) = (pick(&[3, 4, 5]) as u32, pick(&[0, 0, 3]) as u32);
+        let storage = pick(&[3, 4, 5]) as u32;
+        let meta = pick(&[0, 0, 3]) as u32;
         let shape = Shape::of(Topology::new(storage, meta, 2), 3);
         let shape = if pick(&[0, 0, 0, 1]) == 1 { shape.kept_for_an_hour() } else { shape };
         Shape {
@@ -259,7 +260,8 @@ impl World {
     /// Applies a link's active faults to the turmoil network simulator. In turmoil, buffering (`hold`)
     /// affects both directions, whereas partitions are set per direction.
     fn set_link(&self, link: &Link) {
-        let (a, b) = (link.0.as_str(), link.1.as_str());
+        let a = link.0.as_str();
+        let b = link.1.as_str();
         let back = (link.1.clone(), link.0.clone());
         let is_in = |counts: &BTreeMap<Link, u32>, link| counts.get(link).is_some_and(|count| *count > 0);
         let held = is_in(&self.holds, link) || is_in(&self.holds, &back);
@@ -269,10 +271,10 @@ impl World {
             self.sim.release(a, b);
         }
         for (cut, from, to) in [(is_in(&self.cuts, link), a, b), (is_in(&self.cuts, &back), b, a)] {
-            match cut {
-                true => self.sim.partition_oneway(from, to),
-                false if !held => self.sim.repair_oneway(from, to),
-                false => {}
+            if cut {
+                self.sim.partition_oneway(from, to)
+            } else if !held {
+                self.sim.repair_oneway(from, to)
             }
         }
     }
@@ -414,7 +416,9 @@ fn add_machine(
 async fn run_node(seed: u64, machine: &Machine, config: &Config) -> turmoil::Result {
     let boot = machine.boots.get() + 1;
     machine.boots.set(boot);
-    let (disk, clock, work) = (machine.disk.clone(), machine.clock.clone(), machine.work.clone());
+    let disk = machine.disk.clone();
+    let clock = machine.clock.clone();
+    let work = machine.work.clone();
     let objects = ObjectStores::Simulated(machine.objects.clone());
     let env = Env { objects, ..env_of(seed, &machine.name, boot, disk, clock, work) };
     let storage = MetaLog::Simulated(machine.log.clone());

@@ -64,7 +64,8 @@ pub fn of_trace(run: Run, body: &[u8], read: &mut Read) -> Result<(), MalformedR
     for group in &trace.resource_spans {
         let resource = group.resource.encode_to_vec_or_empty();
         for span in group.scope_spans.iter().flat_map(|scope| &scope.spans) {
-            let (trace_id, span_id) = (hex(&span.trace_id), hex(&span.span_id));
+            let trace_id = hex(&span.trace_id);
+            let span_id = hex(&span.span_id);
             let digest = [resource.as_slice(), &span.encode_to_vec()].concat();
             let item =
                 run.of_span(seen.tenant(), &trace_id, &span_id).filter(|item| is_same(run.span(*item), span));
@@ -199,7 +200,8 @@ impl ItemCollector {
             let labels = stream["stream"].to_string();
             let instance = stream["stream"]["service_instance_id"].as_str()?;
             for entry in stream["values"].as_array()? {
-                let (time, line) = (entry[0].as_str()?, entry[1].as_str()?);
+                let time = entry[0].as_str()?;
+                let line = entry[1].as_str()?;
                 let text = format!("{labels} {time} {line}");
                 match self.line(instance, time.parse().ok()?, line) {
                     Some(Line::Echo { writer, echo }) => {
@@ -235,7 +237,8 @@ impl ItemCollector {
     fn traces(&mut self, answer: &Value) -> Option<()> {
         for trace in answer["data"].as_array()? {
             for span in trace["spans"].as_array()? {
-                let (trace_id, span_id) = (span["traceID"].as_str()?, span["spanID"].as_str()?);
+                let trace_id = span["traceID"].as_str()?;
+                let span_id = span["spanID"].as_str()?;
                 let item = self.run.of_span(self.tenant(), trace_id, span_id);
                 // Jaeger process ids vary between responses, so hash the process itself.
                 let process = &trace["processes"][span["processID"].as_str()?];

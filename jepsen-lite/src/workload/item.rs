@@ -121,7 +121,8 @@ impl Run {
     /// Parses a tenant's `service.instance.id` into the writer id and the writer's series or stream number.
     pub fn of_instance(self, tenant: u32, instance: &str) -> Option<(u32, u64)> {
         let (number, slot) = instance.strip_prefix("writer-")?.split_once('-')?;
-        let (number, slot): (u32, u64) = (number.parse().ok()?, slot.parse().ok()?);
+        let number: u32 = number.parse().ok()?;
+        let slot: u64 = slot.parse().ok()?;
         let writer = tenant * TENANT_WRITERS + number;
         (number < TENANT_WRITERS && slot < SLOTS && self.instance(writer, slot) == instance)
             .then_some((writer, slot))
@@ -202,7 +203,8 @@ impl Run {
     /// `tenant`.
     pub fn of_span(self, tenant: u32, trace_id: &str, span_id: &str) -> Option<Item> {
         let number = |range| u32::from_str_radix(trace_id.get(range)?, 16).ok();
-        let (number, trace): (u32, u32) = (number(16..24)?, number(24..32)?);
+        let trace: u32 = number(24..32)?;
+        let number: u32 = number(16..24)?;
         let writer = tenant.checked_mul(TENANT_WRITERS)?.checked_add(number)?;
         let first = Item::first_of_trace(trace.into());
         (0..TRACE_SPANS).map(|place| Item { writer, sequence: first + place * TRACE_STRIDE }).find(|item| {

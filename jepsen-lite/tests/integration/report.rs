@@ -25,9 +25,11 @@ fn read(second: u64, last: bool) -> Event {
     // The final read follows the last write.
     let to = (second + u64::from(!last)) * ITEMS;
     let seen = if second < 150 { vec![(0, to)] } else { vec![(0, LOST), (LOST + 1, to)] };
-    let (invoked_us, completed_us) = (second * SECOND + 300_000, second * SECOND + 400_000);
+    let invoked_us = second * SECOND + 300_000;
+    let completed_us = second * SECOND + 400_000;
     // Reads also cover items that have not been written yet.
-    let (scope, seen) = (Scope { writers: 0..1, from: 0, to: to + 200 * ITEMS }, [(0, seen)].into());
+    let scope = Scope { writers: 0..1, from: 0, to: to + 200 * ITEMS };
+    let seen = [(0, seen)].into();
     Event::Read(Read { signal: Signal::Logs, scope, invoked_us, completed_us, seen, last, ..Read::default() })
 }
 
@@ -38,22 +40,29 @@ fn history(seconds: u64) -> Vec<Event> {
         vec![Event::Start(Start { format: 1, nodes, replication_factor: 1, ..Start::default() })];
     for second in 0..seconds {
         let at_us = second * SECOND;
-        let (id, strikes) = ((second / 10) as u32, second % 10 == 5);
+        let id = (second / 10) as u32;
+        let strikes = second % 10 == 5;
         if strikes {
-            let (kind, what, nodes) = (FaultKind::Kill, "kill storage-1".to_owned(), names(&["storage-1"]));
+            let kind = FaultKind::Kill;
+            let what = "kill storage-1".to_owned();
+            let nodes = names(&["storage-1"]);
             events.push(Event::FaultBegan(FaultBegan { id, kind, what, nodes, at_us }));
         }
-        let (from, to) = (second * ITEMS, (second + 1) * ITEMS);
-        let (invoked_us, completed_us) = (at_us + 100_000, at_us + 200_000);
+        let from = second * ITEMS;
+        let to = (second + 1) * ITEMS;
+        let invoked_us = at_us + 100_000;
+        let completed_us = at_us + 200_000;
         let write = Write { signal: Signal::Logs, from, to, invoked_us, completed_us, ..Write::default() };
         events.push(Event::Write(Write { attempts: 3, ambiguous: 1, ..write }));
         events.push(read(second, false));
         if strikes {
-            let (at_us, evidence) = (at_us + 500_000, [("killed".to_owned(), 1)].into());
+            let at_us = at_us + 500_000;
+            let evidence = [("killed".to_owned(), 1)].into();
             events.push(Event::FaultEnded(FaultEnded { id, at_us, evidence }));
             let new = Some(names(&["storage-2"]));
             let shard = ShardSample { epoch: (second / 10) + 1, set: names(&["storage-1"]), new };
-            let (node, counters) = ("storage-1".to_owned(), [("flushes".to_owned(), second)].into());
+            let node = "storage-1".to_owned();
+            let counters = [("flushes".to_owned(), second)].into();
             let sample = Sample { at_us, node, shards: [(3, shard)].into(), counters, ..Sample::default() };
             events.push(Event::Sample(Sample { leader: Some("meta-1".into()), term: 1, ..sample }));
         }

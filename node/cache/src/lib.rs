@@ -128,7 +128,8 @@ impl TieredCache {
         {
             return;
         }
-        let (storage, is_stalled) = (self.blocks.storage().clone(), self.is_stalled.clone());
+        let storage = self.blocks.storage().clone();
+        let is_stalled = self.is_stalled.clone();
         is_stalled.store(true, Ordering::Relaxed);
         tokio::spawn(async move {
             storage.wait().await;

@@ -210,9 +210,10 @@ impl Ticket {
             // A single body may exceed this limit if it is the only one in flight.
             let most = (most - most / DECODE_RESERVE_DIVISOR).max(self.held + step);
             let admission = self.admission.clone();
-            let taken = match self.held < HELD_WAITING_MAX {
-                true => self.reserve_or_wait(&admission.first_body, step, most).await,
-                false => self.reserve_now(step, most),
+            let taken = if self.held < HELD_WAITING_MAX {
+                self.reserve_or_wait(&admission.first_body, step, most).await
+            } else {
+                self.reserve_now(step, most)
             };
             if !taken {
                 return Err(self.admission.overloaded());
@@ -400,7 +401,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_large_body_does_not_wait_for_memory() {
         let admission = admission();
-        let (mut one, mut other) = (admission.ticket(), admission.ticket());
+        let mut one = admission.ticket();
+        let mut other = admission.ticket();
         one.charge_body(HELD_WAITING_MAX).await.unwrap();
         other.charge(680_000).unwrap();
         one.charge_body(20_000).await.unwrap_err();
@@ -449,7 +451,8 @@ mod tests {
     #[test]
     fn overload_is_distinguished_from_an_oversized_request() {
         let admission = admission();
-        let (mut one, mut other) = (admission.ticket(), admission.ticket());
+        let mut one = admission.ticket();
+        let mut other = admission.ticket();
         one.charge(700_000).unwrap();
         assert_eq!(other.charge(400_000), Err(AdmitError::Overloaded { memory_bytes_max: 1_000_000 }));
         assert_eq!(one.charge(200_000), Err(AdmitError::TooLargeDecoded { request_bytes_max: 800_000 }));

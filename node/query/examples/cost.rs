@@ -30,7 +30,8 @@ fn resource(service: u64) -> Arc<Resource> {
 
 fn rows(signal: Signal, request: RequestId, number: u64) -> Rows {
     let tenant = Tenant::default();
-    let (scope, time) = (Arc::new(Scope::default()), START + number * 15 * SECOND);
+    let scope = Arc::new(Scope::default());
+    let time = START + number * 15 * SECOND;
     let resources: Vec<_> = (0..SERVICES).map(resource).collect();
     let streams = resources.iter().map(|resource| {
         let id = stream_id(&tenant, resource, &scope);
@@ -59,8 +60,8 @@ fn rows(signal: Signal, request: RequestId, number: u64) -> Rows {
                 metadata: Attributes::default(),
             });
             let row = |row: u64| {
-                let (resource, attributes) =
-                    (resources[of(row)].clone(), Attributes(vec![("n".into(), AnyValue::Int(row as i64))]));
+                let resource = resources[of(row)].clone();
+                let attributes = Attributes(vec![("n".into(), AnyValue::Int(row as i64))]);
                 let id = series_id(&tenant, &resource, &scope, &metric, &attributes);
                 let series =
                     Series { id, resource, scope: scope.clone(), metric: metric.clone(), attributes };
@@ -115,7 +116,8 @@ fn rows(signal: Signal, request: RequestId, number: u64) -> Rows {
 
 /// Builds the measured leaf requests, in the order of [`COUNTED`].
 fn requests() -> Vec<LeafRequest> {
-    let (limits, end) = (Limits::default(), START + (REQUESTS + 1) * 15 * SECOND);
+    let limits = Limits::default();
+    let end = START + (REQUESTS + 1) * 15 * SECOND;
     let millis = (end / 1_000_000) as i64;
     let prom = |query: &str| {
         let plan = promql::Plan::instant(query, millis, promql::LOOKBACK_MS, &limits).unwrap();
@@ -154,7 +156,8 @@ fn requests() -> Vec<LeafRequest> {
 
 #[inline(never)]
 fn execute(pin: &Pin, request: &LeafRequest) -> usize {
-    let (budget, limits) = (ScanBudget::unlimited(), Limits::default());
+    let budget = ScanBudget::unlimited();
+    let limits = Limits::default();
     let context = LeafContext {
         scan: pin,
         tenant: Tenant::default(),

@@ -22,7 +22,8 @@ fn main() -> ExitCode {
     for (file, report) in &reports {
         report.failures.iter().for_each(|failure| println!("{file}:{failure}\n"));
     }
-    let (mut passed, mut evaluations) = (0, 0);
+    let mut passed = 0;
+    let mut evaluations = 0;
     for (file, report) in &reports {
         println!("{:5} of {:5}  {file}", report.passed, report.evaluations);
         (passed, evaluations) = (passed + report.passed, evaluations + report.evaluations);

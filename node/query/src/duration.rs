@@ -66,8 +66,9 @@ pub(crate) const PROMETHEUS_UNITS: [(&str, i64); 7] = [
 /// Parses a Prometheus duration into milliseconds: whole numbers with units in descending order, each at most once,
 /// or a bare `0`. Returns `None` if it is malformed, or overflows in nanoseconds.
 pub fn prometheus_duration_ms(text: &str) -> Option<i64> {
-    let (mut rest, mut units, mut total_ms) =
-        (if text == "0" { "0s" } else { text }, PROMETHEUS_UNITS.iter(), 0);
+    let mut rest = if text == "0" { "0s" } else { text };
+    let mut units = PROMETHEUS_UNITS.iter();
+    let mut total_ms = 0;
     loop {
         let (number, tail) = rest.split_at(rest.find(|c: char| !c.is_ascii_digit())?);
         let (unit, tail) = tail.split_at(tail.find(|c: char| c.is_ascii_digit()).unwrap_or(tail.len()));

@@ -18,8 +18,8 @@ pub(crate) fn own_series<'a>(
     let (unit, metadata) = Default::default();
     let metric =
         Arc::new(Metric { name: name.into(), unit, description: description.into(), kind, metadata });
-    let (resource, scope) =
-        (Arc::new(Resource::default()), Arc::new(Scope { name: scope.into(), ..Scope::default() }));
+    let resource = Arc::new(Resource::default());
+    let scope = Arc::new(Scope { name: scope.into(), ..Scope::default() });
     let attributes: Attributes = labels.into_iter().collect();
     let id = series_id(tenant, &resource, &scope, &metric, &attributes);
     Arc::new(Series { id, resource, scope, metric, attributes })

@@ -88,7 +88,8 @@ impl TestStore {
         budget: &ScanBudget,
         leaf: impl Fn(&LeafContext<'_>) -> T,
     ) -> C {
-        let (limits, shards) = (&Limits::default(), || Arc::new((0..SHARDS).map(Shard).collect()));
+        let limits = &Limits::default();
+        let shards = || Arc::new((0..SHARDS).map(Shard).collect());
         let pins = (0..3).map(|index| self.store.pin().log_partition(index, 3));
         pins.map(|pin| {
             leaf(&LeafContext { scan: &pin, tenant: Tenant::default(), shards: shards(), budget, limits })
@@ -102,7 +103,8 @@ impl TestStore {
         budget: &ScanBudget,
         leaf: impl Fn(&LeafContext<'_>) -> T,
     ) -> C {
-        let (scan, limits) = (&self.store.pin(), &Limits::default());
+        let scan = &self.store.pin();
+        let limits = &Limits::default();
         let halves = (0..2).map(|first| Arc::new((first..SHARDS).step_by(2).map(Shard).collect()));
         halves
             .map(|shards| leaf(&LeafContext { scan, tenant: Tenant::default(), shards, budget, limits }))

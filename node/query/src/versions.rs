@@ -31,7 +31,8 @@ pub(crate) fn leaf(
     context: &LeafContext<'_>,
     request: &VersionsRequest,
 ) -> Result<SourceVersions, QueryError> {
-    let (scope, mut versions) = (context.scope(&request.time_unix_nano), BTreeSet::new());
+    let scope = context.scope(&request.time_unix_nano);
+    let mut versions = BTreeSet::new();
     context.scan.each_source(request.signal, &scope, context.budget, &mut |version, _| {
         versions.insert(version);
         context.budget.reserve(4 * size_of::<SourceVersion>())

@@ -99,16 +99,20 @@ impl<B: Backend> Evaluator<B> {
     ) -> GroupState {
         let offset_ms = group.query_offset_ms.unwrap_or(self.default_offset_ms);
         let tick_at = |time_ms| Tick { time_ms, query_ms: time_ms - offset_ms, limit: group.limit };
-        let (tick, mut incomplete) = (tick_at(time_ms), incomplete.clone());
+        let tick = tick_at(time_ms);
+        let mut incomplete = incomplete.clone();
 
         // Rules run in order, because a rule may read the output of an earlier one.
-        let (mut rules, mut write_outage) = (BTreeMap::new(), None);
+        let mut rules = BTreeMap::new();
+        let mut write_outage = None;
         for (key, rule) in Vec::from_iter(group.keyed_rules()) {
-            let (started_ms, state) = (self.backend.now_ms(), previous.rules.remove(&key));
+            let started_ms = self.backend.now_ms();
+            let state = previous.rules.remove(&key);
             if let Some(state) = &state {
                 self.recover_open_series(key, rule, state, tick_at(previous.time_ms)).await;
             }
-            let (mut state, lacks_input) = (state.unwrap_or_default(), reads_any(rule, &incomplete));
+            let mut state = state.unwrap_or_default();
+            let lacks_input = reads_any(rule, &incomplete);
             let output = match rule.kind {
                 RuleKind::Recording => self.record(rule, tick).await,
                 RuleKind::Alerting => self.alert(rule, &mut state, tick, lacks_input).await,
@@ -171,7 +175,8 @@ impl<B: Backend> Evaluator<B> {
     }
 
     async fn record(&self, rule: &Rule, tick: Tick) -> Result<Output, QueryError> {
-        let (result, rule) = (self.query(rule, tick).await?, rule.clone());
+        let result = self.query(rule, tick).await?;
+        let rule = rule.clone();
         self.backend.compute(move || series::recorded(&rule, result)).await
     }
 
@@ -215,9 +220,12 @@ impl<B: Backend> Evaluator<B> {
         let External { labels: external_labels, url: external_url } = self.external.clone();
         let mut context =
             Context { time_ms: tick.time_ms, external_labels, external_url, ..Context::default() };
-        let (shared, mut rounds, mut samples) = (Arc::new((rule.clone(), result)), 0, 0);
+        let shared = Arc::new((rule.clone(), result));
+        let mut rounds = 0;
+        let mut samples = 0;
         loop {
-            let (input, known) = (shared.clone(), context.queries.len());
+            let input = shared.clone();
+            let known = context.queries.len();
             let alerts;
             (alerts, context) =
                 self.backend.compute(move || (expand(&input.0, &input.1, &context), context)).await;
@@ -249,8 +257,8 @@ impl<B: Backend> Evaluator<B> {
 
     /// Writes the output of a rule, and stale markers for its series that have disappeared.
     async fn store(&mut self, key: RuleKey, output: Output, time_ms: i64) -> Result<(), QueryError> {
-        let (open, current) =
-            (self.open_series.entry(key).or_default(), BTreeSet::from_iter(output.keys().cloned()));
+        let open = self.open_series.entry(key).or_default();
+        let current = BTreeSet::from_iter(output.keys().cloned());
         // A millisecond earlier, so that a marker never hides the sample of another rule that continues the series.
         let marker = |labels: &Labels| (labels.clone(), time_ms - 1, Sample::Float(f64::from_bits(STALE)));
         let mut samples = Vec::from_iter(open.difference(&current).map(marker));

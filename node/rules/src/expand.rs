@@ -20,8 +20,10 @@ pub(crate) fn expand(
     result: &Vector,
     context: &Context,
 ) -> Result<BTreeMap<Labels, Alert>, QueryError> {
-    let (label_templates, annotation_templates) = (compile(&rule.labels)?, compile(&rule.annotations)?);
-    let (mut alerts, mut bytes) = (BTreeMap::new(), 0);
+    let label_templates = compile(&rule.labels)?;
+    let annotation_templates = compile(&rule.annotations)?;
+    let mut alerts = BTreeMap::new();
+    let mut bytes = 0;
     for (series, sample) in result {
         let apply = |templates: &[(&str, AlertTemplate)], mut target: Labels| {
             for (name, template) in templates {
@@ -41,7 +43,8 @@ pub(crate) fn expand(
             .map(|(name, value)| name.len() + value.len())
             .sum::<usize>();
         if bytes > ALERT_BYTES_MAX {
-            let (count, mib) = (result.len(), ALERT_BYTES_MAX >> 20);
+            let count = result.len();
+            let mib = ALERT_BYTES_MAX >> 20;
             let message = format!(
                 "the labels and annotations of {count} alerts exceed {mib} MiB; aggregate the expression"
             );

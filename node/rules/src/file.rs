@@ -253,7 +253,8 @@ impl Validator {
     /// Validates an expression and returns its language.
     fn expression(&mut self, node: &Text) -> Language {
         let text = node.value.trim();
-        let (promql, logql) = (plan_promql(text), plan_logql(text));
+        let promql = plan_promql(text);
+        let logql = plan_logql(text);
         let language = self.language.unwrap_or_else(|| match (&promql, &logql) {
             // Such as `rate({app="a"}[5m])`.
             (Ok(_), Ok(plan)) if plan.request().is_some() && !text.contains("__name__") => {

@@ -41,7 +41,8 @@ fn fail_if(is_down: bool) -> Result<(), QueryError> {
 
 impl Backend for Arc<Mutex<Storage>> {
     async fn query(&self, query: Query) -> Result<Vector, QueryError> {
-        let (storage, name) = (self.lock(), query.text.split('{').next().unwrap());
+        let storage = self.lock();
+        let name = query.text.split('{').next().unwrap();
         fail_if(storage.unavailable.contains(name))?;
         Ok(storage.select(name, query.time_ms, query.lookback_ms))
     }
@@ -139,7 +140,9 @@ proptest! {
     ) {
         let alert = format!("{{alert: A, expr: copy, for: {wait}m, keep_firing_for: {keep}m}}");
         let mut world = World::new(&format!("{{record: copy, expr: input}}, {alert}"));
-        let (mut present, mut absent, mut fires) = (0, 0, false);
+        let mut present = 0;
+        let mut absent = 0;
+        let mut fires = false;
         for (has_input, fails_over, loses_state) in steps {
             if fails_over {
                 world.evaluator = None;
@@ -163,7 +166,8 @@ proptest! {
     ) {
         let mut world = World::new("{alert: A, expr: input}");
         world.step(false);
-        let (published_ms, now_ms) = (world.time_ms, world.time_ms + missed.len() as i64 * MINUTE + 1);
+        let published_ms = world.time_ms;
+        let now_ms = world.time_ms + missed.len() as i64 * MINUTE + 1;
         let mut state = Inactive;
         for has_input in &missed {
             state = world.step(*has_input);

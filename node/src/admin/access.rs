@@ -92,7 +92,8 @@ async fn change_tenant(
     request: Result<Json<ChangeTenant>, JsonRejection>,
 ) -> ApiResult<ChangeResponse> {
     let ChangeTenant { tenant, all_tenants, policy, expect } = request?.0;
-    let (tenant, rules) = (select_tenant(tenant, all_tenants)?, policy.redaction.clone());
+    let tenant = select_tenant(tenant, all_tenants)?;
+    let rules = policy.redaction.clone();
     gatherer.env.tasks.blocking(move || rules.validate()).await.map_err(AdminError::Invalid)?;
     let current = gatherer.latest_state().await?.policies.get(tenant.as_deref());
     let subject = tenant.as_ref().map_or("all tenants".to_owned(), |tenant| format!("tenant {tenant}"));
@@ -102,7 +103,8 @@ async fn change_tenant(
         message += "; redaction applies to the data that arrives from now on, not to stored data";
     }
     let hash_key = HashKey(gatherer.env.random.next_u128().to_le_bytes());
-    let (expect, policy) = (expect.unwrap_or(current).into(), policy.into());
+    let expect = expect.unwrap_or(current).into();
+    let policy = policy.into();
     gatherer.commit(Command::SetTenantPolicy { tenant, expect, policy, hash_key }).await?;
     Ok(Json(ChangeResponse { message }))
 }

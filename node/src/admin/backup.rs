@@ -69,9 +69,10 @@ impl Gatherer {
 
     /// Records the start time of a complete backup in the cluster metadata, for monitoring.
     pub(super) async fn record_backup(&self, unix_nano: u64) -> Result<(), AdminError> {
-        let (state, seconds) = (self.meta.state(), unix_nano / 1_000_000_000);
-        let (name, expect) =
-            (LAST_BACKUP_SETTING.to_owned(), state.options.get(LAST_BACKUP_SETTING).cloned());
+        let state = self.meta.state();
+        let seconds = unix_nano / 1_000_000_000;
+        let name = LAST_BACKUP_SETTING.to_owned();
+        let expect = state.options.get(LAST_BACKUP_SETTING).cloned();
         self.commit(Command::SetSetting { name, expect, to: Some(seconds.to_string()) }).await
     }
 
@@ -79,7 +80,8 @@ impl Gatherer {
         // If a window is tail sampled after the read barrier, the snapshot can have its floor but lack its retained traces.
         let sampled_until =
             || Vec::from_iter(self.meta.state().sampling.values().map(|of| of.tail_until_unix_nano));
-        let (before, snapshot) = (sampled_until(), self.request_snapshot(&requested).await?);
+        let before = sampled_until();
+        let snapshot = self.request_snapshot(&requested).await?;
         if !before.is_empty() {
             // This updates the local metadata. If the meta group is down, tail sampling is paused.
             let _ = self.meta.read().await;
@@ -103,7 +105,8 @@ impl Gatherer {
         };
         let taken = async {
             let mut replies = client.snapshot(request).await?.into_inner();
-            let (mut id, mut segments) = (String::new(), Vec::new());
+            let mut id = String::new();
+            let mut segments = Vec::new();
             while let Some(reply) = replies.message().await? {
                 if let Some(refusal) = reply.refusal {
                     return Ok(Err(refusal));
@@ -248,15 +251,17 @@ fn sources(gathered: &ClusterReport, avoid: &BTreeSet<&str>) -> (Vec<(Member, Ve
         own.is_some_and(|own| own.replica == Some(member.replica) && own.lost.is_none())
     };
     let is_preferred = |member: &Member| !avoid.contains(name_of(state, member.node).as_str());
-    let (mut left, mut unreachable) = (BTreeMap::<Shard, Vec<Member>>::new(), Vec::new());
+    let mut left = BTreeMap::<Shard, Vec<Member>>::new();
+    let mut unreachable = Vec::new();
     for shard in &state.shards {
         let mut members: Vec<Member> = shard.entry.old.iter().copied().filter(answers).collect();
         if members.iter().any(is_preferred) {
             members.retain(is_preferred);
         }
-        match members.is_empty() {
-            true => unreachable.push(shard.shard),
-            false => drop(left.insert(shard.shard, members)),
+        if members.is_empty() {
+            unreachable.push(shard.shard)
+        } else {
+            left.insert(shard.shard, members);
         }
     }
     let mut stores = Vec::new();

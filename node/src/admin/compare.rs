@@ -102,9 +102,10 @@ impl Gatherer {
         let reply = answer.await.map_err(|_| "timed out computing shard digests".to_owned())?;
         let reply = reply.map_err(|status| status.message().to_owned())?.into_inner();
         if let Some(refusal) = reply.refusal {
-            return Err(match refusal.message.is_empty() {
-                true => format!("digest request rejected: {:?}", refusal.reason()),
-                false => refusal.message,
+            return Err(if refusal.message.is_empty() {
+                format!("digest request rejected: {:?}", refusal.reason())
+            } else {
+                refusal.message
             });
         }
         Ok(reply

@@ -71,7 +71,8 @@ impl Gatherer {
 
     async fn fetch_status(&self, id: NodeId, node: &Node) -> Option<(NodeId, OwnStatus)> {
         if *node.name == *self.own_name {
-            let (env, own) = (&self.env, self.own.clone());
+            let env = &self.env;
+            let own = self.own.clone();
             return Some((id, env.tasks.blocking(move || own.read()).await));
         }
         let own = timeout(STATUS_TIMEOUT, self.peers.status(&node.address)).await.ok()??;

@@ -146,7 +146,8 @@ mod tests {
     use crate::peers::own_status::OwnStatus;
 
     fn member(id: u64) -> MetaMember {
-        let (node, address) = (format!("n{id}"), format!("n{id}:7070"));
+        let node = format!("n{id}");
+        let address = format!("n{id}:7070");
         MetaMember { node, address, last_log_index: None, role: MetaRole::Follower }
     }
 
@@ -194,8 +195,8 @@ mod tests {
 
     #[test]
     fn a_stopped_front_or_drained_node_is_only_a_note() {
-        let (front, storage) =
-            (Roles { front: true, ..Roles::default() }, Roles { storage: true, ..Roles::default() });
+        let front = Roles { front: true, ..Roles::default() };
+        let storage = Roles { storage: true, ..Roles::default() };
         for (roles, state, verdict, notes) in [
             (front, NodeState::Active, Verdict::Healthy, 1),
             (storage, NodeState::Draining, Verdict::Healthy, 1),

@@ -88,7 +88,8 @@ impl Gatherer {
         let requests = nodes.map(|(id, node)| async {
             (*id, self.repair(state, node, Action::References, Vec::new()).await)
         });
-        let (mut references, mut unreachable) = (References::new(), Vec::new());
+        let mut references = References::new();
+        let mut unreachable = Vec::new();
         for (node, response) in join_all(requests).await {
             match response {
                 Ok(of_node) => drop(references.insert(node, of_node)),

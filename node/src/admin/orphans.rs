@@ -61,7 +61,8 @@ impl Gatherer {
         let state = self.meta.state();
         let requested =
             storage_nodes(&state).map(|(id, node)| async { (*id, self.objects_at(&state, node, &[]).await) });
-        let (mut found, mut silent) = (OrphansByReplica::new(), None);
+        let mut found = OrphansByReplica::new();
+        let mut silent = None;
         let answers = join_all(requested).await;
         let all_failed = answers.iter().all(|(_, answer)| answer.is_err());
         for (id, answer) in answers {
@@ -81,7 +82,8 @@ impl Gatherer {
         // Read the metadata after listing: a replica registers before it writes objects, so every live owner
         // is in this read. Also check the earlier local copy, in case a recovery rolled the metadata back.
         let newest = self.meta.read().await.map_err(|error| AdminError::Unavailable(error.to_string()))?;
-        let (known, knew) = (newest.replicas(), state.replicas());
+        let known = newest.replicas();
+        let knew = state.replicas();
         found.retain(|replica, _| !known.contains(replica) && !knew.contains(replica));
         Ok(found)
     }

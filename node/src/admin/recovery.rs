@@ -116,7 +116,8 @@ impl Gatherer {
     /// Fetches the metadata copy of every reachable node, including nodes discovered through those copies.
     async fn copies(&self) -> Copies {
         let mut state = (*self.meta.state()).clone();
-        let (mut copies, mut requested) = (Copies::new(), BTreeSet::new());
+        let mut copies = Copies::new();
+        let mut requested = BTreeSet::new();
         loop {
             let next: Vec<(NodeId, Node)> = (state.nodes.iter())
                 .filter(|(id, node)| is_registered(node) && !requested.contains(*id))

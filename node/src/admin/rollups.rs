@@ -25,7 +25,8 @@ pub(super) fn retention_command(
     let own = own.map_err(|error| AdminError::Invalid(error.to_string()))?;
     let owner = change.tenant.as_deref().unwrap_or_default();
     let inherited = change.tenant.as_ref().and_then(|_| state.rollup_retention_seconds("", resolution));
-    let (before, after) = (state.rollup_retention_seconds(owner, resolution), own.or(inherited));
+    let before = state.rollup_retention_seconds(owner, resolution);
+    let after = own.or(inherited);
     let subject = match &change.tenant {
         Some(tenant) => format!("{} rollups of tenant {tenant}", resolution.duration()),
         None => format!("{} rollups", resolution.duration()),
@@ -85,7 +86,8 @@ mod tests {
         keep: Option<&str>,
         may_delete: bool,
     ) -> Result<(), AdminError> {
-        let (keep, tenant) = (keep.map(str::to_owned), tenant.map(str::to_owned));
+        let keep = keep.map(str::to_owned);
+        let tenant = tenant.map(str::to_owned);
         let change = ChangeRetention { signal: String::new(), keep, tenant, may_delete };
         let (command, _) = retention_command(state, Resolution::Hour, &change)?;
         state.apply(state.changed_at + 1, command).expect("a valid command");

@@ -104,7 +104,8 @@ fn compile(
     files: BTreeMap<String, String>,
     language: Option<Language>,
 ) -> Result<BTreeMap<String, Option<Bytes>>, AdminError> {
-    let (mut compiled, mut errors) = (BTreeMap::new(), Vec::new());
+    let mut compiled = BTreeMap::new();
+    let mut errors = Vec::new();
     for (name, text) in files {
         match oteld_rules::parse(&text, language) {
             Ok(file) => _ = compiled.insert(name, Some(oteld_rules::encode(&file.groups).into())),

@@ -37,7 +37,8 @@ impl Gatherer {
             .map_err(|reason| AdminError::Conflict(format!("cannot change the sampling policy: {reason}")))?;
         let message = describe(&state, &tenant, &current, &change.policy);
         let from_unix_nano = self.env.clock.now_unix_nanos() + CHANGE_DELAY_NANOS;
-        let (expect, policy) = (current.into(), change.policy.into());
+        let expect = current.into();
+        let policy = change.policy.into();
         self.commit(Command::SetSampling { tenant, expect, policy, from_unix_nano }).await?;
         Ok(ChangeResponse { message })
     }

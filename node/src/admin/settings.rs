@@ -97,7 +97,8 @@ impl Gatherer {
                  this machine's clock and pass --yes to confirm"
             )));
         }
-        let (expect, to) = (state.options.get(CONFIRMED_TIME).cloned(), Some(time.unix_nano.to_string()));
+        let expect = state.options.get(CONFIRMED_TIME).cloned();
+        let to = Some(time.unix_nano.to_string());
         self.commit(Command::SetSetting { name: CONFIRMED_TIME.to_owned(), expect, to }).await?;
         let mut states = self.meta.watch();
         let resumed = tokio::time::timeout(CONFIRM_TIMEOUT, states.wait_for(|state| lag(state) <= LEAP_MAX));
@@ -281,7 +282,8 @@ mod tests {
 
     #[test]
     fn a_new_shard_count_starts_at_the_first_unwritten_window() {
-        let (day, now) = (Duration::from_secs(86_400), 1000 * Window::NANOS);
+        let day = Duration::from_secs(86_400);
+        let now = 1000 * Window::NANOS;
         let mut state = ClusterState::default();
         let change = |state: &ClusterState, shards| shard_count_command(state, shards, now, day, None);
         assert!(matches!(change(&state, 8), Err(AdminError::Conflict(_))), "it has none yet");

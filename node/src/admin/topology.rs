@@ -289,7 +289,8 @@ fn shard_move(
     to: &str,
     id: MoveId,
 ) -> Result<Command, AdminError> {
-    let ((from_id, _), (to_id, to_node)) = (find(state, from)?, find(state, to)?);
+    let (from_id, _) = find(state, from)?;
+    let (to_id, to_node) = find(state, to)?;
     let entry = state.shard(shard).ok_or_else(|| {
         AdminError::NotFound(format!(
             "shard {shard} not found; shards are numbered 0 to {}",
@@ -310,9 +311,8 @@ fn shard_move(
     let Some(replica) = to_node.replica.filter(|_| to_node.state == NodeState::Active) else {
         return refuse(format!("cannot move a shard to {to}: it is not an active storage node"));
     };
-    let replace = |member: &Member| match member.node == from_id {
-        true => (to_id, replica),
-        false => (member.node, member.replica),
+    let replace = |member: &Member| {
+        if member.node == from_id { (to_id, replica) } else { (member.node, member.replica) }
     };
     let new = entry.entry.old.iter().map(replace).collect();
     Ok(Command::StartMove { shard, expect: entry.entry.epoch, id, new })

@@ -234,11 +234,13 @@ fn is_fully_replicated(shard: &ShardStatus, replicas_wanted: usize) -> bool {
 /// Returns the cluster's overall health and the reasons for it, most severe first.
 fn assess_health(gathered: &ClusterReport, under_replicated: u32) -> (Verdict, Vec<String>) {
     let state = &gathered.state;
-    let (mut fatal, mut bad) = (Vec::new(), Vec::new());
+    let mut fatal = Vec::new();
+    let mut bad = Vec::new();
     if state.cluster.is_none() {
-        let unreachable = match gathered.unreachable.is_empty() {
-            true => String::new(),
-            false => format!("; no response from {}", failure_detector::names(&gathered.unreachable)),
+        let unreachable = if gathered.unreachable.is_empty() {
+            String::new()
+        } else {
+            format!("; no response from {}", failure_detector::names(&gathered.unreachable))
         };
         fatal.push(format!("no cluster yet: the meta group has not formed, or is unreachable{unreachable}"));
     } else if state.shards.is_empty() {

@@ -131,7 +131,8 @@ impl AuditLog {
         mut request: Request,
         next: Next,
     ) -> Response {
-        let (method, uri) = (request.method(), request.uri());
+        let method = request.method();
+        let uri = request.uri();
         if method.is_safe() && !uri.path().starts_with(SNAPSHOTS_PATH) {
             return next.run(request).await;
         }
@@ -167,16 +168,15 @@ impl AuditLog {
     pub(super) fn denied(&self, record: AuditRecord, request: &Request, denial: &Denial) {
         let route = request.extensions().get().map_or("(unknown path)", MatchedPath::as_str);
         let request = format!("{:.10} {route}", request.method().as_str());
-        let (status, detail) = (Some(denial.status().as_u16()), denial.to_string());
+        let status = Some(denial.status().as_u16());
+        let detail = denial.to_string();
         self.failure(denial.label(), AuditRecord { request, status, detail, ..record });
     }
 
     /// Records a connection that was refused during its TLS handshake.
     pub fn handshake_failed(&self, listener: &str, client: SocketAddr, error: &io::Error) {
-        let (request, detail) = (
-            format!("TLS handshake for {listener}"),
-            error.to_string().chars().take(TEXT_CHARS_MAX).collect(),
-        );
+        let request = format!("TLS handshake for {listener}");
+        let detail = error.to_string().chars().take(TEXT_CHARS_MAX).collect();
         self.failure(
             HANDSHAKE,
             AuditRecord { client: Some(client), request, detail, ..AuditRecord::default() },
@@ -188,7 +188,8 @@ impl AuditLog {
         let Some(suppressed) = self.0.failures.lock().entry(reason).or_default().add(permit.is_ok()) else {
             return;
         };
-        let (log, suppressed) = (self.clone(), Some(suppressed).filter(|count| *count > 0));
+        let log = self.clone();
+        let suppressed = Some(suppressed).filter(|count| *count > 0);
         self.0.env.tasks.spawn(async move {
             log.write(AuditRecord { event: "denied", suppressed, ..record }).await;
             drop(permit);
@@ -210,7 +211,8 @@ impl AuditLog {
         }
         if let Some(file) = file {
             let file = file.lock().await;
-            let (for_work, path) = (env.clone(), file.clone());
+            let for_work = env.clone();
+            let path = file.clone();
             let written = env.tasks.blocking(move || append(&for_work, &path, &(line + "\n"))).await;
             *file_error.lock() = written.err().map(|error| format!("cannot write `audit.file`: {error}"));
         }

@@ -117,7 +117,8 @@ impl Authenticator {
         if let Some(oidc) = self.oidc.as_ref().filter(|_| secret.expose().contains('.')) {
             return oidc.verify(secret);
         }
-        let (state, now_unix_seconds) = (view.state(), self.env.clock.now_unix_nanos() / 1_000_000_000);
+        let state = view.state();
+        let now_unix_seconds = self.env.clock.now_unix_nanos() / 1_000_000_000;
         let token = state.policies.tokens.verify(state.cluster.map(|id| id.0), secret, now_unix_seconds);
         token.map(|(id, grant)| Principal::of_token(id, grant)).map_err(Denial::Token)
     }

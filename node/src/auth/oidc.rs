@@ -126,7 +126,8 @@ impl Oidc {
     }
 
     async fn get(&self, url: &str) -> Result<Value, FetchError> {
-        let (mut response, mut body) = (self.http.get(url).send().await?, Vec::new());
+        let mut response = self.http.get(url).send().await?;
+        let mut body = Vec::new();
         if !response.status().is_success() {
             return Err(format!("{url} returned {}", response.status()).into());
         }
@@ -166,9 +167,10 @@ impl Oidc {
 fn principal(config: &OidcConfig, claims: &Value) -> Principal {
     let words = strings(claims, &config.scope_claim).flat_map(str::split_whitespace);
     let named: Vec<&str> = words.filter_map(|word| word.strip_prefix(SCOPE_PREFIX)).collect();
-    let scopes: BTreeSet<Scope> = match named.is_empty() {
-        true => config.default_scopes.iter().copied().collect(),
-        false => named.iter().filter_map(|name| name.parse().ok()).collect(),
+    let scopes: BTreeSet<Scope> = if named.is_empty() {
+        config.default_scopes.iter().copied().collect()
+    } else {
+        named.iter().filter_map(|name| name.parse().ok()).collect()
     };
     let names = strings(claims, &config.tenant_claim).filter(|name| !name.is_empty());
     let tenants: Vec<_> = names.filter_map(|name| parse_tenant(name).ok()).collect();

@@ -74,7 +74,8 @@ async fn check(State(guard): State<Arc<Guard>>, request: Request, next: Next) ->
     let mut record =
         AuditRecord { client: head.extensions.get::<SocketAddr>().copied(), ..AuditRecord::default() };
     let verdict = guard.authorize(&mut head, &mut record.principal).await;
-    let (request, audit) = (Request::from_parts(head, body), &guard.auth.audit);
+    let request = Request::from_parts(head, body);
+    let audit = &guard.auth.audit;
     match verdict {
         Ok(()) if guard.scope == Some(Scope::Admin) => {
             Box::pin(audit.run_admin_request(record, request, next)).await

@@ -38,7 +38,8 @@ pub fn load(
     environment: impl IntoIterator<Item = (String, String)>,
     flags: impl IntoIterator<Item = (String, String)>,
 ) -> Result<Config, ConfigError> {
-    let (known, mut layers) = (leaves(&defaults()), Vec::new());
+    let known = leaves(&defaults());
+    let mut layers = Vec::new();
     if let Some(path) = file {
         let bytes =
             disk.read(path).map_err(|reason| ConfigError::Unreadable { path: path.to_owned(), reason })?;
@@ -112,7 +113,8 @@ fn flatten(document: Value, source: &str) -> Result<Vec<(String, Value)>, Config
         // The value could be a secret.
         _ => Err(ConfigError::Invalid { key: key.into(), reason: "expected a section with keys".to_owned() }),
     };
-    let (defaults, mut settings) = (defaults(), Vec::new());
+    let defaults = defaults();
+    let mut settings = Vec::new();
     for (name, value) in entries(source, document)? {
         if defaults[&name].is_object() {
             settings.extend(

@@ -124,7 +124,8 @@ impl Config {
         let invalid =
             |key: &str, reason: &str| Err(ConfigError::Invalid { key: key.into(), reason: reason.into() });
         let Config { tls, auth, oidc, .. } = self;
-        let (has_tls, has_oidc) = (*tls != TlsConfig::default(), *oidc != OidcConfig::default());
+        let has_tls = *tls != TlsConfig::default();
+        let has_oidc = *oidc != OidcConfig::default();
         for (key, value, is_needed, cause) in [
             ("tls.cert_file", &tls.cert_file, has_tls, "another `tls` key"),
             ("tls.key_file", &tls.key_file, has_tls, "another `tls` key"),

@@ -152,13 +152,14 @@ pub fn check_origin(origin: &str) -> Result<(), String> {
         let port = if origin.starts_with("https") { ":443" } else { ":80" };
         !host.is_empty() && host.bytes().all(is_allowed) && !host.ends_with(port)
     };
-    match origin == "*" || host.is_some_and(is_origin) {
-        true => Ok(()),
-        false => Err(format!(
+    if origin == "*" || host.is_some_and(is_origin) {
+        Ok(())
+    } else {
+        Err(format!(
             "`{origin}` is not a web origin; use a lower-case scheme and host without a path or a default \
              port, such as https://shop.example or \
              http://localhost:3000, or `*` for any"
-        )),
+        ))
     }
 }
 

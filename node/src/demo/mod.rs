@@ -73,8 +73,9 @@ impl Demo {
             self.next_second = seconds.end;
             let exports = self.shop.simulate(seconds);
             self.send(&exports).await.map_err(|status| status.message().to_owned())?;
-            let (disk, path, text) =
-                (self.env.disk.clone(), self.checkpoint.clone(), self.next_second.to_string());
+            let disk = self.env.disk.clone();
+            let path = self.checkpoint.clone();
+            let text = self.next_second.to_string();
             let saved = self.env.tasks.blocking(move || disk.replace(&path, text.as_bytes())).await;
             saved.map_err(|error| format!("cannot write {}: {error}", self.checkpoint.display()))?;
         }

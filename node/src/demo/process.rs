@@ -127,8 +127,10 @@ impl Process {
                 data_points: vec![NumberDataPoint { time_unix_nano, value, ..NumberDataPoint::default() }],
             })
         };
-        let (demand, size) = (random.in_range(8..14), self.release.pool_size);
-        let (used, pending) = (gauge(demand.min(size)), gauge(demand.saturating_sub(size)));
+        let demand = random.in_range(8..14);
+        let size = self.release.pool_size;
+        let used = gauge(demand.min(size));
+        let pending = gauge(demand.saturating_sub(size));
         let memory = gauge(self.base_memory_bytes + random.in_range(0..16 << 20));
         for (name, unit, description, data) in [
             ("http.server.request.duration", "s", "Time to handle an HTTP request.", durations),

@@ -96,7 +96,8 @@ impl Shop {
 
     fn serve(&mut self, visit: &Visit, endpoint: &Endpoint, parent: &Span, start: u64) -> Outcome {
         let Endpoint { service, name, work_ms, steps, message } = *endpoint;
-        let (mut span, work) = (self.child(parent, SpanKind::Server, name, start), self.latency(work_ms));
+        let mut span = self.child(parent, SpanKind::Server, name, start);
+        let work = self.latency(work_ms);
         let mut outcome = self.run_in_order(visit, service, steps, &span, start + work / 3);
         outcome.end += work - work / 3;
         let (severity, status, message) = match &outcome.error {
@@ -173,11 +174,12 @@ impl Shop {
     }
 
     fn acquire_connection(&mut self, service: &'static str, parent: &Span, start: u64) -> Outcome {
-        let (mut span, release) =
-            (self.child(parent, SpanKind::Internal, "acquire connection", start), self.release(service));
+        let mut span = self.child(parent, SpanKind::Internal, "acquire connection", start);
+        let release = self.release(service);
         span.attributes = vec![integer("db.client.connection.max", release.pool_size)];
         let wait = self.latency(if release == BAD_RELEASE { 1750.0 } else { 0.2 });
-        let (end, mut error) = (start + wait.min(POOL_TIMEOUT_MS * MILLISECOND), None);
+        let end = start + wait.min(POOL_TIMEOUT_MS * MILLISECOND);
+        let mut error = None;
         if end < start + wait {
             let message = format!(
                 "connection pool exhausted: all {} connections still in use after {POOL_TIMEOUT_MS} ms",

@@ -50,7 +50,8 @@ impl DataAccess {
         rows: impl Iterator<Item = (R, usize)>,
         to_rows: fn(Vec<R>) -> Rows,
     ) -> Result<(), QueryError> {
-        let (mut pending, mut bytes) = (Vec::new(), 0);
+        let mut pending = Vec::new();
+        let mut bytes = 0;
         for (row, row_bytes) in rows {
             pending.push(row);
             bytes += row_bytes;

@@ -130,8 +130,9 @@ impl RollupWriter {
         tenant: &Tenant,
         progress: &mut BTreeMap<Day, DayProgress>,
     ) -> Result<(), QueryError> {
-        let (deadline, mut outcome, mut attempted) =
-            (Instant::now() + TENANT_BUDGET, Ok(()), BTreeSet::new());
+        let deadline = Instant::now() + TENANT_BUDGET;
+        let mut outcome = Ok(());
+        let mut attempted = BTreeSet::new();
         while Instant::now() < deadline {
             let policy = self.data.read.leaf_client.rollup_policy(tenant);
             if policy.tiers.is_empty() {
@@ -176,7 +177,9 @@ impl RollupWriter {
         resolutions: &[Resolution],
         coverage: &Coverage,
     ) -> Result<(), QueryError> {
-        let (started, mut total, mut slices) = (Instant::now(), NewBlocks::default(), 1);
+        let started = Instant::now();
+        let mut total = NewBlocks::default();
+        let mut slices = 1;
         for (windows, shard) in self.shards(day)? {
             let mut request =
                 BuildRequest { windows, shard, slice: 0, slices, resolutions: resolutions.to_vec() };
@@ -200,7 +203,8 @@ impl RollupWriter {
             }
         }
         self.counters.days_built.fetch_add(1, Ordering::Relaxed);
-        let (points, seconds) = (total.points.values().sum::<u64>(), started.elapsed().as_secs());
+        let points = total.points.values().sum::<u64>();
+        let seconds = started.elapsed().as_secs();
         info!(tenant = %tenant.0, %day, points, seconds, "built the rollups of a day");
         Ok(())
     }
@@ -208,10 +212,11 @@ impl RollupWriter {
     /// Returns each shard that can have points of a day, with the windows in which it was in use.
     fn shards(&self, day: Day) -> Result<Vec<(Range<Window>, Shard)>, QueryError> {
         let splits = splits(&self.view)?;
-        let (windows, split) =
-            (Vec::from_iter(day.each_window()), |window: &Window| splits.at(window.start_unix_nano()));
+        let windows = Vec::from_iter(day.each_window());
+        let split = |window: &Window| splits.at(window.start_unix_nano());
         let of_layout = |same: &[Window]| {
-            let (windows, split) = (same[0]..Window(same[same.len() - 1].0 + 1), split(&same[0]));
+            let windows = same[0]..Window(same[same.len() - 1].0 + 1);
+            let split = split(&same[0]);
             (0..split.shards).map(move |index| (windows.clone(), Shard(split.first.0 + index)))
         };
         Ok(windows.chunk_by(|a, b| split(a) == split(b)).flat_map(of_layout).collect())
@@ -245,8 +250,10 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn owner_builds_a_day_after_its_flush() {
-        let (minute, hourly) = (Duration::from_mins(1), |state| [(Resolution::Hour, state)]);
-        let (mut first, mut second) = (DayProgress::default(), DayProgress::default());
+        let minute = Duration::from_mins(1);
+        let hourly = |state| [(Resolution::Hour, state)];
+        let mut first = DayProgress::default();
+        let mut second = DayProgress::default();
         assert!(first.due(&hourly(DayState::Current), true, minute).is_empty());
         assert!(first.due(&hourly(DayState::Unflushed), true, minute).is_empty());
         assert_eq!(

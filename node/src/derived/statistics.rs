@@ -104,9 +104,11 @@ impl StatisticsWriter {
         let mut tenants = self.data.query(&Tenant::default(), TenantsRequest { signal }).await?.0;
         tenants.retain(|name| !is_internal(name));
         checks.retain(|name, _| tenants.contains(name));
-        let (deadline, mut outcome) = (Instant::now() + ROUND_BUDGET, Ok(()));
+        let deadline = Instant::now() + ROUND_BUDGET;
+        let mut outcome = Ok(());
         // The first tenant gets most of the time, so they take turns.
-        let (mut tenants, random) = (Vec::from_iter(tenants), &self.data.read.env.random);
+        let mut tenants = Vec::from_iter(tenants);
+        let random = &self.data.read.env.random;
         let first = random.in_range(0..tenants.len() as u64 + 1);
         tenants.rotate_left(first as usize);
         for name in tenants {
@@ -127,12 +129,14 @@ impl StatisticsWriter {
         deadline: Instant,
     ) -> Result<(), QueryError> {
         // Aggregates below the retention floor of metrics would be discarded.
-        let (floor, now) = (self.data.ingest.floor(tenant, Signal::Metrics), self.data.now_unix_nanos());
+        let floor = self.data.ingest.floor(tenant, Signal::Metrics);
+        let now = self.data.now_unix_nanos();
         let due = due_times(
             &self.data.query(tenant, VersionsRequest { signal, time_unix_nano: floor..now }).await?,
         );
         checks.retain(|window, _| due.contains_key(window));
-        let (mut outcome, mut count) = (Ok(()), 0);
+        let mut outcome = Ok(());
+        let mut count = 0;
         for (window, due_unix_nano) in due.into_iter().rev() {
             if (floor..now).contains(&window.start_unix_nano())
                 && checks.get(&window) < Some(&due_unix_nano)
@@ -158,8 +162,8 @@ impl StatisticsWriter {
         window: Window,
         due_unix_nano: u64,
     ) -> Result<u64, QueryError> {
-        let (now, time_unix_nano) =
-            (self.data.now_unix_nanos(), window.start_unix_nano()..window.end_unix_nano());
+        let now = self.data.now_unix_nanos();
+        let time_unix_nano = window.start_unix_nano()..window.end_unix_nano();
         let checkpoints = self
             .data
             .query(tenant, CheckpointsRequest { signal, time_unix_nano: time_unix_nano.clone() })
@@ -196,7 +200,8 @@ impl StatisticsWriter {
         tenant: &Tenant,
         time_unix_nano: Range<u64>,
     ) -> Result<(), QueryError> {
-        let (signal, now) = (Signal::Traces, self.data.now_unix_nanos());
+        let signal = Signal::Traces;
+        let now = self.data.now_unix_nanos();
         if self.interval.is_zero() || time_unix_nano.end <= self.data.ingest.floor(tenant, Signal::Metrics) {
             return Ok(());
         }

@@ -136,7 +136,8 @@ impl Driver {
         let stores =
             state.nodes.values().filter(|node| node.roles.storage && node.state == NodeState::Active);
         let ask = |node: &Node| {
-            let (connections, address) = (self.client.connections.clone(), node.address.clone());
+            let connections = self.client.connections.clone();
+            let address = node.address.clone();
             async move { timeout(SHARD_SIZES_TIMEOUT, connections.status(&address)).await.ok().flatten() }
         };
         let mut bytes: BTreeMap<Shard, u64> = BTreeMap::new();
@@ -211,7 +212,8 @@ fn requests_by_store(state: &ClusterState) -> BTreeMap<Member, StoreRequests> {
     };
     let mut questions: BTreeMap<Member, StoreRequests> = BTreeMap::new();
     for shard in &state.shards {
-        let (id, PendingSteps { fence, holds, positions }) = (Shard(shard.shard.0), pending_steps(shard));
+        let id = Shard(shard.shard.0);
+        let PendingSteps { fence, holds, positions } = pending_steps(shard);
         for member in fence.iter().filter(|member| exists(member)) {
             questions.entry(store(member)).or_default().fence.insert(id, shard.entry.clone());
         }

@@ -47,7 +47,9 @@ pub fn pending_steps(shard: &ShardEntry) -> PendingSteps {
 /// Returns the command that advances the move, if the replicas' responses allow one.
 pub fn next_command(shard: &ShardEntry, answers: &MoveResponses) -> Option<Command> {
     let moving = shard.moving.as_ref()?;
-    let (shard_id, expect, id) = (shard.shard, shard.entry.epoch, moving.id);
+    let shard_id = shard.shard;
+    let expect = shard.entry.epoch;
+    let id = moving.id;
     let known = positions(moving);
     if matches!(moving.step, MoveStep::Fenced { .. }) && shard.entry.check_caught_up(&answers.holds).is_ok() {
         return Some(Command::FinishMove { shard: shard_id, expect, id, holds: answers.holds.clone() });

@@ -31,9 +31,8 @@ pub fn shard_epochs<'a>(
     entries: impl IntoIterator<Item = (&'a Shard, &'a ShardConfig)>,
     carried: &BTreeSet<Shard>,
 ) -> Vec<ShardEpoch> {
-    let shard_epoch = |(shard, entry): (&Shard, &ShardConfig)| match carried.contains(shard) {
-        true => epoch_with_config(*shard, entry),
-        false => epoch_only(*shard, entry),
+    let shard_epoch = |(shard, entry): (&Shard, &ShardConfig)| {
+        if carried.contains(shard) { epoch_with_config(*shard, entry) } else { epoch_only(*shard, entry) }
     };
     entries.into_iter().map(shard_epoch).collect()
 }

@@ -72,7 +72,8 @@ impl Tenants {
                 [before, after].map(|usage| usage.get(&*tenant.0).copied().unwrap_or_default());
             let increase =
                 |count: fn(&TenantUsage) -> u64| count(&after).saturating_sub(count(&before)) as f64;
-            let (quota, mut rate) = (self.quota(&tenant.0), state.rate.lock());
+            let quota = self.quota(&tenant.0);
+            let mut rate = state.rate.lock();
             rate.charge([increase(|usage| usage.received_items), increase(|usage| usage.received_bytes)]);
             rate.delay(&quota);
         }

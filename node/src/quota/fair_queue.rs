@@ -55,7 +55,8 @@ impl FairQueue {
     }
 
     fn enqueue(&self, tenant: &Tenant, limit: u64) -> (Permit<'_>, oneshot::Receiver<()>) {
-        let (mut state, (sender, granted)) = (self.0.lock(), oneshot::channel());
+        let mut state = self.0.lock();
+        let (sender, granted) = oneshot::channel();
         state.clock += 1;
         let arrival = state.clock;
         let queue = state
@@ -114,8 +115,10 @@ mod tests {
         /// Tenant `n` has the limit `n + 1`. An operation enqueues a request, or ends a running or waiting one.
         #[test]
         fn permits_are_bounded_fair_and_never_idle(capacity in 1..6_u64, operations in prop::collection::vec((0..8_usize, 0..100_usize), 0..80)) {
-            let (queue, tenants) = (FairQueue::new(capacity as usize), ["a", "b", "c", "d", "e"].map(Tenant::new));
-            let (mut requests, lengths) = (Vec::new(), || tenants.each_ref().map(|tenant| queue.lengths(tenant)));
+            let queue = FairQueue::new(capacity as usize);
+            let tenants = ["a", "b", "c", "d", "e"].map(Tenant::new);
+            let mut requests = Vec::new();
+            let lengths = || tenants.each_ref().map(|tenant| queue.lengths(tenant));
             for (operation, index) in operations {
                 let before = lengths();
                 match tenants.get(operation) {

@@ -41,8 +41,8 @@ struct Load {
 
 impl Load {
     fn current(&self) -> f64 {
-        let (target, elapsed) =
-            (f64::from(self.in_flight), self.updated.map(|at| at.elapsed()).unwrap_or_default());
+        let target = f64::from(self.in_flight);
+        let elapsed = self.updated.map(|at| at.elapsed()).unwrap_or_default();
         target + (self.average - target) * (-elapsed.as_secs_f64() / LOAD_SECONDS).exp()
     }
 
@@ -131,7 +131,8 @@ pub(super) fn classify<'a>(lanes: impl Iterator<Item = &'a Lane>) {
 fn threshold(loads: &[f64], own: usize) -> f64 {
     let mut others = loads[..own].iter().chain(&loads[own + 1..]);
     let Some(highest) = others.next() else { return f64::INFINITY };
-    let (lowest, similar) = (others.next_back().unwrap_or(highest), highest / SIMILAR_LOAD_RATIO);
+    let lowest = others.next_back().unwrap_or(highest);
+    let similar = highest / SIMILAR_LOAD_RATIO;
     NOISY_LOAD_MIN.max(if *lowest < similar { similar } else { lowest * SIMILAR_LOAD_RATIO })
 }
 

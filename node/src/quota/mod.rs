@@ -53,7 +53,8 @@ pub struct QuotaOptions {
 
 impl Default for QuotaOptions {
     fn default() -> Self {
-        let (write_wait_max, pacing_interval) = (Duration::from_secs(4), Duration::from_millis(25));
+        let write_wait_max = Duration::from_secs(4);
+        let pacing_interval = Duration::from_millis(25);
         QuotaOptions {
             telemetry_tenant: String::new(),
             cores: 2,
@@ -94,9 +95,10 @@ impl TenantState {
 
 impl Tenants {
     pub fn new(metadata: watch::Receiver<Arc<ClusterState>>, options: QuotaOptions) -> Self {
-        let (states, classified_at) = (Mutex::default(), Mutex::new(Instant::now()));
-        let (queries, waiting_bytes) =
-            (FairQueue::new(options.queries_max), Semaphore::new(3 * options.waiting_bytes_max));
+        let states = Mutex::default();
+        let classified_at = Mutex::new(Instant::now());
+        let queries = FairQueue::new(options.queries_max);
+        let waiting_bytes = Semaphore::new(3 * options.waiting_bytes_max);
         Tenants { metadata, options, states, classified_at, queries, waiting_bytes }
     }
 
@@ -148,7 +150,8 @@ impl Tenants {
 
     /// Counts a request in one of the lanes of `state`, and updates which tenants are noisy if that is due.
     fn enter<'a>(&self, state: &TenantState, lane: &'a Lane) -> InFlight<'a> {
-        let (was_inactive, in_flight) = (state.idle_time() >= isolation::ACTIVITY_TIMEOUT, lane.enter());
+        let was_inactive = state.idle_time() >= isolation::ACTIVITY_TIMEOUT;
+        let in_flight = lane.enter();
         if let Some(mut last) = self.classified_at.try_lock()
             && (was_inactive || last.elapsed() >= CLASSIFICATION_INTERVAL)
             && !self.options.pacing_interval.is_zero()

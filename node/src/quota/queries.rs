@@ -20,7 +20,8 @@ impl Tenants {
         tenant: &Tenant,
         query: impl Future<Output = T>,
     ) -> Result<T, Throttled> {
-        let (state, limit) = (self.state(tenant), self.quota(&tenant.0).concurrent_queries);
+        let state = self.state(tenant);
+        let limit = self.quota(&tenant.0).concurrent_queries;
         let _in_flight = self.enter(&state, &state.queries);
         let admission = async {
             (self.queries.acquire(tenant, limit.unwrap_or(u64::MAX)).await, state.queries.pace(1).await)
@@ -29,9 +30,10 @@ impl Tenants {
             if self.queries.lengths(tenant).1 < QUEUE_LENGTH_MAX { QUEUE_TIMEOUT } else { Duration::ZERO };
         let Ok((_permit, slot)) = timeout(wait, admission).await else {
             state.usage.lock().refused_queries += 1;
-            let setting = match limit.is_some_and(|limit| self.queries.lengths(tenant).0 >= limit) {
-                true => "the tenant's limit with `otelctl tenant set --concurrent-queries`",
-                false => "`query.concurrency_max`",
+            let setting = if limit.is_some_and(|limit| self.queries.lengths(tenant).0 >= limit) {
+                "the tenant's limit with `otelctl tenant set --concurrent-queries`"
+            } else {
+                "`query.concurrency_max`"
             };
             return Err(Throttled(format!(
                 "query timed out after {} s in the queue: too many concurrent queries; retry later, or raise {setting}",
@@ -39,8 +41,8 @@ impl Tenants {
             )));
         };
         state.usage.lock().queries += 1;
-        let (priority, started) =
-            (if slot.is_some() { Priority::Low } else { Priority::Normal }, Instant::now());
+        let priority = if slot.is_some() { Priority::Low } else { Priority::Normal };
+        let started = Instant::now();
         let output = state.queries.run(slot, priority.scope(query)).await;
         state.usage.lock().query_microseconds += started.elapsed().as_micros() as u64;
         Ok(output)
@@ -86,7 +88,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn flood_loses_priority_without_delaying_other_tenants() {
-        let (tenants, started) = (Tenants::with_policies(Policies::default()), Instant::now());
+        let tenants = Tenants::with_policies(Policies::default());
+        let started = Instant::now();
         let quiet = async {
             sleep(Duration::from_secs(1)).await;
             (run(&tenants, "quiet", 1).await.unwrap(), started.elapsed())

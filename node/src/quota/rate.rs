@@ -35,7 +35,8 @@ impl Default for RateLimiter {
 impl RateLimiter {
     /// Returns the time until the tenant is out of debt. A changed rate starts with a full bucket.
     pub(super) fn delay(&mut self, quota: &Quota) -> Duration {
-        let (now, mut delay) = (Instant::now(), 0.0_f64);
+        let now = Instant::now();
+        let mut delay = 0.0_f64;
         let elapsed = (now - std::mem::replace(&mut self.updated, now)).as_secs_f64();
         for (index, rate) in
             [quota.ingest_items_per_second, quota.ingest_bytes_per_second].into_iter().enumerate()

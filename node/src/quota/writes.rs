@@ -45,14 +45,15 @@ impl Tenants {
         age: Duration,
         write: impl FnOnce(WritePermit) -> F,
     ) -> Result<F::Output, Throttled> {
-        let (state, quota) = (self.state(tenant), self.quota(&tenant.0));
+        let state = self.state(tenant);
+        let quota = self.quota(&tenant.0);
         let _in_flight = self.enter(&state, &state.writes);
         let wait_max = self.options.write_wait_max.saturating_sub(age);
         let deadline = Instant::now() + wait_max;
         let (estimate, delay) = {
             let mut rate = state.rate.lock();
-            let (estimate, delay) =
-                (rate.cost_per_byte.map(|cost| cost * body_bytes as f64), rate.delay(&quota));
+            let estimate = rate.cost_per_byte.map(|cost| cost * body_bytes as f64);
+            let delay = rate.delay(&quota);
             rate.charge(estimate);
             (estimate, delay)
         };
@@ -142,7 +143,9 @@ impl WritePermit {
     /// series, and a message for the client.
     pub fn limit_series(&self, rows: &mut Vec<MetricRow<SeriesRef>>) -> Option<(u64, u64, String)> {
         let limit = self.quota.active_series?;
-        let (mut active, mut points, mut hash) = (self.state.series.lock(), 0, 0);
+        let mut active = self.state.series.lock();
+        let mut points = 0;
+        let mut hash = 0;
         rows.retain(|row| {
             let series = row.series.short_id();
             let is_admitted = active.admit(series, limit);
@@ -180,8 +183,9 @@ mod tests {
         for (senders, items) in [(1, 10), (3, 700), (200, 50)] {
             let mut policies = Policies::default();
             policies.defaults.limits.ingest_items_per_second = Some(100);
-            let (tenants, tenant, started) =
-                (Tenants::with_policies(policies), Tenant::default(), Instant::now());
+            let tenants = Tenants::with_policies(policies);
+            let tenant = Tenant::default();
+            let started = Instant::now();
             let send = async |_| {
                 while started.elapsed().as_secs() < 300 {
                     let write = async |permit: WritePermit| permit.charge(items, 1000);

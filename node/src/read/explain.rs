@@ -21,7 +21,8 @@ const ERROR_BYTES_MAX: usize = 64 * 1024;
 /// Records the request's profile for the slow query log and for [`EXPLAIN_HEADER`].
 pub(super) async fn profiled(State(log): State<Arc<SlowLog>>, request: Request, next: Next) -> Response {
     let explain = request.headers().get(EXPLAIN_HEADER).is_some_and(|value| value == "true");
-    let (recorder, started) = (Recorder::default(), Instant::now());
+    let recorder = Recorder::default();
+    let started = Instant::now();
     // On cancellation the handler is dropped before the entry, so the entry sees the handler's timers.
     let mut entry = log.start(&request, &recorder);
     let response = recorder.scope(next.run(request)).await;
@@ -39,7 +40,8 @@ pub(super) async fn profiled(State(log): State<Arc<SlowLog>>, request: Request, 
 
 /// Reads a response, which may be serialized lazily, and records its status, size and error message.
 async fn consume(response: Response, profile: &mut QueryProfile) {
-    let (status, started) = (response.status(), Instant::now());
+    let status = response.status();
+    let started = Instant::now();
     let mut chunks = response.into_body().into_data_stream();
     let mut error = (!status.is_success()).then(Vec::<u8>::new);
     while let Some(Ok(chunk)) = chunks.next().await {

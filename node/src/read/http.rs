@@ -44,7 +44,8 @@ async fn limit_concurrency(State(tenants): State<Arc<Tenants>>, request: Request
     let Ok(tenant) = RequestContext::of(request.extensions()).tenant() else {
         return next.run(request).await;
     };
-    let (queueing, mut request) = (StageTimer::start("queue"), Some(request));
+    let queueing = StageTimer::start("queue");
+    let mut request = Some(request);
     let query = async {
         drop(queueing);
         let (head, body) = request.take().expect("the query runs once").into_parts();

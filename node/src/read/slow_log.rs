@@ -57,7 +57,8 @@ impl SlowLog {
     }
 
     pub(super) fn start<'a>(&'a self, request: &Request, recorder: &'a Recorder) -> Entry<'a> {
-        let (tenant, uri) = (RequestContext::of(request.extensions()).tenant().ok(), request.uri().clone());
+        let tenant = RequestContext::of(request.extensions()).tenant().ok();
+        let uri = request.uri().clone();
         Entry { log: self, recorder, tenant, uri, started: Instant::now(), status: STATUS_CANCELLED }
     }
 }
@@ -93,8 +94,9 @@ impl Drop for Entry<'_> {
             let index = pairs.iter().position(|(name, _)| names.contains(&name.as_str()))?;
             Some(truncate(&pairs.remove(index).1))
         };
-        let (query, start, end) =
-            (take(&["query", "q", "match[]"]), take(&["start"]), take(&["end", "time"]));
+        let query = take(&["query", "q", "match[]"]);
+        let start = take(&["start"]);
+        let end = take(&["end", "time"]);
         // oteld ignores credentials in parameters, but clients send them.
         let is_secret = |name: &str| {
             ["token", "key", "secret", "password", "auth"].iter().any(|word| name.contains(word))

@@ -57,7 +57,8 @@ impl Backend for TenantBackend {
 
 impl TenantBackend {
     async fn promql(&self, Query { text, time_ms, lookback_ms, .. }: Query) -> Result<Vector, QueryError> {
-        let (read, limits) = (&self.ruler.data.read, self.ruler.data.read.limits.clone());
+        let read = &self.ruler.data.read;
+        let limits = self.ruler.data.read.limits.clone();
         let plan = self.compute(move || Plan::instant(&text, time_ms, lookback_ms, &limits)).await?;
         let to_vector = |output: QueryOutput, _| match output.data {
             Data::Vector { samples, .. } => Ok(samples),
@@ -68,7 +69,8 @@ impl TenantBackend {
     }
 
     async fn logql(&self, Query { text, time_ms, .. }: Query) -> Result<Vector, QueryError> {
-        let (read, limits) = (&self.ruler.data.read, self.ruler.data.read.limits.clone());
+        let read = &self.ruler.data.read;
+        let limits = self.ruler.data.read.limits.clone();
         let time_unix_nano = time_ms.max(0) as u64 * 1_000_000;
         let kind = QueryTime::Instant { time_unix_nano };
         let parameters = QueryParameters { kind, limit: 1, direction: Direction::Backward };
@@ -87,11 +89,14 @@ impl TenantBackend {
 
     /// Stores a remote write request. Redaction does not apply: the labels come from stored data, and must not be hashed twice.
     async fn remote_write(&self, message: Vec<u8>) -> Result<(), QueryError> {
-        let (Ruler { env, receive, data, .. }, bytes) = (&*self.ruler, message.len());
-        let (id, mut ticket) = (RequestId(env.random.next_u128()), receive.admission.ticket());
+        let Ruler { env, receive, data, .. } = &*self.ruler;
+        let bytes = message.len();
+        let id = RequestId(env.random.next_u128());
+        let mut ticket = receive.admission.ticket();
         ticket.wait_for_decoding(bytes, false).await;
         let occurrence = Occurrence { id, arrived_unix_nano: env.clock.now_unix_nanos() };
-        let (tenant, cache) = (self.tenant.clone(), receive.series_cache.clone());
+        let tenant = self.tenant.clone();
+        let cache = receive.series_cache.clone();
         let decode = move || {
             let context = DecodeContext { tenant: &tenant, occurrence, series_cache: &cache, redactor: None };
             (decode_remote_write(context, &Default::default(), &message, &mut ticket), ticket)

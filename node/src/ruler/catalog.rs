@@ -33,7 +33,8 @@ pub(super) struct Catalog {
 
 impl Catalog {
     pub(super) fn decode(source: RuleFiles) -> Self {
-        let (mut groups, mut rules) = (BTreeMap::new(), BTreeSet::new());
+        let mut groups = BTreeMap::new();
+        let mut rules = BTreeSet::new();
         for ((tenant, file), content) in &source {
             let decoded = oteld_rules::decode(content).inspect_err(
                 |error| error!(%error, tenant, file, "cannot decode a rule file; load it again"),

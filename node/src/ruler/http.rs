@@ -42,7 +42,8 @@ pub fn router(ruler: Arc<Ruler>) -> Router {
 }
 
 async fn serve(endpoint: Endpoint, ruler: Arc<Ruler>, parameters: Parameters, request: Request) -> Response {
-    let (tenant, tasks) = (RequestContext::of(request.extensions()).tenant(), ruler.env.tasks.clone());
+    let tenant = RequestContext::of(request.extensions()).tenant();
+    let tasks = ruler.env.tasks.clone();
     let respond = move || {
         let data = endpoint(&ruler, &tenant.map_err(|error| error.to_string())?.0, &parameters)?;
         Ok::<_, String>(Json(json!({ "status": "success", "data": data })).into_response())
@@ -120,8 +121,8 @@ fn rule_status(
     last_evaluation: &str,
     with_alerts: bool,
 ) -> RuleStatus {
-    let (active, failure) =
-        (|| state.into_iter().flat_map(RuleState::active), state.and_then(RuleState::failure));
+    let active = || state.into_iter().flat_map(RuleState::active);
+    let failure = state.and_then(RuleState::failure);
     let alerting = (rule.kind == RuleKind::Alerting).then(|| AlertingStatus {
         state: active()
             .map(|(_, alert)| alert.state())

@@ -28,8 +28,9 @@ impl Ruler {
     pub fn append_metrics(&self, metrics: &mut Vec<Metric>) {
         let counter = |name, help, count: &AtomicU64| Metric::counter(name, "", help, count.load(Relaxed));
         let gauge = |name, help, count: usize| Metric::gauge(name, "", help, count as u64);
-        let (Counters { evaluations, failures, missed_iterations, sent_alerts, send_failures }, catalog) =
-            (&self.counters, self.catalog());
+        let Counters { evaluations, failures, missed_iterations, sent_alerts, send_failures } =
+            &self.counters;
+        let catalog = self.catalog();
         let owned = Vec::from_iter(
             catalog.groups.keys().filter(|id| self.owns(id)).map(|id| self.states.borrow().get(id)),
         );

@@ -57,7 +57,8 @@ impl Ruler {
         data: DataAccess,
         receive: ReceiveState,
     ) -> Result<Arc<Self>, ConfigError> {
-        let (env, rules) = (data.read.env.clone(), &config.rules);
+        let env = data.read.env.clone();
+        let rules = &config.rules;
         Ok(Arc::new(Ruler {
             local: local.clone(),
             started_at_ms: (env.clock.now_unix_nanos() / 1_000_000) as i64,

@@ -55,7 +55,8 @@ impl Alertmanager {
         if config.alertmanagers.is_empty() {
             return Ok(Vec::new());
         }
-        let (key, mut token) = ("rules.alertmanager_token_file", None);
+        let key = "rules.alertmanager_token_file";
+        let mut token = None;
         if !config.alertmanager_token_file.is_empty() {
             let text = read_secret(env, key, &config.alertmanager_token_file)?;
             let empty = || ConfigError::Invalid { key: key.into(), reason: "the file is empty".into() };
@@ -83,8 +84,8 @@ impl Alertmanager {
                 return Ok(());
             }
             Ok(mut response) => {
-                let (status, body) =
-                    (response.status(), response.chunk().await.ok().flatten().unwrap_or_default());
+                let status = response.status();
+                let body = response.chunk().await.ok().flatten().unwrap_or_default();
                 let is_rejection = status.is_client_error() && status != StatusCode::TOO_MANY_REQUESTS;
                 SendError {
                     message: format!("{status}: {:.300}", String::from_utf8_lossy(&body).trim()),
@@ -109,8 +110,10 @@ struct Delivery {
 impl Ruler {
     /// Sends the alerts of the owned groups after each evaluation, and at least once per `rules.resend_interval`.
     pub(super) async fn notify(&self, alertmanager: &Alertmanager) {
-        let (mut states, mut deliveries) = (self.states.subscribe(), BTreeMap::<GroupId, Delivery>::new());
-        let (mut backoff, mut was_failing) = (RETRY_BACKOFF, false);
+        let mut states = self.states.subscribe();
+        let mut deliveries = BTreeMap::<GroupId, Delivery>::new();
+        let mut backoff = RETRY_BACKOFF;
+        let mut was_failing = false;
         loop {
             if self.send_due(alertmanager, &mut deliveries).await {
                 backoff.reset();
@@ -170,7 +173,8 @@ impl Ruler {
         group: &Group,
         snapshot: &Snapshot,
     ) -> Result<(), SendError> {
-        let (tenant, mut alerts) = (&snapshot.id.tenant, BTreeMap::<&Labels, (&Rule, &Alert)>::new());
+        let tenant = &snapshot.id.tenant;
+        let mut alerts = BTreeMap::<&Labels, (&Rule, &Alert)>::new();
         for (key, rule) in group.keyed_rules() {
             let Some(state) = snapshot.state.rules.get(&key) else { continue };
             for (labels, alert) in state.notifications(snapshot.is_own) {

@@ -90,7 +90,8 @@ impl ruler_server::Ruler for Ruler {
             .unwrap_or(Cursor { incarnation, sequence: 0 });
         let mut changes = self.states.borrow().changes_after(next.sequence).into_iter();
         let encode = move || {
-            let (mut states, mut bytes) = (Vec::new(), 0);
+            let mut states = Vec::new();
+            let mut bytes = 0;
             while bytes < REPLY_BYTES
                 && let Some(snapshot) = changes.next()
             {

@@ -27,10 +27,11 @@ const CATCH_UP_TIMEOUT_MS: i64 = 30_000;
 impl Ruler {
     /// Follows the rules in the metadata. The task of a group ends when the group is deleted or `stop` is cancelled.
     pub(super) async fn run_groups(self: &Arc<Self>, stop: &CancellationToken) {
-        let (mut changes, mut tasks) =
-            (self.local.view.changes(), BTreeMap::<GroupId, watch::Sender<Arc<Group>>>::new());
+        let mut changes = self.local.view.changes();
+        let mut tasks = BTreeMap::<GroupId, watch::Sender<Arc<Group>>>::new();
         loop {
-            let (metadata, previous) = (changes.borrow_and_update().clone(), self.catalog());
+            let metadata = changes.borrow_and_update().clone();
+            let previous = self.catalog();
             if metadata.rule_files != previous.source {
                 let catalog = Arc::new(
                     self.env.tasks.blocking(move || Catalog::decode(metadata.rule_files.clone())).await,
@@ -59,7 +60,8 @@ impl Ruler {
     }
 
     fn incomplete_metrics(&self, tenant: &str) -> BTreeSet<String> {
-        let (catalog, table) = (self.catalog(), self.states.borrow());
+        let catalog = self.catalog();
+        let table = self.states.borrow();
         let evaluated = Vec::from_iter(
             catalog.of_tenant(tenant).filter_map(|(id, group)| Some((&**group, table.get(id)?))),
         );
@@ -86,7 +88,8 @@ impl GroupTask {
             return;
         }
         while definition.has_changed().is_ok() {
-            let (group, now_ms) = (definition.borrow_and_update().clone(), ruler.now_ms());
+            let group = definition.borrow_and_update().clone();
+            let now_ms = ruler.now_ms();
             let schedule = Schedule::new(ruler.interval_ms(&group), self.id.stable_hash());
             let previous = ruler.states.borrow().get(&self.id);
             self.evaluator.take_if(|_| previous.as_ref().is_none_or(|previous| !previous.is_own));
@@ -102,7 +105,8 @@ impl GroupTask {
         }
         if let Some(evaluator) = self.evaluator {
             // The operator may be about to load the same rules under another name.
-            let (deleted_ms, interval_ms) = (ruler.now_ms(), ruler.interval_ms(&definition.borrow()));
+            let deleted_ms = ruler.now_ms();
+            let interval_ms = ruler.interval_ms(&definition.borrow());
             sleep(Duration::from_millis(2 * interval_ms as u64)).await;
             Box::pin(evaluator.close(deleted_ms)).await;
         }
@@ -117,7 +121,8 @@ impl GroupTask {
         previous: Option<Arc<Snapshot>>,
         now_ms: i64,
     ) {
-        let (ruler, id) = (&self.ruler, &self.id);
+        let ruler = &self.ruler;
+        let id = &self.id;
         let last_ms = previous.as_ref().filter(|of| of.is_plausible(now_ms)).map(|of| of.state.time_ms);
         let is_takeover = self.evaluator.is_none();
         let mut due = schedule.due(last_ms, now_ms, is_takeover);
@@ -132,9 +137,10 @@ impl GroupTask {
             let backend = TenantBackend { ruler: ruler.clone(), tenant: Tenant::new(&id.tenant) };
             Evaluator::new(backend, ruler.external.clone(), ruler.config.query_offset.as_millis() as i64)
         });
-        let (previous, incomplete) = (previous.unwrap_or_default(), ruler.incomplete_metrics(&id.tenant));
-        let (mut state, mut missed) =
-            (previous.state.clone(), last_ms.map_or(1, |last_ms| schedule.count(last_ms, now_ms)));
+        let previous = previous.unwrap_or_default();
+        let incomplete = ruler.incomplete_metrics(&id.tenant);
+        let mut state = previous.state.clone();
+        let mut missed = last_ms.map_or(1, |last_ms| schedule.count(last_ms, now_ms));
         while !due.is_empty() {
             state = evaluator.evaluate(group, state, due.remove(0), &incomplete).await;
             if is_takeover && let Some(last_ms) = last_ms {

@@ -34,7 +34,8 @@ struct Summary {
 
 impl Summary {
     fn of(report: &ClusterReport, own_name: &str) -> Summary {
-        let (status, meta) = (cluster_status(report), &report.meta);
+        let status = cluster_status(report);
+        let meta = &report.meta;
         // A leader that lost its majority still considers itself the leader.
         let reachable = meta.voters().filter(|member| member.role != MetaRole::Unreachable);
         let has_majority = 2 * reachable.count() > meta.voters().count();

@@ -87,13 +87,17 @@ pub async fn serve(
 ) -> io::Result<(SocketAddr, tokio::task::JoinHandle<()>)> {
     let listener = env.net.bind(address).await?;
     let local = listener.local_addr()?;
-    let (tasks, serving) = (env.tasks.clone(), TaskTracker::new());
+    let tasks = env.tasks.clone();
+    let serving = TaskTracker::new();
     let task = env.tasks.spawn(async move {
         while let Some(accepted) = stop.run_until_cancelled(listener.accept()).await {
             match accepted {
                 Ok((conn, client)) => {
                     let Some(place) = connections.admit() else { continue };
-                    let (router, tls, stop, what) = (router.clone(), tls.clone(), stop.clone(), connections.what);
+                    let router = router.clone();
+                    let tls = tls.clone();
+                    let stop = stop.clone();
+                    let what = connections.what;
                     tasks.spawn(serving.track_future(async move {
                         let negotiated = match tls {
                             None => Some((conn, router)),
@@ -130,10 +134,12 @@ async fn serve_connection(
     stop: CancellationToken,
 ) {
     let place = Arc::new(place);
-    let (started, client) = (place.clone(), Arc::new(ClientConnection::default()));
+    let started = place.clone();
+    let client = Arc::new(ClientConnection::default());
     let answered = client.clone();
     let service = service_fn(move |mut request: Request<Incoming>| {
-        let (mut router, guard) = (router.clone(), started.request());
+        let mut router = router.clone();
+        let guard = started.request();
         let on_connection = client.request(request.version() == Version::HTTP_2);
         request.extensions_mut().insert(on_connection);
         request.extensions_mut().insert(address);

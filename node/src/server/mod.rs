@@ -324,10 +324,8 @@ async fn open_data_dir(
 }
 
 fn my_node(config: &Config, store: Option<&Store>) -> MyNode {
-    let address = match config.advertise.is_empty() {
-        true => config.listen.node.clone(),
-        false => config.advertise.clone(),
-    };
+    let address =
+        if config.advertise.is_empty() { config.listen.node.clone() } else { config.advertise.clone() };
     MyNode {
         name: config.node.name.clone(),
         address,

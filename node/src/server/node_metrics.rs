@@ -77,7 +77,8 @@ impl NodeMetrics {
         front: Option<Arc<Front>>,
         security: Arc<Security>,
     ) -> Self {
-        let (env, config) = (env.clone(), config.clone());
+        let env = env.clone();
+        let config = config.clone();
         let (cluster, sockets, accepted, segment_stats) = Default::default();
         NodeMetrics(Arc::new(Inner {
             env,
@@ -339,7 +340,8 @@ fn add_derived(front: &Front, metrics: &mut Vec<Metric>) {
             Metric::counter("oteld.statistics.minutes", "{minute}", help, minutes).with("result", result),
         );
     }
-    let (rollups, sampling) = (&front.rollups.counters, &front.sampling);
+    let rollups = &front.rollups.counters;
+    let sampling = &front.sampling;
     for (name, unit, help, count) in [
         (
             "oteld.statistics.failures",

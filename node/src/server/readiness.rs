@@ -47,7 +47,8 @@ pub(super) fn replica_blocker(
     let has_quorum = |shard: &ShardEntry| majority(&shard.entry.old, |replica| reachable.contains(&replica));
     // A shard without a quorum cannot catch up. It must not keep the other shards out of service.
     let is_partly_available = state.shards.iter().any(has_quorum);
-    let (mut missing, mut lagging) = (0, 0);
+    let mut missing = 0;
+    let mut lagging = 0;
     for shard in &state.shards {
         let Some(own) = shard.entry.old.iter().find(|member| member.node == id) else { continue };
         if Some(own.replica) != my.replica {

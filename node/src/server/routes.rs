@@ -35,7 +35,8 @@ impl Node {
         front: Option<&Front>,
         gatherer: Gatherer,
     ) -> Result<(), StartError> {
-        let (listen, mut bound) = (self.config.listen.clone(), Addresses::default());
+        let listen = self.config.listen.clone();
+        let mut bound = Addresses::default();
         let grpc_health = health::grpc(&self.env, self.readiness.clone());
         let mut between_nodes =
             grpc_health.clone().add_service(self.meta.service()).add_service(service.into_server());

@@ -95,7 +95,8 @@ impl Security {
     }
 
     pub(super) fn append_metrics(&self, metrics: &mut Vec<Metric>) {
-        let (audit, help) = (&self.auth.audit, "Denied requests and failed TLS handshakes.");
+        let audit = &self.auth.audit;
+        let help = "Denied requests and failed TLS handshakes.";
         for (reason, count) in audit.failures() {
             metrics.push(
                 Metric::counter("oteld.auth.failures", "{failure}", help, count).with("reason", reason),

@@ -109,7 +109,8 @@ impl Startup {
 
     /// Waits until the cluster is bootstrapped. Meanwhile, the readiness status lists the unreachable nodes.
     async fn wait_for_cluster(&self) -> Option<ClusterId> {
-        let (mut changes, mut unreachable) = (self.view.changes(), self.unreachable.clone());
+        let mut changes = self.view.changes();
+        let mut unreachable = self.unreachable.clone();
         loop {
             let missing = failure_detector::names(&unreachable.borrow_and_update());
             let missing = if missing.is_empty() { missing } else { format!("; no response from {missing}") };
@@ -126,10 +127,11 @@ impl Startup {
 
     /// Waits until the cluster accepts this node. Returns `None` if the node stops first.
     async fn wait_for_registration(&self, my: &MyNode) -> Option<()> {
-        let (mut changes, mut registration) = (self.view.changes(), self.meta.registration());
+        let mut changes = self.view.changes();
+        let mut registration = self.meta.registration();
         loop {
-            let (now, state) =
-                (registration.borrow_and_update().clone(), changes.borrow_and_update().clone());
+            let now = registration.borrow_and_update().clone();
+            let state = changes.borrow_and_update().clone();
             let Some(reason) = registration_blocker(&now, &state, my) else { return Some(()) };
             if now == Registration::Removed && self.ready.borrow().as_ref().err() != Some(&reason) {
                 warn!(reason, "this node is not ready");
@@ -145,9 +147,12 @@ impl Startup {
 
     /// Keeps the readiness status up to date after joining.
     async fn follow_readiness(&self, my: &MyNode) {
-        let (mut unreachable, mut stopped) = (self.unreachable.clone(), self.meta.stopped());
-        let (mut changes, mut registration) = (self.view.changes(), self.meta.registration());
-        let (mut has_started, mut logged) = (my.roles.is_stateless(), None);
+        let mut unreachable = self.unreachable.clone();
+        let mut stopped = self.meta.stopped();
+        let mut changes = self.view.changes();
+        let mut registration = self.meta.registration();
+        let mut has_started = my.roles.is_stateless();
+        let mut logged = None;
         loop {
             let can_serve = self.can_serve(my);
             if can_serve.is_ok() && !has_started {
@@ -184,7 +189,8 @@ impl Startup {
     /// Checks the conditions that apply for as long as the node runs. A front needs a reachable quorum for at
     /// least one shard, so that load balancers avoid fronts that cannot write.
     fn can_serve(&self, my: &MyNode) -> Readiness {
-        let (state, registration) = (self.view.state(), self.meta.registration().borrow().clone());
+        let state = self.view.state();
+        let registration = self.meta.registration().borrow().clone();
         if let Some(reason) = registration_blocker(&registration, &state, my) {
             return Err(reason);
         }
@@ -198,7 +204,8 @@ impl Startup {
     async fn startup_blocker(&self, my: &MyNode) -> Option<String> {
         // A read-only store cannot catch up, but must serve queries and the requests that free its disk.
         if let Some(parts) = self.parts.get().filter(|parts| parts.store.status().read_only.is_none()) {
-            let (known, lagging) = (parts.fence.shard_configs(), parts.fetchers.lagging_shards());
+            let known = parts.fence.shard_configs();
+            let lagging = parts.fetchers.lagging_shards();
             let is_lagging = |shard| lagging.contains(&shard) || !known.contains_key(&shard);
             let blocker = replica_blocker(&self.view.state(), my, is_lagging, &self.unreachable.borrow());
             if blocker.is_some() {
@@ -262,11 +269,10 @@ impl Startup {
 fn placement_blocker(state: &ClusterState, is_alone: bool) -> Option<String> {
     let Settings { expected_storage_nodes: expected, replication_factor, .. } = state.settings;
     let joined = state.placeable().len();
-    let advice = match is_alone && replication_factor > 1 {
-        true => {
-            ". For a single-node cluster, start with meta.replication_factor: 1 in an empty data directory"
-        }
-        false => "",
+    let advice = if is_alone && replication_factor > 1 {
+        ". For a single-node cluster, start with meta.replication_factor: 1 in an empty data directory"
+    } else {
+        ""
     };
     state.shards.is_empty().then(|| {
         format!(

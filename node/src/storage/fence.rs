@@ -142,7 +142,8 @@ impl Fence {
             return Ok(());
         }
         // Spawn a task, so that cancelling the caller cannot leave a configuration durable but not in effect.
-        let (inner, entries) = (self.inner.clone(), entries.clone());
+        let inner = self.inner.clone();
+        let entries = entries.clone();
         let raise = self.tasks.spawn(async move { inner.raise(&entries).await });
         raise.await.unwrap_or(Err(LearnError::Store(StoreError::Closed)))
     }
@@ -220,7 +221,9 @@ impl Fence {
         // Check all shards before rejecting, so that one round trip corrects all stale or all missing epochs.
         let sender = replica_of(&envelope.from_replica);
         let mut shards = Vec::with_capacity(envelope.shards.len());
-        let (mut stale, mut need, mut strangers) = (vec![], vec![], vec![]);
+        let mut stale = vec![];
+        let mut need = vec![];
+        let mut strangers = vec![];
         for message in &envelope.shards {
             let shard = Shard(message.shard);
             match self.check(shard, Epoch(message.epoch)) {

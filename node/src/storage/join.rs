@@ -43,10 +43,13 @@ pub enum JoinError {
 /// quarantined and replaced by an empty one. The metadata leader then moves the affected shards to the
 /// replacement.
 pub async fn open(env: &Env, config: &Config) -> Result<Store, OpenError> {
-    let (data_dir, objects, config) = (&config.node.data_dir, &config.object_store, &config.storage);
+    let data_dir = &config.node.data_dir;
+    let objects = &config.object_store;
+    let config = &config.storage;
     let tiering = open_objects(env, data_dir, objects, config.min_free_bytes).await?;
     loop {
-        let (disk, data_dir) = (env.disk.clone(), data_dir.to_owned());
+        let disk = env.disk.clone();
+        let data_dir = data_dir.to_owned();
         let find = move || {
             disk.create_dir_all(&data_dir)?;
             quarantine::find(&*disk, &data_dir)
@@ -111,7 +114,8 @@ async fn open_objects(
     if config.url.is_empty() {
         return Ok(None);
     }
-    let (stores, url) = (env.objects.clone(), config.url.clone());
+    let stores = env.objects.clone();
+    let url = config.url.clone();
     let cache = BlockCacheOptions {
         dir: data_dir.join("object-cache"),
         memory_bytes_max: config.cache_memory_bytes_max,
@@ -179,7 +183,10 @@ pub fn spawn_quarantine_cleanup(
     peers: &Peers,
     stop: CancellationToken,
 ) {
-    let (data_dir, store, view, peers) = (data_dir.to_owned(), store.clone(), view.clone(), peers.clone());
+    let data_dir = data_dir.to_owned();
+    let store = store.clone();
+    let view = view.clone();
+    let peers = peers.clone();
     let predecessors = QuarantineCleaner { env: env.clone(), data_dir, store, view, peers };
     env.tasks.spawn(stop.run_until_cancelled_owned(predecessors.run()));
 }

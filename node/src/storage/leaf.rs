@@ -99,12 +99,11 @@ impl Leaf {
             .map_err(|error| malformed("the query", &error))?;
         let limits: Limits =
             rmp_serde::from_slice(&request.limits).map_err(|error| malformed("the query limits", &error))?;
-        let pin = match request.eventual || oteld_env::mutant("completeness-unchecked") {
-            true => self.barrier.store.pin(),
-            false => {
-                let _timer = self.env.stages.time(Stage::Complete);
-                self.barrier.complete(&shards, complete_by).await?
-            }
+        let pin = if request.eventual || oteld_env::mutant("completeness-unchecked") {
+            self.barrier.store.pin()
+        } else {
+            let _timer = self.env.stages.time(Stage::Complete);
+            self.barrier.complete(&shards, complete_by).await?
         };
         let tenant = Tenant::new(&request.tenant);
         let is_mixed_up = tenant != Tenant::default() && oteld_env::mutant("tenant-not-in-scope");
@@ -112,7 +111,8 @@ impl Leaf {
         let memory = self.barrier.store.query_memory().share(&tenant, limits.tenant_memory_bytes_max);
         let priority = if limits.is_low_priority { Priority::Low } else { Priority::Normal };
         let permits = &self.permits[priority as usize];
-        let (rows_max, bytes_max) = (limits.rows_scanned_max, limits.bytes_scanned_max);
+        let rows_max = limits.rows_scanned_max;
+        let bytes_max = limits.bytes_scanned_max;
         let budget = Arc::new(ScanBudget::with_memory(rows_max, bytes_max, memory));
         let _cancel = CancelOnDrop(budget.clone());
         progress.watch(&budget);
@@ -130,17 +130,21 @@ impl Leaf {
         let (parts, _cores) = Self::partition(&permits.idle_cores, &pin, &shards, partitioning);
         let shared = Arc::new((tenant, query, limits, place));
         let works = parts.into_iter().map(|(pin, shards)| {
-            let (shared, budget, caches) = (shared.clone(), budget.clone(), self.caches.clone());
+            let shared = shared.clone();
+            let budget = budget.clone();
+            let caches = self.caches.clone();
             self.env.tasks.blocking(move || {
                 let (tenant, query, limits, _) = &*shared;
                 let shards = Arc::new(shards);
                 let answer = |scan: &Pin, budget: &ScanBudget| {
-                    let (tenant, shards) = (tenant.clone(), shards.clone());
+                    let tenant = tenant.clone();
+                    let shards = shards.clone();
                     caches.execute(&LeafContext { scan, tenant, shards, budget, limits }, query)
                 };
-                let answered = match may_lack {
-                    true => execute_on_readable_data(&pin, &budget, answer),
-                    false => answer(&pin, &budget),
+                let answered = if may_lack {
+                    execute_on_readable_data(&pin, &budget, answer)
+                } else {
+                    answer(&pin, &budget)
                 };
                 // The first failure cancels the other scans.
                 answered.and_then(|reply| serialize(&reply)).inspect_err(|_| budget.cancel())

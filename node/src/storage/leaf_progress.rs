@@ -90,7 +90,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_long_request_reports_its_counters_before_it_ends() {
-        let (progress, budget) = (Arc::new(LeafProgress::default()), Arc::new(ScanBudget::unlimited()));
+        let progress = Arc::new(LeafProgress::default());
+        let budget = Arc::new(ScanBudget::unlimited());
         progress.watch(&budget);
         let reports = progress.clone().report(async {
             for stage in ["queue", "scan"] {

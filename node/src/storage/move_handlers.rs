@@ -41,9 +41,12 @@ pub(super) async fn handle_caught_up(
     let holds = |fenced: &FencedShard| {
         let shard = Shard(fenced.shard);
         let entry = fence.shard_config(shard).filter(|_| admitted.contains(&shard));
-        let covers = |replica: ReplicaId, at: &LogPrefix| match replica == fence.me() {
-            true => store.has_published(at),
-            false => fetchers.is_caught_up(replica, &BTreeSet::from([shard]), at),
+        let covers = |replica: ReplicaId, at: &LogPrefix| {
+            if replica == fence.me() {
+                store.has_published(at)
+            } else {
+                fetchers.is_caught_up(replica, &BTreeSet::from([shard]), at)
+            }
         };
         entry.is_some_and(|entry| holds_fenced(&entry, &fenced_from_wire(fenced), covers))
     };

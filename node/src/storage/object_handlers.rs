@@ -31,7 +31,8 @@ pub(super) async fn handle_orphans(
     if request.remove.is_empty() {
         replicas = store.objects_by_replica().await.map_err(failed)?;
     }
-    let (known, mut left) = (view.newest().replicas(), REMOVED_MAX);
+    let known = view.newest().replicas();
+    let mut left = REMOVED_MAX;
     for replica in request.remove.iter().filter_map(replica_of) {
         if known.contains(&replica) {
             let message =

@@ -111,7 +111,8 @@ impl QuarantineCleaner {
         let mut safe_since: Option<Instant> = None;
         let mut logged: Option<String> = None;
         loop {
-            let (disk, data_dir) = (self.env.disk.clone(), self.data_dir.clone());
+            let disk = self.env.disk.clone();
+            let data_dir = self.data_dir.clone();
             let left = self.env.tasks.blocking(move || quarantined_files(&*disk, &data_dir)).await;
             let left = match left {
                 Ok(left) if left.is_empty() => return,

@@ -77,9 +77,11 @@ impl ReadBarrier {
     ///   (PROTOCOL, R4).
     pub async fn complete(&self, shards: &[Shard], deadline: Instant) -> Result<Pin, Refusal> {
         let deadline = deadline.min(Instant::now() + READ_BARRIER_TIMEOUT);
-        let (configs, mut entries) = (self.fence.shard_configs(), Vec::with_capacity(shards.len()));
+        let configs = self.fence.shard_configs();
+        let mut entries = Vec::with_capacity(shards.len());
         entries.extend(shards.iter().filter_map(|shard| configs.get_key_value(shard)));
-        let (entries, mut members) = (&entries[..], BTreeSet::new());
+        let entries = &entries[..];
+        let mut members = BTreeSet::new();
         for same in entries.chunk_by(|(_, a), (_, b)| (&a.old, &a.new) == (&b.old, &b.new)) {
             members
                 .extend(same[0].1.members().into_iter().filter(|member| member.replica != self.fence.me()));
@@ -153,7 +155,8 @@ impl ReadBarrier {
         self.check_epochs_unchanged(entries)?;
         let position = self.store.published_up_to(pin.position());
         for member in checked {
-            let (member, number) = (*member, rounds.len());
+            let member = *member;
+            let number = rounds.len();
             let written = self.write_back(member, entries, position, deadline);
             steps.push(written.map(move |result| Step::WrittenBack(number, member, result)).boxed());
         }
@@ -264,14 +267,15 @@ impl ReadBarrier {
                 entries.iter().filter(|(_, entry)| entry.has(member.replica)).map(|(shard, _)| **shard);
             let shared = shared.collect();
             tokio::select! {
-                biased;
-                held = self.fetchers.await_caught_up(member.replica, &shared, &position, deadline) => match held {
-                    true => Ok(()),
-                    false => Err(StepError::Text("responded, but this replica did not catch up with its WAL position in time")),
-                },
-                // A read-only store cannot catch up. Fail fast, so that the front tries another replica.
-                reason = self.store.until_read_only() => Err(StepError::ReadOnly(reason)),
-            }
+                            biased;
+                            held = self.fetchers.await_caught_up(member.replica, &shared, &position, deadline) => if held {
+            Ok(())
+            } else {
+            Err(StepError::Text("responded, but this replica did not catch up with its WAL position in time"))
+            },
+                            // A read-only store cannot catch up. Fail fast, so that the front tries another replica.
+                            reason = self.store.until_read_only() => Err(StepError::ReadOnly(reason)),
+                        }
         };
         result.await
     }

@@ -231,14 +231,17 @@ impl Node for NodeService {
         let mut requests = request.into_inner();
         let (replies, outbound) = mpsc::channel(APPENDS_IN_FLIGHT_MAX);
         let parts = self.parts().map_err(|refusal| Status::unavailable(refusal.message))?;
-        let (env, appender, stop) = (self.env.clone(), parts.appender.clone(), self.stop.clone());
+        let env = self.env.clone();
+        let appender = parts.appender.clone();
+        let stop = self.stop.clone();
         let places = Arc::new(Semaphore::new(APPENDS_IN_FLIGHT_MAX));
         self.env.tasks.spawn(async move {
             // End the stream on shutdown, so that the front reconnects instead of appending to a closed
             // store.
             while let Some(Ok(Some(request))) = stop.run_until_cancelled(requests.message()).await {
                 let Ok(place) = places.clone().acquire_owned().await else { return };
-                let (appender, replies) = (appender.clone(), replies.clone());
+                let appender = appender.clone();
+                let replies = replies.clone();
                 // One task per append, so that the WAL's group commit covers pending appends from all
                 // streams.
                 env.tasks.spawn(async move {
@@ -283,7 +286,8 @@ impl Node for NodeService {
             let SnapshotRequest { envelope, backup, eventual } = request.into_inner();
             let (holder, shards) = self.admitted_holder(envelope, &backup).await?;
             let StorageParts { fence, snapshots, barrier, store, .. } = self.parts()?;
-            let (is_backup, memberships) = (!backup.is_empty(), fence.memberships(fence.me(), &shards));
+            let is_backup = !backup.is_empty();
+            let memberships = fence.memberships(fence.me(), &shards);
             if is_backup && !eventual {
                 let all: Vec<Shard> = shards.iter().copied().collect();
                 barrier.complete(&all, Instant::now() + READ_BARRIER_TIMEOUT).await?;
@@ -327,9 +331,10 @@ impl Node for NodeService {
         let SnapshotCutRequest { envelope, snapshot, segments, exact, backup, shards } = request.into_inner();
         let opened = async {
             let (holder, admitted) = self.admitted_holder(envelope, &backup).await?;
-            let (shards, purpose) = match backup.is_empty() {
-                true => (admitted, ExportPurpose::Peer { is_exact: exact }),
-                false => (shards.into_iter().map(Shard).collect(), ExportPurpose::Backup),
+            let (shards, purpose) = if backup.is_empty() {
+                (admitted, ExportPurpose::Peer { is_exact: exact })
+            } else {
+                (shards.into_iter().map(Shard).collect(), ExportPurpose::Backup)
             };
             self.parts()?.snapshots.export(&snapshot, holder, segments.into_iter().collect(), shards, purpose)
         };

@@ -92,9 +92,10 @@ impl Collector for MetricSource {
             let name = name.replace('.', "_");
             let mut encoder = encoder.encode_descriptor(&name, help, unit.as_ref(), kind)?;
             for metric in family {
-                match metric.labels.is_empty() {
-                    true => encode_value(metric, &mut encoder)?,
-                    false => encode_value(metric, &mut encoder.encode_family(&metric.labels)?)?,
+                if metric.labels.is_empty() {
+                    encode_value(metric, &mut encoder)?
+                } else {
+                    encode_value(metric, &mut encoder.encode_family(&metric.labels)?)?
                 }
             }
         }

@@ -13,9 +13,10 @@ use prometheus_client::registry::Unit;
 
 /// Name and description of the write or the query histogram.
 fn family(is_write: bool) -> (&'static str, &'static str) {
-    match is_write {
-        true => ("oteld.write.duration", "Latency of each write stage."),
-        false => ("oteld.query.duration", "Latency of each query stage."),
+    if is_write {
+        ("oteld.write.duration", "Latency of each write stage.")
+    } else {
+        ("oteld.query.duration", "Latency of each query stage.")
     }
 }
 
@@ -45,7 +46,8 @@ pub(super) fn export(stages: &Stages, meter: &Meter, node: &str) {
         let built = meter.f64_histogram(name).with_description(help).with_unit("s");
         built.with_boundaries(BOUNDS.to_vec()).build()
     };
-    let (writes, queries) = (histogram(true), histogram(false));
+    let writes = histogram(true);
+    let queries = histogram(false);
     let attributes = Stage::ALL
         .map(|stage| [KeyValue::new("oteld.node", node.to_owned()), KeyValue::new("stage", stage.name())]);
     stages.send_to(Box::new(move |stage, seconds| {

@@ -30,7 +30,8 @@ pub(crate) struct Transport {
 
 impl Transport {
     pub(crate) fn new(env: &Env, config: &Config) -> Result<Self, tonic::transport::Error> {
-        let (env, config) = (env.clone(), Arc::new(config.clone()));
+        let env = env.clone();
+        let config = Arc::new(config.clone());
         let scheme = if uses_tls(&config) { "https" } else { "http" };
         let endpoint = Endpoint::from_shared(format!("{scheme}://{}", config.telemetry.address()))?;
         let target = (env.clone(), config.clone());
@@ -53,8 +54,8 @@ impl Transport {
 
 impl Interceptor for Transport {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
-        let (TelemetryConfig { token_file, tenant, .. }, metadata) =
-            (&self.config.telemetry, request.metadata_mut());
+        let TelemetryConfig { token_file, tenant, .. } = &self.config.telemetry;
+        let metadata = request.metadata_mut();
         if !token_file.is_empty() {
             metadata.insert("authorization", bearer(&self.env, token_file).map_err(Status::unauthenticated)?);
         }

@@ -27,7 +27,8 @@ impl HeadSampler {
     /// Removes the unsampled spans from a request, and returns their number.
     pub(super) fn apply(&self, request: &mut WriteRequest) -> u64 {
         let Rows::Traces(rows) = &mut request.rows else { return 0 };
-        let (state, before) = (self.view.state(), rows.len());
+        let state = self.view.state();
+        let before = rows.len();
         if let Some(sampling) = state.sampling.get(&*request.tenant.0).filter(|of| !of.head.is_empty()) {
             request.id = sample(&sampling.head, request.id, rows);
         }
@@ -52,9 +53,11 @@ impl HeadSampler {
 /// A front with outdated metadata produces other rows. The id covers the thresholds, so that replicas never take
 /// different rows for duplicates (PROTOCOL, failure 8).
 fn sample(schedule: &HeadSchedule, id: RequestId, rows: &mut Vec<SpanRow>) -> RequestId {
-    let (mut decisions, mut is_changed) = (Xxh3Default::new(), false);
+    let mut decisions = Xxh3Default::new();
+    let mut is_changed = false;
     // Consecutive spans usually get the same `tracestate`.
-    let (mut last_input, mut last_output) = (None, Arc::default());
+    let mut last_input = None;
+    let mut last_output = Arc::default();
     rows.retain_mut(|SpanRow { stream, span }| {
         let threshold =
             schedule.threshold(span.start_time_unix_nano, service_name(&stream.resource), &span.name);
@@ -91,7 +94,8 @@ mod tests {
             SpanRow { stream: stream.clone(), span }
         };
         let attempt = |changes: &[(u64, f64)]| {
-            let (mut schedule, mut rows) = (HeadSchedule::default(), (0..100).map(row).collect());
+            let mut schedule = HeadSchedule::default();
+            let mut rows = (0..100).map(row).collect();
             changes.iter().for_each(|(from, probability)| {
                 schedule.set_rates(*from, Some(Rates::uniform(*probability)))
             });

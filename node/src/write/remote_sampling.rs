@@ -26,8 +26,8 @@ async fn serve(
     Extension(context): Extension<RequestContext>,
     uri: Uri,
 ) -> Result<Json<Value>, (StatusCode, String)> {
-    let (tenant, state) =
-        (context.tenant().map_err(|error| (StatusCode::BAD_REQUEST, error.to_string()))?, view.state());
+    let tenant = context.tenant().map_err(|error| (StatusCode::BAD_REQUEST, error.to_string()))?;
+    let state = view.state();
     if state.cluster.is_none() {
         // After an error, an SDK keeps its last probabilities.
         return Err((
@@ -35,7 +35,8 @@ async fn serve(
             "this front has not joined the cluster yet".to_owned(),
         ));
     }
-    let (sampling, keep_all) = (state.sampling.get(&*tenant.0), Rates::uniform(1.0));
+    let sampling = state.sampling.get(&*tenant.0);
+    let keep_all = Rates::uniform(1.0);
     let rates = sampling.and_then(|sampling| sampling.policy.remote.as_ref()).unwrap_or(&keep_all);
     let service = service_of(uri.query().unwrap_or_default(), rates)
         .ok_or((StatusCode::BAD_REQUEST, "the parameter `service` must be given once".to_owned()))?;

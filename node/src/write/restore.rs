@@ -171,10 +171,14 @@ impl Drop for UploadedSegment {
 impl Restore {
     /// Deletes temporary files left by an earlier run of the node.
     pub async fn clean_up(&self) {
-        let (disk, dir) = (self.env.disk.clone(), self.dir.clone());
-        let remove = move || match disk.exists(&dir)? {
-            true => disk.list(&dir)?.iter().try_for_each(|left| disk.remove_file(left)),
-            false => Ok(()),
+        let disk = self.env.disk.clone();
+        let dir = self.dir.clone();
+        let remove = move || {
+            if disk.exists(&dir)? {
+                disk.list(&dir)?.iter().try_for_each(|left| disk.remove_file(left))
+            } else {
+                Ok(())
+            }
         };
         if let Err(error) = self.env.tasks.blocking(remove).await {
             tracing::warn!(%error, dir = %self.dir.display(), "cannot delete temporary restore files");
@@ -186,7 +190,8 @@ impl Restore {
     async fn spool(&self, body: Body) -> Result<Arc<UploadedSegment>, Refusal> {
         let path = self.dir.join(format!("{:032x}", self.env.random.next_u128()));
         let kept = self.write_file(&path, body).await;
-        let (env, opened) = (self.env.clone(), path.clone());
+        let env = self.env.clone();
+        let opened = path.clone();
         let open = move || {
             let segment = Segment::open(env.disk.clone(), &opened)?;
             Ok::<_, SegmentError>(Arc::new(UploadedSegment { segment, env, path: opened }))
@@ -211,19 +216,24 @@ impl Restore {
         let full = |error: io::Error| {
             (StatusCode::INSUFFICIENT_STORAGE, format!("cannot write a temporary restore file: {error}"))
         };
-        let (disk, dir, path) = (self.env.disk.clone(), self.dir.clone(), path.to_owned());
+        let disk = self.env.disk.clone();
+        let dir = self.dir.clone();
+        let path = path.to_owned();
         let create = move || {
             disk.create_dir_all(&dir)?;
             disk.open(&path, true)
         };
         let file: Arc<dyn oteld_env::DiskFile> = self.env.tasks.blocking(create).await.map_err(full)?.into();
-        let (mut offset, mut room, mut written) = (0, 0, Ok(()));
+        let mut offset = 0;
+        let mut room = 0;
+        let mut written = Ok(());
         let mut chunks = body.into_data_stream();
         // Read the body to its end even after a failure. Otherwise the client may not receive the response.
         while let Some(chunk) = chunks.next().await {
             let chunk =
                 chunk.map_err(|error| (StatusCode::BAD_REQUEST, format!("cannot read the body: {error}")))?;
-            let (start, len) = (offset, chunk.len() as u64);
+            let start = offset;
+            let len = chunk.len() as u64;
             offset += len;
             if written.is_ok() && room < len {
                 written = self.check_space(SPACE_CHECK_BYTES.max(len)).await;
@@ -240,13 +250,13 @@ impl Restore {
 
     /// Fails unless the disk has room for `bytes` beyond its reserve.
     async fn check_space(&self, bytes: u64) -> io::Result<()> {
-        let (disk, dir) = (self.env.disk.clone(), self.dir.clone());
+        let disk = self.env.disk.clone();
+        let dir = self.dir.clone();
         let free = self.env.tasks.blocking(move || disk.free_bytes(&dir)).await?;
-        match free >= self.min_free_bytes.saturating_add(bytes) {
-            true => Ok(()),
-            false => Err(io::Error::other(
-                "the front's disk has reached `storage.min_free_bytes`; free some space",
-            )),
+        if free >= self.min_free_bytes.saturating_add(bytes) {
+            Ok(())
+        } else {
+            Err(io::Error::other("the front's disk has reached `storage.min_free_bytes`; free some space"))
         }
     }
 

@@ -219,7 +219,8 @@ mod tests {
         let random = Random::from_seed(1);
         let mut now = Instant::now();
         let end = now + Duration::from_secs(3600);
-        let (mut attempts, mut lines) = (0, 0);
+        let mut attempts = 0;
+        let mut lines = 0;
         while now < end {
             let (delay, should_log) = failures.add(&format!("{attempts} bytes are free"), now, &random);
             attempts += 1;

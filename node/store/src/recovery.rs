@@ -263,14 +263,16 @@ fn open_segments(
     options: &StoreOptions,
     manifest: &Manifest,
 ) -> Result<(SegmentSet, u64), OpenError> {
-    let (dir, disk) = (segments_dir(options), &home.disk);
+    let dir = segments_dir(options);
+    let disk = &home.disk;
     let tiered = manifest.segments.iter().filter(|meta| meta.tiered.is_some()).count();
     if tiered > 0 && home.objects.is_none() {
         return Err(OpenError::NoObjects { segments: tiered });
     }
 
     // A segment is synced before the manifest references it, so a mismatch cannot be a torn write.
-    let (mut segments, mut named) = (Vec::new(), BTreeSet::new());
+    let mut segments = Vec::new();
+    let mut named = BTreeSet::new();
     for meta in &manifest.segments {
         let path = local_path(&dir, meta);
         named.insert(path.clone());

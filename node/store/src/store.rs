@@ -55,7 +55,8 @@ impl Store {
     /// # Errors
     /// Fails if the directory is locked or unreadable, or synced data has been lost.
     pub async fn open(env: Env, options: StoreOptions) -> Result<Store, OpenError> {
-        let (inner_env, inner_options) = (env.clone(), options.clone());
+        let inner_env = env.clone();
+        let inner_options = options.clone();
         let recovered = env.tasks.blocking(move || recovery::recover(&inner_env, &inner_options)).await?;
         Ok(Store::start(&env, options, recovered))
     }
@@ -66,7 +67,9 @@ impl Store {
     /// # Errors
     /// Fails if the manifest cannot be read.
     pub async fn open_lost(env: Env, options: StoreOptions, what: &str) -> Result<Store, OpenError> {
-        let (inner_env, inner_options, inner_what) = (env.clone(), options.clone(), what.to_owned());
+        let inner_env = env.clone();
+        let inner_options = options.clone();
+        let inner_what = what.to_owned();
         let open = move || recovery::recover_lost(&inner_env, &inner_options, &inner_what);
         let recovered = env.tasks.blocking(open).await?;
         Ok(Store::start(&env, options, recovered))

@@ -123,7 +123,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         let _ = std::io::stdin().read_to_end(&mut Vec::new());
         HAS_ENDED.store(true, Ordering::Relaxed);
     });
-    let (logger, tracer) = (logs.logger("exporter"), traces.tracer("exporter"));
+    let logger = logs.logger("exporter");
+    let tracer = traces.tracer("exporter");
     let counter = metrics.meter("exporter").u64_counter("items").build();
     for number in 0.. {
         if HAS_ENDED.load(Ordering::Relaxed) {

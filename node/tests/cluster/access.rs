@@ -71,7 +71,8 @@ async fn denial(request: RequestBuilder) -> Option<u16> {
 }
 
 async fn start_node(dir: &TempDir, has_admin_listener: bool) -> Node {
-    let (mut config, token_file) = (Config::default(), dir.path().join("token"));
+    let mut config = Config::default();
+    let token_file = dir.path().join("token");
     std::fs::write(&token_file, ADMIN_TOKEN).unwrap();
     config.auth.admin_token_file = token_file.display().to_string();
     (config.node.data_dir, config.meta.replication_factor, config.meta.shards) =
@@ -88,9 +89,11 @@ async fn start_node(dir: &TempDir, has_admin_listener: bool) -> Node {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_route_admits_exactly_its_scopes_and_no_other_tenant() {
     for has_admin_listener in [false, true] {
-        let (dir, http) = (TempDir::new().unwrap(), client());
+        let dir = TempDir::new().unwrap();
+        let http = client();
         let node = start_node(&dir, has_admin_listener).await;
-        let (admin, mut tokens) = (node.addresses().admin.or(node.addresses().query).unwrap(), Vec::new());
+        let admin = node.addresses().admin.or(node.addresses().query).unwrap();
+        let mut tokens = Vec::new();
         for scope in Scope::ALL {
             let body = json!({ "scopes": [scope], "tenant": scope.is_per_tenant().then_some("shop") });
             let request =
@@ -162,9 +165,11 @@ async fn token_lifecycle_survives_meta_outage_without_leaks() {
     if !has_otelctl() {
         return;
     }
-    let (secrets, mut cluster) = (Secrets::new(), Cluster::prepare());
+    let secrets = Secrets::new();
+    let mut cluster = Cluster::prepare();
     for node in cluster.nodes_mut() {
-        let (token, audit) = (secrets.path("admin.token"), node.log().with_extension("audit"));
+        let token = secrets.path("admin.token");
+        let audit = node.log().with_extension("audit");
         node.configure(&format!(
             "{}\nauth: {{ admin_token_file: {token} }}\naudit: {{ file: {audit:?} }}",
             secrets.tls_section("")
@@ -172,8 +177,8 @@ async fn token_lifecycle_survives_meta_outage_without_leaks() {
         node.start();
     }
     cluster.all_ready().await;
-    let (admin, other) =
-        (secrets.connect(cluster.front(1), &secrets.read("admin.token")), cluster.front(2).clone());
+    let admin = secrets.connect(cluster.front(1), &secrets.read("admin.token"));
+    let other = cluster.front(2).clone();
     let create = |lifetime: Option<u32>| {
         let body = json!({ "tenant": "shop", "scopes": ["read", "write"], "lifetime_seconds": lifetime });
         create_token(admin.http.post(admin.query.clone() + TOKENS_PATH).json(&body))
@@ -188,7 +193,8 @@ async fn token_lifecycle_survives_meta_outage_without_leaks() {
     assert_eq!(admin.lines("cart", time..time + 1).await.unwrap().len(), 0);
     responds(build_info(&other), "requires TLS").await;
 
-    let (mut tail, id) = (open_tail(&revoked).await, tokens[1].split('_').nth(2).unwrap());
+    let mut tail = open_tail(&revoked).await;
+    let id = tokens[1].split('_').nth(2).unwrap();
     let ctl = |line: &str, expected| {
         admin.expect_ctl(&format!("--secrets {} {line}", secrets.path("")), 0, &[expected])
     };

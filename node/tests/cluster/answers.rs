@@ -60,7 +60,8 @@ async fn queries_return_the_expected_results() {
     let process = until_ready(Process::start(&arguments, &dir.path().join("log"))).await;
 
     let only = std::env::var("ANSWERS").unwrap_or_default();
-    let (mut asked, mut wrong) = (0, String::new());
+    let mut asked = 0;
+    let mut wrong = String::new();
     for (file, cases) in files() {
         for (number, case) in cases.iter().enumerate().filter(|(_, case)| case.name.contains(&only)) {
             let world = World { front: ports.front(), tenant: format!("{file}-{number}"), now: now() };
@@ -372,7 +373,8 @@ fn values(data: &Json) -> Json {
 fn is_same(a: &Json, b: &Json) -> bool {
     match (a, b) {
         (Json::Number(a), Json::Number(b)) => {
-            let (a, b) = (a.as_f64().unwrap(), b.as_f64().unwrap());
+            let a = a.as_f64().unwrap();
+            let b = b.as_f64().unwrap();
             (a - b).abs() <= 1e-9 * a.abs().max(b.abs())
         }
         (Json::Array(a), Json::Array(b)) => a.len() == b.len() && a.iter().zip(b).all(|(a, b)| is_same(a, b)),

@@ -8,7 +8,8 @@ use crate::send::{Front, Way, logs, metrics, now, spans};
 
 async fn get(front: &Front, path: &str) -> Value {
     let response = front.http.get(format!("{}{path}", front.query)).send().await.unwrap();
-    let (status, body) = (response.status(), response.text().await.unwrap());
+    let status = response.status();
+    let body = response.text().await.unwrap();
     assert_eq!(status, 200, "{path}: {body}");
     serde_json::from_str(&body).unwrap()
 }
@@ -16,7 +17,8 @@ async fn get(front: &Front, path: &str) -> Value {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn scripts_and_otelctl_read_and_analyze_every_signal() {
     let cluster = Cluster::start().await;
-    let (front, time) = (cluster.front(1), now() - 5_000_000_000);
+    let front = cluster.front(1);
+    let time = now() - 5_000_000_000;
     let lines = (0..10).map(|number| (time + number, format!("ERROR cannot (re)load item {number}")));
     front.store(&logs("shop", lines), Way::Grpc).await;
     front.store(&metrics("shop", "shop.load", false, [(time, 2.5)]), Way::Grpc).await;

@@ -26,8 +26,10 @@ async fn backups_stay_incremental_across_moves_and_report_gaps() {
         return;
     }
     let dir = TempDir::new().unwrap();
-    let (mut cluster, target) = (Cluster::start().await, dir.path().join("backups").display().to_string());
-    let (front, backup) = (cluster.front(1).clone(), format!("backup {target}"));
+    let mut cluster = Cluster::start().await;
+    let target = dir.path().join("backups").display().to_string();
+    let front = cluster.front(1).clone();
+    let backup = format!("backup {target}");
     store(&front, now()).await;
     // Only the source of this backup flushes, so the segments of the replicas differ from now on.
     front.expect_ctl(&backup, 0, &[]);
@@ -78,8 +80,10 @@ async fn last_backup_before_total_loss_is_kept() {
         return;
     }
     let dir = TempDir::new().unwrap();
-    let (mut cluster, target) = (Cluster::start().await, dir.path().join("backups").display().to_string());
-    let (front, backup) = (cluster.front(1).clone(), format!("backup {target} --keep 1"));
+    let mut cluster = Cluster::start().await;
+    let target = dir.path().join("backups").display().to_string();
+    let front = cluster.front(1).clone();
+    let backup = format!("backup {target} --keep 1");
     let name_in = |output: String| output.split([' ', ':']).nth(1).unwrap().to_owned();
     store(&front, now()).await;
     let before = name_in(front.expect_ctl(&backup, 0, &[]));
@@ -110,7 +114,8 @@ async fn restore_deduplicates_across_shard_counts() {
     let dir = TempDir::new().unwrap();
     let (_old, old) = single_node(&dir.path().join("old"), &["meta.shards=8"]).await;
     let (_new, new) = single_node(&dir.path().join("new"), &["meta.shards=16"]).await;
-    let (target, time) = (dir.path().join("backups").display().to_string(), now());
+    let target = dir.path().join("backups").display().to_string();
+    let time = now();
     for request in 0..20 {
         let records = logs(
             &format!("service-{}", request / 2),
@@ -143,8 +148,10 @@ async fn a_restore_selects_rows_and_continues_past_corrupt_files() {
     }
     let dir = TempDir::new().unwrap();
     let (_old, old) = single_node(&dir.path().join("old"), &["meta.shards=1"]).await;
-    let (target, today) = (dir.path().join("backups"), now() / 1_000_000_000 / DAY * DAY);
-    let (backup, restore) = (format!("backup {}", target.display()), format!("restore {}", target.display()));
+    let target = dir.path().join("backups");
+    let today = now() / 1_000_000_000 / DAY * DAY;
+    let backup = format!("backup {}", target.display());
+    let restore = format!("restore {}", target.display());
     store(&old, (today - 2 * DAY) * 1_000_000_000).await;
     store(&old, (today - DAY) * 1_000_000_000).await;
     let seconds = (0..10).map(|n| ((today - DAY + n) * 1_000_000_000, n.to_string()));

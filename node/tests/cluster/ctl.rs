@@ -29,8 +29,8 @@ pub(crate) async fn single_node(dir: &Path, settings: &[&str]) -> (Process, Fron
         ["meta.replication_factor=1"].iter().chain(settings).map(|setting| format!("--set={setting}")),
     );
     let arguments: Vec<&str> = ["run"].into_iter().chain(arguments.iter().map(String::as_str)).collect();
-    let (process, front) =
-        (Process::start(&arguments, &dir.with_extension("log")), Front::at(query, grpc, http));
+    let process = Process::start(&arguments, &dir.with_extension("log"));
+    let front = Front::at(query, grpc, http);
     until("the node is ready", async || {
         let response = front.http.get(format!("{}/readyz", front.query)).send().await;
         response

@@ -43,8 +43,11 @@ impl Ports {
     /// Returns the `oteld dev` command line for these ports and the data directory `data`.
     pub(crate) fn arguments(&self, data: &Path) -> Vec<String> {
         let local = |port: u16| format!("127.0.0.1:{port}");
-        let (query, grpc, http) = (local(self.query), local(self.grpc), local(self.http));
-        let (data, node) = (data.to_str().unwrap(), self.node.to_string());
+        let query = local(self.query);
+        let grpc = local(self.grpc);
+        let http = local(self.http);
+        let data = data.to_str().unwrap();
+        let node = self.node.to_string();
         let listen = ["--otlp-grpc", &grpc, "--otlp-http", &http, "--query", &query, "--node-port", &node];
         [&["dev", "--data-dir", data], &listen[..]].concat().into_iter().map(str::to_owned).collect()
     }
@@ -80,9 +83,11 @@ pub(crate) async fn terminate(mut process: Process) -> String {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn dev_cluster_starts_stops_and_keeps_its_data() {
     let dir = TempDir::new().unwrap();
-    let (data, log) = (dir.path().join("data"), dir.path().join("log"));
+    let data = dir.path().join("data");
+    let log = dir.path().join("log");
     let ports = Ports::free();
-    let (process, front) = (ports.start(&data, &log).await, ports.front());
+    let process = ports.start(&data, &log).await;
+    let front = ports.front();
     let time = now();
     front.store(&logs("shop", [(time, "hello".to_owned())]), Way::Grpc).await;
     assert_eq!(front.lines("shop", time..time + 1).await.unwrap().len(), 1);
@@ -139,10 +144,13 @@ async fn dev_cluster_starts_stops_and_keeps_its_data() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn demo_blames_payment_and_backfills_only_once() {
-    let (dir, ports) = (TempDir::new().unwrap(), Ports::free());
-    let (arguments, front) = (ports.arguments(&dir.path().join("data")), ports.front());
+    let dir = TempDir::new().unwrap();
+    let ports = Ports::free();
+    let arguments = ports.arguments(&dir.path().join("data"));
+    let front = ports.front();
     let arguments = Vec::from_iter(arguments.iter().map(String::as_str).chain(["--demo", "--nodes=1"]));
-    let (history, mut counts) = (now() - 20 * 60_000_000_000..now() - 19 * 60_000_000_000, Vec::new());
+    let history = now() - 20 * 60_000_000_000..now() - 19 * 60_000_000_000;
+    let mut counts = Vec::new();
     for log in ["first.log", "second.log"] {
         let process = until_ready(Process::start(&arguments, &dir.path().join(log))).await;
         let anomalies = front.ask("/api/v1/anomalies", &[]).await.unwrap();

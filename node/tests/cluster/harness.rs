@@ -156,7 +156,8 @@ impl Node {
 
     /// Waits until the node's `/metrics` has all of `lines`.
     pub(crate) async fn exports(&self, lines: &[&str]) {
-        let (http, url) = (client(), format!("{}/metrics", self.address.query));
+        let http = client();
+        let url = format!("{}/metrics", self.address.query);
         until(&format!("{} exports its metrics", self.name), async || {
             let answer = http.get(&url).send().await.map_err(|error| error.to_string())?;
             let text = answer.text().await.map_err(|error| error.to_string())?;
@@ -168,7 +169,8 @@ impl Node {
 
     /// Waits until the node's `/readyz` returns 503 with a reason that contains `text`.
     pub(crate) async fn unready(&self, text: &str) {
-        let (http, url) = (client(), format!("{}/readyz", self.address.query));
+        let http = client();
+        let url = format!("{}/readyz", self.address.query);
         until(&format!("{} says why it is not ready", self.name), async || {
             let answer = http.get(&url).send().await.map_err(|error| error.to_string())?;
             let status = answer.status().as_u16();
@@ -219,13 +221,15 @@ impl Cluster {
             storage.map(|(i, zone)| node(format!("storage-{}", i + 1), "storage, meta", zone, node_ports[i]));
         let fronts =
             (0..FRONTS).map(|i| node(format!("front-{}", i + 1), "front", "", node_ports[STORAGE_NODES + i]));
-        let (storage, fronts) = (storage.collect(), fronts.collect());
+        let storage = storage.collect();
+        let fronts = fronts.collect();
         Cluster { storage, fronts, http: client(), members, dir }
     }
 
     /// Starts another storage node, without the meta role.
     pub(crate) fn join(&mut self, zone: &str) {
-        let (name, [port]) = (format!("storage-{}", self.storage.len() + 1), free_ports());
+        let name = format!("storage-{}", self.storage.len() + 1);
+        let [port] = free_ports();
         let mut node = Node::new(self.dir.path(), &self.members, name, "storage", zone, port);
         node.start();
         self.storage.push(node);

@@ -39,8 +39,11 @@ async fn growing_and_rotated_files_are_imported_once() {
     if !has_otelctl() {
         return;
     }
-    let (cluster, dir, start) = (Cluster::start().await, TempDir::new().unwrap(), now() / SECOND - 3600);
-    let (one, two) = (cluster.front(1), cluster.front(2));
+    let cluster = Cluster::start().await;
+    let dir = TempDir::new().unwrap();
+    let start = now() / SECOND - 3600;
+    let one = cluster.front(1);
+    let two = cluster.front(2);
     let first = format!("banner\n{}  half a", lines(start, 0..1500));
     one.expect_ctl(
         &write(&dir, "shop.log", &first),
@@ -78,8 +81,10 @@ async fn import_survives_front_and_client_crashes() {
     if !has_otelctl() {
         return;
     }
-    let (mut cluster, dir) = (Cluster::start().await, TempDir::new().unwrap());
-    let (start, fifo) = (now() / SECOND - 3600, dir.path().join("fifo"));
+    let mut cluster = Cluster::start().await;
+    let dir = TempDir::new().unwrap();
+    let start = now() / SECOND - 3600;
+    let fifo = dir.path().join("fifo");
     // The import blocks at the pipe until the test writes to it, so it cannot finish early.
     assert!(std::process::Command::new("mkfifo").arg(&fifo).status().unwrap().success());
     let import = write(&dir, "shop.log", &lines(start, 0..20_000));
@@ -122,7 +127,8 @@ async fn failed_lines_are_reported_and_others_stored() {
     if !has_otelctl() {
         return;
     }
-    let (dir, time) = (TempDir::new().unwrap(), now() - 3600 * SECOND);
+    let dir = TempDir::new().unwrap();
+    let time = now() - 3600 * SECOND;
     let settings = ["statistics.interval=0s", "ingest.age_max=100d", "ingest.request_bytes_max=64KiB"];
     let (_node, front) = single_node(&dir.path().join("node"), &settings).await;
     let logs = |records| json!({"resourceLogs": [{"scopeLogs": [{"logRecords": records}]}]}).to_string();

@@ -27,8 +27,10 @@ async fn file_descriptor_usage_stays_bounded() {
     let own_files = raise_open_files_max().unwrap_or(u64::MAX);
     assert!(own_files > CONNECTIONS as u64 + 100, "this test needs more open files: ulimit -n");
     let dir = TempDir::new().unwrap();
-    let (data, log) = (dir.path().join("data"), dir.path().join("log"));
-    let (ports, started) = (Ports::free(), now());
+    let data = dir.path().join("data");
+    let log = dir.path().join("log");
+    let ports = Ports::free();
+    let started = now();
     let process = start(&ports, &data, &log).await;
     for number in 0..FLUSHES {
         let front = ports.front();

@@ -81,7 +81,8 @@ impl Load {
         for signal in [Signal::Metrics, Signal::Logs, Signal::Traces] {
             for writer in 0..WRITERS {
                 let fronts = load.fronts.clone();
-                let (acknowledged, retries) = (load.acknowledged.clone(), load.retries.clone());
+                let acknowledged = load.acknowledged.clone();
+                let retries = load.retries.clone();
                 let stop = load.stop.clone();
                 load.writers.spawn(async move {
                     let mut first = 0;

@@ -65,10 +65,13 @@ async fn faulty_object_is_reported_repaired_restored_and_forgotten() {
         return;
     }
     let dir = TempDir::new().unwrap();
-    let (bucket, target) = (dir.path().join("bucket"), dir.path().join("backups").display().to_string());
+    let bucket = dir.path().join("bucket");
+    let target = dir.path().join("backups").display().to_string();
     let cluster = tiered_cluster(&bucket).await;
-    let (front, objects) = (cluster.front(1), objects_of(&bucket, 0));
-    let (held, name) = (front.digest().await, file_name(&objects[0]));
+    let front = cluster.front(1);
+    let objects = objects_of(&bucket, 0);
+    let held = front.digest().await;
+    let name = file_name(&objects[0]);
     front.expect_ctl(&format!("backup {target}"), 0, &[]);
 
     objects.iter().for_each(|object| flip_bit(object));
@@ -114,9 +117,11 @@ async fn purged_bucket_and_backups_keep_only_live_tenants() {
         return;
     }
     let dir = TempDir::new().unwrap();
-    let (bucket, target) = (dir.path().join("bucket"), dir.path().join("backups"));
+    let bucket = dir.path().join("bucket");
+    let target = dir.path().join("backups");
     let cluster = tiered_cluster(&bucket).await;
-    let (front, backup) = (cluster.front(1), format!("backup {} --keep 1", target.display()));
+    let front = cluster.front(1);
+    let backup = format!("backup {} --keep 1", target.display());
     front.expect_ctl(&backup, 0, &[]);
     assert!(files_of_tenant(&bucket) >= 3 && files_of_tenant(&target) == 3);
 
@@ -150,7 +155,8 @@ async fn second_restore_replaces_rows_of_corrupt_object() {
         return;
     }
     let dir = TempDir::new().unwrap();
-    let (bucket, target) = (dir.path().join("bucket"), dir.path().join("backups").display().to_string());
+    let bucket = dir.path().join("bucket");
+    let target = dir.path().join("backups").display().to_string();
     let (old, front) = single_node(&dir.path().join("old"), &[]).await;
     front
         .store_logs_of(

@@ -39,15 +39,16 @@ impl Key {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn claims_are_checked_and_keys_follow_the_provider() {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let (issuer, (publish, published)) =
-        (format!("http://{}", listener.local_addr().unwrap()), watch::channel(Value::Null));
+    let issuer = format!("http://{}", listener.local_addr().unwrap());
+    let (publish, published) = watch::channel(Value::Null);
     let discovery = Json(json!({ "issuer": issuer, "jwks_uri": format!("{issuer}/keys") }));
     let routes = Router::new()
         .route("/.well-known/openid-configuration", get(discovery))
         .route("/keys", get(move || std::future::ready(Json(published.borrow().clone()))));
     tokio::spawn(axum::serve(listener, routes).into_future());
 
-    let (dir, [first, second]) = (TempDir::new().unwrap(), ["first", "second"].map(Key::new));
+    let dir = TempDir::new().unwrap();
+    let [first, second] = ["first", "second"].map(Key::new);
     let settings = [&format!("oidc.issuer={issuer}"), "oidc.audience=oteld", "oidc.tenant_claim=org.id"];
     let (_process, front) = single_node(&dir.path().join("node"), &settings).await;
     let seconds = now() / 1_000_000_000;

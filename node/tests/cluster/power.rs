@@ -29,7 +29,8 @@ struct Alone {
 impl Alone {
     fn new() -> Alone {
         let dir = tempfile::tempdir().unwrap();
-        let (faults, control) = (dir.path().join("faults.json"), dir.path().join("control.sock"));
+        let faults = dir.path().join("faults.json");
+        let control = dir.path().join("control.sock");
         std::fs::write(&faults, format!(r#"{{"seed":7,"power_loss":true,"control":{control:?}}}"#)).unwrap();
         let [node, query, grpc, http] = free_ports();
         let mut arguments = vec!["run".to_owned(), "--faults".to_owned(), faults.display().to_string()];
@@ -67,7 +68,8 @@ impl Alone {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn acknowledged_rows_survive_power_loss_after_sync() {
     let alone = Alone::new();
-    let (mut process, front) = (alone.start().await, &alone.front);
+    let mut process = alone.start().await;
+    let front = &alone.front;
     assert!(process.output().contains("fault injection is enabled"));
     let time = now();
     let mut acknowledged = Vec::new();
@@ -92,7 +94,9 @@ async fn acknowledged_rows_survive_power_loss_after_sync() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn store_restarts_automatically_after_failed_sync() {
     let alone = Alone::new();
-    let (mut process, front, time) = (alone.start().await, &alone.front, now());
+    let mut process = alone.start().await;
+    let front = &alone.front;
+    let time = now();
     let record = |body: &str| logs("kept", [(time, body.to_owned())]);
     front.store(&record("before"), Way::HttpProtobuf).await;
     // Retry, because the fault may hit the fsync of another file, such as the cached metadata.

@@ -59,7 +59,8 @@ async fn send_in_vain(front: &Front, path: &str, content_type: &str, body: &[u8]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn retry_at_another_front_counts_once() {
     let cluster = Cluster::start().await;
-    let (one, two) = (cluster.front(1), cluster.front(2));
+    let one = cluster.front(1);
+    let two = cluster.front(2);
     let time = now() - 5_000_000_000;
     let times = |n: u64| time + n * 1_000_000;
     let records: Vec<_> = (0..40).map(|n| (times(n), format!("record {n}"))).collect();
@@ -136,7 +137,8 @@ async fn gated_proxy(address: &str, mut is_open: watch::Receiver<bool>) -> Strin
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn grpc_retry_on_same_connection_counts_once() {
     let cluster = Cluster::start().await;
-    let (front, time) = (cluster.front(1), now());
+    let front = cluster.front(1);
+    let time = now();
     front.store(&logs("warm-up", [(time, "ready".to_owned())]), Way::Grpc).await;
     let Export::Logs(export) = logs("timeout", (0..10).map(|n| (time + n, format!("record {n}")))) else {
         unreachable!()
@@ -167,7 +169,8 @@ async fn grpc_retry_on_same_connection_counts_once() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn identical_requests_without_timestamps_on_alternating_connections_are_all_kept() {
     let cluster = Cluster::start().await;
-    let (front, before) = (cluster.front(1), now());
+    let front = cluster.front(1);
+    let before = now();
     // Each client has its own keep-alive connection.
     let connections = [(); 2].map(|()| Front { http: client(), ..front.clone() });
     let export = logs("heartbeat", [(0, "beat".to_owned())]);
@@ -224,7 +227,8 @@ async fn idempotency_key_deduplicates_untimed_records_across_front_restarts() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn identical_acknowledged_requests_are_all_stored() {
     let cluster = Cluster::start().await;
-    let (one, two) = (cluster.front(1), cluster.front(2));
+    let one = cluster.front(1);
+    let two = cluster.front(2);
     let time = now();
     // Simulates a program that logs the same line repeatedly within one millisecond, one record per request.
     let export = logs("loop", [(time, "again".to_owned())]);
@@ -243,7 +247,8 @@ async fn identical_acknowledged_requests_are_all_stored() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn equal_records_of_different_requests_are_all_kept() {
     let cluster = Cluster::start().await;
-    let (one, two) = (cluster.front(1), cluster.front(2));
+    let one = cluster.front(1);
+    let two = cluster.front(2);
     // Send the same record in requests that differ in their other records or idempotency key.
     let time = now();
     let twin = || (time, "twin".to_owned());
@@ -271,7 +276,8 @@ async fn equal_records_of_different_requests_are_all_kept() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn key_conflict_does_not_fail_concurrent_requests() {
     let cluster = Cluster::start().await;
-    let (one, two) = (cluster.front(1), cluster.front(2));
+    let one = cluster.front(1);
+    let two = cluster.front(2);
     let time = now() - 1_000_000_000;
     let keyed = async |text: &str| {
         let body = logs("keyed", [(time, text.to_owned())]).to_bytes();
@@ -296,7 +302,8 @@ async fn key_conflict_does_not_fail_concurrent_requests() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn timestamp_rejection_is_per_record_and_retry_safe() {
     let cluster = Cluster::start().await;
-    let (one, two) = (cluster.front(1), cluster.front(2));
+    let one = cluster.front(1);
+    let two = cluster.front(2);
     let time = now();
     // `ingest.clock_skew_max`, and some seconds in which it is too far ahead.
     let ahead = time + 24 * 3600 * 1_000_000_000 + 10_000_000_000;

@@ -47,7 +47,8 @@ async fn rollups_include_late_points_and_survive_expiry_and_restore() {
     }
     cluster.all_ready().await;
     let start = (now() / DAY - 7) * DAY;
-    let (end, sum) = (start + 3 * DAY, "sum(sum_over_time(load[3d]))");
+    let end = start + 3 * DAY;
+    let sum = "sum(sum_over_time(load[3d]))";
     for service in ["a", "b", "c"] {
         let points = (0..3 * 24 * 60).map(|minute| (start + minute * MINUTE + MINUTE / 2, 1.0));
         cluster.front(1).store(&metrics(service, "load", false, points), Way::Grpc).await;
@@ -79,7 +80,8 @@ async fn rollups_include_late_points_and_survive_expiry_and_restore() {
     assert_eq!(unaligned.map(|(value, _)| value), Ok(json!("3")));
 
     if has_otelctl() {
-        let (front, dir) = (cluster.front(1), TempDir::new().unwrap());
+        let front = cluster.front(1);
+        let dir = TempDir::new().unwrap();
         front.expect_ctl("rollups", 0, &["RESOLUTION", "90d"]);
         front.expect_ctl("retention list", 0, &["rollups-5m"]);
         front.expect_ctl("retention set rollups-5m off", 1, &["--yes"]);

@@ -215,7 +215,8 @@ async fn tail_sampling_preserves_traces_and_statistics_despite_failures() {
     cluster.equal_replicas().await;
 
     if has_otelctl() {
-        let (front, dir) = (cluster.front(1), TempDir::new().unwrap());
+        let front = cluster.front(1);
+        let dir = TempDir::new().unwrap();
         front.expect_ctl("sampling tail 0.5 --service shop", 1, &["--yes"]);
         front.expect_ctl("sampling tail 0.5 --service shop --yes", 0, &["updated"]);
         front.expect_ctl(

@@ -97,9 +97,10 @@ pub(crate) fn metrics(
     };
     let data_points = points.into_iter().map(point).collect();
     let aggregation_temporality = AggregationTemporality::Cumulative as i32;
-    let data = match sum {
-        true => metric::Data::Sum(Sum { data_points, aggregation_temporality, is_monotonic: true }),
-        false => metric::Data::Gauge(Gauge { data_points }),
+    let data = if sum {
+        metric::Data::Sum(Sum { data_points, aggregation_temporality, is_monotonic: true })
+    } else {
+        metric::Data::Gauge(Gauge { data_points })
     };
     let metric = Metric { name: name.to_owned(), data: Some(data), ..Metric::default() };
     let scope_metrics = vec![ScopeMetrics { metrics: vec![metric], ..ScopeMetrics::default() }];

@@ -41,7 +41,8 @@ impl Front {
         time: Range<u64>,
     ) -> Result<BTreeMap<String, usize>, String> {
         let query = format!("{{service_name=\"{service}\"}}");
-        let (start, end) = (time.start.to_string(), time.end.to_string());
+        let start = time.start.to_string();
+        let end = time.end.to_string();
         let limit = LINES_MAX.to_string();
         let parameters = [("query", &*query), ("start", &start), ("end", &end), ("limit", &limit)];
         let body = self.ask("/loki/api/v1/query_range", &parameters).await?;

@@ -10,10 +10,12 @@ use crate::send::{WAYS, Way, logs, metrics, now, post, spans};
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn any_front_serves_all_three_signals() {
     let cluster = Cluster::start().await;
-    let (sender, reader) = (cluster.front(1), cluster.front(2));
+    let sender = cluster.front(1);
+    let reader = cluster.front(2);
     for (number, way) in WAYS.into_iter().enumerate() {
         let time = now();
-        let (service, trace) = (format!("shop-{number}"), 0xabc0 + number as u128);
+        let service = format!("shop-{number}");
+        let trace = 0xabc0 + number as u128;
         // Query each item immediately after its acknowledgement.
         sender.store(&logs(&service, [(time, format!("hello {way:?}"))]), way).await;
         let lines = reader.lines(&service, time..time + 1).await.unwrap();

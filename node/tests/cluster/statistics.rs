@@ -58,7 +58,8 @@ async fn statistics_stay_exact_and_outlive_their_rows() {
         node.start();
     }
     cluster.all_ready().await;
-    let (front, start) = (cluster.front(1), (now() / HOUR - 8) * HOUR + 59 * SECOND);
+    let front = cluster.front(1);
+    let start = (now() / HOUR - 8) * HOUR + 59 * SECOND;
     for (trace, way) in [(1, Way::Grpc), (2, Way::Grpc), (3, Way::Grpc), (3, Way::HttpJson)] {
         front.store(&span("db", trace, 2, start + 2 * SECOND), way).await;
     }
@@ -107,7 +108,8 @@ async fn statistics_stay_exact_and_outlive_their_rows() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn statistics_include_every_window_of_an_unflushed_request() {
-    let (cluster, time) = (Cluster::start().await, now());
+    let cluster = Cluster::start().await;
+    let time = now();
     let lines = (1..=10).map(|hours| (time - hours * HOUR, "ERROR full".to_owned()));
     cluster.front(1).store(&logs("db", lines), Way::Grpc).await;
     assert_eq!(statistics(cluster.front(2)).await, (json!([["db", 0, 0, 10]]), 10));
@@ -122,7 +124,8 @@ async fn hourly_statistics_outlive_those_of_minutes() {
         node.start();
     }
     cluster.all_ready().await;
-    let (front, start) = (cluster.front(1), (now() / HOUR / 24 - 5) * 24 * HOUR + 23 * HOUR);
+    let front = cluster.front(1);
+    let start = (now() / HOUR / 24 - 5) * 24 * HOUR + 23 * HOUR;
     for minute in 0..90 {
         front.store(&span("db", 1 + u128::from(minute), 2, start + minute * 60 * SECOND), Way::Grpc).await;
     }
@@ -220,8 +223,10 @@ async fn check_jaeger_monitor(front: &Front, end_ms: u64) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cached_result_includes_late_data_that_another_front_acknowledged() {
-    let (cluster, start) = (Cluster::start().await, (now() / HOUR - 12) * HOUR);
-    let (writer, reader) = (cluster.front(2), cluster.front(1));
+    let cluster = Cluster::start().await;
+    let start = (now() / HOUR - 12) * HOUR;
+    let writer = cluster.front(2);
+    let reader = cluster.front(1);
     let write = async |hour: u64| {
         writer.store(&metrics("shop", "load", false, [(start + hour * HOUR, 1.0)]), Way::Grpc).await;
         writer.store(&logs("shop", [(start + hour * HOUR, "line".to_owned())]), Way::Grpc).await;

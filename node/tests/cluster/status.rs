@@ -102,7 +102,8 @@ async fn single_node_needs_explicit_replication_factor_of_one() {
         (Some("meta.replication_factor=1"), "ready\n"),
     ] {
         let name = if replication.is_some() { "alone" } else { "waiting" };
-        let (data, log) = (dir.path().join(name), dir.path().join(format!("{name}.log")));
+        let data = dir.path().join(name);
+        let log = dir.path().join(format!("{name}.log"));
         let [node, query] = free_ports();
         let settings = [
             format!("node.data_dir={}", data.display()),

@@ -25,7 +25,8 @@ async fn limits_are_per_tenant_and_lose_no_data() {
     if !has_otelctl() {
         return;
     }
-    let (cluster, time) = (Cluster::start().await, now() - 1_000_000_000);
+    let cluster = Cluster::start().await;
+    let time = now() - 1_000_000_000;
     let [one, other] = [1, 2].map(|number| cluster.front(number));
     let gauge = |number| match metrics("shop", &format!("load{number}"), false, [(time, 1.0)]) {
         Export::Metrics(request) => request.resource_metrics,
@@ -55,7 +56,8 @@ async fn limits_are_per_tenant_and_lose_no_data() {
     responds(count().header("x-scope-orgid", "bank"), "200 OK").await;
 
     // Only the exchange of usage can make front 2 refuse requests without items. Each new rate resets the buckets.
-    let (mut rate, empty) = (10, logs("shop", []));
+    let mut rate = 10;
+    let empty = logs("shop", []);
     let lines = logs("shop", (0..5000).map(|number| (time + number, "line".to_owned())));
     let refusal = until("the other front refuses", async || {
         rate += 1;
@@ -79,19 +81,22 @@ async fn redacted_values_reach_no_disk() {
     if !has_otelctl() {
         return;
     }
-    let (cluster, time) = (Cluster::start().await, (now() - 1_000_000_000).to_string());
+    let cluster = Cluster::start().await;
+    let time = (now() - 1_000_000_000).to_string();
     change(&cluster, "redact drop --all-tenants *.password", "password").await;
     change(&cluster, "redact hash --tenant default user_email", "user_email").await;
     change(&cluster, "redact mask --tenant default card-[A-Z]+", "card-").await;
     cluster.front(1).expect_ctl("redact mask --tenant default (", 1, &["unclosed group"]);
 
-    let (front, text) = (cluster.front(2), "paid by card-QZXJKVW today");
+    let front = cluster.front(2);
+    let text = "paid by card-QZXJKVW today";
     let entry = |key: &str, text: &str| json!({ "key": key, "value": { "stringValue": text } });
     let nested =
         json!({ "key": "user", "value": { "kvlistValue": { "values": [entry("email", "QZXJKVW")] } } });
     let attributes =
         json!([entry("db.password", "QZXJKVW"), entry("user.email", "QZXJKVW"), entry("note", text), nested]);
-    let (trace, span) = ("1".repeat(32), "1".repeat(16));
+    let trace = "1".repeat(32);
+    let span = "1".repeat(16);
     // The decoder ignores the fields that an item does not have.
     let inner = json!({
         "name": text, "attributes": attributes, "filteredAttributes": attributes, "traceId": trace, "spanId": span,

@@ -13,7 +13,8 @@ async fn rolling_restarts_enable_mutual_tls_under_load() {
     if !has_otelctl() {
         return;
     }
-    let (secrets, mut cluster) = (Secrets::new(), Cluster::start().await);
+    let secrets = Secrets::new();
+    let mut cluster = Cluster::start().await;
     let load = Load::start(&[cluster.front(1), cluster.front(2)]);
     cluster
         .nodes_mut()
@@ -53,7 +54,9 @@ async fn certificates_are_reloaded_unless_they_are_unusable() {
     if !has_otelctl() {
         return;
     }
-    let (dir, old, new) = (TempDir::new().unwrap(), Secrets::new(), Secrets::new());
+    let dir = TempDir::new().unwrap();
+    let old = Secrets::new();
+    let new = Secrets::new();
     assert!(!old.cert("init") && old.cert("client sender") && new.cert("node --expires 1d"));
     let files = [
         ("cert", "localhost/tls.crt"),

@@ -113,7 +113,8 @@ fn add_storage(api: &mut Builder) {
 fn add_backup(api: &mut Builder) {
     use backup::{ExportSegments, ExportedSegments, RestoreParameters, SNAPSHOTS_PATH};
     (api.tag, api.has_tenant) = ("backup", false);
-    let (snapshot, file) = (format!("{SNAPSHOTS_PATH}/{{node}}/{{id}}"), json!({ SEGMENT_TYPE: {} }));
+    let snapshot = format!("{SNAPSHOTS_PATH}/{{node}}/{{id}}");
+    let file = json!({ SEGMENT_TYPE: {} });
     api.get::<backup::BackupSources>(backup::SOURCES_PATH, "Plan a backup")
         .query::<backup::SourcesParameters>();
     api.post::<backup::StoreSnapshot>(SNAPSHOTS_PATH, "Take a snapshot").body::<backup::TakeSnapshot>();

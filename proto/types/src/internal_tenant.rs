@@ -51,7 +51,8 @@ mod tests {
 
     #[test]
     fn an_internal_tenant_names_its_owner_and_its_default_retention() {
-        let (hourly, sampled) = (Resolution::Hour.tenant("shop"), sampled_tenant("shop"));
+        let hourly = Resolution::Hour.tenant("shop");
+        let sampled = sampled_tenant("shop");
         assert_eq!([&hourly, &sampled], ["shop/rollups-1h", "shop/sampled"]);
         assert_eq!(
             [&hourly, &sampled, "shop", "shop-rollups-1h"].map(owner_of),

@@ -122,13 +122,15 @@ impl Workload {
             Protocol::Otlp => Box::new(otlp::Collector::new(&services, self.queues)),
             protocol => Box::new(remote_write::Queues::new(&services, protocol, self.queues)),
         };
-        let (count, mut output) = (pods.len(), Vec::new());
+        let count = pods.len();
+        let mut output = Vec::new();
         let mut next_number = count;
         for scrape in 0..self.scrapes {
             let is_sent = scrape >= self.skipped_scrapes;
             // Pods are replaced in the order of their offsets, which is random with respect to services.
             let replaced = |scrapes: u64| (scrapes as f64 * self.churn * count as f64) as usize;
-            let (before, after) = (replaced(scrape.saturating_sub(1)), replaced(scrape));
+            let before = replaced(scrape.saturating_sub(1));
+            let after = replaced(scrape);
             for (slot, pod) in pods.iter_mut().enumerate() {
                 let service = &services[pod.service];
                 let jitter_ms = pod.random.below(JITTER_MS_MAX + 1);
@@ -161,7 +163,8 @@ impl Workload {
     fn initial_pods(&self) -> (Vec<Service>, Vec<Pod>) {
         let mut services: Vec<_> =
             (0..Service::COUNT).map(|index| Service::new(self.seed, index, self.pod_size)).collect();
-        let (mut assignments, mut remaining) = (Vec::new(), self.series);
+        let mut assignments = Vec::new();
+        let mut remaining = self.series;
         while remaining > 0 {
             let mut index = assignments.len() % Service::COUNT;
             if services[index].series() > remaining {

@@ -91,7 +91,9 @@ fn metric(metric: &mut Message, streams: &[Stream], values: &[f64], times_unix_m
         .unwrap_or((name, ""));
     metric.bytes(1, name.replace('_', "."));
     metric.bytes(3, unit);
-    let (gauge, sum, histogram) = (5, 7, 9);
+    let gauge = 5;
+    let sum = 7;
+    let histogram = 9;
     let field = match first.kind {
         Kind::Constant | Kind::Slow | Kind::Noisy => gauge,
         Kind::Counter | Kind::RareCounter | Kind::Timer => sum,

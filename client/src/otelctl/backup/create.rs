@@ -67,7 +67,8 @@ async fn create_locked(
     lock: &Lock<'_>,
 ) -> Result<Problems, BackupError> {
     let cluster = client.backup_sources(&[]).await?;
-    let (mut catalog, bar) = (Catalog::load(target).await?, progress(0));
+    let mut catalog = Catalog::load(target).await?;
+    let bar = progress(0);
     let earlier = catalog.of_cluster(&cluster.cluster_id).flat_map(|(_, backup)| &backup.windows);
     let copier = Copier {
         client,
@@ -126,14 +127,17 @@ async fn create_locked(
 
 /// Copies all windows. A window from any attempt contains the rows acknowledged before the first.
 async fn copy_all(copier: &Copier<'_>, retry_timeout: Duration) -> Result<(Backup, Problems), BackupError> {
-    let (mut done, mut failed) =
-        (BTreeMap::<WindowKey, BackupWindow>::new(), BTreeMap::<WindowKey, WindowCopy>::new());
-    let (mut gaps, mut avoid, mut futile_attempts) = (BTreeSet::new(), BTreeSet::new(), 0);
+    let mut done = BTreeMap::<WindowKey, BackupWindow>::new();
+    let mut failed = BTreeMap::<WindowKey, WindowCopy>::new();
+    let mut gaps = BTreeSet::new();
+    let mut avoid = BTreeSet::new();
+    let mut futile_attempts = 0;
     loop {
         // Each attempt selects its sources again, avoiding nodes that have failed. Finished windows are kept.
         let sources = Sources::take(copier.client, copier.bar, &avoid, retry_timeout).await?;
         gaps.extend(sources.gaps.iter().cloned());
-        let (done_before, mut pending) = (done.len(), Vec::new());
+        let done_before = done.len();
+        let mut pending = Vec::new();
         for (key, segments) in by_window(&sources.sources) {
             if done.contains_key(&key) {
                 continue;
@@ -186,7 +190,8 @@ async fn copy_all(copier: &Copier<'_>, retry_timeout: Duration) -> Result<(Backu
             problems.push(format!("{key}: cannot remove expired rows from the copy; a restore skips them"));
         }
     }
-    let (windows, gaps) = (done.into_values().collect(), gaps.into_iter().collect());
+    let windows = done.into_values().collect();
+    let gaps = gaps.into_iter().collect();
     Ok((Backup { cluster: copier.cluster.clone(), windows, gaps }, problems))
 }
 

@@ -50,7 +50,8 @@ pub(super) async fn import(
     options: &ImportArguments,
 ) -> Result<Problems, BackupError> {
     let parameters = upload::parameters(arguments, &options.selection)?;
-    let (source, client) = (Target::open(&options.url, false)?, arguments.connection.client(None)?);
+    let source = Target::open(&options.url, false)?;
+    let client = arguments.connection.client(None)?;
     let own = client.backup_sources(&[]).await?;
     let listing = source.list("").await?;
     let objects = listing.iter().filter_map(|(name, bytes)| BucketObject::parse(name, *bytes));
@@ -77,7 +78,8 @@ pub(super) async fn import(
         };
         Upload { name: object.name.to_owned(), bytes: object.bytes, content, parameters }
     });
-    let (uploads, mut problems) = (uploads.collect::<Vec<_>>(), Problems::new());
+    let uploads = uploads.collect::<Vec<_>>();
+    let mut problems = Problems::new();
     let totals = upload::upload_all(&client, &source, &uploads, &mut problems).await?;
     print(arguments.output, &totals, || {
         let mut text = format!("imported {totals} from {} objects", uploads.len());
@@ -110,19 +112,21 @@ fn of_one_cluster<'a>(
         return Ok(objects);
     }
     let line = |(id, objects): (&&str, &Vec<BucketObject<'_>>)| {
-        let (bytes, own) = (ByteSize(objects.iter().map(|object| object.bytes).sum()), *id == own_cluster);
+        let bytes = ByteSize(objects.iter().map(|object| object.bytes).sum());
+        let own = *id == own_cluster;
         format!("\n  {id}  {bytes} in {} objects{}", objects.len(), if own { " (this cluster)" } else { "" })
     };
-    Err(BackupError(match clusters.is_empty() {
-        true => format!(
+    Err(BackupError(if clusters.is_empty() {
+        format!(
             "no cluster's folder is directly below {}; pass exactly the lost cluster's `object_store.url`",
             options.url
-        ),
-        false => format!(
+        )
+    } else {
+        format!(
             "pass --cluster with one of the clusters in {}:{}",
             options.url,
             clusters.iter().map(line).collect::<String>()
-        ),
+        )
     }))
 }
 

@@ -138,9 +138,12 @@ async fn list(target: &Target, output: Output) -> Result<Problems, BackupError> 
     let catalog = Catalog::load(target).await?;
     let listed: Vec<_> =
         catalog.backups.iter().map(|(name, backup)| BackupSummary::of(name, backup)).collect();
-    print(output, &listed, || match listed.is_empty() {
-        true => format!("{} contains no readable backups.", target.name),
-        false => listed.iter().map(|summary| format!("{summary}\n")).collect(),
+    print(output, &listed, || {
+        if listed.is_empty() {
+            format!("{} contains no readable backups.", target.name)
+        } else {
+            listed.iter().map(|summary| format!("{summary}\n")).collect()
+        }
     });
     Ok(catalog.unreadable.into_values().collect())
 }
@@ -157,8 +160,8 @@ async fn verify(target: &Target) -> Result<Problems, BackupError> {
         }
     }
 
-    let (bar, mut problems) =
-        (progress(files.values().map(|(file, _)| file.segment.bytes).sum()), Problems::new());
+    let bar = progress(files.values().map(|(file, _)| file.segment.bytes).sum());
+    let mut problems = Problems::new();
     for (name, (file, backups)) in &files {
         let cause = match target.digest(name).await {
             Ok(found) if found == file.digest() => None,

@@ -37,7 +37,8 @@ pub(super) async fn prune(
     }
 
     // Files are shared by all backups in the target, and an unreadable manifest could reference any of them.
-    let (mut unreferenced, mut problems) = (Vec::new(), Problems::new());
+    let mut unreferenced = Vec::new();
+    let mut problems = Problems::new();
     if catalog.unreadable.is_empty() {
         let kept = catalog.backups.iter().filter(|(name, _)| !older.contains(name));
         let needed: BTreeSet<&String> =

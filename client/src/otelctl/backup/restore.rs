@@ -47,13 +47,15 @@ pub(super) async fn restore(
     let mut problems: Problems = missing.map(|what| format!("the backup is incomplete: {what}")).collect();
 
     // A missing file is reported, but does not prevent restoring the others.
-    let (stored, mut uploads) = (source.list(SEGMENTS).await?, Vec::new());
+    let stored = source.list(SEGMENTS).await?;
+    let mut uploads = Vec::new();
     for window in &windows {
         let has_tenant = |tenants: &[String]| {
             common.tenant.as_ref().is_none_or(|tenant| tenants.iter().any(|of| owner_of(of) == tenant))
         };
         for file in window.files.iter().filter(|file| has_tenant(&file.segment.tenants)) {
-            let (name, content) = (file.name.clone(), window.key.to_string());
+            let name = file.name.clone();
+            let content = window.key.to_string();
             match stored.get(&name) {
                 Some(bytes) => {
                     let parameters = parameters_of(&file.segment, &backup.cluster, &common);
@@ -176,16 +178,15 @@ async fn restore_retention(
             .map(|other| other.seconds)
     };
 
-    let (mut changes, mut shortened) = (Vec::new(), Vec::new());
+    let mut changes = Vec::new();
+    let mut shortened = Vec::new();
     // Tenant overrides come first, so that a shorter default does not delete their data in between.
     for RetentionStatus { signal, tenant, seconds, .. } in settings.iter().rev() {
         if seconds_of(signal, tenant) == Some(*seconds) {
             continue;
         }
-        let (keep, here) = (
-            format_retention(*seconds),
-            seconds_of(signal, tenant).or(seconds_of(signal, &None)).unwrap_or(0),
-        );
+        let keep = format_retention(*seconds);
+        let here = seconds_of(signal, tenant).or(seconds_of(signal, &None)).unwrap_or(0);
         let owner = tenant.as_ref().map(|tenant| format!(" of tenant {tenant}")).unwrap_or_default();
         let difference = format!(
             "the retention of {signal}{owner} was {keep} in the source cluster and is {} here",

@@ -49,7 +49,8 @@ impl<'a> Sources<'a> {
     ) -> Result<Sources<'a>, BackupError> {
         let mut sources =
             Sources { client, bar, sources: Vec::new(), gaps: Vec::new(), failed_nodes: Vec::new() };
-        let (deadline, mut reported) = (Instant::now() + retry_timeout, String::new());
+        let deadline = Instant::now() + retry_timeout;
+        let mut reported = String::new();
         loop {
             let is_last = Instant::now() >= deadline;
             let Err(cause) = sources.take_remaining(avoid, is_last).await else { return Ok(sources) };
@@ -71,7 +72,8 @@ impl<'a> Sources<'a> {
         let covered: BTreeSet<u32> = self.sources.iter().flat_map(|source| &source.shards).copied().collect();
         let remaining =
             |shards: Vec<u32>| Vec::from_iter(shards.into_iter().filter(|shard| !covered.contains(shard)));
-        let (mut failures, unreachable) = (Vec::new(), remaining(plan.unreachable_shards));
+        let mut failures = Vec::new();
+        let unreachable = remaining(plan.unreachable_shards);
         if !unreachable.is_empty() {
             failures.push(format!("shards {unreachable:?} have no reachable replica"));
         }
@@ -82,9 +84,10 @@ impl<'a> Sources<'a> {
             }
             let Err(error) = self.take_one(&request).await else { continue };
             request.eventual = true;
-            let outcome = match is_last && self.take_one(&request).await.is_ok() {
-                true => "were copied without a read quorum and may lack recent rows",
-                false => "cannot be read",
+            let outcome = if is_last && self.take_one(&request).await.is_ok() {
+                "were copied without a read quorum and may lack recent rows"
+            } else {
+                "cannot be read"
             };
             failures.push(format!("shards {:?} {outcome}: {}", request.shards, error.cause()));
             self.failed_nodes.push(request.node);
@@ -99,7 +102,8 @@ impl<'a> Sources<'a> {
         self.bar.set_message(format!("(flushing {})", request.node));
         let snapshot = self.client.take_snapshot(request).await?;
         self.bar.set_message("");
-        let (node, shards) = (request.node.clone(), request.shards.clone());
+        let node = request.node.clone();
+        let shards = request.shards.clone();
         self.sources.push(Source { node, shards, snapshot, export: Mutex::new(()) });
         Ok(())
     }

@@ -128,7 +128,8 @@ pub(super) async fn upload_all(
     uploads: &[Upload],
     problems: &mut Problems,
 ) -> Result<Totals, BackupError> {
-    let (bar, mut totals) = (progress(uploads.iter().map(|upload| upload.bytes).sum()), Totals::default());
+    let bar = progress(uploads.iter().map(|upload| upload.bytes).sum());
+    let mut totals = Totals::default();
     let sent = uploads
         .iter()
         .map(|upload| send(client, source, upload, &bar).map_ok(move |outcome| (upload, outcome)));
@@ -158,7 +159,8 @@ async fn send(
     upload: &Upload,
     bar: &ProgressBar,
 ) -> Result<Result<RestoreProgress, String>, BackupError> {
-    let (deadline, mut reads) = (Instant::now() + RETRY_TIMEOUT, 0);
+    let deadline = Instant::now() + RETRY_TIMEOUT;
+    let mut reads = 0;
     loop {
         // A failed read of the body surfaces as a request error. Record it separately, so that an unreadable
         // file is not mistaken for a cluster failure.

@@ -77,7 +77,8 @@ impl Copier<'_> {
         segments: WindowSegments<'_>,
     ) -> Result<WindowCopy, BackupError> {
         let exports = segments.iter().map(|(source, segments)| self.export(&key, source, segments));
-        let (mut files, mut failures) = (BTreeMap::<String, (&Source, BackupFile)>::new(), BTreeMap::new());
+        let mut files = BTreeMap::<String, (&Source, BackupFile)>::new();
+        let mut failures = BTreeMap::new();
         for ((source, originals), exported) in segments.iter().zip(try_join_all(exports).await?) {
             // If the export fails, the original segments still have all rows, possibly with duplicates.
             let exported = exported.unwrap_or_else(|cause| {
@@ -159,7 +160,8 @@ impl Copier<'_> {
         if self.is_stored(file) {
             return Ok(Ok(()));
         }
-        let (name, mut writer) = (&file.name, self.target.create(&file.name));
+        let name = &file.name;
+        let mut writer = self.target.create(&file.name);
         if let Err(error) = self.transfer(source, file, &mut writer).await {
             // Do not leave a partial upload behind.
             let _ = writer.abort().await;
@@ -196,9 +198,10 @@ impl Copier<'_> {
                 .await
                 .map_err(|error| CopyError::Target(self.write_error(&file.name, &error)))?;
         }
-        match hasher.finish() == file.digest() {
-            true => Ok(()),
-            false => Err(CopyError::Source("the download has the wrong length or checksum".to_owned())),
+        if hasher.finish() == file.digest() {
+            Ok(())
+        } else {
+            Err(CopyError::Source("the download has the wrong length or checksum".to_owned()))
         }
     }
 

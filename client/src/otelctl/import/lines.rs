@@ -43,7 +43,8 @@ impl Lines {
     /// Detects the compression from the first bytes.
     pub(super) fn new(mut input: Input) -> io::Result<Self> {
         let head = read_up_to(&mut input, 8)?;
-        let (input, mut is_compressed) = (Box::new(Cursor::new(head.clone()).chain(input)), true);
+        let input = Box::new(Cursor::new(head.clone()).chain(input));
+        let mut is_compressed = true;
         let decoded: Input = if head.starts_with(GZIP_MAGIC) {
             Box::new(MultiGzDecoder::new(input))
         } else if head.starts_with(ZSTD_MAGIC) {

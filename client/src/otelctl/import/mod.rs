@@ -46,7 +46,8 @@ pub(crate) async fn run(
     options: &ImportOptions,
 ) -> Result<ExitCode, ClientError> {
     check_access(client).await?;
-    let (mut summaries, mut checkpoints) = (Vec::new(), Vec::new());
+    let mut summaries = Vec::new();
+    let mut checkpoints = Vec::new();
     for path in &options.files {
         let report = Report::new(path.display().to_string(), progress_bar(path));
         let checkpoint = Checkpoint::of(path, arguments, options);
@@ -91,7 +92,8 @@ struct FileImport<'a> {
 
 impl FileImport<'_> {
     fn open(&mut self, path: &Path) -> Result<Reader, String> {
-        let (parsing, report) = (&self.options.parsing, &mut self.report);
+        let parsing = &self.options.parsing;
+        let report = &mut self.report;
         let saved = self.checkpoint.as_ref().filter(|_| !self.options.restart).and_then(Checkpoint::load);
         let reader = Reader::open(path, parsing, saved.as_ref().map(|(cursor, _)| *cursor), &report.bar)?;
         if let Some((cursor, summary)) = saved.filter(|(cursor, _)| *cursor == reader.cursor) {
@@ -115,7 +117,9 @@ impl FileImport<'_> {
         let thread = std::thread::spawn(move || reader.all(|chunk| chunks_in.blocking_send(chunk).is_ok()));
         let bar = self.report.bar.clone();
         let sender = Sender { client, retry_for: self.options.retry_for, bar: &bar };
-        let (mut in_flight, mut bytes, mut next_save) = (FuturesOrdered::new(), 0, Instant::now());
+        let mut in_flight = FuturesOrdered::new();
+        let mut bytes = 0;
+        let mut next_save = Instant::now();
         loop {
             let has_room =
                 in_flight.len() < usize::from(self.options.concurrency) && bytes < IN_FLIGHT_BYTES_MAX;

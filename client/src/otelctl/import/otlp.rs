@@ -96,7 +96,8 @@ fn with_timestamps(
 ) -> Result<Vec<u8>, String> {
     let scopes = logs.iter().flat_map(|of| of.scope_logs.iter().flatten());
     let records = scopes.flat_map(|of| of.log_records.iter().flatten()).map(|record| record.get());
-    let (mut body, mut copied) = (Vec::with_capacity(line.len()), 0);
+    let mut body = Vec::with_capacity(line.len());
+    let mut copied = 0;
     for record in records.filter(|record| lacks_timestamp(record)) {
         let time = time_unix_nano.ok_or("a log record has no timestamp; pass --time")?;
         // The record is a slice of the line. Of duplicate keys, the server uses the last.

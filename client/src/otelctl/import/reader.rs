@@ -88,7 +88,8 @@ impl Reader {
         let unreadable = |error: io::Error| format!("cannot read the file: {error}");
         let (input, modified) = open_input(path).map_err(unreadable)?;
         bar.set_position(0);
-        let (lines, now) = (Lines::new(Box::new(bar.wrap_read(input))).map_err(unreadable)?, now_unix_nano());
+        let lines = Lines::new(Box::new(bar.wrap_read(input))).map_err(unreadable)?;
+        let now = now_unix_nano();
         let is_active = modified.is_some_and(|time| now.saturating_sub(time) < ACTIVE_NANOS);
         let mut reader = Reader {
             may_grow: is_active && !lines.is_compressed && !options.finished,
@@ -159,7 +160,9 @@ impl Iterator for Reader {
     type Item = Result<Chunk, String>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        let (mut batch, mut problems, mut lines) = (TextBatch::new(self.resource.clone()), Vec::new(), 0);
+        let mut batch = TextBatch::new(self.resource.clone());
+        let mut problems = Vec::new();
+        let mut lines = 0;
         while let Some(line) = self.lookahead.pop_front().or_else(|| self.lines.next()) {
             let Line { position, bytes, has_newline } = match line {
                 Ok(line) => line,

@@ -119,7 +119,8 @@ impl Report {
 
     pub(super) fn flush(&mut self) {
         let Some(problem) = self.pending.take() else { return };
-        let (first, last) = (problem.lines.start(), problem.lines.end());
+        let first = problem.lines.start();
+        let last = problem.lines.end();
         let lines = if first == last { format!("{first}:") } else { format!("{first}-{last}: for example,") };
         let level = if problem.failed == 0 { "warning: " } else { "" };
         let cause = problem.cause.trim_start_matches(level);

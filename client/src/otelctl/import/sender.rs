@@ -66,7 +66,8 @@ impl Sender<'_> {
     /// Bisects a batch until each range is entirely accepted or entirely rejected. That also splits a batch that is too
     /// large or spans too many windows. The server deduplicates the records that are sent again.
     async fn send_text(&self, batch: &TextBatch) -> Result<Vec<Problem>, ClientError> {
-        let (mut ranges, mut problems) = (Vec::from_iter(Some(0..batch.records.len())), Vec::new());
+        let mut ranges = Vec::from_iter(Some(0..batch.records.len()));
+        let mut problems = Vec::new();
         while let Some(range) = ranges.pop().filter(|range| !range.is_empty()) {
             let Some(partial) = self.send_with_retries(&batch.request(range.clone())).await? else {
                 continue;
@@ -88,7 +89,8 @@ impl Sender<'_> {
         &self,
         request: &ImportRequest,
     ) -> Result<Option<PartialSuccess>, ClientError> {
-        let (started, mut backoff) = (Instant::now(), BACKOFF_MIN);
+        let started = Instant::now();
+        let mut backoff = BACKOFF_MIN;
         loop {
             let error = match self.client.import(request).await {
                 Err(error @ ClientError::NoResponse { .. }) => error,

@@ -34,7 +34,8 @@ fn partial_and_resumed_imports_produce_the_same_requests() {
         _ => format!("2024-05-01 10:00:{:02} same\n", n / 100),
     };
     let content: String = (0..3000).map(line).collect();
-    let (content, chunks) = (content.as_bytes(), read(content.as_bytes(), None));
+    let chunks = read(content.as_bytes(), None);
+    let content = content.as_bytes();
     let whole = requests(&chunks);
     assert_eq!((whole.len(), chunks.len()), (2250, 4));
     for end in (99..24_000).step_by(1999).chain([content.len() - 1]) {
@@ -52,7 +53,8 @@ fn partial_and_resumed_imports_produce_the_same_requests() {
 
 #[test]
 fn compression_is_transparent_and_truncation_is_an_error() {
-    let (json, line) = (br#"{"resourceSpans":[]}"#, b"{\"resourceSpans\":[]}\n");
+    let json = br#"{"resourceSpans":[]}"#;
+    let line = b"{\"resourceSpans\":[]}\n";
     let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
     gzip.write_all(line).unwrap();
     let frame = zstd::encode_all(&json[..], 0).unwrap();

@@ -98,8 +98,8 @@ impl TextBatch {
         state: &mut TextState,
         timestamps: &TimestampParser,
     ) -> bool {
-        let (block, offset) =
-            (state.records / u64::from(BLOCK_RECORDS), (state.records % u64::from(BLOCK_RECORDS)) as u32);
+        let block = state.records / u64::from(BLOCK_RECORDS);
+        let offset = (state.records % u64::from(BLOCK_RECORDS)) as u32;
         if offset == 0 {
             state.block_hash = xxh3_64(line.as_bytes());
         }
@@ -110,7 +110,8 @@ impl TextBatch {
             self.key = format!("import-{:016x}-{block}-{:016x}", state.file_hash, state.block_hash);
             self.offset = offset;
         }
-        let (time, body) = (state.next_time(line, timestamps), Value::from(line));
+        let time = state.next_time(line, timestamps);
+        let body = Value::from(line);
         let record = format!(r#"{{"timeUnixNano":"{time}","body":{{"stringValue":{body}}}}}"#);
         state.records += 1;
         self.bytes += record.len();
@@ -120,7 +121,8 @@ impl TextBatch {
 
     /// Builds the request for some of the records.
     pub(super) fn request(&self, range: Range<usize>) -> ImportRequest {
-        let (resource, record_offset) = (&self.resource, Some(self.offset + range.start as u32));
+        let resource = &self.resource;
+        let record_offset = Some(self.offset + range.start as u32);
         let records = Vec::from_iter(self.records[range].iter().map(|(_, record)| &**record)).join(",");
         let body = format!(
             r#"{{"resourceLogs":[{{"resource":{resource},"scopeLogs":[{{"logRecords":[{records}]}}]}}]}}"#

@@ -9,7 +9,8 @@ fn duplicate_node_name_is_rejected_while_original_runs() {
     let processes = start_all(&places);
     let options = options(&places);
     for is_member in [false, true] {
-        let (first, second) = (place("twin", is_member), place("twin", is_member));
+        let first = place("twin", is_member);
+        let second = place("twin", is_member);
         let running = Process::start(&first, &options);
         let at = |address: String| {
             move |state: &ClusterState| {

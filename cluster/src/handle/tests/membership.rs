@@ -31,8 +31,10 @@ fn lacks_d(status: &Status) -> bool {
 #[test]
 fn a_removed_member_rejoins_only_with_an_empty_directory() {
     let places = places();
-    let (processes, options) = (start_all(&places), options(&places));
-    let (mut d, mut last_id) = (place("d", true), NodeId(0));
+    let processes = start_all(&places);
+    let options = options(&places);
+    let mut d = place("d", true);
+    let mut last_id = NodeId(0);
     d.roles.storage = false;
     for is_running in [true, false] {
         let member = Process::start(&d, &options);
@@ -54,7 +56,8 @@ fn a_removed_member_rejoins_only_with_an_empty_directory() {
 #[test]
 fn member_restarted_without_meta_role_leaves_group() {
     let places = places();
-    let (processes, options) = (start_all(&places), options(&places));
+    let processes = start_all(&places);
+    let options = options(&places);
     let mut d = place("d", true);
     let member = Process::start(&d, &options);
     processes[0].wait_status(has_voter_d);

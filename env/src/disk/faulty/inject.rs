@@ -80,7 +80,8 @@ impl Injections {
 
 impl State {
     fn trigger(&mut self, on: On) -> (Option<Errno>, u64) {
-        let (mut failure, mut wait_ms) = (None, 0);
+        let mut failure = None;
+        let mut wait_ms = 0;
         let struck = &mut self.struck;
         self.armed.retain_mut(|fault| {
             if fault.on != on && !(fault.on == On::AnyChange && on != On::Read) {

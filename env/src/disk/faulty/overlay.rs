@@ -199,7 +199,8 @@ impl Write {
             }
             Write::Len(_) => {}
             Write::Bytes { offset, bytes } => {
-                let (from, to) = (start.max(*offset), end.min(offset + bytes.len() as u64));
+                let from = start.max(*offset);
+                let to = end.min(offset + bytes.len() as u64);
                 if from < to {
                     view[(from - start) as usize..(to - start) as usize]
                         .copy_from_slice(&bytes[(from - offset) as usize..(to - offset) as usize]);
@@ -216,8 +217,10 @@ fn early_run(random: &Random, len: u64) -> Option<(u64, u64)> {
         0 => Some((0, len)),
         1 => {
             let sectors = len.div_ceil(SECTOR_BYTES);
-            let (a, b) = (random.in_range(0..sectors + 1), random.in_range(0..sectors + 1));
-            let (start, end) = (a.min(b) * SECTOR_BYTES, (a.max(b) * SECTOR_BYTES).min(len));
+            let a = random.in_range(0..sectors + 1);
+            let b = random.in_range(0..sectors + 1);
+            let start = a.min(b) * SECTOR_BYTES;
+            let end = (a.max(b) * SECTOR_BYTES).min(len);
             (start < end).then_some((start, end))
         }
         _ => None,

@@ -129,7 +129,8 @@ fn an_unsynced_rename_over_a_file_leaves_the_old_one() {
 #[test]
 fn directory_rename_persists_itself_and_earlier_changes() {
     let (dir, disk, path) = durable_file(b"old");
-    let (old, new) = (dir.path().join("old"), dir.path().join("new"));
+    let old = dir.path().join("old");
+    let new = dir.path().join("new");
     disk.create_dir_all(&old).unwrap();
     disk.remove_file(&path).unwrap();
     disk.rename(&old, &new).unwrap();
@@ -161,7 +162,8 @@ fn replaced_and_recreated_files_keep_latest_contents() {
 #[test]
 fn handles_share_contents_and_outlive_removal() {
     let (dir, disk, path) = durable_file(b"shared");
-    let (one, other) = (disk.open(&path, false).unwrap(), disk.open(&path, false).unwrap());
+    let one = disk.open(&path, false).unwrap();
+    let other = disk.open(&path, false).unwrap();
     one.write_all_at(0, b"S").unwrap();
     let mut read = [0; 6];
     other.read_exact_at(0, &mut read).unwrap();
@@ -243,7 +245,8 @@ fn slow_disk_adds_latency() {
 
 #[test]
 fn kill_loses_part_of_unsynced_data() {
-    let (mut bytes, mut names) = (BTreeSet::new(), BTreeSet::new());
+    let mut bytes = BTreeSet::new();
+    let mut names = BTreeSet::new();
     for seed in 0..200 {
         let (dir, _, path) = durable_file(b"");
         let disk = FaultyDisk::new(seed, true);

@@ -171,10 +171,12 @@ mod tests {
 
     #[test]
     fn a_crash_reports_unsynced_and_lost_data() {
-        let (mut took_all, mut took_none) = (0, 0);
+        let mut took_all = 0;
+        let mut took_none = 0;
         for seed in 0..100 {
             let disk = SimDisk::new(Random::from_seed(seed), 1 << 20);
-            let (dir, path) = (Path::new("/d"), Path::new("/d/a"));
+            let dir = Path::new("/d");
+            let path = Path::new("/d/a");
             disk.create_dir_all(dir).unwrap();
             disk.replace(path, b"durable").unwrap();
             disk.crash();
@@ -197,7 +199,8 @@ mod tests {
     #[test]
     fn crash_point_triggers_on_nth_hit() {
         let disk = SimDisk::new(Random::from_seed(1), 1 << 20);
-        let (point, other) = ("wal.group_written", "wal.group_synced");
+        let point = "wal.group_written";
+        let other = "wal.group_synced";
         disk.arm(point, 2);
         disk.crash_point(point);
         disk.crash_point(other);

@@ -72,7 +72,8 @@ struct Operation {
 }
 
 fn effect(operation: &MetaOp) -> Option<Effect> {
-    let (call, outcome) = (operation.call, operation.outcome);
+    let call = operation.call;
+    let outcome = operation.outcome;
     Some(match (call, outcome) {
         (_, MetaOutcome::Failed) | (MetaCall::Get, MetaOutcome::Unknown) => return None,
         (MetaCall::Get, MetaOutcome::Value { value, .. }) => Effect::Saw(value),
@@ -113,7 +114,9 @@ pub(super) fn describe(operation: &MetaOp) -> String {
         MetaOutcome::Failed => "had no effect".to_owned(),
         MetaOutcome::Unknown => "has an unknown outcome".to_owned(),
     };
-    let (session, from, to) = (operation.session, operation.invoked_us, operation.completed_us);
+    let session = operation.session;
+    let from = operation.invoked_us;
+    let to = operation.completed_us;
     format!("{call} of session {session}, {from} to {to} us, {outcome}")
 }
 

@@ -166,7 +166,9 @@ fn plans(values: u64) -> impl Strategy<Value = Vec<Plan>> {
 fn play(plans: &[Plan], unique: bool) -> Vec<MetaOp> {
     let mut order: Vec<(usize, &Plan)> = plans.iter().enumerate().collect();
     order.sort_by_key(|(_, plan)| plan.begins + plan.effect_after);
-    let (mut register, mut history, mut written) = (None, Vec::new(), vec![None]);
+    let mut register = None;
+    let mut history = Vec::new();
+    let mut written = vec![None];
     for (number, plan) in order {
         let call = match plan.cas {
             None => MetaCall::Get,
@@ -290,7 +292,8 @@ fn mutated_histories_cover_both_verdicts() {
     use proptest::strategy::ValueTree;
     use proptest::test_runner::TestRunner;
     let mut runner = TestRunner::deterministic();
-    let (mut broken, strategy) = (0, plans(3));
+    let mut broken = 0;
+    let strategy = plans(3);
     for round in 0..500u64 {
         let plans = strategy.new_tree(&mut runner).expect("there are plans").current();
         let mut history = play(&plans, round % 2 == 0);
@@ -304,7 +307,8 @@ fn mutated_histories_cover_both_verdicts() {
 fn long_history(operations: usize, deletes: bool) -> Vec<MetaOp> {
     const SESSIONS: usize = 10;
     let random = Random::from_seed(7);
-    let (mut register, mut history) = (None, Vec::with_capacity(operations));
+    let mut register = None;
+    let mut history = Vec::with_capacity(operations);
     let mut free_at = [0u64; SESSIONS];
     let mut known = [None; SESSIONS];
     let mut points: Vec<(u64, usize)> = (0..SESSIONS).map(|session| (session as u64, session)).collect();

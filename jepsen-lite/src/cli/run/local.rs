@@ -19,8 +19,10 @@ use super::{RunSetup, Target, kinds};
 /// Fails if the options are invalid or the binary is unusable.
 pub(super) fn prepare(options: &RunOptions) -> Result<RunSetup, String> {
     let local = &options.local;
-    let (nodes, meta) = (local.nodes.unwrap_or(5), local.meta.unwrap_or(3));
-    let (fronts, shards) = (local.fronts.unwrap_or(2), options.shards.unwrap_or(32));
+    let nodes = local.nodes.unwrap_or(5);
+    let meta = local.meta.unwrap_or(3);
+    let fronts = local.fronts.unwrap_or(2);
+    let shards = options.shards.unwrap_or(32);
     let topology = Topology::new(nodes, meta, fronts);
     let kinds = kinds(&options.faults, &topology, options.rf, possible)?;
     let oteld = oteld(local.oteld.as_deref())?;

@@ -99,9 +99,11 @@ pub(crate) fn run(options: RunOptions) -> Result<ExitCode, String> {
 
 fn execute(options: &RunOptions, prepared: RunSetup, settings: Settings) -> Result<RunResult, String> {
     let RunSetup { topology, target, .. } = prepared;
-    let (dir, start) = (settings.dir.clone(), &settings.start);
+    let dir = settings.dir.clone();
+    let start = &settings.start;
     let run = Run { seed: start.seed, start_unix_nano: start.start_unix_nano };
-    let (members, plan) = (topology.meta.clone(), plan(options.rate));
+    let members = topology.meta.clone();
+    let plan = plan(options.rate);
     let mut line = Line::new(options.time);
     // The thread that starts processes must outlive them: this one does.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();

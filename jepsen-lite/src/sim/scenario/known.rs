@@ -123,7 +123,8 @@ pub(super) const KNOWN: &[Scenario] = &[
         faults: |script| {
             for round in 0..5_usize {
                 let at_ms = 1_500 + 5_500 * round as u64;
-                let (away, fails) = (script.node(round % 3), script.node((round + 1) % 3));
+                let away = script.node(round % 3);
+                let fails = script.node((round + 1) % 3);
                 let cut = script.both_ways(&away);
                 script.add(at_ms, 3_500, Fault::Partition { shape: Cut::Single, cut });
                 script.add(at_ms + 500, 2_500, Fault::Disk { node: fails, how: DiskHow::FailedSync });
@@ -179,11 +180,12 @@ pub(super) const KNOWN: &[Scenario] = &[
         shape: three,
         faults: |script| {
             for round in 0..2 {
-                let (at_ms, single) =
-                    (1_500 + 14_500 * round, |cut| Fault::Partition { shape: Cut::Single, cut });
+                let at_ms = 1_500 + 14_500 * round;
+                let single = |cut| Fault::Partition { shape: Cut::Single, cut };
                 // The only replica that fronts can reach next misses the writes acknowledged here.
                 script.add(at_ms, 3_000, single(script.both_ways(&script.node(2))));
-                let (one, other) = (script.node(0), script.node(1));
+                let one = script.node(0);
+                let other = script.node(1);
                 let cut = [script.both_ways(&one), script.both_ways(&other)].concat();
                 script.add(at_ms + 2_800, 10_200, single(cut));
             }
@@ -307,7 +309,8 @@ pub(super) const KNOWN: &[Scenario] = &[
         faults: |script| {
             for round in 0..7_usize {
                 let at_ms = 1_500 + 4_000 * round as u64;
-                let (first, second) = (script.meta(round % 3), script.meta((round + 1) % 3));
+                let first = script.meta(round % 3);
+                let second = script.meta((round + 1) % 3);
                 script.add(at_ms, 1_200, Fault::Power { nodes: vec![first] });
                 let cut = script.both_ways(&second);
                 script.add(at_ms + 1_300, 1_800, Fault::Partition { shape: Cut::Single, cut });

@@ -59,7 +59,8 @@ pub(super) const RULES: &[Scenario] = &[
         shape: changes_its_shards,
         faults: |script| {
             // One front is unaware of the change when the first rows for the new shards arrive.
-            let (front, meta) = (vec![script.topology.fronts[0].clone()], script.topology.meta.clone());
+            let front = vec![script.topology.fronts[0].clone()];
+            let meta = script.topology.meta.clone();
             let cut = script.between(&front, &meta);
             script.add(0, 20_000, Fault::Partition { shape: Cut::Halves, cut });
             for round in 0..4 {
@@ -75,7 +76,8 @@ pub(super) const RULES: &[Scenario] = &[
         what: "fronts reach only one replica, which then loses its disk; its writes must not have been acknowledged",
         shape: with_meta,
         faults: |script| {
-            let (alone, others) = (script.node(0), [script.node(1), script.node(2)]);
+            let alone = script.node(0);
+            let others = [script.node(1), script.node(2)];
             let cut =
                 script.between(&others, &[vec![alone.clone()], script.topology.fronts.clone()].concat());
             script.add(4_000, 8_000, Fault::Partition { shape: Cut::Halves, cut });
@@ -91,7 +93,8 @@ pub(super) const RULES: &[Scenario] = &[
         faults: |script| {
             for round in 0..4_usize {
                 let at_ms = 1_500 + 7_000 * round as u64;
-                let (one, other) = (script.node(round % 5), script.node((round + 1) % 5));
+                let one = script.node(round % 5);
+                let other = script.node((round + 1) % 5);
                 let lags = [script.topology.fronts.clone(), vec![one.clone(), other.clone()]].concat();
                 let far = [script.node((round + 2) % 5), script.node((round + 3) % 5)];
                 let cut = [
@@ -242,7 +245,9 @@ pub(super) const RULES: &[Scenario] = &[
         what: "a replica receives rows only by snapshot and becomes the only source for the third replica",
         shape: short_logs,
         faults: |script| {
-            let (first, second, third) = (script.node(0), script.node(1), script.node(2));
+            let first = script.node(0);
+            let second = script.node(1);
+            let third = script.node(2);
             let fronts = script.topology.fronts.clone();
             let single = |cut| Fault::Partition { shape: Cut::Single, cut };
             let one = std::slice::from_ref(&first);
@@ -263,7 +268,8 @@ pub(super) const RULES: &[Scenario] = &[
         shape: single_copies,
         faults: |script| {
             for round in 0..7_usize {
-                let (at_ms, node) = (1_500 + 4_000 * round as u64, script.node(round % 3));
+                let at_ms = 1_500 + 4_000 * round as u64;
+                let node = script.node(round % 3);
                 script.add(at_ms, 3_500, Fault::Disk { node, how: DiskHow::Slow { ms: 600 } });
             }
         },
@@ -316,7 +322,8 @@ pub(super) const RULES: &[Scenario] = &[
         faults: |script| {
             for round in 0..4_usize {
                 let at_ms = 1_500 + 7_000 * round as u64;
-                let (fenced, fronts) = (script.node(round % 3), script.topology.fronts.clone());
+                let fenced = script.node(round % 3);
+                let fronts = script.topology.fronts.clone();
                 let cut = script.between(&fronts, &script.topology.meta);
                 script.add(at_ms, 5_800, Fault::Partition { shape: Cut::Halves, cut });
                 let links = script.between(&fronts, std::slice::from_ref(&fenced));
@@ -339,7 +346,8 @@ pub(super) const RULES: &[Scenario] = &[
         faults: |script| {
             for round in 0..4_usize {
                 let at_ms = 1_500 + 7_000 * round as u64;
-                let (fenced, fronts) = (script.node(round % 3), script.topology.fronts.clone());
+                let fenced = script.node(round % 3);
+                let fronts = script.topology.fronts.clone();
                 let cut = script.between(&fronts, &script.topology.meta);
                 script.add(at_ms, 5_800, Fault::Partition { shape: Cut::Halves, cut });
                 let links = script.between(&fronts, std::slice::from_ref(&fenced));
@@ -419,8 +427,9 @@ pub(super) const RULES: &[Scenario] = &[
         faults: |script| {
             for round in 0..3_usize {
                 let at_ms = 1_500 + 9_000 * round as u64;
-                let (lags, other, front) =
-                    (script.node(round % 4), script.node((round + 1) % 4), script.front(0));
+                let lags = script.node(round % 4);
+                let other = script.node((round + 1) % 4);
+                let front = script.front(0);
                 let rest = script.topology.all().into_iter();
                 let rest = rest.filter(|node| ![&lags, &other, &front].contains(&node)).collect::<Vec<_>>();
                 let alone = [lags, front.clone()];

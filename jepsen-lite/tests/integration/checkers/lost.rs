@@ -157,10 +157,12 @@ fn session_reads_are_monotonic_at_equal_timestamps() {
     let mut history = clean(2);
     // The write is unacknowledged, so only the session's own read requires its items to be visible.
     let scope = Scope { writers: 0..1, from: 100_096, to: 100_352 };
-    let (from, to) = (100_100, 100_110);
+    let from = 100_100;
+    let to = 100_110;
     let write =
         Write { from, to, invoked_us: S, completed_us: 2 * S, outcome: Outcome::Unknown, ..Write::default() };
-    let (invoked_us, completed_us) = (55 * S, 56 * S);
+    let invoked_us = 55 * S;
+    let completed_us = 56 * S;
     let mut first = Read { session: 4, scope, invoked_us, completed_us, ..Read::default() };
     let second = Read { invoked_us: completed_us, completed_us: 57 * S, ..first.clone() };
     first.seen.insert(0, vec![(from, to)]);

@@ -115,9 +115,12 @@ pub(crate) fn clean(seed: u64) -> History {
 fn effects(random: &mut Random) -> Vec<Effect> {
     let mut effects = Vec::new();
     for (signal, writer) in Signal::ALL.into_iter().flat_map(|s| (0..WRITERS).map(move |w| (s, w))) {
-        let (mut at_us, mut next, mut echo) = (random.within(1, S / 10), 0, None);
+        let mut at_us = random.within(1, S / 10);
+        let mut next = 0;
+        let mut echo = None;
         while at_us < HEALING_US - S {
-            let (from, to) = (next, next + random.within(1, 20));
+            let from = next;
+            let to = next + random.within(1, 20);
             next = to;
             // Some are sent late, behind their successors.
             let late = if random.one_in(16) { random.within(0, 3 * S) } else { 0 };
@@ -161,7 +164,8 @@ fn faults() -> Vec<(FaultBegan, FaultEnded)> {
             _ => (5 * S + place as u64 * 2 * S, 5 * S + place as u64 * 2 * S + 3 * S / 2),
         };
         let id = place as u32;
-        let (what, nodes) = (format!("{kind} of storage-1"), vec!["storage-1".to_owned()]);
+        let what = format!("{kind} of storage-1");
+        let nodes = vec!["storage-1".to_owned()];
         let evidence = [(evidence_of(kind)[0].to_owned(), 1000)].into();
         let began = FaultBegan { id, kind, what, nodes, at_us: began };
         (began, FaultEnded { id, at_us: ended, evidence })
@@ -295,7 +299,8 @@ fn last_reads(effects: &[Effect]) -> Vec<Event> {
         let end = end.map(|effect| effect.write.to).max().unwrap();
         for from in (0..end).step_by(CELL as usize) {
             let scope = Scope { writers: 0..WRITERS, from, to: from + CELL };
-            let (invoked_us, completed_us) = (at_us, at_us + 1000);
+            let invoked_us = at_us;
+            let completed_us = at_us + 1000;
             let mut read =
                 Read { session: 9, signal, scope, invoked_us, completed_us, last: true, ..Read::default() };
             show(&mut read, at_us, effects);
@@ -336,7 +341,8 @@ fn probes() -> Vec<Event> {
             ("overload", vec![200, 503])
         };
         let status = expect.last().copied();
-        let (invoked_us, completed_us) = (second * S + 10, second * S + 1010);
+        let invoked_us = second * S + 10;
+        let completed_us = second * S + 1010;
         let kind = kind.to_owned();
         Event::Probe(Probe {
             kind,

@@ -120,9 +120,11 @@ fn metadata_is_linearizable_across_leader_change() {
         for index in 0..NODES {
             world.start(index).await;
         }
-        let (timeline, stop) = (Timeline::begin(), Rc::new(RefCell::new(false)));
+        let timeline = Timeline::begin();
+        let stop = Rc::new(RefCell::new(false));
         let start = |number| {
-            let (sink, stop) = (sink.clone(), stop.clone());
+            let sink = sink.clone();
+            let stop = stop.clone();
             let record = move |event| sink.record(event);
             let stop = move || *stop.borrow();
             let members = world.addresses.clone();

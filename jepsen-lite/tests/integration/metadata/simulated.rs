@@ -35,7 +35,8 @@ fn address_of(node: usize) -> String {
 }
 
 fn config(node: usize) -> Config {
-    let (name, roles) = (name_of(node), vec![Role::Storage, Role::Meta]);
+    let name = name_of(node);
+    let roles = vec![Role::Storage, Role::Meta];
     Config {
         node: NodeConfig {
             name,
@@ -163,7 +164,8 @@ fn metadata_is_linearizable_under_partitions_and_power_loss() {
         let history = simulate(seed);
         let result = check(&history);
         assert_eq!((result.findings, result.undecided), (Vec::new(), Vec::new()), "seed {seed}");
-        let (applied, operations) = (count(&history, is_applied), history.len());
+        let applied = count(&history, is_applied);
+        let operations = history.len();
         assert!(applied > 200, "seed {seed}: {applied} of {operations} are applied");
         let unknown = count(&history, |outcome| *outcome == MetaOutcome::Unknown);
         assert!(unknown > 0, "seed {seed}: no fault left an outcome unknown");

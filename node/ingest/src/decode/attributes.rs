@@ -207,7 +207,8 @@ pub(super) struct Origin {
 
 impl Origin {
     pub(super) fn stream(&self) -> Arc<Stream> {
-        let (resource, scope) = (self.resource.clone(), self.scope.clone());
+        let resource = self.resource.clone();
+        let scope = self.scope.clone();
         Arc::new(Stream { id: self.ids.stream(), resource, scope })
     }
 }

@@ -56,7 +56,9 @@ impl Decoder<'_> {
         let mut record =
             LogRecord { severity_text: empty.clone(), event_name: empty, ..LogRecord::default() };
         let mut attributes = std::mem::take(&mut self.attributes);
-        let (mut severity, mut trace_id, mut span_id) = (0, Some([0; 16]), Some([0; 8]));
+        let mut severity = 0;
+        let mut trace_id = Some([0; 16]);
+        let mut span_id = Some([0; 8]);
         while let Some(key) = reader.key()? {
             match key.number {
                 1 => record.time_unix_nano = reader.fixed64(key)?,

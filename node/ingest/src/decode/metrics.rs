@@ -61,7 +61,8 @@ impl Data<'_> {
     }
 
     fn kind(&self) -> MetricKind {
-        let (monotonic, temporality) = (self.monotonic, self.temporality);
+        let monotonic = self.monotonic;
+        let temporality = self.temporality;
         match self.field {
             5 => MetricKind::Gauge,
             7 => MetricKind::Sum { monotonic, temporality },
@@ -80,7 +81,9 @@ impl Decoder<'_> {
         origin_hash: u128,
         message: Reader<'_>,
     ) -> Result<(), DecodeError> {
-        let (mut reader, mut hash, mut data) = (message, origin_hash, None::<Data<'_>>);
+        let mut reader = message;
+        let mut hash = origin_hash;
+        let mut data = None::<Data<'_>>;
         while let Some(key) = reader.key()? {
             match key.number {
                 field @ (1..=3 | 12) => hash = self.chain(hash, field as u8, reader.bytes(key)?),
@@ -89,7 +92,8 @@ impl Decoder<'_> {
                         Some(current) if current.field == field => current,
                         replaced => {
                             self.check_points(replaced)?;
-                            let (temporality, points) = (Temporality::Unspecified, Vec::new());
+                            let temporality = Temporality::Unspecified;
+                            let points = Vec::new();
                             Data { field, temporality, monotonic: false, points }
                         }
                     };
@@ -121,8 +125,11 @@ impl Decoder<'_> {
         lazy: &'m mut LazyMetric<'_>,
     ) -> Result<&'m (Arc<Metric>, SeriesIds), DecodeError> {
         if lazy.decoded.is_none() {
-            let (mut reader, empty) = (lazy.message, self.strings.empty.clone());
-            let (name, unit, metadata) = (empty.clone(), empty.clone(), Attributes::default());
+            let mut reader = lazy.message;
+            let empty = self.strings.empty.clone();
+            let name = empty.clone();
+            let unit = empty.clone();
+            let metadata = Attributes::default();
             let mut metric = Metric { name, unit, description: empty, kind: lazy.kind, metadata };
             while let Some(key) = reader.key()? {
                 match key.number {
@@ -197,7 +204,8 @@ impl Decoder<'_> {
                 }
                 found => found.err(),
             };
-            let (attributes, origin) = (self.point_attributes(point_type, reader)?, lazy.origin);
+            let attributes = self.point_attributes(point_type, reader)?;
+            let origin = lazy.origin;
             let (metric, ids) = self.descriptor(lazy)?;
             let Some(miss) = miss.filter(|_| reject.is_none() && !metric.name.is_empty()) else {
                 self.reject(lazy, reject.unwrap_or(Reason::MetricName), 1)?;
@@ -207,8 +215,9 @@ impl Decoder<'_> {
             self.ticket
                 .charge(ARC_BYTES + if last.is_none() { size_of::<Series>() + ARC_BYTES } else { 0 })?;
             let (_, series) = last.get_or_insert_with(|| {
-                let (id, resource, scope) =
-                    (ids.id(&attributes), origin.resource.clone(), origin.scope.clone());
+                let id = ids.id(&attributes);
+                let resource = origin.resource.clone();
+                let scope = origin.scope.clone();
                 (miss, Arc::new(Series { id, resource, scope, metric: metric.clone(), attributes }))
             });
             self.push(rows, MetricRow { series: SeriesRef::decoded(series.clone(), miss), point })?;

@@ -80,9 +80,10 @@ impl Decoder<'_> {
         };
         let mut attributes = Attributes::default();
         while let Some(key) = reader.key()? {
-            match key.number == field {
-                true => self.key_value(&mut attributes, reader.message(key)?)?,
-                false => reader.skip(key)?,
+            if key.number == field {
+                self.key_value(&mut attributes, reader.message(key)?)?
+            } else {
+                reader.skip(key)?
             }
         }
         Ok(attributes)
@@ -250,7 +251,8 @@ fn quantile(mut reader: Reader<'_>) -> Result<Quantile, DecodeError> {
 }
 
 fn check_buckets(histogram: &Histogram) -> Option<Reason> {
-    let (counts, bounds) = (histogram.bucket_counts.len(), histogram.explicit_bounds.len());
+    let counts = histogram.bucket_counts.len();
+    let bounds = histogram.explicit_bounds.len();
     if counts != bounds + 1 && (counts, bounds) != (0, 0) {
         return Some(Reason::Buckets);
     }

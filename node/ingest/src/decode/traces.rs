@@ -42,8 +42,11 @@ impl Decoder<'_> {
             status_message: empty,
             ..Span::default()
         };
-        let (mut trace_id, mut span_id, mut parent_span_id): (&[u8], &[u8], &[u8]) = (&[], &[], &[]);
-        let (mut attributes, mut invalid_links) = (std::mem::take(&mut self.attributes), 0_u32);
+        let mut trace_id: &[u8] = &[];
+        let mut span_id: &[u8] = &[];
+        let mut parent_span_id: &[u8] = &[];
+        let mut attributes = std::mem::take(&mut self.attributes);
+        let mut invalid_links = 0_u32;
         while let Some(key) = reader.key()? {
             match key.number {
                 1 => trace_id = reader.bytes(key)?,
@@ -95,7 +98,8 @@ impl Decoder<'_> {
     /// dropped.
     fn link(&mut self, mut reader: Reader<'_>) -> Result<Option<SpanLink>, DecodeError> {
         let mut link = SpanLink { trace_state: self.strings.empty.clone(), ..SpanLink::default() };
-        let (mut trace_id, mut span_id): (&[u8], &[u8]) = (&[], &[]);
+        let mut trace_id: &[u8] = &[];
+        let mut span_id: &[u8] = &[];
         while let Some(key) = reader.key()? {
             match key.number {
                 1 => trace_id = reader.bytes(key)?,

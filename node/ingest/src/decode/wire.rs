@@ -259,7 +259,8 @@ impl<'a> Reader<'a> {
     /// keys. Stops before a field that is malformed or whose key is not minimally encoded.
     #[inline]
     pub(super) fn take_repeated(&mut self, number: u32) -> &'a [u8] {
-        let (start, key) = (self.position, (number << 3 | 2) as u8);
+        let start = self.position;
+        let key = (number << 3 | 2) as u8;
         while self.position < self.end && self.message[self.position] == key {
             let mut next = Reader { position: self.position + 1, ..*self };
             if next.raw_varint().and_then(|length| next.raw_bytes(length)).is_err() {

@@ -42,7 +42,8 @@ fn pairs(attributes: &Attributes) -> String {
 }
 
 fn show(LogRow { stream, record, .. }: &LogRow) -> String {
-    let (time, line) = (record.effective_time_unix_nano(), value_text(&record.body));
+    let time = record.effective_time_unix_nano();
+    let line = value_text(&record.body);
     format!("{}|{time}|{line}|{}", pairs(&stream.resource.attributes), pairs(&record.attributes))
 }
 

@@ -14,7 +14,8 @@ const MINUTE: u64 = 60_000_000_000;
 
 /// Encodes a length-delimited protobuf field.
 fn field(number: u8, content: &[u8]) -> Vec<u8> {
-    let (mut out, mut len) = (vec![number << 3 | 2], content.len());
+    let mut out = vec![number << 3 | 2];
+    let mut len = content.len();
     while len >= 0x80 {
         out.push(len as u8 | 0x80);
         len >>= 7;
@@ -95,7 +96,8 @@ impl Front {
     /// Decodes, routes and encodes a request.
     fn batch(&self, message: &[u8]) -> Batch {
         let splits = Splits { first: Split { version: 1, first: Shard(0), shards: 8 }, later: Vec::new() };
-        let (request, tenant) = (RequestId(1), &self.tenant);
+        let request = RequestId(1);
+        let tenant = &self.tenant;
         let part =
             |(shard, rows)| PartRows { request, digest: 1, tenant: tenant.clone(), shard, epoch: 1, rows };
         let mut parts: Vec<_> =
@@ -119,7 +121,8 @@ impl Front {
 #[test]
 fn rows_and_shards_do_not_depend_on_the_cache() {
     for protocol in [Protocol::Otlp, Protocol::RemoteWrite] {
-        let (mut cached, mut uncached) = (Front::new(protocol, 1 << 20), Front::new(protocol, 0));
+        let mut cached = Front::new(protocol, 1 << 20);
+        let mut uncached = Front::new(protocol, 0);
         for tenant in ["first", "second"].map(Tenant::new) {
             (cached.tenant, uncached.tenant) = (tenant.clone(), tenant);
             // Requests overlap, change their order, and repeat a series.
@@ -144,7 +147,8 @@ fn rows_and_shards_do_not_depend_on_the_cache() {
 #[test]
 fn a_cached_series_costs_no_allocation_and_few_bytes() {
     for protocol in [Protocol::Otlp, Protocol::RemoteWrite] {
-        let (front, count) = (Front::new(protocol, 1 << 20), 4000);
+        let front = Front::new(protocol, 1 << 20);
+        let count = 4000;
         let [first, second] = [1, 2].map(|time| request(protocol, 0..count, time));
         let cold = allocation_counter::measure(|| drop(front.batch(&first))).count_total;
         let warm = allocation_counter::measure(|| drop(front.batch(&second))).count_total;
@@ -181,7 +185,8 @@ fn series_that_have_ended_leave_the_cache() {
 #[test]
 fn a_new_redaction_rule_applies_to_cached_series() {
     for protocol in [Protocol::Otlp, Protocol::RemoteWrite] {
-        let (mut front, message) = (Front::new(protocol, 1 << 20), request(protocol, 4711..4712, 1));
+        let mut front = Front::new(protocol, 1 << 20);
+        let message = request(protocol, 4711..4712, 1);
         let original = front.received(&message);
         let rules =
             RedactionRules { hash: ["n", "instance"].map(String::from).into(), ..RedactionRules::default() };

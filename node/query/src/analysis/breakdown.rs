@@ -52,10 +52,12 @@ impl Breakdown {
         budget.reserve(rows.iter().map(|row| size_of::<CriticalSpan>() + 2 * row.span.name.len()).sum())?;
         let name = |span: usize| operations.get(trace.spans[span].operation.number);
         let critical = |(span, depth, critical_nanos): (usize, usize, u64)| {
-            let (span_id, duration_nanos) = (trace.spans[span].span_id, trace.spans[span].duration());
+            let span_id = trace.spans[span].span_id;
+            let duration_nanos = trace.spans[span].duration();
             CriticalSpan { span_id, operation: name(span), depth, critical_nanos, duration_nanos }
         };
-        let (mut repeated_calls, mut scratch) = (Vec::new(), Vec::new());
+        let mut repeated_calls = Vec::new();
+        let mut scratch = Vec::new();
         for parent in 0..trace.spans.len() {
             trace.each_child_group(parent, &mut scratch, |group| {
                 repeated_calls.extend((group.len() >= REPETITIONS_MIN).then(|| RepeatedCall {
@@ -81,8 +83,8 @@ impl Breakdown {
 fn critical_path(trace: &Trace) -> Vec<(usize, usize, u64)> {
     let root = trace.main_root();
     // Each span comes with the part of its own interval that is on the path.
-    let (mut path, mut pending) =
-        (Vec::new(), vec![(root, 0, trace.spans[root].start..trace.spans[root].end)]);
+    let mut path = Vec::new();
+    let mut pending = vec![(root, 0, trace.spans[root].start..trace.spans[root].end)];
     while let Some((span, depth, interval)) = pending.pop() {
         let mut own = interval.end - interval.start;
         if let Some(callee) = trace.callee(span).filter(|callee| callee.duration() <= own) {

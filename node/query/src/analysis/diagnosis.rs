@@ -206,7 +206,8 @@ fn count_change(
     } else {
         (observed, expected)
     };
-    let (deviations, score) = ((high - low) / (expected + 1.0).sqrt(), growth(high, low, 1.0));
+    let deviations = (high - low) / (expected + 1.0).sqrt();
+    let score = growth(high, low, 1.0);
     (deviations >= EVIDENCE_DEVIATIONS_MIN && score >= EVIDENCE_SCORE_MIN).then(|| Evidence {
         kind,
         subject: subject.to_owned(),
@@ -235,7 +236,8 @@ fn compare_failures<'a>(
     let before = by_operation(baseline);
     for (operation, now) in by_operation(window).into_iter().filter(|_| baseline.traces > 0) {
         let rate = before.get(operation).map_or(0.0, |before| before.failures as f64 / before.count as f64);
-        let (expected, example) = (rate * now.count as f64, Some(now.last_failure.1));
+        let expected = rate * now.count as f64;
+        let example = Some(now.last_failure.1);
         if let Some(evidence) =
             count_change(EvidenceKind::Failures, &operation.name, now.failures, expected, example)
         {
@@ -267,7 +269,8 @@ fn compare_error_logs<'a>(window: &'a Observation, baseline: &Observation, servi
 
 /// Finds calls that went missing. They are evidence against the caller, and against a callee that has no spans at all.
 fn compare_calls<'a>(window: &OperationProfile, baseline: &'a OperationProfile, services: &mut Services<'a>) {
-    let (parents_now, parents_before) = (by_operation(window), by_operation(baseline));
+    let parents_now = by_operation(window);
+    let parents_before = by_operation(baseline);
     let active: BTreeSet<&str> = parents_now.keys().map(|operation| operation.service.as_str()).collect();
     for (key @ (parent, child), before) in &baseline.children {
         let (Some(now), Some(all_before)) = (parents_now.get(parent), parents_before.get(parent)) else {
@@ -277,8 +280,8 @@ fn compare_calls<'a>(window: &OperationProfile, baseline: &'a OperationProfile, 
         if share < USUAL_SHARE_MIN || all_before.count < ANOMALOUS_SPANS_MIN {
             continue;
         }
-        let (expected, observed) =
-            (share * now.count as f64, window.children.get(key).map_or(0, |now| now.parents));
+        let expected = share * now.count as f64;
+        let observed = window.children.get(key).map_or(0, |now| now.parents);
         let subject = format!("{parent} -> {child}");
         let Some(evidence) = count_change(EvidenceKind::MissingCalls, &subject, observed, expected, None)
         else {

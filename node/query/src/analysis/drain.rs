@@ -34,7 +34,8 @@ pub(super) struct Drain<'a> {
 }
 
 fn split(mut text: &str) -> Vec<Position<'_>> {
-    let (is_space, mut positions) = (|c| c == ' ' || c == '\t', Vec::new());
+    let is_space = |c| c == ' ' || c == '\t';
+    let mut positions = Vec::new();
     while !text.is_empty() {
         let (space, rest) = text.split_at(text.find(|c| !is_space(c)).unwrap_or(text.len()));
         let token;

@@ -176,7 +176,8 @@ impl Collector<'_> {
                 self.budget.reserve(4 * size_of::<ErrorGroup>() + key.map(str::len).iter().sum::<usize>())?;
                 let [service, exception_type, pattern] = key.map(str::to_owned);
                 let (message, examples) = Default::default();
-                let (first_unix_nano, last_unix_nano) = (time, time);
+                let first_unix_nano = time;
+                let last_unix_nano = time;
                 vacant.insert(ErrorGroup {
                     source,
                     service,
@@ -209,10 +210,8 @@ impl Collector<'_> {
             "group errors",
             &mut |batch, _| {
                 let messages = batch.bodies()?.null_if(|body| body.text().is_empty());
-                let (messages, details) = (
-                    messages.coalesce(batch.attribute(EXCEPTION_MESSAGE)?),
-                    batch.attribute(EXCEPTION_MESSAGE)?,
-                );
+                let messages = messages.coalesce(batch.attribute(EXCEPTION_MESSAGE)?);
+                let details = batch.attribute(EXCEPTION_MESSAGE)?;
                 let types = batch.attribute(EXCEPTION_TYPE)?.coalesce(batch.attribute(ERROR_TYPE)?);
                 let streams = batch.streams()?;
                 for (row, (time, trace_id)) in batch.times()?.iter().zip(batch.trace_ids()?).enumerate() {
@@ -234,7 +233,8 @@ impl Collector<'_> {
 
     fn add_spans(&mut self, context: &LeafContext<'_>) -> Result<(), QueryError> {
         let time = &self.request.time_unix_nano;
-        let (scope, predicate) = (context.scope(time), Predicate::Level(STATUS_ERROR..=STATUS_ERROR));
+        let scope = context.scope(time);
+        let predicate = Predicate::Level(STATUS_ERROR..=STATUS_ERROR);
         let is_read = |key: &str| [EXCEPTION_MESSAGE, EXCEPTION_TYPE, ERROR_TYPE].contains(&key);
         let projection = Projection { attributes: Some(&is_read), ..Projection::ALL };
         let request = ScanRequest { projection, ..ScanRequest::new(Signal::Traces, &scope, &predicate) };
@@ -262,7 +262,8 @@ impl Collector<'_> {
 
 /// Returns the query for the log records that count as errors.
 pub(super) fn error_logs() -> LogQuery {
-    let (name, value) = ("detected_level".to_owned(), "error|critical|fatal".to_owned());
+    let name = "detected_level".to_owned();
+    let value = "error|critical|fatal".to_owned();
     let stages = vec![Stage::Filter(LabelFilter::Matches(Matcher { name, op: MatchOp::Regex, value }))];
     LogQuery { selector: Vec::new(), stages }
 }
@@ -283,7 +284,8 @@ fn describe_failure(span: &Span) -> (&str, Option<&str>) {
 }
 
 pub(crate) fn leaf(context: &LeafContext<'_>, request: &ErrorsRequest) -> Result<ErrorGroups, QueryError> {
-    let (needle, (pattern, reply)) = (request.text.as_deref().map(str::to_lowercase), Default::default());
+    let needle = request.text.as_deref().map(str::to_lowercase);
+    let (pattern, reply) = Default::default();
     let mut collector = Collector { request, budget: context.budget, needle, pattern, reply };
     if request.source != Some(ErrorSource::Span) {
         collector.add_logs(context)?;

@@ -47,10 +47,7 @@ pub(super) fn mask(message: &str, masked: &mut String) {
 
 fn push_variable(masked: &mut String) {
     let trimmed = masked.trim_end_matches(' ');
-    match trimmed.ends_with(VARIABLE) {
-        true => masked.truncate(trimmed.len()),
-        false => masked.push_str(VARIABLE),
-    }
+    if trimmed.ends_with(VARIABLE) { masked.truncate(trimmed.len()) } else { masked.push_str(VARIABLE) }
 }
 
 #[cfg(test)]

@@ -98,7 +98,8 @@ impl Collector {
     fn add(&mut self, trace: &Trace) {
         self.traces += 1;
         for (index, span) in trace.spans.iter().enumerate() {
-            let (operation, nanos) = (span.operation.number, trace.self_time(index));
+            let operation = span.operation.number;
+            let nanos = trace.self_time(index);
             let is_origin = span.has_failed()
                 && !trace.children(index).iter().any(|child| trace.spans[*child].has_failed());
             let callee = trace.callee(index).map(|callee| callee.operation.number);
@@ -133,9 +134,12 @@ pub(crate) fn leaf(
     request: &OperationsRequest,
 ) -> Result<OperationProfile, QueryError> {
     const KEY_BYTES: usize = 4 * size_of::<((Operation, Operation), SpanStatistics)>();
-    let (budget, time, limit) = (context.budget, &request.time_unix_nano, context.limits.series_max);
-    let (mut operations, mut collector, mut memory) =
-        (Operations::new(budget), Collector::default(), budget.reservation());
+    let budget = context.budget;
+    let time = &request.time_unix_nano;
+    let limit = context.limits.series_max;
+    let mut operations = Operations::new(budget);
+    let mut collector = Collector::default();
+    let mut memory = budget.reservation();
     scan_traces(
         context,
         time.start..time.end.saturating_add(MARGIN_NANOS),

@@ -106,7 +106,9 @@ impl LineCounts {
         let mut patterns = Vec::new();
         budget.reserve(self.memory_bytes())?;
         for (level, texts) in &self.by_level {
-            let (mut drain, mut clusters, mut memory) = (Drain::default(), Vec::new(), budget.reservation());
+            let mut drain = Drain::default();
+            let mut clusters = Vec::new();
+            let mut memory = budget.reservation();
             for (text, counts) in texts {
                 budget.check()?;
                 let cluster = drain.add(text);
@@ -130,15 +132,19 @@ impl LineCounts {
 }
 
 pub(crate) fn leaf(context: &LeafContext<'_>, request: &PatternsRequest) -> Result<LineCounts, QueryError> {
-    let (budget, step_nanos) = (context.budget, request.step_nanos.max(1));
+    let budget = context.budget;
+    let step_nanos = request.step_nanos.max(1);
     // A key is the masked text, a line break and the level.
-    let (mut ids, mut counts) = (HashMap::<String, usize>::default(), Vec::<Counts>::new());
-    let (mut key, mut reply) = (String::new(), LineCounts::default());
+    let mut ids = HashMap::<String, usize>::default();
+    let mut counts = Vec::<Counts>::new();
+    let mut key = String::new();
+    let mut reply = LineCounts::default();
     let time = request.time_unix_nano.clone();
     scan_lines(context, &request.query, time, "count by masked line", &mut |batch, levels| {
         let lines = batch.bodies()?;
         let distinct = Distinct::new(batch.len(), [&lines, levels]);
-        let (mut of_distinct, mut bytes) = (Vec::with_capacity(distinct.rows.len()), 0);
+        let mut of_distinct = Vec::with_capacity(distinct.rows.len());
+        let mut bytes = 0;
         for row in distinct.rows {
             mask(&scalar_text(lines.get(row)), &mut key);
             key.extend(["\n", &scalar_text(levels.get(row))]);

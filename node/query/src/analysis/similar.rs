@@ -88,8 +88,11 @@ pub(crate) fn leaf(
     request: &SimilarRequest,
     cache: &VectorCache,
 ) -> Result<SimilarTraces, QueryError> {
-    let (time, limit) = (&request.time_unix_nano, request.limit.min(context.limits.entries_max));
-    let (mut found, mut after, mut len_max) = (SimilarTraces::default(), None, limit);
+    let time = &request.time_unix_nano;
+    let limit = request.limit.min(context.limits.entries_max);
+    let mut found = SimilarTraces::default();
+    let mut after = None;
+    let mut len_max = limit;
     // The index may have traces that no longer exist. Further rounds then take the next candidates.
     loop {
         let mut ranking = Ranking { request, after, len_max, best: BinaryHeap::new() };
@@ -130,9 +133,12 @@ pub(crate) fn leaf(
 fn look_up(context: &LeafContext<'_>, candidates: &[Candidate]) -> Result<SimilarTraces, QueryError> {
     let scores: BTreeMap<[u8; 16], i64> =
         candidates.iter().map(|(Reverse(score), id)| (*id, *score)).collect();
-    let (budget, mut found, mut result) = (context.budget, Vec::new(), Ok(()));
+    let budget = context.budget;
+    let mut found = Vec::new();
+    let mut result = Ok(());
     if !scores.is_empty() {
-        let (scope, ids) = (context.scope(&(0..u64::MAX)), scores.keys().copied().collect());
+        let scope = context.scope(&(0..u64::MAX));
+        let ids = scores.keys().copied().collect();
         context.scan.traces_by_id(&scope, budget, &ids, &BARE_SPANS, &mut |rows| {
             // The temporary budget releases the memory of each trace.
             let temporary = budget.unspent();

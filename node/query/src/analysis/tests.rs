@@ -30,7 +30,8 @@ const HOUR: std::ops::Range<u64> = START..START + 3_600_000 * MS;
 pub(super) fn stream(service: &str) -> Arc<Stream> {
     let resource =
         Resource { attributes: [("service.name", service)].into_iter().collect(), ..Resource::default() };
-    let (resource, scope) = (Arc::new(resource), Arc::<Scope>::default());
+    let resource = Arc::new(resource);
+    let scope = Arc::<Scope>::default();
     Arc::new(Stream { id: stream_id(&Tenant::default(), &resource, &scope), resource, scope })
 }
 
@@ -38,7 +39,8 @@ pub(super) fn stream(service: &str) -> Arc<Stream> {
 /// milliseconds after `id` seconds.
 fn trace(id: u64, spans: &[(u64, &str, u64, u64)]) -> Vec<SpanRow> {
     let row = |(&(parent, operation, start, duration), number): (&(u64, &str, u64, u64), u64)| {
-        let ((service, name), start) = (operation.split_once(' ').unwrap(), START + (1000 * id + start) * MS);
+        let (service, name) = operation.split_once(' ').unwrap();
+        let start = START + (1000 * id + start) * MS;
         let span = Span {
             trace_id: u128::from(id).to_be_bytes(),
             span_id: number.to_be_bytes(),
@@ -64,8 +66,8 @@ fn random_trace(random: &Random, id: u64) -> Vec<SpanRow> {
 }
 
 pub(super) fn log(service: &str, ordinal: u32, severity_number: u8, line: &str) -> LogRow {
-    let (time_unix_nano, trace_id) =
-        (START + u64::from(ordinal) * 1000 * MS, u128::from(ordinal).to_be_bytes());
+    let time_unix_nano = START + u64::from(ordinal) * 1000 * MS;
+    let trace_id = u128::from(ordinal).to_be_bytes();
     let record =
         LogRecord { time_unix_nano, severity_number, body: line.into(), trace_id, ..LogRecord::default() };
     LogRow { stream: stream(service), request: RequestId(7), ordinal, record }
@@ -83,7 +85,8 @@ fn execute<R: Request<Reply: Merge>>(
     budget: &ScanBudget,
     request: R,
 ) -> R::Reply {
-    let (tenant, shards) = (Tenant::default(), Arc::new((0..SHARDS).map(Shard).collect()));
+    let tenant = Tenant::default();
+    let shards = Arc::new((0..SHARDS).map(Shard).collect());
     let context = LeafContext { scan, tenant, shards, budget, limits: &Limits::default() };
     let reply = caches.execute(&context, &request.into()).unwrap();
     let reply = LeafReply::decode(&reply.encode().unwrap()).unwrap();
@@ -97,7 +100,8 @@ pub(super) fn run<R: Request<Reply: Merge>>(scan: &dyn Scan, request: R) -> R::R
 proptest! {
     #[test]
     fn self_time_is_the_time_that_no_child_covers(seed: u64) {
-        let (rows, budget) = (random_trace(&Random::from_seed(seed), 1), ScanBudget::unlimited());
+        let rows = random_trace(&Random::from_seed(seed), 1);
+        let budget = ScanBudget::unlimited();
         let trace = Trace::of_rows(&rows, &mut Operations::new(&budget), &budget).unwrap();
         for (index, span) in trace.spans.iter().enumerate().filter(|(index, _)| trace.callee(*index).is_none()) {
             let children = || rows.iter().map(|row| &row.span).filter(|child| child.parent_span_id == span.span_id);
@@ -174,10 +178,12 @@ async fn cached_vectors_follow_late_spans_flushes_and_deletions() {
     let traces: Vec<_> = (1..300).map(|id| random_trace(&random, id)).collect();
     let shard = |rows: &[SpanRow]| Shard(u32::from(rows[0].span.trace_id[15]) % SHARDS);
     let first_spans = traces.iter().map(|rows| (shard(rows), Rows::Traces(rows[..1].to_vec())));
-    let (stored, caches) = (TestStore::new(&random, first_spans).await, LeafCaches::default());
+    let stored = TestStore::new(&random, first_spans).await;
+    let caches = LeafCaches::default();
     let mut model = in_memory(traces.iter().map(|rows| Rows::Traces(rows[..1].to_vec())));
     let check = |model: &RowSet| {
-        let (request, budget) = (similar_to(&pick(&random, &traces), 0.1, 7), ScanBudget::unlimited());
+        let request = similar_to(&pick(&random, &traces), 0.1, 7);
+        let budget = ScanBudget::unlimited();
         let expected = run(model, request.clone());
         assert_eq!(execute(&stored.store.pin(), &caches, &budget, request.clone()), expected);
         let small = ScanBudget::with_memory(u64::MAX, u64::MAX, Arc::new(QueryMemory::new("test", 400_000)));
@@ -190,9 +196,10 @@ async fn cached_vectors_follow_late_spans_flushes_and_deletions() {
     for (round, late) in traces.chunks(60).enumerate() {
         check(&model);
         for rows in late.iter().filter(|rows| rows.len() > 1) {
-            let (request, tenant) =
-                (RequestId(100 + u128::from_be_bytes(rows[0].span.trace_id)), Tenant::default());
-            let (shard, rows) = (shard(rows), Rows::Traces(rows[1..].to_vec()));
+            let request = RequestId(100 + u128::from_be_bytes(rows[0].span.trace_id));
+            let tenant = Tenant::default();
+            let shard = shard(rows);
+            let rows = Rows::Traces(rows[1..].to_vec());
             model.add(&tenant, shard, rows.clone());
             let part = PartRows { request, digest: 1, tenant, shard, epoch: 0, rows };
             stored.store.append(&Batch::encode(Signal::Traces, vec![part]), &[0]).await.unwrap();
@@ -205,8 +212,8 @@ async fn cached_vectors_follow_late_spans_flushes_and_deletions() {
     let budget = ScanBudget::unlimited();
     execute(&stored.store.pin(), &caches, &budget, similar_to(&traces[0], 2.0, 7));
     assert_eq!(budget.rows(), 0, "an unchanged store is not read again");
-    let (remaining, request) =
-        (in_memory(traces[..20].iter().cloned().map(Rows::Traces)), similar_to(&traces[0], -1.0, 7));
+    let remaining = in_memory(traces[..20].iter().cloned().map(Rows::Traces));
+    let request = similar_to(&traces[0], -1.0, 7);
     assert_eq!(execute(&remaining, &caches, &budget, request.clone()), run(&remaining, request));
 }
 
@@ -214,7 +221,8 @@ async fn cached_vectors_follow_late_spans_flushes_and_deletions() {
 async fn patterns_match_their_lines_regardless_of_storage() {
     let random = Random::from_seed(6);
     let line = |ordinal: u32| {
-        let (user, space) = (pick(&random, &["ann", "bob", "<nil>"]), pick(&random, &[" ", "  "]));
+        let user = pick(&random, &["ann", "bob", "<nil>"]);
+        let space = pick(&random, &[" ", "  "]);
         let lines = [
             format!("session opened for the user {user} after{space}login {ordinal}"),
             format!("GET /items/{ordinal} took={ordinal}ms"),
@@ -227,7 +235,8 @@ async fn patterns_match_their_lines_regardless_of_storage() {
         rows.chunks(5).zip(0..).map(|(rows, index)| (Shard(index % SHARDS), Rows::Logs(rows.to_vec())));
     let stored = TestStore::open(Some(LEVEL_CLASSIFIER)).await.fill(&random, chunks).await;
     let model = in_memory([Rows::Logs(rows)]);
-    let (limits, budget) = (Limits::default(), ScanBudget::unlimited());
+    let limits = Limits::default();
+    let budget = ScanBudget::unlimited();
     let request = |query: &str| PatternsRequest::new(query, HOUR, 60_000 * MS, &limits).unwrap();
     let all = request(r#"{service_name="shop"}"#);
     let replies = stored.on_log_partitions(&budget, |context| all.execute(context).unwrap());
@@ -280,7 +289,8 @@ fn errors_of_logs_and_spans_are_grouped_and_searched() {
     let text = |text: &str| search(ErrorsRequest { text: Some(text.to_owned()), ..ErrorsRequest::default() });
     assert_eq!((text("3 IS miss")["cart||item <_> is Missing"].count, text("timeout").len()), (1, 1));
     assert_eq!(text("such row")["cart||item <_> is Missing"].count, 1);
-    let (source, service) = (Some(ErrorSource::Span), Some("pay".to_owned()));
+    let source = Some(ErrorSource::Span);
+    let service = Some("pay".to_owned());
     assert_eq!(
         Vec::from_iter(search(ErrorsRequest { source, service, ..ErrorsRequest::default() }).keys()),
         ["pay||POST /charge"]
@@ -291,7 +301,8 @@ fn errors_of_logs_and_spans_are_grouped_and_searched() {
 /// its network.
 fn observe(work_ms: u64, network_ms: u64, change: impl Fn(&mut Vec<SpanRow>)) -> Observation {
     let request = |id| {
-        let (query, cart) = (3 + network_ms, 5 + network_ms + work_ms);
+        let query = 3 + network_ms;
+        let cart = 5 + network_ms + work_ms;
         let spans = [
             (0, "web GET", 0, cart + network_ms + 3),
             (1, "web call", 1, cart + network_ms + 1),

@@ -221,7 +221,8 @@ impl Trace {
         if let Some(callee) = self.callee(index) {
             return span.duration().saturating_sub(callee.duration());
         }
-        let (mut covered, mut cursor) = (0, span.start);
+        let mut covered = 0;
+        let mut cursor = span.start;
         for child in self.children(index).iter().map(|child| &self.spans[*child]) {
             let end = child.end.min(span.end);
             covered += end.saturating_sub(child.start.max(cursor));
@@ -276,8 +277,9 @@ pub(crate) fn scan_traces(
         traces: only,
         ..ScanRequest::new(Signal::Traces, &scope, &Predicate::True)
     };
-    let (streams, mut trace, mut memory) =
-        (StreamFields::default(), Trace::default(), context.budget.reservation());
+    let streams = StreamFields::default();
+    let mut trace = Trace::default();
+    let mut memory = context.budget.reservation();
     vectorized::scan(context, &request, &mut |batch| {
         let _timer = context.budget.profile().time(Phase::Aggregate);
         memory.resize(memory.bytes().max(batch.len() * SPAN_BYTES))?;
@@ -298,7 +300,8 @@ fn read_spans(
     streams: &StreamFields,
     operations: &mut Operations<'_>,
 ) -> Result<Vec<TimedSpan>, ScanError> {
-    let (services, names) = (streams.read(batch, StreamField::Service)?, batch.field(Field::SpanName)?);
+    let services = streams.read(batch, StreamField::Service)?;
+    let names = batch.field(Field::SpanName)?;
     let distinct = Distinct::new(batch.len(), [&services, &names]);
     let intern =
         |row: &usize| operations.intern(&scalar_text(services.get(*row)), &scalar_text(names.get(*row)));
@@ -306,8 +309,11 @@ fn read_spans(
     let statuses = batch
         .field(Field::StatusCode)?
         .map(|code| if let Some(Scalar::Int(code)) = code { code as u8 } else { 0 });
-    let (span_ids, parent_ids, kinds) = (batch.span_ids()?, batch.parent_ids()?, batch.kinds()?);
-    let (starts, durations) = (batch.times()?, batch.durations()?);
+    let span_ids = batch.span_ids()?;
+    let parent_ids = batch.parent_ids()?;
+    let kinds = batch.kinds()?;
+    let starts = batch.times()?;
+    let durations = batch.durations()?;
     let states = batch.field(Field::TraceState)?.map(|text| TraceState::parse(&scalar_text(text)));
     let span = |(row, index): (usize, u32)| TimedSpan {
         span_id: span_ids[row],

@@ -69,20 +69,23 @@ impl TraceVector {
     }
 
     pub(super) fn of(trace: &Trace) -> Self {
-        let (mut paths, mut times, mut failures) = (Vec::new(), Vec::new(), Vec::new());
+        let mut paths = Vec::new();
+        let mut times = Vec::new();
+        let mut failures = Vec::new();
         let mut pending: Vec<(usize, u64)> = trace.roots().map(|root| (root, 0)).collect();
         while let Some((index, parent_path)) = pending.pop() {
-            let (span, callee) =
-                (&trace.spans[index], trace.callee(index).map(|callee| callee.operation.service_hash));
+            let span = &trace.spans[index];
+            let callee = trace.callee(index).map(|callee| callee.operation.service_hash);
             let path = Feature::Path.hash(parent_path, span.operation.hash);
             pending.extend(trace.children(index).iter().map(|child| (*child, path)));
             paths.push((path, 1.0));
             failures.extend(span.has_failed().then(|| (Feature::Failure.hash(span.operation.hash, 0), 1.0)));
             // The time of a call counts for the callee. It is split between the two nearest powers of four.
-            let (owner, ms) =
-                (callee.unwrap_or(span.operation.service_hash), trace.self_time(index) as f32 / 1e6);
+            let owner = callee.unwrap_or(span.operation.service_hash);
+            let ms = trace.self_time(index) as f32 / 1e6;
             let magnitude = (1.0 + ms).log2() / 2.0;
-            let (lower, upper_share) = (magnitude as u64, magnitude - (magnitude as u64) as f32);
+            let lower = magnitude as u64;
+            let upper_share = magnitude - (magnitude as u64) as f32;
             times.extend([
                 (Feature::Owner.hash(owner, 0), ms),
                 (Feature::Operation.hash(span.operation.hash, callee.unwrap_or_default()), ms),

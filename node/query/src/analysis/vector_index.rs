@@ -78,7 +78,8 @@ impl VectorCache {
     }
 
     fn get(&self, context: &LeafContext<'_>) -> Arc<Mutex<VectorIndex>> {
-        let (mut slots, key) = (lock(&self.0), (context.tenant.clone(), context.shards.clone()));
+        let mut slots = lock(&self.0);
+        let key = (context.tenant.clone(), context.shards.clone());
         let known = slots.iter().position(|slot| slot.key == key).map(|position| slots.remove(position));
         let slot = known.unwrap_or_else(|| Slot { key, index: Arc::default(), capacity: 0 });
         let index = slot.index.clone();
@@ -108,7 +109,8 @@ impl VectorIndex {
         time: &Range<u64>,
         traces_max: usize,
     ) -> Result<bool, QueryError> {
-        let (budget, scope) = (context.budget, context.scope(&with_margin(time)));
+        let budget = context.budget;
+        let scope = context.scope(&with_margin(time));
         let request = ScanRequest {
             projection: BARE_SPANS,
             deduplication: Deduplication::Off,
@@ -117,8 +119,11 @@ impl VectorIndex {
 
         // First pass: find the traces with new spans, and a time range that includes their known earlier
         // spans.
-        let (mut changed, mut memory) = (HashSet::default(), budget.reservation());
-        let (mut first, mut last, mut added) = (u64::MAX, 0, 0);
+        let mut changed = HashSet::default();
+        let mut memory = budget.reservation();
+        let mut first = u64::MAX;
+        let mut last = 0;
+        let mut added = 0;
         let checkpoint = context.scan.scan_since(&self.checkpoint, &request, budget, &mut |batch| {
             let mut ids = batch.trace_ids()?;
             ids.dedup();
@@ -144,7 +149,8 @@ impl VectorIndex {
             if len > self.entries.capacity() {
                 self.entries.reserve_exact((len + len / 8).min(traces_max) - self.entries.len());
             }
-            let (time, operations) = (with_margin(&(first..last)), &mut Operations::new(budget));
+            let time = with_margin(&(first..last));
+            let operations = &mut Operations::new(budget);
             scan_traces(context, time, Some(&changed), operations, &mut |trace| {
                 // An older snapshot, or a shorter time range, can have fewer spans of a trace.
                 let spans = trace.spans.len();

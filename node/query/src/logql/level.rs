@@ -100,7 +100,8 @@ pub fn of_name(name: &str) -> Option<&'static str> {
 
 /// Reads the log level from a field of a JSON or logfmt line.
 fn of_fields(line: &str) -> Option<&'static str> {
-    let (mut scanner, mut best) = (Scanner::new(line), None);
+    let mut scanner = Scanner::new(line);
+    let mut best = None;
     if scanner.enter(b'{') && search_json(&mut scanner, 1, &mut best).is_some() || best.is_some() {
         return best.map(|(_, level)| level);
     }

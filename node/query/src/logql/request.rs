@@ -75,7 +75,8 @@ impl Steps {
     /// steps `t`.
     pub fn covered(self, range_nanos: u64, offset_nanos: i64) -> Range<u64> {
         let clamp = |time: i128| u64::try_from(time.max(0)).unwrap_or(u64::MAX);
-        let (range, offset) = (i128::from(range_nanos), i128::from(offset_nanos));
+        let range = i128::from(range_nanos);
+        let offset = i128::from(offset_nanos);
         let last = self.start_unix_nano + (self.count() - 1) * self.step_nanos;
         let start = clamp(i128::from(self.start_unix_nano) - offset - range + 1);
         start..clamp(i128::from(last) - offset + 1)

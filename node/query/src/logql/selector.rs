@@ -27,7 +27,8 @@ pub(super) struct StreamSelector<'a> {
 
 impl<'a> StreamSelector<'a> {
     pub(super) fn new(matchers: &[Matcher], budget: &'a ScanBudget) -> Result<Self, QueryError> {
-        let (selector, (views, names, bytes)) = (CompiledSelector::new(matchers)?, Default::default());
+        let selector = CompiledSelector::new(matchers)?;
+        let (views, names, bytes) = Default::default();
         Ok(StreamSelector { selector, views, names, bytes, memory: budget.reservation().into() })
     }
 
@@ -85,7 +86,8 @@ impl StreamLabelNames {
         if self.is_cleared.get() {
             return true;
         }
-        let (matching, mut lacking) = (self.matching.borrow(), self.lacking.borrow_mut());
+        let matching = self.matching.borrow();
+        let mut lacking = self.lacking.borrow_mut();
         let known = lacking.get(name).copied().unwrap_or_default();
         let more = matching[known..]
             .iter()

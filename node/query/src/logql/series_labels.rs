@@ -153,7 +153,8 @@ mod tests {
     proptest! {
         #[test]
         fn order_and_serialization_are_those_of_a_map(a in labels(), b in labels()) {
-            let (compact, wire) = (SeriesLabels::from_iter(&a), rmp_serde::to_vec(&a).unwrap());
+            let compact = SeriesLabels::from_iter(&a);
+            let wire = rmp_serde::to_vec(&a).unwrap();
             prop_assert_eq!(compact.cmp(&b.iter().collect()), a.cmp(&b));
             prop_assert_eq!(&rmp_serde::to_vec(&compact).unwrap(), &wire);
             prop_assert_eq!(rmp_serde::from_slice::<SeriesLabels>(&wire).unwrap().to_labels(), a);

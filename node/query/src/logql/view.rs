@@ -123,7 +123,8 @@ impl StreamView {
             if is_pushed(&self.stream) {
                 return Labels::new();
             }
-            let (resource, scope) = (&self.stream.resource, &self.stream.scope);
+            let resource = &self.stream.resource;
+            let scope = &self.stream.scope;
             let mut metadata = Metadata::new(self.labels(), None);
             metadata.push("scope_name", || scope.name.to_string());
             metadata.push("scope_version", || scope.version.to_string());
@@ -328,10 +329,7 @@ fn flatten(name: &str, value: &AnyValue, push: &mut dyn FnMut(&str, String)) {
 /// digit.
 pub(super) fn label_name(name: &str) -> Cow<'_, str> {
     let sanitized = sanitized(name);
-    match sanitized.starts_with(char::is_numeric) {
-        true => Cow::Owned(format!("key_{sanitized}")),
-        false => sanitized,
-    }
+    if sanitized.starts_with(char::is_numeric) { Cow::Owned(format!("key_{sanitized}")) } else { sanitized }
 }
 
 /// Replaces every character other than ASCII letters, digits and underscores with an underscore. A name with

@@ -34,7 +34,8 @@ pub(super) fn samples(selector: &Selector) -> String {
         return format!("select {selection}; no pushdown: send raw samples");
     };
     let function = pushed.function.map_or("latest sample".to_owned(), |function| format!("{function:?}"));
-    let (range_seconds, steps) = (selector.windows.range_ms as f64 / 1e3, pushed.timeline.steps());
+    let range_seconds = selector.windows.range_ms as f64 / 1e3;
+    let steps = pushed.timeline.steps();
     let mut line = format!(
         "select {selection}; pushdown: {} of {function} over {range_seconds}s, steps: {steps}",
         pushed.op.name()

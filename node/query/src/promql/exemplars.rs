@@ -65,15 +65,19 @@ pub(crate) fn leaf(
     let selectors: Vec<Matchers> = selectors.iter().map(|m| Matchers::new(m)).collect::<Result<_, _>>()?;
     let mut all: BTreeMap<Labels, Vec<PromExemplar>> = BTreeMap::new();
     let promotion = Promotion::new(&context.limits.promoted_attributes);
-    let (scope, mut count) = (scope(context, start_ms, end_ms), 0);
+    let scope = scope(context, start_ms, end_ms);
+    let mut count = 0;
     let mut add = |found: SeriesSamples<'_>, selector: usize, is_auxiliary: bool| {
         let names = Names::of(&found.series.metric);
         if names.is_none() != is_auxiliary {
             return Ok(());
         }
-        let base = LazyCell::new(|| match is_auxiliary {
-            true => auxiliary_labels(found.series, &promotion),
-            false => promotion.series_labels(found.series),
+        let base = LazyCell::new(|| {
+            if is_auxiliary {
+                auxiliary_labels(found.series, &promotion)
+            } else {
+                promotion.series_labels(found.series)
+            }
         });
         for (row, exemplar) in found.exemplars() {
             let time_ms = millis(exemplar.time_unix_nano);
@@ -86,9 +90,12 @@ pub(crate) fn leaf(
                 None => Labels::clone(&base),
             };
             // An exemplar belongs to the first selector that matches it, so that it is added once.
-            let is_match = |matchers: &Matchers| match is_auxiliary {
-                true => matches_as_written(matchers, &labels),
-                false => matchers.for_metric(&found.series.metric).matches(&labels),
+            let is_match = |matchers: &Matchers| {
+                if is_auxiliary {
+                    matches_as_written(matchers, &labels)
+                } else {
+                    matchers.for_metric(&found.series.metric).matches(&labels)
+                }
             };
             if selectors.iter().position(is_match) != Some(selector) {
                 continue;

@@ -90,7 +90,8 @@ impl<'a> Families<'a> {
 
 impl Family {
     fn new(metric: &Metric, matchers: &Matchers) -> Self {
-        let (names, matchers) = (Names::of(metric), matchers.for_metric(metric));
+        let names = Names::of(metric);
+        let matchers = matchers.for_metric(metric);
         let asks_for_buckets = names.as_ref().is_some_and(|names| names.selects_classic_buckets(matchers));
         let without_buckets =
             names.as_ref().filter(|_| asks_for_buckets).map(|names| names.family.as_str().into());
@@ -123,7 +124,8 @@ mod tests {
             ][..]),
             origin in select(&["unknown", "gauge"][..]),
         ) {
-            let (name, metadata) = (words.concat(), [("prometheus.type", origin)].into_iter().collect());
+            let name = words.concat();
+            let metadata = [("prometheus.type", origin)].into_iter().collect();
             let metric = Arc::new(Metric { name: name.as_str().into(), unit: unit.into(), description: "".into(), kind, metadata });
             for value in Names::of(&metric).iter().flat_map(Names::all).chain([name, "other".to_owned()]) {
                 let matchers = Matchers::new(&[Matcher { name: METRIC_NAME.to_owned(), op: MatchOp::Equal, value }]).unwrap();

@@ -126,7 +126,8 @@ pub(crate) fn version_ends(series: &[LeafSeries], sources: &[Labels]) -> Vec<(us
     let mut markers = Vec::new();
     for group in versioned.chunk_by(|a, b| others(a).eq(others(b))).filter(|group| group.len() > 1) {
         for pair in spans(series, group).windows(2) {
-            let (old, new) = (&series[pair[0].index].labels, &series[pair[1].index].labels);
+            let old = &series[pair[0].index].labels;
+            let new = &series[pair[1].index].labels;
             if old != new && pair[0].precedes(&pair[1], old, sources) {
                 markers.push((pair[0].index, pair[1].first_ms));
             }

@@ -89,7 +89,8 @@ pub(super) struct IndexSelector<'a, F = fn(&Series) -> bool> {
 
 impl<'a> IndexSelector<'a> {
     pub(super) fn new(matchers: &'a Matchers, promotion: &'a Promotion) -> Self {
-        let (families, labels) = (Families::new(matchers), LabelReader::new(matchers, promotion));
+        let families = Families::new(matchers);
+        let labels = LabelReader::new(matchers, promotion);
         IndexSelector { matchers, families, labels, naming: None, has_parts: None, visit: |_| true }
     }
 

@@ -17,9 +17,10 @@ pub(crate) trait LabelView {
 
     /// Same as [`LabelView::with`], but falls back to the label to which `name` translates.
     fn with_either_name<T>(&self, name: &str, read: impl FnOnce(&str) -> T) -> T {
-        match self.with(name, str::is_empty) {
-            true => self.with(&normalize_name(name), read),
-            false => self.with(name, read),
+        if self.with(name, str::is_empty) {
+            self.with(&normalize_name(name), read)
+        } else {
+            self.with(name, read)
         }
     }
 

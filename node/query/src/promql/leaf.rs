@@ -145,7 +145,8 @@ struct ScanFilter<'a, 'm> {
 
 impl SelectSeries for ScanFilter<'_, '_> {
     fn matches_metric(&mut self, metric: &Arc<Metric>) -> bool {
-        let (matcher, is_distribution) = (&mut *self.matcher.borrow_mut(), !metric.kind.is_scalar());
+        let matcher = &mut *self.matcher.borrow_mut();
+        let is_distribution = !metric.kind.is_scalar();
         let is_match = matcher.families.matches(metric);
         matcher.matched_distributions |= is_match && is_distribution;
         let is_delta = samples::is_delta(metric.kind);
@@ -213,8 +214,10 @@ impl SeriesCollector<'_> {
             return self.used.add(self.context, new, new * aggregation.aggregator.steps());
         }
         self.used.add(self.context, 1, samples.sample_count())?;
-        let (labels, budget) = (labels.materialize(), self.context.budget);
-        let (stream, source) = (stream_of(found), self.sources.intern(found, budget)?);
+        let labels = labels.materialize();
+        let budget = self.context.budget;
+        let stream = stream_of(found);
+        let source = self.sources.intern(found, budget)?;
         budget.reserve(labels.bytes() + samples.heap_bytes())?;
         grow(&mut self.series, 1, budget)?;
         self.series.push(LeafSeries { labels, stream, source, ..samples.to_wire() });
@@ -247,7 +250,8 @@ impl SeriesCollector<'_> {
             return Ok(());
         };
         self.warnings.extend(without_buckets.as_deref().map(bucket_warning));
-        let (stored, mut scratch) = (labels.of(series), self.context.budget.reservation());
+        let stored = labels.of(series);
+        let mut scratch = self.context.budget.reservation();
         let is_selected = |derived: &Labels| {
             series.metric.kind.is_scalar() || matches_part(matchers, &SeriesLabels { stored, derived })
         };
@@ -289,7 +293,8 @@ fn select(
         matched_deltas: false,
         batch: hasher.filter(LabelHasher::is_selective),
     });
-    let (series, aggregation) = (Vec::new(), StreamingAggregation::of(selector, context.budget)?);
+    let series = Vec::new();
+    let aggregation = StreamingAggregation::of(selector, context.budget)?;
     let mut selected = SeriesCollector {
         context,
         selector,
@@ -328,7 +333,8 @@ fn select_kind(
     is_for_distributions: bool,
     selected: &mut SeriesCollector<'_>,
 ) -> Result<(), QueryError> {
-    let (context, selector) = (selected.context, selected.selector);
+    let context = selected.context;
+    let selector = selected.selector;
     let filter = |is_for_deltas| ScanFilter { matcher, is_for_distributions, is_for_deltas };
     let start_unix_nano = event_times(selector.windows.start_ms(), selector.windows.last_ms).start;
     let has_raw = || context.scan.retention_floor(Signal::Metrics, &context.tenant) <= start_unix_nano;
@@ -348,15 +354,19 @@ fn select_from(
     filter: &mut ScanFilter<'_, '_>,
     selected: &mut SeriesCollector<'_>,
 ) -> Result<(), QueryError> {
-    let (context, selector, matcher) = (selected.context, selected.selector, filter.matcher);
+    let context = selected.context;
+    let selector = selected.selector;
+    let matcher = filter.matcher;
     let raw_after_ms = spans.last().map_or(i64::MIN, |span| span.time_ms().end - 1);
     let mut scope = scope(context, selector.windows.start_ms().max(raw_after_ms), selector.windows.last_ms);
     Histories::each_batch(context, spans, budget, filter, &mut |histories, shards, filter| {
         scope.shards = shards;
-        match filter.is_for_distributions {
-            _ if scope.time_unix_nano.is_empty() => {}
-            false => select_scalars(&scope, budget, filter, histories, selected)?,
-            true => select_distributions(&scope, budget, filter, histories, selected)?,
+        if !scope.time_unix_nano.is_empty() {
+            if filter.is_for_distributions {
+                select_distributions(&scope, budget, filter, histories, selected)?;
+            } else {
+                select_scalars(&scope, budget, filter, histories, selected)?;
+            }
         }
         while let Some(history) = histories.pop() {
             selected.add_history(&mut matcher.borrow_mut(), &history, None)?;
@@ -377,8 +387,10 @@ fn select_scalars(
     histories: &mut Histories<'_>,
     selected: &mut SeriesCollector<'_>,
 ) -> Result<(), QueryError> {
-    let (windows, matcher) = (&selected.selector.windows, filter.matcher);
-    let (mut samples, mut result) = (LeafSeries::default(), Ok(()));
+    let windows = &selected.selector.windows;
+    let matcher = filter.matcher;
+    let mut samples = LeafSeries::default();
+    let mut result = Ok(());
     ha_deduplicated_samples(selected.context.scan, scope, budget, filter, |found| {
         if let Some(history) = histories.remove(found.series.id) {
             result = selected.add_history(&mut matcher.borrow_mut(), &history, Some(&found));
@@ -408,8 +420,11 @@ fn select_distributions(
     histories: &mut Histories<'_>,
     selected: &mut SeriesCollector<'_>,
 ) -> Result<(), QueryError> {
-    let (windows, matcher, mut result) = (&selected.selector.windows, filter.matcher, Ok(()));
-    let (mut parts, projection) = (Parts::default(), matcher.borrow().families.projection());
+    let windows = &selected.selector.windows;
+    let matcher = filter.matcher;
+    let mut result = Ok(());
+    let mut parts = Parts::default();
+    let projection = matcher.borrow().families.projection();
     selected.context.scan.samples(scope, budget, projection, filter, &mut |found| {
         let series = found.series;
         if let Some(history) = histories.remove(series.id) {

@@ -26,12 +26,13 @@ use crate::{LeafContext, QueryError};
 pub(crate) fn leaf(context: &LeafContext<'_>, request: &CatalogRequest) -> Result<Catalog, QueryError> {
     let CatalogRequest { ref selectors, start_ms, end_ms, ref what } = *request;
     describe::listing(context.budget.profile(), describe::catalog(what), selectors, start_ms, end_ms);
-    let (promotion, scope) =
-        (&Promotion::new(&context.limits.promoted_attributes), &scope(context, start_ms, end_ms));
+    let promotion = &Promotion::new(&context.limits.promoted_attributes);
+    let scope = &scope(context, start_ms, end_ms);
     let mut output = Output { context, what, catalog: CatalogBuilder::default(), error: None };
     for selector in selectors.iter().map(Vec::as_slice).chain(selectors.is_empty().then_some(&[][..])) {
         let matchers = &Matchers::new(selector)?;
-        let (labels, label) = (LabelReader::new(matchers, promotion), output.label());
+        let labels = LabelReader::new(matchers, promotion);
+        let label = output.label();
         let stored_label = label.map(|name| StoredLabel::new(name, promotion));
         StoredListing { output: &mut output, promotion, matchers, labels, label: stored_label, naming: None }
             .run(scope)?;
@@ -156,7 +157,8 @@ impl StoredListing<'_, '_> {
         if let CatalogWhat::Metadata(_) = self.output.what {
             return self.output.add_family(MetadataEntry::of(&series.metric));
         }
-        let (matchers, stored) = (self.matchers.for_metric(&series.metric), self.labels.of(series));
+        let matchers = self.matchers.for_metric(&series.metric);
+        let stored = self.labels.of(series);
         for part in parts {
             let labels = SeriesLabels { stored, derived: &names.labels(&Labels::default(), part) };
             if matchers.matches(&labels) {
@@ -173,10 +175,13 @@ impl SeriesListing for StoredListing<'_, '_> {
         let is_selected = |name: &str| self.matchers.for_metric(metric).matches_name(name);
         let is_needed = |name: &str| output.catalog.lacks(name) && is_selected(name);
         match output.what {
-            CatalogWhat::LabelValues(label) if label == METRIC_NAME => match is_untyped_prometheus(metric) {
-                true => is_needed(&metric.name),
-                false => Names::of(metric).iter().flat_map(Names::all).any(|name| is_needed(&name)),
-            },
+            CatalogWhat::LabelValues(label) if label == METRIC_NAME => {
+                if is_untyped_prometheus(metric) {
+                    is_needed(&metric.name)
+                } else {
+                    Names::of(metric).iter().flat_map(Names::all).any(|name| is_needed(&name))
+                }
+            }
             CatalogWhat::LabelNames if output.catalog.lacks(METRIC_NAME) => true,
             CatalogWhat::LabelNames if metric.kind.is_scalar() => false,
             CatalogWhat::LabelNames => Names::of(metric).is_some_and(|names| {

@@ -295,8 +295,8 @@ pub(crate) fn accumulate(
         if let Some(previous) =
             series.times.partition_point(|time_ms| *time_ms < omitted.before_ms).checked_sub(1)
         {
-            let (histogram, bytes) =
-                (series.histograms.get(previous).and_then(Option::as_deref), omitted.bytes());
+            let histogram = series.histograms.get(previous).and_then(Option::as_deref);
+            let bytes = omitted.bytes();
             omitted.add_to_each(series.values[previous], histogram);
             memory.add(omitted.bytes().saturating_sub(bytes))?;
         }

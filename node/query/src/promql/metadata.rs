@@ -65,7 +65,8 @@ impl MetadataEntry {
     }
 
     fn declared(attributes: &Attributes, help: &str) -> Option<Self> {
-        let (kind, unit) = (attributes.get_str(TYPE_KEY)?, attributes.get_str(UNIT_KEY)?);
+        let kind = attributes.get_str(TYPE_KEY)?;
+        let unit = attributes.get_str(UNIT_KEY)?;
         Some(MetadataEntry { kind: kind.to_owned(), help: help.to_owned(), unit: unit.to_owned() })
     }
 

@@ -111,7 +111,8 @@ impl NativeHistogram {
             custom_bounds,
             ..
         } = self.clone();
-        let (positive, negative) = (Vec::from_iter(positive), Vec::from_iter(negative));
+        let positive = Vec::from_iter(positive);
+        let negative = Vec::from_iter(negative);
         let reset_hint = if self.is_gauge { ResetHint::Gauge } else { ResetHint::Unknown };
         SparseHistogram {
             schema,
@@ -377,7 +378,8 @@ impl NativeHistogram {
         {
             return true;
         }
-        let (mut current, mut previous) = (Cow::Borrowed(self), Cow::Borrowed(previous));
+        let mut current = Cow::Borrowed(self);
+        let mut previous = Cow::Borrowed(previous);
         if !self.has_same_layout(&previous) {
             current.to_mut().align(previous.to_mut());
         }
@@ -424,7 +426,8 @@ impl fmt::Display for NativeHistogram {
         for bucket in self.buckets() {
             let open = if bucket.lower_inclusive { '[' } else { '(' };
             let close = if bucket.upper_inclusive { ']' } else { ')' };
-            let (lower, upper) = (format_short(bucket.lower), format_short(bucket.upper));
+            let lower = format_short(bucket.lower);
+            let upper = format_short(bucket.upper);
             write!(f, ", {open}{lower},{upper}{close}:{}", format_short(bucket.count))?;
         }
         f.write_str("}")

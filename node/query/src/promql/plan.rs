@@ -76,7 +76,8 @@ impl Plan {
         }
         let start_ms = self.selectors.iter().map(|selector| selector.windows.start_ms()).min()?;
         let end_ms = self.selectors.iter().map(|selector| selector.windows.last_ms).max()?;
-        let (text, time_unix_nano) = (format!("{} {text}", self.lookback_ms), event_times(start_ms, end_ms));
+        let text = format!("{} {text}", self.lookback_ms);
+        let time_unix_nano = event_times(start_ms, end_ms);
         Some(RangeQuery { signal: Signal::Metrics, text, steps: self.timeline, time_unix_nano })
     }
 

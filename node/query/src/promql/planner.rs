@@ -98,9 +98,10 @@ impl Planner<'_> {
             Syntax::Call { function, args } => self.call(function, args, expr.at, when),
             Syntax::Aggregate { op, grouping, args } => self.aggregate(*op, grouping, args, when),
             Syntax::Binary { op, lhs, rhs, matching } => {
-                let (lhs, rhs) = (self.node(lhs, when).map(Box::new)?, self.node(rhs, when).map(Box::new)?);
-                let (labels, include) =
-                    (with_translations(&matching.labels), with_translations(&matching.include));
+                let lhs = self.node(lhs, when).map(Box::new)?;
+                let rhs = self.node(rhs, when).map(Box::new)?;
+                let labels = with_translations(&matching.labels);
+                let include = with_translations(&matching.include);
                 Ok(Node::Binary {
                     op: *op,
                     lhs,
@@ -167,7 +168,8 @@ impl Planner<'_> {
     }
 
     fn subquery(&mut self, subquery: &Subquery, when: Timeline) -> Result<Range, QueryError> {
-        let (shift, range_ms) = (self.shift(&subquery.time)?, self.length_ms(&subquery.range)?);
+        let shift = self.shift(&subquery.time)?;
+        let range_ms = self.length_ms(&subquery.range)?;
         let step_ms = subquery.step.as_ref().map_or(Ok(SUBQUERY_STEP_MS), |step| self.length_ms(step))?;
         let inner = when.inner(shift, range_ms, step_ms);
         check_time(inner.start_ms)?;
@@ -217,7 +219,8 @@ impl Planner<'_> {
         shift: Shift,
         when: Timeline,
     ) -> Result<usize, QueryError> {
-        let (first_ms, last_ms) = (shift.apply(when.start_ms), shift.apply(when.end_ms));
+        let first_ms = shift.apply(when.start_ms);
+        let last_ms = shift.apply(when.end_ms);
         check_time(first_ms)?;
         check_time(last_ms)?;
         let ends_old_versions = self.promotes_version && matches!(access, Access::Latest | Access::StartTime);
@@ -261,7 +264,8 @@ impl Planner<'_> {
             check_boundary(boundary, name)?;
         }
         if let Some((function, range)) = RangeFunction::of(name).zip(range) {
-            let (range, at) = (self.range(range, Access::of(function), when)?, position(&args[0]));
+            let range = self.range(range, Access::of(function), when)?;
+            let at = position(&args[0]);
             let scalars = args.iter().filter(|arg| arg.kind == Kind::Scalar);
             let args = scalars.map(|arg| self.node(arg, when)).collect::<Result<_, _>>()?;
             return Ok(Node::OverRange { function, range, args, at });
@@ -361,7 +365,9 @@ impl Planner<'_> {
         };
         let (input, params) = args.split_last().expect("the parser counted the arguments");
         let param = params.first().map(|param| self.node(param, when)).transpose()?.map(Box::new);
-        let (selectors_before, at, param_at) = (self.selectors.len(), position(input), position(&args[0]));
+        let selectors_before = self.selectors.len();
+        let at = position(input);
+        let param_at = position(&args[0]);
         let mut expr = Box::new(self.node(input, when)?);
         let pushed = PushedDown::plan((op, &grouping), (&expr, at), param.as_deref(), when, self.limits);
         let pushed_selector = pushed.and_then(|pushed| self.push_down(pushed, &mut expr, selectors_before));
@@ -394,7 +400,8 @@ fn check_boundary(boundary: Boundary, function: &str) -> Result<(), QueryError> 
     if allowed.contains(&function) {
         return Ok(());
     }
-    let (modifier, allowed) = (boundary.keyword(), allowed.join(", "));
+    let modifier = boundary.keyword();
+    let allowed = allowed.join(", ");
     Err(QueryError::bad(format!(
         "{modifier} modifier can only be used with: {allowed} - not with {function}"
     )))

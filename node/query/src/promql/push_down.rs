@@ -81,7 +81,8 @@ impl PushedDown {
         };
 
         // Peel off the per-series operations from the outside in. Leaves apply them in the opposite order.
-        let (mut stages, mut node) = (Vec::new(), expr);
+        let mut stages = Vec::new();
+        let mut node = expr;
         let mut positions = Positions { aggregation: at, ..Positions::default() };
         while let Some((stage, input)) = stage_of(node) {
             stages.insert(0, stage);
@@ -108,7 +109,8 @@ impl PushedDown {
             _ => return None,
         };
 
-        let (grouping, batch) = (grouping.clone(), Batch::ALL);
+        let grouping = grouping.clone();
+        let batch = Batch::ALL;
         let pushed = PushedDown {
             function,
             argument,

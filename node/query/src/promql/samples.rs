@@ -188,7 +188,8 @@ pub(crate) fn extract_scalars(
     let kind = found.series.metric.kind;
     series.reset(is_delta(kind));
     let is_counter = is_counter(kind, Part::Value);
-    let (mut instants, mut rows) = (Instants::new(*found, windows, series.delta), found.rows());
+    let mut instants = Instants::new(*found, windows, series.delta);
+    let mut rows = found.rows();
     while let Some(row) = rows.next() {
         let Some(Instant { time_ms, gap_ms, birth_ms }) = instants.at(row) else { continue };
         let value = match found.value(row) {
@@ -336,8 +337,10 @@ impl Parts {
         is_selected: impl Fn(&Labels) -> bool,
         memory: &mut MemoryReservation<'_>,
     ) -> Result<usize, QueryError> {
-        let (native, mut nth) = (native(point), 0);
-        let (mut charged, mut uncharged_bytes) = (Ok(()), 0);
+        let native = native(point);
+        let mut nth = 0;
+        let mut charged = Ok(());
+        let mut uncharged_bytes = 0;
         parts_of(point, &mut |part, value| {
             let histogram = native.as_ref().filter(|_| part == Part::Native).cloned();
             if charged.is_err() || (part == Part::Native && histogram.is_none()) {
@@ -372,7 +375,8 @@ impl Parts {
         let Parts { series, last, run_times, run_counts, .. } = self;
         run_times.clear();
         run_times.extend(times_ms);
-        let (mut slots, mut samples) = (last.iter().map(|(_, slot)| *slot), 0);
+        let mut slots = last.iter().map(|(_, slot)| *slot);
+        let mut samples = 0;
         let mut append_next = |append_values: &dyn Fn(&mut Vec<f64>)| {
             let part = &mut series[slots.next().expect("the first point has the same parts")];
             if part.is_selected == Some(true) {

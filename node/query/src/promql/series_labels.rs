@@ -214,7 +214,8 @@ pub(crate) struct LabelReader<'m> {
 
 impl<'m> LabelReader<'m> {
     pub(crate) fn new(matchers: &'m Matchers, promotion: &'m Promotion) -> Self {
-        let (resources, by_keys) = (HashMap::new(), HashMap::new());
+        let resources = HashMap::new();
+        let by_keys = HashMap::new();
         LabelReader { matchers, promotion, resources, shapes: Vec::new(), by_keys, last: 0, labels: 0 }
     }
 

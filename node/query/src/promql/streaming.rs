@@ -105,7 +105,8 @@ impl<'a> LabelHasher<'a> {
 
     /// Returns whether the batch can cover any series derived from a stored series of the metric `family`.
     pub(crate) fn may_cover(&self, family: &str, labels: &StoredLabels<'_>) -> bool {
-        let (batch, prefix) = (&self.pushed.batch, self.shared_hash(labels) & PREFIX_MASK);
+        let batch = &self.pushed.batch;
+        let prefix = self.shared_hash(labels) & PREFIX_MASK;
         family == TARGET_INFO || (batch.first & PREFIX_MASK..=batch.last).contains(&prefix)
     }
 }
@@ -158,7 +159,8 @@ impl<'a> StreamingAggregation<'a> {
             Some((id, hash)) if id == series.id => hash,
             _ => self.last.insert((series.id, self.hasher.shared_hash(&labels.stored))).1,
         };
-        let (hash, batch) = (self.hasher.hash(shared_hash, labels), &self.hasher.pushed.batch);
+        let hash = self.hasher.hash(shared_hash, labels);
+        let batch = &self.hasher.pushed.batch;
         if !(batch.first..=batch.last).contains(&hash) {
             return Ok(true);
         }

@@ -89,14 +89,17 @@ async fn dataset(random: &Random, series: usize) -> (Vec<MetricRow>, TestStore) 
     let resources: Vec<_> = (0..series / 6).map(resource).map(Arc::new).collect();
     let mut rows = BTreeMap::new();
     for _ in 0..series {
-        let (resource, (metric, value)) = (pick(random, &resources), random_metric(random));
+        let resource = pick(random, &resources);
+        let (metric, value) = random_metric(random);
         let scope = Scope { name: pick(random, &["", "receiver"]).into(), ..Scope::default() };
         let attributes = attributes(random, POINT_KEYS, 3);
         let id = series_id(&Tenant::default(), &resource, &scope, &metric, &attributes);
         let series =
             Arc::new(Series { id, resource, scope: scope.into(), metric: metric.into(), attributes });
         let time_unix_nano = START + random.in_range(1..40) * MINUTE;
-        let (trace_id, span_id, filtered_attributes) = (id.0.to_be_bytes(), [1; 8], Attributes::default());
+        let trace_id = id.0.to_be_bytes();
+        let span_id = [1; 8];
+        let filtered_attributes = Attributes::default();
         let exemplar =
             Exemplar { time_unix_nano, value: PointValue::Int(1), trace_id, span_id, filtered_attributes };
         let exemplars = if series.metric.kind.is_scalar() { vec![exemplar] } else { Vec::new() };
@@ -110,8 +113,10 @@ async fn dataset(random: &Random, series: usize) -> (Vec<MetricRow>, TestStore) 
 
 /// Returns the matching series that derive from `row`, with their metric family.
 fn matching(row: &MetricRow, selectors: &[Matchers]) -> Vec<(Labels, String, MetadataEntry)> {
-    let (series, promotion) = (&row.series, Promotion::new(&Limits::default().promoted_attributes));
-    let (names, base) = (Names::of(&series.metric).unwrap(), promotion.series_labels(series));
+    let series = &row.series;
+    let promotion = Promotion::new(&Limits::default().promoted_attributes);
+    let names = Names::of(&series.metric).unwrap();
+    let base = promotion.series_labels(series);
     let mut all = Vec::new();
     parts_of((&row.point.value).into(), &mut |part, _| {
         all.push((
@@ -143,7 +148,8 @@ fn random_range<'a>(
     rows: &'a [MetricRow],
 ) -> (i64, i64, impl Iterator<Item = &'a MetricRow> + use<'a>) {
     let (first, last) = pick(random, &[(0, 60), (0, 60), (0, 10), (20, 22), (35, 60)]);
-    let (start_ms, end_ms) = (millis(START + first * MINUTE), millis(START + last * MINUTE));
+    let start_ms = millis(START + first * MINUTE);
+    let end_ms = millis(START + last * MINUTE);
     let is_in_range =
         move |row: &&MetricRow| (start_ms + 1..=end_ms).contains(&millis(row.point.time_unix_nano));
     (start_ms, end_ms, rows.iter().filter(is_in_range))
@@ -151,7 +157,9 @@ fn random_range<'a>(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn catalogs_equal_the_model() {
-    let (random, budget, mut non_empty) = (&Random::from_seed(1), ScanBudget::unlimited(), 0);
+    let random = &Random::from_seed(1);
+    let budget = ScanBudget::unlimited();
+    let mut non_empty = 0;
     // With few series, most names and values have a single witness.
     for series in [12, 30, 60, 600] {
         let (rows, store) = dataset(random, series).await;
@@ -194,7 +202,9 @@ async fn catalogs_equal_the_model() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn selections_equal_the_model() {
-    let (random, budget, mut non_empty) = (&Random::from_seed(2), ScanBudget::unlimited(), 0);
+    let random = &Random::from_seed(2);
+    let budget = ScanBudget::unlimited();
+    let mut non_empty = 0;
     let (rows, store) = dataset(random, 600).await;
     for _ in 0..600 {
         let (mut selectors, compiled) = random_selectors(random, 1);
@@ -224,7 +234,9 @@ async fn selections_equal_the_model() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_exemplar_is_returned_once_if_any_selector_matches() {
-    let (random, budget, mut total) = (&Random::from_seed(3), ScanBudget::unlimited(), 0);
+    let random = &Random::from_seed(3);
+    let budget = ScanBudget::unlimited();
+    let mut total = 0;
     let (rows, store) = dataset(random, 300).await;
     for _ in 0..200 {
         let (selectors, compiled) = random_selectors(random, 2);

@@ -122,8 +122,11 @@ impl ResultCache {
 
     /// Finds the valid steps of a query. `versions` must be the complete reply to [`RangeQuery::versions_request`].
     pub fn lookup(self: &Arc<Self>, tenant: &Tenant, query: RangeQuery, versions: SourceVersions) -> Lookup {
-        let (SourceVersions(versions), Timeline { start_ms, step_ms, .. }) = (versions, query.steps);
-        let (tenant, signal, text) = (tenant.clone(), query.signal, query.text.clone());
+        let SourceVersions(versions) = versions;
+        let Timeline { start_ms, step_ms, .. } = query.steps;
+        let tenant = tenant.clone();
+        let signal = query.signal;
+        let text = query.text.clone();
         let key = Key { tenant, signal, text, step_ms, phase_ms: start_ms.rem_euclid(step_ms) };
         let entry = self.entries.get(&key);
         // Evaluating the last step in any case gives every response the same path.
@@ -191,7 +194,8 @@ impl Lookup {
             infos.extend(entry.infos.iter().cloned());
         }
         // The copy is made before the cache evicts anything.
-        let (bytes, mut copying) = (heap_bytes(series), budget.reservation());
+        let bytes = heap_bytes(series);
+        let mut copying = budget.reservation();
         if !has_warnings && copying.add(bytes).is_ok() {
             let Lookup { cache, key, steps, versions, .. } = self;
             let bytes = bytes + key.text.len() + 2 * size_of::<SourceVersion>() * versions.len();

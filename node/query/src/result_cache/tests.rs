@@ -61,12 +61,14 @@ impl World {
 
     /// Writes a gauge, a counter, a delta sum and a log record for each minute. Existing points may be superseded.
     async fn write(&self, job: &str, minutes: Range<i64>) {
-        let (tenant, request) = (Tenant::default(), RequestId(self.random.next_u128()));
+        let tenant = Tenant::default();
+        let request = RequestId(self.random.next_u128());
         let resource = Arc::new(Resource {
             attributes: [("service.name", job)].into_iter().collect(),
             ..Resource::default()
         });
-        let (scope, mut points) = (Arc::new(Scope::default()), Vec::new());
+        let scope = Arc::new(Scope::default());
+        let mut points = Vec::new();
         for (name, kind) in [("level", MetricKind::Gauge), ("jobs", COUNTER), ("events", DELTA)] {
             let (unit, description, metadata, attributes) = Default::default();
             let metric = Arc::new(Metric { name: name.into(), unit, description, kind, metadata });
@@ -97,8 +99,9 @@ impl World {
     }
 
     fn leaf<R: Request>(&self, request: R) -> R::Reply {
-        let (scan, shards, budget) =
-            (&self.data.store.pin(), Arc::new([Shard(0)].into()), &ScanBudget::unlimited());
+        let scan = &self.data.store.pin();
+        let shards = Arc::new([Shard(0)].into());
+        let budget = &ScanBudget::unlimited();
         request
             .execute(&LeafContext {
                 scan,
@@ -156,7 +159,8 @@ impl World {
                 &Limits::default(),
             )
             .unwrap();
-            let (expected, lookup) = (self.logql(&plan), self.lookup(plan.range_query(text).unwrap()));
+            let expected = self.logql(&plan);
+            let lookup = self.lookup(plan.range_query(text).unwrap());
             plan.start_at(lookup.remaining().start_ms);
             assert_eq!(complete(lookup, self.logql(&plan), false), expected, "{text}");
         }
@@ -176,7 +180,9 @@ fn complete<S: CachedSeries>(lookup: Lookup, mut series: Vec<S>, has_warnings: b
 #[tokio::test(flavor = "multi_thread")]
 async fn cache_is_consistent_under_writes_compaction_and_retention() {
     for seed in 0..4 {
-        let (world, mut now, mut floor) = (World::new(seed).await, 900, 0);
+        let world = World::new(seed).await;
+        let mut now = 900;
+        let mut floor = 0;
         world.write("a", 1..now).await;
         world.data.store.flush().await.unwrap();
         for version in 1..40 {
@@ -233,7 +239,8 @@ async fn only_the_steps_from_the_first_change_are_evaluated_again() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn queries_whose_steps_depend_on_their_range_are_recognized() {
-    let (world, steps) = (World::new(0).await, steps(100, 600));
+    let world = World::new(0).await;
+    let steps = steps(100, 600);
     world.write("a", 1..600).await;
     for text in [
         "level @ end()",

@@ -45,7 +45,8 @@ impl Merge for TraceCount {
 }
 
 pub(crate) fn count(context: &LeafContext<'_>, request: &CountRequest) -> Result<TraceCount, QueryError> {
-    let (time, mut count) = (&request.time_unix_nano, 0);
+    let time = &request.time_unix_nano;
+    let mut count = 0;
     scan_traces(context, time.clone(), None, &mut Operations::new(context.budget), &mut |trace| {
         count += u64::from(time.contains(&trace.start()));
         Ok(())
@@ -107,7 +108,8 @@ pub(crate) fn select(
     let context = &LeafContext { shards: Arc::new([*shard].into()), ..context.clone() };
     let Range { start, end } = window.start_unix_nano()..window.end_unix_nano();
     let retained = retained_ids(context, start.saturating_sub(MARGIN_NANOS)..end)?;
-    let (mut operations, mut candidates) = (Operations::new(context.budget), Vec::new());
+    let mut operations = Operations::new(context.budget);
+    let mut candidates = Vec::new();
     let mut memory = context.budget.reservation();
     scan_traces(context, start..end + MARGIN_NANOS, None, &mut operations, &mut |trace| {
         let spans_in_window =
@@ -130,7 +132,8 @@ pub(crate) fn select(
     })?;
     for Candidate { id, duration_nanos, root, spans, spans_in_window, has_failed } in candidates {
         let root = root.map(|number| operations.names(number));
-        let (traces, spans_in_window) = (u64::from(spans_in_window > 0), u64::from(spans_in_window));
+        let traces = u64::from(spans_in_window > 0);
+        let spans_in_window = u64::from(spans_in_window);
         if retained.contains(&id) || policy.retains(TraceFacts { id: &id, has_failed, duration_nanos, root })
         {
             context.budget.reserve(ID_BYTES)?;

@@ -133,7 +133,9 @@ impl Scan for SampledScan<'_> {
         projection: &Projection<'_>,
         visit: &mut dyn FnMut(Vec<SpanRow>) -> ControlFlow<()>,
     ) -> Result<(), ScanError> {
-        let (mut older, mut memory, mut charged) = (BTreeMap::new(), budget.reservation(), Ok(()));
+        let mut older = BTreeMap::new();
+        let mut memory = budget.reservation();
+        let mut charged = Ok(());
         if let Some(sampled) = self.sampled(Signal::Traces, scope) {
             self.inner.traces_by_id(&sampled, budget, trace_ids, projection, &mut |spans| {
                 charged = memory.add(spans.iter().map(SpanRow::memory_bytes).sum());

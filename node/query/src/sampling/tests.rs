@@ -68,9 +68,11 @@ fn is_retained(policy: &TailPolicy, spans: &[SpanRow]) -> bool {
 }
 
 fn requests(rows: &[SpanRow], time: Range<u64>) -> Vec<LeafRequest> {
-    let (trace_ids, time) = (rows.iter().map(|row| row.span.trace_id).collect(), || time.clone());
+    let trace_ids = rows.iter().map(|row| row.span.trace_id).collect();
+    let time = || time.clone();
     let search = |text, limit| {
-        let (query, trace_duration_nanos) = (traceql::parse(text, 99).unwrap(), (0, u64::MAX));
+        let query = traceql::parse(text, 99).unwrap();
+        let trace_duration_nanos = (0, u64::MAX);
         LeafRequest::Search(SearchRequest {
             query,
             time_unix_nano: time(),
@@ -102,17 +104,20 @@ fn results(store: &TestStore, request: &LeafRequest) -> Vec<String> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn traces_are_retained_whole_and_queries_read_them_once() {
-    let (random, owner, budget) = (&Random::from_seed(1), Tenant::default(), ScanBudget::unlimited());
+    let random = &Random::from_seed(1);
+    let owner = Tenant::default();
+    let budget = ScanBudget::unlimited();
     let rule =
         |service: &str, probability| Rule { service: service.to_owned(), operation: None, probability };
     let others = Rates { probability: 0.3, rules: vec![rule("x", 0.1), rule("y", 0.7)] };
-    let (policy, traces) =
-        (TailPolicy { after_seconds: 3600, slower_than_ms: Some(13_000), others }, traces(random));
+    let policy = TailPolicy { after_seconds: 3600, slower_than_ms: Some(13_000), others };
+    let traces = traces(random);
     let retained = BTreeSet::from_iter(
         traces.iter().filter(|spans| is_retained(&policy, spans)).map(|spans| spans[0].span.trace_id),
     );
     assert!((150..350).contains(&retained.len()));
-    let (rows, caches) = (traces.concat(), LeafCaches::default());
+    let rows = traces.concat();
+    let caches = LeafCaches::default();
     let store =
         TestStore::new(random, rows.iter().map(|row| (shard_of(row), Rows::Traces(vec![row.clone()])))).await;
     let (vector, _) = embed(&traces[0], &budget).unwrap();

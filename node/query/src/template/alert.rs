@@ -51,7 +51,8 @@ impl AlertTemplate {
         if let [Node::Text(constant)] = &self.nodes[..] {
             return Ok(constant.clone());
         }
-        let (external_labels, url) = (map_of(&context.external_labels), context.external_url.as_str());
+        let external_labels = map_of(&context.external_labels);
+        let url = context.external_url.as_str();
         let values = [map_of(labels), Value::Float(value), external_labels, url.into()];
         let named = |names: [&str; 4]| names.map(str::to_owned).into_iter().zip(values.clone());
         let time_unix_nano = (context.time_ms.max(0) as u64).saturating_mul(1_000_000);
@@ -117,7 +118,8 @@ const FUNCTIONS: &[Function] = &[
         Ok(Value::Bool(scope.regexes.get(text(a, 0)?)?.is_match(text(a, 1)?)))
     }),
     function("reReplaceAll", 3, 3, |scope, a| {
-        let (regex, new) = (scope.regexes.get(text(a, 0)?)?, text(a, 1)?);
+        let regex = scope.regexes.get(text(a, 0)?)?;
+        let new = text(a, 1)?;
         regex_replaced(&regex, text(a, 2)?, new.matches('$').count(), &mut |found, out| {
             found.expand(new, out)
         })
@@ -298,8 +300,8 @@ mod tests {
 
     #[test]
     fn a_missing_query_is_reported_to_the_caller() {
-        let (mut context, text) =
-            (Context::default(), r#"{{ query "up" | sortByLabel "a" | first | value }}"#);
+        let mut context = Context::default();
+        let text = r#"{{ query "up" | sortByLabel "a" | first | value }}"#;
         assert!(render(&context, text, 0.0).is_err());
         assert!(context.missing_queries.take().iter().eq(["up"]));
         let samples = [("y", 1.0), ("x", 2.0)].map(|(a, value)| (Labels::from_iter([("a", a)]), value));

@@ -110,13 +110,15 @@ const FUNCTIONS: &[Function] = &[
     function("TrimSpace", 1, 1, |_, a| text(a, 0).map(|text| text.trim().into())),
     // Regular expressions and encodings.
     function("regexReplaceAll", 3, 3, |scope, a| {
-        let (regex, new) = (scope.regexes.get(text(a, 0)?)?, text(a, 2)?);
+        let regex = scope.regexes.get(text(a, 0)?)?;
+        let new = text(a, 2)?;
         // Each group reference can expand to the whole match.
         let groups = new.matches('$').count();
         regex_replaced(&regex, text(a, 1)?, groups, &mut |found, out| found.expand(new, out))
     }),
     function("regexReplaceAllLiteral", 3, 3, |scope, a| {
-        let (regex, new) = (scope.regexes.get(text(a, 0)?)?, text(a, 2)?);
+        let regex = scope.regexes.get(text(a, 0)?)?;
+        let new = text(a, 2)?;
         regex_replaced(&regex, text(a, 1)?, 0, &mut |_, out| out.push_str(new))
     }),
     function("count", 2, 2, |scope, a| {
@@ -146,9 +148,12 @@ const FUNCTIONS: &[Function] = &[
     function("addf", 1, ANY, |_, a| Ok(fold_floats(a, decimal::add))),
     function("subf", 1, ANY, |_, a| Ok(fold_floats(a, |left, right| decimal::add(left, -right)))),
     function("mulf", 1, ANY, |_, a| Ok(fold_floats(a, decimal::multiply))),
-    function("divf", 1, ANY, |_, a| match a[1..].iter().any(|divisor| divisor.float() == 0.0) {
-        true => Err(by_zero()),
-        false => Ok(fold_floats(a, decimal::divide)),
+    function("divf", 1, ANY, |_, a| {
+        if a[1..].iter().any(|divisor| divisor.float() == 0.0) {
+            Err(by_zero())
+        } else {
+            Ok(fold_floats(a, decimal::divide))
+        }
     }),
     function("maxf", 1, ANY, |_, a| Ok(fold_floats(a, f64::max))),
     function("minf", 1, ANY, |_, a| Ok(fold_floats(a, f64::min))),
@@ -274,10 +279,7 @@ fn too_long() -> String {
 }
 
 fn bounded(text: String) -> Result<Value, String> {
-    match text.len() > TEXT_BYTES_MAX {
-        true => Err(too_long()),
-        false => Ok(Value::Text(text)),
-    }
+    if text.len() > TEXT_BYTES_MAX { Err(too_long()) } else { Ok(Value::Text(text)) }
 }
 
 /// Replaces each match in `text` with the output of `replace`. `groups` is the maximum number of group
@@ -288,7 +290,8 @@ pub(super) fn regex_replaced(
     groups: usize,
     replace: &mut dyn FnMut(&Captures<'_>, &mut String),
 ) -> Result<Value, String> {
-    let (mut out, mut end) = (String::new(), 0);
+    let mut out = String::new();
+    let mut end = 0;
     for found in regex.captures_iter(text) {
         let whole = found.get_match();
         if out.len() + whole.len().saturating_mul(groups) > TEXT_BYTES_MAX {
@@ -304,10 +307,7 @@ pub(super) fn regex_replaced(
 
 fn repeated(text: &str, count: i64) -> Result<String, String> {
     let count = usize::try_from(count).map_err(|_| "template function got a negative count".to_owned())?;
-    match text.len().saturating_mul(count) > TEXT_BYTES_MAX {
-        true => Err(too_long()),
-        false => Ok(text.repeat(count)),
-    }
+    if text.len().saturating_mul(count) > TEXT_BYTES_MAX { Err(too_long()) } else { Ok(text.repeat(count)) }
 }
 
 fn replaced(text: &str, old: &str, new: &str, count: i64) -> Result<Value, String> {
@@ -349,9 +349,10 @@ fn title(text: &str) -> Value {
 fn truncated(count: i64, text: &str) -> Value {
     let length = text.chars().count();
     let wanted = usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX);
-    Value::Text(match count < 0 {
-        true => text.chars().skip(length.saturating_sub(wanted)).collect(),
-        false => text.chars().take(wanted).collect(),
+    Value::Text(if count < 0 {
+        text.chars().skip(length.saturating_sub(wanted)).collect()
+    } else {
+        text.chars().take(wanted).collect()
     })
 }
 

@@ -151,9 +151,10 @@ impl Run<'_> {
 
     fn count_step(&mut self) -> Result<(), String> {
         self.steps += 1;
-        match self.steps > STEPS_MAX || self.out.len() > TEXT_BYTES_MAX {
-            true => Err(LIMIT_EXCEEDED.to_owned()),
-            false => Ok(()),
+        if self.steps > STEPS_MAX || self.out.len() > TEXT_BYTES_MAX {
+            Err(LIMIT_EXCEEDED.to_owned())
+        } else {
+            Ok(())
         }
     }
 

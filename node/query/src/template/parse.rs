@@ -403,15 +403,17 @@ fn function(name: &str) -> Result<Function, QueryError> {
 fn path(fields: &str) -> Result<Vec<String>, QueryError> {
     let Some(names) = fields.strip_prefix('.') else { return Ok(Vec::new()) };
     let names: Vec<String> = names.split('.').map(str::to_owned).collect();
-    match names.iter().all(|name| is_name(name)) {
-        true => Ok(names),
-        false => Err(bad(format!("invalid field name in {fields:?}"))),
+    if names.iter().all(|name| is_name(name)) {
+        Ok(names)
+    } else {
+        Err(bad(format!("invalid field name in {fields:?}")))
     }
 }
 
 /// Replaces `word` in the actions of a valid template, but not in its text, strings or field names.
 pub(crate) fn replace_word(text: &str, word: &str, replacement: &str) -> String {
-    let (mut out, mut copied) = (String::new(), 0);
+    let mut out = String::new();
+    let mut copied = 0;
     for piece in pieces(text).unwrap_or_default() {
         let Piece::Action(tokens) = piece else { continue };
         for token in tokens {

@@ -22,7 +22,8 @@ struct Flags {
 /// Stops once the output exceeds [`TEXT_BYTES_MAX`], because indexes such as `%[1]s` can repeat a large argument.
 pub(super) fn printf(format: &str, values: &[Value]) -> String {
     let mut out = String::new();
-    let (mut arguments, mut has_index) = (values.iter(), false);
+    let mut arguments = values.iter();
+    let mut has_index = false;
     let mut rest = format;
     while let Some((before, after)) = rest.split_once('%')
         && out.len() <= TEXT_BYTES_MAX
@@ -180,7 +181,9 @@ mod tests {
 
     #[test]
     fn verbs_match_go() {
-        let (text, int, float) = (Value::from("warn"), Value::Int(-42), Value::Float(2.71729));
+        let text = Value::from("warn");
+        let int = Value::Int(-42);
+        let float = Value::Float(2.71729);
         for (format, value, expected) in [
             ("%s|", &text, "warn|"),
             ("%-6s|", &text, "warn  |"),

@@ -53,8 +53,8 @@ fn element(layout: &str) -> Option<(&'static str, &'static str)> {
 
 /// Formats a time in UTC with a Go layout. Text that is not a layout element is copied unchanged.
 pub(super) fn format(layout: &str, unix_nano: i128) -> String {
-    let (seconds, nanos) =
-        (unix_nano.div_euclid(1_000_000_000) as i64, unix_nano.rem_euclid(1_000_000_000) as i64);
+    let seconds = unix_nano.div_euclid(1_000_000_000) as i64;
+    let nanos = unix_nano.rem_euclid(1_000_000_000) as i64;
     let limit = if seconds < 0 { DateTime::<Utc>::MIN_UTC } else { DateTime::<Utc>::MAX_UTC };
     let time = DateTime::from_timestamp(seconds, 0).unwrap_or(limit);
     let mut out = String::new();

@@ -121,7 +121,8 @@ impl Evaluator<'_, '_> {
             SpanPredicate::Compare {
                 left: Computed::Of(field), op, right: Computed::Value(value), ..
             } => {
-                let (op, value) = (*op, Item::from(value));
+                let op = *op;
+                let value = Item::from(value);
                 self.test(field, unknown, |column| {
                     quantify(
                         column,
@@ -203,11 +204,10 @@ impl Evaluator<'_, '_> {
     }
 
     fn tag(self, key: &str, wanted: &str, unknown: bool) -> Result<Vec<bool>, FormatError> {
-        let elsewhere = match self.batch.repeats_attribute(key)? {
-            true => vec![true; self.batch.len()],
-            false => {
-                may_have(self.batch, &Field::Attribute { scope: AttributeScope::Event, key: key.to_owned() })?
-            }
+        let elsewhere = if self.batch.repeats_attribute(key)? {
+            vec![true; self.batch.len()]
+        } else {
+            may_have(self.batch, &Field::Attribute { scope: AttributeScope::Event, key: key.to_owned() })?
         };
         let mut any = self.batch.attribute(key)?.map(|value| value.is_some() && scalar_text(value) == wanted);
         combine(&mut any, &self.undecided(elsewhere, unknown), |a, b| a | b);

@@ -32,14 +32,16 @@ pub(super) fn newest(
     filter: &Filter,
     count: usize,
 ) -> Result<BTreeSet<Rank>, QueryError> {
-    let (predicate, profile) = (&filter.root.predicate(), context.budget.profile());
+    let predicate = &filter.root.predicate();
+    let profile = context.budget.profile();
     let request = ScanRequest {
         order: Order::NewestFirst,
         // Duplicates collapse into one rank per trace anyway.
         deduplication: Deduplication::Off,
         ..ScanRequest::new(Signal::Traces, scope, predicate)
     };
-    let (mut ranks, mut latest) = (BTreeSet::<Rank>::new(), HashMap::default());
+    let mut ranks = BTreeSet::<Rank>::new();
+    let mut latest = HashMap::default();
     profile.describe(|| format!("filter spans | keep the {count} newest traces | fetch them by id"));
     vectorized::scan(context, &request, &mut |mut batch| {
         let _timer = profile.time(Phase::Filter);
@@ -78,7 +80,8 @@ pub(super) fn by_selective_filters(
     range: &ScanScope,
     filter: &Filter,
 ) -> Result<Option<BTreeSet<[u8; 16]>>, QueryError> {
-    let (scope, parts) = (&context.scope(&(0..u64::MAX)), filter.root.required_filters());
+    let scope = &context.scope(&(0..u64::MAX));
+    let parts = filter.root.required_filters();
     if parts.len() < 2 {
         return Ok(None);
     }
@@ -104,7 +107,9 @@ pub(super) fn by_selective_filters(
 
         // An abandoned lookup has incomplete ids and is discarded. Skipping a filter only widens the
         // superset.
-        let (mut ids, mut pages, mut is_selective) = (BTreeSet::new(), 0, true);
+        let mut ids = BTreeSet::new();
+        let mut pages = 0;
+        let mut is_selective = true;
         vectorized::scan(context, &request, &mut |mut batch| {
             let _timer = context.budget.profile().time(Phase::Filter);
             batch.retain(&filter.may_satisfy(part, &batch)?);

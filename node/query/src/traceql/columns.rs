@@ -212,7 +212,8 @@ pub(super) fn trace_times(
     batch: &ColumnBatch<'_>,
     traces: &[Range<usize>],
 ) -> Result<impl Iterator<Item = Range<u64>>, FormatError> {
-    let (starts, durations) = (batch.times()?, batch.durations()?);
+    let starts = batch.times()?;
+    let durations = batch.durations()?;
     Ok(traces.iter().map(move |rows| {
         starts[rows.start]..rows.clone().map(|row| starts[row] + durations[row]).fold(0, u64::max)
     }))

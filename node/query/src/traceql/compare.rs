@@ -74,9 +74,11 @@ struct Tally {
 /// Runs one pass on this storage node's spans.
 pub(crate) fn leaf(context: &LeafContext<'_>, request: &CompareRequest) -> Result<CompareReply, QueryError> {
     let CompareRequest { comparison, intervals, values } = request;
-    let (filter, selection) = (Filter::new(&comparison.of)?, Filter::new(&comparison.selection)?);
-    let (time, buckets, profile) =
-        (intervals.time_unix_nano(), intervals.buckets(), context.budget.profile());
+    let filter = Filter::new(&comparison.of)?;
+    let selection = Filter::new(&comparison.selection)?;
+    let time = intervals.time_unix_nano();
+    let buckets = intervals.buckets();
+    let profile = context.budget.profile();
     let step = if values.is_some() { "count the frequent values" } else { "find the frequent values" };
     profile.describe(|| format!("filter spans | {step} of each attribute"));
     let mut counter = Counter { request, tallies: BTreeMap::new(), memory: context.budget.reservation() };
@@ -229,7 +231,8 @@ impl CompareReply {
         limits: &Limits,
         budget: &ScanBudget,
     ) -> Result<Vec<Series>, QueryError> {
-        let (mut all, mut truncated) = (Vec::new(), BTreeSet::new());
+        let mut all = Vec::new();
+        let mut truncated = BTreeSet::new();
         let mut push = |meta: (&str, &str), field: &Field, value: AnyValue, counts: &[u64]| {
             check_size(all.len() + 1, intervals, limits)?;
             let labels = vec![(meta.0.to_owned(), meta.1.into()), (field.to_string(), value)];

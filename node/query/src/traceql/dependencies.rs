@@ -44,7 +44,8 @@ pub(crate) fn leaf(
         deduplication: Deduplication::WholeTraces,
         ..ScanRequest::new(Signal::Traces, &scope, &Predicate::True)
     };
-    let (mut services, mut calls) = (Groups::new(context.budget), HashMap::<(u32, u32), u64>::default());
+    let mut services = Groups::new(context.budget);
+    let mut calls = HashMap::<(u32, u32), u64>::default();
     let streams = StreamFields::default();
     vectorized::scan(context, &scan, &mut |batch| {
         let _timer = context.budget.profile().time(Phase::Aggregate);

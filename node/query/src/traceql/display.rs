@@ -46,9 +46,10 @@ impl fmt::Display for Field {
                     AttributeScope::Link => "link",
                     AttributeScope::Instrumentation => "instrumentation",
                 };
-                return match key.chars().all(|c| c != '"' && is_part_of_key(c)) {
-                    true => write!(f, "{scope}.{key}"),
-                    false => write!(f, "{scope}.{key:?}"),
+                return if key.chars().all(|c| c != '"' && is_part_of_key(c)) {
+                    write!(f, "{scope}.{key}")
+                } else {
+                    write!(f, "{scope}.{key:?}")
                 };
             }
         })
@@ -154,7 +155,8 @@ pub fn duration_text(nanos: i128) -> String {
     const SMALL_UNITS: [(u128, &str); 3] = [(1_000_000, "ms"), (1_000, "µs"), (1, "ns")];
     const SECOND: u128 = 1_000_000_000;
     const MINUTE: u128 = 60 * SECOND;
-    let (sign, nanos) = (if nanos < 0 { "-" } else { "" }, nanos.unsigned_abs());
+    let sign = if nanos < 0 { "-" } else { "" };
+    let nanos = nanos.unsigned_abs();
     let small = SMALL_UNITS.into_iter().find(|(unit, _)| nanos >= *unit);
     if let Some((unit, name)) = small.filter(|_| nanos < SECOND) {
         return format!("{sign}{}{name}", decimal(nanos, unit));

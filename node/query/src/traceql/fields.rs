@@ -69,7 +69,8 @@ impl<'a> Subject<'a> {
             Field::Duration => duration(duration_nanos(self.row)),
             Field::TraceDuration => duration(self.facts?.duration_nanos()),
             Field::EventTimeSinceStart => {
-                let (event, start) = (self.event?.time_unix_nano, self.row.span.start_time_unix_nano);
+                let event = self.event?.time_unix_nano;
+                let start = self.row.span.start_time_unix_nano;
                 Some(Item::Duration(i128::from(event) - i128::from(start)))
             }
             Field::ChildCount => Some(Item::Int(slot()?.child_count)),
@@ -149,7 +150,8 @@ impl Parts {
         subject: Subject<'a>,
         visit: &mut dyn FnMut(Subject<'a>) -> ControlFlow<()>,
     ) -> ControlFlow<()> {
-        let (events, links) = (&subject.row.span.events, &subject.row.span.links);
+        let events = &subject.row.span.events;
+        let links = &subject.row.span.links;
         if self.events && subject.event.is_none() && !events.is_empty() {
             return events
                 .iter()

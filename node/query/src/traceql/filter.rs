@@ -165,7 +165,8 @@ impl Set {
             }
             Set::Or(parts) => union(parts.iter().map(|part| part.select(facts, among))),
             Set::Related { left, relation, choice, right } => {
-                let (left, right) = (left.select(facts, among), right.select(facts, among));
+                let left = left.select(facts, among);
+                let right = right.select(facts, among);
                 facts.tree().select(&left, *relation, *choice, &right)
             }
             Set::Pipeline { .. } => union(self.sets(facts, among).into_iter().map(|set| set.spans)),

@@ -125,7 +125,8 @@ pub(super) fn arithmetic(op: ArithmeticOp, left: Item<'_>, right: Item<'_>) -> O
             return exact.map(Item::Int);
         }
     }
-    let (a, b) = (left.number()?, right.number()?);
+    let a = left.number()?;
+    let b = right.number()?;
     let result = match op {
         ArithmeticOp::Add => a + b,
         ArithmeticOp::Sub => a - b,
@@ -141,10 +142,10 @@ pub(super) fn arithmetic(op: ArithmeticOp, left: Item<'_>, right: Item<'_>) -> O
         ArithmeticOp::Div | ArithmeticOp::Mod => is_duration(left) && !is_duration(right),
         ArithmeticOp::Pow => false,
     };
-    match result.is_finite() {
-        true if stays => Some(Item::Duration(result.round() as i128)),
-        true => Some(Item::Float(result)),
-        false => None,
+    if result.is_finite() {
+        if stays { Some(Item::Duration(result.round() as i128)) } else { Some(Item::Float(result)) }
+    } else {
+        None
     }
 }
 
@@ -164,7 +165,8 @@ mod tests {
 
     #[test]
     fn arithmetic_promotes_numeric_types() {
-        let (int, duration) = (Item::Int, Item::Duration);
+        let int = Item::Int;
+        let duration = Item::Duration;
         let table = [
             (ArithmeticOp::Add, int(2), int(3), Some(int(5))),
             (ArithmeticOp::Add, int(i64::MAX), int(1), Some(Item::Float(9_223_372_036_854_775_808.0))),

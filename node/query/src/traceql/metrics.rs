@@ -113,17 +113,20 @@ pub struct MetricsReply {
 
 /// Computes the partial aggregates of a metrics query from this storage node's traces.
 pub(crate) fn leaf(context: &LeafContext<'_>, request: &MetricsRequest) -> Result<MetricsReply, QueryError> {
-    let (filter, budget) = (Filter::new(&request.query)?, context.budget);
-    let (time, buckets) = (request.intervals.time_unix_nano(), request.intervals.buckets());
-    let (groups, grid) = (Groups::new(budget), Grid::new(buckets.len(), budget));
+    let filter = Filter::new(&request.query)?;
+    let budget = context.budget;
+    let time = request.intervals.time_unix_nano();
+    let buckets = request.intervals.buckets();
+    let groups = Groups::new(budget);
+    let grid = Grid::new(buckets.len(), budget);
     let (histograms, exemplars) = Default::default();
     let mut aggregator =
         Aggregator { context, request, groups, grid, histograms, exemplars, memory: budget.reservation() };
     let fields = || request.by.iter().chain(&request.of);
     let by: Vec<String> = request.by.iter().map(Field::to_string).collect();
     budget.profile().describe(|| format!("filter spans | aggregate by ({})", by.join(", ")));
-    let (projection, needs_whole) =
-        (SpanProjection::of(&request.query, fields()), fields().any(Field::is_trace_level));
+    let projection = SpanProjection::of(&request.query, fields());
+    let needs_whole = fields().any(Field::is_trace_level);
     let inspected = span_scan::scan(context, time, &filter, projection, needs_whole, &mut |spans| {
         aggregator.add(spans, &filter, &buckets)
     })?;

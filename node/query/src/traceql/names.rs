@@ -110,7 +110,8 @@ pub struct NamesReply {
 
 /// Collects the requested names from this storage node's spans and streams.
 pub(crate) fn leaf(context: &LeafContext<'_>, request: &NamesRequest) -> Result<NamesReply, QueryError> {
-    let (scope, memory) = (context.scope(&request.time_unix_nano), context.budget.reservation());
+    let scope = context.scope(&request.time_unix_nano);
+    let memory = context.budget.reservation();
     let mut names = Names { context, scope, reply: NamesReply::default(), pending: None, bytes: 0, memory };
     match &request.of {
         NamesOf::Services => names.of_streams(|names, stream| {
@@ -163,7 +164,8 @@ impl Names<'_> {
             batch.retain(
                 &streams.read(&batch, StreamField::Service)?.map(|name| name == Some(Scalar::Text(service))),
             );
-            let (span_names, kinds) = (batch.field(scan::Field::SpanName)?, batch.field(scan::Field::Kind)?);
+            let span_names = batch.field(scan::Field::SpanName)?;
+            let kinds = batch.field(scan::Field::Kind)?;
             for row in Distinct::new(batch.len(), [&span_names, &kinds]).rows {
                 let kind = if let Some(Scalar::Int(kind)) = kinds.get(row) { kind as u8 } else { 0 };
                 names.add(Name::Operation { name: scalar_text(span_names.get(row)).into(), kind });
@@ -328,7 +330,9 @@ impl Names<'_> {
         predicate: Predicate<'_>,
         mut collect: impl FnMut(&mut Self, ColumnBatch<'_>) -> Result<(), FormatError>,
     ) -> Result<(), QueryError> {
-        let (context, scope, predicate) = (self.context, &self.scope.clone(), &predicate);
+        let context = self.context;
+        let scope = &self.scope.clone();
+        let predicate = &predicate;
         let request = ScanRequest {
             order: Order::NewestFirst,
             deduplication: Deduplication::Off,

@@ -152,9 +152,10 @@ impl Parser {
     /// Parses a spanset expression and its pipeline stages, up to any metrics function. A pipeline that starts with a
     /// stage receives all spans.
     fn pipeline(&mut self) -> Result<Spanset, QueryError> {
-        let (of, mut stages) = match self.begins_stage() {
-            true => (Spanset::all(), vec![self.stage()?]),
-            false => (self.spanset()?, Vec::new()),
+        let (of, mut stages) = if self.begins_stage() {
+            (Spanset::all(), vec![self.stage()?])
+        } else {
+            (self.spanset()?, Vec::new())
         };
         while self.upcoming().nth(1).and_then(metrics::function_name).is_none() && self.take("|") {
             stages.push(self.stage()?);

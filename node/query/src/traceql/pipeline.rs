@@ -105,7 +105,8 @@ impl Pipeline<'_> {
 
     /// Returns the value by which span `index` is grouped. As in Tempo, an array of one element equals that element.
     fn group_value(self, value: &SpanValue, index: usize) -> Option<AnyValue> {
-        let (subject, mut values) = (Subject::of_trace(self.facts, index), Vec::new());
+        let subject = Subject::of_trace(self.facts, index);
+        let mut values = Vec::new();
         self.query.each_matching(Parts::of_value(value), subject, &mut |subject| {
             subject.values(value, &mut |item| values.push(any_value(item)));
             if values.is_empty() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
@@ -123,7 +124,8 @@ impl Pipeline<'_> {
         mut set: SpanSelection,
     ) -> Option<SpanSelection> {
         let mut numbers = Vec::new();
-        let (left, right) = (self.of_set(left, &set, &mut numbers), self.of_set(right, &set, &mut numbers));
+        let left = self.of_set(left, &set, &mut numbers);
+        let right = self.of_set(right, &set, &mut numbers);
         if !left?.is(op, right?)? {
             return None;
         }
@@ -161,7 +163,8 @@ impl Pipeline<'_> {
     fn aggregate(self, aggregate: &Aggregate, set: &SpanSelection) -> Option<Item<'static>> {
         let Some(of) = &aggregate.of else { return Some(Item::Int(set.spans.len() as i64)) };
         let parts = Parts::of_value(of);
-        let (mut count, mut result) = (0_u32, None);
+        let mut count = 0_u32;
+        let mut result = None;
         for index in &set.spans {
             self.query.each_matching(parts, Subject::of_trace(self.facts, *index), &mut |subject| {
                 subject.values(of, &mut |item| {

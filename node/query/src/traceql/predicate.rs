@@ -83,7 +83,8 @@ fn of_attribute<'a>(
     test: ValueTest<'a>,
     matches: impl Fn(&Attributes) -> bool + 'a,
 ) -> Predicate<'a> {
-    let (pattern, description) = (KeyPattern::exact(key), format!("attribute {key} {test}"));
+    let pattern = KeyPattern::exact(key);
+    let description = format!("attribute {key} {test}");
     match scope {
         AttributeScope::Any => Predicate::any([
             Predicate::Attribute(pattern, test.clone()),

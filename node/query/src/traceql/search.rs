@@ -145,7 +145,8 @@ pub(crate) fn leaf(context: &LeafContext<'_>, request: &SearchRequest) -> Result
     if request.limit == 0 {
         return Ok(SearchReply::default());
     }
-    let (shown, memory) = (shown_fields(&request.query), context.budget.reservation());
+    let shown = shown_fields(&request.query);
+    let memory = context.budget.reservation();
     let mut search = Search {
         request,
         filter,

@@ -31,7 +31,8 @@ pub(super) fn combine(
             return Ok(right);
         }
         (None, None) => {
-            let (mut by_labels, mut memory) = (BTreeMap::new(), budget.reservation());
+            let mut by_labels = BTreeMap::new();
+            let mut memory = budget.reservation();
             for one in &right {
                 let key = matching_key(one);
                 memory.add(key.capacity() + 2 * size_of::<(String, &Series)>())?;

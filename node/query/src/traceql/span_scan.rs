@@ -41,7 +41,8 @@ pub(super) fn scan(
     needs_whole: bool,
     visit: &mut dyn FnMut(Spans<'_, '_>) -> Result<(), BatchError>,
 ) -> Result<ScanCounts, QueryError> {
-    let (mut inspected, profile) = (ScanCounts::default(), context.budget.profile());
+    let mut inspected = ScanCounts::default();
+    let profile = context.budget.profile();
     if needs_whole || filter.needs_whole() {
         TraceReader::new(context, time, filter, projection).scan(&mut |facts, fragment| {
             inspected.traces += 1;
@@ -56,7 +57,8 @@ pub(super) fn scan(
         })?;
         return Ok(inspected);
     }
-    let (scope, predicate) = (&context.scope(&time), &filter.root.predicate());
+    let scope = &context.scope(&time);
+    let predicate = &filter.root.predicate();
     let request = ScanRequest {
         candidates: Some(&|batch| filter.candidates(batch, profile)),
         ..ScanRequest::new(Signal::Traces, scope, predicate)

@@ -60,7 +60,8 @@ pub(crate) struct StreamFields(RefCell<Vec<(StreamField, Dictionary)>>);
 impl StreamFields {
     /// Returns the value of `field` for each span.
     pub(crate) fn read(&self, batch: &ColumnBatch<'_>, field: StreamField) -> Result<Vector, FormatError> {
-        let (mut fields, column) = (self.0.borrow_mut(), batch.streams()?);
+        let mut fields = self.0.borrow_mut();
+        let column = batch.streams()?;
         if fields.iter().map(|(_, dictionary)| dictionary.by_stream.len()).sum::<usize>() > ENTRIES_MAX {
             fields.clear();
         }

@@ -48,10 +48,11 @@ const GRAMMAR: &[(&str, &str)] = &[
 /// Returns traces whose root encloses the other spans, although some roots are missing.
 async fn dataset(random: &Random) -> (Vec<Vec<SpanRow>>, TestStore) {
     let streams: Vec<_> = (0..30).map(|_| stream(random, KEYS)).collect();
-    let (mut traces, mut chunks) = (Vec::new(), Vec::new());
+    let mut traces = Vec::new();
+    let mut chunks = Vec::new();
     for trace in 1..130_u32 {
-        let (start, name) =
-            (START + random.in_range(0..90) * SECOND, || pick(random, &["x", "y", "z"]).into());
+        let start = START + random.in_range(0..90) * SECOND;
+        let name = || pick(random, &["x", "y", "z"]).into();
         let span = |id: u64| {
             let start_time_unix_nano = start + (id - 1) * SECOND;
             let seconds = if id == 1 { random.in_range(8..11) } else { random.in_range(0..5) };
@@ -128,7 +129,9 @@ fn for_each_selected(traces: &[Vec<SpanRow>], query: &Spanset, mut visit: impl F
 
 #[tokio::test(flavor = "multi_thread")]
 async fn searches_equal_the_model() {
-    let (random, budget, mut non_empty) = (&Random::from_seed(1), ScanBudget::unlimited(), 0);
+    let random = &Random::from_seed(1);
+    let budget = ScanBudget::unlimited();
+    let mut non_empty = 0;
     let (traces, store) = dataset(random).await;
     for _ in 0..600 {
         let text = expand(random, GRAMMAR, "$query");
@@ -170,13 +173,16 @@ async fn searches_equal_the_model() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn metrics_and_value_listings_equal_the_model() {
-    let (random, budget, mut non_empty) = (&Random::from_seed(2), ScanBudget::unlimited(), 0);
+    let random = &Random::from_seed(2);
+    let budget = ScanBudget::unlimited();
+    let mut non_empty = 0;
     let (traces, store) = dataset(random).await;
     for _ in 0..400 {
         let text = expand(random, GRAMMAR, "$query | sum_over_time($number) by ($field, $field)");
         let intervals = Intervals::aligned(random_time(random), 10 * SECOND, 100).unwrap();
         let request = metrics_request(&text, intervals);
-        let (mut sums, mut names) = (BTreeMap::<_, (u64, f64)>::new(), BTreeSet::new());
+        let mut sums = BTreeMap::<_, (u64, f64)>::new();
+        let mut names = BTreeSet::new();
         for_each_selected(&traces, &request.query, |filter, subject| {
             names.extend(
                 values(filter, subject, &request.by[0])
@@ -220,8 +226,10 @@ async fn metrics_and_value_listings_equal_the_model() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn dependencies_and_operations_equal_the_model() {
-    let ((traces, store), budget) = (dataset(&Random::from_seed(3)).await, ScanBudget::unlimited());
-    let (mut calls, mut operations) = (BTreeMap::new(), BTreeSet::new());
+    let (traces, store) = dataset(&Random::from_seed(3)).await;
+    let budget = ScanBudget::unlimited();
+    let mut calls = BTreeMap::new();
+    let mut operations = BTreeSet::new();
     let service = |row: &SpanRow| service_name(&row.stream.resource).to_owned();
     for (spans, child) in traces.iter().flat_map(|spans| spans.iter().map(move |child| (spans, child))) {
         let parent = spans.iter().find(|row| row.span.span_id == child.span.parent_span_id).unwrap_or(child);
@@ -247,7 +255,9 @@ async fn filtered_operations_come_from_dictionaries() {
         (Field::Kind, r#"{ resource.service.name =~ "y|z" && name = "z" && kind != client }"#),
         (Field::Name, r#"{ resource.service.name = "absent" }"#),
     ] {
-        let (query, budget, mut names) = (parse(text, 99).unwrap(), ScanBudget::unlimited(), BTreeSet::new());
+        let query = parse(text, 99).unwrap();
+        let budget = ScanBudget::unlimited();
+        let mut names = BTreeSet::new();
         for_each_selected(&traces, &query, |filter, subject| {
             names.extend(
                 values(filter, subject, &field)
@@ -265,7 +275,8 @@ async fn filtered_operations_come_from_dictionaries() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_trace_in_two_shards_counts_once() {
-    let (random, budget) = (&Random::from_seed(4), ScanBudget::unlimited());
+    let random = &Random::from_seed(4);
+    let budget = ScanBudget::unlimited();
     let (traces, _) = dataset(random).await;
     let halves = traces.iter().flat_map(|spans| spans.chunks(3).zip([Shard(6), Shard(8)]));
     let store =
@@ -277,7 +288,8 @@ async fn a_trace_in_two_shards_counts_once() {
     let count: u64 = reply.series.values().map(|summaries| summaries[&0].count).sum();
     assert_eq!(count as usize, traces.iter().flatten().count());
 
-    let (query, limit) = (parse("{} | count() > 0", 99).unwrap(), 100);
+    let query = parse("{} | count() > 0", 99).unwrap();
+    let limit = 100;
     let request = SearchRequest {
         query,
         time_unix_nano,
@@ -307,13 +319,15 @@ fn run_metrics(store: &TestStore, text: &str, intervals: Intervals) -> Vec<serie
 
 #[tokio::test(flavor = "multi_thread")]
 async fn comparisons_equal_the_model() {
-    let (random, mut both_sides) = (&Random::from_seed(6), 0);
+    let random = &Random::from_seed(6);
+    let mut both_sides = 0;
     let (traces, store) = dataset(random).await;
     let fields = ["name", "kind", "span.a", "span.n", "resource.a", "instrumentation.a"];
     for _ in 0..60 {
-        let (query, selection) = (expand(random, GRAMMAR, "$query"), expand(random, GRAMMAR, "$set"));
-        let (Range { start, end }, selection_filter) =
-            (random_time(random), Filter::new(&parse(&selection, 9999).unwrap()).unwrap());
+        let query = expand(random, GRAMMAR, "$query");
+        let selection = expand(random, GRAMMAR, "$set");
+        let Range { start, end } = random_time(random);
+        let selection_filter = Filter::new(&parse(&selection, 9999).unwrap()).unwrap();
         let intervals = Intervals::aligned(random_time(random), 10 * SECOND, 100).unwrap();
         let mut expected = BTreeMap::<_, f64>::new();
         for_each_selected(&traces, &parse(&query, 9999).unwrap(), |filter, subject| {

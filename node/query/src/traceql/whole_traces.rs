@@ -70,13 +70,15 @@ impl<'a> TraceReader<'a> {
 
     /// Visits every trace that may match, roughly newest first.
     pub(super) fn scan(&mut self, visit: TraceVisitor<'_>) -> Result<(), QueryError> {
-        let (context, profile) = (self.context, self.context.budget.profile());
+        let context = self.context;
+        let profile = self.context.budget.profile();
         let scope = &context.scope(&self.time);
         let joined = match candidates::by_selective_filters(context, scope, self.filter)? {
             Some(ids) if ids.len() <= FETCHED_TRACES_MAX => return self.fetch(&ids, visit),
             ids => ids.map(HashSet::from_iter),
         };
-        let (filter, predicate) = (self.filter, &self.filter.root.predicate());
+        let filter = self.filter;
+        let predicate = &self.filter.root.predicate();
         let candidates = |batch: &ColumnBatch<'_>| filter.candidates(batch, profile);
         let request = ScanRequest {
             candidates: Some(&candidates),
@@ -105,7 +107,8 @@ impl<'a> TraceReader<'a> {
         ids: &BTreeSet<[u8; 16]>,
         visit: TraceVisitor<'_>,
     ) -> Result<(), QueryError> {
-        let (time, projection) = (self.time.clone(), self.projection.clone());
+        let time = self.time.clone();
+        let projection = self.projection.clone();
         by_id(self.context, &time, ids, &projection, &mut |spans| self.accept(&spans, visit))?;
         self.refetch(visit)
     }
@@ -143,7 +146,8 @@ impl<'a> TraceReader<'a> {
         // Trace-level conditions can reject only a complete trace. Spans outside the scanned range could
         // still make an incomplete one match.
         if keep.contains(&false) {
-            let (mut span_ids, parent_ids) = (batch.span_ids()?, batch.parent_ids()?);
+            let mut span_ids = batch.span_ids()?;
+            let parent_ids = batch.parent_ids()?;
             for ((keep, rows), extent) in keep.iter_mut().zip(&traces).zip(extents) {
                 *keep = *keep
                     || !appears_complete(
@@ -183,7 +187,8 @@ impl<'a> TraceReader<'a> {
     }
 
     fn refetch(&mut self, visit: TraceVisitor<'_>) -> Result<(), QueryError> {
-        let (mut traces, projection) = (std::mem::take(&mut self.incomplete), self.projection.clone());
+        let mut traces = std::mem::take(&mut self.incomplete);
+        let projection = self.projection.clone();
         traces.retain(|_, fragments| fragments.iter().any(|fragment| self.is_wanted(fragment.latest)));
         by_id(self.context, &(0..u64::MAX), &traces.keys().copied().collect(), &projection, &mut |spans| {
             let facts = TraceFacts::of(&spans);

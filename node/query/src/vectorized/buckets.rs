@@ -19,7 +19,8 @@ impl TimeBuckets {
     pub(crate) fn new(mut boundaries: Vec<u64>) -> Self {
         boundaries.sort_unstable();
         boundaries.dedup();
-        let (first, width) = (boundaries[0], boundaries[boundaries.len() - 1] - boundaries[0]);
+        let first = boundaries[0];
+        let width = boundaries[boundaries.len() - 1] - boundaries[0];
         let slots = (boundaries.len() as u64 * 32).min(1 << 15);
         let shift = (width / slots).next_power_of_two().ilog2();
         let mut bucket = 0;
@@ -44,7 +45,8 @@ impl TimeBuckets {
     pub(crate) fn of(&self, time: u64) -> u32 {
         let Some(offset) = time.checked_sub(self.boundaries[0]) else { return 0 };
         let slot = (offset >> self.shift).min(self.table.len() as u64 - 2) as usize;
-        let (first, last) = (self.table[slot], self.table[slot + 1]);
+        let first = self.table[slot];
+        let last = self.table[slot + 1];
         if first == last { first } else { self.search(first, last, time) }
     }
 

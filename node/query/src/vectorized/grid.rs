@@ -154,7 +154,8 @@ impl<'a> Grid<'a> {
         groups: &Groups<'_>,
         mut visit: impl FnMut(u32, &[u32]) -> Result<(), E>,
     ) -> Result<(), E> {
-        let (ranks, group) = (groups.ranks(), |cell: &u32| self.keys[*cell as usize].0);
+        let ranks = groups.ranks();
+        let group = |cell: &u32| self.keys[*cell as usize].0;
         let mut cells: Vec<u32> = (0..self.len() as u32).collect();
         cells.sort_by_cached_key(|cell| {
             u64::from(ranks[group(cell) as usize]) << 32 | u64::from(self.get(*cell).0)

@@ -31,7 +31,9 @@ impl Distinct {
     }
 
     fn split_by(self, vector: &Vector) -> Self {
-        let (mut indices, mut rows, width) = (self.indices.into_vec(), Vec::new(), vector.code_count());
+        let mut indices = self.indices.into_vec();
+        let mut rows = Vec::new();
+        let width = vector.code_count();
         let mut assign = |slot: &mut u32, row: usize| {
             if *slot == UNASSIGNED {
                 *slot = rows.len() as u32;

@@ -82,7 +82,8 @@ impl Both {
     fn query<R: Request>(&self, request: &R) -> [R::Reply; 2] {
         let pin = self.store.pin();
         [&pin as &dyn Scan, &self.rows].map(|scan| {
-            let (budget, limits) = (ScanBudget::unlimited(), Limits::default());
+            let budget = ScanBudget::unlimited();
+            let limits = Limits::default();
             let shards = Arc::new((0..SHARDS).map(Shard).collect());
             let context =
                 LeafContext { scan, tenant: Tenant::default(), shards, budget: &budget, limits: &limits };

@@ -314,7 +314,8 @@ fn trace_split_across_leaves_is_found_once() {
         let parts = vec![leaf(&whole[one..=one]), leaf(&whole[other..=other])];
         let traces = search::merge(parts, 20).traces;
         assert_eq!(traces.len(), 1);
-        let (found, whole) = (&traces[0], &expected[0]);
+        let found = &traces[0];
+        let whole = &expected[0];
         assert_eq!(
             (found.start_unix_nano, found.duration_nanos),
             (whole.start_unix_nano, whole.duration_nanos)
@@ -524,7 +525,8 @@ fn text_conditions_cover_span_resource_and_events() {
 fn nested_trace(trace: u8) -> impl Strategy<Value = Vec<SpanRow>> {
     let step = (0_u64..3, 0_u64..3, any::<bool>(), any::<bool>());
     (0_u64..40, prop::collection::vec(step, 1..5)).prop_map(move |(first, steps)| {
-        let (mut start, mut end) = (first, first + 20);
+        let mut start = first;
+        let mut end = first + 20;
         let mut rows = Vec::new();
         for (index, (later, earlier, a, b)) in steps.into_iter().enumerate() {
             (start, end) = (start + later, (end - earlier).max(start + later));

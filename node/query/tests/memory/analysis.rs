@@ -54,8 +54,8 @@ async fn profiles_statistics_and_similar_traces_are_charged() {
     for (count, per_trace) in [(2000, 8), (30_000, 8), (30_000, 1), (50_000, 50_000)] {
         let mut harness = Harness::new(spans(count, per_trace, 8)).await;
         run(&mut harness, OperationsRequest { time_unix_nano: TIME }, |profile, _| Ok(profile));
-        let (signal, minutes) =
-            (Signal::Traces, (Minute::of(TIME.start).0..Minute::of(TIME.end).0).map(Minute).collect());
+        let signal = Signal::Traces;
+        let minutes = (Minute::of(TIME.start).0..Minute::of(TIME.end).0).map(Minute).collect();
         run(&mut harness, ComputeRequest { signal, minutes, by_minute: true }, |aggregates, _| {
             Ok(aggregates)
         });

@@ -54,7 +54,9 @@ impl Harness {
         };
         let store = Store::open(Env::real(), options).await.unwrap();
         for (rows, id) in requests.into_iter().zip(1..) {
-            let (signal, request, tenant) = (rows.signal(), RequestId(id), Tenant::default());
+            let signal = rows.signal();
+            let request = RequestId(id);
+            let tenant = Tenant::default();
             let part = PartRows { request, digest: 1, tenant, shard: Shard(0), epoch: 0, rows };
             store.append(&Batch::encode(signal, vec![part]), &[0]).await.unwrap();
         }
@@ -70,9 +72,11 @@ impl Harness {
         front: impl FnOnce(Vec<R::Reply>, &ScanBudget) -> Result<T, QueryError>,
     ) -> Outcome {
         let request: Option<LeafRequest> = request.map(R::into);
-        let (pin, limits) = (self.store.pin(), self.limits.clone());
+        let pin = self.store.pin();
+        let limits = self.limits.clone();
         let reply = self.measure("leaf", name, LEAF_ALLOWANCE_BYTES, |budget| {
-            let (tenant, shards) = (Tenant::default(), Arc::new([Shard(0)].into()));
+            let tenant = Tenant::default();
+            let shards = Arc::new([Shard(0)].into());
             let context = LeafContext { scan: &pin, tenant, shards, budget, limits: &limits };
             request.as_ref().map(|request| oteld_query::leaf(&context, request)).transpose()
         });
@@ -100,7 +104,8 @@ impl Harness {
         let budget = ScanBudget::with_memory(u64::MAX, u64::MAX, pool);
         let mut result = None;
         let allocated = allocation_counter::measure(|| result = Some(work(&budget))).bytes_max;
-        let (result, charged) = (result.unwrap(), budget.peak_memory_bytes().min(BUDGET_BYTES));
+        let result = result.unwrap();
+        let charged = budget.peak_memory_bytes().min(BUDGET_BYTES);
         let status = if result.is_ok() { "ok" } else { "failed" };
         let line = format!(
             "{phase} {status}: {} KiB allocated, {} KiB charged: {name:.140}",

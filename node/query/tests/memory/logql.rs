@@ -72,8 +72,8 @@ fn vector_queries(input: &str) -> Vec<String> {
 pub(crate) fn logs(count: u32, streams: u32, line: impl Fn(u32) -> String) -> [Rows; 1] {
     let stream = |number: u32| {
         let attributes = [("service.name", format!("service-{number}").as_str())].into_iter().collect();
-        let (resource, scope) =
-            (Arc::new(Resource { attributes, ..Resource::default() }), Arc::<Scope>::default());
+        let resource = Arc::new(Resource { attributes, ..Resource::default() });
+        let scope = Arc::<Scope>::default();
         Arc::new(Stream { id: stream_id(&Tenant::default(), &resource, &scope), resource, scope })
     };
     let streams: Vec<_> = (0..streams).map(stream).collect();
@@ -188,7 +188,8 @@ async fn many_json_fields_under_a_long_key_are_bounded() {
 #[tokio::test(flavor = "multi_thread")]
 async fn stream_listings_are_charged() {
     let mut harness = Harness::new(logs(12_000, 12_000, |_| "line".to_owned())).await;
-    let (selector, time_unix_nano) = (logql::parse_selector(ALL, 100).unwrap(), START..START + SECOND);
+    let selector = logql::parse_selector(ALL, 100).unwrap();
+    let time_unix_nano = START..START + SECOND;
     let streams = logql::StreamsRequest { selectors: Vec::new(), time_unix_nano: time_unix_nano.clone() };
     harness.run("streams", Some(streams), |replies, _| Ok(replies));
     harness

@@ -66,7 +66,9 @@ fn metric(
     let note = "x".repeat(20_000);
     let attributes = [("service.name", "shop"), ("service.instance.id", "1"), ("note", &note)];
     let resource = Arc::new(Resource { attributes: attributes.into_iter().collect(), ..Resource::default() });
-    let (unit, description, metadata) = ("".into(), "help".into(), Attributes::default());
+    let unit = "".into();
+    let description = "help".into();
+    let metadata = Attributes::default();
     let metric = Arc::new(Metric { name: name.into(), unit, description, kind, metadata });
     let scope = Arc::new(Scope::default());
     let mut rows = Vec::new();
@@ -75,10 +77,13 @@ fn metric(
         let attributes: Attributes =
             ["a", "b", "c", "n"].map(|key| (key, text.as_str())).into_iter().collect();
         let id = series_id(&Tenant::default(), &resource, &scope, &metric, &attributes);
-        let (resource, scope, metric) = (resource.clone(), scope.clone(), metric.clone());
+        let resource = resource.clone();
+        let scope = scope.clone();
+        let metric = metric.clone();
         let series = Arc::new(Series { id, resource, scope, metric, attributes });
         rows.extend((0..points).map(|at| {
-            let (time_unix_nano, value) = (START + at * 60 * SECOND, value(number, at));
+            let time_unix_nano = START + at * 60 * SECOND;
+            let value = value(number, at);
             let point =
                 Point { time_unix_nano, start_time_unix_nano: 0, flags: 0, value, exemplars: Vec::new() };
             MetricRow { series: series.clone(), point }
@@ -95,7 +100,8 @@ fn gauges(name: &str, size: (u64, u64)) -> Rows {
 fn classic(name: &str, size: (u64, u64), drift: u64) -> Rows {
     metric(name, MetricKind::Histogram { temporality: Temporality::Cumulative }, size, |_, at| {
         let explicit_bounds = (0..49).map(|bound| (bound + at * drift) as f64).collect();
-        let (count, bucket_counts) = (50 * (at + 1), vec![at + 1; 50]);
+        let count = 50 * (at + 1);
+        let bucket_counts = vec![at + 1; 50];
         PointValue::Histogram(Box::new(Histogram {
             count,
             bucket_counts,
@@ -117,7 +123,9 @@ fn native(name: &str, temporality: Temporality, size: (u64, u64), drift: u64) ->
 
 /// Runs a query with one step per minute, or an instant query if `steps` is 1. The lookback is a day.
 fn run(harness: &mut Harness, query: &str, steps: i64) -> Outcome {
-    let (limits, start_ms, step_ms) = (Limits::default(), START_MS + 60_000, 60_000);
+    let limits = Limits::default();
+    let start_ms = START_MS + 60_000;
+    let step_ms = 60_000;
     let timeline = Timeline { start_ms, end_ms: start_ms + (steps - 1) * step_ms, step_ms };
     let plan = match steps {
         1 => Plan::instant(query, START_MS + DAY_MS - 1, DAY_MS, &limits),
@@ -192,7 +200,8 @@ async fn every_operation_charges_its_native_histograms() {
 async fn remote_written_histograms_are_charged() {
     let rows = metric("h", MetricKind::Gauge, (8, 100), |_, at| {
         let positive = (0..100).map(|index| (index, (at + 1) as f64)).collect();
-        let (schema, custom_bounds) = (SparseHistogram::CUSTOM_SCHEMA, (0..200).map(f64::from).collect());
+        let schema = SparseHistogram::CUSTOM_SCHEMA;
+        let custom_bounds = (0..200).map(f64::from).collect();
         PointValue::NativeHistogram(
             SparseHistogram { schema, positive, custom_bounds, ..Default::default() }.into(),
         )
@@ -259,8 +268,9 @@ async fn series_that_multiply_reach_the_limit() {
 async fn listings_and_exemplars_are_charged() {
     let Rows::Metrics(mut rows) = gauges("m", (2000, 2)) else { unreachable!() };
     for MetricRow { point, .. } in &mut rows {
-        let (time_unix_nano, value, filtered_attributes) =
-            (point.time_unix_nano, point.value.clone(), Attributes::default());
+        let time_unix_nano = point.time_unix_nano;
+        let value = point.value.clone();
+        let filtered_attributes = Attributes::default();
         point.exemplars.push(Exemplar {
             time_unix_nano,
             value,
@@ -270,7 +280,9 @@ async fn listings_and_exemplars_are_charged() {
         });
     }
     let mut harness = Harness::new([Rows::Metrics(rows), classic("c", (1, 1400), 49)]).await;
-    let (limits, start_ms, end_ms) = (Limits::default(), START_MS - 1, START_MS + DAY_MS);
+    let limits = Limits::default();
+    let start_ms = START_MS - 1;
+    let end_ms = START_MS + DAY_MS;
     // Promotion copies a resource attribute into every series.
     for (selector, promoted) in [("m", "service.name"), ("m", "note"), ("c_bucket", "service.name")] {
         harness.limits.promoted_attributes = vec![promoted.to_owned()];

@@ -67,12 +67,13 @@ const RATIO: &str = "2 * ({} | sum_over_time(span.n) by (span.text)) / ({} | rat
 pub(crate) fn spans(count: u64, per_trace: u64, text_bytes: usize) -> impl Iterator<Item = Rows> {
     let streams = ["front", "back"].map(|name| {
         let attributes = [("service.name", name)].into_iter().collect();
-        let (resource, scope) =
-            (Arc::new(Resource { attributes, ..Resource::default() }), Arc::<Scope>::default());
+        let resource = Arc::new(Resource { attributes, ..Resource::default() });
+        let scope = Arc::<Scope>::default();
         Arc::new(Stream { id: stream_id(&Tenant::default(), &resource, &scope), resource, scope })
     });
     let row = move |number: u64| {
-        let (id, text) = (number % per_trace + 1, format!("{number:0text_bytes$}"));
+        let id = number % per_trace + 1;
+        let text = format!("{number:0text_bytes$}");
         let start_time_unix_nano = START + 1 + number * ((TIME.end - START) / count);
         let span = Span {
             trace_id: u128::from(number / per_trace + 1).to_be_bytes(),
@@ -140,9 +141,11 @@ fn metrics_text(function: &str, by: &str) -> String {
 }
 
 fn run_metrics(harness: &mut Harness, text: &str) -> Outcome {
-    let (query, limits) = (traceql::parse_metrics(text, 1000).unwrap(), Limits::default());
+    let query = traceql::parse_metrics(text, 1000).unwrap();
+    let limits = Limits::default();
     let intervals = Intervals::aligned(TIME, SECOND, limits.steps_max).unwrap();
-    let (mut running, mut outcome) = (Some(MetricsExecution::new(query, intervals, 0)), Outcome::Success);
+    let mut running = Some(MetricsExecution::new(query, intervals, 0));
+    let mut outcome = Outcome::Success;
     while let Some(mut execution) = running.take() {
         let mut proceed = |execution: MetricsExecution, budget: &ScanBudget| {
             match execution.request() {

@@ -83,7 +83,8 @@ impl SamplingTasks {
         let current = sampling.factor_of(adaptive.stage);
         let factor = adaptive.next_factor(current, Observation { traces, period, is_overloaded });
         if factor != current {
-            let (tenant, expect_unix_nano) = (tenant.0.to_string(), sampling.changed_unix_nano);
+            let tenant = tenant.0.to_string();
+            let expect_unix_nano = sampling.changed_unix_nano;
             let from_unix_nano = self.data.now_unix_nanos() + CHANGE_DELAY_NANOS;
             self.commit(Command::AdjustSampling { tenant, expect_unix_nano, factor, from_unix_nano }).await?;
         }

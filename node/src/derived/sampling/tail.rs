@@ -96,7 +96,9 @@ impl PeriodicJob for TailSampling {
 
 impl SamplingTasks {
     async fn sample_tenant(&self, tenant: &Tenant, waited_rounds: &mut u32) -> Result<(), QueryError> {
-        let (state, deadline, signal) = (self.view.state(), Instant::now() + TENANT_BUDGET, Signal::Traces);
+        let state = self.view.state();
+        let deadline = Instant::now() + TENANT_BUDGET;
+        let signal = Signal::Traces;
         let mut due = state.tail_sampling_due(&tenant.0);
         let Some(policy) = state.sampling_policy(&tenant.0).tail.filter(|_| !due.is_empty()) else {
             *waited_rounds = 0;
@@ -122,7 +124,8 @@ impl SamplingTasks {
             };
             next_unix_nano = window.end_unix_nano();
             let Some(counts) = self.copy_window(tenant, due.start, window, &policy).await? else { continue };
-            let (time_unix_nano, policy) = (due.start..next_unix_nano, policy.clone());
+            let time_unix_nano = due.start..next_unix_nano;
+            let policy = policy.clone();
             let advance =
                 Command::AdvanceTailSampling { tenant: tenant.0.to_string(), policy, time_unix_nano, counts };
             if !self.commit(advance).await? {
@@ -155,7 +158,8 @@ impl SamplingTasks {
         }
         // Calls at the start of the next window have their parents in this one.
         self.statistics.store_spans(tenant, start..end + MARGIN_NANOS).await?;
-        let (splits, mut counts) = (splits(&self.view)?, TailCounts::default());
+        let splits = splits(&self.view)?;
+        let mut counts = TailCounts::default();
         let split = splits.at(start);
         let follows_sampled = sampled_until_unix_nano == start && splits.at(start.saturating_sub(1)) == split;
         for shard in (split.first.0..split.first.0 + split.shards).map(Shard) {
@@ -184,7 +188,8 @@ impl SamplingTasks {
     ) -> Result<(), QueryError> {
         let mut reads = vec![(traces, time)];
         while let Some((traces, time)) = reads.pop() {
-            let (is_divisible, middle) = (traces.len() > 1, time.start.midpoint(time.end));
+            let is_divisible = traces.len() > 1;
+            let middle = time.start.midpoint(time.end);
             if !is_divisible || traces.iter().map(|(_, spans)| u64::from(*spans)).sum::<u64>() <= READ_SPANS {
                 let ids = traces.iter().map(|(id, _)| *id).collect();
                 match execute::traceql::by_id(&self.data.read, tenant, ids, time.clone()).await {

@@ -31,12 +31,13 @@ pub(super) async fn similar(
     Path(id): Path<String>,
     ApiRequest(context, parameters): ApiRequest<SimilarParameters>,
 ) -> ApiResult {
-    let (threshold, limit) =
-        (parameters.threshold.unwrap_or(DEFAULT_THRESHOLD), context.limit(parameters.limit, 10)?);
+    let threshold = parameters.threshold.unwrap_or(DEFAULT_THRESHOLD);
+    let limit = context.limit(parameters.limit, 10)?;
     if !(-1.0..=1.0).contains(&threshold) {
         return Err(invalid("threshold", format!("{threshold} is not between -1 and 1")).into());
     }
-    let (start, end) = (context.time("start", &parameters.start)?, context.time("end", &parameters.end)?);
+    let start = context.time("start", &parameters.start)?;
+    let end = context.time("end", &parameters.end)?;
     let QueryOutcome { value: rows, incomplete: mut warnings, budget, .. } = fetch(&context, &id).await?;
     let (vector, trace) = context.state.env.tasks.blocking(move || embed(&rows, &budget)).await?;
     // If only one bound is given, the other is a day beyond both it and the trace.
@@ -97,7 +98,8 @@ pub(super) async fn breakdown(
             calls: repeated.calls,
             total_ms: milliseconds(repeated.total_nanos),
         });
-        let (critical_path, repeated_calls) = (critical_path.collect(), repeated_calls.collect());
+        let critical_path = critical_path.collect();
+        let repeated_calls = repeated_calls.collect();
         let body =
             api::Breakdown { trace: overview(breakdown.overview), critical_path, repeated_calls, warnings };
         respond(&body, &body.warnings, budget)
@@ -120,8 +122,8 @@ pub(super) async fn errors(ApiRequest(context, parameters): ApiRequest<ErrorPara
     let render = move || {
         let mut groups = Vec::from_iter(value.groups);
         groups.sort_by_key(|(_, group)| Reverse(group.count));
-        let (total, total_groups) =
-            (value.ungrouped + groups.iter().map(|(_, of)| of.count).sum::<u64>(), groups.len());
+        let total = value.ungrouped + groups.iter().map(|(_, of)| of.count).sum::<u64>();
+        let total_groups = groups.len();
         let groups = groups.into_iter().take(limit).map(error_group).collect();
         let body = api::Errors { total, total_groups, groups, warnings };
         respond(&body, &body.warnings, budget)
@@ -160,7 +162,8 @@ fn error_group((id, group): (u64, ErrorGroup)) -> api::ErrorGroup {
 
 pub(super) async fn anomalies(ApiRequest(context, parameters): ApiRequest<AnomalyParameters>) -> ApiResult {
     let AnomalyParameters { start, end, baseline_start, baseline_end, limit } = &parameters;
-    let (limit, names) = (context.limit(*limit, 10)?, ["baseline_start", "baseline_end"]);
+    let limit = context.limit(*limit, 10)?;
+    let names = ["baseline_start", "baseline_end"];
     let now = context.named_range(["start", "end"], [start, end], DEFAULT_WINDOW_NANOS, None)?;
     if now.start == 0 && baseline_end.is_none() {
         return Err(invalid(
@@ -174,7 +177,8 @@ pub(super) async fn anomalies(ApiRequest(context, parameters): ApiRequest<Anomal
     let render = move || {
         let mut warnings = [window.incomplete, baseline.incomplete].concat();
         warnings.dedup();
-        let (now_observed, before_observed) = (&window.value, &baseline.value);
+        let now_observed = &window.value;
+        let before_observed = &baseline.value;
         let mut period =
             |name: &str, time: Range<u64>, traces| {
                 warnings.extend((traces == 0).then(|| {
@@ -258,6 +262,7 @@ fn repeated_calls(of: diagnosis::RepeatedCalls) -> api::RepeatedCalls {
         is_new,
         example_trace_id,
     } = of;
-    let (call, example_trace_id) = (call(parent, child), hex::encode(example_trace_id));
+    let call = call(parent, child);
+    let example_trace_id = hex::encode(example_trace_id);
     api::RepeatedCalls { call, parents, calls, calls_max, total_ms, is_new, example_trace_id }
 }

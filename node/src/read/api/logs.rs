@@ -13,7 +13,8 @@ use crate::read::traces::trace_id;
 const DEFAULT_LIMIT: usize = 100;
 
 pub(super) async fn search(ApiRequest(context, parameters): ApiRequest<LogParameters>) -> ApiResult {
-    let (state, time) = (&context.state, context.range(&parameters.start, &parameters.end)?);
+    let state = &context.state;
+    let time = context.range(&parameters.start, &parameters.end)?;
     let kind = QueryTime::Range { start_unix_nano: time.start, end_unix_nano: time.end, step_nanos: 1 };
     let query = QueryParameters {
         kind,

@@ -36,7 +36,8 @@ pub(super) async fn list_or_query(
     let Some(text) = parameters.query else { return Ok(list(&context, time_ms).await?) };
     // The steps end with the range, so that the last point has the newest sample.
     let start_ms = time_ms.start + (time_ms.end - time_ms.start) % step_ms;
-    let (state, timeline) = (&context.state, Timeline { start_ms, end_ms: time_ms.end, step_ms });
+    let state = &context.state;
+    let timeline = Timeline { start_ms, end_ms: time_ms.end, step_ms };
     let limits = state.limits.clone();
     let plan = state.env.tasks.blocking(move || Plan::range(&text, timeline, LOOKBACK_MS, &limits)).await;
     let plan = plan.map_err(|error| {
@@ -48,7 +49,8 @@ pub(super) async fn list_or_query(
 
 async fn list(Context { state, tenant, .. }: &Context, time_ms: Range<i64>) -> Result<Response, QueryError> {
     let what = CatalogWhat::Metadata(None);
-    let (start_ms, end_ms) = (time_ms.start - 1, time_ms.end);
+    let start_ms = time_ms.start - 1;
+    let end_ms = time_ms.end;
     let request = CatalogRequest { selectors: Vec::new(), start_ms, end_ms, what: what.clone() };
     let QueryOutcome { value: replies, incomplete, budget, .. } =
         run(state, tenant, request, LeafOptions::default()).await?;

@@ -10,9 +10,10 @@ use super::request::{ApiRequest, ApiResult};
 use crate::read::execute::run_merged;
 
 pub(super) async fn status(ApiRequest(context, NoParameters {}): ApiRequest<NoParameters>) -> ApiResult {
-    let (state, tenant) = (&context.state, &context.tenant);
-    let (policy, end) =
-        (state.leaf_client.rollup_policy(tenant), Day::first_unfinished(context.now_unix_nano));
+    let state = &context.state;
+    let tenant = &context.tenant;
+    let policy = state.leaf_client.rollup_policy(tenant);
+    let end = Day::first_unfinished(context.now_unix_nano);
     let mut body = Rollups { resolutions: Vec::new(), warnings: Vec::new() };
     if !policy.tiers.is_empty() {
         let request = CoverageRequest { days: Day(0)..end, resolutions: policy.resolutions().collect() };

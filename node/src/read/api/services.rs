@@ -80,7 +80,8 @@ impl Reader<'_> {
             let checkpoint = checkpoints.windows.get(window);
             !checkpoint.is_some_and(|last| last.is_final(*due_unix_nano))
         });
-        let (mut windows, mut outdated) = (inner_windows(&versions, time), BTreeSet::new());
+        let mut windows = inner_windows(&versions, time);
+        let mut outdated = BTreeSet::new();
         windows.extend(due.into_keys());
         for run in Vec::from_iter(windows).chunk_by(|earlier: &Window, later| earlier.0 + 1 == later.0) {
             let time_unix_nano =
@@ -96,8 +97,10 @@ impl Reader<'_> {
 
     /// Returns the totals of `time`, which must consist of whole minutes, and the number of minutes that were scanned.
     async fn totals(&mut self, time: &Range<u64>) -> Result<(Aggregates, usize), QueryError> {
-        let (signal, outdated) = (self.signal, self.outdated(time).await?);
-        let (mut minutes, scanned) = (Minute::of(time.start)..Minute::of(time.end), outdated.len());
+        let signal = self.signal;
+        let outdated = self.outdated(time).await?;
+        let mut minutes = Minute::of(time.start)..Minute::of(time.end);
+        let scanned = outdated.len();
         let rolled_up = self.expired.map(|Expired { resolution, end }| {
             // Minutes whose aggregates have expired before their rows are scanned instead.
             let first_scanned =
@@ -115,18 +118,20 @@ impl Reader<'_> {
 }
 
 pub(super) async fn statistics(ApiRequest(context, parameters): ApiRequest<ServiceParameters>) -> ApiResult {
-    let (requested, limit) =
-        (context.range(&parameters.start, &parameters.end)?, context.limit(parameters.limit, 1000)?);
+    let requested = context.range(&parameters.start, &parameters.end)?;
+    let limit = context.limit(parameters.limit, 1000)?;
     let mut time =
         Minute::of(requested.start).start_unix_nano()..Minute::of(requested.end - 1).end_unix_nano();
     let expired = Expired::of(&context, &mut time);
     let reader =
         |signal| Reader { context: &context, signal, expired, warnings: Vec::new(), budgets: Vec::new() };
-    let (mut traces, mut logs) = (reader(Signal::Traces), reader(Signal::Logs));
+    let mut traces = reader(Signal::Traces);
+    let mut logs = reader(Signal::Logs);
     let ((mut totals, span_minutes), (of_logs, log_minutes)) =
         tokio::try_join!(traces.totals(&time), logs.totals(&time))?;
     let warnings = Vec::from_iter(BTreeSet::from_iter([traces.warnings, logs.warnings].concat()));
-    let (held, budget) = ([traces.budgets, logs.budgets], context.state.leaf_client.budget(&context.tenant));
+    let held = [traces.budgets, logs.budgets];
+    let budget = context.state.leaf_client.budget(&context.tenant);
     // The part of the last minute that is still in the future would lower the rates.
     let elapsed_end =
         if time.contains(&context.now_unix_nano) { context.now_unix_nano + 1 } else { time.end };
@@ -181,8 +186,8 @@ fn service(name: String, summary: ServiceSummary, seconds: f64, operations_max: 
 }
 
 fn spans(SpanTotals { durations, errors }: &SpanTotals, seconds: f64) -> api::SpanStatistics {
-    let (count, [p50_ms, p95_ms, p99_ms]) =
-        (durations.count, [0.5, 0.95, 0.99].map(|quantile| durations.quantile_ms(quantile)));
+    let count = durations.count;
+    let [p50_ms, p95_ms, p99_ms] = [0.5, 0.95, 0.99].map(|quantile| durations.quantile_ms(quantile));
     let latency = (count > 0).then(|| api::Latency {
         mean_ms: durations.sum_ms / count as f64,
         p50_ms,

@@ -79,7 +79,8 @@ pub(super) async fn search(ApiRequest(context, parameters): ApiRequest<SpanParam
         SpanFilter::new(&context, parameters)?.search(&context).await?;
     let convert = |TraceSummary { trace_id, root, start_unix_nano, duration_nanos, .. }| {
         let (service, operation) = root.map(|root| (root.service_name, root.name)).unwrap_or_default();
-        let (start, duration_ms) = (timestamp(start_unix_nano), milliseconds(duration_nanos));
+        let start = timestamp(start_unix_nano);
+        let duration_ms = milliseconds(duration_nanos);
         Trace { trace_id: hex::encode(trace_id), service, operation, start, duration_ms }
     };
     let body = Traces { traces: value.traces.into_iter().map(convert).collect(), warnings: incomplete };

@@ -154,7 +154,8 @@ async fn operations(
     query: RawQuery,
 ) -> Result<Response, JaegerError> {
     let params = Params::parse(query)?;
-    let (service, kind) = (required_service(&params)?, span_kind(&params)?);
+    let service = required_service(&params)?;
+    let kind = span_kind(&params)?;
     let found = operations_of(&state, &context, service).await?;
     let operations: Vec<Operation> = found
         .value

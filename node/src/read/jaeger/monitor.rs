@@ -71,16 +71,19 @@ fn expression(name: &str, params: &Params, by_operation: bool) -> Result<String,
     if services.is_empty() {
         return Err(QueryError::bad("parameter 'service' is required"));
     }
-    let kind = |kind: &str| match KIND_NAMES.contains(&kind) {
-        true => Ok(kind.to_uppercase()),
-        false => Err(QueryError::bad(format!(
-            "invalid parameter spanKind: {kind:?} is not one of {}",
-            KIND_NAMES.join(", ")
-        ))),
+    let kind = |kind: &str| {
+        if KIND_NAMES.contains(&kind) {
+            Ok(kind.to_uppercase())
+        } else {
+            Err(QueryError::bad(format!(
+                "invalid parameter spanKind: {kind:?} is not one of {}",
+                KIND_NAMES.join(", ")
+            )))
+        }
     };
     let kinds = params.all("spanKind").map(kind).collect::<Result<Vec<_>, _>>()?.join("|");
-    let (services, kinds) =
-        (Value::from(services.join("|")), if kinds.is_empty() { "SERVER" } else { &kinds });
+    let services = Value::from(services.join("|"));
+    let kinds = if kinds.is_empty() { "SERVER" } else { &kinds };
     let range_ms = milliseconds(params, "ratePer", DEFAULT_RATE_PER_MS)?.max(STEP_MS_MIN);
     let grouping = if by_operation { "service, span_name" } else { "service" };
     let rate = |metric: &str, more: &str| {

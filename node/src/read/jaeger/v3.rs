@@ -77,7 +77,8 @@ async fn operations(
     query: RawQuery,
 ) -> Result<Response, GatewayError> {
     let params = parameters(query)?;
-    let (service, wanted) = (required_service(&params)?, span_kind(&params)?);
+    let service = required_service(&params)?;
+    let wanted = span_kind(&params)?;
     let found = operations_of(&state, &context, service).await?;
     let operations: BTreeSet<_> = (found.value.iter())
         .map(|(name, kind)| (name, INTERNAL.max(*kind)))
@@ -114,7 +115,8 @@ async fn get_trace(
     Path(id): Path<String>,
     query: RawQuery,
 ) -> Result<Response, GatewayError> {
-    let (id, params) = (trace_id(&id)?, parameters(query)?);
+    let id = trace_id(&id)?;
+    let params = parameters(query)?;
     let is_raw = flag(&params, "rawTraces")?;
     let start = params.read("startTime", rfc3339)?.unwrap_or(ALL_TIME.start);
     let end = params.read("endTime", rfc3339)?.map_or(ALL_TIME.end, |end| end.saturating_add(1));
@@ -133,7 +135,8 @@ async fn dependencies(
     let time = required_time(&parameters(query)?, "startTime", "endTime")?;
     let found = execute::traceql::dependencies(&state, &context.tenant()?, time).await?;
     let links = found.value.calls.iter().map(|((parent, child), calls)| {
-        let (parent, child) = (jaeger_service(parent), jaeger_service(child));
+        let parent = jaeger_service(parent);
+        let child = jaeger_service(child);
         json!({ "parent": parent, "child": child, "callCount": calls.to_string() })
     });
     list("dependencies", links, &found)

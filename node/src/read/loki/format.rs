@@ -17,7 +17,8 @@ pub(super) async fn query(
     State(state): State<ReadState>,
     parameters: Parameters,
 ) -> Result<Response, LokiError> {
-    let (text, length_max) = (parameters.query()?, state.limits.query_length_max);
+    let text = parameters.query()?;
+    let length_max = state.limits.query_length_max;
     match state.env.tasks.blocking(move || logql::format_query(&text, length_max)).await {
         Ok(formatted) => respond::data(formatted, Vec::new()),
         Err(error) => {

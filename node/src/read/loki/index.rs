@@ -45,7 +45,8 @@ pub(super) async fn volume(
 ) -> Result<Response, LokiError> {
     let started = Instant::now();
     let selector = parameters.selector(&state.env.tasks).await?.unwrap_or_default();
-    let (by_name, targets) = (aggregates_by_name(&parameters)?, target_labels(&parameters));
+    let by_name = aggregates_by_name(&parameters)?;
+    let targets = target_labels(&parameters);
     let limit = parameters.limit()?;
     let end = parameters.times(LABELS_SINCE_NANOS)?.end;
     let shown = if targets.is_empty() && !by_name {
@@ -99,8 +100,11 @@ pub(super) async fn volume_range(
     if by.is_empty() {
         by.extend(selector.into_iter().map(|matcher| matcher.name));
     }
-    let (times, limit) = (parameters.times(LABELS_SINCE_NANOS)?, parameters.limit()?);
-    let (step_nanos, by, streams) = (parameters.step_nanos(&times)?, by.join(","), parameters.query()?);
+    let times = parameters.times(LABELS_SINCE_NANOS)?;
+    let limit = parameters.limit()?;
+    let step_nanos = parameters.step_nanos(&times)?;
+    let by = by.join(",");
+    let streams = parameters.query()?;
     let text = format!("sum by ({by}) (bytes_over_time({streams}\n{filters} [{step_nanos}ns]))");
     let kind = QueryTime::Range { start_unix_nano: times.start, end_unix_nano: times.end, step_nanos };
     let plan = plan(&state, text, QueryParameters { kind, limit, direction: Direction::Forward }).await?;

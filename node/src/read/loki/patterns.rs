@@ -21,8 +21,9 @@ pub(super) async fn patterns(
     State(state): State<ReadState>,
     parameters: Parameters,
 ) -> Result<Response, LokiError> {
-    let (text, times, limit) =
-        (parameters.query()?, parameters.times(QUERY_SINCE_NANOS)?, parameters.limit_or(DEFAULT_LIMIT)?);
+    let text = parameters.query()?;
+    let times = parameters.times(QUERY_SINCE_NANOS)?;
+    let limit = parameters.limit_or(DEFAULT_LIMIT)?;
     // The response has whole seconds.
     let step_nanos = parameters.step_nanos(&times)?.next_multiple_of(SECOND_NANOS);
     let limits = state.limits.clone();

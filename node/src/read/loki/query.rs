@@ -39,7 +39,8 @@ pub(super) async fn range(
 async fn run(state: ReadState, parameters: Parameters, kind: QueryTime) -> Result<Response, LokiError> {
     let started = Instant::now();
     let text = parameters.query()?;
-    let (limit, direction) = (parameters.limit()?, parameters.direction()?);
+    let limit = parameters.limit()?;
+    let direction = parameters.direction()?;
     let plan = plan(&state, text.clone(), QueryParameters { kind, limit, direction }).await?;
     let options =
         LeafOptions { bypasses_cache: is_bypassed(parameters.get("nocache")), ..LeafOptions::default() };

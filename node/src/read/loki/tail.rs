@@ -88,7 +88,8 @@ async fn tail(
     let times = parameters.times(QUERY_SINCE_NANOS)?;
     let kind = QueryTime::Range { start_unix_nano: times.start, end_unix_nano: times.end, step_nanos: 1 };
     let query = QueryParameters { kind, limit: parameters.limit()?, direction: Direction::Backward };
-    let (text, limits) = (parameters.query()?, state.limits.clone());
+    let text = parameters.query()?;
+    let limits = state.limits.clone();
     let plan = state.env.tasks.blocking(move || logql::plan(&text, query, &limits)).await?;
     if !matches!(plan, Plan::Entries(_)) {
         return Err(LokiError::bad("only log queries can be tailed"));

@@ -165,7 +165,8 @@ async fn volume_range_gives_the_largest_series_by_step() {
 #[tokio::test]
 async fn now_in_a_template_is_the_time_of_the_request() {
     let query = r#"{service_name="pay"} | line_format "{{ now | unixEpochNanos }}""#;
-    let (clock, pairs) = (Env::real().clock, over_all(query, &[]));
+    let clock = Env::real().clock;
+    let pairs = over_all(query, &[]);
     let body = json("query_range", &pairs).await;
     let now: u64 = body["data"]["result"][0]["values"][0][1].as_str().unwrap().parse().unwrap();
     assert!(now.abs_diff(clock.now_unix_nanos()) < 600_000_000_000, "{now}");
@@ -322,7 +323,8 @@ async fn index_stats_and_volume_count_rows() {
 #[tokio::test]
 async fn fields_are_detected_in_metadata_and_lines() {
     let mut leaves = leaves();
-    let (service, scope) = ([("service.name", "json")].into_iter().collect(), Scope::default());
+    let service = [("service.name", "json")].into_iter().collect();
+    let scope = Scope::default();
     let resource = Resource { attributes: service, ..Resource::default() };
     let stream = Stream {
         id: stream_id(&Tenant::default(), &resource, &scope),
@@ -444,7 +446,8 @@ async fn tenants_are_isolated() {
 
 #[tokio::test]
 async fn patterns_are_counted_per_level_and_step() {
-    let (start, end) = (BASE.to_string(), (BASE + 60).to_string());
+    let start = BASE.to_string();
+    let end = (BASE + 60).to_string();
     let pairs =
         [("query", r#"{service_name="cart"} != "one""#), ("start", &start), ("end", &end), ("step", "1s")];
     let expected =

@@ -47,7 +47,8 @@ pub(super) async fn status_tsdb(State(state): State<ReadState>, params: Params) 
         layout_start => requested_start_ms.max((layout_start / NANOS_PER_MILLI) as i64),
     };
     let options = params.leaf_options(&state.limits)?;
-    let (limits, texts) = (state.limits.clone(), params.matches());
+    let limits = state.limits.clone();
+    let texts = params.matches();
     let selectors = state.env.tasks.blocking(move || parse_selectors(&texts, &limits)).await?;
     with_timeout(options, async {
         let request = CardinalityRequest { selectors, start_ms: start_ms - 1, end_ms };

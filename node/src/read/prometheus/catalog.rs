@@ -50,10 +50,12 @@ async fn look_up(state: &ReadState, params: &Params, what: CatalogWhat) -> ApiRe
     }
     let limit = Limit { entries: params.limit("limit")?, per_metric: params.limit("limit_per_metric")? };
     let options = params.leaf_options(&state.limits)?;
-    let (texts, limits) = (params.matches(), state.limits.clone());
-    let selectors = match is_quick_to_plan(&texts.concat()) {
-        true => parse_selectors(&texts, &limits)?,
-        false => state.env.tasks.blocking(move || parse_selectors(&texts, &limits)).await?,
+    let texts = params.matches();
+    let limits = state.limits.clone();
+    let selectors = if is_quick_to_plan(&texts.concat()) {
+        parse_selectors(&texts, &limits)?
+    } else {
+        state.env.tasks.blocking(move || parse_selectors(&texts, &limits)).await?
     };
     if what == CatalogWhat::Series && selectors.is_empty() {
         return Err(ApiError::bad_data("no match[] parameter provided"));

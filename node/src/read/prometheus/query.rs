@@ -25,7 +25,8 @@ pub(super) async fn query(State(state): State<ReadState>, params: Params) -> Api
 }
 
 pub(super) async fn query_range(State(state): State<ReadState>, params: Params) -> ApiResult {
-    let (start_ms, end_ms) = (params.required_time_ms("start")?, params.required_time_ms("end")?);
+    let start_ms = params.required_time_ms("start")?;
+    let end_ms = params.required_time_ms("end")?;
     let step_ms = params
         .duration_ms("step")?
         .ok_or_else(|| ApiError::bad_parameter("step", "cannot parse \"\" to a valid duration"))?;
@@ -38,7 +39,8 @@ pub(super) async fn query_exemplars(State(state): State<ReadState>, params: Para
     if end_ms < start_ms {
         return Err(ApiError::bad_data("end timestamp must not be before start timestamp"));
     }
-    let (text, limits) = (params.query(), state.limits.clone());
+    let text = params.query();
+    let limits = state.limits.clone();
     let plan = state.env.tasks.blocking(move || Plan::instant(&text, 0, LOOKBACK_MS, &limits)).await;
     let selectors = plan.map_err(ApiError::planning)?.selectors();
     let options = params.leaf_options(&state.limits)?;
@@ -58,7 +60,8 @@ pub(super) async fn query_exemplars(State(state): State<ReadState>, params: Para
 }
 
 pub(super) async fn format_query(State(state): State<ReadState>, params: Params) -> ApiResult {
-    let (text, limits) = (params.query(), state.limits.clone());
+    let text = params.query();
+    let limits = state.limits.clone();
     let formatted = state.env.tasks.blocking(move || promql::format_query(&text, &limits)).await;
     Ok(Success::plain(&formatted.map_err(ApiError::planning)?.into()))
 }
@@ -75,7 +78,8 @@ pub(super) fn now_ms(state: &ReadState) -> i64 {
 
 /// Plans a query, and evaluates the steps that the result cache lacks.
 async fn evaluate(state: &ReadState, params: &Params, steps: Timeline, is_instant: bool) -> ApiResult {
-    let (tenant, options) = (&params.tenant, params.leaf_options(&state.limits)?);
+    let tenant = &params.tenant;
+    let options = params.leaf_options(&state.limits)?;
     let limit = params.limit("limit")?.unwrap_or(usize::MAX);
     let respond = move |mut output: QueryOutput, budget| {
         if truncate(&mut output.data, limit) {

@@ -147,7 +147,8 @@ fn write_items<T: Send + 'static>(
     items: Vec<T>,
     write: impl Fn(&mut String, &T) + Send + 'static,
 ) -> WriteNext {
-    let (mut items, mut before) = (items.into_iter(), '[');
+    let mut items = items.into_iter();
+    let mut before = '[';
     Box::new(move |json| {
         let item = items.next();
         if let Some(item) = &item {
@@ -308,7 +309,8 @@ fn write_time(json: &mut String, time_ms: i64) {
     if time_ms < 0 {
         json.push('-');
     }
-    let (seconds, ms) = (time_ms.unsigned_abs() / 1000, time_ms.unsigned_abs() % 1000);
+    let seconds = time_ms.unsigned_abs() / 1000;
+    let ms = time_ms.unsigned_abs() % 1000;
     json.push_str(itoa::Buffer::new().format(seconds));
     if ms != 0 {
         write!(json, ".{ms:03}").expect("writing to a String cannot fail");

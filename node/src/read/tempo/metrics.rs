@@ -86,13 +86,16 @@ fn seconds_or_duration(text: &str) -> Result<u64, QueryError> {
 
 /// Builds the response to a TraceQL metrics query.
 pub(super) fn response(found: QueryOutcome<MetricsResult>, is_range: bool) -> Response {
-    let body = |Series { labels, samples, exemplars }| match is_range {
-        true => SeriesBody::Range {
-            labels: Labels(labels),
-            samples: samples.into_iter().map(Sample::from).collect(),
-            exemplars: exemplars.iter().map(|(_, exemplar)| exemplar.into()).collect(),
-        },
-        false => SeriesBody::Instant { labels: Labels(labels), value: samples.into_values().next() },
+    let body = |Series { labels, samples, exemplars }| {
+        if is_range {
+            SeriesBody::Range {
+                labels: Labels(labels),
+                samples: samples.into_iter().map(Sample::from).collect(),
+                exemplars: exemplars.iter().map(|(_, exemplar)| exemplar.into()).collect(),
+            }
+        } else {
+            SeriesBody::Instant { labels: Labels(labels), value: samples.into_values().next() }
+        }
     };
     let MetricsResult { series, inspected_traces, .. } = found.value;
     let metrics = search_metrics(inspected_traces, found.bytes_scanned, &found.incomplete);

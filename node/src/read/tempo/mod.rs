@@ -126,9 +126,10 @@ async fn trace_v1(
     query: RawQuery,
 ) -> Result<Response, TempoError> {
     let respond = move |found: QueryOutcome<trace_proto::Trace>| {
-        let mut response = match wants_protobuf(&headers) {
-            true => protobuf(&found.value, found.budget)?,
-            false => json_response(&trace_json::trace_v1(&found.value.resource_spans), found.budget)?,
+        let mut response = if wants_protobuf(&headers) {
+            protobuf(&found.value, found.budget)?
+        } else {
+            json_response(&trace_json::trace_v1(&found.value.resource_spans), found.budget)?
         };
         if !found.incomplete.is_empty() {
             *response.status_mut() = StatusCode::PARTIAL_CONTENT;
@@ -152,7 +153,8 @@ async fn trace_v2(
             return json_response(&trace_json::trace_v2(&found.value.resource_spans, &message), found.budget);
         }
         let status = if message.is_empty() { PartialStatus::Complete } else { PartialStatus::Partial };
-        let (trace, metrics) = (Some(found.value), Some(TraceByIdMetrics {}));
+        let trace = Some(found.value);
+        let metrics = Some(TraceByIdMetrics {});
         protobuf(&TraceByIdResponse { trace, metrics, status: status.into(), message }, found.budget)
     };
     trace_response(&state, &trace_id, &context, query, respond).await
@@ -164,7 +166,8 @@ async fn read<T: Send + 'static>(
     params: &Params,
     read: impl FnOnce(&Params, &Limits) -> Result<T, QueryError> + Send + 'static,
 ) -> Result<T, TempoError> {
-    let (params, limits) = (params.clone(), state.limits.clone());
+    let params = params.clone();
+    let limits = state.limits.clone();
     Ok(state.env.tasks.blocking(move || read(&params, &limits)).await?)
 }
 
@@ -253,7 +256,8 @@ async fn metrics(
             .await?;
     let found = execute::traceql::metrics(&state, &context.tenant()?, execution).await?;
     let is_empty = found.value.series.is_empty() || !found.value.has_spans;
-    let (incomplete, budget) = (found.incomplete.clone(), found.budget.clone());
+    let incomplete = found.incomplete.clone();
+    let budget = found.budget.clone();
     // Serializing millions of samples takes seconds, so use the blocking pool.
     let respond = move || json_response(&metrics::response(found, is_range), budget);
     Ok(list_response(state.env.tasks.blocking(respond).await?, is_empty, &incomplete)?)

@@ -163,7 +163,8 @@ impl CatchUp<'_, '_> {
             let (shared, lacking) = self.adopt_shared(&offered, lacking).await?;
             let copying = Instant::now();
             let mut received = self.copy(&offered.snapshot, &shared, lacking, &shards).await?;
-            let (segments, bytes) = (received.len() as u64, received.iter().map(|o| o.info.bytes).sum());
+            let segments = received.len() as u64;
+            let bytes = received.iter().map(|o| o.info.bytes).sum();
             caught_up = CatchUpStats { segments, bytes };
             received.extend(shared);
 
@@ -403,7 +404,8 @@ impl CatchUp<'_, '_> {
     ) -> Result<Vec<SegmentOffer>, FetchError> {
         let _ended = ProgressGuard(self.progress);
         let mut groups = in_groups(lacking, shards, bound("cut for a peer", EXPORT_BYTES_MAX) as u64);
-        let (mut received, mut logged) = (Vec::<SegmentOffer>::new(), Instant::now());
+        let mut received = Vec::<SegmentOffer>::new();
+        let mut logged = Instant::now();
         let mut is_staging = true;
         while let Some(group) = groups.pop_front() {
             let from = received.len();
@@ -478,7 +480,8 @@ impl CatchUp<'_, '_> {
         end: bool,
     ) -> Result<Streaming<SnapshotFileReply>, FetchError> {
         let envelope = Some(self.fetcher.envelope()?);
-        let (snapshot, backup) = (snapshot.clone(), Bytes::new());
+        let snapshot = snapshot.clone();
+        let backup = Bytes::new();
         let request = SnapshotFileRequest { envelope, snapshot, segment, backup, end };
         open_stream(self.fetcher.client.snapshot_file(request)).await
     }

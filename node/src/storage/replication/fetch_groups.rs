@@ -42,8 +42,8 @@ pub fn arrange(wanted: &Memberships, running: &[(&Memberships, GroupState)]) -> 
         wanted.iter().filter(is_untailed).map(|(shard, since)| (*shard, *since)).collect();
     let all = |standing| running.iter().filter(move |(_, of)| *of == standing).map(|(group, _)| *group);
     let goes_on = |standing| all(standing).count() == 1 && all(standing).all(stays_whole);
-    let (level_goes_on, new_goes_on) =
-        (goes_on(GroupState::CaughtUp), goes_on(GroupState::New) && untailed.is_empty());
+    let level_goes_on = goes_on(GroupState::CaughtUp);
+    let new_goes_on = goes_on(GroupState::New) && untailed.is_empty();
     let keeps = |(group, standing): &(&Memberships, GroupState)| match standing {
         GroupState::CaughtUp => level_goes_on,
         GroupState::New => new_goes_on,
@@ -73,9 +73,13 @@ mod tests {
 
     #[test]
     fn new_shards_are_fetched_separately_until_caught_up() {
-        let (old, new, both) = (held(&[(1, 1), (2, 1)]), held(&[(3, 5)]), held(&[(1, 1), (2, 1), (3, 5)]));
-        let (rejoined, without) = (held(&[(1, 1), (2, 7)]), held(&[(1, 1)]));
-        let (newer, all) = (held(&[(4, 6)]), held(&[(1, 1), (2, 1), (3, 5), (4, 6)]));
+        let old = held(&[(1, 1), (2, 1)]);
+        let new = held(&[(3, 5)]);
+        let both = held(&[(1, 1), (2, 1), (3, 5)]);
+        let rejoined = held(&[(1, 1), (2, 7)]);
+        let without = held(&[(1, 1)]);
+        let newer = held(&[(4, 6)]);
+        let all = held(&[(1, 1), (2, 1), (3, 5), (4, 6)]);
         let none = Memberships::new();
         for (wanted, running, keep, start) in [
             (&old, vec![], vec![], vec![&old]),

@@ -142,11 +142,10 @@ impl Fetchers {
         }
         let is_catching_up = !self.lagging_shards().is_empty();
         if self.logged_behind.swap(is_catching_up, Ordering::Relaxed) != is_catching_up {
-            match is_catching_up {
-                true => info!("this replica may be missing acknowledged writes: catching up with its peers"),
-                false => {
-                    info!("caught up: this replica is in sync with a quorum for every shard")
-                }
+            if is_catching_up {
+                info!("this replica may be missing acknowledged writes: catching up with its peers")
+            } else {
+                info!("caught up: this replica is in sync with a quorum for every shard")
             }
         }
     }
@@ -170,7 +169,8 @@ impl Fetchers {
     /// Adopts shard configurations from the metadata, and starts and stops fetchers whenever a configuration
     /// changes.
     async fn follow(self: &Arc<Self>) {
-        let (mut metadata, mut fence) = (self.view.changes(), self.fence.changes());
+        let mut metadata = self.view.changes();
+        let mut fence = self.fence.changes();
         loop {
             metadata.borrow_and_update();
             fence.borrow_and_update();
@@ -253,7 +253,8 @@ impl Fetchers {
         let stop = CancellationToken::new();
         let state = Arc::new(Mutex::new(if is_behind { GroupState::New } else { GroupState::CaughtUp }));
         let group = FetchGroup { shards, stop: stop.clone(), state, behind: Arc::new(is_behind.into()) };
-        let (fetchers, task_group) = (self.clone(), group.clone());
+        let fetchers = self.clone();
+        let task_group = group.clone();
         self.env.tasks.spawn(async move {
             stop.run_until_cancelled(fetchers.run_group(replica, node, task_group)).await;
         });
@@ -262,7 +263,8 @@ impl Fetchers {
 
     async fn run_group(&self, replica: ReplicaId, node: NodeId, group: FetchGroup) {
         let mut backoff = RETRY_BACKOFF;
-        let (mut said_lost, mut has_failed) = (false, false);
+        let mut said_lost = false;
+        let mut has_failed = false;
         // A replica that lost data no longer serves requests, so it need not replicate.
         while self.store.lost().is_none() {
             match self.step(replica, node, &group).await {

@@ -83,7 +83,8 @@ impl Snapshots {
         with_digests: bool,
     ) -> Result<Vec<SnapshotReply>, Refusal> {
         let snapshot = Arc::new(self.store.snapshot().await.map_err(refusal_of)?);
-        let (offered, requested) = (snapshot.clone(), shards.keys().copied().collect());
+        let offered = snapshot.clone();
+        let requested = shards.keys().copied().collect();
         let describe = move || {
             let mut offers: Vec<SnapshotSegment> = offered.offers()?.iter().map(offer_to_wire).collect();
             if with_digests {
@@ -246,9 +247,12 @@ impl Snapshots {
             loop {
                 let snapshot = snapshot.clone();
                 // This can be slow: reading the last chunk rereads the entire file.
-                let read = move || match is_end {
-                    true => snapshot.read_index(segment, offset, chunk_bytes),
-                    false => snapshot.read(segment, offset, chunk_bytes),
+                let read = move || {
+                    if is_end {
+                        snapshot.read_index(segment, offset, chunk_bytes)
+                    } else {
+                        snapshot.read(segment, offset, chunk_bytes)
+                    }
                 };
                 let read = this.env.tasks.blocking(read);
                 let empty = || file_chunk(offset, Bytes::new());
@@ -406,7 +410,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_slow_read_sends_keepalives_and_renews_the_lease() {
-        let (random, queue) = (Random::from_seed(1), WorkQueue::default());
+        let random = Random::from_seed(1);
+        let queue = WorkQueue::default();
         let env = Env {
             clock: Clock::real(),
             random: random.clone(),
@@ -419,16 +424,19 @@ mod tests {
         };
         let options = StoreOptions { dir: "/data".into(), background: false, ..StoreOptions::default() };
         let store = Store::open(env.clone(), options).await.unwrap();
-        let (tenant, request) = (Tenant::new("default"), RequestId(1));
+        let tenant = Tenant::new("default");
+        let request = RequestId(1);
         let hour = Window::NANOS..2 * Window::NANOS;
         let sample = Sample { tenant: tenant.clone(), time_unix_nano: hour, request };
         let rows = sample.rows(&random, Signal::Logs, 9);
         let part = PartRows { request, digest: 1, tenant, shard: Shard(0), epoch: 1, rows };
         store.append(&Batch::encode(Signal::Logs, vec![part]), &[0]).await.unwrap();
         store.flush().await.unwrap();
-        let (snapshots, holder) = (Snapshots::new(env, store), ReplicaId(7));
+        let snapshots = Snapshots::new(env, store);
+        let holder = ReplicaId(7);
         let taken = snapshots.take(holder, &BTreeMap::new(), false).await.unwrap();
-        let (snapshot, segment) = (&taken[0].snapshot, &taken[1].segments[0]);
+        let snapshot = &taken[0].snapshot;
+        let segment = &taken[1].segments[0];
         // Each read takes longer than the lease.
         queue.slow_by(LEASE * 2);
         let pieces = snapshots.file(snapshot, holder, segment.id, false).unwrap();

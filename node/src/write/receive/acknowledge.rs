@@ -29,7 +29,8 @@ impl ReceiveState {
             if self.metrics.rejection_logged_minute.swap(minute, Ordering::Relaxed) != minute
                 && let Ok(tenant) = RequestContext::of(&head.extensions).tenant()
             {
-                let (path, reason) = (head.uri.path(), rejection.message);
+                let path = head.uri.path();
+                let reason = rejection.message;
                 tracing::warn!(tenant = %tenant.0, path, %reason, "rejected items without notifying the sender");
             }
         }

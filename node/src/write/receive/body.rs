@@ -154,7 +154,8 @@ fn has_zlib_header(body: &[u8]) -> bool {
 /// Decompresses in one pass, and starts again with a larger buffer if the message does not fit. A streaming decoder
 /// would allocate a window of the sender's choice, outside the memory budget.
 fn decompress_zstd(body: &[u8], ticket: &mut Ticket) -> Result<Vec<u8>, Failure> {
-    let (charged, bytes_max) = (ticket.charged(), ticket.message_bytes_max());
+    let charged = ticket.charged();
+    let bytes_max = ticket.message_bytes_max();
     let mut capacity = body.len().saturating_mul(ZSTD_RATIO_USUAL).max(STEP).min(bytes_max);
     loop {
         ticket.charge(capacity)?;
@@ -183,10 +184,8 @@ fn read_all(
     ticket: &mut Ticket,
     name: &str,
 ) -> Result<Vec<u8>, Failure> {
-    let bytes_max = match oteld_env::mutant("bomb-not-limited") {
-        true => usize::MAX - 1,
-        false => ticket.message_bytes_max(),
-    };
+    let bytes_max =
+        if oteld_env::mutant("bomb-not-limited") { usize::MAX - 1 } else { ticket.message_bytes_max() };
     let mut message = Vec::new();
     let mut filled = 0;
     loop {

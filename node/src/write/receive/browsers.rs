@@ -14,9 +14,10 @@ const PREFLIGHT_MAX_AGE: Duration = Duration::from_secs(3600);
 /// including errors: an exporter that cannot read the response resends data that was already accepted.
 /// Returns `None` if no origin is allowed.
 pub fn cors(origins: &[String]) -> Option<CorsLayer> {
-    let allowed = match origins.iter().any(|origin| origin == "*") {
-        true => AllowOrigin::any(),
-        false => AllowOrigin::list(origins.iter().filter_map(|origin| HeaderValue::from_str(origin).ok())),
+    let allowed = if origins.iter().any(|origin| origin == "*") {
+        AllowOrigin::any()
+    } else {
+        AllowOrigin::list(origins.iter().filter_map(|origin| HeaderValue::from_str(origin).ok()))
     };
     let layer = CorsLayer::new()
         .allow_origin(allowed)

@@ -49,7 +49,8 @@ pub(super) fn identify(
     digest: u64,
 ) -> Result<RequestId, Failure> {
     for row in rows {
-        let (position, time) = (offset.saturating_add(row.ordinal), row.record.time_unix_nano);
+        let position = offset.saturating_add(row.ordinal);
+        let time = row.record.time_unix_nano;
         if position >= BLOCK_RECORDS || time == 0 {
             return Err(Failure::invalid(format!(
                 "with {RECORD_OFFSET_HEADER}, a log record needs a time_unix_nano and a position below {BLOCK_RECORDS}"

@@ -116,7 +116,8 @@ impl LogWrite<'_> {
 
     /// Returns the arrival time of the earliest stored attempt of the request, if any.
     async fn earlier_arrival(&self, prepared: &PreparedWrite) -> Result<Option<u64>, Failure> {
-        let (request, now) = (&prepared.request, prepared.occurrence.arrived_unix_nano);
+        let request = &prepared.request;
+        let now = prepared.occurrence.arrived_unix_nano;
         // Replicas index a part by the window of its earliest row, which may have the earlier arrival time.
         let times = (0..request.rows.len()).map(|row| request.rows.event_time_unix_nano(row));
         let nearby = [now.saturating_sub(Window::NANOS), now.saturating_add(Window::NANOS)];
@@ -148,9 +149,11 @@ mod tests {
 
     #[test]
     fn digest_yields_arrival_time_only_for_same_body() {
-        let (body, other) = (0x9e37_79b9_7f4a_7c15, 0x9e37_79b9_7f4a_7c15 << 1);
+        let body = 0x9e37_79b9_7f4a_7c15;
+        let other = 0x9e37_79b9_7f4a_7c15 << 1;
         let arrived = arrival_time(1_800_000_000_123_456_789);
-        let (stored, now) = (digest_with_time(body, arrived), arrived + Window::NANOS);
+        let stored = digest_with_time(body, arrived);
+        let now = arrived + Window::NANOS;
         assert_eq!(time_in_digest(stored, body, now), Some(arrived));
         assert_eq!(time_in_digest(stored, other, now), None);
         assert_eq!(time_in_digest(body, body, now), None, "a digest without a time");

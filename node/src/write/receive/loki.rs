@@ -80,9 +80,10 @@ fn check_media_type(headers: &HeaderMap) -> Result<(), Failure> {
         "text/plain" | "multipart/form-data" | "application/x-www-form-urlencoded" => false,
         _ => !headers.contains_key(ORIGIN),
     };
-    match is_accepted {
-        true => Ok(()),
-        false => Err(unsupported(format!("the Content-Type {media_type:?} is not {PROTOBUF} or {JSON}"))),
+    if is_accepted {
+        Ok(())
+    } else {
+        Err(unsupported(format!("the Content-Type {media_type:?} is not {PROTOBUF} or {JSON}")))
     }
 }
 
@@ -102,7 +103,9 @@ impl Export {
 impl ReceiveState {
     /// Writes pushed entries. They need no retry detection, because storage deduplicates them by their content.
     pub(super) async fn write_pushed(&self, mut prepared: PreparedWrite) -> Result<IngestOutcome, Failure> {
-        let (request, occurrence, mut undated) = (&mut prepared.request, prepared.occurrence, 0);
+        let request = &mut prepared.request;
+        let occurrence = prepared.occurrence;
+        let mut undated = 0;
         if let (Rows::Logs(rows), true) = (&request.rows, prepared.uses_arrival_time) {
             undated = rows.iter().filter(|row| row.record.time_unix_nano == 0).count();
             // Each attempt has other rows, which replicas must not take for duplicates.

@@ -126,7 +126,9 @@ impl ReceiveState {
 
     /// Decodes and writes a request body. Returns once its rows are durable.
     async fn export(&self, export: Export, body: Bytes, ticket: Ticket) -> Result<IngestOutcome, Failure> {
-        let (tenant, bytes, age) = (export.tenant.clone(), body.len(), ticket.age());
+        let tenant = export.tenant.clone();
+        let bytes = body.len();
+        let age = ticket.age();
         self.metrics.of(export.signal, export.protocol).received(bytes);
         let write = |permit| {
             let mut ticket = ticket;
@@ -152,7 +154,8 @@ impl ReceiveState {
         let count = self.metrics.of(export.signal, export.protocol);
         let is_compressed = export.encoding != Encoding::Identity;
         ticket.wait_for_decoding(body.len(), is_compressed).await;
-        let (export, body_charge) = (Arc::new(export), ticket.charged());
+        let export = Arc::new(export);
+        let body_charge = ticket.charged();
         let (prepared, mut ticket) = self.prepare(&export, &body, ticket, None).await?;
         ticket.release_unused();
         count.decoded(prepared.request.bytes);
@@ -164,7 +167,8 @@ impl ReceiveState {
         let ingested = if export.protocol.is_loki() {
             self.write_pushed(prepared).await?
         } else if export.signal == Signal::Logs && !prepared.request.rows.is_empty() {
-            let (ticket, prepared) = (Some(ticket), Some(prepared));
+            let ticket = Some(ticket);
+            let prepared = Some(prepared);
             LogWrite { state: self, export, body, body_charge, ticket, prepared }.run().await?
         } else {
             let dropped_spans = prepared.dropped_spans;
@@ -190,9 +194,12 @@ impl ReceiveState {
             unix_nano: self.clock.now_unix_nanos(),
             agreed_unix_nano: self.ingest.agreed_unix_nano(),
         };
-        let (export, body, times) = (export.clone(), body.clone(), self.times.clone());
+        let export = export.clone();
+        let body = body.clone();
+        let times = self.times.clone();
         let is_long = export.encoding != Encoding::Identity || body.len() > INLINE_BYTES_MAX;
-        let (cache, sampler) = (self.series_cache.clone(), self.sampler.clone());
+        let cache = self.series_cache.clone();
+        let sampler = self.sampler.clone();
         let prepare = move || {
             let prepared = export.prepare(&body, &mut ticket, times.as_ref(), clocks, occurrence, &cache);
             if let (Some(permit), Err(Failure { retry_after: None, .. })) = (&export.permit, &prepared) {
@@ -284,7 +291,8 @@ impl Export {
         occurrence: Option<Occurrence>,
         series_cache: &SeriesCache,
     ) -> Result<PreparedWrite, Failure> {
-        let (signal, tenant) = (self.signal, &self.tenant);
+        let signal = self.signal;
+        let tenant = &self.tenant;
         let mut message = body::decompress(self.encoding, body, ticket)?;
         if self.protocol == Protocol::LokiProtobuf && self.encoding != Encoding::Snappy {
             // Snappy is part of the format, and a content encoding is applied on top of it.
@@ -339,8 +347,10 @@ impl Export {
         // Another attempt may produce other rows, which replicas must not take for duplicates (PROTOCOL, failure 8). The low
         // bits select the shard of log records, and stay the same.
         id.0 ^= u128::from(variant) << 64;
-        let (bytes, uses_arrival_time) = (message.len(), decoded.uses_arrival_time);
-        let (tenant, age) = (tenant.clone(), ticket.age());
+        let bytes = message.len();
+        let uses_arrival_time = decoded.uses_arrival_time;
+        let tenant = tenant.clone();
+        let age = ticket.age();
         let request = WriteRequest { tenant, id, digest, bytes, age, restored: None, rows: decoded.rows };
         Ok(PreparedWrite { request, ingested, occurrence, uses_arrival_time, dropped_spans: 0 })
     }

@@ -74,7 +74,8 @@ fn status_of(failure: &Failure) -> StatusCode {
 
 fn export_of(state: &ReceiveState, head: &Parts) -> Result<Export, Failure> {
     let text = |name| head.headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
-    let (version, encoding) = (version_of(text(CONTENT_TYPE))?, encoding_of(text(CONTENT_ENCODING))?);
+    let version = version_of(text(CONTENT_TYPE))?;
+    let encoding = encoding_of(text(CONTENT_ENCODING))?;
     let mut export = Export::new(Signal::Metrics, Protocol::RemoteWrite, encoding, head)?;
     export.remote_write.version = version;
     export.remote_write.ha_replica_labels = state.ha_replica_labels.clone();

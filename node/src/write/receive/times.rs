@@ -77,7 +77,8 @@ pub(super) fn validate<S>(
         Some(times) => remove_out_of_range(rows, times, clocks)?,
         None => None,
     };
-    let (mut windows, mut last) = (BTreeSet::new(), None);
+    let mut windows = BTreeSet::new();
+    let mut last = None;
     for window in (0..rows.len()).map(|index| Window::of(rows.event_time_unix_nano(index))) {
         if last.replace(window) != Some(window) {
             windows.insert(window);
@@ -114,9 +115,10 @@ fn remove_out_of_range<S>(
 
     // Explain only the first rejected item. A timestamp in the wrong unit is a common cause.
     let time = rows.event_time_unix_nano(first);
-    let (distance, direction, key) = match time > now {
-        true => (time - now, "ahead of", "ingest.clock_skew_max"),
-        false => (now - time, "behind", "ingest.age_max"),
+    let (distance, direction, key) = if time > now {
+        (time - now, "ahead of", "ingest.clock_skew_max")
+    } else {
+        (now - time, "behind", "ingest.age_max")
     };
     let unit = [("seconds", 1_000_000_000), ("milliseconds", 1_000_000), ("microseconds", 1000)]
         .into_iter()
@@ -140,7 +142,8 @@ fn remove_out_of_range<S>(
 
 /// Removes the rows at the given indexes, which must be sorted.
 fn remove<S>(rows: &mut Rows<S>, places: &[usize]) {
-    let (mut index, mut places) = (0, places.iter().copied().peekable());
+    let mut index = 0;
+    let mut places = places.iter().copied().peekable();
     let mut is_kept = || {
         index += 1;
         places.next_if_eq(&(index - 1)).is_none()
@@ -222,7 +225,8 @@ mod tests {
     #[test]
     fn wrong_node_clock_gives_a_retryable_error() {
         let times = EventTimes { clock: Clock::real(), past_max: 30 * DAY, future_max: DAY };
-        let (now, day) = (times.clock.now_unix_nanos(), DAY.as_nanos() as u64);
+        let now = times.clock.now_unix_nanos();
+        let day = DAY.as_nanos() as u64;
         let rejected = |unix_nano, agreed_unix_nano, event_time| {
             let clocks = Clocks { unix_nano, agreed_unix_nano };
             let strange = validate(&mut logs([event_time]), Some(&times), clocks);

@@ -119,7 +119,8 @@ impl BatchQueues {
         let mut queues = self.0.queues.lock();
         let queue = queues.get_mut(key)?;
         let mut taken: Vec<QueuedWrite> = Vec::new();
-        let (mut rows, mut bytes) = (0, 0);
+        let mut rows = 0;
+        let mut bytes = 0;
         while let Some(first) = queue.waiting.front() {
             rows += first.rows();
             bytes += first.set_write.bytes;

@@ -41,7 +41,8 @@ pub(super) async fn stored_digests(
         async move { (member.replica, find(view, peers, member, message).await) }
     };
     let mut replies: FuturesUnordered<_> = members.into_iter().map(find).collect();
-    let (mut responded, mut failures) = (BTreeSet::new(), Vec::new());
+    let mut responded = BTreeSet::new();
+    let mut failures = Vec::new();
     while !configs.iter().all(|config| config.quorum().is_reached(&responded)) {
         match timeout_at(deadline, replies.next()).await {
             Ok(Some((replica, Ok(found)))) => {

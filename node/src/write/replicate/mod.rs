@@ -157,7 +157,8 @@ impl Replicator {
             let entry = self.view.shard_config(shard).ok_or_else(unplaced)?;
             let empty = || ReplicaSetWrite { parts: Vec::new(), entries: Vec::new(), bytes };
             let set_write = sets.entry(entry.members()).or_insert_with(empty);
-            let (tenant, epoch) = (tenant.clone(), entry.epoch.0);
+            let tenant = tenant.clone();
+            let epoch = entry.epoch.0;
             set_write.parts.push(PartRows { request: id, digest, tenant, shard, epoch, rows });
             set_write.entries.push(entry);
         }

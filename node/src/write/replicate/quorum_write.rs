@@ -69,9 +69,10 @@ pub(super) struct QuorumFailure {
 
 impl QuorumFailure {
     pub(super) fn into_error(self, shards: usize) -> WriteError {
-        let failures = match self.failures.is_empty() {
-            true => "no response from the replicas yet".to_owned(),
-            false => self.failures.join("; "),
+        let failures = if self.failures.is_empty() {
+            "no response from the replicas yet".to_owned()
+        } else {
+            self.failures.join("; ")
         };
         let reason = format!(
             "no majority acknowledged {shards} shard(s) in time, and the outcome is unknown: send the same request \
@@ -180,7 +181,8 @@ impl<'a> QuorumWrite<'a> {
             .members()
             .into_iter()
             .map(|member| {
-                let (envelope, batch) = (self.envelope(member, with_entries), self.batch.clone());
+                let envelope = self.envelope(member, with_entries);
+                let batch = self.batch.clone();
                 let client = self.replicas.to(member);
                 async move {
                     let reply = match client {
@@ -277,7 +279,8 @@ impl<'a> QuorumWrite<'a> {
             return;
         }
         tally.acknowledge(Epoch(reply.epoch), replica);
-        let (index, request) = (*index, &mut self.requests[*index]);
+        let request = &mut self.requests[*index];
+        let index = *index;
         request.written.was_duplicate |= reply.was_there;
         if tally.is_complete() {
             request.open -= 1;

@@ -143,7 +143,8 @@ impl ReplicaClient {
             // Spawn a task, so that the append is not cancelled midway when the front reaches a quorum
             // without it.
             Transport::Local(env, appender) => {
-                let (appender, known) = (appender.clone(), self.known.clone());
+                let appender = appender.clone();
+                let known = self.known.clone();
                 let append = env.tasks.spawn(async move {
                     let reply = appender.append(request(0, envelope, &batch, &known)).await;
                     learn(&known, &batch, &reply);

@@ -17,13 +17,15 @@ fn replicator(batch_bytes_max: usize) -> Replicator {
     let (_, state) =
         watch::channel(Arc::new(ClusterState { shards: vec![shard], ..ClusterState::default() }));
     let env = Env::real();
-    let (view, peers) = (ClusterView::follow(&env, state), Peers::new(env.clone()));
+    let view = ClusterView::follow(&env, state);
+    let peers = Peers::new(env.clone());
     Replicator::new(env, view, peers, Arc::default(), Duration::from_millis(100), batch_bytes_max, 1 << 20)
 }
 
 #[tokio::test]
 async fn a_batch_over_the_replication_limit_is_rejected() {
-    let (tenant, id) = (Tenant::default(), RequestId(1));
+    let tenant = Tenant::default();
+    let id = RequestId(1);
     let sample = Sample { tenant: tenant.clone(), time_unix_nano: 1..2, request: id };
     let rows = sample.rows(&Random::from_seed(1), Signal::Logs, 100).convert();
     let request =

@@ -88,7 +88,8 @@ impl RetryDetector {
     }
 
     pub fn begin(&self, arrival: Arrival) -> AttemptGuard {
-        let (detector, rejected) = (self.clone(), Vec::new());
+        let detector = self.clone();
+        let rejected = Vec::new();
         AttemptGuard { detector, arrival, current: None, rejected, survey: None, classification: None }
     }
 
@@ -102,8 +103,10 @@ impl RetryDetector {
 impl AttemptGuard {
     /// Returns the request id to write the records under.
     pub async fn choose_id(&mut self) -> (RequestId, IdSource) {
-        let (inner, Arrival { body, began, .. }) = (self.detector.0.clone(), &self.arrival);
-        let (body, began) = (*body, *began);
+        let inner = self.detector.0.clone();
+        let Arrival { body, began, .. } = &self.arrival;
+        let body = *body;
+        let began = *began;
 
         // Fast path: use the body's hash without consulting other fronts, unless local history shows that
         // separate requests have this body (PROTOCOL, F4).
@@ -156,13 +159,15 @@ impl AttemptGuard {
     /// Write quorums intersect, so at least one of two requests with the same id sees a duplicate and checks.
     pub async fn acknowledge(&mut self, was_duplicate: bool) -> bool {
         let (key, source) = self.current.expect("an id is chosen before the write");
-        let (inner, Arrival { body, began, .. }) = (self.detector.0.clone(), &self.arrival);
+        let inner = self.detector.0.clone();
+        let Arrival { body, began, .. } = &self.arrival;
         // The front of a failed attempt must learn that its id is in use again.
         let mut must_claim = source == IdSource::FailedAttempt || source == IdSource::Body && was_duplicate;
         loop {
-            let survey = match must_claim {
-                true => Some(Survey::of(inner.others.as_deref(), &self.arrival, Some(key.id)).await),
-                false => None,
+            let survey = if must_claim {
+                Some(Survey::of(inner.others.as_deref(), &self.arrival, Some(key.id)).await)
+            } else {
+                None
             };
             let mut table = inner.table.lock();
             if table.take_contested(key) {

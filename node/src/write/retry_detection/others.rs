@@ -48,7 +48,9 @@ impl Survey {
             body: request_id_bytes(arrival.body),
             held: held.map(request_id_bytes).unwrap_or_default(),
         };
-        let (names, sent, request) = (others.names(), Instant::now(), &request);
+        let names = others.names();
+        let sent = Instant::now();
+        let request = &request;
         let claims = names.iter().map(|name| async move {
             (
                 others.claim(name, request.clone()).await,
@@ -76,7 +78,8 @@ impl Survey {
 /// Builds the response to a `Claim` RPC. The requesting front `wins_ties` if its name sorts before this front's.
 pub(super) fn reply(table: &mut Table, request: &ClaimRequest, wins_ties: bool) -> ClaimReply {
     let Some(body) = request_id_of(&request.body) else { return ClaimReply::default() };
-    let (held, latest) = (request_id_of(&request.held), table.latest_repeat(body));
+    let held = request_id_of(&request.held);
+    let latest = table.latest_repeat(body);
     if let Some(held) = held {
         table.claim(body, held, wins_ties);
     }

@@ -161,7 +161,9 @@ mod tests {
 
     #[test]
     fn identical_bodies_keep_lookups_bounded_and_evict_fully() {
-        let (mut table, body, now) = (Table::default(), RequestId(0), Instant::now());
+        let mut table = Table::default();
+        let body = RequestId(0);
+        let now = Instant::now();
         for number in 0..2_000 {
             let key = table.insert(body, RequestId(number % 2 * number), now, None);
             table.end(key, false, now);

@@ -75,7 +75,9 @@ impl Fronts {
     /// Starts `count` simulated front nodes.
     fn start_all(count: usize, random: &Random, silent_one_in: Option<u64>) -> Self {
         let names = (0..count).map(|place| format!("front-{place}")).collect();
-        let (all, random, is_dead) = (Arc::default(), random.clone(), Arc::default());
+        let all = Arc::default();
+        let random = random.clone();
+        let is_dead = Arc::default();
         let fronts = Fronts { own: 0, names, all, random, silent_one_in, is_dead };
         *fronts.all.lock() = (0..count).map(|own| fronts.start(own)).collect();
         fronts
@@ -181,7 +183,9 @@ fn stored_of(seed: u64, count: usize, requests: usize, failures: Failures) -> (u
     let lost = LocalSet::new().block_on(&runtime, async {
         let fronts = Rc::new(fronts(count, &random));
         let program = |_| {
-            let (fronts, stored, random) = (fronts.clone(), stored.clone(), random.clone());
+            let fronts = fronts.clone();
+            let stored = stored.clone();
+            let random = random.clone();
             async move {
                 some_time(&random).await;
                 let mut lost = 0;
@@ -248,7 +252,8 @@ fn concurrent_failed_requests_stay_distinct_across_fronts() {
         let stored = runtime.block_on(async {
             let fronts = fronts(2, &random);
             let three = |front: usize| [(); 3].map(|()| begin(&fronts[front], true, None));
-            let (mut failing, mut stored) = (three(0), HashSet::new());
+            let mut failing = three(0);
+            let mut stored = HashSet::new();
             for attempt in &mut failing {
                 stored.insert(attempt.choose_id().await.0);
             }
@@ -351,7 +356,8 @@ async fn presumed_retry_after_unconfirmed_response_requires_timestamps() {
         [(true, 1, Classification::PresumedRetry), (false, 3, Classification::PresumedRequest)]
     {
         let front = RetryDetector::new(Random::from_seed(1), None);
-        let (connection, mut stored) = (Arc::new(ClientConnection::default()), HashSet::new());
+        let connection = Arc::new(ClientConnection::default());
+        let mut stored = HashSet::new();
         for _ in 0..3 {
             stored.insert(acknowledged(begin(&front, has_timestamps, Some(connection.request(true)))).await);
             tokio::time::advance(Duration::from_secs(4)).await;

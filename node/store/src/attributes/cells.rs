@@ -24,7 +24,9 @@ impl AttributeCells {
         selection: &Selection,
         mut decode: impl FnMut(usize, u8, &Selection) -> Result<Vec<Cell>, FormatError>,
     ) -> Result<Self, FormatError> {
-        let (mut starts, mut column_of, mut cells) = (vec![0], Vec::new(), Vec::new());
+        let mut starts = vec![0];
+        let mut column_of = Vec::new();
+        let mut cells = Vec::new();
         let decode = |column: usize, values: &Selection| decode(column, layout.columns[column].code, values);
         layout.each_row(selection, &|_| true, decode, |columns, values| {
             if starts.len() == 1 {

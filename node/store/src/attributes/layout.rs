@@ -145,18 +145,21 @@ impl Layout {
         open: impl Fn(usize) -> Result<Reader<'a>, FormatError>,
     ) -> Result<Vector, FormatError> {
         let has_key = |column: &usize| &*self.columns[*column].key == key;
-        let (repeats, is_uniform) = (self.repeats(key), is_constant(&self.shapes));
+        let repeats = self.repeats(key);
+        let is_uniform = is_constant(&self.shapes);
         let mut result = Vector::nulls(at.rows.len());
         for column in (0..self.columns.len()).filter(has_key) {
-            let (reader, code) = (&mut open(column)?, self.columns[column].code);
+            let reader = &mut open(column)?;
+            let code = self.columns[column].code;
             let counts = self.fold_nodes(0, |count, other| count + u32::from(other == column));
             let lengths = self.shapes.iter().map(|shape| counts[*shape as usize]);
             let mut vector = if is_uniform && lengths.clone().next() == Some(1) {
                 gather::vector(reader, code, at)?
             } else {
-                let sparse = match repeats {
-                    true => SparsePositions::new(at, lengths),
-                    false => SparsePositions::of_mask(at, lengths.map(|len| len > 0).collect()),
+                let sparse = if repeats {
+                    SparsePositions::new(at, lengths)
+                } else {
+                    SparsePositions::of_mask(at, lengths.map(|len| len > 0).collect())
                 };
                 gather::vector(reader, code, sparse.positions())?.scatter(&sparse.is_present)
             };
@@ -212,7 +215,8 @@ impl Layout {
             decoded.push(decode(column, values)?.into_iter());
         }
         // The columns of each shape that has occurred, as a range of `paths`.
-        let (mut paths, mut path_of) = (Vec::new(), vec![None; self.nodes.len() + 1]);
+        let mut paths = Vec::new();
+        let mut path_of = vec![None; self.nodes.len() + 1];
         let mut shapes = selection.ranges().iter().flat_map(|range| &self.shapes[range.clone()]);
         let visited = shapes.try_for_each(|shape| {
             let (start, end) = *path_of[*shape as usize].get_or_insert_with(|| {
@@ -230,7 +234,8 @@ impl Layout {
 
     /// Translates a selection of rows into one selection of values per column.
     fn selected_values(&self, selection: &Selection, is_projected: &[bool]) -> Vec<Selection> {
-        let (mut counts, mut starts) = (vec![0_u64; self.columns.len()], Vec::new());
+        let mut counts = vec![0_u64; self.columns.len()];
+        let mut starts = Vec::new();
         let mut ranges = vec![Vec::new(); self.columns.len()];
         let mut row = 0;
         for range in selection.ranges() {

@@ -60,7 +60,8 @@ impl Batch {
 
     /// Materializes the visible rows of `page`, which was opened from this metrics batch.
     pub(super) fn metric_rows(&self, page: &OpenPage<'_>) -> Result<Vec<MetricRow>, FormatError> {
-        let (mut lists, mut count) = (Vec::new(), 0);
+        let mut lists = Vec::new();
+        let mut count = 0;
         for list in self.series_lists() {
             let list = SeriesList::decode(&list.bytes)?;
             let start = count;

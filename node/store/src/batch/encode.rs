@@ -31,7 +31,8 @@ pub(super) fn encode(signal: Signal, mut parts: Vec<PartRows<SeriesRef>>) -> Bat
         }
     };
     let headers = parts.iter().map(header).collect();
-    let (mut body, parts) = (Vec::new(), parts.into_iter().map(|part| part.rows));
+    let mut body = Vec::new();
+    let parts = parts.into_iter().map(|part| part.rows);
     let (cached, embedded) = match signal {
         Signal::Metrics => encode_points(&mut body, &parts.collect::<Vec<_>>()),
         Signal::Logs | Signal::Traces => (Vec::new(), encode_records(&mut body, signal, parts)),
@@ -62,8 +63,11 @@ fn encode_points(
     parts: &[Rows<SeriesRef>],
 ) -> (Vec<Arc<Definition>>, Vec<Arc<Definition>>) {
     let rows = parts.iter().flat_map(|rows| if let Rows::Metrics(rows) = rows { &rows[..] } else { &[] });
-    let (mut cached, mut starts, mut count) = (Vec::new(), foldhash::HashMap::default(), 0);
-    let (mut uncached_rows, mut last) = (Vec::new(), None);
+    let mut cached = Vec::new();
+    let mut starts = foldhash::HashMap::default();
+    let mut count = 0;
+    let mut uncached_rows = Vec::new();
+    let mut last = None;
     let mut references = Vec::with_capacity(parts.iter().map(Rows::len).sum());
     for row in rows.clone() {
         references.push(match &row.series.0 {

@@ -154,7 +154,8 @@ impl Layout {
         }
         let mut requests = Vec::new();
         for _ in 0..items(&mut reader, REQUEST_MIN)? {
-            let (id, digest) = (RequestId(reader.u128()?), reader.u64()?);
+            let id = RequestId(reader.u128()?);
+            let digest = reader.u64()?;
             let tenant = usize::try_from(reader.varint()?).ok().and_then(|index| tenants.get(index)).cloned();
             requests.push(Request { id, digest, tenant: tenant.ok_or_else(|| reader.invalid())? });
         }

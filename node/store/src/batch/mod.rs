@@ -172,7 +172,8 @@ impl Batch {
     /// Encodes the batch for sending to a replica. Omits each resource, scope or series definition that the
     /// replica has cached, as reported by `knows(hash)`.
     pub fn bytes_for(&self, knows: &dyn Fn(u128) -> bool) -> Bytes {
-        let (inner, layout) = (&*self.0, self.layout_for(knows));
+        let inner = &*self.0;
+        let layout = self.layout_for(knows);
         if layout.definitions.iter().zip(&inner.layout.definitions).all(|(new, old)| new.len == old.len) {
             return inner.bytes.clone();
         }

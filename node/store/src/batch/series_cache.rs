@@ -264,8 +264,11 @@ fn build_list(
     tenant: &Tenant,
     rows: &[(CacheMiss, &mut MetricRow<SeriesRef>)],
 ) -> (Arc<CachedList>, Vec<u32>) {
-    let (mut table, mut router) = (SeriesTable::default(), SeriesRouter::new(tenant));
-    let (mut series, mut positions, mut numbers) = (Vec::new(), Vec::new(), HashMap::default());
+    let mut table = SeriesTable::default();
+    let mut router = SeriesRouter::new(tenant);
+    let mut series = Vec::new();
+    let mut positions = Vec::new();
+    let mut numbers = HashMap::default();
     let series_max = bound("listed series", LIST_SERIES_MAX).min(LIST_SERIES_MAX);
     for (miss, row) in rows {
         let Reference::Decoded(decoded, _) = &row.series.0 else { unreachable!("the row follows a miss") };
@@ -274,7 +277,8 @@ fn build_list(
         }
         positions.push(*numbers.entry(miss.fingerprint).or_insert_with(|| {
             table.push(decoded);
-            let (route, short_id) = (router.route(decoded), row.series.short_id());
+            let route = router.route(decoded);
+            let short_id = row.series.short_id();
             series.push(CachedSeries { fingerprint: miss.fingerprint, route, short_id });
             series.len() as u32 - 1
         }));

@@ -183,7 +183,8 @@ fn rows_of_a_batch_share_their_definitions() {
         Rows::Logs(rows) => rows.into_iter().map(|row| row.stream.resource.clone()).collect::<Vec<_>>(),
         _ => unreachable!(),
     };
-    let (once, again) = (resources(0), resources(0));
+    let once = resources(0);
+    let again = resources(0);
     assert!(once.iter().zip(&again).all(|(one, other)| Arc::ptr_eq(one, other)));
 }
 

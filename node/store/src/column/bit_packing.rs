@@ -11,7 +11,9 @@ pub(super) fn packed_len(len: usize, width: u32) -> usize {
 pub(super) fn put_bits(out: &mut Vec<u8>, values: impl Iterator<Item = u64>, width: u32) {
     // Every value stores a whole word, whose unfinished bytes the next value overwrites.
     let mut packed = [0; (BLOCK + 1) * WORD];
-    let (mut pending, mut filled, mut len) = (0_u128, 0, 0);
+    let mut pending = 0_u128;
+    let mut filled = 0;
+    let mut len = 0;
     for value in values {
         pending |= u128::from(value) << filled;
         filled += width;
@@ -68,7 +70,8 @@ fn unpack_groups(padded: &[u8], width: usize, base: i64, values: &mut [i64]) {
 
 fn unpack_wide(packed: &[u8], width: u32, base: i64, values: &mut [i64]) {
     let mask = (1 << width) - 1;
-    let (mut pending, mut filled) = (0_u128, 0);
+    let mut pending = 0_u128;
+    let mut filled = 0;
     let mut bytes = packed.iter();
     for value in values {
         while filled < width {

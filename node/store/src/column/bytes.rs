@@ -128,7 +128,8 @@ impl Dictionary {
         let mut table = vec![FREE; 64];
         let mut entries: Vec<u32> = Vec::new();
         let mut hashes: Vec<u64> = Vec::new();
-        let (mut indices, mut recent) = (Vec::with_capacity(values.len()), RecentRows::new());
+        let mut indices = Vec::with_capacity(values.len());
+        let mut recent = RecentRows::new();
         for (row, value) in values.iter().enumerate() {
             // Rows often borrow the same slice, and comparing addresses avoids hashing it again.
             let same =
@@ -222,9 +223,10 @@ impl<'a, 's> StringColumn<'a, 's> {
     /// Decodes a plain or dictionary-encoded column.
     fn read_strings(reader: &mut Reader<'a>, selection: &'s Selection) -> Result<Self, FormatError> {
         let StoredStrings { bytes, lengths, is_dictionary } = read_entries(reader, selection.count())?;
-        let rows = match is_dictionary {
-            false => Rows::Plain(selection),
-            true => Rows::Entries(integers::decode_indices(reader, selection, lengths.len())?),
+        let rows = if is_dictionary {
+            Rows::Entries(integers::decode_indices(reader, selection, lengths.len())?)
+        } else {
+            Rows::Plain(selection)
         };
         Ok(StringColumn { bytes, lengths, rows })
     }
@@ -238,7 +240,8 @@ impl<'a, 's> StringColumn<'a, 's> {
         match &self.rows {
             Rows::Plain(selection) => {
                 let mut values = Vec::with_capacity(selection.len());
-                let (mut row, mut at) = (0, 0);
+                let mut row = 0;
+                let mut at = 0;
                 for range in selection.ranges() {
                     at += self.lengths[row..range.start].iter().sum::<usize>();
                     for len in &self.lengths[range.clone()] {
@@ -490,7 +493,8 @@ mod tests {
             needle in "[abä]{0,3}",
         ) {
             let slices: Vec<&[u8]> = texts.iter().map(String::as_bytes).collect();
-            let (finder, takes) = (Finder::new(&needle), |text: &str| !text.ends_with('b'));
+            let finder = Finder::new(&needle);
+            let takes = |text: &str| !text.ends_with('b');
             let expected: Vec<bool> = texts.iter().map(|text| text.contains(&needle) && takes(text)).collect();
             for effort in [Effort::Fast, Effort::Small, Effort::Smallest, Effort::Compressed] {
                 let mut bytes = Vec::new();

@@ -70,7 +70,8 @@ impl SparsePositions {
         let firsts = if at.is_all() {
             (0..total).collect()
         } else if at.rows.len() * 16 < at.count {
-            let (mut previous, mut position) = (0, 0);
+            let mut previous = 0;
+            let mut position = 0;
             let rows = at.rows.iter().map(|row| *row as usize).filter(|row| has_value[*row]);
             let positions = rows.map(|row| {
                 position += count(&has_value[std::mem::replace(&mut previous, row)..row]);
@@ -94,7 +95,8 @@ pub(crate) fn integers(reader: &mut Reader<'_>, at: Positions<'_>) -> Result<Vec
         return all_integers(reader, at.count);
     }
     reader.check_count(at.count as u64)?;
-    let (mut values, mut block) = (Vec::with_capacity(at.rows.len()), Vec::with_capacity(BLOCK));
+    let mut values = Vec::with_capacity(at.rows.len());
+    let mut block = Vec::with_capacity(BLOCK);
     let mut rows = at.rows;
     for start in (0..at.count).step_by(BLOCK) {
         let len = BLOCK.min(at.count - start);
@@ -140,7 +142,8 @@ pub(crate) fn all_indices(
     count: usize,
     limit: usize,
 ) -> Result<Vec<u32>, FormatError> {
-    let (mut indices, mut block) = (Vec::with_capacity(reader.check_count(count as u64)?), Vec::new());
+    let mut indices = Vec::with_capacity(reader.check_count(count as u64)?);
+    let mut block = Vec::new();
     while indices.len() < count {
         let len = BLOCK.min(count - indices.len());
         // Most blocks of indices need not be widened to 64 bits.
@@ -184,10 +187,8 @@ fn strings<'a>(reader: &mut Reader<'a>, at: Positions<'_>) -> Result<Strings<'a>
         return Ok(Strings { bytes: bytes.into(), indices: (0..lengths.len() as u32).collect(), lengths });
     }
     let entries = read_entries(reader, at.count)?;
-    let indices = match entries.is_dictionary {
-        true => indices(reader, at, entries.lengths.len())?,
-        false => at.rows.to_vec(),
-    };
+    let indices =
+        if entries.is_dictionary { indices(reader, at, entries.lengths.len())? } else { at.rows.to_vec() };
     Ok(Strings { bytes: entries.bytes, lengths: entries.lengths, indices })
 }
 

@@ -78,7 +78,8 @@ impl ValueHeap {
         match (self.get(code, cell), heap.get(code, other)) {
             (Scalar::Text(text), Scalar::Text(other)) => text == other,
             (Scalar::Other(value), Scalar::Other(other)) => {
-                let (mut bytes, mut others) = (Vec::new(), Vec::new());
+                let mut bytes = Vec::new();
+                let mut others = Vec::new();
                 canonical::put_value(&mut bytes, value);
                 canonical::put_value(&mut others, other);
                 bytes == others

@@ -440,7 +440,8 @@ fn read_packed(reader: &mut Reader<'_>, exceptions: bool, values: &mut [i64]) ->
         return Err(reader.invalid());
     }
     let exceptions = if exceptions { reader.byte()? } else { 0 };
-    let (rest, packed) = (reader.rest(), reader.take(packed_len(values.len(), width))?);
+    let rest = reader.rest();
+    let packed = reader.take(packed_len(values.len(), width))?;
     if reader.remaining() >= PADDING {
         unpack(rest, width, base, values);
     } else {

@@ -119,9 +119,10 @@ impl<'a> Reader<'a> {
     /// Checks that the remaining input is long enough for a column of `count` values, at a minimum of two
     /// bytes per block. This prevents a corrupt count from causing a huge allocation.
     pub fn check_count(&self, count: u64) -> Result<usize, FormatError> {
-        match integers::may_hold(self.bytes.len() as u64, count) {
-            true => Ok(count as usize),
-            false => Err(FormatError::Truncated { what: self.what }),
+        if integers::may_hold(self.bytes.len() as u64, count) {
+            Ok(count as usize)
+        } else {
+            Err(FormatError::Truncated { what: self.what })
         }
     }
 }

@@ -49,7 +49,8 @@ fn find_in(
     let StoredStrings { bytes, lengths, .. } = strings;
     let is_decided = filter.needle.is_some() && filter.needle_decides;
     let mut found = Vec::with_capacity(selection.len());
-    let (mut row, mut start) = (0, 0);
+    let mut row = 0;
+    let mut start = 0;
     for range in selection.ranges() {
         start += lengths[row..range.start].iter().sum::<usize>();
         row = range.end;

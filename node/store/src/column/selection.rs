@@ -16,12 +16,14 @@ pub struct Selection {
 /// Keeps the elements of `values` at which `mask` is true.
 pub fn retain_by_mask<T: Copy>(values: &mut Vec<T>, mask: &[bool]) {
     const LANES: usize = 8;
-    let (slice, mut len) = (&mut values[..mask.len()], 0);
+    let slice = &mut values[..mask.len()];
+    let mut len = 0;
     let (groups, rest) = mask.as_chunks::<LANES>();
     // Selective masks skip most groups. Within a group the copy is branch-free, because masks are unpredictable.
     for (start, group) in (0..).step_by(LANES).zip(groups).filter(|(_, group)| **group != [false; LANES]) {
         let source: [T; LANES] = *slice[start..].first_chunk().expect("one value per mask element");
-        let (target, mut kept) = (&mut slice[len..len + LANES], 0);
+        let target = &mut slice[len..len + LANES];
+        let mut kept = 0;
         for (value, is_kept) in source.into_iter().zip(group) {
             target[kept % LANES] = value;
             kept += usize::from(*is_kept);
@@ -50,7 +52,8 @@ impl<'a> Block<'a> {
 
     /// Returns the selected ranges, clipped to this block and relative to its start.
     pub(super) fn selected(&self) -> impl Iterator<Item = Range<usize>> + use<'a> {
-        let (start, end) = (self.start, self.start + self.len);
+        let start = self.start;
+        let end = self.start + self.len;
         self.ranges.iter().map(move |range| range.start.max(start) - start..range.end.min(end) - start)
     }
 }
@@ -232,7 +235,8 @@ mod tests {
             let expected: Vec<usize> = numbers.iter().copied().filter(|at| wanted[*at]).collect();
             prop_assert_eq!(selection.len(), expected.len());
             prop_assert_eq!(&selection.take(numbers.clone()), &expected);
-            let (mut by_block, mut at) = (Vec::new(), 0);
+            let mut by_block = Vec::new();
+            let mut at = 0;
             for block in selection.blocks(size) {
                 prop_assert_eq!(block.is_unselected(), block.selected().count() == 0);
                 by_block.extend(block.selected().flatten().map(|value| numbers[at + value]));

@@ -41,7 +41,8 @@ pub fn write(out: &mut Vec<u8>, effort: Effort, write: impl FnOnce(&mut TableWri
     let start = out.len();
     let mut table = TableWriter { out, effort, columns: [(0, 0); COLUMNS_MAX], count: 0 };
     write(&mut table);
-    let (columns, count) = (table.columns, table.count);
+    let columns = table.columns;
+    let count = table.count;
 
     // Append the directory and rotate it to the front. A batch has thousands of small tables, and this
     // avoids an allocation for each.

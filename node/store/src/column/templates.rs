@@ -79,7 +79,9 @@ pub(super) fn encode(texts: &[&[u8]], effort: Effort) -> Option<Vec<u8>> {
 
     // Transpose each template's values into one column per variable. The values of a variable are similar,
     // and numeric ones can use the integer codec.
-    let (mut kinds, mut numbers, mut others) = (Vec::new(), Vec::new(), Vec::new());
+    let mut kinds = Vec::new();
+    let mut numbers = Vec::new();
+    let mut others = Vec::new();
     for group in &groups {
         let variables = group.values.len() / group.texts;
         for variable in 0..variables {
@@ -125,7 +127,8 @@ fn split<'a>(text: &'a [u8], template: &mut Vec<u8>, values: &mut Vec<&'a [u8]>)
 
 /// A table, because branches on the character class of an id's bytes are unpredictable.
 static IS_ALPHANUMERIC: [bool; 256] = {
-    let (mut table, mut byte) = ([false; 256], 0);
+    let mut table = [false; 256];
+    let mut byte = 0;
     while byte < table.len() {
         table[byte] = (byte as u8).is_ascii_alphanumeric();
         byte += 1;
@@ -248,7 +251,8 @@ impl<'a> Templates<'a> {
         reader.check_count(kinds as u64)?;
         let kinds_end = usize::from(NUMBER) + DIGITS_MAX + 1;
         let mut kinds = integers::decode_indices(&mut reader, &Selection::all(kinds), kinds_end)?.into_iter();
-        let (mut numbers, mut others) = (0_usize, 0_usize);
+        let mut numbers = 0_usize;
+        let mut others = 0_usize;
         let templates = texts.into_iter().zip(counts).map(|(text, count)| {
             let variable = |(offset, kind): (usize, usize)| {
                 let end = if kind == usize::from(TEXT) { &mut others } else { &mut numbers };
@@ -269,7 +273,8 @@ impl<'a> Templates<'a> {
 impl<'a> TemplateColumn<'a> {
     /// Decodes the variable values. Numeric values outside `ranges` are skipped and set to 0.
     fn values(&self, ranges: impl IntoIterator<Item = Range<usize>>) -> Result<Values<'a>, FormatError> {
-        let (mut reader, (numbers, others)) = (self.values.clone(), self.counts);
+        let mut reader = self.values.clone();
+        let (numbers, others) = self.counts;
         let selection = Selection::of(numbers, ranges);
         let mut numbers = integers::decode(&mut reader, &selection)?;
         if !selection.is_all() {
@@ -293,7 +298,8 @@ impl<'a> TemplateColumn<'a> {
         selection: &Selection,
         bytes_max: usize,
     ) -> Result<(Vec<u8>, Vec<usize>), FormatError> {
-        let (mut out, mut lengths) = (Vec::new(), Vec::with_capacity(selection.len()));
+        let mut out = Vec::new();
+        let mut lengths = Vec::with_capacity(selection.len());
         if selection.is_empty() {
             return Ok((out, lengths));
         }

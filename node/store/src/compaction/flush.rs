@@ -139,7 +139,8 @@ impl Engine {
         let wal_floor = frozen.wal_floor + u64::from(oteld_env::mutant("wal-released-before-flush"));
         let id_filter_bytes_max = self.options.id_filter_bytes_max;
         self.env.disk.crash_point("flush.before_commit");
-        let (engine, committed) = (self.clone(), frozen.clone());
+        let engine = self.clone();
+        let committed = frozen.clone();
         self.commit(
             move |manifest| {
                 // A commit completes even if its caller is cancelled, so the next flush may retry the same
@@ -179,9 +180,10 @@ impl Engine {
     /// Records in `manifest` which flushed WAL files are retained for peers. If the disk is full none are,
     /// since peers can catch up from a snapshot. Returns true if more files became deletable.
     fn apply_wal_retention(&self, state: &State, manifest: &mut Manifest) -> bool {
-        let (bytes, files) = match state.is_exhausted() {
-            true => (0, 0),
-            false => (self.options.wal_retention_bytes, self.options.wal_retention_files),
+        let (bytes, files) = if state.is_exhausted() {
+            (0, 0)
+        } else {
+            (self.options.wal_retention_bytes, self.options.wal_retention_files)
         };
         let (kept, gaps) = state.log.without_flushed(manifest.wal_floor, bytes, files);
         let is_more = kept > manifest.wal_kept;

@@ -210,7 +210,8 @@ fn series_input<'a>(
     pages: Range<usize>,
 ) -> Result<MergeInput<'a>, StoreError> {
     let failed = |error| segment_read_error(segment.open, &error);
-    let (file, mut series) = (segment.file().map_err(failed)?, segment.series_reader());
+    let file = segment.file().map_err(failed)?;
+    let mut series = segment.series_reader();
     let dictionary = series.dictionary();
     let chunks = pages.map(move |page| {
         segment.open.check_loss(segment.series_chunk(&*file, &mut series, page)).map_err(failed)

@@ -170,7 +170,8 @@ impl Engine {
 
     /// Picks the inputs of the next compaction in one signal and time window, or `None` if none is due.
     pub(crate) fn next_merge_in(&self, window: &[Arc<OpenSegment>]) -> Option<Vec<Arc<OpenSegment>>> {
-        let (fan_in, bytes_max) = (self.options.compact_fan_in, self.options.compact_bytes_max);
+        let fan_in = self.options.compact_fan_in;
+        let bytes_max = self.options.compact_bytes_max;
         let classes = self.size_classes(window.first()?);
         // Tiered segments must be downloaded, so they are merged only with each other. Shared objects are
         // never compacted.
@@ -244,7 +245,8 @@ impl Engine {
     ) -> Result<(), StoreError> {
         let engine = self.clone();
         let sources = inputs.clone();
-        let (floors, dropped) = (self.state.lock().floors.clone(), dropped.clone());
+        let floors = self.state.lock().floors.clone();
+        let dropped = dropped.clone();
         let write = move || {
             // Skip reading the inputs if they have no live rows.
             if !sources.iter().any(|segment| has_rows(segment, &dropped)) {

@@ -40,7 +40,8 @@ impl SizeClasses {
         pick(&small, fan_in, self.complete_bytes).or_else(|| {
             // The oldest first, so that the output covers a contiguous time range.
             medium.sort_by_key(|segment| segment.id);
-            let (mut ids, mut total) = (Vec::new(), 0);
+            let mut ids = Vec::new();
+            let mut total = 0;
             for segment in medium {
                 ids.push(segment.id);
                 total += segment.bytes;
@@ -86,7 +87,8 @@ const SIZE_RATIO_MAX: u64 = 8;
 pub(crate) fn pick_full_compaction(segments: &[Candidate], bytes_max: u64) -> Option<Vec<u64>> {
     let mut segments = segments.to_vec();
     segments.sort_by_key(|segment| (segment.bytes, segment.id));
-    let (mut ids, mut total) = (Vec::new(), 0_u64);
+    let mut ids = Vec::new();
+    let mut total = 0_u64;
     for segment in segments {
         if !ids.is_empty() && segment.bytes / SIZE_RATIO_MAX > total {
             if ids.len() >= 2 {
@@ -173,7 +175,8 @@ mod tests {
             level: 0,
             bytes: mib << 20,
         });
-        let (segments, classes) = (segments.collect::<Vec<_>>(), SizeClasses::new(512 << 20));
+        let segments = segments.collect::<Vec<_>>();
+        let classes = SizeClasses::new(512 << 20);
         assert_eq!([3, 4].map(|fan_in| classes.pick(&segments, fan_in)), [Some(vec![1, 2, 4]), None]);
     }
 

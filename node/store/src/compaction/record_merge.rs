@@ -96,7 +96,8 @@ pub(super) fn merge<'a, R: MergeRow>(
 ) -> Result<(), StoreError> {
     let source =
         |(segment, pages)| Source::<R> { segment, pages, floor_unix_nano, rows: Vec::new().into_iter() };
-    let (mut sources, mut next_keys) = (inputs.map(source).collect::<Vec<_>>(), BinaryHeap::new());
+    let mut sources = inputs.map(source).collect::<Vec<_>>();
+    let mut next_keys = BinaryHeap::new();
     for (index, source) in sources.iter_mut().enumerate() {
         next_keys.extend(source.peek()?.map(|key| Reverse((key, index))));
     }

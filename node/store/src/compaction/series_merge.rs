@@ -25,7 +25,8 @@ pub(crate) struct MergeInput<'a> {
 impl<'a> MergeInput<'a> {
     /// Reads the series `entries` of a head.
     pub(crate) fn of_head(source: usize, head: &'a Head, entries: &[u32], filter: HeadFilter) -> Self {
-        let (table, dictionary) = (head.table(), head.table().dictionary());
+        let table = head.table();
+        let dictionary = head.table().dictionary();
         let key = |entry: &u32| (RowKey::of_series(dictionary, table.get(*entry)), *entry);
         let mut sorted: Vec<_> = entries.iter().map(key).collect();
         sorted.sort_unstable();

@@ -277,7 +277,8 @@ impl LogIndex {
         // Entries of other shards do not fill the page, so a second limit bounds the work. They still advance
         // `covered`, which lets the peer's cursor pass them.
         let mut page = Page { entries: Vec::new(), installs: Vec::new(), covered: after, has_more: false };
-        let (mut looked_at, looked_at_max) = (0, bound("log entries", SCANNED_ENTRIES_MAX));
+        let mut looked_at = 0;
+        let looked_at_max = bound("log entries", SCANNED_ENTRIES_MAX);
         'files: for file in self.files.iter().filter(|file| file.end() > after) {
             let entries = match file.entries() {
                 Ok(entries) => entries,
@@ -534,7 +535,8 @@ mod tests {
         let shards = [(Shard(1), 1)].into();
         let source = Source { replica: ReplicaId(7), held: at(3, 9).in_boot(1), shards };
         index.install(InstallRecord { position: at(1, 5), source: source.clone() });
-        let (all, other) = (BTreeSet::from([Shard(0), Shard(1)]), BTreeSet::from([Shard(0)]));
+        let all = BTreeSet::from([Shard(0), Shard(1)]);
+        let other = BTreeSet::from([Shard(0)]);
         let page = index.page(at(1, 1), &all, 9).unwrap();
         assert_eq!((positions(&page), page.covered), (vec![(1, 2), (1, 3), (1, 4)], at(1, 5)));
         assert_eq!(page.installs, [InstallRecord { position: at(1, 5), source }]);

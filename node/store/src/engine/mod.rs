@@ -146,8 +146,8 @@ impl Engine {
     /// Returns the reason appends must be rejected until a flush completes, or `None` if there is no write
     /// stall.
     pub(crate) fn write_stall(&self, state: &State) -> Option<String> {
-        let (bytes_max, windows_max) =
-            (self.options.memtable_bytes_max.saturating_mul(2), self.options.memtable_windows_max * 2);
+        let bytes_max = self.options.memtable_bytes_max.saturating_mul(2);
+        let windows_max = self.options.memtable_windows_max * 2;
         if state.memtable_bytes() > bytes_max {
             return Some(format!(
                 "unflushed data exceeds {bytes_max} bytes: writes arrive faster than they are flushed; retry later, or raise \

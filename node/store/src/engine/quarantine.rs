@@ -125,7 +125,8 @@ mod tests {
     use crate::{AppendOutcome, Store, StoreOptions};
 
     fn batch(random: &Random, number: u128) -> Batch {
-        let (tenant, request) = (Tenant::default(), RequestId(number));
+        let tenant = Tenant::default();
+        let request = RequestId(number);
         let sample =
             Sample { tenant: tenant.clone(), time_unix_nano: 9 * Window::NANOS..10 * Window::NANOS, request };
         let rows = sample.rows(random, Signal::Logs, 5);
@@ -166,7 +167,8 @@ mod tests {
         let open = async || Store::open(env.clone(), options.clone()).await.unwrap();
         let mut store = open().await;
         for (round, is_restarted) in [(1, false), (2, true)] {
-            let (good, bad) = (batch(&random, 10 * round), batch(&random, 10 * round + 1));
+            let good = batch(&random, 10 * round);
+            let bad = batch(&random, 10 * round + 1);
             assert_eq!(store.append(&plant(&store, &bad), &[0]).await.unwrap(), [AppendOutcome::Applied]);
             assert_eq!(store.append(&good, &[0]).await.unwrap(), [AppendOutcome::Applied]);
             if is_restarted {

@@ -43,9 +43,11 @@ impl LoadedEntries {
 pub(crate) fn read_back(disk: &dyn Disk, wal: &WalFile, end: u64) -> io::Result<Option<LoadedEntries>> {
     let file = disk.open(&wal.path, false)?;
     let Some(header) = file::read_header(&*file, wal.seq)? else { return Ok(None) };
-    let (mut entries, definitions) = (Vec::new(), FileDefinitions::default());
+    let mut entries = Vec::new();
+    let definitions = FileDefinitions::default();
     let mut spare = BytesMut::new();
-    let (mut at, mut previous) = (HEADER_BYTES as u64, header.previous);
+    let mut at = HEADER_BYTES as u64;
+    let mut previous = header.previous;
     while at < end {
         let Some(group) = file::read_group(&*file, &header, at, previous, &mut spare)? else {
             return Ok(None);
@@ -100,7 +102,8 @@ impl Engine {
                 }
             };
             let UnloadedFile { wal, positions, bytes } = unread;
-            let (seq, disk) = (wal.seq, self.env.disk.clone());
+            let seq = wal.seq;
+            let disk = self.env.disk.clone();
             let read = self.env.tasks.blocking(move || read_back(&*disk, &wal, bytes)).await;
             match read {
                 Ok(Some(read)) if read.entries.len() as u64 == positions => files.push((seq, read)),

@@ -70,9 +70,8 @@ impl RequestIds {
     /// append of the same request part or, for client writes, of a different body under the same request id.
     pub(crate) fn blocking_append(&self, part: &PartId, origin: Origin) -> Option<watch::Receiver<bool>> {
         let reserved = self.reserved.get(&(part.signal, part.request)).map_or(&[][..], Vec::as_slice);
-        let in_the_way = reserved.iter().find(|other| match other.digest == part.digest {
-            true => other.shard == part.shard,
-            false => origin == Origin::Client,
+        let in_the_way = reserved.iter().find(|other| {
+            if other.digest == part.digest { other.shard == part.shard } else { origin == Origin::Client }
         });
         in_the_way.map(|other| other.outcome.clone())
     }

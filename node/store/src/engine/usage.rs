@@ -38,7 +38,8 @@ impl Engine {
         };
         let mut stored: BTreeMap<(Signal, Option<&Tenant>, bool), SegmentUsage> = BTreeMap::new();
         for segment in &segments.0 {
-            let (is_shared, share) = (segment.meta.is_shared(), dropped.share_of(segment));
+            let is_shared = segment.meta.is_shared();
+            let share = dropped.share_of(segment);
             let info = &segment.meta.info;
             let start = info.window.start_unix_nano();
             let days = now_unix_nano.saturating_sub(info.window.end_unix_nano()) / DAY_NANOS;

@@ -103,7 +103,8 @@ impl IndexBuilder {
         let events = self.add_attributes(spans.event_attributes, None);
         self.dictionaries.add_spans(group, spans);
         keys.extend(events.into_iter().map(|key| KeySummary { is_event: true, ..key }));
-        let (mut has_unique_spans, mut ids) = (true, Vec::new());
+        let mut has_unique_spans = true;
+        let mut ids = Vec::new();
         let mut rows = spans.span_and_parent_ids.iter().zip(spans.kinds);
         for trace in spans.trace_ids.chunk_by(|a, b| a == b) {
             self.values.insert(trace_id_hash(&trace[0]));
@@ -143,9 +144,11 @@ impl IndexBuilder {
     /// Summarizes attribute columns and collects their string values. If `group` is set, all values also go
     /// into the dictionaries.
     fn add_attributes(&mut self, attributes: &Shapes<'_>, group: Option<u32>) -> Vec<KeySummary> {
-        let (mut keys, mut distinct) = (Vec::with_capacity(attributes.columns.len()), Vec::new());
+        let mut keys = Vec::with_capacity(attributes.columns.len());
+        let mut distinct = Vec::new();
         for column in &attributes.columns {
-            let (hash, mut recent) = (value_hasher(column.key), RecentRows::new());
+            let hash = value_hasher(column.key);
+            let mut recent = RecentRows::new();
             distinct.clear();
             // Deduplication is best effort: it only saves work below, and a repeated value is harmless.
             for (row, value) in column.values.iter().copied().enumerate() {

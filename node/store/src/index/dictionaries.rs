@@ -68,7 +68,8 @@ impl DictionariesBuilder {
             let keys = attributes.columns.iter().map(|column| Scalar::Text(column.key));
             self.add(listing, group, keys, canonical::put_scalar);
         }
-        let (mut services, mut seen) = (HashMap::default(), HashSet::default());
+        let mut services = HashMap::default();
+        let mut seen = HashSet::default();
         let operations =
             spans.streams.iter().zip(spans.names).zip(spans.kinds).map(|((stream, name), kind)| {
                 let service = || stream.resource.attributes.get_str("service.name").unwrap_or_default();
@@ -171,10 +172,12 @@ pub(crate) fn read(
     listing: &Listing,
     is_selected: &[bool],
 ) -> Result<Option<Vec<Vec<u8>>>, FormatError> {
-    let (mut reader, wanted) = (Reader::new(section, "dictionaries"), listing.name());
+    let mut reader = Reader::new(section, "dictionaries");
+    let wanted = listing.name();
     while reader.remaining() > 0 {
         let mut field = || reader.length().and_then(|len| reader.take(len));
-        let (name, payload) = (field()?, field()?);
+        let name = field()?;
+        let payload = field()?;
         if name != wanted {
             continue;
         }
@@ -189,7 +192,8 @@ pub(crate) fn read(
         }
         let (counts, of_entries) = integers::decode_counts(reader, &all)?;
         let groups: Vec<usize> = integers::decode_as(reader, &of_entries)?;
-        let (mut counts, mut groups) = (counts.into_iter(), &groups[..]);
+        let mut counts = counts.into_iter();
+        let mut groups = &groups[..];
         entries.retain(|_| {
             let own = counts.next().and_then(|count| groups.split_off(..count));
             own.into_iter().flatten().any(|group| is_selected.get(*group) == Some(&true))

@@ -37,8 +37,9 @@ fn for_each(text: &[u8], mut word: impl FnMut(u32), mut identifier: impl FnMut(u
                 | u8::from(byte.is_ascii_digit()) << DIGIT
                 | u8::from(is_joiner) << JOINER;
         }
-        let (letters, digits, joiners) =
-            (bitmask(&classes, LETTER), bitmask(&classes, DIGIT), bitmask(&classes, JOINER));
+        let letters = bitmask(&classes, LETTER);
+        let digits = bitmask(&classes, DIGIT);
+        let joiners = bitmask(&classes, JOINER);
         emit(&block, runs(letters, 4), 4, &mut word);
         emit(&block, runs(letters | digits | joiners, 6) & !runs(!digits, 6), 6, &mut identifier);
     }
@@ -79,7 +80,8 @@ fn hash(fingerprint: u32) -> u64 {
 
 /// Returns the filter keys that every text containing `needle` has, words first.
 pub(crate) fn keys_of(needle: &str) -> Vec<(FilterKind, u64)> {
-    let (mut words, mut identifiers) = (Vec::new(), Vec::new());
+    let mut words = Vec::new();
+    let mut identifiers = Vec::new();
     for_each(
         needle.as_bytes(),
         |ngram| words.push((FilterKind::Words, hash(ngram))),
@@ -122,7 +124,8 @@ impl NgramSet {
         if self.len == self.members.len() {
             self.members.resize(2 * self.len + 1024, 0);
         }
-        let (word, bit) = (&mut self.bitmap[fingerprint as usize / 64], 1 << (fingerprint % 64));
+        let word = &mut self.bitmap[fingerprint as usize / 64];
+        let bit = 1 << (fingerprint % 64);
         // Branch-free, because it is unpredictable whether an n-gram is new.
         self.members[self.len] = fingerprint;
         self.len += usize::from(*word & bit == 0);
@@ -146,9 +149,10 @@ impl NgramSet {
     }
 
     pub(super) fn clear(&mut self) {
-        match self.len < self.bitmap.len() / 8 {
-            true => self.members[..self.len].iter().for_each(|member| self.bitmap[*member as usize / 64] = 0),
-            false => self.bitmap.fill(0),
+        if self.len < self.bitmap.len() / 8 {
+            self.members[..self.len].iter().for_each(|member| self.bitmap[*member as usize / 64] = 0)
+        } else {
+            self.bitmap.fill(0)
         }
         self.len = 0;
     }

@@ -46,9 +46,12 @@ impl Default for ZoneMap {
 
 impl ZoneMap {
     pub(super) fn of(numbers: impl Iterator<Item = f64>) -> Self {
-        let widen = |(min, max): (f64, f64), number: f64| match number.is_nan() {
-            true => (f64::NEG_INFINITY, f64::INFINITY),
-            false => (min.min(number), max.max(number)),
+        let widen = |(min, max): (f64, f64), number: f64| {
+            if number.is_nan() {
+                (f64::NEG_INFINITY, f64::INFINITY)
+            } else {
+                (min.min(number), max.max(number))
+            }
         };
         let (min, max) = numbers.fold((f64::INFINITY, f64::NEG_INFINITY), widen);
         if min > max {

@@ -62,7 +62,8 @@ impl DroppedShards {
         if !segment.meta.is_shared() {
             return 1.0;
         }
-        let (mut own, mut all) = (0, 0);
+        let mut own = 0;
+        let mut all = 0;
         for (shard, bytes) in segment.shard_bytes() {
             all += bytes;
             own += if self.has(&segment.meta, shard) { 0 } else { bytes };
@@ -83,7 +84,8 @@ impl DroppedShards {
 
     /// Returns true if enough of a segment's shards are dropped to justify rewriting it.
     pub(crate) fn is_rewrite_due(&self, segment: &SegmentMeta) -> bool {
-        let (gone, all) = (self.of(segment).len(), segment.info.shards.len());
+        let gone = self.of(segment).len();
+        let all = segment.info.shards.len();
         // Rewriting a tiered segment needs a download, and its storage is cheap, so wait until all shards are
         // dropped.
         let enough = if segment.tiered.is_some() { all } else { all.div_ceil(REWRITE_SHARE) };

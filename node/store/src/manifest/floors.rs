@@ -142,7 +142,8 @@ mod tests {
                 let before = known.clone();
                 known.raise(&floors(version, everyone, &own));
                 for tenant in tenants.map(Tenant::new) {
-                    let (old, new) = (before.of(Signal::Logs, &tenant), known.of(Signal::Logs, &tenant));
+                    let old = before.of(Signal::Logs, &tenant);
+                    let new = known.of(Signal::Logs, &tenant);
                     prop_assert!(old <= new, "{tenant:?} fell from {old} to {new}");
                 }
             }

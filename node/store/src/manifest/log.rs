@@ -48,7 +48,8 @@ impl ManifestLog {
 
     /// Writes the first manifest of an empty directory.
     pub(crate) fn create(disk: Arc<dyn Disk>, dir: &Path, manifest: Manifest) -> io::Result<ManifestLog> {
-        let (dir, files) = (dir.to_path_buf(), Vec::new());
+        let dir = dir.to_path_buf();
+        let files = Vec::new();
         let mut log = ManifestLog { disk, dir, seq: 0, files, manifest: manifest.clone() };
         log.commit(manifest)?;
         Ok(log)
@@ -70,7 +71,9 @@ impl ManifestLog {
         self.files.push(self.seq);
         self.disk.replace(&path(&self.dir, self.seq), &frame::encode(self.seq, &manifest))?;
         self.manifest = manifest;
-        let (disk, dir, newest) = (&self.disk, &self.dir, self.seq);
+        let disk = &self.disk;
+        let dir = &self.dir;
+        let newest = self.seq;
         self.files.retain(|&seq| seq == newest || !is_removed(&**disk, &path(dir, seq)));
         Ok(())
     }

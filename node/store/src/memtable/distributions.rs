@@ -55,7 +55,8 @@ impl Distributions {
                 self.arenas.len() - 1
             });
         let arena = &mut self.arenas[index];
-        let (offset, capacity) = (arena.len(), arena.capacity());
+        let offset = arena.len();
+        let capacity = arena.capacity();
         if capacity - offset < self.encoded.len() {
             // Doubling would waste more memory.
             arena.reserve_exact(self.encoded.len() + offset / 4);
@@ -70,7 +71,8 @@ impl Distributions {
         match value {
             PointValue::Histogram(histogram) => {
                 let Histogram { count, sum, min, max, bucket_counts, explicit_bounds } = &**histogram;
-                let (bounds, out) = (self.intern_bounds(explicit_bounds), &mut self.encoded);
+                let bounds = self.intern_bounds(explicit_bounds);
+                let out = &mut self.encoded;
                 out.push(HISTOGRAM);
                 put_totals(out, *count, [*sum, *min, *max]);
                 put_counts(out, bucket_counts);
@@ -100,7 +102,8 @@ impl Distributions {
                 }
             }
             PointValue::Summary(summary) => {
-                let (Summary { count, sum, quantiles }, out) = (&**summary, &mut self.encoded);
+                let Summary { count, sum, quantiles } = &**summary;
+                let out = &mut self.encoded;
                 out.push(SUMMARY);
                 put_varint(out, *count);
                 out.extend(sum.to_le_bytes());
@@ -117,7 +120,8 @@ impl Distributions {
     }
 
     fn encode_native(&mut self, histogram: &SparseHistogram) {
-        let (bounds, out) = (self.intern_bounds(&histogram.custom_bounds), &mut self.encoded);
+        let bounds = self.intern_bounds(&histogram.custom_bounds);
+        let out = &mut self.encoded;
         out.extend([NATIVE_HISTOGRAM, histogram.reset_hint as u8]);
         put_signed(out, histogram.schema.into());
         for number in [histogram.count, histogram.sum, histogram.zero_threshold, histogram.zero_count] {
@@ -145,7 +149,8 @@ impl Distributions {
     /// Stores the value at a location that [`Distributions::push`] returned in `values`, and returns its cell.
     #[inline]
     pub(super) fn get(&self, location: u64, projection: PointProjection, values: &mut ValueColumn) -> Cell {
-        let (arena, offset) = (&self.arenas[(location >> OFFSET_BITS) as usize], location as u32);
+        let arena = &self.arenas[(location >> OFFSET_BITS) as usize];
+        let offset = location as u32;
         let reader = &mut Reader::new(&arena[offset as usize..], "distribution");
         self.read(reader, projection, values).expect("`push` wrote the value")
     }
@@ -176,15 +181,19 @@ impl Distributions {
                 return Ok(Cell::Histogram(histograms.counts.len() - 1));
             }
             EXPONENTIAL_HISTOGRAM => {
-                let (count, [sum, min, max]) = (reader.varint()?, read_optionals(reader)?);
-                let (scale, zero_count, zero_threshold) =
-                    (reader.signed()? as i32, reader.varint()?, read_float(reader)?);
+                let count = reader.varint()?;
+                let [sum, min, max] = read_optionals(reader)?;
+                let scale = reader.signed()? as i32;
+                let zero_count = reader.varint()?;
+                let zero_threshold = read_float(reader)?;
                 let mut buckets = || {
-                    let (offset, mut bucket_counts) = (reader.signed()? as i32, Vec::new());
+                    let offset = reader.signed()? as i32;
+                    let mut bucket_counts = Vec::new();
                     read_counts(reader, &mut bucket_counts)
                         .map(|()| ExponentialBuckets { offset, bucket_counts })
                 };
-                let (positive, negative) = (buckets()?, buckets()?);
+                let positive = buckets()?;
+                let negative = buckets()?;
                 let histogram = ExponentialHistogram {
                     count,
                     sum,
@@ -200,7 +209,9 @@ impl Distributions {
             }
             NATIVE_HISTOGRAM => PointValue::NativeHistogram(Box::new(self.read_native(reader)?)),
             _ => {
-                let (count, sum, len) = (reader.varint()?, read_float(reader)?, reader.varint()?);
+                let count = reader.varint()?;
+                let sum = read_float(reader)?;
+                let len = reader.varint()?;
                 let quantile = |_| Ok(Quantile { quantile: read_float(reader)?, value: read_float(reader)? });
                 let quantiles = (0..len).map(quantile).collect::<Result<_, FormatError>>()?;
                 PointValue::Summary(Box::new(Summary { count, sum, quantiles }))

@@ -195,7 +195,9 @@ impl Head {
 
     /// Returns the points of `parts` and the entries of their series, which it adds to the table if they are new.
     fn decode(&mut self, parts: &[MemPart]) -> Result<(Vec<u32>, PointColumns), FormatError> {
-        let (batch, mut lists, mut count) = (&parts[0].batch, Vec::new(), 0);
+        let batch = &parts[0].batch;
+        let mut lists = Vec::new();
+        let mut count = 0;
         let page = batch.open(&parts.iter().map(|part| part.index).collect::<Vec<_>>())?;
         for list in batch.series_lists() {
             if !self.lists.contains_key(&list.hash) {
@@ -281,8 +283,8 @@ impl Head {
     /// Returns the samples of an entry within the filter's time range, including those that its snapshot lacks.
     #[inline]
     fn in_time(&self, entry: u32, filter: &HeadFilter) -> &[Sample] {
-        let (samples, Range { start, end }) =
-            (&self.series[entry as usize].samples[..], &filter.time_unix_nano);
+        let samples = &self.series[entry as usize].samples[..];
+        let Range { start, end } = &filter.time_unix_nano;
         let time = |sample: &Sample| self.stamps[sample.stamp as usize].time_unix_nano;
         let samples = match samples.last() {
             Some(last) if time(last) >= *end => {
@@ -323,7 +325,8 @@ impl Head {
         points_max: usize,
     ) -> Result<(Vec<usize>, Samples), FormatError> {
         // Select the sample ranges first, so that the output columns can be preallocated.
-        let (mut selected, mut capacity) = (Vec::new(), 0);
+        let mut selected = Vec::new();
+        let mut capacity = 0;
         for entry in entries {
             selected.push(self.in_time(entry, filter));
             capacity += selected[selected.len() - 1].len();
@@ -332,8 +335,10 @@ impl Head {
             }
         }
 
-        let (mut ends, mut found) = (Vec::with_capacity(selected.len()), Samples::with_capacity(capacity));
-        let (mut of_entry, mut with_exemplars) = (Vec::new(), Vec::new());
+        let mut ends = Vec::with_capacity(selected.len());
+        let mut found = Samples::with_capacity(capacity);
+        let mut of_entry = Vec::new();
+        let mut with_exemplars = Vec::new();
         for samples in selected {
             of_entry.clear();
             of_entry.extend(self.visible(samples, filter));

@@ -289,7 +289,8 @@ impl Memtable {
     /// Records the time windows that a request part may span, assuming in the worst case one window per row.
     fn note_windows(&mut self, part: &MemPart) {
         let header = part.header();
-        let (first, last) = (part.window().0, Window::of(header.max_time_unix_nano).0);
+        let first = part.window().0;
+        let last = Window::of(header.max_time_unix_nano).0;
         let count = part.row_count().min(last.saturating_sub(first).saturating_add(1));
         let windows = (first..first.saturating_add(count.saturating_sub(1))).chain([last]);
         self.row_windows.extend(windows.map(|window| (part.batch.signal(), Window(window))));

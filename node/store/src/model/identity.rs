@@ -286,7 +286,8 @@ impl ResourceIds {
 
     /// Extends the resource's hash state with `scope`.
     pub fn scope(&self, scope: &Scope) -> ScopeIds {
-        let (mut stream, mut series) = (self.stream.clone(), self.series.clone());
+        let mut stream = self.stream.clone();
+        let mut series = self.series.clone();
         stream.scope(scope);
         series.scope(scope);
         ScopeIds { stream: StreamId(stream.finish_128()), series }
@@ -489,7 +490,9 @@ mod tests {
     #[test]
     fn event_time_selects_the_shard_layout() {
         let split = |first, shards| Split { version: 1, first: Shard(first), shards };
-        let (first, second, third) = (split(0, 64), split(64, 128), split(192, 4));
+        let first = split(0, 64);
+        let second = split(64, 128);
+        let third = split(192, 4);
         let splits = Splits { first, later: vec![(Window(10), second), (Window(12), third)] };
         let begins = Window(10).start_unix_nano();
         for (time, expected) in [

@@ -71,7 +71,8 @@ impl Sample {
     }
 
     fn stream(&self, random: &Random) -> Arc<Stream> {
-        let (resource, scope) = (Arc::new(resource(random)), Arc::new(scope(random)));
+        let resource = Arc::new(resource(random));
+        let scope = Arc::new(scope(random));
         Arc::new(Stream { id: stream_id(&self.tenant, &resource, &scope), resource, scope })
     }
 

@@ -64,11 +64,14 @@ pub(super) fn decode(
         });
     };
     let layout = Layout::read(&mut reader, selection.count())?;
-    layout.materialize(selection, keys, |column, selected| match selected.is_empty() {
-        true => Ok(Vec::new()),
-        false => table.read_required(value_column(column), selected, |reader, selected| {
-            values::decode(reader, layout.columns[column].code, selected)
-        }),
+    layout.materialize(selection, keys, |column, selected| {
+        if selected.is_empty() {
+            Ok(Vec::new())
+        } else {
+            table.read_required(value_column(column), selected, |reader, selected| {
+                values::decode(reader, layout.columns[column].code, selected)
+            })
+        }
     })
 }
 

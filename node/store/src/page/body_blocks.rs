@@ -32,7 +32,9 @@ pub(super) fn is_block_column(id: u32) -> bool {
 fn blocks_of(bodies: &[Scalar<'_>], streams: &[u32]) -> Vec<Range<usize>> {
     let mut remaining: usize = bodies.iter().map(|body| body.memory_bytes()).sum();
     let bytes_min = oteld_env::bound("body block", BLOCK_BYTES_MIN).max(remaining.div_ceil(BLOCKS_MAX));
-    let (mut blocks, mut start, mut bytes) = (Vec::new(), 0, 0);
+    let mut blocks = Vec::new();
+    let mut start = 0;
+    let mut bytes = 0;
     for end in 1..bodies.len() {
         let len = bodies[end - 1].memory_bytes();
         (bytes, remaining) = (bytes + len, remaining - len);
@@ -95,7 +97,8 @@ pub(super) fn selected_blocks(
 }
 
 fn read_blocks(mut reader: Reader<'_>, rows: usize) -> Result<Vec<Range<usize>>, FormatError> {
-    let (mut blocks, mut end) = (Vec::new(), 0_usize);
+    let mut blocks = Vec::new();
+    let mut end = 0_usize;
     while reader.remaining() > 0 && blocks.len() < BLOCKS_MAX {
         let start = end;
         end = end.saturating_add(usize::try_from(reader.varint()?).unwrap_or(usize::MAX));
@@ -204,7 +207,8 @@ mod tests {
                 prop_assert_eq!(&batch.logs(&Projection::ALL)?, &expected);
                 let without = batch.logs(&Projection { body: false, ..Projection::ALL })?;
                 prop_assert!(without.iter().all(|row| row.record.body == AnyValue::Empty));
-                let (bodies, needle) = (batch.bodies()?, Finder::new("7;"));
+                let bodies = batch.bodies()?;
+                let needle = Finder::new("7;");
                 let filter = TextFilter { needle: Some(&needle), needle_decides: true, matches: &|_| true };
                 let found = batch.search_bodies(filter)?.unwrap();
                 prop_assert_eq!((bodies.len(), found.len()), (expected.len(), expected.len()));

@@ -66,7 +66,8 @@ impl BucketOrder {
         let (lengths, all_items) = integers::decode_counts(reader, &Selection::all(selection.count()))?;
         let (items, shapes) = select_transposed(&lengths, selection);
         let transposed = I::decode(reader, &Selection::of(all_items.count(), items))?;
-        let (mut counts, mut start) = (vec![I::default(); transposed.len()], 0);
+        let mut counts = vec![I::default(); transposed.len()];
+        let mut start = 0;
         for (rows, width) in shapes {
             let run = start..start + rows * width;
             for (bucket, column) in transposed[run.clone()].chunks_exact(rows).enumerate() {
@@ -82,10 +83,14 @@ impl BucketOrder {
 /// Returns the positions of the counts of the selected lists in the bucket-major layout. Also returns the number of
 /// selected lists and their length for each run that has such counts.
 fn select_transposed(lengths: &[usize], selection: &Selection) -> (Vec<Range<usize>>, Vec<(usize, usize)>) {
-    let (mut items, mut shapes) = (Vec::new(), Vec::new());
-    let (mut first_row, mut first_item, mut ranges) = (0, 0, selection.ranges());
+    let mut items = Vec::new();
+    let mut shapes = Vec::new();
+    let mut first_row = 0;
+    let mut first_item = 0;
+    let mut ranges = selection.ranges();
     for run in lengths.chunk_by(|a, b| a == b) {
-        let (end_row, width) = (first_row + run.len(), run[0]);
+        let end_row = first_row + run.len();
+        let width = run[0];
         ranges = &ranges[ranges.partition_point(|rows| rows.end <= first_row)..];
         let in_run = ranges.iter().take_while(|rows| rows.start < end_row);
         let in_run =

@@ -63,7 +63,8 @@ impl ChunkTable {
             Ok(integers::decode_as::<T>(reader, selection)?.into_iter().map(Into::into).collect())
         }
         // The lists whose lengths were read, in the order in which their items follow.
-        let (mut columns, mut lists) = (Vec::with_capacity(schema.len()), VecDeque::new());
+        let mut columns = Vec::with_capacity(schema.len());
+        let mut lists = VecDeque::new();
         for &(column, field_type) in schema {
             columns.push(match field_type {
                 FieldType::U8 => ChunkColumn::Integers(table.read(column, selection, widen::<u8>)?),
@@ -235,7 +236,8 @@ fn gather_column<'a>(index: usize, field_type: FieldType, runs: &[Run<'a>], len:
         FieldType::Text => concat!(Texts, ValueHeap::text),
         FieldType::Body => concat!(Bodies, |heap: &'a ValueHeap, (code, cell)| heap.get(code, cell)),
         FieldType::Attributes => {
-            let (mut shapes, mut mappings) = (Shapes::default(), HashMap::<*const ChunkTable, _>::default());
+            let mut shapes = Shapes::default();
+            let mut mappings = HashMap::<*const ChunkTable, _>::default();
             for run in runs {
                 let ChunkColumn::Attributes(cells) = &run.table.columns[index] else {
                     unreachable!("same schema")

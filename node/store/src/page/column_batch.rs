@@ -110,7 +110,8 @@ impl<'a> ColumnBatch<'a> {
         rows: Rows,
         visit: impl FnOnce(ColumnBatch<'_>) -> Result<T, E>,
     ) -> Result<T, E> {
-        let (mut streams, mut indices) = (Vec::new(), HashMap::default());
+        let mut streams = Vec::new();
+        let mut indices = HashMap::default();
         let mut index = |stream: &Arc<Stream>| {
             *indices.entry(Arc::as_ptr(stream)).or_insert_with(|| {
                 streams.push(stream.clone());
@@ -126,7 +127,8 @@ impl<'a> ColumnBatch<'a> {
         let signal = rows.signal();
         super::encode(&mut bytes, Effort::Fast, &rows, &references);
         drop(rows);
-        let (columns, streams) = (PageColumns::Loaded(bytes.into()), &streams);
+        let columns = PageColumns::Loaded(bytes.into());
+        let streams = &streams;
         let rows = Selection::all(references.len());
         ColumnBatch::of_page(
             OpenPage { columns, signal, summary: None, times: None, streams, runs: None, rows },
@@ -268,7 +270,8 @@ impl<'a> ColumnBatch<'a> {
             }
             let mut streams = Vec::new();
             if let Some(runs) = &self.page.runs {
-                let (mut indices, mut end) = (Vec::with_capacity(self.len()), 0);
+                let mut indices = Vec::with_capacity(self.len());
+                let mut end = 0;
                 for (stream, rows) in runs {
                     end += rows;
                     indices
@@ -436,8 +439,10 @@ impl<'a> ColumnBatch<'a> {
     /// Returns the record count and body bytes of each of [`ColumnBatch::streams`] without reading a column; `None`
     /// if the page does not record them or a stream is partly selected.
     pub fn stream_volumes(&self) -> Option<Vec<(u64, u64)>> {
-        let (runs, bytes) = (self.page.runs.as_ref()?, &self.page.summary?.body_bytes);
-        let (mut end, mut rest) = (0, &self.rows[..]);
+        let runs = self.page.runs.as_ref()?;
+        let bytes = &self.page.summary?.body_bytes;
+        let mut end = 0;
+        let mut rest = &self.rows[..];
         let volumes = runs.iter().zip(bytes).map(|((_, rows), bytes)| {
             end += rows;
             match rest.split_off(..rest.partition_point(|row| (*row as usize) < end))?.len() {

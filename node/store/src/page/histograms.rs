@@ -25,7 +25,8 @@ impl<'a> From<&'a Histogram> for HistogramRef<'a> {
 
 impl From<HistogramRef<'_>> for Histogram {
     fn from(HistogramRef { count, sum, min, max, bucket_counts, explicit_bounds }: HistogramRef<'_>) -> Self {
-        let (bucket_counts, explicit_bounds) = (bucket_counts.to_vec(), explicit_bounds.to_vec());
+        let bucket_counts = bucket_counts.to_vec();
+        let explicit_bounds = explicit_bounds.to_vec();
         Histogram { count, sum, min, max, bucket_counts, explicit_bounds }
     }
 }
@@ -82,14 +83,16 @@ impl Histograms {
         if !self.bound_lists.last().is_some_and(|last| Arc::ptr_eq(last, bounds)) {
             self.bound_lists.push(bounds.clone());
         }
-        let (start, end) = (self.buckets.last().map_or(0, |last| last.end), self.bucket_counts.len());
+        let start = self.buckets.last().map_or(0, |last| last.end);
+        let end = self.bucket_counts.len();
         self.buckets.push(BucketLayout { start, end, bounds: self.bound_lists.len() - 1 });
     }
 
     /// Returns the longest run at the start of `indices`, which must not be empty.
     pub(crate) fn run(&self, Range { start, mut end }: Range<usize>) -> HistogramRun<'_> {
         let HistogramRef { sum, bucket_counts, explicit_bounds, .. } = self.get(start);
-        let (mut all_counts, mut sums): (&[u64], &[Option<f64>]) = (&[], &[]);
+        let mut all_counts: &[u64] = &[];
+        let mut sums: &[Option<f64>] = &[];
         if let Some(layouts) = self.buckets.get(start..end) {
             let bits = |of: &BucketLayout| self.bound_lists[of.bounds].iter().map(|bound| bound.to_bits());
             let is_same = |of: &&BucketLayout| {

@@ -131,7 +131,8 @@ fn clip_to_time(
     times: &mut Vec<u64>,
     bounds: &Range<u64>,
 ) -> (Vec<Range<usize>>, SlotEnds) {
-    let (mut read, mut len) = (0, 0);
+    let mut read = 0;
+    let mut len = 0;
     let clip = |(rows, slot): &(Range<usize>, u32)| {
         let of_series = &times[read..read + rows.len()];
         let first = of_series.partition_point(|time| *time < bounds.start);

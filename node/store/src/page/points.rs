@@ -72,7 +72,8 @@ pub(super) fn decode_page(
     selection: &Selection,
     projection: PointProjection,
 ) -> Result<ValueColumn, FormatError> {
-    let (is_split, mut rows) = (page.has(IN_PAGE.totals[0]), Selection::all(0));
+    let is_split = page.has(IN_PAGE.totals[0]);
+    let mut rows = Selection::all(0);
     let mut values = page.table(column, selection.count(), |table| {
         decode_values(table, selection, projection, is_split.then_some(&mut rows))
     })?;
@@ -118,7 +119,9 @@ fn encode_values<'a>(
         _ => None,
     });
     table.column(DOUBLES, |out, effort| floats::encode(out, effort, doubles));
-    let (mut histograms, mut exponential, mut summaries) = (Vec::new(), Vec::new(), Vec::new());
+    let mut histograms = Vec::new();
+    let mut exponential = Vec::new();
+    let mut summaries = Vec::new();
     let mut native = Vec::new();
     for value in values {
         match value {
@@ -167,7 +170,8 @@ fn decode_values(
         return of_cells(doubles.into_iter().map(Cell::Double).collect());
     }
     let rows = of_kind(3);
-    let (mut histograms, mut indices) = (Histograms::default(), 0..rows.len());
+    let mut histograms = Histograms::default();
+    let mut indices = 0..rows.len();
     match split {
         Some(split) => *split = rows,
         None => {
@@ -187,18 +191,21 @@ fn decode_values(
         .table(NATIVE_HISTOGRAMS, rows.count(), |table| native_histograms::decode(table, &rows))?
         .into_iter();
 
-    let (mut ints, mut doubles) = (ints.into_iter(), doubles.into_iter());
+    let mut ints = ints.into_iter();
+    let mut doubles = doubles.into_iter();
     let mut values =
         ValueColumn { cells: Vec::with_capacity(selection.len()), histograms, boxed: Vec::new() };
     for run in selection.ranges().iter().flat_map(|rows| kinds[rows.clone()].chunk_by(|a, b| a == b)) {
-        let (cells, len) = (&mut values.cells, run.len());
+        let cells = &mut values.cells;
+        let len = run.len();
         match run[0] {
             0 => cells.resize(cells.len() + len, Cell::None),
             1 => cells.extend(ints.by_ref().take(len).map(Cell::Int)),
             2 => cells.extend(doubles.by_ref().take(len).map(Cell::Double)),
             3 => cells.extend(indices.by_ref().take(len).map(Cell::Histogram)),
             kind => {
-                let (first, boxed) = (values.boxed.len(), &mut values.boxed);
+                let first = values.boxed.len();
+                let boxed = &mut values.boxed;
                 match kind {
                     4 => boxed.extend(
                         exponential.by_ref().take(len).map(Box::new).map(PointValue::ExponentialHistogram),
@@ -266,9 +273,12 @@ fn encode_histograms(table: &mut TableWriter<'_>, columns: &HistogramColumns, hi
     let slices: Vec<&[u8]> = bounds.iter().map(Vec::as_slice).collect();
     let has_buckets =
         |histogram: &&Histogram| histogram.explicit_bounds.len() <= histogram.bucket_counts.len();
-    table.column(columns.bounds, |out, effort| match histograms.iter().all(has_buckets) {
-        true => bytes::encode(out, effort, &slices),
-        false => bytes::encode_plain(out, effort, &slices),
+    table.column(columns.bounds, |out, effort| {
+        if histograms.iter().all(has_buckets) {
+            bytes::encode(out, effort, &slices)
+        } else {
+            bytes::encode_plain(out, effort, &slices)
+        }
     });
 }
 

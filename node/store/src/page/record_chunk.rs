@@ -73,7 +73,8 @@ impl OpenPage<'_> {
     /// # Panics
     /// If this is a page of points.
     pub(crate) fn record_chunk(&self) -> Result<RecordChunk, FormatError> {
-        let (signal, len) = (self.signal, self.rows.len());
+        let signal = self.signal;
+        let len = self.rows.len();
         let text_bytes = match &self.columns {
             PageColumns::Loaded(bytes) => bytes.len() / self.rows.count().max(1) * len,
             PageColumns::Lazy(_) => 0,
@@ -111,21 +112,23 @@ impl RecordChunk {
     /// Returns each row with the fields of its sort key.
     pub(crate) fn into_records<K>(self, key: impl Fn(KeyFields) -> K) -> Vec<(K, RecordRef)> {
         let chunk = Rc::new(self);
-        let (table, rows) = (&chunk.table, 0..chunk.streams.len());
+        let table = &chunk.table;
+        let rows = 0..chunk.streams.len();
         let record = |row, fields| (key(fields), RecordRef { chunk: chunk.clone(), row });
         if chunk.signal == Signal::Logs {
-            let (requests, ordinals) =
-                (values!(table, logs::REQUEST, LongIds), values!(table, logs::ORDINAL, Integers));
+            let requests = values!(table, logs::REQUEST, LongIds);
+            let ordinals = values!(table, logs::ORDINAL, Integers);
             let fields = |row: usize| {
-                let (stream, time) = (chunk.streams[row].id.0, chunk.last_times_unix_nano[row]);
+                let stream = chunk.streams[row].id.0;
+                let time = chunk.last_times_unix_nano[row];
                 (stream, time, u128::from_be_bytes(requests[row]), ordinals[row] as u32)
             };
             return rows.map(|row| record(row, fields(row))).collect();
         }
-        let (traces, ids) =
-            (values!(table, spans::TRACE_ID, LongIds), values!(table, spans::SPAN_ID, SpanAndParentIds));
-        let (starts, kinds) =
-            (values!(table, spans::START_TIME, Integers), values!(table, spans::KIND, Integers));
+        let traces = values!(table, spans::TRACE_ID, LongIds);
+        let ids = values!(table, spans::SPAN_ID, SpanAndParentIds);
+        let starts = values!(table, spans::START_TIME, Integers);
+        let kinds = values!(table, spans::KIND, Integers);
         let fields = |row: usize| {
             (
                 u128::from_be_bytes(traces[row]),

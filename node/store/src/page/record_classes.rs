@@ -17,7 +17,8 @@ pub(crate) fn append_record_classes(
     columns: &mut Vec<(u32, Range<usize>)>,
 ) {
     let classify = |row: usize| {
-        let (time_unix_nano, severity_number) = (logs.times_unix_nano[row], logs.severity_numbers[row] as u8);
+        let time_unix_nano = logs.times_unix_nano[row];
+        let severity_number = logs.severity_numbers[row] as u8;
         (classifier.classify)(LogLine { time_unix_nano, severity_number, text: &logs.bodies[row].text() })
     };
     let classes: Vec<u8> = (0..logs.bodies.len()).map(classify).collect();

@@ -154,7 +154,8 @@ pub(super) fn decode(
 ) -> Result<Vec<SpanRow>, FormatError> {
     let mut trace_ids = table.read(TRACE_ID, selection, bytes::decode_arrays)?.into_iter();
     let (span_ids, parents) = decode_ids(table, selection)?;
-    let (mut span_ids, mut parents) = (span_ids.into_iter(), parents.into_iter());
+    let mut span_ids = span_ids.into_iter();
+    let mut parents = parents.into_iter();
     let mut trace_states = table.read(TRACE_STATE, selection, bytes::decode_strings)?.into_iter();
     let mut flags = table.read(FLAGS, selection, integers::decode_as)?.into_iter();
     let mut span_names = table.read(NAME, selection, bytes::decode_strings)?.into_iter();

@@ -214,9 +214,10 @@ impl Store {
             let cursor = state.cursor(replica, *shard, *since);
             cursor.boot == prefix.boot && cursor.covers(prefix)
         };
-        match replica == self.engine().replica {
-            true => state.has_published(prefix),
-            false => shards.iter().all(is_held),
+        if replica == self.engine().replica {
+            state.has_published(prefix)
+        } else {
+            shards.iter().all(is_held)
         }
     }
 }

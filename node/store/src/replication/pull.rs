@@ -116,9 +116,11 @@ impl Store {
     /// Returns, for each request part, whether it is durable and visible to readers in this store.
     async fn have_parts(&self, parts: &[PartId]) -> Result<Vec<bool>, StoreError> {
         loop {
-            let (mut have, mut unread) = (Vec::with_capacity(parts.len()), BTreeSet::new());
+            let mut have = Vec::with_capacity(parts.len());
+            let mut unread = BTreeSet::new();
             for some in parts.chunks(LOOKUPS_PER_LOCK) {
-                let (state, mut in_no_segment) = (self.engine().state.lock(), AbsentRequests::default());
+                let state = self.engine().state.lock();
+                let mut in_no_segment = AbsentRequests::default();
                 for part in some {
                     let check = state.check(part, Origin::Peer, &mut in_no_segment);
                     have.push(matches!(check, Check::Applied));
@@ -230,9 +232,12 @@ fn page(
 /// Reads one batch from the WAL and selects the given request parts.
 fn read_parts(disk: &dyn Disk, location: &LogLocation, mut parts: Vec<usize>) -> Result<Batch, StoreError> {
     let what = || format!("WAL file {} at offset {}", location.wal.seq, location.batch_offset);
-    let io = |error: io::Error| match is_missing_or_truncated(&error) {
-        true => StoreError::Corrupt { what: what(), reason: error.to_string() },
-        false => StoreError::Io { what: format!("read {}", what()), reason: error.to_string() },
+    let io = |error: io::Error| {
+        if is_missing_or_truncated(&error) {
+            StoreError::Corrupt { what: what(), reason: error.to_string() }
+        } else {
+            StoreError::Io { what: format!("read {}", what()), reason: error.to_string() }
+        }
     };
     let mut bytes = vec![0; location.batch_len as usize];
     let file = disk.open(&location.wal.path, false).map_err(io)?;

@@ -47,11 +47,15 @@ impl QueryMemory {
         let in_parent = self.parent.as_ref().map_or(Ok(()), |parent| parent.reserve(bytes, own));
         let held = self.bytes.fetch_add(bytes, Ordering::Relaxed).saturating_add(bytes);
         let QueryMemory { setting, bytes_max: limit, .. } = *self;
-        match held > limit {
-            // Elsewhere it would not fit either.
-            true if own > limit / 2 => Err(ScanError::TooLarge { limit, setting }),
-            true => Err(ScanError::Busy { limit, setting }),
-            false => in_parent,
+        if held > limit {
+            if own > limit / 2 {
+                // Elsewhere it would not fit either.
+                Err(ScanError::TooLarge { limit, setting })
+            } else {
+                Err(ScanError::Busy { limit, setting })
+            }
+        } else {
+            in_parent
         }
     }
 
@@ -178,7 +182,9 @@ impl ScanBudget {
     #[must_use]
     pub fn unspent(&self) -> Self {
         let Usage { cancelled, memory, profile, .. } = &*self.used;
-        let (cancelled, memory, profile) = (cancelled.clone(), memory.clone(), profile.clone());
+        let cancelled = cancelled.clone();
+        let memory = memory.clone();
+        let profile = profile.clone();
         let (rows, bytes, held, peak) = Default::default();
         ScanBudget { used: Arc::new(Usage { rows, bytes, cancelled, memory, held, peak, profile }), ..*self }
     }
@@ -227,7 +233,8 @@ impl ScanBudget {
     /// If the pool is exhausted: [`ScanError::TooLarge`] if this query uses more than half of it, otherwise
     /// [`ScanError::Busy`].
     pub fn reserve(&self, bytes: usize) -> Result<(), ScanError> {
-        let (memory, bytes) = (&self.used.memory, bytes as u64);
+        let memory = &self.used.memory;
+        let bytes = bytes as u64;
         let own = self.used.held.fetch_add(bytes, Ordering::Relaxed).saturating_add(bytes);
         self.used.peak.fetch_max(own, Ordering::Relaxed);
         memory.reserve(bytes, own)

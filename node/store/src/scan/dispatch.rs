@@ -115,7 +115,8 @@ impl ScanMetadata for Pin {
         scope: &ScanScope,
         budget: &ScanBudget,
     ) -> Result<Option<u64>, ScanError> {
-        let (sources, mut rows) = (self.sources_without_parts(signal, scope, budget), 0);
+        let sources = self.sources_without_parts(signal, scope, budget);
+        let mut rows = 0;
         if !sources.buckets.is_empty() {
             return Ok(None);
         }

@@ -101,7 +101,8 @@ pub struct ScanRequest<'a> {
 impl<'a> ScanRequest<'a> {
     /// Creates a request for all fields of deduplicated rows, in any order.
     pub fn new(signal: Signal, scope: &'a ScanScope, predicate: &'a Predicate<'a>) -> Self {
-        let (order, deduplication) = (Order::Any, Deduplication::Rows);
+        let order = Order::Any;
+        let deduplication = Deduplication::Rows;
         ScanRequest {
             signal,
             scope,

@@ -36,15 +36,16 @@ pub(super) fn each_source(
     budget: &ScanBudget,
     visit: SourceVisitor<'_>,
 ) -> Result<(), ScanError> {
-    let (sources, floor) =
-        (pin.sources_without_parts(signal, scope, budget), pin.floor(signal, &scope.tenant));
+    let sources = pin.sources_without_parts(signal, scope, budget);
+    let floor = pin.floor(signal, &scope.tenant);
     let version = |times: RangeInclusive<u64>, content: u64, view: u64, modified_unix_nano| {
         let (first_unix_nano, last_unix_nano) = times.into_inner();
         let expired = if floor > first_unix_nano { floor } else { 0 };
         let hash = xxh3_64_with_seed([content, expired].map(u64::to_le_bytes).as_flattened(), view);
         SourceVersion { first_unix_nano, last_unix_nano, hash, modified_unix_nano }
     };
-    let (mut only, view) = (pin.clone(), hash_view(signal, &scope.tenant, &scope.shards));
+    let mut only = pin.clone();
+    let view = hash_view(signal, &scope.tenant, &scope.shards);
     only.segments = Arc::default();
     for pinned in &sources.buckets {
         let Some(times) = pinned.bucket.times(&scope.tenant) else { continue };
@@ -59,7 +60,8 @@ pub(super) fn each_source(
         if !segment.tenants().map_err(in_segment(segment))?.contains(&scope.tenant) {
             continue;
         }
-        let (meta, shards) = (&segment.meta, sources.shards(segment));
+        let meta = &segment.meta;
+        let shards = sources.shards(segment);
         let view =
             if shards.len() == scope.shards.len() { view } else { hash_view(signal, &scope.tenant, shards) };
         only.segments =

@@ -198,7 +198,8 @@ fn decode_groups(reader: &mut Reader<'_>) -> Result<(Vec<Group>, Vec<u32>), Form
     let mut tenants = table.read_required(group::TENANT, &all, bytes::decode_strings)?.into_iter();
     let mut pages = table.read_required(group::PAGES, &all, integers::decode_as::<u32>)?.into_iter();
     let mut names = table.read_required(group::ENTRIES, &all, integers::decode_as::<u32>)?.into_iter();
-    let (mut page, mut name) = (0, 0);
+    let mut page = 0;
+    let mut name = 0;
     let groups = collect(table.invalid(), count, || {
         Some(Group {
             shard: Shard(shards.next()?),
@@ -276,7 +277,8 @@ fn decode_pages(reader: &mut Reader<'_>, signal: Signal) -> Result<Vec<PageInfo>
     };
     let mut end = HEADER_LEN;
     collect(table.invalid(), count, || {
-        let (offset, bytes) = (end, lengths.next()?);
+        let offset = end;
+        let bytes = lengths.next()?;
         end = end.checked_add(bytes)?;
         let time_unix_nano = first_times.next()?..=last_times.next()?;
         let last_end_unix_nano = last_ends.next()?.max(*time_unix_nano.end());
@@ -316,7 +318,9 @@ fn decode_columns(table: &mut Table<'_>, pages: usize) -> Result<Vec<Vec<PageCol
     let mut checksums = table.read(page::COLUMN_CHECKSUM, &of_pages, integers::decode_u64)?.into_iter();
     let mut unpacked = table.read(page::COLUMN_UNCOMPRESSED, &of_pages, integers::decode_u64)?.into_iter();
     let mut column = || {
-        let (id, bytes, checksum) = (ids.next()?, lengths.next()?, checksums.next()?);
+        let id = ids.next()?;
+        let bytes = lengths.next()?;
+        let checksum = checksums.next()?;
         Some(PageColumn { id, bytes, checksum, uncompressed_bytes: unpacked.next()? })
     };
     let of_page = |count| (0..count).map(|_| column()).collect::<Option<Vec<_>>>();

@@ -101,7 +101,8 @@ impl SegmentFile {
             return Err(corrupt(FormatError::Magic { what: "a segment" }));
         }
         // Sections must be contiguous, so that a checksum covers every byte.
-        let (definitions, ids) = (directory.definitions, directory.ids);
+        let definitions = directory.definitions;
+        let ids = directory.ids;
         let end = directory
             .definitions_offset()
             .checked_add(definitions.len)
@@ -143,29 +144,32 @@ impl SegmentFile {
     /// Prefetches the series or stream definitions from the object store, and also the pages if `with_pages` is
     /// set and the segment is small.
     pub(crate) fn prefetch_dictionary(&self, with_pages: bool) {
-        let (start, names) = (self.directory.definitions_offset(), self.directory.definitions);
-        let start = match with_pages && start < WHOLE_BYTES_MAX {
-            true => 0,
+        let start = self.directory.definitions_offset();
+        let names = self.directory.definitions;
+        let start = if with_pages && start < WHOLE_BYTES_MAX {
+            0
+        } else if self.has_series_index() && self.directory.indexes.len() < WHOLE_BYTES_MAX {
             // A query reads several parts of the series index, one after the other.
-            false if self.has_series_index() && self.directory.indexes.len() < WHOLE_BYTES_MAX => {
-                self.directory.pages_end()
-            }
-            false => start,
+            self.directory.pages_end()
+        } else {
+            start
         };
         self.location.prefetch(start..self.directory.definitions_offset() + names.len);
     }
 
     /// Reads the dictionary of series or streams that the segment's rows reference.
     pub(super) fn read_dictionary(&self) -> Result<SegmentDictionary, SegmentError> {
-        let (bytes, count) = (self.read_definitions()?, self.directory.dictionary_len());
-        let dictionary = match self.has_series_index() {
-            true => StoredSeries::decode(
+        let bytes = self.read_definitions()?;
+        let count = self.directory.dictionary_len();
+        let dictionary = if self.has_series_index() {
+            StoredSeries::decode(
                 &bytes,
                 count,
                 self.directory.pages_end()..self.directory.definitions_offset(),
             )
-            .map(|stored| SegmentDictionary::Series(Box::new(stored))),
-            false => definitions::decode(&bytes, count),
+            .map(|stored| SegmentDictionary::Series(Box::new(stored)))
+        } else {
+            definitions::decode(&bytes, count)
         };
         dictionary.map_err(SegmentError::corrupt(self.path()))
     }
@@ -175,7 +179,8 @@ impl SegmentFile {
     }
 
     fn read_definitions(&self) -> Result<Vec<u8>, SegmentError> {
-        let (start, definitions) = (self.directory.definitions_offset(), self.directory.definitions);
+        let start = self.directory.definitions_offset();
+        let definitions = self.directory.definitions;
         let bytes = read_section(&*self.file()?, self.path(), start, definitions, "definitions")?;
         match self.directory.compressed {
             None | Some(0) => Ok(bytes),
@@ -207,14 +212,16 @@ impl SegmentFile {
 
     /// Same as [`SegmentFile::ids`], restricted to requests for which `take` returns true.
     pub fn ids_of(&self, take: impl Fn(RequestId) -> bool) -> Result<Vec<AppliedId>, SegmentError> {
-        let (bytes, count) = (self.read_ids()?, self.directory.id_count);
+        let bytes = self.read_ids()?;
+        let count = self.directory.id_count;
         ids::decode(&bytes, count, take).map_err(SegmentError::corrupt(self.path()))
     }
 
     /// Returns the segment's sorted request ids, without digests or shards. An id is repeated if it was used
     /// with several bodies.
     pub fn requests(&self) -> Result<Vec<RequestId>, SegmentError> {
-        let (bytes, count) = (self.read_ids()?, self.directory.id_count);
+        let bytes = self.read_ids()?;
+        let count = self.directory.id_count;
         ids::decode_requests(&bytes, count).map_err(SegmentError::corrupt(self.path()))
     }
 
@@ -347,7 +354,8 @@ impl SegmentFile {
     /// Writes the header and segment index (request ids, directory, footer) to `path`, as the local file of a
     /// tiered segment. Returns the offset of the index within the segment.
     pub(crate) fn write_index(&self, disk: &dyn Disk, path: &Path) -> std::io::Result<u64> {
-        let (from, to) = (self.file().map_err(std::io::Error::other)?, disk.open(path, true)?);
+        let from = self.file().map_err(std::io::Error::other)?;
+        let to = disk.open(path, true)?;
         let start = self.directory.definitions_offset() + self.directory.definitions.len;
         to.write_all_at(0, &header(self.info.signal))?;
         let mut at = start;

@@ -149,7 +149,8 @@ mod tests {
     fn equal_items_are_interned_and_removed_with_the_last_reference() {
         let shared = shared();
         let first = intern(&shared, 1, "a");
-        let (again, other) = (intern(&shared, 1, "a"), intern(&shared, 1, "b"));
+        let again = intern(&shared, 1, "a");
+        let other = intern(&shared, 1, "b");
         assert!(Arc::ptr_eq(&first[0], &again[0]) && !Arc::ptr_eq(&first[0], &other[0]));
         assert_eq!(other[0].1, "b");
         drop((first, again));
@@ -164,7 +165,8 @@ mod tests {
         let shared = shared();
         let pointers = std::cell::Cell::new(0);
         let bytes = || shared.bytes.load(Ordering::Relaxed) - pointers.get() * size_of::<usize>();
-        let (mut first, mut again) = (intern(&shared, 1, "four"), intern(&shared, 1, "four"));
+        let mut first = intern(&shared, 1, "four");
+        let mut again = intern(&shared, 1, "four");
         let mut other = intern(&shared, 2, "three");
         pointers.set(3);
         assert_eq!(bytes(), 9);

@@ -89,7 +89,9 @@ mod tests {
     use crate::model::{Attributes, MetricKind, Resource};
 
     fn prefix_of(name: &str, attributes: [(&str, String); 2]) -> u64 {
-        let (unit, description, metadata) = (Arc::default(), Arc::default(), Attributes::default());
+        let unit = Arc::default();
+        let description = Arc::default();
+        let metadata = Attributes::default();
         let metric = Metric { name: name.into(), unit, description, kind: MetricKind::Gauge, metadata };
         let resource = Resource { attributes: attributes.into_iter().collect(), ..Resource::default() };
         prefix(&metric, resource_sort_hash(&resource))
@@ -99,8 +101,10 @@ mod tests {
     fn the_resources_of_a_service_are_adjacent_within_a_metric() {
         let mut keys = Vec::new();
         for number in 0..600 {
-            let (name, service) = (["a", "b"][number % 2], number % 5);
-            let (first, second) = (("service.name", service.to_string()), ("pod", number.to_string()));
+            let name = ["a", "b"][number % 2];
+            let service = number % 5;
+            let first = ("service.name", service.to_string());
+            let second = ("pod", number.to_string());
             let prefix = prefix_of(name, [first.clone(), second.clone()]);
             assert_eq!(prefix_of(name, [second, first]), prefix, "variants of a series must be adjacent");
             keys.push((prefix, name, service));

@@ -147,7 +147,8 @@ impl SegmentLocation {
         Ok(match &self.tiered {
             None => file.ok_or(io::ErrorKind::NotFound)?,
             Some((objects, tiered)) => {
-                let (objects, tiered) = (objects.clone(), tiered.clone());
+                let objects = objects.clone();
+                let tiered = tiered.clone();
                 Box::new(TieredFile {
                     index_file: file,
                     objects,
@@ -204,7 +205,8 @@ impl TieredFile {
 
 impl DiskFile for TieredFile {
     fn read_exact_at(&self, offset: u64, into: &mut [u8]) -> io::Result<()> {
-        let (end, end_start) = (offset + into.len() as u64, self.tiered.end_start);
+        let end = offset + into.len() as u64;
+        let end_start = self.tiered.end_start;
         match &self.index_file {
             Some(file) if end <= HEADER_LEN => return file.read_exact_at(offset, into),
             Some(file) if offset >= end_start => {

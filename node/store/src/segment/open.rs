@@ -189,7 +189,8 @@ impl LoadedSegment<'_> {
 impl OpenSegment {
     pub(crate) fn new(meta: SegmentMeta, path: PathBuf, context: SegmentContext) -> Self {
         let (obsolete, filter, is_filter_used, in_use, retained_for, has_expired) = Default::default();
-        let (cache_key, location) = (context.cache.new_key(), context.location(&meta, &path));
+        let cache_key = context.cache.new_key();
+        let location = context.location(&meta, &path);
         OpenSegment {
             meta,
             cache_key,

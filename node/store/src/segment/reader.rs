@@ -107,7 +107,8 @@ impl Segment {
         let names = self.groups()[page.group].entries.clone();
         let ends = self.has_runs.then(|| self.row_ends())?;
         let names = ends.after(names.clone(), page.first_row)..names.end;
-        let (mut at, page_end) = (page.first_row, page.first_row + page.rows);
+        let mut at = page.first_row;
+        let page_end = page.first_row + page.rows;
         let mut runs = Vec::new();
         for (name, end) in names.clone().zip(ends.of(names)) {
             let run_end = page_end.min(end);
@@ -125,7 +126,8 @@ impl Segment {
     /// Returns a range of the dictionary that includes every series or stream of a page.
     pub(crate) fn page_entries(&self, page: usize) -> Range<usize> {
         let page = &self.pages()[page];
-        let (all, ends) = (self.groups()[page.group].entries.clone(), self.row_ends());
+        let all = self.groups()[page.group].entries.clone();
+        let ends = self.row_ends();
         if !self.has_runs || page.rows == 0 {
             return all;
         }
@@ -178,9 +180,12 @@ impl Segment {
         floor_unix_nano: u64,
     ) -> Result<Vec<(RowKey, RecordRef)>, SegmentError> {
         let mut page = self.read_page(&*self.file()?, index)?;
-        let decode = |page: &OpenPage<'_>| match page.rows.is_empty() {
-            true => Ok(Vec::new()),
-            false => page.record_chunk().map(RowKey::of_records).map_err(SegmentError::corrupt(self.path())),
+        let decode = |page: &OpenPage<'_>| {
+            if page.rows.is_empty() {
+                Ok(Vec::new())
+            } else {
+                page.record_chunk().map(RowKey::of_records).map_err(SegmentError::corrupt(self.path()))
+            }
         };
         let all = decode(&page)?;
         let is_live = |row: usize| all[row].0.time_unix_nano >= floor_unix_nano;

@@ -93,7 +93,8 @@ mod tests {
     proptest! {
         #[test]
         fn row_ends_are_prefix_sums(groups in prop::collection::vec(prop::collection::vec(0_u32..4, 1..9), 1..5)) {
-            let (mut of_groups, mut at) = (Vec::new(), 0);
+            let mut of_groups = Vec::new();
+            let mut at = 0;
             for rows in &groups {
                 let entries = at..at + rows.len();
                 at = entries.end;

@@ -55,7 +55,8 @@ impl Segment {
     ) -> Result<SeriesChunk, SegmentError> {
         let decoded = self.read_page(file, page)?.points(series.len());
         let (references, points) = decoded.map_err(SegmentError::corrupt(self.path()))?;
-        let (mut chunk, mut end) = (SeriesChunk { points, ..SeriesChunk::default() }, 0);
+        let mut chunk = SeriesChunk { points, ..SeriesChunk::default() };
+        let mut end = 0;
         for run in references.chunk_by(|a, b| a == b) {
             end += run.len();
             chunk.series.push(series.series(run[0] as u32)?);

@@ -43,15 +43,18 @@ impl StoredSeries {
     pub(super) fn decode(bytes: &[u8], len: usize, index: Range<u64>) -> Result<Self, FormatError> {
         let mut reader = Reader::new(bytes, "definitions");
         let dictionary = Dictionary::decode(&mut reader)?;
-        let (block_series, chunk_count) = (reader.varint()?.max(1) as usize, reader.count()?);
+        let block_series = reader.varint()?.max(1) as usize;
+        let chunk_count = reader.count()?;
         let invalid = reader.invalid();
         let mut pairs = |count: usize| -> Result<Vec<(u64, u64)>, FormatError> {
             let all = Selection::all(count);
             let firsts = integers::decode_u64(&mut reader, &all)?;
             Ok(firsts.into_iter().zip(integers::decode_u64(&mut reader, &all)?).collect())
         };
-        let (blocks, lists) = (pairs(len.div_ceil(block_series))?, pairs(dictionary.posting_list_count())?);
-        let (chunks, resource_times) = (pairs(chunk_count)?, pairs(dictionary.resources.len())?);
+        let blocks = pairs(len.div_ceil(block_series))?;
+        let lists = pairs(dictionary.posting_list_count())?;
+        let chunks = pairs(chunk_count)?;
+        let resource_times = pairs(dictionary.resources.len())?;
         reader.finish()?;
 
         let mut end = index.start;
@@ -127,8 +130,8 @@ impl StoredReader<'_> {
         let StoredSeries { dictionary, len, block_series, blocks, .. } = self.stored;
         let number = entry / block_series;
         if self.block.as_ref().is_none_or(|(cached, _)| *cached != number) {
-            let (bytes, count) =
-                (self.read(blocks[number])?, (len - number * block_series).min(*block_series));
+            let bytes = self.read(blocks[number])?;
+            let count = (len - number * block_series).min(*block_series);
             let columns = SeriesColumns::decode(&mut Reader::new(&bytes, "series block"), count, dictionary);
             self.block = Some((number, columns.map_err(SegmentError::corrupt(self.segment.path()))?));
         }
@@ -141,7 +144,8 @@ impl StoredReader<'_> {
         key: PostingKey,
         decode: impl FnOnce(&[u8], usize) -> Result<T, FormatError>,
     ) -> Result<T, SegmentError> {
-        let (stored, list) = (self.stored, self.stored.list(key));
+        let stored = self.stored;
+        let list = self.stored.list(key);
         if self.chunk.as_ref().is_none_or(|(cached, _)| *cached != list.chunk) {
             self.chunk = Some((list.chunk, self.read(stored.chunks[list.chunk])?));
         }

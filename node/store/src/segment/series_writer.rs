@@ -72,9 +72,12 @@ impl SeriesWriter {
         if self.block.len() > 0 {
             self.finish_block();
         }
-        let (dictionary, mut index) = (self.builder.dictionary(), self.bytes);
-        let (mut lists, mut chunks) = (Vec::<(u64, u64)>::new(), Vec::<(u64, u64)>::new());
-        let (mut chunk_start, mut chunk_lists) = (index.len(), 0);
+        let dictionary = self.builder.dictionary();
+        let mut index = self.bytes;
+        let mut lists = Vec::<(u64, u64)>::new();
+        let mut chunks = Vec::<(u64, u64)>::new();
+        let mut chunk_start = index.len();
+        let mut chunk_lists = 0;
         for key in dictionary.posting_keys() {
             let entries = self.postings.get(key).expect("a dictionary has only the values of added series");
             let start = index.len();

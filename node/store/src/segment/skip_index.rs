@@ -138,8 +138,11 @@ impl<'a> IndexReader<'a> {
         kind: FilterKind,
         hash: u64,
     ) -> Result<bool, SegmentError> {
-        let (directory, kind, stripe) = (&self.source.directory.directory, kind as usize, stripe_of(hash));
-        let (shape, sections) = (directory.pages[page].summary.filters[kind], &directory.indexes);
+        let directory = &self.source.directory.directory;
+        let kind = kind as usize;
+        let stripe = stripe_of(hash);
+        let shape = directory.pages[page].summary.filters[kind];
+        let sections = &directory.indexes;
         let Some(&len) = sections.offsets[kind].last().filter(|_| shape.width > 0) else { return Ok(true) };
         if self.cached_bytes > CACHED_BYTES_MAX && !self.stripes.contains_key(&(kind, stripe)) {
             self.stripes.clear();

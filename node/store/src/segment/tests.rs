@@ -394,7 +394,8 @@ fn series_streams_and_pages_are_found_by_tenant_and_shard() {
         let rows = rows_of(11, signal, &[20, 20, 20, 20]);
         fixture.write(signal, &rows, &[]);
         let segment = fixture.open().unwrap();
-        let (tenant, shards) = (Tenant::new("other"), BTreeSet::from([Shard(1)]));
+        let tenant = Tenant::new("other");
+        let shards = BTreeSet::from([Shard(1)]);
         let of_group = rows.iter().filter(|((shard, name, _), _)| *shard == Shard(1) && *name == tenant);
         let mut ids = BTreeSet::new();
         let mut count = 0;
@@ -441,7 +442,9 @@ fn counters() -> Vec<(Arc<Series>, Vec<Point>)> {
     (0..40_u128)
         .map(|id| {
             let attributes = [("path", format!("/items/{id}"))].into_iter().collect();
-            let (resource, scope, metric) = (resource.clone(), scope.clone(), metric.clone());
+            let resource = resource.clone();
+            let scope = scope.clone();
+            let metric = metric.clone();
             let series = Series { id: SeriesId(id << 64), resource, scope, metric, attributes };
             let mut value = 0.0;
             let points = (0..476).map(|scrape| {

@@ -76,7 +76,8 @@ struct OpenPage {
 impl OpenPage {
     fn new() -> Self {
         let (records, points) = Default::default();
-        let (ids, times) = ((u128::MAX, 0), (u64::MAX, 0));
+        let ids = (u128::MAX, 0);
+        let times = (u64::MAX, 0);
         OpenPage { records, points, references: Vec::new(), weight: 0, ids, times, last_end: 0 }
     }
 
@@ -181,8 +182,10 @@ impl SegmentWriter {
         chunk: &mut SeriesChunk,
     ) -> Result<(), SegmentError> {
         for run in 0..chunk.ends.len() {
-            let (rows, view) = (chunk.rows(run), chunk.series.get(run));
-            let ((prefix, id), times) = (RowKey::of_series(dictionary, view), &chunk.points.times);
+            let rows = chunk.rows(run);
+            let view = chunk.series.get(run);
+            let (prefix, id) = RowKey::of_series(dictionary, view);
+            let times = &chunk.points.times;
             let key = RowKey { prefix, id: id.0, time_unix_nano: times[rows.start], item: 0, ordinal: 0 };
             self.last.take_if(|_| run > 0);
             self.advance(shard, tenant, key, times[rows.end - 1])?;
@@ -240,7 +243,8 @@ impl SegmentWriter {
         self.entry_rows.resize(entry as usize + 1, 0);
         self.entry_rows[entry as usize] += rows.len() as u32;
         while !rows.is_empty() {
-            let (mut end, mut weight) = (rows.start, 0);
+            let mut end = rows.start;
+            let mut weight = 0;
             while end < rows.end && self.page.has_room(end + 1 - rows.start, weight + points.weight(end)) {
                 weight += points.weight(end);
                 end += 1;
@@ -278,7 +282,8 @@ impl SegmentWriter {
 
     fn start_group(&mut self, shard: Shard, tenant: &Tenant) -> Result<(), SegmentError> {
         self.finish_group()?;
-        let (page, name) = (self.pages.len(), self.entry_rows.len());
+        let page = self.pages.len();
+        let name = self.entry_rows.len();
         self.groups.push(Group {
             shard,
             tenant: tenant.clone(),
@@ -304,7 +309,8 @@ impl SegmentWriter {
         let Some(group) = self.groups.last_mut().filter(|_| !page.references.is_empty()) else {
             return Ok(());
         };
-        let (first_row, rows) = (group.rows, page.references.len() as u64);
+        let first_row = group.rows;
+        let rows = page.references.len() as u64;
         group.rows += rows;
         let (bytes, columns, summary) = match self.signal {
             Signal::Metrics => {
@@ -335,7 +341,8 @@ impl SegmentWriter {
 
     /// Returns the stored form of a page of log records or spans, its columns and its summary.
     fn encode_records(&mut self, page: &OpenPage) -> (Vec<u8>, Vec<PageColumn>, PageSummary) {
-        let (records, streams) = (page.records.gather(self.signal), page.records.streams());
+        let records = page.records.gather(self.signal);
+        let streams = page.records.streams();
         let logs = (self.signal == Signal::Logs).then(|| records.of_logs(&streams));
         let mut bytes = Vec::new();
         records.encode(&mut bytes, self.effort(), &page.references);

@@ -70,8 +70,10 @@ impl SeriesColumns {
     /// Appends the series as a table. Their count is not stored.
     pub(crate) fn encode(&self, out: &mut Vec<u8>, effort: Effort, dictionary: &Dictionary) {
         let keys: Vec<u32> = self.terms.iter().map(|term| dictionary.terms[*term as usize].key).collect();
-        let (mut shapes, mut numbers) = (Vec::<&[u32]>::new(), HashMap::default());
-        let (mut of_series, mut start) = (Vec::<u32>::with_capacity(self.len()), 0);
+        let mut shapes = Vec::<&[u32]>::new();
+        let mut numbers = HashMap::default();
+        let mut of_series = Vec::<u32>::with_capacity(self.len());
+        let mut start = 0;
         for end in &self.ends {
             let shape = &keys[std::mem::replace(&mut start, *end as usize)..*end as usize];
             let previous = of_series.last().copied().filter(|number| shapes[*number as usize] == shape);
@@ -82,7 +84,8 @@ impl SeriesColumns {
                 })
             }));
         }
-        let (mut next, mut codes) = (key_offsets(&keys, dictionary), vec![0; keys.len()]);
+        let mut next = key_offsets(&keys, dictionary);
+        let mut codes = vec![0; keys.len()];
         for (key, term) in keys.iter().zip(&self.terms) {
             codes[next[*key as usize]] = dictionary.terms[*term as usize].code;
             next[*key as usize] += 1;
@@ -135,7 +138,8 @@ impl SeriesColumns {
 
         let mut rest = &shape_keys[..];
         let shapes: Vec<_> = lengths.iter().filter_map(|len| rest.split_off(..*len)).collect();
-        let (mut terms, mut ends) = (Vec::with_capacity(total), Vec::with_capacity(count));
+        let mut terms = Vec::with_capacity(total);
+        let mut ends = Vec::with_capacity(count);
         for shape in of_series {
             terms.extend(shapes[shape].iter().map(|key| *key as u32));
             ends.push(u32::try_from(terms.len()).map_err(|_| table.invalid())?);

@@ -126,8 +126,10 @@ impl Dictionary {
         let repeated = all_indices(reader, keys, 2)?;
         let counts = integers::decode_u64(reader, &Selection::all(keys))?;
         for (index, name) in names.into_iter().enumerate() {
-            let (type_code, count) = (type_codes[index] as u8, reader.check_count(counts[index])?);
-            let (key, first) = (index as u32, dictionary.terms.len() as u32);
+            let type_code = type_codes[index] as u8;
+            let count = reader.check_count(counts[index])?;
+            let key = index as u32;
+            let first = dictionary.terms.len() as u32;
             let of_key = values::decode(reader, type_code, &Selection::all(count))?;
             dictionary.terms.extend((0..).zip(of_key).map(|(code, value)| Term { key, code, value }));
             let terms = (first..dictionary.terms.len() as u32).collect();

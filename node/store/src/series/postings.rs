@@ -89,7 +89,9 @@ impl Postings {
 /// Appends a posting list as runs of consecutive entries: their count, then for each block of runs the distances from
 /// the previous run and the lengths.
 pub(crate) fn encode_postings(out: &mut Vec<u8>, entries: &RoaringBitmap) {
-    let (mut gaps, mut lengths, mut end) = (Vec::<i64>::new(), Vec::<i64>::new(), 0);
+    let mut gaps = Vec::<i64>::new();
+    let mut lengths = Vec::<i64>::new();
+    let mut end = 0;
     entries.iter().map(i64::from).for_each(|entry| {
         match lengths.last_mut().filter(|_| entry == end) {
             Some(length) => *length += 1,
@@ -128,7 +130,8 @@ pub(crate) fn find_in_postings(
     mut find: impl FnMut(Range<u32>) -> Option<u32>,
 ) -> Result<Option<u32>, FormatError> {
     let mut reader = Reader::new(bytes, "posting list");
-    let (runs, mut end) = (reader.count()?, 0);
+    let runs = reader.count()?;
+    let mut end = 0;
     for first in (0..runs).step_by(BLOCK) {
         let block = Selection::all(BLOCK.min(runs - first));
         let gaps = integers::decode_indices(&mut reader, &block, entry_count)?;

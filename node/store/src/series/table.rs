@@ -30,7 +30,8 @@ struct Entries {
 impl Entries {
     fn find_or_push(&mut self, view: SeriesView<'_>) -> u32 {
         let spread = |hash: u32| u64::from(hash) << 32 | u64::from(hash);
-        let (hash, next) = (self.hasher.hash_one(view) as u32, self.columns.len() as u32);
+        let hash = self.hasher.hash_one(view) as u32;
+        let next = self.columns.len() as u32;
         let is_same =
             |(other, entry): &(u32, u32)| *other == hash && self.columns.get(*entry as usize) == view;
         let slot = self.by_content.entry(spread(hash), is_same, |(hash, _)| spread(*hash));
@@ -68,7 +69,9 @@ impl SeriesTable {
     /// Adds a copy of `entry`, and returns the new entry.
     pub(crate) fn duplicate(&mut self, entry: u32) -> u32 {
         let view = self.get(entry);
-        let (id, owner, terms) = (view.id, view.owner, &view.terms.to_vec());
+        let id = view.id;
+        let owner = view.owner;
+        let terms = &view.terms.to_vec();
         self.entries.columns.push(SeriesView { id, owner, terms });
         self.len() as u32 - 1
     }

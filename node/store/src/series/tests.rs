@@ -23,7 +23,8 @@ fn sample_rows(seed: u64, count: usize) -> Vec<MetricRow> {
 proptest! {
     #[test]
     fn series_survive_encoding_and_an_import_into_another_table(seed: u64, count in 0..200_usize) {
-        let (rows, mut first) = (sample_rows(seed, count), SeriesTable::default());
+        let rows = sample_rows(seed, count);
+        let mut first = SeriesTable::default();
         let positions: Vec<u32> = rows.iter().map(|row| first.insert(&row.series)).collect();
         let list = SeriesList::decode(&first.into_list().encode()).unwrap();
 
@@ -66,10 +67,12 @@ proptest! {
 
     #[test]
     fn a_label_index_follows_its_growing_dictionary(seed: u64, labels in prop::collection::vec(0..40_usize, 1..60)) {
-        let (mut table, rows) = (SeriesTable::default(), sample_rows(seed, labels.len()));
+        let mut table = SeriesTable::default();
+        let rows = sample_rows(seed, labels.len());
         for (row, number) in rows.iter().zip(labels) {
             table.push(&row.series);
-            let (dictionary, label) = (table.dictionary(), KeyLength(number.to_string(), number));
+            let dictionary = table.dictionary();
+            let label = KeyLength(number.to_string(), number);
             let of_resources = dictionary.resources.iter().filter_map(|resource| label.resource_value(resource));
             let terms = dictionary.terms.iter().filter(|term| label.matches_key(&dictionary.keys[term.key as usize].name));
             let mut expected = BTreeMap::<Arc<str>, usize>::new();

@@ -26,7 +26,8 @@ impl Engine {
         }
         let _compacting = self.compacting.lock().await;
         self.check_open()?;
-        let (several, dropped) = (self.coalesce_candidates(), self.state.lock().dropped.clone());
+        let several = self.coalesce_candidates();
+        let dropped = self.state.lock().dropped.clone();
         let removed: BTreeSet<u64> = several.iter().flatten().map(|segment| segment.meta.id).collect();
         let engine = self.clone();
         let unite = move || {

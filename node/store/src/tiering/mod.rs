@@ -125,8 +125,8 @@ impl Engine {
         // Defer any error: tiering should free disk space even without permission to delete objects.
         let removed = self.remove_objects(&objects).await;
         let mut ready = self.purge_next(&mut tiering_state.purge, &objects, &folder).await;
-        let (started, ready_max) =
-            (Instant::now(), ready.len() + bound("shared windows", COMMIT_WINDOWS_MAX));
+        let started = Instant::now();
+        let ready_max = ready.len() + bound("shared windows", COMMIT_WINDOWS_MAX);
         while ready.len() < ready_max
             && started.elapsed() < COMMIT_AFTER
             && let Some(key) = tiering_state.next()
@@ -194,7 +194,9 @@ impl Engine {
                 ready.inputs.iter().all(|input| known.contains(&Arc::as_ptr(input)))
                     && ready.compared == state.dropped.before(&all_shards(&ready.inputs))
             };
-            let (mut removed, mut outputs, mut purged) = (BTreeSet::new(), Vec::new(), 0);
+            let mut removed = BTreeSet::new();
+            let mut outputs = Vec::new();
+            let mut purged = 0;
             for ready in shared.0.into_iter().filter(is_as_it_was) {
                 removed.extend(ready.inputs.iter().map(|segment| segment.meta.id));
                 purged += ready.inputs.iter().filter(|segment| segment.meta.is_shared()).count() as u64;
@@ -280,7 +282,8 @@ impl Engine {
     /// changed.
     fn update_pending(&self, tiering_state: &mut TieringState, due: DueWindows) {
         tiering_state.windows.retain(|key, _| due.contains_key(key));
-        let (now, dropped) = (Instant::now(), self.state.lock().dropped.clone());
+        let now = Instant::now();
+        let dropped = self.state.lock().dropped.clone();
         for ((signal, window), inputs) in due {
             let compared = dropped.before(&all_shards(&inputs));
             let known = tiering_state.windows.get(&(signal, window));

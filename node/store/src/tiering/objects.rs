@@ -83,7 +83,8 @@ impl Engine {
         let object = Object { name: name.clone(), bytes: segment.meta.info.bytes };
         let (_caller, is_over) = CancelOnDrop::new();
         let guard = UploadGuard { engine: self.clone(), name, is_kept: false };
-        let (source, what) = (segment.clone(), object.clone());
+        let source = segment.clone();
+        let what = object.clone();
         let guard = self
             .env
             .tasks
@@ -133,7 +134,9 @@ impl Engine {
         objects: &Arc<dyn Objects>,
         folder: &str,
     ) -> Result<(), StoreError> {
-        let (engine, objects, folder) = (self.clone(), objects.clone(), folder.to_owned());
+        let engine = self.clone();
+        let objects = objects.clone();
+        let folder = folder.to_owned();
         let verify = move || {
             let mut last = engine.object_verification.lock();
             let additions = {
@@ -354,7 +357,8 @@ impl Engine {
         if names.is_empty() {
             return Ok(());
         }
-        let (engine, objects) = (self.clone(), objects.clone());
+        let engine = self.clone();
+        let objects = objects.clone();
         let remove = move || {
             let mut outcome = Ok(());
             for name in names {

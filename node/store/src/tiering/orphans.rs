@@ -48,14 +48,16 @@ impl Engine {
         if replica == self.replica {
             return Err(failed("delete the objects of this replica", &"the replica is in use"));
         }
-        let (listed, folder) = (objects.clone(), objects_folder(cluster, replica));
+        let listed = objects.clone();
+        let folder = objects_folder(cluster, replica);
         let found = self.env.tasks.blocking(move || listed.list(&folder)).await;
         let mut found = found.map_err(|error| failed(LIST_OBJECTS, &error))?;
         found.retain(|object| replica_of(&object.name) == Some(replica.0));
         found.truncate(objects_max);
         for some in found.chunks(CONCURRENCY_MAX) {
             let removals = some.iter().map(|object| {
-                let (objects, name) = (objects.clone(), object.name.clone());
+                let objects = objects.clone();
+                let name = object.name.clone();
                 self.env.tasks.blocking(move || objects.remove(&name))
             });
             try_join_all(removals)

@@ -78,8 +78,11 @@ impl Engine {
             let state = self.state.lock();
             (state.floors.clone(), state.dropped.clone())
         };
-        let ((_caller, is_over), folder) = (CancelOnDrop::new(), shared_folder(folder));
-        let (engine, objects, taken) = (self.clone(), objects.clone(), std::mem::take(state));
+        let (_caller, is_over) = CancelOnDrop::new();
+        let folder = shared_folder(folder);
+        let engine = self.clone();
+        let objects = objects.clone();
+        let taken = std::mem::take(state);
         let mut pass =
             PurgePass { engine, objects, floors, dropped, is_over, state: taken, ready: Vec::new() };
         let run = move || {
@@ -105,7 +108,8 @@ fn name_of(segment: &OpenSegment) -> &str {
 
 impl PurgePass {
     fn run(&mut self, due: Vec<Arc<OpenSegment>>, folder: &str) -> Result<(), StoreError> {
-        let (started, listing) = (Instant::now(), self.list(folder)?);
+        let started = Instant::now();
+        let listing = self.list(folder)?;
         // Existing copies come first, because their originals are about to be deleted.
         let has_copy =
             |segment: &Arc<OpenSegment>| Lineage::of(name_of(segment)).successors(&listing).count() > 0;
@@ -169,7 +173,8 @@ impl PurgePass {
     /// number of rows for each shard and live tenant.
     fn open_copy(&self, segment: &OpenSegment, copy: &Object) -> Result<Option<SegmentFile>, StoreError> {
         let local = |error| segment_read_error(segment, &error);
-        let (original, ids) = (segment.directory().map_err(local)?, segment.ids().map_err(local)?);
+        let original = segment.directory().map_err(local)?;
+        let ids = segment.ids().map_err(local)?;
         let (signal, window) = segment.key();
         let live_rows = |file: &SegmentFile| {
             let groups = file.groups().iter();
@@ -221,7 +226,8 @@ impl PurgePass {
         // The temporary file is deleted after the upload.
         copy.retire();
         let digest = |segments: &[Arc<OpenSegment>]| {
-            let (mut digests, take) = (BTreeMap::new(), |_| self.is_over.check().map(|()| true));
+            let mut digests = BTreeMap::new();
+            let take = |_| self.is_over.check().map(|()| true);
             add_window(engine, segments, selection, &floors, take, &mut digests).map(|()| digests)
         };
         // No other replica compares the rows, and the original will be deleted.
@@ -244,7 +250,8 @@ impl PurgePass {
         object: Object,
         file: &SegmentFile,
     ) -> Result<TieredWindow, StoreError> {
-        let (engine, inputs) = (&self.engine, vec![segment.clone()]);
+        let engine = &self.engine;
+        let inputs = vec![segment.clone()];
         let id = engine.new_segment_id();
         let path = index_path(&segments_dir(&engine.options), id);
         let unfinished = PartialFileGuard::new(&engine.home.trash, &path);

@@ -164,7 +164,8 @@ impl TieringPass {
         mut shards: BTreeSet<Shard>,
         progress: &mut Progress,
     ) -> Result<Option<Arc<OpenSegment>>, Failure> {
-        let (engine, disk) = (&self.engine, &self.engine.env.disk);
+        let engine = &self.engine;
+        let disk = &self.engine.env.disk;
         let place = SegmentLocation::whole_object(disk.clone(), self.objects.clone(), object.clone());
         let file = match SegmentFile::open_at(&place) {
             Ok(file) => file,
@@ -197,13 +198,15 @@ impl TieringPass {
             file.write_index(&**disk, &path).map_err(|error| failed("write a segment index", &error))?
         };
         let segment = |shared_for: &BTreeSet<Shard>, home| {
-            let (object, shared_for) = (object.clone(), Some(shared_for.clone()));
+            let object = object.clone();
+            let shared_for = Some(shared_for.clone());
             let tiered = TieredSegment { object, file: number, end_start, shared_for };
             Arc::new(OpenSegment::new(self.meta(number, &file, tiered), path.clone(), home))
         };
         // Use a separate `SegmentContext`: corruption in an object not yet adopted is not a data loss of this
         // store.
-        let (cache_bytes_max, objects) = (engine.options.segment_cache_bytes_max, self.objects.clone());
+        let cache_bytes_max = engine.options.segment_cache_bytes_max;
+        let objects = self.objects.clone();
         let home = SegmentContext::new(disk.clone(), cache_bytes_max, Some(objects));
 
         // The local digests are computed once for all candidate objects.
@@ -287,7 +290,8 @@ impl TieringPass {
         for (shard, of) in self.inputs.iter().flat_map(|segment| segment.shard_bytes()) {
             *bytes.entry(shard).or_default() += of;
         }
-        let (mut next, mut sum) = (BTreeSet::new(), 0);
+        let mut next = BTreeSet::new();
+        let mut sum = 0;
         for shard in left {
             sum += bytes.get(&shard).copied().unwrap_or_default();
             if !next.is_empty() && sum > bytes_max {

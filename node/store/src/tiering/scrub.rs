@@ -45,7 +45,8 @@ enum Step {
 impl Verification {
     /// Reads the next chunk. Blocking.
     fn step(mut self, objects: &dyn Objects) -> io::Result<Step> {
-        let (footer_start, len) = (self.object.bytes - FOOTER_LEN, self.next_len());
+        let footer_start = self.object.bytes - FOOTER_LEN;
+        let len = self.next_len();
         let mut chunk = vec![0; len as usize];
         if let Err(error) = objects.read_uncached(&self.object, self.offset, &mut chunk) {
             return fault_of(&error).map(|fault| Step::Done(Some(fault))).ok_or(error);
@@ -62,7 +63,8 @@ impl Verification {
 
     /// Returns the size of the next read. The last one includes the whole footer.
     fn next_len(&self) -> u64 {
-        let (left, chunk) = (self.object.bytes - self.offset, bound("scrubbed chunk", CHUNK_BYTES) as u64);
+        let left = self.object.bytes - self.offset;
+        let chunk = bound("scrubbed chunk", CHUNK_BYTES) as u64;
         if left <= chunk + FOOTER_LEN { left } else { chunk }
     }
 }
@@ -114,8 +116,8 @@ impl Scrubber {
                 verification
             }
         };
-        let (name, cost) =
-            (verification.object.name.clone(), verification.next_len().max(REQUEST_COST_BYTES));
+        let name = verification.object.name.clone();
+        let cost = verification.next_len().max(REQUEST_COST_BYTES);
         match engine.continue_verification(verification).await? {
             Step::Continue(verification) => self.current = Some(verification),
             Step::Done(_) => drop(self.verified_at.insert(name, Instant::now())),
@@ -161,7 +163,8 @@ impl Engine {
         let segments = self.state.lock().segments.clone();
         let mut tiered = segments.0.iter().filter_map(|segment| Some((segment, segment.object()?)));
         let Some((segment, object)) = tiered.find(|(_, object)| object.name == name) else { return Ok(None) };
-        let (segment, object) = (segment.clone(), object.clone());
+        let segment = segment.clone();
+        let object = object.clone();
         let start = move || {
             let footer = segment.read_file(object.bytes - FOOTER_LEN, FOOTER_LEN);
             let footer = footer.map_err(|error| segment_read_error(&segment, &error))?;

@@ -161,7 +161,8 @@ mod tests {
         assert_eq!(FileHeader::decode(&file.encode()), Some(file));
         assert_eq!(GroupHeader::decode(&group.encode()), Some(group));
         for bit in 0..HEADER_BYTES * 8 {
-            let (mut one, mut other) = (file.encode(), group.encode());
+            let mut one = file.encode();
+            let mut other = group.encode();
             one[bit / 8] ^= 1 << (bit % 8);
             other[bit / 8] ^= 1 << (bit % 8);
             assert!(FileHeader::decode(&one).is_none() && GroupHeader::decode(&other).is_none(), "{bit}");

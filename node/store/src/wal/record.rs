@@ -129,7 +129,9 @@ impl Record {
                     return Err("WAL cursor record is truncated");
                 }
                 let peer = ReplicaId(body.get_u128_le());
-                let (boot, nonce, n) = (body.get_u64_le(), body.get_u64_le(), body.get_u64_le());
+                let boot = body.get_u64_le();
+                let nonce = body.get_u64_le();
+                let n = body.get_u64_le();
                 let to = LogPrefix { boot, nonce, sequence: n };
                 let count = body.get_u32_le() as usize;
                 if body.len() / CURSOR_SHARD_BYTES < count {

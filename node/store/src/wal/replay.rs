@@ -78,7 +78,8 @@ pub(crate) fn replay(
             return Err(loss_at(found, "the next WAL file names a different predecessor"));
         }
         let start = LogPosition { boot: found.header.boot.counter, sequence: found.header.start_sequence };
-        let (seq, path) = (found.seq, found.path.clone());
+        let seq = found.seq;
+        let path = found.path.clone();
         let wal = WalFile { seq, path, start, definitions: Arc::default() };
         let limit = next.map(|previous| previous.offset);
 
@@ -231,7 +232,8 @@ fn rewrite(file: &dyn DiskFile, from: u64, to: u64) -> io::Result<()> {
 fn torn_bytes(file: &dyn DiskFile, end: u64) -> io::Result<u64> {
     const CHUNK_BYTES: u64 = 1 << 20;
     let len = file.len()?;
-    let (mut at, mut torn) = (end, 0);
+    let mut at = end;
+    let mut torn = 0;
     let mut chunk = Vec::new();
     while at < len {
         chunk.resize(CHUNK_BYTES.min(len - at) as usize, 0);

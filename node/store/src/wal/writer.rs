@@ -109,7 +109,8 @@ impl WalWriter {
     /// Describes the WAL file currently being written.
     pub(crate) fn current(&self, start_sequence: u64) -> WalFile {
         let start = LogPosition { boot: self.options.boot.counter, sequence: start_sequence };
-        let (seq, path) = (self.end.seq, file::path(&self.options.dir, self.end.seq));
+        let seq = self.end.seq;
+        let path = file::path(&self.options.dir, self.end.seq);
         WalFile { seq, path, start, definitions: self.definitions.clone() }
     }
 

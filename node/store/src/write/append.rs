@@ -183,7 +183,8 @@ impl Engine {
     /// Returns the digests stored under request ids; see [`crate::Store::request_digests`].
     pub(crate) async fn request_digests(&self, requests: &[RequestKey]) -> Result<BTreeSet<u64>, StoreError> {
         loop {
-            let (mut digests, mut unread) = (BTreeSet::new(), BTreeSet::new());
+            let mut digests = BTreeSet::new();
+            let mut unread = BTreeSet::new();
             for key @ (signal, window, request) in requests {
                 let state = self.state.lock();
                 let in_memory = state.memtables().filter_map(|memtable| memtable.bodies(key));
@@ -258,7 +259,8 @@ fn look_up_in_segment(
     dropped: &DroppedShards,
     found: &mut HashMap<(u64, RequestId), AppliedBodies>,
 ) -> Result<(), SegmentError> {
-    let (filter, number) = (segment.filter()?, segment.meta.id);
+    let filter = segment.filter()?;
+    let number = segment.meta.id;
     let hits: BTreeSet<RequestId> = requests.iter().copied().filter(|id| filter.may_have(*id)).collect();
     if hits.is_empty() {
         return Ok(());

@@ -107,7 +107,8 @@ async fn another_body_under_the_same_id_is_a_conflict() {
 async fn pulled_part_is_stored_despite_id_conflict() {
     let mut world = World::new(12);
     let mut peer_world = World::new(13);
-    let (store, peer) = (world.open().await, peer_world.open().await);
+    let store = world.open().await;
+    let peer = peer_world.open().await;
     let sample = |world: &World| Request::sample(&world.random, Signal::Metrics, 5, START..START + 1000);
     let mine = sample(&world);
     let theirs = Request { id: mine.id, tenant: mine.tenant.clone(), ..sample(&peer_world) };

@@ -69,8 +69,8 @@ async fn an_export_has_each_unexpired_row_once() {
         }
         let snapshot = Arc::new(store.snapshot().await.unwrap());
         let segments: BTreeSet<u64> = snapshot.offers().unwrap().iter().map(|offer| offer.id).collect();
-        let (disk, mut rows) =
-            (world.env().disk, BTreeMap::from_iter(all().into_iter().map(|shard| (shard, 0))));
+        let disk = world.env().disk;
+        let mut rows = BTreeMap::from_iter(all().into_iter().map(|shard| (shard, 0)));
         let distinct = store.digests(all(), u64::MAX).await.unwrap();
         // Tail sampling after the snapshot must not affect it.
         raise_floor(&store, &Tenant::default(), Signal::Traces, START + 9 * Window::NANOS).await;

@@ -94,7 +94,8 @@ impl Cluster {
     }
 
     fn cursor(&self, to: usize, from: usize, shards: &Memberships) -> LogPrefix {
-        let (to, from) = (&self.replicas[to].store, self.replicas[from].store.replica());
+        let to = &self.replicas[to].store;
+        let from = self.replicas[from].store.replica();
         let cursors = shards.iter().map(|(shard, since)| to.cursor(from, *shard, *since));
         cursors.min_by_key(LogPrefix::position).unwrap()
     }
@@ -114,7 +115,8 @@ impl Cluster {
 
     /// Pulls one page of the peer's log. Returns false if a snapshot is needed.
     async fn pull(&self, to: usize, from: usize, shards: &Memberships) -> bool {
-        let (store, peer) = (&self.replicas[to].store, &self.replicas[from].store);
+        let store = &self.replicas[to].store;
+        let peer = &self.replicas[from].store;
         let entries_max = self.random.in_range(1..30) as usize;
         let page = match peer.tail(self.cursor(to, from, shards), &set(shards), entries_max).await {
             Ok(page) => page,
@@ -210,7 +212,8 @@ impl Cluster {
     }
 
     async fn act(&mut self) {
-        let (who, other) = (self.some_replica(), self.some_replica());
+        let who = self.some_replica();
+        let other = self.some_replica();
         match self.random.in_range(0..21) {
             0..4 => self.append().await,
             4..12 => self.exchange(who, other).await,
@@ -257,7 +260,8 @@ impl Cluster {
     }
 
     fn check_claims(&self, to: usize, from: usize) {
-        let (holder, peer) = (&self.replicas[to], &self.replicas[from]);
+        let holder = &self.replicas[to];
+        let peer = &self.replicas[from];
         let now = &holder.past.last().unwrap().held;
         for (shard, since) in &holder.since {
             let cursor = holder.store.cursor(peer.store.replica(), *shard, *since);

@@ -98,7 +98,8 @@ fn check_batch(batch: &ColumnBatch<'_>, signal: Signal, rows: &[&Row], random: &
         map(rows, |row| row.bytes())
     );
     check_attributes(batch, signal, rows);
-    let (mut records, mut spans) = (Vec::new(), Vec::new());
+    let mut records = Vec::new();
+    let mut spans = Vec::new();
     for row in rows {
         match row {
             Row::Log(row) => records.push(&row.record),

@@ -28,8 +28,10 @@ const ORDERS: [Order; 3] = [Order::Any, Order::OldestFirst, Order::NewestFirst];
 async fn check_resent_logs(resent_id: impl Fn(RequestId) -> RequestId) {
     for seed in 0..30 {
         let world = dataset::world(seed);
-        let (store, random) = (world.open().await, &world.random);
-        let (mut requests, mut expected) = (Vec::<Request>::new(), BTreeMap::new());
+        let store = world.open().await;
+        let random = &world.random;
+        let mut requests = Vec::<Request>::new();
+        let mut expected = BTreeMap::new();
         for digest in 0..8 {
             let request = if digest > 0 && random.in_range(0..3) == 0 {
                 let original = pick(random, &requests);
@@ -59,7 +61,8 @@ async fn check_resent_logs(resent_id: impl Fn(RequestId) -> RequestId) {
 
 /// `expected` has the canonical bytes of each record by its event time.
 fn check_logs(scan: &dyn Scan, expected: &BTreeMap<u64, Vec<u8>>) {
-    let (scope, budget) = (scope(), ScanBudget::unlimited());
+    let scope = scope();
+    let budget = ScanBudget::unlimited();
     for order in ORDERS {
         let request = ScanRequest { order, ..reads::request(Signal::Logs, &scope, &Predicate::True) };
         let mut times = Vec::<u64>::new();
@@ -95,9 +98,11 @@ async fn a_restored_log_record_is_delivered_once() {
 async fn content_deduplication_keeps_the_first_arrival() {
     for seed in 0..30 {
         let mut world = dataset::world(seed);
-        let (store, random) = (world.open().await, world.random.clone());
+        let store = world.open().await;
+        let random = world.random.clone();
         let sample = Request::sample(&random, Signal::Logs, 60, START..START + 2 * Window::NANOS);
-        let (mut all, mut expected) = (Vec::new(), BTreeMap::new());
+        let mut all = Vec::new();
+        let mut expected = BTreeMap::new();
         for row in Row::of_request(&sample) {
             let (time, Row::Log(mut row)) = (row.time(), row) else { unreachable!() };
             // Pages mix both kinds of ids.
@@ -114,7 +119,8 @@ async fn content_deduplication_keeps_the_first_arrival() {
                 expected.entry(time).or_insert_with(|| row_bytes(&row));
                 rows.push(row);
             }
-            let (id, parts) = (RequestId(random.next_u128()), split(Rows::Logs(rows)));
+            let id = RequestId(random.next_u128());
+            let parts = split(Rows::Logs(rows));
             world
                 .append(&store, &Request { signal: Signal::Logs, id, tenant: Tenant::default(), parts })
                 .await;
@@ -136,8 +142,8 @@ async fn a_limit_selects_the_same_records_with_and_without_retries() {
         (1, [&[0, 1, 0, 1, 2, 3, 4, 5, 5], &[0], &[5]]),
     ] {
         let mut world = dataset::world(1);
-        let (store, sample) =
-            (world.open().await, Request::sample(&world.random, Signal::Logs, 1, START..START + 1));
+        let store = world.open().await;
+        let sample = Request::sample(&world.random, Signal::Logs, 1, START..START + 1);
         let Some(Row::Log(template)) = Row::of_request(&sample).into_iter().next() else { unreachable!() };
         for (arrival, lines) in (1..).zip(requests) {
             let rows = lines.iter().map(|line: &u64| {
@@ -146,7 +152,8 @@ async fn a_limit_selects_the_same_records_with_and_without_retries() {
                     (START + step * line, 10 * arrival + line);
                 row
             });
-            let (id, parts) = (RequestId(arrival.into()), split(Rows::Logs(rows.collect())));
+            let id = RequestId(arrival.into());
+            let parts = split(Rows::Logs(rows.collect()));
             world
                 .append(&store, &Request { signal: Signal::Logs, id, tenant: Tenant::default(), parts })
                 .await;
@@ -197,7 +204,9 @@ async fn spans_are_deduplicated_and_grouped_across_sources() {
     for seed in 0..16 {
         let mut world = dataset::world(seed);
         world.options.full_compaction_after = Duration::ZERO;
-        let (store, random, mut all) = (world.open().await, world.random.clone(), Vec::new());
+        let store = world.open().await;
+        let random = world.random.clone();
+        let mut all = Vec::new();
         let is_large = seed == 1;
         for round in 0..4 {
             let count = if is_large && round == 0 { PAGE_ROWS_MAX + 1000 } else { 60 };
@@ -207,7 +216,8 @@ async fn spans_are_deduplicated_and_grouped_across_sources() {
                 rows[..PAGE_ROWS_MAX + 10].iter_mut().for_each(|row| row.span.trace_id = [0x80; 16]);
             }
             all.extend(rows.clone());
-            let (id, parts) = (RequestId(random.next_u128()), split(Rows::Traces(rows)));
+            let id = RequestId(random.next_u128());
+            let parts = split(Rows::Traces(rows));
             world
                 .append(&store, &Request { signal: Signal::Traces, id, tenant: Tenant::default(), parts })
                 .await;
@@ -243,7 +253,8 @@ fn check_traces(scan: &dyn Scan, all: &[SpanRow], random: &Random, is_large: boo
         let bytes: Vec<_> = expected.iter().copied().map(row_bytes).collect();
         let ids: BTreeSet<_> = expected.iter().map(|row| row.span.trace_id).collect();
 
-        let (scope, order) = (ScanScope { time_unix_nano: range, ..scope() }, *pick(random, &ORDERS));
+        let scope = ScanScope { time_unix_nano: range, ..scope() };
+        let order = *pick(random, &ORDERS);
         let request = ScanRequest { order, ..reads::request(Signal::Traces, &scope, &Predicate::True) };
         assert!(sorted(reads::spans(scan, &request, &budget).iter().map(row_bytes)) == sorted(bytes.clone()));
         for traces in [
@@ -288,7 +299,8 @@ async fn append_one_span_per_trace(world: &mut World, store: &Store, count: u64,
 #[tokio::test]
 async fn trace_assembly_requires_a_candidate_before_the_cutoff() {
     let mut world = dataset::world(1);
-    let (store, scope) = (world.open().await, scope());
+    let store = world.open().await;
+    let scope = scope();
     append_one_span_per_trace(&mut world, &store, 3000, 1).await;
     store.flush().await.unwrap();
     append_one_span_per_trace(&mut world, &store, 3000, 2).await;
@@ -338,7 +350,9 @@ async fn segment_without_filters_lists_operations_without_scanning() {
     let request = dataset::request(&world.random, Signal::Traces, 300, Bodies::Mixed);
     world.append(&store, &request).await;
     store.flush().await.unwrap();
-    let (pin, scope, budget) = (store.pin(), scope(), ScanBudget::unlimited());
+    let pin = store.pin();
+    let scope = scope();
+    let budget = ScanBudget::unlimited();
     assert!(pin.shard_bytes().values().sum::<u64>() < 256 << 10);
     let (found, rest) = pin.span_dictionary(&scope, &budget, &Listing::Operations).unwrap();
     assert!(!found.is_empty());
@@ -348,7 +362,8 @@ async fn segment_without_filters_lists_operations_without_scanning() {
 #[tokio::test]
 async fn dictionaries_and_residual_scan_give_exact_listings() {
     let mut world = dataset::world(1);
-    let (store, mut all) = (world.open().await, Vec::new());
+    let store = world.open().await;
+    let mut all = Vec::new();
     // A segment with dictionaries and two tenants, a segment without dictionaries, and a memtable.
     for (count, tenant, is_flushed) in
         [(50, "other", false), (2000, "default", true), (30, "default", true), (20, "default", false)]
@@ -377,7 +392,8 @@ async fn dictionaries_and_residual_scan_give_exact_listings() {
             .iter()
             .chain(&values)
         {
-            let (pin, budget) = (store.pin(), ScanBudget::unlimited());
+            let pin = store.pin();
+            let budget = ScanBudget::unlimited();
             let (mut found, rest) = pin.span_dictionary(&scope, &budget, listing).unwrap();
             let request = ScanRequest {
                 deduplication: Deduplication::Off,

@@ -46,7 +46,8 @@ async fn the_store_recovers_from_file_descriptor_exhaustion() {
     let mut world = World::new(2);
     let disk = GatedDisk::new(world.disk.clone());
     let store = open(&world, &disk).await;
-    let (first, second) = (logs(&world), logs(&world));
+    let first = logs(&world);
+    let second = logs(&world);
     world.append(&store, &first).await;
     disk.set_out_of_files(true);
     assert!(matches!(store.flush().await.unwrap_err(), StoreError::ReadOnly { .. }));

@@ -47,11 +47,13 @@ async fn scrubber_is_rate_limited_and_persists_findings() {
     let (mut world, objects) = world(301);
     let store = filled(&mut world, 30).await;
     tier(&store).await;
-    let (names, bytes) = (objects.names(), store.status().tiered_bytes);
+    let names = objects.names();
+    let bytes = store.status().tiered_bytes;
     store.close().await;
     names.iter().for_each(|name| objects.flip_bit(name, 100));
     (world.options.background, world.options.scrub_bytes_per_second) = (true, RATE);
-    let (store, started) = (world.open().await, Instant::now());
+    let store = world.open().await;
+    let started = Instant::now();
     while faults(&store).len() < names.len() {
         assert!(started.elapsed() < Duration::from_hours(24), "found only {:?}", faults(&store));
         sleep(Duration::from_secs(10)).await;

@@ -18,7 +18,8 @@ async fn shard_drop_invalidates_pending_install() {
     let mut peer_world = world(28);
     let peer = filled(&mut peer_world, 6, 0).await;
     let store = world(29).open().await;
-    let (compared, snapshot) = (store.dropped_before(&all()), Arc::new(peer.snapshot().await.unwrap()));
+    let compared = store.dropped_before(&all());
+    let snapshot = Arc::new(peer.snapshot().await.unwrap());
     copy(&snapshot, &snapshot.offers().unwrap(), &store).await.unwrap();
     store.prepare_drop().await.unwrap().drop_shards(BTreeSet::from([Shard(1)])).await.unwrap();
     let installed = store
@@ -38,7 +39,8 @@ async fn slow(world: &World, queue: &WorkQueue) -> Store {
 
 #[tokio::test(start_paused = true)]
 async fn snapshot_overlapping_an_install_includes_earlier_rows() {
-    let (mut peer_world, mut store_world) = (world(30), world(31));
+    let mut peer_world = world(30);
+    let mut store_world = world(31);
     let peer = peer_world.open().await;
     let installed = peer_world.request();
     peer_world.append(&peer, &installed).await;
@@ -52,7 +54,8 @@ async fn snapshot_overlapping_an_install_includes_earlier_rows() {
     store_world.append(&store, &first).await;
     // Slow down only the install step that blocks request id lookups.
     queue.slow_by(Duration::from_millis(10));
-    let (shards, compared) = (all(), store.dropped_before(&all()));
+    let shards = all();
+    let compared = store.dropped_before(&all());
     let source = from_peer.source(members(&shards));
     let mut installing =
         pin!(store.install_received(from_peer.offers().unwrap(), &shards, &compared, source));
@@ -122,13 +125,15 @@ fn files(world: &World, extension: &str) -> usize {
 
 #[tokio::test(start_paused = true)]
 async fn appends_do_not_wait_until_received_segments_are_rewritten() {
-    let (mut peer_world, mut store_world) = (world(34), world(35));
+    let mut peer_world = world(34);
+    let mut store_world = world(35);
     let peer = filled(&mut peer_world, 6, 0).await;
     let from_peer = Arc::new(peer.snapshot().await.unwrap());
     let queue = WorkQueue::default();
     let store = slow(&store_world, &queue).await;
     copy(&from_peer, &from_peer.offers().unwrap(), &store).await.unwrap();
-    let (shards, compared) = (all(), store.dropped_before(&all()));
+    let shards = all();
+    let compared = store.dropped_before(&all());
     let source = from_peer.source(members(&shards));
     queue.slow_by(Duration::from_secs(60));
     let mut installing =
@@ -154,7 +159,8 @@ async fn a_cancelled_install_leaves_no_files() {
     let store = slow(&store_world, &queue).await;
     copy(&from_peer, &from_peer.offers().unwrap(), &store).await.unwrap();
     assert!(files(&store_world, "received") > 0);
-    let (shards, compared) = (all(), store.dropped_before(&all()));
+    let shards = all();
+    let compared = store.dropped_before(&all());
     let source = from_peer.source(members(&shards));
     queue.slow_by(Duration::from_secs(1));
     let installing = store.install_received(from_peer.offers().unwrap(), &shards, &compared, source);

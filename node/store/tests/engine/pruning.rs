@@ -51,7 +51,8 @@ fn times(
     predicate: &Predicate<'_>,
     budget: &ScanBudget,
 ) -> Result<Vec<u64>, ScanError> {
-    let (scope, mut times) = (scope(), Vec::new());
+    let scope = scope();
+    let mut times = Vec::new();
     let request =
         ScanRequest { deduplication: Deduplication::Off, ..reads::request(signal, &scope, predicate) };
     store.pin().scan(&request, budget, &mut |batch| {
@@ -121,7 +122,8 @@ async fn a_page_with_a_matching_row_is_never_pruned() {
     for ((signal, bodies), seed) in cases.into_iter().zip((1..).step_by(2)) {
         let mut world = dataset::world(seed);
         let (store, rows) = filled(&mut world, signal, bodies).await;
-        let (random, budget) = (&world.random, ScanBudget::unlimited());
+        let random = &world.random;
+        let budget = ScanBudget::unlimited();
         for row in rows.iter().step_by(17) {
             each_predicate(row, random, &|predicate| {
                 let predicate = match random.in_range(0..4) {
@@ -222,7 +224,8 @@ async fn a_count_over_whole_pages_reads_none() {
     // Any read of a column now fails.
     let (path, index) = index_range(&world);
     world.disk.open(&path, false).unwrap().write_all_at(8, &vec![0; index.start as usize - 8]).unwrap();
-    let (budget, mut count) = (ScanBudget::unlimited(), 0);
+    let budget = ScanBudget::unlimited();
+    let mut count = 0;
     store
         .pin()
         .scan(&reads::request(Signal::Logs, &scope(), &Predicate::True), &budget, &mut |batch| {
@@ -288,7 +291,8 @@ async fn the_pages_of_a_pruned_tiered_segment_are_not_fetched() {
         crate::tiering::tier(&store).await;
         let fetch = |predicate: &Predicate<'_>| {
             objects.ranges.lock().clear();
-            let (scope, mut rows) = (scope(), 0);
+            let scope = scope();
+            let mut rows = 0;
             store
                 .pin()
                 .scan(&reads::request(signal, &scope, predicate), &ScanBudget::unlimited(), &mut |batch| {
@@ -331,9 +335,11 @@ async fn pages_with_structured_bodies_are_pruned_by_their_text() {
     }
     world.append(&store, &request).await;
     store.flush().await.unwrap();
-    let (pin, scope) = (store.pin(), scope());
+    let pin = store.pin();
+    let scope = scope();
     for (needle, expected) in [("xylophones", 0), (r#"{"city":"zugzwang\nquaint"}"#, 1)] {
-        let (predicate, mut pages) = (Predicate::BodyContains(needle.into()), 0);
+        let predicate = Predicate::BodyContains(needle.into());
+        let mut pages = 0;
         pin.scan(&ScanRequest::new(Signal::Logs, &scope, &predicate), &ScanBudget::unlimited(), &mut |_| {
             pages += 1;
             Ok(Flow::Continue)

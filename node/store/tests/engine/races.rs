@@ -27,7 +27,8 @@ async fn flush_during_id_lookup_loses_no_ids() {
     let mut world = World::new(1);
     world.options.id_filter_bytes_max = 0;
     let store = world.open().await;
-    let (flushed, unflushed) = (request(&world), request(&world));
+    let flushed = request(&world);
+    let unflushed = request(&world);
     world.append(&store, &flushed).await;
     store.flush().await.unwrap();
     world.append(&store, &unflushed).await;
@@ -39,7 +40,9 @@ async fn flush_during_id_lookup_loses_no_ids() {
     disk.close(Stop::Reads(segment));
     let asked = store.clone();
     let has_part = async |store: &Store, request: &Request| {
-        let (id, digest, shard) = (request.id, request.digest(), request.parts[0].0);
+        let id = request.id;
+        let digest = request.digest();
+        let shard = request.parts[0].0;
         store.has_part(Signal::Logs, Window::of(START), id, digest, shard).await.unwrap()
     };
     let repeated = flushed.clone();
@@ -68,7 +71,8 @@ async fn dropped_store_holds_lock_until_last_write_finishes() {
     world.append(&store, &first).await;
     let wal = world.disk.list(Path::new("/data/wal")).unwrap().remove(0);
     disk.close(Stop::Writes(wal));
-    let (appending, second) = (store.clone(), request(&world));
+    let appending = store.clone();
+    let second = request(&world);
     let append = env.tasks.spawn(async move { appending.append(&second.batch(), &[0]).await });
     disk.until_stopped().await;
     append.abort();
@@ -108,7 +112,8 @@ async fn appends_slow_down_before_a_slow_flush_stalls_them() {
     let flushing = store.clone();
     let flush = world.env().tasks.spawn(async move { flushing.flush().await });
     disk.until_stopped().await;
-    let (delayed, started) = (request(&world), tokio::time::Instant::now());
+    let delayed = request(&world);
+    let started = tokio::time::Instant::now();
     let outcome = store.append(&delayed.batch(), &[0]).await;
     let elapsed = started.elapsed();
     disk.open_gate();

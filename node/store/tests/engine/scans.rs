@@ -167,7 +167,8 @@ async fn overlapping_span_is_read_from_its_start_window() {
     world.append(&store, &request).await;
     store.flush().await.unwrap();
     let found = |time_unix_nano| {
-        let (budget, scope) = (ScanBudget::unlimited(), ScanScope { time_unix_nano, ..scope() });
+        let budget = ScanBudget::unlimited();
+        let scope = ScanScope { time_unix_nano, ..scope() };
         let traces = reads::traces(&store.pin(), &scope, &budget, Order::NewestFirst, &Projection::ALL);
         (traces.unwrap().concat().len(), budget.rows())
     };
@@ -187,7 +188,8 @@ async fn a_column_predicate_filters_traces() {
             store.flush().await.unwrap();
         }
     }
-    let (budget, pin) = (ScanBudget::unlimited(), store.pin());
+    let budget = ScanBudget::unlimited();
+    let pin = store.pin();
     let traces = reads::traces(&pin, &scope(), &budget, Order::NewestFirst, &Projection::ALL).unwrap();
     let of_kind: BTreeSet<_> =
         traces.iter().flatten().filter(|row| row.span.kind == 2).map(|row| row.span.trace_id).collect();
@@ -205,10 +207,12 @@ async fn a_column_predicate_filters_traces() {
 #[tokio::test]
 async fn cutoff_ends_ordered_scan_without_losing_rows() {
     let (_world, store) = filled().await;
-    let (pin, scope) = (store.pin(), scope());
+    let pin = store.pin();
+    let scope = scope();
     for signal in [Signal::Logs, Signal::Traces] {
         let scan = |order, flow| {
-            let (budget, mut times) = (ScanBudget::unlimited(), Vec::new());
+            let budget = ScanBudget::unlimited();
+            let mut times = Vec::new();
             let predicate = &Predicate::True;
             let request = ScanRequest {
                 order,

@@ -159,10 +159,12 @@ fn row(
     };
     // The description is not part of the id, so series have two variants.
     let description = if (time_unix_nano / MINUTE).is_multiple_of(7) { "old" } else { "new" };
-    let (name, description, metadata) = (name.into(), description.into(), Attributes::default());
+    let name = name.into();
+    let description = description.into();
+    let metadata = Attributes::default();
     let metric = Arc::new(Metric { name, unit: "".into(), description, kind, metadata });
-    let (resource, scope) =
-        (Arc::new(Resource { attributes: resource, ..Resource::default() }), Arc::default());
+    let resource = Arc::new(Resource { attributes: resource, ..Resource::default() });
+    let scope = Arc::default();
     let series = Series {
         id: series_id(tenant, &resource, &Default::default(), &metric, &attributes),
         resource,
@@ -250,7 +252,8 @@ fn with_memory(bytes: u64) -> ScanBudget {
 
 fn check(scan: &dyn Scan, model: &RowSet, random: &Random) {
     for _ in 0..12 {
-        let ((scope, select), unlimited) = (random_query(random), ScanBudget::unlimited());
+        let (scope, select) = random_query(random);
+        let unlimited = ScanBudget::unlimited();
         let expected = points(model, &scope, &select, &unlimited);
         assert_eq!(points(scan, &scope, &select, &unlimited), expected, "{scope:?} {select:?}");
         // A small budget forces several passes.
@@ -273,10 +276,13 @@ fn check(scan: &dyn Scan, model: &RowSet, random: &Random) {
 #[tokio::test]
 async fn selections_and_listings_equal_those_of_the_model() {
     for seed in 0..8 {
-        let (world, mut model) = (World::new(seed), RowSet::default());
-        let (store, random) = (world.open().await, &world.random);
+        let world = World::new(seed);
+        let mut model = RowSet::default();
+        let store = world.open().await;
+        let random = &world.random;
         for step in 0..20 {
-            let (earlier_pin, earlier_model) = (store.pin(), model.clone());
+            let earlier_pin = store.pin();
+            let earlier_model = model.clone();
             let request = random_request(random, if step % 7 == 6 { 0 } else { step * 10 });
             append(&store, &request, &mut model).await;
             if step % 3 == 2 {
@@ -295,7 +301,9 @@ async fn selections_and_listings_equal_those_of_the_model() {
 /// Stores 8 points each of 10 metrics, 40 pods and 25 routes.
 async fn fill(world: &mut World) -> (Store, RowSet) {
     world.options.memtable_bytes_max = 64 << 20;
-    let (store, mut model, tenant) = (world.open().await, RowSet::default(), Tenant::default());
+    let store = world.open().await;
+    let mut model = RowSet::default();
+    let tenant = Tenant::default();
     for minute in 1..=8 {
         let one = |number: u32| {
             let resource = [("pod", format!("p{:02}", number / 250))].into_iter().collect();
@@ -325,7 +333,8 @@ async fn the_index_spares_materializing_series_and_passes_bound_the_memory() {
         if is_flushed {
             store.flush().await.unwrap();
         }
-        let (pin, budget) = (store.pin(), ScanBudget::unlimited());
+        let pin = store.pin();
+        let budget = ScanBudget::unlimited();
         let predicates = vec![Matcher::Equal(Label("pod"), "p07"), Matcher::Contains(Label("b"), "r03")];
         let mut one = Selector { metric: Some("m4".into()), predicates, tested: 0 };
         pin.samples(&scope, &budget, PointProjection::Count, &mut one, &mut |_| ControlFlow::Continue(()))
@@ -351,7 +360,8 @@ async fn the_index_spares_materializing_series_and_passes_bound_the_memory() {
 /// Stores 20 points each of 100 pods and 20 routes of one metric, all in one shard.
 async fn fill_one_shard(world: &mut World, metric: &str) -> Store {
     world.options.memtable_bytes_max = 64 << 20;
-    let (store, tenant) = (world.open().await, Tenant::default());
+    let store = world.open().await;
+    let tenant = Tenant::default();
     let one = |number: u64| {
         let resource = [("pod", format!("p{}", number % 100))].into_iter().collect();
         let attributes = [("b", format!("r{}", number / 100 % 20))].into_iter().collect();
@@ -396,7 +406,8 @@ async fn heads_build_in_background_and_charge_their_histograms() {
 
 #[tokio::test]
 async fn omitting_buckets_does_not_change_which_duplicate_wins() {
-    let (world, tenant) = (World::new(1), Tenant::default());
+    let world = World::new(1);
+    let tenant = Tenant::default();
     let store = world.open().await;
     let write = async |bucket_counts: Vec<u64>, start_time_unix_nano: u64| {
         let mut row = row(&tenant, Attributes::default(), "m0", Attributes::default(), START);
@@ -404,8 +415,8 @@ async fn omitting_buckets_does_not_change_which_duplicate_wins() {
             Histogram { count: 1, bucket_counts, explicit_bounds: vec![1.0], ..Histogram::default() };
         row.point =
             Point { start_time_unix_nano, value: PointValue::Histogram(histogram.into()), ..row.point };
-        let (id, parts) =
-            (RequestId(start_time_unix_nano.into()), vec![(Shard(0), Rows::Metrics(vec![row]))]);
+        let id = RequestId(start_time_unix_nano.into());
+        let parts = vec![(Shard(0), Rows::Metrics(vec![row]))];
         let request = Request { signal: Signal::Metrics, id, tenant: tenant.clone(), parts };
         append(&store, &request, &mut RowSet::default()).await;
     };

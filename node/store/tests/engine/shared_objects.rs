@@ -197,8 +197,8 @@ async fn concurrent_uploads_preserve_rows_under_faults() {
             replicas.objects.fail_one_in(4);
             for replica in 0..3 {
                 let random = &replicas.worlds[0].random;
-                let (loses_power, point) =
-                    (random.in_range(0..3) == 0, points[random.in_range(0..3) as usize]);
+                let loses_power = random.in_range(0..3) == 0;
+                let point = points[random.in_range(0..3) as usize];
                 if loses_power {
                     replicas.worlds[replica].disk.arm(point, 1);
                 }
@@ -289,7 +289,8 @@ async fn a_new_replica_adopts_shared_objects_without_copying_them() {
         for store in &replicas.stores {
             tier(store).await;
         }
-        let (objects, held) = (replicas.objects.names(), replicas.worlds[0].held.clone());
+        let objects = replicas.objects.names();
+        let held = replicas.worlds[0].held.clone();
         // Catch up one shard at a time, as shard moves do.
         for shard in 0..3 {
             let caught_up = catch_up(&replicas.stores[0], &newcomer, &BTreeSet::from([Shard(shard)])).await;

@@ -285,8 +285,10 @@ async fn multi_window_part_stays_complete_after_partial_copy() {
 
 #[tokio::test]
 async fn snapshot_with_duplicate_files_is_installed() {
-    let (mut peer_world, mut other_world) = (world(23), world(24));
-    let (peer, other) = (peer_world.open().await, other_world.open().await);
+    let mut peer_world = world(23);
+    let mut other_world = world(24);
+    let peer = peer_world.open().await;
+    let other = other_world.open().await;
     let request = Request::sample(&peer_world.random, Signal::Traces, 3, START..START + 1000);
     for (store, world) in [(&peer, &mut peer_world), (&other, &mut other_world)] {
         world.append(store, &request).await;
@@ -484,8 +486,10 @@ async fn an_install_without_space_keeps_its_copies_for_the_next() {
     let store = store_world.open().await;
     let snapshot = peer.snapshot().await.unwrap();
     // Some files must be rewritten, since they contain other shards.
-    let (first, offers) = (BTreeSet::from([Shard(0), Shard(1)]), snapshot.offers().unwrap());
-    let (compared, source) = (store.dropped_before(&first), snapshot.source(members(&first)));
+    let first = BTreeSet::from([Shard(0), Shard(1)]);
+    let offers = snapshot.offers().unwrap();
+    let compared = store.dropped_before(&first);
+    let source = snapshot.source(members(&first));
     assert!(copy(&snapshot, &offers, &store).await.unwrap() > 1);
     let used = (1 << 30) - store_world.env().disk.free_bytes(&store_world.options.dir).unwrap();
     store_world.disk.set_capacity_bytes(used + 10);

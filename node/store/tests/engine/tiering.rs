@@ -185,7 +185,8 @@ async fn a_lost_object_hides_its_own_rows_and_no_others() {
     tier(&store).await;
     let scope = ScanScope { tenant: Tenant::default(), shards: Arc::new(all()), time_unix_nano: 0..u64::MAX };
     let count = |pin: &Pin| {
-        let (mut count, budget) = (0, ScanBudget::unlimited());
+        let mut count = 0;
+        let budget = ScanBudget::unlimited();
         let read = pin.samples(&scope, &budget, PointProjection::All, &mut |_: &Series| true, &mut |found| {
             count += found.rows().len();
             ControlFlow::Continue(())

@@ -226,7 +226,8 @@ impl World {
                 continue;
             }
             for index in 0..rows.len() {
-                let (start, last) = (rows.event_time_unix_nano(index), rows.last_time_unix_nano(index));
+                let start = rows.event_time_unix_nano(index);
+                let last = rows.last_time_unix_nano(index);
                 if start >= scope.time_unix_nano.end || last < scope.time_unix_nano.start {
                     continue;
                 }
@@ -330,12 +331,14 @@ fn answers(scan: &dyn Scan, scope: &ScanScope) -> Answers {
 }
 
 fn log_answers(scan: &dyn Scan, scope: &ScanScope) -> Answers {
-    let (budget, mut answers) = (ScanBudget::unlimited(), Answers::new());
+    let budget = ScanBudget::unlimited();
+    let mut answers = Answers::new();
     let is_selected = |stream: &Stream| !stream.id.0.is_multiple_of(4);
     let streams = || Predicate::stream("with some ids", |stream| is_selected(stream));
     for order in [Order::OldestFirst, Order::NewestFirst] {
         for limit in [5, usize::MAX] {
-            let (mut top, predicate) = (TopLogs::new(order, limit, &budget), streams());
+            let mut top = TopLogs::new(order, limit, &budget);
+            let predicate = streams();
             let request = ScanRequest {
                 order,
                 deduplication: Deduplication::Off,
@@ -351,7 +354,8 @@ fn log_answers(scan: &dyn Scan, scope: &ScanScope) -> Answers {
             answers.push(("ordered logs", top.into_rows().iter().map(row_bytes).collect()));
         }
     }
-    let (needle, is_even) = (Finder::new("e"), |line: &str| line.len().is_multiple_of(2));
+    let needle = Finder::new("e");
+    let is_even = |line: &str| line.len().is_multiple_of(2);
     let line = TextFilter { needle: Some(&needle), needle_decides: false, matches: &is_even };
     let traces = BTreeSet::from([[0; 16], [1; 16]]);
     let matches = |row: &LogRow| {
@@ -379,7 +383,8 @@ fn log_answers(scan: &dyn Scan, scope: &ScanScope) -> Answers {
 }
 
 fn trace_answers(scan: &dyn Scan, scope: &ScanScope) -> Answers {
-    let (budget, mut answers) = (ScanBudget::unlimited(), Answers::new());
+    let budget = ScanBudget::unlimited();
+    let mut answers = Answers::new();
     let bytes = |traces: &[Vec<SpanRow>]| -> Vec<Vec<u8>> {
         traces.iter().map(|spans| spans.iter().flat_map(row_bytes).collect()).collect()
     };

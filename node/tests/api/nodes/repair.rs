@@ -126,7 +126,8 @@ async fn cancelled_move_cleans_up_and_finished_move_transfers() {
     let epoch = shard.epoch;
     // The third round is not cancelled.
     for round in 0..3 {
-        let (id, at) = (MoveId(u128::from(round) + 1), epoch + 2 * round);
+        let id = MoveId(u128::from(round) + 1);
+        let at = epoch + 2 * round;
         assert_eq!(cluster.propose(start(at, id)).await, Ok(Applied::Epoch(Epoch(at + 1))));
         if round < 2 {
             let cancel = Command::CancelMove { shard: Shard(0), expect: Epoch(at + 1), id };

@@ -15,7 +15,8 @@ const HOUR_NANOS: u64 = 3600 * 1_000_000_000;
 async fn expired_windows_are_permanently_deleted_on_all_replicas() {
     let mut cluster = Cluster::with_retention("4h").await;
     let started = now();
-    let (old, young) = (started - 3 * HOUR_NANOS, started + 2 * HOUR_NANOS);
+    let old = started - 3 * HOUR_NANOS;
+    let young = started + 2 * HOUR_NANOS;
     let both = ["old", "young"].map(str::to_owned).into();
     for (time, text) in [(old, "old"), (young, "young")] {
         assert_eq!(cluster.write_at(time, text).await, None);
@@ -92,7 +93,8 @@ impl Cluster {
     /// Returns all stored log lines, retrying the query until its result is not partial.
     async fn lines(&self) -> BTreeSet<String> {
         let address = self.front().addresses().query.unwrap();
-        let (start, end) = (now() - 20 * HOUR_NANOS, now() + 20 * HOUR_NANOS);
+        let start = now() - 20 * HOUR_NANOS;
+        let end = now() + 20 * HOUR_NANOS;
         let query = [
             ("query", r#"{service_name="shop"}"#.to_owned()),
             ("start", start.to_string()),

@@ -18,8 +18,9 @@ fn decode(signal: Signal, message: &[u8]) -> Result<DecodedRequest, DecodeError>
 
 /// Decodes a metrics request whose series are cached if they occur in `earlier`, or in the request itself.
 fn decode_cached(earlier: &[u8], message: &[u8]) -> Result<DecodedRequest, DecodeError> {
-    let (admission, cache, tenant) =
-        (Admission::new(AdmitOptions::default()), SeriesCache::new(1 << 20), Tenant::default());
+    let admission = Admission::new(AdmitOptions::default());
+    let cache = SeriesCache::new(1 << 20);
+    let tenant = Tenant::default();
     let context =
         DecodeContext { redactor: None, tenant: &tenant, occurrence: REQUEST, series_cache: &cache };
     let decode = |message| decode_protobuf(Signal::Metrics, context, message, &mut admission.ticket());
@@ -245,7 +246,8 @@ fn large_resource_is_shared_across_scopes() {
         (rows, start.elapsed())
     };
     let scopes = scope.repeat(40_000);
-    let (resource_alone, scopes_alone) = (time(&[&resource, &scope]), time(&[&scopes]));
+    let resource_alone = time(&[&resource, &scope]);
+    let scopes_alone = time(&[&scopes]);
     let both = time(&[&resource, &scopes]);
     assert_eq!(both.0, 40_000);
     assert!(

@@ -148,9 +148,12 @@ impl Choices {
     }
 
     fn exemplar(&mut self) -> Exemplar {
-        let value = self.maybe(|c| match c.one_in(2) {
-            true => exemplar::Value::AsInt(c.integer() as i64),
-            false => exemplar::Value::AsDouble(c.double()),
+        let value = self.maybe(|c| {
+            if c.one_in(2) {
+                exemplar::Value::AsInt(c.integer() as i64)
+            } else {
+                exemplar::Value::AsDouble(c.double())
+            }
         });
         Exemplar {
             filtered_attributes: self.attributes(),
@@ -162,9 +165,12 @@ impl Choices {
     }
 
     fn number_point(&mut self) -> NumberDataPoint {
-        let value = self.maybe(|c| match c.one_in(2) {
-            true => number_data_point::Value::AsInt(c.integer() as i64),
-            false => number_data_point::Value::AsDouble(c.double()),
+        let value = self.maybe(|c| {
+            if c.one_in(2) {
+                number_data_point::Value::AsInt(c.integer() as i64)
+            } else {
+                number_data_point::Value::AsDouble(c.double())
+            }
         });
         NumberDataPoint {
             attributes: self.attributes(),
@@ -177,9 +183,10 @@ impl Choices {
     }
 
     fn histogram_point(&mut self) -> HistogramDataPoint {
-        let explicit_bounds: Vec<f64> = match self.one_in(6) {
-            true => self.list(4, Self::double),
-            false => (0..self.below(5)).map(|n| n as f64 * 2.5).collect(),
+        let explicit_bounds: Vec<f64> = if self.one_in(6) {
+            self.list(4, Self::double)
+        } else {
+            (0..self.below(5)).map(|n| n as f64 * 2.5).collect()
         };
         let buckets = match self.below(6) {
             0 => self.below(5),

@@ -38,7 +38,8 @@ async fn client_headers_are_accepted_and_web_forms_rejected() {
 
 #[tokio::test]
 async fn rejections_are_reported_to_senders_with_user_agent() {
-    let (server, headers) = (Server::start().await, [JSON, ("user-agent", "promtail/3.5")]);
+    let server = Server::start().await;
+    let headers = [JSON, ("user-agent", "promtail/3.5")];
     assert_eq!(push(&server, &headers, ONE_VALID_ENTRY).await, 400);
     assert_eq!(server.only().rows.len(), 1);
     assert_eq!(push(&server, &headers, br#"{"streams":[{"values":[["1","x"]]}]}"#).await, 204);
@@ -46,7 +47,8 @@ async fn rejections_are_reported_to_senders_with_user_agent() {
 
 #[tokio::test]
 async fn deflate_needs_no_zlib_header() {
-    let (server, member) = (Server::start().await, gzip(ONE_VALID_ENTRY));
+    let server = Server::start().await;
+    let member = gzip(ONE_VALID_ENTRY);
     let raw = &member[10..member.len() - 8];
     assert_eq!(push(&server, &[JSON, ("content-encoding", "deflate")], raw).await, 204);
     assert_eq!(server.only().rows.len(), 1);

@@ -233,7 +233,9 @@ fn metric_rows(request: ExportMetricsServiceRequest, rejected: &mut u64) -> Rows
                         continue;
                     }
                     let id = series_id(&Tenant::default(), &resource, &scope, &metric, &attributes);
-                    let (resource, scope, metric) = (resource.clone(), scope.clone(), metric.clone());
+                    let resource = resource.clone();
+                    let scope = scope.clone();
+                    let metric = metric.clone();
                     let series = Arc::new(Series { id, resource, scope, metric, attributes });
                     rows.push(MetricRow { series, point });
                 }
@@ -309,7 +311,8 @@ fn number_point(proto: metrics::NumberDataPoint) -> Decoded {
 }
 
 fn histogram_point(proto: metrics::HistogramDataPoint) -> Decoded {
-    let (counts, bounds) = (&proto.bucket_counts, &proto.explicit_bounds);
+    let counts = &proto.bucket_counts;
+    let bounds = &proto.explicit_bounds;
     let matching = counts.len() == bounds.len() + 1 || counts.is_empty() && bounds.is_empty();
     let increasing = (1..bounds.len()).all(|n| bounds[n - 1] < bounds[n]);
     let valid = matching && increasing && !bounds.iter().any(|bound| bound.is_nan());
@@ -335,7 +338,8 @@ fn exponential_point(proto: metrics::ExponentialHistogramDataPoint) -> Decoded {
         let buckets = buckets.unwrap_or_default();
         ExponentialBuckets { offset: buckets.offset, bucket_counts: buckets.bucket_counts }
     };
-    let (positive, negative) = (buckets(proto.positive), buckets(proto.negative));
+    let positive = buckets(proto.positive);
+    let negative = buckets(proto.negative);
     let fits = |buckets: &ExponentialBuckets| {
         buckets.offset.checked_add(i32::try_from(buckets.bucket_counts.len()).unwrap()).is_some()
     };

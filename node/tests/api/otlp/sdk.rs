@@ -26,7 +26,10 @@ async fn python_sdk_exports_are_ingested() {
     for protocol in ["grpc", "http"] {
         let sent = &sent[protocol];
         let service = sent["service"].as_str().unwrap();
-        let (mut values, mut histograms, mut spans, mut logs) = (0, 0, 0, 0);
+        let mut values = 0;
+        let mut histograms = 0;
+        let mut spans = 0;
+        let mut logs = 0;
         for request in server.ingest.requests.lock().iter() {
             assert_eq!(request.tenant, Tenant::new("team-a"));
             match &request.rows.clone().materialize().unwrap() {

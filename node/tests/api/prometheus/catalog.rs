@@ -100,7 +100,8 @@ async fn cardinality_has_the_format_of_prometheus() {
     let range = format!("start={START}&end={}", START + 10);
     let data: Value =
         serde_json::from_str(&world.data(&format!("status/tsdb?{range}&limit=1")).await).unwrap();
-    let (min_time, max_time) = (START * 1000, (START + 10) * 1000);
+    let min_time = START * 1000;
+    let max_time = (START + 10) * 1000;
     let expected = json!({
         "headStats": { "numSeries": 2, "numLabelPairs": 6, "chunkCount": 0, "minTime": min_time, "maxTime": max_time },
         "seriesCountByMetricName": [{ "name": "calls_total", "value": 1 }],

@@ -130,7 +130,8 @@ impl Redactor {
     pub fn mask(&self, text: &[u8]) -> Option<Vec<u8>> {
         let first = self.masks.iter().position(|mask| mask.is_match(text))?;
         let matches = self.masks[first..].iter().map(|mask| mask.find_iter(text));
-        let (mut masked, mut end) = (Vec::with_capacity(text.len()), 0);
+        let mut masked = Vec::with_capacity(text.len());
+        let mut end = 0;
         for found in matches.kmerge_by(|a, b| a.start() < b.start()) {
             if found.start() > end || masked.is_empty() {
                 masked.extend_from_slice(&text[end..found.start()]);
@@ -177,7 +178,8 @@ mod tests {
 
     #[test]
     fn keys_match_whole_in_any_spelling() {
-        let (drop, hash) = (["*.password".to_owned()].into(), ["user_*".to_owned()].into());
+        let drop = ["*.password".to_owned()].into();
+        let hash = ["user_*".to_owned()].into();
         let redactor =
             Redactor::new(&RedactionRules { drop, hash, mask: [].into() }, HashKey::default(), "a").unwrap();
         for (key, action) in [

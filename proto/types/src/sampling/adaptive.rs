@@ -23,8 +23,8 @@ impl AdaptivePolicy {
     /// Returns the factor, up to 1, that should follow `factor`. It falls to the budget in one step, halves under overload,
     /// and at most doubles.
     pub fn next_factor(&self, factor: f64, observed: Observation) -> f64 {
-        let (traces, budget) =
-            (observed.traces as f64, f64::from(self.traces_per_second) * observed.period.as_secs_f64());
+        let traces = observed.traces as f64;
+        let budget = f64::from(self.traces_per_second) * observed.period.as_secs_f64();
         // The second term is the noise of a Poisson count. Without its cap, no count would be too low for a small budget.
         let is_near =
             (traces - budget).abs() <= (TOLERANCE * budget).max(2.0 * budget.sqrt()).min(budget / 2.0);
@@ -47,7 +47,8 @@ mod tests {
         let policy = AdaptivePolicy { stage: AdaptiveStage::Head, traces_per_second: 100 };
         let round = |_| {
             let rate = offered_per_second * factor;
-            let (traces, period) = ((rate * 30.0) as u64, Duration::from_secs(30));
+            let traces = (rate * 30.0) as u64;
+            let period = Duration::from_secs(30);
             factor = policy.next_factor(
                 factor,
                 Observation { traces, period, is_overloaded: rate > capacity_per_second },

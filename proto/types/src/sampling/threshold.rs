@@ -121,7 +121,8 @@ mod tests {
 
     #[test]
     fn weights_follow_valid_thresholds() {
-        let (low, high) = (1_u128.to_be_bytes(), u128::MAX.to_be_bytes());
+        let low = 1_u128.to_be_bytes();
+        let high = u128::MAX.to_be_bytes();
         for (tracestate, id, weight) in [
             ("", high, 1),
             ("ot=th:0", high, 1),
@@ -159,7 +160,8 @@ mod tests {
         /// Consecutive ids are the worst case for a sampler that does not hash them.
         #[test]
         fn the_weights_of_the_kept_traces_estimate_their_total(first: u64, probability in 0.01..1.0_f64) {
-            let (threshold, total) = (Threshold::of(probability), 50_000.0);
+            let threshold = Threshold::of(probability);
+            let total = 50_000.0;
             let state = TraceState::parse(&threshold.record_in("a=b"));
             let ids = (0..total as u128).map(|offset| (u128::from(first) + offset).to_be_bytes());
             let estimate: u32 = ids.filter(|id| threshold.keeps_at_head(id)).map(|id| state.weight(&id)).sum();

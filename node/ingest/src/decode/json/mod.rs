@@ -181,7 +181,9 @@ impl<'a> Writer<'a, '_> {
     /// Transcodes a point, log record or span, skipping it if it is invalid. A JSON syntax error fails the
     /// request.
     fn item(&mut self, field: &'static Field, depth: usize) -> Result<(), Fault> {
-        let (begin, length, steps) = (self.lexer.position(), self.wire.len(), self.path.len());
+        let begin = self.lexer.position();
+        let length = self.wire.len();
+        let steps = self.path.len();
         let Err(fault) = self.element(field, depth) else { return Ok(()) };
         let Fault::Problem(problem) = fault else { return Err(fault) };
         let error = self.invalid.is_none().then(|| self.error(problem));
@@ -452,9 +454,7 @@ fn is_number(text: &str) -> bool {
 /// Decodes standard or URL-safe base64, with or without padding, as the protobuf JSON mapping requires.
 fn base64_bytes(text: &str) -> Option<Vec<u8>> {
     let config = GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent);
-    let alphabet = match text.contains(['-', '_']) {
-        true => &base64::alphabet::URL_SAFE,
-        false => &base64::alphabet::STANDARD,
-    };
+    let alphabet =
+        if text.contains(['-', '_']) { &base64::alphabet::URL_SAFE } else { &base64::alphabet::STANDARD };
     GeneralPurpose::new(alphabet, config).decode(text).ok()
 }

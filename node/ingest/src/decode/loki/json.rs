@@ -11,7 +11,8 @@ use super::{Entry, Pairs, Push, PushedStream, labels};
 
 pub(super) fn request(push: &mut Push<'_>, message: &[u8]) -> Result<(), DecodeError> {
     let text = push.text(message)?;
-    let (lexer, mut has_streams) = (&mut Lexer::lossy(&text), false);
+    let lexer = &mut Lexer::lossy(&text);
+    let mut has_streams = false;
     members(lexer, |lexer, name| {
         if !name.eq_ignore_ascii_case("streams") {
             return skip(lexer);
@@ -25,7 +26,8 @@ pub(super) fn request(push: &mut Push<'_>, message: &[u8]) -> Result<(), DecodeE
 
 fn stream(push: &mut Push<'_>, lexer: &mut Lexer<'_>) -> Result<(), DecodeError> {
     // The entries that precede their labels are read afterwards.
-    let (mut stream, mut deferred) = (None, Vec::new());
+    let mut stream = None;
+    let mut deferred = Vec::new();
     members(lexer, |lexer, name| {
         match (&*name, lexer.peek(), &stream) {
             ("stream", Some(b'{'), _) | ("labels", Some(b'{'), None) => {
@@ -43,7 +45,8 @@ fn stream(push: &mut Push<'_>, lexer: &mut Lexer<'_>) -> Result<(), DecodeError>
         }
         Ok(())
     })?;
-    let (stream, end) = (stream.map_or_else(|| push.stream("{}", label_object), Ok)?, lexer.position());
+    let stream = stream.map_or_else(|| push.stream("{}", label_object), Ok)?;
+    let end = lexer.position();
     for position in deferred {
         lexer.rewind(position);
         entries(push, stream.as_ref(), lexer)?;
@@ -80,7 +83,9 @@ fn entries(
 /// Reads an entry in either form. Returns `None` if it has no line.
 fn entry<'m>(decoder: &mut Decoder<'_>, lexer: &mut Lexer<'m>) -> Result<Option<Entry<'m>>, DecodeError> {
     const FIELDS: [&str; 3] = ["ts", "line", "structuredMetadata"];
-    let (mut time_unix_nano, mut line, mut metadata) = (0, None, Pairs::new());
+    let mut time_unix_nano = 0;
+    let mut line = None;
+    let mut metadata = Pairs::new();
     let mut field = |lexer: &mut Lexer<'m>, name: &str| match (name, lexer.peek()) {
         ("ts" | "timestamp", _) => text(lexer).map(|text| time_unix_nano = timestamp(&text).unwrap_or(0)),
         ("line", _) => text(lexer).map(|text| line = Some(text)),

@@ -15,7 +15,8 @@ pub(super) fn parse<'m>(decoder: &mut Decoder<'_>, text: &'m str) -> Result<Opti
     };
     // A client escapes either all values or none.
     for read_value in [escaped, verbatim] {
-        let (mut labels, mut rest) = (Pairs::new(), list.trim());
+        let mut labels = Pairs::new();
+        let mut rest = list.trim();
         while let Some((name, after)) = name(rest)
             && let Some((value, after)) = read_value(after)
             && let Some(after) = separator(after)

@@ -135,7 +135,8 @@ impl Push<'_> {
     }
 
     fn new_stream(&mut self, mut labels: Pairs<'_>) -> Result<PushedStream, DecodeError> {
-        let (decoder, mut resource) = (&mut self.decoder, Resource::default());
+        let decoder = &mut self.decoder;
+        let mut resource = Resource::default();
         normalize(&mut labels);
         let has_attribute = labels.iter().any(|(name, _)| name == SERVICE_ATTRIBUTE);
         for (name, value) in &labels {

@@ -16,14 +16,16 @@ pub(super) fn request(push: &mut Push<'_>, mut reader: Reader<'_>) -> Result<(),
 
 /// Reads a stream in two passes, because its labels may follow its entries.
 fn stream(push: &mut Push<'_>, message: Reader<'_>) -> Result<(), DecodeError> {
-    let (mut reader, mut source) = (message, "{}".into());
+    let mut reader = message;
+    let mut source = "{}".into();
     while let Some(key) = reader.key()? {
         match key.number {
             1 => source = push.text(reader.bytes(key)?)?,
             _ => reader.skip(key)?,
         }
     }
-    let (mut reader, stream) = (message, push.stream(&source, labels::parse)?);
+    let mut reader = message;
+    let stream = push.stream(&source, labels::parse)?;
     while let Some(key) = reader.key()? {
         match key.number {
             2 => {
@@ -43,7 +45,9 @@ fn entry<'m>(push: &mut Push<'_>, mut reader: Reader<'m>) -> Result<Entry<'m>, D
             1 => entry.time_unix_nano = timestamp(reader.message(key)?)?,
             2 => entry.line = push.text(reader.bytes(key)?)?,
             3 => {
-                let (mut pair, mut name, mut value) = (reader.message(key)?, "".into(), "".into());
+                let mut pair = reader.message(key)?;
+                let mut name = "".into();
+                let mut value = "".into();
                 while let Some(key) = pair.key()? {
                     match key.number {
                         1 => name = push.text(pair.bytes(key)?)?,
@@ -61,7 +65,8 @@ fn entry<'m>(push: &mut Push<'_>, mut reader: Reader<'m>) -> Result<Entry<'m>, D
 
 /// Reads a `google.protobuf.Timestamp`. A time before 1970, such as Go's zero time, becomes 0.
 fn timestamp(mut reader: Reader<'_>) -> Result<u64, DecodeError> {
-    let (mut seconds, mut nanos) = (0, 0);
+    let mut seconds = 0;
+    let mut nanos = 0;
     while let Some(key) = reader.key()? {
         match key.number {
             1 => seconds = reader.varint(key)? as i64,

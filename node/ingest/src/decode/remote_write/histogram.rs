@@ -28,8 +28,10 @@ pub(super) fn decode(
     decoder: &mut Decoder<'_>,
     mut reader: Reader<'_>,
 ) -> Result<Result<Point, Reason>, DecodeError> {
-    let (mut point, mut histogram) = (empty_point(0), Box::<SparseHistogram>::default());
-    let (mut negative, mut positive) = (WireBuckets::default(), WireBuckets::default());
+    let mut point = empty_point(0);
+    let mut histogram = Box::<SparseHistogram>::default();
+    let mut negative = WireBuckets::default();
+    let mut positive = WireBuckets::default();
     while let Some(key) = reader.key()? {
         // Fields 8 to 10 describe the negative buckets, and fields 11 to 13 the positive ones.
         let side = if key.number <= 10 { &mut negative } else { &mut positive };
@@ -71,7 +73,8 @@ pub(super) fn decode(
 }
 
 fn span(mut reader: Reader<'_>) -> Result<(i32, u32), DecodeError> {
-    let (mut offset, mut length) = (0, 0);
+    let mut offset = 0;
+    let mut length = 0;
     while let Some(key) = reader.key()? {
         match key.number {
             1 => offset = reader.sint32(key)?,
@@ -88,8 +91,8 @@ fn set_buckets(
     negative: &WireBuckets,
     positive: &WireBuckets,
 ) -> Result<(), Reason> {
-    let (schemas, is_custom) =
-        (SparseHistogram::EXPONENTIAL_SCHEMAS, histogram.schema == SparseHistogram::CUSTOM_SCHEMA);
+    let schemas = SparseHistogram::EXPONENTIAL_SCHEMAS;
+    let is_custom = histogram.schema == SparseHistogram::CUSTOM_SCHEMA;
     if !is_custom && !(*schemas.start()..=RESERVED_SCHEMA_MAX).contains(&histogram.schema) {
         return Err(Reason::HistogramSchema);
     }
@@ -127,7 +130,8 @@ impl WireBuckets {
         {
             return Err(Reason::HistogramSpans);
         }
-        let (mut end, mut total) = (0, 0_u64);
+        let mut end = 0;
+        let mut total = 0_u64;
         let indexes = self.spans.iter().flat_map(|&(offset, length)| {
             end += i64::from(offset) + i64::from(length);
             end - i64::from(length)..end
@@ -138,7 +142,8 @@ impl WireBuckets {
         });
         let mut buckets = SparseBuckets::with_capacity(self.len());
         for (index, count) in indexes.zip(integers.chain(self.counts.iter().copied().map(Some))) {
-            let (index, count) = (((index - 1) >> reduction) + 1, count.ok_or(Reason::HistogramCount)?);
+            let index = ((index - 1) >> reduction) + 1;
+            let count = count.ok_or(Reason::HistogramCount)?;
             match buckets.last_mut() {
                 _ if index.abs() > INDEX_MAX => return Err(Reason::HistogramSpans),
                 _ if count == 0.0 => {}

@@ -49,7 +49,8 @@ impl<'a, 'm> RowBuilder<'a, 'm> {
 
     #[inline]
     pub(super) fn label(&mut self, (name, value): Label<'m>) -> Result<(), DecodeError> {
-        let (current, options) = (&mut self.current, self.options);
+        let current = &mut self.current;
+        let options = self.options;
         match name {
             // An empty label is equivalent to an absent one.
             _ if value.is_empty() => {}
@@ -70,7 +71,9 @@ impl<'a, 'm> RowBuilder<'a, 'm> {
     /// Reads a `Sample`.
     #[inline]
     pub(super) fn sample(&mut self, mut reader: Reader<'_>) -> Result<(), DecodeError> {
-        let (mut value, mut time_unix_nano, mut start_time_unix_nano) = (0.0, 0, 0);
+        let mut value = 0.0;
+        let mut time_unix_nano = 0;
+        let mut start_time_unix_nano = 0;
         while let Some(key) = reader.key()? {
             match key.number {
                 1 => value = reader.double(key)?,
@@ -117,7 +120,9 @@ impl<'a, 'm> RowBuilder<'a, 'm> {
             return Ok(());
         }
         let decoder = &mut self.decoder;
-        let (mut trace_id, mut span_id, mut filtered_attributes) = ([0; 16], [0; 8], Attributes::default());
+        let mut trace_id = [0; 16];
+        let mut span_id = [0; 8];
+        let mut filtered_attributes = Attributes::default();
         for &(name, text) in labels.iter().filter(|(_, text)| !text.is_empty()) {
             // As in OTLP, masks do not apply to ids. A rule that names the label does.
             let has_rule = decoder.redactor.is_some_and(|redactor| redactor.action(name).is_some());
@@ -167,8 +172,9 @@ impl<'a, 'm> RowBuilder<'a, 'm> {
         found: Option<Lookup>,
     ) -> Result<(), DecodeError> {
         let current = &mut self.current;
-        let (name, replica, mut labels) =
-            (take(&mut current.name), take(&mut current.replica), take(&mut current.labels));
+        let name = take(&mut current.name);
+        let replica = take(&mut current.replica);
+        let mut labels = take(&mut current.labels);
         while let Some((reason, count)) = current.rejected.pop_first() {
             self.decoder.rejects.add(reason, count, name);
         }

@@ -50,7 +50,8 @@ impl<'m> SeriesFactory<'m> {
         found: Option<Lookup>,
     ) -> Result<SeriesRef, DecodeError> {
         let found = found.unwrap_or_else(|| {
-            let (SeriesParts { auxiliary, name, labels, metadata }, key) = (parts, &mut decoder.series_key);
+            let SeriesParts { auxiliary, name, labels, metadata } = parts;
+            let key = &mut decoder.series_key;
             key.clear();
             key.push(auxiliary.map(|kind| kind as u8).as_slice());
             for (first, second) in
@@ -70,7 +71,9 @@ impl<'m> SeriesFactory<'m> {
         parts: SeriesParts<'_, 'm>,
     ) -> Result<Series, DecodeError> {
         let SeriesParts { auxiliary, name, labels, metadata } = parts;
-        let (mut job, mut instance, mut attributes) = ("", "", Attributes(Vec::with_capacity(8)));
+        let mut job = "";
+        let mut instance = "";
+        let mut attributes = Attributes(Vec::with_capacity(8));
         for label in without_repetitions(labels).iter().copied() {
             match label {
                 ("job", value) => job = value,
@@ -130,7 +133,8 @@ fn declare(
     attributes: &mut Attributes,
     metadata: Metadata<'_>,
 ) -> Result<Arc<str>, DecodeError> {
-    let (type_name, unit) = (decoder.string(metadata.type_name())?, decoder.string(metadata.unit)?);
+    let type_name = decoder.string(metadata.type_name())?;
+    let unit = decoder.string(metadata.unit)?;
     decoder.push_text(attributes, TYPE_KEY, type_name)?;
     decoder.push_text(attributes, UNIT_KEY, unit)?;
     decoder.masked(metadata.help)
@@ -143,7 +147,8 @@ fn origin(decoder: &mut Decoder<'_>, job: &str, instance: &str) -> Result<Origin
     let parts =
         job.split_once('/').filter(|(namespace, service)| !namespace.is_empty() && !service.is_empty());
     let (namespace, service) = parts.unwrap_or(("", job));
-    let (mut resource, scope) = (Resource::default(), Scope::default());
+    let mut resource = Resource::default();
+    let scope = Scope::default();
     for (name, label, text) in [
         ("service.namespace", "job", namespace),
         ("service.name", "job", service),

@@ -52,7 +52,8 @@ fn time_series<'m>(builder: &mut RowBuilder<'_, 'm>, message: Reader<'m>) -> Res
 }
 
 fn label(mut reader: Reader<'_>) -> Result<Label<'_>, DecodeError> {
-    let (mut name, mut value) = ("", "");
+    let mut name = "";
+    let mut value = "";
     while let Some(key) = reader.key()? {
         match key.number {
             1 => name = reader.string(key)?,
@@ -64,7 +65,9 @@ fn label(mut reader: Reader<'_>) -> Result<Label<'_>, DecodeError> {
 }
 
 fn exemplar(builder: &mut RowBuilder<'_, '_>, mut reader: Reader<'_>) -> Result<(), DecodeError> {
-    let (mut labels, mut value, mut time_unix_nano) = (Vec::new(), 0.0, 0);
+    let mut labels = Vec::new();
+    let mut value = 0.0;
+    let mut time_unix_nano = 0;
     while let Some(key) = reader.key()? {
         match key.number {
             LABELS => builder.decoder.push(&mut labels, label(reader.message(key)?)?)?,
@@ -78,7 +81,8 @@ fn exemplar(builder: &mut RowBuilder<'_, '_>, mut reader: Reader<'_>) -> Result<
 
 /// Reads a `prometheus.MetricMetadata`.
 fn metadata<'m>(builder: &mut RowBuilder<'_, 'm>, mut reader: Reader<'m>) -> Result<(), DecodeError> {
-    let (mut family, mut metadata) = ("", Metadata::default());
+    let mut family = "";
+    let mut metadata = Metadata::default();
     while let Some(key) = reader.key()? {
         match key.number {
             1 => metadata.type_code = reader.varint(key)?,

@@ -10,7 +10,8 @@ const TIME_SERIES: u32 = 5;
 
 /// Reads an `io.prometheus.write.v2.Request`. The symbols may follow the series, so it takes two passes.
 pub(super) fn decode<'m>(builder: &mut RowBuilder<'_, 'm>, message: Reader<'m>) -> Result<(), DecodeError> {
-    let (mut reader, mut symbols) = (message, Symbols(Vec::new()));
+    let mut reader = message;
+    let mut symbols = Symbols(Vec::new());
     while let Some(key) = reader.key()? {
         match key.number {
             V1_TIME_SERIES => return Err(DecodeError::RemoteWrite("it has the fields of version 1.0")),
@@ -50,7 +51,9 @@ impl<'m> Symbols<'m> {
         builder: &mut RowBuilder<'_, 'm>,
         mut reader: Reader<'m>,
     ) -> Result<(), DecodeError> {
-        let (mut pairs, mut metadata, mut created_unix_nano) = (LabelPairs(None), Metadata::default(), 0);
+        let mut pairs = LabelPairs(None);
+        let mut metadata = Metadata::default();
+        let mut created_unix_nano = 0;
         while let Some(key) = reader.key()? {
             match key.number {
                 1 => reader.repeated_varint(key, |reference| {
@@ -72,7 +75,10 @@ impl<'m> Symbols<'m> {
     }
 
     fn exemplar(&self, builder: &mut RowBuilder<'_, 'm>, mut reader: Reader<'m>) -> Result<(), DecodeError> {
-        let (mut pairs, mut labels, mut value, mut time_unix_nano) = (LabelPairs(None), Vec::new(), 0.0, 0);
+        let mut pairs = LabelPairs(None);
+        let mut labels = Vec::new();
+        let mut value = 0.0;
+        let mut time_unix_nano = 0;
         while let Some(key) = reader.key()? {
             match key.number {
                 1 => reader.repeated_varint(key, |reference| {

@@ -95,7 +95,8 @@ pub fn inner_windows(
     SourceVersions(sources): &SourceVersions,
     time_unix_nano: &Range<u64>,
 ) -> BTreeSet<Window> {
-    let (first, last) = (Window::of(time_unix_nano.start), Window::of(time_unix_nano.end.saturating_sub(1)));
+    let first = Window::of(time_unix_nano.start);
+    let last = Window::of(time_unix_nano.end.saturating_sub(1));
     let inner = |source: &SourceVersion| {
         first.0.max(Window::of(source.first_unix_nano).0 + 1)
             ..(last.0 + 1).min(Window::of(source.last_unix_nano).0)
@@ -153,7 +154,8 @@ impl Checkpoints {
         let row = |(interval, minute, Checkpoint(bits)): (&str, Minute, Checkpoint)| {
             let labels = [(SIGNAL_LABEL, signal.name()), (INTERVAL_LABEL, interval)];
             let series = own_series(tenant, SCOPE, (METRIC, DESCRIPTION, MetricKind::Gauge), labels);
-            let (time_unix_nano, value) = (minute.end_unix_nano(), PointValue::Int(bits as i64));
+            let time_unix_nano = minute.end_unix_nano();
+            let value = PointValue::Int(bits as i64);
             MetricRow {
                 series,
                 point: Point {
@@ -174,9 +176,11 @@ pub(crate) fn leaf(
     request: &CheckpointsRequest,
 ) -> Result<Checkpoints, QueryError> {
     let Range { start, end } = request.time_unix_nano;
-    let (first, last) = (Window::of(start), Window::of(end.saturating_sub(1)));
+    let first = Window::of(start);
+    let last = Window::of(end.saturating_sub(1));
     let scope = context.scope(&(first.start_unix_nano() + 1..last.end_unix_nano().saturating_add(1)));
-    let (mut found, mut charged) = (Checkpoints::default(), Ok(()));
+    let mut found = Checkpoints::default();
+    let mut charged = Ok(());
     context.scan.samples(
         &scope,
         context.budget,

@@ -76,7 +76,9 @@ impl SpanCollector<'_> {
     fn add(&mut self, trace: &Trace, minute_of: impl Fn(u64) -> Option<Minute>) -> Result<(), ScanError> {
         for (span, parent) in trace.spans.iter().zip(&trace.parents) {
             let Some(minute) = minute_of(span.start) else { continue };
-            let (server, kind, status) = (span.operation.number, span.kind, span.status);
+            let server = span.operation.number;
+            let kind = span.kind;
+            let status = span.status;
             self.record(
                 Subject::Span { operation: server, kind, status },
                 minute,
@@ -142,7 +144,8 @@ pub(crate) fn leaf(context: &LeafContext<'_>, request: &ComputeRequest) -> Resul
 }
 
 fn aggregate_spans(context: &LeafContext<'_>, request: &ComputeRequest) -> Result<Aggregates, QueryError> {
-    let (budget, mut operations) = (context.budget, Operations::new(context.budget));
+    let budget = context.budget;
+    let mut operations = Operations::new(context.budget);
     let mut collector =
         SpanCollector { distributions: HashMap::default(), bytes: 0, memory: budget.reservation() };
     for time in request.ranges() {
@@ -165,8 +168,10 @@ fn aggregate_spans(context: &LeafContext<'_>, request: &ComputeRequest) -> Resul
 }
 
 fn count_error_logs(context: &LeafContext<'_>, request: &ComputeRequest) -> Result<Aggregates, QueryError> {
-    let (budget, streams) = (context.budget, StreamFields::default());
-    let (mut services, mut counts) = (Groups::new(budget), HashMap::<(u32, Minute), u64>::default());
+    let budget = context.budget;
+    let streams = StreamFields::default();
+    let mut services = Groups::new(budget);
+    let mut counts = HashMap::<(u32, Minute), u64>::default();
     for time in request.ranges() {
         scan_lines(
             context,
@@ -174,7 +179,8 @@ fn count_error_logs(context: &LeafContext<'_>, request: &ComputeRequest) -> Resu
             time.clone(),
             "count errors by service and minute",
             &mut |batch, _| {
-                let (names, before) = (streams.read(batch, StreamField::Service)?, counts.len());
+                let names = streams.read(batch, StreamField::Service)?;
+                let before = counts.len();
                 let distinct = Distinct::new(batch.len(), [&names]);
                 let ids = services.assign(distinct, |row, key| key.push(&scalar_text(names.get(row))))?;
                 for (service, event_time) in ids.into_vec().into_iter().zip(batch.times()?.iter()) {

@@ -79,8 +79,10 @@ pub(crate) fn leaf(
     request: &FingerprintsRequest,
     FingerprintCache(cache): &FingerprintCache,
 ) -> Result<Fingerprints, QueryError> {
-    let (FingerprintsRequest { signal, time_unix_nano: time }, budget) = (request, context.budget);
-    let (mut all, scope) = (BTreeMap::<Minute, Fingerprint>::new(), context.scope(&influencing(time)));
+    let FingerprintsRequest { signal, time_unix_nano: time } = request;
+    let budget = context.budget;
+    let mut all = BTreeMap::<Minute, Fingerprint>::new();
+    let scope = context.scope(&influencing(time));
     context.scan.each_source(*signal, &scope, budget, &mut |version, source| {
         let of_source = match cache.get(&version.hash) {
             Some(cached) => cached,
@@ -111,11 +113,13 @@ fn scan_source(
         deduplication: Deduplication::Off,
         ..ScanRequest::new(signal, &scope, &Predicate::True)
     };
-    let (mut minutes, mut memory) = (HashMap::<Minute, Fingerprint>::default(), context.budget.reservation());
+    let mut minutes = HashMap::<Minute, Fingerprint>::default();
+    let mut memory = context.budget.reservation();
     source.scan(&request, context.budget, &mut |batch| {
         let durations = if signal == Signal::Traces { batch.durations()? } else { Vec::new() };
         for (row, &time) in batch.times()?.iter().enumerate() {
-            let (duration, own) = (durations.get(row).copied(), Minute::of(time));
+            let duration = durations.get(row).copied();
+            let own = Minute::of(time);
             let hash = xxh3_64_with_seed(&time.to_le_bytes(), duration.unwrap_or(0));
             let affected = duration.map_or(time..time.saturating_add(1), |nanos| reach(time, nanos));
             for minute in (Minute::of(affected.start).0..=Minute::of(affected.end - 1).0).map(Minute) {

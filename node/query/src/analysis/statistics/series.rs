@@ -92,7 +92,8 @@ fn point(kind: MetricKind, minute: Minute, distribution: &Distribution) -> Point
         CLASSIC => PointValue::Histogram(distribution.to_explicit().into()),
         _ => PointValue::Int(distribution.count as i64),
     };
-    let (start_time_unix_nano, time_unix_nano) = (minute.start_unix_nano(), minute.end_unix_nano());
+    let start_time_unix_nano = minute.start_unix_nano();
+    let time_unix_nano = minute.end_unix_nano();
     Point { time_unix_nano, start_time_unix_nano, flags: 0, value, exemplars: Vec::new() }
 }
 
@@ -176,7 +177,8 @@ pub(crate) fn leaf(context: &LeafContext<'_>, request: &StoredRequest) -> Result
             },
         )?;
     }
-    let (scope, mut result) = (context.scope(&(start..end)), Ok(()));
+    let scope = context.scope(&(start..end));
+    let mut result = Ok(());
     context.scan.samples(&scope, context.budget, PointProjection::Values, &mut select, &mut |samples| {
         result = add(samples.series, request.total(&samples));
         if result.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }

@@ -72,7 +72,8 @@ type CallCounts = BTreeMap<(String, String), (u64, u64)>;
 /// Returns the counts of spans by service, and of calls and failed calls by pair of services.
 fn model(rows: &[SpanRow]) -> (BTreeMap<String, u64>, CallCounts) {
     let service = |row: &SpanRow| row.stream.resource.attributes.get_str("service.name").unwrap().to_owned();
-    let (mut spans, mut calls) = (BTreeMap::new(), CallCounts::new());
+    let mut spans = BTreeMap::new();
+    let mut calls = CallCounts::new();
     for row @ SpanRow { span, .. } in rows.iter().filter(|row| TIME.contains(&row.span.start_time_unix_nano))
     {
         *spans.entry(service(row)).or_default() += 1;
@@ -131,10 +132,14 @@ proptest! {
     /// Stores the outdated minutes after each of several deliveries, as a front does.
     #[test]
     fn stored_aggregates_follow_late_spans(seed: u64) {
-        let (random, tenant, signal) = (Random::from_seed(seed), Tenant::default(), Signal::Traces);
-        let (mut rows, mut spans) = (random_spans(&random, 12), RowSet::default());
+        let random = Random::from_seed(seed);
+        let tenant = Tenant::default();
+        let signal = Signal::Traces;
+        let mut rows = random_spans(&random, 12);
+        let mut spans = RowSet::default();
         rows.sort_by_cached_key(|_| random.next_u64());
-        let (mut stored, mut checkpoints) = (Aggregates::default(), Checkpoints::default());
+        let mut stored = Aggregates::default();
+        let mut checkpoints = Checkpoints::default();
         for (delivery, seconds) in rows.chunks(3).zip(1..) {
             spans.add(&tenant, Shard(0), Rows::Traces(delivery.to_vec()));
             let current = fingerprints(&spans);

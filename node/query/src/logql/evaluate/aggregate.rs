@@ -38,7 +38,8 @@ pub(super) fn aggregate(
     let mut groups: BTreeMap<SeriesLabels, BTreeMap<u32, (f64, u64)>> = BTreeMap::new();
     for (labels, values) in series {
         let group = groups.entry(group_of(&labels, grouping)).or_default();
-        let (steps_before, input_bytes) = (group.len(), size_of_val(&values[..]));
+        let steps_before = group.len();
+        let input_bytes = size_of_val(&values[..]);
         for (step, value) in values {
             let state = group.entry(step);
             state

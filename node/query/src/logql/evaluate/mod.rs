@@ -160,7 +160,8 @@ pub(super) fn metric(
     let merged = ranges.into_iter().zip(&request.ranges);
     let merged =
         merged.map(|(partials, range)| windows::merge(range, request.steps, partials, limits, budget));
-    let (steps, memory) = (request.steps.count() as u32, budget.reservation());
+    let steps = request.steps.count() as u32;
+    let memory = budget.reservation();
     let mut evaluation =
         Evaluation { ranges: merged.collect::<Result<_, _>>()?, steps, limits, budget, memory };
     let value = evaluation.value(node)?;
@@ -267,7 +268,8 @@ impl Evaluation<'_> {
                 }
             },
             Node::Binary { op, returns_bool, matching, sides } => {
-                let (left, right) = (self.value(&sides.0)?, self.value(&sides.1)?);
+                let left = self.value(&sides.0)?;
+                let right = self.value(&sides.1)?;
                 binary::binary(*op, *returns_bool, matching, left, right, &mut self.memory)?
             }
         })

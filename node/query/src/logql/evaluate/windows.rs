@@ -25,7 +25,8 @@ pub(super) fn merge(
     replies.into_iter().for_each(|reply| all.extend(reply));
     all.sort_by(|a, b| a.labels.cmp(&b.labels));
 
-    let (mut merged, mut samples) = (Vec::new(), 0);
+    let mut merged = Vec::new();
+    let mut samples = 0;
     let mut partials = Vec::new();
     for parts in all.chunk_by_mut(|a, b| a.labels == b.labels) {
         partials.clear();
@@ -129,7 +130,8 @@ impl Window<'_> {
 /// extrapolated to the window boundaries like Prometheus' `rate` (`extrapolatedRate` in
 /// `promql/functions.go`).
 fn counter_rate(values: &[(u64, f64)], start_unix_nano: i128, seconds: f64) -> Option<f64> {
-    let (first, last) = (values.first()?, values.last()?);
+    let first = values.first()?;
+    let last = values.last()?;
     let sampled = (last.0 - first.0) as f64 / 1e9;
     if sampled == 0.0 {
         return None;

@@ -90,7 +90,9 @@ fn reply(
     pipeline: &Pipeline,
     budget: &ScanBudget,
 ) -> Result<EntriesReply, QueryError> {
-    let (mut reply, mut streams, mut bytes) = (EntriesReply::default(), BTreeMap::new(), 0);
+    let mut reply = EntriesReply::default();
+    let mut streams = BTreeMap::new();
+    let mut bytes = 0;
     for row in rows {
         budget.check()?;
         let output = selector.view(&row.stream).and_then(|view| pipeline.run(&row, &view, None));

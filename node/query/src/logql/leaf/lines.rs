@@ -22,8 +22,8 @@ pub(super) struct LineSelection<'a> {
 
 impl<'a> LineSelection<'a> {
     pub(super) fn new(query: &'a LogQuery, budget: &'a ScanBudget) -> Result<Self, QueryError> {
-        let (selector, pipeline) =
-            (StreamSelector::new(&query.selector, budget)?, Pipeline::new(&query.stages)?);
+        let selector = StreamSelector::new(&query.selector, budget)?;
+        let pipeline = Pipeline::new(&query.stages)?;
         Ok(LineSelection { query, selector, pipeline })
     }
 
@@ -35,9 +35,10 @@ impl<'a> LineSelection<'a> {
         consumer: &str,
         visit: &mut dyn FnMut(Frame<'_, '_>) -> Result<Flow, BatchError>,
     ) -> Result<(), QueryError> {
-        let (LineSelection { query, selector, pipeline }, budget) = (self, context.budget);
-        let (plan, projection) =
-            (BatchPlan::new(pipeline, Some(Demand::default())), row_projection(&query.stages, []));
+        let LineSelection { query, selector, pipeline } = self;
+        let budget = context.budget;
+        let plan = BatchPlan::new(pipeline, Some(Demand::default()));
+        let projection = row_projection(&query.stages, []);
         let predicate = &pipeline.predicate(selector, None);
         budget.profile().describe(|| format!("{plan} | {consumer}"));
         vectorized::scan(context, &ScanRequest { predicate, ..request }, &mut |batch| {

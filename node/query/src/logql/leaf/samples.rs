@@ -25,12 +25,14 @@ pub(super) fn samples(
     range: &RangeAggregation,
     request: &SamplesRequest,
 ) -> Result<Vec<SeriesPartials>, QueryError> {
-    let (budget, profile) = (context.budget, context.budget.profile());
+    let budget = context.budget;
+    let profile = context.budget.profile();
     let selector = StreamSelector::new(&range.query.selector, budget)?;
     let pipeline = Pipeline::of_range(range)?;
     let unwrap = CompiledUnwrap::of_range(range)?;
     let sampler = Sampler::new(range, &pipeline, unwrap.as_ref());
-    let (mut groups, mut windows) = (Groups::new(budget), Windows::new(context, range, request));
+    let mut groups = Groups::new(budget);
+    let mut windows = Windows::new(context, range, request);
     let scope = context.scope(&request.steps.covered(range.range_nanos, range.offset_nanos));
     let predicate = pipeline.predicate(&selector, unwrap.as_ref());
     let scan = ScanRequest::new(Signal::Logs, &scope, &predicate);
@@ -44,9 +46,10 @@ pub(super) fn samples(
         drop(timer);
         if frame.len() > 0 {
             let _timer = profile.time(Phase::Aggregate);
-            let ids = match sampler.plan.is_complete {
-                true => sampler.group_vectors(&mut frame, &mut groups)?,
-                false => sampler.group_rows(context, &mut frame, &mut groups)?,
+            let ids = if sampler.plan.is_complete {
+                sampler.group_vectors(&mut frame, &mut groups)?
+            } else {
+                sampler.group_rows(context, &mut frame, &mut groups)?
             };
             if groups.len() > context.limits.series_max && !request.is_intermediate {
                 return Err(too_many_series(context.limits).into());
@@ -76,8 +79,8 @@ impl<'a> Sampler<'a> {
     fn new(range: &'a RangeAggregation, pipeline: &'a Pipeline, unwrap: Option<&'a CompiledUnwrap>) -> Self {
         let by =
             range.grouping.as_ref().filter(|grouping| !grouping.without).map(|grouping| &grouping.labels[..]);
-        let (counts_bytes, fatal_errors) =
-            (matches!(range.op, RangeOp::Bytes | RangeOp::BytesRate), FatalErrors::of(range));
+        let counts_bytes = matches!(range.op, RangeOp::Bytes | RangeOp::BytesRate);
+        let fatal_errors = FatalErrors::of(range);
         let demand = by.map(|by| {
             let labels =
                 by.iter().map(String::as_str).chain(unwrap.into_iter().flat_map(CompiledUnwrap::labels));
@@ -125,7 +128,9 @@ impl<'a> Sampler<'a> {
         frame: &mut Frame<'a, '_>,
         groups: &mut Groups<'_>,
     ) -> Result<Ids, BatchError> {
-        let (mut mask, mut ids, mut samples) = (vec![false; frame.len()], Vec::new(), Vec::new());
+        let mut mask = vec![false; frame.len()];
+        let mut ids = Vec::new();
+        let mut samples = Vec::new();
         for ((row, view), passes) in frame.rows(self.projection.as_deref(), true)?.zip(&mut mask) {
             context.budget.check()?;
             let Some(mut output) = self.pipeline.run(&row, view, self.projection.as_ref()) else { continue };

@@ -56,7 +56,8 @@ pub(crate) fn volumes(
     VolumesRequest { selector, time_unix_nano }: &VolumesRequest,
 ) -> Result<Vec<StreamVolume>, QueryError> {
     let selector = StreamSelector::new(selector, context.budget)?;
-    let (scope, predicate) = (context.scope(time_unix_nano), selector.predicate());
+    let scope = context.scope(time_unix_nano);
+    let predicate = selector.predicate();
     let scan = ScanRequest::new(Signal::Logs, &scope, &predicate);
     let mut volumes = foldhash::HashMap::default();
     vectorized::scan(context, &scan, &mut |batch| {

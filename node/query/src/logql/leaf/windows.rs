@@ -104,7 +104,9 @@ impl<'a> Windows<'a> {
         range: &'a RangeAggregation,
         request: &SamplesRequest,
     ) -> Self {
-        let (steps, range_nanos, offset_nanos) = (request.steps, range.range_nanos, range.offset_nanos);
+        let steps = request.steps;
+        let range_nanos = range.range_nanos;
+        let offset_nanos = range.offset_nanos;
         let windows = (0..steps.count() as u32).map(|step| steps.window(step, range_nanos, offset_nanos));
         let buckets = TimeBuckets::new(windows.flat_map(|window| [window.start, window.end]).collect());
         let containing = |bucket| steps.containing(buckets.start(bucket), range_nanos, offset_nanos);
@@ -141,7 +143,8 @@ impl<'a> Windows<'a> {
         groups: Ids,
         samples: Option<&[f64]>,
     ) -> Result<(), BatchError> {
-        let (op, needs_values) = (self.range.op, self.range.op.needs_values());
+        let op = self.range.op;
+        let needs_values = self.range.op.needs_values();
         let cells = self.grid.add(groups, self.buckets.assign(batch)?, samples.filter(|_| !needs_values))?;
         let samples = samples.unwrap_or_default();
         if self.packs_values {
@@ -174,9 +177,12 @@ impl<'a> Windows<'a> {
 
     /// Returns the series sorted by labels. They stay charged until the query ends.
     pub(super) fn finish(mut self, groups: &Groups<'_>) -> Result<Vec<SeriesPartials>, QueryError> {
-        let (budget, mut packed) = (self.context.budget, std::mem::take(&mut self.packed));
+        let budget = self.context.budget;
+        let mut packed = std::mem::take(&mut self.packed);
         self.memory.add(packed.len() * size_of::<PackedValues>())?;
-        let (mut all, mut samples, mut uncharged) = (Vec::with_capacity(groups.len()), 0, 0);
+        let mut all = Vec::with_capacity(groups.len());
+        let mut samples = 0;
+        let mut uncharged = 0;
         self.grid.try_for_each(groups, |group, cells| {
             budget.check()?;
             let labels = groups.pairs(group).filter(|(_, value)| !value.is_empty());
@@ -208,8 +214,11 @@ impl<'a> Windows<'a> {
     /// Slides the window over the cells of one series, in linear time (the two-stack algorithm).
     fn partials(&self, cells: &[u32]) -> Result<Vec<(u32, Partial)>, ScanError> {
         // The window consists of older cells, for which suffix aggregates are stacked, and newer cells.
-        let (mut older, mut newer) = (Vec::new(), Statistics::default());
-        let (mut window, mut step, mut partials) = (0..0, 0, Vec::with_capacity(cells.len()));
+        let mut older = Vec::new();
+        let mut newer = Statistics::default();
+        let mut window = 0..0;
+        let mut step = 0;
+        let mut partials = Vec::with_capacity(cells.len());
         while let Some(oldest) = cells.get(window.start).map(|cell| self.steps_of(*cell)) {
             step = step.max(oldest.start);
             while let Some(cell) = cells.get(window.end).filter(|cell| self.steps_of(**cell).start <= step) {

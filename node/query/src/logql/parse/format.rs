@@ -21,7 +21,8 @@ type Word<'a> = (&'a str, bool);
 /// If the query is invalid, or longer than `length_max` bytes.
 pub fn format_query(text: &str, length_max: usize) -> Result<String, QueryError> {
     validate(super::parse(text, length_max)?)?;
-    let (mut tokens, mut out) = (lexer::tokens(text)?, String::new());
+    let mut tokens = lexer::tokens(text)?;
+    let mut out = String::new();
     tokens.pop();
     let word = |(index, token): (usize, &Token)| (&text[token.at..token.end], has_space(&tokens[..=index]));
     write(&tokens.iter().enumerate().map(word).collect::<Vec<_>>(), 0, &mut out);

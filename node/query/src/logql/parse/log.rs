@@ -174,7 +174,8 @@ impl Parser<'_> {
             }
             "logfmt" => {
                 self.advance();
-                let (mut strict, mut keep_empty) = (false, false);
+                let mut strict = false;
+                let mut keep_empty = false;
                 loop {
                     if self.take_symbol("--strict") {
                         strict = true;

@@ -167,7 +167,8 @@ impl<'a> Frame<'a, '_> {
 
     /// Parses the lines that lack one of the `outputs`. An existing label takes precedence over a parsed one.
     fn parse(&mut self, parser: &Parser, outputs: &Demand<'a>) -> Result<(), ScanError> {
-        let (len, reserved) = (self.len(), self.memory.bytes());
+        let len = self.len();
+        let reserved = self.memory.bytes();
         let mut is_needed = vec![outputs.line; len];
         for name in &outputs.labels {
             is_needed
@@ -179,7 +180,8 @@ impl<'a> Frame<'a, '_> {
             return Ok(());
         }
         let labels = outputs.labels.iter().map(|name| (*name, TextVectorBuilder::new(len))).collect();
-        let (mut sink, mut changed) = (VectorSink { row: 0, labels }, TextVectorBuilder::new(len));
+        let mut sink = VectorSink { row: 0, labels };
+        let mut changed = TextVectorBuilder::new(len);
         let lines = self.lines()?.clone();
         for row in (0..len).filter(|row| is_needed[*row]) {
             self.budget.check()?;
@@ -236,14 +238,16 @@ impl<'a> Frame<'a, '_> {
 
     /// Renders a template once per distinct input. Rows on which it fails are null and get an error label.
     fn render(&mut self, template: &'a Template) -> Result<Vector, ScanError> {
-        let (len, reserved) = (self.len(), self.memory.bytes());
+        let len = self.len();
+        let reserved = self.memory.bytes();
         let inputs = template.labels.iter().flatten().map(|name| Ok((name, self.label(name)?.clone())));
         let inputs: Vec<_> = inputs.collect::<Result<_, ScanError>>()?;
         let lines = if template.may_read_line { self.lines()?.clone() } else { Vector::nulls(len) };
         let times = if template.may_read_time { self.batch.times()?.to_vec() } else { vec![0; len] };
         let by_time = Vector::from_ints(times.iter().map(|time| *time as i64).collect());
         let distinct = Distinct::new(len, inputs.iter().map(|(_, label)| label).chain([&lines, &by_time]));
-        let (mut texts, stream) = (TextVectorBuilder::new(distinct.rows.len()), Arc::default());
+        let mut texts = TextVectorBuilder::new(distinct.rows.len());
+        let stream = Arc::default();
         for (index, row) in distinct.rows.into_iter().enumerate() {
             self.budget.check()?;
             let labels = inputs.iter().filter_map(|(name, label)| {
@@ -274,11 +278,10 @@ impl<'a> Frame<'a, '_> {
         if unwrap.keeps_label {
             return Ok(());
         }
-        let unparsed = match has_failures {
-            true => {
-                self.take_label(&unwrap.label)?.null_if(|value| convert(value, unwrap.conversion).is_some())
-            }
-            false => Vector::nulls(self.len()),
+        let unparsed = if has_failures {
+            self.take_label(&unwrap.label)?.null_if(|value| convert(value, unwrap.conversion).is_some())
+        } else {
+            Vector::nulls(self.len())
         };
         self.labels.insert(&unwrap.label, unparsed);
         Ok(())

@@ -54,7 +54,8 @@ impl IpRange {
             }
             // The address may be followed by a port, or preceded by letters that are also hex digits.
             let parts = text.split(|c: char| !c.is_ascii_digit() && c != '.');
-            let (mut v4, v6) = (parts.map(|part| part.trim_matches('.')), text.trim_end_matches(':'));
+            let mut v4 = parts.map(|part| part.trim_matches('.'));
+            let v6 = text.trim_end_matches(':');
             v4.any(|part| part.contains('.') && self.matches(part)) || self.matches(v6)
         })
     }

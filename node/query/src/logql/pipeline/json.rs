@@ -68,7 +68,8 @@ fn select(
     fields: &[(String, Vec<Step>)],
     labels: &mut impl LabelSink,
 ) -> json_scanner::Result<()> {
-    let (start, mut values) = (scanner, vec![None; fields.len()]);
+    let start = scanner;
+    let mut values = vec![None; fields.len()];
     if scanner.enter(b'{') {
         while let Ok(Some(key)) = scanner.key() {
             for ((_, path), value) in fields.iter().zip(&mut values) {

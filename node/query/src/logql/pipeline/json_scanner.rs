@@ -74,7 +74,8 @@ impl<'a> Scanner<'a> {
 
     /// Consumes a complete value, and returns its source.
     pub(in super::super) fn value(&mut self) -> Result<&'a str> {
-        let (first, start) = (self.peek().ok_or(TRUNCATED)?, self.position);
+        let first = self.peek().ok_or(TRUNCATED)?;
+        let start = self.position;
         match first {
             b'"' => _ = self.skip_string()?,
             b'[' => self.skip_brackets(b'[', b']')?,
@@ -133,7 +134,8 @@ impl<'a> Scanner<'a> {
     /// Returns whether the string has escapes.
     #[inline]
     fn skip_string(&mut self) -> Result<bool> {
-        let (bytes, mut has_escapes) = (self.line.as_bytes(), false);
+        let bytes = self.line.as_bytes();
+        let mut has_escapes = false;
         loop {
             // Skips the opening quote, or the character after a backslash.
             let rest = bytes.get(self.position + 1..).ok_or(TRUNCATED)?;

@@ -52,8 +52,8 @@ impl CompiledLine {
             let matches = &|line: &str| self.matches(line);
             return batch.search_bodies(TextFilter { needle: None, needle_decides: false, matches });
         };
-        let (needle_decides, matches) =
-            (matches!(value, LineValue::Text(_)), &|line: &str| value.matches(line));
+        let needle_decides = matches!(value, LineValue::Text(_));
+        let matches = &|line: &str| value.matches(line);
         let mut mask = batch.search_bodies(TextFilter { needle: Some(needle), needle_decides, matches })?;
         mask.iter_mut().flatten().for_each(|is_match| *is_match ^= self.negative);
         Ok(mask)
@@ -125,7 +125,8 @@ fn sequence(hir: &Hir) -> &[Hir] {
 
 /// Derives the literals that every match of a regular expression contains, ignoring case.
 fn required(hir: &Hir) -> Predicate<'static> {
-    let (mut parts, mut literal) = (Vec::new(), Vec::new());
+    let mut parts = Vec::new();
+    let mut literal = Vec::new();
     for part in sequence(hir) {
         if let Some(bytes) = folded_literal(part) {
             literal.extend(bytes);

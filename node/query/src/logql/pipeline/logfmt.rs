@@ -44,7 +44,8 @@ pub(in super::super) fn extract(
 
 /// Returns the first non-empty value of the earliest of `names` that has one.
 pub(in super::super) fn find<'a>(line: &'a str, mut names: &[&str]) -> Option<Cow<'a, str>> {
-    let (mut rest, mut best) = (line.trim_start(), None);
+    let mut rest = line.trim_start();
+    let mut best = None;
     while !rest.is_empty() && !names.is_empty() {
         if let Ok((key, value)) = pair(&mut rest)
             && !value.is_empty()

@@ -83,7 +83,8 @@ impl Pipeline {
     /// Compiles the pipeline of a range aggregation. As in Loki, a malformed JSON line is not an error if it has
     /// supplied every label that the aggregation reads: the rest of the line cannot change the result.
     pub(super) fn of_range(range: &RangeAggregation) -> Result<Self, QueryError> {
-        let (mut pipeline, stages) = (Pipeline::new(&range.query.stages)?, &range.query.stages);
+        let mut pipeline = Pipeline::new(&range.query.stages)?;
+        let stages = &range.query.stages;
         if let Some(by) = range.grouping.as_ref().filter(|grouping| !grouping.without)
             && let Some(index) = stages.iter().position(|stage| matches!(stage, Stage::Json { .. }))
             && let Some(mut names) = referenced_labels(&stages[index..], range.unwrap.as_ref())
@@ -104,7 +105,8 @@ impl Pipeline {
         stream: &StreamView,
         projection: Option<&Rc<BTreeSet<String>>>,
     ) -> Option<PipelineOutput<'a>> {
-        let (mut line, time) = (view::line(&row.record.body), row.record.effective_time_unix_nano());
+        let mut line = view::line(&row.record.body);
+        let time = row.record.effective_time_unix_nano();
         let mut labels =
             RowLabels::new(stream.labels().clone(), stream.metadata(row, &line, projection.map(Rc::as_ref)));
         labels.projection = projection.cloned();

@@ -128,7 +128,8 @@ fn interpret_with<'a>(
 
 /// Returns the value of each series at each step, or `None` if a row in a window has a fatal error.
 fn model(rows: &[LogRow], range: &RangeAggregation, steps: Steps) -> Option<BTreeMap<(Labels, u64), f64>> {
-    let (grouping, mut windows) = (range.grouping.as_ref().unwrap(), BTreeMap::<_, Vec<(u64, f64)>>::new());
+    let grouping = range.grouping.as_ref().unwrap();
+    let mut windows = BTreeMap::<_, Vec<(u64, f64)>>::new();
     let unwrap = CompiledUnwrap::of_range(range).unwrap();
     let outputs = interpret_with(rows, &range.query.selector, &Pipeline::of_range(range).unwrap());
     let reads_errors = !grouping.without
@@ -161,7 +162,8 @@ fn aggregate(op: RangeOp, mut samples: Vec<(u64, f64)>) -> f64 {
         samples.sort_by_key(|(time, _)| *time);
     }
     let values: Vec<f64> = samples.into_iter().map(|(_, value)| value).collect();
-    let (len, sum) = (values.len(), values.iter().sum::<f64>());
+    let len = values.len();
+    let sum = values.iter().sum::<f64>();
     match op {
         RangeOp::Count => len as f64,
         RangeOp::Bytes | RangeOp::Sum => sum,
@@ -175,9 +177,10 @@ fn aggregate(op: RangeOp, mut samples: Vec<(u64, f64)>) -> f64 {
 }
 
 fn random_plan(random: &Random, rule: &str) -> (String, Plan) {
-    let (text, start) = (expand(random, GRAMMAR, rule), START / SECOND);
-    let (limit, direction) =
-        (pick(random, &[3, 40]), pick(random, &[Direction::Forward, Direction::Backward]));
+    let text = expand(random, GRAMMAR, rule);
+    let start = START / SECOND;
+    let limit = pick(random, &[3, 40]);
+    let direction = pick(random, &[Direction::Forward, Direction::Backward]);
     let parameters =
         QueryParameters { limit, direction, ..range(start + 20, start + 90, pick(random, &[10, 100])) };
     let plan = plan(&text, parameters, &Limits::default()).expect(&text);
@@ -203,7 +206,9 @@ fn execute(store: &TestStore, plan: &Plan, budget: &ScanBudget) -> Result<QueryR
 
 #[tokio::test(flavor = "multi_thread")]
 async fn log_queries_equal_the_model() {
-    let (random, budget, mut non_empty) = (&Random::from_seed(1), ScanBudget::unlimited(), 0);
+    let random = &Random::from_seed(1);
+    let budget = ScanBudget::unlimited();
+    let mut non_empty = 0;
     let (rows, store) = dataset(random).await;
     for _ in 0..1000 {
         let (text, plan) = random_plan(random, "$logs $stage");
@@ -233,7 +238,9 @@ async fn log_queries_equal_the_model() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn metric_queries_equal_the_model() {
-    let (random, budget, mut non_empty) = (&Random::from_seed(2), ScanBudget::unlimited(), 0);
+    let random = &Random::from_seed(2);
+    let budget = ScanBudget::unlimited();
+    let mut non_empty = 0;
     let (rows, store) = dataset(random).await;
     for _ in 0..1000 {
         let (text, plan) = random_plan(random, "$metric");
@@ -271,8 +278,8 @@ async fn volumes_equal_the_model() {
             let volume = expected.entry((*output.labels.stream).clone()).or_default();
             *volume = (volume.0 + 1, volume.1 + output.line.len() as u64);
         }
-        let (request, mut found) =
-            (VolumesRequest { selector: query.selector.clone(), time_unix_nano }, BTreeMap::new());
+        let request = VolumesRequest { selector: query.selector.clone(), time_unix_nano };
+        let mut found = BTreeMap::new();
         for reply in store.on_log_partitions::<_, Vec<_>>(&ScanBudget::unlimited(), |context| {
             leaf::volumes(context, &request)
         }) {
@@ -295,7 +302,8 @@ fn plans_keep_only_the_stages_and_fields_in_use() {
         (r#"sum by (x) (rate({a="b"} | json [1m]))"#, "json(__error__, x) | aggregate"),
         (r#"rate({a="b"} |= "y" | json [1m])"#, "filter(line) | run the pipeline row by row"),
     ] {
-        let (budget, limits) = (&ScanBudget::unlimited(), &Limits::default());
+        let budget = &ScanBudget::unlimited();
+        let limits = &Limits::default();
         let context = LeafContext {
             scan: &RowSet::default(),
             tenant: Tenant::default(),

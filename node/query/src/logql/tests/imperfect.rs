@@ -48,7 +48,8 @@ proptest! {
         values in proptest::collection::vec("[a\"\\\\{}:,\n\u{1}é😀]{0,6}", 1..5),
         cut: proptest::sample::Index,
     ) {
-        let (mut line, mut ends) = ("{".to_owned(), Vec::new());
+        let mut line = "{".to_owned();
+        let mut ends = Vec::new();
         for (index, value) in values.iter().enumerate() {
             line += &format!(r#""list":{},"k{index}":{{"v":{}"#, serde_json::json!([[value]]), serde_json::json!(value));
             ends.push(line.len());

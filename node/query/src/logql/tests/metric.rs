@@ -149,9 +149,10 @@ fn grouping_pushdown_preserves_sums() {
         r#"{service_name=~".+"} | label_format service_name="{{.user_id}}{{.host_name}}""#,
         r#"{service_name=~".+"} | keep level, detected_level | line_format "{{.level}}{{.user_id}}" |~ "^$""#,
     ] {
-        let query = match query.contains("user.name") {
-            true => format!("{query} | drop __error__, __error_details__"),
-            false => query.to_owned(),
+        let query = if query.contains("user.name") {
+            format!("{query} | drop __error__, __error_details__")
+        } else {
+            query.to_owned()
         };
         for grouping in ["by (detected_level, level)", "by (service_name)", "without (user_id)", ""] {
             let range = format!("count_over_time({query} [10m])");
@@ -184,10 +185,12 @@ proptest! {
         let text = format!("sum(count_over_time({{service_name=\"cart\"}}[{range_seconds}s] offset {offset}s))");
         let result = run_over(leaves, &rows, &text, range(start, start + length, step), &Limits::default());
         let mut expected = Vec::new();
-        let (first, last) = (start / step * step, (start + length).next_multiple_of(step));
+        let first = start / step * step;
+        let last = (start + length).next_multiple_of(step);
         for at in (first..=last).step_by(step as usize) {
             let inside = |time: &&u64| {
-                let (time, end) = (**time as i64, at as i64 - offset as i64);
+                let time = **time as i64;
+                let end = at as i64 - offset as i64;
                 end - (range_seconds as i64) < time && time <= end
             };
             let count = times.iter().filter(inside).count();

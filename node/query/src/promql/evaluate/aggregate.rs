@@ -69,7 +69,8 @@ impl Evaluator<'_> {
 
         // The remaining operators reduce each group to one series, so its inputs can be released right away.
         let mut aggregated = Vec::with_capacity(groups.len());
-        let (mut members, mut findings) = (Vec::new(), Findings::default());
+        let mut members = Vec::new();
+        let mut findings = Findings::default();
         for (labels, group) in groups {
             self.budget.spend(0, 0)?;
             let step_value = |step: usize| {
@@ -131,7 +132,8 @@ impl Evaluator<'_> {
         }
         let extremes = [f64::min, f64::max].map(|extreme| ratios.iter().copied().fold(0.0, extreme));
         for ratio in extremes.into_iter().filter(|ratio| ratio.abs() > 1.0) {
-            let (got, cap) = (format_short(ratio), ratio.signum());
+            let got = format_short(ratio);
+            let cap = ratio.signum();
             self.notes
                 .warn(&format!("ratio value should be between -1 and 1, got {got}, capping to {cap}"), at);
         }

@@ -135,7 +135,8 @@ impl Finding {
                 (Info, format!("{text}: {name:?}"))
             }
             Self::UndefinedOperator(left, op, right) => {
-                let (text, op) = ("incompatible sample types encountered for binary operator", op.symbol());
+                let text = "incompatible sample types encountered for binary operator";
+                let op = op.symbol();
                 (Info, format!("{text} {op:?}: {left} {op} {right}"))
             }
             Self::IgnoredInAggregation(op) => {

@@ -88,7 +88,8 @@ pub(super) fn merge(op: Aggregation, cell: &mut [f64], other: &[f64]) {
         }
         // Chan, Golub and LeVeque, "Updating formulae and a pairwise algorithm for computing sample variances".
         Aggregation::Stddev | Aggregation::Stdvar => {
-            let (delta, count) = (other[0] - cell[0], cell[2] + other[2]);
+            let delta = other[0] - cell[0];
+            let count = cell[2] + other[2];
             cell[0] += delta * (other[2] / count);
             cell[1] += other[1] + delta * delta * (cell[2] * other[2] / count);
             cell[2] = count;

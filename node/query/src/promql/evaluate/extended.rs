@@ -22,8 +22,8 @@ pub(super) struct ExtendedRange<'a> {
 
 impl<'a> ExtendedRange<'a> {
     pub(super) fn new(window: &'a Window<'a>, extension: Extension) -> Self {
-        let (start_ms, end_ms) =
-            (window.start_ms + extension.lookback_ms, window.end_ms - extension.lookahead_ms());
+        let start_ms = window.start_ms + extension.lookback_ms;
+        let end_ms = window.end_ms - extension.lookahead_ms();
         let first = window.times.partition_point(|time_ms| *time_ms <= start_ms).saturating_sub(1);
         let last = window.times.partition_point(|time_ms| *time_ms < end_ms).min(window.times.len() - 1);
         ExtendedRange { window, start_ms, end_ms, interpolates: end_ms < window.end_ms, first, last }
@@ -47,7 +47,8 @@ impl<'a> ExtendedRange<'a> {
 
     /// Applies a function that the planner allows. [`RangeFunction::Last`] stands for a smoothed instant selector.
     pub(super) fn apply(&self, function: RangeFunction, findings: &mut Findings) -> Option<Sample> {
-        let (window, later) = (self.window, self.first + 1..self.last + 1);
+        let window = self.window;
+        let later = self.first + 1..self.last + 1;
         let count = |count: usize| (!self.is_empty()).then_some(Sample::Float(count as f64));
         let seconds = (self.end_ms - self.start_ms) as f64 / 1e3;
         match function {
@@ -76,7 +77,8 @@ impl<'a> ExtendedRange<'a> {
 
     /// Returns the difference between the boundaries, divided by `divisor`.
     fn change(&self, is_counter: bool, divisor: f64, findings: &mut Findings) -> Option<Sample> {
-        let (window, [start, end]) = (self.window, self.boundaries());
+        let window = self.window;
+        let [start, end] = self.boundaries();
         // An interpolated start is already past any reset between its two samples.
         let resets = (start.sample + 1..=self.last).filter(|at| is_counter && window.is_reset(*at));
         if window.histogram(0).is_none() {
@@ -103,7 +105,8 @@ impl<'a> ExtendedRange<'a> {
     fn boundaries(&self) -> [Point; 2] {
         let times = self.window.times;
         let between = |sample: usize, time_ms: i64| {
-            let (before_ms, after_ms) = (times[sample.checked_sub(1)?], *times.get(sample)?);
+            let before_ms = times[sample.checked_sub(1)?];
+            let after_ms = *times.get(sample)?;
             let fraction = Some((time_ms - before_ms) as f64 / (after_ms - before_ms) as f64);
             (self.interpolates && before_ms < time_ms && time_ms < after_ms)
                 .then_some(Point { sample, fraction })

@@ -112,7 +112,8 @@ impl Evaluator<'_> {
             // Only the samples of a selector have start times.
             "start_timestamp" => self.vector(&args[0], when).map(|_| Vec::new())?,
             "clamp" => {
-                let (low, high) = (self.scalar(&args[1], when)?, self.scalar(&args[2], when)?);
+                let low = self.scalar(&args[1], when)?;
+                let high = self.scalar(&args[2], when)?;
                 map_steps(self.vector(&args[0], when)?, |step, value| clamp(value, low[step], high[step]))?
             }
             "clamp_min" => {

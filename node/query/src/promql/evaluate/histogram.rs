@@ -76,8 +76,9 @@ impl Evaluator<'_> {
         at: &[Position],
         when: &Timeline,
     ) -> Result<Vec<Column>, QueryError> {
-        let (all, label, mut results) =
-            (self.histogram_series(&args[0], at[0], when)?, text(&args[1])?, Vec::new());
+        let all = self.histogram_series(&args[0], at[0], when)?;
+        let label = text(&args[1])?;
+        let mut results = Vec::new();
         super::relabel::check_name(label, "histogram_quantiles")?;
         for (arg, arg_at) in args.iter().zip(at).skip(2) {
             let quantiles = self.scalar(arg, when)?;
@@ -108,7 +109,8 @@ impl Evaluator<'_> {
         at: &[Position],
         when: &Timeline,
     ) -> Result<Vec<Column>, QueryError> {
-        let (lower, upper) = (self.scalar(&args[0], when)?, self.scalar(&args[1], when)?);
+        let lower = self.scalar(&args[0], when)?;
+        let upper = self.scalar(&args[1], when)?;
         let all = self.histogram_series(&args[2], at[2], when)?;
         without_names(self.estimate(&all, at[2], when, |step, of, findings| match of {
             Distribution::Classic(buckets) => bucket_fraction(lower[step], upper[step], buckets),
@@ -126,7 +128,8 @@ impl Evaluator<'_> {
         when: &Timeline,
     ) -> Result<Vec<HistogramSeries>, QueryError> {
         let columns = self.vector(input, when)?;
-        let (mut all, mut slots) = (Vec::new(), HashMap::new());
+        let mut all = Vec::new();
+        let mut slots = HashMap::new();
         let mut slot = |labels: Labels, all: &mut Vec<HistogramSeries>| match slots.entry(labels) {
             Entry::Occupied(slot) => Ok::<usize, QueryError>(*slot.get()),
             Entry::Vacant(slot) => {
@@ -136,7 +139,8 @@ impl Evaluator<'_> {
             }
         };
         for Column { labels, values, histograms } in columns {
-            let (le, has_floats) = (labels.get("le"), values.iter().any(Option::is_some));
+            let le = labels.get("le");
+            let has_floats = values.iter().any(Option::is_some);
             match le.parse() {
                 _ if !has_floats => {}
                 Ok(bound) => {
@@ -166,7 +170,8 @@ impl Evaluator<'_> {
         when: &Timeline,
         f: impl Fn(usize, Distribution<'_>, &mut Findings) -> f64,
     ) -> Result<Vec<Column>, QueryError> {
-        let (mut results, mut buckets) = (Vec::with_capacity(all.len()), Vec::new());
+        let mut results = Vec::with_capacity(all.len());
+        let mut buckets = Vec::new();
         for HistogramSeries { labels, classic, native } in all {
             self.budget.spend(0, 0)?;
             let mut column = Column::empty(labels.clone(), when.steps(), &mut self.reservation)?;
@@ -237,7 +242,8 @@ fn bucket_quantile(q: f64, buckets: &mut Vec<Bucket>) -> (f64, bool) {
     }
 
     // Assume a uniform distribution within the bucket. A positive first bucket starts at zero.
-    let (mut lower_bound, mut count) = (0.0, bucket.count);
+    let mut lower_bound = 0.0;
+    let mut count = bucket.count;
     if found > 0 {
         lower_bound = buckets[found - 1].upper_bound;
         count -= buckets[found - 1].count;
@@ -282,12 +288,11 @@ fn bucket_fraction(lower: f64, upper: f64, buckets: &mut Vec<Bucket>) -> f64 {
             }
             if bucket.upper_bound > value {
                 // Cannot interpolate within a bucket that has no lower bound.
-                return match lower_bound == f64::NEG_INFINITY {
-                    true => bucket.count,
-                    false => {
-                        let width = bucket.upper_bound - lower_bound;
-                        rank + (bucket.count - rank) * (value - lower_bound) / width
-                    }
+                return if lower_bound == f64::NEG_INFINITY {
+                    bucket.count
+                } else {
+                    let width = bucket.upper_bound - lower_bound;
+                    rank + (bucket.count - rank) * (value - lower_bound) / width
                 };
             }
             (lower_bound, rank) = (bucket.upper_bound, bucket.count);

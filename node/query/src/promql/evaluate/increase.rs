@@ -54,9 +54,11 @@ pub(super) fn change_native(
     kind: Change,
     findings: &mut Findings,
 ) -> Option<NativeHistogram> {
-    let (known, is_counter) = (change_from_start_times(*window, kind), kind.is_counter_function());
+    let known = change_from_start_times(*window, kind);
+    let is_counter = kind.is_counter_function();
     let mut samples: Vec<&NativeHistogram> = window.histograms.iter().flatten().map(|one| &**one).collect();
-    let (nothing, added) = (samples[0].emptied(), usize::from(known.is_some()));
+    let nothing = samples[0].emptied();
+    let added = usize::from(known.is_some());
 
     // With start times, the first sample contributes to the change too. Prepend its baseline: the preceding
     // total of a delta series, or an empty histogram.
@@ -108,7 +110,8 @@ pub(super) fn change_native(
 /// window. Returns `None` for other series, which need Prometheus-style extrapolation.
 #[inline(never)]
 fn change_from_start_times(window: Window<'_>, kind: Change) -> Option<f64> {
-    let (times, values) = (window.times, window.values);
+    let times = window.times;
+    let values = window.values;
     let birth_ms = window.start_time_before(0).filter(|_| kind.is_counter_function());
     if !window.delta && birth_ms.is_none() {
         return None;
@@ -161,9 +164,12 @@ fn change_from_start_times(window: Window<'_>, kind: Change) -> Option<f64> {
 /// NaN for gauges.
 #[inline(always)]
 fn extrapolation(window: &Window<'_>, first: f64, difference: f64) -> f64 {
-    let (times, last, intervals) = (window.times, window.times.len() - 1, window.count() - 1);
+    let times = window.times;
+    let last = window.times.len() - 1;
+    let intervals = window.count() - 1;
     let gaps_ms = [times[0] - window.start_ms, window.end_ms - times[last]];
-    let (sampled_ms, [to_start_ms, _]) = (times[last] - times[0], gaps_ms);
+    let sampled_ms = times[last] - times[0];
+    let [to_start_ms, _] = gaps_ms;
     // Usually no limit applies, and multiplications can show that. Divisions would dominate the cost of a step.
     // This rounds once instead of several times, so the last digit can differ from Prometheus.
     let is_regular = gaps_ms[0].max(gaps_ms[1]) as f64 * intervals as f64 <= 1.05 * sampled_ms as f64;
@@ -216,7 +222,9 @@ mod tests {
             difference in prop_oneof![Just(f64::NAN), Just(0.0), Just(1e307), -5.0..500.0],
         ) {
             let times: Vec<i64> = (1..=intervals_ms.len()).map(|count| intervals_ms[..count].iter().sum()).collect();
-            let (labels, values, last) = (&Labels::default(), &vec![0.0; times.len()], times.len() - 1);
+            let labels = &Labels::default();
+            let values = &vec![0.0; times.len()];
+            let last = times.len() - 1;
             let series = without_stale(Samples { labels, delta: false, times: &times, values, histograms: &[], births: &[], omitted: &[] });
             let end_ms = times[last] + to_end_ms;
             let window = WindowCursor::default().advance(&series, 0, end_ms, end_ms).unwrap();

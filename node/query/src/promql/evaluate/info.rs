@@ -31,14 +31,16 @@ impl Evaluator<'_> {
         }
 
         // `current_infos` needs the info series sorted by name, with sample times as values.
-        let (base, mut infos) = (self.vector(expr, when)?, self.timestamps(selector, shift, when)?);
+        let base = self.vector(expr, when)?;
+        let mut infos = self.timestamps(selector, shift, when)?;
         infos.sort_by(|a, b| name(a).cmp(name(b)));
         let identity = |column: &Column| column.labels.only(&[JOB, INSTANCE]);
         let mut by_target = infos.iter().into_group_map_by(|info| identity(info));
         // A series with neither `job` nor `instance` identifies no target.
         by_target.remove(&Labels::default());
-        let (info_metrics, memory, mut enriched) =
-            (Matchers::new(&wanted.metrics)?, &mut self.reservation, Vec::new());
+        let info_metrics = Matchers::new(&wanted.metrics)?;
+        let memory = &mut self.reservation;
+        let mut enriched = Vec::new();
 
         for column in base {
             self.budget.spend(0, 0)?;

@@ -92,7 +92,8 @@ pub(super) fn matched(
     let (many, many_groups, one, one_groups) =
         if swapped { (rhs, &groups.rhs, lhs, &groups.lhs) } else { (lhs, &groups.lhs, rhs, &groups.rhs) };
     // The series of each side are given by their index, which is `None` for a fill value.
-    let (mut columns, mut slots) = (Vec::new(), foldhash::HashMap::default());
+    let mut columns = Vec::new();
+    let mut slots = foldhash::HashMap::default();
     let mut emit = |step: usize, pair: (Option<usize>, Option<usize>)| {
         let sample = |side: &[Column], index: Option<usize>, fill: Option<f64>| {
             index.map_or(fill.map(Sample::Float), |index| side[index].at(step))
@@ -115,7 +116,8 @@ pub(super) fn matched(
     };
 
     // Cardinality is checked per step: series of one match group conflict only if they overlap in time.
-    let (mut partners, mut is_matched) = (vec![None; groups.count], vec![false; groups.count]);
+    let mut partners = vec![None; groups.count];
+    let mut is_matched = vec![false; groups.count];
     for step in
         (0..when.steps()).filter(|step| matching.fills() || many.iter().any(|column| column.is_at(*step)))
     {

@@ -222,7 +222,8 @@ impl<'a> Evaluator<'a> {
                 self.aggregate((*op, grouping), (expr, *at), param, pushed, when).map(Value::Vector)
             }
             Node::Binary { op, lhs, rhs, matching, at } => {
-                let (lhs, rhs) = (self.node(lhs, when)?, self.node(rhs, when)?);
+                let lhs = self.node(lhs, when)?;
+                let rhs = self.node(rhs, when)?;
                 self.binary(*op, lhs, rhs, matching, *at, when)
             }
         };

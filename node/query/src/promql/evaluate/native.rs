@@ -146,7 +146,8 @@ pub(super) fn quantile(q: f64, histogram: &NativeHistogram, findings: &mut Findi
     }
 
     // Exponential buckets are interpolated on a logarithmic scale, mirrored for negative values.
-    let (lower, upper) = (bucket.lower.abs().log2(), bucket.upper.abs().log2());
+    let lower = bucket.lower.abs().log2();
+    let upper = bucket.upper.abs().log2();
     if bucket.lower > 0.0 {
         (lower + (upper - lower) * fraction).exp2()
     } else {
@@ -195,7 +196,8 @@ pub(super) fn share_below(value: f64, (lower, upper): (f64, f64), is_linear: boo
     if is_linear {
         return if lower == f64::NEG_INFINITY { 1.0 } else { (value - lower) / (upper - lower) };
     }
-    let (lower, upper) = (lower.abs().log2(), upper.abs().log2());
+    let lower = lower.abs().log2();
+    let upper = upper.abs().log2();
     let at = value.abs().log2();
     if value > 0.0 { (at - lower) / (upper - lower) } else { 1.0 - (at - upper) / (lower - upper) }
 }

@@ -34,9 +34,13 @@ impl Evaluator<'_> {
         }
         self.reservation.add(when.steps() * size_of::<Option<Sample>>())?;
         let mut scratch = self.budget.reservation();
-        let (shift, range_ms, extension) = (range.shift(), range.range_ms(), range.extension());
+        let shift = range.shift();
+        let range_ms = range.range_ms();
+        let extension = range.extension();
         let call = RangeCall { function, shift, range_ms, extension, params, at };
-        let (mut columns, mut values, mut checked_name) = (Vec::new(), Vec::new(), String::new());
+        let mut columns = Vec::new();
+        let mut values = Vec::new();
+        let mut checked_name = String::new();
         for series in self.range_series(range, when)?.map(|series| series.for_function(function)) {
             call.evaluate(&series, when, &mut values, &mut self.notes, &mut scratch)?;
             let name = series.labels.get(METRIC_NAME);
@@ -44,9 +48,10 @@ impl Evaluator<'_> {
                 name.clone_into(&mut checked_name);
             }
             scratch.resize(0)?;
-            let labels = match function.keeps_name() {
-                true => series.labels.into_owned(),
-                false => series.labels.without_metadata(),
+            let labels = if function.keeps_name() {
+                series.labels.into_owned()
+            } else {
+                series.labels.without_metadata()
             };
             if let Range::Subquery { .. } = range {
                 // The input series is consumed.
@@ -171,7 +176,10 @@ impl RangeCall<'_> {
         values: &mut Vec<Option<Sample>>,
         function: impl Fn(&Window<'_>) -> Option<f64>,
     ) {
-        let (mut cursor, shift, range_ms, when) = (WindowCursor::default(), self.shift, self.range_ms, *when);
+        let mut cursor = WindowCursor::default();
+        let shift = self.shift;
+        let range_ms = self.range_ms;
+        let when = *when;
         values.extend((0..when.steps()).map(move |step| {
             function(&cursor.advance(series, step, shift.apply(when.at(step)), range_ms)?).map(Sample::Float)
         }));
@@ -289,7 +297,8 @@ fn last_extreme(values: &[f64], extreme: fn(f64, f64) -> f64) -> usize {
 
 /// Returns the final level of Holt's linear method (NIST/SEMATECH e-Handbook of Statistical Methods, 6.4.3.3).
 fn smooth(values: &[f64], level_factor: f64, trend_factor: f64) -> Option<f64> {
-    let (mut level, mut trend) = (values[0], values.get(1)? - values[0]);
+    let mut level = values[0];
+    let mut trend = values.get(1)? - values[0];
     for value in &values[1..] {
         let next = level_factor * value + (1.0 - level_factor) * (level + trend);
         (level, trend) = (next, trend_factor * (next - level) + (1.0 - trend_factor) * trend);
@@ -301,7 +310,8 @@ fn smooth(values: &[f64], level_factor: f64, trend_factor: f64) -> Option<f64> {
 fn instantaneous(window: &Window<'_>, rate: bool) -> Option<f64> {
     let last = window.values.len() - 1;
     let before = last.checked_sub(1)?;
-    let (from, to) = (window.values[before], window.values[last]);
+    let from = window.values[before];
+    let to = window.values[last];
     if !rate {
         return Some(to - from);
     }
@@ -325,7 +335,10 @@ fn regression(window: &Window<'_>, at_ms: i64) -> (f64, f64) {
         xy.add(seconds * value);
         xx.add(seconds * seconds);
     }
-    let (x, y, xy, xx) = (x.total(), y.total(), xy.total(), xx.total());
+    let x = x.total();
+    let y = y.total();
+    let xy = xy.total();
+    let xx = xx.total();
     let slope = (xy - x * y / n) / (xx - x * x / n);
     (slope, y / n - slope * x / n)
 }

@@ -97,7 +97,8 @@ pub(crate) struct Aggregator {
 
 impl Aggregator {
     pub(crate) fn new(pushed: &PushedDown) -> Self {
-        let (keeps_name, mut grouping) = (pushed.keeps_name(), pushed.grouping.clone());
+        let keeps_name = pushed.keeps_name();
+        let mut grouping = pushed.grouping.clone();
         match &mut grouping {
             _ if keeps_name => {}
             Grouping::By(names) => names.retain(|name| !METADATA_LABELS.contains(&name.as_str())),
@@ -142,7 +143,9 @@ impl Aggregator {
         notes: &mut Annotations,
         budget: &ScanBudget,
     ) -> Result<(), QueryError> {
-        let (op, width, steps) = (self.op, cell::width(self.op), values.len());
+        let op = self.op;
+        let width = cell::width(self.op);
+        let steps = values.len();
         let counts = matches!(op, Aggregation::Count | Aggregation::Group);
         let sums = matches!(op, Aggregation::Sum | Aggregation::Avg);
         let is_histogram = |value: &Option<Sample>| matches!(value, Some(Sample::Histogram(_)));
@@ -274,7 +277,8 @@ impl Aggregator {
         if !matches!(self.op, Aggregation::Topk | Aggregation::Bottomk) {
             return;
         }
-        let (group, steps) = (&mut self.groups[index], self.timeline.steps());
+        let group = &mut self.groups[index];
+        let steps = self.timeline.steps();
         self.bytes -= group.bytes();
         group.members = select_k(
             self.op,
@@ -307,7 +311,9 @@ impl Aggregator {
         notes: &mut Annotations,
         budget: &ScanBudget,
     ) -> Result<(), QueryError> {
-        let (op, width, steps) = (self.op, cell::width(self.op), self.steps());
+        let op = self.op;
+        let width = cell::width(self.op);
+        let steps = self.steps();
         let mut findings = Findings::default();
         for mut more in groups {
             budget.check()?;
@@ -367,7 +373,8 @@ impl Aggregator {
         if width == 0 {
             return Ok(None);
         }
-        let (mut columns, mut findings) = (Vec::with_capacity(self.groups.len()), Findings::default());
+        let mut columns = Vec::with_capacity(self.groups.len());
+        let mut findings = Findings::default();
         for group in &self.groups {
             let value = |(step, cell): (usize, &[f64])| {
                 let float = cell::result(self.op, cell);

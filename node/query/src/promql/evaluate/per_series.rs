@@ -136,8 +136,8 @@ impl<'a> SeriesEvaluator<'a> {
         let samples = Samples { labels, delta, times, values, histograms, births, omitted };
         let PushedDown { function, shift, timeline, extension, positions, .. } = self.pushed;
         if let Some(function) = *function {
-            let (series, name) =
-                (select::without_stale(samples).for_function(function), labels.get(METRIC_NAME));
+            let series = select::without_stale(samples).for_function(function);
+            let name = labels.get(METRIC_NAME);
             let call = over_range::RangeCall {
                 function,
                 shift: *shift,

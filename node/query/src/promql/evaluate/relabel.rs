@@ -13,8 +13,10 @@ impl Evaluator<'_> {
         when: &Timeline,
     ) -> Result<Vec<Column>, QueryError> {
         let mut columns = self.vector(&args[0], when)?;
-        let (target, replacement) = (text(&args[1])?, text(&args[2])?);
-        let (source, pattern) = (text(&args[3])?, text(&args[4])?);
+        let target = text(&args[1])?;
+        let replacement = text(&args[2])?;
+        let source = text(&args[3])?;
+        let pattern = text(&args[4])?;
         let regex = whole(pattern).map_err(|_| {
             QueryError::bad(format!("invalid regular expression in label_replace(): {pattern}"))
         })?;
@@ -29,7 +31,8 @@ impl Evaluator<'_> {
 
     pub(super) fn label_join(&mut self, args: &[Node], when: &Timeline) -> Result<Vec<Column>, QueryError> {
         let mut columns = self.vector(&args[0], when)?;
-        let (target, separator) = (text(&args[1])?, text(&args[2])?);
+        let target = text(&args[1])?;
+        let separator = text(&args[2])?;
         let sources = args[3..].iter().map(text).collect::<Result<Vec<_>, _>>()?;
         check_name(target, "label_join")?;
         for column in &mut columns {

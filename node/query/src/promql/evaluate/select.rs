@@ -261,7 +261,9 @@ impl WindowCursor {
         end_ms: i64,
         range_ms: i64,
     ) -> Option<Window<'s>> {
-        let (times, values, births) = (&*series.times, &*series.values, &*series.births);
+        let times = &*series.times;
+        let values = &*series.values;
+        let births = &*series.births;
         let start_ms = end_ms - range_ms;
         let first = skip_while(times, self.samples.0, |time_ms| time_ms <= start_ms);
         let after = skip_while(times, self.samples.1, |time_ms| time_ms <= end_ms);
@@ -269,15 +271,14 @@ impl WindowCursor {
         if first >= after {
             return None;
         }
-        let (births, restarts) = match births.is_empty() && series.restarts.is_empty() {
-            true => (&[][..], &[][..]),
-            false => {
-                self.births.0 = skip_while(births, self.births.0, |birth_ms| birth_ms < start_ms);
-                self.births.1 = skip_while(births, self.births.1, |birth_ms| birth_ms < end_ms);
-                self.restarts.0 = skip_while(&series.restarts, self.restarts.0, |at| at <= first);
-                self.restarts.1 = skip_while(&series.restarts, self.restarts.1, |at| at < after);
-                (&births[self.births.0..self.births.1], &series.restarts[self.restarts.0..self.restarts.1])
-            }
+        let (births, restarts) = if births.is_empty() && series.restarts.is_empty() {
+            (&[][..], &[][..])
+        } else {
+            self.births.0 = skip_while(births, self.births.0, |birth_ms| birth_ms < start_ms);
+            self.births.1 = skip_while(births, self.births.1, |birth_ms| birth_ms < end_ms);
+            self.restarts.0 = skip_while(&series.restarts, self.restarts.0, |at| at <= first);
+            self.restarts.1 = skip_while(&series.restarts, self.restarts.1, |at| at < after);
+            (&births[self.births.0..self.births.1], &series.restarts[self.restarts.0..self.restarts.1])
         };
         if !series.omitted.is_empty() {
             let skip = |start: usize, time_ms| {
@@ -349,7 +350,8 @@ impl<'a> Evaluator<'a> {
         let mut matrix = Vec::new();
         for series in self.range_series(range, when)? {
             self.reservation.add(Column::float_bytes(series.times.len()) + series.labels.shallow_bytes())?;
-            let (mut samples, mut histograms) = (Vec::new(), Vec::new());
+            let mut samples = Vec::new();
+            let mut histograms = Vec::new();
             for window in series.windows(range.shift(), range.range_ms(), *when).flatten() {
                 if let Some(extension) = range.extension() {
                     if window.histograms.iter().any(Option::is_some) {
@@ -388,7 +390,8 @@ pub(super) fn without_stale(series: Samples<'_>) -> RangeSeries<'_> {
         histograms = series.histograms.iter().zip(series.values).filter_map(fresh).collect();
         samples = (times.into(), values.into());
     }
-    let (labels, births) = (Cow::Borrowed(series.labels), Cow::Borrowed(series.births));
+    let labels = Cow::Borrowed(series.labels);
+    let births = Cow::Borrowed(series.births);
     RangeSeries {
         omitted: series.omitted,
         ..RangeSeries::new(labels, samples, histograms, series.delta, births)

@@ -23,7 +23,8 @@ impl Evaluator<'_> {
             let warning = "sort is ineffective for range queries since results are always ordered by labels";
             self.notes.warn(warning, at);
         }
-        let (mut columns, is_descending) = (self.vector(&args[0], when)?, function.ends_with("_desc"));
+        let mut columns = self.vector(&args[0], when)?;
+        let is_descending = function.ends_with("_desc");
         if function.starts_with("sort_by_label") {
             let names = args[1..].iter().map(text).collect::<Result<Vec<_>, _>>()?;
             columns.sort_unstable_by(|Column { labels: a, .. }, Column { labels: b, .. }| {

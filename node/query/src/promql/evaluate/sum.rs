@@ -59,7 +59,8 @@ pub(crate) fn sum(values: impl Iterator<Item = f64>) -> f64 {
 /// in Prometheus' `promql/functions.go`).
 #[inline]
 pub(super) fn mean(values: &[f64]) -> f64 {
-    let (Sum { sum, compensation }, count) = (finite_sum(values), values.len() as f64);
+    let Sum { sum, compensation } = finite_sum(values);
+    let count = values.len() as f64;
     if compensation.is_finite() { sum / count + compensation / count } else { guarded_mean(values) }
 }
 
@@ -95,7 +96,8 @@ fn guarded_mean(values: &[f64]) -> f64 {
 
 /// The population variance (Welford).
 pub(crate) fn variance(values: &[f64]) -> f64 {
-    let (mut mean, mut squares) = (Sum::default(), Sum::default());
+    let mut mean = Sum::default();
+    let mut squares = Sum::default();
     for (count, value) in values.iter().enumerate() {
         let delta = value - mean.total();
         mean.add(delta / (count as f64 + 1.0));
@@ -126,7 +128,8 @@ mod tests {
     proptest::proptest! {
         #[test]
         fn the_branch_free_mean_equals_the_guarded_one(values in proptest::collection::vec(proptest::num::f64::ANY, 1..12)) {
-            let (fast, guarded) = (mean(&values), guarded_mean(&values));
+            let fast = mean(&values);
+            let guarded = guarded_mean(&values);
             proptest::prop_assert!(fast == guarded || fast.is_nan() && guarded.is_nan());
         }
     }

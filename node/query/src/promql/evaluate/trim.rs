@@ -7,7 +7,8 @@ use super::native::share_below;
 /// Keeps the observations below `limit` if `keeps_lower`, and otherwise those above it. If that removes any, the sum is
 /// estimated from the remaining buckets.
 pub(super) fn trim(histogram: &NativeHistogram, limit: f64, keeps_lower: bool) -> NativeHistogram {
-    let (mut trimmed, mut is_changed) = (histogram.emptied(), false);
+    let mut trimmed = histogram.emptied();
+    let mut is_changed = false;
     let mut keep = |count: f64, bounds, is_linear| {
         let (share, mean) = remainder(bounds, is_linear, limit, keeps_lower).unwrap_or_default();
         is_changed |= share != 1.0;

@@ -31,7 +31,8 @@ pub(super) struct Header {
 
 /// Encodes the downsampled series that derive from one stored series. None may be empty.
 pub(super) fn encode(header: Header, parts: &[(Part, LeafSeries)]) -> Vec<u8> {
-    let (mut out, mut body) = (vec![VERSION], Vec::new());
+    let mut out = vec![VERSION];
+    let mut body = Vec::new();
     put_signed(&mut out, header.start_ms);
     put_signed(&mut out, header.leading_marker_ms.map_or(-1, |time_ms| time_ms - header.start_ms));
     for (part, series) in parts {
@@ -65,7 +66,8 @@ impl<'a> BlockReader<'a> {
         if reader.byte()? != VERSION {
             return Err(reader.invalid());
         }
-        let (start_ms, marker_ms) = (reader.signed()?, reader.signed()?);
+        let start_ms = reader.signed()?;
+        let marker_ms = reader.signed()?;
         let leading_marker_ms = (marker_ms >= 0).then(|| start_ms.wrapping_add(marker_ms));
         Ok(BlockReader { header: Header { start_ms, leading_marker_ms }, reader })
     }
@@ -206,8 +208,11 @@ impl EncodedSeries<'_> {
     /// Decodes the series, without setting its `delta`. The summaries have only the fields that `access` reads, and
     /// [`Access::Latest`] reads no summaries.
     pub(super) fn decode(mut self, access: Access) -> Result<LeafSeries, FormatError> {
-        let (scale, has_histograms) = (Scale(self.reader.byte()?), self.reader.byte()? != 0);
-        let (samples, summaries, births) = (self.reader.count()?, self.reader.count()?, self.reader.count()?);
+        let scale = Scale(self.reader.byte()?);
+        let has_histograms = self.reader.byte()? != 0;
+        let samples = self.reader.count()?;
+        let summaries = self.reader.count()?;
+        let births = self.reader.count()?;
 
         // Each summary lies between two samples. The indexing below relies on this check.
         let neighbours = self.integers(summaries)?;
@@ -232,8 +237,9 @@ impl EncodedSeries<'_> {
         }
 
         let times = &series.times;
-        let (counts, resets, increases) =
-            (self.integers(summaries)?, self.integers(summaries)?, self.floats(summaries)?);
+        let counts = self.integers(summaries)?;
+        let resets = self.integers(summaries)?;
+        let increases = self.floats(summaries)?;
         let mut omitted = Vec::with_capacity(summaries);
         for (index, at) in neighbours.iter().map(|at| *at as usize).enumerate() {
             // Each omitted sample had its own millisecond.
@@ -266,7 +272,9 @@ impl EncodedSeries<'_> {
         neighbour: impl Fn(usize) -> i64,
     ) -> Result<(), FormatError> {
         let len = omitted.len();
-        let (unchanged, sums, squares) = (self.integers(len)?, self.floats(len)?, self.integers(len)?);
+        let unchanged = self.integers(len)?;
+        let sums = self.floats(len)?;
+        let squares = self.integers(len)?;
         let extremes = [self.integers(len)?, self.integers(len)?];
         for (index, of) in omitted.iter_mut().enumerate() {
             of.hidden_changes = of.count.wrapping_sub(unchanged[index] as u32);
@@ -291,8 +299,10 @@ impl EncodedSeries<'_> {
     /// Inverse of [`put_differences`]. Adds `origin` to each of the `len` values.
     fn differences(&mut self, origin: i64, len: usize, neighbours: &[i64]) -> Result<Vec<i64>, FormatError> {
         let first = origin.wrapping_add(self.reader.signed()?);
-        let (large, small) = (self.integers(neighbours.len())?, self.integers(len - 1 - neighbours.len())?);
-        let (mut values, mut small) = (Vec::with_capacity(len), small.into_iter());
+        let large = self.integers(neighbours.len())?;
+        let small = self.integers(len - 1 - neighbours.len())?;
+        let mut values = Vec::with_capacity(len);
+        let mut small = small.into_iter();
         let mut value = first;
         let mut next = |difference: i64| {
             value = value.wrapping_add(difference);
@@ -316,10 +326,13 @@ impl EncodedSeries<'_> {
         let schema =
             i32::try_from(self.reader.signed()?).ok().filter(|schema| NativeHistogram::is_schema(*schema));
         let schema = schema.ok_or_else(|| self.reader.invalid())?;
-        let (zero_threshold, sum) = (f64::from_bits(self.reader.u64()?), f64::from_bits(self.reader.u64()?));
+        let zero_threshold = f64::from_bits(self.reader.u64()?);
+        let sum = f64::from_bits(self.reader.u64()?);
         let counts = self.floats(2)?;
-        let (zero_count, count, positive, negative) =
-            (counts[0], counts[1], self.buckets()?, self.buckets()?);
+        let zero_count = counts[0];
+        let count = counts[1];
+        let positive = self.buckets()?;
+        let negative = self.buckets()?;
         let custom_bounds = match schema {
             SparseHistogram::CUSTOM_SCHEMA => self.reader.count().and_then(|len| self.floats(len))?,
             _ => Vec::new(),

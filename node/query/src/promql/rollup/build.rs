@@ -77,7 +77,9 @@ impl NewBlocks {
         let tenant = rollup_tenant(owner, resolution);
         self.series.iter().filter_map(move |new| {
             let (_, generation, block) = new.blocks.iter().find(|(of, ..)| *of == resolution)?;
-            let (resource, scope, metric) = (new.resource.clone(), new.scope.clone(), new.metric.clone());
+            let resource = new.resource.clone();
+            let scope = new.scope.clone();
+            let metric = new.metric.clone();
             let series =
                 Series { id: SeriesId(0), resource, scope, metric, attributes: new.attributes.clone() };
             let point = envelope::to_point(new.window, *generation, block.clone());
@@ -121,7 +123,8 @@ pub(crate) fn build(context: &LeafContext<'_>, request: &BuildRequest) -> Result
     if !context.shards.contains(&request.shard) || request.windows.is_empty() {
         return Ok(NewBlocks::default());
     }
-    let (tenant, shards) = (context.tenant.clone(), Arc::new(BTreeSet::from([request.shard])));
+    let tenant = context.tenant.clone();
+    let shards = Arc::new(BTreeSet::from([request.shard]));
     let scope = ScanScope { tenant, shards, time_unix_nano: time_unix_nano(&request.windows) };
     let is_partly_expired =
         context.scan.retention_floor(Signal::Metrics, &scope.tenant) > scope.time_unix_nano.start;
@@ -133,7 +136,8 @@ pub(crate) fn build(context: &LeafContext<'_>, request: &BuildRequest) -> Result
         reply: NewBlocks { is_partly_expired, ..NewBlocks::default() },
         reply_bytes: 0,
     };
-    let (mut result, mut slice) = (Ok(()), Slice { request, owner: None });
+    let mut result = Ok(());
+    let mut slice = Slice { request, owner: None };
     context.scan.samples(&scope, context.budget, PointProjection::Values, &mut slice, &mut |found| {
         result = builder.add(&found);
         if result.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
@@ -146,10 +150,12 @@ fn stored_versions(
     request: &BuildRequest,
     raw: &ScanScope,
 ) -> Result<StoredVersions, QueryError> {
-    let (mut stored, mut charged) = (StoredVersions::default(), Ok(()));
+    let mut stored = StoredVersions::default();
+    let mut charged = Ok(());
     let last_window = Window(request.windows.end.0 - 1)..request.windows.end;
     for &resolution in &request.resolutions {
-        let (tenant, shards) = (rollup_tenant(&raw.tenant, resolution), raw.shards.clone());
+        let tenant = rollup_tenant(&raw.tenant, resolution);
+        let shards = raw.shards.clone();
         let scope = ScanScope { tenant, shards, time_unix_nano: time_unix_nano(&last_window) };
         let mut slice = Slice { request, owner: Some(&raw.tenant) };
         context.scan.samples(&scope, context.budget, PointProjection::All, &mut slice, &mut |found| {
@@ -176,7 +182,8 @@ struct Builder<'a> {
 
 impl Builder<'_> {
     fn add(&mut self, found: &SeriesSamples<'_>) -> Result<(), QueryError> {
-        let (series, times) = (found.series, found.times_unix_nano);
+        let series = found.series;
+        let times = found.times_unix_nano;
         for same in times.chunk_by(|a, b| Window::of(*a) == Window::of(*b)) {
             *self.reply.points.entry(Window::of(same[0])).or_default() += same.len() as u64;
         }
@@ -185,7 +192,8 @@ impl Builder<'_> {
         let found = &selection.as_ref().map_or(*found, HaSelection::samples);
         let Range { start, end } = time_unix_nano(&self.request.windows);
         // The window begins at 0, so that no start time is discarded.
-        let (all, mut scratch) = (Windows::whole(0, millis(end)), self.context.budget.reservation());
+        let all = Windows::whole(0, millis(end));
+        let mut scratch = self.context.budget.reservation();
         let raw = self.parts.extract_owned(&names, found, |_| true, &all, &mut scratch)?;
         let header = Header {
             start_ms: millis(start),

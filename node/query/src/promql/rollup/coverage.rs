@@ -115,7 +115,8 @@ impl Coverage {
         let row = |(window, points): (&Window, &u64)| {
             let time_unix_nano =
                 Day::of(*window).time_unix_nano().end - Window::NANOS + window.0 % Day::WINDOWS;
-            let (value, exemplars) = (PointValue::Int(*points as i64), Vec::new());
+            let value = PointValue::Int(*points as i64);
+            let exemplars = Vec::new();
             let point = Point { time_unix_nano, start_time_unix_nano: 0, flags: 0, value, exemplars };
             MetricRow { series: series.clone(), point }
         };
@@ -139,8 +140,9 @@ pub(crate) fn coverage(
     RowCountCache(cache): &RowCountCache,
 ) -> Result<Coverage, QueryError> {
     let windows = request.days.start.windows().start..request.days.end.windows().start;
-    let (raw, mut found, budget) =
-        (context.scope(&time_unix_nano(&windows)), Coverage::default(), context.budget);
+    let raw = context.scope(&time_unix_nano(&windows));
+    let mut found = Coverage::default();
+    let budget = context.budget;
     context.scan.each_source(Signal::Metrics, &raw, budget, &mut |version, source| {
         let rows = match cache.get(&version.hash) {
             Some(rows) => Some(*rows),
@@ -148,7 +150,8 @@ pub(crate) fn coverage(
                 .flushed_rows(Signal::Metrics, &raw, budget)?
                 .inspect(|rows| cache.insert(version.hash, Arc::new(*rows), ENTRY_BYTES)),
         };
-        let (first, last) = (Window::of(version.first_unix_nano), Window::of(version.last_unix_nano));
+        let first = Window::of(version.first_unix_nano);
+        let last = Window::of(version.last_unix_nano);
         match rows {
             Some(0) => {}
             Some(rows) => *found.flushed.entry(first).or_default() += rows,

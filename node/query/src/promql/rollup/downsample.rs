@@ -23,7 +23,8 @@ pub(super) const OMITTED_MIN: usize = 4;
 /// Downsamples raw samples. The result has no `births`, which the caller copies.
 pub(super) fn downsample(raw: &LeafSeries, bucket_ms: i64) -> LeafSeries {
     let mut kept = LeafSeries { delta: raw.delta, ..LeafSeries::default() };
-    let ((head, tail), mut start) = (if raw.delta { KEPT_OF_DELTAS } else { KEPT }, 0);
+    let (head, tail) = if raw.delta { KEPT_OF_DELTAS } else { KEPT };
+    let mut start = 0;
     while start < raw.times.len() {
         let end = run_end(raw, start, bucket_ms);
         let inner = start + head..end.saturating_sub(tail);
@@ -68,16 +69,18 @@ impl LeafSeries {
 
 /// Returns the end of the run that begins at the sample `start`.
 fn run_end(raw: &LeafSeries, start: usize, bucket_ms: i64) -> usize {
-    let (start_ms, first) = (raw.times[start], raw.values[start]);
+    let start_ms = raw.times[start];
+    let first = raw.values[start];
     let bucket_end_ms = (start_ms + bucket_ms - 1).div_euclid(bucket_ms) * bucket_ms;
     let next_birth = raw.births.get(raw.births.partition_point(|birth_ms| *birth_ms <= start_ms));
     let last_ms = next_birth.map_or(bucket_end_ms, |birth_ms| bucket_end_ms.min(*birth_ms));
     let is_ordinary = |value: f64| value.is_finite() && (!raw.delta || value >= 0.0);
     let continues = |at: &usize| {
         let value = raw.values[*at];
-        let is_alike = match is_ordinary(first) {
-            true => is_ordinary(value),
-            false => !raw.delta && !is_stale(first) && value.to_bits() == first.to_bits(),
+        let is_alike = if is_ordinary(first) {
+            is_ordinary(value)
+        } else {
+            !raw.delta && !is_stale(first) && value.to_bits() == first.to_bits()
         };
         let is_same_histogram = match (raw.histogram(at - 1), raw.histogram(*at)) {
             (Some(before), Some(after)) => {

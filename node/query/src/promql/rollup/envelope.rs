@@ -64,7 +64,8 @@ pub(super) fn blocks<'a>(found: &SeriesSamples<'a>) -> Vec<StoredBlock<'a>> {
     for (row, exemplar) in found.exemplars() {
         let [(_, AnyValue::Bytes(bytes))] = &exemplar.filtered_attributes.0[..] else { continue };
         let time_unix_nano = found.times_unix_nano[row];
-        let (window, generation) = (Window::of(time_unix_nano), Generation(time_unix_nano % Window::NANOS));
+        let window = Window::of(time_unix_nano);
+        let generation = Generation(time_unix_nano % Window::NANOS);
         blocks.pop_if(|earlier| earlier.window == window);
         blocks.push(StoredBlock { window, generation, bytes });
     }

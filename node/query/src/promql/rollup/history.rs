@@ -165,7 +165,8 @@ impl History {
         for (mut block, until_ms) in self.readers().map_err(corrupt)? {
             // A stale marker at the start of a block ends the series of the earlier blocks.
             if let Some(time_ms) = block.header.leading_marker_ms.filter(|time_ms| *time_ms < until_ms) {
-                let (times, values) = (vec![time_ms], vec![f64::from_bits(STALE)]);
+                let times = vec![time_ms];
+                let values = vec![f64::from_bits(STALE)];
                 let marker = LeafSeries { times, values, ..LeafSeries::default() };
                 parts.values_mut().flatten().for_each(|(_, series)| append(series, marker.clone(), until_ms));
             }

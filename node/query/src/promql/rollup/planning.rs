@@ -96,7 +96,8 @@ impl Selector {
         coverage: &Coverage,
         days: &BTreeSet<Day>,
     ) -> Vec<RollupSpan> {
-        let (needed, mut spans) = (self.storage_windows(), Vec::<RollupSpan>::new());
+        let needed = self.storage_windows();
+        let mut spans = Vec::<RollupSpan>::new();
         for &day in days.range(Day::of(needed.start)..).take_while(|day| day.windows().start < needed.end) {
             let Range { start, end } = day.windows();
             let expired_end = policy.floor().clamp(start, end);
@@ -135,7 +136,8 @@ impl Plan {
 
     /// Makes the selectors read rollups where `coverage` allows it. Returns a warning for the response.
     pub fn use_rollups(&mut self, policy: &RollupPolicy, coverage: &Coverage) -> Option<String> {
-        let (days, mut lacks_target_info) = (coverage.days(), false);
+        let days = coverage.days();
+        let mut lacks_target_info = false;
         for selector in self.selectors.iter_mut().filter(|selector| selector.may_use_rollups(policy)) {
             selector.rollups = selector.rollup_spans(policy, coverage, &days);
             let start = selector.storage_windows().start;

@@ -110,7 +110,8 @@ fn interpolate(
         births: std::mem::take(&mut series.births),
         ..LeafSeries::default()
     };
-    let (mut copied, summaries) = (0, series.omitted.len());
+    let mut copied = 0;
+    let summaries = series.omitted.len();
     memory.add(2 * series.heap_bytes())?;
     for omitted in std::mem::take(&mut series.omitted) {
         let later = series.times.partition_point(|time_ms| *time_ms < omitted.before_ms);
@@ -151,8 +152,10 @@ fn push_estimates(
     selector: &Selector,
     memory: &mut MemoryReservation<'_>,
 ) -> Result<(), QueryError> {
-    let (start_ms, intervals) = (series.times[later - 1], i64::from(omitted.count) + 1);
-    let (first, last) = (series.values[later - 1], series.values[later]);
+    let start_ms = series.times[later - 1];
+    let intervals = i64::from(omitted.count) + 1;
+    let first = series.values[later - 1];
+    let last = series.values[later];
     for index in 1..intervals {
         let time_ms = start_ms
             + (i128::from(omitted.before_ms - start_ms) * i128::from(index) / i128::from(intervals)) as i64;

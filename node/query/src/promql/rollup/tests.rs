@@ -46,7 +46,8 @@ fn nanos(time_ms: i64) -> u64 {
 }
 
 fn point(time_ms: i64, start_ms: i64, value: PointValue) -> Point {
-    let (time_unix_nano, start_time_unix_nano) = (nanos(time_ms), nanos(start_ms));
+    let time_unix_nano = nanos(time_ms);
+    let start_time_unix_nano = nanos(start_ms);
     Point { time_unix_nano, start_time_unix_nano, flags: 0, value, exemplars: Vec::new() }
 }
 
@@ -58,13 +59,19 @@ fn rows(kind: MetricKind, points: impl IntoIterator<Item = Point>) -> Rows {
 /// Generates points with restarts, gaps, stale markers, special values and samples on the edges of buckets.
 fn random_points(random: &Random, kind: MetricKind, time_ms: Range<i64>) -> Vec<Point> {
     let number = |range: Range<u64>| random.in_range(range) as i64;
-    let (interval_ms, jitter_ms) = (pick(random, &[15_000, 20_000, 60_000]), pick(random, &[1, 1, 900]));
-    let (rarity, unit) = (pick(random, &[12, 150, 5000]), pick(random, &[1.0, 0.01, 1.0 / 3.0]));
-    let (is_rare, is_delta) = (|| number(0..rarity) == 0, super::super::samples::is_delta(kind));
-    let (mut points, mut now_ms, mut start_ms, mut counts) =
-        (Vec::new(), time_ms.start, time_ms.start - 5, [0_u64; 3]);
+    let interval_ms = pick(random, &[15_000, 20_000, 60_000]);
+    let jitter_ms = pick(random, &[1, 1, 900]);
+    let rarity = pick(random, &[12, 150, 5000]);
+    let unit = pick(random, &[1.0, 0.01, 1.0 / 3.0]);
+    let is_rare = || number(0..rarity) == 0;
+    let is_delta = super::super::samples::is_delta(kind);
+    let mut points = Vec::new();
+    let mut now_ms = time_ms.start;
+    let mut start_ms = time_ms.start - 5;
+    let mut counts = [0_u64; 3];
     // As by remote write, a gauge can alternate between floats and layouts of native histograms.
-    let (layouts, mut layout) = (pick(random, &[1, 5]), 0);
+    let layouts = pick(random, &[1, 5]);
+    let mut layout = 0;
     while now_ms < time_ms.end {
         let previous_ms = now_ms;
         now_ms = (now_ms / interval_ms + if is_rare() { number(2..40) } else { 1 }) * interval_ms
@@ -91,7 +98,9 @@ fn random_points(random: &Random, kind: MetricKind, time_ms: Range<i64>) -> Vec<
             MetricKind::Sum { .. } if is_delta && is_rare() => PointValue::Double(-1.0),
             MetricKind::Sum { .. } => PointValue::Double(sum),
             MetricKind::Histogram { .. } => {
-                let (sum, bucket_counts, explicit_bounds) = (Some(sum), counts.to_vec(), vec![1.0, 2.5]);
+                let sum = Some(sum);
+                let bucket_counts = counts.to_vec();
+                let explicit_bounds = vec![1.0, 2.5];
                 PointValue::Histogram(Box::new(Histogram {
                     count,
                     sum,
@@ -125,7 +134,8 @@ fn random_points(random: &Random, kind: MetricKind, time_ms: Range<i64>) -> Vec<
 /// Builds a counter histogram for layout 1, a gauge histogram for 2, and otherwise one with custom buckets.
 fn remote_histogram(layout: i64, counts: [u64; 3], sum: f64) -> PointValue {
     let counts = counts.map(|count| count as f64 / 2.0);
-    let (count, positive) = (counts.iter().sum(), (0..).zip(counts).collect());
+    let count = counts.iter().sum();
+    let positive = (0..).zip(counts).collect();
     let mut histogram = SparseHistogram { count, sum, positive, ..SparseHistogram::default() };
     match layout {
         1 => {}
@@ -139,8 +149,9 @@ fn remote_histogram(layout: i64, counts: [u64; 3], sum: f64) -> PointValue {
 }
 
 fn with_context<T>(scan: &dyn Scan, run: impl FnOnce(&LeafContext<'_>) -> T) -> T {
-    let (shards, budget, limits) =
-        (Arc::new([Shard(0)].into()), &ScanBudget::unlimited(), &Limits::default());
+    let shards = Arc::new([Shard(0)].into());
+    let budget = &ScanBudget::unlimited();
+    let limits = &Limits::default();
     run(&LeafContext { scan, tenant: Tenant::default(), shards, budget, limits })
 }
 
@@ -216,7 +227,8 @@ fn numbers(output: &QueryOutput) -> BTreeMap<String, f64> {
 
 #[track_caller]
 fn assert_close(found: &QueryOutput, expected: &QueryOutput, tolerance: f64, query: &str) {
-    let (found, expected) = (numbers(found), numbers(expected));
+    let found = numbers(found);
+    let expected = numbers(expected);
     assert_eq!(Vec::from_iter(found.keys()), Vec::from_iter(expected.keys()), "{query}");
     for ((key, found), expected) in found.iter().zip(expected.values()) {
         let is_close = (found - expected).abs() <= tolerance * expected.abs().max(1e-3);
@@ -236,7 +248,9 @@ proptest! {
         let selector = "label_replace(X, 'name', '', '', '')";
         let names: &[&str] = if kind.is_scalar() { &["m(_total)?"] } else { &["m(_bucket)?", "m_sum", "m_count"] };
         for function in EXACT_FUNCTIONS.split_whitespace().chain([""]) {
-            let (name, range_ms, step_ms) = (pick(random, names), buckets(1..4), buckets(1..4));
+            let name = pick(random, names);
+            let range_ms = buckets(1..4);
+            let step_ms = buckets(1..4);
             let inner = match function {
                 "" => format!("{{__name__=~'{name}'}}"),
                 _ => format!("{function}({{__name__=~'{name}'}}[{range_ms}ms])"),
@@ -383,8 +397,8 @@ impl Cluster {
 async fn stale_rollups_are_read_only_after_points_expire() {
     let policy =
         RollupPolicy { tiers: [(Resolution::Hour, RollupTier::default())].into(), floor_unix_nano: 0 };
-    let (mut cluster, tenant) =
-        (Cluster { store: TestStore::empty().await, policy, requests: 0 }, &Tenant::default());
+    let mut cluster = Cluster { store: TestStore::empty().await, policy, requests: 0 };
+    let tenant = &Tenant::default();
     let samples = |times_ms: &[i64], value| {
         rows(MetricKind::Gauge, times_ms.iter().map(|ms| point(START_MS + ms, 0, PointValue::Int(value))))
     };

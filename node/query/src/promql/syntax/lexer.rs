@@ -47,7 +47,8 @@ impl Token<'_> {
         if self.kind != TokenKind::String {
             return Err(self.unexpected("a string"));
         }
-        let (quote, mut rest) = (self.text.as_bytes()[0], &self.text[1..self.text.len() - 1]);
+        let quote = self.text.as_bytes()[0];
+        let mut rest = &self.text[1..self.text.len() - 1];
         let mut bytes = Vec::with_capacity(rest.len());
         while let Some((plain, escape)) = rest.split_once('\\').filter(|_| quote != b'`') {
             bytes.extend_from_slice(plain.as_bytes());
@@ -86,8 +87,10 @@ fn unescape(text: &str, quote: u8, out: &mut Vec<u8>) -> Option<usize> {
 
 /// Returns the tokens of a query. The last one is [`TokenKind::End`].
 pub(super) fn tokenize(query: &str) -> Result<Vec<Token<'_>>, QueryError> {
-    let (mut tokens, mut rest) = (Vec::new(), query);
-    let (mut at, mut is_in_brackets) = (Position { line: 1, column: 1 }, false);
+    let mut tokens = Vec::new();
+    let mut rest = query;
+    let mut at = Position { line: 1, column: 1 };
+    let mut is_in_brackets = false;
     while let Some(first) = rest.chars().next() {
         let length = match first {
             '#' => rest.find(['\n', '\r']).unwrap_or(rest.len()),

@@ -142,7 +142,8 @@ impl<'a> Parser<'a> {
             return Ok(None);
         }
         let sign = self.advance_operator()?;
-        let (is_negative, mut operand) = (sign.is("-"), operand(self)?);
+        let is_negative = sign.is("-");
+        let mut operand = operand(self)?;
         if let Syntax::Number { value, .. } = &mut *operand.syntax {
             *value = if is_negative { -*value } else { *value };
             return Ok(Some(Expr { at: sign.at, ..operand }));
@@ -208,7 +209,8 @@ impl<'a> Parser<'a> {
 
     fn aggregate(&mut self, op: Aggregation) -> Result<Syntax, QueryError> {
         self.advance();
-        let (leading, args) = (self.grouping()?, self.arguments(op.name())?);
+        let leading = self.grouping()?;
+        let args = self.arguments(op.name())?;
         let grouping = if leading.is_some() { leading } else { self.grouping()? };
         Ok(Syntax::Aggregate { op, grouping: grouping.unwrap_or(Grouping::By(Vec::new())), args })
     }

@@ -86,7 +86,8 @@ impl Parser<'_> {
 
     /// Parses `[range]` or `[range:step]`.
     fn brackets(&mut self, mut expr: Expr) -> Result<Expr, QueryError> {
-        let (open, range) = (self.advance(), duration(self.nested()?)?);
+        let open = self.advance();
+        let range = duration(self.nested()?)?;
         if self.accept(":") {
             let step = if self.peek().is("]") { None } else { Some(duration(self.nested()?)?) };
             self.require("]")?;

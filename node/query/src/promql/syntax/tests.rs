@@ -117,7 +117,8 @@ fn formatting_preserves_the_plan() {
         ("length", "5m; 1.0015; 2 ^ 3 - -1s; max_of(step(), 1h)"),
         ("number", "1; -2e-9; 1e30; 1m"),
     ];
-    let (random, positions) = (Random::from_seed(1), regex::Regex::new(r"Position \{.*?\}").unwrap());
+    let random = Random::from_seed(1);
+    let positions = regex::Regex::new(r"Position \{.*?\}").unwrap();
     let planned =
         |query: &str| plan(query).map(|plan| positions.replace_all(&format!("{plan:?}"), "").into_owned());
     for _ in 0..300 {

@@ -149,7 +149,8 @@ fn check_operator(
     operands: [Kind; 2],
     matching: &Matching,
 ) -> Result<(), QueryError> {
-    let (has_scalar, has_vector) = (operands.contains(&Scalar), operands.contains(&Vector));
+    let has_scalar = operands.contains(&Scalar);
+    let has_vector = operands.contains(&Vector);
     let Matching { on, ref labels, side, ref include, return_bool, .. } = *matching;
     if let Some(label) = include.iter().find(|label| on && labels.contains(label)) {
         return Err(at.error(format!("label {label:?} must not occur in ON and GROUP clause at once")));

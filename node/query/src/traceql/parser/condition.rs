@@ -103,7 +103,8 @@ impl Parser {
         right: Operand,
         at: Position,
     ) -> Result<Operand, QueryError> {
-        let (left, right) = (number(left, at)?, number(right, at)?);
+        let left = number(left, at)?;
+        let right = number(right, at)?;
         if let (Computed::Value(left), Computed::Value(right)) = (&left, &right) {
             let value = constant(op, left, right)
                 .ok_or_else(|| error_at(at, "the arithmetic result is undefined or out of range"))?;

@@ -85,7 +85,8 @@ impl Parser {
     /// Returns whether a spanset pipeline follows, rather than arithmetic. Both can start with parentheses, which in a
     /// pipeline enclose spansets but no metrics function.
     fn begins_pipeline(&self) -> bool {
-        let (mut depth, mut has_spans) = (0, false);
+        let mut depth = 0;
+        let mut has_spans = false;
         for token in self.upcoming() {
             match token {
                 Token::Symbol("(") => depth += 1,
@@ -102,12 +103,13 @@ impl Parser {
     }
 
     fn series_expression(&mut self) -> Result<Term, QueryError> {
-        let of = match self.begins_pipeline() {
-            true => self.aggregation()?,
-            false => match self.series_arithmetic(0)? {
+        let of = if self.begins_pipeline() {
+            self.aggregation()?
+        } else {
+            match self.series_arithmetic(0)? {
                 Term::Series(expression) => expression,
                 constant => return Ok(constant),
-            },
+            }
         };
         let stages = self.series_stages()?;
         if self.symbol().and_then(arithmetic_op).is_some() {
@@ -134,7 +136,8 @@ impl Parser {
     }
 
     fn aggregation(&mut self) -> Result<SeriesExpr, QueryError> {
-        let (of, at) = (self.function_input()?, self.at());
+        let of = self.function_input()?;
+        let at = self.at();
         let name = self.peek().and_then(function_name).unwrap_or_default().to_owned();
         let mut function = function(&name).ok_or_else(|| error_at(at, COMPARE_IS_FINAL))?;
         self.next += 1;
@@ -175,11 +178,10 @@ impl Parser {
         }
         self.expect("(")?;
         let selection = self.spanset_part()?;
-        let values_max = match self.take(",") {
-            true => {
-                self.integer(1..=VALUES_MAX as i64, &format!("a number of values from 1 to {VALUES_MAX}"))?
-            }
-            false => COMPARED_VALUES,
+        let values_max = if self.take(",") {
+            self.integer(1..=VALUES_MAX as i64, &format!("a number of values from 1 to {VALUES_MAX}"))?
+        } else {
+            COMPARED_VALUES
         };
         let mut window_unix_nano = None;
         if self.take(",") {
@@ -296,7 +298,8 @@ fn combine(op: ArithmeticOp, left: Term, right: Term, at: Position) -> Result<Te
             return Err(error_at(at, "metrics queries can be combined with +, -, * and / only"));
         }
         (left, right) => {
-            let (left, right) = (left.into_expression(), right.into_expression());
+            let left = left.into_expression();
+            let right = right.into_expression();
             return Ok(Term::Series(SeriesExpr::Arithmetic { op, left, right }));
         }
     };

@@ -90,7 +90,8 @@ impl Parser {
 
     /// Parses an aggregate filter such as `count() > 2`.
     fn having(&mut self) -> Result<Stage, QueryError> {
-        let (at, left) = (self.at(), self.set_value(0)?);
+        let at = self.at();
+        let left = self.set_value(0)?;
         let op = self.symbol().and_then(comparison_op).filter(|op| !matches!(op, Op::Regex | Op::NotRegex));
         let Some(op) = op else { return Err(self.unexpected("a comparison")) };
         self.next += 1;

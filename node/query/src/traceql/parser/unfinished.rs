@@ -50,7 +50,8 @@ impl Parser {
     /// Skips to the `&&`, `||` or bracket that ends the current condition. Returns whether any tokens were
     /// skipped.
     pub(super) fn skip_condition(&mut self) -> bool {
-        let (start, mut open) = (self.next, 0);
+        let start = self.next;
+        let mut open = 0;
         while let Some(token) = self.peek() {
             match token {
                 Token::Symbol("&&" | "||" | ")") if open == 0 => break,

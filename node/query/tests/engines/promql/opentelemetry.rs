@@ -90,7 +90,8 @@ fn delta_rate_is_independent_of_other_reads() {
         let alone = world.query("increase(d_total[1m])", f64::from(seconds));
         let among =
             world.query_range("increase(d_total[1m])", 30, i64::from(seconds), i64::from(seconds) - 30);
-        let (alone, among) = (alone.rsplit(' ').next(), among.rsplit(' ').next());
+        let alone = alone.rsplit(' ').next();
+        let among = among.rsplit(' ').next();
         assert_eq!(alone, among.and_then(|last| last.split('@').next()), "at {seconds}");
     }
 }
@@ -181,7 +182,8 @@ fn concurrent_streams_get_a_distinguishing_label() {
     }
     world.samples("only_b", GAUGE, &[], 10.0, [3.0; 10]);
     let labels = |room: &str| format!(r#"{{job="cart", otel_stream="room={room}", service_name="cart"}}"#);
-    let (a, b) = (labels("a"), labels("b"));
+    let a = labels("a");
+    let b = labels("b");
     assert_eq!(world.query("m", 90.0), format!("m{a} 1\nm{b} 2"));
     assert_eq!(world.query("n / m", 90.0), format!("{a} 2\n{b} 2"));
     assert_eq!(world.query("only_b / ignoring (otel_stream) group_right m", 90.0), format!("{a} 3\n{b} 1.5"));
@@ -205,7 +207,8 @@ fn same_metric_in_two_scopes_stays_separate() {
         let stream = format!(r#"otel_stream="otel_scope_name={scope}""#);
         format!(r#"{{instance="i", job="cart", {stream}, service_instance_id="i", service_name="cart"}}"#)
     };
-    let (grpc, http) = (labels("grpc"), labels("http"));
+    let grpc = labels("grpc");
+    let http = labels("http");
     assert_eq!(world.query("h_count", 60.0), format!("h_count{grpc} 540\nh_count{http} 180"));
     assert_eq!(
         world.query("histogram_quantile(0.5, rate(h_bucket[1m]))", 60.0),

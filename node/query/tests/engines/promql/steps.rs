@@ -110,7 +110,8 @@ proptest! {
         // All samples are within the lookback delta of all boundaries.
         let world = world(&[(true, 0, points.into_iter().filter(|(seconds, _)| *seconds < 300).collect())]);
         let increase = |range, offset| format!("(sum(increase(c_total[{range}] {modifier} offset {offset})) or vector(0))");
-        let (whole, parts) = (increase(earlier + later, 0), [increase(earlier, later), increase(later, 0)]);
+        let whole = increase(earlier + later, 0);
+        let parts = [increase(earlier, later), increase(later, 0)];
         prop_assert_eq!(world.query(&format!("abs({whole} - {})", parts.join(" - ")), end.into()), "{} 0");
     }
 

@@ -30,7 +30,8 @@ fn run(world: &World, query: &str) -> (String, usize) {
 }
 
 fn classic(count: u64) -> PointValue {
-    let (bucket_counts, explicit_bounds) = (vec![count; 2], vec![1.0]);
+    let bucket_counts = vec![count; 2];
+    let explicit_bounds = vec![1.0];
     PointValue::Histogram(Box::new(Histogram {
         count: 2 * count,
         bucket_counts,
@@ -274,7 +275,8 @@ proptest! {
                 (Err(error), _) if error.kind == QueryErrorKind::Limit && samples_max < 1 << 20 => {}
                 (Ok(pushed), Ok(expected)) => {
                     prop_assert_eq!((&pushed.warnings, &pushed.infos), (&expected.warnings, &expected.infos), "{}", query);
-                    let (pushed, expected) = (numbers(&pushed), numbers(&expected));
+                    let pushed = numbers(&pushed);
+                    let expected = numbers(&expected);
                     let is_close = |((place, a), (other, b)): (&(String, f64), &(String, f64))| {
                         place == other && (a == b || (a - b).abs() <= 1e-9 * b.abs() + 1e-14 || (a.is_nan() && b.is_nan()))
                     };

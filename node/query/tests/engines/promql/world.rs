@@ -195,8 +195,8 @@ pub(crate) fn show(answer: &QueryOutput) -> String {
 /// Formats a histogram as `<count sum buckets…>`.
 fn show_histogram(histogram: &NativeHistogram) -> String {
     let buckets = histogram.buckets().into_iter().map(|bucket| {
-        let (open, close) =
-            (if bucket.lower_inclusive { '[' } else { '(' }, if bucket.upper_inclusive { ']' } else { ')' });
+        let open = if bucket.lower_inclusive { '[' } else { '(' };
+        let close = if bucket.upper_inclusive { ']' } else { ')' };
         format!(" {open}{},{}{close}:{}", round(bucket.lower), round(bucket.upper), round(bucket.count))
     });
     format!("<{} {}{}>", round(histogram.count), round(histogram.sum), buckets.collect::<String>())

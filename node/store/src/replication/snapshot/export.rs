@@ -44,7 +44,8 @@ impl Engine {
         shards: &BTreeSet<Shard>,
         is_exact: bool,
     ) -> Result<Vec<SegmentOffer>, StoreError> {
-        let (windows, floors) = (start_export(snapshot, segments)?, self.state.lock().floors.clone());
+        let windows = start_export(snapshot, segments)?;
+        let floors = self.state.lock().floors.clone();
         let taken = ShardSelection { shards: Some(shards), dropped: &snapshot.dropped };
         let mut offers = Vec::new();
         for inputs in windows.into_values() {
@@ -83,7 +84,8 @@ impl Engine {
         segments: &BTreeSet<u64>,
         shards: &BTreeSet<Shard>,
     ) -> Result<Vec<SegmentOffer>, StoreError> {
-        let (windows, floors) = (start_export(snapshot, segments)?, snapshot.floors.clone());
+        let windows = start_export(snapshot, segments)?;
+        let floors = snapshot.floors.clone();
         let selection = |shards| ShardSelection { shards: Some(shards), dropped: &snapshot.dropped };
         let mut offers = Vec::new();
         for inputs in windows.into_values() {
@@ -131,7 +133,8 @@ impl Engine {
         let mut suspects = BTreeSet::new();
         for (index, one) in inputs.iter().enumerate() {
             for other in &inputs[..index] {
-                let (a, b) = (&one.meta.info, &other.meta.info);
+                let a = &one.meta.info;
+                let b = &other.meta.info;
                 if a.min_time_unix_nano <= b.max_time_unix_nano
                     && b.min_time_unix_nano <= a.max_time_unix_nano
                 {
@@ -147,8 +150,8 @@ impl Engine {
         }
 
         // A merge yields each key once, so stored rows in excess of the merged rows are duplicates.
-        let (inputs, selection) =
-            (merge::read_all(inputs)?, ShardSelection { shards: Some(&suspects), ..selection });
+        let inputs = merge::read_all(inputs)?;
+        let selection = ShardSelection { shards: Some(&suspects), ..selection };
         let mut surplus: BTreeMap<Shard, u64> = BTreeMap::new();
         for input in &inputs {
             for group in input.groups().iter().filter(|group| selection.has(input.open, group.shard)) {
@@ -196,7 +199,8 @@ fn in_chunks(inputs: &[Arc<OpenSegment>], shards: BTreeSet<Shard>, bytes_max: u6
     for (shard, bytes) in inputs.iter().flat_map(|segment| segment.shard_bytes()) {
         sizes.entry(shard).and_modify(|sum| *sum += bytes);
     }
-    let (mut chunks, mut sum) = (Vec::<BTreeSet<Shard>>::new(), 0);
+    let mut chunks = Vec::<BTreeSet<Shard>>::new();
+    let mut sum = 0;
     for (shard, bytes) in sizes {
         sum += bytes;
         match chunks.last_mut().filter(|_| sum <= bytes_max) {

@@ -110,10 +110,12 @@ impl Engine {
         floors: &Floors,
     ) -> Result<PendingSegments, StoreError> {
         let mut named = PendingSegments::default();
-        let (mut whole, mut replaced) = (Vec::new(), Vec::new());
+        let mut whole = Vec::new();
+        let mut replaced = Vec::new();
         // Use a separate `SegmentContext` (trash, loss flag and cache): these files are neither published nor
         // acknowledged.
-        let (disk, objects) = (self.env.disk.clone(), self.home.objects.clone());
+        let disk = self.env.disk.clone();
+        let objects = self.home.objects.clone();
         let home = SegmentContext::new(disk, self.options.segment_cache_bytes_max, objects);
         for offer in dedup_offers(offers) {
             self.check_open()?;
@@ -181,7 +183,8 @@ impl Engine {
                 (received, None)
             }
         };
-        let (id, now) = (self.new_segment_id(), self.env.clock.now_unix_nanos());
+        let id = self.new_segment_id();
+        let now = self.env.clock.now_unix_nanos();
         let meta = SegmentMeta {
             tiered,
             is_installed: true,

@@ -94,7 +94,8 @@ impl Engine {
         self: &Arc<Self>,
         info: SegmentInfo,
     ) -> Result<Option<IncomingSegment>, StoreError> {
-        let (disk, dir) = (self.env.disk.clone(), segments_dir(&self.options));
+        let disk = self.env.disk.clone();
+        let dir = segments_dir(&self.options);
         let min_free_bytes = self.options.min_free_bytes;
         // A cancelled install may still be using the received files.
         let naming = self.receiving.clone().lock_owned().await;
@@ -145,7 +146,8 @@ impl Engine {
         offered: &[SegmentInfo],
         later: &BTreeSet<(Signal, Window)>,
     ) -> Result<(), StoreError> {
-        let (disk, dir) = (self.env.disk.clone(), segments_dir(&self.options));
+        let disk = self.env.disk.clone();
+        let dir = segments_dir(&self.options);
         let offered: BTreeSet<String> = offered.iter().map(content_name).collect();
         let later: Vec<String> =
             later.iter().map(|(signal, window)| content_name_prefix(*signal, *window)).collect();

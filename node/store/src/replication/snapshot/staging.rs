@@ -55,7 +55,8 @@ impl Engine {
             return Ok((Vec::new(), offers));
         };
         let is_same_store = peer_url == Some(objects.url());
-        let ((_caller, is_over), engine) = (CancelOnDrop::new(), self.clone());
+        let (_caller, is_over) = CancelOnDrop::new();
+        let engine = self.clone();
         let split = move || {
             let listing = match objects.list(&folder) {
                 Ok(listing) => Some(listing),
@@ -66,7 +67,8 @@ impl Engine {
                 }
                 Err(error) => return Err(failed(LIST_OBJECTS, &error)),
             };
-            let (mut adopted, mut copied) = (Vec::new(), Vec::new());
+            let mut adopted = Vec::new();
+            let mut copied = Vec::new();
             for offer in offers {
                 is_over.check()?;
                 let is_listed = |name: &String| {
@@ -122,7 +124,8 @@ impl Engine {
         let engine = self.clone();
         let keep = move || {
             let _naming = naming;
-            let (disk, dir) = (&engine.env.disk, segments_dir(&engine.options));
+            let disk = &engine.env.disk;
+            let dir = segments_dir(&engine.options);
             // If the staged file has been renamed, it was installed or is about to be deleted.
             if let Some(staged) = engine.home.staging.get(&offer.info)
                 && disk.exists(&staged.path).map_err(receive::io("check for a received segment"))?
@@ -161,7 +164,9 @@ impl Engine {
 
     fn stage(&self, uploaded: UploadedSegment) -> Result<(), StoreError> {
         let UploadedSegment { segment, object, file, mut guard } = uploaded;
-        let (dir, info, disk) = (segments_dir(&self.options), &segment.meta.info, &self.env.disk);
+        let dir = segments_dir(&self.options);
+        let info = &segment.meta.info;
+        let disk = &self.env.disk;
         let partial = partial_path(&dir, info);
         let end_start =
             segment.write_index(&partial).map_err(receive::io("write the index of a received segment"))?;

@@ -60,7 +60,8 @@ struct BatchScan<'a> {
 
 impl<'a> BatchScan<'a> {
     fn run(&mut self, visit: BatchVisitor<'_>) -> Result<ControlFlow<()>, ScanError> {
-        let (sources, order) = (self.sources, self.request.order);
+        let sources = self.sources;
+        let order = self.request.order;
         // Without an order, memtables come first and segments follow in storage order.
         let rank = |(min, max), unordered| {
             if order == Order::Any { unordered } else { order.rank(min).min(order.rank(max)) }
@@ -87,7 +88,8 @@ impl<'a> BatchScan<'a> {
             Task::Prune(segment) if segment.is_tiered() => Some(*segment),
             _ => None,
         });
-        let (mut upcoming, mut readahead) = (tiered.collect::<Vec<_>>().into_iter(), PREFETCH_SEGMENTS);
+        let mut upcoming = tiered.collect::<Vec<_>>().into_iter();
+        let mut readahead = PREFETCH_SEGMENTS;
 
         while let Some(((first, _), task)) = queue.tasks.pop_first()
             && first <= self.rank_max
@@ -146,7 +148,8 @@ impl<'a> BatchScan<'a> {
     }
 
     fn read(&mut self, chunk: &ScanChunk<'a>, visit: BatchVisitor<'_>) -> Result<Flow, ScanError> {
-        let (sources, order) = (self.sources, self.request.order);
+        let sources = self.sources;
+        let order = self.request.order;
         sources.with_batch(chunk, |mut batch| {
             let is_accessed = batch.access_probe();
             let (min, max) = chunk.times();
@@ -175,7 +178,8 @@ impl<'a> BatchScan<'a> {
     }
 
     fn deduplicate(&mut self, chunk: &ScanChunk<'a>, batch: &mut ColumnBatch<'_>) -> Result<(), ScanError> {
-        let (sources, ScanRequest { signal, deduplication, order, .. }) = (self.sources, *self.request);
+        let sources = self.sources;
+        let ScanRequest { signal, deduplication, order, .. } = *self.request;
         if deduplication == Deduplication::Off {
             return Ok(());
         }

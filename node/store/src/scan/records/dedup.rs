@@ -42,7 +42,8 @@ struct WindowState<'a> {
 
 impl<'a> LogDeduplicator<'a> {
     pub(super) fn new(sources: &'a Sources<'a>, order: Order) -> Self {
-        let (overlaps, memory) = (sources.overlaps(), sources.budget.reservation());
+        let overlaps = sources.overlaps();
+        let memory = sources.budget.reservation();
         let content = ContentDeduplicator::new(sources, order);
         LogDeduplicator { sources, order, overlaps, windows: BTreeMap::new(), content, memory }
     }
@@ -78,7 +79,8 @@ impl<'a> LogDeduplicator<'a> {
                 self.retain_new(batch)?;
             }
             ScanChunk::Page(page) => {
-                let (id, window) = (page.segment.meta.id, page.segment.meta.info.window);
+                let id = page.segment.meta.id;
+                let window = page.segment.meta.info.window;
                 // An unordered scan does not return to earlier windows.
                 self.windows.retain(|other, _| *other >= window || self.order != Order::Any);
                 self.add_requests(window, Some(id), &requests)?;
@@ -103,7 +105,8 @@ impl<'a> LogDeduplicator<'a> {
         source: Option<u64>,
         requests: &[RequestId],
     ) -> Result<(), ScanError> {
-        let (sources, state) = (self.sources, self.windows.entry(window).or_default());
+        let sources = self.sources;
+        let state = self.windows.entry(window).or_default();
         let known = state.conflicts.len();
         for request in requests {
             let owner = *state.owners.entry(*request).or_insert(source);
@@ -128,8 +131,9 @@ impl<'a> LogDeduplicator<'a> {
 
     /// Deselects the records that have been seen, and marks the rest as seen.
     fn retain_new(&mut self, batch: &mut ColumnBatch<'_>) -> Result<(), ScanError> {
-        let (mut keys, mut times, mut mask) =
-            (batch.record_keys()?, batch.times()?, Vec::with_capacity(batch.len()));
+        let mut keys = batch.record_keys()?;
+        let mut times = batch.times()?;
+        let mut mask = Vec::with_capacity(batch.len());
         while let Some(window) = times.first().copied().map(Window::of) {
             let range = window.start_unix_nano()..window.end_unix_nano();
             let len = 1 + times[1..].iter().take_while(|time| range.contains(time)).count();
@@ -176,7 +180,8 @@ impl DedupSet {
         if ordinal >= SPARSE_ORDINAL_MIN {
             return self.insert_sparse(request, ordinal);
         }
-        let (block, ordinal) = ((request, ordinal / BITMAP_BITS_MAX), ordinal % BITMAP_BITS_MAX);
+        let block = (request, ordinal / BITMAP_BITS_MAX);
+        let ordinal = ordinal % BITMAP_BITS_MAX;
         let slot = match self.last {
             Some((last, slot)) if last == block => slot,
             _ if request.content_hash().is_some() => return true,
@@ -187,7 +192,8 @@ impl DedupSet {
             }),
         };
         self.last = Some((block, slot));
-        let (word, bit) = ((ordinal / u64::BITS) as usize, 1 << (ordinal % u64::BITS));
+        let word = (ordinal / u64::BITS) as usize;
+        let bit = 1 << (ordinal % u64::BITS);
         let words = &mut self.ordinals[slot];
         if words.len() <= word {
             self.bytes += (word + 1 - words.len()) * 2 * size_of::<u64>();
@@ -219,7 +225,8 @@ mod tests {
     proptest! {
         #[test]
         fn duplicate_records_are_recognized(records in proptest::collection::vec((0_u128..5, 0_u32..200), 0..300)) {
-            let (mut seen, mut model) = (DedupSet::default(), BTreeSet::new());
+            let mut seen = DedupSet::default();
+            let mut model = BTreeSet::new();
             for (request, ordinal) in records {
                 prop_assert_eq!(seen.insert(RequestId(request), ordinal), model.insert((request, ordinal)));
             }

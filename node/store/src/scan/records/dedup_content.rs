@@ -65,7 +65,8 @@ impl<'a> ContentDeduplicator<'a> {
             self.windows.retain(|window, _| *window >= page.segment.meta.info.window);
         }
 
-        let (candidates, mut mask) = (candidates(batch, overlaps)?, vec![true; batch.len()]);
+        let candidates = candidates(batch, overlaps)?;
+        let mut mask = vec![true; batch.len()];
         let group = |record: &Candidate| (record.stream, Window::of(record.time_unix_nano));
         for records in candidates.chunk_by(|a, b| group(a) == group(b)) {
             let (stream, window) = group(&records[0]);
@@ -129,9 +130,11 @@ impl WindowState<'_> {
 
 /// Returns the selected records that have a content id, and a time that several sources cover.
 fn candidates(batch: &ColumnBatch<'_>, overlaps: &Overlaps) -> Result<Vec<Candidate>, ScanError> {
-    let (times, streams) = (batch.times()?, &batch.streams()?.indices);
+    let times = batch.times()?;
+    let streams = &batch.streams()?.indices;
     let candidates = batch.record_keys()?.enumerate().filter_map(|(row, (id, ordinal))| {
-        let (key, time) = (id.content_hash()? ^ u64::from(ordinal), times[row]);
+        let key = id.content_hash()? ^ u64::from(ordinal);
+        let time = times[row];
         overlaps.touch(time..=time).then_some(Candidate {
             row,
             stream: streams[row],

@@ -35,9 +35,11 @@ pub(crate) fn scan_since(
 
     // Segments are immutable, so each is read once. The new checkpoint omits those that no longer exist.
     let key = |segment: &OpenSegment| (segment.meta.id, segment.meta.info.checksum);
-    let (mut next, mut new_segments) = (ScanCheckpoint::default(), Vec::new());
+    let mut next = ScanCheckpoint::default();
+    let mut new_segments = Vec::new();
     for segment in pin.segments.0.iter().filter(|segment| segment.meta.info.signal == signal) {
-        let (info, is_read) = (&segment.meta.info, checkpoint.segments.contains(&key(segment)));
+        let info = &segment.meta.info;
+        let is_read = checkpoint.segments.contains(&key(segment));
         if is_read || overlaps(info.min_time_unix_nano..=info.max_time_unix_nano) {
             next.segments.insert(key(segment));
             new_segments.extend((!is_read).then(|| segment.clone()));

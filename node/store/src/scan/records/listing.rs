@@ -19,8 +19,9 @@ pub(crate) fn span_dictionary(
     let profile = sources.budget.profile();
     let _timer = profile.time(Phase::Prune);
     profile.describe(|| format!("read the segment dictionaries of {listing:?}"));
-    let (mut entries, mut listed, mut memory) =
-        (HashSet::<Vec<u8>>::default(), ListedSegments::default(), sources.budget.reservation());
+    let mut entries = HashSet::<Vec<u8>>::default();
+    let mut listed = ListedSegments::default();
+    let mut memory = sources.budget.reservation();
 
     // Read fully covered segments first, so that partly covered ones are more likely to have nothing new.
     let mut segments = sources.segments.clone();
@@ -34,7 +35,8 @@ pub(crate) fn span_dictionary(
         let in_scope = directory.groups().iter().map(|group| {
             group.tenant == sources.scope.tenant && sources.shards(segment).contains(&group.shard)
         });
-        let (in_scope, mut index) = (in_scope.collect::<Vec<_>>(), IndexReader::new(segment, &directory));
+        let in_scope = in_scope.collect::<Vec<_>>();
+        let mut index = IndexReader::new(segment, &directory);
         let found = index.dictionary(listing, &in_scope).map_err(in_segment(segment))?;
         profile.add(Counter::IndexBytes, index.bytes_read());
         let Some(mut found) = found else { continue };

@@ -37,7 +37,8 @@ pub(super) fn prefetch(
     predicate: &Predicate<'_>,
     pages: Vec<usize>,
 ) {
-    let (index, planned) = (IndexReader::new(segment, directory), Some(PlannedReads::default()));
+    let index = IndexReader::new(segment, directory);
+    let planned = Some(PlannedReads::default());
     let mut pruner = Pruner { segment, directory, index, planned };
     let is_pruned = pruner.filter(predicate, pages).is_ok_and(|pages| pages.is_empty());
     let Some(PlannedReads { keys, needs_streams }) = pruner.planned.filter(|_| !is_pruned) else { return };
@@ -180,7 +181,8 @@ impl Pruner<'_> {
         }
         let mut candidates: Vec<_> = pages.into_iter().map(|page| (page, range(page), false)).collect();
         for id in ids {
-            let (number, hash) = (u128::from_be_bytes(*id), trace_id_hash(id));
+            let number = u128::from_be_bytes(*id);
+            let hash = trace_id_hash(id);
             for (page, range, is_match) in &mut candidates {
                 if range.contains(&number) {
                     *is_match |= self.may_contain(*page, FilterKind::Values, hash)?;

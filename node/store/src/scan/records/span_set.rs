@@ -27,7 +27,8 @@ struct Trace {
 
 impl SpanSet {
     pub(super) fn add(&mut self, row: SpanRow) {
-        let (trace, bytes) = (self.traces.entry(row.span.trace_id).or_default(), row.memory_bytes());
+        let trace = self.traces.entry(row.span.trace_id).or_default();
+        let bytes = row.memory_bytes();
         match trace.indices.entry((u64::from_le_bytes(row.span.span_id), row.span.kind)) {
             Entry::Vacant(entry) => {
                 entry.insert(trace.spans.len());

@@ -33,7 +33,8 @@ pub(super) struct SplitTraces<'a> {
 
 impl<'a> SplitTraces<'a> {
     pub(super) fn find(sources: &'a Sources<'a>, request: &'a ScanRequest<'a>) -> Result<Self, ScanError> {
-        let (mut _ids_memory, reached_memory) = (sources.budget.reservation(), sources.budget.reservation());
+        let mut _ids_memory = sources.budget.reservation();
+        let reached_memory = sources.budget.reservation();
         let ids = find_split_traces(sources, request.deduplication, &mut _ids_memory)?;
         Ok(SplitTraces { sources, request, ids, reached: HashMap::default(), _ids_memory, reached_memory })
     }
@@ -67,7 +68,8 @@ impl<'a> SplitTraces<'a> {
         pending.sort_unstable();
         let mut count =
             if order == Order::Any { usize::MAX } else { bound("first round", FIRST_ROUND_TRACES) };
-        let (mut rest, mut flow) = (&pending[..], Flow::Continue);
+        let mut rest = &pending[..];
+        let mut flow = Flow::Continue;
         while flow != Flow::Stop && rest.first().is_some_and(|(rank, _)| *rank <= rank_max) {
             let (round, later) =
                 rest.split_at(rest.partition_point(|(rank, _)| *rank <= rank_max).min(count));
@@ -133,7 +135,8 @@ fn gather(
     projection: &Projection<'_>,
     memory: &mut MemoryReservation<'_>,
 ) -> Result<SpanSet, ScanError> {
-    let (profile, mut spans) = (sources.budget.profile(), SpanSet::default());
+    let profile = sources.budget.profile();
+    let mut spans = SpanSet::default();
     let bytes_max = ASSEMBLED_BYTES_MAX.min(sources.budget.memory_bytes_max() / 8);
     let predicate = &Predicate::TraceIds(ids.iter().copied().collect());
     let mut wanted: HashSet<[u8; 16]> = ids.iter().copied().collect();

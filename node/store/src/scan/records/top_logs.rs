@@ -90,9 +90,10 @@ impl<'a> TopLogs<'a> {
 
     fn insert(&mut self, row: LogRow) {
         let time = row.record.effective_time_unix_nano();
-        let key = match oteld_env::mutant("equal-logs-merged") {
-            true => (time, RequestId(xxh3_128(&value_bytes(&row))), 0),
-            false => (time, row.request, row.ordinal),
+        let key = if oteld_env::mutant("equal-logs-merged") {
+            (time, RequestId(xxh3_128(&value_bytes(&row))), 0)
+        } else {
+            (time, row.request, row.ordinal)
         };
         let row = self.remove(key).filter(|held| !supersedes(&row, &**held)).unwrap_or_else(|| Box::new(row));
         self.bytes += row.memory_bytes();

@@ -47,7 +47,8 @@ pub(super) fn find_split_traces(
     deduplication: Deduplication,
     result_memory: &mut MemoryReservation<'_>,
 ) -> Result<HashSet<u128>, ScanError> {
-    let (mut split, mut memory) = (HashSet::default(), sources.budget.reservation());
+    let mut split = HashSet::default();
+    let mut memory = sources.budget.reservation();
     for shard in by_shard(sources, &mut memory)?.into_values() {
         split.extend(&*among_pages(sources, &shard.pages, deduplication)?);
         if deduplication == Deduplication::WholeTraces {
@@ -72,7 +73,8 @@ fn among_pages<'a>(
     if let Some(split) = sources.trace_id_cache.get(key) {
         return Ok(split);
     }
-    let (mut split, mut memory) = (HashSet::default(), sources.budget.reservation());
+    let mut split = HashSet::default();
+    let mut memory = sources.budget.reservation();
     for trace_ids in slices(pages) {
         let overlaps = |page: &&Page<'_>| {
             page.trace_ids.start() <= trace_ids.end() && page.trace_ids.end() >= trace_ids.start()
@@ -121,7 +123,8 @@ fn by_shard<'a>(
         memory.add(pages.len() * size_of::<Page<'_>>())?;
         for index in pages {
             let info = &directory.pages()[index];
-            let (trace_ids, has_unique_spans) = (info.ids.clone(), info.summary.has_unique_spans);
+            let trace_ids = info.ids.clone();
+            let has_unique_spans = info.summary.has_unique_spans;
             let page = Page { page: PageRef::new(segment, index, info), trace_ids, has_unique_spans };
             shards.entry(directory.groups()[info.group].shard).or_default().pages.push(page);
         }
@@ -196,7 +199,8 @@ impl Slice<'_, '_> {
         &self,
         memory: &mut MemoryReservation<'_>,
     ) -> Result<(HashSet<u128>, Vec<bool>), ScanError> {
-        let (mut shared, mut has_shared) = (HashSet::default(), vec![false; self.pages.len()]);
+        let mut shared = HashSet::default();
+        let mut has_shared = vec![false; self.pages.len()];
         if self.pages.is_sorted_by(|a, b| a.trace_ids.end() < b.trace_ids.start()) {
             return Ok((shared, has_shared));
         }

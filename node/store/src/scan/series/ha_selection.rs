@@ -91,7 +91,8 @@ impl<'a> HaSelection<'a> {
 /// Returns the rows that no other replica hides, which include all values of the greatest replica. `times` must ascend.
 fn visible_rows(times: &[u64], flags: &[u32]) -> Vec<usize> {
     let rows = 0..times.len();
-    let (before, after) = (neighbours(flags, rows.clone()), neighbours(flags, rows.clone().rev()));
+    let before = neighbours(flags, rows.clone());
+    let after = neighbours(flags, rows.clone().rev());
     let is_value = |row: usize| flags[row] & FLAG_NO_RECORDED_VALUE == 0;
     let is_hidden = |row: usize| {
         // Estimate the scrape interval from the replica's own neighbouring samples. Another replica hides the
@@ -131,7 +132,8 @@ struct Neighbours {
 fn neighbours(flags: &[u32], order: impl Iterator<Item = usize>) -> Vec<Neighbours> {
     let mut all = vec![Neighbours::default(); flags.len()];
     // The stack has the rows that no later row outranks, so its replicas descend.
-    let (mut latest, mut stack) = (BTreeMap::new(), Vec::<(HaReplica, u32)>::new());
+    let mut latest = BTreeMap::new();
+    let mut stack = Vec::<(HaReplica, u32)>::new();
     let mut live_rows = BTreeSet::new();
     for row in order {
         let replica = HaReplica::of_flags(flags[row]);

@@ -81,8 +81,10 @@ pub(crate) fn all_series(
     sources: &Sources<'_>,
     select: &mut dyn SelectSeries,
 ) -> Result<Vec<Arc<Series>>, ScanError> {
-    let (mut found, mut tested) = (Vec::new(), HashSet::<SeriesId>::default());
-    let (mut memory, mut prefetch) = (sources.budget.reservation(), sources.start_prefetch());
+    let mut found = Vec::new();
+    let mut tested = HashSet::<SeriesId>::default();
+    let mut memory = sources.budget.reservation();
+    let mut prefetch = sources.start_prefetch();
     for index in 0..sources.metric_source_count() {
         prefetch.next();
         let source = sources.metric_source(index)?;
@@ -91,7 +93,8 @@ pub(crate) fn all_series(
             if tested.contains(&search.index.series(entry)?.id) || !search.has_point(entry)? {
                 continue;
             }
-            let (dictionary, view) = (search.index.dictionary(), search.index.series(entry)?);
+            let dictionary = search.index.dictionary();
+            let view = search.index.series(entry)?;
             if select.matches_metric(dictionary.metric_of(view)) {
                 let series = dictionary.series(view);
                 tested.insert(series.id);
@@ -171,7 +174,8 @@ impl<'a> Search<'a> {
     /// Rules out the series of replaced pods and the like without reading their pages.
     fn has_ended(&mut self, entry: u32) -> Result<bool, ScanError> {
         if self.ended.is_none() {
-            let (reader, times) = (&self.index.reader, self.sources.times());
+            let reader = &self.index.reader;
+            let times = self.sources.times();
             let resources = 0..self.index.dictionary().resources.len() as u32;
             let ended: Vec<_> =
                 resources.filter(|of| !times.may_have(reader.resource_times(*of), u64::MAX)).collect();
@@ -254,7 +258,8 @@ impl Lister<'_, '_> {
         if count * SPARSE_CANDIDATES <= index.reader.len() {
             self.read_candidates(label.keys())?;
         } else {
-            let (dictionary, shapes) = (index.dictionary(), index.reader.label_index(&ResourceShape));
+            let dictionary = index.dictionary();
+            let shapes = index.reader.label_index(&ResourceShape);
             let features = ((0..dictionary.metrics.len() as u32).map(Feature::Metric))
                 .chain((0..dictionary.keys.len() as u32).map(Feature::Key))
                 .chain(shapes.values().map(Feature::ResourceShape))
@@ -360,7 +365,8 @@ impl Lister<'_, '_> {
     /// Offers each candidate that has a needed feature. `label_keys` are the attribute keys of the listing's label.
     fn read_candidates(&mut self, label_keys: &[u32]) -> Result<(), ScanError> {
         let Search { sources, source, index, candidates, .. } = &self.search;
-        let (dictionary, mut lists) = (index.dictionary(), Vec::new());
+        let dictionary = index.dictionary();
+        let mut lists = Vec::new();
         // Whether the series of each posting list may still be needed.
         let mut is_open = vec![true; dictionary.posting_list_count()];
         for entry in source.by_shard(sources, candidates.as_ref()).into_iter().flat_map(|of| of.1) {
@@ -381,7 +387,8 @@ impl Lister<'_, '_> {
 
     /// Returns whether the series of a posting list have a needed feature.
     fn needs_feature_of(&mut self, list: PostingKey, label_keys: &[u32]) -> bool {
-        let (dictionary, listing) = (self.search.index.dictionary(), &*self.listing);
+        let dictionary = self.search.index.dictionary();
+        let listing = &*self.listing;
         match list {
             PostingKey::Scope(_) => false,
             PostingKey::Metric(index) => self.needs(Feature::Metric(index)),

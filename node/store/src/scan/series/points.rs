@@ -45,14 +45,17 @@ pub(crate) fn scan(
 ) -> Result<(), ScanError> {
     let points_max =
         bound("pass points", PASS_POINTS).min(sources.budget.memory_bytes_max() / 256).max(1) as u64;
-    let mut shared_points_max = match sources.segments.iter().any(|segment| segment.is_tiered()) {
-        true => points_max,
-        false => SMALL_PASS_POINTS.max(SOURCE_POINTS * sources.metric_source_count() as u64).min(points_max),
+    let mut shared_points_max = if sources.segments.iter().any(|segment| segment.is_tiered()) {
+        points_max
+    } else {
+        SMALL_PASS_POINTS.max(SOURCE_POINTS * sources.metric_source_count() as u64).min(points_max)
     };
 
     // Select the series of every source and estimate the points per shard, which determine the passes.
-    let (mut selections, mut memory) = (Vec::new(), sources.budget.reservation());
-    let (mut shard_points, mut total) = (BTreeMap::<Shard, u64>::new(), 0);
+    let mut selections = Vec::new();
+    let mut memory = sources.budget.reservation();
+    let mut shard_points = BTreeMap::<Shard, u64>::new();
+    let mut total = 0;
     // Most scans need one pass. It starts at once, so that it reads a tiered segment while that is cached.
     let mut only_pass = Some(Pass::new(sources, projection, 0..=u128::MAX, 0));
     let mut prefetch = sources.start_prefetch();
@@ -120,7 +123,8 @@ fn plan_passes(
     points_max: u64,
     shard_points_max: u64,
 ) -> Vec<(RangeInclusive<Shard>, RangeInclusive<u128>)> {
-    let (mut passes, mut room) = (Vec::<(RangeInclusive<Shard>, _)>::new(), 0_u64);
+    let mut passes = Vec::<(RangeInclusive<Shard>, _)>::new();
+    let mut room = 0_u64;
     for (&shard, &points) in shard_points {
         if let Some((shards, _)) = passes.last_mut().filter(|_| points <= room) {
             *shards = *shards.start()..=shard;
@@ -158,11 +162,13 @@ impl MetricSource<'_> {
                 as u64
         };
         let groups = segment.groups_of(&sources.scope.tenant, sources.shards(segment.open));
-        let total: u64 = match sources.has_whole(segment.open) {
-            true => groups.map(|group| group.pages.len() as u64).sum(),
-            false => groups.map(|group| in_time(group.pages.clone())).sum(),
+        let total: u64 = if sources.has_whole(segment.open) {
+            groups.map(|group| group.pages.len() as u64).sum()
+        } else {
+            groups.map(|group| in_time(group.pages.clone())).sum()
         };
-        let (mut with_selected, mut next_page) = (0, 0);
+        let mut with_selected = 0;
+        let mut next_page = 0;
         for mut entries in selected.iter().map(|(_, entries)| &entries[..]) {
             while let Some(pages) = entries.first().map(|entry| segment.pages_of_entry(*entry)) {
                 with_selected += in_time(pages.start.max(next_page).min(pages.end)..pages.end);
@@ -199,7 +205,8 @@ impl<'a> Pass<'a> {
         ids: RangeInclusive<u128>,
         earlier_series: usize,
     ) -> Self {
-        let ((series, slots, points), memory) = (Default::default(), sources.budget.reservation());
+        let (series, slots, points) = Default::default();
+        let memory = sources.budget.reservation();
         Pass { sources, projection, ids, earlier_series, series, slots, points, memory }
     }
 
@@ -216,7 +223,8 @@ impl<'a> Pass<'a> {
         select: &mut dyn SelectSeries,
     ) -> Result<(), ScanError> {
         let mut index = source.index();
-        let (dictionary, mut slots) = (index.dictionary(), Vec::new());
+        let dictionary = index.dictionary();
+        let mut slots = Vec::new();
         for (_, entries) in selected {
             for entry in entries {
                 match self.slot(dictionary, index.series(*entry)?, select)? {
@@ -250,14 +258,14 @@ impl<'a> Pass<'a> {
             Entry::Vacant(_) if !select.matches_metric(dictionary.metric_of(view)) => return Ok(UNSELECTED),
             Entry::Vacant(vacant) => vacant,
         };
-        let (series, mut bytes) = (dictionary.series(view), 2 * size_of::<(SeriesId, u32)>());
-        let slot = *vacant.insert(match select.matches(&series) {
-            true => {
-                bytes += weight::of_series(&series);
-                self.series.push(Arc::new(series));
-                self.series.len() as u32 - 1
-            }
-            false => UNSELECTED,
+        let series = dictionary.series(view);
+        let mut bytes = 2 * size_of::<(SeriesId, u32)>();
+        let slot = *vacant.insert(if select.matches(&series) {
+            bytes += weight::of_series(&series);
+            self.series.push(Arc::new(series));
+            self.series.len() as u32 - 1
+        } else {
+            UNSELECTED
         });
         self.sources.budget.check()?;
         self.memory.add(bytes).map(|()| slot)
@@ -305,10 +313,11 @@ impl<'a> Pass<'a> {
             (rows.start as usize..rows.end as usize, *slot)
         };
         let ranges: SlotRanges = slots.iter().map(rows).collect();
-        let (times, projection) = (self.sources.times(), self.projection);
+        let times = self.sources.times();
+        let projection = self.projection;
         let filter = PointFilter { time_unix_nano: times.bounds().0, projection };
-        let (first, last) =
-            (segment.pages_of_entry(slots[0].0), segment.pages_of_entry(slots[slots.len() - 1].0));
+        let first = segment.pages_of_entry(slots[0].0);
+        let last = segment.pages_of_entry(slots[slots.len() - 1].0);
         for index in first.start..last.end {
             let page = &segment.pages()[index];
             let rows = page.first_row as usize..page.first_row.saturating_add(page.rows) as usize;

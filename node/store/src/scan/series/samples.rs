@@ -118,7 +118,9 @@ impl SampleSet {
         if samples.times.is_empty() {
             return 0;
         }
-        let (chunk, mut start, mut bytes) = (self.chunks.len() as u32, 0, samples.memory_bytes());
+        let chunk = self.chunks.len() as u32;
+        let mut start = 0;
+        let mut bytes = samples.memory_bytes();
         for (slot, end) in ends {
             let rows = std::mem::replace(&mut start, end as u32)..end as u32;
             if rows.is_empty() {
@@ -162,7 +164,8 @@ impl SampleSet {
             rows.windows(2).any(|pair| {
                 let [(a, first), (b, second)] = [pair[0], pair[1]];
                 a.times[first] == b.times[second] && {
-                    let (a, b) = (a.point(first), b.point(second));
+                    let a = a.point(first);
+                    let b = b.point(second);
                     point_supersedes(&a, &b) || point_supersedes(&b, &a)
                 }
             })
@@ -177,10 +180,13 @@ impl SampleSet {
         visit: &mut dyn FnMut(SeriesSamples<'_>) -> ControlFlow<()>,
     ) -> Result<ControlFlow<()>, ScanError> {
         self.sort_runs();
-        let (chunks, mut merged, mut memory) = (&mut self.chunks, Samples::default(), budget.reservation());
+        let chunks = &mut self.chunks;
+        let mut merged = Samples::default();
+        let mut memory = budget.reservation();
         for runs in self.runs.chunk_by(|a, b| a.slot == b.slot) {
             budget.check()?;
-            let (series, is_ascending) = (&series[runs[0].slot as usize], is_ascending(chunks, runs));
+            let series = &series[runs[0].slot as usize];
+            let is_ascending = is_ascending(chunks, runs);
             let found = match runs {
                 [run] if is_ascending => SeriesSamples::new(series, &chunks[run.chunk as usize], run.rows()),
                 runs => {

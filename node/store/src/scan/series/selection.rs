@@ -223,7 +223,8 @@ impl<'a> SeriesIndex<'a> {
 
     /// Returns the series that have more than one attribute with one of `keys`, and possibly others with one.
     pub(super) fn with_several(&mut self, keys: &[u32]) -> Result<RoaringBitmap, ScanError> {
-        let (mut once, mut several) = (RoaringBitmap::new(), RoaringBitmap::new());
+        let mut once = RoaringBitmap::new();
+        let mut several = RoaringBitmap::new();
         let dictionary = self.dictionary();
         for key in keys.iter().map(|key| &dictionary.keys[*key as usize]) {
             if key.is_repeated || keys.len() > 1 {
@@ -243,7 +244,8 @@ impl<'a> SeriesIndex<'a> {
     ) -> Result<Option<RoaringBitmap>, ScanError> {
         let profile = sources.budget.profile();
         let _timer = profile.time(Phase::Prune);
-        let (dictionary, total) = (self.dictionary(), self.reader.len() as u64);
+        let dictionary = self.dictionary();
+        let total = self.reader.len() as u64;
 
         // The selector becomes an intersection of conjuncts, each a union of posting lists.
         let metrics = (0..).zip(&dictionary.metrics).filter(|(_, metric)| select.matches_metric(metric));

@@ -17,7 +17,8 @@ impl Overlaps {
         let mut reach: Option<u64> = None;
         for times in sources {
             if let Some(reach) = reach.filter(|reach| times.start() <= reach) {
-                let (start, end) = (*times.start(), reach.min(*times.end()));
+                let start = *times.start();
+                let end = reach.min(*times.end());
                 match overlaps.last_mut() {
                     Some(last) if *last.end() >= start => *last = *last.start()..=end.max(*last.end()),
                     _ => overlaps.push(start..=end),

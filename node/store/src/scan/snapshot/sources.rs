@@ -45,7 +45,9 @@ pub(crate) struct PageRef<'a> {
 
 impl<'a> PageRef<'a> {
     pub(crate) fn new(segment: &'a OpenSegment, index: usize, page: &PageInfo) -> Self {
-        let (time_unix_nano, rows, bytes) = (page.time_unix_nano.clone(), page.rows, page.bytes);
+        let time_unix_nano = page.time_unix_nano.clone();
+        let rows = page.rows;
+        let bytes = page.bytes;
         PageRef { segment, index, time_unix_nano, rows, bytes, loaded: OnceCell::new() }
     }
 }
@@ -290,7 +292,8 @@ impl<'a> Sources<'a> {
             ScanChunk::Parts(parts) => parts.batch.open(&parts.parts).map_err(chunk.corrupt()),
             ScanChunk::Page(page) => {
                 let segment = self.load_segment(page)?;
-                let (id, mut file) = (segment.open.meta.id, self.file.borrow_mut());
+                let id = segment.open.meta.id;
+                let mut file = self.file.borrow_mut();
                 let file = match &mut *file {
                     Some((opened, file)) if *opened == id => file,
                     file => {

@@ -13,7 +13,9 @@ struct EncodedPage {
 
 impl EncodedPage {
     fn of(signal: Signal, effort: Effort, rows: &[SegmentRow]) -> Self {
-        let (mut all, mut streams, mut bytes) = (Rows::new(signal), Vec::new(), Vec::new());
+        let mut all = Rows::new(signal);
+        let mut streams = Vec::new();
+        let mut bytes = Vec::new();
         for row in rows.iter().cloned() {
             let (stream, one) = match row {
                 SegmentRow::Log(row) => (row.stream.clone(), Rows::Logs(vec![row])),
@@ -57,7 +59,8 @@ proptest! {
         sizes in prop::collection::vec(1_usize..150, 1..4),
         picks in prop::collection::vec((any::<prop::sample::Index>(), 1_usize..20), 1..30),
     ) {
-        let (mut rows, mut records) = (Vec::new(), Vec::new());
+        let mut rows = Vec::new();
+        let mut records = Vec::new();
         for (index, size) in sizes.into_iter().enumerate() {
             let all: Vec<_> = rows_of(seed ^ index as u64, signal, &[size]).into_values().collect();
             let selection = if index == 1 { Selection::patchy(all.len()) } else { Selection::all(all.len()) };
@@ -66,7 +69,8 @@ proptest! {
             rows.extend(selection.take(all));
         }
         prop_assert_eq!(records.len(), rows.len());
-        let (mut expected, mut runs) = (Vec::new(), RecordRuns::default());
+        let mut expected = Vec::new();
+        let mut runs = RecordRuns::default();
         for (start, len) in picks {
             for (row, (record_key, record)) in rows.iter().zip(&records).skip(start.index(rows.len())).take(len) {
                 prop_assert_eq!((*record_key, record.weight()), (RowKey::of(row), weight(row)));
@@ -77,7 +81,8 @@ proptest! {
                 runs.push(record.clone());
             }
         }
-        let (mut bytes, references) = (Vec::new(), (0..expected.len() as u32).collect::<Vec<_>>());
+        let mut bytes = Vec::new();
+        let references = (0..expected.len() as u32).collect::<Vec<_>>();
         runs.gather(signal).encode(&mut bytes, effort, &references);
         prop_assert!(bytes == EncodedPage::of(signal, effort, &expected).bytes);
     }
@@ -85,7 +90,8 @@ proptest! {
     /// Otherwise a flush would copy a corrupt value instead of quarantining its batch.
     #[test]
     fn chunks_and_rows_agree_on_corrupt_pages(seed: u64, (signal, effort) in any_kind()) {
-        let (random, rows) = (Random::from_seed(seed), rows_of(seed, signal, &[12]).into_values().collect::<Vec<_>>());
+        let random = Random::from_seed(seed);
+        let rows = rows_of(seed, signal, &[12]).into_values().collect::<Vec<_>>();
         let mut page = EncodedPage::of(signal, effort, &rows);
         let originals = RowKey::of_records(page.open(Selection::all(rows.len())).record_chunk()?);
         for _ in 0..100 {

@@ -37,7 +37,8 @@ fn trace_id(row: u64) -> [u8; 16] {
 
 /// Appends the rows of both segments.
 pub(super) async fn append(store: &Store) {
-    let (resource, scope) = (Arc::default(), Arc::default());
+    let resource = Arc::default();
+    let scope = Arc::default();
     let stream =
         Arc::new(Stream { id: identity::stream_id(&Tenant::default(), &resource, &scope), resource, scope });
     // Padding is incompressible within a page. All pages have the same, so that archives can compress it.
@@ -82,7 +83,9 @@ pub(super) async fn append(store: &Store) {
         });
         let spans = rows.map(|row| SpanRow { stream: stream.clone(), span: span(row) });
         for (request, rows) in [(1, Rows::Logs(logs.collect())), (2, Rows::Traces(spans.collect()))] {
-            let (signal, request, shard) = (rows.signal(), RequestId(request), Shard(page as u32));
+            let signal = rows.signal();
+            let request = RequestId(request);
+            let shard = Shard(page as u32);
             let part = PartRows { request, digest: 1, tenant: Tenant::default(), shard, epoch: 3, rows };
             store.append(&Batch::encode(signal, vec![part]), &[0]).await.unwrap();
         }
@@ -109,9 +112,12 @@ pub(super) fn check(scan: &dyn Scan) {
     let budget = &ScanBudget::unlimited();
     let mut false_positives = BTreeMap::<_, usize>::new();
     for row in (0..2 * PAGE_ROWS).step_by(3) {
-        let (page, user, number) = (row / PAGE_ROWS, user(row), row as f64);
-        let (logs, traces, both) =
-            (&[Signal::Logs][..], &[Signal::Traces][..], &[Signal::Logs, Signal::Traces][..]);
+        let page = row / PAGE_ROWS;
+        let user = user(row);
+        let number = row as f64;
+        let logs = &[Signal::Logs][..];
+        let traces = &[Signal::Traces][..];
+        let both = &[Signal::Logs, Signal::Traces][..];
         let cases = [
             (both, Predicate::Attribute(KeyPattern::exact("user"), ValueTest::Equals(&user))),
             (both, Predicate::Attribute(KeyPattern::exact("row"), ValueTest::Range(number..=number))),

@@ -87,7 +87,8 @@ fn rows_of(scan: &dyn Scan) -> String {
         deduplication: Deduplication::Off,
         ..ScanRequest::new(Signal::Traces, &scope, &Predicate::True)
     };
-    let (mut ids, mut traces) = (BTreeSet::new(), Vec::new());
+    let mut ids = BTreeSet::new();
+    let mut traces = Vec::new();
     scan.scan(&request, &budget, &mut |batch| {
         ids.extend(batch.trace_ids()?);
         Ok(Flow::Continue)

@@ -37,7 +37,8 @@ impl Front {
     }
 
     fn decode(&self, message: &[u8]) -> Result<Vec<MetricRow>, String> {
-        let (tenant, request) = (Tenant::default(), RequestId(1));
+        let tenant = Tenant::default();
+        let request = RequestId(1);
         let occurrence = Occurrence { id: request, arrived_unix_nano: 70 * SECOND };
         let context = DecodeContext {
             tenant: &tenant,
@@ -68,7 +69,8 @@ fn decode_histogram(sent: Histogram) -> Result<SparseHistogram, String> {
 }
 
 fn spans(buckets: &BTreeMap<i32, u32>) -> Vec<Span> {
-    let (indexes, mut end) = (Vec::from_iter(buckets.keys().copied()), 0);
+    let indexes = Vec::from_iter(buckets.keys().copied());
+    let mut end = 0;
     let span = |run: &[i32]| {
         let offset = run[0] - std::mem::replace(&mut end, run[0] + run.len() as i32);
         Span { offset, length: run.len() as u32 }
@@ -91,13 +93,15 @@ proptest! {
         };
         let counts = |buckets: &BTreeMap<i32, u32>| Vec::from_iter(buckets.values().map(|count| f64::from(*count)));
         let reduced = |buckets: &BTreeMap<i32, u32>| {
-            let (mut merged, factor) = (BTreeMap::new(), 2_f64.powi(i32::max(schema - 8, 0)));
+            let mut merged = BTreeMap::new();
+            let factor = 2_f64.powi(i32::max(schema - 8, 0));
             for (index, count) in buckets.iter().filter(|(_, count)| **count > 0) {
                 *merged.entry((f64::from(*index) / factor).ceil() as i32).or_insert(0.0) += f64::from(*count);
             }
             Vec::from_iter(merged)
         };
-        let (sum, zero_threshold) = (-1.5, 0.25);
+        let sum = -1.5;
+        let zero_threshold = 0.25;
         let expected = SparseHistogram {
             schema: i32::min(schema, 8),
             reset_hint: [ResetHint::Unknown, ResetHint::Reset, ResetHint::NoReset, ResetHint::Gauge][reset_hint as usize],
@@ -121,7 +125,8 @@ proptest! {
     #[test]
     fn a_corrupt_request_decodes_alike_with_and_without_the_cache(changes: [(usize, u8); 2]) {
         for version in VERSIONS {
-            let (front, mut message) = (Front::new(version), everything().encode_as(version));
+            let front = Front::new(version);
+            let mut message = everything().encode_as(version);
             front.decode(&message).unwrap();
             let len = message.len();
             changes.iter().for_each(|(position, byte)| message[position % len] = *byte);

@@ -102,7 +102,8 @@ async fn rejected_samples_are_reported_and_the_rest_is_written() {
         series("up{}", &[(5, 1.0)]),
     ]);
     let answer = post(&server, snappy(&message)).send().await.unwrap();
-    let (status, text) = (answer.status().as_u16(), answer.text().await.unwrap());
+    let status = answer.status().as_u16();
+    let text = answer.text().await.unwrap();
     assert_eq!(status, 400);
     for part in
         ["the schema of a native histogram", "\"sizes\"", "time_unix_nano is 0", "the metric has no name"]

@@ -32,8 +32,9 @@ impl Cluster {
     }
 
     fn replies<R: Request>(&self, request: &R) -> Vec<R::Reply> {
-        let (tenant, shards, budget) =
-            (Tenant::default(), Arc::new([Shard(0)].into()), &ScanBudget::unlimited());
+        let tenant = Tenant::default();
+        let shards = Arc::new([Shard(0)].into());
+        let budget = &ScanBudget::unlimited();
         vec![
             request.execute(&LeafContext { scan: &self.0, tenant, shards, budget, limits: &self.1 }).unwrap(),
         ]
@@ -126,8 +127,8 @@ fn ha_series_ends_when_both_replicas_end_it() {
 fn metadata_is_listed_by_family() {
     for version in VERSIONS {
         let names = ["jobs_total{}", "wait_bucket{le=1}", "wait_sum{}", "heap{}", "plain_count{}"];
-        let (mut cluster, samples) =
-            (Cluster::default(), request(names.map(|name| series(name, &[(5, 1.0)])).into()));
+        let mut cluster = Cluster::default();
+        let samples = request(names.map(|name| series(name, &[(5, 1.0)])).into());
         cluster.write(version, &samples);
         let declared =
             samples.declare("jobs_total", 1, "Jobs done.", "").declare("wait", 3, "Waits.", "seconds");
@@ -153,7 +154,8 @@ fn metadata_is_listed_by_family() {
 #[test]
 fn exemplars_are_returned_as_sent_and_auxiliary_series_are_invisible() {
     for version in VERSIONS {
-        let (mut cluster, id) = (Cluster::default(), "0af7651916cd43dd8448eb211c80319c");
+        let mut cluster = Cluster::default();
+        let id = "0af7651916cd43dd8448eb211c80319c";
         for replica in ["a", "b"] {
             let labels = &format!("m.x{{__replica__={replica},job=j,le=1}}");
             let sent = request(vec![

@@ -119,10 +119,12 @@ impl<'a> Evaluation<'a> {
     }
 
     fn check_with(&self, storage: &Storage, adapt: fn(Plan) -> Plan) -> Result<()> {
-        let (limits, time_ms) = (&Limits::default(), self.steps.start_ms);
-        let plan = match self.is_instant {
-            true => Plan::instant(self.query, time_ms, LOOKBACK_MS, limits),
-            false => Plan::range(self.query, self.steps, LOOKBACK_MS, limits),
+        let limits = &Limits::default();
+        let time_ms = self.steps.start_ms;
+        let plan = if self.is_instant {
+            Plan::instant(self.query, time_ms, LOOKBACK_MS, limits)
+        } else {
+            Plan::range(self.query, self.steps, LOOKBACK_MS, limits)
         };
         let output = match plan.and_then(|plan| storage.execute(adapt(plan))) {
             Ok(_) if self.expects("fail") => return Err("the query did not fail".into()),
@@ -180,7 +182,8 @@ impl<'a> Evaluation<'a> {
         }
         for ((labels, expected), (_, found)) in self.series.iter().zip(found) {
             for time_ms in expected.keys().chain(found.keys()) {
-                let (expected, found) = (expected.get(time_ms), found.get(time_ms));
+                let expected = expected.get(time_ms);
+                let found = found.get(time_ms);
                 if !expected.zip(found).is_some_and(|(expected, found)| is_same(expected, found)) {
                     return Err(
                         format!("{labels} at {time_ms} ms: expected {expected:?}, got {found:?}").into()

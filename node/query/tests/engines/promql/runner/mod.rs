@@ -40,7 +40,9 @@ pub(crate) fn run_directory(directory: &Path) -> Result<BTreeMap<String, Report>
 
 /// Runs a script. After a failed `load`, all evaluations fail until the next `clear`.
 pub(crate) fn run(script: &str) -> Report {
-    let (mut report, mut storage, mut is_loaded) = (Report::default(), Storage::default(), true);
+    let mut report = Report::default();
+    let mut storage = Storage::default();
+    let mut is_loaded = true;
     let is_blank = |line: &str| line.is_empty() || line.starts_with('#');
     let mut lines = script.lines().map(str::trim).zip(1..).peekable();
     while let Some((head, number)) = lines.find(|(line, _)| !is_blank(line)) {

@@ -45,7 +45,8 @@ pub(super) fn labels(line: &str) -> Result<(Labels, &str)> {
 
 /// Expands a sequence to one optional value per step. A duration becomes its length in milliseconds.
 pub(super) fn values(text: &str) -> Result<Vec<Option<Value>>> {
-    let (mut rest, mut values) = (text.trim(), Vec::new());
+    let mut rest = text.trim();
+    let mut values = Vec::new();
     while !rest.is_empty() {
         let item = PATTERNS[1].captures(rest).ok_or(format!("invalid values {rest:?}"))?;
         rest = &rest[item[0].len()..];
@@ -54,8 +55,8 @@ pub(super) fn values(text: &str) -> Result<Vec<Option<Value>>> {
             values.resize(values.len() + count.unwrap_or(1), None);
             continue;
         }
-        let (mut current, increment) =
-            (value(&item[1])?, item.get(3).map(|text| value(text.as_str())).transpose()?);
+        let mut current = value(&item[1])?;
+        let increment = item.get(3).map(|text| value(text.as_str())).transpose()?;
         for _ in 0..count.unwrap_or(0) {
             values.push(Some(current.clone()));
             if let Some(increment) = &increment {

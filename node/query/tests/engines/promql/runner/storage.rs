@@ -24,8 +24,9 @@ pub(super) struct Storage(RowSet);
 impl Storage {
     /// Executes a `load` command. If `converts_classic`, classic histograms are also stored with custom buckets.
     pub(super) fn load(&mut self, interval: &str, lines: &[&str], converts_classic: bool) -> Result<()> {
-        let (interval_ms, mut all, mut start_offsets) =
-            (notation::duration_ms(interval)?, Points::new(), Vec::new());
+        let interval_ms = notation::duration_ms(interval)?;
+        let mut all = Points::new();
+        let mut start_offsets = Vec::new();
         for line in lines {
             let (labels, rest) = notation::labels(line)?;
             if let Some(offsets) = rest.strip_prefix("@st") {
@@ -53,13 +54,15 @@ impl Storage {
     }
 
     pub(super) fn execute(&self, plan: Plan) -> std::result::Result<QueryOutput, QueryError> {
-        let (mut execution, limits, budget) =
-            (Execution::new(plan), &Limits::default(), &ScanBudget::unlimited());
+        let mut execution = Execution::new(plan);
+        let limits = &Limits::default();
+        let budget = &ScanBudget::unlimited();
         loop {
-            let (request, mut replies): (Option<SamplesRequest>, _) =
-                (transmit(&execution.request()), Vec::new());
+            let request: Option<SamplesRequest> = transmit(&execution.request());
+            let mut replies = Vec::new();
             for (shard, request) in (0..SHARDS).zip(request.iter().cycle()) {
-                let (tenant, shards) = (Tenant::default(), Arc::new([Shard(shard)].into()));
+                let tenant = Tenant::default();
+                let shards = Arc::new([Shard(shard)].into());
                 replies.push(transmit(&request.execute(&LeafContext {
                     scan: &self.0,
                     tenant,
@@ -83,7 +86,8 @@ fn transmit<T: serde::Serialize + serde::de::DeserializeOwned>(message: &T) -> T
 fn series(labels: &Labels) -> Series {
     let target = [("service.name", labels.get("job")), ("service.instance.id", labels.get("instance"))];
     let attributes = target.into_iter().filter(|(_, value)| !value.is_empty()).collect();
-    let (resource, scope) = (Resource { attributes, ..Resource::default() }, Scope::default());
+    let resource = Resource { attributes, ..Resource::default() };
+    let scope = Scope::default();
     let metric = Metric {
         name: labels.get(METRIC_NAME).into(),
         unit: "".into(),
