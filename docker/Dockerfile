@@ -6,7 +6,7 @@ COPY . .
 # The cache mounts keep dependencies between builds; the binaries are copied out because mounts are not layers.
 RUN --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=cache,target=/target \
-    CARGO_TARGET_DIR=/target cargo build --release --locked -p oteld -p oteld-client \
+    CARGO_TARGET_DIR=/target cargo build --release --locked \
     && mkdir /out && cp /target/release/oteld /target/release/otelctl /out/
 
 FROM debian:bookworm-slim

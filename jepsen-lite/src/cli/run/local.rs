@@ -29,8 +29,7 @@ pub(super) fn prepare(options: &RunOptions) -> Result<RunSetup, String> {
     let otelctl = otelctl_beside(&oteld);
     otelctl.canonicalize().map_err(|error| {
         format!(
-            "cannot find {}, which a run needs for its final backup: {error}. Build it with `cargo build --release \
-             -p oteld-client`",
+            "cannot find {}, which a run needs for its final backup: {error}. Build it with `cargo build --release`",
             otelctl.display()
         )
     })?;
