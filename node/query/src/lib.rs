@@ -15,16 +15,20 @@
 //! use oteld_store::model::*;
 //! use oteld_store::scan::{RowSet, ScanBudget};
 //!
-//! let (tenant, shard, request) = (Tenant::default(), Shard(0), RequestId(1));
+//! let tenant = Tenant::default();
+//! let shard = Shard(0);
+//! let request = RequestId(1);
 //! let resource = Resource { attributes: [("service.name", "shop")].into_iter().collect(), ..Default::default() };
-//! let (resource, scope) = (Arc::new(resource), Arc::new(Scope::default()));
+//! let resource = Arc::new(resource);
+//! let scope = Arc::new(Scope::default());
 //! let stream = Arc::new(Stream { id: identity::stream_id(&tenant, &resource, &scope), resource, scope });
 //! let record = LogRecord { time_unix_nano: 1, body: AnyValue::String("hello".into()), ..Default::default() };
 //! let rows = Rows::Logs(vec![LogRow { stream, request, ordinal: 0, record }]);
 //! let mut scan = RowSet::default();
 //! scan.add(&tenant, shard, rows);
 //!
-//! let (limits, budget) = (Limits::default(), ScanBudget::unlimited());
+//! let limits = Limits::default();
+//! let budget = ScanBudget::unlimited();
 //! let kind = QueryTime::Range { start_unix_nano: 0, end_unix_nano: 10, step_nanos: 1 };
 //! let parameters = QueryParameters { kind, limit: 10, direction: Direction::Backward };
 //! let plan = logql::plan(r#"{service_name="shop"} |= "hell""#, parameters, &limits)?;

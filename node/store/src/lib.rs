@@ -19,8 +19,11 @@
 //! let options = StoreOptions { dir: dir.path().into(), min_free_bytes: 0, ..Default::default() };
 //! let store = Store::open(oteld_env::Env::real(), options).await?;
 //!
-//! let (tenant, shard, request) = (Tenant::default(), Shard(0), RequestId(1));
-//! let (resource, scope) = (Arc::new(Resource::default()), Arc::new(Scope::default()));
+//! let tenant = Tenant::default();
+//! let shard = Shard(0);
+//! let request = RequestId(1);
+//! let resource = Arc::new(Resource::default());
+//! let scope = Arc::new(Scope::default());
 //! let stream = Arc::new(Stream { id: identity::stream_id(&tenant, &resource, &scope), resource, scope });
 //! let record = LogRecord { time_unix_nano: 1, body: AnyValue::String("hello".into()), ..Default::default() };
 //! let rows = Rows::Logs(vec![LogRow { stream, request, ordinal: 0, record }]);
