@@ -102,11 +102,12 @@ async fn a_peer_gets_nothing_of_a_dropped_shard() {
 #[tokio::test]
 async fn dropped_segments_are_deleted_despite_full_disk() {
     let mut world = world(72);
+    world.options.min_free_bytes = 64 << 10;
     let store = filled(&mut world, 10, 0).await;
     store.prepare_drop().await.unwrap().drop_shards(all()).await.unwrap();
     let used = (1 << 30) - world.env().disk.free_bytes(&world.options.dir).unwrap();
-    // Leave enough space to write a manifest.
-    world.disk.set_capacity_bytes(used + world.options.min_free_bytes / 2 + (2 << 10));
+    // The disk counts as full, but has enough space for a manifest.
+    world.disk.set_capacity_bytes(used + world.options.min_free_bytes / 2);
     store.compact().await.unwrap();
     assert_eq!(store.status().segments, 0);
 }
