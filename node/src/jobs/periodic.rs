@@ -25,7 +25,7 @@ pub(crate) trait PeriodicJob: Send + Sync {
     const JOB: Job;
     /// The data that the job updates, as a plural noun for logs.
     const SUBJECT: &'static str;
-    /// Whether other fronts also attempt the share of a front that responds to them, but cannot reach storage.
+    /// Whether other fronts also attempt the share of a front that responds to them, but keeps failing.
     const FAILS_OVER_ON_ERRORS: bool;
 
     /// State that a front carries between rounds. A new owner starts without it.
@@ -81,10 +81,7 @@ impl JobRunner {
 
             // Only the other fronts see this. The local front keeps its share, and so notices when it recovers.
             let fails_over = J::FAILS_OVER_ON_ERRORS
-                && failures.consecutive > 1
-                && outcome.is_err_and(|error| {
-                    matches!(error.kind, QueryErrorKind::Unavailable | QueryErrorKind::Timeout)
-                });
+                && outcome.is_err_and(|error| needs_failover(error.kind, failures.consecutive));
             let availability = if fails_over { Availability::Unready } else { Availability::Ready };
             self.running.lock().insert(J::JOB, availability);
         }
@@ -125,6 +122,15 @@ impl Jobs for JobRunner {
     }
 }
 
+/// Returns whether other fronts should attempt a share after `consecutive` failed rounds, the last with `kind`.
+fn needs_failover(kind: QueryErrorKind, consecutive: u64) -> bool {
+    match kind {
+        QueryErrorKind::Unavailable | QueryErrorKind::Timeout => consecutive >= 2,
+        // Other fronts probably fail in the same way, unless their limits are higher.
+        _ => consecutive >= 10,
+    }
+}
+
 /// Logs and counts the failed rounds of a job.
 struct FailureLog<'a> {
     subject: &'static str,
@@ -142,5 +148,19 @@ impl FailureLog<'_> {
         }
         self.consecutive = if outcome.is_ok() { 0 } else { self.consecutive + 1 };
         self.total.fetch_add(outcome.is_err().into(), Ordering::Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use QueryErrorKind::{Internal, Limit, Timeout, Unavailable};
+
+    use super::*;
+
+    #[test]
+    fn every_persistent_error_causes_a_failover() {
+        for (kind, rounds) in [(Unavailable, 2), (Timeout, 2), (Limit, 10), (Internal, 10)] {
+            assert_eq!((1..100).find(|failed| needs_failover(kind, *failed)), Some(rounds), "{kind:?}");
+        }
     }
 }
