@@ -131,7 +131,7 @@ fn requests(add: AddSeed<'_>) {
 /// Adds the string literals of the query crate that are valid queries, pipelines or templates.
 fn queries(add: AddSeed<'_>) {
     dataset::LINES.iter().for_each(|line| add("log_line", line.as_bytes()));
-    let sources = String::from_utf8(files(Path::new("query"), ".rs").concat()).expect("Rust source");
+    let sources = String::from_utf8(files(Path::new("node/query"), ".rs").concat()).expect("Rust source");
     let raw = sources.split("r#\"").skip(1).filter_map(|rest| rest.split("\"#").next());
     let plain = sources.lines().flat_map(|line| line.split('"').skip(1).step_by(2));
     let limits = Limits::default();
