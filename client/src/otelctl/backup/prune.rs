@@ -48,7 +48,7 @@ pub(super) async fn prune(
     }
     for error in catalog.unreadable.values() {
         problems.push(format!(
-            "cannot delete unreferenced files until this manifest is repaired or deleted: {error}"
+            "cannot delete unreferenced files, because an unreadable manifest may need them: {error}"
         ));
     }
 
