@@ -199,7 +199,7 @@ async fn a_restore_selects_rows_and_continues_past_corrupt_files() {
     flip_bit(&target.join("backups").read_dir().unwrap().next().unwrap().unwrap().path());
     new.expect_ctl(&restore, 2, &["is corrupt"]);
     std::fs::remove_file(&files[1]).unwrap();
-    old.expect_ctl(&format!("{backup} --keep 1"), 1, &["until this manifest is repaired or deleted"]);
+    old.expect_ctl(&format!("{backup} --keep 1"), 1, &["an unreadable manifest may need them"]);
     new.expect_ctl(&restore, 0, &[]);
     assert_eq!(new.digest().await, old.digest().await);
 }
