@@ -218,13 +218,19 @@ class Server:
     def peak_mib(self):
         return sum(map(peak_mib, self.processes))
 
-    def size_mib(self, pattern="**/*"):
-        size = 0
+    def file_stats(self, pattern):
         for file in self.data.glob(pattern):
             # A compaction can delete a listed file.
             with contextlib.suppress(FileNotFoundError):
-                size += file.stat().st_size if file.is_file() else 0
-        return size / 2**20
+                if file.is_file():
+                    yield file.stat()
+
+    def size_mib(self, pattern="**/*"):
+        return sum(stat.st_size for stat in self.file_stats(pattern)) / 2**20
+
+    def allocated_mib(self):
+        """Returns the disk usage. It can be far below the size, because WAL files are sparse."""
+        return sum(stat.st_blocks * 512 for stat in self.file_stats("**/*")) / 2**20
 
 
 class Victoria(Server):

@@ -64,7 +64,7 @@ def measure(cluster, seconds):
         "CPU, % of a core": number((cluster.cpu_seconds() - cpu_before) / seconds * 100, 2),
         **cluster.resources(),
         "files on disk": sum(path.is_file() for path in cluster.data.rglob("*")),
-        "on disk, MiB": cluster.size_mib(),
+        "on disk, MiB": cluster.allocated_mib(),
     }
 
 

@@ -35,11 +35,11 @@ def measure(server, signal, protocol, options):
     sizes = {"items": options.items, "batch": options.batch, "connections": options.connections}
     with server:
         cpu_before = server.cpu_seconds()
-        mib_before = server.size_mib()
+        mib_before = server.allocated_mib()
         report = otelload(server, signal, protocol=protocol, **sizes)
         server.settle(2)
         report["cpu_seconds"] = server.cpu_seconds() - cpu_before
-        report["disk_bytes"] = (server.size_mib() - mib_before) * 2**20
+        report["disk_bytes"] = (server.allocated_mib() - mib_before) * 2**20
         report["peak_mib"] = server.peak_mib()
     shutil.rmtree(server.directory)
     return report

@@ -51,7 +51,7 @@ def run_rounds(front, storage, samples, options):
             )
         if number % 10 == 0 or number == options.rounds:
             usage = medians(samples[-SAMPLES_PER_ROUND:])
-            yield {"round": number, **usage, "storage-1: disk, MiB": storage[0].size_mib()}
+            yield {"round": number, **usage, "storage-1: disk, MiB": storage[0].allocated_mib()}
         victim = storage[1 + number % 2]
         victim.kill()
         victim.launch()
