@@ -4,6 +4,7 @@ import contextlib
 import json
 import os
 import pathlib
+import random
 import socket
 import subprocess
 import time
@@ -18,7 +19,8 @@ RETRY_SECONDS_MAX = 120
 # A server that uses less than this share of a core is idle.
 IDLE_CPU_MAX = 0.15
 
-assigned_ports = set()
+# Below the ephemeral range, from which the kernel could give a port to another process while its server is stopped.
+unassigned_ports = iter(random.sample(range(10_000, 27_000), 5000))
 
 
 class BenchmarkError(Exception):
@@ -49,12 +51,10 @@ def output_of(*command):
 
 def free_address():
     """Returns a loopback address that is neither in use nor assigned to a server that starts later."""
-    while True:
-        with socket.create_server(("127.0.0.1", 0)) as listener:
-            port = listener.getsockname()[1]
-        if port not in assigned_ports:
-            assigned_ports.add(port)
+    for port in unassigned_ports:
+        with contextlib.suppress(OSError), socket.create_server(("127.0.0.1", port)):
             return f"127.0.0.1:{port}"
+    raise BenchmarkError("cannot find a free port")
 
 
 def cpu_seconds(process):
