@@ -10,7 +10,6 @@ permissions:
   contents: read
 
 env:
-  # Must match the compiler in node/query/examples/cost.txt, or instruction count regressions are ignored.
   RUSTUP_TOOLCHAIN: 1.95.0
 
 jobs:
@@ -24,11 +23,11 @@ jobs:
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component rustfmt,clippy
       - uses: Swatinem/rust-cache@v2
       - uses: mamba-org/setup-micromamba@v2
-      # The runner is not root, so .ci/run can neither install packages nor refresh the lists that .ci/clients needs.
+      # The runner is not root, so .ci/run can neither install packages nor refresh the lists that .ci/dashboards needs.
       - name: Install system packages
         run: |
           sudo apt-get update -q
-          sudo .ci/install build python javascript browser valgrind
+          sudo .ci/install build python javascript
       - run: .ci/run
       - uses: actions/upload-artifact@v4
         if: failure()

@@ -9,6 +9,7 @@ permissions:
   contents: read
 
 env:
+  # Must match the compiler in node/query/examples/cost.txt, or instruction count regressions are ignored.
   RUSTUP_TOOLCHAIN: 1.95.0
 
 jobs:
@@ -21,7 +22,7 @@ jobs:
           fetch-depth: 0 # the upgrade test builds the last release tag
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
       - uses: Swatinem/rust-cache@v2
-      - run: sudo .ci/install build c++
+      - run: sudo apt-get update -q && sudo .ci/install build c++ python javascript browser valgrind
       - run: .ci/long
 
   advisories:
