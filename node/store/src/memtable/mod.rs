@@ -301,6 +301,12 @@ impl Memtable {
         self.row_windows.len()
     }
 
+    /// Returns whether the time range of any request part overlaps `window`.
+    pub(crate) fn overlaps(&self, signal: Signal, window: Window) -> bool {
+        let mut buckets = self.buckets.range((signal, Window(0))..=(signal, window));
+        buckets.any(|(_, bucket)| bucket.parts.read().times.iter().any(|(_, max)| Window::of(*max) >= window))
+    }
+
     /// The latest event-time window that contains rows.
     pub(crate) fn newest_window(&self) -> Option<Window> {
         self.row_windows.iter().map(|(_, window)| *window).max()

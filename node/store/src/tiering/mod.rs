@@ -112,7 +112,16 @@ impl Engine {
         let Some((objects, folder)) = self.object_store() else { return Ok(None) };
         let engine = self.clone();
         self.env.tasks.blocking(move || engine.check_free_space()).await;
-        let due = self.due_windows();
+        let mut due = self.due_windows();
+        if due.keys().any(|key| !tiering_state.windows.contains_key(key) && self.may_have_unflushed(*key)) {
+            // Replicas flush at different times, so only whole windows match. A failure must not block tiering,
+            // which may free the disk space that the flush lacks.
+            drop(due);
+            if let Err(error) = self.flush().await {
+                tracing::debug!(%error, "cannot flush before tiering");
+            }
+            due = self.due_windows();
+        }
         // Do this before any step that can fail, to release segments that have since been removed.
         self.update_pending(tiering_state, due);
         if let Err(error) = self.coalesce_shared().await {
@@ -276,6 +285,13 @@ impl Engine {
             window.iter().filter(|segment| !segment.meta.is_shared()).cloned().collect()
         };
         segments.windows().filter(is_due).map(|window| (window[0].key(), own(window))).collect()
+    }
+
+    /// Returns whether a memtable may have rows of a time window. Only a flush can tell for certain.
+    fn may_have_unflushed(&self, (signal, window): (Signal, Window)) -> bool {
+        let state = self.state.lock();
+        state.memtable.overlaps(signal, window)
+            || state.frozen.iter().any(|frozen| frozen.memtable.overlaps(signal, window))
     }
 
     /// Updates the pending time windows to match `due`. Resets the progress of any window whose segments have

@@ -121,6 +121,28 @@ async fn identical_replicas_share_one_copy() {
 }
 
 #[tokio::test]
+async fn replicas_that_flush_at_different_times_share_one_copy() {
+    let mut replicas = Replicas::new(207, &[&[0, 1, 2], &[0, 1, 2], &[0, 1, 2]]).await;
+    // The later requests begin in the previous window, under which a memtable indexes them.
+    for (number, start) in [START + Window::NANOS, START, START].into_iter().enumerate() {
+        let time = start..START + 2 * Window::NANOS;
+        let request = Request::sample(&replicas.worlds[0].random, Signal::Logs, 60, time);
+        for replica in 0..3 {
+            replicas.append(replica, &request).await;
+        }
+        replicas.stores[number].flush().await.unwrap();
+    }
+    for store in &replicas.stores {
+        tier(store).await;
+        // The flush that precedes tiering can make a compaction due.
+        tier(store).await;
+    }
+    replicas.check();
+    assert_eq!(Vec::from_iter(replicas.objects_by_window().into_values()), [1, 1]);
+    assert!(replicas.stores.iter().all(|store| store.status().segments == 2));
+}
+
+#[tokio::test]
 async fn replicas_with_some_shards_in_common_upload_each_once() {
     for seed in 210..216 {
         let mut replicas = Replicas::new(seed, &[&[0, 1], &[1, 2], &[2, 0], &[0, 1, 2]]).await;
