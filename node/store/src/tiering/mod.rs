@@ -48,8 +48,10 @@ use reconcile::{Progress, TieringPass};
 /// uploaded. Each upload creates an object, so waiting avoids many small ones.
 const LATE_FACTOR: u32 = 24;
 
-/// How many times per `takeover_after` interval a replica checks whether another replica has uploaded a time
-/// window.
+/// The first delay between checks for another replica's upload of a time window. A window becomes due on all replicas
+/// at about the same time, so the upload usually follows soon. The delay doubles, up to `POLLS_PER_TAKEOVER` checks per
+/// `takeover_after`.
+const FIRST_POLL_DELAY: Duration = Duration::from_secs(5);
 const POLLS_PER_TAKEOVER: u32 = 6;
 
 /// Maximum number of tiered time windows per manifest commit. Each commit rewrites the whole manifest, so
@@ -350,11 +352,11 @@ impl TieringState {
 }
 
 impl PendingWindow {
-    /// Schedules the next tiering pass, with exponential backoff after failures.
+    /// Schedules the next tiering pass, with exponential backoff. The backoff is longer after a failure.
     fn wait(&mut self, turn: Duration, failure: Option<StoreError>) {
-        let least = turn / POLLS_PER_TAKEOVER;
-        self.backoff =
-            if failure.is_some() { (self.backoff * 2).clamp(least, turn.max(least)) } else { least };
+        let poll = turn / POLLS_PER_TAKEOVER;
+        let (least, most) = if failure.is_some() { (poll, turn) } else { (FIRST_POLL_DELAY.min(poll), poll) };
+        self.backoff = (self.backoff * 2).clamp(least, most);
         self.next = Instant::now() + self.backoff;
         self.failure = failure;
     }

@@ -295,7 +295,7 @@ async fn replicas_take_over_an_upload_in_rank_order() {
             let is_in_turn = |(took, turn): (&Duration, u32)| (TURN * turn..TURN * (turn + 1)).contains(took);
             assert!(took.iter().zip(0..).all(is_in_turn), "{took:?}");
         } else {
-            assert!(took[2] < TURN, "{took:?}");
+            assert!(took[2] < TURN / 10, "the others adopt the upload soon: {took:?}");
             assert_eq!(replicas.objects.names().len(), 1);
         }
         replicas.check();
