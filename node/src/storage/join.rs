@@ -156,6 +156,7 @@ pub async fn join(
     let following = follow_metadata(store.clone(), view.clone());
     env.tasks.spawn(stop.clone().run_until_cancelled_owned(following));
     let fence = Arc::new(Fence::open(env.tasks.clone(), store.clone(), cluster)?);
+    store.start_tiering();
     let appender = Appender::new(env.stages.clone(), store.clone(), fence.clone());
     let fetchers =
         Fetchers::start(env.clone(), store.clone(), fence.clone(), view.clone(), peers.clone(), stop.clone());

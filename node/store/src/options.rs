@@ -65,7 +65,7 @@ pub struct StoreOptions {
     pub record_classifier: Option<RecordClassifier>,
     /// Memory limit in bytes for the data held by all running queries together.
     pub query_memory_bytes_max: u64,
-    /// Whether flushes, compactions and tiering run in the background. If false, call
+    /// Whether flushes, compactions and, after [`crate::Store::start_tiering`], tiering run in the background. If false, call
     /// [`crate::Store::flush`], [`crate::Store::compact`] and [`crate::Store::tier`].
     pub background: bool,
 }

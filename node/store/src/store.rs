@@ -120,16 +120,25 @@ impl Store {
                 // WAL replay may have filled the memtable.
                 engine.wake_flush.notify_one();
                 tasks.push(env.tasks.spawn(maintenance::run_flushes(engine.clone(), stopped.clone())));
-                tasks.push(env.tasks.spawn(maintenance::run_compactions(engine.clone(), stopped.clone())));
-                if engine.home.objects.is_some() {
-                    tasks.push(env.tasks.spawn(maintenance::run_scrubber(engine.clone(), stopped.clone())));
-                    tasks.push(env.tasks.spawn(maintenance::run_tiering(engine.clone(), stopped)));
-                }
+                tasks.push(env.tasks.spawn(maintenance::run_compactions(engine.clone(), stopped)));
             }
         }
         let bytes_max = engine.options.query_memory_bytes_max;
         let query_memory = Arc::new(QueryMemory::new("storage.query_memory_bytes_max", bytes_max));
         Store(Arc::new(Handle { engine, tasks: Mutex::new(tasks), stop, query_memory }))
+    }
+
+    /// Starts tiering, purging and scrubbing in the background. Call it once, after the store has joined its cluster:
+    /// these tasks write and delete objects that other replicas share.
+    pub fn start_tiering(&self) {
+        let engine = self.engine();
+        if engine.options.background && engine.home.objects.is_some() && engine.check_writable().is_ok() {
+            let stopped = self.0.stop.subscribe();
+            self.0.tasks.lock().extend([
+                engine.env.tasks.spawn(maintenance::run_scrubber(engine.clone(), stopped.clone())),
+                engine.env.tasks.spawn(maintenance::run_tiering(engine.clone(), stopped)),
+            ]);
+        }
     }
 
     /// Returns the memory budget shared by all queries on this store.

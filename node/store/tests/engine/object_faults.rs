@@ -53,6 +53,7 @@ async fn scrubber_is_rate_limited_and_persists_findings() {
     names.iter().for_each(|name| objects.flip_bit(name, 100));
     (world.options.background, world.options.scrub_bytes_per_second) = (true, RATE);
     let store = world.open().await;
+    store.start_tiering();
     let started = Instant::now();
     while faults(&store).len() < names.len() {
         assert!(started.elapsed() < Duration::from_hours(24), "found only {:?}", faults(&store));

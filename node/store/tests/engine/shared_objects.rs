@@ -289,6 +289,7 @@ async fn replicas_take_over_an_upload_in_rank_order() {
             env.clock.set_offset_nanos(86_400_000_000_000);
             replicas.stores.push(Store::open(env, world.options.clone()).await.unwrap());
         }
+        replicas.stores.iter().for_each(Store::start_tiering);
         let mut took = join_all(replicas.stores.iter().map(shared_after)).await;
         took.sort();
         if is_alone {

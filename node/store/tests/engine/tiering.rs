@@ -60,6 +60,21 @@ pub(crate) async fn tier(store: &Store) {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn opening_a_store_leaves_the_object_store_untouched() {
+    let (mut world, objects) = world(5);
+    filled(&mut world, 10).await.close().await;
+    world.options.background = true;
+    let store = world.open().await;
+    tokio::time::sleep(Duration::from_mins(10)).await;
+    assert_eq!(objects.names(), [""; 0]);
+
+    store.start_tiering();
+    tokio::time::sleep(Duration::from_mins(10)).await;
+    assert_ne!(objects.names(), [""; 0]);
+    world.check(&store.pin());
+}
+
 #[tokio::test]
 async fn tiering_preserves_rows_and_ids_until_expiry() {
     for seed in 0..4 {
