@@ -13,7 +13,7 @@ use tonic::Status;
 
 use super::Inner;
 use super::leader_rpc::Reply;
-use super::patch::apply_patch;
+use super::patch::Patch;
 use super::reset;
 use crate::checked_file;
 use crate::state::ClusterState;
@@ -129,17 +129,18 @@ async fn follow_at(inner: &Inner, address: &str) -> Result<(), Status> {
     let mut replies = client.watch(WatchRequest { after }).await?.into_inner();
     let mut last: Option<Arc<ClusterState>> = None;
     while let Some(reply) = replies.message().await? {
-        let state = ClusterState::decode(&reply.state)
-            .map_err(|error| Status::data_loss(format!("cannot decode a metadata update: {error}")))?;
-        let state = Arc::new(match (reply.is_patch, last) {
-            (false, _) => state,
-            (true, Some(last)) => apply_patch(&last, state),
+        let state = match (reply.is_patch, last) {
+            (false, _) => ClusterState::decode(&reply.state),
+            (true, Some(last)) => Patch::decode(&reply.state).map(|patch| patch.apply(&last)),
             (true, None) => {
                 return Err(Status::data_loss(
                     "the metadata watch stream sent an incremental update before the full state",
                 ));
             }
-        });
+        };
+        let state =
+            state.map_err(|error| Status::data_loss(format!("cannot decode a metadata update: {error}")))?;
+        let state = Arc::new(state);
         inner.publish(state.clone());
         last = Some(state);
     }

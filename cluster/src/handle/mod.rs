@@ -50,7 +50,7 @@ pub use crate::membership::Founder;
 pub use compatibility::{Incompatibility, check_compatibility};
 pub use directory::DirectoryError;
 pub use options::{MetaLog, MetaOptions, MyNode, Timing};
-pub use patch::patch;
+pub use patch::{Patch, patch};
 pub use registration::Registration;
 pub use service::MetaService;
 pub use status::{MemberStatus, Status};

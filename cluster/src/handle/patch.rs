@@ -1,12 +1,129 @@
-//! Incremental metadata updates for watchers. A patch omits unchanged shards and rules, which make up nearly all the
-//! metadata of a large cluster and would otherwise be sent to every node.
+//! Incremental metadata updates for watchers. A patch has only the changed entries of each collection, so its size
+//! does not depend on the size of the cluster.
+
+use std::collections::BTreeMap;
+use std::mem::take;
 
 use bytes::Bytes;
+use oteld_types::policy::{TenantPolicy, Token, TokenId};
+use oteld_types::{MetaId, NodeId};
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 
-use crate::state::ClusterState;
+use crate::state::{ClusterState, Loss, MetaMember, Node, ShardEntry, TenantEntry, TenantSampling};
 
-/// Caches the last encoded metadata patch (incremental update). Most subscribed nodes need the same patch.
+/// The difference between two versions of the metadata.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Patch {
+    /// The new version, without the collections below.
+    rest: ClusterState,
+    nodes: MapPatch<NodeId, Node>,
+    meta_members: MapPatch<MetaId, MetaMember>,
+    shards: ListPatch<ShardEntry>,
+    tenants: MapPatch<String, TenantEntry>,
+    sampling: MapPatch<String, TenantSampling>,
+    tokens: MapPatch<TokenId, Token>,
+    policies: MapPatch<String, TenantPolicy>,
+    rule_files: MapPatch<(String, String), Bytes>,
+    options: MapPatch<String, String>,
+    losses: ListPatch<Loss>,
+}
+
+/// Returns the patch that turns `last` into `state`.
+pub fn patch(last: &ClusterState, state: &ClusterState) -> Patch {
+    let mut rest = state.clone();
+    Patch {
+        nodes: MapPatch::new(&last.nodes, take(&mut rest.nodes)),
+        meta_members: MapPatch::new(&last.meta_members, take(&mut rest.meta_members)),
+        shards: ListPatch::new(&last.shards, take(&mut rest.shards)),
+        tenants: MapPatch::new(&last.tenants, take(&mut rest.tenants)),
+        sampling: MapPatch::new(&last.sampling, take(&mut rest.sampling)),
+        tokens: MapPatch::new(&last.policies.tokens.by_id, take(&mut rest.policies.tokens.by_id)),
+        policies: MapPatch::new(&last.policies.by_tenant, take(&mut rest.policies.by_tenant)),
+        rule_files: MapPatch::new(&last.rule_files, take(&mut rest.rule_files)),
+        options: MapPatch::new(&last.options, take(&mut rest.options)),
+        losses: ListPatch::new(&last.losses, take(&mut rest.losses)),
+        rest,
+    }
+}
+
+impl Patch {
+    /// Serializes the patch as MessagePack with named fields.
+    pub fn encode(&self) -> Vec<u8> {
+        rmp_serde::to_vec_named(self).expect("serializing a patch cannot fail")
+    }
+
+    pub(super) fn decode(bytes: &[u8]) -> Result<Patch, rmp_serde::decode::Error> {
+        rmp_serde::from_slice(bytes)
+    }
+
+    /// Returns the new version, given the version `last` from which the patch was made.
+    pub(super) fn apply(self, last: &ClusterState) -> ClusterState {
+        let mut state = self.rest;
+        state.nodes = self.nodes.apply(&last.nodes);
+        state.meta_members = self.meta_members.apply(&last.meta_members);
+        state.shards = self.shards.apply(&last.shards);
+        state.tenants = self.tenants.apply(&last.tenants);
+        state.sampling = self.sampling.apply(&last.sampling);
+        state.policies.tokens.by_id = self.tokens.apply(&last.policies.tokens.by_id);
+        state.policies.by_tenant = self.policies.apply(&last.policies.by_tenant);
+        state.rule_files = self.rule_files.apply(&last.rule_files);
+        state.options = self.options.apply(&last.options);
+        state.losses = self.losses.apply(&last.losses);
+        state
+    }
+}
+
+/// The changed entries of a map. `None` removes an entry.
+#[derive(Debug, Serialize, Deserialize)]
+struct MapPatch<K, V>(Vec<(K, Option<V>)>);
+
+impl<K: Ord + Clone, V: PartialEq + Clone> MapPatch<K, V> {
+    fn new(last: &BTreeMap<K, V>, next: BTreeMap<K, V>) -> Self {
+        let removed = last.keys().filter(|key| !next.contains_key(key));
+        let mut changes = Vec::from_iter(removed.map(|key| (key.clone(), None)));
+        let changed = next.into_iter().filter(|(key, value)| last.get(key) != Some(value));
+        changes.extend(changed.map(|(key, value)| (key, Some(value))));
+        MapPatch(changes)
+    }
+
+    fn apply(self, last: &BTreeMap<K, V>) -> BTreeMap<K, V> {
+        let mut next = last.clone();
+        for (key, value) in self.0 {
+            match value {
+                Some(value) => next.insert(key, value),
+                None => next.remove(&key),
+            };
+        }
+        next
+    }
+}
+
+/// The new length of a list, and its changed elements in index order.
+#[derive(Debug, Serialize, Deserialize)]
+struct ListPatch<T>(usize, Vec<(usize, T)>);
+
+impl<T: PartialEq + Clone> ListPatch<T> {
+    fn new(last: &[T], next: Vec<T>) -> Self {
+        let len = next.len();
+        let changed = next.into_iter().enumerate().filter(|(index, value)| last.get(*index) != Some(value));
+        ListPatch(len, changed.collect())
+    }
+
+    fn apply(self, last: &[T]) -> Vec<T> {
+        let ListPatch(len, changed) = self;
+        let mut next = last[..len.min(last.len())].to_vec();
+        for (index, value) in changed {
+            match next.get_mut(index) {
+                Some(known) => *known = value,
+                None => next.push(value),
+            }
+        }
+        next
+    }
+}
+
+/// Caches the last encoded patch. Most watchers need the same one.
 #[derive(Default)]
 pub(super) struct PatchCache(Mutex<Option<EncodedPatch>>);
 
@@ -35,67 +152,99 @@ impl PatchCache {
     }
 }
 
-/// Builds a metadata patch: a copy of `state` with only the shards that changed since `last`. Unchanged rule
-/// files are empty.
-pub fn patch(last: &ClusterState, state: &ClusterState) -> ClusterState {
-    let mut patch = state.clone();
-    patch.shards.retain(|shard| last.shard(shard.shard) != Some(shard));
-    for (name, content) in &mut patch.rule_files {
-        if last.rule_files.get(name) == Some(content) {
-            content.clear();
-        }
-    }
-    patch
-}
-
-/// Applies `patch` to `last` and returns the resulting full state.
-pub(super) fn apply_patch(last: &ClusterState, mut patch: ClusterState) -> ClusterState {
-    for (name, content) in patch.rule_files.iter_mut().filter(|(_, content)| content.is_empty()) {
-        *content = last.rule_files.get(name).cloned().unwrap_or_default();
-    }
-    let mut shards = last.shards.clone();
-    for shard in &patch.shards {
-        match shards.get_mut(shard.shard.0 as usize) {
-            Some(known) => *known = shard.clone(),
-            // New shards arrive in id order, and shards are never removed.
-            None => shards.push(shard.clone()),
-        }
-    }
-    ClusterState { shards, ..patch }
-}
-
 #[cfg(test)]
 mod tests {
-    use oteld_types::{Epoch, Shard};
+    use oteld_types::policy::{Grant, Quota};
+    use oteld_types::{Epoch, Incarnation, MoveId, Shard, Signal};
+    use proptest::collection::{btree_map, vec};
+    use proptest::prelude::*;
 
     use super::*;
     use crate::shard_map::ShardConfig;
-    use crate::state::ShardEntry;
+    use crate::state::{NodeState, Roles};
 
-    fn state(changed_at: u64, epochs: &[u64]) -> ClusterState {
-        let shard = |(shard, epoch): (u32, &u64)| ShardEntry {
-            shard: Shard(shard),
-            entry: ShardConfig { epoch: Epoch(*epoch), old: Vec::new(), new: None, until: None },
-            moving: None,
-            last_move: None,
+    /// Adds the entry `key` to each map. Equal versions give equal values.
+    fn insert(state: &mut ClusterState, key: u16, version: u8) {
+        let name = key.to_string();
+        let number = u64::from(version);
+        let node = Node {
+            name: name.clone(),
+            address: version.to_string(),
+            roles: Roles::default(),
+            zone: None,
+            state: NodeState::Active,
+            replica: None,
+            feature_level: 1,
         };
-        let options = [("at".to_owned(), changed_at.to_string())].into();
-        let shards = (0..).zip(epochs).map(shard).collect();
-        let file = |epoch: &u64| (("shop".to_owned(), epoch.to_string()), vec![1; epochs.len()].into());
-        let rule_files = epochs.iter().map(file).collect();
-        ClusterState { changed_at, options, shards, rule_files, ..ClusterState::default() }
+        state.nodes.insert(NodeId(key.into()), node);
+        let member = MetaMember { name: name.clone(), incarnation: Incarnation(version.into()) };
+        state.meta_members.insert(MetaId(key.into()), member);
+        state.tenants.entry(name.clone()).or_default().floors.insert(Signal::Logs, number);
+        state.sampling.entry(name.clone()).or_default().changed_unix_nano = number;
+        let grant = Grant {
+            name: name.clone(),
+            tenant: None,
+            scopes: [].into(),
+            created_unix_seconds: number,
+            expires_unix_seconds: None,
+        };
+        let (_, secret) = state.policies.tokens.next(0, [0, 0]);
+        state.policies.tokens.by_id.insert(key.into(), Token { hash: secret.hash(), grant });
+        state.policies.by_tenant.entry(name.clone()).or_default().limits =
+            Quota { active_series: Some(number), ..Quota::default() };
+        state.rule_files.insert((name.clone(), name.clone()), vec![1; version.into()].into());
+        state.options.insert(name, version.to_string());
+    }
+
+    /// Appends an element to each list.
+    fn push(state: &mut ClusterState, version: u8) {
+        let shard = Shard(state.shards.len() as u32);
+        let epoch = Epoch(version.into());
+        let entry = ShardConfig { epoch, old: Vec::new(), new: None, until: None };
+        state.shards.push(ShardEntry { shard, entry, moving: None, last_move: None });
+        state.losses.push(Loss { shard, epoch, id: MoveId(1), without: Vec::new(), lost: String::new() });
+    }
+
+    fn state(entries: impl IntoIterator<Item = (u16, u8)>, elements: Vec<u8>) -> ClusterState {
+        let mut state = ClusterState::default();
+        entries.into_iter().for_each(|(key, version)| insert(&mut state, key, version));
+        elements.into_iter().for_each(|version| push(&mut state, version));
+        state
+    }
+
+    fn any_state() -> impl Strategy<Value = ClusterState> {
+        let parts = (btree_map(0..6_u16, 0..3_u8, 0..6), vec(0..3_u8, 0..6), any::<u64>());
+        parts.prop_map(|(entries, elements, time_unix_nano)| {
+            let mut state = ClusterState { time_unix_nano, ..state(entries, elements) };
+            state.policies.defaults.limits.active_series = Some(time_unix_nano);
+            state
+        })
+    }
+
+    proptest! {
+        #[test]
+        fn a_patch_turns_the_old_state_into_the_new_one(mut states in vec(any_state(), 2..5)) {
+            (1..).zip(&mut states).for_each(|(index, state)| state.changed_at = index);
+            let patches = PatchCache::default();
+            for (index, state) in states.iter().enumerate() {
+                // A slow watcher skips versions, and a second watcher gets the cached patch.
+                for last in states[..index].iter().flat_map(|last| [last, last]) {
+                    let patch = Patch::decode(&patches.between(last, state)).expect("it was encoded");
+                    prop_assert_eq!(&patch.apply(last), state);
+                }
+            }
+        }
     }
 
     #[test]
-    fn a_patch_turns_the_old_state_into_the_new_one() {
-        let patches = PatchCache::default();
-        let states = [state(1, &[]), state(2, &[1, 1, 1]), state(3, &[1, 2, 1]), state(9, &[3, 2, 1, 1, 1])];
-        for (last, state) in states.iter().zip(&states[1..]) {
-            for _ in 0..2 {
-                let patch = ClusterState::decode(&patches.between(last, state)).expect("it was encoded");
-                assert!(patch.shards.len() < 4, "{patch:?}");
-                assert_eq!(apply_patch(last, patch), *state);
-            }
-        }
+    fn patch_size_is_independent_of_the_state_size() {
+        let bytes = |size: u16| {
+            let last = state((0..size).map(|key| (key, 1)), vec![1; size.into()]);
+            let mut next = last.clone();
+            next.shards[0].entry.epoch = Epoch(2);
+            patch(&last, &next).encode().len()
+        };
+        // Only the encoded lengths of the two lists grow.
+        assert_eq!(bytes(1000), bytes(3) + 4);
     }
 }

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::tenants::check_text;
 use crate::command::{Applied, Rejected};
 
-/// Every change of the metadata sends all tokens to every node.
+/// Every node saves all tokens with each change of the metadata.
 const TOKENS_MAX: usize = 10_000;
 
 /// The access policies of a cluster.

@@ -11,7 +11,7 @@ use crate::command::{Applied, Rejected};
 /// Maximum compressed size of all rule files. Every node saves them with each change of the metadata.
 const RULE_BYTES_MAX: usize = 8 << 20;
 
-/// The compressed groups of each file, by tenant and file name. The value is empty only in a patch.
+/// The compressed groups of each file, by tenant and file name.
 pub type RuleFiles = BTreeMap<(String, String), Bytes>;
 
 impl ClusterState {
