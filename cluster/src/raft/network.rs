@@ -30,7 +30,7 @@ use crate::membership::{Founder, MetaNode};
 pub(crate) const MESSAGE_BYTES_MAX: usize = 64 << 20;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// HTTP/2 keep-alive interval and timeout. An unresponsive connection is closed after twice this time.
+/// HTTP/2 keep-alive interval and timeout. An unresponsive connection with a call in progress is closed after twice this time.
 const KEEP_ALIVE: Duration = Duration::from_secs(3);
 /// Backoff before retrying an unreachable member.
 const RETRY_BACKOFF: Duration = Duration::from_millis(200);
@@ -80,8 +80,7 @@ impl Channels {
         });
         let endpoint = Endpoint::from_shared(format!("http://{address}"))?
             .http2_keep_alive_interval(KEEP_ALIVE)
-            .keep_alive_timeout(KEEP_ALIVE)
-            .keep_alive_while_idle(true);
+            .keep_alive_timeout(KEEP_ALIVE);
         Ok(endpoint.connect_with_connector_lazy(connector))
     }
 }

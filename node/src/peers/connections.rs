@@ -25,8 +25,8 @@ pub const BATCH_BYTES_MAX: usize = MESSAGE_BYTES_MAX - (16 << 20);
 /// Longest wait for a node to accept a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Idle time before an HTTP/2 keepalive ping. Health probes and long polls are more frequent than this, so
-/// pings are rarely needed. Query connections ping sooner, to detect a dead node while a user waits.
+/// Silence before an HTTP/2 keepalive ping. Only connections with a call in progress ping, so unused ones cost nothing.
+/// Query connections ping sooner, to detect a dead node while a user waits.
 const PING_AFTER: Duration = Duration::from_secs(6);
 const QUERIES_PING_AFTER: Duration = Duration::from_secs(2);
 const PING_TIMEOUT: Duration = Duration::from_secs(4);
@@ -119,7 +119,6 @@ fn connect_lazily(env: &Env, address: &str, purpose: Purpose) -> Channel {
     Endpoint::from_static("http://oteld-node")
         .http2_keep_alive_interval(ping_after)
         .keep_alive_timeout(PING_TIMEOUT)
-        .keep_alive_while_idle(true)
         .initial_stream_window_size(8 << 20)
         .initial_connection_window_size(16 << 20)
         .connect_with_connector_lazy(connector)
