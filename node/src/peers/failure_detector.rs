@@ -1,23 +1,26 @@
 //! The failure detector: probes other nodes periodically, logs changes in reachability, and publishes the
 //! unreachable nodes for startup and readiness checks.
+//!
+//! A node probes only the nodes that decide its readiness, so the cost does not grow with the cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use oteld_cluster::membership::Founder;
-use oteld_cluster::state::{ClusterState, NodeState};
+use oteld_cluster::state::{ClusterState, Node, NodeState};
 use oteld_rpc::node::StatusRequest;
-use oteld_types::ReplicaId;
+use oteld_types::{NodeId, ReplicaId};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
+use xxhash_rust::xxh3::xxh3_64;
 
 use crate::cluster_view::ClusterView;
 use crate::peers::connections::Peers;
 
-/// Interval between health probes while any node is failing them. Every node probes the others, so a healthy
-/// cluster uses a longer interval to reduce traffic.
+/// Interval between health probes while any node is failing them. A healthy cluster uses a longer
+/// interval to reduce traffic.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 const HEALTHY_PROBE_INTERVAL: Duration = Duration::from_secs(3);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -32,7 +35,7 @@ const WARN_AFTER: u32 = 15;
 /// Maps the name of each unreachable node to its address.
 pub type Unreachable = BTreeMap<String, String>;
 
-/// Probes the cluster's storage nodes and metadata Raft members for reachability.
+/// Probes storage nodes and metadata Raft members for reachability.
 pub struct FailureDetector {
     own_name: String,
     founders: Vec<Founder>,
@@ -93,7 +96,7 @@ impl FailureDetector {
         }
     }
 
-    /// Subscribes to the set of unreachable nodes. Nodes that were not probed yet are not included.
+    /// Subscribes to the set of unreachable nodes. Nodes that are not probed are not included.
     pub fn unreachable(&self) -> watch::Receiver<Unreachable> {
         self.unreachable.subscribe()
     }
@@ -131,8 +134,8 @@ impl FailureDetector {
             Some(_) => BTreeMap::new(),
         };
         let is_expected = |state| !matches!(state, NodeState::Removed | NodeState::Down);
-        let others = state.nodes.values().filter(|node| is_expected(node.state));
-        let others = others.filter(|node| node.roles.storage || node.roles.meta);
+        let others = nodes_to_probe(&state, &self.own_name, &self.unreachable.borrow());
+        let others = others.into_iter().filter(|node| is_expected(node.state));
         nodes.extend(others.map(|node| (node.name.clone(), node.address.clone())));
         nodes.remove(&self.own_name);
         nodes
@@ -146,6 +149,36 @@ impl FailureDetector {
     }
 }
 
+/// Selects the replicas of the node's own shards, or of one shard if it has none, and for a meta member the other
+/// members. If none of these shards has a reachable quorum, readiness depends on all others, so it selects every
+/// storage node and meta member.
+fn nodes_to_probe<'a>(state: &'a ClusterState, own_name: &str, unreachable: &Unreachable) -> Vec<&'a Node> {
+    let own = state.node_by_name(own_name);
+    let mut shards = Vec::from_iter(own.into_iter().flat_map(|(id, _)| state.shards_of(id)));
+    if shards.is_empty() {
+        let index = xxh3_64(own_name.as_bytes()).checked_rem(state.shards.len() as u64);
+        shards.extend(index.map(|index| &state.shards[index as usize]));
+    }
+    let reachable = reachable_replicas(state, unreachable);
+    let has_quorum = shards.iter().any(|shard| shard.entry.quorum().is_reached(&reachable));
+    let peers =
+        BTreeSet::from_iter(shards.iter().flat_map(|shard| shard.entry.members()).map(|member| member.node));
+    let is_member = own.is_some_and(|(_, node)| node.roles.meta);
+    let is_selected = |(id, node): &(NodeId, &Node)| {
+        if has_quorum {
+            peers.contains(id) || is_member && node.roles.meta
+        } else {
+            !node.roles.is_stateless()
+        }
+    };
+    state.current_nodes().filter(is_selected).map(|(_, node)| node).collect()
+}
+
+fn reachable_replicas(state: &ClusterState, unreachable: &Unreachable) -> BTreeSet<ReplicaId> {
+    let reachable = state.nodes.values().filter(|node| !unreachable.contains_key(&node.name));
+    reachable.filter_map(|node| node.replica).collect()
+}
+
 /// Formats the nodes as a comma-separated list of `name at address`.
 pub fn names(unreachable: &Unreachable) -> String {
     let names: Vec<String> =
@@ -155,8 +188,7 @@ pub fn names(unreachable: &Unreachable) -> String {
 
 /// Readiness check for a front node: fails if no shard has a reachable majority of replicas.
 pub fn can_serve(state: &ClusterState, unreachable: &Unreachable) -> Result<(), String> {
-    let answers = state.nodes.values().filter(|node| !unreachable.contains_key(&node.name));
-    let replicas: BTreeSet<ReplicaId> = answers.filter_map(|node| node.replica).collect();
+    let replicas = reachable_replicas(state, unreachable);
     if state.shards.is_empty() || state.shards.iter().any(|shard| shard.entry.quorum().is_reached(&replicas))
     {
         return Ok(());
@@ -166,7 +198,63 @@ pub fn can_serve(state: &ClusterState, unreachable: &Unreachable) -> Result<(), 
 
 #[cfg(test)]
 mod tests {
+    use oteld_cluster::shard_map::{Member, ShardConfig};
+    use oteld_cluster::state::{Roles, ShardEntry};
+    use oteld_types::{Epoch, Shard};
+    use proptest::prelude::*;
+
     use super::*;
+
+    /// Builds `3 * shards` storage nodes, named by their ids. Every tenth is a meta member.
+    fn cluster(shards: u64) -> ClusterState {
+        let node = |id: u64| Node {
+            name: id.to_string(),
+            address: String::new(),
+            roles: Roles { front: true, storage: true, meta: id.is_multiple_of(10) },
+            zone: None,
+            state: NodeState::Active,
+            replica: Some(ReplicaId(id.into())),
+            feature_level: 1,
+        };
+        let member =
+            |id: u64| Member { node: NodeId(id), replica: ReplicaId(id.into()), since_epoch: Epoch(1) };
+        let shard = |shard: u64| {
+            let old = (3 * shard..3 * shard + 3).map(member).collect();
+            let entry = ShardConfig { epoch: Epoch(1), old, new: None, until: None };
+            ShardEntry { shard: Shard(shard as u32), entry, moving: None, last_move: None }
+        };
+        let nodes = (0..3 * shards).map(|id| (NodeId(id), node(id))).collect();
+        ClusterState { nodes, shards: (0..shards).map(shard).collect(), ..ClusterState::default() }
+    }
+
+    #[test]
+    fn all_nodes_are_probed_only_without_a_quorum() {
+        let state = cluster(10);
+        for (own, down, expected) in
+            [("4", &[][..], 3), ("4", &["3"], 3), ("4", &["3", "5"], 30), ("0", &[], 5), ("front", &[], 3)]
+        {
+            let unreachable = down.iter().map(|name| ((*name).to_owned(), String::new())).collect();
+            assert_eq!(nodes_to_probe(&state, own, &unreachable).len(), expected, "{own} {down:?}");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn readiness_is_the_same_as_with_probes_of_all_nodes(
+            own in 0..12_u64,
+            down in prop::collection::btree_set(0..9_u64, 0..9),
+        ) {
+            let state = cluster(3);
+            let down = Unreachable::from_iter(down.iter().map(|id| (id.to_string(), String::new())));
+            let mut found = Unreachable::new();
+            for _ in 0..2 {
+                let probed = nodes_to_probe(&state, &own.to_string(), &found);
+                found = down.clone();
+                found.retain(|name, _| probed.iter().any(|node| node.name == *name));
+            }
+            prop_assert_eq!(can_serve(&state, &found).is_ok(), can_serve(&state, &down).is_ok());
+        }
+    }
 
     #[test]
     fn each_reachability_change_is_logged_once() {
