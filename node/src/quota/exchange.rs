@@ -38,14 +38,11 @@ impl Tenants {
         loop {
             sleep(EXCHANGE_INTERVAL).await;
             let metadata = self.metadata.borrow().clone();
-            let mut limits = metadata
-                .policies
-                .by_tenant
-                .values()
-                .chain([&metadata.policies.defaults])
-                .map(|policy| policy.limits);
-            let is_needed = limits
-                .any(|limits| limits.ingest_items_per_second.or(limits.ingest_bytes_per_second).is_some());
+            // Only the tenants that use this front have a bucket to charge.
+            let is_needed = self.all().keys().any(|tenant| {
+                let quota = self.quota(&tenant.0);
+                quota.ingest_items_per_second.or(quota.ingest_bytes_per_second).is_some()
+            });
             let mut calls = Vec::new();
             for (_, Node { name, address, roles, .. }) in metadata.current_nodes() {
                 if is_needed && roles.front && name != own_name {
