@@ -105,6 +105,10 @@ impl PeriodicJob for RollupWriter {
         self.view.state().tenants.keys().any(|tenant| Resolution::split_tenant(tenant).is_some())
     }
 
+    fn has_unfinished_work(progress: &Self::Progress) -> bool {
+        progress.values().flat_map(BTreeMap::values).any(|day| day.has_changed)
+    }
+
     fn failures(&self) -> &AtomicU64 {
         &self.counters.failures
     }

@@ -2,6 +2,9 @@
 //!
 //! Each front decides alone, from its copy of the metadata, so failover does not need the meta group. Fronts can
 //! disagree for a while, so the work must tolerate two owners.
+//!
+//! Only the first few ready fronts of a ranking, the workers, share the work. While they respond, the fronts behind
+//! them are not probed, so the number of probes does not grow with the cluster.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -30,6 +33,21 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 const LEASE: Duration = Duration::from_secs(8);
 /// A front that has not responded for this long loses its work.
 const FAILOVER_AFTER: Duration = Duration::from_secs(10);
+
+/// The number of fronts that share a kind of work, unless it needs more.
+pub(crate) const WORKERS_MIN: usize = 3;
+
+/// A kind of background work.
+#[derive(Clone, Copy)]
+pub(crate) struct Work {
+    /// Names the work in logs.
+    pub subject: &'static str,
+    /// Determines the ranking of the fronts, so all versions must use the same value.
+    pub seed: u64,
+    /// Whether a new owner needs the state of the previous one. Any front may have been that owner during a pause of
+    /// this process, so all are probed until the lease is renewed.
+    pub is_stateful: bool,
+}
 
 /// The front that this process runs.
 #[derive(Clone)]
@@ -74,6 +92,10 @@ impl<S> Candidate<S> {
         self.silence < FAILOVER_AFTER
     }
 
+    fn is_healthy(&self) -> bool {
+        self.silence.is_zero() && self.availability == Availability::Ready
+    }
+
     /// Awaits an RPC to the front, and records whether it succeeded in time.
     pub(crate) async fn call<R>(
         &mut self,
@@ -89,15 +111,21 @@ impl<S> Candidate<S> {
     }
 }
 
-/// All fronts in the metadata, including the local one.
+/// The fronts of the latest round of probes. The local front counts as probed if its rank is high enough.
 pub(crate) type Candidates<S = ()> = BTreeMap<NodeId, Candidate<S>>;
+
+/// Returns the length of the shortest prefix of `ranking` with `workers` healthy fronts, or of all of it.
+fn probe_count<S>(ranking: &[(NodeId, &Node)], candidates: &Candidates<S>, workers: usize) -> usize {
+    let is_healthy = |index: &usize| candidates.get(&ranking[*index].0).is_some_and(Candidate::is_healthy);
+    (0..ranking.len()).filter(is_healthy).nth(workers - 1).map_or(ranking.len(), |last| last + 1)
+}
 
 /// Returns whether each front has either responded to its latest probe or is unreachable.
 fn is_conclusive<S>(candidates: &Candidates<S>) -> bool {
     candidates.values().all(|front| front.silence.is_zero() || !front.is_reachable())
 }
 
-/// Returns the fronts that share the work. After a start or a pause, returns `None` until the probes are conclusive.
+/// Returns the fronts that can be workers. After a start or a pause, returns `None` until the probes are conclusive.
 fn eligible<S>(candidates: &Candidates<S>, has_lease: bool) -> Option<Vec<NodeId>> {
     if !has_lease && !is_conclusive(candidates) {
         return None;
@@ -111,7 +139,7 @@ fn eligible<S>(candidates: &Candidates<S>, has_lease: bool) -> Option<Vec<NodeId
     Some(if ready.is_empty() { with(Availability::Unready) } else { ready })
 }
 
-/// The ring of the eligible fronts, and the end of its lease.
+/// The ring of the workers, and the end of its lease.
 #[derive(Clone, Default)]
 pub(crate) struct Assignment {
     fronts: BTreeMap<NodeId, String>,
@@ -142,28 +170,35 @@ impl Assignment {
 
 /// The owners of one kind of work, in the view of the local front.
 pub(crate) struct Ownership {
-    /// Names the work in logs.
-    subject: &'static str,
+    work: Work,
     local: LocalFront,
     assignment: watch::Sender<Assignment>,
 }
 
 impl Ownership {
-    pub(crate) fn new(subject: &'static str, local: LocalFront) -> Self {
-        Ownership { subject, local, assignment: watch::Sender::default() }
+    pub(crate) fn new(work: Work, local: LocalFront) -> Self {
+        Ownership { work, local, assignment: watch::Sender::default() }
     }
 
-    /// Probes the other fronts concurrently, and renews the lease. `probe` must use [`Candidate::call`].
+    /// Probes other fronts concurrently, assigns the work to at most `workers` fronts, and renews the lease. `workers`
+    /// must be positive, and `probe` must use [`Candidate::call`].
     pub(crate) async fn refresh<S: Default, F: Future<Output = Candidate<S>>>(
         &self,
         candidates: &mut Candidates<S>,
+        workers: usize,
         probe: impl Fn(Node, Candidate<S>) -> F,
     ) {
         let started = Instant::now();
         let metadata = self.local.view.state();
+        let mut ranking = Vec::from_iter(metadata.current_nodes().filter(|(_, node)| node.roles.front));
+        ranking.sort_by_cached_key(|(_, node)| xxh3_64_with_seed(node.name.as_bytes(), self.work.seed));
+        if !self.work.is_stateful || self.assignment.borrow().is_current() {
+            ranking.truncate(probe_count(&ranking, candidates, workers));
+        }
+
         let mut previous = std::mem::take(candidates);
         let mut probes = Vec::new();
-        for (id, node) in metadata.current_nodes().filter(|(_, node)| node.roles.front) {
+        for &(id, node) in &ranking {
             let candidate = previous.remove(&id).unwrap_or_default();
             if node.name == self.local.name {
                 candidates.insert(id, Candidate { availability: self.local.availability(), ..candidate });
@@ -176,11 +211,12 @@ impl Ownership {
         // The lease is checked after the probes, because the process may have been paused during them.
         let has_lease = self.assignment.borrow().is_current();
         let Some(ids) = eligible(candidates, has_lease) else { return };
-        let fronts = BTreeMap::from_iter(ids.into_iter().map(|id| (id, metadata.nodes[&id].name.clone())));
+        let fronts = ranking.iter().filter(|(id, _)| ids.contains(id)).take(workers);
+        let fronts = BTreeMap::from_iter(fronts.map(|(id, node)| (*id, node.name.clone())));
         if fronts != self.assignment.borrow().fronts {
             info!(
                 fronts = Vec::from_iter(fronts.values().cloned()).join(","),
-                "assigning the {}", self.subject
+                "assigning the {}", self.work.subject
             );
         }
         self.assignment.send_if_modified(|assignment| assignment.renew(fronts, started));
@@ -211,6 +247,12 @@ pub(crate) struct Share {
 }
 
 impl Share {
+    /// Returns whether other fronts own all the work.
+    pub(crate) fn is_empty(&self) -> bool {
+        let fronts = &self.assignment.fronts;
+        !fronts.is_empty() && !fronts.values().any(|name| *name == self.name)
+    }
+
     /// Returns whether the front owns a tenant, for jobs that do not divide tenants.
     pub(crate) fn has_tenant(&self, tenant: &str) -> bool {
         self.has_period(tenant, 0)
@@ -239,6 +281,10 @@ mod tests {
 
     /// Returns the view of the front `name`. The metadata lists the fronts 0 to 2, and is never updated.
     fn ownership(name: &str) -> Ownership {
+        ownership_among(3, name, true)
+    }
+
+    fn ownership_among(fronts: u64, name: &str, is_stateful: bool) -> Ownership {
         let node = |id: u64| Node {
             name: id.to_string(),
             address: String::new(),
@@ -248,11 +294,14 @@ mod tests {
             replica: None,
             feature_level: 1,
         };
-        let nodes = (0..3).map(|id| (NodeId(id), node(id))).collect();
+        let nodes = (0..fronts).map(|id| (NodeId(id), node(id))).collect();
         let (_, metadata) = watch::channel(Arc::new(ClusterState { nodes, ..ClusterState::default() }));
         let (_, readiness) = watch::channel(Ok(()));
         let view = ClusterView::follow(&Env::real(), metadata);
-        Ownership::new("keys", LocalFront { name: name.to_owned(), view, readiness })
+        Ownership::new(
+            Work { subject: "keys", seed: 0, is_stateful },
+            LocalFront { name: name.to_owned(), view, readiness },
+        )
     }
 
     fn owned(ownership: &Ownership) -> usize {
@@ -302,7 +351,7 @@ mod tests {
         for is_frozen in [false, true] {
             let ownership = ownership("0");
             let mut candidates = Candidates::new();
-            ownership.refresh(&mut candidates, ready).await;
+            ownership.refresh(&mut candidates, WORKERS_MIN, ready).await;
             let before = owned(&ownership);
             assert!((60..140).contains(&before), "{before}");
 
@@ -310,11 +359,13 @@ mod tests {
             while failed_at.elapsed() < FAILOVER_AFTER {
                 assert_eq!(owned(&ownership), before);
                 sleep(PROBE_INTERVAL).await;
-                ownership.refresh(&mut candidates, |_, front| unresponsive(is_frozen, front)).await;
+                ownership
+                    .refresh(&mut candidates, WORKERS_MIN, |_, front| unresponsive(is_frozen, front))
+                    .await;
             }
             assert_eq!(owned(&ownership), KEYS);
 
-            ownership.refresh(&mut candidates, ready).await;
+            ownership.refresh(&mut candidates, WORKERS_MIN, ready).await;
             assert_eq!(owned(&ownership), before);
         }
     }
@@ -323,15 +374,15 @@ mod tests {
     async fn paused_front_owns_nothing_until_probes_are_conclusive() {
         let ownership = ownership("0");
         let mut candidates = Candidates::new();
-        ownership.refresh(&mut candidates, ready).await;
+        ownership.refresh(&mut candidates, WORKERS_MIN, ready).await;
         sleep(LEASE).await;
         assert_eq!(owned(&ownership), 0);
 
-        ownership.refresh(&mut candidates, |_, front| unresponsive(false, front)).await;
+        ownership.refresh(&mut candidates, WORKERS_MIN, |_, front| unresponsive(false, front)).await;
         assert_eq!(owned(&ownership), 0);
         assert!(ownership.share(&candidates).is_none());
 
-        ownership.refresh(&mut candidates, ready).await;
+        ownership.refresh(&mut candidates, WORKERS_MIN, ready).await;
         assert_ne!(owned(&ownership), 0);
     }
 
@@ -339,12 +390,61 @@ mod tests {
     async fn unregistered_front_is_the_last_resort() {
         let ownership = ownership("unregistered");
         let mut candidates = Candidates::new();
-        ownership.refresh(&mut candidates, ready).await;
+        ownership.refresh(&mut candidates, WORKERS_MIN, ready).await;
         assert!(!ownership.share(&candidates).unwrap().has_tenant("shop"));
         for _ in 0..FAILOVER_AFTER.as_secs() {
-            ownership.refresh(&mut candidates, |_, front| unresponsive(false, front)).await;
+            ownership.refresh(&mut candidates, WORKERS_MIN, |_, front| unresponsive(false, front)).await;
         }
         assert!(ownership.share(&candidates).unwrap().has_tenant("shop"));
+    }
+
+    /// Runs a round of probes that the fronts in `dead` fail. Returns the workers.
+    async fn round(ownership: &Ownership, candidates: &mut Candidates, dead: &[String]) -> Vec<String> {
+        let probe = async |node: Node, front| {
+            if dead.contains(&node.name) {
+                unresponsive(false, front).await
+            } else {
+                ready(node, front).await
+            }
+        };
+        ownership.refresh(candidates, WORKERS_MIN, probe).await;
+        ownership.assignment.borrow().fronts.values().cloned().collect()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn fronts_probe_only_the_workers_and_agree_on_their_successors() {
+        const FRONTS: u64 = 20;
+        let mut fronts = Vec::from_iter(
+            (0..FRONTS).map(|id| (ownership_among(FRONTS, &id.to_string(), true), Candidates::new())),
+        );
+        let mut dead = Vec::new();
+        for _ in 0..3 {
+            let mut workers = Vec::new();
+            for (ownership, candidates) in &mut fronts {
+                for _ in 0..=FAILOVER_AFTER.as_secs() {
+                    workers = round(ownership, candidates, &dead).await;
+                }
+                assert_eq!(candidates.len(), WORKERS_MIN + dead.len());
+                assert_eq!(ownership.share(candidates).unwrap().is_empty(), owned(ownership) == 0);
+            }
+            for key in 0..KEYS as u64 {
+                assert_eq!(fronts.iter().filter(|(ownership, _)| ownership.owns(key)).count(), 1);
+            }
+            fronts.retain(|(ownership, _)| !workers.contains(&ownership.local.name));
+            dead.extend(workers);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn stateful_work_probes_all_fronts_after_a_pause() {
+        for (is_stateful, expected) in [(true, 20), (false, WORKERS_MIN)] {
+            let ownership = ownership_among(20, "0", is_stateful);
+            let mut candidates = Candidates::new();
+            round(&ownership, &mut candidates, &[]).await;
+            sleep(LEASE).await;
+            round(&ownership, &mut candidates, &[]).await;
+            assert_eq!(candidates.len(), expected);
+        }
     }
 
     /// Returns the fronts whose share includes each of [`KEYS`] periods.

@@ -15,7 +15,9 @@ use tokio::time::sleep;
 use tonic::{Request, Response, Status};
 use tracing::{info, warn};
 
-use super::ownership::{Candidate, Candidates, LocalFront, Ownership, PROBE_INTERVAL, Share};
+use super::ownership::{
+    Candidate, Candidates, LocalFront, Ownership, PROBE_INTERVAL, Share, WORKERS_MIN, Work,
+};
 use crate::peers::connections::Peers;
 
 /// Background work that is done in rounds. It must be safe for two fronts to do the same work at once.
@@ -36,6 +38,11 @@ pub(crate) trait PeriodicJob: Send + Sync {
 
     /// Returns whether any tenant uses the job. If none does, the round is skipped without any traffic.
     fn is_in_use(&self) -> bool;
+
+    /// Returns whether `progress` has work that a new owner would miss. If so, a front without a share runs the round.
+    fn has_unfinished_work(_progress: &Self::Progress) -> bool {
+        false
+    }
 
     /// Returns the counter of failed rounds.
     fn failures(&self) -> &AtomicU64;
@@ -64,7 +71,8 @@ impl JobRunner {
 
     /// Runs a job until the future is dropped.
     pub(crate) async fn run<J: PeriodicJob>(self: Arc<Self>, job: J) {
-        let ownership = Ownership::new(J::SUBJECT, self.local.clone());
+        let work = Work { subject: J::SUBJECT, seed: J::JOB as u64, is_stateful: false };
+        let ownership = Ownership::new(work, self.local.clone());
         let mut candidates = Candidates::new();
         let mut progress = J::Progress::default();
         let mut failures = FailureLog { subject: J::SUBJECT, total: job.failures(), consecutive: 0 };
@@ -76,7 +84,13 @@ impl JobRunner {
                 continue;
             }
             let share = self.acquire_share(J::JOB, &ownership, &mut candidates).await;
-            let outcome = job.round(&share, &mut progress).await;
+            // A round queries every storage node to find its work, so only the workers run it.
+            let outcome = if share.is_empty() && !J::has_unfinished_work(&progress) {
+                progress = J::Progress::default();
+                Ok(())
+            } else {
+                job.round(&share, &mut progress).await
+            };
             failures.record(&outcome);
 
             // Only the other fronts see this. The local front keeps its share, and so notices when it recovers.
@@ -87,10 +101,10 @@ impl JobRunner {
         }
     }
 
-    /// Probes until each front has responded or is unreachable, so that a lost front's work moves within one round.
+    /// Probes until each candidate has responded or is unreachable, so that a lost front's work moves within one round.
     async fn acquire_share(&self, job: Job, ownership: &Ownership, candidates: &mut Candidates) -> Share {
         loop {
-            ownership.refresh(candidates, |node, front| self.send_probe(job, node, front)).await;
+            ownership.refresh(candidates, WORKERS_MIN, |node, front| self.send_probe(job, node, front)).await;
             if let Some(share) = ownership.share(candidates) {
                 return share;
             }

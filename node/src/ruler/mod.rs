@@ -1,6 +1,6 @@
 //! Evaluates alerting and recording rules on the fronts, and sends alerts to Alertmanager (`docs/adr/0035-rules.md`).
 //!
-//! The cluster metadata has the rules (`catalog`). Every front copies the alert states of the others (`replication`) into
+//! The cluster metadata has the rules (`catalog`). Every front copies the alert states of the workers (`replication`) into
 //! its own table (`states`), and assigns the groups to the fronts that responded. The owner of a group evaluates it
 //! (`runner`) and sends its alerts (`notify`). Any front serves the API (`http`) from its table.
 
@@ -28,7 +28,7 @@ use self::notify::Alertmanager;
 use self::states::StateTable;
 use crate::config::{Config, ConfigError, RulesConfig};
 use crate::derived::DataAccess;
-use crate::jobs::ownership::{LocalFront, Ownership};
+use crate::jobs::ownership::{LocalFront, Ownership, Work};
 use crate::peers::connections::Peers;
 use crate::write::receive::ReceiveState;
 
@@ -70,7 +70,7 @@ impl Ruler {
             data,
             receive,
             catalog: watch::Sender::default(),
-            ownership: Ownership::new("rule groups", local),
+            ownership: Ownership::new(Work { subject: "rule groups", seed: 0, is_stateful: true }, local),
             states: watch::Sender::new(StateTable::new(env.clock.now_unix_nanos())),
             query_permits: Semaphore::new(rules.concurrency_max.min(Semaphore::MAX_PERMITS)),
             alertmanagers: Alertmanager::from_config(&env, rules)?,

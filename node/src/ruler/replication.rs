@@ -1,5 +1,5 @@
 //! Copies group states between fronts. The pulls are also the probes that decide the ownership of the groups, so a
-//! front owns a group only after it has received the states of all reachable fronts.
+//! front owns a group only after it has received the states of the fronts that may have evaluated it.
 
 use std::sync::Arc;
 
@@ -14,11 +14,14 @@ use tracing::warn;
 use super::Ruler;
 use super::catalog::GroupId;
 use super::states::Snapshot;
-use crate::jobs::ownership::{Candidate, Candidates, PROBE_INTERVAL};
+use crate::jobs::ownership::{Candidate, Candidates, PROBE_INTERVAL, WORKERS_MIN};
 use crate::peers::connections::Peers;
 
 /// A reply ends with the first state that exceeds this size.
 const REPLY_BYTES: usize = 1 << 20;
+
+/// More fronts evaluate rules if each would otherwise own more groups than this, on average.
+const GROUPS_PER_WORKER: usize = 8;
 
 /// The progress of replication from another front.
 #[derive(Default)]
@@ -42,7 +45,10 @@ impl Ruler {
         let mut sources = Candidates::new();
         let mut catalog = self.catalog.subscribe();
         while catalog.wait_for(|catalog| !catalog.groups.is_empty()).await.is_ok() {
-            self.ownership.refresh(&mut sources, |node, source| self.pull(peers, node, source)).await;
+            let workers = self.catalog().groups.len().div_ceil(GROUPS_PER_WORKER).max(WORKERS_MIN);
+            self.ownership
+                .refresh(&mut sources, workers, |node, source| self.pull(peers, node, source))
+                .await;
             sleep(PROBE_INTERVAL).await;
         }
     }

@@ -31,7 +31,7 @@ impl PeriodicJob for AdaptiveSampling {
     const SUBJECT: &'static str = "adaptive sampling rates";
     const FAILS_OVER_ON_ERRORS: bool = true;
 
-    /// The throttled writes of each node at the previous round. Every front tracks them, to be able to take over.
+    /// The throttled writes of each node at the previous round. Every worker tracks them, to be able to take over.
     type Progress = BTreeMap<NodeId, u64>;
 
     fn until_next_round(&self) -> Duration {
