@@ -27,13 +27,17 @@ x-front: &front
   <<: *node
   depends_on: [storage-1, storage-2, storage-3]
 
-# Data older than two days is tiered to this bucket.
-x-history: &history
-  OTELD_OBJECT_STORE_URL: s3://history
+x-s3: &s3
   AWS_ENDPOINT_URL: http://object-store:9000
   AWS_REGION: us-east-1
   AWS_ACCESS_KEY_ID: oteld
   AWS_SECRET_ACCESS_KEY: oteld-object-store
+
+# Data older than two days is tiered to this bucket. Each storage node allocates its block cache at startup.
+x-history: &history
+  <<: *s3
+  OTELD_OBJECT_STORE_URL: s3://history
+  OTELD_OBJECT_STORE_CACHE_BYTES_MAX: 256MiB
 
 services:
   storage-1:
@@ -63,16 +67,22 @@ services:
 
   front-1:
     <<: *front
-    environment: { OTELD_NODE_NAME: front-1, OTELD_ADVERTISE: "front-1:7070" }
+    environment:
+      <<: *s3
+      OTELD_NODE_NAME: front-1
+      OTELD_ADVERTISE: front-1:7070
     volumes: ["./docker/config/front.yaml:/etc/oteld/node.yaml:ro", "front-1:/var/lib/oteld"]
     ports: ["127.0.0.1:4317:4317", "127.0.0.1:4318:4318", "127.0.0.1:8081:8081"]
   front-2:
     <<: *front
-    environment: { OTELD_NODE_NAME: front-2, OTELD_ADVERTISE: "front-2:7070" }
+    environment:
+      <<: *s3
+      OTELD_NODE_NAME: front-2
+      OTELD_ADVERTISE: front-2:7070
     volumes: ["./docker/config/front.yaml:/etc/oteld/node.yaml:ro", "front-2:/var/lib/oteld"]
     ports: ["127.0.0.1:14317:4317", "127.0.0.1:14318:4318", "127.0.0.1:18081:8081"]
 
-  # Holds tiered data and backups: docker compose -f cluster.yml exec storage-1 otelctl backup s3://backups
+  # Holds tiered data and backups: docker compose -f cluster.yml exec front-1 otelctl backup s3://backups
   # MinIO treats each directory as a bucket.
   object-store:
     image: minio/minio:RELEASE.2025-09-07T16-13-09Z
