@@ -81,6 +81,16 @@ pub(super) async fn admin_elsewhere() -> Response {
         .into_response()
 }
 
+/// Handles a restore on a node without the front role.
+pub(super) async fn restore_elsewhere(request: Request) -> Response {
+    drain(&mut request.into_body(), DRAIN_BYTES_MAX).await;
+    (
+        StatusCode::NOT_FOUND,
+        "cannot restore: this node is not a front; connect to a node with the front role\n",
+    )
+        .into_response()
+}
+
 /// Handles unknown paths on the admin port.
 pub(super) async fn admin_fallback(uri: Uri) -> Response {
     let text =

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use axum::middleware::from_fn;
 use axum::routing::{any, get, post};
 use axum::{Json, Router};
+use oteld_api::admin::backup::RESTORE_PATH;
 use oteld_api::data::OPENAPI_PATH;
 use oteld_api::openapi;
 use oteld_types::policy::Scope;
@@ -56,7 +57,10 @@ impl Node {
             .public(console::router().route("/", post(not_found::query_fallback)))
             .allow(Scope::Monitor, self.metrics.router());
         let with_admin = |routes: Routes| {
-            let restore = front.map(|front| restore::router(front.restore.clone())).unwrap_or_default();
+            let restore = match front {
+                Some(front) => restore::router(front.restore.clone()),
+                None => Router::new().route(RESTORE_PATH, post(not_found::restore_elsewhere)),
+            };
             (routes.allow(Scope::Monitor, admin::http::status_router(gatherer.clone())))
                 .allow(Scope::Admin, admin::http::router(gatherer.clone()).merge(restore))
         };
