@@ -99,7 +99,7 @@ pub(crate) async fn run(
                 ChangeRules { tenant, load: by_name(&valid)?, language, delete: Vec::new(), prune: *prune };
             let response = client.change_rules(&change).await?;
             print(output, &response, || response.message.clone());
-            // An admin port or a node without the front role cannot tell.
+            // A node without the front role cannot tell.
             if valid.iter().any(|file| file.alerting_rules > 0)
                 && matches!(client.has_alertmanager().await, Ok(false))
             {

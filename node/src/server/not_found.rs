@@ -93,8 +93,10 @@ pub(super) async fn restore_elsewhere(request: Request) -> Response {
 
 /// Handles unknown paths on the admin port.
 pub(super) async fn admin_fallback(uri: Uri) -> Response {
-    let text =
-        format!("no endpoint at {}: this is oteld's admin port; queries go to `listen.query`\n", uri.path());
+    let text = format!(
+        "no endpoint at {}: this is oteld's admin port; writes go to other ports, and queries to a front\n",
+        uri.path()
+    );
     (StatusCode::NOT_FOUND, text).into_response()
 }
 

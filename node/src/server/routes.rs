@@ -67,7 +67,10 @@ impl Node {
         let mut queries = if listen.admin.is_empty() {
             with_admin(common)
         } else {
-            let admin = with_admin(common.clone()).finish(not_found::admin_fallback);
+            // With the query APIs, one endpoint serves the whole console and `otelctl`, except imports.
+            let admin = with_admin(common.clone());
+            let admin = front.iter().fold(admin, |admin, front| admin.allow(Scope::Read, front.queries()));
+            let admin = admin.finish(not_found::admin_fallback);
             bound.admin = self.serve("administration", "listen.admin", &listen.admin, admin).await?;
             common.public(Router::new().route("/api/v1/admin/{*path}", any(not_found::admin_elsewhere)))
         };

@@ -103,6 +103,7 @@ async fn every_route_admits_exactly_its_scopes_and_no_other_tenant() {
         let mut count = 0;
         for (address, router) in node.client_routes() {
             let paths = paths(router);
+            assert!(*address != admin || paths.contains("/api/v1/rules"), "the admin port serves queries");
             for path in &paths {
                 // With the console, `/` redirects to it. Otherwise, `/` belongs to the fallback.
                 let scopes = permitted(if path == "/" && paths.contains("/ui") { "/ui" } else { path });
