@@ -173,8 +173,13 @@ impl AuditLog {
         self.failure(denial.label(), AuditRecord { request, status, detail, ..record });
     }
 
-    /// Records a connection that was refused during its TLS handshake.
+    /// Records a connection that was refused during its TLS handshake. A client that disconnects, such as a node
+    /// that stops, was not refused.
     pub fn handshake_failed(&self, listener: &str, client: SocketAddr, error: &io::Error) {
+        use io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
+        if matches!(error.kind(), UnexpectedEof | ConnectionReset | BrokenPipe) {
+            return;
+        }
         let request = format!("TLS handshake for {listener}");
         let detail = error.to_string().chars().take(TEXT_CHARS_MAX).collect();
         self.failure(
@@ -259,6 +264,15 @@ fn hide_masks(body: &mut Value) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn a_disconnect_is_not_a_failed_handshake() {
+        let log = AuditLog::open(&Env::real(), &Config::default()).unwrap();
+        for kind in [io::ErrorKind::UnexpectedEof, io::ErrorKind::InvalidData] {
+            log.handshake_failed("queries", ([127, 0, 0, 1], 1).into(), &kind.into());
+        }
+        assert!(log.failures().contains(&(HANDSHAKE, 1)));
+    }
 
     #[tokio::test(start_paused = true)]
     async fn the_next_record_reports_the_suppressed_failures() {
