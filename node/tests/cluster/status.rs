@@ -20,16 +20,23 @@ async fn status_tracks_degradation_outage_and_recovery() {
     let mut cluster = Cluster::start().await;
     let endpoint = cluster.front(1).query.clone();
     // The exit status of otelctl reflects cluster health. If it is not built, only the admin API is checked.
-    let expect = |word: &str, code: i32| {
-        let Some(output) = cluster_status(&endpoint) else { return };
-        let text = String::from_utf8_lossy(&output.stdout);
-        assert!(text.starts_with(word), "{text}{}", String::from_utf8_lossy(&output.stderr));
-        assert_eq!(output.status.code(), Some(code), "{text}");
+    // A node that returns with a higher Raft term forces another election, so a verdict can change again.
+    let expect = async |word: &str, code: i32| {
+        until(&format!("otelctl prints {word}"), async || {
+            let Some(output) = cluster_status(&endpoint) else { return Ok(()) };
+            let text = String::from_utf8_lossy(&output.stdout);
+            if !text.starts_with(word) {
+                return Err(format!("{text}{}", String::from_utf8_lossy(&output.stderr)));
+            }
+            assert_eq!(output.status.code(), Some(code), "{text}");
+            Ok(())
+        })
+        .await;
     };
     let status = cluster.verdict(Verdict::Healthy).await;
     assert_eq!((status.shards.total, status.shards.under_replicated), (64, 0));
     assert_eq!((status.nodes.len(), status.meta.members.len()), (5, 3));
-    expect("HEALTHY", 0);
+    expect("HEALTHY", 0).await;
     cluster.storage[2]
         .exports(&["oteld_cluster_state{state=\"healthy\"} 1", "oteld_meta_has_leader 1"])
         .await;
@@ -40,14 +47,14 @@ async fn status_tracks_degradation_outage_and_recovery() {
     assert!(status.reasons.iter().any(|reason| reason.contains("storage-1")), "{:?}", status.reasons);
     let gone = status.meta.members.iter().filter(|member| member.role == MetaRole::Unreachable);
     assert_eq!(gone.map(|member| &*member.node).collect::<Vec<_>>(), ["storage-1"]);
-    expect("DEGRADED", 1);
+    expect("DEGRADED", 1).await;
 
     cluster.storage[1].kill();
     let status = cluster.verdict(Verdict::Unavailable).await;
     assert!(!status.reasons.iter().any(|reason| reason.contains("queries continue")), "{:?}", status.reasons);
     assert!(status.meta.leader.is_none_or(|leader| leader == "storage-3"), "a leader that answers");
     assert_eq!(status.reasons[0], "64 of 64 shards have no majority of replicas");
-    expect("UNAVAILABLE", 2);
+    expect("UNAVAILABLE", 2).await;
     let unavailable = [
         "oteld_cluster_state{state=\"unavailable\"} 1",
         "oteld_cluster_shards_under_replicated 64",
@@ -79,7 +86,7 @@ async fn status_tracks_degradation_outage_and_recovery() {
     cluster.storage[0].start();
     cluster.storage[1].start();
     cluster.verdict(Verdict::Healthy).await;
-    expect("HEALTHY", 0);
+    expect("HEALTHY", 0).await;
     said_once("node is reachable again").await;
     said_once("node is unreachable").await;
     assert!(lines(&["the meta group has a leader"]) >= 1);
