@@ -31,6 +31,7 @@ SUITES = (
     "tenants",
     "tuning",
     "membership",
+    "cluster",
     "soak",
     "aging",
     "idle",

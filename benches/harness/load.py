@@ -84,6 +84,11 @@ def otelload(server, signal, may_fail=False, **values):
     return json.loads(result.stdout)
 
 
+def failed_requests(reports):
+    """Counts the unacknowledged requests in reports of otelload."""
+    return sum(sum(report["errors"].values()) for report in reports)
+
+
 @contextlib.contextmanager
 def repeating(*actions):
     """Calls each action in a loop on its own thread until the block ends, and then raises any error of an action."""

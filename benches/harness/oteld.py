@@ -48,14 +48,14 @@ class Oteld(Server):
     def ctl(self, *arguments):
         return output_of(self.options.bin / "otelctl", "--endpoint", self.address, *arguments)
 
-    def metric(self, name, labels=""):
-        """Sums the first node's series of a metric that contain the text `labels`."""
-        samples = (line.rpartition(" ") for line in self.get("/metrics").decode().splitlines())
+    def metric(self, name, labels="", address=None):
+        """Sums the series of a metric that contain the text `labels`, on the node at `address` or the first node."""
+        samples = (line.rpartition(" ") for line in self.get("/metrics", address=address).decode().splitlines())
         return sum(float(value) for series, _, value in samples if series.split("{")[0] == name and labels in series)
 
     def flush(self):
-        """Compares replicas, which flushes the memtables first."""
-        self.get("/api/v1/admin/shards/compare", {"before_unix_nano": 1})
+        """Compares replicas, which flushes the memtables first. The time limit excludes all rows from the scan."""
+        return self.json("/api/v1/admin/shards/compare", before_unix_nano=1)
 
     def stored_mib(self):
         return {"stored, MiB": self.size_mib("**/segments/**/*"), "WAL, MiB": self.size_mib("**/wal/**/*")}

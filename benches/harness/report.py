@@ -48,7 +48,11 @@ def problems(queries, columns):
 
 
 def number(value, digits=1):
-    return "–" if value is None else f"{value:,.{digits}f}"
+    return "–" if value is None else f"{value:z,.{digits}f}"
+
+
+def quantile(values, rank):
+    return sorted(values)[int((len(values) - 1) * rank)] if values else "–"
 
 
 def latency(query, column, with_first):

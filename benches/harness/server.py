@@ -58,8 +58,9 @@ def free_address():
 
 
 def cpu_seconds(process):
-    user, system = pathlib.Path(f"/proc/{process.pid}/stat").read_text().rsplit(")", 1)[1].split()[11:13]
-    return (int(user) + int(system)) / os.sysconf("SC_CLK_TCK")
+    """Returns the CPU time of all threads, including those that have exited, with nanosecond resolution."""
+    # The clock id that clock_getcpuclockid(3) returns on Linux. Python does not wrap that function.
+    return time.clock_gettime(~process.pid << 3 | 2)
 
 
 def peak_mib(process):
@@ -111,9 +112,12 @@ class Server:
 
     def launch(self):
         self.directory.mkdir(parents=True, exist_ok=True)
+        self.processes = [self.spawn(command) for command in self.commands()]
+
+    def spawn(self, command):
         pin = ["taskset", "-c", self.options.cpus] if self.options.cpus else []
         with open(self.directory / "log", "ab") as log:
-            self.processes = [subprocess.Popen(pin + command, stdout=log, stderr=log) for command in self.commands()]
+            return subprocess.Popen(pin + command, stdout=log, stderr=log)
 
     def wait_until_ready(self):
         deadline = time.monotonic() + START_SECONDS_MAX
@@ -147,10 +151,12 @@ class Server:
         self.stop()
         self.start()
 
-    def get(self, path, parameters=(), timeout=300):
-        with OPENER.open(
-            f"http://{self.address}{path}?{urllib.parse.urlencode(parameters)}", timeout=timeout
-        ) as response:
+    def open(self, path, parameters=(), timeout=300, address=None):
+        url = f"http://{address or self.address}{path}?{urllib.parse.urlencode(parameters)}"
+        return OPENER.open(url, timeout=timeout)
+
+    def get(self, path, parameters=(), timeout=300, address=None):
+        with self.open(path, parameters, timeout, address) as response:
             return response.read()
 
     def json(self, path, **parameters):

@@ -15,9 +15,9 @@ import sys
 import time
 
 from harness.command import UsageError, positive
-from harness.load import SIGNALS, otelload, repeating
+from harness.load import SIGNALS, failed_requests, otelload, repeating
 from harness.oteld import Member, start_members
-from harness.report import print_rows
+from harness.report import print_rows, quantile
 from harness.server import BenchmarkError, output_of, wait_until
 
 BATCH = 100
@@ -91,14 +91,6 @@ class Phase:
             "median, ms": quantile(self.query_ms, 0.5),
             "p99, ms": quantile(self.query_ms, 0.99),
         }
-
-
-def quantile(values, rank):
-    return sorted(values)[int((len(values) - 1) * rank)] if values else "–"
-
-
-def failed_requests(reports):
-    return sum(sum(report["errors"].values()) for report in reports)
 
 
 def wait_until_healthy(front):
