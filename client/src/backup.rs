@@ -13,6 +13,7 @@ use oteld_api::admin::backup::{
 use oteld_api::admin::objects::{
     FORGET_PATH, ForgetObjects, OBJECTS_PATH, ObjectInventory, VERIFY_PATH, VerifiedObject, VerifyObject,
 };
+use oteld_types::check_edition;
 
 impl Client {
     /// Lists the cluster's objects and their last known state.
@@ -31,8 +32,16 @@ impl Client {
     }
 
     /// Returns the stores to back up from, if possible without the nodes named in `avoid`.
+    ///
+    /// # Errors
+    /// [`ClientError::Unexpected`] if the server has another format edition: this build could not restore its files.
     pub async fn backup_sources(&self, avoid: &[String]) -> Result<BackupSources, ClientError> {
-        self.get(SOURCES_PATH, &[("avoid", avoid.join(","))]).await
+        let sources: BackupSources = self.get(SOURCES_PATH, &[("avoid", avoid.join(","))]).await?;
+        check_edition(sources.edition).map_err(|foreign| ClientError::Unexpected {
+            url: self.url(SOURCES_PATH).into(),
+            cause: format!("the server is {foreign}; use the otelctl of that build"),
+        })?;
+        Ok(sources)
     }
 
     pub async fn take_snapshot(&self, request: &TakeSnapshot) -> Result<StoreSnapshot, ClientError> {

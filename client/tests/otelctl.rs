@@ -11,6 +11,7 @@ use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
 use axum::routing::{get, post};
 use axum::{Json, Router};
+use oteld_api::admin::backup::SOURCES_PATH;
 use oteld_api::admin::{
     CLUSTER_STATUS_PATH, COMPARE_PATH, ChangeNode, ClusterStatus, ErrorBody, MetaMember, MetaRole,
     MetaStatus, MoveStep, NODES_PATH, NodeChange, NodeState, NodeStatus, ORPHANS_PATH, REBALANCE_PATH,
@@ -252,6 +253,22 @@ async fn empty_and_missing_backup_targets_are_reported() {
     let output = otelctl("http://127.0.0.1:9", &["backup", &format!("{path}/none"), "--list"]).await;
     assert_eq!(output.status.code(), Some(2));
     assert!(text(&output.stderr).contains("there is no such directory"));
+}
+
+#[tokio::test]
+async fn a_server_of_another_format_edition_is_not_backed_up() {
+    let sources = json!({
+        "cluster_id": "feedfacefeedfacefeedfacefeedface", "unix_nano": 1, "split_version": 1, "layouts": [],
+        "retention": [], "floors": [], "stores": [], "accepted_losses": 0, "unreachable_shards": [],
+    });
+    let endpoint = listen(Router::new().route(SOURCES_PATH, get(async || Json(sources)))).await;
+    let dir = tempfile::tempdir().expect("a directory");
+    let output = otelctl(&endpoint, &["backup", dir.path().to_str().expect("plain")]).await;
+    assert_eq!(output.status.code(), Some(2));
+    assert!(
+        text(&output.stderr).contains("another development build of oteld (format edition 0"),
+        "{output:?}"
+    );
 }
 
 #[tokio::test]

@@ -19,7 +19,7 @@ use oteld_rpc::node::node_client::NodeClient;
 use oteld_rpc::node::{
     Envelope, Refusal, SnapshotCutRequest, SnapshotFileRequest, SnapshotRequest, SnapshotSegment,
 };
-use oteld_types::{ReplicaId, Shard, Signal};
+use oteld_types::{FORMAT_EDITION, ReplicaId, Shard, Signal};
 use tokio::time::timeout;
 use tonic::Status;
 use tonic::transport::Channel;
@@ -56,6 +56,7 @@ impl Gatherer {
         };
         Ok(BackupSources {
             cluster_id: cluster.to_string(),
+            edition: FORMAT_EDITION,
             unix_nano: self.env.clock.now_unix_nanos(),
             split_version: state.settings.split_version,
             layouts: layouts(state),

@@ -42,6 +42,9 @@ pub struct SourcesParameters {
 pub struct BackupSources {
     /// Cluster id as 32 hexadecimal digits.
     pub cluster_id: String,
+    /// The format edition of the server, and thus of its segment files; 0 if the server predates editions.
+    #[serde(default)]
+    pub edition: u8,
     pub unix_nano: u64,
     /// Version of the function that assigns rows to shards.
     pub split_version: u32,
