@@ -14,7 +14,7 @@ use oteld_cluster::balance::{Weights, loads};
 use oteld_cluster::command::Command;
 use oteld_cluster::handle::patch;
 use oteld_cluster::plan::{PlannedMove, next_moves, place_new};
-use oteld_cluster::rebalance::{Rebalance, next_rebalance, next_rebalance_moves};
+use oteld_cluster::rebalance::{Plan, Rebalance, finish_if_done, start_if_due};
 use oteld_cluster::state::{ClusterState, FEATURE_LEVEL, MoveStep, NodeState, Roles, Settings, ShardEntry};
 use oteld_types::{ClusterId, LogPrefix, MetaId, MoveId, NodeId, ReplicaId, Shard};
 use xxhash_rust::xxh3::xxh3_64;
@@ -27,6 +27,7 @@ struct World {
     index: u64,
     moves: u128,
     weights: Weights,
+    plan: Option<Plan>,
 }
 
 /// Cost of rebalancing after one topology change.
@@ -80,12 +81,18 @@ impl World {
 
     /// Runs one planning round of the simulated metadata leader. Returns the number of shard moves started.
     fn round(&mut self) -> usize {
-        if let Some(command) = next_rebalance(&self.state, &self.weights) {
+        if let Some(command) = start_if_due(&self.state) {
             self.apply(command);
         }
         let mut moves = next_moves(&self.state, MOVES_MAX, &self.weights);
-        if moves.is_empty() {
-            moves = next_rebalance_moves(&self.state, &self.weights);
+        if moves.is_empty() && Rebalance::of(&self.state) == Rebalance::Running {
+            let plan = self.plan.take().filter(|plan| plan.is_current(&self.state));
+            let plan = plan.unwrap_or_else(|| Plan::new(&self.state, self.weights.clone()));
+            moves = plan.next_moves(&self.state);
+            match finish_if_done(&self.state, &plan) {
+                Some(command) => self.apply(command),
+                None => self.plan = Some(plan),
+            }
         }
         let copied = moves.len();
         let start = |PlannedMove { shard, expect, new }| {
@@ -125,6 +132,11 @@ fn step(shard: &ShardEntry) -> Option<Command> {
     })
 }
 
+fn replica_sets(state: &ClusterState) -> usize {
+    let nodes = |shard: &ShardEntry| BTreeSet::from_iter(shard.entry.old.iter().map(|member| member.node));
+    BTreeSet::from_iter(state.shards.iter().map(nodes)).len()
+}
+
 fn timed<T>(work: impl Fn() -> T) -> (T, f64) {
     let started = Instant::now();
     (0..9).for_each(|_| drop(std::hint::black_box(work())));
@@ -136,7 +148,8 @@ fn main() {
     let mut numbers = std::env::args().skip(1).map(|number| number.parse::<u32>().expect("a number"));
     let nodes = numbers.next().unwrap_or(200);
     let shards = numbers.next().unwrap_or(4096);
-    let mut world = World { state: ClusterState::default(), index: 0, moves: 0, weights: Weights::EVEN };
+    let mut world =
+        World { state: ClusterState::default(), index: 0, moves: 0, weights: Weights::EVEN, plan: None };
     let settings = Settings { replication_factor: 3, shards, ..Settings::default() };
     world.apply(Command::InitCluster {
         cluster: ClusterId(1),
@@ -165,10 +178,11 @@ fn main() {
         let Cost { rounds, leader, entries, heard, copied } = world.settle();
         println!(
             "{what}: {copied} replicas move in {:.1} s, in {entries} log entries; the leader spends {:.2} s, and each \
-             node receives {} KiB",
+             node receives {} KiB; {} replica sets",
             (ROUND * rounds).as_secs_f64(),
             leader.as_secs_f64(),
             heard / 1024,
+            replica_sets(&world.state),
         );
     };
     tell("a node joins", &World::join);

@@ -1,12 +1,24 @@
-//! Plans the replica moves that balance the load of the storage nodes. Performs no I/O.
+//! Assigns shards to copysets, so that the storage nodes are evenly loaded and few replicas move. Performs no I/O.
 
 use std::cell::OnceCell;
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use oteld_types::{NodeId, ReplicaId, Shard};
 
+use crate::copysets::{self, Copysets};
 use crate::placement::{Candidate, Loads};
 use crate::state::{ClusterState, ShardEntry};
+
+/// A difference in load is worth copying data only above this fraction of the mean load.
+const TOLERANCE: f64 = 0.05;
+
+/// Number of a shard's preferred nodes, in hash ring order, that get a distinct rank. All other nodes tie for
+/// last.
+const RANKING_DEPTH: usize = 12;
+
+/// Bounds the time to plan. The second pass usually changes nothing.
+const PASSES_MAX: usize = 8;
 
 /// The load that one replica of each shard puts on its node.
 #[derive(Clone, Debug)]
@@ -38,14 +50,6 @@ impl Weights {
     }
 }
 
-/// A planned move of one replica from one node to another.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Swap {
-    pub shard: Shard,
-    pub from: NodeId,
-    pub to: NodeId,
-}
-
 /// Computes the load of each node as it will be once the moves in progress finish.
 pub fn loads(state: &ClusterState, weights: &Weights) -> Loads {
     let (candidates, stores): (Vec<Candidate>, BTreeSet<ReplicaId>) = state.placeable().into_iter().unzip();
@@ -59,151 +63,281 @@ pub fn loads(state: &ClusterState, weights: &Weights) -> Loads {
     loads
 }
 
-/// Lazily yields the replica moves that spread shards over zones and then balance the nodes.
+/// A shard and the nodes that hold it.
+#[derive(Clone, Debug)]
+pub(crate) struct PlacedShard {
+    pub shard: Shard,
+    /// Sorted. Empty for a new shard.
+    pub nodes: Vec<NodeId>,
+    pub weight: u64,
+}
+
+/// Returns the shards that need no replacement, with the nodes that hold them once the moves in progress finish.
+pub(crate) fn placed_shards(state: &ClusterState, weights: &Weights) -> Vec<PlacedShard> {
+    let stores: BTreeSet<ReplicaId> = state.placeable().into_iter().map(|(_, replica)| replica).collect();
+    let replicas = stores.len().min(state.replication_factor() as usize);
+    let placed = |shard: &ShardEntry| {
+        let set = shard.entry.new.as_ref().unwrap_or(&shard.entry.old);
+        let mut nodes: Vec<NodeId> = set.iter().map(|member| member.node).collect();
+        nodes.sort_unstable();
+        let is_whole = set.len() == replicas && set.iter().all(|member| stores.contains(&member.replica));
+        is_whole.then(|| PlacedShard { shard: shard.shard, nodes, weight: weights.of(shard) })
+    };
+    state.shards.iter().filter_map(placed).collect()
+}
+
+/// Returns the copyset that each of `shards` should be on, in the same order. `existing` has replica sets of other
+/// shards, which are reused if possible.
 ///
-/// Each balancing move reduces the imbalance, so the caller may stop at any point. The sequence ends when
-/// loads differ by at most 5 % of the mean, or when no single move helps. The consistent-hash ring only
-/// chooses among useful moves: no replica moves just to match the ring.
-pub fn swaps(state: &ClusterState, weights: &Weights) -> impl Iterator<Item = Swap> {
-    let mut balancer = Balancer::new(state, weights);
-    balancer.spread_over_zones().into_iter().chain(std::iter::from_fn(move || {
-        let swap = balancer.next_swap()?;
-        balancer.apply(swap);
-        Some(swap)
-    }))
+/// Loads end within 5 % of the mean, or as close as moving a single shard can bring them. The consistent-hash ring only
+/// chooses among equally good moves: no replica moves just to match the ring.
+pub(crate) fn balanced_sets(
+    nodes: &Loads,
+    replicas: u32,
+    shards: &[PlacedShard],
+    existing: &[PlacedShard],
+) -> Vec<Vec<NodeId>> {
+    // The choice of copysets depends on the placement, so a result can be improved again. Repeat until it is stable:
+    // otherwise, a finished rebalance would be followed by another plan.
+    let mut shards = shards.to_vec();
+    let mut sets = Vec::new();
+    for _ in 0..PASSES_MAX {
+        sets = improve(nodes, replicas, &shards, existing);
+        let mut has_changed = false;
+        for (shard, set) in shards.iter_mut().zip(&sets) {
+            let sorted = Vec::from_iter(BTreeSet::from_iter(set.iter().copied()));
+            has_changed |= std::mem::replace(&mut shard.nodes, sorted) != shard.nodes;
+        }
+        if !has_changed {
+            break;
+        }
+    }
+    sets
 }
 
-/// Number of a shard's preferred nodes, in hash ring order, that get a distinct rank. All other nodes tie for
-/// last.
-const RANKING_DEPTH: usize = 12;
+/// Runs one pass of [`balanced_sets`].
+fn improve(
+    nodes: &Loads,
+    replicas: u32,
+    shards: &[PlacedShard],
+    existing: &[PlacedShard],
+) -> Vec<Vec<NodeId>> {
+    let current = sets_by_weight(shards.iter().chain(existing));
+    let Copysets { sets, shares } = copysets::choose(nodes, replicas, &current);
+    if sets.is_empty() {
+        return vec![Vec::new(); shards.len()];
+    }
 
-/// A working copy of the placement, to which planned moves are applied.
-struct Balancer {
-    loads: Loads,
-    shards: BTreeMap<Shard, MovableShard>,
-    shards_by_node: BTreeMap<NodeId, BTreeSet<Shard>>,
+    // Many choices of copysets are equally good. Do not copy data just to change from one to another.
+    let is_placed = shards.iter().all(|shard| !shard.nodes.is_empty());
+    if is_placed && current.len() <= sets.len() && current.iter().all(|set| nodes.is_spread(set)) {
+        let both = BTreeSet::from_iter(current.iter().chain(&sets).cloned());
+        let balancer = Balancer::new(nodes, both.into_iter().collect(), &shares, shards);
+        if (0..balancer.sets.len()).all(|from| balancer.best_move(from).is_none()) {
+            return balancer.into_assignment();
+        }
+    }
+
+    let mut balancer = Balancer::new(nodes, sets, &shares, shards);
+    while balancer.sweep() {}
+    balancer.into_assignment()
 }
 
-/// A shard that is not moving and has all its replicas on active nodes.
-struct MovableShard {
-    nodes: Vec<NodeId>,
-    weight: u64,
-    /// The shard's [`RANKING_DEPTH`] most preferred nodes in hash ring order, computed on first use.
-    ranking: OnceCell<Vec<NodeId>>,
+/// Returns the distinct replica sets of `shards`, heaviest first.
+pub(crate) fn sets_by_weight<'a>(shards: impl Iterator<Item = &'a PlacedShard>) -> Vec<Vec<NodeId>> {
+    let mut weights: BTreeMap<&[NodeId], u64> = BTreeMap::new();
+    for shard in shards.filter(|shard| !shard.nodes.is_empty()) {
+        *weights.entry(&shard.nodes).or_default() += shard.weight;
+    }
+    let mut sets = Vec::from_iter(weights);
+    sets.sort_by_key(|(_, weight)| Reverse(*weight));
+    sets.into_iter().map(|(set, _)| set.to_vec()).collect()
 }
 
-impl Balancer {
-    fn new(state: &ClusterState, weights: &Weights) -> Self {
-        let stores: BTreeSet<ReplicaId> = state.placeable().into_iter().map(|(_, replica)| replica).collect();
-        let may_move = |shard: &&ShardEntry| {
-            shard.moving.is_none() && shard.entry.old.iter().all(|member| stores.contains(&member.replica))
+/// An assignment of shards to copysets that is being improved. Shards and sets are referenced by index.
+struct Balancer<'a> {
+    nodes: &'a Loads,
+    shards: &'a [PlacedShard],
+    /// The [`RANKING_DEPTH`] most preferred nodes of each shard, computed on first use.
+    rankings: Vec<OnceCell<Vec<NodeId>>>,
+    sets: Vec<Vec<NodeId>>,
+    sets_by_node: BTreeMap<NodeId, Vec<usize>>,
+    shards_by_set: Vec<BTreeSet<usize>>,
+    /// For each set, the total amount by which its nodes exceed their fair loads.
+    excess: Vec<f64>,
+    tolerance: f64,
+}
+
+impl<'a> Balancer<'a> {
+    /// Starts with each shard on the set that needs the fewest copies.
+    fn new(
+        nodes: &'a Loads,
+        sets: Vec<Vec<NodeId>>,
+        shares: &BTreeMap<NodeId, f64>,
+        shards: &'a [PlacedShard],
+    ) -> Self {
+        let total = shards.iter().map(|shard| shard.weight).sum::<u64>() as f64;
+        let mut sets_by_node: BTreeMap<NodeId, Vec<usize>> = BTreeMap::new();
+        for (index, set) in sets.iter().enumerate() {
+            set.iter().for_each(|node| sets_by_node.entry(*node).or_default().push(index));
+        }
+        let mut balancer = Balancer {
+            nodes,
+            shards,
+            rankings: vec![OnceCell::new(); shards.len()],
+            sets_by_node,
+            shards_by_set: vec![BTreeSet::new(); sets.len()],
+            excess: sets
+                .iter()
+                .map(|set| -total * set.iter().map(|node| shares[node]).sum::<f64>())
+                .collect(),
+            tolerance: TOLERANCE * total * shares.values().sum::<f64>() / shares.len() as f64,
+            sets,
         };
-        let mut shards = BTreeMap::new();
-        let mut shards_by_node = BTreeMap::<_, BTreeSet<_>>::new();
-        for shard in state.shards.iter().filter(may_move) {
-            let nodes: Vec<NodeId> = shard.entry.old.iter().map(|member| member.node).collect();
-            for node in &nodes {
-                shards_by_node.entry(*node).or_default().insert(shard.shard);
-            }
-            shards.insert(
-                shard.shard,
-                MovableShard { nodes, weight: weights.of(shard), ranking: OnceCell::new() },
-            );
+        for (shard, placed) in shards.iter().enumerate() {
+            let set = balancer.nearest_set(shard);
+            balancer.shards_by_set[set].insert(shard);
+            balancer.add_load(set, placed.weight as f64);
         }
-        Balancer { loads: loads(state, weights), shards, shards_by_node }
+        balancer
     }
 
-    /// The shard's replica set after the swap.
-    fn nodes_after(&self, Swap { shard, from, to }: Swap) -> Vec<NodeId> {
-        self.shards[&shard].nodes.iter().map(|node| if *node == from { to } else { *node }).collect()
+    fn nearest_set(&self, shard: usize) -> usize {
+        let held = &self.shards[shard].nodes;
+        let near = if held.is_empty() { &self.ranking(shard)[..1] } else { held };
+        let sets = near.iter().flat_map(|node| &self.sets_by_node[node]).copied();
+        sets.min_by_key(|set| self.copies(shard, *set)).expect("every node is in a copyset")
     }
 
-    fn apply(&mut self, swap: Swap) {
-        let nodes = self.nodes_after(swap);
-        let shard = self.shards.get_mut(&swap.shard).expect("only movable shards are swapped");
-        shard.nodes = nodes;
-        self.loads.remove(swap.from, shard.weight);
-        self.loads.add(swap.to, shard.weight);
-        self.shards_by_node.entry(swap.from).or_default().remove(&swap.shard);
-        self.shards_by_node.entry(swap.to).or_default().insert(swap.shard);
+    /// Moves shards off the heaviest sets, until each set once had no useful move. Returns whether any shard moved.
+    fn sweep(&mut self) -> bool {
+        let mut open = BTreeSet::from_iter(0..self.sets.len());
+        let mut has_moved = false;
+        while let Some(&from) = open.iter().max_by(|a, b| self.excess[**a].total_cmp(&self.excess[**b])) {
+            let Some((shard, to)) = self.best_move(from) else {
+                open.remove(&from);
+                continue;
+            };
+            let weight = self.shards[shard].weight as f64;
+            self.shards_by_set[from].remove(&shard);
+            self.add_load(from, -weight);
+            self.shards_by_set[to].insert(shard);
+            self.add_load(to, weight);
+            has_moved = true;
+        }
+        has_moved
     }
 
-    /// Moves replicas into zones that were added after their shard was placed.
-    fn spread_over_zones(&mut self) -> Vec<Swap> {
-        let mut swaps = Vec::new();
-        let shards: Vec<Shard> = self.shards.keys().copied().collect();
-        for shard in shards {
-            while !self.loads.is_spread(&self.shards[&shard].nodes) {
-                let set = &self.shards[&shard].nodes;
-                let replicas = set.len() as u32;
-                // Shrinking drops a replica of the most used zone; growing adds one in the least used zone.
-                let kept = self.loads.choose(shard, replicas - 1, set);
-                let from = set.iter().find(|node| !kept.contains(node)).copied().expect("one is left out");
-                let swap = Swap { shard, from, to: self.loads.choose(shard, replicas, &kept)[kept.len()] };
-                self.apply(swap);
-                swaps.push(swap);
+    /// Returns a shard of set `from` and a better set for it, or `None` if no move improves the balance. Each move
+    /// lowers the sum of the nodes' squared excess loads, so balancing terminates.
+    fn best_move(&self, from: usize) -> Option<(usize, usize)> {
+        // The gap is the mean difference in load between the nodes that would lose and gain the shard.
+        let gap_to = |to: usize| {
+            let changed = self.sets[to].iter().filter(|node| !self.sets[from].contains(node)).count();
+            (to, (self.excess[from] - self.excess[to]) / changed as f64)
+        };
+        let gaps = (0..self.sets.len()).filter(|to| *to != from).map(gap_to);
+        let (to, gap) = gaps.max_by(|(_, a), (_, b)| a.total_cmp(b))?;
+
+        let added_copies = |shard: usize| self.copies(shard, to) as isize - self.copies(shard, from) as isize;
+        let gain = |shard: usize| {
+            let weight = self.shards[shard].weight as f64;
+            // The factor keeps a rounding error from counting as a gain.
+            weight.min(gap - weight * (1.0 + 1e-6))
+        };
+        let useful = self.shards_by_set[from].iter().copied();
+        let useful =
+            useful.filter(|shard| gain(*shard) > 0.0 && (gap > self.tolerance || added_copies(*shard) <= 0));
+
+        // Among the cheapest moves that gain at least half as much as the best one, the ring decides.
+        let best_gain = useful.clone().map(gain).fold(0.0, f64::max);
+        let cost = |shard: &usize| {
+            let rank_change = self.rank(*shard, to) as isize - self.rank(*shard, from) as isize;
+            (added_copies(*shard), 2.0 * gain(*shard) < best_gain, rank_change)
+        };
+        useful.min_by_key(cost).map(|shard| (shard, to))
+    }
+
+    /// Adds `weight` to the load of each node of `set`.
+    fn add_load(&mut self, set: usize, weight: f64) {
+        let affected = self.sets[set].iter().flat_map(|node| &self.sets_by_node[node]);
+        affected.for_each(|set| self.excess[*set] += weight);
+    }
+
+    /// Returns the number of replicas that must be copied to place `shard` on `set`.
+    fn copies(&self, shard: usize, set: usize) -> usize {
+        self.sets[set].iter().filter(|node| !self.shards[shard].nodes.contains(node)).count()
+    }
+
+    /// Returns the sum of the ranks of a set's nodes in a shard's ring order. Lower is preferred.
+    fn rank(&self, shard: usize, set: usize) -> usize {
+        let ranking = self.ranking(shard);
+        let rank = |node| ranking.iter().position(|ranked| ranked == node).unwrap_or(RANKING_DEPTH);
+        self.sets[set].iter().map(rank).sum()
+    }
+
+    fn ranking(&self, shard: usize) -> &[NodeId] {
+        let ranking = || self.nodes.ranking(self.shards[shard].shard).take(RANKING_DEPTH).collect();
+        self.rankings[shard].get_or_init(ranking)
+    }
+
+    fn into_assignment(self) -> Vec<Vec<NodeId>> {
+        let mut assignment = vec![Vec::new(); self.shards.len()];
+        for (set, shards) in self.sets.iter().zip(&self.shards_by_set) {
+            for (turn, shard) in shards.iter().enumerate() {
+                // The nodes of a set take turns at being listed first.
+                assignment[*shard].clone_from(set);
+                assignment[*shard].rotate_left(turn % set.len());
             }
         }
-        swaps
+        assignment
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::placement::tests::nodes;
+
+    fn place(nodes: &Loads, shards: u32, replicas: u32) -> Vec<Vec<NodeId>> {
+        let new = |shard| PlacedShard { shard: Shard(shard), nodes: Vec::new(), weight: 1 };
+        balanced_sets(nodes, replicas, &Vec::from_iter((0..shards).map(new)), &[])
     }
 
-    /// Returns the next replica move from a heavily to a lightly loaded node, or `None` if no move improves
-    /// the balance.
-    fn next_swap(&self) -> Option<Swap> {
-        // Zone spreading can keep a zone from reaching the mean load, so other moves may still help.
-        self.best_swap(&self.loads.keeps_zones_balanced()).or_else(|| self.best_swap(&|_, _| true))
+    #[test]
+    fn most_shards_are_on_the_node_that_the_ring_prefers() {
+        let nodes = Loads::new(&nodes(&[None; 21]));
+        let is_preferred = |(shard, set): &(u32, Vec<NodeId>)| {
+            nodes.ranking(Shard(*shard)).next().is_some_and(|node| set.contains(&node))
+        };
+        let preferred = (0..).zip(place(&nodes, 1024, 3)).filter(is_preferred).count();
+        assert!(preferred * 10 > 1024 * 8, "{preferred} of 1024");
     }
 
-    /// Returns the best move between a pair of nodes that `is_allowed` accepts. Hash ring preference decides
-    /// which of the node's replicas moves.
-    fn best_swap(&self, is_allowed: &dyn Fn(NodeId, NodeId) -> bool) -> Option<Swap> {
-        let by_load = self.loads.by_load();
-        let mean = by_load.iter().map(|(load, _)| load).sum::<u64>() / (by_load.len() as u64).max(1);
-
-        // Try the heaviest donors and lightest receivers first. A difference within 5 % of the mean load is
-        // not worth a move.
-        for &(high, from) in by_load.iter().rev() {
-            let lighter = by_load.iter().take_while(|(low, _)| low + mean / 20 < high);
-            for &(low, to) in lighter.filter(|(_, to)| is_allowed(from, *to)) {
-                let valid =
-                    self.candidates(from, to, high - low).filter(|(swap, _)| self.stays_spread(*swap));
-                let Some(best_gain) = valid.map(|(_, gain)| gain).max() else { continue };
-
-                // Widen the ring's choice to nodes within 1 % of this load, and to moves at least half as useful.
-                let donors = by_load
-                    .iter()
-                    .filter(|(load, from)| load.abs_diff(high) <= mean / 100 && is_allowed(*from, to));
-                let candidates = donors.flat_map(|&(load, from)| self.candidates(from, to, load - low));
-                let useful = candidates.filter(|(_, gain)| 2 * gain >= best_gain);
-                let mut ranked: Vec<_> = useful.map(|(swap, _)| (self.rank_change(swap), swap)).collect();
-                ranked.sort_by_key(|(change, _)| *change);
-                return ranked.into_iter().map(|(_, swap)| swap).find(|swap| self.stays_spread(*swap));
+    proptest! {
+        #[test]
+        fn placement_is_distinct_zone_aware_and_balanced(
+            zones in prop::collection::vec(prop::option::of(0u8..4), 1..9),
+            replicas in 1u32..6,
+            shards in 1u32..200,
+        ) {
+            let nodes = nodes(&zones);
+            let loads = Loads::new(&nodes);
+            let sets = place(&loads, shards, replicas);
+            for set in &sets {
+                prop_assert_eq!(BTreeSet::from_iter(set).len(), nodes.len().min(replicas as usize));
+                prop_assert_eq!(set.len(), nodes.len().min(replicas as usize));
+                prop_assert!(loads.is_spread(set), "{:?} of {:?}", set, nodes);
+            }
+            for zone in zones.iter().flatten() {
+                let held = nodes.iter().filter(|node| node.zone == Some(format!("zone-{zone}")));
+                let held = held.map(|node| sets.iter().flatten().filter(|holder| **holder == node.node).count());
+                let least = held.clone().min().unwrap();
+                let most = held.max().unwrap();
+                prop_assert!(most - least <= 1, "nodes of one zone hold {least} to {most}");
             }
         }
-        None
-    }
-
-    /// Yields the replica moves that reduce `gap`, the load difference between nodes `from` and `to`. Each is
-    /// paired with the amount by which it lowers the maximum of the two loads.
-    fn candidates(&self, from: NodeId, to: NodeId, gap: u64) -> impl Iterator<Item = (Swap, u64)> {
-        self.shards_by_node.get(&from).into_iter().flatten().filter_map(move |&shard| {
-            let MovableShard { nodes, weight, .. } = &self.shards[&shard];
-            (*weight < gap && !nodes.contains(&to))
-                .then(|| (Swap { shard, from, to }, (gap - weight).min(*weight)))
-        })
-    }
-
-    fn stays_spread(&self, swap: Swap) -> bool {
-        self.loads.is_spread(&self.nodes_after(swap))
-    }
-
-    /// Returns the rank of node `to` minus the rank of node `from` in the shard's hash ring order. A negative
-    /// result means that the ring prefers `to`.
-    fn rank_change(&self, Swap { shard, from, to }: Swap) -> isize {
-        let ranking = self.shards[&shard]
-            .ranking
-            .get_or_init(|| self.loads.ranking(shard).take(RANKING_DEPTH).collect());
-        let rank = |node| ranking.iter().position(|ranked| *ranked == node).unwrap_or(RANKING_DEPTH) as isize;
-        rank(to) - rank(from)
     }
 }

@@ -3,7 +3,7 @@
 //! Most modules are pure logic:
 //! - [`state`] and [`command`]: the metadata and the commands that change it.
 //! - [`shard_map`]: replica sets and quorums.
-//! - [`placement`] and [`balance`]: choosing nodes for replicas.
+//! - [`placement`], `copysets` and [`balance`]: choosing nodes for replicas.
 //! - [`plan`] and [`rebalance`]: planning shard moves.
 //! - [`dead_nodes`] and [`loss`]: declaring nodes dead, and finding shards that lost their quorum.
 //! - [`retention`]: cluster time and retention floors.
@@ -14,6 +14,7 @@
 pub mod dead_nodes;
 mod checked_file;
 pub mod command;
+mod copysets;
 mod edition;
 pub mod handle;
 pub mod balance;

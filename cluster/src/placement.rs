@@ -1,7 +1,6 @@
-//! Replica placement: consistent hashing with bounded loads, spread over zones.
+//! The storage nodes with their zones, loads and ring order, and the choice of a replacement replica.
 //!
-//! The ring ranks the nodes for each shard; zones and the load bound decide how far down the ranking to go. This
-//! module only plans. The shard map is authoritative.
+//! This module only plans. The shard map is authoritative.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -84,19 +83,14 @@ impl Loads {
         loads
     }
 
-    /// Returns a predicate for the moves that stay within a zone, or go from a zone whose nodes have more than
-    /// the mean load to one whose nodes have less. Any other move would have to be offset by a later one.
-    pub fn keeps_zones_balanced(&self) -> impl Fn(NodeId, NodeId) -> bool {
-        let mut totals = vec![0_u128; self.zones.len()];
-        self.nodes.values().for_each(|entry| totals[entry.zone] += u128::from(entry.load));
-        let total = totals.iter().sum::<u128>();
-        let nodes = self.nodes.len() as u128;
-        let compare = move |zone: usize| (totals[zone] * nodes).cmp(&(total * self.zones[zone] as u128));
-        move |from, to| {
-            let from = self.nodes[&from].zone;
-            let to = self.nodes[&to].zone;
-            from == to || compare(from).is_gt() && compare(to).is_lt()
-        }
+    /// Yields each node with the index of its zone in [`Loads::zone_sizes`].
+    pub(crate) fn zones(&self) -> impl Iterator<Item = (NodeId, usize)> {
+        self.nodes.iter().map(|(node, entry)| (*node, entry.zone))
+    }
+
+    /// Returns the number of nodes in each zone.
+    pub(crate) fn zone_sizes(&self) -> &[usize] {
+        &self.zones
     }
 
     /// Yields all nodes in consistent-hash ring order, starting with the one most preferred for `shard`.
@@ -110,11 +104,6 @@ impl Loads {
     /// The nodes in `kept` stay, unless there are too many. Each other replica goes to the least loaded node,
     /// with ties broken by hash ring order.
     pub fn choose(&self, shard: Shard, replicas: u32, kept: &[NodeId]) -> Vec<NodeId> {
-        self.choose_within(shard, replicas, kept, 0)
-    }
-
-    /// Same as [`Loads::choose`], but accepts nodes whose load exceeds the lowest by up to `slack`.
-    fn choose_within(&self, shard: Shard, replicas: u32, kept: &[NodeId], slack: u64) -> Vec<NodeId> {
         let wanted = (replicas as usize).min(self.nodes.len());
         let mut chosen: Vec<NodeId> =
             kept.iter().copied().filter(|node| self.nodes.contains_key(node)).collect();
@@ -128,12 +117,9 @@ impl Loads {
             // Zone diversity takes precedence over load.
             let cost = |entry: &NodeLoad| (used[entry.zone], entry.load);
             let eligible = self.nodes.iter().filter(|(node, _)| is_eligible(node));
-            let (in_zone, load) = eligible.map(|(_, entry)| cost(entry)).min().expect("a node is left");
-
-            // Within the load bound, the ring decides, which keeps placement stable as nodes change.
-            let mut ranking = self.ranking(shard).filter(is_eligible);
-            let node = ranking.find(|node| cost(&self.nodes[node]) <= (in_zone, load + slack));
-            let node = node.expect("the least loaded node is within the bound");
+            let lowest = eligible.map(|(_, entry)| cost(entry)).min().expect("a node is left");
+            let node = self.ranking(shard).filter(is_eligible).find(|node| cost(&self.nodes[node]) == lowest);
+            let node = node.expect("the ring ranks every node");
             used[self.nodes[&node].zone] += 1;
             chosen.push(node);
         }
@@ -156,44 +142,17 @@ impl Loads {
     }
 }
 
-/// Returns the replica set of each new shard, in order. `loads` holds the nodes' loads beforehand.
-pub fn place_shards(
-    mut loads: Loads,
-    shards: impl ExactSizeIterator<Item = Shard>,
-    replicas: u32,
-) -> Vec<Vec<NodeId>> {
-    let remaining = (0..shards.len()).rev();
-    let place = |(shard, remaining): (Shard, usize)| {
-        // The bound tightens towards the end: a node may lead by only as much as the remaining shards can even out.
-        let slack = remaining / loads.nodes.len().max(1);
-        let set = loads.choose_within(shard, replicas, &[], slack as u64);
-        set.iter().for_each(|node| loads.add(*node, 1));
-        set
-    };
-    shards.zip(remaining).map(place).collect()
-}
-
 #[cfg(test)]
-mod tests {
-    use proptest::prelude::*;
-
+pub(crate) mod tests {
     use super::*;
 
-    fn nodes(zones: &[Option<u8>]) -> Vec<Candidate> {
+    pub(crate) fn nodes(zones: &[Option<u8>]) -> Vec<Candidate> {
         let named = |(id, zone): (u64, &Option<u8>)| Candidate {
             node: NodeId(id),
             name: format!("storage-{id}"),
             zone: zone.map(|zone| format!("zone-{zone}")),
         };
         (1..).zip(zones).map(named).collect()
-    }
-
-    #[test]
-    fn peer_replicas_are_spread_over_many_nodes() {
-        let sets = place_shards(Loads::new(&nodes(&[None; 10])), (0..100).map(Shard), 3);
-        let mates = sets.iter().filter(|set| set.contains(&NodeId(1))).flatten();
-        let distinct: std::collections::BTreeSet<&NodeId> = mates.collect();
-        assert!(distinct.len() > 8, "{distinct:?}");
     }
 
     #[test]
@@ -205,44 +164,5 @@ mod tests {
         set.sort();
         assert_eq!(set, [2, 3, 4].map(NodeId));
         assert_eq!(Loads::new(&[]).choose(Shard(0), 3, &[NodeId(1)]), [], "no node is there");
-    }
-
-    #[test]
-    fn most_replicas_are_on_the_nodes_that_the_ring_prefers() {
-        let loads = Loads::new(&nodes(&[None; 20]));
-        let sets = place_shards(loads.clone(), (0..1024).map(Shard), 3);
-        let preferred = (0..)
-            .zip(&sets)
-            .flat_map(|(shard, set)| loads.ranking(Shard(shard)).take(3).filter(|node| set.contains(node)));
-        let preferred = preferred.count();
-        assert!(preferred * 10 > 3 * 1024 * 8, "{preferred} of 3072");
-    }
-
-    proptest! {
-        #[test]
-        fn placement_is_distinct_zone_aware_and_balanced(
-            zones in prop::collection::vec(prop::option::of(0u8..4), 1..9),
-            replicas in 1u32..6,
-            shards in 1u32..200,
-        ) {
-            let nodes = nodes(&zones);
-            let loads = Loads::new(&nodes);
-            let sets = place_shards(loads.clone(), (0..shards).map(Shard), replicas);
-            for set in &sets {
-                let mut distinct = set.clone();
-                distinct.sort();
-                distinct.dedup();
-                prop_assert_eq!(distinct.len(), nodes.len().min(replicas as usize));
-                prop_assert_eq!(distinct.len(), set.len());
-                prop_assert!(loads.is_spread(set), "{:?} of {:?}", set, nodes);
-            }
-            for zone in zones.iter().flatten() {
-                let held = nodes.iter().filter(|node| node.zone == Some(format!("zone-{zone}")));
-                let held = held.map(|node| sets.iter().flatten().filter(|holder| **holder == node.node).count());
-                let least = held.clone().min().unwrap();
-                let most = held.max().unwrap();
-                prop_assert!(most - least <= 1, "nodes of one zone hold {least} to {most}");
-            }
-        }
     }
 }

@@ -7,8 +7,7 @@ use std::ops::Range;
 use oteld_types::{Epoch, MoveId, NodeId, ReplicaId, Shard};
 use serde::Serialize;
 
-use crate::balance::{Weights, loads};
-use crate::placement::{Candidate, Loads, place_shards};
+use crate::balance::{PlacedShard, Weights, balanced_sets, loads, placed_shards};
 use crate::shard_map::{Member, majority};
 use crate::state::{ClusterState, NodeState, ShardEntry};
 
@@ -21,15 +20,18 @@ pub struct PlannedMove {
     pub new: Vec<(NodeId, ReplicaId)>,
 }
 
-/// Chooses a replica set for each new shard in `shards`, spreading replicas evenly over the nodes.
+/// Chooses a replica set for each new shard in `shards`, spreading replicas evenly over the nodes. Reuses the
+/// sets of the existing shards if possible.
 pub fn place_new(
     state: &ClusterState,
     shards: Range<u32>,
     replication_factor: u32,
 ) -> Vec<Vec<(NodeId, ReplicaId)>> {
-    let (candidates, _): (Vec<Candidate>, Vec<ReplicaId>) = state.placeable().into_iter().unzip();
     let stores = stores(state);
-    let sets = place_shards(Loads::new(&candidates), shards.map(Shard), replication_factor);
+    let new = |shard| PlacedShard { shard: Shard(shard), nodes: Vec::new(), weight: 1 };
+    let new: Vec<PlacedShard> = shards.map(new).collect();
+    let existing = placed_shards(state, &Weights::EVEN);
+    let sets = balanced_sets(&loads(state, &Weights::EVEN), replication_factor, &new, &existing);
     let with_store = |set: Vec<NodeId>| set.into_iter().map(|node| (node, stores[&node])).collect();
     sets.into_iter().map(with_store).collect()
 }
@@ -41,6 +43,9 @@ fn stores(state: &ClusterState) -> BTreeMap<NodeId, ReplicaId> {
 
 /// Plans moves that replace replicas on draining, dead or wiped nodes and resize replica sets to the
 /// replication factor. Healthy replicas stay if possible. Shards that are already moving are skipped.
+///
+/// A wiped node gets its shards back, which preserves its copysets. Other replacements go to the least loaded nodes of
+/// the whole cluster, so that many nodes share the copying.
 pub fn plan_replacements(state: &ClusterState, weights: &Weights) -> Vec<PlannedMove> {
     let stores = stores(state);
     let wanted = (state.replication_factor() as usize).min(stores.len());
@@ -53,7 +58,9 @@ pub fn plan_replacements(state: &ClusterState, weights: &Weights) -> Vec<Planned
         if wanted == 0 || kept.len() == wanted && old.len() == wanted {
             continue;
         }
-        let chosen = loads.choose(shard.shard, state.replication_factor(), &kept);
+        let with_wiped: Vec<NodeId> = old.iter().map(|member| member.node).collect();
+        let staying = if old.len() > wanted { &kept } else { &with_wiped };
+        let chosen = loads.choose(shard.shard, state.replication_factor(), staying);
         let weight = weights.of(shard);
         chosen.iter().filter(|node| !kept.contains(node)).for_each(|node| loads.add(*node, weight));
         kept.iter().filter(|node| !chosen.contains(node)).for_each(|node| loads.remove(*node, weight));
@@ -144,9 +151,9 @@ mod tests {
     use oteld_types::{ClusterId, LogPrefix, MetaId};
 
     use super::*;
-    use crate::balance::swaps;
     use crate::command::Command;
-    use crate::rebalance::planned;
+    use crate::placement::{Candidate, Loads};
+    use crate::rebalance::Plan;
     use crate::state::{FEATURE_LEVEL, Roles, Settings};
 
     const EVEN: Weights = Weights::EVEN;
@@ -197,7 +204,7 @@ mod tests {
     fn a_balanced_cluster_needs_no_moves() {
         let state = cluster(5, &mut 0);
         assert_eq!(plan_replacements(&state, &EVEN), []);
-        assert_eq!(swaps(&state, &EVEN).next(), None);
+        assert_eq!(Plan::new(&state, EVEN).remaining(&state), []);
     }
 
     #[test]
@@ -321,7 +328,7 @@ mod tests {
         let mut index = 0;
         let mut state = cluster(5, &mut index);
         add(&mut state, &mut index, 6);
-        let planned = planned(&state, &EVEN);
+        let planned = Plan::new(&state, EVEN).remaining(&state);
         let newcomer = |planned: &&PlannedMove| planned.new.iter().any(|(node, _)| *node == NodeId(6));
         let PlannedMove { shard, expect, new } = planned.iter().find(newcomer).unwrap().clone();
         apply(&mut state, &mut index, Command::StartMove { shard, expect, id: MoveId(1), new });
@@ -349,7 +356,7 @@ mod tests {
         let mut state = cluster(5, &mut index);
         add(&mut state, &mut index, 6);
         assert_eq!(plan_replacements(&state, &EVEN), []);
-        let moves = planned(&state, &EVEN);
+        let moves = Plan::new(&state, EVEN).remaining(&state);
         assert_eq!(moves.len(), 16, "its zone has two nodes now");
         for PlannedMove { shard, new, .. } in moves {
             let old = &state.shard(shard).expect("it is there").entry.old;

@@ -1,18 +1,18 @@
-//! Rebalancing: moves replicas, a few at a time, until the nodes are evenly loaded. This is pure planning
-//! logic; the meta leader executes the moves.
+//! Rebalancing: moves replicas, a few at a time, until the shards are on copysets and the nodes are evenly loaded.
+//! This is pure planning logic; the meta leader executes the moves.
 //!
-//! Rebalancing starts automatically when an empty storage node, such as a new one, should receive replicas.
-//! It ends when no move would improve the balance. Operators start, pause or cancel it by changing
-//! [`SETTING`].
+//! Rebalancing starts automatically when an empty storage node, such as a new one, should receive replicas, or when
+//! replacements have left more replica sets than nodes. Operators start, pause or cancel it by changing [`SETTING`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use oteld_types::{Epoch, MoveId, NodeId, ReplicaId, Shard};
 
-use crate::balance::{Swap, Weights, swaps};
+use crate::balance::{Weights, balanced_sets, loads, placed_shards, sets_by_weight};
 use crate::command::Command;
+use crate::placement::{Candidate, Loads};
 use crate::plan::{PlannedMove, next_moves};
-use crate::state::ClusterState;
+use crate::state::{ClusterState, ShardEntry};
 
 /// Name of the cluster setting that stores the [`Rebalance`] state.
 pub const SETTING: &str = "rebalance";
@@ -64,74 +64,136 @@ impl Rebalance {
     }
 }
 
-/// Returns all moves needed to balance the cluster, with at most one move per shard.
-pub fn planned(state: &ClusterState, weights: &Weights) -> Vec<PlannedMove> {
-    let mut moves: BTreeMap<Shard, Vec<Swap>> = BTreeMap::new();
-    swaps(state, weights).for_each(|swap| moves.entry(swap.shard).or_default().push(swap));
-    moves.into_values().filter_map(|swaps| planned_move(state, &swaps)).collect()
+/// The placement that a rebalance works towards.
+///
+/// A shard changes one replica at a time, so it passes through replica sets that no plan would choose. Planning again
+/// in between could choose other copysets and waste the copies. The leader therefore keeps a plan while it
+/// [is current](Plan::is_current).
+#[derive(Clone, Debug)]
+pub struct Plan {
+    nodes: Vec<(Candidate, ReplicaId)>,
+    replicas: u32,
+    weights: Weights,
+    /// Omits the shards that await a replacement.
+    targets: BTreeMap<Shard, Vec<NodeId>>,
 }
 
-/// Combines replica swaps, which must all be for the same shard, into one move.
-fn planned_move(state: &ClusterState, swaps: &[Swap]) -> Option<PlannedMove> {
-    let shard = state.shard(swaps.first()?.shard)?;
-    let mut new: Vec<(NodeId, ReplicaId)> =
-        shard.entry.old.iter().map(|member| (member.node, member.replica)).collect();
-    for Swap { from, to, .. } in swaps {
-        let store = state.nodes.get(to)?.replica?;
-        *new.iter_mut().find(|(node, _)| node == from)? = (*to, store);
+impl Plan {
+    pub fn new(state: &ClusterState, weights: Weights) -> Self {
+        let replicas = state.replication_factor();
+        let shards = placed_shards(state, &weights);
+        let sets = balanced_sets(&loads(state, &weights), replicas, &shards, &[]);
+        let targets = shards.iter().map(|placed| placed.shard).zip(sets).collect();
+        Plan { nodes: state.placeable(), replicas, weights, targets }
     }
-    Some(PlannedMove { shard: shard.shard, expect: shard.entry.epoch, new })
+
+    /// Returns whether the nodes, the replication factor and the shards to place are the same as at planning time.
+    pub fn is_current(&self, state: &ClusterState) -> bool {
+        let shards = placed_shards(state, &self.weights);
+        self.nodes == state.placeable()
+            && self.replicas == state.replication_factor()
+            && shards.iter().map(|placed| &placed.shard).eq(self.targets.keys())
+    }
+
+    pub fn weights(&self) -> &Weights {
+        &self.weights
+    }
+
+    /// Returns the final replica set of each shard that is neither on it nor moving.
+    pub fn remaining(&self, state: &ClusterState) -> Vec<PlannedMove> {
+        let planned = |(shard, target)| self.move_to(shard, target);
+        self.misplaced(state).map(planned).collect()
+    }
+
+    /// Returns the moves to start now, each of which replaces one replica. Call it only if no replacement moves are
+    /// due, since restoring lost replicas has priority.
+    pub fn next_moves(&self, state: &ClusterState) -> Vec<PlannedMove> {
+        if Rebalance::of(state) != Rebalance::Running {
+            return Vec::new();
+        }
+        let moving = state.shards.iter().filter(|shard| shard.moving.is_some());
+        let mut count = moving.clone().count();
+        let mut bytes: Option<u64> = moving.map(|shard| self.weights.bytes(shard.shard)).sum();
+        let may_begin = |(shard, _): &(&ShardEntry, &[NodeId])| {
+            count += 1;
+            bytes = bytes.zip(self.weights.bytes(shard.shard)).map(|(sum, more)| sum + more);
+            let are_small = count <= SMALL_MOVES_MAX && bytes.is_some_and(|bytes| bytes <= SMALL_BYTES_MAX);
+            count <= REBALANCE_MOVES_MAX || are_small
+        };
+
+        // Shards that are closest to their target go first, which keeps the number of intermediate sets low.
+        let mut misplaced: Vec<_> = self.misplaced(state).collect();
+        misplaced.sort_by_key(|(shard, target)| leaving(shard, target).count());
+        let nodes = loads(state, &self.weights);
+        let step = |(shard, target)| self.move_to(shard, &next_step(&nodes, shard, target));
+        misplaced.into_iter().take_while(may_begin).map(step).collect()
+    }
+
+    fn misplaced<'a>(
+        &'a self,
+        state: &'a ClusterState,
+    ) -> impl Iterator<Item = (&'a ShardEntry, &'a [NodeId])> {
+        let idle = state.shards.iter().filter(|shard| shard.moving.is_none());
+        let planned = idle.filter_map(|shard| Some((shard, self.targets.get(&shard.shard)?.as_slice())));
+        planned.filter(|(shard, target)| leaving(shard, target).next().is_some())
+    }
+
+    fn move_to(&self, shard: &ShardEntry, set: &[NodeId]) -> PlannedMove {
+        let store = |node: &NodeId| {
+            let known = self.nodes.iter().find(|(candidate, _)| candidate.node == *node);
+            (*node, known.expect("a current plan knows the nodes of its shards").1)
+        };
+        PlannedMove { shard: shard.shard, expect: shard.entry.epoch, new: set.iter().map(store).collect() }
+    }
 }
 
-/// Returns the rebalancing moves to start now. Call it only if no replacement moves are due, since restoring
-/// lost replicas has priority.
-pub fn next_rebalance_moves(state: &ClusterState, weights: &Weights) -> Vec<PlannedMove> {
-    let moving = state.shards.iter().filter(|shard| shard.moving.is_some()).map(|shard| shard.shard);
-    let mut count = moving.clone().count();
-    let mut bytes: Option<u64> = moving.map(|shard| weights.bytes(shard)).sum();
-    if Rebalance::of(state) != Rebalance::Running || count >= SMALL_MOVES_MAX {
-        return Vec::new();
+/// Yields the nodes that hold `shard` and are not in `target`.
+fn leaving<'a>(shard: &'a ShardEntry, target: &'a [NodeId]) -> impl Iterator<Item = NodeId> + 'a {
+    shard.entry.old.iter().map(|member| member.node).filter(|node| !target.contains(node))
+}
+
+/// Returns the shard's replica set with one node replaced by one of `target`. Reads need not wait for a single new
+/// replica. A set that is spread over zones stays so.
+fn next_step(nodes: &Loads, shard: &ShardEntry, target: &[NodeId]) -> Vec<NodeId> {
+    let old: Vec<NodeId> = shard.entry.old.iter().map(|member| member.node).collect();
+    let old = &old;
+    let replace =
+        |from: NodeId, to: NodeId| old.iter().map(move |node| if *node == from { to } else { *node });
+    let joining = target.iter().filter(|node| !old.contains(node));
+    let steps =
+        joining.flat_map(|to| leaving(shard, target).map(move |from| Vec::from_iter(replace(from, *to))));
+    steps.min_by_key(|set| !nodes.is_spread(set)).expect("the shard is not on its target")
+}
+
+/// Returns the command that starts rebalancing, if it is idle and due.
+pub fn start_if_due(state: &ClusterState) -> Option<Command> {
+    if Rebalance::of(state) != Rebalance::Idle {
+        return None;
     }
-    let mut may_begin = |swap: &Swap| {
-        count += 1;
-        bytes = bytes.zip(weights.bytes(swap.shard)).map(|(sum, more)| sum + more);
-        let are_small = count <= SMALL_MOVES_MAX && bytes.is_some_and(|bytes| bytes <= SMALL_BYTES_MAX);
-        count <= REBALANCE_MOVES_MAX || are_small
+    let mut empty: BTreeSet<NodeId> = state.placeable().iter().map(|(candidate, _)| candidate.node).collect();
+    let nodes = empty.len();
+    for member in state.shards.iter().flat_map(|shard| shard.entry.members()) {
+        empty.remove(&member.node);
+    }
+    let replacements = || next_moves(state, usize::MAX, &Weights::EVEN);
+    let fills_empty = |moves: Vec<PlannedMove>| {
+        moves.iter().flat_map(|planned| &planned.new).any(|(node, _)| empty.contains(node))
     };
-    // Take a prefix: each swap is only known to improve the balance if the earlier ones happen too.
-    let mut seen = BTreeSet::new();
-    let next = swaps(state, weights).take_while(|swap| may_begin(swap) && seen.insert(swap.shard));
-    next.filter_map(|swap| planned_move(state, &[swap])).collect()
+    // Shards that await a replacement are not in a plan, so the plan alone does not show the imbalance.
+    let has_joined = !empty.is_empty()
+        && (fills_empty(replacements()) || fills_empty(Plan::new(state, Weights::EVEN).remaining(state)));
+    // Copysets never outnumber the nodes.
+    let is_scattered = sets_by_weight(placed_shards(state, &Weights::EVEN).iter()).len() > nodes;
+    (has_joined || is_scattered).then(|| Rebalance::Running.set(state))
 }
 
-fn moves_in_progress(state: &ClusterState) -> usize {
-    state.shards.iter().filter(|shard| shard.moving.is_some()).count()
-}
-
-/// Returns the command that starts or finishes rebalancing, if either is due.
-pub fn next_rebalance(state: &ClusterState, weights: &Weights) -> Option<Command> {
-    // Shards that await a replacement cannot be swapped yet, so the swaps alone do not show the imbalance.
-    let replacements = || next_moves(state, usize::MAX, weights);
-    match Rebalance::of(state) {
-        Rebalance::Idle => {
-            let nodes = state.placeable().into_iter().map(|(candidate, _)| candidate.node);
-            let empty: BTreeSet<NodeId> =
-                nodes.filter(|node| state.shards_of(*node).next().is_none()).collect();
-            let fills_empty =
-                |planned: &PlannedMove| planned.new.iter().any(|(node, _)| empty.contains(node));
-            let is_due = !empty.is_empty()
-                && (swaps(state, weights).any(|swap| empty.contains(&swap.to))
-                    || replacements().iter().any(fills_empty));
-            is_due.then(|| Rebalance::Running.set(state))
-        }
-        Rebalance::Running => {
-            let is_done = moves_in_progress(state) == 0
-                && swaps(state, weights).next().is_none()
-                && replacements().is_empty();
-            is_done.then(|| Rebalance::Idle.set(state))
-        }
-        Rebalance::Paused | Rebalance::Cancelled => None,
-    }
+/// Returns the command that ends a running rebalance, if `plan` is complete and no replacement is left.
+pub fn finish_if_done(state: &ClusterState, plan: &Plan) -> Option<Command> {
+    let is_done = Rebalance::of(state) == Rebalance::Running
+        && state.shards.iter().all(|shard| shard.moving.is_none())
+        && plan.misplaced(state).next().is_none()
+        && next_moves(state, usize::MAX, &plan.weights).is_empty();
+    is_done.then(|| Rebalance::Idle.set(state))
 }
 
 /// Returns the in-progress shard moves that are not repairs, meaning that all their old replicas are healthy.
@@ -151,7 +213,6 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::placement::{Candidate, Loads};
     use crate::plan::place_new;
     use crate::state::{FEATURE_LEVEL, NodeState, REPLICATION_FACTOR, Roles, Settings};
 
@@ -217,17 +278,29 @@ mod tests {
             self.state.shards.iter().map(|shard| set(&shard.entry.old)).collect()
         }
 
+        fn distinct_sets(&self) -> usize {
+            BTreeSet::from_iter(self.sets()).len()
+        }
+
+        fn plan(&self) -> Plan {
+            Plan::new(&self.state, EVEN)
+        }
+
         /// Plans and completes moves as the leader would until none remain. Returns the number of replicas
         /// copied.
         fn settle(&mut self) -> usize {
             let mut copied = 0;
+            let mut plan = self.plan();
             for _ in 0..10 * SHARDS {
+                if !plan.is_current(&self.state) {
+                    plan = self.plan();
+                }
                 let mut moves = next_moves(&self.state, 64, &EVEN);
                 if moves.is_empty() {
-                    moves = next_rebalance_moves(&self.state, &EVEN);
+                    moves = plan.next_moves(&self.state);
                     assert!(moves.len() <= REBALANCE_MOVES_MAX);
                 }
-                let command = next_rebalance(&self.state, &EVEN);
+                let command = start_if_due(&self.state).or_else(|| finish_if_done(&self.state, &plan));
                 if moves.is_empty() && command.is_none() {
                     return copied;
                 }
@@ -264,6 +337,17 @@ mod tests {
         let got = world.sets().iter().filter(|set| set.contains(&NodeId(5))).count();
         assert_eq!((got, copied), (16, 16), "its zone has two nodes now, and nothing else moves");
         assert_eq!(Rebalance::of(&world.state), Rebalance::Idle);
+    }
+
+    #[test]
+    fn growing_from_three_to_nine_nodes_gives_three_sets() {
+        for zones in [1, 3] {
+            let mut world = World::new(&[0, 1 % zones, 2 % zones], 3);
+            (3..9).for_each(|node| world.join(node % zones));
+            let copied = world.settle();
+            let received: usize = (4..=9).map(|node| world.state.shards_of(NodeId(node)).count()).sum();
+            assert_eq!((world.distinct_sets(), copied), (3, received));
+        }
     }
 
     #[test]
@@ -313,8 +397,8 @@ mod tests {
         let of_others = |planned: &PlannedMove| {
             world.sets()[planned.shard.0 as usize].iter().all(|holder| *holder != node)
         };
-        let planned =
-            planned(&world.state, &EVEN).into_iter().find(|planned| of_others(planned)).expect("a share");
+        let planned = world.plan().remaining(&world.state);
+        let planned = planned.into_iter().find(|planned| of_others(planned)).expect("a share");
         start(&mut world, &planned);
         assert_eq!(voluntary_moves(&world.state).len(), 1);
     }
@@ -324,10 +408,11 @@ mod tests {
         let mut world = World::new(&[0, 0, 0, 0], 3);
         world.join(0);
         world.apply(Rebalance::Running.set(&world.state));
-        for (megabytes, at_once) in [(1, 19), (20, 12), (400, 8)] {
+        for (megabytes, at_once) in [(1, 24), (20, 12), (400, 8)] {
             let weights =
                 Weights::of_bytes((0..SHARDS).map(|shard| (Shard(shard), megabytes << 20)).collect());
-            assert_eq!(next_rebalance_moves(&world.state, &weights).len(), at_once, "{megabytes} MiB each");
+            let moves = Plan::new(&world.state, weights).next_moves(&world.state);
+            assert_eq!(moves.len(), at_once, "{megabytes} MiB each");
         }
     }
 
@@ -340,7 +425,7 @@ mod tests {
         let bytes =
             (0..SHARDS).map(|shard| (Shard(shard), if heavy.contains(&shard) { 15_000 } else { 1_000 }));
         let weights = Weights::of_bytes(bytes.collect());
-        let planned = planned(&world.state, &weights);
+        let planned = Plan::new(&world.state, weights.clone()).remaining(&world.state);
         assert!((1..=10).contains(&planned.len()), "{planned:?}");
         planned
             .into_iter()
@@ -353,7 +438,7 @@ mod tests {
         let least = loads.iter().min().unwrap();
         let most = loads.iter().max().unwrap();
         assert!(most * 10 < least * 12, "{loads:?}");
-        assert_eq!(swaps(&world.state, &weights).next(), None);
+        assert_eq!(Plan::new(&world.state, weights).remaining(&world.state), []);
     }
 
     #[test]
@@ -389,7 +474,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_join_moves_replicas_only_to_the_new_node(
+        fn a_join_moves_little_more_than_the_share_of_the_new_node(
             nodes in 3_u8..16,
             zones in prop::sample::select(&[1_u8, 3, 99][..]),
             replication_factor in 1_u32..4,
@@ -399,8 +484,10 @@ mod tests {
                 let id = world.state.next_node;
                 world.join(node % zones);
                 let copied = world.settle();
-                prop_assert!(copied > 0);
-                prop_assert_eq!(copied, world.state.shards_of(id).count());
+                let received = world.state.shards_of(id).count();
+                prop_assert!(received > 0);
+                prop_assert!(copied <= 3 * received, "{copied} replicas moved for a share of {received}");
+                prop_assert!(world.distinct_sets() <= usize::from(node) + 1);
             }
         }
 
@@ -432,8 +519,7 @@ mod tests {
                 }
             }
             world.apply(Rebalance::Running.set(&world.state));
-            let planned_before = planned(&world.state, &EVEN);
-            prop_assert_eq!(&planned_before, &planned(&world.state, &EVEN));
+            prop_assert_eq!(world.plan().targets, world.plan().targets);
             let before = world.sets();
             let copied = world.settle();
             let nodes = world.candidates();
@@ -450,8 +536,9 @@ mod tests {
                 prop_assert!(most - least <= 2, "nodes of zone {zone:?} hold {least} to {most}");
             }
             let needed: usize = before.iter().zip(&sets).map(|(before, after)| after.difference(before).count()).sum();
-            // One in 1,500 of these clusters moves a replica twice.
-            prop_assert!(copied * 10 <= needed * 11 + 10, "{copied} replicas moved but {needed} were needed");
+            prop_assert_eq!(copied, needed, "no replica moves twice");
+            prop_assert!(world.distinct_sets() <= nodes.len());
+            prop_assert_eq!(world.plan().remaining(&world.state), [], "a second rebalance moves nothing");
         }
     }
 }

@@ -12,7 +12,7 @@ use oteld_cluster::command::{Command, Rejected};
 use oteld_cluster::dead_nodes::{cannot_drain, cannot_lose};
 use oteld_cluster::handle::ProposeError;
 use oteld_cluster::loss::{self, lost_shards};
-use oteld_cluster::rebalance::{Rebalance, planned, voluntary_moves};
+use oteld_cluster::rebalance::{Plan, Rebalance, voluntary_moves};
 use oteld_cluster::shard_map::Member;
 use oteld_cluster::state::{ClusterState, Node, NodeState, ShardEntry};
 use oteld_types::{MoveId, NodeId, Shard};
@@ -345,7 +345,8 @@ pub(super) fn rebalance_status(gathered: &ClusterReport) -> RebalanceStatus {
         Some(show(shard, new.iter().map(|member| member.node).collect(), true))
     });
     let weights = state.shards.iter().filter_map(|shard| Some((shard.shard, gathered.bytes_of(shard)?)));
-    let next = planned(state, &Weights::of_bytes(weights.collect())).into_iter().filter_map(|planned| {
+    let plan = Plan::new(state, Weights::of_bytes(weights.collect()));
+    let next = plan.remaining(state).into_iter().filter_map(|planned| {
         let to = planned.new.iter().map(|(node, _)| *node).collect();
         Some(show(state.shard(planned.shard)?, to, false))
     });

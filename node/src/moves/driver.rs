@@ -13,7 +13,7 @@ use oteld_cluster::balance::Weights;
 use oteld_cluster::command::{Applied, Command};
 use oteld_cluster::handle::{MetaHandle, ProposeError};
 use oteld_cluster::plan::{PlannedMove, moves_to_lost_stores, next_moves, without_majority};
-use oteld_cluster::rebalance::{Rebalance, next_rebalance, next_rebalance_moves};
+use oteld_cluster::rebalance::{Plan, Rebalance, finish_if_done, start_if_due};
 use oteld_cluster::shard_map::Member;
 use oteld_cluster::state::{ClusterState, Node, NodeState, ShardEntry};
 use oteld_env::Env;
@@ -56,28 +56,21 @@ impl Driver {
     /// Runs until dropped. Does nothing while this node is not the leader.
     pub async fn run(self) {
         let mut stuck = 0;
-        let mut weights = None;
+        let mut plan = None;
         loop {
             let leads = self.meta.is_leader();
             if !leads {
-                weights = None;
+                plan = None;
             }
-            let is_moving = leads && self.round(&mut stuck, &mut weights).await;
+            let is_moving = leads && self.round(&mut stuck, &mut plan).await;
             sleep(if is_moving { STEP_INTERVAL } else { IDLE_INTERVAL }).await;
         }
     }
 
     /// Starts any needed moves and advances each move by one step. Returns whether any is in progress.
-    async fn round(&self, stuck: &mut usize, weights: &mut Option<Weights>) -> bool {
+    async fn round(&self, stuck: &mut usize, plan: &mut Option<Plan>) -> bool {
         let state = self.meta.state();
-        // Measure shard sizes once per rebalance: changing weights midway could make it oscillate.
-        match Rebalance::of(&state) {
-            Rebalance::Running if weights.is_some() => {}
-            Rebalance::Running => *weights = Some(self.weigh(&state).await),
-            _ => *weights = None,
-        }
-        let even = Weights::EVEN;
-        let weights = weights.as_ref().unwrap_or(&even);
+        *plan = self.current_plan(&state, plan.take()).await;
 
         let lost = without_majority(&state);
         if lost.len() != *stuck {
@@ -96,19 +89,23 @@ impl Driver {
             info!("opening the new shards for writes: a quorum of each old shard knows the new layout");
             self.propose(command).await;
         }
-        if let Some(command) = next_rebalance(&state, weights) {
-            match Rebalance::of(&state) {
-                Rebalance::Running => info!("rebalancing finished"),
-                _ => info!("starting to rebalance: a storage node holds no shards"),
-            }
+        if let Some(command) = start_if_due(&state) {
+            info!(
+                "starting to rebalance: a storage node holds no shards, or there are more replica sets than nodes"
+            );
+            self.propose(command).await;
+        }
+        if let Some(command) = plan.as_ref().and_then(|plan| finish_if_done(&state, plan)) {
+            info!("rebalancing finished");
             self.propose(command).await;
         }
 
         // Repairs and drains take priority over rebalancing.
-        let mut moves = next_moves(&state, MOVES_MAX, weights);
+        let even = Weights::EVEN;
+        let mut moves = next_moves(&state, MOVES_MAX, plan.as_ref().map_or(&even, Plan::weights));
         let is_rebalance = moves.is_empty();
-        if is_rebalance {
-            moves = next_rebalance_moves(&state, weights);
+        if is_rebalance && let Some(plan) = plan {
+            moves = plan.next_moves(&state);
         }
         // An operator may have cancelled the rebalance in the meantime.
         if !is_rebalance || Rebalance::of(&self.meta.state()) == Rebalance::Running {
@@ -129,6 +126,19 @@ impl Driver {
         };
         self.propose_all(moving.iter().filter_map(step).collect()).await;
         !moving.is_empty()
+    }
+
+    /// Returns the plan of the running rebalance, if any.
+    async fn current_plan(&self, state: &ClusterState, previous: Option<Plan>) -> Option<Plan> {
+        if Rebalance::of(state) != Rebalance::Running {
+            return None;
+        }
+        Some(match previous {
+            Some(plan) if plan.is_current(state) => plan,
+            // Measure shard sizes once per rebalance: changing weights midway could make it oscillate.
+            Some(outdated) => Plan::new(state, outdated.weights().clone()),
+            None => Plan::new(state, self.weigh(state).await),
+        })
     }
 
     /// Collects shard sizes from the storage nodes that respond, using the largest replica of each shard.
