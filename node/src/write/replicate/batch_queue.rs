@@ -1,5 +1,5 @@
-//! Batches requests for the same replica set. A request is sent immediately unless [`IN_FLIGHT_MAX`] batches
-//! are in flight; then it is queued, and the next batch takes as many queued requests as fit.
+//! Coalesces requests for the same replica set into batches. A batch has a fixed cost on every replica, so only one
+//! small batch is in flight at a time, and the small requests that arrive meanwhile share the next one.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -15,9 +15,12 @@ use crate::write::replicate::quorum_write::{QuorumFailure, QuorumWrite};
 use crate::write::replicate::{ReplicaClients, ReplicaSetWrite};
 use crate::write::request::{WriteError, WriteOutcome};
 
-/// Maximum batches in flight per queue. A higher limit coalesces fewer small requests. A lower limit makes
-/// large requests wait until their rows have left the CPU cache, which cost 25% more CPU for metrics.
+/// Maximum batches in flight per queue. A lower limit makes large requests wait until their rows have left the CPU
+/// cache, which cost 25% more CPU for metrics.
 const IN_FLIGHT_MAX: usize = 8;
+
+/// A batch with fewer rows is small.
+const LARGE_ROWS_MIN: usize = 512;
 
 /// Maximum rows and request bytes per batch. A single request may exceed these limits.
 const BATCH_ROWS_MAX: usize = 4 << 10;
@@ -42,8 +45,41 @@ type QueueKey = (Signal, Vec<Member>);
 struct BatchQueue {
     waiting: VecDeque<QueuedWrite>,
     in_flight: usize,
+    is_small_in_flight: bool,
     /// Why the latest write round failed to reach a quorum. Reported to requests that time out.
     problem: Option<QuorumFailure>,
+}
+
+impl BatchQueue {
+    /// Returns whether the waiting requests may be sent now.
+    fn is_due(&self) -> bool {
+        !self.is_small_in_flight || !is_small(&self.waiting)
+    }
+
+    /// Dequeues as many requests as fit into one batch.
+    fn take_batch(&mut self) -> Vec<QueuedWrite> {
+        let mut taken = Vec::new();
+        let mut rows = 0;
+        let mut bytes = 0;
+        while let Some(first) = self.waiting.front() {
+            rows += first.rows();
+            bytes += first.set_write.bytes;
+            if !taken.is_empty() && (rows > bound("batch rows", BATCH_ROWS_MAX) || bytes > BATCH_BYTES_MAX) {
+                break;
+            }
+            // Skip cancelled requests.
+            taken.extend(self.waiting.pop_front().filter(|waiting| !waiting.done.is_closed()));
+        }
+        taken
+    }
+}
+
+fn is_small<'a>(writes: impl IntoIterator<Item = &'a QueuedWrite>) -> bool {
+    let mut rows = 0;
+    writes.into_iter().all(|write| {
+        rows += write.rows();
+        rows < bound("large batch rows", LARGE_ROWS_MIN)
+    })
 }
 
 /// A queued write to one replica set, with the channel for its result.
@@ -96,45 +132,19 @@ impl BatchQueues {
         if queue.waiting.len().is_multiple_of(ABANDONED_EVERY) {
             queue.waiting.retain(|waiting| !waiting.done.is_closed());
         }
-        if queue.in_flight < IN_FLIGHT_MAX {
+        if queue.in_flight < IN_FLIGHT_MAX && queue.is_due() {
             queue.in_flight += 1;
             self.0.env.tasks.spawn(self.clone().run(key.clone()));
         }
     }
 
-    /// Sends batches until the queue is empty.
+    /// Sends batches until none is due.
     async fn run(self, key: QueueKey) {
-        while let Some(waiting) = self.next(&key) {
-            let slot = InFlightSlot { queues: &self, key: &key };
+        let mut slot = InFlightSlot { queues: &self, key: &key, holds_small: false, is_released: false };
+        while let Some(waiting) = slot.next_batch() {
             let mut write = QuorumWrite::new(&self.0.replicas, key.0, waiting).await;
             write.run(&|problem| self.report(&key, problem)).await;
-            // No panic occurred: keep the slot for the next batch.
-            std::mem::forget(slot);
         }
-    }
-
-    /// Dequeues the requests for the next batch. If the queue is empty, decrements its in-flight count and
-    /// returns `None`.
-    fn next(&self, key: &QueueKey) -> Option<Vec<QueuedWrite>> {
-        let mut queues = self.0.queues.lock();
-        let queue = queues.get_mut(key)?;
-        let mut taken: Vec<QueuedWrite> = Vec::new();
-        let mut rows = 0;
-        let mut bytes = 0;
-        while let Some(first) = queue.waiting.front() {
-            rows += first.rows();
-            bytes += first.set_write.bytes;
-            if !taken.is_empty() && (rows > bound("batch rows", BATCH_ROWS_MAX) || bytes > BATCH_BYTES_MAX) {
-                break;
-            }
-            // Skip cancelled requests.
-            taken.extend(queue.waiting.pop_front().filter(|waiting| !waiting.done.is_closed()));
-        }
-        if taken.is_empty() {
-            release_slot(&mut queues, key);
-            return None;
-        }
-        Some(taken)
     }
 
     fn report(&self, key: &QueueKey, problem: Option<QuorumFailure>) {
@@ -144,24 +154,48 @@ impl BatchQueues {
     }
 }
 
-/// Releases one in-flight slot, and removes the queue if it is idle and empty.
-fn release_slot(queues: &mut BTreeMap<QueueKey, BatchQueue>, key: &QueueKey) {
-    if let Some(queue) = queues.get_mut(key) {
+/// One of a queue's [`IN_FLIGHT_MAX`] slots. Dropping it releases the slot if the sending task panics.
+struct InFlightSlot<'a> {
+    queues: &'a BatchQueues,
+    key: &'a QueueKey,
+    /// Whether the slot's current batch is the queue's small one.
+    holds_small: bool,
+    is_released: bool,
+}
+
+impl InFlightSlot<'_> {
+    /// Ends the current batch and dequeues the requests for the next. If none is due, releases the slot under the same
+    /// lock, so that a new request cannot wait for a task that has ended.
+    fn next_batch(&mut self) -> Option<Vec<QueuedWrite>> {
+        let mut queues = self.queues.0.queues.lock();
+        let queue = queues.get_mut(self.key)?;
+        queue.is_small_in_flight &= !std::mem::take(&mut self.holds_small);
+        let taken = if queue.is_due() { queue.take_batch() } else { Vec::new() };
+        if taken.is_empty() {
+            self.release(&mut queues);
+            return None;
+        }
+        self.holds_small = !queue.is_small_in_flight && is_small(&taken);
+        queue.is_small_in_flight |= self.holds_small;
+        Some(taken)
+    }
+
+    /// Releases the slot, and removes the queue if it is idle and empty.
+    fn release(&mut self, queues: &mut BTreeMap<QueueKey, BatchQueue>) {
+        self.is_released = true;
+        let Some(queue) = queues.get_mut(self.key) else { return };
         queue.in_flight -= 1;
+        queue.is_small_in_flight &= !self.holds_small;
         if queue.in_flight == 0 && queue.waiting.is_empty() {
-            queues.remove(key);
+            queues.remove(self.key);
         }
     }
 }
 
-/// Guard that releases a batch's in-flight slot if the sending task panics.
-struct InFlightSlot<'a> {
-    queues: &'a BatchQueues,
-    key: &'a QueueKey,
-}
-
 impl Drop for InFlightSlot<'_> {
     fn drop(&mut self) {
-        release_slot(&mut self.queues.0.queues.lock(), self.key);
+        if !self.is_released {
+            self.release(&mut self.queues.0.queues.lock());
+        }
     }
 }
