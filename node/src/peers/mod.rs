@@ -1,6 +1,7 @@
 //! Communication between nodes of any role: connections, envelopes, WAL positions, failure detection and node
 //! status.
 
+pub mod compression;
 pub mod connections;
 pub mod envelope;
 pub mod positions;

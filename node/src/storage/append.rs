@@ -12,6 +12,7 @@ use oteld_store::batch::Batch;
 use oteld_store::{AppendError, AppendOutcome, Store};
 use oteld_types::Epoch;
 
+use crate::peers::compression::decompress;
 use crate::peers::envelope::refuse;
 use crate::storage::fence::{Fence, Verdict};
 
@@ -41,8 +42,13 @@ impl Appender {
     async fn try_append(&self, request: AppendRequest) -> Result<Vec<PartReply>, Refusal> {
         let envelope = request.envelope.unwrap_or_default();
         self.fence.admit(&envelope).await?;
-        let batch =
-            Batch::parse(request.batch).map_err(|error| refuse(Reason::Malformed, error.to_string()))?;
+        let bytes = match request.uncompressed_len {
+            Some(len) => {
+                decompress(&request.batch, len as usize).map_err(|error| refuse(Reason::Malformed, error))?
+            }
+            None => request.batch,
+        };
+        let batch = Batch::parse(bytes).map_err(|error| refuse(Reason::Malformed, error.to_string()))?;
 
         // From here until the rows are published no epoch changes.
         let epochs = self.fence.lock_epochs().await;

@@ -181,6 +181,12 @@ struct ReplicaClients {
 }
 
 impl ReplicaClients {
+    /// Returns whether a shard has a replica in another process.
+    fn has_remote(&self, shard: &ShardConfig) -> bool {
+        let own = self.local.get().map(|local| local.fence.me());
+        shard.members().iter().any(|member| Some(member.replica) != own)
+    }
+
     /// Returns the client for replica `member`; `None` if its address is unknown.
     fn to(&self, member: Member) -> Option<ReplicaClient> {
         if let Some(local) = self.local.get()

@@ -16,6 +16,7 @@ use oteld_types::{Epoch, ReplicaId};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
+use crate::peers::compression::OutgoingBatch;
 use crate::peers::envelope::{envelope, epoch_with_config};
 use crate::write::replicate::batch_queue::QueuedWrite;
 use crate::write::replicate::replica_client::ReplicaError;
@@ -40,7 +41,7 @@ pub(super) struct QuorumWrite<'a> {
     replicas: &'a ReplicaClients,
     begun: Instant,
     deadline: Instant,
-    batch: Batch,
+    outgoing: OutgoingBatch,
     /// Acknowledgement state of each request part (a request's rows for one shard), in batch order.
     parts: Vec<OpenPart>,
     requests: Vec<OpenRequest>,
@@ -120,15 +121,22 @@ impl<'a> QuorumWrite<'a> {
             open.push(OpenPart { request, tally: Tally::new(entry) });
         }
         let is_small = rows.iter().map(|part| part.rows.len()).sum::<usize>() <= INLINE_ROWS_MAX;
-        let encode = move || Batch::encode_cached(signal, rows);
-        let batch = if is_small { encode() } else { replicas.env.tasks.blocking(encode).await };
-        QuorumWrite { replicas, begun, deadline, batch, parts: open, requests }
+        let has_remote = open.first().is_some_and(|part| replicas.has_remote(part.tally.entry()));
+        let encode = move || {
+            let outgoing = OutgoingBatch::new(Batch::encode_cached(signal, rows));
+            if has_remote {
+                outgoing.compressed_body();
+            }
+            outgoing
+        };
+        let outgoing = if is_small { encode() } else { replicas.env.tasks.blocking(encode).await };
+        QuorumWrite { replicas, begun, deadline, outgoing, parts: open, requests }
     }
 
     /// Sends the batch, with retries, until every request has a result. Calls `report` with the failure of
     /// each round, and with `None` on completion.
     pub(super) async fn run(&mut self, report: &(dyn Fn(Option<QuorumFailure>) + Sync)) {
-        let bytes = self.batch.len_for(&|_| false);
+        let bytes = self.outgoing.batch().len_for(&|_| false);
         if bytes > self.replicas.batch_bytes_max {
             // Only small requests share a batch, so an oversized batch holds a single request.
             return self.refuse_as_too_large(bytes);
@@ -182,7 +190,7 @@ impl<'a> QuorumWrite<'a> {
             .into_iter()
             .map(|member| {
                 let envelope = self.envelope(member, with_entries);
-                let batch = self.batch.clone();
+                let batch = self.outgoing.clone();
                 let client = self.replicas.to(member);
                 async move {
                     let reply = match client {
@@ -224,7 +232,7 @@ impl<'a> QuorumWrite<'a> {
 
     fn envelope(&self, member: Member, with_entries: bool) -> Envelope {
         let shards = if with_entries {
-            let parts = self.batch.parts().iter().zip(&self.parts);
+            let parts = self.outgoing.batch().parts().iter().zip(&self.parts);
             let entries: BTreeMap<Shard, &ShardConfig> =
                 parts.map(|(header, part)| (header.shard, part.tally.entry())).collect();
             entries.into_iter().map(|(shard, entry)| epoch_with_config(shard, entry)).collect()
@@ -255,7 +263,7 @@ impl<'a> QuorumWrite<'a> {
                     problem = Some("the replica has a newer shard map");
                     // Only the view changes here. `adopt_newer` restarts the count after the round.
                     if let Ok(entry) = ShardConfig::decode(&part.entry) {
-                        self.replicas.view.adopt(self.batch.parts()[index].shard, &entry);
+                        self.replicas.view.adopt(self.outgoing.batch().parts()[index].shard, &entry);
                     }
                 }
                 Outcome::NeedEntry => {
@@ -311,7 +319,8 @@ impl<'a> QuorumWrite<'a> {
             return;
         }
         if !open.is_empty() {
-            self.batch = self.batch.select(&open).expect("a locally encoded batch is valid");
+            let batch = self.outgoing.batch().select(&open).expect("a locally encoded batch is valid");
+            self.outgoing = OutgoingBatch::new(batch);
         }
         let mut index = 0;
         self.parts.retain(|_| {
@@ -324,16 +333,16 @@ impl<'a> QuorumWrite<'a> {
     /// (PROTOCOL, F2).
     fn adopt_newer(&mut self) -> bool {
         let mut newer = false;
-        for (header, part) in self.batch.parts().iter().zip(&mut self.parts) {
+        for (header, part) in self.outgoing.batch().parts().iter().zip(&mut self.parts) {
             if let Some(entry) = self.replicas.view.shard_config(header.shard) {
                 newer |= part.tally.adopt(&entry);
             }
         }
         if newer {
-            let shards = self.batch.parts().iter().map(|part| part.shard);
+            let shards = self.outgoing.batch().parts().iter().map(|part| part.shard);
             let epochs: BTreeMap<Shard, u64> =
                 shards.zip(&self.parts).map(|(shard, part)| (shard, part.tally.entry().epoch.0)).collect();
-            self.batch = self.batch.with_epoch(&|shard| epochs[&shard]);
+            self.outgoing = OutgoingBatch::new(self.outgoing.batch().with_epoch(&|shard| epochs[&shard]));
         }
         newer
     }

@@ -16,6 +16,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 use tracing::debug;
 
+use crate::peers::compression::OutgoingBatch;
 use crate::peers::connections::Peers;
 use crate::storage::append::Appender;
 
@@ -69,17 +70,21 @@ impl KnownDefinitions {
         self.recent.contains(&hash) || self.older.contains(&hash)
     }
 
-    fn learn(&mut self, batch: &Batch) {
-        for hash in batch.definition_hashes() {
+    /// Updates what the node is known to have from its reply to `batch`.
+    fn learn(&mut self, batch: &Batch, reply: &AppendReply) {
+        if lacks_definitions(reply) {
+            *self = KnownDefinitions::default();
+        }
+        for hash in batch.definition_hashes().filter(|_| reply.refusal.is_none()) {
             if self.recent.insert(hash) && self.recent.len() > KNOWN_DEFINITIONS_MAX / 2 {
                 self.older = std::mem::take(&mut self.recent);
             }
         }
     }
+}
 
-    fn clear(&mut self) {
-        *self = KnownDefinitions::default();
-    }
+fn lacks_definitions(reply: &AppendReply) -> bool {
+    reply.refusal.as_ref().is_some_and(|refusal| refusal.reason() == Reason::MissingDefinitions)
 }
 
 #[derive(Clone)]
@@ -91,7 +96,7 @@ enum Transport {
 /// An append waiting to be sent, with the channel for its reply.
 struct QueuedAppend {
     envelope: Envelope,
-    batch: Batch,
+    batch: OutgoingBatch,
     credit: OwnedSemaphorePermit,
     reply: oneshot::Sender<Result<AppendReply, ReplicaError>>,
 }
@@ -122,21 +127,20 @@ impl ReplicaClient {
 
     /// Sends a batch, omitting the series, resource and scope definitions that the storage node already has.
     /// Resends it in full if the node reports any missing.
-    pub(super) async fn append(&self, envelope: Envelope, batch: Batch) -> Result<AppendReply, ReplicaError> {
+    pub(super) async fn append(
+        &self,
+        envelope: Envelope,
+        batch: OutgoingBatch,
+    ) -> Result<AppendReply, ReplicaError> {
         let reply = self.send(envelope.clone(), batch.clone()).await?;
-        let refusal = reply.refusal.as_ref().map(|refusal| refusal.reason());
-        if refusal == Some(Reason::MissingDefinitions) {
-            self.known.lock().clear();
-            return self.send(envelope, batch).await;
-        }
-        Ok(reply)
+        if lacks_definitions(&reply) { self.send(envelope, batch).await } else { Ok(reply) }
     }
 
-    async fn send(&self, envelope: Envelope, batch: Batch) -> Result<AppendReply, ReplicaError> {
+    async fn send(&self, envelope: Envelope, batch: OutgoingBatch) -> Result<AppendReply, ReplicaError> {
         let gone = || ReplicaError::Broken("the connection to the storage node is closed".to_owned());
         let bytes = {
             let known = self.known.lock();
-            batch.len_for(&|hash| known.contains(hash)).clamp(1, self.credit_bytes) as u32
+            batch.batch().len_for(&|hash| known.contains(hash)).clamp(1, self.credit_bytes) as u32
         };
         let credit = self.credits.clone().acquire_many_owned(bytes).await.map_err(|_| gone())?;
         match &self.transport {
@@ -146,8 +150,8 @@ impl ReplicaClient {
                 let appender = appender.clone();
                 let known = self.known.clone();
                 let append = env.tasks.spawn(async move {
-                    let reply = appender.append(request(0, envelope, &batch, &known)).await;
-                    learn(&known, &batch, &reply);
+                    let reply = appender.append(local_request(envelope, batch.batch(), &known)).await;
+                    known.lock().learn(batch.batch(), &reply);
                     drop(credit);
                     reply
                 });
@@ -164,23 +168,21 @@ impl ReplicaClient {
     }
 }
 
-fn request(
+fn local_request(envelope: Envelope, batch: &Batch, known: &Mutex<KnownDefinitions>) -> AppendRequest {
+    let known = known.lock();
+    let batch = batch.bytes_for(&|hash| known.contains(hash));
+    AppendRequest { sequence: 0, envelope: Some(envelope), batch, uncompressed_len: None }
+}
+
+fn remote_request(
     sequence: u64,
     envelope: Envelope,
-    batch: &Batch,
+    batch: &OutgoingBatch,
     known: &Mutex<KnownDefinitions>,
 ) -> AppendRequest {
     let known = known.lock();
-    let batch = batch.bytes_for(&|hash| known.contains(hash));
-    AppendRequest { sequence, envelope: Some(envelope), batch }
-}
-
-/// If the storage node accepted `batch`, remembers its series, resource and scope definitions so that later
-/// batches can omit them.
-fn learn(known: &Mutex<KnownDefinitions>, batch: &Batch, reply: &AppendReply) {
-    if reply.refusal.is_none() {
-        known.lock().learn(batch);
-    }
+    let (batch, len) = batch.compressed_for(&|hash| known.contains(hash));
+    AppendRequest { sequence, envelope: Some(envelope), batch, uncompressed_len: Some(len as u32) }
 }
 
 /// Runs the append stream, reconnecting after failures, until `queue` is closed.
@@ -211,7 +213,7 @@ async fn run(
 
 /// An append awaiting its reply. Holds its flow control credit until then.
 struct InFlightAppend {
-    batch: Batch,
+    batch: OutgoingBatch,
     #[expect(dead_code, reason = "held, not used")]
     credit: OwnedSemaphorePermit,
     reply: oneshot::Sender<Result<AppendReply, ReplicaError>>,
@@ -252,7 +254,7 @@ async fn run_stream(
                 let reply = reply.map_err(|status| ReplicaError::Broken(describe(address, &status)))?;
                 let reply = reply.ok_or_else(closed)?;
                 if let Some(sent) = waiting.remove(&reply.sequence) {
-                    learn(known, &sent.batch, &reply);
+                    known.lock().learn(sent.batch.batch(), &reply);
                     let _ = sent.reply.send(Ok(reply));
                 }
             },
@@ -260,14 +262,13 @@ async fn run_stream(
                 let QueuedAppend { envelope, batch, credit, reply } =
                     next.take().expect("checked by the branch's condition");
                 sequence += 1;
-                let request = request(sequence, envelope, &batch, known);
+                let request = remote_request(sequence, envelope, &batch, known);
                 waiting.insert(sequence, InFlightAppend { batch, credit, reply });
                 place.map_err(|_| closed())?.send(request);
             }
+            // Send even if the write already has its quorum: fetching the batch from a peer would cost more.
             outgoing = queue.recv(), if next.is_none() => match outgoing {
                 None => return Ok(()),
-                // The caller stopped waiting. The replica will get the batch from a retry or from its peers.
-                Some(outgoing) if outgoing.reply.is_closed() => {}
                 Some(outgoing) => next = Some(outgoing),
             },
         }

@@ -177,7 +177,17 @@ impl Batch {
         if layout.definitions.iter().zip(&inner.layout.definitions).all(|(new, old)| new.len == old.len) {
             return inner.bytes.clone();
         }
-        Batch::build(layout, inner.definitions.clone(), &inner.bytes[inner.body.clone()]).bytes().clone()
+        [&head(&layout, &inner.definitions), self.body()].concat().into()
+    }
+
+    /// Returns the start of [`Batch::bytes_for`], which [`Batch::body`] completes.
+    pub fn head_for(&self, knows: &dyn Fn(u128) -> bool) -> Vec<u8> {
+        head(&self.layout_for(knows), &self.0.definitions)
+    }
+
+    /// Returns the encoded streams and rows, which are the same for every replica.
+    pub fn body(&self) -> &[u8] {
+        &self.0.bytes[self.0.body.clone()]
     }
 
     /// Returns the approximate length of [`Batch::bytes_for`] without encoding it.
@@ -306,7 +316,7 @@ impl Batch {
         if layout.payload_len() == inner.layout.payload_len() {
             return Ok(self.clone());
         }
-        Ok(Batch::build(layout, inner.definitions.clone(), &inner.bytes[inner.body.clone()]))
+        Ok(Batch::build(layout, inner.definitions.clone(), self.body()))
     }
 
     /// Returns a copy of the batch whose header records `epoch_of(shard)` as each shard's configuration
@@ -317,21 +327,13 @@ impl Batch {
         for part in &mut layout.parts {
             part.epoch = epoch_of(part.shard);
         }
-        Batch::build(layout, inner.definitions.clone(), &inner.bytes[inner.body.clone()])
+        Batch::build(layout, inner.definitions.clone(), self.body())
     }
 
     /// Serializes a batch: the header, the definitions that `layout` marks as embedded, then the rows in
     /// `body`.
     fn build(layout: Layout, definitions: Vec<Option<Arc<Definition>>>, body: &[u8]) -> Batch {
-        let mut bytes = layout.encode();
-        bytes.reserve_exact(layout.payload_len().expect("a batch is below 4 GiB"));
-        for (reference, definition) in layout.definitions.iter().zip(&definitions) {
-            if reference.len.is_some() {
-                let definition = definition.as_ref().expect("included definitions are resolved");
-                bytes.extend_from_slice(&definition.bytes);
-            }
-        }
-        bytes.extend_from_slice(body);
+        let bytes = [&head(&layout, &definitions), body].concat();
         assert!(u32::try_from(bytes.len()).is_ok(), "a batch is below 4 GiB");
         Batch::assemble(bytes.into(), layout, definitions)
     }
@@ -357,6 +359,18 @@ impl Batch {
         let headers = headers.collect();
         Batch(Arc::new(Inner { bytes, layout, definitions, body, headers, dictionary: OnceLock::new() }))
     }
+}
+
+/// Serializes the header of a batch, followed by the definitions that `layout` marks as embedded.
+fn head(layout: &Layout, definitions: &[Option<Arc<Definition>>]) -> Vec<u8> {
+    let mut bytes = layout.encode();
+    for (reference, definition) in layout.definitions.iter().zip(definitions) {
+        if reference.len.is_some() {
+            let definition = definition.as_ref().expect("included definitions are resolved");
+            bytes.extend_from_slice(&definition.bytes);
+        }
+    }
+    bytes
 }
 
 impl fmt::Debug for Batch {
