@@ -45,6 +45,7 @@ pub(super) async fn handle_caught_up(
             if replica == fence.me() {
                 store.has_published(at)
             } else {
+                fetchers.request_catch_up(replica, at);
                 fetchers.is_caught_up(replica, &BTreeSet::from([shard]), at)
             }
         };

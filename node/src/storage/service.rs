@@ -27,6 +27,7 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{Instant, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
+use tonic::codec::CompressionEncoding;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::cluster_view::ClusterView;
@@ -98,7 +99,9 @@ impl NodeService {
     }
 
     pub fn into_server(self) -> NodeServer<Self> {
+        // A response is compressed only if its request asks for that.
         NodeServer::new(self)
+            .send_compressed(CompressionEncoding::Zstd)
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX)
     }

@@ -15,11 +15,12 @@ use oteld_rpc::node::{
 };
 use oteld_store::batch::Batch;
 use oteld_store::model::{RequestId, Shard, Signal, Window};
-use oteld_store::{Source, Store, TailEntry, TailInstall, TailPage};
+use oteld_store::{Source, Store, StoreError, TailEntry, TailInstall, TailPage};
 use oteld_types::{LogPosition, LogPrefix, ReplicaId};
 use thiserror::Error;
 use tokio::sync::watch;
 use tokio::time::timeout;
+use tonic::codec::CompressionEncoding;
 use tonic::transport::Channel;
 use tracing::debug;
 
@@ -27,6 +28,7 @@ use crate::cluster_view::ClusterView;
 use crate::peers::envelope::{envelope, needed_configs, replica_of, shard_epochs};
 use crate::peers::positions::{from_wire, position_from_wire, to_wire};
 use crate::storage::fence::Fence;
+use crate::storage::replication::pacing::Pacer;
 
 /// Maximum WAL entries listed per `Tail` request.
 const ENTRIES_MAX: u32 = 4096;
@@ -44,12 +46,17 @@ const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(5);
 /// so cannot serve them from its WAL. After this, a snapshot catch-up starts.
 const SOURCE_WAIT: Duration = Duration::from_secs(1);
 
+/// How long a part that a peer has may take to arrive from its front, before it is fetched.
+const IN_FLIGHT_WAIT: Duration = Duration::from_millis(250);
+
 /// Result of one replication round with a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Progress {
     /// This store has caught up with the peer's WAL.
     CaughtUp,
-    /// The peer has more entries to fetch.
+    /// The peer has more entries, but this store had all that were listed so far.
+    MoreToList,
+    /// This store lacked rows, and the peer has more entries.
     More,
 }
 
@@ -88,17 +95,21 @@ pub struct Fetcher<'a> {
     /// Shards whose configuration the peer lacks. Later requests include the configuration, not just the
     /// epoch.
     pub carried: BTreeSet<Shard>,
-    /// Whether the peer may hold a request until it has new entries. False while this store is lagging, so that
-    /// it learns at once when it has caught up.
-    pub is_long_poll: bool,
+    pub pacer: &'a Pacer,
+    /// Whether this store is in sync with the peer. If so, the peer may hold a request until it has new entries, and
+    /// missing parts get time to arrive from their fronts. A lagging store waits for neither.
+    pub is_in_sync: bool,
+}
+
+/// Returns the position in `peer`'s WAL up to which all of `shards` are replicated.
+pub fn cursor(store: &Store, peer: ReplicaId, shards: &BTreeMap<Shard, u64>) -> LogPrefix {
+    let cursors = shards.iter().map(|(shard, since)| store.cursor(peer, *shard, *since));
+    cursors.min_by_key(LogPrefix::position).unwrap_or_default()
 }
 
 impl Fetcher<'_> {
-    /// Returns the position in the peer's WAL up to which all of the fetcher's shards are replicated.
     pub fn cursor(&self) -> LogPrefix {
-        let peer = self.peer;
-        let cursors = self.shards.iter().map(|(shard, since)| self.store.cursor(peer, *shard, *since));
-        cursors.min_by_key(LogPrefix::position).unwrap_or_default()
+        cursor(self.store, self.peer, &self.shards)
     }
 
     /// Runs one replication round: lists the peer's next WAL entries and durably stores those missing
@@ -113,8 +124,7 @@ impl Fetcher<'_> {
             .map(entry_from_wire)
             .collect::<Option<_>>()
             .ok_or_else(|| FetchError::Malformed("invalid WAL entry in the tail response".into()))?;
-        let lacking = self.store.missing_parts(&listed).await;
-        let lacking = lacking.map_err(|error| FetchError::Append(error.to_string()))?;
+        let lacking = self.missing_parts(listed, after).await?;
         if !lacking.is_empty() {
             debug!(peer = %self.peer, parts = lacking.len(), "fetching missing parts");
         }
@@ -152,7 +162,35 @@ impl Fetcher<'_> {
         if !after.covers(&covered) {
             self.advance(covered).await?;
         }
-        Ok(if reply.has_more { Progress::More } else { Progress::CaughtUp })
+        Ok(match (reply.has_more, lacking.is_empty()) {
+            (false, _) => Progress::CaughtUp,
+            (true, true) => Progress::MoreToList,
+            (true, false) => Progress::More,
+        })
+    }
+
+    /// Returns those of the entries listed after `cursor` that must be fetched. Unless someone waits for them, it first
+    /// waits for as long as parts keep arriving from their fronts.
+    async fn missing_parts(
+        &self,
+        listed: Vec<TailEntry>,
+        cursor: LogPrefix,
+    ) -> Result<Vec<TailEntry>, FetchError> {
+        let failed = |error: StoreError| FetchError::Append(error.to_string());
+        let mut lacking = self.store.missing_parts(&listed).await.map_err(failed)?;
+        let mut may_wait = self.is_in_sync;
+        while may_wait && !lacking.is_empty() {
+            let has_waited = self.pacer.pause(self.peer, cursor.position(), IN_FLIGHT_WAIT).await;
+            let still_lacking = self.store.missing_parts(&lacking).await.map_err(failed)?;
+            may_wait = has_waited && still_lacking.len() <= lacking.len() / 2;
+            lacking = still_lacking;
+        }
+        Ok(lacking)
+    }
+
+    /// Returns a client that asks for compressed responses. Segments, which `self.client` copies, are compressed already.
+    fn compressed_client(&self) -> NodeClient<Channel> {
+        self.client.clone().accept_compressed(CompressionEncoding::Zstd)
     }
 
     /// Handles a record in the peer's WAL that says it installed a third replica's snapshot. The snapshot's
@@ -162,6 +200,7 @@ impl Fetcher<'_> {
         if !after.covers(&install.before) {
             return self.advance(install.before).await;
         }
+        self.pacer.want(install.source.replica, install.source.held.position());
         let mut changes = self.changes.subscribe();
         let is_held = changes.wait_for(|_| self.holds(install));
         match timeout(SOURCE_WAIT, is_held).await {
@@ -190,9 +229,9 @@ impl Fetcher<'_> {
                 envelope: Some(self.envelope()?),
                 after: Some(to_wire(after)),
                 entries_max: bound("tail entries", ENTRIES_MAX as usize) as u32,
-                wait_ms_max: if self.is_long_poll { LONG_POLL_TIMEOUT.as_millis() as u32 } else { 0 },
+                wait_ms_max: if self.is_in_sync { LONG_POLL_TIMEOUT.as_millis() as u32 } else { 0 },
             };
-            let reply = self.client.tail(request).await?.into_inner();
+            let reply = self.compressed_client().tail(request).await?.into_inner();
             match reply.refusal {
                 Some(refusal) => self.learn(FetchError::Refused(refusal)).await?,
                 None => return Ok(reply),
@@ -238,7 +277,7 @@ impl Fetcher<'_> {
     ) -> Result<(), FetchError> {
         let positions = entries.iter().map(|entry| position_to_wire(entry.position)).collect();
         let request = FetchRequest { envelope: Some(self.envelope()?), positions };
-        let replies = self.client.fetch(request).await?.into_inner();
+        let replies = self.compressed_client().fetch(request).await?.into_inner();
         // Append concurrently, so that many batches share one WAL fsync.
         let mut kept = replies.map(|reply| self.append_fetched(reply)).buffer_unordered(APPENDS_MAX);
         while let Some(parts) = kept.next().await {

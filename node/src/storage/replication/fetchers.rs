@@ -24,7 +24,8 @@ use crate::storage::fence::{Fence, LearnError};
 use crate::storage::replication::catch_up;
 use crate::storage::replication::catch_up::CatchUp;
 use crate::storage::replication::fetch_groups::{GroupPlan, GroupState, Memberships, arrange};
-use crate::storage::replication::fetcher::{FetchError, Fetcher, Progress};
+use crate::storage::replication::fetcher::{FetchError, Fetcher, Progress, cursor};
+use crate::storage::replication::pacing::{Pacer, TAIL_INTERVAL};
 
 /// Backoff after a failure to tail a peer.
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), RETRY_BACKOFF_MAX);
@@ -58,6 +59,7 @@ pub struct Fetchers {
     /// Allows one snapshot catch-up at a time, so that the same data is not copied from several peers.
     catching_up: tokio::sync::Mutex<()>,
     progress: catch_up::Progress,
+    pacer: Pacer,
     /// Incremented when a cursor advances or shard membership changes, to wake waiters.
     changes: watch::Sender<u64>,
     /// Whether the last logged state was "catching up". Used to log only transitions.
@@ -83,6 +85,7 @@ impl Fetchers {
             peers: RwLock::default(),
             catching_up: tokio::sync::Mutex::default(),
             progress: catch_up::Progress::default(),
+            pacer: Pacer::default(),
             changes: watch::Sender::new(0),
             logged_behind: AtomicBool::new(true),
         });
@@ -95,6 +98,11 @@ impl Fetchers {
         fetchers
     }
 
+    /// Starts replicating `peer`'s WAL up to `prefix` now, instead of at the next interval.
+    pub fn request_catch_up(&self, peer: ReplicaId, prefix: &LogPrefix) {
+        self.pacer.want(peer, prefix.position());
+    }
+
     /// Waits until `peer`'s WAL is durably replicated up to `prefix` for `shards`. Returns false if
     /// `deadline` passes.
     pub async fn await_caught_up(
@@ -104,6 +112,7 @@ impl Fetchers {
         prefix: &LogPrefix,
         deadline: Instant,
     ) -> bool {
+        self.request_catch_up(peer, prefix);
         let mut changes = self.changes.subscribe();
         let is_held = changes.wait_for(|_| self.is_caught_up(peer, shards, prefix));
         matches!(timeout_at(deadline, is_held).await, Ok(Ok(_)))
@@ -215,6 +224,8 @@ impl Fetchers {
             stays
         });
 
+        self.pacer.retain(|replica| wanted.contains_key(&replica));
+
         // Groups that the plan keeps continue undisturbed; only the others are restarted.
         for (replica, (node, shards)) in wanted {
             let new_peer = || Peer { node, groups: Vec::new() };
@@ -269,13 +280,18 @@ impl Fetchers {
         while self.store.lost().is_none() {
             match self.step(replica, node, &group).await {
                 Ok(progress) => {
-                    self.set_behind(&group, progress == Progress::More);
-                    *group.state.lock() = match progress {
-                        Progress::CaughtUp => GroupState::CaughtUp,
-                        Progress::More => GroupState::Behind,
-                    };
+                    self.record(&group, progress);
                     backoff.reset();
                     has_failed = false;
+                    if progress == Progress::CaughtUp {
+                        self.pacer
+                            .pause(
+                                replica,
+                                cursor(&self.store, replica, &group.shards).position(),
+                                TAIL_INTERVAL,
+                            )
+                            .await;
+                    }
                 }
                 Err(error) => {
                     // A single round can fail merely because a move changed the epoch of one of its shards.
@@ -296,6 +312,17 @@ impl Fetchers {
         }
     }
 
+    fn record(&self, group: &FetchGroup, progress: Progress) {
+        let is_behind = match progress {
+            Progress::CaughtUp => false,
+            // Under heavy load, the entries of one interval fill several pages.
+            Progress::MoreToList => group.behind.load(Ordering::Relaxed),
+            Progress::More => true,
+        };
+        self.set_behind(group, is_behind);
+        *group.state.lock() = if is_behind { GroupState::Behind } else { GroupState::CaughtUp };
+    }
+
     /// Runs one replication round with a peer, falling back to a snapshot if its WAL is insufficient.
     async fn step(
         &self,
@@ -314,7 +341,8 @@ impl Fetchers {
             changes: &self.changes,
             view: &self.view,
             carried: BTreeSet::new(),
-            is_long_poll: !group.behind.load(Ordering::Relaxed),
+            pacer: &self.pacer,
+            is_in_sync: !group.behind.load(Ordering::Relaxed),
         };
         let _one_at_a_time = loop {
             match fetcher.step().await {
@@ -322,6 +350,7 @@ impl Fetchers {
                 stepped => return stepped,
             }
             self.set_behind(group, true);
+            fetcher.is_in_sync = false;
             match self.catching_up.try_lock() {
                 Ok(place) => break place,
                 // Wait, then tail again: the running catch-up often supplies everything missing from this

@@ -4,5 +4,6 @@
 pub mod fetcher;
 pub mod fetch_groups;
 pub mod fetchers;
+pub mod pacing;
 pub mod snapshots;
 pub mod catch_up;

@@ -110,39 +110,49 @@ impl Store {
         shard: Shard,
     ) -> Result<bool, StoreError> {
         let part = PartId { signal, window, request, digest, shard };
-        Ok(self.have_parts(&[part]).await? == [true])
+        Ok(matches!(self.check_parts(&[part]).await?[..], [Check::Applied]))
     }
 
-    /// Returns, for each request part, whether it is durable and visible to readers in this store.
-    async fn have_parts(&self, parts: &[PartId]) -> Result<Vec<bool>, StoreError> {
+    /// Looks up each request part. Never returns [`Check::Unread`].
+    async fn check_parts(&self, parts: &[PartId]) -> Result<Vec<Check>, StoreError> {
         loop {
-            let mut have = Vec::with_capacity(parts.len());
-            let mut unread = BTreeSet::new();
+            let mut checks = Vec::with_capacity(parts.len());
             for some in parts.chunks(LOOKUPS_PER_LOCK) {
                 let state = self.engine().state.lock();
                 let mut in_no_segment = AbsentRequests::default();
-                for part in some {
-                    let check = state.check(part, Origin::Peer, &mut in_no_segment);
-                    have.push(matches!(check, Check::Applied));
-                    if let Check::Unread(request) = check {
-                        unread.insert(request);
-                    }
-                }
+                checks.extend(some.iter().map(|part| state.check(part, Origin::Peer, &mut in_no_segment)));
             }
+            let unread = checks.iter().filter_map(|check| match check {
+                Check::Unread(request) => Some(*request),
+                _ => None,
+            });
+            let unread = BTreeSet::from_iter(unread);
             if unread.is_empty() {
-                return Ok(have);
+                return Ok(checks);
             }
             self.engine().look_up(unread).await?;
         }
     }
 
-    /// Filters `entries` from a peer's log down to the writes that this store does not have yet.
+    /// Filters `entries` from a peer's log down to the writes that this store does not have yet. First waits for
+    /// those that it is already appending.
     ///
     /// # Errors
     /// Fails if request ids cannot be read from a segment.
     pub async fn missing_parts(&self, entries: &[TailEntry]) -> Result<Vec<TailEntry>, StoreError> {
-        let have = self.have_parts(&entries.iter().map(TailEntry::id).collect::<Vec<_>>()).await?;
-        Ok(entries.iter().zip(have).filter(|(_, has)| !has).map(|(entry, _)| *entry).collect())
+        let parts: Vec<PartId> = entries.iter().map(TailEntry::id).collect();
+        let mut missing = Vec::new();
+        for (entry, check) in entries.iter().zip(self.check_parts(&parts).await?) {
+            let is_held = match check {
+                Check::Applied => true,
+                Check::Wait(mut outcome) => outcome.wait_for(|is_committed| *is_committed).await.is_ok(),
+                Check::New | Check::Conflict | Check::Unread(_) => false,
+            };
+            if !is_held {
+                missing.push(*entry);
+            }
+        }
+        Ok(missing)
     }
 
     /// Returns how much of `peer`'s log this store has durably replicated for `shard`. `since` is the epoch
