@@ -10,6 +10,8 @@ mod world;
 mod nemesis;
 pub mod scenario;
 pub mod seed_line;
+#[cfg(test)]
+mod traffic;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;

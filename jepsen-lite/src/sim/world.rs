@@ -128,7 +128,9 @@ impl Shape {
         let pick = |choices: &[u64]| choices[random.in_range(0..choices.len() as u64) as usize];
         let storage = pick(&[3, 4, 5]) as u32;
         let meta = pick(&[0, 0, 3]) as u32;
-        let shape = Shape::of(Topology::new(storage, meta, 2), 3);
+        // Every tenth seed has several disjoint replica sets.
+        let topology = if seed % 10 == 7 { Topology::new(9, 3, 2) } else { Topology::new(storage, meta, 2) };
+        let shape = Shape::of(topology, 3);
         let shape = if pick(&[0, 0, 0, 1]) == 1 { shape.kept_for_an_hour() } else { shape };
         Shape {
             shards: pick(&[4, 8, 16]) as u32,
