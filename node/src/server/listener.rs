@@ -42,6 +42,11 @@ const EVICTION_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time allowed for a TLS handshake, from the connection's start.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// Maximum number of cancelled requests from a node that wait to be accepted. A node that resumes after a pause reads
+/// all requests that its peers have meanwhile sent and cancelled. At h2's default of 20, which protects the client
+/// listeners from rapid reset attacks, it would close the connection and fail the other requests on it.
+const NODE_PENDING_RESETS_MAX: usize = 4096;
+
 /// The TLS settings of a listener.
 #[derive(Clone)]
 pub struct ListenerTls {
@@ -81,6 +86,7 @@ pub async fn serve(
     env: &Env,
     address: &str,
     router: Router,
+    audience: Audience,
     tls: Option<ListenerTls>,
     connections: Arc<Connections>,
     stop: CancellationToken,
@@ -108,7 +114,7 @@ pub async fn serve(
                             },
                         };
                         if let Some((conn, router)) = negotiated {
-                            serve_connection(conn, client, router, place, stop).await;
+                            serve_connection(conn, client, router, audience, place, stop).await;
                         }
                     }));
                 }
@@ -130,6 +136,7 @@ async fn serve_connection(
     conn: Conn,
     address: SocketAddr,
     router: Router,
+    audience: Audience,
     place: ConnectionPermit,
     stop: CancellationToken,
 ) {
@@ -152,6 +159,9 @@ async fn serve_connection(
     let mut builder = Builder::new(TokioExecutor::new());
     builder.http1().timer(TokioTimer::new()).header_read_timeout(None);
     builder.http2().timer(TokioTimer::new()).keep_alive_interval(PING_AFTER).keep_alive_timeout(PING_TIMEOUT);
+    if audience == Audience::Nodes {
+        builder.http2().max_pending_accept_reset_streams(NODE_PENDING_RESETS_MAX);
+    }
     let mut serving = pin!(
         builder.serve_connection_with_upgrades(TokioIo::new(place.watch(conn, answered.clone())), service)
     );

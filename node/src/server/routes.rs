@@ -121,8 +121,16 @@ impl Node {
             let plaintext = if tls.is_required(audience) { probes() } else { router.clone() };
             ListenerTls { tls, audience, plaintext, audit: self.security.auth.audit.clone() }
         });
-        let served =
-            listener::serve(&self.env, address, router.clone(), tls, connections, self.stop.clone()).await;
+        let served = listener::serve(
+            &self.env,
+            address,
+            router.clone(),
+            audience,
+            tls,
+            connections,
+            self.stop.clone(),
+        )
+        .await;
         let (local, task) =
             served.map_err(|error| StartError::Listen { what, key, address: address.to_owned(), error })?;
         self.servers.push(task);
