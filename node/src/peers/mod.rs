@@ -1,11 +1,12 @@
-//! Communication between nodes of any role: connections, envelopes, WAL positions, failure detection and node
-//! status.
+//! Communication between nodes of any role: connections, envelopes, WAL positions, failure detection,
+//! replica selection and node status.
 
 pub mod compression;
 pub mod connections;
 pub mod envelope;
 pub mod positions;
 pub mod failure_detector;
+pub mod selector;
 pub mod own_status;
 
 use std::time::Duration;

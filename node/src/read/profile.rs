@@ -4,6 +4,7 @@
 //! which covers failed and cancelled queries.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use oteld_api::profile::{LeafCall, QueryProfile, StageTime};
 use oteld_env::{Stage, Stages};
@@ -127,6 +128,12 @@ impl LeafTimer {
         if let Ok(profile) = rmp_serde::from_slice(serialized) {
             self.call.profile = Some(profile);
         }
+    }
+
+    /// Returns the time that the storage node has reported for `stage`; `None` if it has not reached that stage.
+    pub(super) fn stage_time(&self, stage: &str) -> Option<Duration> {
+        let time = self.call.profile.as_ref()?.stages.iter().find(|time| time.name == stage)?;
+        Some(Duration::from_micros(time.elapsed_us))
     }
 
     pub(super) fn finish(mut self, error: Option<String>) {

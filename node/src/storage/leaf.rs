@@ -38,6 +38,9 @@ struct ScanPermits {
     idle_cores: Arc<Semaphore>,
 }
 
+/// The last stage of a leaf request. A front hedges a request that does not report this stage in time.
+pub(crate) const SCAN_STAGE: &str = "scan";
+
 /// Maximum concurrent scans per core, by [`Priority`]. Oversubscribed, so that a few long scans do not block short ones.
 /// Many threads of a low priority would together still take a large share of the CPU.
 const SCANS_PER_CORE: [usize; 2] = [8, 1];
@@ -122,7 +125,7 @@ impl Leaf {
         };
         // More concurrency would only use more memory. The permit is not held while waiting for other nodes.
         let place = timeout_at(deadline, permits.scans.clone().acquire_owned()).await.map_err(timed_out)?;
-        progress.enter("scan");
+        progress.enter(SCAN_STAGE);
         let scanning = self.env.stages.time(Stage::Scan);
         let may_lack = request.may_lack;
         // Scans that may be retried are not parallelized, because each retry has its own budget.

@@ -10,9 +10,8 @@ use oteld_store::scan::{Counter, Phase, ScanBudget};
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 
-/// Interval between the reports on a running request. Without them, the front would have no counters for a
-/// query that times out or is cancelled.
-const REPORT_INTERVAL: Duration = Duration::from_secs(1);
+const REPORT_INTERVAL_MIN: Duration = Duration::from_millis(20);
+const REPORT_INTERVAL_MAX: Duration = Duration::from_secs(1);
 
 const PHASES: [(&str, Phase); 5] = [
     ("prune", Phase::Prune),
@@ -21,6 +20,12 @@ const PHASES: [(&str, Phase); 5] = [
     ("aggregate", Phase::Aggregate),
     ("materialize", Phase::Materialize),
 ];
+
+/// Returns the time until the next report on a request that has run for `elapsed`. Without the reports, the front
+/// could not distinguish a long scan from a frozen node, and would have no counters for a query that times out.
+pub(crate) fn report_interval(elapsed: Duration) -> Duration {
+    (elapsed / 2).clamp(REPORT_INTERVAL_MIN, REPORT_INTERVAL_MAX)
+}
 
 /// The stages and scan counters of one leaf request.
 #[derive(Default)]
@@ -32,7 +37,7 @@ pub struct LeafProgress {
 
 impl LeafProgress {
     /// Ends the current stage and starts `stage`.
-    pub(super) fn enter(&self, stage: &'static str) {
+    pub(crate) fn enter(&self, stage: &'static str) {
         self.stages.lock().push((stage, Instant::now()));
     }
 
@@ -43,13 +48,14 @@ impl LeafProgress {
 
     /// Runs `work` and yields a serialized [`LeafProfile`] periodically. The last item has the final profile
     /// and the output of `work`. Dropping the stream cancels `work`.
-    pub(super) fn report<F: Future>(
+    pub(crate) fn report<F: Future>(
         self: Arc<Self>,
         work: F,
     ) -> impl Stream<Item = (Bytes, Option<F::Output>)> {
-        stream::unfold(Some((self, Box::pin(work))), |running| async move {
+        let started = Instant::now();
+        stream::unfold(Some((self, Box::pin(work))), move |running| async move {
             let (progress, mut work) = running?;
-            let output = timeout(REPORT_INTERVAL, &mut work).await.ok();
+            let output = timeout(report_interval(started.elapsed()), &mut work).await.ok();
             let profile = rmp_serde::to_vec_named(&progress.snapshot()).expect("a profile is serializable");
             let running = output.is_none().then_some((progress, work));
             Some(((profile.into(), output), running))
@@ -96,7 +102,7 @@ mod tests {
         let reports = progress.clone().report(async {
             for stage in ["queue", "scan"] {
                 progress.enter(stage);
-                sleep(Duration::from_millis(700)).await;
+                sleep(Duration::from_millis(15)).await;
                 budget.profile().add(Counter::PagesRead, 3);
             }
         });
@@ -104,7 +110,7 @@ mod tests {
             let LeafProfile { stages, counters, .. } = rmp_serde::from_slice(&profile).unwrap();
             (stages[0].elapsed_us, stages[1].elapsed_us, counters.pages_read, output)
         });
-        let expected = [(700_000, 300_000, 3, None), (700_000, 700_000, 6, Some(()))];
+        let expected = [(15_000, 5_000, 3, None), (15_000, 15_000, 6, Some(()))];
         assert_eq!(reports.collect::<Vec<_>>().await, expected);
     }
 }

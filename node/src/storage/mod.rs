@@ -8,7 +8,7 @@ pub mod service;
 pub mod fence;
 pub mod append;
 pub mod leaf;
-mod leaf_progress;
+pub(crate) mod leaf_progress;
 pub mod read_barrier;
 mod move_handlers;
 mod object_handlers;

@@ -62,8 +62,16 @@ async fn every_api_explains_its_queries_on_request() {
         assert!(normal.contains("shop") && !normal.contains("leaves"), "{normal}");
     }
     for (query, expected) in [("shop_load", "no pushdown"), ("sum(rate(shop_load[1m]))", "Rate over 60s")] {
-        let mut profile = explain(front, "/api/v1/query", ("query", query)).await;
-        let plan = profile.leaves.pop().unwrap().profile.unwrap().plan.join("\n");
+        let profile = explain(front, "/api/v1/query", ("query", query)).await;
+        let plan = profile
+            .leaves
+            .into_iter()
+            .rfind(|call| call.error.is_none())
+            .unwrap()
+            .profile
+            .unwrap()
+            .plan
+            .join("\n");
         assert!(plan.contains("shop_load") && plan.contains(expected), "{plan}");
     }
     assert!(!cluster.fronts[0].output().contains("slow query"));

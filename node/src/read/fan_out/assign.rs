@@ -1,0 +1,130 @@
+//! Assigns the shards of a query to replicas. The functions are pure, and assume nothing about placement.
+
+use std::collections::BTreeMap;
+
+use oteld_cluster::shard_map::Member;
+use oteld_types::{NodeId, ReplicaId, Shard};
+
+use crate::peers::selector::Rank;
+
+/// How many nodes a query uses.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Spread {
+    /// As few as cover the shards, chosen by rank. Each leaf has a fixed cost, which dominates a small query.
+    Narrow,
+    /// All replicas, with equal numbers of shards, so that a large query scans in parallel. The assignment ignores
+    /// load and zones: it stays the same between queries, and so do the contents of the nodes' caches.
+    Wide,
+}
+
+/// A shard, and the replicas that may serve it.
+pub(super) type Candidates = (Shard, Vec<Member>);
+
+struct Replica {
+    member: Member,
+    rank: Rank,
+    /// The indexes of the shards that it may serve.
+    offered: Vec<usize>,
+    assigned: Vec<Shard>,
+}
+
+/// Assigns each shard that has a candidate to one of its least suspected candidates. Returns the sorted shards of
+/// each chosen replica.
+pub(super) fn assign(
+    mut shards: Vec<Candidates>,
+    spread: Spread,
+    rank: impl Fn(NodeId) -> Rank,
+) -> Vec<(Member, Vec<Shard>)> {
+    // The key is the replica id, because one replica has a different `Member` for each epoch at which it joined.
+    let mut replicas: BTreeMap<ReplicaId, Replica> = BTreeMap::new();
+    for (index, (_, members)) in shards.iter_mut().enumerate() {
+        for &member in members.iter() {
+            replicas.entry(member.replica).or_insert_with(|| Replica {
+                member,
+                rank: rank(member.node),
+                offered: Vec::new(),
+                assigned: Vec::new(),
+            });
+        }
+        let suspicion = |member: &Member| replicas[&member.replica].rank.suspicion;
+        let least = members.iter().map(suspicion).min();
+        members.retain(|member| Some(suspicion(member)) == least);
+        members.iter().for_each(|member| entry(&mut replicas, member).offered.push(index));
+    }
+    match spread {
+        Spread::Narrow => cover(&mut shards, &mut replicas),
+        Spread::Wide => balance(&shards, &mut replicas),
+    }
+    let chosen = replicas.into_values().filter(|replica| !replica.assigned.is_empty());
+    chosen.map(|replica| (replica.member, replica.assigned)).collect()
+}
+
+/// The best-ranked replica of the first unassigned shard takes all unassigned shards that it has. The cover is minimal
+/// if the replica sets are disjoint. Otherwise, preferring replicas with many shards would save about a tenth of the
+/// nodes, but send every query to the same ones.
+fn cover(shards: &mut [Candidates], replicas: &mut BTreeMap<ReplicaId, Replica>) {
+    for first in 0..shards.len() {
+        let best = shards[first].1.iter().min_by_key(|member| replicas[&member.replica].rank);
+        let Some(best) = best else { continue };
+        let Replica { offered, assigned, .. } = entry(replicas, best);
+        for index in offered {
+            // An assigned shard has no candidates left.
+            let (shard, members) = &mut shards[*index];
+            if !std::mem::take(members).is_empty() {
+                assigned.push(*shard);
+            }
+        }
+    }
+}
+
+/// Gives each shard to the candidate with the fewest shards so far.
+fn balance(shards: &[Candidates], replicas: &mut BTreeMap<ReplicaId, Replica>) {
+    for (shard, members) in shards {
+        if let Some(best) = members.iter().min_by_key(|member| replicas[&member.replica].assigned.len()) {
+            entry(replicas, best).assigned.push(*shard);
+        }
+    }
+}
+
+fn entry<'a>(replicas: &'a mut BTreeMap<ReplicaId, Replica>, member: &Member) -> &'a mut Replica {
+    replicas.get_mut(&member.replica).expect("every candidate has an entry")
+}
+
+#[cfg(test)]
+mod tests {
+    use oteld_types::Epoch;
+    use proptest::collection::{btree_set, vec};
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::peers::selector::Suspicion;
+
+    proptest! {
+        #[test]
+        fn each_shard_goes_to_one_of_its_least_suspected_replicas(
+            sets in vec(btree_set(0..9_u64, 0..4), 0..40),
+            suspects in btree_set(0..9_u64, 0..9),
+            is_narrow: bool,
+        ) {
+            let candidates = (0..).zip(&sets).map(|(shard, set)| {
+                let since_epoch = Epoch(shard.into());
+                let member = |&id: &u64| Member { node: NodeId(id), replica: ReplicaId(id.into()), since_epoch };
+                (Shard(shard), set.iter().map(member).collect())
+            });
+            let rank = |node: NodeId| {
+                Rank { suspicion: suspects.contains(&node.0).then_some(Suspicion::Slow), ..Rank::default() }
+            };
+            let spread = if is_narrow { Spread::Narrow } else { Spread::Wide };
+            let leaves = assign(candidates.collect(), spread, rank);
+            prop_assert!(leaves.is_sorted_by(|a, b| a.0.node < b.0.node), "one leaf per node");
+            prop_assert!(leaves.iter().all(|(_, shards)| shards.is_sorted()));
+            for (shard, set) in (0..).zip(&sets) {
+                let serving = leaves.iter().filter(|(_, shards)| shards.contains(&Shard(shard)));
+                let nodes = Vec::from_iter(serving.map(|(member, _)| member.node.0));
+                prop_assert_eq!(nodes.len(), set.len().min(1));
+                let is_allowed = |node| set.contains(node) && (!suspects.contains(node) || set.is_subset(&suspects));
+                prop_assert!(nodes.iter().all(is_allowed));
+            }
+        }
+    }
+}

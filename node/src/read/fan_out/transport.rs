@@ -1,0 +1,132 @@
+//! Sends a leaf request to one storage node, and receives its response.
+
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::BytesMut;
+use futures_util::StreamExt;
+use futures_util::stream::BoxStream;
+use oteld_cluster::shard_map::Member;
+use oteld_query::{LeafReply, QueryError};
+use oteld_rpc::node::{LeafReply as WireReply, LeafRequest as WireRequest, Refusal};
+use oteld_store::scan::ScanBudget;
+
+use crate::cluster_view::ClusterView;
+use crate::peers::connections::Peers;
+use crate::read::profile::LeafTimer;
+use crate::storage::leaf::SCAN_STAGE;
+use crate::storage::service::{StorageParts, leaf_replies};
+
+/// The messages of a response. Dropping the stream cancels the request.
+pub(super) type Messages = BoxStream<'static, Result<WireReply, tonic::Status>>;
+
+/// Delivers leaf requests. Tests simulate the storage nodes.
+#[async_trait]
+pub(super) trait Transport: Send + Sync {
+    async fn send(&self, member: Member, request: WireRequest) -> Result<Messages, LeafError>;
+}
+
+/// The storage nodes of the cluster.
+pub(super) struct StorageNodes {
+    pub view: ClusterView,
+    pub connections: Peers,
+    /// This node's own storage, once it has joined the cluster.
+    pub local: Arc<OnceLock<StorageParts>>,
+}
+
+#[async_trait]
+impl Transport for StorageNodes {
+    async fn send(&self, member: Member, request: WireRequest) -> Result<Messages, LeafError> {
+        // A call over the network would be a large part of a small query's latency.
+        if let Some(local) = self.local.get().filter(|local| local.fence.me() == member.replica) {
+            return Ok(leaf_replies(Ok(local.leaf.clone()), request).map(Ok).boxed());
+        }
+        let unknown = || LeafError::text("cannot query the storage node: its address is unknown");
+        let address = self.view.address(member.node).ok_or_else(unknown)?;
+        Ok(self.connections.query_client(&address).leaf(request).await?.into_inner().boxed())
+    }
+}
+
+/// The response of one storage node.
+#[derive(Default)]
+pub(super) struct LeafPart {
+    pub replies: Vec<LeafReply>,
+    pub rows_scanned: u64,
+    pub bytes_scanned: u64,
+    pub scan_time: Duration,
+}
+
+/// Receives a response, and charges it to `budget`. Calls `on_progress` for each message that shows that the node is
+/// past its read barrier and its queue.
+pub(super) async fn receive(
+    mut messages: Messages,
+    budget: &ScanBudget,
+    timer: &mut LeafTimer,
+    mut on_progress: impl FnMut(),
+) -> Result<LeafPart, LeafError> {
+    let mut part = LeafPart::default();
+    let mut packed: Vec<BytesMut> = Vec::new();
+    let mut receiving = budget.reservation();
+    while let Some(chunk) = messages.next().await.transpose()? {
+        timer.report(&chunk.profile);
+        if let Some(refusal) = chunk.refusal {
+            return Err(LeafError::Refused(refusal));
+        }
+        if let Some(scan_time) = timer.stage_time(SCAN_STAGE) {
+            part.scan_time = scan_time;
+            on_progress();
+        }
+        // Account for both the serialized and the deserialized copy until the decoded size is known.
+        receiving.add(2 * chunk.reply.len()).map_err(|error| LeafError::Query(error.into()))?;
+        // Chunks of different replies are never interleaved.
+        if packed.len() <= chunk.part as usize && !chunk.reply.is_empty() {
+            packed.push(BytesMut::new());
+        }
+        if let Some(packed) = packed.last_mut() {
+            packed.extend_from_slice(&chunk.reply);
+        }
+        part.rows_scanned += chunk.rows_scanned;
+        part.bytes_scanned += chunk.bytes_scanned;
+    }
+    let unpack = |packed: BytesMut| {
+        let reply = LeafReply::decode(&packed)
+            .map_err(|error| LeafError::text(format!("cannot deserialize the query response: {error}")))?;
+        receiving.release(2 * packed.len());
+        let reserved = budget.reserve(reply.decoded_bytes(packed.len()));
+        reserved.map(|()| reply).map_err(|error| LeafError::Query(error.into()))
+    };
+    part.replies = packed.into_iter().map(unpack).collect::<Result<_, _>>()?;
+    if part.replies.is_empty() {
+        return Err(LeafError::text("the storage node sent an empty query response"));
+    }
+    Ok(part)
+}
+
+pub(super) enum LeafError {
+    /// An error that fails the whole query instead of being retried on another replica.
+    Query(QueryError),
+    Failed(String),
+    Refused(Refusal),
+}
+
+impl LeafError {
+    fn text(text: impl Into<String>) -> Self {
+        LeafError::Failed(text.into())
+    }
+
+    pub(super) fn message(&self) -> String {
+        match self {
+            LeafError::Query(error) => error.message.clone(),
+            LeafError::Failed(text) => text.clone(),
+            LeafError::Refused(refusal) => serde_json::from_str::<QueryError>(&refusal.message)
+                .map_or_else(|_| refusal.message.clone(), |error| error.message),
+        }
+    }
+}
+
+impl From<tonic::Status> for LeafError {
+    fn from(status: tonic::Status) -> Self {
+        LeafError::Failed(format!("node is unreachable ({})", status.message()))
+    }
+}
