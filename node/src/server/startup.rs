@@ -60,8 +60,15 @@ impl Startup {
         let Some(cluster) = self.wait_for_cluster().await else { return };
         if let Some(store) = &self.store {
             let dir = &self.config.node.data_dir;
-            let joined =
-                join::join(&self.env, store, dir, cluster, &self.view, &self.peers, self.stop.clone());
+            let joined = join::join(
+                &self.env,
+                store,
+                &self.config.node,
+                cluster,
+                &self.view,
+                &self.peers,
+                self.stop.clone(),
+            );
             match joined.await {
                 Ok(parts) => {
                     join::spawn_quarantine_cleanup(

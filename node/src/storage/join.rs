@@ -12,14 +12,15 @@ use tokio_util::sync::CancellationToken;
 use tracing::error;
 
 use crate::cluster_view::ClusterView;
-use crate::config::{Config, ObjectStoreConfig};
+use crate::config::{Config, NodeConfig, ObjectStoreConfig};
 use crate::peers::connections::Peers;
+use crate::peers::selector::ReplicaSelector;
 use crate::storage::append::Appender;
 use crate::storage::drop_shards;
 use crate::storage::fence::Fence;
 use crate::storage::leaf::Leaf;
 use crate::storage::quarantine::{LOST_MAX, QuarantineCleaner, StoreDirs};
-use crate::storage::read_barrier::ReadBarrier;
+use crate::storage::read_barrier::{HEDGE_DELAY_MIN, ReadBarrier};
 use crate::storage::replication::fetchers::Fetchers;
 use crate::storage::replication::snapshots::Snapshots;
 use crate::storage::service::StorageParts;
@@ -136,7 +137,7 @@ async fn open_objects(
 pub async fn join(
     env: &Env,
     store: &Store,
-    dir: &Path,
+    node: &NodeConfig,
     cluster: ClusterId,
     view: &ClusterView,
     peers: &Peers,
@@ -144,7 +145,7 @@ pub async fn join(
 ) -> Result<StorageParts, JoinError> {
     match store.cluster_id().map(ClusterId) {
         Some(own) if own != cluster => {
-            let dir = dir.display().to_string();
+            let dir = node.data_dir.display().to_string();
             return Err(JoinError::OtherCluster { dir, own, joined: cluster });
         }
         Some(_) => {}
@@ -168,6 +169,7 @@ pub async fn join(
         fetchers: fetchers.clone(),
         view: view.clone(),
         connections: peers.clone(),
+        selector: Arc::new(ReplicaSelector::new(view.clone(), &node.zone, HEDGE_DELAY_MIN)),
     };
     let leaf = Leaf::new(env.clone(), barrier.clone());
     let snapshots = Snapshots::new(env.clone(), store.clone());

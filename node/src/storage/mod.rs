@@ -10,6 +10,7 @@ pub mod append;
 pub mod leaf;
 pub(crate) mod leaf_progress;
 pub mod read_barrier;
+mod read_quorum;
 mod move_handlers;
 mod object_handlers;
 mod drop_shards;

@@ -2,7 +2,7 @@
 //! pinned snapshot contains every write acknowledged before the query, and that every row in it is durable on
 //! a quorum.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,12 +22,13 @@ use crate::peers::READ_BARRIER_TIMEOUT;
 use crate::peers::connections::Peers;
 use crate::peers::envelope::{envelope, epoch_only, epoch_with_config, needed_configs, shard_epochs};
 use crate::peers::positions::{from_wire, to_wire};
+use crate::peers::selector::{ReplicaSelector, Suspicion};
 use crate::storage::fence::Fence;
+use crate::storage::read_quorum::{QuorumChoice, choose_quorum};
 use crate::storage::replication::fetchers::Fetchers;
 
-/// Hedging delay. If a read barrier attempt has no quorum after this long, a new attempt starts that includes
-/// the replicas that responded in the meantime.
-const HEDGE: Duration = Duration::from_millis(250);
+/// Minimum wait for the chosen peers before contacting the others.
+pub(super) const HEDGE_DELAY_MIN: Duration = Duration::from_millis(20);
 
 /// Synchronizes a replica with a read quorum before a query, so that the query sees all acknowledged writes.
 #[derive(Clone)]
@@ -37,9 +38,10 @@ pub struct ReadBarrier {
     pub fetchers: Arc<Fetchers>,
     pub view: ClusterView,
     pub connections: Peers,
+    pub selector: Arc<ReplicaSelector>,
 }
 
-/// One attempt at the read barrier: a pinned snapshot, and the progress of replicating its rows to a quorum
+/// One round of a read barrier: a pinned snapshot, and the progress of replicating its rows to a quorum
 /// (PROTOCOL, R3).
 struct Round {
     pin: Pin,
@@ -54,118 +56,47 @@ struct Round {
 /// Result of one read barrier step: catching up with a peer (`Checked`), or having the peer catch up with
 /// this store (`WrittenBack`).
 enum Step {
-    Checked(Member, Result<(), StepError>),
+    Checked(Member, Result<Option<LogPrefix>, StepError>),
     WrittenBack(usize, Member, Result<(), StepError>),
 }
 
 /// The shards of a query, with their configurations at its start.
 type Configs<'a> = &'a [(&'a Shard, &'a ShardConfig)];
 
-/// The read barrier's in-flight operations on peer replicas.
-type Steps<'a> = FuturesUnordered<BoxFuture<'a, Step>>;
-
 impl ReadBarrier {
     /// Returns a snapshot of `shards` that contains all acknowledged writes and is durable on a quorum.
     ///
-    /// Catches up with the peers, pins a snapshot, then has those peers replicate it (write-back). If that
-    /// fails or is slow, pins again and includes peers that have responded since. The read quorum is thus
-    /// chosen dynamically (PROTOCOL, R1).
+    /// Catches up with a minimal quorum of peers, pins a snapshot, then has those peers replicate it (write-back).
+    /// If that fails or is slow, contacts the other peers, and pins again with those that have responded. The read
+    /// quorum is thus chosen dynamically (PROTOCOL, R1).
     ///
     /// # Errors
     /// - Newer shard configurations exist: the front node must restart the query.
     /// - `INCOMPLETE`, listing the shards without a quorum: the front node tries other replicas
     ///   (PROTOCOL, R4).
     pub async fn complete(&self, shards: &[Shard], deadline: Instant) -> Result<Pin, Refusal> {
-        let deadline = deadline.min(Instant::now() + READ_BARRIER_TIMEOUT);
         let configs = self.fence.shard_configs();
         let mut entries = Vec::with_capacity(shards.len());
         entries.extend(shards.iter().filter_map(|shard| configs.get_key_value(shard)));
-        let entries = &entries[..];
-        let mut members = BTreeSet::new();
-        for same in entries.chunk_by(|(_, a), (_, b)| (&a.old, &a.new) == (&b.old, &b.new)) {
-            members
-                .extend(same[0].1.members().into_iter().filter(|member| member.replica != self.fence.me()));
-        }
-
-        // Check all peers at once, so that the fastest ones form the quorum. A peer counts as checked once
-        // this replica has pulled up to its position (PROTOCOL, R2).
-        let mut steps = Steps::new();
-        for member in members {
-            let check = self.check_and_pull(member, entries, deadline);
-            steps.push(check.map(move |result| Step::Checked(member, result)).boxed());
-        }
-
-        let mut checked = BTreeSet::new();
-        let mut rounds: Vec<Round> = Vec::new();
-        let mut failures = Vec::new();
-        let mut patience = Instant::now() + HEDGE;
-        loop {
-            // Pin as soon as a quorum is checked. If progress stalls, hedge with the peers checked so far,
-            // unless the last round already included them all.
-            let last = rounds.last();
-            let is_stuck =
-                steps.is_empty() || patience <= Instant::now() || last.is_some_and(|r| r.has_failed);
-            let is_due = match last {
-                None => self.is_quorum(entries, &checked) || is_stuck && !checked.is_empty(),
-                Some(round) => is_stuck && round.asked != checked,
-            };
-            if is_due {
-                patience = Instant::now() + HEDGE;
-                self.start_round(entries, &checked, &mut rounds, &mut steps, deadline)?;
-            }
-
-            // Earlier rounds keep running: any pin that is durable on a quorum is valid (PROTOCOL, R3).
-            let done = rounds.iter().position(|round| missing(entries, &round.agreed).is_empty());
-            if let Some(done) = done {
-                return Ok(rounds.swap_remove(done).pin);
-            }
-
-            // The hedge timer matters only if a new round would include more peers.
-            let has_more = rounds.last().map_or(!checked.is_empty(), |round| round.asked != checked);
-            let wake = if has_more { patience.min(deadline) } else { deadline };
-            match timeout_at(wake, steps.next()).await {
-                Ok(Some(step)) => self.record_step(step, &mut checked, &mut rounds, &mut failures)?,
-                Ok(None) if has_more => {}
-                Ok(None) => break,
-                Err(_) if Instant::now() < deadline => {}
-                Err(_) => {
-                    failures.push("other replicas did not respond in time".into());
-                    break;
-                }
-            }
-        }
-        Err(self.incomplete(entries, &rounds, failures))
-    }
-
-    fn is_quorum(&self, entries: Configs<'_>, checked: &BTreeSet<Member>) -> bool {
-        let replicas = checked.iter().map(|member| member.replica).chain([self.fence.me()]).collect();
-        missing(entries, &replicas).is_empty()
-    }
-
-    /// Pins a snapshot and asks every replica in `checked` to replicate up to its position.
-    fn start_round<'a>(
-        &'a self,
-        entries: Configs<'a>,
-        checked: &BTreeSet<Member>,
-        rounds: &mut Vec<Round>,
-        steps: &mut Steps<'a>,
-        deadline: Instant,
-    ) -> Result<(), Refusal> {
-        let pin = self.store.pin();
-        self.check_epochs_unchanged(entries)?;
-        let position = self.store.published_up_to(pin.position());
-        for member in checked {
-            let member = *member;
-            let number = rounds.len();
-            let written = self.write_back(member, entries, position, deadline);
-            steps.push(written.map(move |result| Step::WrittenBack(number, member, result)).boxed());
-        }
-        let mut agreed = BTreeSet::from([self.fence.me()]);
-        if oteld_env::mutant("hold-skipped") {
-            agreed.extend(checked.iter().map(|member| member.replica));
-        }
-        rounds.push(Round { pin, asked: checked.clone(), agreed, has_failed: false });
-        Ok(())
+        let configs = entries.iter().map(|(_, entry)| *entry);
+        let QuorumChoice { chosen, spare } =
+            choose_quorum(self.fence.me(), configs, |node| self.selector.rank(node));
+        let mut attempt = Attempt {
+            barrier: self,
+            entries: &entries,
+            deadline: deadline.min(Instant::now() + READ_BARRIER_TIMEOUT),
+            hedge_at: Instant::now() + self.selector.hedge_delay(),
+            steps: FuturesUnordered::new(),
+            awaited: BTreeSet::new(),
+            overdue: BTreeSet::new(),
+            spare,
+            checked: BTreeSet::new(),
+            confirmed: BTreeMap::new(),
+            rounds: Vec::new(),
+            failures: Vec::new(),
+        };
+        chosen.into_iter().for_each(|member| attempt.check(member));
+        attempt.run().await
     }
 
     /// Fails if a shard's epoch changed since the query began. The snapshot could then hold rows that a shard
@@ -184,100 +115,49 @@ impl ReadBarrier {
         })
     }
 
-    fn record_step(
-        &self,
-        step: Step,
-        checked: &mut BTreeSet<Member>,
-        rounds: &mut [Round],
-        failures: &mut Vec<String>,
-    ) -> Result<(), Refusal> {
-        let (member, error) = match step {
-            Step::Checked(member, Ok(())) => {
-                checked.insert(member);
-                return Ok(());
-            }
-            Step::WrittenBack(round, member, Ok(())) => {
-                rounds[round].agreed.insert(member.replica);
-                return Ok(());
-            }
-            Step::Checked(member, Err(error)) => (member, error),
-            Step::WrittenBack(round, member, Err(error)) => {
-                rounds[round].has_failed = true;
-                (member, error)
-            }
-        };
-
-        // A refusal that names shards is an epoch mismatch and ends the barrier. After any other failure, the
-        // remaining peers may still form a quorum.
-        match error {
-            StepError::Refused(refusal) if !refusal.shards.is_empty() => Err(refusal),
-            error => {
-                failures.push(format!("{} {}", self.view.name_of(member.replica), error.text()));
-                Ok(())
-            }
-        }
-    }
-
-    /// Builds the `INCOMPLETE` refusal, listing the shards without a read quorum and the causes.
-    fn incomplete(&self, entries: Configs<'_>, rounds: &[Round], mut failures: Vec<String>) -> Refusal {
-        let missing = |round: &Round| missing(entries, &round.agreed);
-        let all = || entries.iter().map(|(shard, _)| **shard).collect();
-        let shards: Vec<Shard> = rounds.iter().map(missing).min_by_key(Vec::len).unwrap_or_else(all);
-        failures.sort();
-        failures.dedup();
-        let message = format!(
-            "{} of {} shards could not reach a read quorum: {}",
-            shards.len(),
-            entries.len(),
-            failures.join("; ")
-        );
-        let without_quorum = entries.iter().filter(|(shard, _)| shards.contains(shard));
-        let shards = without_quorum.map(|(shard, entry)| epoch_only(**shard, entry)).collect();
-        Refusal { reason: Reason::Incomplete.into(), message, shards }
-    }
-
+    /// Requests `member`'s position, and waits until this store has pulled up to it (PROTOCOL, R2). Returns the
+    /// prefix of this store's WAL that `member` already holds, if it holds all that was published.
     async fn check_and_pull(
         &self,
         member: Member,
         entries: Configs<'_>,
         deadline: Instant,
-    ) -> Result<(), StepError> {
-        let result = async {
-            let address = self.view.address(member.node).ok_or(StepError::Text("has no known address"))?;
-            let mut carried = BTreeSet::new();
-            let reply = loop {
-                let request = CheckRequest { envelope: Some(self.envelope(member, entries, &carried)) };
-                let reply = self.connections.client(&address).check(request).await?.into_inner();
-                match reply.refusal {
-                    // The peer lacks shard configurations: include them in the next request.
-                    Some(refusal) if !needed_configs(&refusal).is_subset(&carried) => {
-                        carried = needed_configs(&refusal)
-                    }
-                    Some(refusal) => return Err(StepError::Refused(refusal)),
-                    None => break reply,
+    ) -> Result<Option<LogPrefix>, StepError> {
+        let _in_flight = self.selector.begin(member.node);
+        let address = self.view.address(member.node).ok_or(StepError::Text("has no known address"))?;
+        let published = self.store.published();
+        let mut carried = BTreeSet::new();
+        let reply = loop {
+            let envelope = Some(self.envelope(member, entries, &carried));
+            let request = CheckRequest { envelope, position: Some(to_wire(published)) };
+            let reply = self.connections.client(&address).check(request).await?.into_inner();
+            match reply.refusal {
+                // The peer lacks shard configurations: include them in the next request.
+                Some(refusal) if !needed_configs(&refusal).is_subset(&carried) => {
+                    carried = needed_configs(&refusal)
                 }
-            };
-            if oteld_env::mutant("pull-skipped") {
-                return Ok(());
+                Some(refusal) => return Err(StepError::Refused(refusal)),
+                None => break reply,
             }
-
-            // The background fetchers do the pulling; the barrier only waits for their cursors.
-            let position = reply.position.map(from_wire).unwrap_or_default();
-            let shared =
-                entries.iter().filter(|(_, entry)| entry.has(member.replica)).map(|(shard, _)| **shard);
-            let shared = shared.collect();
-            tokio::select! {
-                            biased;
-                            held = self.fetchers.await_caught_up(member.replica, &shared, &position, deadline) => if held {
-            Ok(())
-            } else {
-            Err(StepError::Text("responded, but this replica did not catch up with its WAL position in time"))
-            },
-                            // A read-only store cannot catch up. Fail fast, so that the front tries another replica.
-                            reason = self.store.until_read_only() => Err(StepError::ReadOnly(reason)),
-                        }
         };
-        result.await
+        let confirmed = reply.caught_up.then_some(published);
+        if oteld_env::mutant("pull-skipped") {
+            return Ok(confirmed);
+        }
+
+        // The background fetchers do the pulling; the barrier only waits for their cursors.
+        let position = reply.position.map(from_wire).unwrap_or_default();
+        let shared = entries.iter().filter(|(_, entry)| entry.has(member.replica)).map(|(shard, _)| **shard);
+        let shared = shared.collect();
+        let is_held = tokio::select! {
+            biased;
+            held = self.fetchers.await_caught_up(member.replica, &shared, &position, deadline) => held,
+            // A read-only store cannot catch up. Fail fast, so that the front tries another replica.
+            reason = self.store.until_read_only() => return Err(StepError::ReadOnly(reason)),
+        };
+        let late =
+            StepError::Text("responded, but this replica did not catch up with its WAL position in time");
+        if is_held { Ok(confirmed) } else { Err(late) }
     }
 
     async fn write_back(
@@ -307,6 +187,173 @@ impl ReadBarrier {
         let shared = entries.iter().copied().filter(|(_, entry)| entry.has(member.replica));
         let shards = shard_epochs(shared, carried);
         envelope(self.fence.cluster(), Some(self.fence.me()), member.replica, shards)
+    }
+}
+
+/// The state of one read barrier.
+struct Attempt<'a> {
+    barrier: &'a ReadBarrier,
+    entries: Configs<'a>,
+    deadline: Instant,
+    /// When to stop relying on the peers contacted so far.
+    hedge_at: Instant,
+    /// The operations in flight on peers.
+    steps: FuturesUnordered<BoxFuture<'a, Step>>,
+    /// The peers with an operation in flight, until the spare peers are contacted.
+    awaited: BTreeSet<Member>,
+    /// The peers that were awaited when the hedge delay passed.
+    overdue: BTreeSet<Member>,
+    spare: Vec<Member>,
+    /// The peers whose positions this store has pulled.
+    checked: BTreeSet<Member>,
+    /// The prefix of this store's WAL that a peer held when it was checked.
+    confirmed: BTreeMap<Member, LogPrefix>,
+    rounds: Vec<Round>,
+    failures: Vec<String>,
+}
+
+impl Attempt<'_> {
+    async fn run(mut self) -> Result<Pin, Refusal> {
+        let started = Instant::now();
+        let selector = &self.barrier.selector;
+        loop {
+            // If a chosen peer fails or is slow, check all others, so that the fastest ones form the quorum.
+            let is_late = self.hedge_at <= Instant::now();
+            if !self.spare.is_empty() && (is_late || !self.failures.is_empty()) {
+                self.overdue.extend(self.awaited.iter().filter(|_| is_late));
+                std::mem::take(&mut self.spare).into_iter().for_each(|member| self.check(member));
+            }
+            if self.is_round_due(is_late) {
+                self.start_round()?;
+            }
+
+            // Earlier rounds keep running: any pin that is durable on a quorum is valid (PROTOCOL, R3).
+            let done = self.rounds.iter().position(|round| missing(self.entries, &round.agreed).is_empty());
+            if let Some(done) = done {
+                let Round { pin, agreed, .. } = self.rounds.swap_remove(done);
+                let slow = self.overdue.iter().filter(|member| !agreed.contains(&member.replica));
+                slow.for_each(|member| selector.suspect(member.node, Suspicion::Slow));
+                selector.record_latency(started.elapsed());
+                return Ok(pin);
+            }
+
+            // The hedge timer matters only if more peers can be included.
+            let can_hedge = self.has_unasked_peers() || !self.spare.is_empty();
+            let wake = if can_hedge { self.hedge_at.min(self.deadline) } else { self.deadline };
+            match timeout_at(wake, self.steps.next()).await {
+                Ok(Some(step)) => self.record(step)?,
+                Ok(None) if self.has_unasked_peers() => {}
+                Ok(None) => break,
+                Err(_) if Instant::now() < self.deadline => {}
+                Err(_) => {
+                    self.failures.push("other replicas did not respond in time".into());
+                    break;
+                }
+            }
+        }
+        Err(self.incomplete())
+    }
+
+    fn check(&mut self, member: Member) {
+        let check = self.barrier.check_and_pull(member, self.entries, self.deadline);
+        self.steps.push(check.map(move |result| Step::Checked(member, result)).boxed());
+        self.awaited.insert(member);
+    }
+
+    /// Returns whether a peer was checked since the last round began.
+    fn has_unasked_peers(&self) -> bool {
+        self.rounds.last().map_or(0, |round| round.asked.len()) < self.checked.len()
+    }
+
+    /// A round starts as soon as a quorum is checked. If progress stalls, another starts with the peers checked so
+    /// far. One without a quorum of all shards narrows down the shards that a refusal lists.
+    fn is_round_due(&self, is_late: bool) -> bool {
+        let last = self.rounds.last();
+        let is_stuck = is_late || self.steps.is_empty() || last.is_some_and(|round| round.has_failed);
+        is_stuck && self.has_unasked_peers()
+            || !last.is_some_and(|round| self.is_quorum(&round.asked)) && self.is_quorum(&self.checked)
+    }
+
+    fn is_quorum(&self, peers: &BTreeSet<Member>) -> bool {
+        let replicas = peers.iter().map(|member| member.replica).chain([self.barrier.fence.me()]).collect();
+        missing(self.entries, &replicas).is_empty()
+    }
+
+    /// Pins a snapshot and asks every checked peer to replicate up to its position, unless the peer already has.
+    fn start_round(&mut self) -> Result<(), Refusal> {
+        let barrier = self.barrier;
+        let pin = barrier.store.pin();
+        barrier.check_epochs_unchanged(self.entries)?;
+        let position = barrier.store.published_up_to(pin.position());
+        let number = self.rounds.len();
+        let mut agreed = BTreeSet::from([barrier.fence.me()]);
+        for &member in &self.checked {
+            if self.confirmed.get(&member).is_some_and(|prefix| prefix.covers(&position))
+                || oteld_env::mutant("hold-skipped")
+            {
+                agreed.insert(member.replica);
+                continue;
+            }
+            let written = barrier.write_back(member, self.entries, position, self.deadline);
+            self.steps.push(written.map(move |result| Step::WrittenBack(number, member, result)).boxed());
+            self.awaited.insert(member);
+        }
+        self.rounds.push(Round { pin, asked: self.checked.clone(), agreed, has_failed: false });
+        self.hedge_at = Instant::now() + barrier.selector.hedge_delay();
+        Ok(())
+    }
+
+    fn record(&mut self, step: Step) -> Result<(), Refusal> {
+        let (Step::Checked(member, _) | Step::WrittenBack(_, member, _)) = step;
+        self.awaited.remove(&member);
+        let error = match step {
+            Step::Checked(_, Ok(confirmed)) => {
+                self.checked.insert(member);
+                self.confirmed.extend(confirmed.map(|prefix| (member, prefix)));
+                return Ok(());
+            }
+            Step::WrittenBack(round, _, Ok(())) => {
+                self.rounds[round].agreed.insert(member.replica);
+                return Ok(());
+            }
+            Step::Checked(_, Err(error)) => error,
+            Step::WrittenBack(round, _, Err(error)) => {
+                self.rounds[round].has_failed = true;
+                error
+            }
+        };
+
+        // A refusal that names shards is an epoch mismatch and ends the barrier. After any other failure, the
+        // remaining peers may still form a quorum.
+        let ReadBarrier { selector, view, .. } = self.barrier;
+        match error {
+            StepError::Refused(refusal) if !refusal.shards.is_empty() => return Err(refusal),
+            StepError::ReadOnly(_) => {}
+            StepError::Rpc(_) => selector.suspect(member.node, Suspicion::Unreachable),
+            StepError::Refused(_) | StepError::Text(_) => selector.suspect(member.node, Suspicion::Refuses),
+        }
+        self.overdue.remove(&member);
+        self.failures.push(format!("{} {}", view.name_of(member.replica), error.text()));
+        Ok(())
+    }
+
+    /// Builds the `INCOMPLETE` refusal, listing the shards without a read quorum and the causes.
+    fn incomplete(self) -> Refusal {
+        let Attempt { entries, rounds, mut failures, .. } = self;
+        let missing = |round: &Round| missing(entries, &round.agreed);
+        let all = || entries.iter().map(|(shard, _)| **shard).collect();
+        let shards: Vec<Shard> = rounds.iter().map(missing).min_by_key(Vec::len).unwrap_or_else(all);
+        failures.sort();
+        failures.dedup();
+        let message = format!(
+            "{} of {} shards could not reach a read quorum: {}",
+            shards.len(),
+            entries.len(),
+            failures.join("; ")
+        );
+        let without_quorum = entries.iter().filter(|(shard, _)| shards.contains(shard));
+        let shards = without_quorum.map(|(shard, entry)| epoch_only(**shard, entry)).collect();
+        Refusal { reason: Reason::Incomplete.into(), message, shards }
     }
 }
 

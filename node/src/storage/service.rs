@@ -188,6 +188,19 @@ impl NodeService {
         Ok((replica_of(&envelope.from_replica), shards.into_iter().collect()))
     }
 
+    async fn handle_check(&self, request: CheckRequest) -> Result<CheckReply, Refusal> {
+        let (sender, shards) = self.admitted(request.envelope.clone()).await?;
+        let StorageParts { fetchers, store, .. } = self.parts()?;
+        let caught_up = sender
+            .zip(request.position)
+            .is_some_and(|(sender, position)| fetchers.is_caught_up(sender, &shards, &from_wire(position)));
+        if caught_up {
+            // The reply confirms a write-back, so recheck the epochs as a write-back does.
+            self.admitted(request.envelope).await?;
+        }
+        Ok(CheckReply { refusal: None, position: Some(to_wire(store.published())), caught_up })
+    }
+
     async fn handle_write_back(&self, request: WriteBackRequest) -> Result<(), Refusal> {
         let (sender, shards) = self.admitted(request.envelope.clone()).await?;
         let position = request.position.map(from_wire).unwrap_or_default();
@@ -415,15 +428,9 @@ impl Node for NodeService {
     }
 
     async fn check(&self, request: Request<CheckRequest>) -> Result<Response<CheckReply>, Status> {
-        let checked = async {
-            self.admitted(request.into_inner().envelope).await?;
-            Ok(self.parts()?.store.published())
-        };
-        let reply = match checked.await {
-            Ok(position) => CheckReply { refusal: None, position: Some(to_wire(position)) },
-            Err(refusal) => CheckReply { refusal: Some(refusal), position: None },
-        };
-        Ok(Response::new(reply))
+        let reply = self.handle_check(request.into_inner()).await;
+        let refused = |refusal| CheckReply { refusal: Some(refusal), ..CheckReply::default() };
+        Ok(Response::new(reply.unwrap_or_else(refused)))
     }
 
     async fn write_back(
