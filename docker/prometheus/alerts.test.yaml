@@ -50,6 +50,26 @@ tests:
           - { labels: '{alertname="OteldNodeUnreachable"}', value: 1 }
           - { labels: '{alertname="OteldShardsUnderReplicated"}', value: 1 }
 
+  - name: A slow node and a skewed clock are named, and a short stall is not
+    interval: 1m
+    input_series:
+      - series: oteld_meta_has_leader{job="oteld", instance="a"}
+        values: 1x60
+      - series: oteld_cluster_node_slow{job="oteld", instance="a", node="s1"}
+        values: 0x7 1x3
+      - series: oteld_cluster_node_slow{job="oteld", instance="a", node="s2"}
+        values: 1x60
+      - series: oteld_cluster_node_clock_offset_seconds{job="oteld", instance="a", node="s2"}
+        values: -1x60
+      - series: oteld_cluster_node_clock_offset_seconds{job="oteld", instance="a", node="s3"}
+        values: -10800x60
+    promql_expr_test:
+      - expr: count by (alertname, node) (ALERTS{alertstate="firing"})
+        eval_time: 10m
+        exp_samples:
+          - { labels: '{alertname="OteldNodeSlow", node="s2"}', value: 1 }
+          - { labels: '{alertname="OteldClockSkewed", node="s3"}', value: 1 }
+
   - name: A healthy cluster does not mask the lost majority of another
     interval: 1m
     input_series:

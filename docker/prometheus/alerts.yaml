@@ -24,6 +24,20 @@ groups:
         annotations:
           summary: Cluster {{ $labels.job }} has unreachable nodes ({{ $value }}).
           runbook_url: docs/runbooks/lost-node.md
+      - alert: OteldNodeSlow
+        expr: max by (job, node) (oteld_cluster_node_slow) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: Node {{ $labels.node }} of {{ $labels.job }} is slow, and queries avoid it.
+          runbook_url: docs/runbooks/unhealthy-cluster.md#slow-node
+      - alert: OteldClockSkewed
+        expr: max by (job, node) (abs(oteld_cluster_node_clock_offset_seconds)) > 10
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: The clock of {{ $labels.node }} differs from the rest of {{ $labels.job }} by {{ $value }} s.
+          runbook_url: docs/runbooks/unhealthy-cluster.md#skewed-clock
       - alert: OteldNodeRestarting
         expr: max by (job, instance) (changes(oteld_process_start_time_seconds[30m])) > 2
         labels: { severity: warning }

@@ -26,7 +26,8 @@ MAY_BE_ZERO = {
     "overhead": ["Spans dropped by sampling"],
 }
 # These rules depend on the speed and the free space of the test machine. The unit tests cover their thresholds.
-MACHINE_RULES = {"OteldWritesSlow", "OteldDiskSlow", "OteldQueriesSlow", "OteldDiskFillingUp", "OteldRulesSlow"}
+MACHINE_RULES = {"OteldWritesSlow", "OteldDiskSlow", "OteldQueriesSlow", "OteldDiskFillingUp", "OteldRulesSlow",
+                 "OteldNodeSlow"}
 
 
 # Dashboards

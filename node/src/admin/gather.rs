@@ -49,10 +49,14 @@ impl Gatherer {
     /// Fetches the status of all nodes concurrently. A node that times out counts as unreachable.
     pub async fn gather(&self) -> ClusterReport {
         let state = self.meta.state();
-        let answers = join_all(state.current_nodes().map(|(id, node)| self.fetch_status(id, node)));
+        let answers = join_all(state.current_nodes().map(|(id, node)| async move {
+            let own = self.fetch_status(node).await?;
+            let offset_nanos = own.time_unix_nano.wrapping_sub(self.env.clock.now_unix_nanos()) as i64;
+            Some(((id, own), (id, offset_nanos / 1_000_000)))
+        }));
         let meta = async { timeout(STATUS_TIMEOUT, self.meta.status()).await.ok().flatten() };
         let (answers, meta) = tokio::join!(answers, meta);
-        let own: BTreeMap<NodeId, OwnStatus> = answers.into_iter().flatten().collect();
+        let (own, clock_offsets_ms): (BTreeMap<NodeId, OwnStatus>, _) = answers.into_iter().flatten().unzip();
         let heartbeats = meta.iter().flat_map(|status| status.heartbeats.iter().cloned()).collect();
         let retention_waits = meta.as_ref().and_then(|status| status.retention_waits.clone());
         let mut meta = meta_status(&state, meta.as_ref());
@@ -66,18 +70,26 @@ impl Gatherer {
         }
         meta.leader = meta.leader.filter(|leader| !is_gone(leader));
         let unreachable = self.unreachable.borrow().clone();
-        ClusterReport { meta, state: (*state).clone(), own, heartbeats, retention_waits, unreachable }
+        ClusterReport {
+            meta,
+            state: (*state).clone(),
+            own,
+            heartbeats,
+            clock_offsets_ms,
+            retention_waits,
+            unreachable,
+        }
     }
 
-    async fn fetch_status(&self, id: NodeId, node: &Node) -> Option<(NodeId, OwnStatus)> {
+    async fn fetch_status(&self, node: &Node) -> Option<OwnStatus> {
         if *node.name == *self.own_name {
             let env = &self.env;
             let own = self.own.clone();
-            return Some((id, env.tasks.blocking(move || own.read()).await));
+            return Some(env.tasks.blocking(move || own.read()).await);
         }
         let own = timeout(STATUS_TIMEOUT, self.peers.status(&node.address)).await.ok()??;
         // Ignore the response if a different node has taken over the address.
-        (own.name == node.name).then_some((id, own))
+        (own.name == node.name).then_some(own)
     }
 }
 

@@ -5,6 +5,7 @@ pub mod gather;
 mod access;
 mod objects;
 mod membership;
+pub mod outliers;
 mod orphans;
 pub mod recovery;
 mod settings;

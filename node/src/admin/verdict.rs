@@ -12,7 +12,7 @@ use oteld_cluster::shard_map::{Member, ShardConfig};
 use oteld_cluster::state::{self, ClusterState, ShardEntry};
 use oteld_types::{NodeId, ReplicaId, Shard, Signal};
 
-use super::membership;
+use super::{membership, outliers};
 use crate::peers::failure_detector::{self, Unreachable};
 use crate::peers::own_status::OwnStatus;
 
@@ -24,6 +24,8 @@ pub struct ClusterReport {
     pub own: BTreeMap<NodeId, OwnStatus>,
     /// Milliseconds since each node's last heartbeat, by name.
     pub heartbeats: BTreeMap<String, u64>,
+    /// By how many milliseconds each responding node's clock was ahead of the local one.
+    pub clock_offsets_ms: BTreeMap<NodeId, i64>,
     pub meta: MetaStatus,
     /// Reason why retention enforcement is suspended, if it is.
     pub retention_waits: Option<String>,
@@ -79,7 +81,7 @@ pub fn cluster_status(gathered: &ClusterReport) -> ClusterStatus {
         cluster_id: gathered.state.cluster.map(|id| id.to_string()),
         verdict,
         reasons,
-        notes: membership::notes(gathered),
+        notes: [membership::notes(gathered), outliers::notes(gathered)].concat(),
         meta: gathered.meta.clone(),
         nodes: node_statuses(gathered),
         shards: ShardTotals { total: shards_total, under_replicated, moving },

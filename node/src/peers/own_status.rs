@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use oteld_api::admin::access::TenantUsage;
 use oteld_store::SegmentUsage;
-use oteld_types::{ReplicaId, Shard, Window};
+use oteld_types::{NodeId, ReplicaId, Shard, Window};
 use serde::{Deserialize, Serialize};
 
 /// A node's self-reported status. For compatibility between versions, fields may only be added.
@@ -55,6 +55,10 @@ pub struct OwnStatus {
     pub authenticates: bool,
     /// The usage of this front, by tenant.
     pub tenants: BTreeMap<String, TenantUsage>,
+    /// The storage nodes that keep stalling this node's queries or read barriers.
+    pub slow_nodes: BTreeSet<NodeId>,
+    /// The node's wall clock when it completed this status.
+    pub time_unix_nano: u64,
 }
 
 impl OwnStatus {

@@ -14,6 +14,11 @@ use crate::cluster_view::ClusterView;
 /// How long a node is avoided after a request to it failed or lost to a hedge.
 const SUSPECT_DURATION: Duration = Duration::from_secs(5);
 
+/// A node is reported as slow after losing to hedges in this many successive periods of suspicion, while each loss
+/// follows the previous one within [`SLOW_STREAK_GAP`].
+const SLOW_STREAK_MIN: u32 = 3;
+const SLOW_STREAK_GAP: Duration = Duration::from_secs(30);
+
 /// A node in another zone ranks like a node with this many more requests in flight.
 const OTHER_ZONE_LOAD: u32 = 4;
 
@@ -79,6 +84,8 @@ struct NodeStatistics {
     busy: Option<(Duration, Instant)>,
     /// The last suspicion, and when it was raised.
     suspicion: Option<(Suspicion, Instant)>,
+    /// The number of successive suspicions of being slow, and when the last began.
+    slow_streak: Option<(u32, Instant)>,
 }
 
 impl NodeStatistics {
@@ -90,6 +97,10 @@ impl NodeStatistics {
 
     fn suspicion(&self, now: Instant) -> Option<Suspicion> {
         self.suspicion.filter(|(_, at)| now < *at + SUSPECT_DURATION).map(|(suspicion, _)| suspicion)
+    }
+
+    fn slow_streak(&self, now: Instant) -> u32 {
+        self.slow_streak.filter(|(_, at)| now < *at + SLOW_STREAK_GAP).map_or(0, |(length, _)| length)
     }
 }
 
@@ -143,7 +154,21 @@ impl ReplicaSelector {
 
     /// Ranks `node` behind the others for [`SUSPECT_DURATION`].
     pub fn suspect(&self, node: NodeId, suspicion: Suspicion) {
-        self.state.lock().nodes.entry(node).or_default().suspicion = Some((suspicion, Instant::now()));
+        let now = Instant::now();
+        let mut state = self.state.lock();
+        let node = state.nodes.entry(node).or_default();
+        // One pause makes many concurrent requests lose, and must count once.
+        if suspicion == Suspicion::Slow && node.suspicion(now).is_none() {
+            node.slow_streak = Some((node.slow_streak(now) + 1, now));
+        }
+        node.suspicion = Some((suspicion, now));
+    }
+
+    /// Returns the nodes that keep losing to hedges.
+    pub fn slow_nodes(&self) -> Vec<NodeId> {
+        let now = Instant::now();
+        let nodes = &self.state.lock().nodes;
+        nodes.iter().filter(|(_, node)| node.slow_streak(now) >= SLOW_STREAK_MIN).map(|(id, _)| *id).collect()
     }
 
     /// Records how long a successful request waited for a node.

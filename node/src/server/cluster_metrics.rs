@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 
 use crate::admin::backup::last_backup_unix_seconds;
 use crate::admin::gather::Gatherer;
+use crate::admin::outliers::{clock_offsets_ms, slow_nodes};
 use crate::admin::verdict::{ClusterReport, cluster_status};
 use crate::telemetry::metrics::Metric;
 
@@ -18,7 +19,7 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 #[derive(Clone, Default)]
 pub(super) struct ClusterMetrics(Arc<Mutex<Summary>>);
 
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Default)]
 struct Summary {
     /// `None` until the first refresh.
     verdict: Option<Verdict>,
@@ -30,6 +31,15 @@ struct Summary {
     is_leader: bool,
     term: u64,
     last_backup_unix_seconds: u64,
+    /// The nodes that responded.
+    nodes: Vec<NodeSummary>,
+}
+
+#[derive(Clone)]
+struct NodeSummary {
+    name: String,
+    is_slow: bool,
+    clock_offset_ms: i64,
 }
 
 impl Summary {
@@ -40,6 +50,11 @@ impl Summary {
         let reachable = meta.voters().filter(|member| member.role != MetaRole::Unreachable);
         let has_majority = 2 * reachable.count() > meta.voters().count();
         let leader = meta.leader.as_deref().filter(|_| has_majority);
+        let slow = slow_nodes(report);
+        let node = |(id, clock_offset_ms)| {
+            let name = report.state.nodes.get(&id)?.name.clone();
+            Some(NodeSummary { name, is_slow: slow.contains(&id), clock_offset_ms })
+        };
         Summary {
             verdict: Some(status.verdict),
             shards: status.shards,
@@ -51,6 +66,7 @@ impl Summary {
             is_leader: leader == Some(own_name),
             term: meta.term,
             last_backup_unix_seconds: last_backup_unix_seconds(&report.state),
+            nodes: clock_offsets_ms(report).into_iter().filter_map(node).collect(),
         }
     }
 }
@@ -66,7 +82,7 @@ impl ClusterMetrics {
     }
 
     pub(super) fn append_to(&self, metrics: &mut Vec<Metric>) {
-        let summary = *self.0.lock();
+        let summary = self.0.lock().clone();
         for state in [Verdict::Healthy, Verdict::Degraded, Verdict::Unavailable] {
             let help = "1 for the state that `otelctl cluster status` reports on this node.";
             let metric =
@@ -123,5 +139,19 @@ impl ClusterMetrics {
         ] {
             metrics.push(Metric::gauge(name, unit, help, value));
         }
+        append_nodes(&summary.nodes, metrics);
+    }
+}
+
+fn append_nodes(nodes: &[NodeSummary], metrics: &mut Vec<Metric>) {
+    for node in nodes {
+        let help = "1 for a storage node that queries keep avoiding because it is slow.";
+        let metric = Metric::gauge("oteld.cluster.node_slow", "", help, node.is_slow.into());
+        metrics.push(metric.with("node", &node.name));
+    }
+    for node in nodes {
+        let help = "Time by which a node's clock is ahead of the median of all nodes.";
+        let metric = Metric::gauge("oteld.cluster.node_clock_offset", "s", help, 0);
+        metrics.push(Metric { value: node.clock_offset_ms as f64 / 1e3, ..metric }.with("node", &node.name));
     }
 }

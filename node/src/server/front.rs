@@ -21,6 +21,7 @@ use crate::derived::statistics::StatisticsWriter;
 use crate::jobs::ownership::LocalFront;
 use crate::jobs::periodic::{JobRunner, PeriodicJob};
 use crate::peers::connections::{BATCH_BYTES_MAX, Peers};
+use crate::peers::selector::ReplicaSelector;
 use crate::quota::{QuotaOptions, Tenants};
 use crate::read::fan_out::FanOut;
 use crate::read::http;
@@ -41,6 +42,7 @@ pub(super) struct Front {
     pub receive: ReceiveState,
     pub read: ReadState,
     pub query_memory: Arc<QueryMemory>,
+    pub selector: Arc<ReplicaSelector>,
     pub slow_log: Arc<SlowLog>,
     pub restore: Restore,
     pub statistics: StatisticsWriter,
@@ -142,6 +144,7 @@ impl Front {
             receive,
             read,
             query_memory,
+            selector: fan_out.selector().clone(),
             slow_log,
             restore,
             statistics,

@@ -172,6 +172,8 @@ impl Inner {
         let store = self.store.as_ref().map(Store::status);
         let SegmentStats { shard_bytes, shared_bytes, stored } = self.segment_stats();
         let lagging = self.parts.get().map(|parts| parts.fetchers.lagging_shards());
+        let selectors = self.front.iter().map(|front| &front.selector);
+        let selectors = selectors.chain(self.parts.get().map(|parts| &parts.barrier.selector));
         OwnStatus {
             name: self.config.node.name.clone(),
             replica: self.store.as_ref().map(|store| store.replica()),
@@ -200,6 +202,8 @@ impl Inner {
             authenticates: self.config.authenticates(),
             security_warnings: self.security.warnings(),
             tenants: self.front.as_ref().map(|front| front.receive.tenants.usage()).unwrap_or_default(),
+            slow_nodes: selectors.flat_map(|selector| selector.slow_nodes()).collect(),
+            time_unix_nano: self.env.clock.now_unix_nanos(),
         }
     }
 

@@ -99,6 +99,10 @@ impl FanOut {
         &self.memory
     }
 
+    pub fn selector(&self) -> &Arc<ReplicaSelector> {
+        &self.selector
+    }
+
     /// Returns the sorted shards that a request must read. A lookup by trace id needs only those that may hold the
     /// traces.
     fn shards_of(&self, tenant: &Tenant, request: &LeafRequest) -> Vec<Shard> {

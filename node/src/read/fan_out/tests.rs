@@ -260,6 +260,19 @@ async fn a_stalled_node_delays_one_query_and_is_then_avoided() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_node_is_reported_as_slow_only_while_it_keeps_stalling() {
+    let cluster = Cluster::of_copysets(3, "");
+    cluster.set([1], FROZEN);
+    for expected in [&[][..], &[], &[NodeId(1)]] {
+        join_all((0..10).map(|_| cluster.query())).await;
+        assert_eq!(cluster.fan_out.selector.slow_nodes(), expected);
+        sleep(ms(6000)).await;
+    }
+    sleep(ms(30_000)).await;
+    assert_eq!(cluster.fan_out.selector.slow_nodes(), []);
+}
+
+#[tokio::test(start_paused = true)]
 async fn rare_queries_do_not_exhaust_the_hedge_budget() {
     let cluster = Cluster::of_copysets(3, "");
     cluster.set([0], FROZEN);
