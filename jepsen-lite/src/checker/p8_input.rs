@@ -52,6 +52,7 @@ pub(crate) fn died(died: &Died, scene: &CheckContext, found: &mut Violations) {
         FaultKind::Kill | FaultKind::Power | FaultKind::Wipe => Some(0),
         FaultKind::Disk => Some(AFTERMATH_US),
         FaultKind::Pause
+        | FaultKind::Slow
         | FaultKind::Partition
         | FaultKind::Link
         | FaultKind::Clock

@@ -50,6 +50,7 @@ pub fn possible(kind: FaultKind, topology: &Topology, replication_factor: u32) -
         FaultKind::Clock => cannot("skew clocks (containers share the host clock)"),
         FaultKind::Wipe => cannot("wipe a store without wiping its whole volume"),
         FaultKind::Drain => cannot("drain nodes"),
+        FaultKind::Slow => cannot("pause a container for a fraction of a second"),
         FaultKind::Kill
         | FaultKind::Pause
         | FaultKind::Partition

@@ -77,6 +77,7 @@ pub fn evidence_of(kind: FaultKind) -> &'static [&'static str] {
         FaultKind::Kill => &[KILLED],
         FaultKind::Power => &[UNSYNCED_BYTES],
         FaultKind::Pause => &[PAUSED_MS],
+        FaultKind::Slow => &[PAUSED_MS, DELAYED],
         FaultKind::Partition => &[HELD_BACK],
         FaultKind::Link => &[DELAYED, RESET],
         FaultKind::Disk => &[DISK_STRUCK, BITS_FLIPPED],

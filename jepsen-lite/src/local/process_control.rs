@@ -21,7 +21,7 @@ use crate::driver::RunContext;
 use crate::driver::nemesis::{ActiveFault, ActiveFaults, NodeControl};
 use crate::driver::requests::{get_json, post_json};
 use crate::history::evidence;
-use crate::nemesis::fault::{DiskHow, Fault, Link, LinkHow};
+use crate::nemesis::fault::{DiskHow, Fault, Link, LinkHow, SLOW_RUNNING_MS, SLOW_STOPPED_MS};
 
 /// How long to wait for unsynced data before injecting a power loss anyway.
 const UNSYNCED_WAIT: Duration = Duration::from_secs(1);
@@ -50,6 +50,8 @@ pub(crate) struct Mark {
     is_spent: bool,
     /// Number of shards assigned to the node before it was drained.
     shards: u32,
+    /// When a slow node was last stopped.
+    stopped_at: Option<Instant>,
 }
 
 /// Returns the command that enables `fault` inside a node's process, if it needs one.
@@ -178,6 +180,20 @@ impl ProcessControl {
         Ok(shards.iter().filter(keeps).count() as u32)
     }
 
+    /// Lets a slow node run briefly if it has been stopped long enough.
+    async fn step_slow_node(&self, active: &mut ActiveFault<Mark>) -> Result<(), String> {
+        let (Fault::Slow { node }, Some(stopped_at)) = (&active.timed.fault, active.mark.stopped_at) else {
+            return Ok(());
+        };
+        if stopped_at.elapsed() >= Duration::from_millis(SLOW_STOPPED_MS) {
+            self.cluster.borrow_mut().node(node)?.resume()?;
+            tokio::time::sleep(Duration::from_millis(SLOW_RUNNING_MS)).await;
+            self.cluster.borrow_mut().node(node)?.pause()?;
+            active.mark.stopped_at = Some(Instant::now());
+        }
+        Ok(())
+    }
+
     /// Sends the active faults to the processes that need an update. Unresponsive processes are retried on
     /// the next call.
     async fn sync_faults(&mut self, active: &mut ActiveFaults<Mark>) -> Result<(), String> {
@@ -265,6 +281,10 @@ impl NodeControl for ProcessControl {
                     self.cluster.borrow_mut().node(&name)?.pause()?;
                 }
             }
+            Fault::Slow { node } => {
+                self.cluster.borrow_mut().node(node)?.pause()?;
+                active.mark.stopped_at = Some(Instant::now());
+            }
             Fault::Partition { cut, .. } => {
                 self.impose(active, cut, Rule { cut: true, ..Rule::default() });
             }
@@ -332,6 +352,9 @@ impl NodeControl for ProcessControl {
                 }
             }
         }
+        for active in active.values_mut() {
+            self.step_slow_node(active).await?;
+        }
         settled
     }
 
@@ -354,7 +377,7 @@ impl NodeControl for ProcessControl {
                     active.count(evidence::RESET, counts.reset);
                 }
             }
-            Fault::Pause { .. } | Fault::Meta { pauses: true, .. } => {
+            Fault::Pause { .. } | Fault::Slow { .. } | Fault::Meta { pauses: true, .. } => {
                 for name in fault.nodes() {
                     let mut cluster = self.cluster.borrow_mut();
                     let node = cluster.node(&name)?;

@@ -34,10 +34,12 @@ pub enum FaultKind {
     Drain,
     /// A front's responses to writes do not reach the clients, while the connections stay open.
     Responses,
+    /// A storage node runs for only a tenth of each second, which is too short a pause for any timeout.
+    Slow,
 }
 
 impl FaultKind {
-    pub const ALL: [FaultKind; 12] = [
+    pub const ALL: [FaultKind; 13] = [
         FaultKind::Kill,
         FaultKind::Power,
         FaultKind::Pause,
@@ -50,6 +52,7 @@ impl FaultKind {
         FaultKind::Meta,
         FaultKind::Drain,
         FaultKind::Responses,
+        FaultKind::Slow,
     ];
 
     pub fn name(self) -> &'static str {
@@ -66,6 +69,7 @@ impl FaultKind {
             FaultKind::Meta => "meta",
             FaultKind::Drain => "drain",
             FaultKind::Responses => "responses",
+            FaultKind::Slow => "slow",
         }
     }
 }
@@ -86,6 +90,9 @@ impl FromStr for FaultKind {
         })
     }
 }
+
+pub(crate) const SLOW_STOPPED_MS: u64 = 900;
+pub(crate) const SLOW_RUNNING_MS: u64 = 100;
 
 /// A directed network link, as `(source, destination)` node names.
 pub type Link = (String, String);
@@ -149,6 +156,10 @@ pub enum Fault {
     },
     /// Discards the responses of the front `node` to writes; see [`crate::clients::LostResponses`].
     Responses {
+        node: String,
+    },
+    /// Alternately stops a node for [`SLOW_STOPPED_MS`] and runs it for [`SLOW_RUNNING_MS`].
+    Slow {
         node: String,
     },
 }
@@ -238,6 +249,7 @@ impl Fault {
             Fault::Drain { .. } => FaultKind::Drain,
             Fault::Store { .. } => FaultKind::Store,
             Fault::Responses { .. } => FaultKind::Responses,
+            Fault::Slow { .. } => FaultKind::Slow,
         }
     }
 
@@ -247,6 +259,7 @@ impl Fault {
             Fault::Kill { nodes } | Fault::Power { nodes } | Fault::Meta { nodes, .. } => nodes.clone(),
             Fault::CrashAt { node, .. }
             | Fault::Pause { node }
+            | Fault::Slow { node }
             | Fault::Disk { node, .. }
             | Fault::Clock { node, .. }
             | Fault::Wipe { node }
@@ -267,6 +280,7 @@ impl Fault {
             | Fault::Power { .. }
             | Fault::CrashAt { .. }
             | Fault::Pause { .. }
+            | Fault::Slow { .. }
             | Fault::Wipe { .. }
             | Fault::Meta { .. } => true,
             Fault::Disk { how, .. } => matches!(how, DiskHow::FlipBits { .. }),
@@ -292,6 +306,7 @@ impl fmt::Display for Fault {
             Fault::Power { nodes } => write!(f, "power loss of {}", nodes.join(" ")),
             Fault::CrashAt { node, point, nth } => write!(f, "power loss of {node} at {point}, hit {nth}"),
             Fault::Pause { node } => write!(f, "pause {node}"),
+            Fault::Slow { node } => write!(f, "slow down {node}"),
             Fault::Partition { shape, cut } => write!(f, "partition, {shape}: {}", describe_links(cut)),
             Fault::Link { links, how } => write!(f, "{how}: {}", describe_links(links)),
             Fault::Disk { node, how } => write!(f, "disk of {node}: {how}"),

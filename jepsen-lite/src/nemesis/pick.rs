@@ -31,6 +31,7 @@ impl Chooser<'_> {
             FaultKind::Kill => self.kill(),
             FaultKind::Power => self.power(),
             FaultKind::Pause => Some(Fault::Pause { node: self.any_node()? }),
+            FaultKind::Slow => Some(Fault::Slow { node: self.storage_node()? }),
             FaultKind::Partition => self.partition(),
             FaultKind::Link => self.link(),
             FaultKind::Disk => self.disk(),

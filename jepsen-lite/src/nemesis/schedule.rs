@@ -261,7 +261,7 @@ mod tests {
     use super::*;
     use crate::nemesis::fault::Shape;
 
-    const POSSIBLE: [FaultKind; 11] = [
+    const POSSIBLE: [FaultKind; 12] = [
         FaultKind::Kill,
         FaultKind::Power,
         FaultKind::Pause,
@@ -273,6 +273,7 @@ mod tests {
         FaultKind::Meta,
         FaultKind::Drain,
         FaultKind::Responses,
+        FaultKind::Slow,
     ];
 
     fn of(seed: u64, to_ms: u64) -> Vec<ScheduledFault> {

@@ -120,6 +120,7 @@ pub fn run_seed(options: &SimOptions, trace: &Trace) -> Result<SeedReport, Strin
         while now_ms(&world) < at_ms {
             step(&mut world, &recorder)?;
             nemesis.notice_power_loss(&mut world, &faults);
+            nemesis.step_slow_nodes(&mut world, &faults);
         }
         match fault {
             Step::Begin(timed) => recorder.record(Event::FaultBegan(nemesis.begin(&mut world, timed))),

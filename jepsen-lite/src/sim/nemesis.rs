@@ -1,7 +1,7 @@
 //! Injects faults into simulated machines and collects evidence of their effect.
 //!
 //! The simulator cannot pause a process. Slow links are buffered until the fault ends instead of being
-//! delayed or throttled, and clocks jump instead of drifting.
+//! delayed or throttled, and clocks jump instead of drifting. A slow node keeps running while its links buffer.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -15,11 +15,11 @@ use super::trace::{Observed, Trace};
 use super::world::{DATA_DIR, DISK_BYTES, Machine, World};
 use crate::history::event::{FaultBegan, FaultEnded};
 use crate::history::evidence;
-use crate::nemesis::fault::{DiskHow, DiskOp, Fault, FaultKind, LinkHow};
+use crate::nemesis::fault::{DiskHow, DiskOp, Fault, FaultKind, LinkHow, SLOW_RUNNING_MS, SLOW_STOPPED_MS};
 use crate::nemesis::schedule::ScheduledFault;
 
 /// The fault kinds that the simulator supports.
-pub const KINDS: [FaultKind; 10] = [
+pub const KINDS: [FaultKind; 11] = [
     FaultKind::Kill,
     FaultKind::Power,
     FaultKind::Partition,
@@ -30,6 +30,7 @@ pub const KINDS: [FaultKind; 10] = [
     FaultKind::Meta,
     FaultKind::Drain,
     FaultKind::Responses,
+    FaultKind::Slow,
 ];
 
 /// Upper bound on the random number of disk modifications between arming a power loss and triggering it.
@@ -55,6 +56,8 @@ struct ActiveFault {
     /// Baseline for measuring the fault's effect: the number of affected disk or object store operations, or
     /// of the drained node's shards, when the fault began.
     counted_before: u64,
+    /// Whether the links of a slow node currently buffer.
+    is_stopped: bool,
 }
 
 impl Nemesis {
@@ -80,7 +83,10 @@ impl Nemesis {
             _ => None,
         };
         let evidence = self.inject(world, timed);
-        self.in_force.insert(timed.id, ActiveFault { evidence, powerless_soon, before, counted_before });
+        self.in_force.insert(
+            timed.id,
+            ActiveFault { evidence, powerless_soon, before, counted_before, is_stopped: false },
+        );
         FaultBegan::of(timed, world.sim.elapsed().as_micros() as u64)
     }
 
@@ -91,6 +97,8 @@ impl Nemesis {
             Fault::Kill { nodes } => self.end(world, nodes, &mut evidence, lose_nothing),
             // See `notice_power_loss`.
             Fault::Power { .. } => {}
+            // See `step_slow_nodes`.
+            Fault::Slow { .. } => {}
             Fault::Wipe { node } => {
                 self.end(world, std::slice::from_ref(node), &mut evidence, wipe);
             }
@@ -200,8 +208,21 @@ impl Nemesis {
         }
     }
 
+    /// Holds or releases the links of each slow node, depending on the time since its fault began.
+    pub(super) fn step_slow_nodes(&mut self, world: &mut World, schedule: &[ScheduledFault]) {
+        let now_ms = world.sim.elapsed().as_millis() as u64;
+        for timed in schedule.iter().filter(|timed| timed.fault.kind() == FaultKind::Slow) {
+            let Some(in_force) = self.in_force.get_mut(&timed.id) else { continue };
+            let is_stopped = (now_ms - timed.at_ms) % (SLOW_STOPPED_MS + SLOW_RUNNING_MS) < SLOW_STOPPED_MS;
+            if std::mem::replace(&mut in_force.is_stopped, is_stopped) != is_stopped {
+                let change = if is_stopped { World::hold } else { World::release };
+                links_of(world, &timed.fault.nodes()).iter().for_each(|link| change(world, link));
+            }
+        }
+    }
+
     pub(super) fn finish(&mut self, world: &mut World, timed: &ScheduledFault) -> FaultEnded {
-        let ActiveFault { mut evidence, before, counted_before, .. } =
+        let ActiveFault { mut evidence, before, counted_before, is_stopped, .. } =
             self.in_force.remove(&timed.id).expect("a fault ends once, after it began");
         self.trace.add(&format!("end of {timed}"));
         let mut held = |links: &[(String, String)], what: &str, world: &World| {
@@ -223,6 +244,11 @@ impl Nemesis {
                     LinkHow::Reset | LinkHow::Refuse => links.iter().for_each(|link| world.mend(link)),
                     _ => links.iter().for_each(|link| world.release(link)),
                 }
+            }
+            Fault::Slow { node } => {
+                let links = links_of(world, std::slice::from_ref(node));
+                held(&links, evidence::DELAYED, world);
+                links.iter().filter(|_| is_stopped).for_each(|link| world.release(link));
             }
             Fault::Responses { .. } => {
                 add(&mut evidence, evidence::RESPONSES_LOST, world.lost_responses.end(timed.id))

@@ -215,6 +215,17 @@ pub(super) const RULES: &[Scenario] = &[
         proof: &[evidence::RESPONSES_LOST],
     },
     Scenario {
+        name: "one-node-is-slow",
+        known_from: "ADR 42",
+        what: "a storage node communicates for a tenth of each second, so that leaves and read barriers are hedged",
+        shape: three_without_moves,
+        faults: |script| {
+            let node = script.node(0);
+            script.add(8_000, 20_000, Fault::Slow { node });
+        },
+        proof: &[evidence::DELAYED],
+    },
+    Scenario {
         name: "seen-before-others-hold-it",
         known_from: "PROTOCOL, failure 11",
         what: "clients read rows that only one replica has synced; that replica is killed and the others lose power",

@@ -10,6 +10,12 @@ pub(super) fn three() -> Shape {
     Shape::of(Topology::new(3, 0, 2), 3)
 }
 
+/// A cluster that is read constantly, and in which every shard keeps its three replicas.
+pub(super) fn three_without_moves() -> Shape {
+    let shape = three().impatient();
+    Shape { plan: Plan { move_pause_ms: 90_000..90_001, ..shape.plan }, ..shape }
+}
+
 /// A workload that logs the same line several times per millisecond, in identical requests.
 pub(super) fn says_again() -> Shape {
     let shape = three();
