@@ -4,9 +4,9 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use oteld_cluster::shard_map::Member;
 use oteld_env::{Env, bound};
 use oteld_store::model::Signal;
+use oteld_types::ReplicaId;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
@@ -39,7 +39,7 @@ struct Inner {
     queues: Mutex<BTreeMap<QueueKey, BatchQueue>>,
 }
 
-type QueueKey = (Signal, Vec<Member>);
+type QueueKey = (Signal, Vec<ReplicaId>);
 
 #[derive(Default)]
 struct BatchQueue {
@@ -104,7 +104,7 @@ impl BatchQueues {
     pub(super) async fn write(
         &self,
         signal: Signal,
-        set: Vec<Member>,
+        set: Vec<ReplicaId>,
         set_write: ReplicaSetWrite,
         deadline: Instant,
     ) -> Result<WriteOutcome, WriteError> {

@@ -18,7 +18,7 @@ use oteld_cluster::shard_map::{Member, ShardConfig};
 use oteld_env::{Env, Stage};
 use oteld_store::batch::{PartRows, SeriesCache, SeriesRef};
 use oteld_store::model::{Signal, Tenant, Window};
-use oteld_types::NodeId;
+use oteld_types::{NodeId, ReplicaId};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -137,13 +137,13 @@ impl Replicator {
     fn set_writes(
         &self,
         request: WriteRequest,
-    ) -> Result<BTreeMap<Vec<Member>, ReplicaSetWrite>, WriteError> {
+    ) -> Result<BTreeMap<Vec<ReplicaId>, ReplicaSetWrite>, WriteError> {
         let unplaced = || WriteError::Unavailable {
             reason: "the cluster has not placed its shards yet: not enough storage nodes have joined".into(),
         };
         let splits = self.view.splits().ok_or_else(unplaced)?;
         let WriteRequest { tenant, id, digest, bytes, rows, restored, .. } = request;
-        let mut sets: BTreeMap<Vec<Member>, ReplicaSetWrite> = BTreeMap::new();
+        let mut sets: BTreeMap<Vec<ReplicaId>, ReplicaSetWrite> = BTreeMap::new();
         let by_shard = match restored {
             Some(Restored { split, shard }) => route_restored(&tenant, split, shard, &splits, rows),
             None => route(&tenant, id, &splits, rows),
@@ -156,7 +156,9 @@ impl Replicator {
             }
             let entry = self.view.shard_config(shard).ok_or_else(unplaced)?;
             let empty = || ReplicaSetWrite { parts: Vec::new(), entries: Vec::new(), bytes };
-            let set_write = sets.entry(entry.members()).or_insert_with(empty);
+            // Key by id only: the same replicas have joined different shards at different epochs.
+            let replicas = entry.members().iter().map(|member| member.replica).collect();
+            let set_write = sets.entry(replicas).or_insert_with(empty);
             let tenant = tenant.clone();
             let epoch = entry.epoch.0;
             set_write.parts.push(PartRows { request: id, digest, tenant, shard, epoch, rows });

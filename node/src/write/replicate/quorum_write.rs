@@ -187,7 +187,7 @@ impl<'a> QuorumWrite<'a> {
     async fn round(&mut self, with_entries: bool) -> Round {
         let mut sends: FuturesUnordered<_> = self
             .members()
-            .into_iter()
+            .into_values()
             .map(|member| {
                 let envelope = self.envelope(member, with_entries);
                 let batch = self.outgoing.clone();
@@ -225,9 +225,9 @@ impl<'a> QuorumWrite<'a> {
     }
 
     /// The replicas of all shards in the batch that have not reached a quorum yet.
-    fn members(&self) -> BTreeSet<Member> {
+    fn members(&self) -> BTreeMap<ReplicaId, Member> {
         let open = self.parts.iter().filter(|part| !part.tally.is_complete());
-        open.flat_map(|part| part.tally.entry().members()).collect()
+        open.flat_map(|part| part.tally.entry().members()).map(|member| (member.replica, member)).collect()
     }
 
     fn envelope(&self, member: Member, with_entries: bool) -> Envelope {
