@@ -9,12 +9,12 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
-use oteld_cluster::shard_map::{Member, ShardConfig};
+use oteld_cluster::shard_map::ShardConfig;
 use oteld_rpc::node::refusal::Reason;
 use oteld_rpc::node::{CheckRequest, Envelope, Refusal, ShardEpoch, WriteBackRequest};
 use oteld_store::model::Shard;
 use oteld_store::{Pin, Store};
-use oteld_types::{LogPrefix, ReplicaId};
+use oteld_types::LogPrefix;
 use tokio::time::{Instant, timeout_at};
 
 use crate::cluster_view::ClusterView;
@@ -24,7 +24,7 @@ use crate::peers::envelope::{envelope, epoch_only, epoch_with_config, needed_con
 use crate::peers::positions::{from_wire, to_wire};
 use crate::peers::selector::{ReplicaSelector, Suspicion};
 use crate::storage::fence::Fence;
-use crate::storage::read_quorum::{QuorumChoice, choose_quorum};
+use crate::storage::read_quorum::{QuorumChoice, QuorumPeer, choose_quorum, is_quorum};
 use crate::storage::replication::fetchers::Fetchers;
 
 /// Minimum wait for the chosen peers before contacting the others.
@@ -47,17 +47,17 @@ struct Round {
     pin: Pin,
     /// Peers that were asked to replicate the pinned snapshot's rows. These are the peers that this store had
     /// caught up with before pinning.
-    asked: BTreeSet<Member>,
-    /// Replicas known to hold every row of the pinned snapshot, including this store.
-    agreed: BTreeSet<ReplicaId>,
+    asked: BTreeSet<QuorumPeer>,
+    /// Peers known to hold every row of the pinned snapshot.
+    agreed: BTreeSet<QuorumPeer>,
     has_failed: bool,
 }
 
 /// Result of one read barrier step: catching up with a peer (`Checked`), or having the peer catch up with
 /// this store (`WrittenBack`).
 enum Step {
-    Checked(Member, Result<Option<LogPrefix>, StepError>),
-    WrittenBack(usize, Member, Result<(), StepError>),
+    Checked(QuorumPeer, Result<Option<LogPrefix>, StepError>),
+    WrittenBack(usize, QuorumPeer, Result<(), StepError>),
 }
 
 /// The shards of a query, with their configurations at its start.
@@ -95,7 +95,7 @@ impl ReadBarrier {
             rounds: Vec::new(),
             failures: Vec::new(),
         };
-        chosen.into_iter().for_each(|member| attempt.check(member));
+        chosen.into_iter().for_each(|peer| attempt.check(peer));
         attempt.run().await
     }
 
@@ -115,20 +115,20 @@ impl ReadBarrier {
         })
     }
 
-    /// Requests `member`'s position, and waits until this store has pulled up to it (PROTOCOL, R2). Returns the
-    /// prefix of this store's WAL that `member` already holds, if it holds all that was published.
+    /// Requests `peer`'s position, and waits until this store has pulled up to it (PROTOCOL, R2). Returns the
+    /// prefix of this store's WAL that `peer` already holds, if it holds all that was published.
     async fn check_and_pull(
         &self,
-        member: Member,
+        peer: QuorumPeer,
         entries: Configs<'_>,
         deadline: Instant,
     ) -> Result<Option<LogPrefix>, StepError> {
-        let _in_flight = self.selector.begin(member.node);
-        let address = self.view.address(member.node).ok_or(StepError::Text("has no known address"))?;
+        let _in_flight = self.selector.begin(peer.node);
+        let address = self.view.address(peer.node).ok_or(StepError::Text("has no known address"))?;
         let published = self.store.published();
         let mut carried = BTreeSet::new();
         let reply = loop {
-            let envelope = Some(self.envelope(member, entries, &carried));
+            let envelope = Some(self.envelope(peer, entries, &carried));
             let request = CheckRequest { envelope, position: Some(to_wire(published)) };
             let reply = self.connections.client(&address).check(request).await?.into_inner();
             match reply.refusal {
@@ -147,11 +147,11 @@ impl ReadBarrier {
 
         // The background fetchers do the pulling; the barrier only waits for their cursors.
         let position = reply.position.map(from_wire).unwrap_or_default();
-        let shared = entries.iter().filter(|(_, entry)| entry.has(member.replica)).map(|(shard, _)| **shard);
+        let shared = entries.iter().filter(|(_, entry)| peer.covers(entry)).map(|(shard, _)| **shard);
         let shared = shared.collect();
         let is_held = tokio::select! {
             biased;
-            held = self.fetchers.await_caught_up(member.replica, &shared, &position, deadline) => held,
+            held = self.fetchers.await_caught_up(peer.replica, &shared, &position, deadline) => held,
             // A read-only store cannot catch up. Fail fast, so that the front tries another replica.
             reason = self.store.until_read_only() => return Err(StepError::ReadOnly(reason)),
         };
@@ -162,15 +162,15 @@ impl ReadBarrier {
 
     async fn write_back(
         &self,
-        member: Member,
+        peer: QuorumPeer,
         entries: Configs<'_>,
         position: LogPrefix,
         deadline: Instant,
     ) -> Result<(), StepError> {
         let result = async {
-            let address = self.view.address(member.node).ok_or(StepError::Text("has no known address"))?;
+            let address = self.view.address(peer.node).ok_or(StepError::Text("has no known address"))?;
             let request = WriteBackRequest {
-                envelope: Some(self.envelope(member, entries, &BTreeSet::new())),
+                envelope: Some(self.envelope(peer, entries, &BTreeSet::new())),
                 position: Some(to_wire(position)),
             };
             let mut client = self.connections.client(&address);
@@ -181,12 +181,11 @@ impl ReadBarrier {
         result.await
     }
 
-    /// Builds the RPC header for a message to `member`, listing the shards that it has in common with this
-    /// store.
-    fn envelope(&self, member: Member, entries: Configs<'_>, carried: &BTreeSet<Shard>) -> Envelope {
-        let shared = entries.iter().copied().filter(|(_, entry)| entry.has(member.replica));
+    /// Builds the RPC header for a message to `peer`, listing the shards that it covers.
+    fn envelope(&self, peer: QuorumPeer, entries: Configs<'_>, carried: &BTreeSet<Shard>) -> Envelope {
+        let shared = entries.iter().copied().filter(|(_, entry)| peer.covers(entry));
         let shards = shard_epochs(shared, carried);
-        envelope(self.fence.cluster(), Some(self.fence.me()), member.replica, shards)
+        envelope(self.fence.cluster(), Some(self.fence.me()), peer.replica, shards)
     }
 }
 
@@ -200,14 +199,14 @@ struct Attempt<'a> {
     /// The operations in flight on peers.
     steps: FuturesUnordered<BoxFuture<'a, Step>>,
     /// The peers with an operation in flight, until the spare peers are contacted.
-    awaited: BTreeSet<Member>,
+    awaited: BTreeSet<QuorumPeer>,
     /// The peers that were awaited when the hedge delay passed.
-    overdue: BTreeSet<Member>,
-    spare: Vec<Member>,
+    overdue: BTreeSet<QuorumPeer>,
+    spare: Vec<QuorumPeer>,
     /// The peers whose positions this store has pulled.
-    checked: BTreeSet<Member>,
+    checked: BTreeSet<QuorumPeer>,
     /// The prefix of this store's WAL that a peer held when it was checked.
-    confirmed: BTreeMap<Member, LogPrefix>,
+    confirmed: BTreeMap<QuorumPeer, LogPrefix>,
     rounds: Vec<Round>,
     failures: Vec<String>,
 }
@@ -221,18 +220,19 @@ impl Attempt<'_> {
             let is_late = self.hedge_at <= Instant::now();
             if !self.spare.is_empty() && (is_late || !self.failures.is_empty()) {
                 self.overdue.extend(self.awaited.iter().filter(|_| is_late));
-                std::mem::take(&mut self.spare).into_iter().for_each(|member| self.check(member));
+                std::mem::take(&mut self.spare).into_iter().for_each(|peer| self.check(peer));
             }
             if self.is_round_due(is_late) {
                 self.start_round()?;
             }
 
             // Earlier rounds keep running: any pin that is durable on a quorum is valid (PROTOCOL, R3).
-            let done = self.rounds.iter().position(|round| missing(self.entries, &round.agreed).is_empty());
+            let done = self.rounds.iter().position(|round| self.is_quorum(&round.agreed));
             if let Some(done) = done {
                 let Round { pin, agreed, .. } = self.rounds.swap_remove(done);
-                let slow = self.overdue.iter().filter(|member| !agreed.contains(&member.replica));
-                slow.for_each(|member| selector.suspect(member.node, Suspicion::Slow));
+                let slow =
+                    self.overdue.iter().filter(|peer| agreed.iter().all(|other| other.node != peer.node));
+                slow.for_each(|peer| selector.suspect(peer.node, Suspicion::Slow));
                 selector.record_latency(started.elapsed());
                 return Ok(pin);
             }
@@ -254,10 +254,10 @@ impl Attempt<'_> {
         Err(self.incomplete())
     }
 
-    fn check(&mut self, member: Member) {
-        let check = self.barrier.check_and_pull(member, self.entries, self.deadline);
-        self.steps.push(check.map(move |result| Step::Checked(member, result)).boxed());
-        self.awaited.insert(member);
+    fn check(&mut self, peer: QuorumPeer) {
+        let check = self.barrier.check_and_pull(peer, self.entries, self.deadline);
+        self.steps.push(check.map(move |result| Step::Checked(peer, result)).boxed());
+        self.awaited.insert(peer);
     }
 
     /// Returns whether a peer was checked since the last round began.
@@ -274,9 +274,14 @@ impl Attempt<'_> {
             || !last.is_some_and(|round| self.is_quorum(&round.asked)) && self.is_quorum(&self.checked)
     }
 
-    fn is_quorum(&self, peers: &BTreeSet<Member>) -> bool {
-        let replicas = peers.iter().map(|member| member.replica).chain([self.barrier.fence.me()]).collect();
-        missing(self.entries, &replicas).is_empty()
+    fn is_quorum(&self, peers: &BTreeSet<QuorumPeer>) -> bool {
+        self.without_quorum(peers).next().is_none()
+    }
+
+    /// Yields the shards for which this store and `peers` do not form a quorum.
+    fn without_quorum(&self, peers: &BTreeSet<QuorumPeer>) -> impl Iterator<Item = Shard> {
+        let me = self.barrier.fence.me();
+        self.entries.iter().filter(move |(_, entry)| !is_quorum(entry, me, peers)).map(|(shard, _)| **shard)
     }
 
     /// Pins a snapshot and asks every checked peer to replicate up to its position, unless the peer already has.
@@ -286,17 +291,17 @@ impl Attempt<'_> {
         barrier.check_epochs_unchanged(self.entries)?;
         let position = barrier.store.published_up_to(pin.position());
         let number = self.rounds.len();
-        let mut agreed = BTreeSet::from([barrier.fence.me()]);
-        for &member in &self.checked {
-            if self.confirmed.get(&member).is_some_and(|prefix| prefix.covers(&position))
+        let mut agreed = BTreeSet::new();
+        for &peer in &self.checked {
+            if self.confirmed.get(&peer).is_some_and(|prefix| prefix.covers(&position))
                 || oteld_env::mutant("hold-skipped")
             {
-                agreed.insert(member.replica);
+                agreed.insert(peer);
                 continue;
             }
-            let written = barrier.write_back(member, self.entries, position, self.deadline);
-            self.steps.push(written.map(move |result| Step::WrittenBack(number, member, result)).boxed());
-            self.awaited.insert(member);
+            let written = barrier.write_back(peer, self.entries, position, self.deadline);
+            self.steps.push(written.map(move |result| Step::WrittenBack(number, peer, result)).boxed());
+            self.awaited.insert(peer);
         }
         self.rounds.push(Round { pin, asked: self.checked.clone(), agreed, has_failed: false });
         self.hedge_at = Instant::now() + barrier.selector.hedge_delay();
@@ -304,16 +309,16 @@ impl Attempt<'_> {
     }
 
     fn record(&mut self, step: Step) -> Result<(), Refusal> {
-        let (Step::Checked(member, _) | Step::WrittenBack(_, member, _)) = step;
-        self.awaited.remove(&member);
+        let (Step::Checked(peer, _) | Step::WrittenBack(_, peer, _)) = step;
+        self.awaited.remove(&peer);
         let error = match step {
             Step::Checked(_, Ok(confirmed)) => {
-                self.checked.insert(member);
-                self.confirmed.extend(confirmed.map(|prefix| (member, prefix)));
+                self.checked.insert(peer);
+                self.confirmed.extend(confirmed.map(|prefix| (peer, prefix)));
                 return Ok(());
             }
             Step::WrittenBack(round, _, Ok(())) => {
-                self.rounds[round].agreed.insert(member.replica);
+                self.rounds[round].agreed.insert(peer);
                 return Ok(());
             }
             Step::Checked(_, Err(error)) => error,
@@ -329,20 +334,21 @@ impl Attempt<'_> {
         match error {
             StepError::Refused(refusal) if !refusal.shards.is_empty() => return Err(refusal),
             StepError::ReadOnly(_) => {}
-            StepError::Rpc(_) => selector.suspect(member.node, Suspicion::Unreachable),
-            StepError::Refused(_) | StepError::Text(_) => selector.suspect(member.node, Suspicion::Refuses),
+            StepError::Rpc(_) => selector.suspect(peer.node, Suspicion::Unreachable),
+            StepError::Refused(_) | StepError::Text(_) => selector.suspect(peer.node, Suspicion::Refuses),
         }
-        self.overdue.remove(&member);
-        self.failures.push(format!("{} {}", view.name_of(member.replica), error.text()));
+        self.overdue.remove(&peer);
+        self.failures.push(format!("{} {}", view.name_of(peer.replica), error.text()));
         Ok(())
     }
 
     /// Builds the `INCOMPLETE` refusal, listing the shards without a read quorum and the causes.
-    fn incomplete(self) -> Refusal {
-        let Attempt { entries, rounds, mut failures, .. } = self;
-        let missing = |round: &Round| missing(entries, &round.agreed);
+    fn incomplete(mut self) -> Refusal {
+        let mut failures = std::mem::take(&mut self.failures);
+        let entries = self.entries;
+        let missing = |round: &Round| Vec::from_iter(self.without_quorum(&round.agreed));
         let all = || entries.iter().map(|(shard, _)| **shard).collect();
-        let shards: Vec<Shard> = rounds.iter().map(missing).min_by_key(Vec::len).unwrap_or_else(all);
+        let shards: Vec<Shard> = self.rounds.iter().map(missing).min_by_key(Vec::len).unwrap_or_else(all);
         failures.sort();
         failures.dedup();
         let message = format!(
@@ -355,12 +361,6 @@ impl Attempt<'_> {
         let shards = without_quorum.map(|(shard, entry)| epoch_only(**shard, entry)).collect();
         Refusal { reason: Reason::Incomplete.into(), message, shards }
     }
-}
-
-/// Returns the shards for which `replicas` do not form a quorum.
-fn missing(entries: Configs<'_>, replicas: &BTreeSet<ReplicaId>) -> Vec<Shard> {
-    let short = entries.iter().filter(|(_, entry)| !entry.quorum().is_reached(replicas));
-    short.map(|(shard, _)| **shard).collect()
 }
 
 enum StepError {

@@ -8,11 +8,41 @@ use oteld_types::{NodeId, ReplicaId};
 
 use crate::peers::selector::Rank;
 
+/// Another replica, for either the shards that it is joining or those that it already holds.
+///
+/// A barrier syncs the two kinds separately. A replica cannot confirm a shard until it has copied it, and during a
+/// drain every replica is copying some. It must count towards the quorums of its other shards meanwhile.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct QuorumPeer {
+    pub node: NodeId,
+    pub replica: ReplicaId,
+    is_joining: bool,
+}
+
+impl QuorumPeer {
+    fn of(member: &Member, config: &ShardConfig) -> Self {
+        let is_joining = config.old.iter().all(|old| old.replica != member.replica);
+        QuorumPeer { node: member.node, replica: member.replica, is_joining }
+    }
+
+    /// Returns whether a shard is among those that this value stands for.
+    pub(super) fn covers(&self, config: &ShardConfig) -> bool {
+        let mut members = config.old.iter().chain(config.new.iter().flatten());
+        members.any(|member| member.replica == self.replica && QuorumPeer::of(member, config) == *self)
+    }
+}
+
+/// Returns whether `me` and `peers` form a quorum of a shard.
+pub(super) fn is_quorum(config: &ShardConfig, me: ReplicaId, peers: &BTreeSet<QuorumPeer>) -> bool {
+    let replicas = peers.iter().filter(|peer| peer.covers(config)).map(|peer| peer.replica);
+    config.quorum().is_reached(&replicas.chain([me]).collect())
+}
+
 /// The other replicas of some shards.
 pub(super) struct QuorumChoice {
-    pub chosen: Vec<Member>,
+    pub chosen: Vec<QuorumPeer>,
     /// Contacted only if a chosen peer fails or is slow.
-    pub spare: Vec<Member>,
+    pub spare: Vec<QuorumPeer>,
 }
 
 /// Completes the majority of each replica set in turn, and prefers peers that are in many of the sets.
@@ -21,31 +51,34 @@ pub(super) fn choose_quorum<'a>(
     configs: impl Iterator<Item = &'a ShardConfig>,
     rank: impl Fn(NodeId) -> Rank,
 ) -> QuorumChoice {
-    let configs = BTreeSet::from_iter(configs.map(|config| (&config.old, &config.new)));
-    let old_sets = configs.iter().map(|(old, _)| (*old, *old));
-    let sets = old_sets.chain(configs.iter().filter_map(|(old, new)| Some((new.as_ref()?, *old))));
+    let configs = BTreeMap::from_iter(configs.map(|config| ((&config.old, &config.new), config)));
+    let old_sets = configs.values().map(|config| (&config.old, *config));
+    let sets = old_sets.chain(configs.values().filter_map(|config| Some((config.new.as_ref()?, *config))));
 
     // Each peer, with the number of its sets.
-    let mut spare: BTreeMap<ReplicaId, (Member, usize)> = BTreeMap::new();
-    for member in sets.clone().flat_map(|(set, _)| set).filter(|member| member.replica != me) {
-        spare.entry(member.replica).or_insert((*member, 0)).1 += 1;
+    let mut spare: BTreeMap<QuorumPeer, usize> = BTreeMap::new();
+    for (set, config) in sets.clone() {
+        for member in set.iter().filter(|member| member.replica != me) {
+            *spare.entry(QuorumPeer::of(member, config)).or_default() += 1;
+        }
     }
     let mut chosen = Vec::new();
-    for (set, old) in sets {
-        while !majority(set, |replica| !spare.contains_key(&replica)) {
-            let candidates = set.iter().filter_map(|member| spare.get(&member.replica));
-            let best = candidates.min_by_key(|(member, sets)| {
-                let rank = rank(member.node);
-                // A joining replica cannot confirm a write-back until it has copied the shard.
-                let is_joining = old.iter().all(|old| old.replica != member.replica);
-                (is_joining, rank.suspicion, Reverse(*sets), rank)
+    for (set, config) in sets {
+        let peers = Vec::from_iter(set.iter().map(|member| QuorumPeer::of(member, config)));
+        while !majority(set, |replica| {
+            !peers.iter().any(|peer| peer.replica == replica && spare.contains_key(peer))
+        }) {
+            let candidates = peers.iter().filter_map(|peer| spare.get_key_value(peer));
+            let best = candidates.min_by_key(|(peer, sets)| {
+                let rank = rank(peer.node);
+                (peer.is_joining, rank.suspicion, Reverse(**sets), rank)
             });
-            let Some(&(best, _)) = best else { break };
-            spare.remove(&best.replica);
+            let Some((&best, _)) = best else { break };
+            spare.remove(&best);
             chosen.push(best);
         }
     }
-    QuorumChoice { chosen, spare: spare.into_values().map(|(member, _)| member).collect() }
+    QuorumChoice { chosen, spare: spare.into_keys().collect() }
 }
 
 #[cfg(test)]
@@ -87,6 +120,17 @@ mod tests {
         }
     }
 
+    #[test]
+    fn a_drain_needs_no_peer_to_finish_copying() {
+        // Node 3 is drained. Nodes 1 and 2 each copy a shard, and are needed for the quorum of the other.
+        let configs = [config(&[0, 1, 3], &[0, 1, 2]), config(&[0, 2, 3], &[0, 2, 1])];
+        let rank =
+            |node: NodeId| Rank { suspicion: (node.0 == 3).then_some(Suspicion::Slow), ..Rank::default() };
+        let peers = choose_quorum(ReplicaId(0), configs.iter(), rank).chosen;
+        let shards = |peer: &QuorumPeer| (peer.node.0, configs.each_ref().map(|config| peer.covers(config)));
+        assert_eq!(Vec::from_iter(peers.iter().map(shards)), [(1, [true, false]), (2, [false, true])]);
+    }
+
     proptest! {
         #[test]
         fn the_chosen_peers_form_a_quorum_of_every_shard(
@@ -97,8 +141,9 @@ mod tests {
                 config(&Vec::from_iter(old.into_iter().chain([0])), &Vec::from_iter(new))
             });
             let configs = Vec::from_iter(configs);
-            let replicas = chosen(&configs, slow).into_iter().chain([0]).map(|id| ReplicaId(id.into())).collect();
-            prop_assert!(configs.iter().all(|config| config.quorum().is_reached(&replicas)));
+            let rank = |node: NodeId| Rank { load: u32::from(node.0 == slow), ..Rank::default() };
+            let peers = BTreeSet::from_iter(choose_quorum(ReplicaId(0), configs.iter(), rank).chosen);
+            prop_assert!(configs.iter().all(|config| is_quorum(config, ReplicaId(0), &peers)));
         }
     }
 }
