@@ -269,11 +269,9 @@ impl Objects for Bucket {
         Ok(())
     }
 
-    fn read_exact_at(&self, object: &Object, offset: u64, into: &mut [u8], readahead: u64) -> io::Result<()> {
+    fn read_exact_at(&self, object: &Object, offset: u64, into: &mut [u8]) -> io::Result<()> {
         match &self.reader {
-            Some(reader) => {
-                wait(reader.read(object, offset, into, readahead, &|range| self.fetch(&object.name, range)))
-            }
+            Some(reader) => wait(reader.read(object, offset, into, &|range| self.fetch(&object.name, range))),
             None => self.read_uncached(object, offset, into),
         }
     }
@@ -290,10 +288,9 @@ impl Objects for Bucket {
         self.errors.load(Ordering::Relaxed)
     }
 
-    fn prefetch(&self, object: &Object, range: Range<u64>) {
+    fn prefetch(&self, object: &Object, ranges: &[Range<u64>]) {
         if let Some(reader) = &self.reader {
-            let _runtime = RUNTIME.enter();
-            reader.prefetch(object, range, &|range| self.fetch(&object.name, range));
+            wait(reader.prefetch(object, ranges, &|range| self.fetch(&object.name, range)));
         }
     }
 
@@ -345,12 +342,10 @@ mod tests {
             Ok(())
         };
         bucket.put(&object, &mut read).unwrap();
-        for (offset, len, ahead) in
-            [(0, 5, 0), (1_048_570, 20, 0), (3_000_000, 9_000_000, 2 << 20), (19_999_990, 10, 9)]
-        {
+        for (offset, len) in [(0, 5), (1_048_570, 20), (3_000_000, 9_000_000), (19_999_990, 10)] {
             for _ in 0..2 {
                 let mut found = vec![0; len];
-                bucket.read_exact_at(&object, offset as u64, &mut found, ahead).unwrap();
+                bucket.read_exact_at(&object, offset as u64, &mut found).unwrap();
                 assert!(found == bytes[offset..offset + len], "{len} bytes at {offset}");
             }
         }
@@ -359,7 +354,7 @@ mod tests {
         bucket.remove(&object.name).unwrap();
         bucket.remove(&object.name).unwrap();
         let other = Object { name: "a/b/2.seg".to_owned(), bytes: 9 };
-        let missing = || bucket.read_exact_at(&other, 0, &mut [0; 4], 0).unwrap_err();
+        let missing = || bucket.read_exact_at(&other, 0, &mut [0; 4]).unwrap_err();
         assert_eq!(missing().kind(), io::ErrorKind::NotFound, "{}", missing());
         // Simulate an unmounted file system.
         let root = std::path::PathBuf::from(url.strip_prefix("file://").unwrap());

@@ -72,6 +72,7 @@ pub struct TierStats {
 pub struct ObjectReads {
     pub memory: TierStats,
     pub disk: TierStats,
-    /// Bytes downloaded from the object store, including readahead and prefetch.
+    /// Requests that reads and prefetches sent to the object store, and the bytes that they downloaded.
+    pub fetches: u64,
     pub fetched_bytes: u64,
 }

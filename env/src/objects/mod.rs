@@ -3,6 +3,7 @@
 //! All calls block. Run them on [`crate::Tasks::blocking`], never on an async worker thread.
 
 mod cache;
+mod extents;
 mod reader;
 mod bucket;
 mod connect;
@@ -43,15 +44,15 @@ pub trait Objects: Send + Sync + Debug {
     /// exist, partially or completely.
     fn put(&self, object: &Object, read: &mut ReadPart<'_>) -> io::Result<()>;
 
-    /// Fills `into` from `offset`. `readahead` is the number of following bytes that are likely to be read next.
+    /// Fills `into` from `offset`. Downloads only the bytes of that range that are not cached.
     ///
     /// # Errors
     /// `NotFound` if the object is missing, `UnexpectedEof` if it is too short, or the object store's error.
-    fn read_exact_at(&self, object: &Object, offset: u64, into: &mut [u8], readahead: u64) -> io::Result<()>;
+    fn read_exact_at(&self, object: &Object, offset: u64, into: &mut [u8]) -> io::Result<()>;
 
     /// Same as [`Objects::read_exact_at`], but neither reads from the cache nor fills it.
     fn read_uncached(&self, object: &Object, offset: u64, into: &mut [u8]) -> io::Result<()> {
-        self.read_exact_at(object, offset, into, 0)
+        self.read_exact_at(object, offset, into)
     }
 
     /// Returns the number of failed requests since the store was opened, excluding requests for missing objects.
@@ -59,8 +60,8 @@ pub trait Objects: Send + Sync + Debug {
         0
     }
 
-    /// Hints that a byte range will be read soon, so that it can be downloaded in the background.
-    fn prefetch(&self, _object: &Object, _range: Range<u64>) {}
+    /// Starts downloading byte ranges that will be read soon, concurrently. Blocks while too much is being downloaded.
+    fn prefetch(&self, _object: &Object, _ranges: &[Range<u64>]) {}
 
     /// Evicts a byte range from the cache, for example after a checksum mismatch.
     fn invalidate(&self, _object: &Object, _range: Range<u64>) {}

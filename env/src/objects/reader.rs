@@ -1,175 +1,239 @@
-//! Reads byte ranges of objects through the block cache, with range coalescing, readahead and prefetch.
+//! Reads byte ranges of objects through the block cache, and downloads only the bytes that it lacks.
+//!
+//! Cache blocks are sparse (`super::extents`), so their size does not determine the size of a download.
 
 #![allow(clippy::disallowed_methods, reason = "runs on the object store's runtime, never in a simulation")]
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
-use futures_util::future::{BoxFuture, Shared};
+use futures_util::future::{BoxFuture, Shared, try_join_all};
 use parking_lot::Mutex;
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
+use super::extents::{self, Extent};
 use super::{BlockCache, BlockKey, CacheTier, Object, ObjectReads};
 
-/// Size of a cache block; an object's last block may be shorter. A disk hit reads a whole block.
+/// The number of bytes of an object that a cache block covers. A disk hit reads a whole block.
 const BLOCK_BYTES: u64 = 256 << 10;
 
-/// Downloads are aligned to multiples of this many blocks (1 MiB). Smaller requests would be barely faster,
-/// because latency dominates their cost.
-const DOWNLOAD_BLOCKS_MIN: u64 = 4;
+/// Prefetched ranges this close share a request, whose headers would take about as many bytes.
+const GAP_BYTES_MAX: u64 = 1 << 10;
 
-/// Maximum number of blocks in one download (8 MiB).
-const DOWNLOAD_BLOCKS_MAX: u64 = 32;
+/// Limits of one download.
+const DOWNLOAD_BYTES_MAX: u64 = 8 << 20;
+const DOWNLOAD_REQUESTS_MAX: usize = 32;
 
-/// Prefetching pauses while this many blocks (24 MiB) are being downloaded. More could delay foreground reads
-/// until they time out.
-const IN_FLIGHT_BLOCKS_MAX: usize = 96;
+/// A prefetch waits while this much is being downloaded. More could delay foreground reads until they time out.
+const IN_FLIGHT_BYTES_MAX: u64 = 24 << 20;
+const IN_FLIGHT_REQUESTS_MAX: usize = 128;
 
 /// Callback that downloads a byte range of an object. It must enforce its own timeout.
 pub(super) type Fetch<'a> = &'a dyn Fn(Range<u64>) -> BoxFuture<'static, io::Result<Bytes>>;
 
-/// A download of consecutive blocks, shared by all readers that need one of them.
-type Download = Shared<BoxFuture<'static, Result<Vec<(BlockKey, Bytes)>, Arc<io::Error>>>>;
+/// Concurrent requests for ranges of one object, shared by all readers that need one of them. The responses are
+/// cached together, so that a block is not rewritten for each.
+#[derive(Debug)]
+struct Download {
+    object: String,
+    ranges: Vec<Range<u64>>,
+    responses: Shared<BoxFuture<'static, Result<Vec<Bytes>, Arc<io::Error>>>>,
+}
 
-/// Serves reads from the cache and downloads missing blocks.
+/// The result of looking up some ranges.
+struct Lookup {
+    /// The parts that are neither cached nor being downloaded.
+    missing: Vec<Range<u64>>,
+    /// The downloads of the other uncached parts.
+    downloads: Vec<Arc<Download>>,
+}
+
+impl Lookup {
+    fn join<'a>(&mut self, object: &Object, downloads: impl IntoIterator<Item = &'a Arc<Download>>) {
+        for download in downloads.into_iter().filter(|download| download.object == object.name) {
+            let overlaps = download.ranges.iter().filter(|range| extents::subtract(&mut self.missing, range));
+            if overlaps.count() > 0 {
+                self.downloads.push(download.clone());
+            }
+        }
+    }
+}
+
+/// Serves reads from the cache and downloads missing bytes.
 #[derive(Debug)]
 pub(super) struct CachedReader {
     cache: Arc<dyn BlockCache>,
-    in_flight: Mutex<HashMap<BlockKey, Download>>,
+    /// By a sequence number, so the oldest comes first.
+    in_flight: Mutex<BTreeMap<u64, Arc<Download>>>,
+    /// Serializes the updates of cached blocks, which read them first.
+    update_lock: tokio::sync::Mutex<()>,
     stats: Mutex<ObjectReads>,
 }
 
 impl CachedReader {
     pub(super) fn new(cache: Arc<dyn BlockCache>) -> Arc<Self> {
-        Arc::new(CachedReader { cache, in_flight: Mutex::default(), stats: Mutex::default() })
+        let (in_flight, update_lock, stats) = Default::default();
+        Arc::new(CachedReader { cache, in_flight, update_lock, stats })
     }
 
-    /// Fills `into` from `offset`. A miss also downloads up to `readahead` bytes after the range.
+    /// Fills `into` from `offset`.
     ///
     /// # Errors
     /// The errors of `fetch`; `UnexpectedEof` if the object ends before the range does.
     pub(super) async fn read(
         self: &Arc<Self>,
         object: &Object,
-        mut offset: u64,
-        mut into: &mut [u8],
-        readahead: u64,
+        offset: u64,
+        into: &mut [u8],
         fetch: Fetch<'_>,
     ) -> io::Result<()> {
-        let end = offset.saturating_add(into.len() as u64);
-        if end > object.bytes {
+        let range = offset..offset.saturating_add(into.len() as u64);
+        if range.end > object.bytes {
             return Err(truncated(object));
         }
-        while !into.is_empty() {
-            let index = offset / BLOCK_BYTES;
-            let skip = (offset % BLOCK_BYTES) as usize;
-            let len = into.len().min(BLOCK_BYTES as usize - skip);
-            let cached = self.cache.get(key(object, index)).await;
-            let block = match cached {
-                Some((block, tier)) => {
-                    self.count_hit(tier, len as u64);
-                    block
+        let mut copy = |extent: Extent<'_>| {
+            let Some((start, bytes)) = extents::clip(extent, &range) else { return 0 };
+            into[(start - offset) as usize..][..bytes.len()].copy_from_slice(bytes);
+            bytes.len() as u64
+        };
+        for batch in batches(vec![range.clone()]) {
+            let mut lookup = self
+                .look_up(object, batch, |block, tier| {
+                    self.count_hit(tier, extents::decode(block).map(&mut copy).sum());
+                })
+                .await;
+            self.start(object, &mut lookup, fetch);
+            for download in lookup.downloads {
+                let responses = download.responses.clone().await;
+                let responses = responses.map_err(|error| io::Error::new(error.kind(), error))?;
+                for (range, bytes) in download.ranges.iter().zip(responses) {
+                    copy((range.start, &bytes));
                 }
-                None => self.download(object, offset..end.saturating_add(readahead), fetch).await?,
-            };
-            into[..len].copy_from_slice(block.get(skip..skip + len).ok_or_else(|| truncated(object))?);
-            offset += len as u64;
-            into = &mut into[len..];
+            }
         }
         Ok(())
     }
 
-    /// Returns the first block of `range`, downloading it together with its missing neighbours.
-    async fn download(
-        self: &Arc<Self>,
+    /// Starts downloading the uncached parts of `ranges`. Waits while too much is being downloaded.
+    pub(super) async fn prefetch(self: &Arc<Self>, object: &Object, ranges: &[Range<u64>], fetch: Fetch<'_>) {
+        let ranges = ranges.iter().map(|range| range.start..range.end.min(object.bytes)).collect();
+        for batch in batches(extents::coalesce(ranges, GAP_BYTES_MAX)) {
+            // The lookup moves a block to the memory tier, where its reader finds it.
+            let count = |_: &[u8], tier| self.count_promotion(tier);
+            let mut lookup = self.look_up(object, batch, count).await;
+            while !lookup.missing.is_empty()
+                && let Some(oldest) = self.oldest_if_saturated()
+            {
+                // Its readers report a failure.
+                drop(oldest.responses.clone().await);
+                lookup = self.look_up(object, lookup.missing, count).await;
+            }
+            self.start(object, &mut lookup, fetch);
+        }
+    }
+
+    fn oldest_if_saturated(&self) -> Option<Arc<Download>> {
+        let in_flight = self.in_flight.lock();
+        let requests = || in_flight.values().flat_map(|download| &download.ranges);
+        let is_saturated = requests().count() >= IN_FLIGHT_REQUESTS_MAX
+            || requests().map(|range| range.end - range.start).sum::<u64>() >= IN_FLIGHT_BYTES_MAX;
+        in_flight.values().next().filter(|_| is_saturated).cloned()
+    }
+
+    /// Looks up sorted, disjoint ranges, and calls `visit` with their cached blocks.
+    async fn look_up(
+        &self,
         object: &Object,
-        range: Range<u64>,
-        fetch: Fetch<'_>,
-    ) -> io::Result<Bytes> {
-        let index = range.start / BLOCK_BYTES;
-        let needed = key(object, index);
-        let download = {
-            let mut in_flight = self.in_flight.lock();
-            in_flight.get(&needed).cloned().unwrap_or_else(|| {
-                let is_missing = |index| self.is_missing(&in_flight, key(object, index));
-                let blocks = coalesce(index, aligned_blocks(object, range), is_missing);
-                self.start(&mut in_flight, object, blocks, fetch)
+        ranges: Vec<Range<u64>>,
+        mut visit: impl FnMut(&[u8], CacheTier),
+    ) -> Lookup {
+        // A download that ends during the lookup would be found neither in the cache nor in flight afterwards.
+        let in_flight: Vec<_> = self
+            .in_flight
+            .lock()
+            .values()
+            .filter(|download| download.object == object.name)
+            .cloned()
+            .collect();
+        let blocks: BTreeSet<u64> = ranges.iter().flat_map(blocks_of).collect();
+        let mut lookup = Lookup { missing: ranges, downloads: Vec::new() };
+        for index in blocks {
+            let Some((block, tier)) = self.cache.get(key(object, index)).await else { continue };
+            for extent in extents::decode(&block) {
+                extents::subtract(&mut lookup.missing, &extents::range_of(extent));
+            }
+            visit(&block, tier);
+        }
+        lookup.join(object, &in_flight);
+        lookup
+    }
+
+    /// Spawns a task that downloads and caches the missing parts of `lookup`, and adds it to the downloads.
+    fn start(self: &Arc<Self>, object: &Object, lookup: &mut Lookup, fetch: Fetch<'_>) {
+        let mut in_flight = self.in_flight.lock();
+        lookup.join(object, in_flight.values());
+        if lookup.missing.is_empty() {
+            return;
+        }
+        let ranges = std::mem::take(&mut lookup.missing);
+        let number = in_flight.last_key_value().map_or(0, |(last, _)| last + 1);
+        let requests = try_join_all(ranges.iter().cloned().map(fetch));
+        let task = {
+            let registration = Registration { reader: self.clone(), number };
+            let object = object.clone();
+            let ranges = ranges.clone();
+            tokio::spawn(async move {
+                // Capture the whole guard, not only its field.
+                let registration = registration;
+                let responses = requests.await?;
+                registration.reader.insert(&object, &ranges, &responses).await.map(|()| responses)
             })
         };
-        let blocks = download.await.map_err(|error| io::Error::new(error.kind(), error))?;
-        let block = blocks.into_iter().find(|(key, _)| *key == needed);
-        block.map(|(_, block)| block).ok_or_else(|| truncated(object))
+        let responses = async move { task.await? }.map(|responses| responses.map_err(Arc::new));
+        let download =
+            Arc::new(Download { object: object.name.clone(), ranges, responses: responses.boxed().shared() });
+        in_flight.insert(number, download.clone());
+        lookup.downloads.push(download);
     }
 
-    /// Starts downloading the first consecutive uncached blocks in `range`, unless too many blocks are
-    /// already being downloaded.
-    pub(super) fn prefetch(self: &Arc<Self>, object: &Object, range: Range<u64>, fetch: Fetch<'_>) {
-        let mut in_flight = self.in_flight.lock();
-        let is_missing = |index| self.is_missing(&in_flight, key(object, index));
-        let Some(first) = blocks_of(object, range.clone()).find(|index| is_missing(*index)) else { return };
-        let blocks = coalesce(first, aligned_blocks(object, range), is_missing);
-        if in_flight.len() + blocks.clone().count() <= IN_FLIGHT_BLOCKS_MAX {
-            drop(self.start(&mut in_flight, object, blocks, fetch));
+    /// Adds the responses for `ranges` to their blocks. Fails if a response is truncated.
+    async fn insert(&self, object: &Object, ranges: &[Range<u64>], responses: &[Bytes]) -> io::Result<()> {
+        let mut blocks = BTreeMap::<u64, Vec<Extent<'_>>>::new();
+        for (range, response) in ranges.iter().zip(responses) {
+            if response.len() as u64 != range.end - range.start {
+                return Err(truncated(object));
+            }
+            for index in blocks_of(range) {
+                let block = index * BLOCK_BYTES..(index + 1) * BLOCK_BYTES;
+                blocks.entry(index).or_default().extend(extents::clip((range.start, response), &block));
+            }
         }
-    }
-
-    fn is_missing(&self, in_flight: &HashMap<BlockKey, Download>, key: BlockKey) -> bool {
-        !in_flight.contains_key(&key) && !self.cache.contains(key)
-    }
-
-    /// Spawns a task that downloads `blocks` with one request and caches them.
-    fn start(
-        self: &Arc<Self>,
-        in_flight: &mut HashMap<BlockKey, Download>,
-        object: &Object,
-        blocks: Range<u64>,
-        fetch: Fetch<'_>,
-    ) -> Download {
-        let range = blocks.start * BLOCK_BYTES..(blocks.end * BLOCK_BYTES).min(object.bytes);
-        let keys: Vec<BlockKey> = blocks.map(|index| key(object, index)).collect();
-        let reader = self.clone();
-        let task_keys = keys.clone();
-        let response = fetch(range.clone());
-        let task = tokio::spawn(async move {
-            let blocks = match response.await {
-                Ok(bytes) => Ok(reader.insert(&task_keys, &bytes, range.end - range.start).await),
-                Err(error) => Err(error),
-            };
-            reader.in_flight.lock().retain(|key, _| !task_keys.contains(key));
-            blocks
-        });
-        let download = async move { task.await? }.map(|blocks| blocks.map_err(Arc::new)).boxed().shared();
-        in_flight.extend(keys.into_iter().map(|key| (key, download.clone())));
-        download
-    }
-
-    /// Splits a response into blocks, and caches them unless the response was truncated.
-    async fn insert(
-        &self,
-        keys: &[BlockKey],
-        response: &[u8],
-        expected_bytes: u64,
-    ) -> Vec<(BlockKey, Bytes)> {
-        self.count_download(keys.len() as u64, response.len() as u64);
-        // Copy: a slice would keep the whole response in memory for as long as one block is cached.
-        let blocks = response.chunks(BLOCK_BYTES as usize).map(Bytes::copy_from_slice);
-        let blocks: Vec<_> = keys.iter().copied().zip(blocks).collect();
-        if response.len() as u64 == expected_bytes {
-            self.cache.insert(blocks.clone()).await;
+        self.count_download(blocks.len() as u64, responses);
+        for (index, added) in blocks {
+            let key = key(object, index);
+            let _update = self.update_lock.lock().await;
+            let cached = self.cache.get(key).await.map(|(block, _)| block).unwrap_or_default();
+            let block = extents::encode(added.into_iter().chain(extents::decode(&cached)).collect());
+            self.cache.insert(vec![(key, block)]).await;
         }
-        blocks
+        Ok(())
     }
 
     /// Removes the blocks that overlap `range` from the cache.
     pub(super) async fn invalidate(&self, object: &Object, range: Range<u64>) {
-        self.cache.invalidate(blocks_of(object, range).map(|index| key(object, index)).collect()).await;
+        let blocks = blocks_of(&(range.start..range.end.min(object.bytes)));
+        let _update = self.update_lock.lock().await;
+        self.cache.invalidate(blocks.map(|index| key(object, index)).collect()).await;
     }
 
     fn count_hit(&self, tier: CacheTier, bytes: u64) {
+        if bytes == 0 {
+            return;
+        }
         let ObjectReads { memory, disk, .. } = &mut *self.stats.lock();
         memory.misses += u64::from(tier == CacheTier::Disk);
         let stats = if tier == CacheTier::Disk { disk } else { memory };
@@ -177,12 +241,21 @@ impl CachedReader {
         stats.hit_bytes += bytes;
     }
 
-    /// Counts every downloaded block as a miss in both tiers; otherwise prefetch would hide a cold cache.
-    fn count_download(&self, blocks: u64, bytes: u64) {
+    fn count_promotion(&self, tier: CacheTier) {
+        if tier == CacheTier::Disk {
+            let ObjectReads { memory, disk, .. } = &mut *self.stats.lock();
+            memory.misses += 1;
+            disk.hits += 1;
+        }
+    }
+
+    /// Counts every block of a download as a miss in both tiers; otherwise prefetch would hide a cold cache.
+    fn count_download(&self, blocks: u64, responses: &[Bytes]) {
         let mut stats = self.stats.lock();
         stats.memory.misses += blocks;
         stats.disk.misses += blocks;
-        stats.fetched_bytes += bytes;
+        stats.fetches += responses.len() as u64;
+        stats.fetched_bytes += responses.iter().map(|response| response.len() as u64).sum::<u64>();
     }
 
     pub(super) fn stats(&self) -> ObjectReads {
@@ -193,29 +266,47 @@ impl CachedReader {
     }
 }
 
+/// Removes a download from those in flight when its task ends, even by a panic.
+struct Registration {
+    reader: Arc<CachedReader>,
+    number: u64,
+}
+
+impl Drop for Registration {
+    fn drop(&mut self) {
+        self.reader.in_flight.lock().remove(&self.number);
+    }
+}
+
+/// Groups sorted ranges within the limits of a download, and splits those that are too long.
+fn batches(ranges: Vec<Range<u64>>) -> Vec<Vec<Range<u64>>> {
+    let mut batches = Vec::<Vec<_>>::new();
+    let mut room = 0;
+    for mut range in ranges {
+        while !range.is_empty() {
+            if room == 0 || batches.last().is_some_and(|batch| batch.len() == DOWNLOAD_REQUESTS_MAX) {
+                batches.push(Vec::new());
+                room = DOWNLOAD_BYTES_MAX;
+            }
+            let len = room.min(range.end - range.start);
+            batches.last_mut().expect("pushed above").push(range.start..range.start + len);
+            range.start += len;
+            room -= len;
+        }
+    }
+    batches
+}
+
 /// Indexes of the blocks that overlap a byte range.
-fn blocks_of(object: &Object, range: Range<u64>) -> Range<u64> {
-    range.start / BLOCK_BYTES..range.end.min(object.bytes).div_ceil(BLOCK_BYTES)
+fn blocks_of(range: &Range<u64>) -> Range<u64> {
+    range.start / BLOCK_BYTES..range.end.div_ceil(BLOCK_BYTES)
 }
 
-/// Same as [`blocks_of`], widened to multiples of [`DOWNLOAD_BLOCKS_MIN`].
-fn aligned_blocks(object: &Object, range: Range<u64>) -> Range<u64> {
-    let unit = DOWNLOAD_BLOCKS_MIN * BLOCK_BYTES;
-    blocks_of(object, range.start / unit * unit..range.end.min(object.bytes).next_multiple_of(unit))
-}
-
-/// Returns the range of consecutive uncached blocks around block `index`, to be fetched in one request. The
-/// range is limited by `bounds` and by the maximum download size.
-fn coalesce(index: u64, bounds: Range<u64>, is_missing: impl Fn(u64) -> bool) -> Range<u64> {
-    let start = (bounds.start..index).rev().take_while(|index| is_missing(*index)).last().unwrap_or(index);
-    let limit = bounds.end.min(start + DOWNLOAD_BLOCKS_MAX);
-    start..(index + 1..limit).find(|index| !is_missing(*index)).unwrap_or(limit)
-}
-
-/// Returns the cache key of block `index` of `object`. The key includes the block size, so blocks cached on
-/// disk by a version with a different size are never matched.
+/// Returns the cache key of block `index` of `object`. The key includes the size and the encoding of blocks, so that
+/// those of another version on disk are never matched.
 fn key(object: &Object, index: u64) -> BlockKey {
-    xxh3_128_with_seed(object.name.as_bytes(), BLOCK_BYTES << 32 | index)
+    const ENCODING: u64 = 1;
+    xxh3_128_with_seed(object.name.as_bytes(), ENCODING << 56 | BLOCK_BYTES << 32 | index)
 }
 
 /// The error for a read past the end of an object.
@@ -225,142 +316,4 @@ pub(super) fn truncated(object: &Object) -> io::Error {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::future::ready;
-    use std::sync::LazyLock;
-
-    use proptest::prelude::*;
-
-    use super::*;
-
-    const MIB: u64 = 1 << 20;
-    const OBJECT_BYTES: u64 = 30 * MIB + 9;
-
-    static CONTENT: LazyLock<Bytes> =
-        LazyLock::new(|| (0..OBJECT_BYTES).map(|at| (at ^ at >> 9 ^ at >> 17) as u8).collect());
-
-    /// A cache that never evicts.
-    #[derive(Debug, Default)]
-    struct MapCache(Mutex<HashMap<BlockKey, Bytes>>);
-
-    impl BlockCache for MapCache {
-        fn get(&self, key: BlockKey) -> BoxFuture<'_, Option<(Bytes, CacheTier)>> {
-            ready(self.0.lock().get(&key).map(|block| (block.clone(), CacheTier::Disk))).boxed()
-        }
-
-        fn contains(&self, key: BlockKey) -> bool {
-            self.0.lock().contains_key(&key)
-        }
-
-        fn insert(&self, blocks: Vec<(BlockKey, Bytes)>) -> BoxFuture<'_, ()> {
-            async move { self.0.lock().extend(blocks) }.boxed()
-        }
-
-        fn invalidate(&self, keys: Vec<BlockKey>) -> BoxFuture<'_, ()> {
-            async move { self.0.lock().retain(|key, _| !keys.contains(key)) }.boxed()
-        }
-
-        fn size_bytes(&self, _: CacheTier) -> u64 {
-            0
-        }
-    }
-
-    struct Fixture {
-        reader: Arc<CachedReader>,
-        object: Object,
-        requests: Mutex<Vec<(u64, u64)>>,
-    }
-
-    impl Fixture {
-        fn new() -> Self {
-            let object = Object { name: "a".to_owned(), bytes: OBJECT_BYTES };
-            let reader = CachedReader::new(Arc::new(MapCache::default()));
-            Fixture { reader, object, requests: Mutex::default() }
-        }
-
-        fn fetch(&self, range: Range<u64>) -> BoxFuture<'static, io::Result<Bytes>> {
-            self.requests.lock().push((range.start, range.end));
-            ready(Ok(CONTENT.slice(range.start as usize..range.end as usize))).boxed()
-        }
-
-        fn prefetch(&self, range: Range<u64>) {
-            self.reader.prefetch(&self.object, range, &|range| self.fetch(range));
-        }
-
-        /// Reads a range and checks its content.
-        async fn read(&self, offset: u64, len: u64, readahead: u64) {
-            let mut into = vec![0; len as usize];
-            let fetch = |range| self.fetch(range);
-            self.reader.read(&self.object, offset, &mut into, readahead, &fetch).await.unwrap();
-            assert!(into == CONTENT[offset as usize..][..into.len()], "{len} bytes at {offset}");
-        }
-
-        fn take_requests(&self) -> Vec<(u64, u64)> {
-            std::mem::take(&mut self.requests.lock())
-        }
-    }
-
-    #[tokio::test]
-    async fn concurrent_misses_and_readahead_share_one_request() {
-        let fixture = Fixture::new();
-        tokio::join!(fixture.read(MIB - 5, 1, 2 * MIB), fixture.read(2 * MIB, 1, 0));
-        fixture.read(0, 7, 0).await;
-        assert_eq!(fixture.take_requests(), [(0, 3 * MIB)]);
-        let ObjectReads { memory, disk, fetched_bytes } = fixture.reader.stats();
-        assert_eq!((memory.hits, memory.misses, disk.hits, disk.misses), (0, 13, 1, 12));
-        assert_eq!((disk.hit_bytes, fetched_bytes), (7, 3 * MIB));
-    }
-
-    #[tokio::test]
-    async fn prefetch_is_bounded_and_serves_later_reads() {
-        let fixture = Fixture::new();
-        (0..9).for_each(|_| fixture.prefetch(0..u64::MAX));
-        fixture.read(0, 24 * MIB, 0).await;
-        assert_eq!(fixture.take_requests(), [(0, 8 * MIB), (8 * MIB, 16 * MIB), (16 * MIB, 24 * MIB)]);
-    }
-
-    #[tokio::test]
-    async fn an_invalidated_block_is_fetched_again() {
-        let fixture = Fixture::new();
-        fixture.read(0, MIB, 0).await;
-        fixture.reader.invalidate(&fixture.object, BLOCK_BYTES - 1..BLOCK_BYTES).await;
-        fixture.read(0, MIB, 0).await;
-        assert_eq!(fixture.take_requests(), [(0, MIB), (0, BLOCK_BYTES)]);
-    }
-
-    #[tokio::test]
-    async fn failed_and_truncated_responses_are_not_cached() {
-        let fixture = Fixture::new();
-        let missing: Fetch<'_> = &|_| ready(Err(io::ErrorKind::NotFound.into())).boxed();
-        let short: Fetch<'_> = &|_| ready(Ok(CONTENT.slice(..3))).boxed();
-        for (fetch, kind) in [(missing, io::ErrorKind::NotFound), (short, io::ErrorKind::UnexpectedEof)] {
-            let read = fixture.reader.read(&fixture.object, 0, &mut [0; 4], 0, fetch).await;
-            assert_eq!(read.unwrap_err().kind(), kind);
-        }
-        fixture.read(0, 4, 0).await;
-    }
-
-    proptest! {
-            #![proptest_config(ProptestConfig::with_cases(48))]
-
-            #[test]
-            fn reads_are_exact_and_no_byte_is_downloaded_twice(
-                steps in prop::collection::vec((any::<bool>(), 0..OBJECT_BYTES, 0..10 * MIB, 0..8 * MIB), 1..9),
-            ) {
-                let fixture = Fixture::new();
-                tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(async {
-                    for (is_prefetch, offset, len, readahead) in steps {
-                        if is_prefetch {
-    fixture.prefetch(offset..offset + len)
-    } else {
-    fixture.read(offset, len.min(OBJECT_BYTES - offset), readahead).await
-    }
-                    }
-                });
-                let mut requests = fixture.take_requests();
-                requests.sort_unstable();
-                prop_assert!(requests.iter().all(|(start, end)| start < end && end - start <= 8 * MIB));
-                prop_assert!(requests.windows(2).all(|pair| pair[0].1 <= pair[1].0), "{requests:?}");
-            }
-        }
-}
+mod tests;

@@ -104,7 +104,7 @@ impl Objects for SimObjects {
         })
     }
 
-    fn read_exact_at(&self, object: &Object, offset: u64, into: &mut [u8], _: u64) -> io::Result<()> {
+    fn read_exact_at(&self, object: &Object, offset: u64, into: &mut [u8]) -> io::Result<()> {
         self.call(|objects| {
             let bytes = objects.get(&object.name).ok_or(io::ErrorKind::NotFound)?;
             let bytes = bytes.get(offset as usize..).and_then(|rest| rest.get(..into.len()));

@@ -155,6 +155,8 @@ fn object_store_metrics(store: &Store, metrics: &mut Vec<Metric>) {
     let reads = store.object_reads();
     let help = "Bytes downloaded from the object store on cache misses and by prefetch.";
     metrics.push(Metric::counter("oteld.object_store.fetched", "By", help, reads.fetched_bytes));
+    let help = "Requests to the object store on cache misses and by prefetch.";
+    metrics.push(Metric::counter("oteld.object_store.fetches", "{request}", help, reads.fetches));
     for (tier, stats) in [("memory", reads.memory), ("disk", reads.disk)] {
         let help = "Bytes that a cache tier occupies. The disk tier is reserved in full at startup.";
         let size = Metric::gauge("oteld.object_store.cache_size", "By", help, stats.size_bytes);

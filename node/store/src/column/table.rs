@@ -31,7 +31,7 @@ impl Column {
         Column { id, is_added: true }
     }
 
-    pub(crate) fn id(self) -> u32 {
+    pub(crate) const fn id(self) -> u32 {
         self.id
     }
 }
@@ -143,6 +143,12 @@ pub(crate) trait ColumnSource: Debug {
 
     /// Returns whether any column has been accessed.
     fn is_accessed(&self) -> bool;
+
+    /// Hints that the columns whose id satisfies `is_needed` will be read, so that they can be fetched together.
+    fn announce(&self, is_needed: &dyn Fn(u32) -> bool);
+
+    /// Returns whether the column at the given index has been fetched from the object store, or announced to it.
+    fn is_used(&self, place: usize) -> bool;
 }
 
 /// A table that is being read.

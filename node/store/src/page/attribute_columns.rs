@@ -21,6 +21,11 @@ fn value_column(index: usize) -> Column {
     Column::first(LAYOUT.id() + 1 + index as u32)
 }
 
+/// The inverse of [`value_column`]; `None` for a lower id.
+pub(super) fn value_index(id: u32) -> Option<usize> {
+    id.checked_sub(value_column(0).id()).map(|index| index as usize)
+}
+
 pub(super) fn is_split_column(id: u32) -> bool {
     (LAYOUT.id()..value_column(COLUMNS_MAX).id()).contains(&id)
 }

@@ -350,6 +350,10 @@ impl<'a> ColumnBatch<'a> {
         Ok(())
     }
 
+    pub(crate) fn page(&self) -> &'a OpenPage<'a> {
+        self.page
+    }
+
     /// Returns a function that tells whether any column of the page has been accessed.
     pub(crate) fn access_probe(&self) -> impl Fn() -> bool + use<'a> {
         let page = self.page;

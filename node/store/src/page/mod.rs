@@ -8,6 +8,7 @@ mod buckets;
 mod chunk_table;
 mod column_batch;
 mod column_names;
+mod column_roles;
 mod histograms;
 mod logs;
 mod metrics;
@@ -33,6 +34,7 @@ use crate::model::{Rows, Signal, Stream};
 pub(crate) use attribute_columns::split_attributes;
 pub use column_batch::{ColumnBatch, Field, StreamColumn};
 pub(crate) use column_names::column_name;
+pub(crate) use column_roles::ColumnRole;
 pub use histograms::{HistogramRef, HistogramRun};
 pub(crate) use metrics::{PointFilter, SlotRanges, encode_points};
 pub(crate) use point_columns::{PointColumns, PointRef};
@@ -153,6 +155,12 @@ impl OpenPage<'_> {
             return Ok(Rows::new(self.signal));
         }
         self.table(|table| {
+            match self.signal {
+                Signal::Metrics => return Err(table.invalid()),
+                Signal::Logs => logs::leave_out(table, parts),
+                Signal::Traces => spans::leave_out(table, parts),
+            }
+            self.announce(table, parts);
             let rows = decode(table, self.signal, rows, self.streams, parts)?;
             table.finish()?;
             Ok(rows)
@@ -167,11 +175,6 @@ fn decode(
     streams: &[Arc<Stream>],
     parts: &Projection<'_>,
 ) -> Result<Rows, FormatError> {
-    match signal {
-        Signal::Metrics => return Err(table.invalid()),
-        Signal::Logs => logs::leave_out(table, parts),
-        Signal::Traces => spans::leave_out(table, parts),
-    }
     let names = table.read_required(REFERENCE, selection, |reader, selection| {
         integers::decode_indices(reader, selection, streams.len())
     })?;

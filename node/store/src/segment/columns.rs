@@ -1,7 +1,7 @@
 //! Reads and decompresses the columns of a page on demand.
 
 use std::borrow::Cow;
-use std::cell::OnceCell;
+use std::cell::{Cell, OnceCell};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -11,6 +11,7 @@ use super::directory::Section;
 use super::open::OpenSegment;
 use super::{PageColumn, PageInfo, SegmentError};
 use crate::column::{ColumnSource, FormatError, compression, table};
+use crate::page::ColumnRole;
 
 /// The columns of one segment page. Each is read and its checksum verified on first access.
 #[derive(Debug)]
@@ -28,6 +29,24 @@ struct FileColumn {
     section: Section,
     uncompressed_bytes: u64,
     bytes: OnceCell<Vec<u8>>,
+    /// Set only in a tiered segment.
+    is_used: Cell<bool>,
+}
+
+impl PageInfo {
+    /// Returns the byte range of the page in its file.
+    pub(crate) fn range(&self) -> Range<u64> {
+        self.offset..self.offset + self.bytes
+    }
+
+    /// Yields the columns with their byte ranges in the file.
+    pub(super) fn column_ranges(&self) -> impl Iterator<Item = (Range<u64>, &PageColumn)> {
+        let mut end = self.range().end - self.columns.iter().map(|column| column.bytes).sum::<u64>();
+        self.columns.iter().map(move |column| {
+            end += column.bytes;
+            (end - column.bytes..end, column)
+        })
+    }
 }
 
 impl<'a> FileColumns<'a> {
@@ -37,21 +56,13 @@ impl<'a> FileColumns<'a> {
 
     fn columns(&self) -> &(Vec<u32>, Vec<FileColumn>) {
         self.columns.get_or_init(|| {
-            let in_columns: u64 = self.page.columns.iter().map(|column| column.bytes).sum();
-            let mut end = self.page.offset + self.page.bytes - in_columns;
-            let column = |&PageColumn { id, bytes: len, checksum, uncompressed_bytes }| {
-                end += len;
-                (
-                    id,
-                    FileColumn {
-                        offset: end - len,
-                        section: Section { len, checksum },
-                        uncompressed_bytes,
-                        bytes: OnceCell::new(),
-                    },
-                )
+            let column = |(range, column): (Range<u64>, &PageColumn)| {
+                let PageColumn { id, bytes: len, checksum, uncompressed_bytes } = *column;
+                let (bytes, is_used) = Default::default();
+                let section = Section { len, checksum };
+                (id, FileColumn { offset: range.start, section, uncompressed_bytes, bytes, is_used })
             };
-            self.page.columns.iter().map(column).unzip()
+            self.page.column_ranges().map(column).unzip()
         })
     }
 }
@@ -65,10 +76,36 @@ impl ColumnSource for FileColumns<'_> {
         self.columns.get().is_some()
     }
 
+    fn announce(&self, is_needed: &dyn Fn(u32) -> bool) {
+        if self.segment.is_tiered() {
+            let (ids, columns) = self.columns();
+            let needed = ids
+                .iter()
+                .zip(columns)
+                .filter(|(id, column)| is_needed(**id) && !column.is_used.replace(true));
+            let ranges = needed.map(|(_, column)| column.offset..column.offset + column.section.len);
+            self.segment.prefetch(&ranges.collect::<Vec<_>>());
+        }
+    }
+
+    fn is_used(&self, place: usize) -> bool {
+        self.columns().1[place].is_used.get()
+    }
+
     fn bytes(&self, place: usize) -> Result<&[u8], FormatError> {
         let column = &self.columns().1[place];
         if let Some(bytes) = column.bytes.get() {
             return Ok(bytes);
+        }
+        if self.segment.is_tiered() && !column.is_used.get() {
+            let is_body = |id| {
+                ColumnRole::of(self.segment.meta.info.signal, &self.page.summary, id) == ColumnRole::Body
+            };
+            if is_body(self.ids()[place]) {
+                // Otherwise each block would take a round trip.
+                self.announce(&is_body);
+            }
+            column.is_used.set(true);
         }
         let read = self.segment.read_section(&*self.file, column.offset, column.section, "column");
         let mut bytes = read.map_err(|error| {

@@ -1,7 +1,9 @@
 //! Low-level access to a segment file: its page directory, request ids and raw bytes.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::path::Path;
+use std::slice;
 use std::sync::Arc;
 
 use oteld_env::{Disk, DiskFile};
@@ -16,13 +18,16 @@ use super::{AppliedId, Group, PageInfo, SegmentError, SegmentInfo, TenantShare, 
 use crate::column::{FormatError, compression};
 use crate::format::SEGMENT;
 use crate::model::{RequestId, Shard, Signal, Tenant};
-use crate::page::column_name;
+use crate::page::{ColumnRole, column_name};
 
 /// Chunk size in bytes for copying or verifying a file.
 const CHUNK_BYTES: u64 = 1 << 20;
 
-/// A tiered segment whose pages total less than this many bytes is prefetched in full, in one request.
-const WHOLE_BYTES_MAX: u64 = 4 << 20;
+/// Verifying a tiered segment prefetches this many bytes ahead.
+const VERIFY_PREFETCH_BYTES: u64 = 8 << 20;
+
+/// A series index of less than this many bytes is prefetched with its dictionary.
+const SMALL_INDEX_BYTES: u64 = 4 << 20;
 
 /// A segment file with its page directory in memory; all other sections are read on demand.
 ///
@@ -141,20 +146,28 @@ impl SegmentFile {
         self.location.path()
     }
 
-    /// Prefetches the series or stream definitions from the object store, and also the pages if `with_pages` is
-    /// set and the segment is small.
-    pub(crate) fn prefetch_dictionary(&self, with_pages: bool) {
-        let start = self.directory.definitions_offset();
-        let names = self.directory.definitions;
-        let start = if with_pages && start < WHOLE_BYTES_MAX {
-            0
-        } else if self.has_series_index() && self.directory.indexes.len() < WHOLE_BYTES_MAX {
-            // A query reads several parts of the series index, one after the other.
-            self.directory.pages_end()
-        } else {
-            start
-        };
-        self.location.prefetch(start..self.directory.definitions_offset() + names.len);
+    /// Returns the byte range that a query reads first: the definitions, and a small series index, of which it
+    /// would otherwise fetch several parts one after the other.
+    pub(crate) fn dictionary_range(&self) -> Range<u64> {
+        let definitions = self.directory.definitions_offset();
+        let with_index = self.has_series_index() && self.directory.indexes.len() < SMALL_INDEX_BYTES;
+        let start = if with_index { self.directory.pages_end() } else { definitions };
+        start..definitions + self.directory.definitions.len
+    }
+
+    /// Returns the byte ranges of the columns of a page that have one of `roles`.
+    pub(crate) fn column_ranges(&self, page: usize, roles: &BTreeSet<ColumnRole>) -> Vec<Range<u64>> {
+        let page = &self.pages()[page];
+        if roles.contains(&ColumnRole::All) {
+            return vec![page.range()];
+        }
+        let has_role = |id| roles.contains(&ColumnRole::of(self.info.signal, &page.summary, id));
+        page.column_ranges().filter(|(_, column)| has_role(column.id)).map(|(range, _)| range).collect()
+    }
+
+    /// Prefetches a page of a tiered segment and its neighbours.
+    pub(crate) fn prefetch_around(&self, page: usize) {
+        self.location.prefetch_around(self.pages()[page].range(), 0..self.directory.pages_end());
     }
 
     /// Reads the dictionary of series or streams that the segment's rows reference.
@@ -376,6 +389,7 @@ impl SegmentFile {
         let mut hash = Xxh3::new();
         let mut at = 0;
         while at < end {
+            self.location.prefetch(slice::from_ref(&(at..at + VERIFY_PREFETCH_BYTES)));
             let mut piece = vec![0; (end - at).min(CHUNK_BYTES) as usize];
             file.read_exact_at(at, &mut piece).map_err(SegmentError::io("read", self.path()))?;
             hash.update(&piece);

@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
+use std::slice;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use oteld_env::{Disk, DiskFile, Object, Objects};
 use oteld_types::ReplicaId;
@@ -133,12 +133,18 @@ impl SegmentLocation {
         &self.path
     }
 
-    /// Prefetches a byte range from the object store. Does nothing for a local segment.
-    pub(super) fn prefetch(&self, part: Range<u64>) {
-        if let Some((objects, tiered)) = &self.tiered {
-            let end = part.end.min(tiered.end_start);
-            objects.prefetch(&tiered.object, part.start.min(end)..end);
+    /// Prefetches byte ranges from the object store. Does nothing for a local segment.
+    pub(super) fn prefetch(&self, ranges: &[Range<u64>]) {
+        if let Some((objects, tiered)) = self.tiered.as_ref().filter(|_| !ranges.is_empty()) {
+            objects.prefetch(&tiered.object, ranges);
         }
+    }
+
+    /// Prefetches `range` and its surroundings within `bounds`, for a reader that is likely to need them next.
+    pub(super) fn prefetch_around(&self, range: Range<u64>, bounds: Range<u64>) {
+        let start = range.start - range.start % SURROUNDINGS_BYTES;
+        let end = range.end.next_multiple_of(SURROUNDINGS_BYTES);
+        self.prefetch(slice::from_ref(&(start.max(bounds.start)..end.min(bounds.end))));
     }
 
     /// Opens the segment for reading.
@@ -149,22 +155,14 @@ impl SegmentLocation {
             Some((objects, tiered)) => {
                 let objects = objects.clone();
                 let tiered = tiered.clone();
-                Box::new(TieredFile {
-                    index_file: file,
-                    objects,
-                    tiered,
-                    read_until: AtomicU64::new(0),
-                    readahead: AtomicU64::new(0),
-                })
+                Box::new(TieredFile { index_file: file, objects, tiered })
             }
         })
     }
 }
 
-/// Maximum gap in bytes between two reads that still count as sequential for readahead.
-const GAP_MAX: u64 = 1 << 20;
-const READAHEAD_MIN: u64 = 1 << 20;
-const READAHEAD_MAX: u64 = 7 << 20;
+/// [`SegmentLocation::prefetch_around`] widens a range to multiples of this size.
+const SURROUNDINGS_BYTES: u64 = 1 << 20;
 
 /// Read error indicating that a segment's object is missing or truncated.
 #[derive(Debug, Error)]
@@ -186,21 +184,6 @@ struct TieredFile {
     index_file: Option<Box<dyn DiskFile>>,
     objects: Arc<dyn Objects>,
     tiered: TieredSegment,
-    /// End offset of the previous read, used to detect sequential access.
-    read_until: AtomicU64,
-    /// Current readahead size in bytes. Doubles with each sequential read.
-    readahead: AtomicU64,
-}
-
-impl TieredFile {
-    fn next_readahead(&self, offset: u64, len: u64) -> u64 {
-        let last = self.read_until.swap(offset + len, Ordering::Relaxed);
-        let is_sequential = last > 0 && (last..last + GAP_MAX).contains(&offset);
-        let before = self.readahead.load(Ordering::Relaxed);
-        let ahead = if is_sequential { (before * 2).clamp(READAHEAD_MIN, READAHEAD_MAX) } else { 0 };
-        self.readahead.store(ahead, Ordering::Relaxed);
-        ahead
-    }
 }
 
 impl DiskFile for TieredFile {
@@ -214,8 +197,7 @@ impl DiskFile for TieredFile {
             }
             _ => {}
         }
-        let ahead = self.next_readahead(offset, into.len() as u64).min(end_start.saturating_sub(end));
-        let read = self.objects.read_exact_at(&self.tiered.object, offset, into, ahead);
+        let read = self.objects.read_exact_at(&self.tiered.object, offset, into);
         // Hide the error kind: treating a missing object as local data loss would fail the whole replica.
         read.map_err(|error| match fault_of(&error) {
             _ if self.index_file.is_none() => error,

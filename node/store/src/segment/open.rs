@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::ops::Deref;
+use std::ops::{Deref, Range};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
@@ -407,15 +407,14 @@ impl OpenSegment {
         self.location.path()
     }
 
-    /// Starts prefetching from the object store if the segment is tiered and not cached.
-    pub(crate) fn prefetch(&self, with_pages: bool) {
-        // Ignore errors here; the actual read reports them.
-        if self.is_tiered()
-            && self.context.cache.segment(self.cache_key).is_none()
-            && let Ok(directory) = self.directory()
-        {
-            directory.prefetch_dictionary(with_pages);
-        }
+    /// Starts fetching byte ranges if the segment is tiered.
+    pub(crate) fn prefetch(&self, ranges: &[Range<u64>]) {
+        self.location.prefetch(ranges);
+    }
+
+    /// Returns whether the series or stream dictionary is cached.
+    pub(crate) fn has_dictionary(&self) -> bool {
+        self.context.cache.segment(self.cache_key).is_some()
     }
 
     /// Returns the object that holds the segment's rows; `None` if the segment is local.

@@ -202,6 +202,8 @@ impl Segment {
     /// # Panics
     /// If `index` is out of range.
     pub(super) fn read_page(&self, file: &dyn DiskFile, index: usize) -> Result<OpenPage<'_>, SegmentError> {
+        // Only readers of a whole segment need all columns.
+        self.prefetch_around(index);
         let page = &self.pages()[index];
         let section = Section { len: page.bytes, checksum: page.checksum };
         let bytes = read_section(file, self.path(), page.offset, section, "page")?;

@@ -123,6 +123,9 @@ impl StoredReader<'_> {
             Some(file) => file,
             unopened => unopened.insert(self.segment.file()?),
         };
+        let SegmentFile { location, directory, .. } = self.segment;
+        let index = directory.pages_end()..directory.definitions_offset();
+        location.prefetch_around(offset..offset + section.len, index);
         read_section(&**file, self.segment.path(), offset, section, "series index")
     }
 

@@ -1,6 +1,7 @@
 //! Locates and reads the Bloom filter stripes and dictionaries of a segment.
 
 use std::collections::hash_map::Entry;
+use std::ops::Range;
 
 use foldhash::HashMap;
 use oteld_env::DiskFile;
@@ -95,8 +96,7 @@ struct Source<'a> {
 impl Source<'_> {
     /// Reads a section at `offset` from the start of the skip indexes.
     fn read(&mut self, offset: u64, section: Section) -> Result<Vec<u8>, SegmentError> {
-        // A tiered file would mistake nearby stripes for a sequential scan and read ahead.
-        let file = match self.file.take().filter(|_| !self.segment.is_tiered()) {
+        let file = match self.file.take() {
             Some(file) => file,
             None => self.segment.check_loss(self.directory.file())?,
         };
@@ -119,15 +119,14 @@ impl<'a> IndexReader<'a> {
         self.source.bytes_read
     }
 
-    /// Starts fetching the stripe of a key if the segment is tiered.
-    pub(crate) fn prefetch(&self, kind: FilterKind, hash: u64) {
-        let SegmentFile { directory, location, .. } = self.source.directory;
-        if let Some(len) = directory.indexes.offsets[kind as usize].last() {
-            let start = directory.pages_end()
-                + directory.indexes.filters_len(kind as usize)
-                + stripe_of(hash) as u64 * len;
-            location.prefetch(start..start + len);
-        }
+    /// Returns the byte range of the stripe of a key; `None` if the segment has no such filters.
+    pub(crate) fn stripe_range(&self, kind: FilterKind, hash: u64) -> Option<Range<u64>> {
+        let directory = &self.source.directory.directory;
+        let len = directory.indexes.offsets[kind as usize].last()?;
+        let start = directory.pages_end()
+            + directory.indexes.filters_len(kind as usize)
+            + stripe_of(hash) as u64 * len;
+        Some(start..start + len)
     }
 
     /// Returns false if the filter of `page` proves that it lacks the key. Testing the same key against other

@@ -5,10 +5,12 @@
 mod dataset;
 mod gate;
 mod reads;
+mod recorder;
 mod world;
 
 mod appends;
 mod claims;
+mod cold_reads;
 mod column_batches;
 mod corruption;
 mod deduplication;

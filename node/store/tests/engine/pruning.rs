@@ -1,25 +1,20 @@
 //! Tests of skip indexes: they never hide a matching row, they avoid reads, and their corruption is detected.
 
-use std::collections::BTreeSet;
-use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::time::Duration;
 
-use oteld_env::objects::ReadPart;
-use oteld_env::{Disk, Object, Objects, Random, SimObjects};
+use oteld_env::{Disk, Random};
+use oteld_store::Store;
 use oteld_store::model::{AnyValue, Rows, Signal, value_text};
 use oteld_store::scan::{
     Counter, Deduplication, Flow, KeyPattern, Listing, Predicate, Scan, ScanBudget, ScanError, ScanMetadata,
     ScanRequest, ValueTest,
 };
 use oteld_store::segment::SegmentFile;
-use oteld_store::{Store, Tiering};
-use parking_lot::Mutex;
 
 use crate::dataset::{self, Bodies, Row, pick, substring};
 use crate::reads::{self, scope};
+use crate::recorder::Recorder;
 use crate::world::World;
 
 const ROWS: usize = 3000;
@@ -238,51 +233,11 @@ async fn a_count_over_whole_pages_reads_none() {
     assert!(times(&store, Signal::Logs, &Predicate::True, &budget).is_err());
 }
 
-/// An object store that records the byte ranges of reads, readahead and prefetches.
-#[derive(Debug)]
-struct RangeRecorder {
-    objects: SimObjects,
-    ranges: Mutex<BTreeSet<(u64, u64)>>,
-}
-
-impl Objects for RangeRecorder {
-    fn url(&self) -> &str {
-        self.objects.url()
-    }
-
-    fn put(&self, object: &Object, read: &mut ReadPart<'_>) -> io::Result<()> {
-        self.objects.put(object, read)
-    }
-
-    fn read_exact_at(&self, object: &Object, offset: u64, into: &mut [u8], readahead: u64) -> io::Result<()> {
-        self.prefetch(object, offset..offset + into.len() as u64 + readahead);
-        self.objects.read_exact_at(object, offset, into, readahead)
-    }
-
-    fn prefetch(&self, _: &Object, range: Range<u64>) {
-        self.ranges.lock().insert((range.start, range.end));
-    }
-
-    fn remove(&self, name: &str) -> io::Result<()> {
-        self.objects.remove(name)
-    }
-
-    fn list(&self, folder: &str) -> io::Result<Vec<Object>> {
-        self.objects.list(folder)
-    }
-}
-
 #[tokio::test]
 async fn the_pages_of_a_pruned_tiered_segment_are_not_fetched() {
     for signal in [Signal::Logs, Signal::Traces] {
         let mut world = dataset::world(2);
-        let objects = Arc::new(RangeRecorder {
-            objects: SimObjects::new(Random::from_seed(2)),
-            ranges: Mutex::default(),
-        });
-        world.options.full_compaction_after = Duration::ZERO;
-        world.options.tiering =
-            Some(Tiering { objects: objects.clone(), after: Duration::ZERO, takeover_after: Duration::ZERO });
+        let objects = Recorder::attach(&mut world);
         let (store, _) = filled(&mut world, signal, Bodies::Templated).await;
         let request = dataset::request(&world.random, signal, ROWS, Bodies::Templated);
         world.append(&store, &request).await;
@@ -290,7 +245,7 @@ async fn the_pages_of_a_pruned_tiered_segment_are_not_fetched() {
         store.set_cluster_id(7).await.unwrap();
         crate::tiering::tier(&store).await;
         let fetch = |predicate: &Predicate<'_>| {
-            objects.ranges.lock().clear();
+            objects.take();
             let scope = scope();
             let mut rows = 0;
             store
@@ -300,7 +255,7 @@ async fn the_pages_of_a_pruned_tiered_segment_are_not_fetched() {
                     Ok(Flow::Continue)
                 })
                 .unwrap();
-            (rows, objects.ranges.lock().iter().map(|(start, end)| end - start).sum::<u64>())
+            (rows, objects.take().bytes)
         };
         let total = store.status().tiered_bytes;
         let mut cases = vec![

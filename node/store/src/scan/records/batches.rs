@@ -7,14 +7,20 @@ use super::dedup::LogDeduplicator;
 use super::prune;
 use super::split_traces::SplitTraces;
 use crate::model::Signal;
-use crate::scan::snapshot::{PREFETCH_SEGMENTS, PageRef, ScanChunk, Sources, in_segment};
+use crate::scan::snapshot::{PagePrefetcher, PageRef, ScanChunk, Sources, in_segment};
 use crate::scan::{
     BatchVisitor, ColumnBatch, Counter, Deduplication, Flow, Order, Phase, ScanError, ScanRequest,
 };
 use crate::segment::open::OpenSegment;
 
+/// Tiered segments are pruned in groups, so that they share round trips to the object store. The first group of an
+/// ordered scan is small, because the scan may stop early.
+const FIRST_GROUP_SEGMENTS: usize = 16;
+const GROUP_SEGMENTS_MAX: usize = 128;
+const GROUP_BYTES_MAX: u64 = 4 << 30;
+
 /// A unit of pending work. A segment is pruned only when the scan reaches it, so a scan that terminates early
-/// does not touch older segments.
+/// does not touch older segments, except for a group of tiered ones.
 enum Task<'a> {
     Prune(&'a OpenSegment),
     Read(ScanChunk<'a>),
@@ -32,6 +38,22 @@ impl<'a> Queue<'a> {
         self.tasks.insert((rank, self.inserted), task);
         self.inserted += 1;
     }
+
+    /// Adds chunks, ranked by the first row that they could yield, or by `position` if there is no order.
+    fn push_chunks(&mut self, order: Order, position: u64, chunks: impl IntoIterator<Item = ScanChunk<'a>>) {
+        for chunk in chunks {
+            self.push(rank(order, chunk.times(), position), Task::Read(chunk));
+        }
+    }
+
+    /// Yields the tasks up to `rank_max`, in order.
+    fn until(&self, rank_max: u64) -> impl Iterator<Item = (&(u64, usize), &Task<'a>)> {
+        self.tasks.iter().take_while(move |((rank, _), _)| *rank <= rank_max)
+    }
+}
+
+fn rank(order: Order, (min, max): (u64, u64), position: u64) -> u64 {
+    if order == Order::Any { position } else { order.rank(min).min(order.rank(max)) }
 }
 
 /// Runs `request` on `sources`.
@@ -40,9 +62,19 @@ pub(crate) fn scan(
     request: &ScanRequest<'_>,
     visit: BatchVisitor<'_>,
 ) -> Result<(), ScanError> {
+    scan_with(sources, request, PagePrefetcher::default(), visit)
+}
+
+/// Same as [`scan`], for a caller that knows which columns to prefetch.
+pub(super) fn scan_with(
+    sources: &Sources<'_>,
+    request: &ScanRequest<'_>,
+    prefetcher: PagePrefetcher,
+    visit: BatchVisitor<'_>,
+) -> Result<(), ScanError> {
     sources.budget.profile().describe(|| request.to_string());
     let mut scan = BatchScan { sources, request, rank_max: u64::MAX, logs: None, split_traces: None };
-    if scan.run(visit)?.is_break() {
+    if scan.run(prefetcher, visit)?.is_break() {
         return Ok(());
     }
     scan.split_traces.map_or(Ok(()), |split| split.assemble(scan.rank_max, visit))
@@ -59,61 +91,86 @@ struct BatchScan<'a> {
 }
 
 impl<'a> BatchScan<'a> {
-    fn run(&mut self, visit: BatchVisitor<'_>) -> Result<ControlFlow<()>, ScanError> {
+    fn run(
+        &mut self,
+        mut prefetcher: PagePrefetcher,
+        visit: BatchVisitor<'_>,
+    ) -> Result<ControlFlow<()>, ScanError> {
         let sources = self.sources;
         let order = self.request.order;
-        // Without an order, memtables come first and segments follow in storage order.
-        let rank = |(min, max), unordered| {
-            if order == Order::Any { unordered } else { order.rank(min).min(order.rank(max)) }
-        };
 
         // Tasks are ranked by the first row that they could yield. A segment expands into its pages only at
-        // the head of the queue, so segments beyond the visitor's cutoff are never pruned or read.
+        // the head of the queue, so segments beyond the visitor's cutoff are never pruned or read. Without an
+        // order, memtables come first and segments follow in storage order.
         let mut queue = Queue::default();
-        sources
-            .parts
-            .iter()
-            .map(ScanChunk::Parts)
-            .for_each(|chunk| queue.push(rank(chunk.times(), 0), Task::Read(chunk)));
+        queue.push_chunks(order, 0, sources.parts.iter().map(ScanChunk::Parts));
         for (segment, position) in sources.segments.iter().zip(1..) {
             let info = &segment.meta.info;
-            queue.push(
-                rank((info.min_time_unix_nano, info.max_time_unix_nano), position),
-                Task::Prune(segment),
-            );
+            let times = (info.min_time_unix_nano, info.max_time_unix_nano);
+            queue.push(rank(order, times, position), Task::Prune(segment));
         }
 
-        // The first tiered segment fills the readahead window, and each later one advances it by one.
-        let tiered = queue.tasks.values().filter_map(|task| match task {
-            Task::Prune(segment) if segment.is_tiered() => Some(*segment),
-            _ => None,
-        });
-        let mut upcoming = tiered.collect::<Vec<_>>().into_iter();
-        let mut readahead = PREFETCH_SEGMENTS;
-
+        let mut group_segments = if order == Order::Any { GROUP_SEGMENTS_MAX } else { FIRST_GROUP_SEGMENTS };
         while let Some(((first, _), task)) = queue.tasks.pop_first()
             && first <= self.rank_max
         {
             sources.budget.check()?;
             match task {
-                Task::Prune(segment) => {
-                    if segment.is_tiered() {
-                        upcoming
-                            .by_ref()
-                            .take(std::mem::replace(&mut readahead, 1))
-                            .for_each(|next| self.prefetch(next));
-                    }
-                    self.prune(segment)?
-                        .into_iter()
-                        .for_each(|chunk| queue.push(rank(chunk.times(), first), Task::Read(chunk)));
+                Task::Prune(segment) if segment.is_tiered() => {
+                    self.prune_group(&mut queue, first, segment, group_segments)?;
+                    group_segments = GROUP_SEGMENTS_MAX;
                 }
-                Task::Read(chunk) => match self.read(&chunk, visit)? {
-                    Flow::Stop => return Ok(ControlFlow::Break(())),
-                    flow => self.rank_max = self.rank_max.min(flow.rank_max(order)),
-                },
+                Task::Prune(segment) => queue.push_chunks(order, first, self.prune(segment)?),
+                Task::Read(chunk) => {
+                    let upcoming = queue.until(self.rank_max).filter_map(|(_, task)| match task {
+                        Task::Read(chunk) => chunk.page(),
+                        Task::Prune(_) => None,
+                    });
+                    match prefetcher
+                        .with_batch(sources, &chunk, upcoming, |batch| self.read(&chunk, batch, visit))?
+                    {
+                        Flow::Stop => return Ok(ControlFlow::Break(())),
+                        flow => self.rank_max = self.rank_max.min(flow.rank_max(order)),
+                    }
+                }
             }
         }
         Ok(ControlFlow::Continue(()))
+    }
+
+    /// Prunes `head`, a tiered segment with the rank `first`, and the next ones in the queue: `count` at most.
+    fn prune_group(
+        &self,
+        queue: &mut Queue<'a>,
+        first: u64,
+        head: &'a OpenSegment,
+        count: usize,
+    ) -> Result<(), ScanError> {
+        let tiered = queue.until(self.rank_max).filter_map(|(key, task)| match task {
+            Task::Prune(segment) if segment.is_tiered() => Some((*key, *segment)),
+            _ => None,
+        });
+        let mut bytes = head.meta.info.bytes;
+        let others = tiered.take(count - 1).take_while(|(_, segment)| {
+            bytes += segment.meta.info.bytes;
+            bytes <= GROUP_BYTES_MAX
+        });
+        let others: Vec<_> = others.collect();
+        self.prefetch(head);
+        for (_, segment) in &others {
+            self.sources.budget.check()?;
+            self.prefetch(segment);
+        }
+
+        queue.push_chunks(self.request.order, first, self.prune(head)?);
+        for (key, segment) in others {
+            self.sources.budget.check()?;
+            // A segment that cannot be read must fail the scan only if the scan reaches it.
+            let Ok(chunks) = self.prune(segment) else { break };
+            queue.tasks.remove(&key);
+            queue.push_chunks(self.request.order, key.0, chunks);
+        }
+        Ok(())
     }
 
     fn prefetch(&self, segment: &OpenSegment) {
@@ -136,6 +193,7 @@ impl<'a> BatchScan<'a> {
         let in_scope = pages.len() as u64;
         let (pages, index_bytes) =
             prune::prune(segment, &directory, self.request.predicate, pages).map_err(in_segment(segment))?;
+        self.sources.record_pruning(segment, pages.len(), in_scope as usize);
         profile.add(Counter::Segments, 1);
         profile.add(Counter::SegmentsPruned, pages.is_empty().into());
         profile.add(Counter::Pages, in_scope);
@@ -147,34 +205,37 @@ impl<'a> BatchScan<'a> {
             .collect())
     }
 
-    fn read(&mut self, chunk: &ScanChunk<'a>, visit: BatchVisitor<'_>) -> Result<Flow, ScanError> {
+    fn read(
+        &mut self,
+        chunk: &ScanChunk<'a>,
+        mut batch: ColumnBatch<'_>,
+        visit: BatchVisitor<'_>,
+    ) -> Result<Flow, ScanError> {
         let sources = self.sources;
         let order = self.request.order;
-        sources.with_batch(chunk, |mut batch| {
-            let is_accessed = batch.access_probe();
-            let (min, max) = chunk.times();
-            if let Some(traces) = self.request.traces {
-                batch.retain_traces(|id| traces.contains(&id))?;
-            }
-            if order.rank(min).max(order.rank(max)) > self.rank_max
-                && self.request.deduplication != Deduplication::WholeTraces
-            {
-                let _timer = sources.budget.profile().time(Phase::Filter);
-                let mask: Vec<bool> =
-                    batch.times()?.iter().map(|time| order.rank(*time) <= self.rank_max).collect();
-                batch.retain(&mask);
-            }
-            sources.times().filter(&mut batch, min..=max)?;
-            if !batch.is_empty() {
-                self.deduplicate(chunk, &mut batch)?;
-            }
-            let flow = if batch.is_empty() { Flow::Continue } else { visit(batch)? };
-            // A page that is answered from the segment's directory is free.
-            if is_accessed() {
-                sources.charge(chunk)?;
-            }
-            Ok(flow)
-        })
+        let is_accessed = batch.access_probe();
+        let (min, max) = chunk.times();
+        if let Some(traces) = self.request.traces {
+            batch.retain_traces(|id| traces.contains(&id))?;
+        }
+        if order.rank(min).max(order.rank(max)) > self.rank_max
+            && self.request.deduplication != Deduplication::WholeTraces
+        {
+            let _timer = sources.budget.profile().time(Phase::Filter);
+            let mask: Vec<bool> =
+                batch.times()?.iter().map(|time| order.rank(*time) <= self.rank_max).collect();
+            batch.retain(&mask);
+        }
+        sources.times().filter(&mut batch, min..=max)?;
+        if !batch.is_empty() {
+            self.deduplicate(chunk, &mut batch)?;
+        }
+        let flow = if batch.is_empty() { Flow::Continue } else { visit(batch)? };
+        // A page that is answered from the segment's directory is free.
+        if is_accessed() {
+            sources.charge(chunk)?;
+        }
+        Ok(flow)
     }
 
     fn deduplicate(&mut self, chunk: &ScanChunk<'a>, batch: &mut ColumnBatch<'_>) -> Result<(), ScanError> {

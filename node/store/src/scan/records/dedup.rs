@@ -13,7 +13,7 @@ use foldhash::{HashMap, HashSet};
 
 use super::dedup_content::ContentDeduplicator;
 use crate::model::{RequestId, Window};
-use crate::scan::snapshot::{Overlaps, PageRef, ScanChunk, Sources, in_segment};
+use crate::scan::snapshot::{Overlaps, PagePrefetcher, PageRef, ScanChunk, Sources, in_segment};
 use crate::scan::{ColumnBatch, MemoryReservation, Order, Phase, ScanError};
 use crate::segment::open::OpenSegment;
 
@@ -118,11 +118,16 @@ impl<'a> LogDeduplicator<'a> {
             return Ok(());
         }
         let pages = state.deferred.extract_if(.., |(segment, _)| state.conflicts.contains(&segment.meta.id));
-        for (segment, index) in pages.collect::<Vec<_>>() {
+        let page = |(segment, index): (&'a OpenSegment, usize)| {
             let directory = segment.directory().map_err(in_segment(segment))?;
-            let info = &directory.pages()[index];
-            sources.with_batch(&ScanChunk::Page(PageRef::new(segment, index, info)), |mut batch| {
-                sources.times().filter(&mut batch, info.time_unix_nano.clone())?;
+            Ok(PageRef::new(segment, index, &directory.pages()[index]))
+        };
+        let pages = pages.map(page).collect::<Result<Vec<_>, ScanError>>()?;
+        let mut prefetcher = PagePrefetcher::default();
+        for (index, page) in pages.iter().enumerate() {
+            let chunk = ScanChunk::Page(page.clone());
+            prefetcher.with_batch(sources, &chunk, pages[index + 1..].iter(), |mut batch| {
+                sources.times().filter(&mut batch, page.time_unix_nano.clone())?;
                 self.retain_new(&mut batch)
             })?;
         }

@@ -42,11 +42,9 @@ pub(super) fn prefetch(
     let mut pruner = Pruner { segment, directory, index, planned };
     let is_pruned = pruner.filter(predicate, pages).is_ok_and(|pages| pages.is_empty());
     let Some(PlannedReads { keys, needs_streams }) = pruner.planned.filter(|_| !is_pruned) else { return };
-    keys.iter().for_each(|(kind, hash)| pruner.index.prefetch(*kind, *hash));
-    if needs_streams || keys.is_empty() {
-        // Pages are fetched only if no further read can prune them.
-        segment.prefetch(!needs_streams);
-    }
+    let stripes = keys.into_iter().filter_map(|(kind, hash)| pruner.index.stripe_range(kind, hash));
+    let dictionary = (needs_streams && !segment.has_dictionary()).then(|| directory.dictionary_range());
+    segment.prefetch(&stripes.chain(dictionary).collect::<Vec<_>>());
 }
 
 #[derive(Default)]

@@ -7,7 +7,8 @@ use super::batches;
 use super::span_set::SpanSet;
 use super::trace_comparison::find_split_traces;
 use crate::model::{Rows, Signal, SpanRow};
-use crate::scan::snapshot::{ScanChunk, Sources};
+use crate::page::ColumnRole;
+use crate::scan::snapshot::{PagePrefetcher, ScanChunk, Sources};
 use crate::scan::{
     BatchVisitor, ColumnBatch, Counter, Deduplication, Flow, MemoryReservation, Order, Phase, Predicate,
     Projection, ScanError, ScanRequest,
@@ -144,7 +145,11 @@ fn gather(
         deduplication: Deduplication::Off,
         ..ScanRequest::new(Signal::Traces, sources.scope, predicate)
     };
-    batches::scan(sources, &request, &mut |mut batch| {
+    // Few pages are left after pruning that lack the traces, so testing their ids first would only add a round trip.
+    let is_whole = projection.attributes.is_none() && projection.events;
+    let prefetcher =
+        PagePrefetcher::expecting(if is_whole { &[ColumnRole::All] } else { ColumnRole::SPAN_TRACE_ID });
+    batches::scan_with(sources, &request, prefetcher, &mut |mut batch| {
         let _timer = profile.time(Phase::Materialize);
         batch.retain_traces(|id| wanted.contains(&id))?;
         if batch.is_empty() {

@@ -12,7 +12,8 @@ use oteld_env::bound;
 
 use crate::column::FormatError;
 use crate::model::Shard;
-use crate::scan::snapshot::{PageRef, ScanChunk, Sources, in_segment};
+use crate::page::ColumnRole;
+use crate::scan::snapshot::{PagePrefetcher, PageRef, ScanChunk, Sources, in_segment, prefetch_columns};
 use crate::scan::{ColumnBatch, Deduplication, MemoryReservation, ScanError};
 use crate::segment::trace_id_cache::ComparisonKey;
 
@@ -49,16 +50,49 @@ pub(super) fn find_split_traces(
 ) -> Result<HashSet<u128>, ScanError> {
     let mut split = HashSet::default();
     let mut memory = sources.budget.reservation();
-    for shard in by_shard(sources, &mut memory)?.into_values() {
+    let shards: Vec<_> = by_shard(sources, &mut memory)?.into_values().collect();
+    let has_tiered = sources.segments.iter().any(|segment| segment.is_tiered());
+    let mut prefetched = if has_tiered { 0 } else { shards.len() };
+    for (index, shard) in shards.iter().enumerate() {
+        if index >= prefetched {
+            prefetched = index + prefetch_trace_ids(sources, &shards[index..], deduplication);
+        }
         split.extend(&*among_pages(sources, &shard.pages, deduplication)?);
         if deduplication == Deduplication::WholeTraces {
             split.extend(shard.in_memory.iter().map(|key| key.0));
         } else if !shard.in_memory.is_empty() {
-            add_duplicates_in_memory(sources, &shard, &mut split)?;
+            add_duplicates_in_memory(sources, shard, &mut split)?;
         }
         result_memory.resize(split.capacity() * 3 * size_of::<u128>() / 2)?;
     }
     Ok(split)
+}
+
+/// Prefetches the trace ids to compare in the first of `shards`, which would otherwise each wait for their own round
+/// trip. Returns the number of shards that need no further call.
+fn prefetch_trace_ids(
+    sources: &Sources<'_>,
+    shards: &[ShardSpans<'_>],
+    deduplication: Deduplication,
+) -> usize {
+    let compared = shards.iter().enumerate().filter(|(_, shard)| {
+        !are_disjoint(shard.pages.iter())
+            && sources.trace_id_cache.get(comparison_key(&shard.pages, deduplication)).is_none()
+    });
+    let mut reached = shards.len();
+    let pages = compared.inspect(|(index, _)| reached = *index).flat_map(|(_, shard)| &shard.pages);
+    let pages = pages.map(|page| &page.page).filter(|page| page.segment.is_tiered());
+    prefetch_columns(sources, pages, &ColumnRole::SPAN_TRACE_ID.iter().cloned().collect());
+    reached
+}
+
+/// Returns whether the trace ids ascend from page to page.
+fn are_disjoint<'p, 'a: 'p>(pages: impl Iterator<Item = &'p Page<'a>>) -> bool {
+    pages.is_sorted_by(|a, b| a.trace_ids.end() < b.trace_ids.start())
+}
+
+fn comparison_key(pages: &[Page<'_>], deduplication: Deduplication) -> ComparisonKey {
+    ComparisonKey::new(deduplication as u64, pages.iter().map(|Page { page, .. }| (page.segment, page.index)))
 }
 
 fn among_pages<'a>(
@@ -66,10 +100,7 @@ fn among_pages<'a>(
     pages: &[Page<'a>],
     deduplication: Deduplication,
 ) -> Result<Arc<Vec<u128>>, ScanError> {
-    let key = ComparisonKey::new(
-        deduplication as u64,
-        pages.iter().map(|Page { page, .. }| (page.segment, page.index)),
-    );
+    let key = comparison_key(pages, deduplication);
     if let Some(split) = sources.trace_id_cache.get(key) {
         return Ok(split);
     }
@@ -100,8 +131,10 @@ fn add_duplicates_in_memory(
     split.extend(shard.in_memory.iter().filter(|key| !spans.insert(**key)).map(|key| key.0));
     let traces: HashSet<u128> = shard.in_memory.iter().map(|key| key.0).collect();
     let is_in_memory = |id| traces.contains(&u128::from_be_bytes(id));
-    for Page { page, .. } in &shard.pages {
-        sources.with_batch(&ScanChunk::Page(page.clone()), |mut batch| {
+    let mut prefetcher = PagePrefetcher::expecting(ColumnRole::SPAN_TRACE_ID);
+    for (index, Page { page, .. }) in shard.pages.iter().enumerate() {
+        let upcoming = shard.pages[index + 1..].iter().map(|page| &page.page);
+        prefetcher.with_batch(sources, &ScanChunk::Page(page.clone()), upcoming, |mut batch| {
             batch.retain_traces(is_in_memory)?;
             if !batch.is_empty() {
                 split.extend(span_keys(&batch)?.filter(|key| spans.contains(key)).map(|key| key.0));
@@ -175,12 +208,12 @@ impl Slice<'_, '_> {
             has_shared.fill(false);
         }
         let mut seen: HashSet<SpanKey> = HashSet::default();
-        for (page, _) in self
-            .pages
-            .iter()
-            .zip(has_shared)
-            .filter(|(page, has_shared)| *has_shared || !page.has_unique_spans)
-        {
+        let suspects = self.pages.iter().zip(has_shared);
+        let suspects = suspects.filter(|(page, has_shared)| *has_shared || !page.has_unique_spans);
+        let suspects: Vec<_> = suspects.map(|(page, _)| *page).collect();
+        let mut prefetcher = PagePrefetcher::expecting(ColumnRole::SPAN_KEY);
+        for (index, page) in suspects.iter().enumerate() {
+            prefetcher.advance(self.sources, suspects[index..].iter().map(|page| &page.page));
             let keys = self.sources.with_batch(&ScanChunk::Page(page.page.clone()), |mut batch| {
                 let is_suspect = |id| {
                     if page.has_unique_spans { shared.contains(&id) } else { self.trace_ids.contains(&id) }
@@ -201,13 +234,15 @@ impl Slice<'_, '_> {
     ) -> Result<(HashSet<u128>, Vec<bool>), ScanError> {
         let mut shared = HashSet::default();
         let mut has_shared = vec![false; self.pages.len()];
-        if self.pages.is_sorted_by(|a, b| a.trace_ids.end() < b.trace_ids.start()) {
+        if are_disjoint(self.pages.iter().copied()) {
             return Ok((shared, has_shared));
         }
         // The first page with each id. A fingerprint collision only makes a trace a false positive.
         let fingerprint = |id: u128| (id >> 64) as u64 ^ id as u64;
         let mut owners: HashMap<u64, usize> = HashMap::default();
+        let mut prefetcher = PagePrefetcher::expecting(ColumnRole::SPAN_TRACE_ID);
         for (index, page) in self.pages.iter().enumerate() {
+            prefetcher.advance(self.sources, self.pages[index..].iter().map(|page| &page.page));
             let ids = self
                 .sources
                 .with_batch(&ScanChunk::Page(page.page.clone()), |batch| Ok(batch.page_trace_ids()?))?;

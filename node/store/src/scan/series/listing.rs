@@ -190,6 +190,7 @@ impl<'a> Search<'a> {
             if times.may_have(segment.pages()[index].time_unix_nano.clone(), u64::MAX)
                 && self.read_pages.insert(index)
             {
+                segment.prefetch_around(index);
                 let read =
                     |page: &OpenPage<'_>| page.series_within(segment.dictionary_len(), &times.bounds().0);
                 self.in_time.extend(

@@ -1,8 +1,8 @@
 //! The scan of points. It works in passes over a few shards each, so that its memory does not grow with the number of
 //! selected series.
 
-use std::collections::BTreeMap;
 use std::collections::hash_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{ControlFlow, Range, RangeInclusive};
 use std::sync::Arc;
 
@@ -13,8 +13,8 @@ use super::samples::{SampleSet, SeriesSamples};
 use super::selection::{MetricSource, SelectSeries, ShardEntries};
 use crate::memtable::{Head, HeadFilter};
 use crate::model::{Series, SeriesId, Shard, weight};
-use crate::page::{PointFilter, PointProjection, Samples, SlotRanges};
-use crate::scan::snapshot::Sources;
+use crate::page::{ColumnRole, PointFilter, PointProjection, Samples, SlotRanges};
+use crate::scan::snapshot::{PagePrefetcher, PageRef, Sources};
 use crate::scan::{Counter, MemoryReservation, ScanError};
 use crate::segment::open::LoadedSegment;
 use crate::series::{Dictionary, SeriesView};
@@ -153,6 +153,19 @@ impl MetricSource<'_> {
         }
     }
 
+    /// Returns the pages in scope that have selected series, in order; none unless the source is a tiered segment.
+    fn tiered_pages(&self, sources: &Sources<'_>, selected: &[ShardEntries]) -> Vec<PageRef<'_>> {
+        let segment = match self {
+            MetricSource::Segment(segment) if segment.open.is_tiered() => segment,
+            _ => return Vec::new(),
+        };
+        let entries = selected.iter().flat_map(|(_, entries)| entries);
+        let indices: BTreeSet<usize> = entries.flat_map(|entry| segment.pages_of_entry(*entry)).collect();
+        let pages =
+            indices.into_iter().map(|index| PageRef::new(segment.open, index, &segment.pages()[index]));
+        pages.filter(|page| sources.times().may_have(page.time_unix_nano.clone(), u64::MAX)).collect()
+    }
+
     /// Records how many pages are in scope, and how many of them have no selected series.
     fn count_pages(&self, sources: &Sources<'_>, selected: &[ShardEntries]) {
         let MetricSource::Segment(segment) = self else { return };
@@ -224,6 +237,12 @@ impl<'a> Pass<'a> {
     ) -> Result<(), ScanError> {
         let mut index = source.index();
         let dictionary = index.dictionary();
+        let sources = self.sources;
+        let tiered = source.tiered_pages(sources, selected);
+        let mut prefetcher = PagePrefetcher::expecting(&[ColumnRole::All]);
+        let mut prefetch = |index| {
+            prefetcher.advance(sources, tiered[tiered.partition_point(|page| page.index < index)..].iter())
+        };
         let mut slots = Vec::new();
         for (_, entries) in selected {
             for entry in entries {
@@ -233,7 +252,7 @@ impl<'a> Pass<'a> {
                 }
             }
             if let (MetricSource::Segment(segment), false) = (source, slots.is_empty()) {
-                self.read_segment(segment, &slots)?;
+                self.read_segment(segment, &slots, &mut prefetch)?;
                 slots.clear();
             }
         }
@@ -306,8 +325,13 @@ impl<'a> Pass<'a> {
         Ok(())
     }
 
-    /// `slots` pairs ascending entries of one group with their slots.
-    fn read_segment(&mut self, segment: &LoadedSegment<'_>, slots: &[(u32, u32)]) -> Result<(), ScanError> {
+    /// `slots` pairs ascending entries of one group with their slots. Calls `prefetch` with each page before reading it.
+    fn read_segment(
+        &mut self,
+        segment: &LoadedSegment<'_>,
+        slots: &[(u32, u32)],
+        mut prefetch: impl FnMut(usize),
+    ) -> Result<(), ScanError> {
         let rows = |(entry, slot): &(u32, u32)| {
             let rows = segment.rows_of(*entry);
             (rows.start as usize..rows.end as usize, *slot)
@@ -323,6 +347,7 @@ impl<'a> Pass<'a> {
             let rows = page.first_row as usize..page.first_row.saturating_add(page.rows) as usize;
             let in_page = clip(&ranges, &rows);
             if times.may_have(page.time_unix_nano.clone(), u64::MAX) && !in_page.is_empty() {
+                prefetch(index);
                 let (ends, samples) =
                     self.sources.with_page(segment, index, |page| page.samples(&in_page, &filter))?;
                 self.add(ends, samples)?;

@@ -5,8 +5,10 @@ mod pin;
 mod times;
 mod overlaps;
 mod sources;
+mod prefetch;
 
 pub(super) use overlaps::Overlaps;
 pub use pin::Pin;
-pub(super) use sources::{PREFETCH_SEGMENTS, PageRef, ScanChunk, Sources, in_segment};
+pub(super) use prefetch::{PagePrefetcher, prefetch_columns};
+pub(super) use sources::{PageRef, ScanChunk, Sources, in_segment};
 pub(super) use times::Times;

@@ -12,6 +12,7 @@ use oteld_env::DiskFile;
 
 use super::overlaps::Overlaps;
 use super::pin::Pin;
+use super::prefetch::PagePrefetcher;
 use super::times::Times;
 use crate::column::FormatError;
 use crate::memtable::{MemParts, PinnedBucket};
@@ -23,7 +24,14 @@ use crate::segment::trace_id_cache::TraceIdCache;
 use crate::segment::{PageInfo, Segment, SegmentError, SegmentFile};
 
 /// Number of segments to prefetch from the object store ahead of the scan.
-pub(crate) const PREFETCH_SEGMENTS: usize = 16;
+const PREFETCH_SEGMENTS: usize = 16;
+
+/// The pages in scope of a smaller metrics segment are prefetched before its series are selected, which saves a round
+/// trip per segment.
+const SMALL_SEGMENT_BYTES: u64 = 4 << 20;
+
+/// With fewer pages, their share of a segment says little about a scan's selectivity.
+const MOSTLY_READ_PAGES_MIN: usize = 4;
 
 /// The unit of decoding in a scan: the selected rows of one memtable batch, or one segment page.
 pub(crate) enum ScanChunk<'a> {
@@ -52,7 +60,11 @@ impl<'a> PageRef<'a> {
     }
 }
 
-impl ScanChunk<'_> {
+impl<'a> ScanChunk<'a> {
+    pub(crate) fn page(&self) -> Option<&PageRef<'a>> {
+        if let ScanChunk::Page(page) = self { Some(page) } else { None }
+    }
+
     /// Returns the earliest and latest event time in the chunk.
     pub(crate) fn times(&self) -> (u64, u64) {
         match self {
@@ -97,11 +109,13 @@ pub(crate) struct Sources<'a> {
     file: RefCell<Option<(u64, Arc<dyn DiskFile>)>>,
     /// The most recently loaded segment, cached because consecutive pages often belong to the same segment.
     last: RefCell<Option<(u64, Arc<Segment>)>>,
+    /// The ids of the tiered segments in which pruning left most pages.
+    mostly_read: RefCell<BTreeSet<u64>>,
     partition: Option<Partition>,
 }
 
-/// One thread's share of a log scan. Pages are assigned in turn, unless they may have duplicates or are tiered,
-/// which requires sequential reads. These pages and all memtable rows are assigned by shard.
+/// One thread's share of a log scan. Pages are assigned in turn, unless they may have duplicates, or are
+/// tiered, where neighbours share requests. These pages and all memtable rows are assigned by shard.
 struct Partition {
     index: usize,
     count: usize,
@@ -172,6 +186,7 @@ impl<'a> Sources<'a> {
             narrowed,
             file: RefCell::default(),
             last: RefCell::default(),
+            mostly_read: RefCell::default(),
             partition: None,
         }
     }
@@ -188,7 +203,9 @@ impl<'a> Sources<'a> {
 
     /// Restricts the sources to partition `index` of `count`.
     pub(crate) fn partition(&mut self, index: usize, count: usize) {
-        let shards: BTreeSet<Shard> = self.scope.shards.iter().copied().skip(index).step_by(count).collect();
+        let start = |index| self.scope.shards.len() * index / count;
+        let shards: BTreeSet<Shard> =
+            self.scope.shards.iter().copied().take(start(index + 1)).skip(start(index)).collect();
         let overlaps = self.overlaps();
         self.parts.retain_mut(|MemParts { batch, parts }| {
             parts.retain(|part| shards.contains(&batch.parts()[*part].shard));
@@ -207,9 +224,27 @@ impl<'a> Sources<'a> {
         &self.times
     }
 
-    /// Starts prefetching the scan's segments. Each call to `next` on the result prefetches one more.
-    pub(crate) fn start_prefetch(&self) -> impl Iterator<Item = &'a OpenSegment> {
-        start_prefetch(self.segments.iter().copied())
+    /// Starts prefetching the dictionaries of the scan's segments. Each call to `next` on the result prefetches one more.
+    pub(crate) fn start_prefetch(&self) -> impl Iterator<Item = ()> {
+        let mut prefetch = self.segments.iter().map(|segment| self.prefetch_dictionary(segment));
+        prefetch.by_ref().take(PREFETCH_SEGMENTS).for_each(drop);
+        prefetch
+    }
+
+    fn prefetch_dictionary(&self, segment: &OpenSegment) {
+        // The actual read reports errors.
+        if segment.is_tiered()
+            && !segment.has_dictionary()
+            && let Ok(directory) = segment.directory()
+        {
+            let info = &segment.meta.info;
+            let mut ranges = vec![directory.dictionary_range()];
+            if info.signal == Signal::Metrics && info.bytes < SMALL_SEGMENT_BYTES {
+                let pages = self.pages_in_scope(segment, &directory).into_iter();
+                ranges.extend(pages.map(|index| directory.pages()[index].range()));
+            }
+            segment.prefetch(&ranges);
+        }
     }
 
     /// Returns the indices of the pages of `segment` that may contain rows in scope.
@@ -227,6 +262,17 @@ impl<'a> Sources<'a> {
             None => true,
         };
         pages.filter(is_assigned).map(|(index, _)| index).collect()
+    }
+
+    /// Records that pruning left `kept` of the pages of `segment` that are in scope.
+    pub(crate) fn record_pruning(&self, segment: &OpenSegment, kept: usize, in_scope: usize) {
+        if segment.is_tiered() && kept >= MOSTLY_READ_PAGES_MIN.max(in_scope / 2 + 1) {
+            self.mostly_read.borrow_mut().insert(segment.meta.id);
+        }
+    }
+
+    pub(super) fn is_mostly_read(&self, segment: &OpenSegment) -> bool {
+        self.mostly_read.borrow().contains(&segment.meta.id)
     }
 
     /// Returns the pages in scope of the segments that are only partly within the time bounds.
@@ -321,22 +367,21 @@ impl<'a> Sources<'a> {
         Ok(page.loaded.get_or_init(|| reading))
     }
 
-    /// Calls `visit` for each stream that has a row in `chunk` within the scan's time range.
+    /// Calls `visit` for each stream that has a row in `batch`, the rows of `chunk`, within the scan's time range.
     fn each_stream(
         &self,
         chunk: &ScanChunk<'_>,
+        mut batch: ColumnBatch<'_>,
         visit: &mut dyn FnMut(&Arc<Stream>),
     ) -> Result<(), ScanError> {
         self.charge(chunk)?;
         self.budget.profile().add(Counter::Pages, matches!(chunk, ScanChunk::Page(_)).into());
-        self.with_batch(chunk, |mut batch| {
-            let (min, max) = chunk.times();
-            self.times.filter(&mut batch, min..=max)?;
-            let mut references = batch.references()?;
-            references.dedup();
-            references.into_iter().for_each(|index| visit(&batch.page_streams()[index as usize]));
-            Ok(())
-        })
+        let (min, max) = chunk.times();
+        self.times.filter(&mut batch, min..=max)?;
+        let mut references = batch.references()?;
+        references.dedup();
+        references.into_iter().for_each(|index| visit(&batch.page_streams()[index as usize]));
+        Ok(())
     }
 
     /// Charges a page of points to the scan budget, and calls `read` with it.
@@ -358,14 +403,18 @@ impl<'a> Sources<'a> {
         let add = |found: &mut HashMap<_, _>, stream: &Arc<Stream>| {
             found.entry(stream.id).or_insert_with(|| stream.clone());
         };
+        let mut prefetch = self.start_prefetch();
         for segment in self.segments.iter().filter(|segment| self.has_whole(segment)) {
+            prefetch.next();
             self.budget.check()?;
             read(segment)?
                 .streams(&self.scope.tenant, self.shards(segment))
                 .for_each(|stream| add(&mut found, stream));
         }
-        let pages = self.partial_pages()?.into_iter().map(ScanChunk::Page);
-        for chunk in self.parts.iter().map(ScanChunk::Parts).chain(pages) {
+        let mut parts = self.parts.iter().map(ScanChunk::Parts);
+        let mut pages = self.partial_pages()?.into_iter();
+        let mut prefetcher = PagePrefetcher::default();
+        while let Some(chunk) = parts.next().or_else(|| pages.next().map(ScanChunk::Page)) {
             if let ScanChunk::Page(page) = &chunk {
                 let segment = self.load_segment(page)?;
                 if segment
@@ -376,7 +425,9 @@ impl<'a> Sources<'a> {
                     continue;
                 }
             }
-            self.each_stream(&chunk, &mut |stream| add(&mut found, stream))?;
+            prefetcher.with_batch(self, &chunk, pages.as_slice().iter(), |batch| {
+                self.each_stream(&chunk, batch, &mut |stream| add(&mut found, stream))
+            })?;
         }
         let mut streams: Vec<_> = found.into_values().collect();
         streams.sort_unstable_by_key(|stream| stream.id);
@@ -395,15 +446,6 @@ impl<'a> Sources<'a> {
 fn may_have(times: &Times, signal: Signal, between: RangeInclusive<u64>) -> bool {
     let last_end = if signal == Signal::Traces { u64::MAX } else { *between.end() };
     times.may_have(between, last_end)
-}
-
-/// Prefetches the first `PREFETCH_SEGMENTS` segments now, and one more on each call to `next` on the result.
-fn start_prefetch<'a>(
-    segments: impl Iterator<Item = &'a OpenSegment>,
-) -> impl Iterator<Item = &'a OpenSegment> {
-    let mut prefetch = segments.inspect(|segment| segment.prefetch(true));
-    prefetch.by_ref().take(PREFETCH_SEGMENTS).for_each(drop);
-    prefetch
 }
 
 fn read(segment: &OpenSegment) -> Result<LoadedSegment<'_>, ScanError> {

@@ -1,0 +1,154 @@
+//! Prefetches the columns that a scan will read from the next tiered pages (ADR 43).
+//!
+//! Columns are read on first use, and each miss waits for the object store. Which columns a query uses is known only
+//! when it runs, so a scan expects those that it used of earlier pages.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::iter::once;
+use std::ops::Range;
+
+use super::{PageRef, ScanChunk, Sources};
+use crate::page::{ColumnBatch, ColumnRole};
+use crate::scan::ScanError;
+use crate::segment::open::OpenSegment;
+
+/// The prefetch window starts small, because early predictions are poor and a scan may stop soon.
+const WINDOW_PAGES_MIN: usize = 8;
+const WINDOW_PAGES_MAX: usize = 512;
+const WINDOW_BYTES_MAX: u64 = 16 << 20;
+
+/// A column is expected if half of the pages used it, or this many. This bounds the waits for a rarely used column.
+const MISSES_MAX: u64 = 16;
+
+/// If a scan reads most pages of a segment, it fetches those up to this size whole, so that neighbours share a request.
+/// Their columns would take hundreds of requests per megabyte.
+const SMALL_PAGE_BYTES: u64 = 32 << 10;
+
+/// Maximum number of column roles whose uses are counted. Attribute keys can be generated.
+const ROLES_MAX: usize = 1024;
+
+/// The prefetch state of one loop over pages.
+pub(crate) struct PagePrefetcher {
+    /// The number of tiered pages read, and how many of them used each column.
+    pages: u64,
+    uses: BTreeMap<ColumnRole, u64>,
+    /// The columns to prefetch: those that the caller named, and those that `uses` suggests.
+    known: &'static [ColumnRole],
+    expected: BTreeSet<ColumnRole>,
+    window_pages: usize,
+    /// Segment id and index of the pages in the first half of the window. Any other page moves the window.
+    covered: BTreeSet<(u64, usize)>,
+}
+
+impl Default for PagePrefetcher {
+    fn default() -> Self {
+        let (pages, uses, expected, covered) = Default::default();
+        PagePrefetcher { pages, uses, known: &[], expected, window_pages: WINDOW_PAGES_MIN, covered }
+    }
+}
+
+impl PagePrefetcher {
+    /// Creates a prefetcher for a loop that is known to read `roles` from all its pages.
+    pub(crate) fn expecting(roles: &'static [ColumnRole]) -> Self {
+        PagePrefetcher { known: roles, window_pages: WINDOW_PAGES_MAX, ..PagePrefetcher::default() }
+    }
+
+    /// Same as [`Sources::with_batch`], and prefetches. `upcoming` yields the pages that are likely to follow.
+    pub(crate) fn with_batch<'p, 'a: 'p, T>(
+        &mut self,
+        sources: &Sources<'_>,
+        chunk: &'p ScanChunk<'a>,
+        upcoming: impl Iterator<Item = &'p PageRef<'a>>,
+        visit: impl FnOnce(ColumnBatch<'_>) -> Result<T, ScanError>,
+    ) -> Result<T, ScanError> {
+        let tiered = chunk.page().filter(|page| page.segment.is_tiered());
+        if let Some(page) = tiered {
+            self.advance(sources, once(page).chain(upcoming));
+        }
+        sources.with_batch(chunk, |batch| {
+            let page = batch.page();
+            let visited = visit(batch);
+            if tiered.is_some() {
+                self.record(page.used_columns());
+            }
+            visited
+        })
+    }
+
+    /// Moves the window if necessary. `pages` yields the page that is about to be read, and those that follow.
+    pub(crate) fn advance<'p, 'a: 'p>(
+        &mut self,
+        sources: &Sources<'_>,
+        pages: impl Iterator<Item = &'p PageRef<'a>>,
+    ) {
+        let key = |page: &PageRef<'_>| (page.segment.meta.id, page.index);
+        let mut pages = pages.peekable();
+        if pages.peek().is_none_or(|page| !page.segment.is_tiered() || self.covered.contains(&key(page))) {
+            return;
+        }
+        if !self.covered.is_empty() {
+            self.window_pages = WINDOW_PAGES_MAX.min(4 * self.window_pages);
+        }
+        let window: Vec<_> = pages.filter(|page| page.segment.is_tiered()).take(self.window_pages).collect();
+        let roles = self.known.iter().chain(&self.expected).cloned().collect();
+        let count = prefetch_columns(sources, window.iter().copied(), &roles);
+        let is_last = count == window.len() && count < self.window_pages;
+        self.covered =
+            window.into_iter().take(if is_last { count } else { count.div_ceil(2) }).map(key).collect();
+    }
+
+    fn record(&mut self, used: Vec<ColumnRole>) {
+        self.pages += 1;
+        let is_likely = |uses: u64| uses >= MISSES_MAX || 2 * uses >= self.pages;
+        for role in used {
+            if self.uses.len() < ROLES_MAX || self.uses.contains_key(&role) {
+                let uses = self.uses.entry(role.clone()).or_default();
+                *uses += 1;
+                if is_likely(*uses) && self.expected.insert(role) {
+                    self.covered.clear();
+                }
+            }
+        }
+        self.expected.retain(|role| is_likely(self.uses[role]));
+    }
+}
+
+/// Prefetches some columns of tiered `pages`, and the dictionaries of their segments. Stops at [`WINDOW_BYTES_MAX`], and
+/// returns the number of pages covered.
+pub(crate) fn prefetch_columns<'p, 'a: 'p>(
+    sources: &Sources<'_>,
+    pages: impl Iterator<Item = &'p PageRef<'a>>,
+    roles: &BTreeSet<ColumnRole>,
+) -> usize {
+    // The ranges of a segment are passed on together, so that neighbours share a request.
+    let mut segments: Vec<(&OpenSegment, Vec<Range<u64>>)> = Vec::new();
+    let mut bytes = 0;
+    let mut count = 0;
+    for page in pages {
+        if bytes >= WINDOW_BYTES_MAX {
+            break;
+        }
+        count += 1;
+        // The actual read reports errors.
+        let Ok(directory) = page.segment.directory() else { continue };
+        let mut ranges = directory.column_ranges(page.index, roles);
+        let info = &directory.pages()[page.index];
+        if !ranges.is_empty() && info.bytes <= SMALL_PAGE_BYTES && sources.is_mostly_read(page.segment) {
+            ranges.clear();
+            ranges.push(info.range());
+        }
+        let known = segments.iter().rposition(|(segment, _)| segment.meta.id == page.segment.meta.id);
+        if known.is_none() && !page.segment.has_dictionary() {
+            ranges.push(directory.dictionary_range());
+        }
+        bytes += ranges.iter().map(|range| range.end - range.start).sum::<u64>();
+        match known {
+            Some(index) => segments[index].1.extend(ranges),
+            None => segments.push((page.segment, ranges)),
+        }
+    }
+    // A prefetch can block, so a cancelled scan must not finish the list.
+    let segments = segments.iter().take_while(|_| sources.budget.check().is_ok());
+    segments.for_each(|(segment, ranges)| segment.prefetch(ranges));
+    count
+}
