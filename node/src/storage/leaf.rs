@@ -179,9 +179,11 @@ impl Leaf {
         };
         let cores: Vec<_> = (0..more).map_while(|_| idle_cores.clone().try_acquire_owned().ok()).collect();
         let count = cores.len() + 1;
+        // Consecutive shards are neighbours in a tiered segment, and share requests.
+        let start = |index| shards.len() * index / count;
         let parts = (0..count).map(|index| match partitioning {
             Partitioning::ByLogPage => (pin.log_partition(index, count), shards.iter().copied().collect()),
-            _ => (pin.clone(), shards.iter().copied().skip(index).step_by(count).collect()),
+            _ => (pin.clone(), shards[start(index)..start(index + 1)].iter().copied().collect()),
         });
         (parts.collect(), cores)
     }
