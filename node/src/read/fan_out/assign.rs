@@ -1,6 +1,6 @@
 //! Assigns the shards of a query to replicas. The functions are pure, and assume nothing about placement.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use oteld_cluster::shard_map::Member;
 use oteld_types::{NodeId, ReplicaId, Shard};
@@ -77,13 +77,24 @@ fn cover(shards: &mut [Candidates], replicas: &mut BTreeMap<ReplicaId, Replica>)
     }
 }
 
-/// Gives each shard to the candidate with the fewest shards so far.
+/// Gives the candidates equal numbers of shards. Each gets consecutive shards of a replica set, which are neighbours in
+/// a segment and so share reads.
 fn balance(shards: &[Candidates], replicas: &mut BTreeMap<ReplicaId, Replica>) {
+    let mut counts: BTreeMap<ReplicaId, usize> = BTreeMap::new();
+    let mut by_set: BTreeMap<BTreeSet<ReplicaId>, (Vec<Shard>, Vec<Member>)> = BTreeMap::new();
     for (shard, members) in shards {
-        if let Some(best) = members.iter().min_by_key(|member| replicas[&member.replica].assigned.len()) {
-            entry(replicas, best).assigned.push(*shard);
-        }
+        let Some(best) = members.iter().min_by_key(|member| counts.get(&member.replica)) else { continue };
+        *counts.entry(best.replica).or_default() += 1;
+        let (shards, chosen) =
+            by_set.entry(members.iter().map(|member| member.replica).collect()).or_default();
+        shards.push(*shard);
+        chosen.push(*best);
     }
+    for (shards, mut chosen) in by_set.into_values() {
+        chosen.sort_unstable_by_key(|member| member.replica);
+        chosen.iter().zip(shards).for_each(|(member, shard)| entry(replicas, member).assigned.push(shard));
+    }
+    replicas.values_mut().for_each(|replica| replica.assigned.sort_unstable());
 }
 
 fn entry<'a>(replicas: &'a mut BTreeMap<ReplicaId, Replica>, member: &Member) -> &'a mut Replica {
@@ -98,6 +109,16 @@ mod tests {
 
     use super::*;
     use crate::peers::selector::Suspicion;
+
+    #[test]
+    fn a_wide_query_gives_each_replica_consecutive_shards() {
+        let member =
+            |id: u64| Member { node: NodeId(id), replica: ReplicaId(id.into()), since_epoch: Epoch(1) };
+        let candidates = (0..7).map(|shard| (Shard(shard), Vec::from_iter((1..=3).map(member))));
+        let leaves = assign(candidates.collect(), Spread::Wide, |_| Rank::default());
+        let shards = leaves.iter().map(|(_, shards)| Vec::from_iter(shards.iter().map(|shard| shard.0)));
+        assert_eq!(Vec::from_iter(shards), [vec![0, 1, 2], vec![3, 4], vec![5, 6]]);
+    }
 
     proptest! {
         #[test]
