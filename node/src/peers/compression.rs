@@ -1,10 +1,11 @@
-//! Compresses batches for the append stream, as two zstd frames: the header with the definitions that one replica
-//! lacks, and the rows. gRPC's own compression would compress the rows again for each replica.
+//! Compresses replication traffic with zstd. gRPC's own compression would compress the rows of a batch again for each
+//! replica.
 
 use std::cell::RefCell;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use oteld_rpc::node::Compressed;
 use oteld_store::batch::Batch;
 use zstd::bulk::{Compressor, Decompressor};
 
@@ -36,35 +37,41 @@ impl OutgoingBatch {
 
     /// Returns the frame of the rows. For a large batch, make the first call on the blocking pool.
     pub fn compressed_body(&self) -> &[u8] {
-        self.compressed_body.get_or_init(|| compress(self.batch.body()))
+        self.compressed_body.get_or_init(|| frame(self.batch.body()))
     }
 
-    /// Returns the compressed form of [`Batch::bytes_for`], and its length before compression.
-    pub fn compressed_for(&self, knows: &dyn Fn(u128) -> bool) -> (Bytes, usize) {
+    /// Returns [`Batch::bytes_for`] as two frames: the header with the definitions that the replica lacks, and the rows.
+    pub fn compressed_for(&self, knows: &dyn Fn(u128) -> bool) -> Compressed {
         let head = self.batch.head_for(knows);
-        let frames = [&compress(&head), self.compressed_body()].concat();
-        (frames.into(), head.len() + self.batch.body().len())
+        let frames = [&frame(&head), self.compressed_body()].concat().into();
+        Compressed { frames, uncompressed_len: (head.len() + self.batch.body().len()) as u32 }
     }
 }
 
-fn compress(bytes: &[u8]) -> Vec<u8> {
+/// Compresses a message of less than 4 GiB.
+pub fn compress(bytes: &[u8]) -> Compressed {
+    Compressed { frames: frame(bytes).into(), uncompressed_len: bytes.len() as u32 }
+}
+
+fn frame(bytes: &[u8]) -> Vec<u8> {
     COMPRESSOR
         .with_borrow_mut(|compressor| compressor.compress(bytes))
         .expect("the output has room for any input")
 }
 
-/// Reverses [`OutgoingBatch::compressed_for`].
+/// Reverses [`compress`] and [`OutgoingBatch::compressed_for`].
 ///
 /// # Errors
-/// Fails if `len` exceeds the message limit, or if the frames are corrupt or hold more than `len` bytes.
-pub fn decompress(frames: &[u8], len: usize) -> Result<Bytes, String> {
+/// Fails if the stated length exceeds the message limit, or if the frames are corrupt or hold more than that length.
+pub fn decompress(Compressed { frames, uncompressed_len }: &Compressed) -> Result<Bytes, String> {
+    let len = *uncompressed_len as usize;
     if len > MESSAGE_BYTES_MAX {
-        return Err(format!("the batch has {len} bytes, over the limit of {MESSAGE_BYTES_MAX}"));
+        return Err(format!("the message has {len} bytes, over the limit of {MESSAGE_BYTES_MAX}"));
     }
     let mut bytes = Vec::with_capacity(len);
     let decompressed =
         DECOMPRESSOR.with_borrow_mut(|context| context.decompress_to_buffer(frames, &mut bytes));
-    decompressed.map_err(|error| format!("cannot decompress the batch: {error}"))?;
+    decompressed.map_err(|error| format!("cannot decompress the message: {error}"))?;
     Ok(bytes.into())
 }
 
@@ -91,17 +98,21 @@ mod tests {
             let outgoing = OutgoingBatch::new(batch(signal));
             for modulus in [1, 2, u128::MAX] {
                 let knows = |hash: u128| hash.is_multiple_of(modulus);
-                let (frames, len) = outgoing.compressed_for(&knows);
-                assert_eq!(decompress(&frames, len), Ok(outgoing.batch().bytes_for(&knows)));
+                assert_eq!(
+                    decompress(&outgoing.compressed_for(&knows)),
+                    Ok(outgoing.batch().bytes_for(&knows))
+                );
             }
         }
     }
 
     #[test]
     fn wrong_lengths_and_truncated_frames_are_errors() {
-        let (frames, len) = OutgoingBatch::new(batch(Signal::Logs)).compressed_for(&|_| false);
-        assert!(decompress(&frames, len - 1).is_err());
-        assert!(decompress(&frames, usize::MAX).is_err());
-        assert!(decompress(&frames[..frames.len() - 1], len).is_err());
+        let valid = OutgoingBatch::new(batch(Signal::Logs)).compressed_for(&|_| false);
+        for uncompressed_len in [valid.uncompressed_len - 1, u32::MAX] {
+            assert!(decompress(&Compressed { uncompressed_len, ..valid.clone() }).is_err());
+        }
+        let frames = valid.frames.slice(..valid.frames.len() - 1);
+        assert!(decompress(&Compressed { frames, ..valid }).is_err());
     }
 }

@@ -42,12 +42,8 @@ impl Appender {
     async fn try_append(&self, request: AppendRequest) -> Result<Vec<PartReply>, Refusal> {
         let envelope = request.envelope.unwrap_or_default();
         self.fence.admit(&envelope).await?;
-        let bytes = match request.uncompressed_len {
-            Some(len) => {
-                decompress(&request.batch, len as usize).map_err(|error| refuse(Reason::Malformed, error))?
-            }
-            None => request.batch,
-        };
+        let bytes = request.compressed_batch.as_ref().map_or(Ok(request.batch), decompress);
+        let bytes = bytes.map_err(|error| refuse(Reason::Malformed, error))?;
         let batch = Batch::parse(bytes).map_err(|error| refuse(Reason::Malformed, error.to_string()))?;
 
         // From here until the rows are published no epoch changes.

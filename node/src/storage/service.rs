@@ -20,6 +20,7 @@ use oteld_rpc::node::{
     SnapshotIdsRequest, SnapshotReply, SnapshotRequest, StatusReply, StatusRequest, TailReply, TailRequest,
     WriteBackReply, WriteBackRequest,
 };
+use oteld_store::batch::Batch;
 use oteld_store::model::{Shard, Signal, Window};
 use oteld_store::{Store, TailError};
 use oteld_types::{LogPrefix, ReplicaId};
@@ -27,11 +28,11 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{Instant, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
-use tonic::codec::CompressionEncoding;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::cluster_view::ClusterView;
 use crate::peers::READ_BARRIER_TIMEOUT;
+use crate::peers::compression::compress;
 use crate::peers::connections::MESSAGE_BYTES_MAX;
 use crate::peers::envelope::{refuse, replica_bytes, replica_of, request_id_of};
 use crate::peers::own_status::OwnStatusSource;
@@ -99,9 +100,7 @@ impl NodeService {
     }
 
     pub fn into_server(self) -> NodeServer<Self> {
-        // A response is compressed only if its request asks for that.
         NodeServer::new(self)
-            .send_compressed(CompressionEncoding::Zstd)
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX)
     }
@@ -285,13 +284,11 @@ impl Node for NodeService {
             let batches = self.parts()?.store.read_parts(&positions).await;
             batches.map_err(|error| refuse(Reason::Internal, error.to_string()))
         };
-        let replies: Vec<Result<FetchReply, Status>> = match fetched.await {
-            Err(refusal) => vec![Ok(refused(refusal))],
-            Ok(batches) => (batches.into_iter())
-                .map(|batch| Ok(FetchReply { refusal: None, batch: batch.bytes().clone() }))
-                .collect(),
-        };
-        Ok(Response::new(Box::pin(futures_util::stream::iter(replies))))
+        let reply = |batch: Batch| Ok(FetchReply { refusal: None, batch: Some(compress(batch.bytes())) });
+        Ok(Response::new(match fetched.await {
+            Ok(batches) => Box::pin(futures_util::stream::iter(batches).map(reply)),
+            Err(refusal) => Box::pin(futures_util::stream::iter([Ok(refused(refusal))])),
+        }))
     }
 
     async fn snapshot(

@@ -10,21 +10,22 @@ use oteld_env::bound;
 use oteld_rpc::node::node_client::NodeClient;
 use oteld_rpc::node::refusal::Reason;
 use oteld_rpc::node::{
-    Envelope, FetchReply, FetchRequest, LogPosition as WirePosition, Refusal, ShardSince,
-    TailEntry as WireEntry, TailInstall as WireInstall, TailReply, TailRequest,
+    Compressed, Envelope, FetchReply, FetchRequest, LogPosition as WirePosition, Refusal, ShardSince,
+    TailEntries, TailEntry as WireEntry, TailInstall as WireInstall, TailReply, TailRequest,
 };
 use oteld_store::batch::Batch;
 use oteld_store::model::{RequestId, Shard, Signal, Window};
 use oteld_store::{Source, Store, StoreError, TailEntry, TailInstall, TailPage};
 use oteld_types::{LogPosition, LogPrefix, ReplicaId};
+use prost::Message;
 use thiserror::Error;
 use tokio::sync::watch;
 use tokio::time::timeout;
-use tonic::codec::CompressionEncoding;
 use tonic::transport::Channel;
 use tracing::debug;
 
 use crate::cluster_view::ClusterView;
+use crate::peers::compression::{compress, decompress};
 use crate::peers::envelope::{envelope, needed_configs, replica_of, shard_epochs};
 use crate::peers::positions::{from_wire, position_from_wire, to_wire};
 use crate::storage::fence::Fence;
@@ -118,12 +119,11 @@ impl Fetcher<'_> {
         // List ids before fetching bodies: most parts have already arrived directly from a front.
         let after = self.cursor();
         let reply = self.page(after).await?;
-        let listed: Vec<TailEntry> = reply
+        let listed = reply
             .entries
-            .iter()
-            .map(entry_from_wire)
-            .collect::<Option<_>>()
-            .ok_or_else(|| FetchError::Malformed("invalid WAL entry in the tail response".into()))?;
+            .as_ref()
+            .map_or(Ok(Vec::new()), entries_from_wire)
+            .map_err(FetchError::Malformed)?;
         let lacking = self.missing_parts(listed, after).await?;
         if !lacking.is_empty() {
             debug!(peer = %self.peer, parts = lacking.len(), "fetching missing parts");
@@ -188,11 +188,6 @@ impl Fetcher<'_> {
         Ok(lacking)
     }
 
-    /// Returns a client that asks for compressed responses. Segments, which `self.client` copies, are compressed already.
-    fn compressed_client(&self) -> NodeClient<Channel> {
-        self.client.clone().accept_compressed(CompressionEncoding::Zstd)
-    }
-
     /// Handles a record in the peer's WAL that says it installed a third replica's snapshot. The snapshot's
     /// rows are not in that WAL, so this advances the cursor up to the record and waits for them to arrive
     /// from the third replica.
@@ -231,7 +226,7 @@ impl Fetcher<'_> {
                 entries_max: bound("tail entries", ENTRIES_MAX as usize) as u32,
                 wait_ms_max: if self.is_in_sync { LONG_POLL_TIMEOUT.as_millis() as u32 } else { 0 },
             };
-            let reply = self.compressed_client().tail(request).await?.into_inner();
+            let reply = self.client.tail(request).await?.into_inner();
             match reply.refusal {
                 Some(refusal) => self.learn(FetchError::Refused(refusal)).await?,
                 None => return Ok(reply),
@@ -277,7 +272,7 @@ impl Fetcher<'_> {
     ) -> Result<(), FetchError> {
         let positions = entries.iter().map(|entry| position_to_wire(entry.position)).collect();
         let request = FetchRequest { envelope: Some(self.envelope()?), positions };
-        let replies = self.compressed_client().fetch(request).await?.into_inner();
+        let replies = self.client.fetch(request).await?.into_inner();
         // Append concurrently, so that many batches share one WAL fsync.
         let mut kept = replies.map(|reply| self.append_fetched(reply)).buffer_unordered(APPENDS_MAX);
         while let Some(parts) = kept.next().await {
@@ -296,6 +291,7 @@ impl Fetcher<'_> {
         if let Some(refusal) = refusal {
             return Err(FetchError::Refused(refusal));
         }
+        let batch = decompress(&batch.unwrap_or_default()).map_err(FetchError::Malformed)?;
         let batch = Batch::parse(batch).map_err(|error| FetchError::Malformed(error.to_string()))?;
         let wanted: Vec<usize> = (0..batch.parts().len())
             .filter(|index| self.shards.contains_key(&batch.parts()[*index].shard))
@@ -343,7 +339,7 @@ impl FetchError {
 pub fn page_to_wire(page: &TailPage) -> TailReply {
     TailReply {
         refusal: None,
-        entries: page.entries.iter().map(entry_to_wire).collect(),
+        entries: (!page.entries.is_empty()).then(|| entries_to_wire(&page.entries)),
         covered: Some(to_wire(page.covered)),
         has_more: page.has_more,
         installs: page.installs.iter().map(install_to_wire).collect(),
@@ -369,6 +365,18 @@ fn install_from_wire(install: &WireInstall) -> Option<TailInstall> {
     let shards = install.shards.iter().map(|since| (Shard(since.shard), since.epoch)).collect();
     let source = Source { replica, held: from_wire(install.held?), shards };
     Some(TailInstall { before: from_wire(install.before?), source })
+}
+
+/// Compresses a listing, in which the parts of a request repeat its id and digest.
+fn entries_to_wire(entries: &[TailEntry]) -> Compressed {
+    compress(&TailEntries { entries: entries.iter().map(entry_to_wire).collect() }.encode_to_vec())
+}
+
+fn entries_from_wire(compressed: &Compressed) -> Result<Vec<TailEntry>, String> {
+    let TailEntries { entries } =
+        TailEntries::decode(decompress(compressed)?).map_err(|error| error.to_string())?;
+    let entries: Option<_> = entries.iter().map(entry_from_wire).collect();
+    entries.ok_or_else(|| "invalid WAL entry in the tail response".to_owned())
 }
 
 fn entry_to_wire(entry: &TailEntry) -> WireEntry {

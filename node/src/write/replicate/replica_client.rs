@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use oteld_env::Env;
 use oteld_rpc::node::refusal::Reason;
 use oteld_rpc::node::{AppendReply, AppendRequest, Envelope};
@@ -171,7 +172,7 @@ impl ReplicaClient {
 fn local_request(envelope: Envelope, batch: &Batch, known: &Mutex<KnownDefinitions>) -> AppendRequest {
     let known = known.lock();
     let batch = batch.bytes_for(&|hash| known.contains(hash));
-    AppendRequest { sequence: 0, envelope: Some(envelope), batch, uncompressed_len: None }
+    AppendRequest { sequence: 0, envelope: Some(envelope), batch, compressed_batch: None }
 }
 
 fn remote_request(
@@ -181,8 +182,8 @@ fn remote_request(
     known: &Mutex<KnownDefinitions>,
 ) -> AppendRequest {
     let known = known.lock();
-    let (batch, len) = batch.compressed_for(&|hash| known.contains(hash));
-    AppendRequest { sequence, envelope: Some(envelope), batch, uncompressed_len: Some(len as u32) }
+    let compressed_batch = Some(batch.compressed_for(&|hash| known.contains(hash)));
+    AppendRequest { sequence, envelope: Some(envelope), batch: Bytes::new(), compressed_batch }
 }
 
 /// Runs the append stream, reconnecting after failures, until `queue` is closed.
