@@ -175,7 +175,7 @@ async fn a_selective_scan_takes_only_its_columns() {
 }
 
 #[tokio::test]
-async fn a_full_scan_takes_the_columns_of_large_pages_and_all_of_small_ones() {
+async fn a_full_scan_takes_only_its_columns_of_large_pages() {
     for signal in [Signal::Logs, Signal::Traces] {
         for (shards, share_max) in [(2, 0.25), (SHARDS, 0.95)] {
             let cold = ColdStore::new(signal, shards).await;
