@@ -241,9 +241,22 @@ async fn a_cached_result_includes_late_data_that_another_front_acknowledged() {
     };
     write(1).await;
     write(9).await;
-    assert_points(2).await;
-    assert_points(2).await;
-    cluster.fronts[0].exports(&["oteld_query_cache_steps_total{result=\"hit\"} 18"]).await;
+    let hits = async || {
+        let metrics = reader.http.get(format!("{}/metrics", reader.query)).send().await.unwrap();
+        let metrics = metrics.text().await.unwrap();
+        let line = metrics
+            .lines()
+            .find_map(|line| line.strip_prefix("oteld_query_cache_steps_total{result=\"hit\"} "));
+        line.unwrap().parse::<u64>().unwrap()
+    };
+    // A hedge changes the replica that serves a query, which invalidates its cached steps.
+    until("both queries hit the cache", async || {
+        let before = hits().await;
+        assert_points(2).await;
+        let steps = hits().await - before;
+        if steps == 18 { Ok(()) } else { Err(format!("{steps} steps")) }
+    })
+    .await;
     write(4).await;
     assert_points(3).await;
 }

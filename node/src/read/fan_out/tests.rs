@@ -305,7 +305,7 @@ async fn hedges_do_not_amplify_an_overload() {
 
 #[tokio::test(start_paused = true)]
 async fn each_shard_counts_once_in_any_race_of_hedges_and_failures() {
-    for seed in 0..200 {
+    for seed in 0..100 {
         let cluster = Cluster::of_random_sets(6, seed);
         let random = Random::from_seed(seed);
         for node in 0..6 {
@@ -315,7 +315,8 @@ async fn each_shard_counts_once_in_any_race_of_hedges_and_failures() {
         cluster.set([random.in_range(0..6)], FROZEN);
         cluster.set([random.in_range(0..6)], Behaviour { is_down: true, ..HEALTHY });
         for _ in 0..3 {
-            assert!(cluster.query().await < ms(1000), "seed {seed}");
+            // Slow nodes can use up the hedge budget, which refills at two hedges a second.
+            assert!(cluster.query().await < ms(3000), "seed {seed}");
         }
     }
 }

@@ -125,7 +125,6 @@ impl ColdStore {
         let downloads = self.recorder.take();
         let share = downloads.bytes as f64 / self.store.status().tiered_bytes as f64;
         let round_trips = downloads.round_trips;
-        eprintln!("MEASURED {} {share:.3} {round_trips}", std::panic::Location::caller());
         assert!(
             share > 0.0 && share <= share_max && round_trips <= round_trips_max,
             "{share:.3} in {round_trips}"
