@@ -10,9 +10,10 @@ pub(super) fn three() -> Shape {
     Shape::of(Topology::new(3, 0, 2), 3)
 }
 
-/// A cluster that is read constantly, and in which every shard keeps its three replicas.
+/// A cluster that is read constantly, and in which every shard keeps its three replicas. Its WALs are as long as
+/// in production, so that no replica needs a snapshot.
 pub(super) fn three_without_moves() -> Shape {
-    let shape = three().impatient();
+    let shape = Shape { wal_keep_bytes: 256 << 20, ..three().impatient() };
     Shape { plan: Plan { move_pause_ms: 90_000..90_001, ..shape.plan }, ..shape }
 }
 

@@ -47,9 +47,6 @@ const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(5);
 /// so cannot serve them from its WAL. After this, a snapshot catch-up starts.
 const SOURCE_WAIT: Duration = Duration::from_secs(1);
 
-/// How long a part that a peer has may take to arrive from its front, before it is fetched.
-const IN_FLIGHT_WAIT: Duration = Duration::from_millis(250);
-
 /// Result of one replication round with a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Progress {
@@ -180,7 +177,7 @@ impl Fetcher<'_> {
         let mut lacking = self.store.missing_parts(&listed).await.map_err(failed)?;
         let mut may_wait = self.is_in_sync;
         while may_wait && !lacking.is_empty() {
-            let has_waited = self.pacer.pause(self.peer, cursor.position(), IN_FLIGHT_WAIT).await;
+            let has_waited = self.pacer.pause(self.peer, cursor.position(), self.pacer.interval / 4).await;
             let still_lacking = self.store.missing_parts(&lacking).await.map_err(failed)?;
             may_wait = has_waited && still_lacking.len() <= lacking.len() / 2;
             lacking = still_lacking;

@@ -25,7 +25,7 @@ use crate::storage::replication::catch_up;
 use crate::storage::replication::catch_up::CatchUp;
 use crate::storage::replication::fetch_groups::{GroupPlan, GroupState, Memberships, arrange};
 use crate::storage::replication::fetcher::{FetchError, Fetcher, Progress, cursor};
-use crate::storage::replication::pacing::{Pacer, TAIL_INTERVAL};
+use crate::storage::replication::pacing::Pacer;
 
 /// Backoff after a failure to tail a peer.
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), RETRY_BACKOFF_MAX);
@@ -76,6 +76,7 @@ impl Fetchers {
         connections: Peers,
         stop: CancellationToken,
     ) -> Arc<Self> {
+        let pacer = Pacer::new(store.options().wal_retention_bytes);
         let fetchers = Arc::new(Fetchers {
             env,
             store,
@@ -85,7 +86,7 @@ impl Fetchers {
             peers: RwLock::default(),
             catching_up: tokio::sync::Mutex::default(),
             progress: catch_up::Progress::default(),
-            pacer: Pacer::default(),
+            pacer,
             changes: watch::Sender::new(0),
             logged_behind: AtomicBool::new(true),
         });
@@ -288,7 +289,7 @@ impl Fetchers {
                             .pause(
                                 replica,
                                 cursor(&self.store, replica, &group.shards).position(),
-                                TAIL_INTERVAL,
+                                self.pacer.interval,
                             )
                             .await;
                     }

@@ -6,20 +6,37 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use oteld_env::bound;
 use oteld_types::{LogPosition, ReplicaId};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-/// The pause between two rounds with a peer. A write that missed a replica reaches it about this much later.
-pub(super) const TAIL_INTERVAL: Duration = Duration::from_secs(1);
+/// The longest pause between two rounds with a peer. A write that missed a replica reaches it about this much later.
+const INTERVAL_MAX: Duration = Duration::from_secs(1);
 
-/// The highest position in each peer's WAL that anyone has waited for.
-#[derive(Debug, Default)]
+/// An upper bound on the growth of a WAL.
+const WAL_BYTES_PER_SECOND: usize = 256 << 20;
+
+/// Times the pauses of a store's fetchers.
+#[derive(Debug)]
 pub struct Pacer {
+    /// The pause between two rounds with a peer.
+    pub(super) interval: Duration,
+    /// The highest position in each peer's WAL that anyone has waited for.
     wanted: watch::Sender<BTreeMap<ReplicaId, LogPosition>>,
 }
 
 impl Pacer {
+    /// Creates a pacer for peers that retain `wal_retention_bytes` of flushed WAL. A pause must not outlast that, or it
+    /// would force a snapshot.
+    pub(super) fn new(wal_retention_bytes: u64) -> Self {
+        let seconds = wal_retention_bytes as f64 / bound("WAL bytes per second", WAL_BYTES_PER_SECOND) as f64;
+        Pacer {
+            interval: Duration::from_secs_f64(seconds).min(INTERVAL_MAX),
+            wanted: watch::Sender::default(),
+        }
+    }
+
     /// Makes the fetchers of `peer` skip their pauses until they reach `position`.
     pub(super) fn want(&self, peer: ReplicaId, position: LogPosition) {
         self.wanted.send_if_modified(|wanted| {
@@ -55,21 +72,27 @@ mod tests {
         LogPosition { boot: 1, sequence }
     }
 
+    #[test]
+    fn a_short_wal_shortens_the_interval() {
+        let interval_ms = |mebibytes: u64| Pacer::new(mebibytes << 20).interval.as_millis();
+        assert_eq!([0, 64, 256, 1024].map(interval_ms), [0, 250, 1000, 1000]);
+    }
+
     #[tokio::test(start_paused = true)]
     async fn only_a_later_position_of_the_same_peer_ends_a_pause() {
-        let pacer = Pacer::default();
+        let pacer = Pacer::new(0);
         pacer.want(ReplicaId(1), at(5));
         pacer.want(ReplicaId(1), at(3));
         pacer.want(ReplicaId(2), at(9));
-        assert!(!pacer.pause(ReplicaId(1), at(4), TAIL_INTERVAL).await);
-        assert!(pacer.pause(ReplicaId(1), at(5), TAIL_INTERVAL).await);
+        assert!(!pacer.pause(ReplicaId(1), at(4), INTERVAL_MAX).await);
+        assert!(pacer.pause(ReplicaId(1), at(5), INTERVAL_MAX).await);
 
         let begun = Instant::now();
         let query = async {
-            sleep(TAIL_INTERVAL / 4).await;
+            sleep(INTERVAL_MAX / 4).await;
             pacer.want(ReplicaId(1), at(6));
         };
-        tokio::join!(pacer.pause(ReplicaId(1), at(5), TAIL_INTERVAL), query);
-        assert_eq!(begun.elapsed(), TAIL_INTERVAL / 4);
+        tokio::join!(pacer.pause(ReplicaId(1), at(5), INTERVAL_MAX), query);
+        assert_eq!(begun.elapsed(), INTERVAL_MAX / 4);
     }
 }
