@@ -158,7 +158,7 @@ pub enum Fault {
     Responses {
         node: String,
     },
-    /// Alternately stops a node for [`SLOW_STOPPED_MS`] and runs it for [`SLOW_RUNNING_MS`].
+    /// Alternately stops a node for `SLOW_STOPPED_MS` and runs it for `SLOW_RUNNING_MS`.
     Slow {
         node: String,
     },

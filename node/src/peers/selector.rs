@@ -152,7 +152,7 @@ impl ReplicaSelector {
         InFlight { selector: self, node, started: Instant::now() }
     }
 
-    /// Ranks `node` behind the others for [`SUSPECT_DURATION`].
+    /// Ranks `node` behind the others for `SUSPECT_DURATION`.
     pub fn suspect(&self, node: NodeId, suspicion: Suspicion) {
         let now = Instant::now();
         let mut state = self.state.lock();

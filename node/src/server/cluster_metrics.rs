@@ -16,7 +16,7 @@ use crate::telemetry::metrics::Metric;
 const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The latest cluster status of a meta node, as metrics. Clones share their state.
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub(super) struct ClusterMetrics(Arc<Mutex<Summary>>);
 
 #[derive(Clone, Default)]
@@ -72,6 +72,12 @@ impl Summary {
 }
 
 impl ClusterMetrics {
+    /// Starts with the local node, because OTLP export knows only the metrics that exist at startup.
+    pub(super) fn new(own_name: &str) -> Self {
+        let own = NodeSummary { name: own_name.to_owned(), is_slow: false, clock_offset_ms: 0 };
+        ClusterMetrics(Arc::new(Mutex::new(Summary { nodes: vec![own], ..Summary::default() })))
+    }
+
     /// Refreshes the metrics until cancelled.
     pub(super) async fn refresh(self, gatherer: Gatherer) {
         loop {

@@ -79,7 +79,8 @@ impl NodeMetrics {
     ) -> Self {
         let env = env.clone();
         let config = config.clone();
-        let (cluster, sockets, accepted, segment_stats) = Default::default();
+        let cluster = ClusterMetrics::new(&config.node.name);
+        let (sockets, accepted, segment_stats) = Default::default();
         NodeMetrics(Arc::new(Inner {
             env,
             config,

@@ -222,7 +222,10 @@ impl Bucket {
         });
         for (_, part) in taken {
             match selected.last_mut() {
-                Some(last) if last.batch.is(&part.batch) => last.parts.push(part.index),
+                // An append that had to wait for some of its parts adds them after later ones.
+                Some(last) if last.batch.is(&part.batch) && last.parts.last() < Some(&part.index) => {
+                    last.parts.push(part.index);
+                }
                 _ => selected.push(MemParts { batch: part.batch.clone(), parts: vec![part.index] }),
             }
         }
@@ -386,5 +389,32 @@ impl Memtable {
             bucket.parts.read().parts.iter().map(|(_, part)| part.clone()).collect::<Vec<_>>()
         };
         self.buckets.values().flat_map(parts_of)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use oteld_env::Random;
+
+    use super::*;
+    use crate::batch::PartRows;
+    use crate::model::sample::Sample;
+
+    #[test]
+    fn parts_added_out_of_order_are_selected_in_ascending_runs() {
+        let tenant = Tenant::default();
+        let request = RequestId(1);
+        let sample = Sample { tenant: tenant.clone(), time_unix_nano: 1..1000, request };
+        let part = |shard| {
+            let rows = sample.rows(&Random::from_seed(1), Signal::Logs, 5);
+            PartRows { request, digest: 1, tenant: tenant.clone(), shard: Shard(shard), epoch: 1, rows }
+        };
+        let batch = Batch::encode(Signal::Logs, (0..3).map(part).collect());
+        let bucket = Bucket::default();
+        for index in [0, 2, 1] {
+            bucket.push(MemPart { batch: batch.clone(), index }, 0);
+        }
+        let runs = bucket.select(0..3, &tenant, |_, _| true).into_iter().map(|run| run.parts);
+        assert_eq!(Vec::from_iter(runs), [vec![0, 2], vec![1]]);
     }
 }
