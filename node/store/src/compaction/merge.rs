@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
+use super::page_copy::CopyPlan;
 use super::record_merge::{self, MergeRow};
 use super::series_merge::{MergeInput, SeriesMerge};
 use crate::engine::{Engine, segments_dir};
@@ -73,14 +74,15 @@ fn write_file(
         .map_err(|error| write_error(&error))?
         .with_classifier(engine.options.record_classifier);
     // Compressed data stays compressed when it is merged with late data.
-    if is_final || inputs.iter().any(|input| input.is_compressed()) {
+    let is_compressed = is_final || inputs.iter().any(|input| input.is_compressed());
+    if is_compressed {
         writer.enable_compression();
     }
 
-    let mut count = 0_u64;
-    if signal == Signal::Metrics {
+    if let Some(plan) = CopyPlan::new(&inputs, target.selection, floors, is_compressed) {
+        plan.execute(engine, &inputs, &mut writer)?;
+    } else if signal == Signal::Metrics {
         each_series(engine, target.selection, &inputs, floors, |shard, tenant, dictionary, chunk| {
-            count += 1;
             writer.push_series(shard, tenant, dictionary, chunk).map_err(|error| write_error(&error))
         })?;
     } else {
@@ -90,7 +92,6 @@ fn write_file(
             &inputs,
             floors,
             |shard, tenant, key, mut record: RecordRef| {
-                count += 1;
                 if record.has_events() && oteld_env::mutant("events-lost-in-merges") {
                     record = without_events(&record);
                 }
@@ -100,7 +101,7 @@ fn write_file(
     }
 
     // The selection and the retention floors may have removed every row.
-    if count == 0 {
+    if writer.is_empty() {
         return Ok(None);
     }
 

@@ -5,6 +5,7 @@ pub(crate) mod digest;
 pub(crate) mod flush;
 pub(crate) mod merge;
 pub(crate) mod level_zero;
+mod page_copy;
 mod pick;
 mod record_merge;
 pub(crate) mod series_merge;
@@ -177,10 +178,11 @@ impl Engine {
         // never compacted.
         let own = window.iter().filter(|segment| !segment.meta.is_shared());
         let (tiered, local): (Vec<_>, Vec<_>) = own.partition(|segment| segment.is_tiered());
-        let [tiered, local] = [tiered, local].map(|some| some.into_iter().map(candidate).collect::<Vec<_>>());
         let is_incomplete =
-            |segment: &&Candidate| classes.is_none_or(|classes| segment.bytes < classes.complete_bytes);
-        let incomplete: Vec<Candidate> = local.iter().filter(is_incomplete).copied().collect();
+            |segment: &&Arc<OpenSegment>| classes.is_none_or(|classes| !is_complete(segment, classes));
+        let incomplete = local.iter().copied().filter(is_incomplete).collect();
+        let [tiered, local, incomplete] =
+            [tiered, local, incomplete].map(|some| some.into_iter().map(candidate).collect::<Vec<_>>());
         // Complete segments are merged only to remove the duplicates that a catch-up can leave.
         let when_idle =
             if window.iter().any(|segment| segment.meta.is_installed) { &local } else { &incomplete };
@@ -320,6 +322,11 @@ fn candidate(segment: &Arc<OpenSegment>) -> Candidate {
     let SegmentMeta { id, level, info, summary, .. } = &segment.meta;
     // Use the uncompressed size. Otherwise segments too large to merge would become eligible once compressed.
     Candidate { id: *id, level: *level, bytes: info.bytes.max(summary.uncompressed_bytes) }
+}
+
+fn is_complete(segment: &Arc<OpenSegment>, classes: SizeClasses) -> bool {
+    let SegmentMeta { info, summary, .. } = &segment.meta;
+    classes.is_complete(candidate(segment).bytes, info.shards.len(), summary.uncompressed_bytes > 0)
 }
 
 /// Returns true if a segment has rows in any shard that has not been dropped.

@@ -33,6 +33,12 @@ impl SizeClasses {
         SizeClasses { medium_bytes: bytes_max / 256, complete_bytes: bytes_max / 4 }
     }
 
+    /// Returns whether a segment is complete. A compressed one also is if its shards have half the medium size on
+    /// average. That still holds after a move has extracted some shards, so the move causes no merges.
+    pub(crate) fn is_complete(self, bytes: u64, shards: usize, is_compressed: bool) -> bool {
+        bytes >= self.complete_bytes || is_compressed && bytes / shards.max(1) as u64 >= self.medium_bytes / 2
+    }
+
     /// Same as [`pick`], for segments that are not complete.
     pub(crate) fn pick(self, segments: &[Candidate], fan_in: usize) -> Option<Vec<u64>> {
         let (mut medium, small): (Vec<Candidate>, Vec<_>) =
@@ -178,6 +184,13 @@ mod tests {
         let segments = segments.collect::<Vec<_>>();
         let classes = SizeClasses::new(512 << 20);
         assert_eq!([3, 4].map(|fan_in| classes.pick(&segments, fan_in)), [Some(vec![1, 2, 4]), None]);
+    }
+
+    #[test]
+    fn shards_of_a_complete_segment_stay_complete() {
+        let classes = SizeClasses::new(512 << 20);
+        assert!(classes.is_complete(128 << 20, 64, true) && classes.is_complete(14 << 20, 8, true));
+        assert!(!classes.is_complete(14 << 20, 64, true) && !classes.is_complete(14 << 20, 8, false));
     }
 
     #[test]

@@ -7,7 +7,7 @@ use foldhash::HashSet;
 use super::bloom::{FilterShape, STRIPES};
 use super::dictionaries::{DictionariesBuilder, Listing};
 use super::ngrams::{self, NgramSet};
-use super::{FILTER_KINDS, KeySummary, PageSummary, ZoneMap, trace_id_hash, value_hasher};
+use super::{FILTER_KINDS, KeySummary, PageFilters, PageSummary, ZoneMap, trace_id_hash, value_hasher};
 use crate::attributes::Shapes;
 use crate::column::{RecentRows, Scalar, canonical};
 use crate::model::Stream;
@@ -59,7 +59,7 @@ pub(crate) struct SpanColumns<'a> {
 pub(crate) struct IndexBuilder {
     /// The filter of each page, by kind.
     filters: [Vec<Vec<u8>>; FILTER_KINDS],
-    dictionaries: DictionariesBuilder,
+    pub dictionaries: DictionariesBuilder,
     /// The keys of the current page.
     values: HashSet<u64>,
     ngrams: Option<[NgramSet; 2]>,
@@ -125,6 +125,11 @@ impl IndexBuilder {
             ..PageSummary::default()
         };
         self.finish_page(summary, page_bytes * FILTERS_PERCENT / 100, false)
+    }
+
+    /// Adds the next page, whose filters were built for another segment.
+    pub(crate) fn add_filters(&mut self, filters: PageFilters) {
+        self.filters.iter_mut().zip(filters).for_each(|(of_kind, filter)| of_kind.push(filter));
     }
 
     /// Builds the filters of the current page in `available` bytes.

@@ -4,6 +4,7 @@
 //! marked as overflowed, and queries then scan the pages instead.
 
 use std::collections::BTreeMap;
+use std::iter;
 
 use foldhash::{HashMap, HashSet};
 
@@ -40,6 +41,17 @@ impl Listing {
             Listing::Values(key) => [&[4], key.as_bytes()].concat(),
         }
     }
+
+    fn from_name(name: &[u8]) -> Option<Self> {
+        Some(match name {
+            [0] => Listing::Operations,
+            [1] => Listing::SpanKeys,
+            [2] => Listing::EventKeys,
+            [3] => Listing::LinkKeys,
+            [4, key @ ..] => Listing::Values(str::from_utf8(key).ok()?.to_owned()),
+            _ => return None,
+        })
+    }
 }
 
 #[derive(Debug, Default)]
@@ -52,9 +64,11 @@ struct Dictionary {
 
 /// Collects the dictionaries of a segment. Groups must be added in ascending order.
 #[derive(Debug, Default)]
-pub(super) struct DictionariesBuilder {
+pub(crate) struct DictionariesBuilder {
     dictionaries: BTreeMap<Listing, Dictionary>,
     bytes: usize,
+    /// Whether a group was copied from a segment without dictionaries.
+    is_incomplete: bool,
 }
 
 impl DictionariesBuilder {
@@ -110,12 +124,37 @@ impl DictionariesBuilder {
                 || dictionary.bytes + encoded.len() > DICTIONARY_BYTES_MAX
             {
                 self.bytes -= dictionary.bytes;
-                *dictionary = Dictionary { is_overflowed: true, ..Dictionary::default() };
+                *dictionary = Dictionary::overflowed();
                 return;
             }
             dictionary.bytes += encoded.len();
             self.bytes += encoded.len();
             dictionary.entries.insert(encoded.clone(), vec![group]);
+        }
+    }
+
+    /// Adds the entries of group `from` of another segment as those of group `to`. `may_have_key` tells whether the
+    /// group can have a span attribute.
+    pub(crate) fn copy_group(
+        &mut self,
+        stored: &StoredDictionaries,
+        from: usize,
+        to: u32,
+        may_have_key: impl Fn(&str) -> bool,
+    ) {
+        self.is_incomplete |= stored.0.is_empty();
+        for (listing, dictionary) in &stored.0 {
+            match dictionary {
+                Some(StoredDictionary { entries, by_group }) => {
+                    let Some(own) = by_group.get(&from) else { continue };
+                    self.add(listing.clone(), to, own.iter(), |out, entry| out.extend(&entries[*entry]));
+                }
+                None if matches!(listing, Listing::Values(key) if !may_have_key(key)) => {}
+                None => {
+                    let replaced = self.dictionaries.insert(listing.clone(), Dictionary::overflowed());
+                    self.bytes -= replaced.map_or(0, |dictionary| dictionary.bytes);
+                }
+            }
         }
     }
 
@@ -128,7 +167,8 @@ impl DictionariesBuilder {
             .map(|(listing, dictionary)| (listing.name(), dictionary.encode()))
             .collect();
         let names: usize = encoded.iter().map(|(name, _)| name.len() + 4).sum();
-        let Some(mut available) = bytes_max.checked_sub(names).filter(|_| self.bytes <= BYTES_MAX) else {
+        let is_complete = !self.is_incomplete && self.bytes <= BYTES_MAX;
+        let Some(mut available) = bytes_max.checked_sub(names).filter(|_| is_complete) else {
             return Vec::new();
         };
         let operations = Listing::Operations.name();
@@ -147,6 +187,10 @@ impl DictionariesBuilder {
 }
 
 impl Dictionary {
+    fn overflowed() -> Self {
+        Dictionary { is_overflowed: true, ..Dictionary::default() }
+    }
+
     fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
         if !self.is_overflowed {
@@ -165,6 +209,61 @@ impl Dictionary {
     }
 }
 
+/// The decoded dictionaries of a segment. One that overflowed is `None`.
+#[derive(Debug, Default)]
+pub(crate) struct StoredDictionaries(Vec<(Listing, Option<StoredDictionary>)>);
+
+#[derive(Debug)]
+struct StoredDictionary {
+    entries: Vec<Vec<u8>>,
+    /// The indices of each group's entries.
+    by_group: HashMap<usize, Vec<usize>>,
+}
+
+impl StoredDictionaries {
+    pub(crate) fn decode(section: &[u8]) -> Result<Self, FormatError> {
+        let mut reader = Reader::new(section, "dictionaries");
+        let mut dictionaries = Vec::new();
+        while reader.remaining() > 0 {
+            let listing = Listing::from_name(read_field(&mut reader)?).ok_or_else(|| reader.invalid())?;
+            let payload = Some(read_field(&mut reader)?).filter(|payload| !payload.is_empty());
+            dictionaries.push((listing, payload.map(StoredDictionary::decode).transpose()?));
+        }
+        Ok(StoredDictionaries(dictionaries))
+    }
+}
+
+impl StoredDictionary {
+    fn decode(payload: &[u8]) -> Result<Self, FormatError> {
+        let reader = &mut Reader::new(payload, "dictionary");
+        let entries = read_entries(reader)?;
+        let mut by_group = HashMap::<usize, Vec<usize>>::default();
+        for (entry, group) in read_occurrences(reader, entries.len())? {
+            by_group.entry(group).or_default().push(entry);
+        }
+        Ok(StoredDictionary { entries, by_group })
+    }
+}
+
+fn read_field<'a>(reader: &mut Reader<'a>) -> Result<&'a [u8], FormatError> {
+    reader.length().and_then(|len| reader.take(len))
+}
+
+fn read_entries(reader: &mut Reader<'_>) -> Result<Vec<Vec<u8>>, FormatError> {
+    let all = Selection::all(reader.count()?);
+    bytes::decode_plain(reader, &all, |entry| Ok(entry.to_vec()))
+}
+
+/// Reads the groups that follow a dictionary's entries, as (entry, group) pairs.
+fn read_occurrences(
+    reader: &mut Reader<'_>,
+    entries: usize,
+) -> Result<impl Iterator<Item = (usize, usize)> + use<>, FormatError> {
+    let (counts, of_entries) = integers::decode_counts(reader, &Selection::all(entries))?;
+    let groups: Vec<usize> = integers::decode_as(reader, &of_entries)?;
+    Ok(counts.into_iter().enumerate().flat_map(|(entry, count)| iter::repeat_n(entry, count)).zip(groups))
+}
+
 /// Returns the canonical bytes of a dictionary's entries that occur in a group for which `is_selected` is
 /// true; `None` if the dictionary overflowed.
 pub(crate) fn read(
@@ -175,9 +274,8 @@ pub(crate) fn read(
     let mut reader = Reader::new(section, "dictionaries");
     let wanted = listing.name();
     while reader.remaining() > 0 {
-        let mut field = || reader.length().and_then(|len| reader.take(len));
-        let name = field()?;
-        let payload = field()?;
+        let name = read_field(&mut reader)?;
+        let payload = read_field(&mut reader)?;
         if name != wanted {
             continue;
         }
@@ -185,20 +283,16 @@ pub(crate) fn read(
             return Ok(None);
         }
         let reader = &mut Reader::new(payload, "dictionary");
-        let all = Selection::all(reader.count()?);
-        let mut entries = bytes::decode_plain(reader, &all, |entry| Ok(entry.to_vec()))?;
+        let entries = read_entries(reader)?;
         if !is_selected.contains(&false) {
             return Ok(Some(entries));
         }
-        let (counts, of_entries) = integers::decode_counts(reader, &all)?;
-        let groups: Vec<usize> = integers::decode_as(reader, &of_entries)?;
-        let mut counts = counts.into_iter();
-        let mut groups = &groups[..];
-        entries.retain(|_| {
-            let own = counts.next().and_then(|count| groups.split_off(..count));
-            own.into_iter().flatten().any(|group| is_selected.get(*group) == Some(&true))
-        });
-        return Ok(Some(entries));
+        let mut is_listed = vec![false; entries.len()];
+        for (entry, group) in read_occurrences(reader, entries.len())? {
+            is_listed[entry] |= is_selected.get(group) == Some(&true);
+        }
+        let listed = entries.into_iter().zip(is_listed).filter(|(_, is_listed)| *is_listed);
+        return Ok(Some(listed.map(|(entry, _)| entry).collect()));
     }
     Ok(Some(Vec::new()))
 }

@@ -29,6 +29,9 @@ pub(crate) enum FilterKind {
 /// Number of [`FilterKind`]s.
 pub(crate) const FILTER_KINDS: usize = 3;
 
+/// The Bloom filters of a page, by kind. An absent filter is empty.
+pub(crate) type PageFilters = [Vec<u8>; FILTER_KINDS];
+
 /// Returns a function that hashes the string values of attribute `key` for [`FilterKind::Values`].
 pub(crate) fn value_hasher(key: &str) -> impl Fn(&str) -> u64 + use<> {
     let seed = xxh3_64(key.as_bytes());

@@ -97,6 +97,11 @@ pub(crate) struct PageSummary {
 }
 
 impl PageSummary {
+    /// Returns false if no row or event of the page has the attribute `key`.
+    pub(crate) fn may_have_key(&self, key: &str) -> bool {
+        self.keys.as_ref().is_none_or(|keys| keys.iter().any(|listed| *listed.key == *key))
+    }
+
     /// Returns the columns of row attributes or of event attributes; `None` if they are not listed.
     pub(crate) fn attributes(&self, of_events: bool) -> Option<impl Iterator<Item = &KeySummary>> {
         let keys = self.keys.as_ref()?;

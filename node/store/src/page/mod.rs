@@ -44,7 +44,7 @@ pub(crate) use samples::{Cell, Samples, ValueColumn};
 pub use samples::{PointProjection, ValueRef};
 
 /// Column with the dictionary index of each row's series or stream.
-const REFERENCE: Column = Column::first(1);
+pub(crate) const REFERENCE: Column = Column::first(1);
 
 /// Encodes `rows` as a page. `names` has the dictionary index of each row's series or stream.
 pub(crate) fn encode(out: &mut Vec<u8>, effort: Effort, rows: &Rows, names: &[u32]) {

@@ -1,7 +1,7 @@
 //! Low-level access to a segment file: its page directory, request ids and raw bytes.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Range;
+use std::ops::{Range, RangeInclusive};
 use std::path::Path;
 use std::slice;
 use std::sync::Arc;
@@ -251,6 +251,13 @@ impl SegmentFile {
     /// Returns the metadata of each page, including its id and time ranges, in file order.
     pub fn pages(&self) -> &[PageInfo] {
         &self.directory.pages
+    }
+
+    /// Returns the earliest and the latest event time in one of the segment's groups, in Unix nanoseconds.
+    pub fn times_of(&self, group: &Group) -> RangeInclusive<u64> {
+        let times = self.pages()[group.pages.clone()].iter().map(|page| &page.time_unix_nano);
+        let first = times.clone().map(|time| *time.start()).min().unwrap_or_default();
+        first..=times.map(|time| *time.end()).max().unwrap_or_default()
     }
 
     /// Returns the row groups that belong to `tenant` and one of `shards`.

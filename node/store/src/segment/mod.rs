@@ -52,6 +52,8 @@ pub use reader::Segment;
 pub(crate) use series_chunk::SeriesChunk;
 pub(crate) use series_index::SeriesReader;
 pub use writer::SegmentWriter;
+pub use writer::copy::CopyError;
+pub(crate) use writer::copy::CopySource;
 
 /// Maximum number of rows in a page.
 pub const PAGE_ROWS_MAX: usize = 4096;

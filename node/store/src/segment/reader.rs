@@ -202,13 +202,23 @@ impl Segment {
     /// # Panics
     /// If `index` is out of range.
     pub(super) fn read_page(&self, file: &dyn DiskFile, index: usize) -> Result<OpenPage<'_>, SegmentError> {
+        let bytes = self.read_stored_page(file, index)?;
+        let page = &self.pages()[index];
+        let bytes = columns::decompress_page(bytes, page).map_err(SegmentError::corrupt(self.path()))?;
+        self.page_of(PageColumns::Loaded(bytes.into()), index)
+    }
+
+    /// Reads and verifies the bytes of a page, without decompressing them.
+    pub(super) fn read_stored_page(
+        &self,
+        file: &dyn DiskFile,
+        index: usize,
+    ) -> Result<Vec<u8>, SegmentError> {
         // Only readers of a whole segment need all columns.
         self.prefetch_around(index);
         let page = &self.pages()[index];
         let section = Section { len: page.bytes, checksum: page.checksum };
-        let bytes = read_section(file, self.path(), page.offset, section, "page")?;
-        let bytes = columns::decompress_page(bytes, page).map_err(SegmentError::corrupt(self.path()))?;
-        self.page_of(PageColumns::Loaded(bytes.into()), index)
+        read_section(file, self.path(), page.offset, section, "page")
     }
 
     /// Builds an [`OpenPage`] from `columns` and the directory entry of page `index`.

@@ -19,7 +19,6 @@ const CHUNK_BYTES: usize = 8 << 10;
 #[derive(Debug, Default)]
 pub(super) struct SeriesWriter {
     builder: DictionaryBuilder,
-    remapping: Remapping,
     /// The series that are not encoded yet.
     block: SeriesColumns,
     /// The encoded blocks.
@@ -32,15 +31,16 @@ pub(super) struct SeriesWriter {
 
 impl SeriesWriter {
     /// Returns the entry of a series with points at `times`. That is the previous entry if `may_continue` is set and
-    /// the series is the same, and otherwise a new one. All calls must pass the same dictionary, which may grow.
+    /// the series is the same, and otherwise a new one. Each dictionary needs its own `remapping`, and may grow.
     pub(super) fn push(
         &mut self,
         dictionary: &Dictionary,
+        remapping: &mut Remapping,
         series: SeriesView<'_>,
         times: RangeInclusive<u64>,
         may_continue: bool,
     ) -> u32 {
-        let mut view = self.builder.import(dictionary, &mut self.remapping, series);
+        let mut view = self.builder.import(dictionary, remapping, series);
         let resource = view.owner.resource as usize;
         self.resource_times.resize(self.resource_times.len().max(resource + 1), (u64::MAX, 0));
         let (first, last) = &mut self.resource_times[resource];

@@ -1,5 +1,6 @@
 //! Locates and reads the Bloom filter stripes and dictionaries of a segment.
 
+use std::collections::BTreeMap;
 use std::collections::hash_map::Entry;
 use std::ops::Range;
 
@@ -7,12 +8,13 @@ use foldhash::HashMap;
 use oteld_env::DiskFile;
 
 use super::directory::Section;
+use super::file::read_section;
 use super::open::OpenSegment;
 use super::{PageInfo, SegmentError, SegmentFile};
 use crate::column::{FormatError, Reader, put_varint};
 use crate::index::bloom::{STRIPES, stripe_of};
-use crate::index::dictionaries::{self, Listing};
-use crate::index::{FILTER_KINDS, FilterKind};
+use crate::index::dictionaries::{self, Listing, StoredDictionaries};
+use crate::index::{FILTER_KINDS, FilterKind, PageFilters};
 
 /// Maximum size of the stripes that one reader keeps in memory, in bytes.
 const CACHED_BYTES_MAX: usize = 2 << 20;
@@ -75,6 +77,55 @@ impl IndexSections {
             checksums: (0..stripes).map(|_| reader.u64()).collect::<Result<_, _>>()?,
             ..sections
         })
+    }
+}
+
+impl SegmentFile {
+    /// Reassembles the Bloom filters of `pages` from all stripes.
+    pub(super) fn read_filters(
+        &self,
+        file: &dyn DiskFile,
+        pages: impl Iterator<Item = usize>,
+    ) -> Result<BTreeMap<usize, PageFilters>, SegmentError> {
+        let sections = &self.directory.indexes;
+        let mut filters: BTreeMap<_, _> = pages.map(|page| (page, PageFilters::default())).collect();
+        let mut checksums = sections.checksums.iter().copied();
+        let mut offset = 0;
+        for (kind, offsets) in sections.offsets.iter().enumerate() {
+            let Some(&len) = offsets.last() else { continue };
+            for checksum in checksums.by_ref().take(STRIPES) {
+                let stripe = self.read_in_sequence(file, offset, Section { len, checksum })?;
+                offset += len;
+                for (&page, of_page) in &mut filters {
+                    of_page[kind]
+                        .extend_from_slice(&stripe[offsets[page] as usize..offsets[page + 1] as usize]);
+                }
+            }
+        }
+        Ok(filters)
+    }
+
+    /// Reads all dictionaries of a trace segment.
+    pub(super) fn read_dictionaries(&self, file: &dyn DiskFile) -> Result<StoredDictionaries, SegmentError> {
+        let sections = &self.directory.indexes;
+        if sections.dictionaries.len == 0 {
+            return Ok(StoredDictionaries::default());
+        }
+        let bytes = self.read_in_sequence(file, sections.filters_len(FILTER_KINDS), sections.dictionaries)?;
+        StoredDictionaries::decode(&bytes).map_err(SegmentError::corrupt(self.path()))
+    }
+
+    /// Reads a section at `offset` from the start of the skip indexes, and prefetches its neighbours.
+    fn read_in_sequence(
+        &self,
+        file: &dyn DiskFile,
+        offset: u64,
+        section: Section,
+    ) -> Result<Vec<u8>, SegmentError> {
+        let indexes = self.directory.pages_end()..self.directory.definitions_offset();
+        let start = indexes.start + offset;
+        self.location.prefetch_around(start..start + section.len, indexes);
+        read_section(file, self.path(), start, section, "skip index")
     }
 }
 

@@ -1,5 +1,7 @@
 //! Writes segments from sorted rows.
 
+pub(super) mod copy;
+
 use std::borrow::Cow;
 use std::mem;
 use std::ops::{Range, RangeInclusive};
@@ -22,7 +24,7 @@ use crate::entities::{Entities, Owner, StreamSet};
 use crate::index::{IndexBuilder, PageSummary};
 use crate::model::{RecordClassifier, Shard, Signal, Stream, Tenant, Window};
 use crate::page::{self, PointColumns, RecordRef, RecordRuns};
-use crate::series::{Dictionary, SeriesView};
+use crate::series::{Dictionary, Remapping, SeriesView};
 
 /// A segment with fewer bytes of pages than this gets no filters: it is cheap to scan, and their checksums would be
 /// a significant part of its size.
@@ -45,6 +47,8 @@ pub struct SegmentWriter {
     entities: Entities,
     /// The series of a metrics segment.
     series_index: Option<Box<SeriesWriter>>,
+    /// Translates the dictionary of [`SegmentWriter::push_series`].
+    remapping: Remapping,
     streams: Vec<(Arc<Stream>, Owner)>,
     groups: Vec<Group>,
     pages: Vec<PageInfo>,
@@ -111,6 +115,7 @@ impl SegmentWriter {
             window,
             entities: Entities::default(),
             series_index: (signal == Signal::Metrics).then(Box::default),
+            remapping: Remapping::default(),
             streams: Vec::new(),
             groups: Vec::new(),
             pages: Vec::new(),
@@ -136,6 +141,10 @@ impl SegmentWriter {
             Signal::Metrics => ColumnCompressor::new(),
             Signal::Logs | Signal::Traces => ColumnCompressor::with_long_matches(),
         });
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.groups.is_empty()
     }
 
     fn effort(&self) -> Effort {
@@ -202,8 +211,7 @@ impl SegmentWriter {
         key: RowKey,
         last_time: u64,
     ) -> Result<(), SegmentError> {
-        let windows = [key.time_unix_nano, last_time].map(Window::of);
-        self.output.check(windows == [self.window; 2], "window of an input row")?;
+        self.check_window(key.time_unix_nano, last_time)?;
         match self.groups.last().map(|group| (group.shard, &group.tenant)) {
             Some(last) if last == (shard, tenant) => {
                 self.output.check(self.last <= Some(key), "key order of the input rows")?;
@@ -213,14 +221,15 @@ impl SegmentWriter {
                     self.finish_page()?;
                 }
             }
-            last => {
-                self.output
-                    .check(last < Some((shard, tenant)), "shard and tenant order of the input rows")?;
-                self.start_group(shard, tenant)?;
-            }
+            _ => self.start_group(shard, tenant)?,
         }
         self.last = Some(RowKey { time_unix_nano: last_time, ..key });
         Ok(())
+    }
+
+    fn check_window(&self, first_time: u64, last_time: u64) -> Result<(), SegmentError> {
+        self.output
+            .check([first_time, last_time].map(Window::of) == [self.window; 2], "window of an input row")
     }
 
     /// Moves `rows` of `points`, which are sorted by time, into as many pages as they need.
@@ -236,6 +245,7 @@ impl SegmentWriter {
         let index = self.series_index.as_mut().expect("the segment has a series index");
         let entry = index.push(
             dictionary,
+            &mut self.remapping,
             series,
             points.times[rows.start]..=points.times[rows.end - 1],
             may_continue,
@@ -281,6 +291,8 @@ impl SegmentWriter {
     }
 
     fn start_group(&mut self, shard: Shard, tenant: &Tenant) -> Result<(), SegmentError> {
+        let last = self.groups.last().map(|group| (group.shard, &group.tenant));
+        self.output.check(last < Some((shard, tenant)), "shard and tenant order of the input rows")?;
         self.finish_group()?;
         let page = self.pages.len();
         let name = self.entry_rows.len();
@@ -372,19 +384,23 @@ impl SegmentWriter {
     ) -> (Vec<u8>, Vec<PageColumn>) {
         let mut infos = Vec::with_capacity(columns.len());
         let mut store = |(id, range): (u32, Range<usize>)| {
-            let plain = &page[range];
-            let (bytes, uncompressed_bytes) =
-                match self.compressor.as_mut().and_then(|compressor| compressor.compress(plain)) {
-                    Some(compressed) => (compressed.into(), plain.len() as u64),
-                    None => (Cow::Borrowed(plain), 0),
-                };
-            infos.push(PageColumn::of(id, &bytes, uncompressed_bytes));
+            let (bytes, info) = self.store_column(id, &page[range]);
+            infos.push(info);
             (id, bytes)
         };
         let columns: Vec<_> = columns.into_iter().map(&mut store).collect();
         let mut out = Vec::with_capacity(page.len() + 8 * columns.len());
         table::write_encoded(&mut out, &columns);
         (out, infos)
+    }
+
+    /// Returns the stored form of a column, and its directory entry.
+    fn store_column<'a>(&mut self, id: u32, plain: &'a [u8]) -> (Cow<'a, [u8]>, PageColumn) {
+        let compressed = self.compressor.as_mut().and_then(|compressor| compressor.compress(plain));
+        let uncompressed_bytes = if compressed.is_some() { plain.len() as u64 } else { 0 };
+        let bytes = compressed.map_or(Cow::Borrowed(plain), Cow::Owned);
+        let Section { len, checksum } = Section::of(&bytes);
+        (bytes, PageColumn { id, bytes: len, checksum, uncompressed_bytes })
     }
 
     fn write_indexes(&mut self) -> Result<IndexSections, SegmentError> {
@@ -451,15 +467,6 @@ impl SegmentWriter {
         let footer = Footer { directory: Section::of(&encoded), file_checksum };
         self.output.write(&footer.encode())?;
         Ok(info(&directory, self.output.finish()?, file_checksum))
-    }
-}
-
-impl PageColumn {
-    /// Builds the directory entry for a column from its stored bytes and uncompressed size (0 if not
-    /// compressed).
-    fn of(id: u32, bytes: &[u8], uncompressed_bytes: u64) -> Self {
-        let section = Section::of(bytes);
-        PageColumn { id, bytes: section.len, checksum: section.checksum, uncompressed_bytes }
     }
 }
 

@@ -1,0 +1,165 @@
+//! Copies (shard, tenant) groups between segments without decoding their rows (ADR 44).
+//!
+//! Pages, zone maps and Bloom filters stay as they are. Only what depends on a group's position in its segment is
+//! rebuilt: the column of series or stream references, the dictionaries and the series index.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use oteld_env::DiskFile;
+use thiserror::Error;
+
+use super::{FILTERED_BYTES_MIN, SegmentWriter};
+use crate::column::{FormatError, Reader, Selection, compression, integers, table};
+use crate::index::PageFilters;
+use crate::index::dictionaries::StoredDictionaries;
+use crate::model::{Shard, Signal};
+use crate::page::REFERENCE;
+use crate::segment::directory::Section;
+use crate::segment::{Group, PageInfo, Segment, SegmentError};
+use crate::series::Remapping;
+
+/// An error in copying a group, by the file that caused it.
+#[derive(Debug, Error)]
+pub enum CopyError {
+    #[error(transparent)]
+    Read(SegmentError),
+    #[error(transparent)]
+    Write(SegmentError),
+}
+
+/// A segment from which groups are copied into one [`SegmentWriter`].
+pub(crate) struct CopySource<'a> {
+    segment: &'a Segment,
+    file: Box<dyn DiskFile>,
+    /// The filters of the pages that remain to be copied. They are striped on disk, so all are read at once.
+    filters: BTreeMap<usize, PageFilters>,
+    /// `None` unless the segment has spans.
+    dictionaries: Option<StoredDictionaries>,
+    remapping: Remapping,
+}
+
+impl<'a> CopySource<'a> {
+    /// Reads the skip indexes of `groups`, which are indices into the segment's groups.
+    pub(crate) fn open(segment: &'a Segment, groups: &[usize]) -> Result<Self, SegmentError> {
+        let file = segment.file()?;
+        let pages = groups.iter().flat_map(|group| segment.groups()[*group].pages.clone());
+        let filters = segment.read_filters(&*file, pages)?;
+        let has_spans = segment.info().signal == Signal::Traces;
+        let dictionaries = has_spans.then(|| segment.read_dictionaries(&*file)).transpose()?;
+        Ok(CopySource { segment, file, filters, dictionaries, remapping: Remapping::default() })
+    }
+}
+
+impl Segment {
+    /// Returns false if the segment lacks skip indexes that its rows would get in a larger one.
+    pub(crate) fn is_fully_indexed(&self) -> bool {
+        self.info().signal == Signal::Metrics || self.directory.pages_end() >= FILTERED_BYTES_MIN
+    }
+}
+
+impl SegmentWriter {
+    /// Appends a group of `source` as the rows of `shard`. No other rows may be added to that group.
+    ///
+    /// # Errors
+    /// Fails if the source is corrupt or in another window, or if the group does not sort after the previous one.
+    ///
+    /// # Panics
+    /// If `source` was not opened for the group, or the group has been copied before.
+    pub(crate) fn copy_group(
+        &mut self,
+        source: &mut CopySource<'_>,
+        index: usize,
+        shard: Shard,
+    ) -> Result<(), CopyError> {
+        let segment = source.segment;
+        let group = &segment.groups()[index];
+        let info = segment.info();
+        self.check_window(info.min_time_unix_nano, info.max_time_unix_nano).map_err(CopyError::Write)?;
+        self.start_group(shard, &group.tenant).map_err(CopyError::Write)?;
+        let number = self.groups.len() - 1;
+        let first_entry = self.entry_rows.len();
+        self.groups[number].rows = group.rows;
+        self.copy_entries(source, group).map_err(CopyError::Read)?;
+
+        if let Some(dictionaries) = &source.dictionaries {
+            let pages = &segment.pages()[group.pages.clone()];
+            let may_have_key = |key: &str| pages.iter().any(|page| page.summary.may_have_key(key));
+            self.index.dictionaries.copy_group(dictionaries, index, number as u32, may_have_key);
+        }
+        for index in group.pages.clone() {
+            let mut bytes = segment.read_stored_page(&*source.file, index).map_err(CopyError::Read)?;
+            let mut page = segment.pages()[index].clone();
+            if first_entry != group.entries.start {
+                let renumbered = self.renumber(&mut page, &bytes, &group.entries, first_entry);
+                bytes = renumbered.map_err(SegmentError::corrupt(segment.path())).map_err(CopyError::Read)?;
+            }
+            self.index
+                .add_filters(source.filters.remove(&index).expect("the source was opened for the group"));
+            self.pages.push(PageInfo { group: number, offset: self.output.position(), ..page });
+            self.output.write(&bytes).map_err(CopyError::Write)?;
+        }
+        Ok(())
+    }
+
+    /// Appends the series or streams of a group, in the same order.
+    fn copy_entries(&mut self, source: &mut CopySource<'_>, group: &Group) -> Result<(), SegmentError> {
+        let segment = source.segment;
+        let entries = group.entries.start as u32..group.entries.end as u32;
+        let rows = entries.clone().map(|entry| segment.rows_of(entry));
+        self.entry_rows.extend(rows.map(|rows| (rows.end - rows.start) as u32));
+
+        let Some(index) = &mut self.series_index else {
+            let streams = group.entries.clone().filter_map(|entry| segment.stream(entry));
+            self.streams
+                .extend(streams.map(|stream| (stream.clone(), self.entities.owner_of_stream(stream))));
+            return Ok(());
+        };
+        let mut reader = segment.series_reader();
+        let dictionary = reader.dictionary();
+        for entry in entries {
+            let resource = reader.series(entry)?.owner.resource;
+            let times = reader.resource_times(resource);
+            index.push(dictionary, &mut source.remapping, reader.series(entry)?, times, false);
+        }
+        Ok(())
+    }
+
+    /// Returns a stored page in which the references to `entries` count from `first_entry`, and updates `page` to
+    /// describe it.
+    fn renumber(
+        &mut self,
+        page: &mut PageInfo,
+        stored: &[u8],
+        entries: &Range<usize>,
+        first_entry: usize,
+    ) -> Result<Vec<u8>, FormatError> {
+        let invalid = || FormatError::Invalid { what: "references" };
+        let slice = |range: Range<u64>| {
+            &stored[(range.start - page.offset) as usize..(range.end - page.offset) as usize]
+        };
+        let mut columns: Vec<_> =
+            page.column_ranges().map(|(range, column)| (column.id, Cow::Borrowed(slice(range)))).collect();
+        let place = columns.iter().position(|(id, _)| *id == REFERENCE.id()).ok_or_else(invalid)?;
+
+        let old = match page.columns[place].uncompressed_bytes {
+            0 => columns[place].1.clone(),
+            len => compression::decompress_column(&columns[place].1, len)?.into(),
+        };
+        let rows = Selection::all(page.rows as usize);
+        let references = integers::decode_indices(&mut Reader::new(&old, "references"), &rows, entries.end)?;
+        if references.iter().any(|entry| *entry < entries.start) {
+            return Err(invalid());
+        }
+        let mut new = Vec::new();
+        let shifted = references.iter().map(|entry| (entry - entries.start + first_entry) as i64);
+        integers::encode(&mut new, self.effort(), shifted);
+        (columns[place].1, page.columns[place]) = self.store_column(REFERENCE.id(), &new);
+
+        let mut bytes = Vec::with_capacity(stored.len() + new.len());
+        table::write_encoded(&mut bytes, &columns);
+        Section { len: page.bytes, checksum: page.checksum } = Section::of(&bytes);
+        Ok(bytes)
+    }
+}
