@@ -1,6 +1,7 @@
 """Configures oteld clusters, and calls their APIs."""
 
 import json
+import pathlib
 
 from harness.server import OPENER, Server, free_address, output_of
 
@@ -46,7 +47,10 @@ class Oteld(Server):
             OPENER.open(f"http://{listen['query']}/readyz", timeout=10).close()
 
     def ctl(self, *arguments):
-        return output_of(self.options.bin / "otelctl", "--endpoint", self.address, *arguments)
+        """Runs the otelctl next to the server's binary, if there is one: backups need the same format edition."""
+        own = pathlib.Path(self.binary).with_name("otelctl")
+        binary = own if own.exists() else self.options.bin / "otelctl"
+        return output_of(binary, "--endpoint", self.address, *arguments)
 
     def metric(self, name, labels="", address=None):
         """Sums the series of a metric that contain the text `labels`, on the node at `address` or the first node."""

@@ -18,6 +18,8 @@ Parts:
                 Fails if a result differs from the quiet one without being marked as partial.
   rebalance     Loads three nodes and adds six, regardless of --nodes. The cost includes starting them and polling the
                 status. The segment bytes that change owner are estimated from the share of replicas that moved.
+  recovery      Restores a backup, and imports a tiered bucket, into empty clusters of the same size. The cost includes
+                otelctl. Fails unless all data is tiered, and a query counts every item.
   idle          Measures an empty cluster.
 
 Counters:
@@ -34,10 +36,17 @@ elapsed time, is subtracted. Ratios use net values. Ingest counts bytes, message
 
 from harness.command import add_query_options, positive
 from harness.load import SIGNALS
-from suites.cluster import disturbances, idle, ingest, queries, rebalance
+from suites.cluster import disturbances, idle, ingest, queries, rebalance, recovery
 from suites.cluster.workload import REQUEST_ITEMS
 
-PARTS = {"ingest": ingest, "queries": queries, "disturbances": disturbances, "rebalance": rebalance, "idle": idle}
+PARTS = {
+    "ingest": ingest,
+    "queries": queries,
+    "disturbances": disturbances,
+    "rebalance": rebalance,
+    "recovery": recovery,
+    "idle": idle,
+}
 DEFAULT_NODES = (1, 3, 9, 24)
 
 

@@ -7,7 +7,7 @@ import http.server
 import threading
 import time
 
-from harness.load import SIGNALS, Dataset, flags
+from harness.load import DAY_SECONDS, SIGNALS, Dataset, flags
 from harness.server import output_of
 from suites.cluster import protobuf
 from suites.metrics.queries import INTERVAL_SECONDS
@@ -65,9 +65,9 @@ def time_unix_nano(signal, item):
     return int.from_bytes(next(times), "little")
 
 
-def recent_dataset(items):
-    """Returns a period in the middle of the previous storage window, so that no run has data in two windows."""
-    end = int(time.time()) // WINDOW_SECONDS * WINDOW_SECONDS - WINDOW_SECONDS // 2
+def recent_dataset(items, age_days=0):
+    """Returns a period in the middle of a finished storage window, so that no run has data in two windows."""
+    end = int(time.time()) // WINDOW_SECONDS * WINDOW_SECONDS - WINDOW_SECONDS // 2 - age_days * DAY_SECONDS
     return Dataset(items=items, end=end, seconds=SCRAPES * INTERVAL_SECONDS)
 
 
