@@ -56,10 +56,8 @@ pub fn route_restored(
         return BTreeMap::new();
     }
     let target = splits.at(rows.event_time_unix_nano(0));
-    let same = source.filter(|source| (source.version, source.shards) == (target.version, target.shards));
-    let index = same.and_then(|source| shard.0.checked_sub(source.first.0));
-    match (index.filter(|index| *index < target.shards), rows) {
-        (Some(index), rows) => BTreeMap::from([(Shard(target.first.0 + index), rows)]),
+    match (equivalent_shard(source, shard, target), rows) {
+        (Some(shard), rows) => BTreeMap::from([(shard, rows)]),
         (None, Rows::Logs(rows)) => {
             // Version 1 routes a request by its idempotency key, which only the source's shard reveals.
             let source = source.filter(|source| (source.version, target.version) == (1, 1));
@@ -73,6 +71,14 @@ pub fn route_restored(
         // The shards of points and spans do not depend on the request id.
         (None, rows) => route(tenant, RequestId(0), splits, rows),
     }
+}
+
+/// Returns the shard of `target` that gets exactly the rows of `shard` in `source`; `None` unless the rules are equal.
+pub fn equivalent_shard(source: Option<Split>, shard: Shard, target: Split) -> Option<Shard> {
+    let source =
+        source.filter(|source| (source.version, source.shards) == (target.version, target.shards))?;
+    let index = shard.0.checked_sub(source.first.0).filter(|index| *index < target.shards)?;
+    Some(Shard(target.first.0 + index))
 }
 
 fn group<R>(rows: Vec<R>, mut shard_of: impl FnMut(&R) -> Shard) -> BTreeMap<Shard, Vec<R>> {

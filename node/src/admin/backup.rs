@@ -1,5 +1,5 @@
 //! Server side of backups: selects source stores, takes snapshots and streams segment files. The client
-//! writes the files to the target. Restores use the normal write path (`node/src/write/restore.rs`).
+//! writes the files to the target. Restores are in `node/src/write/restore/`.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -102,6 +102,7 @@ impl Gatherer {
         let request = SnapshotRequest {
             envelope: Some(envelope),
             backup: backup.clone(),
+            initial: false,
             eventual: requested.eventual,
         };
         let taken = async {
@@ -138,8 +139,7 @@ impl Gatherer {
         let (backup, snapshot) = parse_snapshot_id(id)?;
         let (mut client, _, envelope) = self.store(node, &BTreeSet::new())?;
         let selected: BTreeSet<Shard> = shards.iter().copied().map(Shard).collect();
-        let request =
-            SnapshotCutRequest { envelope: Some(envelope), snapshot, segments, exact: false, backup, shards };
+        let request = SnapshotCutRequest { envelope: Some(envelope), snapshot, segments, backup, shards };
         let replies = client.snapshot_cut(request).await;
         let replies =
             replies.map_err(|status| AdminError::NoResponse(format!("{node}: {}", status.message())))?;

@@ -40,6 +40,8 @@ enum Purpose {
     Appends,
     /// WAL tailing and snapshot transfers between replicas.
     Replication,
+    /// Segments that a front restores.
+    Uploads,
     /// Query requests from front nodes to storage nodes.
     Queries,
     /// Short RPCs: WAL position checks, status requests and shard move steps.
@@ -66,6 +68,11 @@ impl Peers {
     /// Returns a client for replication traffic from the node at `address`.
     pub fn replication_client(&self, address: &str) -> NodeClient<Channel> {
         self.client_on(address, Purpose::Replication)
+    }
+
+    /// Returns a client for uploading segments to the node at `address`.
+    pub fn upload_client(&self, address: &str) -> NodeClient<Channel> {
+        self.client_on(address, Purpose::Uploads)
     }
 
     /// Returns a client for query requests to the node at `address`.

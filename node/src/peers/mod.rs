@@ -4,6 +4,7 @@
 pub mod compression;
 pub mod connections;
 pub mod envelope;
+pub mod ids;
 pub mod positions;
 pub mod failure_detector;
 pub mod selector;

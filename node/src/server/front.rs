@@ -87,6 +87,8 @@ impl Front {
         let restore = Restore {
             env: env.clone(),
             ingest: ingest.clone(),
+            view: view.clone(),
+            peers: peers.clone(),
             dir,
             min_free_bytes: config.storage.min_free_bytes,
         };

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use oteld_cluster::shard_map::{Check, ShardConfig, check_config, check_epoch};
+use oteld_cluster::shard_map::{Check, Member, ShardConfig, check_config, check_epoch};
 use oteld_env::Tasks;
 use oteld_rpc::node::refusal::Reason;
 use oteld_rpc::node::{Envelope, Refusal, ShardEpoch};
@@ -54,6 +54,8 @@ struct Inner {
     store: Store,
     /// Copied on write, because every query holds a snapshot.
     configs: RwLock<Arc<BTreeMap<Shard, ShardConfig>>>,
+    /// The members that left each shard most recently, since this process started. Locked after `configs`.
+    departed: Mutex<BTreeMap<Shard, Vec<Member>>>,
     /// Incremented whenever a shard configuration changes, to wake subscribers.
     version: watch::Sender<u64>,
     /// Shard configurations waiting to be persisted. The next writer commits them together, because each
@@ -85,6 +87,7 @@ impl Fence {
         let inner = Inner {
             store,
             configs: RwLock::new(Arc::new(entries)),
+            departed: Mutex::default(),
             version: watch::Sender::new(0),
             waiting: Mutex::default(),
             raising: tokio::sync::Mutex::default(),
@@ -128,6 +131,20 @@ impl Fence {
             Some((*shard, own.since_epoch.0))
         };
         shards.iter().filter_map(own).collect()
+    }
+
+    /// Returns whether `memberships` are the last that this store has known of `replica`, which may have left since. If
+    /// so, the store's cursors for `replica` cannot come from a later membership.
+    pub fn are_latest_memberships(&self, replica: ReplicaId, memberships: &BTreeMap<Shard, u64>) -> bool {
+        let configs = self.inner.configs.read();
+        let departed = self.inner.departed.lock();
+        memberships.iter().all(|(shard, since)| {
+            let current = configs.get(shard).map(ShardConfig::members).unwrap_or_default();
+            let mut known = current.iter().chain(departed.get(shard).into_iter().flatten());
+            known
+                .find(|member| member.replica == replica)
+                .is_some_and(|member| member.since_epoch.0 == *since)
+        })
     }
 
     /// Subscribes to changes of the durable shard configurations.
@@ -283,10 +300,22 @@ impl Inner {
                 self.store.raise_entries(raised).await?;
             }
             let _nothing_in_flight = self.gate.write().await;
-            Arc::make_mut(&mut self.configs.write()).extend(newer);
+            self.activate(newer);
             self.version.send_modify(|version| *version += 1);
         }
         self.newer(entries).map(drop)
+    }
+
+    fn activate(&self, newer: BTreeMap<Shard, ShardConfig>) {
+        let mut configs = self.configs.write();
+        for (shard, config) in newer {
+            let mut departed = configs.get(&shard).map(ShardConfig::members).unwrap_or_default();
+            departed.retain(|member| !config.has(member.replica));
+            if !departed.is_empty() {
+                self.departed.lock().insert(shard, departed);
+            }
+            Arc::make_mut(&mut configs).insert(shard, config);
+        }
     }
 
     /// Queues shard configurations to be persisted, keeping the newest per shard.

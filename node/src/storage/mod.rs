@@ -15,3 +15,4 @@ mod move_handlers;
 mod object_handlers;
 mod drop_shards;
 pub mod replication;
+mod upload;

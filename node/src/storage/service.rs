@@ -18,7 +18,7 @@ use oteld_rpc::node::{
     ObjectRepairReply, ObjectRepairRequest, ObjectsReply, ObjectsRequest, Refusal, ShardDigest,
     SnapshotCutReply, SnapshotCutRequest, SnapshotFileReply, SnapshotFileRequest, SnapshotIdsReply,
     SnapshotIdsRequest, SnapshotReply, SnapshotRequest, StatusReply, StatusRequest, TailReply, TailRequest,
-    WriteBackReply, WriteBackRequest,
+    UploadReply, UploadRequest, WriteBackReply, WriteBackRequest,
 };
 use oteld_store::batch::Batch;
 use oteld_store::model::{Shard, Signal, Window};
@@ -46,7 +46,8 @@ use crate::storage::object_handlers::{handle_orphans, handle_repair};
 use crate::storage::read_barrier::ReadBarrier;
 use crate::storage::replication::fetcher::page_to_wire;
 use crate::storage::replication::fetchers::Fetchers;
-use crate::storage::replication::snapshots::{ExportPurpose, Snapshots};
+use crate::storage::replication::snapshots::{SnapshotPurpose, Snapshots};
+use crate::storage::upload::handle_upload;
 
 /// Maximum in-flight appends per stream. At the limit, the server stops reading the stream.
 const APPENDS_IN_FLIGHT_MAX: usize = 256;
@@ -110,6 +111,9 @@ impl NodeService {
         let envelope = request.envelope.unwrap_or_default();
         let shards: BTreeSet<Shard> = fence.admit_all(&envelope).await?.into_iter().collect();
         let after = request.after.map(from_wire).unwrap_or_default();
+        if after == LogPrefix::default() && store.is_snapshot_cheaper(&shards) {
+            return Err(refuse(Reason::BelowStart, "a new replica starts with a snapshot".into()));
+        }
         let entries_max = (request.entries_max as usize).clamp(1, 65_536);
         let mut page = match store.tail(after, &shards, entries_max).await {
             Ok(page) => page,
@@ -269,6 +273,17 @@ impl Node for NodeService {
         Ok(Response::new(Box::pin(ReceiverStream::new(outbound))))
     }
 
+    async fn upload(
+        &self,
+        request: Request<Streaming<UploadRequest>>,
+    ) -> Result<Response<UploadReply>, Status> {
+        let installed = async {
+            let StorageParts { store, fence, .. } = self.parts()?;
+            handle_upload(&self.env, store, fence, request.into_inner()).await
+        };
+        Ok(Response::new(UploadReply { refusal: installed.await.err() }))
+    }
+
     async fn tail(&self, request: Request<TailRequest>) -> Result<Response<TailReply>, Status> {
         let reply = self.list(request.into_inner()).await;
         let refused = |refusal| TailReply { refusal: Some(refusal), ..TailReply::default() };
@@ -296,7 +311,7 @@ impl Node for NodeService {
         request: Request<SnapshotRequest>,
     ) -> Result<Response<Self::SnapshotStream>, Status> {
         let taken = async {
-            let SnapshotRequest { envelope, backup, eventual } = request.into_inner();
+            let SnapshotRequest { envelope, backup, initial, eventual } = request.into_inner();
             let (holder, shards) = self.admitted_holder(envelope, &backup).await?;
             let StorageParts { fence, snapshots, barrier, store, .. } = self.parts()?;
             let is_backup = !backup.is_empty();
@@ -308,7 +323,12 @@ impl Node for NodeService {
             if is_backup {
                 store.flush().await.map_err(|error| refuse(Reason::Internal, error.to_string()))?;
             }
-            let replies = snapshots.take(holder, &memberships, is_backup).await?;
+            let purpose = match (is_backup, initial) {
+                (true, _) => SnapshotPurpose::Backup,
+                (false, true) => SnapshotPurpose::NewPeer,
+                (false, false) => SnapshotPurpose::Peer,
+            };
+            let replies = snapshots.take(holder, &memberships, purpose).await?;
             // A shard that moved away after the barrier may have been dropped before the snapshot was pinned.
             if is_backup
                 && (memberships.len() < shards.len() || fence.memberships(fence.me(), &shards) != memberships)
@@ -341,14 +361,11 @@ impl Node for NodeService {
         &self,
         request: Request<SnapshotCutRequest>,
     ) -> Result<Response<Self::SnapshotCutStream>, Status> {
-        let SnapshotCutRequest { envelope, snapshot, segments, exact, backup, shards } = request.into_inner();
+        let SnapshotCutRequest { envelope, snapshot, segments, backup, shards } = request.into_inner();
         let opened = async {
-            let (holder, admitted) = self.admitted_holder(envelope, &backup).await?;
-            let (shards, purpose) = if backup.is_empty() {
-                (admitted, ExportPurpose::Peer { is_exact: exact })
-            } else {
-                (shards.into_iter().map(Shard).collect(), ExportPurpose::Backup)
-            };
+            let (holder, _) = self.admitted_holder(envelope, &backup).await?;
+            let purpose = if backup.is_empty() { SnapshotPurpose::Peer } else { SnapshotPurpose::Backup };
+            let shards = shards.into_iter().map(Shard).collect();
             self.parts()?.snapshots.export(&snapshot, holder, segments.into_iter().collect(), shards, purpose)
         };
         match opened.await {

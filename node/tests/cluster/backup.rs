@@ -75,6 +75,33 @@ async fn backups_stay_incremental_across_moves_and_report_gaps() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_replica_that_missed_a_restore_copies_it_from_its_peers() {
+    if !has_otelctl() {
+        return;
+    }
+    let dir = TempDir::new().unwrap();
+    let target = dir.path().join("backups").display().to_string();
+    let source = Cluster::start().await;
+    store(source.front(1), now()).await;
+    let held = source.front(1).digest().await;
+    source.front(1).expect_ctl(&format!("backup {target}"), 0, &[]);
+    drop(source);
+
+    let mut cluster = Cluster::start().await;
+    let front = cluster.front(1).clone();
+    cluster.storage[2].kill();
+    front.expect_ctl(&format!("restore {target}"), 0, &[&format!("restored {ROWS} rows")]);
+    // The acknowledged segments must survive a crash of the majority that has them.
+    cluster.storage[..2].iter_mut().for_each(|node| node.kill());
+    cluster.storage.iter_mut().for_each(|node| node.start());
+    cluster.all_ready().await;
+    cluster.equal_replicas().await;
+    assert_eq!(front.digest().await, held);
+    // Rows that had gone through the write path would be pulled from a WAL.
+    assert!(cluster.storage[2].output().contains("installed segments from the peer"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn last_backup_before_total_loss_is_kept() {
     if !has_otelctl() {
         return;

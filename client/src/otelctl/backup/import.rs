@@ -72,10 +72,12 @@ pub(super) async fn import(
         let content = content.unwrap_or_else(|| "a replica's private object".to_owned());
         // The bucket does not record shard layouts, so only this cluster's are known.
         let start = object.window.map(|(_, start)| start).or((own.layouts.len() == 1).then_some(0));
-        let parameters = match start.filter(|_| is_own) {
+        let mut parameters = match start.filter(|_| is_own) {
             Some(start) => upload::with_layout(parameters.clone(), &own, start),
             None => parameters.clone(),
         };
+        // Unlike the files of a backup, objects can have rows in common. Stores merge those of different runs.
+        parameters.run += object.name;
         Upload { name: object.name.to_owned(), bytes: object.bytes, content, parameters }
     });
     let uploads = uploads.collect::<Vec<_>>();

@@ -1,4 +1,4 @@
-//! Uploads segment files to a front, which writes their rows. Shared by restore and import.
+//! Uploads segment files to a front, which distributes their rows. Shared by restore and import.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -18,7 +18,7 @@ use super::{BackupError, Problems, progress, unique_id};
 use crate::arguments::Arguments;
 use crate::storage_arguments::Selection;
 
-/// Maximum concurrent uploads. Small, because the server already writes each file's rows in parallel.
+/// Maximum concurrent uploads. Small, because the server already sends each file to several replicas at once.
 const FILES_MAX: usize = 2;
 
 /// How long the upload of one file is retried while the cluster is unavailable.

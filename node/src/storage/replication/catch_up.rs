@@ -1,5 +1,5 @@
-//! Snapshot catch-up, used when a peer's WAL no longer reaches back far enough. Finds the peer's segments
-//! that hold missing writes, copies and installs them, then resumes tailing the WAL (PROTOCOL, T2).
+//! Snapshot catch-up, for a new replica or if a peer's WAL no longer reaches back far enough. Finds the peer's
+//! segments that hold missing writes, copies and installs them, then resumes tailing the WAL (PROTOCOL, T2).
 //!
 //! An interrupted catch-up restarts with a new snapshot. Request ids are compared again, and segments that
 //! were already downloaded completely are reused.
@@ -25,10 +25,11 @@ use tonic::Streaming;
 use tracing::{debug, info, warn};
 use xxhash_rust::xxh3::xxh3_64;
 
+use crate::peers::ids::id_from_wire;
 use crate::peers::positions::from_wire;
 use crate::storage::replication::fetch_groups::Memberships;
 use crate::storage::replication::fetcher::{FetchError, Fetcher};
-use crate::storage::replication::snapshots::{LEASE, held_log_from_wire, id_from_wire, offer_from_wire};
+use crate::storage::replication::snapshots::{LEASE, held_log_from_wire, offer_from_wire};
 
 /// Idle timeout of a stream from a peer.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -146,7 +147,7 @@ impl CatchUp<'_, '_> {
         // Compare by request id, because replicas flush and compact independently and have different files.
         let begun = Instant::now();
         let offered = self.peer_snapshot().await?;
-        let mut lacking = self.missing_segments(&offered, &shards).await?;
+        let (mut lacking, incomplete) = self.missing_segments(&offered, &shards).await?;
         if !lacking.is_empty() && oteld_env::mutant("snapshot-segment-skipped") {
             lacking.pop();
         }
@@ -157,12 +158,12 @@ impl CatchUp<'_, '_> {
                 peer = self.name,
                 segments = lacking.len(),
                 of = offered.segments.len(),
-                bytes = lacking.iter().map(|offer| bytes_of(offer, &shards)).sum::<u64>(),
+                bytes = lacking.iter().map(|offer| bytes_of(offer, &incomplete)).sum::<u64>(),
                 "cannot catch up from the peer's WAL alone: copying missing segments"
             );
             let (shared, lacking) = self.adopt_shared(&offered, lacking).await?;
             let copying = Instant::now();
-            let mut received = self.copy(&offered.snapshot, &shared, lacking, &shards).await?;
+            let mut received = self.copy(&offered.snapshot, &shared, lacking, &incomplete).await?;
             let segments = received.len() as u64;
             let bytes = received.iter().map(|o| o.info.bytes).sum();
             caught_up = CatchUpStats { segments, bytes };
@@ -240,7 +241,9 @@ impl CatchUp<'_, '_> {
     }
 
     async fn request_snapshot(&mut self) -> Result<PeerSnapshot, FetchError> {
-        let request = SnapshotRequest { envelope: Some(self.fetcher.envelope()?), ..Default::default() };
+        let initial = self.fetcher.cursor() == LogPrefix::default();
+        let request =
+            SnapshotRequest { envelope: Some(self.fetcher.envelope()?), initial, ..Default::default() };
         let mut replies = open_stream(self.fetcher.client.snapshot(request)).await?;
         let mut offered: Option<PeerSnapshot> = None;
         while let Some(reply) = next(&mut replies).await? {
@@ -264,12 +267,13 @@ impl CatchUp<'_, '_> {
     }
 
     /// Returns the peer's segments that contain writes to `shards` still missing locally after waiting for
-    /// in-flight writes.
+    /// in-flight writes, and the shards that lacked any. The segments can also hold shards that need no copy.
     async fn missing_segments(
         &mut self,
         offered: &PeerSnapshot,
         shards: &BTreeSet<Shard>,
-    ) -> Result<Vec<SegmentOffer>, FetchError> {
+    ) -> Result<(Vec<SegmentOffer>, BTreeSet<Shard>), FetchError> {
+        let mut incomplete = BTreeSet::new();
         let mut lacking: Vec<(&SegmentOffer, Vec<AppliedId>)> = Vec::new();
         let mut held = HeldWindows::new();
         let mut left = 0;
@@ -278,6 +282,7 @@ impl CatchUp<'_, '_> {
             self.retain_missing(offer, shards, &mut ids, &mut held).await?;
             if !ids.is_empty() {
                 left += ids.len();
+                incomplete.extend(ids.iter().flat_map(|id| &id.shards));
                 // Bound the memory for ids. At the limit, the segments are copied without a recheck.
                 lacking.push((offer, if left < IDS_MAX { ids } else { Vec::new() }));
             }
@@ -299,10 +304,10 @@ impl CatchUp<'_, '_> {
             }
             next = Instant::now() + IN_FLIGHT_WAIT;
         }
-        Ok(lacking.into_iter().map(|(offer, _)| offer.clone()).collect())
+        Ok((lacking.into_iter().map(|(offer, _)| offer.clone()).collect(), incomplete))
     }
 
-    /// Removes from `ids` the request ids that are stored locally. `held` caches the local ids per time
+    /// Removes from `ids` the request parts that are stored locally. `held` caches the local ids per time
     /// window and may be stale.
     async fn retain_missing(
         &self,
@@ -319,7 +324,10 @@ impl CatchUp<'_, '_> {
                 place.insert(read.map_err(store_failed)?)
             }
         };
-        ids.retain(|id| held.lacks(id));
+        ids.retain_mut(|id| {
+            id.shards = held.missing_shards(id).collect();
+            !id.shards.is_empty()
+        });
         Ok(())
     }
 
@@ -349,15 +357,16 @@ impl CatchUp<'_, '_> {
         Ok(ids)
     }
 
-    /// Asks the peer to export the relevant shards from the `lacking` segments. Returns the files to
+    /// Asks the peer to export `shards` from the `lacking` segments. Returns the files to
     /// download.
     async fn export(
         &mut self,
         snapshot: &Bytes,
         lacking: &[SegmentOffer],
+        shards: &BTreeSet<Shard>,
     ) -> Result<Vec<SegmentOffer>, FetchError> {
         loop {
-            match self.request_export(snapshot, lacking).await {
+            match self.request_export(snapshot, lacking, shards).await {
                 Err(error) => self.fetcher.learn(error).await?,
                 cut => return cut,
             }
@@ -368,16 +377,17 @@ impl CatchUp<'_, '_> {
         &mut self,
         snapshot: &Bytes,
         lacking: &[SegmentOffer],
+        shards: &BTreeSet<Shard>,
     ) -> Result<Vec<SegmentOffer>, FetchError> {
+        let shards = shards.iter().map(|shard| shard.0).collect();
         let segments = lacking.iter().map(|offer| offer.id).collect();
-        let exact = self.fetcher.store.object_store_url().is_some();
         let envelope = Some(self.fetcher.envelope()?);
         let request = SnapshotCutRequest {
             envelope,
             snapshot: snapshot.clone(),
             segments,
-            exact,
-            ..Default::default()
+            shards,
+            backup: Bytes::new(),
         };
         let mut replies = open_stream(self.fetcher.client.snapshot_cut(request)).await?;
         let mut offers = Vec::new();
@@ -409,7 +419,7 @@ impl CatchUp<'_, '_> {
         let mut is_staging = true;
         while let Some(group) = groups.pop_front() {
             let from = received.len();
-            received.extend(self.export(snapshot, &group).await?);
+            received.extend(self.export(snapshot, &group, shards).await?);
 
             // Free the space of files from earlier attempts that are no longer offered. Files of later
             // windows stay, because their exports may turn out identical.

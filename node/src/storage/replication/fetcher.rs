@@ -15,18 +15,19 @@ use oteld_rpc::node::{
 };
 use oteld_store::batch::Batch;
 use oteld_store::model::{RequestId, Shard, Signal, Window};
-use oteld_store::{Source, Store, StoreError, TailEntry, TailInstall, TailPage};
+use oteld_store::{InstallOrigin, Source, Store, StoreError, TailEntry, TailInstall, TailPage, UploadId};
 use oteld_types::{LogPosition, LogPrefix, ReplicaId};
 use prost::Message;
 use thiserror::Error;
 use tokio::sync::watch;
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 use tonic::transport::Channel;
 use tracing::debug;
 
 use crate::cluster_view::ClusterView;
 use crate::peers::compression::{compress, decompress};
-use crate::peers::envelope::{envelope, needed_configs, replica_of, shard_epochs};
+use crate::peers::envelope::{envelope, needed_configs, replica_bytes, replica_of, shard_epochs};
+use crate::peers::ids::{upload_id_from_wire, upload_id_to_wire};
 use crate::peers::positions::{from_wire, position_from_wire, to_wire};
 use crate::storage::fence::Fence;
 use crate::storage::replication::pacing::Pacer;
@@ -43,9 +44,12 @@ const APPENDS_MAX: usize = 64;
 /// Long-poll timeout: how long a peer may hold a `Tail` request while waiting for new entries.
 const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long to wait for rows to arrive directly from a third replica, when the peer got them by snapshot and
-/// so cannot serve them from its WAL. After this, a snapshot catch-up starts.
-const SOURCE_WAIT: Duration = Duration::from_secs(1);
+/// How long to wait for rows that the peer installed, and so cannot serve from its WAL, to arrive from their origin.
+/// After this, a snapshot catch-up starts.
+const ORIGIN_WAIT: Duration = Duration::from_secs(1);
+
+/// Interval between checks whether an expected upload has begun.
+const UPLOAD_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Result of one replication round with a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -75,8 +79,8 @@ pub enum FetchError {
     NotHeld { shard: u32 },
     #[error("the peer did not return {parts} of the requested WAL entries")]
     MissingParts { parts: usize },
-    #[error("cannot catch up from the peer's WAL: it omits rows copied by snapshot from replica {replica}")]
-    Installed { replica: ReplicaId },
+    #[error("cannot catch up from the peer's WAL: it omits rows that the peer installed as segments")]
+    Installed,
 }
 
 /// Replicates from one peer the shards that this store has in common with it.
@@ -145,14 +149,13 @@ impl Fetcher<'_> {
             return Err(FetchError::MissingParts { parts });
         }
 
-        // Rows that the peer installed from a snapshot have no WAL entries. The cursor may pass an install
+        // Rows that the peer installed as segments have no WAL entries. The cursor may pass an install
         // only once this replica has those rows too.
         let installs = reply.installs.iter().map(install_from_wire).collect::<Option<Vec<_>>>();
         let installs = installs
             .ok_or_else(|| FetchError::Malformed("invalid snapshot record in the tail response".into()))?;
-        if let Some(install) = installs.into_iter().find(|install| !self.holds(install)) {
-            self.wait_for_install(&install, after).await?;
-            return Ok(Progress::More);
+        for install in &installs {
+            self.wait_for_install(install).await?;
         }
 
         // All data up to `covered` is now durable locally (PROTOCOL, T1).
@@ -185,32 +188,47 @@ impl Fetcher<'_> {
         Ok(lacking)
     }
 
-    /// Handles a record in the peer's WAL that says it installed a third replica's snapshot. The snapshot's
-    /// rows are not in that WAL, so this advances the cursor up to the record and waits for them to arrive
-    /// from the third replica.
-    async fn wait_for_install(&self, install: &TailInstall, after: LogPrefix) -> Result<(), FetchError> {
-        if !after.covers(&install.before) {
-            return self.advance(install.before).await;
+    /// Waits until this store has the rows that the peer installed. All earlier entries must be durable here.
+    async fn wait_for_install(&self, install: &TailInstall) -> Result<(), FetchError> {
+        // Read barriers and other installs may need only the entries before this one.
+        if !self.cursor().covers(&install.before) {
+            self.advance(install.before).await?;
         }
-        self.pacer.want(install.source.replica, install.source.held.position());
-        let mut changes = self.changes.subscribe();
-        let is_held = changes.wait_for(|_| self.holds(install));
-        match timeout(SOURCE_WAIT, is_held).await {
-            Ok(Ok(_)) => Ok(()),
-            _ => Err(FetchError::Installed { replica: install.source.replica }),
-        }
+        let is_held = match &install.origin {
+            InstallOrigin::Snapshot(source) => self.wait_for_source(source).await,
+            InstallOrigin::Upload(id) => {
+                self.wait_for_upload(id).await.map_err(|error| FetchError::Append(error.to_string()))?
+            }
+        };
+        if is_held { Ok(()) } else { Err(FetchError::Installed) }
     }
 
-    /// Whether this store already has the rows that the peer installed from a third replica's snapshot.
-    /// Checks how far this store has replicated that third replica's WAL.
-    fn holds(&self, install: &TailInstall) -> bool {
-        let Source { replica, held, shards } = &install.source;
-        let requested: BTreeSet<Shard> = shards.keys().copied().collect();
+    /// Returns whether this store has, or soon gets, everything that a third replica had when the peer copied it.
+    async fn wait_for_source(&self, Source { replica, held, shards }: &Source) -> bool {
+        let mut own = self.shards.clone();
+        own.retain(|shard, _| shards.contains_key(shard));
         // A replica that left a shard and rejoined no longer holds the same rows.
-        let has_stayed = self.fence.memberships(*replica, &requested) == *shards;
-        let own = self.shards.iter().filter(|(shard, _)| requested.contains(shard));
-        let own = own.map(|(shard, since)| (*shard, *since)).collect();
-        has_stayed && self.store.holds_log(*replica, held, &own)
+        let is_held = || {
+            self.store.holds_log(*replica, held, &own) && self.fence.are_latest_memberships(*replica, shards)
+        };
+        let is_tailed = || self.fence.memberships(*replica, &shards.keys().copied().collect()) == *shards;
+
+        self.pacer.want(*replica, held.position());
+        let mut changes = self.changes.subscribe();
+        let _ = timeout(ORIGIN_WAIT, changes.wait_for(|_| is_held() || !is_tailed())).await;
+        is_held()
+    }
+
+    /// Returns whether this store has, or soon gets, an upload. The wait lasts for as long as the upload is in flight.
+    async fn wait_for_upload(&self, id: &UploadId) -> Result<bool, StoreError> {
+        let deadline = Instant::now() + ORIGIN_WAIT;
+        while !self.store.has_upload(id).await? {
+            if Instant::now() >= deadline {
+                return Ok(false);
+            }
+            sleep(UPLOAD_POLL_INTERVAL).await;
+        }
+        Ok(true)
     }
 
     /// Lists the peer's WAL entries following `after`. Retries with shard configurations attached if the peer
@@ -326,7 +344,7 @@ impl FetchError {
     pub fn needs_snapshot(&self) -> bool {
         match self {
             FetchError::Refused(refusal) => refusal.reason() == Reason::BelowStart,
-            FetchError::Installed { .. } => true,
+            FetchError::Installed => true,
             _ => false,
         }
     }
@@ -344,24 +362,29 @@ pub fn page_to_wire(page: &TailPage) -> TailReply {
 }
 
 fn install_to_wire(install: &TailInstall) -> WireInstall {
-    let source = &install.source;
-    WireInstall {
-        before: Some(to_wire(install.before)),
-        source_replica: Bytes::copy_from_slice(&source.replica.0.to_be_bytes()),
-        held: Some(to_wire(source.held)),
-        shards: source
-            .shards
-            .iter()
-            .map(|(shard, epoch)| ShardSince { shard: shard.0, epoch: *epoch })
-            .collect(),
+    let mut wire = WireInstall { before: Some(to_wire(install.before)), ..WireInstall::default() };
+    match &install.origin {
+        InstallOrigin::Snapshot(Source { replica, held, shards }) => {
+            wire.source_replica = replica_bytes(*replica);
+            wire.held = Some(to_wire(*held));
+            wire.shards =
+                shards.iter().map(|(shard, epoch)| ShardSince { shard: shard.0, epoch: *epoch }).collect();
+        }
+        InstallOrigin::Upload(id) => wire.upload = Some(upload_id_to_wire(id)),
     }
+    wire
 }
 
 fn install_from_wire(install: &WireInstall) -> Option<TailInstall> {
-    let replica = replica_of(&install.source_replica)?;
-    let shards = install.shards.iter().map(|since| (Shard(since.shard), since.epoch)).collect();
-    let source = Source { replica, held: from_wire(install.held?), shards };
-    Some(TailInstall { before: from_wire(install.before?), source })
+    let origin = match &install.upload {
+        Some(id) => InstallOrigin::Upload(upload_id_from_wire(id)?),
+        None => InstallOrigin::Snapshot(Source {
+            replica: replica_of(&install.source_replica)?,
+            held: from_wire(install.held?),
+            shards: install.shards.iter().map(|since| (Shard(since.shard), since.epoch)).collect(),
+        }),
+    };
+    Some(TailInstall { before: from_wire(install.before?), origin })
 }
 
 /// Compresses a listing, in which the parts of a request repeat its id and digest.

@@ -11,10 +11,10 @@ use futures_util::Stream;
 use oteld_env::{Env, bound};
 use oteld_rpc::node::refusal::Reason;
 use oteld_rpc::node::{
-    AppliedId as WireId, HeldLog as WireHeldLog, Refusal, SnapshotCutReply, SnapshotFileReply,
-    SnapshotIdsReply, SnapshotReply, SnapshotSegment,
+    HeldLog as WireHeldLog, Refusal, SnapshotCutReply, SnapshotFileReply, SnapshotIdsReply, SnapshotReply,
+    SnapshotSegment,
 };
-use oteld_store::model::{RequestId, Shard, Signal, Tenant, Window};
+use oteld_store::model::{Shard, Signal, Tenant, Window};
 use oteld_store::segment::{AppliedId, SegmentInfo};
 use oteld_store::{HeldLog, SegmentOffer, Snapshot, Store, StoreError};
 use oteld_types::ReplicaId;
@@ -26,6 +26,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::peers::envelope::{refuse, replica_of};
+use crate::peers::ids::id_to_wire;
 use crate::peers::positions::{from_wire, to_wire};
 
 /// How long a snapshot stays pinned after its last use.
@@ -51,11 +52,13 @@ pub struct Snapshots {
     leases: Arc<Mutex<BTreeMap<u128, Lease>>>,
 }
 
-/// The consumer of an export.
-#[derive(Clone, Copy, Debug)]
-pub enum ExportPurpose {
-    /// A replica that catches up. If `is_exact`, the files must contain no other shards.
-    Peer { is_exact: bool },
+/// The consumer of a snapshot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SnapshotPurpose {
+    /// A replica that has replicated nothing yet.
+    NewPeer,
+    /// A replica that catches up.
+    Peer,
     /// A backup, whose files must contain no duplicate or expired rows.
     Backup,
 }
@@ -72,7 +75,7 @@ impl Snapshots {
     }
 
     /// Pins a snapshot for `holder`, replacing its previous one. `shards` maps each requested shard to the
-    /// epoch at which this store became its replica. `with_digests` adds each segment's request id digest.
+    /// epoch at which this store became its replica. A backup also gets each segment's request id digest.
     ///
     /// # Errors
     /// Returns a refusal if the store cannot create the snapshot.
@@ -80,14 +83,18 @@ impl Snapshots {
         &self,
         holder: ReplicaId,
         shards: &BTreeMap<Shard, u64>,
-        with_digests: bool,
+        purpose: SnapshotPurpose,
     ) -> Result<Vec<SnapshotReply>, Refusal> {
-        let snapshot = Arc::new(self.store.snapshot().await.map_err(refusal_of)?);
+        let snapshot = match purpose {
+            SnapshotPurpose::NewPeer => self.store.initial_snapshot().await,
+            SnapshotPurpose::Peer | SnapshotPurpose::Backup => self.store.snapshot().await,
+        };
+        let snapshot = Arc::new(snapshot.map_err(refusal_of)?);
         let offered = snapshot.clone();
         let requested = shards.keys().copied().collect();
         let describe = move || {
             let mut offers: Vec<SnapshotSegment> = offered.offers()?.iter().map(offer_to_wire).collect();
-            if with_digests {
+            if purpose == SnapshotPurpose::Backup {
                 let digests = offered.id_digests(&requested)?;
                 offers.iter_mut().zip(digests).for_each(|(offer, digest)| offer.id_digest = Some(digest));
             }
@@ -167,7 +174,7 @@ impl Snapshots {
         holder: ReplicaId,
         segments: BTreeSet<u64>,
         shards: BTreeSet<Shard>,
-        purpose: ExportPurpose,
+        purpose: SnapshotPurpose,
     ) -> Result<impl Stream<Item = Result<SnapshotCutReply, tonic::Status>> + Send + use<>, Refusal> {
         let (id, snapshot) = self.leased_snapshot(snapshot, holder)?;
         let (pieces, outbound) = mpsc::channel(CHUNKS_WAITING_MAX);
@@ -175,10 +182,10 @@ impl Snapshots {
         self.env.tasks.spawn(async move {
             let cut = pin!(async {
                 match purpose {
-                    ExportPurpose::Peer { is_exact } => {
-                        this.store.export_shards(snapshot, segments, shards, is_exact).await
+                    SnapshotPurpose::NewPeer | SnapshotPurpose::Peer => {
+                        this.store.export_shards(snapshot, segments, shards).await
                     }
-                    ExportPurpose::Backup => this.store.export_for_backup(snapshot, segments, shards).await,
+                    SnapshotPurpose::Backup => this.store.export_for_backup(snapshot, segments, shards).await,
                 }
             });
             let Some(cut) = this.with_keepalive(id, &pieces, cut, SnapshotCutReply::default).await else {
@@ -316,30 +323,13 @@ fn file_chunk(offset: u64, data: Bytes) -> SnapshotFileReply {
     SnapshotFileReply { refusal: None, offset, checksum: xxh3_64(&data), data }
 }
 
-fn refusal_of(error: StoreError) -> Refusal {
+pub(crate) fn refusal_of(error: StoreError) -> Refusal {
     let reason = match &error {
         StoreError::NoSuchSegment(_) => Reason::NoSnapshot,
         StoreError::ReadOnly { .. } => Reason::ReadOnly,
         _ => Reason::Internal,
     };
     refuse(reason, error.to_string())
-}
-
-fn id_to_wire(id: &AppliedId) -> WireId {
-    WireId {
-        request: Bytes::copy_from_slice(&id.request.0.to_be_bytes()),
-        digest: id.digest,
-        shards: id.shards.iter().map(|shard| shard.0).collect(),
-    }
-}
-
-/// Converts a request id from protobuf; `None` if it is malformed.
-pub fn id_from_wire(id: &WireId) -> Option<AppliedId> {
-    Some(AppliedId {
-        request: RequestId(u128::from_be_bytes(id.request[..].try_into().ok()?)),
-        digest: id.digest,
-        shards: id.shards.iter().copied().map(Shard).collect(),
-    })
 }
 
 fn held_log_to_wire(held: &HeldLog) -> WireHeldLog {
@@ -370,6 +360,7 @@ fn offer_to_wire(offer: &SegmentOffer) -> SnapshotSegment {
         dropped: offer.dropped.iter().map(|shard| shard.0).collect(),
         object: offer.object.clone().unwrap_or_default(),
         lost: offer.is_lost,
+        may_have_duplicates: offer.may_have_duplicates,
         id_digest: None,
     }
 }
@@ -393,6 +384,7 @@ pub fn offer_from_wire(offer: &SnapshotSegment) -> Option<SegmentOffer> {
         dropped: offer.dropped.iter().copied().map(Shard).collect(),
         object: Some(offer.object.clone()).filter(|name| !name.is_empty()),
         is_lost: offer.lost,
+        may_have_duplicates: offer.may_have_duplicates,
     })
 }
 
@@ -404,6 +396,7 @@ mod tests {
     use oteld_env::{Clock, Net, ObjectStores, Random, SimDisk, Tasks, WorkQueue};
     use oteld_store::StoreOptions;
     use oteld_store::batch::{Batch, PartRows};
+    use oteld_store::model::RequestId;
     use oteld_store::model::sample::Sample;
 
     use super::*;
@@ -434,7 +427,7 @@ mod tests {
         store.flush().await.unwrap();
         let snapshots = Snapshots::new(env, store);
         let holder = ReplicaId(7);
-        let taken = snapshots.take(holder, &BTreeMap::new(), false).await.unwrap();
+        let taken = snapshots.take(holder, &BTreeMap::new(), SnapshotPurpose::Peer).await.unwrap();
         let snapshot = &taken[0].snapshot;
         let segment = &taken[1].segments[0];
         // Each read takes longer than the lease.

@@ -16,6 +16,14 @@ use crate::segment::SegmentMeta;
 use crate::segment::open::{OpenSegment, PendingSegments, empty_trash};
 use crate::wal::file;
 
+/// Every install starts a WAL file, and only a flush releases it. With more unflushed files than this, even an empty
+/// memtable is flushed.
+const UNFLUSHED_WAL_FILES_MAX: u64 = 32;
+
+fn has_many_wal_files(state: &State) -> bool {
+    state.wal_end.seq.saturating_sub(state.wal_floor) > UNFLUSHED_WAL_FILES_MAX
+}
+
 impl Engine {
     /// Returns true if a flush is needed: the memtable is full, old or frequently read, an earlier flush
     /// failed, or flushing would free disk space that appends need.
@@ -27,7 +35,7 @@ impl Engine {
             .memtable
             .since_unix_nano()
             .is_some_and(|since| u128::from(now.saturating_sub(since)) >= age_max);
-        let makes_room = state.is_exhausted() && state.log.file_count() > 1;
+        let makes_room = state.is_exhausted() && state.log.file_count() > 1 || has_many_wal_files(&state);
         // Small memtables are fast enough to query without a flush.
         let is_small = state.memtable.bytes() < self.options.memtable_bytes_max / 16;
         let is_read_often = !is_small && state.memtable.is_read_often();
@@ -56,7 +64,7 @@ impl Engine {
         self.flush_all_frozen().await?;
         let bytes = {
             let state = self.state.lock();
-            (!state.memtable.is_empty()).then(|| state.memtable.batch_bytes())
+            (!state.memtable.is_empty() || has_many_wal_files(&state)).then(|| state.memtable.batch_bytes())
         };
         if let Some(bytes) = bytes {
             self.check_flush_space(bytes).await?;

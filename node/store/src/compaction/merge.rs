@@ -109,9 +109,12 @@ fn write_file(
     // that a merge does not count as new data.
     let info = writer.finish(&merged_ids(&inputs, target.selection)?).map_err(|error| write_error(&error))?;
     let added = inputs.iter().map(|input| input.open.meta.added_unix_nano).max().unwrap_or_default();
-    let is_installed = inputs.iter().any(|input| input.open.meta.is_installed);
+    let may_have_duplicates = inputs.iter().any(|input| input.open.meta.may_have_duplicates);
     engine
-        .adopt(SegmentMeta { is_installed, ..SegmentMeta::new(target.id, target.level, info, added) }, path)
+        .adopt(
+            SegmentMeta { may_have_duplicates, ..SegmentMeta::new(target.id, target.level, info, added) },
+            path,
+        )
         .map(Some)
 }
 

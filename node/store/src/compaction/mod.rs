@@ -183,9 +183,9 @@ impl Engine {
         let incomplete = local.iter().copied().filter(is_incomplete).collect();
         let [tiered, local, incomplete] =
             [tiered, local, incomplete].map(|some| some.into_iter().map(candidate).collect::<Vec<_>>());
-        // Complete segments are merged only to remove the duplicates that a catch-up can leave.
+        // Complete segments are merged only to remove the duplicates that an install can leave.
         let when_idle =
-            if window.iter().any(|segment| segment.meta.is_installed) { &local } else { &incomplete };
+            if window.iter().any(|segment| segment.meta.may_have_duplicates) { &local } else { &incomplete };
         // A segment with no merge partner is rewritten alone to compress it.
         let is_uncompressed = |segment: &&Arc<OpenSegment>| {
             !segment.is_tiered() && segment.meta.summary.uncompressed_bytes == 0

@@ -252,12 +252,21 @@ impl LogIndex {
     /// Returns the position from which the log is complete: the start of the oldest WAL file or the last
     /// snapshot install, whichever is later.
     pub(crate) fn start(&self) -> LogPosition {
-        let install = self.gaps.installs.last().map(|install| install.position).unwrap_or_default();
-        self.first().max(install)
+        self.first().max(self.last_install())
+    }
+
+    /// Returns the position of the last install that peers can still tail past; zero if there is none.
+    pub(crate) fn last_install(&self) -> LogPosition {
+        self.gaps.installs.last().map(|install| install.position).unwrap_or_default()
+    }
+
+    /// Returns the position at which the first WAL file numbered `seq` or higher starts.
+    pub(crate) fn start_of(&self, seq: u64) -> LogPosition {
+        self.files.iter().find(|file| file.wal.seq >= seq).map(|file| file.wal.start).unwrap_or_default()
     }
 
     /// The log position at which the oldest WAL file starts.
-    fn first(&self) -> LogPosition {
+    pub(crate) fn first(&self) -> LogPosition {
         self.files.front().map(|file| file.wal.start).unwrap_or_default()
     }
 
@@ -386,6 +395,12 @@ impl LogIndex {
         self.is_cleared = true;
     }
 
+    /// Total bytes of the WAL files that have entries of `shards`.
+    pub(crate) fn bytes_with(&self, shards: &BTreeSet<Shard>) -> u64 {
+        let files = self.files.iter().filter(|file| !file.summary.shards.is_disjoint(shards));
+        files.map(|file| file.summary.bytes).sum()
+    }
+
     /// Total bytes written to the indexed WAL files.
     pub(crate) fn bytes(&self) -> u64 {
         self.files.iter().map(|file| file.summary.bytes).sum()
@@ -432,7 +447,7 @@ mod tests {
     use oteld_types::ReplicaId;
 
     use super::*;
-    use crate::manifest::log_gaps::Source;
+    use crate::manifest::log_gaps::{InstallOrigin, Source};
 
     fn index(files: &[(u64, u64, u64, u64)]) -> LogIndex {
         let mut index = LogIndex::default();
@@ -533,13 +548,14 @@ mod tests {
         let wal = WalFile { seq: 3, start: at(1, 5), ..index.files[0].wal.clone() };
         index.start_file(wal);
         let shards = [(Shard(1), 1)].into();
-        let source = Source { replica: ReplicaId(7), held: at(3, 9).in_boot(1), shards };
-        index.install(InstallRecord { position: at(1, 5), source: source.clone() });
+        let origin =
+            InstallOrigin::Snapshot(Source { replica: ReplicaId(7), held: at(3, 9).in_boot(1), shards });
+        index.install(InstallRecord { position: at(1, 5), origin: origin.clone() });
         let all = BTreeSet::from([Shard(0), Shard(1)]);
         let other = BTreeSet::from([Shard(0)]);
         let page = index.page(at(1, 1), &all, 9).unwrap();
         assert_eq!((positions(&page), page.covered), (vec![(1, 2), (1, 3), (1, 4)], at(1, 5)));
-        assert_eq!(page.installs, [InstallRecord { position: at(1, 5), source }]);
+        assert_eq!(page.installs, [InstallRecord { position: at(1, 5), origin }]);
         assert_eq!(index.page(at(1, 1), &all, 2).unwrap().installs, [], "it is further on");
         assert_eq!(index.page(at(1, 1), &other, 9).unwrap().installs, []);
         assert_eq!(index.page(at(1, 5), &all, 9).unwrap().installs, []);

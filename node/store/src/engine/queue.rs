@@ -9,7 +9,7 @@ use tokio::sync::{OwnedMutexGuard, OwnedSemaphorePermit, mpsc, oneshot, watch};
 use crate::batch::Batch;
 use crate::engine::state::{FrozenMemtable, State};
 use crate::error::{AppendError, StoreError};
-use crate::manifest::log_gaps::Source;
+use crate::manifest::log_gaps::InstallOrigin;
 use crate::memtable::PartId;
 use crate::segment::open::PendingSegments;
 use crate::wal::record::CursorAdvance;
@@ -21,7 +21,7 @@ pub(crate) enum Command {
     Cursor(CursorAdvance),
     /// Atomically rotate the WAL and freeze the active memtable.
     Freeze(oneshot::Sender<Result<Arc<FrozenMemtable>, StoreError>>),
-    /// Commit segments received from a peer and make them visible. The install takes up one log position.
+    /// Commit received segments and make them visible. The install takes up one log position.
     Install(Install),
     /// Reject further writes and stop the group commit task.
     Close(oneshot::Sender<()>),
@@ -81,11 +81,11 @@ impl Drop for Reservation {
     }
 }
 
-/// Segments received from a peer, renamed to their final paths and ready to commit.
+/// Segments received from a peer or a front, at their final paths and ready to commit.
 #[derive(Debug)]
 pub(crate) struct ReceivedSegments {
     pub segments: PendingSegments,
-    pub source: Source,
+    pub origin: InstallOrigin,
 }
 
 /// A request to the group commit task to commit and publish received segments.

@@ -68,7 +68,7 @@ mod tests {
     use super::*;
     use crate::manifest::cursor::Cursor;
     use crate::manifest::floors::Floors;
-    use crate::manifest::log_gaps::{InstallRecord, LogGaps, Source};
+    use crate::manifest::log_gaps::{InstallOrigin, InstallRecord, LogGaps, Source};
     use crate::manifest::{BootRecord, FenceEntry};
     use crate::model::{Shard, Signal, Tenant};
 
@@ -88,7 +88,7 @@ mod tests {
         manifest.raise_floors(&floors());
         let source = Source { replica: ReplicaId(3), held, shards: [(Shard(3), 8)].into() };
         let position = LogPosition { boot: 1, sequence: 2 };
-        let install = InstallRecord { position, source };
+        let install = InstallRecord { position, origin: InstallOrigin::Snapshot(source) };
         let gone_of = [(Shard(2), position)].into();
         manifest.gaps = LogGaps { gone: position, gone_of, installs: vec![install] };
         manifest.dropped.0.insert(Shard(9), 11);

@@ -2,7 +2,7 @@
 //! (PROTOCOL, T1 and T2).
 //!
 //! A peer's cursor asserts that, for one shard, the peer durably holds **everything this store held at that
-//! log position**. The peer pulls most of that data from the log, but two kinds of rows have no entries.
+//! log position**. The peer pulls most of that data from the log, but three kinds of rows have no entries.
 //!
 //! # Truncated entries
 //! These rows are in segments. A peer needs a snapshot if its cursor precedes the truncation point of a shard
@@ -25,6 +25,10 @@
 //!
 //! Peers cannot deadlock, because a record refers only to data older than itself.
 //!
+//! # Uploaded rows
+//! A restore uploads a segment to every replica, under one request id. The install records that id, and a peer may
+//! advance past it once it has the id too. Otherwise it takes a snapshot.
+//!
 //! # Why not a snapshot for every peer
 //! Moving one shard would make every peer compare all the shards it has in common with this store, while
 //! queries wait. At a few moves per minute, the peers would never catch up.
@@ -34,7 +38,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use oteld_types::{LogPosition, LogPrefix, ReplicaId};
 use serde::{Deserialize, Serialize};
 
-use crate::model::Shard;
+use crate::model::{Shard, Signal, Window};
+use crate::segment::AppliedId;
 
 /// The origin of an installed snapshot: the replica that sent it, that replica's log position, and the
 /// shards.
@@ -48,19 +53,54 @@ pub struct Source {
     pub shards: BTreeMap<Shard, u64>,
 }
 
-/// The record of a snapshot install, which adds rows at one log position without log entries.
+/// Identifies the rows of an uploaded segment: one request, with a part for each of the segment's shards.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UploadId {
+    pub signal: Signal,
+    pub window: Window,
+    /// All requests of one restore have the same digest.
+    pub applied: AppliedId,
+}
+
+/// Where installed segments came from. A peer uses it to prove that it has the same rows.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum InstallOrigin {
+    Snapshot(Source),
+    Upload(UploadId),
+}
+
+impl InstallOrigin {
+    fn shards(&self) -> Vec<Shard> {
+        match self {
+            InstallOrigin::Snapshot(source) => source.shards.keys().copied().collect(),
+            InstallOrigin::Upload(upload) => upload.applied.shards.clone(),
+        }
+    }
+
+    /// Removes the shards that `keep` rejects, and returns whether any remain.
+    fn retain_shards(&mut self, keep: impl Fn(&Shard) -> bool) -> bool {
+        match self {
+            InstallOrigin::Snapshot(source) => source.shards.retain(|shard, _| keep(shard)),
+            InstallOrigin::Upload(upload) => upload.applied.shards.retain(keep),
+        }
+        !self.shards().is_empty()
+    }
+}
+
+/// The record of an install, which adds rows at one log position without log entries.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct InstallRecord {
     pub position: LogPosition,
-    pub source: Source,
+    pub origin: InstallOrigin,
 }
 
-/// A snapshot install as reported to a tailing peer, restricted to the shards that the peer requested.
+/// An install as reported to a tailing peer, restricted to the shards that the peer requested.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TailInstall {
-    /// The end of the installing store's log just before it installed the snapshot.
+    /// The end of the installing store's log just before the install.
     pub before: LogPrefix,
-    pub source: Source,
+    pub origin: InstallOrigin,
 }
 
 /// Tracks the stored rows that have no replication log entries, because of truncation or snapshot installs.
@@ -70,7 +110,7 @@ pub(crate) struct LogGaps {
     pub gone: LogPosition,
     /// The position up to which the log is truncated for each individual shard.
     pub gone_of: BTreeMap<Shard, LogPosition>,
-    /// Snapshot installs, in position order.
+    /// Installs, in position order.
     pub installs: Vec<InstallRecord>,
 }
 
@@ -90,12 +130,9 @@ impl LogGaps {
     ) -> Vec<InstallRecord> {
         let passed =
             self.installs.iter().filter(|install| after < install.position && install.position <= to);
-        let requested = passed.map(|install| {
-            let mut requested = install.clone();
-            requested.source.shards.retain(|shard, _| shards.contains(shard));
-            requested
-        });
-        requested.filter(|install| !install.source.shards.is_empty()).collect()
+        let mut passed: Vec<_> = passed.cloned().collect();
+        passed.retain_mut(|install| install.origin.retain_shards(|shard| shards.contains(shard)));
+        passed
     }
 
     /// Records a truncation up to `end` that removed entries of `shards`.
@@ -106,7 +143,7 @@ impl LogGaps {
         };
         shards.iter().for_each(&mut raise);
         let installed = self.installs.iter().filter(|install| install.position <= end);
-        installed.flat_map(|install| install.source.shards.keys()).for_each(&mut raise);
+        installed.flat_map(|install| install.origin.shards()).for_each(|shard| raise(&shard));
         self.installs.retain(|install| install.position > end);
     }
 
@@ -120,10 +157,7 @@ impl LogGaps {
     /// longer served to peers.
     pub(crate) fn drop_shards(&mut self, shards: &BTreeSet<Shard>) {
         self.gone_of.retain(|shard, _| !shards.contains(shard));
-        self.installs
-            .iter_mut()
-            .for_each(|install| install.source.shards.retain(|shard, _| !shards.contains(shard)));
-        self.installs.retain(|install| !install.source.shards.is_empty());
+        self.installs.retain_mut(|install| install.origin.retain_shards(|shard| !shards.contains(shard)));
     }
 }
 
@@ -142,7 +176,7 @@ mod tests {
     fn install(n: u64, of: &[u32]) -> InstallRecord {
         let shards = of.iter().map(|shard| (Shard(*shard), 1)).collect();
         let source = Source { replica: ReplicaId(n.into()), held: at(9).in_boot(1), shards };
-        InstallRecord { position: at(n), source }
+        InstallRecord { position: at(n), origin: InstallOrigin::Snapshot(source) }
     }
 
     #[test]

@@ -5,6 +5,7 @@ pub(crate) mod digest;
 pub(crate) mod drop_shards;
 mod pull;
 pub mod snapshot;
+pub(crate) mod upload;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -29,15 +30,25 @@ impl Store {
     /// # Errors
     /// Fails if the flush fails or the WAL cannot be read.
     pub async fn snapshot(&self) -> Result<Snapshot, StoreError> {
-        self.engine().snapshot().await
+        self.engine().snapshot(false).await
+    }
+
+    /// Same as [`Store::snapshot`], for a peer that has replicated nothing yet. It gets all flushed rows as segments,
+    /// even those that are still in the log.
+    pub async fn initial_snapshot(&self) -> Result<Snapshot, StoreError> {
+        self.engine().snapshot(true).await
+    }
+
+    /// Returns whether a new replica of `shards` should start with [`Store::initial_snapshot`] instead of the log.
+    pub fn is_snapshot_cheaper(&self, shards: &BTreeSet<Shard>) -> bool {
+        self.engine().is_snapshot_cheaper(shards)
     }
 
     /// Returns the segments that a peer must copy to get the rows of `shards` from the given snapshot
     /// `segments`.
     ///
-    /// If the peer wants at most half of a time window's shards, they are extracted into a smaller temporary
-    /// segment. With `is_exact`, any unwanted shard triggers the extraction. Temporary segments live until
-    /// the next call or until the snapshot is dropped.
+    /// If a segment has other shards too, the requested ones are copied into a temporary segment, which lives
+    /// until the next call or until the snapshot is dropped.
     ///
     /// # Errors
     /// Fails if a segment is corrupt or not in the snapshot.
@@ -46,13 +57,12 @@ impl Store {
         snapshot: Arc<Snapshot>,
         segments: BTreeSet<u64>,
         shards: BTreeSet<Shard>,
-        is_exact: bool,
     ) -> Result<Vec<SegmentOffer>, StoreError> {
         let engine = self.engine().clone();
         let cutting = engine.exporting.clone().lock_owned().await;
         let cut = move || {
             let _cutting = cutting;
-            engine.export_shards(&snapshot, &segments, &shards, is_exact)
+            engine.export_shards(&snapshot, &segments, &shards)
         };
         self.engine().env.tasks.blocking(cut).await
     }

@@ -141,18 +141,21 @@ impl Store {
     /// Fails if request ids cannot be read from a segment.
     pub async fn missing_parts(&self, entries: &[TailEntry]) -> Result<Vec<TailEntry>, StoreError> {
         let parts: Vec<PartId> = entries.iter().map(TailEntry::id).collect();
-        let mut missing = Vec::new();
-        for (entry, check) in entries.iter().zip(self.check_parts(&parts).await?) {
-            let is_held = match check {
+        let missing = entries.iter().zip(self.await_parts(&parts).await?).filter(|(_, is_held)| !is_held);
+        Ok(missing.map(|(entry, _)| *entry).collect())
+    }
+
+    /// Returns whether each part is stored, after waiting for those in flight.
+    pub(super) async fn await_parts(&self, parts: &[PartId]) -> Result<Vec<bool>, StoreError> {
+        let mut are_held = Vec::with_capacity(parts.len());
+        for check in self.check_parts(parts).await? {
+            are_held.push(match check {
                 Check::Applied => true,
                 Check::Wait(mut outcome) => outcome.wait_for(|is_committed| *is_committed).await.is_ok(),
                 Check::New | Check::Conflict | Check::Unread(_) => false,
-            };
-            if !is_held {
-                missing.push(*entry);
-            }
+            });
         }
-        Ok(missing)
+        Ok(are_held)
     }
 
     /// Returns how much of `peer`'s log this store has durably replicated for `shard`. `since` is the epoch
@@ -230,10 +233,10 @@ fn page(
         after = LogPosition { boot: after.boot + 1, sequence: 0 };
     }
     let page = state.log.page(after, shards, entries_max)?;
-    let installs = page.installs.into_iter().map(|InstallRecord { position, source }| {
+    let installs = page.installs.into_iter().map(|InstallRecord { position, origin }| {
         // Cannot underflow: an install takes the next sequence number, which is at least 1.
         let before = own(LogPosition { sequence: position.sequence - 1, ..position });
-        TailInstall { before, source }
+        TailInstall { before, origin }
     });
     let installs = installs.collect();
     Ok(TailPage { entries: page.entries, installs, covered: own(page.covered), has_more: page.has_more })

@@ -135,6 +135,15 @@ pub struct SegmentInfo {
     pub checksum: u64,
 }
 
+impl SegmentInfo {
+    /// Returns whether the segment may have rows of `shard` within `times`.
+    pub(crate) fn overlaps(&self, shard: Shard, times: &RangeInclusive<u64>) -> bool {
+        self.min_time_unix_nano <= *times.end()
+            && *times.start() <= self.max_time_unix_nano
+            && self.shards.binary_search(&shard).is_ok()
+    }
+}
+
 /// The manifest entry of a segment.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct SegmentMeta {
@@ -146,10 +155,10 @@ pub(crate) struct SegmentMeta {
     pub summary: SegmentSummary,
     /// When the newest rows of this segment were added to the store. Compaction preserves the value.
     pub added_unix_nano: u64,
-    /// Whether this segment or one of its compaction inputs was copied from a peer, so that other segments may have the
-    /// same rows.
+    /// Whether this segment or one of its compaction inputs was installed next to other rows of its shards, so that other
+    /// segments may have the same rows.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub is_installed: bool,
+    pub may_have_duplicates: bool,
     /// Location in the object store; `None` if the segment has not been tiered.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tiered: Option<TieredSegment>,
@@ -161,7 +170,7 @@ impl SegmentMeta {
     pub(crate) fn new(id: u64, level: u32, info: SegmentInfo, added_unix_nano: u64) -> Self {
         let summary =
             SegmentSummary { last_end_unix_nano: info.max_time_unix_nano, ..SegmentSummary::default() };
-        SegmentMeta { id, level, info, summary, added_unix_nano, is_installed: false, tiered: None }
+        SegmentMeta { id, level, info, summary, added_unix_nano, may_have_duplicates: false, tiered: None }
     }
 
     /// Returns the segment's size on local disk in bytes.

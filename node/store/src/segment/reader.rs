@@ -170,6 +170,19 @@ impl Segment {
         page.read(&page.rows, &Projection::ALL).map_err(SegmentError::corrupt(self.path()))
     }
 
+    /// Same as [`Segment::page`], with only what determines the shards of the rows: one point of each series, and no
+    /// bodies, attributes or events.
+    pub fn page_keys(&self, index: usize) -> Result<Rows, SegmentError> {
+        if self.info().signal == Signal::Metrics {
+            let mut series = self.series_reader();
+            let mut chunk = self.series_chunk(&*self.file()?, &mut series, index)?;
+            return Ok(Rows::Metrics(chunk.take_first_rows(series.dictionary())));
+        }
+        let keys = Projection { body: false, fields: false, attributes: Some(&|_| false), events: false };
+        let page = self.read_page(&*self.file()?, index)?;
+        page.read(&page.rows, &keys).map_err(SegmentError::corrupt(self.path()))
+    }
+
     /// Reads the log records or spans of a page whose event time is at least `floor_unix_nano`, with their keys.
     ///
     /// # Panics

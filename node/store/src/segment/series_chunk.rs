@@ -37,6 +37,16 @@ impl SeriesChunk {
         rows
     }
 
+    /// Same as [`SeriesChunk::take_rows`], for the first point of each run.
+    pub(crate) fn take_first_rows(&mut self, dictionary: &Dictionary) -> Vec<MetricRow> {
+        let runs = 0..self.ends.len();
+        let first = |run| {
+            let series = Arc::new(dictionary.series(self.series.get(run)));
+            MetricRow { series, point: self.points.take(self.rows(run).start) }
+        };
+        runs.map(first).collect()
+    }
+
     /// Same as [`SeriesChunk::take_rows`], for the variants of one series id, which it interleaves by time.
     pub(crate) fn take_rows_by_time(&mut self, dictionary: &Dictionary) -> Vec<MetricRow> {
         let mut rows = self.take_rows(dictionary);

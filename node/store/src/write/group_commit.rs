@@ -16,7 +16,7 @@ use crate::engine::log_index::IndexEntry;
 use crate::engine::queue::{Command, Install, QueuedAppend, ReceivedSegments};
 use crate::engine::state::{FrozenMemtable, WriteState};
 use crate::error::{AppendError, StoreError};
-use crate::manifest::log_gaps::InstallRecord;
+use crate::manifest::log_gaps::{InstallOrigin, InstallRecord};
 use crate::memtable::Memtable;
 use crate::segment::SegmentMeta;
 use crate::wal::record::{CursorAdvance, Record};
@@ -253,14 +253,14 @@ async fn freeze(
     Ok(frozen)
 }
 
-/// Commits and publishes a peer's segments at a dedicated log position, and records their source. See
+/// Commits and publishes received segments at a dedicated log position, and records their origin. See
 /// [`crate::manifest::log_gaps`] for the rationale.
 async fn install(
     engine: &Arc<Engine>,
     wal: &mut Option<WalWriter>,
     arrived: ReceivedSegments,
 ) -> Result<LogPosition, StoreError> {
-    let ReceivedSegments { segments, source } = arrived;
+    let ReceivedSegments { segments, origin } = arrived;
     let refused = |reason: String| Err(StoreError::ReadOnly { reason });
     if let Err(error) = engine.check_writable() {
         return refused(error.to_string());
@@ -278,7 +278,8 @@ async fn install(
     };
 
     let position = LogPosition { boot: engine.boot.counter, sequence: n };
-    let record = InstallRecord { position, source };
+    let is_snapshot = matches!(origin, InstallOrigin::Snapshot(_));
+    let record = InstallRecord { position, origin };
     let record = (!oteld_env::mutant("installed-rows-not-announced")).then_some(record);
     let recorded = record.clone();
     let segments = segments.into_segments();
@@ -302,7 +303,9 @@ async fn install(
             true
         },
         move |state| {
-            state.counters.segments_installed += segments.len() as u64;
+            if is_snapshot {
+                state.counters.segments_installed += segments.len() as u64;
+            }
             let infos: Vec<_> = segments.iter().map(|segment| segment.meta.info.clone()).collect();
             state.segments = Arc::new(state.segments.replace(&BTreeSet::new(), segments));
             // Unstage last, so that the objects are always referenced by the staging area or the segment set.
@@ -318,7 +321,7 @@ async fn install(
     if let Err(error) = committed.await {
         // The outcome of the commit is unknown, and the WAL has already skipped the install's position, so no
         // later position may be published.
-        engine.state.lock().fail(&format!("cannot install segments received from a peer: {error}"));
+        engine.state.lock().fail(&format!("cannot install received segments: {error}"));
         return Err(error);
     }
     engine.env.disk.crash_point("install.after_commit");

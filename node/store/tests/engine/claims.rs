@@ -1,17 +1,18 @@
 //! Randomized test of the cursor invariant: for each shard, a replica holds everything that its peer held at
-//! the cursor's position. Replicas append, tail, copy snapshots, flush, compact, crash, and drop and rejoin
-//! shards. The correctness argument is in `node/store/src/manifest/log_gaps.rs`.
+//! the cursor's position. Replicas append, receive uploads, tail, copy snapshots, flush, compact, crash, and drop
+//! and rejoin shards. The correctness argument is in `node/store/src/manifest/log_gaps.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use oteld_env::Random;
 use oteld_store::model::{Shard, Window};
-use oteld_store::{DroppedBefore, Snapshot, Store, TailError, TailInstall};
+use oteld_store::{DroppedBefore, InstallOrigin, Snapshot, Store, TailError, TailInstall};
 use oteld_types::LogPrefix;
 
 use crate::snapshots::copy;
-use crate::world::{Request, SHARDS, World};
+use crate::uploads::{extract, segment_of, upload};
+use crate::world::{Request, SHARDS, START, World};
 
 const REPLICAS: u64 = 4;
 const SEEDS: std::ops::Range<u64> = 0..60;
@@ -23,6 +24,8 @@ struct Replica {
     world: World,
     store: Store,
     since: Memberships,
+    /// Same as `since`, including the shards that the replica has left.
+    latest: Memberships,
     past: Vec<Past>,
 }
 
@@ -69,8 +72,8 @@ impl Cluster {
             let mut world = World::new(seed * REPLICAS + number);
             world.options.wal_retention_bytes = random.in_range(0..3) * 4096;
             let store = world.open().await;
-            let since = (0..SHARDS).map(|shard| (Shard(shard), 1)).collect();
-            replicas.push(Replica { world, store, since, past: Vec::new() });
+            let since: Memberships = (0..SHARDS).map(|shard| (Shard(shard), 1)).collect();
+            replicas.push(Replica { world, store, latest: since.clone(), since, past: Vec::new() });
         }
         Cluster { random, replicas, requests: Vec::new(), epoch: 1, copying: Vec::new() }
     }
@@ -93,6 +96,22 @@ impl Cluster {
         self.requests.push(request);
     }
 
+    /// Uploads a new request as a segment to a random subset of the replicas.
+    async fn upload(&mut self) {
+        let signal = self.replicas[0].world.request().signal;
+        let request = Request::sample(&self.random, signal, 5, START..START + Window::NANOS);
+        let segment = segment_of(&[&request], false).await;
+        for replica in &self.replicas {
+            let shards = set(&replica.since);
+            if request.parts.iter().any(|(shard, _)| shards.contains(shard))
+                && self.random.in_range(0..2) == 0
+            {
+                upload(&replica.store, &extract(&segment, &shards, &request)).await.unwrap();
+            }
+        }
+        self.requests.push(request);
+    }
+
     fn cursor(&self, to: usize, from: usize, shards: &Memberships) -> LogPrefix {
         let to = &self.replicas[to].store;
         let from = self.replicas[from].store.replica();
@@ -105,11 +124,14 @@ impl Cluster {
         self.replicas[to].store.advance_cursor(from, shards, end).await.unwrap();
     }
 
-    fn holds(&self, to: usize, install: &TailInstall, shards: &Memberships) -> bool {
-        let source = &install.source;
+    async fn holds(&self, to: usize, install: &TailInstall, shards: &Memberships) -> bool {
+        let source = match &install.origin {
+            InstallOrigin::Snapshot(source) => source,
+            InstallOrigin::Upload(id) => return self.replicas[to].store.has_upload(id).await.unwrap(),
+        };
         let origin = self.replicas.iter().find(|replica| replica.store.replica() == source.replica).unwrap();
         let asked = set(&source.shards);
-        some_of(&origin.since, &asked) == source.shards
+        some_of(&origin.latest, &asked) == source.shards
             && self.replicas[to].store.holds_log(source.replica, &source.held, &some_of(shards, &asked))
     }
 
@@ -130,15 +152,23 @@ impl Cluster {
             let wanted: Vec<usize> = (0..batch.parts().len()).filter(wanted).collect();
             store.append_pulled(&batch, &wanted).await.unwrap();
         }
-        let unheld = page.installs.iter().find(|install| !self.holds(to, install, shards));
-        self.advance(to, from, shards, unheld.map_or(page.covered, |install| install.before)).await;
-        unheld.is_none()
+        for install in &page.installs {
+            if !self.holds(to, install, shards).await {
+                self.advance(to, from, shards, install.before).await;
+                return false;
+            }
+        }
+        self.advance(to, from, shards, page.covered).await;
+        true
     }
 
     async fn begin_copy(&mut self, to: usize, from: usize, shards: Memberships) {
         let of_peer = some_of(&self.replicas[from].since, &set(&shards));
         let compared = self.replicas[to].store.dropped_before(&set(&shards));
-        let snapshot = Arc::new(self.replicas[from].store.snapshot().await.unwrap());
+        let peer = &self.replicas[from].store;
+        let is_initial = self.cursor(to, from, &shards) == LogPrefix::default();
+        let snapshot = if is_initial { peer.initial_snapshot().await } else { peer.snapshot().await };
+        let snapshot = Arc::new(snapshot.unwrap());
         self.copying.push(Copying { to, from, shards, of_peer, compared, snapshot });
     }
 
@@ -159,11 +189,8 @@ impl Cluster {
                 wanted.insert(offer.id);
             }
         }
-        let wanted = self.replicas[from]
-            .store
-            .export_shards(snapshot.clone(), wanted, all.clone(), false)
-            .await
-            .unwrap();
+        let wanted =
+            self.replicas[from].store.export_shards(snapshot.clone(), wanted, all.clone()).await.unwrap();
         copy(&snapshot, &wanted, store).await.unwrap();
         store.install_received(wanted, &all, &compared, snapshot.source(of_peer.clone())).await.unwrap();
         self.advance(to, from, &shards, snapshot.covered()).await;
@@ -192,6 +219,7 @@ impl Cluster {
         }
         self.epoch += 1;
         replica.since.insert(shard, self.epoch);
+        replica.latest.insert(shard, self.epoch);
     }
 
     async fn crash(&mut self, who: usize) {
@@ -214,7 +242,7 @@ impl Cluster {
     async fn act(&mut self) {
         let who = self.some_replica();
         let other = self.some_replica();
-        match self.random.in_range(0..21) {
+        match self.random.in_range(0..22) {
             0..4 => self.append().await,
             4..12 => self.exchange(who, other).await,
             12..15 => {
@@ -227,6 +255,7 @@ impl Cluster {
             15 | 16 => self.replicas[who].store.flush().await.unwrap(),
             17 => self.replicas[who].store.compact().await.unwrap(),
             18 | 19 => self.leave_or_return(who).await,
+            20 => self.upload().await,
             _ => self.crash(who).await,
         }
     }
@@ -286,6 +315,7 @@ impl Cluster {
                 self.epoch += 1;
                 self.replicas[who].since.entry(shard).or_insert(self.epoch);
             }
+            self.replicas[who].latest = self.replicas[who].since.clone();
         }
         let all: BTreeSet<Shard> = (0..SHARDS).map(Shard).collect();
         let pairs = (0..4).flat_map(|to| (0..4).map(move |from| (to, from))).filter(|(to, from)| to != from);

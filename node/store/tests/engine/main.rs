@@ -6,6 +6,7 @@ mod dataset;
 mod gate;
 mod reads;
 mod recorder;
+mod uploads;
 mod world;
 
 mod appends;
@@ -22,6 +23,7 @@ mod leave;
 mod limits;
 mod other_builds;
 mod overlaps;
+mod page_copies;
 mod points;
 mod pruning;
 mod races;

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use oteld_env::disk::{Fault, On};
 use oteld_store::model::{Shard, Signal, Window};
 use oteld_store::{
-    OpenError, SegmentOffer, Snapshot, Source, Store, StoreError, TailError, TailInstall, TailPage,
+    InstallOrigin, OpenError, SegmentOffer, Snapshot, Source, Store, StoreError, TailError, TailInstall,
+    TailPage,
 };
 use oteld_types::{LogPosition, LogPrefix};
 
@@ -64,8 +65,7 @@ pub(crate) async fn catch_up_by(
     for offer in &found {
         to.receive_shared(offer, snapshot.read_index(offer.id, 0, u64::MAX)?).await?;
     }
-    let mut wanted =
-        from.export_shards(snapshot.clone(), wanted, shards.clone(), to.object_store_url().is_some()).await?;
+    let mut wanted = from.export_shards(snapshot.clone(), wanted, shards.clone()).await?;
     wanted.extend(found.iter().cloned());
     let copied = copy(snapshot, &wanted, to).await?;
     let source = snapshot.source(members(shards));
@@ -130,7 +130,7 @@ async fn pull_page(from: &Store, to: &Store, shards: &BTreeSet<Shard>, page: Tai
         to.append(&batch, &wanted).await.unwrap();
     }
     let is_held = |install: &TailInstall| {
-        let Source { replica, held, shards } = &install.source;
+        let InstallOrigin::Snapshot(Source { replica, held, shards }) = &install.origin else { return false };
         to.holds_log(*replica, held, shards)
     };
     let unheld = page.installs.iter().find(|install| !is_held(install));
@@ -284,7 +284,7 @@ async fn multi_window_part_stays_complete_after_partial_copy() {
 }
 
 #[tokio::test]
-async fn snapshot_with_duplicate_files_is_installed() {
+async fn snapshot_with_duplicate_files_may_have_duplicates() {
     let mut peer_world = world(23);
     let mut other_world = world(24);
     let peer = peer_world.open().await;

@@ -1,10 +1,11 @@
 //! Exports selected shards into temporary segments for a peer or a backup to copy.
 //!
 //! A segment contains all shards of its window, so sending it whole to move one shard would waste most of the
-//! transfer. The sender instead merges the requested shards of a window into a temporary file, which is not
+//! transfer. The sender instead copies the pages of the requested shards into a temporary file, which is not
 //! in the manifest and is deleted with the snapshot.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::slice;
 use std::sync::Arc;
 
 use super::{SegmentOffer, Snapshot};
@@ -16,10 +17,6 @@ use crate::manifest::floors::Floors;
 use crate::model::{Shard, Signal, Window};
 use crate::options::StoreOptions;
 use crate::segment::open::OpenSegment;
-
-/// If a peer requests at most `1 / EXPORT_DIVISOR` of a time window's shards, they are extracted into a
-/// temporary segment. For more shards, it is faster to send whole segments and let the peer filter them.
-const EXPORT_DIVISOR: usize = 2;
 
 type SegmentsByWindow = BTreeMap<(Signal, Window), Vec<Arc<OpenSegment>>>;
 
@@ -42,34 +39,26 @@ impl Engine {
         snapshot: &Snapshot,
         segments: &BTreeSet<u64>,
         shards: &BTreeSet<Shard>,
-        is_exact: bool,
     ) -> Result<Vec<SegmentOffer>, StoreError> {
         let windows = start_export(snapshot, segments)?;
         let floors = self.state.lock().floors.clone();
         let taken = ShardSelection { shards: Some(shards), dropped: &snapshot.dropped };
         let mut offers = Vec::new();
-        for inputs in windows.into_values() {
+        // Segments are exported one by one, because merging them would decode their rows.
+        for segment in windows.values().flatten() {
             // A closed store must not write to its directory.
             self.check_open()?;
-            let rows =
-                inputs.iter().flat_map(|segment| segment.meta.info.shards.iter().map(move |s| (segment, *s)));
-            let requested = rows.clone().filter(|(segment, shard)| taken.has(segment, *shard)).count();
-            let of = rows.count();
-            let whole = || {
-                let offers = inputs.iter().map(|segment| snapshot.offer(segment));
-                offers.collect::<Result<Vec<_>, _>>()
-            };
-            if requested == of || !is_exact && requested * EXPORT_DIVISOR > of {
-                offers.extend(whole()?);
+            if segment.meta.info.shards.iter().all(|shard| taken.has(segment, *shard)) {
+                offers.push(snapshot.offer(segment)?);
                 continue;
             }
-            match self.export_window(snapshot, &inputs, taken, &floors) {
+            match self.export_window(snapshot, slice::from_ref(segment), taken, &floors) {
                 Ok(cut) => offers.extend(cut.map(|cut| snapshot.offer(&cut)).transpose()?),
                 // Fall back to whole segments, which the peer filters, so that a node with a full disk can
                 // still be copied.
                 Err(error @ StoreError::Io { .. }) => {
-                    tracing::warn!(%error, "cannot export the requested shards; sending whole segments to the peer");
-                    offers.extend(whole()?);
+                    tracing::warn!(%error, "cannot export the requested shards; sending the whole segment to the peer");
+                    offers.push(snapshot.offer(segment)?);
                 }
                 Err(error) => return Err(error),
             }

@@ -32,12 +32,12 @@ use crate::engine::{Engine, segments_dir};
 use crate::error::StoreError;
 use crate::manifest::dropped_shards::{DroppedBefore, DroppedShards};
 use crate::manifest::floors::Floors;
-use crate::manifest::log_gaps::Source;
+use crate::manifest::log_gaps::{InstallOrigin, Source};
 use crate::model::Shard;
-use crate::segment::SegmentMeta;
 use crate::segment::open::{OpenSegment, PendingSegments, SegmentContext};
 use crate::segment::open::{empty_trash, local_path};
 use crate::segment::staging::{StagedSegment, content_name};
+use crate::segment::{SegmentInfo, SegmentMeta};
 
 impl Engine {
     /// Atomically installs the segments received from a peer; see [`crate::Store::install_received`].
@@ -53,13 +53,37 @@ impl Engine {
         if segments.as_slice().is_empty() {
             return Ok(None);
         }
+        let arrived = ReceivedSegments { segments, origin: InstallOrigin::Snapshot(source) };
+        self.commit_install(arrived, &shards, compared).await.map(Some)
+    }
+
+    /// Commits and publishes segments, unless one of their `shards` was dropped after `compared` was taken.
+    pub(crate) async fn commit_install(
+        &self,
+        arrived: ReceivedSegments,
+        shards: &BTreeSet<Shard>,
+        compared: &DroppedBefore,
+    ) -> Result<LogPosition, StoreError> {
         // Prevent shards from being dropped between the tombstone check and the commit.
         let loading = self.loading.clone().lock_owned().await;
-        drop(self.state_as_compared(compared, &shards)?);
+        drop(self.state_as_compared(compared, shards)?);
         let (reply, installed) = oneshot::channel();
-        let install = Install { arrived: ReceivedSegments { segments, source }, loading, reply };
+        let install = Install { arrived, loading, reply };
         self.queue.send(Command::Install(install)).await.map_err(|_| StoreError::Closed)?;
-        installed.await.map_err(|_| StoreError::Closed)?.map(Some)
+        installed.await.map_err(|_| StoreError::Closed)?
+    }
+
+    /// Returns the segments whose shards and time range overlap with those of `info`.
+    pub(crate) fn overlapping_segments(&self, info: &SegmentInfo) -> Vec<Arc<OpenSegment>> {
+        let state = self.state.lock();
+        let overlaps = |segment: &&Arc<OpenSegment>| {
+            let own = &segment.meta.info;
+            let times = own.min_time_unix_nano..=own.max_time_unix_nano;
+            own.shards
+                .iter()
+                .any(|shard| info.overlaps(*shard, &times) && !state.dropped.has(&segment.meta, *shard))
+        };
+        state.segments.of(info.signal, info.window).iter().filter(overlaps).cloned().collect()
     }
 
     /// Locks the store's state. Fails if the store is closed, or if one of `shards` was dropped since its
@@ -187,7 +211,8 @@ impl Engine {
         let now = self.env.clock.now_unix_nanos();
         let meta = SegmentMeta {
             tiered,
-            is_installed: true,
+            may_have_duplicates: offer.may_have_duplicates
+                || !self.overlapping_segments(&offer.info).is_empty(),
             ..SegmentMeta::new(id, offer.level, offer.info.clone(), now)
         };
         Ok(Arc::new(OpenSegment::new(meta, received, home.clone())))

@@ -6,7 +6,7 @@
 //! grow, so replicas that install each other's segments converge.
 
 mod export;
-mod receive;
+pub(super) mod receive;
 mod install;
 mod staging;
 
@@ -49,6 +49,8 @@ pub struct SegmentOffer {
     pub object: Option<String>,
     /// Whether the offering replica knows that the segment's object is missing or corrupt.
     pub is_lost: bool,
+    /// Whether other segments of the snapshot may have some of the same rows.
+    pub may_have_duplicates: bool,
 }
 
 /// How much of another replica's log a store has replicated for one shard.
@@ -137,6 +139,7 @@ impl Snapshot {
                 .filter(|tiered| tiered.shared_for.is_some())
                 .map(|tiered| tiered.object.name.clone()),
             is_lost: segment.fault().is_some(),
+            may_have_duplicates: segment.meta.may_have_duplicates,
         })
     }
 
@@ -184,7 +187,7 @@ impl Snapshot {
         let segment = self.segment(id)?;
         let bytes = segment.read_file(offset, len).map_err(|error| segment_read_error(&segment, &error))?;
         // The peer verifies its copy, but only the sender can tell that the original is corrupt.
-        if offset.saturating_add(len) >= segment.meta.info.bytes {
+        if !bytes.is_empty() && offset.saturating_add(len) >= segment.meta.info.bytes {
             segment.verify().map_err(|error| segment_read_error(&segment, &error))?;
         }
         Ok(bytes)
@@ -222,7 +225,15 @@ pub struct HeldIds {
 impl HeldIds {
     /// Returns true if the store is missing request `id`'s rows for any of the request's shards.
     pub fn lacks(&self, id: &AppliedId) -> bool {
-        id.shards.iter().any(|shard| !self.held.contains(&(self.signal, id.request, id.digest, *shard)))
+        self.missing_shards(id).next().is_some()
+    }
+
+    /// Yields the shards for which the store is missing request `id`'s rows.
+    pub fn missing_shards(&self, id: &AppliedId) -> impl Iterator<Item = Shard> {
+        id.shards
+            .iter()
+            .copied()
+            .filter(|shard| !self.held.contains(&(self.signal, id.request, id.digest, *shard)))
     }
 }
 
@@ -231,14 +242,22 @@ impl HeldIds {
 const UNFLUSHED_SHARE: u64 = 16;
 
 impl Engine {
-    /// Takes a snapshot for a lagging peer; see [`crate::Store::snapshot`].
-    pub(crate) async fn snapshot(self: &Arc<Self>) -> Result<Snapshot, StoreError> {
+    /// Replaying the log costs as much as ingesting its rows, so only a short log is worth it. A store that cannot
+    /// flush may be unable to take a snapshot.
+    pub(crate) fn is_snapshot_cheaper(&self, shards: &BTreeSet<Shard>) -> bool {
+        let state = self.state.lock();
+        let is_writable = state.writes.borrow().read_only().is_none();
+        is_writable && state.log.bytes_with(shards) > self.options.wal_retention_bytes / UNFLUSHED_SHARE
+    }
+
+    /// Takes a snapshot for a peer; see [`crate::Store::snapshot`] and [`crate::Store::initial_snapshot`].
+    pub(crate) async fn snapshot(self: &Arc<Self>, is_initial: bool) -> Result<Snapshot, StoreError> {
         loop {
-            let (installed, is_log_enough) = {
+            let (installed, last_install, is_log_enough) = {
                 let state = self.state.lock();
                 let is_little = state.memtable_bytes() <= self.options.wal_retention_bytes / UNFLUSHED_SHARE;
                 let is_logged = !state.log.hides_unflushed(state.wal_floor);
-                (state.counters.segments_installed, is_little && is_logged)
+                (state.counters.segments_installed, state.log.last_install(), is_little && is_logged)
             };
             if !is_log_enough {
                 // Flush, so that entries that may soon be truncated from the log are in the snapshot's
@@ -246,14 +265,18 @@ impl Engine {
                 self.flush().await?;
             }
             let take = |state: &State| {
-                // The peer tails from the last install. If an install happened during the flush, earlier
-                // parts may not be in any segment yet, so retry.
+                // The peer tails from `last_install`, because later parts may not be in any segment yet. It can pass a
+                // later upload, whose id it gets with the segments, but maybe not a later snapshot, so retry then.
                 if state.counters.segments_installed != installed {
                     return Ok(None);
                 }
-                let logged = state.log.ids_in_one_window()?;
+                let (start, logged) = if is_initial {
+                    (state.log.start_of(state.wal_floor), Vec::new())
+                } else {
+                    (state.log.first(), state.log.ids_in_one_window()?)
+                };
                 let snapshot = Snapshot {
-                    covered: own_prefix(state, state.log.start()),
+                    covered: own_prefix(state, start.max(last_install)),
                     replica: self.replica,
                     published: own_prefix(state, state.position),
                     cursors: state.cursors.clone(),

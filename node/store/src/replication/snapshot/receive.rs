@@ -84,7 +84,7 @@ pub(super) fn partial_path(dir: &Path, info: &SegmentInfo) -> PathBuf {
     dir.join(format!("{}.{PARTIAL}", content_name(info)))
 }
 
-pub(super) fn io(what: &'static str) -> impl FnOnce(std::io::Error) -> StoreError {
+pub(crate) fn io(what: &'static str) -> impl FnOnce(std::io::Error) -> StoreError {
     move |error| StoreError::Io { what: what.to_owned(), reason: error.to_string() }
 }
 

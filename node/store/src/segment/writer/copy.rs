@@ -6,8 +6,9 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::path::Path;
 
-use oteld_env::DiskFile;
+use oteld_env::{Disk, DiskFile};
 use thiserror::Error;
 
 use super::{FILTERED_BYTES_MIN, SegmentWriter};
@@ -17,7 +18,7 @@ use crate::index::dictionaries::StoredDictionaries;
 use crate::model::{Shard, Signal};
 use crate::page::REFERENCE;
 use crate::segment::directory::Section;
-use crate::segment::{Group, PageInfo, Segment, SegmentError};
+use crate::segment::{AppliedId, Group, PageInfo, Segment, SegmentError, SegmentInfo};
 use crate::series::Remapping;
 
 /// An error in copying a group, by the file that caused it.
@@ -53,6 +54,34 @@ impl<'a> CopySource<'a> {
 }
 
 impl Segment {
+    /// Writes a segment with some of this one's groups and the single request `id`. `groups` has the new shard and the
+    /// index of each group, sorted by that shard and by tenant. Blocking.
+    ///
+    /// # Errors
+    /// Fails on a disk error, if a section is corrupt, or if `groups` is not sorted.
+    ///
+    /// # Panics
+    /// If an index is out of range or repeated.
+    pub fn extract(
+        &self,
+        groups: &[(Shard, usize)],
+        id: AppliedId,
+        disk: &dyn Disk,
+        path: &Path,
+    ) -> Result<SegmentInfo, CopyError> {
+        let indices: Vec<usize> = groups.iter().map(|(_, index)| *index).collect();
+        let mut source = CopySource::open(self, &indices).map_err(CopyError::Read)?;
+        let SegmentInfo { signal, window, .. } = *self.info();
+        let mut writer = SegmentWriter::create(disk, path, signal, window).map_err(CopyError::Write)?;
+        if self.is_compressed() {
+            writer.enable_compression();
+        }
+        for &(shard, index) in groups {
+            writer.copy_group(&mut source, index, shard)?;
+        }
+        writer.finish(&[id]).map_err(CopyError::Write)
+    }
+
     /// Returns false if the segment lacks skip indexes that its rows would get in a larger one.
     pub(crate) fn is_fully_indexed(&self) -> bool {
         self.info().signal == Signal::Metrics || self.directory.pages_end() >= FILTERED_BYTES_MIN

@@ -1,0 +1,78 @@
+//! Selects the rows of a file that a restore request asks for.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+use http::StatusCode;
+use oteld_api::admin::backup::RestoreParameters;
+use oteld_store::model::{RequestId, Shard, Split, Tenant};
+use oteld_store::segment::{PageInfo, Segment};
+use oteld_types::internal_tenant::{find_floor, owner_of};
+use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
+
+use super::Refusal;
+
+/// The validated [`RestoreParameters`].
+pub(super) struct Selection {
+    pub parameters: RestoreParameters,
+    shards: Option<BTreeSet<Shard>>,
+    tenant_floors: BTreeMap<Tenant, u64>,
+}
+
+impl Selection {
+    pub(super) fn parse(parameters: RestoreParameters) -> Result<Self, Refusal> {
+        let invalid = |what: &str| (StatusCode::BAD_REQUEST, format!("cannot restore: {what}"));
+        let shards = parameters
+            .shards
+            .as_ref()
+            .map(|list| list.split(',').map(|shard| shard.parse().map(Shard)).collect());
+        let shards = shards.transpose().map_err(|_| invalid("`shards` must be a list of numbers"))?;
+        let floor = |pair: &str| {
+            let (tenant, floor) = pair.split_once(':')?;
+            Some((Tenant::new(tenant), floor.parse().ok()?))
+        };
+        let tenant_floors = parameters.tenant_floors.split_terminator(',').map(floor).collect::<Option<_>>();
+        let tenant_floors =
+            tenant_floors.ok_or_else(|| invalid("`tenant_floors` must be a list of TENANT:TIME"))?;
+        Ok(Selection { parameters, shards, tenant_floors })
+    }
+
+    /// Returns the selected event times of a tenant, without those that had expired in the source cluster.
+    pub(super) fn times(&self, tenant: &Tenant) -> Range<u64> {
+        let RestoreParameters { start_unix_nano, end_unix_nano, floor_unix_nano, .. } = self.parameters;
+        let floor =
+            find_floor(&tenant.0, |name| self.tenant_floors.get(name).copied()).unwrap_or(floor_unix_nano);
+        start_unix_nano.max(floor)..end_unix_nano.unwrap_or(u64::MAX)
+    }
+
+    /// Returns the indices of the pages that may have selected rows.
+    pub(super) fn pages(&self, segment: &Segment) -> Vec<usize> {
+        let RestoreParameters { tenant, signal, .. } = &self.parameters;
+        let is_selected = |page: &usize| {
+            let PageInfo { group, time_unix_nano, .. } = &segment.pages()[*page];
+            let group = &segment.groups()[*group];
+            let times = self.times(&group.tenant);
+            self.shards.as_ref().is_none_or(|shards| shards.contains(&group.shard))
+                && tenant.as_ref().is_none_or(|tenant| tenant == owner_of(&group.tenant.0))
+                && signal.as_ref().is_none_or(|signal| signal == segment.info().signal.name())
+                && *time_unix_nano.start() < times.end
+                && *time_unix_nano.end() >= times.start
+        };
+        (0..segment.pages().len()).filter(is_selected).collect()
+    }
+
+    /// Returns the id and the digest of the request that restores `pages`.
+    ///
+    /// Resending them within a run is idempotent. Another run must not count as a retry: the rows of the first may have
+    /// been lost while their request ids survived.
+    pub(super) fn request(&self, segment: &Segment, pages: &[usize]) -> (RequestId, u64) {
+        let run = &self.parameters.run;
+        let content = format!("{run}/{}/{pages:?}", segment.info().checksum);
+        (RequestId(xxh3_128(content.as_bytes())), xxh3_64(run.as_bytes()))
+    }
+
+    pub(super) fn split(&self) -> Option<Split> {
+        let RestoreParameters { split_version, first_shard, shard_count, .. } = self.parameters;
+        Some(Split { version: split_version?, first: Shard(first_shard?), shards: shard_count? })
+    }
+}
