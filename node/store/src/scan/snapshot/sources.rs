@@ -295,9 +295,9 @@ impl<'a> Sources<'a> {
         let in_memory = first.zip(last).map(|(first, last)| first..=last);
         let segments = self.segments.iter().map(|segment| {
             let info = &segment.meta.info;
-            info.min_time_unix_nano..=info.max_time_unix_nano
+            (&info.shards[..], info.min_time_unix_nano..=info.max_time_unix_nano)
         });
-        Overlaps::of(segments.chain(in_memory.clone()).chain(in_memory))
+        Overlaps::by_shard(segments, in_memory)
     }
 
     /// Charges the rows and bytes of a chunk to the scan budget.
