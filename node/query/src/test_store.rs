@@ -90,7 +90,8 @@ impl TestStore {
     ) -> C {
         let limits = &Limits::default();
         let shards = || Arc::new((0..SHARDS).map(Shard).collect());
-        let pins = (0..3).map(|index| self.store.pin().log_partition(index, 3));
+        let share = |index| (0..SHARDS).skip(index).step_by(3).map(Shard).collect();
+        let pins = (0..3).map(|index| self.store.pin().log_partition(index, 3, share(index)));
         pins.map(|pin| {
             leaf(&LeafContext { scan: &pin, tenant: Tenant::default(), shards: shards(), budget, limits })
         })

@@ -11,7 +11,7 @@ use oteld_query::{LeafCaches, LeafContext, Limits, Partitioning, QueryError, Que
 use oteld_rpc::node::refusal::Reason;
 use oteld_rpc::node::{LeafRequest, Refusal};
 use oteld_store::Pin;
-use oteld_store::model::{Shard, Tenant};
+use oteld_store::model::{Shard, Tenant, Window};
 use oteld_store::scan::ScanBudget;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout_at};
@@ -130,7 +130,7 @@ impl Leaf {
         let may_lack = request.may_lack;
         // Scans that may be retried are not parallelized, because each retry has its own budget.
         let partitioning = if may_lack { Partitioning::None } else { query.partitioning() };
-        let (parts, _cores) = Self::partition(&permits.idle_cores, &pin, &shards, partitioning);
+        let (parts, _cores) = self.partition(&permits.idle_cores, &pin, &shards, partitioning);
         let shared = Arc::new((tenant, query, limits, place));
         let works = parts.into_iter().map(|(pin, shards)| {
             let shared = shared.clone();
@@ -167,6 +167,7 @@ impl Leaf {
     /// Partitions a scan among the idle cores. Returns the partitions and the extra cores'
     /// permits.
     fn partition(
+        &self,
         idle_cores: &Arc<Semaphore>,
         pin: &Pin,
         shards: &[Shard],
@@ -179,11 +180,13 @@ impl Leaf {
         };
         let cores: Vec<_> = (0..more).map_while(|_| idle_cores.clone().try_acquire_owned().ok()).collect();
         let count = cores.len() + 1;
-        // Consecutive shards are neighbours in a tiered segment, and share requests.
-        let start = |index| shards.len() * index / count;
-        let parts = (0..count).map(|index| match partitioning {
-            Partitioning::ByLogPage => (pin.log_partition(index, count), shards.iter().copied().collect()),
-            _ => (pin.clone(), shards[start(index)..start(index + 1)].iter().copied().collect()),
+        let configs = self.barrier.fence.shard_configs();
+        let shares = divide(shards, count, |shard| configs.get(shard)?.until);
+        let parts = shares.into_iter().enumerate().map(|(index, share)| match partitioning {
+            Partitioning::ByLogPage => {
+                (pin.log_partition(index, count, share), shards.iter().copied().collect())
+            }
+            _ => (pin.clone(), share),
         });
         (parts.collect(), cores)
     }
@@ -200,6 +203,18 @@ impl Leaf {
             None => refuse_query(error),
         }
     }
+}
+
+/// Divides sorted shards into `count` shares. Most queries read one layout, identified here by its end, so each layout
+/// is divided by itself. A share gets consecutive shards, which are neighbours in a tiered segment and share requests.
+fn divide(shards: &[Shard], count: usize, end_of: impl Fn(&Shard) -> Option<Window>) -> Vec<BTreeSet<Shard>> {
+    let mut shares = vec![BTreeSet::new(); count];
+    for layout in shards.chunk_by(|a, b| end_of(a) == end_of(b)) {
+        for (index, shard) in layout.iter().enumerate() {
+            shares[index * count / layout.len()].insert(*shard);
+        }
+    }
+    shares
 }
 
 /// Runs the query, skipping tiered data that cannot be read. First skips only the segments missing from the
@@ -239,4 +254,16 @@ fn malformed(what: &str, error: &rmp_serde::decode::Error) -> Refusal {
 pub fn refuse_query(error: &QueryError) -> Refusal {
     let message = serde_json::to_string(error).expect("a query error is serializable");
     refuse(Reason::Query, message)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_partition_gets_shards_of_every_layout() {
+        let shares =
+            divide(&Vec::from_iter((0..8).map(Shard)), 2, |shard| (shard.0 < 4).then_some(Window(9)));
+        assert_eq!(shares, [[0, 1, 4, 5], [2, 3, 6, 7]].map(|share| share.map(Shard).into()));
+    }
 }

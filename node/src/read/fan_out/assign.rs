@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use oteld_cluster::shard_map::Member;
-use oteld_types::{NodeId, ReplicaId, Shard};
+use oteld_types::{NodeId, ReplicaId, Shard, Window};
 
 use crate::peers::selector::Rank;
 
@@ -29,11 +29,12 @@ struct Replica {
 }
 
 /// Assigns each shard that has a candidate to one of its least suspected candidates. Returns the sorted shards of
-/// each chosen replica.
+/// each chosen replica. `end_of` returns the end of a shard's layout.
 pub(super) fn assign(
     mut shards: Vec<Candidates>,
     spread: Spread,
     rank: impl Fn(NodeId) -> Rank,
+    end_of: impl Fn(Shard) -> Option<Window>,
 ) -> Vec<(Member, Vec<Shard>)> {
     // The key is the replica id, because one replica has a different `Member` for each epoch at which it joined.
     let mut replicas: BTreeMap<ReplicaId, Replica> = BTreeMap::new();
@@ -53,7 +54,11 @@ pub(super) fn assign(
     }
     match spread {
         Spread::Narrow => cover(&mut shards, &mut replicas),
-        Spread::Wide => balance(&shards, &mut replicas),
+        Spread::Wide => {
+            // Most queries read one layout, so each must use all replicas.
+            let layouts = shards.chunk_by(|a, b| end_of(a.0) == end_of(b.0));
+            layouts.for_each(|layout| balance(layout, &mut replicas));
+        }
     }
     let chosen = replicas.into_values().filter(|replica| !replica.assigned.is_empty());
     chosen.map(|replica| (replica.member, replica.assigned)).collect()
@@ -111,13 +116,18 @@ mod tests {
     use crate::peers::selector::Suspicion;
 
     #[test]
-    fn a_wide_query_gives_each_replica_consecutive_shards() {
+    fn a_wide_query_gives_each_replica_consecutive_shards_of_every_layout() {
         let member =
             |id: u64| Member { node: NodeId(id), replica: ReplicaId(id.into()), since_epoch: Epoch(1) };
-        let candidates = (0..7).map(|shard| (Shard(shard), Vec::from_iter((1..=3).map(member))));
-        let leaves = assign(candidates.collect(), Spread::Wide, |_| Rank::default());
+        let candidates = (0..10).map(|shard| (Shard(shard), Vec::from_iter((1..=3).map(member))));
+        let leaves = assign(
+            candidates.collect(),
+            Spread::Wide,
+            |_| Rank::default(),
+            |shard| (shard.0 < 7).then_some(Window(9)),
+        );
         let shards = leaves.iter().map(|(_, shards)| Vec::from_iter(shards.iter().map(|shard| shard.0)));
-        assert_eq!(Vec::from_iter(shards), [vec![0, 1, 2], vec![3, 4], vec![5, 6]]);
+        assert_eq!(Vec::from_iter(shards), [vec![0, 1, 2, 7], vec![3, 4, 8], vec![5, 6, 9]]);
     }
 
     proptest! {
@@ -136,7 +146,7 @@ mod tests {
                 Rank { suspicion: suspects.contains(&node.0).then_some(Suspicion::Slow), ..Rank::default() }
             };
             let spread = if is_narrow { Spread::Narrow } else { Spread::Wide };
-            let leaves = assign(candidates.collect(), spread, rank);
+            let leaves = assign(candidates.collect(), spread, rank, |_| None);
             prop_assert!(leaves.is_sorted_by(|a, b| a.0.node < b.0.node), "one leaf per node");
             prop_assert!(leaves.iter().all(|(_, shards)| shards.is_sorted()));
             for (shard, set) in (0..).zip(&sets) {

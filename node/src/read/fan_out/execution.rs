@@ -168,7 +168,12 @@ impl<'a> Execution<'a> {
             let encode = if self.carried.contains(&shard) { epoch_with_config } else { epoch_only };
             encode(shard, map.entry(shard).expect("a shard with a replica is in the map"))
         };
-        let leaves = assign(candidates, self.spread, |node| self.fan_out.selector.rank(node));
+        let leaves = assign(
+            candidates,
+            self.spread,
+            |node| self.fan_out.selector.rank(node),
+            |shard| map.entry(shard)?.until,
+        );
         leaves.into_iter().map(|(member, shards)| (member, shards.into_iter().map(epoch).collect())).collect()
     }
 

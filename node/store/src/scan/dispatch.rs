@@ -63,8 +63,8 @@ impl Scan for Pin {
         visit: BatchVisitor<'_>,
     ) -> Result<(), ScanError> {
         let mut sources = self.sources(request.signal, request.scope, budget);
-        if let (Signal::Logs, (index, count @ 2..)) = (request.signal, self.log_partition) {
-            sources.partition(index, count);
+        if let (Signal::Logs, Some(share)) = (request.signal, &self.log_partition) {
+            sources.partition(share.clone());
         }
         batches::scan(&sources, request, visit)
     }

@@ -1,6 +1,6 @@
 //! A pin: a point-in-time snapshot of a store's memtables and segments, scanned as one set of rows.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
@@ -24,10 +24,19 @@ pub struct Pin {
     pub(super) trace_id_cache: Arc<TraceIdCache>,
     floors: Arc<Floors>,
     position: LogPosition,
-    /// The index of this partition of a log scan, and the number of partitions.
-    pub(crate) log_partition: (usize, usize),
+    /// Set if log scans cover only a part of the snapshot.
+    pub(crate) log_partition: Option<LogPartition>,
     /// Counts the rows read from memtables.
     pub(super) rows_read: Arc<AtomicU64>,
+}
+
+/// One thread's share of a log scan. Pages are assigned in turn, unless they may have duplicates, or are
+/// tiered, where neighbours share requests. These pages and all memtable rows are assigned by shard.
+#[derive(Clone, Debug)]
+pub(crate) struct LogPartition {
+    pub index: usize,
+    pub count: usize,
+    pub shards: BTreeSet<Shard>,
 }
 
 impl Pin {
@@ -41,7 +50,7 @@ impl Pin {
             trace_id_cache: state.trace_id_cache.clone(),
             floors: state.floors.clone(),
             position: state.position,
-            log_partition: (0, 1),
+            log_partition: None,
             rows_read: state.memtable.rows_read().clone(),
         }
     }
@@ -66,8 +75,10 @@ impl Pin {
     /// Returns a copy of the snapshot whose log scans cover partition `index` of `count`. For the same request, the
     /// partitions together deliver every record, and all copies of a record are in one partition. Unlike
     /// partitions by shard, they are balanced even if a query reads a single stream.
-    pub fn log_partition(&self, index: usize, count: usize) -> Pin {
-        Pin { log_partition: (index, count), ..self.clone() }
+    ///
+    /// Some rows can only be divided by shard. This partition gets those of `shards`; every shard must be in one partition.
+    pub fn log_partition(&self, index: usize, count: usize, shards: BTreeSet<Shard>) -> Pin {
+        Pin { log_partition: (count > 1).then_some(LogPartition { index, count, shards }), ..self.clone() }
     }
 
     fn with_segments(&self, keep: impl Fn(&OpenSegment) -> bool) -> Pin {

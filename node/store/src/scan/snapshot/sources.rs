@@ -11,6 +11,7 @@ use foldhash::HashMap;
 use oteld_env::DiskFile;
 
 use super::overlaps::Overlaps;
+use super::pin::LogPartition;
 use super::pin::Pin;
 use super::prefetch::PagePrefetcher;
 use super::times::Times;
@@ -111,16 +112,7 @@ pub(crate) struct Sources<'a> {
     last: RefCell<Option<(u64, Arc<Segment>)>>,
     /// The ids of the tiered segments in which pruning left most pages.
     mostly_read: RefCell<BTreeSet<u64>>,
-    partition: Option<Partition>,
-}
-
-/// One thread's share of a log scan. Pages are assigned in turn, unless they may have duplicates, or are
-/// tiered, where neighbours share requests. These pages and all memtable rows are assigned by shard.
-struct Partition {
-    index: usize,
-    count: usize,
-    shards: BTreeSet<Shard>,
-    overlaps: Overlaps,
+    partition: Option<(LogPartition, Overlaps)>,
 }
 
 impl Pin {
@@ -201,17 +193,14 @@ impl<'a> Sources<'a> {
         }
     }
 
-    /// Restricts the sources to partition `index` of `count`.
-    pub(crate) fn partition(&mut self, index: usize, count: usize) {
-        let start = |index| self.scope.shards.len() * index / count;
-        let shards: BTreeSet<Shard> =
-            self.scope.shards.iter().copied().take(start(index + 1)).skip(start(index)).collect();
+    /// Restricts the sources to one partition.
+    pub(crate) fn partition(&mut self, partition: LogPartition) {
         let overlaps = self.overlaps();
         self.parts.retain_mut(|MemParts { batch, parts }| {
-            parts.retain(|part| shards.contains(&batch.parts()[*part].shard));
+            parts.retain(|part| partition.shards.contains(&batch.parts()[*part].shard));
             !parts.is_empty()
         });
-        self.partition = Some(Partition { index, count, shards, overlaps });
+        self.partition = Some((partition, overlaps));
     }
 
     /// Returns the requested shards, minus those whose rows in `segment` are logically deleted.
@@ -253,12 +242,12 @@ impl<'a> Sources<'a> {
         let pages = pages
             .filter(|(_, page)| self.times.may_have(page.time_unix_nano.clone(), page.last_end_unix_nano));
         let is_assigned = |(index, page): &(usize, &PageInfo)| match &self.partition {
-            Some(partition)
-                if segment.is_tiered() || partition.overlaps.touch(page.time_unix_nano.clone()) =>
+            Some((partition, overlaps))
+                if segment.is_tiered() || overlaps.touch(page.time_unix_nano.clone()) =>
             {
                 partition.shards.contains(&directory.groups()[page.group].shard)
             }
-            Some(partition) => (index + segment.meta.id as usize) % partition.count == partition.index,
+            Some((partition, _)) => (index + segment.meta.id as usize) % partition.count == partition.index,
             None => true,
         };
         pages.filter(is_assigned).map(|(index, _)| index).collect()
