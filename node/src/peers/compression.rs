@@ -1,11 +1,11 @@
-//! Compresses replication traffic with zstd. gRPC's own compression would compress the rows of a batch again for each
-//! replica.
+//! Compresses traffic between nodes with zstd. gRPC's own compression would compress the rows of a batch again for
+//! each replica.
 
 use std::cell::RefCell;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use oteld_rpc::node::Compressed;
+use oteld_rpc::node::{Compressed, LeafReply};
 use oteld_store::batch::Batch;
 use zstd::bulk::{Compressor, Decompressor};
 
@@ -13,6 +13,9 @@ use super::connections::MESSAGE_BYTES_MAX;
 
 /// The fastest level that has entropy coding. With it, a batch is smaller than the gzipped request.
 const LEVEL: i32 = 1;
+
+/// A smaller query result is not worth compressing.
+const REPLY_BYTES_MIN: usize = 16 << 10;
 
 thread_local! {
     static COMPRESSOR: RefCell<Compressor<'static>> = RefCell::new(Compressor::new(LEVEL).expect("the level is valid"));
@@ -75,6 +78,22 @@ pub fn decompress(Compressed { frames, uncompressed_len }: &Compressed) -> Resul
     Ok(bytes.into())
 }
 
+/// Compresses the result in a leaf's message, if it is large.
+pub fn compress_reply(mut message: LeafReply) -> LeafReply {
+    if message.reply.len() >= REPLY_BYTES_MIN {
+        message.compressed_reply = Some(compress(&std::mem::take(&mut message.reply)));
+    }
+    message
+}
+
+/// Reverses [`compress_reply`]. Fails like [`decompress`].
+pub fn decompress_reply(mut message: LeafReply) -> Result<LeafReply, String> {
+    if let Some(compressed) = message.compressed_reply.take() {
+        message.reply = decompress(&compressed)?;
+    }
+    Ok(message)
+}
+
 #[cfg(test)]
 mod tests {
     use oteld_env::Random;
@@ -90,6 +109,16 @@ mod tests {
         let sample = Sample { tenant: tenant.clone(), time_unix_nano: 1..1000, request };
         let rows = sample.rows(&Random::from_seed(1), signal, 200);
         Batch::encode(signal, vec![PartRows { request, digest: 2, tenant, shard: Shard(3), epoch: 4, rows }])
+    }
+
+    #[test]
+    fn only_large_query_results_are_compressed() {
+        for len in [0, REPLY_BYTES_MIN - 1, REPLY_BYTES_MIN] {
+            let message = LeafReply { reply: vec![7; len].into(), part: 3, ..LeafReply::default() };
+            let sent = compress_reply(message.clone());
+            assert_eq!(sent.reply.len(), len % REPLY_BYTES_MIN);
+            assert_eq!(decompress_reply(sent), Ok(message));
+        }
     }
 
     #[test]

@@ -32,7 +32,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use crate::cluster_view::ClusterView;
 use crate::peers::READ_BARRIER_TIMEOUT;
-use crate::peers::compression::compress;
+use crate::peers::compression::{compress, compress_reply};
 use crate::peers::connections::MESSAGE_BYTES_MAX;
 use crate::peers::envelope::{refuse, replica_bytes, replica_of, request_id_of};
 use crate::peers::own_status::OwnStatusSource;
@@ -520,7 +520,7 @@ impl Node for NodeService {
 
     async fn leaf(&self, request: Request<LeafRequest>) -> Result<Response<Self::LeafStream>, Status> {
         let leaf = self.parts().map(|parts| parts.leaf.clone());
-        Ok(Response::new(Box::pin(leaf_replies(leaf, request.into_inner()).map(Ok))))
+        Ok(Response::new(Box::pin(leaf_replies(leaf, request.into_inner()).map(compress_reply).map(Ok))))
     }
 }
 

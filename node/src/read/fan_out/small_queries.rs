@@ -67,6 +67,8 @@ impl SmallQueries {
             | LeafRequest::Coverage(_)
             | LeafRequest::Similar(_) => Spread::Wide,
             LeafRequest::Traces(request) if request.trace_ids.len() == 1 => Spread::Narrow,
+            // Every leaf would return as many lines as the whole query.
+            LeafRequest::LogEntries(request) if request.query.stages.is_empty() => Spread::Narrow,
             _ if self.slot(shape).load(Ordering::Relaxed) == shape.0 => Spread::Narrow,
             _ => Spread::Wide,
         }

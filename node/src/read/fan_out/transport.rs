@@ -13,6 +13,7 @@ use oteld_rpc::node::{LeafReply as WireReply, LeafRequest as WireRequest, Refusa
 use oteld_store::scan::ScanBudget;
 
 use crate::cluster_view::ClusterView;
+use crate::peers::compression::decompress_reply;
 use crate::peers::connections::Peers;
 use crate::read::profile::LeafTimer;
 use crate::storage::leaf::SCAN_STAGE;
@@ -69,6 +70,7 @@ pub(super) async fn receive(
     let mut packed: Vec<BytesMut> = Vec::new();
     let mut receiving = budget.reservation();
     while let Some(chunk) = messages.next().await.transpose()? {
+        let chunk = decompress_reply(chunk).map_err(LeafError::Failed)?;
         timer.report(&chunk.profile);
         if let Some(refusal) = chunk.refusal {
             return Err(LeafError::Refused(refusal));
