@@ -129,3 +129,10 @@ fn concurrent_small_requests_share_messages() {
     let per_node = messages_per_request(3, 16, 5) / 3.0;
     assert!(per_node < 1.0, "{per_node} messages per request and node");
 }
+
+#[test]
+fn concurrent_split_requests_share_one_round_trip() {
+    // Four writers that took turns in two batches would need 1.5.
+    let per_node = messages_per_request(9, 4, 100) / 9.0;
+    assert!(per_node < 1.3, "{per_node} messages per request and node");
+}

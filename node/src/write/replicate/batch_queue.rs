@@ -1,15 +1,19 @@
 //! Coalesces requests for the same replica set into batches. A batch has a fixed cost on every replica, so only one
 //! small batch is in flight at a time, and the small requests that arrive meanwhile share the next one.
+//!
+//! The more replica sets a cluster has, the smaller is each one's share of a request. If such shares arrive concurrently,
+//! the next small batch also *lingers* until as many have arrived again. A lone client never waits.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
+use std::time::Duration;
 
 use oteld_env::{Env, bound};
 use oteld_store::model::Signal;
 use oteld_types::ReplicaId;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::write::replicate::quorum_write::{QuorumFailure, QuorumWrite};
 use crate::write::replicate::{ReplicaClients, ReplicaSetWrite};
@@ -21,6 +25,13 @@ const IN_FLIGHT_MAX: usize = 8;
 
 /// A batch with fewer rows is small.
 const LARGE_ROWS_MIN: usize = 512;
+
+/// A point costs far less than a log record or a span. In a split request, this many count as one row.
+const POINTS_PER_ROW: usize = 4;
+
+/// A batch lingers for at most this multiple of the previous one's duration, and at most for [`LINGER_MAX`].
+const LINGER_FACTOR: u32 = 4;
+const LINGER_MAX: Duration = Duration::from_millis(20);
 
 /// Maximum rows and request bytes per batch. A single request may exceed these limits.
 const BATCH_ROWS_MAX: usize = 4 << 10;
@@ -46,6 +57,8 @@ struct BatchQueue {
     waiting: VecDeque<QueuedWrite>,
     in_flight: usize,
     is_small_in_flight: bool,
+    /// The number of waiting requests at which a lingering batch is sent, and the channel that wakes its task.
+    linger: Option<(usize, oneshot::Sender<()>)>,
     /// Why the latest write round failed to reach a quorum. Reported to requests that time out.
     problem: Option<QuorumFailure>,
 }
@@ -77,9 +90,13 @@ impl BatchQueue {
 fn is_small<'a>(writes: impl IntoIterator<Item = &'a QueuedWrite>) -> bool {
     let mut rows = 0;
     writes.into_iter().all(|write| {
-        rows += write.rows();
+        rows += write.weight();
         rows < bound("large batch rows", LARGE_ROWS_MIN)
     })
+}
+
+fn count_shares<'a>(writes: impl IntoIterator<Item = &'a QueuedWrite>) -> usize {
+    writes.into_iter().filter(|write| write.set_write.is_split).count()
 }
 
 /// A queued write to one replica set, with the channel for its result.
@@ -92,6 +109,12 @@ pub(super) struct QueuedWrite {
 impl QueuedWrite {
     fn rows(&self) -> usize {
         self.set_write.parts.iter().map(|part| part.rows.len()).sum()
+    }
+
+    /// Returns the rows that count towards a large batch.
+    fn weight(&self) -> usize {
+        let has_points = self.set_write.parts.iter().any(|part| part.rows.signal() == Signal::Metrics);
+        if self.set_write.is_split && has_points { self.rows().div_ceil(POINTS_PER_ROW) } else { self.rows() }
     }
 }
 
@@ -132,6 +155,12 @@ impl BatchQueues {
         if queue.waiting.len().is_multiple_of(ABANDONED_EVERY) {
             queue.waiting.retain(|waiting| !waiting.done.is_closed());
         }
+        if let Some((_, wake)) = queue
+            .linger
+            .take_if(|(expected, _)| queue.waiting.len() >= *expected || !is_small(&queue.waiting))
+        {
+            let _ = wake.send(());
+        }
         if queue.in_flight < IN_FLIGHT_MAX && queue.is_due() {
             queue.in_flight += 1;
             self.0.env.tasks.spawn(self.clone().run(key.clone()));
@@ -142,9 +171,30 @@ impl BatchQueues {
     async fn run(self, key: QueueKey) {
         let mut slot = InFlightSlot { queues: &self, key: &key, holds_small: false, is_released: false };
         while let Some(waiting) = slot.next_batch() {
+            let begun = Instant::now();
+            let shares = count_shares(&waiting);
             let mut write = QuorumWrite::new(&self.0.replicas, key.0, waiting).await;
             write.run(&|problem| self.report(&key, problem)).await;
+            // The batch is not needed while the next one lingers.
+            drop(write);
+            if slot.holds_small
+                && let Some(is_full) = self.linger(&key, shares)
+            {
+                let _ = timeout(LINGER_MAX.min(LINGER_FACTOR * begun.elapsed()), is_full).await;
+            }
         }
+    }
+
+    /// Expects a successor for each of the `completed` shares of split requests. Returns a channel that reports their
+    /// arrival, or `None` if no shares were concurrent.
+    fn linger(&self, key: &QueueKey, completed: usize) -> Option<oneshot::Receiver<()>> {
+        let mut queues = self.0.queues.lock();
+        let queue = queues.get_mut(key)?;
+        (completed > 0 && completed + count_shares(&queue.waiting) > 1).then(|| {
+            let (wake, is_full) = oneshot::channel();
+            queue.linger = Some((completed + queue.waiting.len(), wake));
+            is_full
+        })
     }
 
     fn report(&self, key: &QueueKey, problem: Option<QuorumFailure>) {

@@ -48,6 +48,8 @@ struct ReplicaSetWrite {
     entries: Vec<ShardConfig>,
     /// Size of the entire request in bytes, used as an upper bound on the size of this write.
     bytes: usize,
+    /// Whether the request also has rows for other replica sets.
+    is_split: bool,
 }
 
 #[async_trait]
@@ -155,7 +157,7 @@ impl Replicator {
                 return Err(WriteError::Unavailable { reason });
             }
             let entry = self.view.shard_config(shard).ok_or_else(unplaced)?;
-            let empty = || ReplicaSetWrite { parts: Vec::new(), entries: Vec::new(), bytes };
+            let empty = || ReplicaSetWrite { parts: Vec::new(), entries: Vec::new(), bytes, is_split: false };
             // Key by id only: the same replicas have joined different shards at different epochs.
             let replicas = entry.members().iter().map(|member| member.replica).collect();
             let set_write = sets.entry(replicas).or_insert_with(empty);
@@ -165,7 +167,11 @@ impl Replicator {
             set_write.entries.push(entry);
         }
         let now_unix_nano = self.env.clock.now_unix_nanos();
-        sets.values_mut().for_each(|write| self.series_cache.define(&mut write.parts, now_unix_nano));
+        let is_split = sets.len() > 1;
+        for write in sets.values_mut() {
+            write.is_split = is_split;
+            self.series_cache.define(&mut write.parts, now_unix_nano);
+        }
         Ok(sets)
     }
 }
