@@ -1,7 +1,8 @@
-//! Finds the nodes that are slow or have a wrong clock, by comparison with the other nodes.
+//! Finds the nodes that need attention although they work: they are slow, have a wrong clock or lack disk space.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bytesize::ByteSize;
 use oteld_types::NodeId;
 
 use super::verdict::ClusterReport;
@@ -45,6 +46,11 @@ pub(super) fn notes(report: &ClusterReport) -> Vec<String> {
                 "the clock of {name} is {seconds} s {direction} the other nodes: synchronize it"
             ));
         }
+        let space = report.own.get(&id).and_then(|own| own.disk_free_bytes.zip(own.export_space_bytes));
+        if let Some((free, needed)) = space.filter(|(free, needed)| free < needed) {
+            let [free, needed] = [free, needed].map(ByteSize);
+            notes.push(format!("{name} has {free} free, and a backup can need {needed}: add disk space"));
+        }
     }
     notes
 }
@@ -55,6 +61,19 @@ mod tests {
     use crate::admin::verdict::tests::cluster;
 
     use super::*;
+
+    #[test]
+    fn a_disk_without_room_for_exports_is_named() {
+        let mut report = cluster(3, 3, 3);
+        for (id, own) in &mut report.own {
+            own.disk_free_bytes = Some(id.0 << 30);
+            own.export_space_bytes = Some(2 << 30);
+        }
+        assert_eq!(
+            cluster_status(&report).notes,
+            ["n1 has 1.0 GiB free, and a backup can need 2.0 GiB: add disk space"]
+        );
+    }
 
     #[test]
     fn a_slow_minority_is_named() {

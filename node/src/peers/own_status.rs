@@ -18,6 +18,8 @@ pub struct OwnStatus {
     pub replica: Option<ReplicaId>,
     pub disk_bytes: Option<u64>,
     pub disk_free_bytes: Option<u64>,
+    /// The free bytes that the store needs to export a segment of the maximum size.
+    pub export_space_bytes: Option<u64>,
     /// Approximate data size of each shard, in bytes.
     pub shard_bytes: BTreeMap<Shard, u64>,
     /// The portion of `shard_bytes` that replicas share in the object store. A shard move does not copy it.

@@ -180,6 +180,11 @@ impl Inner {
             replica: self.store.as_ref().map(|store| store.replica()),
             disk_bytes: store.as_ref().map(|status| status.segment_bytes + status.wal_bytes),
             disk_free_bytes: self.env.disk.free_bytes(&self.config.node.data_dir).ok(),
+            export_space_bytes: self
+                .store
+                .as_ref()
+                .map(Store::options)
+                .map(|options| options.export_reserve_bytes().saturating_add(options.compact_bytes_max)),
             shard_bytes,
             shared_bytes,
             stored,

@@ -82,6 +82,12 @@ pub struct Tiering {
 }
 
 impl StoreOptions {
+    /// Returns the free bytes that the export of a segment must leave for concurrent writes.
+    pub fn export_reserve_bytes(&self) -> u64 {
+        let for_flushes = self.min_free_bytes.saturating_add(self.memtable_bytes_max).saturating_mul(2);
+        for_flushes.saturating_add(self.wal_retention_bytes)
+    }
+
     /// Returns the directory in which undecodable batches are quarantined.
     pub fn quarantine_dir(&self) -> PathBuf {
         self.dir.join("aside")

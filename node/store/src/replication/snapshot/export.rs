@@ -15,7 +15,6 @@ use crate::engine::Engine;
 use crate::error::StoreError;
 use crate::manifest::floors::Floors;
 use crate::model::{Shard, Signal, Window};
-use crate::options::StoreOptions;
 use crate::segment::open::OpenSegment;
 
 type SegmentsByWindow = BTreeMap<(Signal, Window), Vec<Arc<OpenSegment>>>;
@@ -164,11 +163,7 @@ impl Engine {
         floors: &Floors,
     ) -> Result<Option<Arc<OpenSegment>>, StoreError> {
         let bytes: u64 = inputs.iter().map(|segment| segment.meta.info.bytes).sum();
-        // Leave enough space for concurrent writes.
-        let StoreOptions { min_free_bytes, memtable_bytes_max, wal_retention_bytes, .. } = self.options;
-        let own = min_free_bytes.saturating_mul(2).saturating_add(memtable_bytes_max.saturating_mul(2));
-        let needed = own.saturating_add(wal_retention_bytes).saturating_add(bytes);
-        self.check_space("export shards", needed)?;
+        self.check_space("export shards", self.options.export_reserve_bytes().saturating_add(bytes))?;
         let level = inputs.iter().map(|segment| segment.meta.level).max().unwrap_or_default();
         let cut =
             merge::write(self, &Target { id: self.new_segment_id(), level, selection }, inputs, floors)?;
