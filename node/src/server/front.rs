@@ -89,6 +89,7 @@ impl Front {
             ingest: ingest.clone(),
             view: view.clone(),
             peers: peers.clone(),
+            stragglers: Arc::default(),
             dir,
             min_free_bytes: config.storage.min_free_bytes,
         };

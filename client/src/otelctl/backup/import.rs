@@ -88,7 +88,7 @@ pub(super) async fn import(
         // Replicas whose rows differed each uploaded an object.
         let windows: BTreeSet<_> = objects.iter().filter_map(|object| object.window).collect();
         if windows.len() < objects.len() {
-            text += "; a row that is in several objects counts for each, but is stored once";
+            text += "; a row that is in several objects counts for each, but queries return it once";
         }
         if in_use > 0 {
             text += &format!("; skipped {in_use} objects that this cluster already reads");

@@ -30,7 +30,9 @@ use oteld_env::Env;
 use oteld_ingest::route::{equivalent_shard, route_restored};
 use oteld_store::model::{Rows, Shard, Signal, Splits, Tenant};
 use oteld_store::segment::{Group, PageInfo, Segment, SegmentError};
+use oteld_types::ReplicaId;
 use oteld_types::internal_tenant::{owner_of, sampled_tenant};
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
@@ -58,6 +60,8 @@ pub struct Restore {
     pub ingest: Arc<dyn Ingest>,
     pub view: ClusterView,
     pub peers: Peers,
+    /// The replicas that recently missed an upload, each with the time of the miss.
+    pub stragglers: Arc<Mutex<BTreeMap<ReplicaId, Instant>>>,
     /// Temporary directory for uploaded segments. Files left by an earlier run can be deleted.
     pub dir: PathBuf,
     /// Free disk space that an upload must leave, in bytes.

@@ -32,6 +32,9 @@ const UPLOAD_TIMEOUT: Duration = Duration::from_secs(600);
 const STRAGGLER_WAIT_FACTOR: u32 = 5;
 const STRAGGLER_WAIT_MIN: Duration = Duration::from_secs(1);
 
+/// After a replica has missed an upload, the following ones do not wait for it for this long.
+const STRAGGLER_MEMORY: Duration = Duration::from_secs(20);
+
 /// The configurations of some shards that have the same replicas.
 type ReplicaSet = BTreeMap<Shard, ShardConfig>;
 
@@ -120,6 +123,9 @@ impl Restore {
         let members = set.values().next().map(ShardConfig::members).unwrap_or_default();
         let upload =
             |member: Member| async move { (member.replica, self.upload(segment, set, member).await) };
+        let mut awaited: BTreeSet<ReplicaId> = members.iter().map(|member| member.replica).collect();
+        self.stragglers.lock().retain(|_, missed| missed.elapsed() < STRAGGLER_MEMORY);
+        awaited.retain(|replica| !self.stragglers.lock().contains_key(replica));
         let mut uploads: FuturesUnordered<_> = members.into_iter().map(upload).collect();
         let is_quorum =
             |replicas: &BTreeSet<ReplicaId>| set.values().all(|config| config.quorum().is_reached(replicas));
@@ -129,15 +135,21 @@ impl Restore {
         let mut acknowledged = BTreeSet::new();
         let mut failures = Vec::new();
         while let Ok(Some((replica, outcome))) = timeout_at(deadline, uploads.next()).await {
+            awaited.remove(&replica);
+            self.stragglers.lock().remove(&replica);
             match outcome {
                 Ok(()) => drop(acknowledged.insert(replica)),
                 Err(error) => failures.push(format!("{}: {error}", self.view.name_of(replica))),
             }
             if is_quorum(&acknowledged) {
+                if awaited.is_empty() {
+                    break;
+                }
                 let wait = STRAGGLER_WAIT_MIN.max(STRAGGLER_WAIT_FACTOR * begun.elapsed());
                 deadline = deadline.min(Instant::now() + wait);
             }
         }
+        self.stragglers.lock().extend(awaited.into_iter().map(|replica| (replica, Instant::now())));
         if is_quorum(&acknowledged) {
             return Ok(());
         }
