@@ -263,7 +263,9 @@ impl Fetcher<'_> {
         }
         let entries = self.view.learn_from(refusal);
         let epoch = |shard: &Shard| self.fence.shard_config(*shard).map(|entry| entry.epoch);
-        if !entries.iter().any(|(shard, entry)| epoch(shard) < Some(entry.epoch)) {
+        // The fence may have learned the configurations while the request was in flight.
+        let was_stale = refusal.reason() == Reason::Stale && !entries.is_empty();
+        if !was_stale && !entries.iter().any(|(shard, entry)| epoch(shard) < Some(entry.epoch)) {
             return Err(error);
         }
         self.fence.learn(&entries).await.map_err(|error| FetchError::Append(error.to_string()))
