@@ -103,8 +103,9 @@ def freeze(process, seconds):
         time.sleep(seconds)
 
 
-def join(cluster):
-    cluster.add_node()
+def join(cluster, nodes=1):
+    for _ in range(nodes):
+        cluster.add_node()
     cluster.wait_until_balanced()
 
 
@@ -117,6 +118,9 @@ def scenario(cluster):
         cluster.wait_until_balanced()
         cluster.measure_idle()
     yield "join", functools.partial(join, cluster)
+    cluster.measure_idle()
+    # Some shards now replace all their replicas, one after the other.
+    yield "five more join", functools.partial(join, cluster, 5)
     cluster.measure_idle()
     yield "drain", functools.partial(cluster.ctl, "node", "drain", list(cluster.nodes)[-1])
 

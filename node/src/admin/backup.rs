@@ -102,8 +102,8 @@ impl Gatherer {
         let request = SnapshotRequest {
             envelope: Some(envelope),
             backup: backup.clone(),
-            initial: false,
             eventual: requested.eventual,
+            ..SnapshotRequest::default()
         };
         let taken = async {
             let mut replies = client.snapshot(request).await?.into_inner();

@@ -311,7 +311,7 @@ impl Node for NodeService {
         request: Request<SnapshotRequest>,
     ) -> Result<Response<Self::SnapshotStream>, Status> {
         let taken = async {
-            let SnapshotRequest { envelope, backup, initial, eventual } = request.into_inner();
+            let SnapshotRequest { envelope, backup, initial, joining, eventual } = request.into_inner();
             let (holder, shards) = self.admitted_holder(envelope, &backup).await?;
             let StorageParts { fence, snapshots, barrier, store, .. } = self.parts()?;
             let is_backup = !backup.is_empty();
@@ -328,7 +328,7 @@ impl Node for NodeService {
                 (false, true) => SnapshotPurpose::NewPeer,
                 (false, false) => SnapshotPurpose::Peer,
             };
-            let replies = snapshots.take(holder, &memberships, purpose).await?;
+            let replies = snapshots.take(holder, joining, &memberships, purpose).await?;
             // A shard that moved away after the barrier may have been dropped before the snapshot was pinned.
             if is_backup
                 && (memberships.len() < shards.len() || fence.memberships(fence.me(), &shards) != memberships)

@@ -110,6 +110,10 @@ pub struct CatchUp<'a, 'b> {
     /// Name of the peer, for log messages.
     pub name: &'a str,
     pub progress: &'a Progress,
+    /// Whether the fetcher's shards are still moving to this store.
+    pub is_joining: bool,
+    /// Excludes other catch-ups from the received files and from `progress`.
+    pub copying: &'a tokio::sync::Mutex<()>,
 }
 
 /// A snapshot pinned by a peer: its WAL positions and the segments available for copying.
@@ -154,6 +158,7 @@ impl CatchUp<'_, '_> {
 
         let mut caught_up = CatchUpStats::default();
         if !lacking.is_empty() {
+            let _copying = self.copying.lock().await;
             info!(
                 peer = self.name,
                 segments = lacking.len(),
@@ -242,8 +247,12 @@ impl CatchUp<'_, '_> {
 
     async fn request_snapshot(&mut self) -> Result<PeerSnapshot, FetchError> {
         let initial = self.fetcher.cursor() == LogPrefix::default();
-        let request =
-            SnapshotRequest { envelope: Some(self.fetcher.envelope()?), initial, ..Default::default() };
+        let request = SnapshotRequest {
+            envelope: Some(self.fetcher.envelope()?),
+            initial,
+            joining: self.is_joining,
+            ..Default::default()
+        };
         let mut replies = open_stream(self.fetcher.client.snapshot(request)).await?;
         let mut offered: Option<PeerSnapshot> = None;
         while let Some(reply) = next(&mut replies).await? {

@@ -1,7 +1,7 @@
 //! Fetch groups: sets of shards tailed together from one peer. Newly assigned shards start at the beginning
 //! of the peer's WAL, so they get a separate group and do not delay shards that are caught up.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use oteld_store::model::Shard;
 
@@ -28,9 +28,33 @@ pub struct GroupPlan {
     pub start: Vec<Memberships>,
 }
 
-/// Groups the `wanted` shards into tasks that tail one peer's WAL. Caught-up groups are merged, and lagging
-/// groups continue separately. All new shards share one group, so that they need only one snapshot.
-pub fn arrange(wanted: &Memberships, running: &[(&Memberships, GroupState)]) -> GroupPlan {
+/// Groups the `wanted` shards into tasks that tail one peer's WAL. `running` has the shards and the state of each group,
+/// and whether it is for joining shards.
+///
+/// The shards that this store is `joining` never share a group with the others. Their copy can take hours, and the
+/// others would fail their read barriers with this peer meanwhile.
+pub fn arrange(
+    wanted: &Memberships,
+    joining: &BTreeSet<Shard>,
+    running: &[(&Memberships, GroupState, bool)],
+) -> GroupPlan {
+    let mut plan = GroupPlan { keep: vec![false; running.len()], start: Vec::new() };
+    for is_joining in [false, true] {
+        let mut wanted = wanted.clone();
+        wanted.retain(|shard, _| joining.contains(shard) == is_joining);
+        let groups = running.iter().enumerate().filter(|(_, (.., kind))| *kind == is_joining);
+        let (indices, groups): (Vec<_>, Vec<_>) =
+            groups.map(|(index, &(shards, state, _))| (index, (shards, state))).unzip();
+        let GroupPlan { keep, start } = arrange_kind(&wanted, &groups);
+        indices.into_iter().zip(keep).for_each(|(index, keep)| plan.keep[index] = keep);
+        plan.start.extend(start);
+    }
+    plan
+}
+
+/// Caught-up groups are merged, and lagging groups continue separately. All new shards share one group, so that they
+/// need only one snapshot.
+fn arrange_kind(wanted: &Memberships, running: &[(&Memberships, GroupState)]) -> GroupPlan {
     let is_wanted = |(shard, since): &(&Shard, &u64)| wanted.get(shard) == Some(since);
     let stays_whole = |group: &Memberships| group.iter().all(|held| is_wanted(&held));
     let rest_of = |group: &Memberships| -> Memberships {
@@ -72,6 +96,18 @@ mod tests {
     }
 
     #[test]
+    fn complete_shards_do_not_wait_for_joining_ones() {
+        let both = held(&[(1, 2), (2, 4)]);
+        let apart = vec![held(&[(1, 2)]), held(&[(2, 4)])];
+        let plan = |running: &[_]| arrange(&both, &[Shard(2)].into(), running);
+        assert_eq!(plan(&[]).start, apart);
+        // The move of shard 1 has finished with the help of other peers.
+        assert_eq!(plan(&[(&both, Behind, true)]), GroupPlan { keep: vec![false], start: apart.clone() });
+        let running = [(&apart[1], Behind, true), (&apart[0], New, false)];
+        assert_eq!(plan(&running), GroupPlan { keep: vec![true, true], start: vec![] });
+    }
+
+    #[test]
     fn new_shards_are_fetched_separately_until_caught_up() {
         let old = held(&[(1, 1), (2, 1)]);
         let new = held(&[(3, 5)]);
@@ -99,7 +135,7 @@ mod tests {
             (&none, vec![(&old, CaughtUp), (&new, Behind), (&newer, New)], vec![false; 3], vec![]),
         ] {
             let expected = GroupPlan { keep, start: start.into_iter().cloned().collect() };
-            assert_eq!(arrange(wanted, &running), expected, "{wanted:?} of {running:?}");
+            assert_eq!(arrange_kind(wanted, &running), expected, "{wanted:?} of {running:?}");
         }
     }
 }

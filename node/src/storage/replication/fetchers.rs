@@ -41,6 +41,8 @@ struct Peer {
 #[derive(Clone)]
 struct FetchGroup {
     shards: Memberships,
+    /// Whether the shards are still moving to this store.
+    is_joining: bool,
     stop: CancellationToken,
     state: Arc<Mutex<GroupState>>,
     /// Whether the group is lagging: true for shards that were not tailed yet, and if the last two rounds
@@ -56,8 +58,11 @@ pub struct Fetchers {
     view: ClusterView,
     connections: Peers,
     peers: RwLock<BTreeMap<ReplicaId, Peer>>,
-    /// Allows one snapshot catch-up at a time, so that the same data is not copied from several peers.
-    catching_up: tokio::sync::Mutex<()>,
+    /// Allows one snapshot catch-up at a time, so that the same data is not copied from several peers. Joining
+    /// shards have the second lock: queries need the other shards, which usually only have to compare their data.
+    catching_up: [tokio::sync::Mutex<()>; 2],
+    /// Held while segments are received and installed.
+    copying: tokio::sync::Mutex<()>,
     progress: catch_up::Progress,
     pacer: Pacer,
     /// Incremented when a cursor advances or shard membership changes, to wake waiters.
@@ -84,7 +89,8 @@ impl Fetchers {
             view,
             connections,
             peers: RwLock::default(),
-            catching_up: tokio::sync::Mutex::default(),
+            catching_up: Default::default(),
+            copying: tokio::sync::Mutex::default(),
             progress: catch_up::Progress::default(),
             pacer,
             changes: watch::Sender::new(0),
@@ -207,9 +213,11 @@ impl Fetchers {
         let me = self.fence.me();
         // Shards are paired with this replica's join epoch, because cursors are valid for one membership.
         let mut wanted: BTreeMap<ReplicaId, (NodeId, Memberships)> = BTreeMap::new();
+        let mut joining = BTreeSet::new();
         for (&shard, entry) in self.fence.shard_configs().iter() {
             let members = entry.members();
             let Some(own) = members.iter().find(|member| member.replica == me) else { continue };
+            joining.extend(entry.old.iter().all(|member| member.replica != me).then_some(shard));
             for member in members.iter().filter(|member| member.replica != me) {
                 let shared = wanted.entry(member.replica).or_insert((member.node, Memberships::new()));
                 shared.1.insert(shard, own.since_epoch.0);
@@ -231,9 +239,12 @@ impl Fetchers {
         for (replica, (node, shards)) in wanted {
             let new_peer = || Peer { node, groups: Vec::new() };
             let peer = peers.entry(replica).or_insert_with(new_peer);
-            let running: Vec<_> =
-                peer.groups.iter().map(|group| (&group.shards, *group.state.lock())).collect();
-            let GroupPlan { keep, start } = arrange(&shards, &running);
+            let running: Vec<_> = peer
+                .groups
+                .iter()
+                .map(|group| (&group.shards, *group.state.lock(), group.is_joining))
+                .collect();
+            let GroupPlan { keep, start } = arrange(&shards, &joining, &running);
             // Regrouping shards that are in sync does not make them lag.
             let in_sync = peer.groups.iter().filter(|group| !group.behind.load(Ordering::Relaxed));
             let in_sync: Memberships = in_sync.flat_map(|group| group.shards.clone()).collect();
@@ -247,7 +258,8 @@ impl Fetchers {
             });
             for shards in start {
                 let is_behind = shards.iter().any(|(shard, since)| in_sync.get(shard) != Some(since));
-                let group = self.start_group(replica, peer.node, shards, is_behind);
+                let is_joining = shards.keys().any(|shard| joining.contains(shard));
+                let group = self.start_group(replica, peer.node, shards, is_behind, is_joining);
                 peer.groups.push(group);
             }
         }
@@ -261,10 +273,12 @@ impl Fetchers {
         node: NodeId,
         shards: Memberships,
         is_behind: bool,
+        is_joining: bool,
     ) -> FetchGroup {
         let stop = CancellationToken::new();
         let state = Arc::new(Mutex::new(if is_behind { GroupState::New } else { GroupState::CaughtUp }));
-        let group = FetchGroup { shards, stop: stop.clone(), state, behind: Arc::new(is_behind.into()) };
+        let group =
+            FetchGroup { shards, is_joining, stop: stop.clone(), state, behind: Arc::new(is_behind.into()) };
         let fetchers = self.clone();
         let task_group = group.clone();
         self.env.tasks.spawn(async move {
@@ -345,6 +359,7 @@ impl Fetchers {
             pacer: &self.pacer,
             is_in_sync: !group.behind.load(Ordering::Relaxed),
         };
+        let catching_up = &self.catching_up[usize::from(group.is_joining)];
         let _one_at_a_time = loop {
             match fetcher.step().await {
                 Err(error) if error.needs_snapshot() => {}
@@ -352,23 +367,31 @@ impl Fetchers {
             }
             self.set_behind(group, true);
             fetcher.is_in_sync = false;
-            match self.catching_up.try_lock() {
+            match catching_up.try_lock() {
                 Ok(place) => break place,
                 // Wait, then tail again: the running catch-up often supplies everything missing from this
                 // peer too.
-                Err(_) => drop(self.catching_up.lock().await),
+                Err(_) => drop(catching_up.lock().await),
             }
         };
         *group.state.lock() = GroupState::Behind;
         let name = self.view.name_of(replica);
-        let mut catch_up =
-            CatchUp { env: &self.env, fetcher: &mut fetcher, name: &name, progress: &self.progress };
+        let mut catch_up = CatchUp {
+            env: &self.env,
+            fetcher: &mut fetcher,
+            name: &name,
+            progress: &self.progress,
+            is_joining: group.is_joining,
+            copying: &self.copying,
+        };
         let outcome = catch_up.run().await;
         if let Err(error) = &outcome {
             warn!(peer = name, %error, "snapshot catch-up failed; retrying");
         }
         outcome?;
-        if !self.is_another_behind(group) {
+        if !self.is_another_behind(group)
+            && let Ok(_copying) = self.copying.try_lock()
+        {
             // Delete segments left over from abandoned catch-ups.
             let kept = self.store.retain_received(&[], &BTreeSet::new()).await;
             kept.map_err(|error| FetchError::Append(error.to_string()))?;

@@ -44,7 +44,8 @@ const IDS_MAX: usize = 16 << 10;
 const CHUNK_BYTES: u64 = 512 << 10;
 const CHUNKS_WAITING_MAX: usize = 4;
 
-/// The snapshots of this store that are leased to peers, at most one per peer.
+/// The snapshots of this store that are leased to peers, at most two per peer: one for the shards that it is
+/// joining, and one for its others.
 #[derive(Clone)]
 pub struct Snapshots {
     env: Env,
@@ -66,6 +67,7 @@ pub enum SnapshotPurpose {
 struct Lease {
     snapshot: Arc<Snapshot>,
     holder: ReplicaId,
+    is_joining: bool,
     until: Instant,
 }
 
@@ -74,14 +76,15 @@ impl Snapshots {
         Snapshots { env, store, leases: Arc::default() }
     }
 
-    /// Pins a snapshot for `holder`, replacing its previous one. `shards` maps each requested shard to the
-    /// epoch at which this store became its replica. A backup also gets each segment's request id digest.
+    /// Pins a snapshot for `holder`, replacing its previous one of that kind. `shards` maps each requested shard to
+    /// the epoch at which this store became its replica. A backup also gets each segment's request id digest.
     ///
     /// # Errors
     /// Returns a refusal if the store cannot create the snapshot.
     pub async fn take(
         &self,
         holder: ReplicaId,
+        is_joining: bool,
         shards: &BTreeMap<Shard, u64>,
         purpose: SnapshotPurpose,
     ) -> Result<Vec<SnapshotReply>, Refusal> {
@@ -111,12 +114,12 @@ impl Snapshots {
             ..SnapshotReply::default()
         };
 
-        // One lease per holder bounds the number of snapshots that keep obsolete segments on disk.
+        // Replacing the lease bounds the number of snapshots that keep obsolete segments on disk.
         {
             let mut leases = self.leases.lock();
-            leases.retain(|_, lease| lease.holder != holder);
+            leases.retain(|_, lease| (lease.holder, lease.is_joining) != (holder, is_joining));
             let until = Instant::now() + LEASE;
-            leases.insert(id, Lease { snapshot, holder, until });
+            leases.insert(id, Lease { snapshot, holder, is_joining, until });
         }
 
         // Release the pin if the holder disappears. Renewals move the deadline, so reread it after each
@@ -427,7 +430,7 @@ mod tests {
         store.flush().await.unwrap();
         let snapshots = Snapshots::new(env, store);
         let holder = ReplicaId(7);
-        let taken = snapshots.take(holder, &BTreeMap::new(), SnapshotPurpose::Peer).await.unwrap();
+        let taken = snapshots.take(holder, false, &BTreeMap::new(), SnapshotPurpose::Peer).await.unwrap();
         let snapshot = &taken[0].snapshot;
         let segment = &taken[1].segments[0];
         // Each read takes longer than the lease.
