@@ -381,14 +381,16 @@ pub(super) const RULES: &[Scenario] = &[
         what: "shards shrink from three replicas to one while one store misses all acknowledged writes",
         shape: one_copy_or_three,
         faults: |script| {
-            for round in 0..5_usize {
+            // A fault must begin in the moment when a shard has three replicas, so there are many. Holding messages
+            // keeps the connections alive, and moves resume at once.
+            for round in 0..16_usize {
                 let [behind, one, other] = script.in_turn(round);
                 let others = [vec![one, other], script.topology.fronts.clone()].concat();
-                let cut = script.between(&[behind], &others);
-                script.add(1_500 + 5_500 * round as u64, 3_500, Fault::Partition { shape: Cut::Single, cut });
+                let links = script.between(&[behind], &others);
+                script.add(1_000 + 1_700 * round as u64, 1_000, Fault::Link { links, how: LinkHow::Hold });
             }
         },
-        proof: &[evidence::HELD_BACK, evidence::MOVES_FINISHED],
+        proof: &[evidence::DELAYED, evidence::MOVES_FINISHED],
     },
     Scenario {
         name: "a-store-acknowledges-and-comes-back-empty",

@@ -58,7 +58,9 @@ pub(super) fn with_many_sessions() -> Shape {
 /// A cluster whose replica sets constantly switch between one and three replicas.
 pub(super) fn one_copy_or_three() -> Shape {
     let shape = single_copies();
-    Shape { plan: Plan { grow_one_in: 1, move_pause_ms: 100..600, ..shape.plan }, ..shape }
+    // With a long WAL, moves need no snapshots and are frequent.
+    let plan = Plan { grow_one_in: 1, move_pause_ms: 50..200, ..shape.plan };
+    Shape { plan, wal_keep_bytes: 64 << 20, ..shape }
 }
 
 /// A cluster of four storage nodes with no WAL retention, in which shards move only when a node is drained.
