@@ -122,6 +122,7 @@ def scenario(cluster):
     # Some shards now replace all their replicas, one after the other.
     yield "five more join", functools.partial(join, cluster, 5)
     cluster.measure_idle()
+    yield "quiet, with six more nodes", functools.partial(time.sleep, seconds)
     yield "drain", functools.partial(cluster.ctl, "node", "drain", list(cluster.nodes)[-1])
 
 
@@ -140,9 +141,11 @@ def measure(variant, workloads, queries, options):
 
 
 def rows(phases):
-    quiet_ms = quantile(phases["quiet"].query_ms, 0.98)
+    """Yields the row of each phase, with its ratio to the last quiet one."""
     for name, phase in phases.items():
         p98_ms = quantile(phase.query_ms, 0.98)
+        if name.startswith("quiet"):
+            quiet_ms = p98_ms
         yield {
             "phase": name,
             "queries": len(phase.query_ms),
