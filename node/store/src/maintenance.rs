@@ -57,7 +57,8 @@ pub(crate) async fn run_flushes(engine: Arc<Engine>, mut stop: watch::Receiver<b
         if engine.check_writable().is_err() {
             return;
         }
-        if engine.is_flush_due() {
+        // The need for a failed flush can pass, and only a success clears its error.
+        if engine.is_flush_due() || failures.is_failing() {
             let outcome = catch_panic("flush memtables", engine.flush()).await;
             engine.wake_compaction.notify_one();
             if back_off_on_error(&engine, "flush", outcome, &mut failures, &mut stop).await {
@@ -203,9 +204,13 @@ impl Failures {
         (delay, should_log)
     }
 
+    fn is_failing(&self) -> bool {
+        self.backoff.is_some()
+    }
+
     /// Resets the failure count. Returns true if there were failures.
     fn reset(&mut self) -> bool {
-        std::mem::take(self).backoff.is_some()
+        std::mem::take(self).is_failing()
     }
 }
 

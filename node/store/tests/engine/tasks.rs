@@ -206,6 +206,27 @@ async fn part_count_triggers_a_flush() {
     world.check(&store.pin());
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_flush_error_clears_even_if_no_flush_is_due() {
+    let mut world = World::new(15);
+    world.options.background = true;
+    world.options.memtable_age_max = Duration::ZERO;
+    let store = world.open().await;
+    // Let the check at startup pass, which would flush the request before the disk is full.
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    let request = world.request();
+    world.append(&store, &request).await;
+    world.disk.set_capacity_bytes(0);
+    tokio::time::sleep(Duration::from_secs(60)).await;
+    assert!(store.status().maintenance_error.is_some());
+
+    // A snapshot or a shard drop flushes before the background task retries.
+    world.disk.set_capacity_bytes(1 << 30);
+    store.flush().await.unwrap();
+    tokio::time::sleep(Duration::from_secs(60)).await;
+    assert_eq!(store.status().maintenance_error, None);
+}
+
 #[tokio::test]
 async fn a_frequently_read_memtable_is_flushed() {
     let mut world = World::new(14);
