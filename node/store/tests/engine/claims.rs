@@ -10,7 +10,7 @@ use oteld_store::model::{Shard, Window};
 use oteld_store::{DroppedBefore, InstallOrigin, Snapshot, Store, TailError, TailInstall};
 use oteld_types::LogPrefix;
 
-use crate::snapshots::copy;
+use crate::snapshots::{compare, copy};
 use crate::uploads::{extract, segment_of, upload};
 use crate::world::{Request, SHARDS, START, World};
 
@@ -182,15 +182,10 @@ impl Cluster {
             return;
         }
         let store = &self.replicas[to].store;
-        let mut wanted = BTreeSet::new();
-        for offer in snapshot.offers().unwrap().into_iter().filter(|offer| store.may_want(offer, &all)) {
-            let held = store.held_ids(offer.info.signal, offer.info.window, &all).await.unwrap();
-            if snapshot.ids(offer.id, &all).unwrap().iter().any(|id| held.lacks(id)) {
-                wanted.insert(offer.id);
-            }
-        }
+        let (lacking, incomplete) = compare(&snapshot, store, &all).await.unwrap();
+        let wanted = lacking.iter().map(|offer| offer.id).collect();
         let wanted =
-            self.replicas[from].store.export_shards(snapshot.clone(), wanted, all.clone()).await.unwrap();
+            self.replicas[from].store.export_shards(snapshot.clone(), wanted, incomplete).await.unwrap();
         copy(&snapshot, &wanted, store).await.unwrap();
         store.install_received(wanted, &all, &compared, snapshot.source(of_peer.clone())).await.unwrap();
         self.advance(to, from, &shards, snapshot.covered()).await;

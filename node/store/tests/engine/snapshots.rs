@@ -53,25 +53,39 @@ pub(crate) async fn catch_up_by(
     shards: &BTreeSet<Shard>,
 ) -> Result<CaughtUp, StoreError> {
     let compared = to.dropped_before(shards);
-    let mut lacking = Vec::new();
-    for offer in snapshot.offers().unwrap().into_iter().filter(|offer| to.may_want(offer, shards)) {
-        let held = to.held_ids(offer.info.signal, offer.info.window, shards).await?;
-        if snapshot.ids(offer.id, shards)?.iter().any(|id| held.lacks(id)) {
-            lacking.push(offer);
-        }
-    }
+    let (lacking, incomplete) = compare(snapshot, to, shards).await?;
     let (found, wanted) = to.split_adoptable(lacking, from.object_store_url()).await?;
     let wanted = wanted.iter().map(|offer| offer.id).collect();
     for offer in &found {
         to.receive_shared(offer, snapshot.read_index(offer.id, 0, u64::MAX)?).await?;
     }
-    let mut wanted = from.export_shards(snapshot.clone(), wanted, shards.clone()).await?;
+    let mut wanted = from.export_shards(snapshot.clone(), wanted, incomplete).await?;
     wanted.extend(found.iter().cloned());
     let copied = copy(snapshot, &wanted, to).await?;
     let source = snapshot.source(members(shards));
     let installed = to.install_received(wanted, shards, &compared, source).await?;
     to.advance_cursor(from.replica(), &members(shards), snapshot.covered()).await?;
     Ok(CaughtUp { copied, installed, covered: snapshot.covered() })
+}
+
+/// Returns the segments with request ids of `shards` that store `to` lacks, and the shards in which it lacks any.
+pub(crate) async fn compare(
+    snapshot: &Snapshot,
+    to: &Store,
+    shards: &BTreeSet<Shard>,
+) -> Result<(Vec<SegmentOffer>, BTreeSet<Shard>), StoreError> {
+    let mut lacking = Vec::new();
+    let mut incomplete = BTreeSet::new();
+    for offer in snapshot.offers().unwrap().into_iter().filter(|offer| to.may_want(offer, shards)) {
+        let held = to.held_ids(offer.info.signal, offer.info.window, shards).await?;
+        let ids = snapshot.ids(offer.id, shards)?;
+        let missing = Vec::from_iter(ids.iter().flat_map(|id| held.missing_shards(id)));
+        if !missing.is_empty() {
+            lacking.push(offer);
+            incomplete.extend(missing);
+        }
+    }
+    Ok((lacking, incomplete))
 }
 
 /// Transfers the `wanted` segments to store `to`. Returns how many had to be copied.

@@ -223,11 +223,6 @@ pub struct HeldIds {
 }
 
 impl HeldIds {
-    /// Returns true if the store is missing request `id`'s rows for any of the request's shards.
-    pub fn lacks(&self, id: &AppliedId) -> bool {
-        self.missing_shards(id).next().is_some()
-    }
-
     /// Yields the shards for which the store is missing request `id`'s rows.
     pub fn missing_shards(&self, id: &AppliedId) -> impl Iterator<Item = Shard> {
         id.shards
