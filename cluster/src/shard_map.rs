@@ -70,6 +70,17 @@ impl ShardConfig {
         members
     }
 
+    /// Returns the sorted ids of [`ShardConfig::members`]. They are equal for all shards on the same stores, regardless
+    /// of the epochs at which these joined.
+    pub fn replicas(&self) -> Vec<ReplicaId> {
+        self.members().iter().map(|member| member.replica).collect()
+    }
+
+    /// Returns whether `replica` is only in the new replica set, and may thus lack acknowledged rows.
+    pub fn is_joining(&self, replica: ReplicaId) -> bool {
+        self.has(replica) && self.old.iter().all(|member| member.replica != replica)
+    }
+
     /// Returns whether `replica` is in the old or the new replica set.
     pub fn has(&self, replica: ReplicaId) -> bool {
         self.old.iter().chain(self.new.iter().flatten()).any(|member| member.replica == replica)
@@ -99,8 +110,7 @@ impl ShardConfig {
         {
             return Err(CatchUpError::Majority);
         }
-        let is_newcomer = |member: &&Member| !self.old.iter().any(|old| old.replica == member.replica);
-        match new.iter().filter(is_newcomer).find(|member| !holds.contains(&member.replica)) {
+        match new.iter().find(|member| self.is_joining(member.replica) && !holds.contains(&member.replica)) {
             Some(member) => Err(CatchUpError::Newcomer(member.replica)),
             None => Ok(()),
         }

@@ -21,14 +21,16 @@ pub(super) struct QuorumPeer {
 
 impl QuorumPeer {
     fn of(member: &Member, config: &ShardConfig) -> Self {
-        let is_joining = config.old.iter().all(|old| old.replica != member.replica);
-        QuorumPeer { node: member.node, replica: member.replica, is_joining }
+        QuorumPeer {
+            node: member.node,
+            replica: member.replica,
+            is_joining: config.is_joining(member.replica),
+        }
     }
 
     /// Returns whether a shard is among those that this value stands for.
     pub(super) fn covers(&self, config: &ShardConfig) -> bool {
-        let mut members = config.old.iter().chain(config.new.iter().flatten());
-        members.any(|member| member.replica == self.replica && QuorumPeer::of(member, config) == *self)
+        config.has(self.replica) && config.is_joining(self.replica) == self.is_joining
     }
 }
 

@@ -217,7 +217,7 @@ impl Fetchers {
         for (&shard, entry) in self.fence.shard_configs().iter() {
             let members = entry.members();
             let Some(own) = members.iter().find(|member| member.replica == me) else { continue };
-            joining.extend(entry.old.iter().all(|member| member.replica != me).then_some(shard));
+            joining.extend(entry.is_joining(me).then_some(shard));
             for member in members.iter().filter(|member| member.replica != me) {
                 let shared = wanted.entry(member.replica).or_insert((member.node, Memberships::new()));
                 shared.1.insert(shard, own.since_epoch.0);
