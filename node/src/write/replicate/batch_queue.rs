@@ -1,20 +1,19 @@
 //! Coalesces requests for the same replica set into batches. A batch has a fixed cost on every replica, so only one
 //! small batch is in flight at a time, and the small requests that arrive meanwhile share the next one.
-//!
-//! The more replica sets a cluster has, the smaller is each one's share of a request. If such shares arrive concurrently,
-//! the next small batch also *lingers* until as many have arrived again. A lone client never waits.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
-use std::time::Duration;
 
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
 use oteld_env::{Env, bound};
 use oteld_store::model::Signal;
 use oteld_types::ReplicaId;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
+use crate::write::replicate::linger::{self, Arrival, Linger};
 use crate::write::replicate::quorum_write::{QuorumFailure, QuorumWrite};
 use crate::write::replicate::{ReplicaClients, ReplicaSetWrite};
 use crate::write::request::{WriteError, WriteOutcome};
@@ -25,13 +24,6 @@ const IN_FLIGHT_MAX: usize = 8;
 
 /// A batch with fewer rows is small.
 const LARGE_ROWS_MIN: usize = 512;
-
-/// A point costs far less than a log record or a span. In a split request, this many count as one row.
-const POINTS_PER_ROW: usize = 4;
-
-/// A batch lingers for at most this multiple of the previous one's duration, and at most for [`LINGER_MAX`].
-const LINGER_FACTOR: u32 = 4;
-const LINGER_MAX: Duration = Duration::from_millis(20);
 
 /// Maximum rows and request bytes per batch. A single request may exceed these limits.
 const BATCH_ROWS_MAX: usize = 4 << 10;
@@ -48,6 +40,7 @@ struct Inner {
     env: Env,
     replicas: ReplicaClients,
     queues: Mutex<BTreeMap<QueueKey, BatchQueue>>,
+    lingering: Mutex<BTreeMap<Signal, Linger<Shares>>>,
 }
 
 type QueueKey = (Signal, Vec<ReplicaId>);
@@ -57,8 +50,6 @@ struct BatchQueue {
     waiting: VecDeque<QueuedWrite>,
     in_flight: usize,
     is_small_in_flight: bool,
-    /// The number of waiting requests at which a lingering batch is sent, and the channel that wakes its task.
-    linger: Option<(usize, oneshot::Sender<()>)>,
     /// Why the latest write round failed to reach a quorum. Reported to requests that time out.
     problem: Option<QuorumFailure>,
 }
@@ -75,7 +66,7 @@ impl BatchQueue {
         let mut rows = 0;
         let mut bytes = 0;
         while let Some(first) = self.waiting.front() {
-            rows += first.rows();
+            rows += first.set_write.rows();
             bytes += first.set_write.bytes;
             if !taken.is_empty() && (rows > bound("batch rows", BATCH_ROWS_MAX) || bytes > BATCH_BYTES_MAX) {
                 break;
@@ -90,13 +81,9 @@ impl BatchQueue {
 fn is_small<'a>(writes: impl IntoIterator<Item = &'a QueuedWrite>) -> bool {
     let mut rows = 0;
     writes.into_iter().all(|write| {
-        rows += write.weight();
+        rows += write.set_write.rows();
         rows < bound("large batch rows", LARGE_ROWS_MIN)
     })
-}
-
-fn count_shares<'a>(writes: impl IntoIterator<Item = &'a QueuedWrite>) -> usize {
-    writes.into_iter().filter(|write| write.set_write.is_split).count()
 }
 
 /// A queued write to one replica set, with the channel for its result.
@@ -106,35 +93,53 @@ pub(super) struct QueuedWrite {
     pub(super) deadline: Instant,
 }
 
-impl QueuedWrite {
-    fn rows(&self) -> usize {
-        self.set_write.parts.iter().map(|part| part.rows.len()).sum()
-    }
-
-    /// Returns the rows that count towards a large batch.
-    fn weight(&self) -> usize {
-        let has_points = self.set_write.parts.iter().any(|part| part.rows.signal() == Signal::Metrics);
-        if self.set_write.is_split && has_points { self.rows().div_ceil(POINTS_PER_ROW) } else { self.rows() }
-    }
-}
+/// The writes of one request, each with its queue.
+type Shares = Vec<(QueueKey, QueuedWrite)>;
 
 impl BatchQueues {
     pub(super) fn new(env: Env, replicas: ReplicaClients) -> Self {
-        BatchQueues(Arc::new(Inner { env, replicas, queues: Mutex::default() }))
+        BatchQueues(Arc::new(Inner { env, replicas, queues: Mutex::default(), lingering: Mutex::default() }))
     }
 
-    /// Queues a write and waits until a majority of replicas acknowledge it or `deadline` passes.
+    /// Queues the writes of a request, and waits until a majority of each replica set acknowledges its write or
+    /// `deadline` passes.
     pub(super) async fn write(
         &self,
         signal: Signal,
-        set: Vec<ReplicaId>,
-        set_write: ReplicaSetWrite,
+        set_writes: BTreeMap<Vec<ReplicaId>, ReplicaSetWrite>,
         deadline: Instant,
     ) -> Result<WriteOutcome, WriteError> {
-        let shards = set_write.parts.len();
-        let key = (signal, set);
-        let (done, outcome) = oneshot::channel();
-        self.enqueue(&key, QueuedWrite { set_write, done, deadline });
+        let rows: usize = set_writes.values().map(ReplicaSetWrite::rows).sum();
+        let mut shares = Shares::with_capacity(set_writes.len());
+        let mut outcomes = FuturesUnordered::new();
+        for (set, set_write) in set_writes {
+            let key = (signal, set);
+            let (done, outcome) = oneshot::channel();
+            outcomes.push(self.outcome(key.clone(), set_write.parts.len(), outcome, deadline));
+            shares.push((key, QueuedWrite { set_write, done, deadline }));
+        }
+        let _in_progress = if linger::is_worthwhile(rows, shares.len()) {
+            Some(self.linger(signal, rows / shares.len(), shares))
+        } else {
+            self.enqueue(vec![shares]);
+            None
+        };
+
+        let mut written = WriteOutcome::default();
+        while let Some(outcome) = outcomes.next().await {
+            written.was_duplicate |= outcome?.was_duplicate;
+        }
+        Ok(written)
+    }
+
+    /// Waits for the outcome of a write to this many shards.
+    async fn outcome(
+        &self,
+        key: QueueKey,
+        shards: usize,
+        outcome: oneshot::Receiver<Result<WriteOutcome, WriteError>>,
+        deadline: Instant,
+    ) -> Result<WriteOutcome, WriteError> {
         match timeout_at(deadline, outcome).await {
             Ok(Ok(outcome)) => outcome,
             Ok(Err(_)) => Err(WriteError::Unavailable {
@@ -147,23 +152,46 @@ impl BatchQueues {
         }
     }
 
-    fn enqueue(&self, key: &QueueKey, waiting: QueuedWrite) {
+    /// Queues a request together with the concurrent ones. `rows` is its average per replica set.
+    fn linger(&self, signal: Signal, rows: usize, shares: Shares) -> InProgress<'_> {
+        match self.with_linger(signal, |linger, now| linger.arrive(shares, rows, now)) {
+            Arrival::Release(requests) => self.enqueue(requests),
+            Arrival::Begin { round, timeout } => {
+                let queues = self.clone();
+                self.0.env.tasks.spawn(async move {
+                    sleep(timeout).await;
+                    queues.enqueue(queues.with_linger(signal, |linger, now| linger.expire(round, now)));
+                });
+            }
+            Arrival::Wait => {}
+        }
+        InProgress { queues: self, signal }
+    }
+
+    fn with_linger<T>(&self, signal: Signal, change: impl FnOnce(&mut Linger<Shares>, Instant) -> T) -> T {
+        change(self.0.lingering.lock().entry(signal).or_default(), Instant::now())
+    }
+
+    /// Queues all writes before any is sent, so that they share batches.
+    fn enqueue(&self, requests: Vec<Shares>) {
         let mut queues = self.0.queues.lock();
-        let queue = queues.entry(key.clone()).or_default();
-        queue.waiting.push_back(waiting);
-        // Cancelled requests no longer count against the memory budget, so they must not stay queued.
-        if queue.waiting.len().is_multiple_of(ABANDONED_EVERY) {
-            queue.waiting.retain(|waiting| !waiting.done.is_closed());
+        let mut keys = BTreeSet::new();
+        for (key, write) in requests.into_iter().flatten() {
+            let queue = queues.entry(key.clone()).or_default();
+            queue.waiting.push_back(write);
+            // Cancelled requests no longer count against the memory budget, so they must not stay queued.
+            if queue.waiting.len().is_multiple_of(ABANDONED_EVERY) {
+                queue.waiting.retain(|waiting| !waiting.done.is_closed());
+            }
+            keys.insert(key);
         }
-        if let Some((_, wake)) = queue
-            .linger
-            .take_if(|(expected, _)| queue.waiting.len() >= *expected || !is_small(&queue.waiting))
-        {
-            let _ = wake.send(());
-        }
-        if queue.in_flight < IN_FLIGHT_MAX && queue.is_due() {
-            queue.in_flight += 1;
-            self.0.env.tasks.spawn(self.clone().run(key.clone()));
+        for key in keys {
+            if let Some(queue) =
+                queues.get_mut(&key).filter(|queue| queue.in_flight < IN_FLIGHT_MAX && queue.is_due())
+            {
+                queue.in_flight += 1;
+                self.0.env.tasks.spawn(self.clone().run(key));
+            }
         }
     }
 
@@ -171,36 +199,27 @@ impl BatchQueues {
     async fn run(self, key: QueueKey) {
         let mut slot = InFlightSlot { queues: &self, key: &key, holds_small: false, is_released: false };
         while let Some(waiting) = slot.next_batch() {
-            let begun = Instant::now();
-            let shares = count_shares(&waiting);
             let mut write = QuorumWrite::new(&self.0.replicas, key.0, waiting).await;
             write.run(&|problem| self.report(&key, problem)).await;
-            // The batch is not needed while the next one lingers.
-            drop(write);
-            if slot.holds_small
-                && let Some(is_full) = self.linger(&key, shares)
-            {
-                let _ = timeout(LINGER_MAX.min(LINGER_FACTOR * begun.elapsed()), is_full).await;
-            }
         }
-    }
-
-    /// Expects a successor for each of the `completed` shares of split requests. Returns a channel that reports their
-    /// arrival, or `None` if no shares were concurrent.
-    fn linger(&self, key: &QueueKey, completed: usize) -> Option<oneshot::Receiver<()>> {
-        let mut queues = self.0.queues.lock();
-        let queue = queues.get_mut(key)?;
-        (completed > 0 && completed + count_shares(&queue.waiting) > 1).then(|| {
-            let (wake, is_full) = oneshot::channel();
-            queue.linger = Some((completed + queue.waiting.len(), wake));
-            is_full
-        })
     }
 
     fn report(&self, key: &QueueKey, problem: Option<QuorumFailure>) {
         if let Some(queue) = self.0.queues.lock().get_mut(key) {
             queue.problem = problem;
         }
+    }
+}
+
+/// A request that has lingered. Dropping it ends the request, even if its caller is cancelled.
+struct InProgress<'a> {
+    queues: &'a BatchQueues,
+    signal: Signal,
+}
+
+impl Drop for InProgress<'_> {
+    fn drop(&mut self) {
+        self.queues.with_linger(self.signal, Linger::finish);
     }
 }
 

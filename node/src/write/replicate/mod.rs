@@ -1,6 +1,7 @@
 //! Splits a request by shard and writes each shard's rows to a majority of its replicas (PROTOCOL, F1 to F3).
 
 mod batch_queue;
+mod linger;
 mod lookup;
 mod quorum_write;
 mod replica_client;
@@ -12,8 +13,6 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use futures_util::StreamExt;
-use futures_util::stream::FuturesUnordered;
 use oteld_cluster::shard_map::{Member, ShardConfig};
 use oteld_env::{Env, Stage};
 use oteld_store::batch::{PartRows, SeriesCache, SeriesRef};
@@ -48,16 +47,19 @@ struct ReplicaSetWrite {
     entries: Vec<ShardConfig>,
     /// Size of the entire request in bytes, used as an upper bound on the size of this write.
     bytes: usize,
-    /// Whether the request also has rows for other replica sets.
-    is_split: bool,
+}
+
+impl ReplicaSetWrite {
+    fn rows(&self) -> usize {
+        self.parts.iter().map(|part| part.rows.len()).sum()
+    }
 }
 
 #[async_trait]
 impl Ingest for Replicator {
     async fn write(&self, request: WriteRequest) -> Result<WriteOutcome, WriteError> {
-        let mut written = WriteOutcome::default();
         if request.rows.is_empty() {
-            return Ok(written);
+            return Ok(WriteOutcome::default());
         }
         let deadline = self.deadline(&request);
         let signal = request.rows.signal();
@@ -65,14 +67,7 @@ impl Ingest for Replicator {
         let set_writes = self.set_writes(request)?;
         drop(routing);
         let _replicating = self.env.stages.time(Stage::Replicate);
-        let writes = set_writes
-            .into_iter()
-            .map(|(set, set_write)| self.queues.write(signal, set, set_write, deadline));
-        let mut writes: FuturesUnordered<_> = writes.collect();
-        while let Some(outcome) = writes.next().await {
-            written.was_duplicate |= outcome?.was_duplicate;
-        }
-        Ok(written)
+        self.queues.write(signal, set_writes, deadline).await
     }
 
     async fn stored_digests(
@@ -157,19 +152,15 @@ impl Replicator {
                 return Err(WriteError::Unavailable { reason });
             }
             let entry = self.view.shard_config(shard).ok_or_else(unplaced)?;
-            let empty = || ReplicaSetWrite { parts: Vec::new(), entries: Vec::new(), bytes, is_split: false };
-            // Key by id only: the same replicas have joined different shards at different epochs.
-            let replicas = entry.members().iter().map(|member| member.replica).collect();
-            let set_write = sets.entry(replicas).or_insert_with(empty);
+            let empty = || ReplicaSetWrite { parts: Vec::new(), entries: Vec::new(), bytes };
+            let set_write = sets.entry(entry.replicas()).or_insert_with(empty);
             let tenant = tenant.clone();
             let epoch = entry.epoch.0;
             set_write.parts.push(PartRows { request: id, digest, tenant, shard, epoch, rows });
             set_write.entries.push(entry);
         }
         let now_unix_nano = self.env.clock.now_unix_nanos();
-        let is_split = sets.len() > 1;
         for write in sets.values_mut() {
-            write.is_split = is_split;
             self.series_cache.define(&mut write.parts, now_unix_nano);
         }
         Ok(sets)
