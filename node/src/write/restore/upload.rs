@@ -58,54 +58,70 @@ impl Restore {
         let pages: Vec<usize> = adopted().flat_map(|group| group.pages.clone()).collect();
         let request = selection.request(&file.segment, &pages);
 
-        // The sets are determined again for each attempt, because shards may be moving.
-        let mut deadline = Instant::now() + RETRY_TIMEOUT;
         while !groups.is_empty() {
-            let attempt = async {
-                let set = self.first_replica_set(&groups)?;
-                let of_set = groups.iter().copied().filter(|(shard, _)| set.contains_key(shard)).collect();
-                let segment = self.extract(file.clone(), of_set, request).await?;
-                self.upload_to_quorum(&segment, &set).await.map(|()| set)
-            };
-            match attempt.await {
-                Ok(set) => {
-                    groups.retain(|(shard, _)| !set.contains_key(shard));
-                    deadline = Instant::now() + RETRY_TIMEOUT;
-                }
-                Err(_) if Instant::now() < deadline => sleep(RETRY_BACKOFF).await,
-                Err(error) => return Err(error),
-            }
+            let set = self.adopt_first_set(file, &groups, request).await?;
+            groups.retain(|(shard, _)| !set.contains_key(shard));
         }
         Ok(RestoreProgress { rows, ..RestoreProgress::default() })
+    }
+
+    /// Adopts the groups that have the same replicas as the first, and returns their shards. Only failures of the
+    /// cluster are retried, not those of the front's disk.
+    async fn adopt_first_set(
+        &self,
+        file: &Arc<SpooledSegment>,
+        groups: &[(Shard, usize)],
+        request: (RequestId, u64),
+    ) -> Result<ReplicaSet, String> {
+        let deadline = Instant::now() + RETRY_TIMEOUT;
+        let mut extracted: Option<Arc<ExtractedSegment>> = None;
+        loop {
+            // Shards may be moving, so the set can differ between attempts.
+            let outcome = match self.first_replica_set(groups) {
+                Ok(set) => {
+                    let reusable =
+                        extracted.take().filter(|segment| set.keys().eq(&segment.id.applied.shards));
+                    let segment = match reusable {
+                        Some(segment) => segment,
+                        None => self.extract(file.clone(), groups, &set, request).await?,
+                    };
+                    self.upload_to_quorum(extracted.insert(segment), &set).await.map(|()| set)
+                }
+                Err(error) => Err(error),
+            };
+            if outcome.is_ok() || Instant::now() >= deadline {
+                return outcome;
+            }
+            sleep(RETRY_BACKOFF).await;
+        }
     }
 
     /// Returns the shards of `groups` that have the same replicas as the first.
     fn first_replica_set(&self, groups: &[(Shard, usize)]) -> Result<ReplicaSet, String> {
         let state = self.view.state();
-        let replicas =
-            |config: &ShardConfig| Vec::from_iter(config.members().iter().map(|member| member.replica));
         let mut set = ReplicaSet::new();
         for &(shard, _) in groups {
             let config = self.view.shard_config(shard).filter(|_| state.is_open(shard));
             let config = config.ok_or_else(|| format!("shard {shard} is not writable yet"))?;
-            if set.values().next().is_none_or(|first| replicas(first) == replicas(&config)) {
+            if set.values().next().is_none_or(|first| first.replicas() == config.replicas()) {
                 set.insert(shard, config);
             }
         }
         Ok(set)
     }
 
+    /// Copies those of `groups` that belong to `set` into a temporary segment.
     async fn extract(
         &self,
         source: Arc<SpooledSegment>,
-        groups: Vec<(Shard, usize)>,
+        groups: &[(Shard, usize)],
+        set: &ReplicaSet,
         (request, digest): (RequestId, u64),
     ) -> Result<Arc<ExtractedSegment>, String> {
         self.check_space(source.segment.info().bytes).await.map_err(|error| error.to_string())?;
         let file = self.temporary_file();
-        let mut shards: Vec<Shard> = groups.iter().map(|(shard, _)| *shard).collect();
-        shards.dedup();
-        let applied = AppliedId { request, digest, shards };
+        let groups = Vec::from_iter(groups.iter().copied().filter(|(shard, _)| set.contains_key(shard)));
+        let applied = AppliedId { request, digest, shards: set.keys().copied().collect() };
         let extract = move || {
             let info = source.segment.extract(&groups, applied.clone(), &*file.disk, &file.path);
             let SegmentInfo { signal, window, bytes, .. } = info.map_err(|error| error.to_string())?;
