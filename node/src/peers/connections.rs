@@ -13,6 +13,7 @@ use oteld_rpc::ruler::ruler_client::RulerClient;
 use parking_lot::Mutex;
 use tonic::transport::{Channel, Endpoint, Uri};
 
+use crate::peers::corked::Corked;
 use crate::peers::own_status::OwnStatus;
 
 /// Maximum size of a message between nodes, in bytes. With default limits, a decoded request is at most half
@@ -120,7 +121,7 @@ fn connect_lazily(env: &Env, address: &str, purpose: Purpose) -> Channel {
     let dialer = Arc::new(Dialer::new(env.net, env.peer_tls.clone(), address, CONNECT_TIMEOUT));
     let connector = tower::service_fn(move |_: Uri| {
         let dialer = dialer.clone();
-        async move { dialer.dial().await.map(TokioIo::new) }
+        async move { dialer.dial().await.map(Corked::new).map(TokioIo::new) }
     });
     // The connector dials `address`; the URI is a placeholder that HTTP/2 requires.
     Endpoint::from_static("http://oteld-node")

@@ -3,6 +3,7 @@
 
 pub mod compression;
 pub mod connections;
+mod corked;
 pub mod envelope;
 pub mod ids;
 pub mod positions;

@@ -520,7 +520,10 @@ impl Node for NodeService {
 
     async fn leaf(&self, request: Request<LeafRequest>) -> Result<Response<Self::LeafStream>, Status> {
         let leaf = self.parts().map(|parts| parts.leaf.clone());
-        Ok(Response::new(Box::pin(leaf_replies(leaf, request.into_inner()).map(compress_reply).map(Ok))))
+        let replies = Box::pin(leaf_replies(leaf, request.into_inner()).map(compress_reply).map(Ok));
+        // Headers that are sent ahead of the first message would wake the front one more time.
+        let (first, rest) = replies.into_future().await;
+        Ok(Response::new(Box::pin(futures_util::stream::iter(first).chain(rest))))
     }
 }
 
