@@ -9,6 +9,7 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use rustix::time::{ClockId, clock_gettime};
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
@@ -87,6 +88,10 @@ fn spawn_write(work: Work) -> JoinHandle<WorkOutput> {
     WRITERS.spawn_blocking(work)
 }
 
+fn thread_cpu_time() -> Duration {
+    clock_gettime(ClockId::ThreadCPUTime).try_into().unwrap_or_default()
+}
+
 impl Tasks {
     /// Creates a spawner that runs blocking work on a thread pool, as in production.
     pub fn threads() -> Self {
@@ -136,6 +141,26 @@ impl Tasks {
             Blocking::Threads => std::thread::available_parallelism().map_or(1, usize::from),
             Blocking::Inline | Blocking::Queued(..) => 2,
         }
+    }
+
+    /// Same as [`Tasks::blocking`], and also returns the CPU time that `work` took. It is zero in simulations.
+    ///
+    /// # Panics
+    /// If `work` panics.
+    pub async fn blocking_timed<T, W>(&self, work: W) -> (T, Duration)
+    where
+        T: Send + 'static,
+        W: FnOnce() -> T + Send + 'static,
+    {
+        let clock = match self.blocking {
+            Blocking::Threads => thread_cpu_time,
+            Blocking::Inline | Blocking::Queued(..) => Duration::default,
+        };
+        self.blocking(move || {
+            let before = clock();
+            (work(), clock().saturating_sub(before))
+        })
+        .await
     }
 
     /// Like [`Tasks::blocking`], but uses a thread pool reserved for latency-critical writes.
@@ -255,6 +280,18 @@ mod tests {
         let tasks = Tasks::threads();
         let work = pin!(tasks.blocking(|| ()));
         assert_eq!(work.poll(&mut Context::from_waker(Waker::noop())), Poll::Pending);
+    }
+
+    #[tokio::test]
+    async fn cpu_time_counts_work_but_not_waiting() {
+        let spin = || {
+            let end = thread_cpu_time() + Duration::from_millis(5);
+            while thread_cpu_time() < end {}
+            std::thread::sleep(Duration::from_millis(500));
+        };
+        let ((), cpu) = Tasks::threads().blocking_timed(spin).await;
+        assert!((5..500).contains(&cpu.as_millis()), "{cpu:?}");
+        assert_eq!(Tasks::inline().blocking_timed(spin).await.1, Duration::ZERO);
     }
 
     #[tokio::test(start_paused = true)]

@@ -13,7 +13,7 @@ use oteld_rpc::node::{LeafRequest, Refusal};
 use oteld_store::Pin;
 use oteld_store::model::{Shard, Tenant, Window};
 use oteld_store::scan::ScanBudget;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
 
 use crate::peers::envelope::refuse;
@@ -26,7 +26,7 @@ pub struct Leaf {
     env: Env,
     barrier: ReadBarrier,
     caches: Arc<LeafCaches>,
-    /// By [`Priority`], so that a query never waits for the scans of a noisy tenant.
+    /// For normal and low [`Priority`], so that a query never waits for the scans of a noisy tenant.
     permits: [ScanPermits; 2],
 }
 
@@ -41,8 +41,8 @@ struct ScanPermits {
 /// The last stage of a leaf request. A front hedges a request that does not report this stage in time.
 pub(crate) const SCAN_STAGE: &str = "scan";
 
-/// Maximum concurrent scans per core, by [`Priority`]. Oversubscribed, so that a few long scans do not block short ones.
-/// Many threads of a low priority would together still take a large share of the CPU.
+/// Maximum concurrent scans per core, for normal and low [`Priority`]. Oversubscribed, so that a few long scans do not
+/// block short ones. Many threads of a low priority would together still take a large share of the CPU.
 const SCANS_PER_CORE: [usize; 2] = [8, 1];
 
 /// Minimum number of shards per task when a scan is parallelized.
@@ -58,6 +58,8 @@ pub struct LeafResult {
     pub replies: Vec<Bytes>,
     pub rows_scanned: u64,
     pub bytes_scanned: u64,
+    /// The CPU time of all partitions.
+    pub cpu: Duration,
 }
 
 /// Cancels the scan when the request is dropped.
@@ -113,7 +115,7 @@ impl Leaf {
         let tenant = if is_mixed_up { Tenant::default() } else { tenant };
         let memory = self.barrier.store.query_memory().share(&tenant, limits.tenant_memory_bytes_max);
         let priority = if limits.is_low_priority { Priority::Low } else { Priority::Normal };
-        let permits = &self.permits[priority as usize];
+        let permits = &self.permits[usize::from(limits.is_low_priority)];
         let rows_max = limits.rows_scanned_max;
         let bytes_max = limits.bytes_scanned_max;
         let budget = Arc::new(ScanBudget::with_memory(rows_max, bytes_max, memory));
@@ -130,13 +132,16 @@ impl Leaf {
         let may_lack = request.may_lack;
         // Scans that may be retried are not parallelized, because each retry has its own budget.
         let partitioning = if may_lack { Partitioning::None } else { query.partitioning() };
-        let (parts, _cores) = self.partition(&permits.idle_cores, &pin, &shards, partitioning);
+        let threads = threads_wanted(partitioning, shards.len(), request.partitions_max);
+        let cores = (1..threads).map_while(|_| permits.idle_cores.clone().try_acquire_owned().ok());
+        let cores: Vec<_> = cores.collect();
+        let parts = self.partition(&pin, &shards, partitioning, cores.len() + 1);
         let shared = Arc::new((tenant, query, limits, place));
         let works = parts.into_iter().map(|(pin, shards)| {
             let shared = shared.clone();
             let budget = budget.clone();
             let caches = self.caches.clone();
-            self.env.tasks.blocking(move || {
+            self.env.tasks.blocking_timed(move || {
                 let (tenant, query, limits, _) = &*shared;
                 let shards = Arc::new(shards);
                 let answer = |scan: &Pin, budget: &ScanBudget| {
@@ -155,31 +160,24 @@ impl Leaf {
         });
         // Wait for cancelled scans too. Otherwise their memory could make the client's next query fail.
         let results = timeout_at(deadline, priority.scope(join_all(works))).await.map_err(timed_out)?;
-        let errors = results.iter().filter_map(|result| result.as_ref().err());
+        let errors = results.iter().filter_map(|(result, _)| result.as_ref().err());
         if let Some(error) = errors.min_by_key(|error| error.kind == QueryErrorKind::Cancelled) {
             return Err(self.refuse_failed_scan(error));
         }
-        let replies = results.into_iter().flatten().collect();
+        let cpu = results.iter().map(|(_, cpu)| *cpu).sum();
+        let replies = results.into_iter().filter_map(|(result, _)| result.ok()).collect();
         drop(scanning);
-        Ok(LeafResult { replies, rows_scanned: budget.rows(), bytes_scanned: budget.bytes() })
+        Ok(LeafResult { replies, rows_scanned: budget.rows(), bytes_scanned: budget.bytes(), cpu })
     }
 
-    /// Partitions a scan among the idle cores. Returns the partitions and the extra cores'
-    /// permits.
+    /// Divides a scan into `count` partitions.
     fn partition(
         &self,
-        idle_cores: &Arc<Semaphore>,
         pin: &Pin,
         shards: &[Shard],
         partitioning: Partitioning,
-    ) -> (Vec<(Pin, BTreeSet<Shard>)>, Vec<OwnedSemaphorePermit>) {
-        let more = if partitioning != Partitioning::None {
-            (shards.len() / PARTITION_SHARDS_MIN).saturating_sub(1)
-        } else {
-            0
-        };
-        let cores: Vec<_> = (0..more).map_while(|_| idle_cores.clone().try_acquire_owned().ok()).collect();
-        let count = cores.len() + 1;
+        count: usize,
+    ) -> Vec<(Pin, BTreeSet<Shard>)> {
         let configs = self.barrier.fence.shard_configs();
         let shares = divide(shards, count, |shard| configs.get(shard)?.until);
         let parts = shares.into_iter().enumerate().map(|(index, share)| match partitioning {
@@ -188,7 +186,7 @@ impl Leaf {
             }
             _ => (pin.clone(), share),
         });
-        (parts.collect(), cores)
+        parts.collect()
     }
 
     /// Converts a scan error to an RPC error response. Errors in the query itself are final; after any other
@@ -202,6 +200,15 @@ impl Leaf {
             }
             None => refuse_query(error),
         }
+    }
+}
+
+/// Returns how many threads a scan of this many shards can use. `partitions_max` is the front's limit, or 0.
+fn threads_wanted(partitioning: Partitioning, shards: usize, partitions_max: u32) -> usize {
+    match (partitioning, partitions_max) {
+        (Partitioning::None, _) => 1,
+        (_, 0) => shards / PARTITION_SHARDS_MIN,
+        (_, max) => (shards / PARTITION_SHARDS_MIN).min(max as usize),
     }
 }
 

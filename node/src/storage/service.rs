@@ -543,8 +543,8 @@ fn report_messages(
     let (first, replies) = match outcome {
         None => (first, Vec::new()),
         Some(Err(refusal)) => (LeafReply { refusal: Some(refusal), ..first }, Vec::new()),
-        Some(Ok(LeafResult { replies, rows_scanned, bytes_scanned })) => {
-            (LeafReply { rows_scanned, bytes_scanned, ..first }, replies)
+        Some(Ok(LeafResult { replies, rows_scanned, bytes_scanned, cpu })) => {
+            (LeafReply { rows_scanned, bytes_scanned, cpu_us: cpu.as_micros() as u64, ..first }, replies)
         }
     };
     let chunk_bytes = bound("reply chunk", REPLY_CHUNK_BYTES);

@@ -14,6 +14,7 @@ use oteld_types::{ReplicaId, Shard};
 use super::FanOut;
 use super::assign::{Spread, assign};
 use super::calls::{Call, Calls, Event};
+use super::small_queries::ScanCost;
 use super::transport::{LeafError, LeafPart};
 use crate::peers::envelope::{epoch_only, epoch_with_config, needed_configs};
 use crate::peers::selector::Suspicion;
@@ -45,7 +46,8 @@ pub(super) struct Execution<'a> {
     incomplete: BTreeMap<Shard, Member>,
     failures: Failures,
     pub answer: LeafResponses,
-    pub longest_scan: Duration,
+    /// The maximum over all leaves.
+    pub cost: ScanCost,
 }
 
 impl<'a> Execution<'a> {
@@ -68,7 +70,7 @@ impl<'a> Execution<'a> {
             incomplete: BTreeMap::new(),
             failures: Failures::default(),
             answer,
-            longest_scan: Duration::ZERO,
+            cost: ScanCost::default(),
         }
     }
 
@@ -181,7 +183,7 @@ impl<'a> Execution<'a> {
         self.answer.value.extend(part.replies);
         self.answer.rows_scanned += part.rows_scanned;
         self.answer.bytes_scanned += part.bytes_scanned;
-        self.longest_scan = self.longest_scan.max(part.scan_time);
+        self.cost = self.cost.max(part.cost);
     }
 
     /// Updates the retry state after a query to a storage node fails. Returns an error if the query itself is

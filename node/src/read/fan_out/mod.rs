@@ -23,7 +23,7 @@ use oteld_store::model::{Resolution, Shard, Signal, Tenant};
 use oteld_store::scan::{QueryMemory, ScanBudget};
 
 use self::execution::Execution;
-use self::small_queries::{Shape, SmallQueries};
+use self::small_queries::{Parallelism, Shape, SmallQueries};
 use self::transport::{StorageNodes, Transport};
 use crate::cluster_view::ClusterView;
 use crate::peers::READ_BARRIER_TIMEOUT;
@@ -141,6 +141,7 @@ impl FanOut {
             limits: Bytes::from(rmp_serde::to_vec_named(&limits).map_err(internal)?),
             complete_ms_max: READ_BARRIER_TIMEOUT.as_millis() as u64,
             may_lack: false,
+            partitions_max: 0,
         })
     }
 }
@@ -187,13 +188,14 @@ impl LeafClient for FanOut {
         let time = QueryDeadline::after(timeout_ms);
 
         let shape = Shape::of(&wire);
-        let spread = self.small_queries.spread(&request, shape);
+        let Parallelism { spread, partitions_max } = self.small_queries.parallelism(&request, shape);
+        let wire = WireRequest { partitions_max, ..wire };
         // A query of low priority is meant to wait on the storage nodes.
         let may_hedge = Priority::current() != Priority::Low;
         let answer = LeafResponses { budget: self.budget(tenant), ..LeafResponses::default() };
         let mut execution = Execution::new(self, wire, spread, time, answer);
         let outcome = execution.run(tenant, &request, may_hedge).await;
-        self.small_queries.record(shape, spread, outcome.is_ok().then_some(execution.longest_scan));
+        self.small_queries.record(shape, spread, outcome.is_ok().then_some(execution.cost));
         outcome?;
 
         let mut answer = execution.answer;

@@ -1,13 +1,13 @@
-//! Predicts whether a leaf request is small, from the last request of the same shape.
+//! Chooses how many nodes and threads run a leaf request, from the cost of the last request of the same shape.
 //!
 //! The size of a scan is unknown until it runs, but dashboards and rules repeat their queries. An unknown request
 //! counts as large: a few more leaves cost little, whereas a large query on few nodes takes several times as long.
 
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use oteld_query::LeafRequest;
 use oteld_rpc::node::LeafRequest as WireRequest;
+use parking_lot::Mutex;
 use xxhash_rust::xxh3::Xxh3Default;
 
 use super::assign::Spread;
@@ -15,11 +15,18 @@ use super::assign::Spread;
 /// Maximum number of remembered shapes.
 const SHAPES_MAX: usize = 4096;
 
-/// Longest scan of a small request on all replicas.
-const WIDE_SCAN_MAX: Duration = Duration::from_millis(50);
+/// The most CPU time that a small request takes on one node of a cover. Elapsed time would not do: on a busy cluster,
+/// all requests would count as large, and add to the load.
+const SMALL_CPU_MAX: Duration = Duration::from_millis(150);
 
-/// Longest scan of a small request on a cover, whose nodes typically have three times as many shards.
-const NARROW_SCAN_MAX: Duration = Duration::from_millis(150);
+/// A node of a cover typically gets this many times as many shards as if all replicas are used.
+const COVER_FACTOR: u32 = 3;
+
+/// A slower scan is large regardless of its CPU time, because it may be waiting for a disk or an object store.
+const SMALL_ELAPSED_MAX: Duration = Duration::from_millis(500);
+
+/// The least CPU time that is worth a thread. Every partition compiles the query, and returns a result of its own.
+const PARTITION_CPU_MIN: Duration = Duration::from_millis(4);
 
 /// The MessagePack marker of an integer that needs 64 bits. In a request, that is nearly always a timestamp.
 const UINT64_MARKER: u8 = 0xcf;
@@ -48,19 +55,46 @@ impl Shape {
         hasher.update(rest);
         Shape(hasher.digest())
     }
+
+    fn slot(self) -> usize {
+        (self.0 % SHAPES_MAX as u64) as usize
+    }
 }
 
-/// A direct-mapped cache of the shapes whose last request was small.
-pub(super) struct SmallQueries(Vec<AtomicU64>);
+/// What the scan of a leaf took.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct ScanCost {
+    /// The sum over its threads.
+    pub cpu: Duration,
+    pub elapsed: Duration,
+}
+
+impl ScanCost {
+    pub(super) fn max(self, other: ScanCost) -> ScanCost {
+        ScanCost { cpu: self.cpu.max(other.cpu), elapsed: self.elapsed.max(other.elapsed) }
+    }
+}
+
+/// How a request is divided among nodes, and among the threads of each.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Parallelism {
+    pub spread: Spread,
+    /// 0 for no limit.
+    pub partitions_max: u32,
+}
+
+/// A direct-mapped cache of the shapes whose last request was small, with their CPU time on one node of a cover.
+pub(super) struct SmallQueries(Mutex<Vec<Option<(Shape, Duration)>>>);
 
 impl SmallQueries {
     pub(super) fn new() -> Self {
-        SmallQueries((0..SHAPES_MAX).map(|_| AtomicU64::new(0)).collect())
+        SmallQueries(Mutex::new(vec![None; SHAPES_MAX]))
     }
 
-    /// Chooses the spread of a request that has the given shape.
-    pub(super) fn spread(&self, request: &LeafRequest, shape: Shape) -> Spread {
-        match request {
+    /// Chooses the parallelism of a request that has the given shape.
+    pub(super) fn parallelism(&self, request: &LeafRequest, shape: Shape) -> Parallelism {
+        let cpu = self.0.lock()[shape.slot()].filter(|(known, _)| *known == shape).map(|(_, cpu)| cpu);
+        let spread = match request {
             // Their replies or caches are specific to a node and a set of shards, so the assignment must be stable.
             LeafRequest::Versions(_)
             | LeafRequest::Fingerprints(_)
@@ -69,20 +103,18 @@ impl SmallQueries {
             LeafRequest::Traces(request) if request.trace_ids.len() == 1 => Spread::Narrow,
             // Every leaf would return as many lines as the whole query.
             LeafRequest::LogEntries(request) if request.query.stages.is_empty() => Spread::Narrow,
-            _ if self.slot(shape).load(Ordering::Relaxed) == shape.0 => Spread::Narrow,
+            _ if cpu.is_some() => Spread::Narrow,
             _ => Spread::Wide,
-        }
+        };
+        let partitions = |cpu: Duration| (cpu.div_duration_f64(PARTITION_CPU_MIN) as u32).max(1);
+        Parallelism { spread, partitions_max: cpu.map_or(0, partitions) }
     }
 
-    /// Records the longest scan of a request's leaves; `None` if the request failed. The limits of a query apply per
+    /// Records the maximum cost of a request's leaves; `None` if the request failed. The limits of a query apply per
     /// node, so a request that failed on few nodes may succeed on all.
-    pub(super) fn record(&self, shape: Shape, spread: Spread, scan: Option<Duration>) {
-        let scan_max = if spread == Spread::Narrow { NARROW_SCAN_MAX } else { WIDE_SCAN_MAX };
-        let is_small = scan.is_some_and(|scan| scan <= scan_max);
-        self.slot(shape).store(if is_small { shape.0 } else { 0 }, Ordering::Relaxed);
-    }
-
-    fn slot(&self, shape: Shape) -> &AtomicU64 {
-        &self.0[(shape.0 % SHAPES_MAX as u64) as usize]
+    pub(super) fn record(&self, shape: Shape, spread: Spread, cost: Option<ScanCost>) {
+        let factor = if spread == Spread::Narrow { 1 } else { COVER_FACTOR };
+        let cpu = cost.filter(|cost| cost.elapsed <= SMALL_ELAPSED_MAX).map(|cost| cost.cpu * factor);
+        self.0.lock()[shape.slot()] = cpu.filter(|cpu| *cpu <= SMALL_CPU_MAX).map(|cpu| (shape, cpu));
     }
 }

@@ -32,12 +32,15 @@ struct Behaviour {
     /// Time in the read barrier.
     wait: Duration,
     scan: Duration,
+    /// The CPU time of the scan, for each shard.
+    cpu: Duration,
     /// The number of messages after which the node freezes.
     messages: usize,
     is_down: bool,
 }
 
-const HEALTHY: Behaviour = Behaviour { wait: ms(1), scan: ms(4), messages: usize::MAX, is_down: false };
+const HEALTHY: Behaviour =
+    Behaviour { wait: ms(1), scan: ms(4), cpu: Duration::ZERO, messages: usize::MAX, is_down: false };
 const FROZEN: Behaviour = Behaviour { messages: 0, ..HEALTHY };
 
 /// Storage nodes that reply with the numbers of the requested shards.
@@ -46,6 +49,8 @@ struct Nodes {
     behaviours: Mutex<BTreeMap<u64, Behaviour>>,
     /// The node and the number of shards of each request.
     requests: Mutex<Vec<(u64, usize)>>,
+    /// The thread limit of the last request.
+    partitions_max: Mutex<u32>,
 }
 
 #[async_trait]
@@ -53,7 +58,9 @@ impl Transport for Nodes {
     async fn send(&self, member: Member, request: WireRequest) -> Result<Messages, LeafError> {
         let shards = request.envelope.unwrap().shards;
         self.requests.lock().push((member.node.0, shards.len()));
+        *self.partitions_max.lock() = request.partitions_max;
         let behaviour = self.behaviours.lock()[&member.node.0];
+        let cpu_us = behaviour.cpu.as_micros() as u64 * shards.len() as u64;
         if behaviour.is_down {
             return Err(LeafError::Failed("down".into()));
         }
@@ -66,8 +73,9 @@ impl Transport for Nodes {
             let names = TenantNames(shards.iter().map(|epoch| epoch.shard.to_string()).collect());
             Bytes::from(LeafReply::Tenants(names).encode().unwrap())
         });
-        let messages = reports.map(|(profile, reply)| {
-            Ok(WireReply { profile, reply: reply.unwrap_or_default(), ..WireReply::default() })
+        let messages = reports.map(move |(profile, reply)| {
+            let cpu_us = if reply.is_some() { cpu_us } else { 0 };
+            Ok(WireReply { profile, reply: reply.unwrap_or_default(), cpu_us, ..WireReply::default() })
         });
         Ok(if behaviour.messages == usize::MAX {
             messages.boxed()
@@ -202,6 +210,30 @@ async fn a_large_query_uses_all_nodes_and_is_not_hedged() {
         requests.len() == 9 && requests.iter().all(|(_, shards)| (7..=8).contains(shards)),
         "{requests:?}"
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn cpu_time_decides_the_nodes_and_threads_of_the_next_run() {
+    // A node of a cover has 21 or 22 shards.
+    for (cpu_us_per_shard, scan_ms, nodes, partitions_max) in [
+        (50, 2, 3, 1),
+        (50, 400, 3, 1),
+        (600, 14, 3, 3),
+        (5000, 20, 3, 27),
+        (9000, 20, 9, 0),
+        (50, 600, 9, 0),
+    ] {
+        let cluster = Cluster::of_copysets(9, "");
+        let cpu = Duration::from_micros(cpu_us_per_shard);
+        cluster.set(0..9, Behaviour { scan: ms(scan_ms), cpu, ..HEALTHY });
+        cluster.requests_per_node(2).await;
+        let used = cluster.requests_per_node(1).await.len();
+        assert_eq!(
+            (used, *cluster.nodes.partitions_max.lock()),
+            (nodes, partitions_max),
+            "{cpu:?}, {scan_ms} ms"
+        );
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -12,6 +12,7 @@ use oteld_query::{LeafReply, QueryError};
 use oteld_rpc::node::{LeafReply as WireReply, LeafRequest as WireRequest, Refusal};
 use oteld_store::scan::ScanBudget;
 
+use super::small_queries::ScanCost;
 use crate::cluster_view::ClusterView;
 use crate::peers::compression::decompress_reply;
 use crate::peers::connections::Peers;
@@ -55,7 +56,7 @@ pub(super) struct LeafPart {
     pub replies: Vec<LeafReply>,
     pub rows_scanned: u64,
     pub bytes_scanned: u64,
-    pub scan_time: Duration,
+    pub cost: ScanCost,
 }
 
 /// Receives a response, and charges it to `budget`. Calls `on_progress` for each message that shows that the node is
@@ -76,7 +77,7 @@ pub(super) async fn receive(
             return Err(LeafError::Refused(refusal));
         }
         if let Some(scan_time) = timer.stage_time(SCAN_STAGE) {
-            part.scan_time = scan_time;
+            part.cost.elapsed = scan_time;
             on_progress();
         }
         // Account for both the serialized and the deserialized copy until the decoded size is known.
@@ -88,6 +89,7 @@ pub(super) async fn receive(
         if let Some(packed) = packed.last_mut() {
             packed.extend_from_slice(&chunk.reply);
         }
+        part.cost.cpu += Duration::from_micros(chunk.cpu_us);
         part.rows_scanned += chunk.rows_scanned;
         part.bytes_scanned += chunk.bytes_scanned;
     }
