@@ -24,15 +24,19 @@ static WRITERS: LazyLock<tokio::runtime::Runtime> = LazyLock::new(|| {
     writers.build().expect("building a runtime without I/O drivers cannot fail")
 });
 
-/// Thread pool for blocking work at [`Priority::Low`]. An unprivileged thread cannot raise its priority again, so these
-/// threads run nothing else.
-static LOW_PRIORITY: LazyLock<tokio::runtime::Runtime> = LazyLock::new(|| {
+/// Thread pools for blocking work at [`Priority::Background`] and [`Priority::Low`]. An unprivileged thread cannot raise
+/// its priority again, so these threads run nothing else.
+static BACKGROUND: LazyLock<tokio::runtime::Runtime> = LazyLock::new(|| nice_pool("oteld-copy", 10));
+static LOW_PRIORITY: LazyLock<tokio::runtime::Runtime> = LazyLock::new(|| nice_pool("oteld-low", 19));
+
+fn nice_pool(name: &str, nice: i32) -> tokio::runtime::Runtime {
     let mut pool = tokio::runtime::Builder::new_current_thread();
     // On other systems, the nice value applies to the whole process. After a failure, the priority stays normal.
-    #[cfg(target_os = "linux")]
-    pool.on_thread_start(|| _ = rustix::process::setpriority_process(Some(rustix::thread::gettid()), 19));
-    pool.thread_name("oteld-low").build().expect("building a runtime without I/O drivers cannot fail")
-});
+    if cfg!(target_os = "linux") {
+        pool.on_thread_start(move || _ = rustix::process::setpriority_process(None, nice));
+    }
+    pool.thread_name(name).build().expect("building a runtime without I/O drivers cannot fail")
+}
 
 tokio::task_local! {
     static PRIORITY: Priority;
@@ -45,6 +49,8 @@ pub enum Priority {
     Normal,
     /// Yields the CPU to other work, but runs at full speed on idle cores.
     Low,
+    /// Same as [`Priority::Low`], but keeps about a tenth of a busy core. For work that must finish under any load.
+    Background,
 }
 
 impl Priority {
@@ -81,6 +87,7 @@ fn spawn_at_current_priority(work: Work) -> JoinHandle<WorkOutput> {
     match Priority::current() {
         Priority::Normal => tokio::task::spawn_blocking(work),
         Priority::Low => LOW_PRIORITY.spawn_blocking(work),
+        Priority::Background => BACKGROUND.spawn_blocking(work),
     }
 }
 
@@ -280,6 +287,17 @@ mod tests {
         let tasks = Tasks::threads();
         let work = pin!(tasks.blocking(|| ()));
         assert_eq!(work.poll(&mut Context::from_waker(Waker::noop())), Poll::Pending);
+    }
+
+    #[cfg(target_os = "linux")]
+    #[tokio::test]
+    async fn a_priority_applies_only_to_the_work_in_its_scope() {
+        let tasks = Tasks::threads();
+        let nice = || rustix::process::getpriority_process(None).unwrap();
+        let normal = nice();
+        assert!(Priority::Background.scope(tasks.blocking(nice)).await >= 10);
+        assert_eq!(Priority::Low.scope(tasks.blocking(nice)).await, 19);
+        assert_eq!((tasks.blocking(nice).await, nice()), (normal, normal));
     }
 
     #[tokio::test]

@@ -197,7 +197,7 @@ impl Gatherer {
             return Err(AdminError::Conflict(format!("{name} no longer holds all requested shards")));
         }
         let envelope = envelope(state.cluster.unwrap_or_default(), None, replica, about);
-        Ok((self.peers.replication_client(&node.address), replica, envelope))
+        Ok((self.peers.segment_client(&node.address), replica, envelope))
     }
 }
 

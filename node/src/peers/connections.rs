@@ -39,10 +39,10 @@ enum Purpose {
     /// The stream of replicated writes. It needs its own connection because an overloaded node stops reading
     /// it.
     Appends,
-    /// WAL tailing and snapshot transfers between replicas.
-    Replication,
-    /// Segments that a front restores.
-    Uploads,
+    /// WAL tailing between replicas, which read barriers wait for.
+    Tailing,
+    /// Snapshots and segments of shard moves, backups and restores. They fill the connection's buffers.
+    Segments,
     /// Query requests from front nodes to storage nodes.
     Queries,
     /// Short RPCs: WAL position checks, status requests and shard move steps.
@@ -66,14 +66,14 @@ impl Peers {
         self.client_on(address, Purpose::Calls)
     }
 
-    /// Returns a client for replication traffic from the node at `address`.
-    pub fn replication_client(&self, address: &str) -> NodeClient<Channel> {
-        self.client_on(address, Purpose::Replication)
+    /// Returns a client for tailing the WAL of the node at `address`.
+    pub fn tail_client(&self, address: &str) -> NodeClient<Channel> {
+        self.client_on(address, Purpose::Tailing)
     }
 
-    /// Returns a client for uploading segments to the node at `address`.
-    pub fn upload_client(&self, address: &str) -> NodeClient<Channel> {
-        self.client_on(address, Purpose::Uploads)
+    /// Returns a client for transferring segments to or from the node at `address`.
+    pub fn segment_client(&self, address: &str) -> NodeClient<Channel> {
+        self.client_on(address, Purpose::Segments)
     }
 
     /// Returns a client for query requests to the node at `address`.

@@ -352,7 +352,7 @@ impl Fetchers {
             fence: &self.fence,
             peer: replica,
             shards: group.shards.clone(),
-            client: self.connections.replication_client(&address),
+            client: self.connections.tail_client(&address),
             changes: &self.changes,
             view: &self.view,
             carried: BTreeSet::new(),
@@ -379,6 +379,7 @@ impl Fetchers {
         let mut catch_up = CatchUp {
             env: &self.env,
             fetcher: &mut fetcher,
+            client: self.connections.segment_client(&address),
             name: &name,
             progress: &self.progress,
             is_joining: group.is_joining,

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::Stream;
-use oteld_env::{Env, bound};
+use oteld_env::{Env, Priority, bound};
 use oteld_rpc::node::refusal::Reason;
 use oteld_rpc::node::{
     HeldLog as WireHeldLog, Refusal, SnapshotCutReply, SnapshotFileReply, SnapshotIdsReply, SnapshotReply,
@@ -69,6 +69,12 @@ struct Lease {
     holder: ReplicaId,
     is_joining: bool,
     until: Instant,
+}
+
+/// Returns the CPU priority of a segment transfer. No query waits for the shards that a replica is joining, so their
+/// copy yields to queries and writes.
+pub(super) fn copy_priority(is_joining: bool) -> Priority {
+    if is_joining { Priority::Background } else { Priority::Normal }
 }
 
 impl Snapshots {
@@ -157,7 +163,7 @@ impl Snapshots {
         segment: u64,
         shards: BTreeSet<Shard>,
     ) -> Result<Vec<SnapshotIdsReply>, Refusal> {
-        let (_, snapshot) = self.leased_snapshot(snapshot, holder)?;
+        let (_, snapshot, _) = self.leased_snapshot(snapshot, holder)?;
         let ids =
             self.env.tasks.blocking(move || snapshot.ids(segment, &shards)).await.map_err(refusal_of)?;
         let reply = |ids: &[AppliedId]| SnapshotIdsReply {
@@ -179,18 +185,18 @@ impl Snapshots {
         shards: BTreeSet<Shard>,
         purpose: SnapshotPurpose,
     ) -> Result<impl Stream<Item = Result<SnapshotCutReply, tonic::Status>> + Send + use<>, Refusal> {
-        let (id, snapshot) = self.leased_snapshot(snapshot, holder)?;
+        let (id, snapshot, priority) = self.leased_snapshot(snapshot, holder)?;
         let (pieces, outbound) = mpsc::channel(CHUNKS_WAITING_MAX);
         let this = self.clone();
         self.env.tasks.spawn(async move {
-            let cut = pin!(async {
+            let cut = pin!(priority.scope(async {
                 match purpose {
                     SnapshotPurpose::NewPeer | SnapshotPurpose::Peer => {
                         this.store.export_shards(snapshot, segments, shards).await
                     }
                     SnapshotPurpose::Backup => this.store.export_for_backup(snapshot, segments, shards).await,
                 }
-            });
+            }));
             let Some(cut) = this.with_keepalive(id, &pieces, cut, SnapshotCutReply::default).await else {
                 return;
             };
@@ -248,7 +254,7 @@ impl Snapshots {
         segment: u64,
         is_end: bool,
     ) -> Result<impl Stream<Item = Result<SnapshotFileReply, tonic::Status>> + Send + use<>, Refusal> {
-        let (id, snapshot) = self.leased_snapshot(snapshot, holder)?;
+        let (id, snapshot, priority) = self.leased_snapshot(snapshot, holder)?;
         let (pieces, outbound) = mpsc::channel(CHUNKS_WAITING_MAX);
         let this = self.clone();
         self.env.tasks.spawn(async move {
@@ -264,7 +270,7 @@ impl Snapshots {
                         snapshot.read(segment, offset, chunk_bytes)
                     }
                 };
-                let read = this.env.tasks.blocking(read);
+                let read = priority.scope(this.env.tasks.blocking(read));
                 let empty = || file_chunk(offset, Bytes::new());
                 let Some(read) = this.with_keepalive(id, &pieces, pin!(read), empty).await else { return };
                 let reply = match read {
@@ -288,13 +294,18 @@ impl Snapshots {
         Ok(ReceiverStream::new(outbound))
     }
 
-    fn leased_snapshot(&self, snapshot: &Bytes, holder: ReplicaId) -> Result<(u128, Arc<Snapshot>), Refusal> {
+    /// Renews a lease. Returns its id, its snapshot, and the priority of transfers from it.
+    fn leased_snapshot(
+        &self,
+        snapshot: &Bytes,
+        holder: ReplicaId,
+    ) -> Result<(u128, Arc<Snapshot>, Priority), Refusal> {
         let none = || refuse(Reason::NoSnapshot, "the snapshot is unknown or has expired".into());
         let id = u128::from_be_bytes(snapshot[..].try_into().map_err(|_| none())?);
         self.renew(id);
         let leases = self.leases.lock();
         let lease = leases.get(&id).filter(|lease| lease.holder == holder).ok_or_else(none)?;
-        Ok((id, lease.snapshot.clone()))
+        Ok((id, lease.snapshot.clone(), copy_priority(lease.is_joining)))
     }
 
     fn renew(&self, id: u128) {

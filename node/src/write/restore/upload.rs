@@ -193,7 +193,7 @@ impl Restore {
             ..UploadRequest::default()
         };
         let messages = stream::iter([first]).chain(self.chunks(segment.clone()));
-        let reply = self.peers.upload_client(&address).upload(messages).await;
+        let reply = self.peers.segment_client(&address).upload(messages).await;
         let reply = reply.map_err(|status| status.message().to_owned())?.into_inner();
         let Some(refusal) = reply.refusal else { return Ok(()) };
         self.view.learn_from(&refusal);
