@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use oteld_cluster::shard_map::{Check, Member, ShardConfig, check_config, check_epoch};
-use oteld_env::Tasks;
+use oteld_env::{Priority, Tasks};
 use oteld_rpc::node::refusal::Reason;
 use oteld_rpc::node::{Envelope, Refusal, ShardEpoch};
 use oteld_store::model::Shard;
@@ -17,6 +17,7 @@ use thiserror::Error;
 use tokio::sync::{RwLockReadGuard, watch};
 
 use crate::peers::envelope::{epoch_with_config, refuse, replica_of};
+use crate::storage::read_quorum::can_read_without_copy;
 
 /// Result of checking a message's epoch against the local shard configuration.
 #[derive(Clone, Debug, PartialEq)]
@@ -145,6 +146,15 @@ impl Fence {
                 .find(|member| member.replica == replica)
                 .is_some_and(|member| member.since_epoch.0 == *since)
         })
+    }
+
+    /// Returns the CPU priority at which `replica` copies `shards`. The copy yields to queries and writes unless
+    /// queries wait for it.
+    pub fn copy_priority(&self, replica: ReplicaId, shards: &BTreeSet<Shard>) -> Priority {
+        let configs = self.inner.configs.read();
+        let can_wait =
+            |shard| configs.get(shard).is_some_and(|config| can_read_without_copy(config, replica));
+        if shards.iter().all(can_wait) { Priority::Background } else { Priority::Normal }
     }
 
     /// Subscribes to changes of the durable shard configurations.

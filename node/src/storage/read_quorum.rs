@@ -40,6 +40,13 @@ pub(super) fn is_quorum(config: &ShardConfig, me: ReplicaId, peers: &BTreeSet<Qu
     config.quorum().is_reached(&replicas.chain([me]).collect())
 }
 
+/// Returns whether `replica` is joining a shard whose complete replicas form a quorum by themselves. They do not if,
+/// for example, a single replica gets two more.
+pub(super) fn can_read_without_copy(config: &ShardConfig, replica: ReplicaId) -> bool {
+    config.is_joining(replica)
+        && config.quorum().is_reached(&config.old.iter().map(|member| member.replica).collect())
+}
+
 /// The other replicas of some shards.
 pub(super) struct QuorumChoice {
     pub chosen: Vec<QuorumPeer>,
@@ -131,6 +138,25 @@ mod tests {
         let peers = choose_quorum(ReplicaId(0), configs.iter(), rank).chosen;
         let shards = |peer: &QuorumPeer| (peer.node.0, configs.each_ref().map(|config| peer.covers(config)));
         assert_eq!(Vec::from_iter(peers.iter().map(shards)), [(1, [true, false]), (2, [false, true])]);
+    }
+
+    #[test]
+    fn reads_need_the_copy_of_a_complete_replica_or_of_a_new_majority() {
+        for (old, new, can_read) in [
+            (&[1, 2, 3][..], &[0, 2, 3][..], true),
+            (&[1, 2], &[0, 1, 2], true),
+            (&[1], &[0, 1, 2], false),
+            (&[1], &[0], false),
+            (&[1, 2, 3], &[0, 3, 4], false),
+            (&[0, 1, 2], &[], false),
+            (&[1, 2, 3], &[], false),
+        ] {
+            assert_eq!(
+                can_read_without_copy(&config(old, new), ReplicaId(0)),
+                can_read,
+                "{old:?} to {new:?}"
+            );
+        }
     }
 
     proptest! {

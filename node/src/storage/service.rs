@@ -363,10 +363,12 @@ impl Node for NodeService {
     ) -> Result<Response<Self::SnapshotCutStream>, Status> {
         let SnapshotCutRequest { envelope, snapshot, segments, backup, shards } = request.into_inner();
         let opened = async {
-            let (holder, _) = self.admitted_holder(envelope, &backup).await?;
+            let (holder, admitted) = self.admitted_holder(envelope, &backup).await?;
+            let StorageParts { snapshots, fence, .. } = self.parts()?;
+            let priority = fence.copy_priority(holder, &admitted);
             let purpose = if backup.is_empty() { SnapshotPurpose::Peer } else { SnapshotPurpose::Backup };
             let shards = shards.into_iter().map(Shard).collect();
-            self.parts()?.snapshots.export(&snapshot, holder, segments.into_iter().collect(), shards, purpose)
+            snapshots.export(&snapshot, holder, segments.into_iter().collect(), shards, purpose, priority)
         };
         match opened.await {
             Ok(pieces) => Ok(Response::new(Box::pin(pieces))),
@@ -383,8 +385,9 @@ impl Node for NodeService {
     ) -> Result<Response<Self::SnapshotFileStream>, Status> {
         let SnapshotFileRequest { envelope, snapshot, segment, backup, end } = request.into_inner();
         let opened = async {
-            let (holder, _) = self.admitted_holder(envelope, &backup).await?;
-            self.parts()?.snapshots.file(&snapshot, holder, segment, end)
+            let (holder, shards) = self.admitted_holder(envelope, &backup).await?;
+            let StorageParts { snapshots, fence, .. } = self.parts()?;
+            snapshots.file(&snapshot, holder, segment, end, fence.copy_priority(holder, &shards))
         };
         match opened.await {
             Ok(pieces) => Ok(Response::new(Box::pin(pieces))),

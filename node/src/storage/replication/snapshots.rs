@@ -71,12 +71,6 @@ struct Lease {
     until: Instant,
 }
 
-/// Returns the CPU priority of a segment transfer. No query waits for the shards that a replica is joining, so their
-/// copy yields to queries and writes.
-pub(super) fn copy_priority(is_joining: bool) -> Priority {
-    if is_joining { Priority::Background } else { Priority::Normal }
-}
-
 impl Snapshots {
     pub fn new(env: Env, store: Store) -> Self {
         Snapshots { env, store, leases: Arc::default() }
@@ -163,7 +157,7 @@ impl Snapshots {
         segment: u64,
         shards: BTreeSet<Shard>,
     ) -> Result<Vec<SnapshotIdsReply>, Refusal> {
-        let (_, snapshot, _) = self.leased_snapshot(snapshot, holder)?;
+        let (_, snapshot) = self.leased_snapshot(snapshot, holder)?;
         let ids =
             self.env.tasks.blocking(move || snapshot.ids(segment, &shards)).await.map_err(refusal_of)?;
         let reply = |ids: &[AppliedId]| SnapshotIdsReply {
@@ -184,8 +178,9 @@ impl Snapshots {
         segments: BTreeSet<u64>,
         shards: BTreeSet<Shard>,
         purpose: SnapshotPurpose,
+        priority: Priority,
     ) -> Result<impl Stream<Item = Result<SnapshotCutReply, tonic::Status>> + Send + use<>, Refusal> {
-        let (id, snapshot, priority) = self.leased_snapshot(snapshot, holder)?;
+        let (id, snapshot) = self.leased_snapshot(snapshot, holder)?;
         let (pieces, outbound) = mpsc::channel(CHUNKS_WAITING_MAX);
         let this = self.clone();
         self.env.tasks.spawn(async move {
@@ -253,8 +248,9 @@ impl Snapshots {
         holder: ReplicaId,
         segment: u64,
         is_end: bool,
+        priority: Priority,
     ) -> Result<impl Stream<Item = Result<SnapshotFileReply, tonic::Status>> + Send + use<>, Refusal> {
-        let (id, snapshot, priority) = self.leased_snapshot(snapshot, holder)?;
+        let (id, snapshot) = self.leased_snapshot(snapshot, holder)?;
         let (pieces, outbound) = mpsc::channel(CHUNKS_WAITING_MAX);
         let this = self.clone();
         self.env.tasks.spawn(async move {
@@ -294,18 +290,13 @@ impl Snapshots {
         Ok(ReceiverStream::new(outbound))
     }
 
-    /// Renews a lease. Returns its id, its snapshot, and the priority of transfers from it.
-    fn leased_snapshot(
-        &self,
-        snapshot: &Bytes,
-        holder: ReplicaId,
-    ) -> Result<(u128, Arc<Snapshot>, Priority), Refusal> {
+    fn leased_snapshot(&self, snapshot: &Bytes, holder: ReplicaId) -> Result<(u128, Arc<Snapshot>), Refusal> {
         let none = || refuse(Reason::NoSnapshot, "the snapshot is unknown or has expired".into());
         let id = u128::from_be_bytes(snapshot[..].try_into().map_err(|_| none())?);
         self.renew(id);
         let leases = self.leases.lock();
         let lease = leases.get(&id).filter(|lease| lease.holder == holder).ok_or_else(none)?;
-        Ok((id, lease.snapshot.clone(), copy_priority(lease.is_joining)))
+        Ok((id, lease.snapshot.clone()))
     }
 
     fn renew(&self, id: u128) {
@@ -446,7 +437,7 @@ mod tests {
         let segment = &taken[1].segments[0];
         // Each read takes longer than the lease.
         queue.slow_by(LEASE * 2);
-        let pieces = snapshots.file(snapshot, holder, segment.id, false).unwrap();
+        let pieces = snapshots.file(snapshot, holder, segment.id, false, Priority::Normal).unwrap();
         let pieces: Vec<SnapshotFileReply> = pieces.map(Result::unwrap).collect().await;
         let bytes: u64 = pieces.iter().map(|piece| piece.data.len() as u64).sum();
         assert_eq!(bytes, segment.bytes);

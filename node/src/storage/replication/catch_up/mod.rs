@@ -28,7 +28,7 @@ pub use self::transfer::Progress;
 use crate::peers::positions::from_wire;
 use crate::storage::replication::fetch_groups::Memberships;
 use crate::storage::replication::fetcher::{FetchError, Fetcher};
-use crate::storage::replication::snapshots::{copy_priority, held_log_from_wire, offer_from_wire};
+use crate::storage::replication::snapshots::{held_log_from_wire, offer_from_wire};
 
 /// Idle timeout of a stream from a peer.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -94,7 +94,7 @@ impl CatchUp<'_, '_> {
         }
 
         if !lacking.is_empty() {
-            let priority = copy_priority(self.is_joining);
+            let priority = self.fetcher.fence.copy_priority(self.fetcher.fence.me(), &shards);
             let source =
                 Source { replica: self.fetcher.peer, held: offered.published, shards: of_peer.clone() };
             let copy = async {
