@@ -201,7 +201,8 @@ async fn follow(
     loop {
         let message = format!("shards left: {}", now.shards);
         if !is_seen && now.shards > 0 && said != Some(now.shards) {
-            eprintln!("{message}, {}", BinaryBytes(now.bytes));
+            let bytes = if has_bytes { format!(", {}", BinaryBytes(now.bytes)) } else { String::new() };
+            eprintln!("{message}{bytes}");
             said = Some(now.shards);
         }
         let value = if has_bytes { now.bytes } else { now.shards };
