@@ -16,6 +16,9 @@
 //! A hash ranks the replicas for each window. The first uploads all of its rows. Each later replica waits
 //! longer, adopts the matching objects and uploads the remaining shards. An unreachable replica therefore
 //! does not block tiering, and a window ends up in few objects even if nodes hold different shards.
+//!
+//! If rows arrive between the first replica's upload and the comparison by another, the two have diverged, and
+//! waiting for the first is futile. The turns are then much shorter.
 
 pub(crate) mod objects;
 mod reconcile;
@@ -53,6 +56,10 @@ const LATE_FACTOR: u32 = 24;
 /// `takeover_after`.
 const FIRST_POLL_DELAY: Duration = Duration::from_secs(5);
 const POLLS_PER_TAKEOVER: u32 = 6;
+
+/// Once replicas have diverged, their turns are this many times shorter than `takeover_after`. They still take turns, so
+/// that the later ones can share an object.
+const DIVERGED_SPEEDUP: u32 = 60;
 
 /// Maximum number of tiered time windows per manifest commit. Each commit rewrites the whole manifest, so
 /// windows are batched for up to `COMMIT_AFTER`.
@@ -182,6 +189,11 @@ impl Engine {
             (outcome.unwrap_or_else(|_| Err(panicked("tier a window"))), progress)
         };
         let (outcome, progress) = self.env.tasks.blocking(run).await;
+        if progress.has_diverged {
+            let (signal, window) = pending.inputs[0].key();
+            let wait = self.takeover_after() / DIVERGED_SPEEDUP * self.rank(signal, window);
+            pending.upload_at = pending.upload_at.min(Instant::now() + wait);
+        }
         pending.progress = progress;
         outcome
     }
@@ -358,6 +370,9 @@ impl PendingWindow {
         let (least, most) = if failure.is_some() { (poll, turn) } else { (FIRST_POLL_DELAY.min(poll), poll) };
         self.backoff = (self.backoff * 2).clamp(least, most);
         self.next = Instant::now() + self.backoff;
+        if failure.is_none() {
+            self.next = self.next.min(self.upload_at);
+        }
         self.failure = failure;
     }
 }

@@ -33,6 +33,9 @@ pub(super) struct Progress {
     /// Names of the objects that this replica has uploaded or has already compared with its local data.
     seen: BTreeSet<String>,
     read_failures: BTreeMap<String, u32>,
+    /// Whether another replica has uploaded only some of a shard's local requests, because the others arrived later.
+    /// None of its objects can match then.
+    pub(super) has_diverged: bool,
     /// The tiered segments that will replace this replica's own segments.
     outputs: PendingSegments,
 }
@@ -180,12 +183,12 @@ impl TieringPass {
         // reads no pages.
         let is_compared = !oteld_env::mutant("shared-rows-not-compared");
         match file.ids() {
-            Ok(ids) if is_compared => self.retain_matching_shards(&mut shards, ids)?,
+            Ok(ids) if is_compared => self.retain_matching_shards(object, &mut shards, &ids, progress)?,
             Ok(_) => {}
             Err(error) => return skip_object(object, &error),
         }
         if shards.is_empty() {
-            return Ok(self.differs(object, "request ids"));
+            return Ok(None);
         }
 
         // Open the object as a tiered segment to digest its rows. The guard discards the local index unless
@@ -225,20 +228,11 @@ impl TieringPass {
         };
         shards.retain(|shard| own.get(shard) == theirs.get(shard) || !is_compared);
         if shards.is_empty() {
-            return Ok(self.differs(object, "rows"));
+            log_difference(object, "rows");
+            return Ok(None);
         }
         unfinished.finish();
         Ok(Some(segment(&shards, engine.home.clone())))
-    }
-
-    fn differs(&self, object: &Object, what: &'static str) -> Option<Arc<OpenSegment>> {
-        let name = &object.name;
-        tracing::info!(
-            object = name,
-            what,
-            "another replica's object differs from the local data; not adopting it"
-        );
-        None
     }
 
     /// Retains the `shards` whose local request ids equal the ids in another replica's object (`theirs`).
@@ -246,8 +240,10 @@ impl TieringPass {
     /// windows may be missing.
     fn retain_matching_shards(
         &self,
+        object: &Object,
         shards: &mut BTreeSet<Shard>,
-        theirs: Vec<AppliedId>,
+        theirs: &[AppliedId],
+        progress: &mut Progress,
     ) -> Result<(), StoreError> {
         let mut own: BTreeSet<PartId> = BTreeSet::new();
         for segment in &self.inputs {
@@ -255,8 +251,15 @@ impl TieringPass {
             own.extend(self.dropped.ids(&segment.meta, ids).iter().flat_map(parts_of));
         }
         let theirs: BTreeSet<PartId> = theirs.iter().flat_map(parts_of).collect();
+        let common = own.intersection(&theirs).map(|(.., shard)| *shard);
+        let common: BTreeSet<Shard> = common.filter(|shard| shards.contains(shard)).collect();
+        progress.has_diverged |= own.difference(&theirs).any(|(.., shard)| common.contains(shard));
         for (.., shard) in own.symmetric_difference(&theirs) {
             shards.remove(shard);
+        }
+        // An object without common requests is an earlier upload of the window.
+        if shards.is_empty() && !common.is_empty() {
+            log_difference(object, "request ids");
         }
         Ok(())
     }
@@ -357,6 +360,14 @@ impl TieringPass {
         let meta = SegmentMeta::new(id, level, file.info().clone(), added_unix_nano);
         SegmentMeta { summary: SegmentSummary::of(file), tiered: Some(tiered), ..meta }
     }
+}
+
+fn log_difference(object: &Object, what: &'static str) {
+    tracing::info!(
+        object = object.name,
+        what,
+        "another replica's object differs from the local data; not adopting it"
+    );
 }
 
 fn parts_of(id: &AppliedId) -> impl Iterator<Item = PartId> {

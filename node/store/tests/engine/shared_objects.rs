@@ -303,6 +303,47 @@ async fn replicas_take_over_an_upload_in_rank_order() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn replicas_with_late_rows_do_not_wait_for_one_that_has_uploaded() {
+    const TURN: Duration = Duration::from_secs(3600);
+    // The seeds vary the ranks.
+    for seed in 281..289 {
+        let mut replicas = Replicas::new(seed, &[&[0, 1, 2], &[0, 1, 2], &[0, 1, 2]]).await;
+        let time = START..START + Window::NANOS;
+        let [early, late] =
+            [(); 2].map(|()| Request::sample(&replicas.worlds[0].random, Signal::Logs, 40, time.clone()));
+        for replica in 0..3 {
+            replicas.append(replica, &early).await;
+        }
+        for (from, to) in [(0, 1), (0, 2), (1, 2), (2, 1)] {
+            assert!(pull(&replicas.stores[from], &replicas.stores[to], &all()).await);
+        }
+        replicas.stores[0].flush().await.unwrap();
+        tier(&replicas.stores[0]).await;
+
+        for replica in [1, 2] {
+            replicas.append(replica, &late).await;
+        }
+        for store in replicas.stores.split_off(1) {
+            store.flush().await.unwrap();
+            store.close().await;
+        }
+        for world in &mut replicas.worlds[1..] {
+            (world.options.background, world.options.full_compaction_after) = (true, TURN);
+            world.options.tiering.as_mut().unwrap().takeover_after = TURN;
+            let env = world.env();
+            // A day later.
+            env.clock.set_offset_nanos(86_400_000_000_000);
+            replicas.stores.push(Store::open(env, world.options.clone()).await.unwrap());
+        }
+        replicas.stores[1..].iter().for_each(Store::start_tiering);
+        let took = join_all(replicas.stores[1..].iter().map(shared_after)).await;
+        assert!(took.iter().all(|took| *took < TURN / 20), "seed {seed}: {took:?}");
+        assert_eq!(replicas.objects.names().len(), 2, "seed {seed}: the two share one object");
+        replicas.check();
+    }
+}
+
 #[tokio::test]
 async fn a_new_replica_adopts_shared_objects_without_copying_them() {
     for seed in 290..300 {
