@@ -22,7 +22,7 @@ const SHOWN_BY: &[(&str, &str)] = &[
     ("installed-rows-not-announced", "rows-that-came-by-snapshot-go-on"),
     ("duplicate-acknowledged-early", "retries-reach-stores-that-still-write"),
     ("ack-before-fsync", "power-loss-after-acknowledgement"),
-    ("wal-released-before-flush", "power-loss-after-acknowledgement"),
+    ("wal-released-before-flush", "one-node-alone-crashes-between-flushes"),
     ("no-dir-sync-of-wal", "power-loss-after-acknowledgement"),
     ("no-dir-sync-after-rename", "power-loss-after-acknowledgement"),
     ("torn-tail-taken-as-valid", "one-node-alone-writes-and-crashes"),

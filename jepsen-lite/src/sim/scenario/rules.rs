@@ -35,6 +35,18 @@ pub(super) const RULES: &[Scenario] = &[
         proof: &[evidence::POINT_HIT, evidence::COMPACTIONS],
     },
     Scenario {
+        name: "one-node-alone-crashes-between-flushes",
+        known_from: "PROTOCOL, A3",
+        what: "the only replica loses power while some rows are in segments, and the newest only in the WAL",
+        shape: one_that_flushes_often,
+        faults: |script| {
+            for round in 0..6 {
+                script.add(4_000 + 4_500 * round, 1_000, Fault::Power { nodes: script.storage() });
+            }
+        },
+        proof: &[evidence::KILLED, evidence::REPLAYED_ROWS],
+    },
+    Scenario {
         name: "segments-move-to-an-object-store-that-fails",
         known_from: "PROTOCOL, failure 9",
         what: "object store calls fail, some after taking effect, a disk is lost, and stores lose power during tiering",
