@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_need_the_copy_of_a_complete_replica_or_of_a_new_majority() {
+    fn reads_wait_for_a_copy_that_their_quorum_needs() {
         for (old, new, can_read) in [
             (&[1, 2, 3][..], &[0, 2, 3][..], true),
             (&[1, 2], &[0, 1, 2], true),
