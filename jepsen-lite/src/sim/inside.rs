@@ -126,6 +126,9 @@ impl StoreInspector {
             }
         }
         let now = self.entries();
+        // The lookups take time, and fail on a store that is wiped meanwhile.
+        let mut running = self.stores();
+        running.retain(|replica, _| stores.contains_key(replica));
         for (shard, held) in holders {
             let entry = &entries[&shard];
             // Different quorum rules apply if the shard is moving or moved during the check.
@@ -134,7 +137,7 @@ impl StoreInspector {
             }
             // A store that is down may still have the request.
             let lacks =
-                |member: &&Member| stores.contains_key(&member.replica) && !held.contains(&member.replica);
+                |member: &&Member| running.contains_key(&member.replica) && !held.contains(&member.replica);
             let lacking = entry.old.iter().filter(lacks).count();
             if (entry.old.len() - lacking) * 2 <= entry.old.len() {
                 self.record_violation("F1", format!(
