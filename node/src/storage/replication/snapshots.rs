@@ -44,6 +44,9 @@ const IDS_MAX: usize = 16 << 10;
 const CHUNK_BYTES: u64 = 512 << 10;
 const CHUNKS_WAITING_MAX: usize = 4;
 
+/// The smallest chunk in a simulation, where each one waits for a slow disk. With less, a replica is not copied in time.
+const CHUNK_BYTES_MIN: usize = 2 << 10;
+
 /// The snapshots of this store that are leased to peers, at most two per peer: one for the shards that it is
 /// joining, and one for its others.
 #[derive(Clone)]
@@ -254,7 +257,7 @@ impl Snapshots {
         let (pieces, outbound) = mpsc::channel(CHUNKS_WAITING_MAX);
         let this = self.clone();
         self.env.tasks.spawn(async move {
-            let chunk_bytes = bound("segment chunk", CHUNK_BYTES as usize) as u64;
+            let chunk_bytes = bound("segment chunk", CHUNK_BYTES as usize).max(CHUNK_BYTES_MIN) as u64;
             let mut offset = 0;
             loop {
                 let snapshot = snapshot.clone();
