@@ -101,8 +101,12 @@ pub(crate) fn has_enough_replicas(state: &ClusterState, old: &[Member], new: &[(
 /// always safe (PROTOCOL, M6), and they are then planned again.
 pub fn moves_to_lost_stores(state: &ClusterState) -> Vec<(Shard, Epoch, MoveId)> {
     let newcomer_is_gone = |shard: &&ShardEntry| {
-        let is_old = |member: &Member| shard.entry.old.iter().any(|old| old.replica == member.replica);
-        shard.entry.new.iter().flatten().any(|member| !is_old(member) && !exists(state, member))
+        shard
+            .entry
+            .new
+            .iter()
+            .flatten()
+            .any(|member| shard.entry.is_joining(member.replica) && !exists(state, member))
     };
     let hopeless = state.shards.iter().filter(newcomer_is_gone);
     hopeless.filter_map(|shard| Some((shard.shard, shard.entry.epoch, shard.moving.as_ref()?.id))).collect()

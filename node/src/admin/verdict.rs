@@ -213,7 +213,7 @@ fn node_status(gathered: &ClusterReport, id: NodeId, node: &state::Node) -> Node
 }
 
 fn replica(gathered: &ClusterReport, shard: &ShardEntry, member: Member) -> ReplicaStatus {
-    let is_joining = !shard.entry.old.iter().any(|old| old.replica == member.replica);
+    let is_joining = shard.entry.is_joining(member.replica);
     let node = gathered.state.nodes.get(&member.node);
     let state = match (node, gathered.own.get(&member.node)) {
         // The node restarted with a new store, so this replica no longer exists.
