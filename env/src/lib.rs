@@ -7,6 +7,7 @@
 
 pub mod backoff;
 pub mod bounds;
+pub mod cancellation;
 pub mod clock;
 pub mod dialer;
 pub mod disk;
@@ -25,6 +26,7 @@ use std::sync::Arc;
 
 pub use backoff::Backoff;
 pub use bounds::bound;
+pub use cancellation::{Cancellation, cancellation_point};
 pub use clock::Clock;
 pub use dialer::Dialer;
 pub use disk::{
@@ -35,7 +37,7 @@ pub use net::{Conn, Listener, Net};
 pub use objects::{Object, ObjectReads, ObjectStores, Objects, SimObjects};
 pub use random::Random;
 pub use stages::{Stage, Stages};
-pub use tasks::{Priority, Tasks, WorkQueue};
+pub use tasks::{Priority, Tasks, WorkQueue, hold_until_work_ends};
 pub use tls::PeerTls;
 
 /// A node's access to the clock, randomness, disk, object stores, network and tasks, real or simulated. Cheap

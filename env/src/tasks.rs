@@ -10,10 +10,11 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use rustix::time::{ClockId, clock_gettime};
+use serde::{Deserialize, Serialize};
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
-use crate::Random;
+use crate::{Cancellation, Random};
 
 /// Dedicated thread pool for WAL and manifest writes. Query scans can fill tokio's blocking pool, so sharing
 /// it would delay write acknowledgements. The thread limit only matters if one process runs many storage
@@ -40,10 +41,20 @@ fn nice_pool(name: &str, nice: i32) -> tokio::runtime::Runtime {
 
 tokio::task_local! {
     static PRIORITY: Priority;
+    static PERMIT: Arc<dyn Send + Sync>;
+}
+
+/// Runs `future`, and keeps `permit` until both it and the work that it passed to [`Tasks::blocking`] have ended.
+/// Otherwise a client could exceed a concurrency limit by abandoning its requests.
+pub fn hold_until_work_ends<F: Future>(
+    permit: impl Send + Sync + 'static,
+    future: F,
+) -> impl Future<Output = F::Output> {
+    PERMIT.scope(Arc::new(permit), future)
 }
 
 /// The CPU priority of the work that a task passes to [`Tasks::blocking`].
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Priority {
     #[default]
     Normal,
@@ -95,7 +106,8 @@ fn spawn_write(work: Work) -> JoinHandle<WorkOutput> {
     WRITERS.spawn_blocking(work)
 }
 
-fn thread_cpu_time() -> Duration {
+/// Returns the CPU time that the current thread has used.
+pub fn thread_cpu_time() -> Duration {
     clock_gettime(ClockId::ThreadCPUTime).try_into().unwrap_or_default()
 }
 
@@ -126,8 +138,8 @@ impl Tasks {
         tokio::spawn(future.boxed())
     }
 
-    /// Runs blocking or CPU-heavy `work` off the async workers. The work continues if the caller is
-    /// cancelled.
+    /// Runs blocking or CPU-heavy `work` off the async workers. If the caller is cancelled, the work still starts,
+    /// and continues up to its next [`crate::cancellation_point`].
     ///
     /// If the runtime shuts down first, the future never completes, like any other task of that runtime.
     ///
@@ -194,27 +206,49 @@ impl Tasks {
     }
 
     async fn run_boxed(&self, work: Work, on_threads: SpawnWork) -> WorkOutput {
-        let done = match &self.blocking {
-            Blocking::Threads => on_threads(work).await,
+        let waits = match &self.blocking {
+            Blocking::Threads => None,
             Blocking::Inline => return work(),
             Blocking::Queued(random, queue) => match queue.waits(random) {
                 None => return work(),
-                Some((before, after)) => {
-                    let work = async move {
-                        sleep(before).await;
-                        let value = work();
-                        sleep(after).await;
-                        value
-                    };
-                    tokio::spawn(work).await
-                }
+                waits => waits,
             },
         };
+        let cancellation = Cancellation::default();
+        let mut caller = CancelOnDrop(Some(cancellation.clone()));
+        let permit = PERMIT.try_with(Arc::clone).ok();
+        let work = move || {
+            let _permit = permit;
+            // Nobody receives the output of cancelled work.
+            cancellation.run(work).unwrap_or_else(|| Box::new(()))
+        };
+        let done = match waits {
+            None => on_threads(Box::new(work)).await,
+            Some((before, after)) => {
+                let delayed = async move {
+                    sleep(before).await;
+                    let value = work();
+                    sleep(after).await;
+                    value
+                };
+                tokio::spawn(delayed).await
+            }
+        };
+        caller.0 = None;
         match done {
             Ok(value) => value,
             Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
             Err(_) => std::future::pending().await,
         }
+    }
+}
+
+/// Cancels work whose caller is dropped before the work has ended.
+struct CancelOnDrop(Option<Cancellation>);
+
+impl Drop for CancelOnDrop {
+    fn drop(&mut self) {
+        self.0.iter().for_each(Cancellation::cancel);
     }
 }
 
@@ -298,6 +332,24 @@ mod tests {
         assert!(Priority::Background.scope(tasks.blocking(nice)).await >= 10);
         assert_eq!(Priority::Low.scope(tasks.blocking(nice)).await, 19);
         assert_eq!((tasks.blocking(nice).await, nice()), (normal, normal));
+    }
+
+    #[tokio::test]
+    async fn abandoned_work_holds_the_permit_until_its_cancellation_point() {
+        let tasks = Tasks::threads();
+        let permits = Arc::new(tokio::sync::Semaphore::new(1));
+        let (proceed, may_proceed) = std::sync::mpsc::channel();
+        let endless = move || {
+            may_proceed.recv().unwrap();
+            loop {
+                crate::cancellation_point();
+            }
+        };
+        let permit = permits.clone().try_acquire_owned().unwrap();
+        assert_eq!(hold_until_work_ends(permit, tasks.blocking::<(), _>(endless)).now_or_never(), None);
+        assert_eq!(permits.available_permits(), 0);
+        proceed.send(()).unwrap();
+        assert!(tokio::time::timeout(Duration::from_secs(60), permits.acquire()).await.is_ok());
     }
 
     #[tokio::test]

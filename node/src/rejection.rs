@@ -32,6 +32,7 @@ pub(crate) async fn reject(request: Request, status: StatusCode, message: &str) 
         StatusCode::UNAUTHORIZED => (Code::Unauthenticated, "unauthorized"),
         StatusCode::FORBIDDEN => (Code::PermissionDenied, "forbidden"),
         StatusCode::SERVICE_UNAVAILABLE => (Code::Unavailable, "unavailable"),
+        StatusCode::GATEWAY_TIMEOUT => (Code::DeadlineExceeded, "timeout"),
         _ => (Code::FailedPrecondition, "bad_data"),
     };
     if head.headers.get(CONTENT_TYPE).is_some_and(|value| value.as_bytes().starts_with(b"application/grpc")) {

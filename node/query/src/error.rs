@@ -15,7 +15,6 @@ pub enum QueryErrorKind {
     /// The query exceeded a limit, which the message names.
     Limit,
     Timeout,
-    Cancelled,
     /// No replica could be reached or had the capacity to run the query.
     Unavailable,
     Internal,
@@ -58,7 +57,6 @@ impl std::error::Error for QueryError {}
 impl From<ScanError> for QueryError {
     fn from(error: ScanError) -> Self {
         let kind = match &error {
-            ScanError::Cancelled => QueryErrorKind::Cancelled,
             ScanError::Limit { .. } | ScanError::TooLarge { .. } => QueryErrorKind::Limit,
             ScanError::Busy { .. } => QueryErrorKind::Unavailable,
             ScanError::Corrupt { .. } | ScanError::Column(_) => QueryErrorKind::Internal,

@@ -1,7 +1,6 @@
 //! Bounds the length of computed label values, which nested functions would otherwise grow exponentially.
 
-use regex::Captures;
-
+use crate::regexp::Captures;
 use crate::{QueryError, QueryErrorKind};
 
 /// Maximum length of a label value that `label_replace` or `label_join` produces.
@@ -20,7 +19,7 @@ pub(crate) fn check_length(function: &str, bytes: usize) -> Result<(), QueryErro
 /// long.
 pub(crate) fn expand(captures: &Captures<'_>, replacement: &str) -> Result<String, QueryError> {
     let mut value = String::new();
-    if replacement.len().saturating_mul(captures[0].len().max(1)) > LABEL_VALUE_BYTES_MAX {
+    if replacement.len().saturating_mul(captures.range().len().max(1)) > LABEL_VALUE_BYTES_MAX {
         // Measure one reference at a time. `$$` is an escaped dollar sign.
         let mut bytes = replacement.matches("$$").count();
         for mut rest in replacement.split("$$") {

@@ -4,6 +4,7 @@
 //! Front nodes send the limits to storage nodes. In a mixed-version cluster, unknown fields are ignored and
 //! missing fields take their defaults.
 
+use oteld_env::Priority;
 use serde::{Deserialize, Serialize};
 
 /// The resource attributes that <https://prometheus.io/docs/guides/opentelemetry/> recommends to promote.
@@ -46,8 +47,8 @@ pub struct Limits {
     pub memory_bytes_max: u64,
     /// Maximum memory used by all queries of the tenant on each node, in bytes.
     pub tenant_memory_bytes_max: Option<u64>,
-    /// Whether the query's scans yield the CPU to other work.
-    pub is_low_priority: bool,
+    /// The CPU priority of the query's scans.
+    pub priority: Priority,
     /// Maximum number of log lines or traces in a response.
     pub entries_max: usize,
     /// Maximum number of steps in a range query.
@@ -70,7 +71,7 @@ impl Default for Limits {
             samples_max: 50_000_000,
             memory_bytes_max: 1 << 30,
             tenant_memory_bytes_max: None,
-            is_low_priority: false,
+            priority: Priority::Normal,
             entries_max: 5_000,
             steps_max: 11_000,
             rows_scanned_max: 2_000_000_000,

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use oteld_cluster::state::Node;
+use oteld_env::Priority;
 use oteld_query::{QueryError, QueryErrorKind};
 use oteld_rpc::jobs::jobs_server::{Jobs, JobsServer};
 use oteld_rpc::jobs::{Availability, Job, ProbeReply, ProbeRequest};
@@ -89,7 +90,7 @@ impl JobRunner {
                 progress = J::Progress::default();
                 Ok(())
             } else {
-                job.round(&share, &mut progress).await
+                Priority::Background.scope(job.round(&share, &mut progress)).await
             };
             failures.record(&outcome);
 

@@ -4,12 +4,14 @@
 //! the capacity in total, instead of waiting for the long queries of another tenant.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use oteld_store::model::Tenant;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-pub(super) struct FairQueue(Mutex<State>);
+#[derive(Clone)]
+pub(super) struct FairQueue(Arc<Mutex<State>>);
 
 #[derive(Default)]
 struct State {
@@ -31,19 +33,19 @@ struct Queue {
 }
 
 /// A position in the queue, and then a permit. Dropping it releases either.
-pub(super) struct Permit<'a> {
-    queue: &'a FairQueue,
+pub(super) struct Permit {
+    queue: FairQueue,
     tenant: Tenant,
     arrival: u64,
 }
 
 impl FairQueue {
     pub(super) fn new(capacity: usize) -> Self {
-        FairQueue(Mutex::new(State { capacity: capacity as u64, ..State::default() }))
+        FairQueue(Arc::new(Mutex::new(State { capacity: capacity as u64, ..State::default() })))
     }
 
     /// Waits for a permit, of which `tenant` may hold `limit`. Cancel-safe.
-    pub(super) async fn acquire(&self, tenant: &Tenant, limit: u64) -> Permit<'_> {
+    pub(super) async fn acquire(&self, tenant: &Tenant, limit: u64) -> Permit {
         let (permit, granted) = self.enqueue(tenant, limit);
         _ = granted.await;
         permit
@@ -54,7 +56,7 @@ impl FairQueue {
         self.0.lock().queues.get(tenant).map_or((0, 0), |queue| (queue.running, queue.waiting.len() as u64))
     }
 
-    fn enqueue(&self, tenant: &Tenant, limit: u64) -> (Permit<'_>, oneshot::Receiver<()>) {
+    fn enqueue(&self, tenant: &Tenant, limit: u64) -> (Permit, oneshot::Receiver<()>) {
         let mut state = self.0.lock();
         let (sender, granted) = oneshot::channel();
         state.clock += 1;
@@ -66,7 +68,7 @@ impl FairQueue {
         queue.limit = limit;
         queue.waiting.insert(arrival, sender);
         state.dispatch();
-        (Permit { queue: self, tenant: tenant.clone(), arrival }, granted)
+        (Permit { queue: self.clone(), tenant: tenant.clone(), arrival }, granted)
     }
 }
 
@@ -90,7 +92,7 @@ impl State {
     }
 }
 
-impl Drop for Permit<'_> {
+impl Drop for Permit {
     fn drop(&mut self) {
         let state = &mut *self.queue.0.lock();
         let queue = state.queues.get_mut(&self.tenant).expect("a queue outlives its permits");

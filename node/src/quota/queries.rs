@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use oteld_env::Priority;
+use oteld_env::{Priority, hold_until_work_ends};
 use oteld_store::model::Tenant;
 use tokio::time::{Instant, timeout};
 
@@ -14,7 +14,8 @@ const QUEUE_TIMEOUT: Duration = Duration::from_secs(20);
 const QUEUE_LENGTH_MAX: u64 = 1024;
 
 impl Tenants {
-    /// Waits for a permit, and then runs `query`. Fails without polling it if the queue is full or times out.
+    /// Waits for a permit, and then runs `query`. Fails without polling it if the queue is full or times out. If the query
+    /// is abandoned, it keeps the permit until its work on this node has stopped.
     pub async fn run_query<T>(
         &self,
         tenant: &Tenant,
@@ -28,7 +29,7 @@ impl Tenants {
         };
         let wait =
             if self.queries.lengths(tenant).1 < QUEUE_LENGTH_MAX { QUEUE_TIMEOUT } else { Duration::ZERO };
-        let Ok((_permit, slot)) = timeout(wait, admission).await else {
+        let Ok((permit, slot)) = timeout(wait, admission).await else {
             state.usage.lock().refused_queries += 1;
             let setting = if limit.is_some_and(|limit| self.queries.lengths(tenant).0 >= limit) {
                 "the tenant's limit with `otelctl tenant set --concurrent-queries`"
@@ -43,7 +44,7 @@ impl Tenants {
         state.usage.lock().queries += 1;
         let priority = if slot.is_some() { Priority::Low } else { Priority::Normal };
         let started = Instant::now();
-        let output = state.queries.run(slot, priority.scope(query)).await;
+        let output = state.queries.run(slot, hold_until_work_ends(permit, priority.scope(query))).await;
         state.usage.lock().query_microseconds += started.elapsed().as_micros() as u64;
         Ok(output)
     }

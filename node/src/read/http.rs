@@ -1,4 +1,4 @@
-//! Combines the routes of all query APIs and limits query concurrency.
+//! Combines the routes of all query APIs and limits the concurrency and the duration of queries.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,8 +25,12 @@ const FORM_TIMEOUT: Duration = Duration::from_secs(10);
 /// Same as the limit of the handlers' form extractor.
 const FORM_BYTES_MAX: usize = 2 << 20;
 
+/// Lets the timeout of a leaf request expire first, because its error says more.
+const TIMEOUT_GRACE: Duration = Duration::from_millis(50);
+
 /// Routes of all query APIs.
 pub fn router(state: ReadState, slow_log: Arc<SlowLog>, tenants: Arc<Tenants>) -> Router {
+    let query_timeout = Duration::from_millis(state.limits.timeout_ms);
     Router::new()
         .merge(prometheus::router())
         .merge(loki::router())
@@ -34,6 +38,7 @@ pub fn router(state: ReadState, slow_log: Arc<SlowLog>, tenants: Arc<Tenants>) -
         .merge(tempo::router())
         .merge(api::router())
         .with_state(state)
+        .route_layer(from_fn_with_state(query_timeout, limit_duration))
         .route_layer(from_fn_with_state(tenants, limit_concurrency))
         .route_layer(from_fn_with_state(slow_log, profiled))
 }
@@ -64,4 +69,17 @@ async fn limit_concurrency(State(tenants): State<Arc<Tenants>>, request: Request
             reject(request, StatusCode::SERVICE_UNAVAILABLE, &error.to_string()).await
         }
     }
+}
+
+/// Middleware that cancels a request at `query.timeout`, however many rounds it has and wherever it spends its time.
+async fn limit_duration(State(limit): State<Duration>, request: Request, next: Next) -> Response {
+    let uri = request.uri().clone();
+    if let Ok(response) = timeout(limit + TIMEOUT_GRACE, next.run(request)).await {
+        return response;
+    }
+    let mut request = Request::new(Body::empty());
+    *request.uri_mut() = uri;
+    let message =
+        format!("query timed out after {} ms: narrow it, or raise `query.timeout`", limit.as_millis());
+    reject(request, StatusCode::GATEWAY_TIMEOUT, &message).await
 }

@@ -85,7 +85,6 @@ fn status_of(error: &QueryError) -> StatusCode {
         QueryErrorKind::NotSupported => StatusCode::NOT_IMPLEMENTED,
         QueryErrorKind::Limit => StatusCode::UNPROCESSABLE_ENTITY,
         QueryErrorKind::Timeout => StatusCode::GATEWAY_TIMEOUT,
-        QueryErrorKind::Cancelled => StatusCode::from_u16(499).unwrap_or(StatusCode::BAD_REQUEST),
         QueryErrorKind::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
         QueryErrorKind::Internal => StatusCode::INTERNAL_SERVER_ERROR,
     }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use oteld_env::hold_until_work_ends;
 use oteld_ingest::Occurrence;
 use oteld_ingest::decode::{DecodeContext, decode_remote_write};
 use oteld_query::logql::{self, Direction, QueryParameters, QueryResult, QueryTime};
@@ -23,7 +24,7 @@ pub(super) struct TenantBackend {
 
 impl Backend for TenantBackend {
     async fn query(&self, query: Query) -> Result<Vector, QueryError> {
-        let _permit = self.ruler.query_permits.acquire().await;
+        let permit = self.ruler.query_permits.clone().acquire_owned().await;
         let timeout_ms = self.ruler.data.read.limits.timeout_ms;
         let run = async {
             match query.language {
@@ -31,7 +32,7 @@ impl Backend for TenantBackend {
                 Language::LogQl => self.logql(query).await,
             }
         };
-        QueryDeadline::after(timeout_ms).wait(Box::pin(run)).await?
+        QueryDeadline::after(timeout_ms).wait(hold_until_work_ends(permit, Box::pin(run))).await?
     }
 
     async fn write(&self, samples: Vec<(Labels, i64, Sample)>) -> Result<(), QueryError> {

@@ -44,7 +44,7 @@ pub struct Ruler {
     catalog: watch::Sender<Arc<Catalog>>,
     ownership: Ownership,
     states: watch::Sender<StateTable>,
-    query_permits: Semaphore,
+    query_permits: Arc<Semaphore>,
     alertmanagers: Vec<Alertmanager>,
     counters: Counters,
 }
@@ -72,7 +72,7 @@ impl Ruler {
             catalog: watch::Sender::default(),
             ownership: Ownership::new(Work { subject: "rule groups", seed: 0, is_stateful: true }, local),
             states: watch::Sender::new(StateTable::new(env.clock.now_unix_nanos())),
-            query_permits: Semaphore::new(rules.concurrency_max.min(Semaphore::MAX_PERMITS)),
+            query_permits: Arc::new(Semaphore::new(rules.concurrency_max.min(Semaphore::MAX_PERMITS))),
             alertmanagers: Alertmanager::from_config(&env, rules)?,
             counters: Counters::default(),
             env,

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use oteld_env::{Env, Priority, Stage};
+use oteld_env::{Cancellation, Env, Priority, Stage};
 use oteld_query::{LeafCaches, LeafContext, Limits, Partitioning, QueryError, QueryErrorKind};
 use oteld_rpc::node::refusal::Reason;
 use oteld_rpc::node::{LeafRequest, Refusal};
@@ -26,8 +26,8 @@ pub struct Leaf {
     env: Env,
     barrier: ReadBarrier,
     caches: Arc<LeafCaches>,
-    /// For normal and low [`Priority`], so that a query never waits for the scans of a noisy tenant.
-    permits: [ScanPermits; 2],
+    /// By [`Priority`], so that a query never waits for the scans of a noisy tenant or of a background job.
+    permits: [ScanPermits; 3],
 }
 
 #[derive(Clone)]
@@ -41,9 +41,9 @@ struct ScanPermits {
 /// The last stage of a leaf request. A front hedges a request that does not report this stage in time.
 pub(crate) const SCAN_STAGE: &str = "scan";
 
-/// Maximum concurrent scans per core, for normal and low [`Priority`]. Oversubscribed, so that a few long scans do not
+/// Maximum concurrent scans per core, for normal, low and background [`Priority`]. Oversubscribed, so that a few long scans do not
 /// block short ones. Many threads of a low priority would together still take a large share of the CPU.
-const SCANS_PER_CORE: [usize; 2] = [8, 1];
+const SCANS_PER_CORE: [usize; 3] = [8, 1, 2];
 
 /// Minimum number of shards per task when a scan is parallelized.
 const PARTITION_SHARDS_MIN: usize = 4;
@@ -60,15 +60,6 @@ pub struct LeafResult {
     pub bytes_scanned: u64,
     /// The CPU time of all partitions.
     pub cpu: Duration,
-}
-
-/// Cancels the scan when the request is dropped.
-struct CancelOnDrop(Arc<ScanBudget>);
-
-impl Drop for CancelOnDrop {
-    fn drop(&mut self) {
-        self.0.cancel();
-    }
 }
 
 impl Leaf {
@@ -114,12 +105,11 @@ impl Leaf {
         let is_mixed_up = tenant != Tenant::default() && oteld_env::mutant("tenant-not-in-scope");
         let tenant = if is_mixed_up { Tenant::default() } else { tenant };
         let memory = self.barrier.store.query_memory().share(&tenant, limits.tenant_memory_bytes_max);
-        let priority = if limits.is_low_priority { Priority::Low } else { Priority::Normal };
-        let permits = &self.permits[usize::from(limits.is_low_priority)];
+        let priority: Priority = limits.priority;
+        let permits = &self.permits[priority as usize];
         let rows_max = limits.rows_scanned_max;
         let bytes_max = limits.bytes_scanned_max;
         let budget = Arc::new(ScanBudget::with_memory(rows_max, bytes_max, memory));
-        let _cancel = CancelOnDrop(budget.clone());
         progress.watch(&budget);
         progress.enter("queue");
         let timed_out = |_| {
@@ -136,36 +126,37 @@ impl Leaf {
         let cores = (1..threads).map_while(|_| permits.idle_cores.clone().try_acquire_owned().ok());
         let cores: Vec<_> = cores.collect();
         let parts = self.partition(&pin, &shards, partitioning, cores.len() + 1);
-        let shared = Arc::new((tenant, query, limits, place));
+        // Scans keep their permits until they have stopped, also if the request is dropped.
+        let shared = Arc::new((tenant, query, limits, (place, cores), Cancellation::default()));
         let works = parts.into_iter().map(|(pin, shards)| {
             let shared = shared.clone();
             let budget = budget.clone();
             let caches = self.caches.clone();
             self.env.tasks.blocking_timed(move || {
-                let (tenant, query, limits, _) = &*shared;
+                let (tenant, query, limits, _, on_failure) = &*shared;
                 let shards = Arc::new(shards);
                 let answer = |scan: &Pin, budget: &ScanBudget| {
                     let tenant = tenant.clone();
                     let shards = shards.clone();
                     caches.execute(&LeafContext { scan, tenant, shards, budget, limits }, query)
                 };
-                let answered = if may_lack {
-                    execute_on_readable_data(&pin, &budget, answer)
-                } else {
-                    answer(&pin, &budget)
-                };
-                // The first failure cancels the other scans.
-                answered.and_then(|reply| serialize(&reply)).inspect_err(|_| budget.cancel())
+                on_failure.run(|| {
+                    let answered = if may_lack {
+                        execute_on_readable_data(&pin, &budget, answer)
+                    } else {
+                        answer(&pin, &budget)
+                    };
+                    // The first failure cancels the other scans.
+                    answered.and_then(|reply| serialize(&reply)).inspect_err(|_| on_failure.cancel())
+                })
             })
         });
         // Wait for cancelled scans too. Otherwise their memory could make the client's next query fail.
         let results = timeout_at(deadline, priority.scope(join_all(works))).await.map_err(timed_out)?;
-        let errors = results.iter().filter_map(|(result, _)| result.as_ref().err());
-        if let Some(error) = errors.min_by_key(|error| error.kind == QueryErrorKind::Cancelled) {
-            return Err(self.refuse_failed_scan(error));
-        }
         let cpu = results.iter().map(|(_, cpu)| *cpu).sum();
-        let replies = results.into_iter().filter_map(|(result, _)| result.ok()).collect();
+        // A scan was cancelled only if another one has an error.
+        let replies = results.into_iter().filter_map(|(result, _)| result).collect::<Result<_, _>>();
+        let replies = replies.map_err(|error| self.refuse_failed_scan(&error))?;
         drop(scanning);
         Ok(LeafResult { replies, rows_scanned: budget.rows(), bytes_scanned: budget.bytes(), cpu })
     }

@@ -3,6 +3,7 @@
 use std::sync::LazyLock;
 
 use foldhash::HashMap;
+use oteld_env::cancellation_point;
 use regex::Regex;
 
 use super::mask::VARIABLE;
@@ -48,6 +49,7 @@ fn split(mut text: &str) -> Vec<Position<'_>> {
 impl<'a> Drain<'a> {
     /// Adds a masked message and returns the number of its cluster.
     pub(super) fn add(&mut self, text: &'a str) -> usize {
+        cancellation_point();
         let message = split(text);
         let prefix = message.iter().take(PREFIX_TOKENS).filter_map(|position| position.token).collect();
         let clusters = self.by_prefix.entry((message.len(), prefix)).or_default();

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use foldhash::HashMap;
+use oteld_env::cancellation_point;
 use oteld_store::scan::ScanBudget;
 use serde::{Deserialize, Serialize};
 
@@ -110,7 +111,7 @@ impl LineCounts {
             let mut clusters = Vec::new();
             let mut memory = budget.reservation();
             for (text, counts) in texts {
-                budget.check()?;
+                cancellation_point();
                 let cluster = drain.add(text);
                 if cluster == clusters.len() {
                     memory.add(CLUSTER_BYTES + TOKEN_BYTES * text.split_ascii_whitespace().count())?;

@@ -1,10 +1,9 @@
 //! Compiled label matchers.
 
-use regex::Regex;
-
 use super::ast::{MatchOp, Matcher};
 use super::view::StreamView;
 use crate::QueryError;
+use crate::regexp::Regex;
 pub(super) use crate::regexp::{anywhere as regex, whole as anchored};
 
 /// A label matcher with its regular expression compiled. A missing label is treated as empty.

@@ -97,12 +97,12 @@ impl Execution {
     /// Merges the replies to [`Self::request`]. Returns the result, or `None` if another round is needed.
     /// Blocking: do not call it on an async runtime thread.
     ///
-    /// `budget` tracks the memory and cancellation of this round. The caller charges the replies to it. The
+    /// `budget` tracks the memory of this round. The caller charges the replies to it. The
     /// state from earlier rounds and the result stay charged until it is dropped.
     ///
     /// # Errors
     /// [`crate::QueryErrorKind::BadQuery`] if the data does not allow an operation (such as many-to-many
-    /// matching), [`crate::QueryErrorKind::Limit`] or [`crate::QueryErrorKind::Cancelled`].
+    /// matching) or [`crate::QueryErrorKind::Limit`].
     pub fn advance(
         &mut self,
         mut replies: Vec<SamplesReply>,
@@ -173,7 +173,7 @@ impl Execution {
         partials.sort_by(|a, b| a.hashes.cmp(&b.hashes));
         for partial in partials {
             notes.extend(partial.notes);
-            aggregator.merge(partial.groups, notes, budget)?;
+            aggregator.merge(partial.groups, notes)?;
         }
         if !selected[selector].is_empty() {
             let (input, timeline) = &plan.aggregation_inputs[&selector];

@@ -10,6 +10,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
+use oteld_env::cancellation_point;
 use oteld_store::scan::MemoryReservation;
 
 use super::LeafSeries;
@@ -64,6 +65,7 @@ pub(crate) fn disambiguate(
     // The same sources usually collide in many metrics.
     let mut cache: HashMap<BTreeSet<u32>, Vec<String>> = HashMap::new();
     for group in colliding {
+        cancellation_point();
         let of_group = group.iter().map(|index| series[*index].source).collect();
         let names = cache.entry(of_group).or_insert_with_key(|of_group| {
             distinguishing_labels(&of_group.iter().map(|slot| &sources[*slot as usize]).collect::<Vec<_>>())
@@ -211,6 +213,7 @@ fn distinguishing_labels(sources: &[&Labels]) -> Vec<String> {
         // Partition refinement: a label splits each class of sources by its values. Only a strictly better
         // label replaces `best`, so the preferred one wins a tie.
         for name in &names {
+            cancellation_point();
             let mut known = HashMap::new();
             let refined = sources.iter().zip(&numbers).map(|(labels, number)| {
                 let next = known.len();

@@ -1,14 +1,13 @@
 //! The matchers that select label sets.
 
 use oteld_store::model::Metric;
-use regex::Regex;
 use serde::{Deserialize, Serialize};
 
 use super::translate::{is_untyped_prometheus, normalize_name};
 use crate::QueryError;
 pub use crate::labels::{Labels, METRIC_NAME};
 pub(super) use crate::labels::{METADATA_LABELS, label_bytes};
-use crate::regexp;
+use crate::regexp::Regex;
 
 /// Read access to a label set that need not be materialized.
 pub(crate) trait LabelView {
@@ -113,7 +112,7 @@ impl LabelPredicate {
 
 /// Compiles a label matcher's regular expression, which the parser has already translated and anchored.
 fn compile(pattern: &str) -> Result<Regex, QueryError> {
-    regexp::build(pattern).map_err(|error| QueryError::bad(format!("error parsing regexp: {error}")))
+    Regex::new(pattern).map_err(|error| QueryError::bad(format!("error parsing regexp: {error}")))
 }
 
 impl Matchers {

@@ -13,6 +13,7 @@ use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use oteld_env::cancellation_point;
 use oteld_store::scan::MemoryReservation;
 
 use super::labels::{Labels, Matchers};
@@ -104,6 +105,7 @@ pub(crate) fn merge(
             memory.add(series.len() * size_of::<Series>())?;
             all.reserve_exact(series.len());
             for mut one in series {
+                cancellation_point();
                 one.unpack();
                 samples += one.times.len();
                 one.source = *sources.get(one.source as usize).ok_or_else(QueryError::wrong_reply)?;
@@ -170,6 +172,7 @@ fn merge_selector(
     let mut series = Vec::with_capacity(all.len());
     let mut all = all.into_iter().peekable();
     while let Some(mut first) = all.next() {
+        cancellation_point();
         let labels = std::mem::take(&mut first.labels);
         let mut parts = vec![first];
         parts.extend(std::iter::from_fn(|| all.next_if(|next| next.labels == labels)));

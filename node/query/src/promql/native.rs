@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
+use oteld_env::cancellation_point;
 use oteld_store::model::{ExponentialBuckets, ExponentialHistogram, ResetHint, SparseHistogram};
 use serde::{Deserialize, Serialize};
 
@@ -277,6 +278,7 @@ impl NativeHistogram {
     /// Adds `factor * other`. The result has the finest layout that both fit into. Does nothing if the layouts are
     /// [`Layouts::Incompatible`].
     pub(crate) fn add(&mut self, other: &NativeHistogram, factor: f64) {
+        cancellation_point();
         if self.has_custom_buckets() != other.has_custom_buckets() {
             return;
         }

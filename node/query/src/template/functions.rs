@@ -3,10 +3,11 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use regex::{Captures, Regex};
+use oteld_env::cancellation_point;
 
 use super::alert::Context;
 use super::decimal;
@@ -15,7 +16,7 @@ use super::time;
 use super::value::Value;
 use crate::byte_size;
 use crate::duration::duration_seconds;
-use crate::regexp;
+use crate::regexp::{self, Captures, Regex};
 
 /// Maximum output size of a template function. Bounded because templates run for every line.
 pub(super) const TEXT_BYTES_MAX: usize = 1 << 20;
@@ -23,6 +24,9 @@ pub(super) const TEXT_BYTES_MAX: usize = 1 << 20;
 /// Maximum number of cached regular expressions per template. A template can build a different pattern for
 /// every log line, so the cache needs a limit.
 const REGEXES_MAX: usize = 64;
+
+/// Maximum length of a regular expression that a template builds. Compiling one cannot be cancelled.
+const PATTERN_BYTES_MAX: usize = 16 << 10;
 
 /// Context that template functions receive in addition to their arguments.
 pub(super) struct Scope<'a> {
@@ -35,14 +39,17 @@ pub(super) struct Scope<'a> {
 
 /// A template's cache of compiled regular expressions.
 #[derive(Default)]
-pub(super) struct Regexes(RefCell<BTreeMap<String, Regex>>);
+pub(super) struct Regexes(RefCell<BTreeMap<String, Arc<Regex>>>);
 
 impl Regexes {
-    pub(super) fn get(&self, pattern: &str) -> Result<Regex, String> {
+    pub(super) fn get(&self, pattern: &str) -> Result<Arc<Regex>, String> {
         if let Some(regex) = self.0.borrow().get(pattern) {
             return Ok(regex.clone());
         }
-        let regex = regexp::anywhere(pattern).map_err(|error| error.message)?;
+        if pattern.len() > PATTERN_BYTES_MAX {
+            return Err(format!("the regular expression exceeds the limit of {PATTERN_BYTES_MAX} bytes"));
+        }
+        let regex = Arc::new(regexp::anywhere(pattern).map_err(|error| error.message)?);
         let mut known = self.0.borrow_mut();
         if known.len() == REGEXES_MAX {
             known.clear();
@@ -122,7 +129,7 @@ const FUNCTIONS: &[Function] = &[
         regex_replaced(&regex, text(a, 1)?, 0, &mut |_, out| out.push_str(new))
     }),
     function("count", 2, 2, |scope, a| {
-        Ok(Value::Int(scope.regexes.get(text(a, 0)?)?.find_iter(text(a, 1)?).count() as i64))
+        Ok(Value::Int(scope.regexes.get(text(a, 0)?)?.captures_iter(text(a, 1)?).count() as i64))
     }),
     function("b64enc", 1, 1, |_, a| text(a, 0).map(|text| Value::Text(BASE64.encode(text)))),
     function("b64dec", 1, 1, |_, a| {
@@ -293,13 +300,13 @@ pub(super) fn regex_replaced(
     let mut out = String::new();
     let mut end = 0;
     for found in regex.captures_iter(text) {
-        let whole = found.get_match();
+        let whole = found.range();
         if out.len() + whole.len().saturating_mul(groups) > TEXT_BYTES_MAX {
             return Err(too_long());
         }
-        out.push_str(&text[end..whole.start()]);
+        out.push_str(&text[end..whole.start]);
         replace(&found, &mut out);
-        end = whole.end();
+        end = whole.end;
     }
     out.push_str(&text[end..]);
     bounded(out)
@@ -323,7 +330,10 @@ fn replaced(text: &str, old: &str, new: &str, count: i64) -> Result<Value, Strin
 }
 
 fn one_of(characters: &str) -> impl Fn(char) -> bool + Copy + '_ {
-    move |c| characters.contains(c)
+    move |c| {
+        cancellation_point();
+        characters.contains(c)
+    }
 }
 
 fn without_prefix<'a>(text: &'a str, prefix: &str) -> &'a str {
@@ -338,6 +348,7 @@ fn without_suffix<'a>(text: &'a str, suffix: &str) -> &'a str {
 fn title(text: &str) -> Value {
     let mut starts = true;
     let each = text.chars().flat_map(|c| {
+        cancellation_point();
         let shown: String = if starts { c.to_uppercase().collect() } else { c.to_string() };
         starts = !(c.is_alphanumeric() || c == '_');
         shown.chars().collect::<Vec<_>>()

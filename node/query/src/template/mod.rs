@@ -15,6 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::QueryError;
 use functions::{Regexes, Scope};
+use oteld_env::cancellation_point;
 pub(crate) use parse::replace_word;
 use parse::{Command, Node, Operand, Pipeline, Start};
 use value::Value;
@@ -150,6 +151,7 @@ impl Run<'_> {
     }
 
     fn count_step(&mut self) -> Result<(), String> {
+        cancellation_point();
         self.steps += 1;
         if self.steps > STEPS_MAX || self.out.len() > TEXT_BYTES_MAX {
             Err(LIMIT_EXCEEDED.to_owned())

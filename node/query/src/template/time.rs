@@ -3,6 +3,7 @@
 use chrono::format::{Parsed, StrftimeItems, parse_and_remainder};
 use chrono::{DateTime, NaiveDate, NaiveDateTime, Offset, TimeDelta, TimeZone, Utc};
 use chrono_tz::Tz;
+use oteld_env::cancellation_point;
 
 /// Go's zero time, 0001-01-01T00:00:00Z, in Unix nanoseconds.
 const ZERO_TIME: i128 = -62_135_596_800 * 1_000_000_000;
@@ -60,6 +61,7 @@ pub(super) fn format(layout: &str, unix_nano: i128) -> String {
     let mut out = String::new();
     let mut rest = layout;
     while let Some(c) = rest.chars().next() {
+        cancellation_point();
         if let Some((length, text)) = fraction(rest, nanos) {
             out.push_str(&text);
             rest = &rest[length..];
@@ -116,6 +118,7 @@ pub(super) fn parse(layout: &str, zone: &str, text: &str) -> Result<i128, String
 fn parse_fields(mut layout: &str, mut text: &str) -> Option<Parsed> {
     let mut fields = Parsed::new();
     while let Some(c) = layout.chars().next() {
+        cancellation_point();
         if let Some((length, _)) = fraction(layout, 0) {
             (layout, text) = (&layout[length..], parse_fraction(text, &mut fields)?);
         } else if let Some((element, strftime)) = element(layout) {

@@ -5,6 +5,7 @@
 use std::cell::Cell;
 use std::ops::Range;
 
+use oteld_env::cancellation_point;
 use oteld_store::scan::{ColumnBatch, Counter, FormatError, Profile};
 
 use super::ast::{Aggregate, AttributeScope, Computed, Field, Op, StructuralMode};
@@ -115,6 +116,7 @@ impl Evaluator<'_, '_> {
 
     /// Evaluates a condition. Spans for which vectors cannot decide it get the result `unknown`.
     fn evaluate(self, condition: &SpanPredicate, unknown: bool) -> Result<Vec<bool>, FormatError> {
+        cancellation_point();
         let all = |value| Ok(vec![value; self.batch.len()]);
         match condition {
             SpanPredicate::Const(value) => all(*value),

@@ -7,6 +7,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use oteld_env::cancellation_point;
 use oteld_store::model::AnyValue;
 use oteld_store::scan::{MemoryReservation, ScanBudget, ScanError};
 use serde::{Deserialize, Serialize};
@@ -94,7 +95,7 @@ pub(crate) fn leaf(context: &LeafContext<'_>, request: &CompareRequest) -> Resul
             let slots: Vec<_> = spans.times()?.into_iter().zip(matches).map(slot).collect();
             if slots.iter().any(Option::is_some) {
                 for field in INTRINSICS.into_iter().chain(spans.attributes()?) {
-                    context.budget.check()?;
+                    cancellation_point();
                     counter.add(&field, &spans.column(&filter, &field)?, &slots)?;
                 }
             }

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
+use oteld_env::cancellation_point;
 use oteld_store::model::{Attributes, SpanRow};
-use regex::Regex;
 
 use super::ast::{Computed, Expr, Field, Op, Relation, SpanValue, Spanset, StructuralMode, Value};
 use super::fields::{Parts, Subject};
@@ -14,6 +14,7 @@ use super::projection::SpanProjection;
 use super::stream_fields::StreamFields;
 use super::trace::TraceFacts;
 use crate::QueryError;
+use crate::regexp::Regex;
 use crate::text::value_text;
 
 /// A compiled TraceQL query.
@@ -145,6 +146,7 @@ impl Set {
 
     /// Returns the sorted indexes, from `among`, of the spans that this expression selects.
     pub(super) fn select(&self, facts: &TraceFacts<'_>, among: &[usize]) -> Vec<usize> {
+        cancellation_point();
         match self {
             Set::Filter { condition, parts } => {
                 let holds = |index: &usize| {
@@ -207,6 +209,7 @@ impl Set {
 
     /// Returns whether the current event or link satisfies a span filter that references it and can select its span.
     fn matches_current(&self, current: Parts, subject: Subject<'_>) -> bool {
+        cancellation_point();
         let matches = |set: &Set| set.matches_current(current, subject);
         match self {
             Set::Filter { condition, parts } => {
@@ -288,6 +291,7 @@ impl SpanPredicate {
     }
 
     fn matches(&self, subject: Subject<'_>) -> Option<bool> {
+        cancellation_point();
         let unknown = |field: &Field| subject.facts.is_none() && field.is_trace_level();
         match self {
             SpanPredicate::Const(value) => Some(*value),
@@ -296,6 +300,7 @@ impl SpanPredicate {
             SpanPredicate::Compare { left, op, right, .. } => {
                 let mut all = Quantifier { for_every: *op == Op::Ne, holds: None };
                 subject.values(left, &mut |left| {
+                    cancellation_point();
                     subject.values(right, &mut |right| all.add(left.is(*op, right)));
                 });
                 Some(all.holds == Some(true))

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
+use oteld_env::cancellation_point;
 use oteld_store::model::AnyValue;
 
 use super::ast::{
@@ -166,6 +167,7 @@ impl Pipeline<'_> {
         let mut count = 0_u32;
         let mut result = None;
         for index in &set.spans {
+            cancellation_point();
             self.query.each_matching(parts, Subject::of_trace(self.facts, *index), &mut |subject| {
                 subject.values(of, &mut |item| {
                     let Some(item) = item.numeric() else { return };
@@ -198,6 +200,7 @@ fn split(
         // Key by the `Debug` form so that the string "1" and the number 1 form different groups.
         let mut slots: BTreeMap<String, usize> = BTreeMap::new();
         for index in set.spans {
+            cancellation_point();
             let value = value_of(index);
             let slot = *slots.entry(format!("{value:?}")).or_insert_with(|| {
                 let own = (name.to_owned(), value.unwrap_or_else(|| NIL.into()));

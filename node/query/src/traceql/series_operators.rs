@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use oteld_env::cancellation_point;
 use oteld_store::scan::ScanBudget;
 
 use super::ast::{ArithmeticOp, SeriesStage};
@@ -62,6 +63,7 @@ fn matching_key(series: &Series) -> String {
 }
 
 fn update(series: &mut Series, other: Option<&Series>, apply: impl Fn(f64, f64) -> Option<f64>) {
+    cancellation_point();
     series.samples.retain(|time, value| {
         let result = other.and_then(|other| apply(*value, *other.samples.get(time)?));
         *value = result.unwrap_or(*value);
@@ -98,11 +100,13 @@ fn keep_first(
     memory.add(all.iter().map(|one| one.samples.len() * size_of::<(f64, usize)>() * 3 / 2).sum())?;
     let mut times: BTreeMap<u64, Vec<(f64, usize)>> = BTreeMap::new();
     for (slot, one) in all.iter().enumerate() {
+        cancellation_point();
         for (time, number) in &one.samples {
             times.entry(*time).or_default().push((rank(*number), slot));
         }
     }
     for (time, mut ranked) in times {
+        cancellation_point();
         ranked.sort_by(|a, b| a.0.total_cmp(&b.0).then(a.1.cmp(&b.1)));
         for (_, slot) in ranked.into_iter().skip(count) {
             all[slot].samples.remove(&time);

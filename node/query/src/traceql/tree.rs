@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use oteld_env::cancellation_point;
 use oteld_store::model::SpanRow;
 
 use super::ast::{Relation, StructuralMode};
@@ -170,6 +171,7 @@ fn parents<S: PartialEq>(spans: &[TreeNode<S>]) -> Vec<Option<usize>> {
         from.iter().take_while(move |other| other.0 == id).map(|(_, index)| *index)
     };
     let parent = |(index, span): (usize, &TreeNode<S>)| {
+        cancellation_point();
         if has_shared_ids
             && CALLED.contains(&span.kind)
             && let Some(client) = with_id(span.span_id).find(|other| CALLING.contains(&spans[*other].kind))
@@ -239,6 +241,7 @@ pub fn distinct_ids(spans: &[SpanRow]) -> Vec<([u8; 8], [u8; 8])> {
     let mut ids: Vec<([u8; 8], [u8; 8])> = spans.iter().map(sent).collect();
     let mut seen = BTreeSet::new();
     for index in &tree.order {
+        cancellation_point();
         if let Some(parent) = tree.parents[*index] {
             ids[*index].1 = ids[parent].0;
         }

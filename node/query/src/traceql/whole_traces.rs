@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{ControlFlow, Range, RangeInclusive};
 
 use foldhash::HashSet;
+use oteld_env::cancellation_point;
 use oteld_store::model::{Signal, SpanRow};
 use oteld_store::scan::{ColumnBatch, Counter, Deduplication, Flow, FormatError, Order, Phase, ScanRequest};
 
@@ -204,7 +205,7 @@ impl<'a> TraceReader<'a> {
         fragment: &Fragment,
         visit: TraceVisitor<'_>,
     ) -> Result<(), QueryError> {
-        self.context.budget.check()?;
+        cancellation_point();
         if self.is_wanted(fragment.latest) && self.duration_nanos.contains(&facts.duration_nanos()) {
             let mut memory = self.context.budget.reservation();
             memory.add(facts.spans.len() * EVALUATION_BYTES)?;
@@ -222,7 +223,7 @@ pub(super) fn by_id(
     projection: &SpanProjection,
     visit: &mut dyn FnMut(Vec<SpanRow>) -> Result<(), QueryError>,
 ) -> Result<(), QueryError> {
-    context.budget.check()?;
+    cancellation_point();
     if ids.is_empty() {
         return Ok(());
     }

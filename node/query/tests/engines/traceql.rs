@@ -335,15 +335,14 @@ fn span_limit_keeps_the_earliest_spans() {
 #[test]
 fn a_cancelled_query_stops() {
     let budget = ScanBudget::unlimited();
-    budget.cancel();
+    let spans = shop();
     let traces = TracesRequest { trace_ids: [[1; 16]].into(), time_unix_nano: EVER };
     let names = NamesRequest { of: NamesOf::Operations { service: "shop".into() }, time_unix_nano: EVER };
-    let errors = [
-        run_leaf_with(&shop(), &request("{}"), &budget, &[0, 1]).unwrap_err(),
-        run_leaf_with(&shop(), &traces, &budget, &[0, 1]).unwrap_err(),
-        run_leaf_with(&shop(), &names, &budget, &[0, 1]).unwrap_err(),
-    ];
-    assert_eq!(errors.map(|error| error.kind), [QueryErrorKind::Cancelled; 3]);
+    let cancellation = oteld_env::Cancellation::default();
+    cancellation.cancel();
+    assert!(cancellation.run(|| run_leaf_with(&spans, &request("{}"), &budget, &[0, 1])).is_none());
+    assert!(cancellation.run(|| run_leaf_with(&spans, &traces, &budget, &[0, 1])).is_none());
+    assert!(cancellation.run(|| run_leaf_with(&spans, &names, &budget, &[0, 1])).is_none());
 }
 
 #[test]

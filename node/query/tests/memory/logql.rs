@@ -10,9 +10,9 @@ use oteld_store::model::*;
 use crate::coverage::assert_covers;
 use crate::harness::{Harness, Outcome, SECOND, START};
 
-const ALL: &str = r#"{service_name=~".+"}"#;
+pub(crate) const ALL: &str = r#"{service_name=~".+"}"#;
 
-const STAGES: &[&str] = &[
+pub(crate) const STAGES: &[&str] = &[
     r#"|= "f1""#,
     r#"|~ "f[0-9]""#,
     "| json",
@@ -30,7 +30,7 @@ const STAGES: &[&str] = &[
     "| keep n",
 ];
 
-fn range_queries() -> Vec<String> {
+pub(crate) fn range_queries() -> Vec<String> {
     let of_lines = "count_over_time rate bytes_over_time bytes_rate absent_over_time";
     let of_values = "sum_over_time avg_over_time min_over_time max_over_time stddev_over_time \
                      stdvar_over_time first_over_time last_over_time rate_counter";
@@ -89,12 +89,12 @@ pub(crate) fn logs(count: u32, streams: u32, line: impl Fn(u32) -> String) -> [R
     [Rows::Logs(rows.collect())]
 }
 
-fn json(fields: u32, value: u32) -> String {
+pub(crate) fn json(fields: u32, value: u32) -> String {
     let fields: String = (1..fields).map(|field| format!(r#","f{field}":"{value}""#)).collect();
     format!(r#"{{"_entry":"line"{fields}}}"#)
 }
 
-fn run(harness: &mut Harness, query: &str, steps: u64) -> Outcome {
+pub(crate) fn run(harness: &mut Harness, query: &str, steps: u64) -> Outcome {
     let kind = QueryTime::Range {
         start_unix_nano: START,
         end_unix_nano: START + steps * SECOND,

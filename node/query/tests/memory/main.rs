@@ -1,4 +1,5 @@
-//! Compares the peak allocation of queries with their memory budget, on data that amplifies their needs.
+//! Compares the peak allocation of queries with their memory budget, on data that amplifies their needs,
+//! and checks that they can be cancelled at any time.
 //! Run with `--nocapture` to see the measurements.
 
 #![allow(clippy::unwrap_used, reason = "helpers of tests are tests too")]
@@ -9,3 +10,4 @@ mod coverage;
 mod analysis;
 mod logql;
 mod traceql;
+mod cancellation;

@@ -92,7 +92,7 @@ fn metric(
     Rows::Metrics(rows)
 }
 
-fn gauges(name: &str, size: (u64, u64)) -> Rows {
+pub(crate) fn gauges(name: &str, size: (u64, u64)) -> Rows {
     metric(name, MetricKind::Gauge, size, |series, at| PointValue::Double((series * 10_000 + at) as f64))
 }
 
@@ -112,7 +112,7 @@ fn classic(name: &str, size: (u64, u64), drift: u64) -> Rows {
 }
 
 /// Builds native histograms whose bucket indexes move by `drift` from point to point.
-fn native(name: &str, temporality: Temporality, size: (u64, u64), drift: u64) -> Rows {
+pub(crate) fn native(name: &str, temporality: Temporality, size: (u64, u64), drift: u64) -> Rows {
     metric(name, MetricKind::ExponentialHistogram { temporality }, size, |_, at| {
         let positive = ExponentialBuckets { offset: (at * drift) as i32, bucket_counts: vec![at + 1; 100] };
         let histogram =
@@ -122,7 +122,7 @@ fn native(name: &str, temporality: Temporality, size: (u64, u64), drift: u64) ->
 }
 
 /// Runs a query with one step per minute, or an instant query if `steps` is 1. The lookback is a day.
-fn run(harness: &mut Harness, query: &str, steps: i64) -> Outcome {
+pub(crate) fn run(harness: &mut Harness, query: &str, steps: i64) -> Outcome {
     let limits = Limits::default();
     let start_ms = START_MS + 60_000;
     let step_ms = 60_000;
@@ -138,12 +138,16 @@ fn run(harness: &mut Harness, query: &str, steps: i64) -> Outcome {
     })
 }
 
+/// Yields a query on `input` for every function, aggregation and operator.
+pub(crate) fn queries(input: &str) -> impl Iterator<Item = String> {
+    TEMPLATES.iter().flat_map(move |(template, names)| {
+        names.split_whitespace().map(move |name| template.replace("NAME", name).replace("INPUT", input))
+    })
+}
+
 /// Runs all templates on `input` and returns the queries that reached a limit.
 fn run_all(harness: &mut Harness, input: &str, steps: i64) -> Vec<String> {
-    let queries = TEMPLATES.iter().flat_map(|(template, names)| {
-        names.split_whitespace().map(|name| template.replace("NAME", name).replace("INPUT", input))
-    });
-    queries.filter(|query| run(harness, query, steps) != Outcome::Success).collect()
+    queries(input).filter(|query| run(harness, query, steps) != Outcome::Success).collect()
 }
 
 /// Finds the implemented names among the words of the operator and function tables.

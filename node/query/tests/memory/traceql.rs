@@ -19,7 +19,7 @@ use crate::harness::{Harness, Outcome, SECOND, START};
 
 const TIME: Range<u64> = START..START + 1000 * SECOND;
 
-const SEARCHES: &[&str] = &[
+pub(crate) const SEARCHES: &[&str] = &[
     "{}",
     "{ span.n < 0 }",
     "{ traceDuration > 0s }",
@@ -97,7 +97,7 @@ pub(crate) fn spans(count: u64, per_trace: u64, text_bytes: usize) -> impl Itera
 
 fn search_request(query: &str, limit: usize) -> LeafRequest {
     LeafRequest::Search(SearchRequest {
-        query: traceql::parse(query, 1000).unwrap_or_else(|error| panic!("{query}: {error}")),
+        query: traceql::parse(query, 16_384).unwrap_or_else(|error| panic!("{query}: {error}")),
         time_unix_nano: TIME,
         trace_duration_nanos: (0, u64::MAX),
         limit,
@@ -120,7 +120,7 @@ fn lookups() -> Vec<LeafRequest> {
     all
 }
 
-fn run(harness: &mut Harness, name: &str, request: LeafRequest) {
+fn run(harness: &mut Harness, name: &str, request: LeafRequest) -> Outcome {
     match request {
         LeafRequest::Search(request) => {
             harness.run(name, Some(request), |replies, _| Ok(search::merge(replies, 5000)))
@@ -133,15 +133,19 @@ fn run(harness: &mut Harness, name: &str, request: LeafRequest) {
             harness.run(name, Some(request), |replies, _| dependencies::merge(replies))
         }
         _ => unreachable!("see run_metrics"),
-    };
+    }
+}
+
+pub(crate) fn run_search(harness: &mut Harness, query: &str) -> Outcome {
+    run(harness, query, search_request(query, 5000))
 }
 
 fn metrics_text(function: &str, by: &str) -> String {
     format!("{{}} | {}", function.replace("BY", by))
 }
 
-fn run_metrics(harness: &mut Harness, text: &str) -> Outcome {
-    let query = traceql::parse_metrics(text, 1000).unwrap();
+pub(crate) fn run_metrics(harness: &mut Harness, text: &str) -> Outcome {
+    let query = traceql::parse_metrics(text, 16_384).unwrap();
     let limits = Limits::default();
     let intervals = Intervals::aligned(TIME, SECOND, limits.steps_max).unwrap();
     let mut running = Some(MetricsExecution::new(query, intervals, 0));
@@ -170,7 +174,7 @@ fn run_metrics(harness: &mut Harness, text: &str) -> Outcome {
 
 fn run_all(mut harness: Harness) {
     for query in SEARCHES {
-        run(&mut harness, query, search_request(query, 5000));
+        run_search(&mut harness, query);
     }
     for function in METRICS {
         run_metrics(&mut harness, &metrics_text(function, ""));

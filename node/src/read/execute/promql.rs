@@ -102,7 +102,6 @@ pub(crate) async fn execute<T: Send + 'static>(
         warnings.extend(incomplete);
 
         // The blocking task takes the query's state, and returns it if another round is needed.
-        let _cancel = CancelledOnDrop(budget.clone());
         let limits = state.limits.clone();
         let round = merge(state, move || {
             let Some(mut output) = execution.advance(replies, &limits, &budget)? else {
@@ -132,13 +131,4 @@ async fn use_rollups(
     let replies = run(state, tenant, request, options).await?;
     let coverage = merge(state, move || replies.map(Coverage::merge_all)).await;
     Ok(plan.use_rollups(&policy, &coverage.value).into_iter().chain(coverage.incomplete).collect())
-}
-
-/// Guard that cancels query evaluation when the request future is dropped.
-struct CancelledOnDrop(Arc<ScanBudget>);
-
-impl Drop for CancelledOnDrop {
-    fn drop(&mut self) {
-        self.0.cancel();
-    }
 }

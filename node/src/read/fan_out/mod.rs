@@ -130,8 +130,7 @@ impl FanOut {
             )
         };
         let tenant_memory_bytes_max = self.memory_limit(tenant);
-        let is_low_priority = Priority::current() == Priority::Low;
-        let limits = Limits { tenant_memory_bytes_max, is_low_priority, ..self.limits.clone() };
+        let limits = Limits { tenant_memory_bytes_max, priority: Priority::current(), ..self.limits.clone() };
         Ok(WireRequest {
             envelope: None,
             tenant: tenant.0.to_string(),
@@ -190,8 +189,8 @@ impl LeafClient for FanOut {
         let shape = Shape::of(&wire);
         let Parallelism { spread, partitions_max } = self.small_queries.parallelism(&request, shape);
         let wire = WireRequest { partitions_max, ..wire };
-        // A query of low priority is meant to wait on the storage nodes.
-        let may_hedge = Priority::current() != Priority::Low;
+        // A query of lower priority is meant to wait on the storage nodes.
+        let may_hedge = Priority::current() == Priority::Normal;
         let answer = LeafResponses { budget: self.budget(tenant), ..LeafResponses::default() };
         let mut execution = Execution::new(self, wire, spread, time, answer);
         let outcome = execution.run(tenant, &request, may_hedge).await;

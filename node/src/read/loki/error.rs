@@ -6,9 +6,6 @@ use http::StatusCode;
 use oteld_query::{QueryError, QueryErrorKind};
 use serde_json::json;
 
-/// HTTP status that Loki uses when the client disconnects.
-const CLIENT_CLOSED_REQUEST: u16 = 499;
-
 /// A Loki API error: HTTP status and message.
 #[derive(Debug)]
 pub(super) struct LokiError {
@@ -43,9 +40,6 @@ impl From<QueryError> for LokiError {
             QueryErrorKind::BadQuery | QueryErrorKind::Limit => StatusCode::BAD_REQUEST,
             QueryErrorKind::NotSupported => StatusCode::NOT_IMPLEMENTED,
             QueryErrorKind::Timeout => StatusCode::GATEWAY_TIMEOUT,
-            QueryErrorKind::Cancelled => {
-                StatusCode::from_u16(CLIENT_CLOSED_REQUEST).unwrap_or(StatusCode::BAD_REQUEST)
-            }
             QueryErrorKind::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
             QueryErrorKind::Internal => StatusCode::INTERNAL_SERVER_ERROR,
         };

@@ -396,7 +396,6 @@ async fn errors_have_lokis_codes_and_a_message() {
 async fn query_errors_map_to_http_statuses() {
     for (kind, status) in [
         (QueryErrorKind::Timeout, 504),
-        (QueryErrorKind::Cancelled, 499),
         (QueryErrorKind::Unavailable, 503),
         (QueryErrorKind::Limit, 400),
         (QueryErrorKind::Internal, 500),

@@ -4,9 +4,6 @@ use axum::response::{IntoResponse, Response};
 use http::{StatusCode, header};
 use oteld_query::{QueryError, QueryErrorKind};
 
-/// nginx's "client closed request" status, which Prometheus uses for cancelled queries.
-const CLIENT_CLOSED_REQUEST: u16 = 499;
-
 /// An error with Prometheus' type and HTTP status.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct ApiError {
@@ -45,7 +42,6 @@ impl ApiError {
                 ("execution", 422)
             }
             QueryErrorKind::Timeout => ("timeout", 503),
-            QueryErrorKind::Cancelled => ("canceled", CLIENT_CLOSED_REQUEST),
             QueryErrorKind::Unavailable => ("unavailable", 503),
             QueryErrorKind::Internal => ("internal", 500),
         };

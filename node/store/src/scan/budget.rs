@@ -1,9 +1,10 @@
 //! Resource limits and usage accounting for scans.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
+use oteld_env::cancellation_point;
 use parking_lot::Mutex;
 
 use super::{Profile, ScanError};
@@ -85,7 +86,6 @@ pub struct ScanBudget {
 struct Usage {
     rows: AtomicU64,
     bytes: AtomicU64,
-    cancelled: Arc<AtomicBool>,
     memory: Arc<QueryMemory>,
     /// Bytes that this query has reserved from `memory`.
     held: AtomicU64,
@@ -168,8 +168,8 @@ impl ScanBudget {
 
     /// Same as [`ScanBudget::new`], but reserves memory from the shared pool `memory`.
     pub fn with_memory(rows_max: u64, bytes_max: u64, memory: Arc<QueryMemory>) -> Self {
-        let (rows, bytes, cancelled, held, peak, profile) = Default::default();
-        let used = Arc::new(Usage { rows, bytes, cancelled, memory, held, peak, profile });
+        let (rows, bytes, held, peak, profile) = Default::default();
+        let used = Arc::new(Usage { rows, bytes, memory, held, peak, profile });
         ScanBudget { rows_max, bytes_max, series_max: u64::MAX, used }
     }
 
@@ -178,15 +178,14 @@ impl ScanBudget {
         ScanBudget::new(u64::MAX, u64::MAX)
     }
 
-    /// Returns a budget for a retry, with the same limits, cancellation flag and profile but zero usage.
+    /// Returns a budget for a retry, with the same limits and profile but zero usage.
     #[must_use]
     pub fn unspent(&self) -> Self {
-        let Usage { cancelled, memory, profile, .. } = &*self.used;
-        let cancelled = cancelled.clone();
+        let Usage { memory, profile, .. } = &*self.used;
         let memory = memory.clone();
         let profile = profile.clone();
         let (rows, bytes, held, peak) = Default::default();
-        ScanBudget { used: Arc::new(Usage { rows, bytes, cancelled, memory, held, peak, profile }), ..*self }
+        ScanBudget { used: Arc::new(Usage { rows, bytes, memory, held, peak, profile }), ..*self }
     }
 
     /// Returns a budget that shares this one's usage counters and also limits the scan to `series_max`
@@ -196,13 +195,10 @@ impl ScanBudget {
         ScanBudget { series_max: series_max as u64, used: self.used.clone(), ..*self }
     }
 
-    /// Charges `rows` and `bytes` before a block is decoded. Fails if a limit is exceeded or the query is
-    /// cancelled.
+    /// Charges `rows` and `bytes` before a block is decoded. Fails if a limit is exceeded. A cancellation point.
     pub fn spend(&self, rows: u64, bytes: u64) -> Result<(), ScanError> {
+        cancellation_point();
         let used = &self.used;
-        if used.cancelled.load(Ordering::Relaxed) {
-            return Err(ScanError::Cancelled);
-        }
         if used.rows.fetch_add(rows, Ordering::Relaxed).saturating_add(rows) > self.rows_max {
             return Err(ScanError::Limit { what: "rows scanned", limit: self.rows_max });
         }
@@ -210,13 +206,6 @@ impl ScanBudget {
             return Err(ScanError::Limit { what: "bytes scanned", limit: self.bytes_max });
         }
         Ok(())
-    }
-
-    /// Fails if the query was cancelled. Call it between rows, so that slow per-row processing does not delay
-    /// cancellation.
-    #[inline]
-    pub fn check(&self) -> Result<(), ScanError> {
-        if self.used.cancelled.load(Ordering::Relaxed) { Err(ScanError::Cancelled) } else { Ok(()) }
     }
 
     /// Fails with [`ScanError::Limit`] if `count` exceeds the series limit.
@@ -227,7 +216,7 @@ impl ScanBudget {
         Ok(())
     }
 
-    /// Reserves `bytes` of memory until the query ends.
+    /// Reserves `bytes` of memory until the query ends. A cancellation point.
     ///
     /// # Errors
     /// If the pool is exhausted: [`ScanError::TooLarge`] if this query uses more than half of it, otherwise
@@ -237,7 +226,10 @@ impl ScanBudget {
         let bytes = bytes as u64;
         let own = self.used.held.fetch_add(bytes, Ordering::Relaxed).saturating_add(bytes);
         self.used.peak.fetch_max(own, Ordering::Relaxed);
-        memory.reserve(bytes, own)
+        let reserved = memory.reserve(bytes, own);
+        // Unwinding releases the bytes, so they must be counted first.
+        cancellation_point();
+        reserved
     }
 
     /// The size of the memory pool that this query shares with others, in bytes.
@@ -248,11 +240,6 @@ impl ScanBudget {
     /// Returns an empty memory reservation, which can grow and is released on drop.
     pub fn reservation(&self) -> MemoryReservation<'_> {
         MemoryReservation { budget: self, bytes: 0 }
-    }
-
-    /// Cancels the query. Running scans stop at their next block.
-    pub fn cancel(&self) {
-        self.used.cancelled.store(true, Ordering::Relaxed);
     }
 
     /// Returns the query's execution profile on this node.

@@ -165,8 +165,6 @@ pub type BatchVisitor<'a> = &'a mut dyn FnMut(ColumnBatch<'_>) -> Result<Flow, S
 /// An error that aborts a scan.
 #[derive(Debug, Error)]
 pub enum ScanError {
-    #[error("the query was cancelled")]
-    Cancelled,
     #[error("the query reached its limit of {limit} {what}")]
     Limit { what: &'static str, limit: u64 },
     #[error(

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
+use oteld_env::cancellation_point;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::snapshot::Times;
@@ -139,10 +140,10 @@ impl Scan for RowSet {
     fn scan(
         &self,
         request: &ScanRequest<'_>,
-        budget: &ScanBudget,
+        _: &ScanBudget,
         visit: BatchVisitor<'_>,
     ) -> Result<(), ScanError> {
-        budget.check()?;
+        cancellation_point();
         let rows = match request.signal {
             Signal::Metrics => return Ok(()),
             Signal::Logs => {

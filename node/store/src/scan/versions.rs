@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
+use oteld_env::cancellation_point;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{Xxh3Default, xxh3_64_with_seed};
 
@@ -56,7 +57,7 @@ pub(super) fn each_source(
     only.buckets.clear();
     let mut all = pin.segments.0.iter();
     for segment in &sources.segments {
-        budget.check()?;
+        cancellation_point();
         if !segment.tenants().map_err(in_segment(segment))?.contains(&scope.tenant) {
             continue;
         }

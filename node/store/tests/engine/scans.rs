@@ -73,8 +73,7 @@ async fn scan_stops_on_exhausted_budget_or_cancellation() {
     assert!(matches!(limit, ScanError::Limit { what: "rows scanned", limit: 199 }), "{limit}");
     let limit = count(&ScanBudget::new(u64::MAX, all.bytes() - 1)).unwrap_err();
     assert!(matches!(limit, ScanError::Limit { what: "bytes scanned", .. }), "{limit}");
-    all.cancel();
-    assert!(matches!(count(&all).unwrap_err(), ScanError::Cancelled));
+    assert!(oteld_env::cancellation::run_until(|| true, || count(&all)).is_none());
 }
 
 type Scanning<'a> = &'a dyn Fn(&ScanBudget) -> Result<(), ScanError>;

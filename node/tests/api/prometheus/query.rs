@@ -136,7 +136,6 @@ async fn cluster_errors_map_to_prometheus_errors() {
     for (kind, status, error_type) in [
         (QueryErrorKind::Limit, 422, "execution"),
         (QueryErrorKind::Timeout, 503, "timeout"),
-        (QueryErrorKind::Cancelled, 499, "canceled"),
         (QueryErrorKind::Unavailable, 503, "unavailable"),
         (QueryErrorKind::Internal, 500, "internal"),
     ] {

@@ -3,6 +3,7 @@
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
+use oteld_env::cancellation_point;
 use oteld_store::scan::MemoryReservation;
 
 use super::super::ast::{Grouping, VectorOp};
@@ -102,6 +103,7 @@ fn combine(op: VectorOp, so_far: f64, value: f64) -> f64 {
 
 /// The labels of the group that a series belongs to.
 fn group_of(labels: &SeriesLabels, grouping: &Grouping) -> SeriesLabels {
+    cancellation_point();
     labels.project(&grouping.labels, !grouping.without)
 }
 
@@ -132,6 +134,7 @@ fn select(
         memory.add(slots.iter().map(|slot| size_of_val(&series[*slot].1[..]) * 3 / 2).sum())?;
         let mut steps: BTreeMap<u32, Vec<(f64, usize)>> = BTreeMap::new();
         for slot in slots {
+            cancellation_point();
             for (step, value) in &series[slot].1 {
                 steps.entry(*step).or_default().push((*value, slot));
             }
@@ -139,6 +142,7 @@ fn select(
 
         // Each step is ranked on its own, so a group can yield more than `k` series over the range.
         for (step, mut values) in steps {
+            cancellation_point();
             if k < values.len() {
                 values.select_nth_unstable_by(k, |a, b| rank(greatest, a.0, b.0).then(a.1.cmp(&b.1)));
             }

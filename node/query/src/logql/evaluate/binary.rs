@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use oteld_env::cancellation_point;
 use oteld_store::scan::MemoryReservation;
 
 use super::super::ast::{BinaryOp, Group, Matching};
@@ -56,6 +57,7 @@ pub(super) fn binary(
 
 fn each(series: BTreeMap<SeriesLabels, Values>, sample: impl Fn(f64) -> Option<f64>) -> Value {
     let keep = |values: Values| {
+        cancellation_point();
         values.into_iter().filter_map(|(step, value)| Some((step, sample(value)?))).collect::<Values>()
     };
     let series = series.into_iter().map(|(labels, values)| (labels, keep(values)));
@@ -85,6 +87,7 @@ fn result(op: BinaryOp, returns_bool: bool, left: f64, right: f64, kept: f64) ->
 
 /// Returns the labels on which a series is matched, after applying `on` or `ignoring`.
 fn signature(labels: &SeriesLabels, matching: &Matching) -> SeriesLabels {
+    cancellation_point();
     labels.project(&matching.labels, matching.on)
 }
 
@@ -225,6 +228,7 @@ fn set(
             let more = only(right, &there(&left), false);
             let mut all: BTreeMap<SeriesLabels, BTreeMap<u32, f64>> = BTreeMap::new();
             for (labels, values) in left.into_iter().chain(more) {
+                cancellation_point();
                 all.entry(labels).or_default().extend(values);
             }
             all.into_iter().map(|(labels, values)| (labels, values.into_iter().collect())).collect()

@@ -8,6 +8,7 @@ mod windows;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use oteld_env::cancellation_point;
 use oteld_store::model::RequestId;
 use oteld_store::scan::{MemoryReservation, ScanBudget};
 
@@ -162,8 +163,7 @@ pub(super) fn metric(
         merged.map(|(partials, range)| windows::merge(range, request.steps, partials, limits, budget));
     let steps = request.steps.count() as u32;
     let memory = budget.reservation();
-    let mut evaluation =
-        Evaluation { ranges: merged.collect::<Result<_, _>>()?, steps, limits, budget, memory };
+    let mut evaluation = Evaluation { ranges: merged.collect::<Result<_, _>>()?, steps, limits, memory };
     let value = evaluation.value(node)?;
     evaluation.memory.release(evaluation.memory.bytes());
     budget.reserve(value.bytes())?;
@@ -222,7 +222,6 @@ struct Evaluation<'a> {
     ranges: Vec<BTreeMap<SeriesLabels, Values>>,
     steps: u32,
     limits: &'a Limits,
-    budget: &'a ScanBudget,
     /// Reservation for the live intermediate values.
     memory: MemoryReservation<'a>,
 }
@@ -230,7 +229,7 @@ struct Evaluation<'a> {
 impl Evaluation<'_> {
     /// Evaluates a node. The size of the result replaces the charges of the operator and its inputs.
     fn value(&mut self, node: &Node) -> Result<Value, QueryError> {
-        self.budget.spend(0, 0)?;
+        cancellation_point();
         let held_before = self.memory.bytes();
         let value = self.apply(node)?;
         self.memory.release(self.memory.bytes() - held_before);

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use oteld_env::cancellation_point;
 use oteld_store::scan::ScanBudget;
 
 use super::super::ast::{RangeAggregation, RangeOp};
@@ -39,6 +40,7 @@ pub(super) fn merge(
 
         let mut values = Values::new();
         for partials in partials.chunk_by(|a, b| a.0 == b.0) {
+            cancellation_point();
             let step = partials[0].0;
             // The starts and the ends of the step ranges both ascend, so those that cover a step are
             // contiguous.
@@ -49,7 +51,6 @@ pub(super) fn merge(
             };
             let mut memory = budget.reservation();
             if range.op.needs_values() {
-                budget.check()?;
                 memory.add(window.sample_bytes())?;
             }
             samples += 1 + window.partials().map(|partial| partial.values.len()).sum::<usize>();

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use oteld_env::cancellation_point;
 use oteld_store::model::{LogRow, RequestId, Signal};
 use oteld_store::scan::{Deduplication, Order, Phase, Predicate, ScanBudget, ScanRequest, TopLogs};
 use serde::{Deserialize, Serialize};
@@ -94,7 +95,7 @@ fn reply(
     let mut streams = BTreeMap::new();
     let mut bytes = 0;
     for row in rows {
-        budget.check()?;
+        cancellation_point();
         let output = selector.view(&row.stream).and_then(|view| pipeline.run(&row, &view, None));
         let Some(PipelineOutput { line, labels }) = output else { continue };
         let pairs = labels.metadata.iter().chain(&labels.parsed);

@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use oteld_store::model::Signal;
-use oteld_store::scan::{ColumnBatch, Flow, Phase, Predicate, ScanBudget, ScanError, ScanRequest, Vector};
+use oteld_store::scan::{ColumnBatch, Flow, Phase, Predicate, ScanBudget, ScanRequest, Vector};
 
 use super::super::ast::LogQuery;
 use super::super::pipeline::{BatchPlan, Demand, Frame, Pipeline};
@@ -46,11 +46,8 @@ impl<'a> LineSelection<'a> {
             let mut frame = Frame::new(batch, selector, budget)?;
             frame.run(&plan)?;
             if !plan.is_complete {
-                let passes = |(row, view)| {
-                    budget.check().map(|()| pipeline.run(&row, view, projection.as_ref()).is_some())
-                };
-                let mask: Vec<bool> =
-                    frame.rows(projection.as_deref(), true)?.map(passes).collect::<Result<_, ScanError>>()?;
+                let passes = |(row, view)| pipeline.run(&row, view, projection.as_ref()).is_some();
+                let mask: Vec<bool> = frame.rows(projection.as_deref(), true)?.map(passes).collect();
                 frame.retain(&mask);
             }
             drop(timer);

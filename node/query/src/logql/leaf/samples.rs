@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
+use oteld_env::cancellation_point;
 use oteld_store::model::Signal;
 use oteld_store::scan::{Flow, Phase, ScanRequest};
 
@@ -49,7 +50,7 @@ pub(super) fn samples(
             let ids = if sampler.plan.is_complete {
                 sampler.group_vectors(&mut frame, &mut groups)?
             } else {
-                sampler.group_rows(context, &mut frame, &mut groups)?
+                sampler.group_rows(&mut frame, &mut groups)?
             };
             if groups.len() > context.limits.series_max && !request.is_intermediate {
                 return Err(too_many_series(context.limits).into());
@@ -122,17 +123,12 @@ impl<'a> Sampler<'a> {
     }
 
     /// Same as [`Sampler::group_vectors`], with the row interpreter.
-    fn group_rows(
-        &self,
-        context: &LeafContext<'_>,
-        frame: &mut Frame<'a, '_>,
-        groups: &mut Groups<'_>,
-    ) -> Result<Ids, BatchError> {
+    fn group_rows(&self, frame: &mut Frame<'a, '_>, groups: &mut Groups<'_>) -> Result<Ids, BatchError> {
         let mut mask = vec![false; frame.len()];
         let mut ids = Vec::new();
         let mut samples = Vec::new();
         for ((row, view), passes) in frame.rows(self.projection.as_deref(), true)?.zip(&mut mask) {
-            context.budget.check()?;
+            cancellation_point();
             let Some(mut output) = self.pipeline.run(&row, view, self.projection.as_ref()) else { continue };
             let sample = self
                 .unwrap

@@ -6,6 +6,7 @@
 use std::ops::Range;
 
 use bytes::Bytes;
+use oteld_env::cancellation_point;
 use oteld_store::scan::{ColumnBatch, MemoryReservation, ScanError};
 use serde::{Deserialize, Serialize, Serializer};
 
@@ -184,7 +185,7 @@ impl<'a> Windows<'a> {
         let mut samples = 0;
         let mut uncharged = 0;
         self.grid.try_for_each(groups, |group, cells| {
-            budget.check()?;
+            cancellation_point();
             let labels = groups.pairs(group).filter(|(_, value)| !value.is_empty());
             let labels: SeriesLabels = labels.collect();
             let steps = self.partials(cells)?;

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use oteld_env::cancellation_point;
 use oteld_store::scan::{Scalar, ScanError, TextVectorBuilder, Vector};
 
 use super::super::ast::Conversion;
@@ -31,6 +32,7 @@ struct VectorSink<'a> {
 impl LabelSink for VectorSink<'_> {
     #[inline]
     fn wants(&self, key: &str) -> bool {
+        cancellation_point();
         self.labels.iter().any(|(label, _)| may_become(key, label))
     }
 
@@ -58,7 +60,7 @@ fn convert(value: Scalar<'_>, conversion: Conversion) -> Option<f64> {
 impl<'a> Frame<'a, '_> {
     pub(in super::super) fn run(&mut self, plan: &BatchPlan<'a>) -> Result<(), ScanError> {
         for Step { stage, outputs } in &plan.steps {
-            self.budget.check()?;
+            cancellation_point();
             match stage {
                 _ if self.batch.is_empty() => break,
                 CompiledStage::Line(filter) => self.filter_lines(filter)?,
@@ -116,6 +118,7 @@ impl<'a> Frame<'a, '_> {
         filter: &'a CompiledFilter,
         mut active: Vec<bool>,
     ) -> Result<Vec<bool>, ScanError> {
+        cancellation_point();
         let passes = match filter {
             CompiledFilter::Any => return Ok(active),
             CompiledFilter::Matches(matcher) => self.label(&matcher.name)?.map(
@@ -184,7 +187,7 @@ impl<'a> Frame<'a, '_> {
         let mut changed = TextVectorBuilder::new(len);
         let lines = self.lines()?.clone();
         for row in (0..len).filter(|row| is_needed[*row]) {
-            self.budget.check()?;
+            cancellation_point();
             sink.row = row;
             if let Some(line) = parser.run(&scalar_text(lines.get(row)), &mut sink) {
                 changed.set(row, &line);
@@ -249,7 +252,7 @@ impl<'a> Frame<'a, '_> {
         let mut texts = TextVectorBuilder::new(distinct.rows.len());
         let stream = Arc::default();
         for (index, row) in distinct.rows.into_iter().enumerate() {
-            self.budget.check()?;
+            cancellation_point();
             let labels = inputs.iter().filter_map(|(name, label)| {
                 Some(((*name).clone(), scalar_text(Some(label.get(row)?)).into()))
             });

@@ -1,5 +1,7 @@
 //! The `json` and `unpack` stages: fields of a JSON line become labels. The first of equal keys wins.
 
+use oteld_env::cancellation_point;
+
 use super::LabelSink;
 use super::json_scanner::{self, Scanner, text};
 use crate::QueryError;
@@ -72,6 +74,7 @@ fn select(
     let mut values = vec![None; fields.len()];
     if scanner.enter(b'{') {
         while let Ok(Some(key)) = scanner.key() {
+            cancellation_point();
             for ((_, path), value) in fields.iter().zip(&mut values) {
                 if value.is_none() && matches!(&path[0], Step::Key(first) if *first == key) {
                     *value = find(scanner, &path[1..]);
@@ -94,6 +97,7 @@ fn select(
 
 /// Returns the source of the value at `path` within the next value.
 fn find<'a>(mut scanner: Scanner<'a>, path: &[Step]) -> Option<&'a str> {
+    cancellation_point();
     for step in path {
         match step {
             Step::Key(key) if scanner.enter(b'{') => {

@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use oteld_env::cancellation_point;
+
 use super::super::view::{EXTRACTED, Labels, may_become, sanitized};
 use crate::template::LineLabels;
 
@@ -123,6 +125,7 @@ impl LineLabels for RowLabels {
 
 impl LabelSink for RowLabels {
     fn wants(&self, key: &str) -> bool {
+        cancellation_point();
         self.added_bytes <= ADDED_BYTES_MAX
             && self.projection.as_ref().is_none_or(|names| names.iter().any(|name| may_become(key, name)))
     }

@@ -1,8 +1,8 @@
 //! Line filters, and the literals by which they prune pages and skip lines.
 
 use memchr::memmem::Finder;
+use oteld_env::cancellation_point;
 use oteld_store::scan::{ColumnBatch, FormatError, Predicate, TextFilter};
-use regex::Regex;
 use regex_syntax::hir::{Class, Hir, HirKind};
 
 use super::super::ast::{LineFilter, LineOp};
@@ -10,6 +10,7 @@ use super::super::matcher;
 use super::ip::IpRange;
 use super::pattern::LinePattern;
 use crate::QueryError;
+use crate::regexp::Regex;
 
 /// A line filter with its expressions compiled.
 pub(super) struct CompiledLine {
@@ -70,6 +71,7 @@ impl CompiledLine {
 
 impl LineValue {
     fn matches(&self, line: &str) -> bool {
+        cancellation_point();
         match self {
             LineValue::Text(text) => text.find(line.as_bytes()).is_some(),
             LineValue::Regex(regex) => regex.is_match(line),

@@ -2,6 +2,8 @@
 
 use std::borrow::Cow;
 
+use oteld_env::cancellation_point;
+
 use super::LabelSink;
 use super::json_scanner::unescape;
 
@@ -37,6 +39,7 @@ pub(in super::super) fn extract(
         return;
     }
     for (label, wanted) in fields {
+        cancellation_point();
         let value = found.iter().rfind(|(key, _)| key == wanted).map_or("", |(_, value)| value);
         labels.extract(label, value);
     }

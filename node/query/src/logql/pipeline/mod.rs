@@ -24,6 +24,7 @@ use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
+use oteld_env::cancellation_point;
 use oteld_store::model::LogRow;
 
 pub(super) use batch_plan::{BatchPlan, Demand};
@@ -135,7 +136,7 @@ fn compile(stage: &Stage) -> Result<CompiledStage, QueryError> {
         Stage::Pattern(text) => CompiledStage::Parser(Parser::Pattern(Pattern::new(text)?)),
         Stage::Regexp(text) => {
             let regex = matcher::regex(text)?;
-            if regex.capture_names().flatten().next().is_none() {
+            if regex.names().next().is_none() {
                 return Err(QueryError::bad("at least one named capture must be supplied to regexp"));
             }
             CompiledStage::Parser(Parser::Regexp(regex))
@@ -160,6 +161,7 @@ fn compile(stage: &Stage) -> Result<CompiledStage, QueryError> {
 impl CompiledStage {
     /// Runs the stage and returns whether the row passes.
     fn run(&self, line: &mut Cow<'_, str>, time_unix_nano: u64, labels: &mut RowLabels) -> bool {
+        cancellation_point();
         match self {
             CompiledStage::Line(filter) => return filter.matches(line),
             CompiledStage::Filter(filter) => return filter.matches(labels),

@@ -1,12 +1,9 @@
 //! The stages whose only input is the line: parsers and `decolorize`.
 
-use std::borrow::Cow;
-
-use regex::Regex;
-
 use super::super::view::may_become;
 use super::pattern::Pattern;
 use super::{ERROR, ERROR_DETAILS, LabelSink, json, logfmt};
+use crate::regexp::Regex;
 
 pub(super) enum Parser {
     Json(Vec<(String, Vec<json::Step>)>),
@@ -32,17 +29,18 @@ impl Parser {
             }
             Parser::Unpack => return json::unpack(line, labels),
             Parser::Decolorize(regex) => {
-                if let Cow::Owned(text) = regex.replace_all(line, "") {
-                    return Some(text);
+                let mut text = String::new();
+                let mut end = 0;
+                for found in regex.captures_iter(line) {
+                    text.push_str(&line[end..found.range().start]);
+                    end = found.range().end;
                 }
+                return (end > 0).then(|| text + &line[end..]);
             }
             Parser::Pattern(pattern) => pattern.extract(line, labels),
             Parser::Regexp(regex) => {
-                for (name, found) in regex.capture_names().zip(regex.captures(line)?.iter()) {
-                    if let Some(name) = name {
-                        labels.extract(name, found.map_or("", |found| found.as_str()));
-                    }
-                }
+                let found = regex.captures(line)?;
+                found.named().for_each(|(name, text)| labels.extract(name, text));
             }
         }
         None
@@ -66,7 +64,7 @@ impl Parser {
             Parser::Unpack => true,
             Parser::Decolorize(_) => false,
             Parser::Pattern(pattern) => pattern.names().any(supplies),
-            Parser::Regexp(regex) => regex.capture_names().flatten().any(supplies),
+            Parser::Regexp(regex) => regex.names().any(supplies),
         }
     }
 }

@@ -4,6 +4,7 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
+use oteld_env::cancellation_point;
 use xxhash_rust::xxh64::xxh64;
 
 use super::super::ast::{Aggregation, Grouping, Node};
@@ -72,8 +73,8 @@ impl Evaluator<'_> {
         let mut members = Vec::new();
         let mut findings = Findings::default();
         for (labels, group) in groups {
-            self.budget.spend(0, 0)?;
             let step_value = |step: usize| {
+                cancellation_point();
                 members.clear();
                 members.extend(group.iter().filter_map(|column| column.values[step]));
                 let native = || group.iter().filter_map(|column| column.histogram(step));
@@ -108,6 +109,7 @@ impl Evaluator<'_> {
     ) -> Result<BTreeMap<Labels, Vec<Column>>, QueryError> {
         let mut groups: BTreeMap<Labels, Vec<Column>> = BTreeMap::new();
         for column in self.vector(expr, when)? {
+            cancellation_point();
             match groups.entry(grouping.key(&column.labels)) {
                 Entry::Occupied(group) => group.into_mut().push(column),
                 Entry::Vacant(group) => {
@@ -139,6 +141,7 @@ impl Evaluator<'_> {
         }
         let mut columns: Vec<Column> = groups.into_values().flatten().collect();
         for column in &mut columns {
+            cancellation_point();
             let point = (prometheus_hash(&column.labels) >> 11) as f64 / (1_u64 << 53) as f64;
             for (step, ratio) in ratios.iter().enumerate() {
                 let is_kept = if *ratio < 0.0 { point >= 1.0 + ratio } else { point < *ratio };
@@ -168,8 +171,8 @@ impl Evaluator<'_> {
             self.reservation.add(btree_bytes::<String, usize>(1))?;
             let by_value = slots.entry(labels.without(&[label])).or_default();
             for column in group {
-                self.budget.spend(0, 0)?;
                 for step in 0..when.steps() {
+                    cancellation_point();
                     let value = match column.at(step) {
                         Some(Sample::Float(value)) => format_float(value),
                         Some(Sample::Histogram(histogram)) => histogram.to_string(),
@@ -221,6 +224,7 @@ fn limitk(
             group.sort_unstable_by(|a, b| a.labels.cmp(&b.labels));
         }
         for (step, k) in k.iter().enumerate() {
+            cancellation_point();
             let present = group.iter_mut().filter(|column| column.is_at(step));
             present.skip(*k as usize).for_each(|column| column.set(step, None));
         }
@@ -287,6 +291,7 @@ pub(super) fn select_k(op: Aggregation, mut group: Vec<Column>, k: &[f64], when:
         column.histograms = Vec::new();
     }
     for (step, k) in k.iter().enumerate() {
+        cancellation_point();
         let mut present: Vec<(f64, usize)> = group
             .iter()
             .enumerate()

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use oteld_env::cancellation_point;
 use oteld_store::scan::MemoryReservation;
 
 use super::super::ast::{Matching, Operator};
@@ -41,7 +42,6 @@ impl Evaluator<'_> {
                 Value::Vector(set(op, lhs, rhs, matching, when, memory)?)
             }
             (Value::Vector(lhs), Value::Vector(rhs)) => {
-                self.budget.spend(0, 0)?;
                 Value::Vector(matched(op, &lhs, &rhs, matching, when, &mut findings, memory)?)
             }
             _ => {
@@ -166,6 +166,7 @@ pub(super) fn negate(
     memory: &mut MemoryReservation<'_>,
 ) -> Result<Vec<Column>, QueryError> {
     for column in &mut columns {
+        cancellation_point();
         for value in column.values.iter_mut().flatten() {
             *value = -*value;
         }
@@ -207,6 +208,7 @@ fn with_scalar(
         element(op, a, b, value, return_bool)
     };
     for column in &mut vector {
+        cancellation_point();
         if column.histograms.is_empty() && !op.is_trim() {
             for (step, value) in column.values.iter_mut().enumerate() {
                 *value = value.and_then(|value| of(step, value));

@@ -4,6 +4,8 @@
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 
+use oteld_env::cancellation_point;
+
 use super::super::ast::Node;
 use super::super::labels::{Labels, METRIC_NAME};
 use super::super::native::NativeHistogram;
@@ -173,10 +175,10 @@ impl Evaluator<'_> {
         let mut results = Vec::with_capacity(all.len());
         let mut buckets = Vec::new();
         for HistogramSeries { labels, classic, native } in all {
-            self.budget.spend(0, 0)?;
             let mut column = Column::empty(labels.clone(), when.steps(), &mut self.reservation)?;
             let mut findings = Findings::default();
             for (step, value) in column.values.iter_mut().enumerate() {
+                cancellation_point();
                 let distribution =
                     match (present(classic, step, &mut buckets), native.get(step).and_then(Option::as_deref))
                     {

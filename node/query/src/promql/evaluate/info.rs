@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 
 use itertools::Itertools;
+use oteld_env::cancellation_point;
 
 use super::super::ast::{InfoLabels, Node, Shift};
 use super::super::labels::{Labels, METRIC_NAME, Matchers};
@@ -43,7 +44,6 @@ impl Evaluator<'_> {
         let mut enriched = Vec::new();
 
         for column in base {
-            self.budget.spend(0, 0)?;
             // Info series are not themselves enriched.
             if info_metrics.matches_name(name(&column)) {
                 enriched.push(column);
@@ -56,6 +56,7 @@ impl Evaluator<'_> {
             let mut slots: HashMap<Vec<usize>, usize> = HashMap::new();
             let mut key_bytes = 0;
             for step in 0..when.steps() {
+                cancellation_point();
                 let Some(sample) = column.at(step) else { continue };
                 let current = current_infos(target, &agrees, step)?;
                 if current.is_empty() && wanted.required {

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 
 use itertools::Itertools;
+use oteld_env::cancellation_point;
 use oteld_store::scan::MemoryReservation;
 
 use super::super::ast::{Matching, Operator, Side};
@@ -29,6 +30,7 @@ impl Groups {
         let held_before = memory.bytes();
         let mut numbers: HashMap<Labels, usize> = HashMap::new();
         let mut number = |column: &Column| {
+            cancellation_point();
             let next = numbers.len();
             match numbers.entry(matching.key(&column.labels)) {
                 Entry::Occupied(number) => Ok(*number.get()),
@@ -56,6 +58,7 @@ pub(super) fn set(
     let groups = Groups::new(&lhs, &rhs, matching, memory)?;
     let mut present = vec![false; groups.count];
     for step in 0..when.steps() {
+        cancellation_point();
         present.fill(false);
         let (from, by, to, to_groups) = match op {
             Operator::Or => (&lhs, &groups.lhs, &mut rhs, &groups.rhs),
@@ -121,6 +124,7 @@ pub(super) fn matched(
     for step in
         (0..when.steps()).filter(|step| matching.fills() || many.iter().any(|column| column.is_at(*step)))
     {
+        cancellation_point();
         partners.fill(None);
         is_matched.fill(false);
         for index in one.iter().positions(|column| column.is_at(step)) {

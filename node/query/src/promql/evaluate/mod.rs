@@ -30,6 +30,7 @@ mod trim;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
+use oteld_env::cancellation_point;
 use oteld_store::scan::{MemoryReservation, ScanBudget};
 
 use super::ast::{AbsentOf, Node};
@@ -188,7 +189,7 @@ impl<'a> Evaluator<'a> {
 
     /// Evaluates an expression. Recurses once per operator, so it leaves the work to functions with their own frames.
     pub(crate) fn node(&mut self, node: &Node, when: &Timeline) -> Result<Value, QueryError> {
-        self.budget.spend(0, 0)?;
+        cancellation_point();
         let held_before = self.reservation.bytes();
         let value = match node {
             Node::Number(number) => self.per_step(when, |_| *number).map(Value::Scalar),
@@ -280,7 +281,7 @@ impl<'a> Evaluator<'a> {
         kept: &mut Vec<Column>,
         when: &Timeline,
     ) -> Result<(), QueryError> {
-        self.budget.spend(0, 0)?;
+        cancellation_point();
         if column.is_empty() {
             self.reservation.release(column.bytes());
         } else {
@@ -344,6 +345,7 @@ pub(crate) fn map_steps(
     f: impl Fn(usize, f64) -> Option<f64>,
 ) -> Result<Vec<Column>, QueryError> {
     for column in &mut columns {
+        cancellation_point();
         column.histograms = Vec::new();
         for (step, value) in column.values.iter_mut().enumerate() {
             *value = value.and_then(|value| f(step, value));
@@ -354,6 +356,7 @@ pub(crate) fn map_steps(
 
 pub(crate) fn without_names(mut columns: Vec<Column>) -> Result<Vec<Column>, QueryError> {
     for column in &mut columns {
+        cancellation_point();
         column.labels = column.labels.without_metadata();
     }
     merge_duplicates(columns)

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use oteld_env::cancellation_point;
 use oteld_store::scan::MemoryReservation;
 
 use super::super::native::{NativeBucket, NativeHistogram};
@@ -27,6 +28,7 @@ pub(super) fn map_histograms(
 ) -> Vec<Column> {
     let column = |mut column: Column| {
         for (step, histogram) in std::mem::take(&mut column.histograms).into_iter().enumerate() {
+            cancellation_point();
             column.values[step] = histogram.map(|histogram| f(step, &histogram));
         }
         column

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use oteld_env::cancellation_point;
 use oteld_store::scan::MemoryReservation;
 
 use super::super::ast::{Extension, Node, Range, RangeFunction, Shift};
@@ -65,6 +66,7 @@ impl Evaluator<'_> {
 
     pub(super) fn warn_of_quantiles(&mut self, quantiles: &[f64], at: Position) {
         for quantile in quantiles.iter().filter(|q| !(0.0..=1.0).contains(*q)) {
+            cancellation_point();
             self.notes.warn(
                 &format!("quantile value should be between 0 and 1, got {}", format_short(*quantile)),
                 at,

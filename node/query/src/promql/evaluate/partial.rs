@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use foldhash::HashMap;
+use oteld_env::cancellation_point;
 use oteld_store::scan::{MemoryReservation, ScanBudget};
 use serde::{Deserialize, Serialize};
 
@@ -305,18 +306,13 @@ impl Aggregator {
     }
 
     /// Adds the groups of another aggregator, which the caller has already charged.
-    pub(crate) fn merge(
-        &mut self,
-        groups: Vec<Group>,
-        notes: &mut Annotations,
-        budget: &ScanBudget,
-    ) -> Result<(), QueryError> {
+    pub(crate) fn merge(&mut self, groups: Vec<Group>, notes: &mut Annotations) -> Result<(), QueryError> {
         let op = self.op;
         let width = cell::width(self.op);
         let steps = self.steps();
         let mut findings = Findings::default();
         for mut more in groups {
-            budget.check()?;
+            cancellation_point();
 
             // The group may come from another node, so validate its shape before indexing into it.
             let is_valid = more.cells.len() == width * steps

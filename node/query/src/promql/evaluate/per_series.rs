@@ -1,5 +1,6 @@
 //! Evaluates the input of a pushed-down aggregation for one series at a time, reusing its buffers.
 
+use oteld_env::cancellation_point;
 use oteld_store::scan::{MemoryReservation, ScanBudget};
 use serde::{Deserialize, Serialize};
 
@@ -155,6 +156,7 @@ impl<'a> SeriesEvaluator<'a> {
             self.values.extend(select::latest_samples(samples, self.range_ms, *shift, timeline));
         }
         for (index, operation) in self.operations.iter().enumerate() {
+            cancellation_point();
             let mut findings = Findings::default();
             for value in &mut self.values {
                 *value = value.take().and_then(|sample| operation(sample, &mut findings));

@@ -4,6 +4,8 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
+use oteld_env::cancellation_point;
+
 use super::super::ast::{Range, RangeFunction, Shift};
 use super::super::merge::Samples;
 use super::super::native::NativeHistogram;
@@ -252,7 +254,7 @@ pub(super) struct WindowCursor {
 }
 
 impl WindowCursor {
-    /// Returns the window of a step; `None` if it has no samples. `end_ms` must not decrease.
+    /// Returns the window of a step; `None` if it has no samples. `end_ms` must not decrease. A cancellation point.
     #[inline(always)]
     pub(super) fn advance<'s>(
         &mut self,
@@ -268,6 +270,7 @@ impl WindowCursor {
         let first = skip_while(times, self.samples.0, |time_ms| time_ms <= start_ms);
         let after = skip_while(times, self.samples.1, |time_ms| time_ms <= end_ms);
         self.samples = (first, after);
+        cancellation_point();
         if first >= after {
             return None;
         }

@@ -2,6 +2,8 @@
 
 use std::cmp::Ordering;
 
+use oteld_env::cancellation_point;
+
 use super::super::ast::{Aggregation, Node};
 use super::aggregate::rank;
 use super::{Column, Evaluator, Position, Timeline, drop_empty, text};
@@ -28,6 +30,7 @@ impl Evaluator<'_> {
         if function.starts_with("sort_by_label") {
             let names = args[1..].iter().map(text).collect::<Result<Vec<_>, _>>()?;
             columns.sort_unstable_by(|Column { labels: a, .. }, Column { labels: b, .. }| {
+                cancellation_point();
                 let mut orders = names.iter().map(|name| natural_order(a.get(name), b.get(name)));
                 let order = orders.find(|order| order.is_ne()).unwrap_or_else(|| a.cmp(b));
                 if is_descending { order.reverse() } else { order }

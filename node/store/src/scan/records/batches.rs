@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
+use oteld_env::cancellation_point;
+
 use super::dedup::LogDeduplicator;
 use super::prune;
 use super::split_traces::SplitTraces;
@@ -114,7 +116,7 @@ impl<'a> BatchScan<'a> {
         while let Some(((first, _), task)) = queue.tasks.pop_first()
             && first <= self.rank_max
         {
-            sources.budget.check()?;
+            cancellation_point();
             match task {
                 Task::Prune(segment) if segment.is_tiered() => {
                     self.prune_group(&mut queue, first, segment, group_segments)?;
@@ -158,13 +160,13 @@ impl<'a> BatchScan<'a> {
         let others: Vec<_> = others.collect();
         self.prefetch(head);
         for (_, segment) in &others {
-            self.sources.budget.check()?;
+            cancellation_point();
             self.prefetch(segment);
         }
 
         queue.push_chunks(self.request.order, first, self.prune(head)?);
         for (key, segment) in others {
-            self.sources.budget.check()?;
+            cancellation_point();
             // A segment that cannot be read must fail the scan only if the scan reaches it.
             let Ok(chunks) = self.prune(segment) else { break };
             queue.tasks.remove(&key);

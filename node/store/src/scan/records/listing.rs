@@ -1,6 +1,7 @@
 //! Answers name and value listings from the dictionaries of trace segments.
 
 use foldhash::HashSet;
+use oteld_env::cancellation_point;
 
 use crate::column::{Reader, canonical};
 use crate::model::AnyValue;
@@ -27,7 +28,7 @@ pub(crate) fn span_dictionary(
     let mut segments = sources.segments.clone();
     segments.sort_by_key(|segment| !sources.has_whole(segment));
     for segment in segments {
-        sources.budget.check()?;
+        cancellation_point();
         if entries.len() >= ENTRIES_MAX {
             break;
         }

@@ -8,6 +8,7 @@ use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 
 use foldhash::HashSet;
+use oteld_env::cancellation_point;
 use roaring::RoaringBitmap;
 
 use super::selection::{MetricSource, SelectSeries, SeriesIndex};
@@ -161,7 +162,7 @@ impl<'a> Search<'a> {
     }
 
     fn has_point(&mut self, entry: u32) -> Result<bool, ScanError> {
-        self.sources.budget.check()?;
+        cancellation_point();
         match self.source {
             MetricSource::Head(head, filter) => Ok(head.has_point(entry, filter)),
             MetricSource::Segment(segment) if self.sources.has_whole(segment.open) => Ok(true),
@@ -326,7 +327,7 @@ impl Lister<'_, '_> {
 
     fn first_candidate(&mut self, feature: Feature<'_>) -> Result<Option<u32>, ScanError> {
         for list in feature.lists(self.search.index.dictionary()) {
-            self.search.sources.budget.check()?;
+            cancellation_point();
             if !self.needs_list(list) {
                 continue;
             }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use foldhash::HashMap;
 use oteld_env::bound;
+use oteld_env::cancellation_point;
 
 use super::samples::{SampleSet, SeriesSamples};
 use super::selection::{MetricSource, SelectSeries, ShardEntries};
@@ -286,7 +287,7 @@ impl<'a> Pass<'a> {
         } else {
             UNSELECTED
         });
-        self.sources.budget.check()?;
+        cancellation_point();
         self.memory.add(bytes).map(|()| slot)
     }
 

@@ -3,6 +3,8 @@
 use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 
+use oteld_env::cancellation_point;
+
 use crate::column::canonical::{dedup_rows, point_supersedes};
 use crate::model::{Exemplar, Point, Series};
 use crate::page::{Cell, HistogramRun, Samples, ValueRef};
@@ -184,7 +186,7 @@ impl SampleSet {
         let mut merged = Samples::default();
         let mut memory = budget.reservation();
         for runs in self.runs.chunk_by(|a, b| a.slot == b.slot) {
-            budget.check()?;
+            cancellation_point();
             let series = &series[runs[0].slot as usize];
             let is_ascending = is_ascending(chunks, runs);
             let found = match runs {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use oteld_env::cancellation_point;
 use parking_lot::RwLockReadGuard;
 use roaring::{MultiOps, RoaringBitmap};
 
@@ -72,7 +73,7 @@ impl<'a> Sources<'a> {
 
     /// Opens a head or segment. Blocks while the head catches up, or the segment's dictionary is read.
     pub(super) fn metric_source(&self, index: usize) -> Result<MetricSource<'a>, ScanError> {
-        self.budget.check()?;
+        cancellation_point();
         let Some(pinned) = self.buckets.get(index) else {
             let segment = self.segments[index - self.buckets.len()];
             return segment.read().map(MetricSource::Segment).map_err(in_segment(segment));
@@ -273,7 +274,7 @@ impl<'a> SeriesIndex<'a> {
             {
                 break;
             }
-            sources.budget.check()?;
+            cancellation_point();
             let matching = self.union(lists.into_iter())? | self.with_several(&keys)?;
             candidates = Some(match candidates {
                 Some(candidates) => candidates & matching,

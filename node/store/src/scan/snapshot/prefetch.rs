@@ -7,6 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::iter::once;
 use std::ops::Range;
 
+use oteld_env::cancellation_point;
+
 use super::{PageRef, ScanChunk, Sources};
 use crate::page::{ColumnBatch, ColumnRole};
 use crate::scan::ScanError;
@@ -147,8 +149,10 @@ pub(crate) fn prefetch_columns<'p, 'a: 'p>(
             None => segments.push((page.segment, ranges)),
         }
     }
-    // A prefetch can block, so a cancelled scan must not finish the list.
-    let segments = segments.iter().take_while(|_| sources.budget.check().is_ok());
-    segments.for_each(|(segment, ranges)| segment.prefetch(ranges));
+    for (segment, ranges) in &segments {
+        // A prefetch can block.
+        cancellation_point();
+        segment.prefetch(ranges);
+    }
     count
 }

@@ -9,6 +9,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use foldhash::HashMap;
 use oteld_env::DiskFile;
+use oteld_env::cancellation_point;
 
 use super::overlaps::Overlaps;
 use super::pin::LogPartition;
@@ -322,7 +323,7 @@ impl<'a> Sources<'a> {
 
     /// Opens a chunk that has already been charged to the scan budget.
     fn open_again<'p>(&self, chunk: &'p ScanChunk<'_>) -> Result<OpenPage<'p>, ScanError> {
-        self.budget.check()?;
+        cancellation_point();
         match chunk {
             ScanChunk::Parts(parts) => parts.batch.open(&parts.parts).map_err(chunk.corrupt()),
             ScanChunk::Page(page) => {
@@ -395,7 +396,7 @@ impl<'a> Sources<'a> {
         let mut prefetch = self.start_prefetch();
         for segment in self.segments.iter().filter(|segment| self.has_whole(segment)) {
             prefetch.next();
-            self.budget.check()?;
+            cancellation_point();
             read(segment)?
                 .streams(&self.scope.tenant, self.shards(segment))
                 .for_each(|stream| add(&mut found, stream));

@@ -6,23 +6,25 @@
 //! a word start). Patterns are therefore parsed with Go's rules and translated to an unambiguous subset of
 //! the crate's syntax.
 
+mod search;
+
 use std::fmt::Write;
 
 /// Escapes text, so that it matches only itself in both syntaxes.
 pub use regex::escape;
-use regex::{Regex, RegexBuilder};
 
+pub use self::search::{Captures, Regex};
 use crate::{QueryError, QueryErrorKind};
-
-/// Base size limit of a compiled regular expression, extended by [`COMPILED_BYTES_EACH`] per pattern byte. A
-/// query holds all its expressions in memory at once, on the front node and on each storage node.
-const COMPILED_BYTES_MAX: usize = 1 << 20;
-
-/// Additional compiled size allowed per pattern byte, so that long alternations of literals still compile.
-const COMPILED_BYTES_EACH: usize = 256;
 
 /// Maximum number of regular expressions in a query.
 const EXPRESSIONS_MAX: usize = 256;
+
+/// Maximum number of large classes, such as `\pL` or `[\S\s]`, in an expression that ignores case. Folding the case of
+/// each takes milliseconds, and cannot be cancelled.
+const FOLDED_CLASSES_MAX: usize = 32;
+
+/// A range of more characters is a large class.
+const SMALL_RANGE_MAX: u32 = 4096;
 
 /// Maximum repeat count in `{n,m}`, as in Go.
 const REPEAT_MAX: u32 = 1000;
@@ -57,21 +59,8 @@ pub(crate) fn check_count(query: &str) -> Result<(), QueryError> {
     Err(QueryError::new(QueryErrorKind::Limit, message))
 }
 
-/// Compiles a pattern in the `regex` crate's syntax, with a size limit.
-pub(crate) fn build(syntax: &str) -> Result<Regex, regex::Error> {
-    let bytes_max = COMPILED_BYTES_MAX + COMPILED_BYTES_EACH * syntax.len();
-    RegexBuilder::new(syntax).size_limit(bytes_max).build()
-}
-
 fn compile(pattern: &str, syntax: &str) -> Result<Regex, QueryError> {
-    build(syntax).map_err(|error| {
-        let reason = match error {
-            regex::Error::CompiledTooBig(_) => "expression too large".to_owned(),
-            // The last line has the reason; earlier lines quote the translated pattern.
-            other => other.to_string().lines().last().unwrap_or_default().trim().to_owned(),
-        };
-        syntax_error(&reason, pattern)
-    })
+    Regex::new(syntax).map_err(|reason| syntax_error(&reason, pattern))
 }
 
 /// Creates a syntax error in Go's message format.
@@ -81,7 +70,8 @@ fn syntax_error(reason: &str, part: &str) -> QueryError {
 
 /// Translates a pattern from Go's syntax to the `regex` crate's.
 fn translated(pattern: &str) -> Result<String, QueryError> {
-    let mut reader = Reader { rest: pattern, out: String::with_capacity(pattern.len() + 16), depth: 0 };
+    let mut reader =
+        Reader { rest: pattern, out: String::with_capacity(pattern.len() + 16), ..Reader::default() };
     // The preceding repetition operator, if any. Go rejects nested repetition such as `a**`.
     let mut repeated: Option<&str> = None;
     while let Some(c) = reader.rest.chars().next() {
@@ -111,14 +101,23 @@ fn translated(pattern: &str) -> Result<String, QueryError> {
     if reader.depth > 0 {
         return Err(syntax_error("missing closing )", pattern));
     }
+    if reader.ignores_case && reader.large_classes > FOLDED_CLASSES_MAX {
+        let reason =
+            format!("expression too large: it ignores the case of over {FOLDED_CLASSES_MAX} large classes");
+        return Err(syntax_error(&reason, pattern));
+    }
     Ok(reader.out)
 }
 
+#[derive(Default)]
 struct Reader<'a> {
     rest: &'a str,
     out: String,
     /// Number of unclosed groups.
     depth: usize,
+    /// Whether any part of the pattern ignores case.
+    ignores_case: bool,
+    large_classes: usize,
 }
 
 /// A decoded escape sequence.
@@ -229,6 +228,7 @@ impl<'a> Reader<'a> {
         let once = |flags: &str| "imsU".chars().filter(|flag| flags.contains(*flag)).collect::<String>();
         let off = off.map(once).unwrap_or_default();
         let on: String = once(on).chars().filter(|flag| !off.contains(*flag)).collect();
+        self.ignores_case |= on.contains('i');
         let minus = if off.is_empty() { "" } else { "-" };
         if text.ends_with(':') {
             write!(self.out, "(?{on}{minus}{off}:").expect("writing to a String");
@@ -264,6 +264,7 @@ impl<'a> Reader<'a> {
     }
 
     fn unicode(&mut self, negated: bool, name: &str) {
+        self.large_classes += 1;
         let p = if negated { 'P' } else { 'p' };
         write!(self.out, "\\{p}{{{name}}}").expect("writing to a String");
     }
@@ -353,6 +354,7 @@ impl<'a> Reader<'a> {
                 if !POSIX.contains(&name.trim_start_matches('^')) || name.starts_with("^^") {
                     return Err(syntax_error("invalid character class range", named));
                 }
+                self.large_classes += usize::from(name.starts_with('^'));
                 self.out.push_str(named);
                 continue;
             }
@@ -360,6 +362,7 @@ impl<'a> Reader<'a> {
             let from = self.rest;
             let low = match self.class_char().ok_or_else(unclosed)?? {
                 Escaped::Class(class) => {
+                    self.large_classes += usize::from(class.starts_with("[^"));
                     self.out.push_str(class);
                     continue;
                 }
@@ -418,6 +421,7 @@ impl<'a> Reader<'a> {
         let low = if (SURROGATES.0..=SURROGATES.1).contains(&low) { SURROGATES.1 + 1 } else { low };
         let high = if (SURROGATES.0..=SURROGATES.1).contains(&high) { SURROGATES.0 - 1 } else { high };
         if low <= high {
+            self.large_classes += usize::from(high - low >= SMALL_RANGE_MAX);
             write!(self.out, "\\x{{{low:X}}}-\\x{{{high:X}}}").expect("writing to a String");
         }
     }
@@ -538,6 +542,20 @@ mod tests {
             assert!(error.message.starts_with("error parsing regexp: "), "{}", error.message);
             assert!(error.message.contains(reason), "{pattern}: {}", error.message);
         }
+    }
+
+    #[test]
+    fn only_large_classes_that_ignore_case_are_limited() {
+        for class in [r"\pN", r"[\D_]", r"[[:^alpha:]_]", r"[\x{100}-\x{FFFF}]"] {
+            let pattern = |flags: &str, count| format!("{flags}{}", class.repeat(count));
+            assert!(
+                translated(&pattern("(?i)", FOLDED_CLASSES_MAX)).is_ok()
+                    && translated(&pattern("", 100)).is_ok()
+            );
+            let error = translated(&pattern("(?i)", FOLDED_CLASSES_MAX + 1)).expect_err(class);
+            assert!(error.message.contains("expression too large"), "{}", error.message);
+        }
+        assert!(anywhere(&format!("(?i){}", r#"\S+ [^"]\w"#.repeat(100))).is_ok());
     }
 
     proptest! {
