@@ -1,5 +1,7 @@
 //! Metrics (opentelemetry/proto/metrics/v1).
 
+use std::collections::HashMap;
+use std::ops::Range;
 use std::sync::Arc;
 
 use oteld_store::batch::{CacheMiss, SeriesRef};
@@ -19,6 +21,7 @@ type MetricRows = Vec<MetricRow<SeriesRef>>;
 /// Reads an `ExportMetricsServiceRequest`.
 pub(super) fn decode(decoder: &mut Decoder<'_>, mut reader: Reader<'_>) -> Result<MetricRows, DecodeError> {
     let mut rows = Vec::new();
+    let mut deltas = Vec::new();
     while let Some(key) = reader.key()? {
         if key.number != 1 {
             reader.skip(key)?;
@@ -26,10 +29,46 @@ pub(super) fn decode(decoder: &mut Decoder<'_>, mut reader: Reader<'_>) -> Resul
         }
         decoder.resource_group(reader.message(key)?, |decoder, origin, items| {
             let origin_hash = xxh3_128(&origin_bytes(&origin.resource, &origin.scope));
-            items.into_iter().try_for_each(|item| decoder.metric(&mut rows, origin, origin_hash, item))
+            for item in items {
+                let first = rows.len();
+                if decoder.metric(&mut rows, origin, origin_hash, item)? == Temporality::Delta {
+                    decoder.push(&mut deltas, first..rows.len())?;
+                }
+            }
+            Ok(())
         })?;
     }
+    let points: usize = deltas.iter().map(Range::len).sum();
+    decoder.ticket.charge(2 * points * size_of::<((u64, u64), u64)>())?;
+    let mut times = DeltaTimes(HashMap::with_capacity(points));
+    for row in deltas.into_iter().flatten() {
+        let MetricRow { series, point } = &mut rows[row];
+        point.time_unix_nano = times.take(series.short_id(), point.time_unix_nano);
+    }
     Ok(rows)
+}
+
+/// The times that the delta points of a request occupy, by series. Each maps to a later time before which none is free.
+///
+/// A store keeps one point per series and time, but the deltas of one request are never retries of each other. They get
+/// consecutive nanoseconds, and PromQL adds up those of one millisecond. A retry of the request gets the same times.
+#[derive(Default)]
+struct DeltaTimes(HashMap<(u64, u64), u64>);
+
+impl DeltaTimes {
+    /// Occupies the first free time from `time_unix_nano` on, and returns it.
+    fn take(&mut self, series: u64, mut time_unix_nano: u64) -> u64 {
+        let mut free = time_unix_nano;
+        while let Some(later) = self.0.get(&(series, free)).filter(|later| **later > free) {
+            free = *later;
+        }
+        // Shorten the chain, so that a crowded time takes few steps.
+        while time_unix_nano < free {
+            time_unix_nano = self.0.insert((series, time_unix_nano), free).unwrap_or(free);
+        }
+        self.0.insert((series, free), free.saturating_add(1));
+        free
+    }
 }
 
 /// A `Metric` message. Its descriptor is decoded only if a series is not cached or a point is rejected.
@@ -74,13 +113,14 @@ impl Data<'_> {
 }
 
 impl Decoder<'_> {
+    /// Appends the points of a metric to `rows`, and returns their temporality.
     fn metric(
         &mut self,
         rows: &mut MetricRows,
         origin: &Origin,
         origin_hash: u128,
         message: Reader<'_>,
-    ) -> Result<(), DecodeError> {
+    ) -> Result<Temporality, DecodeError> {
         let mut reader = message;
         let mut hash = origin_hash;
         let mut data = None::<Data<'_>>;
@@ -105,12 +145,14 @@ impl Decoder<'_> {
         let kind = data.as_ref().map_or(MetricKind::Gauge, Data::kind);
         let hash = self.chain(hash, 0, &kind_code(kind));
         let mut metric = LazyMetric { origin, message, kind, hash, decoded: None };
-        match data {
+        let temporality = data.as_ref().map_or(Temporality::Unspecified, |data| data.temporality);
+        let decoded = match data {
             Some(data) if !data.points.is_empty() => self.points(rows, &mut metric, data),
             // A malformed descriptor must still fail the request.
             Some(_) => self.descriptor(&mut metric).map(drop),
             None => self.reject(&mut metric, Reason::MetricData, 0),
-        }
+        };
+        decoded.map(|()| temporality)
     }
 
     /// Extends `hash` by a field.
@@ -231,5 +273,27 @@ fn temporality(number: i32) -> Temporality {
         1 => Temporality::Delta,
         2 => Temporality::Cumulative,
         _ => Temporality::Unspecified,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn each_delta_gets_the_next_free_time_of_its_series() {
+        // Every sequence of five points, with two series and four times.
+        for sequence in 0..1_u64 << 15 {
+            let mut times = DeltaTimes::default();
+            let mut taken = BTreeSet::new();
+            for point in (0..5).map(|index| sequence >> (3 * index)) {
+                let series = point & 1;
+                let time = point >> 1 & 3;
+                let expected = (time..time + 5).find(|time| taken.insert((series, *time)));
+                assert_eq!(Some(times.take(series, time)), expected);
+            }
+        }
     }
 }

@@ -114,6 +114,8 @@ pub(crate) enum Node {
 pub(crate) struct InfoLabels {
     /// The matchers on the names of the info metrics.
     pub(crate) metrics: Vec<Matcher>,
+    /// The matchers on their other labels.
+    pub(crate) data: Vec<Matcher>,
     /// Names of the labels to add; empty means all.
     pub(crate) names: Vec<String>,
     /// Whether series without a matching info series are dropped.

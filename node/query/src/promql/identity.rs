@@ -16,11 +16,12 @@ use oteld_store::scan::MemoryReservation;
 use super::LeafSeries;
 use super::labels::{Labels, label_bytes};
 use super::translate::{INSTANCE, SCOPE_NAME};
+use super::writers::assign_lanes;
 use crate::QueryError;
 
 /// The label that distinguishes concurrent streams with equal labels. Its value lists the resource or scope
 /// attributes that differ, as in `room=a`. If none differ, as for the point attributes `user.id=1` and
-/// `user_id=1`, it holds the stream's id.
+/// `user_id=1`, it holds the stream's id. It also numbers the concurrent writers of one stream, as in `writer=2`.
 pub(crate) const STREAM_LABEL: &str = "otel_stream";
 
 /// The label of the promoted attribute `service.version`.
@@ -58,8 +59,8 @@ pub(crate) fn disambiguate(
     sources: &[Labels],
     memory: &mut MemoryReservation<'_>,
 ) -> Result<bool, QueryError> {
-    let colliding = collisions(series, sources);
-    if colliding.is_empty() {
+    let (colliding, writers) = collisions(series, sources);
+    if colliding.is_empty() && writers.is_empty() {
         return Ok(false);
     }
     // The same sources usually collide in many metrics.
@@ -77,9 +78,12 @@ pub(crate) fn disambiguate(
             }
         }
     }
-    for index in collisions(series, sources).into_iter().flatten() {
+    for index in collisions(series, sources).0.into_iter().flatten() {
         let id = format!("{:016x}", series[index].stream);
         extend_stream_label(&mut series[index].labels, "id", &id, memory)?;
+    }
+    for (index, lane) in writers {
+        extend_stream_label(&mut series[index].labels, "writer", &(lane + 1).to_string(), memory)?;
     }
     Ok(true)
 }
@@ -101,17 +105,28 @@ fn extend_stream_label(
     Ok(())
 }
 
-/// Returns the groups of streams that have equal labels but cannot be merged into one series, as indexes.
-fn collisions(series: &[LeafSeries], sources: &[Labels]) -> Vec<Vec<usize>> {
+/// Returns the groups of streams that have equal labels but cannot be merged into one series, as indexes. Also returns
+/// the index and the lane of each series whose stream has concurrent writers.
+fn collisions(series: &[LeafSeries], sources: &[Labels]) -> (Vec<Vec<usize>>, Vec<(usize, usize)>) {
     let mut by_labels: HashMap<&Labels, Vec<usize>> = HashMap::with_capacity(series.len());
     for (index, one) in series.iter().enumerate().filter(|(_, one)| !one.is_synthesized()) {
         by_labels.entry(&one.labels).or_default().push(index);
     }
-    let collides = |group: &Vec<usize>| {
-        let labels = &series[group[0]].labels;
-        group.len() > 1 && !spans(series, group).is_sorted_by(|a, b| a.precedes(b, labels, sources))
-    };
-    by_labels.into_values().filter(collides).collect()
+    let mut colliding = Vec::new();
+    let mut writers = Vec::new();
+    for (labels, mut group) in by_labels.into_iter().filter(|(_, group)| group.len() > 1) {
+        group.sort_by_key(|index| series[*index].stream);
+        for stream in group.chunk_by(|a, b| series[*a].stream == series[*b].stream) {
+            let lanes = assign_lanes(&Vec::from_iter(stream.iter().map(|index| series[*index].writers)));
+            if lanes.iter().any(|lane| *lane > 0) {
+                writers.extend(stream.iter().copied().zip(lanes));
+            }
+        }
+        if !spans(series, &group).is_sorted_by(|a, b| a.precedes(b, labels, sources)) {
+            colliding.push(group);
+        }
+    }
+    (colliding, writers)
 }
 
 /// Returns the stale markers that end series whose instance was deployed with another version, as (index into

@@ -6,6 +6,7 @@ use oteld_store::model::metric::FLAG_NO_RECORDED_VALUE;
 use oteld_store::scan::SeriesSamples;
 
 use super::Windows;
+use super::writers::is_cumulative;
 
 const NANOS_PER_MS: u64 = 1_000_000;
 
@@ -18,6 +19,7 @@ pub(crate) fn millis(time_unix_nano: u64) -> i64 {
 pub(super) struct Instants<'a> {
     windows: &'a Windows,
     delta: bool,
+    is_cumulative: bool,
     found: SeriesSamples<'a>,
     /// The end of the most recent result of [`Instants::regular_after`].
     regular_end: usize,
@@ -34,7 +36,13 @@ pub(super) struct Instant {
 
 impl<'a> Instants<'a> {
     pub(super) fn new(found: SeriesSamples<'a>, windows: &'a Windows, delta: bool) -> Self {
-        Instants { windows, delta, found, regular_end: 0 }
+        Instants {
+            windows,
+            delta,
+            is_cumulative: is_cumulative(found.series.metric.kind),
+            found,
+            regular_end: 0,
+        }
     }
 
     /// Returns `None` if the query does not need the point at `row`.
@@ -52,8 +60,21 @@ impl<'a> Instants<'a> {
         // A start time equal to the point's time means that the start is unknown.
         let began = previous_ms < start_ms && start_ms < time_ms;
         let gap_ms = (delta && began).then_some(start_ms);
-        let birth_ms = (!delta && began && start_ms >= windows.start_ms()).then_some(start_ms);
+        // A counter can restart at the very time of the previous point, but a birth must follow that point.
+        let is_adjacent = self.is_cumulative && start_ms == previous_ms && self.restarts_at(row);
+        let birth_ms = ((!delta && began) || is_adjacent).then_some(start_ms + i64::from(is_adjacent));
+        let birth_ms = birth_ms.filter(|birth_ms| (windows.start_ms()..time_ms).contains(birth_ms));
         Some(Instant { time_ms, gap_ms, birth_ms })
+    }
+
+    /// Returns whether the point at `row` has another start time than a previous point whose start time is known. This is
+    /// the rule of `isStartTimestampReset` in Prometheus 3.15.
+    fn restarts_at(&self, row: usize) -> bool {
+        let starts = self.found.start_times_unix_nano;
+        row.checked_sub(1).is_some_and(|previous| {
+            starts[row] != starts[previous]
+                && (1..self.found.times_unix_nano[previous]).contains(&starts[previous])
+        })
     }
 
     /// Returns the regular points that directly follow the needed point at `row`. A *regular* point is needed, is in a
@@ -72,7 +93,14 @@ impl<'a> Instants<'a> {
                         & (start <= previous)
                         & (**flags & FLAG_NO_RECORDED_VALUE == 0)
                 };
-                self.regular_end += times.iter().zip(&times[1..]).zip(rest).take_while(is_regular).count();
+                let mut regular = times.iter().zip(&times[1..]).zip(rest);
+                // A cumulative point with another start time may follow a restart.
+                let first_start = found.start_times_unix_nano[row];
+                let is_delta_or_gauge = !self.is_cumulative;
+                let ends_run = |point: ((&u64, &u64), (&u64, &u32))| {
+                    !(is_regular(&point) & (is_delta_or_gauge | (*point.1.0 == first_start)))
+                };
+                self.regular_end += regular.position(ends_run).unwrap_or(times.len() - 1);
             }
         }
         row + 1..self.regular_end

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use foldhash::HashMap;
 use oteld_store::model::{Metric, Resource, Scope, Series, Signal, Window};
 use oteld_store::scan::{
-    ScanBudget, ScanScope, SelectSeries, SeriesPredicate, SeriesSamples, ha_deduplicated_samples,
+    PointProjection, ScanBudget, ScanScope, SelectSeries, SeriesPredicate, SeriesSamples, select_ha_replicas,
 };
 
 use super::families::{Families, Family};
@@ -21,6 +21,7 @@ use super::samples::{PART_LABELS, Parts};
 use super::series_labels::{LabelReader, SeriesLabels, StoredLabels, stream_of};
 use super::streaming::{LabelHasher, PartialAggregate, StreamingAggregation};
 use super::translate::{TARGET_INFO, source_labels};
+use super::writers::{Extent, each_lane, mixed_writers_warning};
 use super::{LeafSeries, SamplesReply, SamplesRequest, Selector, describe, samples, target_info};
 use crate::footprint::grow;
 use crate::{LeafContext, QueryError, QueryErrorKind};
@@ -204,8 +205,17 @@ impl SeriesCollector<'_> {
         &mut self,
         found: &Series,
         labels: &SeriesLabels<'_>,
+        writers: Extent,
         samples: &mut LeafSeries,
     ) -> Result<(), QueryError> {
+        if self.selector.access.is_counter() {
+            self.warnings.extend(mixed_writers_warning(
+                found,
+                labels.derived,
+                samples,
+                &self.selector.windows,
+            ));
+        }
         if let Some(aggregation) = &mut self.aggregation
             && aggregation.add(found, labels, samples)?
         {
@@ -220,7 +230,7 @@ impl SeriesCollector<'_> {
         let source = self.sources.intern(found, budget)?;
         budget.reserve(labels.bytes() + samples.heap_bytes())?;
         grow(&mut self.series, 1, budget)?;
-        self.series.push(LeafSeries { labels, stream, source, ..samples.to_wire() });
+        self.series.push(LeafSeries { labels, stream, source, writers, ..samples.to_wire() });
         Ok(())
     }
 
@@ -230,12 +240,13 @@ impl SeriesCollector<'_> {
         &mut self,
         found: &SeriesSamples<'_>,
         labels: &SeriesLabels<'_>,
+        writers: Extent,
         samples: &mut LeafSeries,
     ) -> Result<(), QueryError> {
         if self.selector.access == Access::StartTime {
             samples::use_start_times(found, samples);
         }
-        self.add(found.series, labels, samples)
+        self.add(found.series, labels, writers, samples)
     }
 
     /// Adds the series derived from the rollups of a stored series, followed by its raw points if it has any.
@@ -258,12 +269,14 @@ impl SeriesCollector<'_> {
         if let Some(raw) = raw.filter(|raw| samples::is_marker(raw, 0)) {
             self.add_leading_marker(series, &stored, raw.times_unix_nano[0])?;
         }
-        for (derived, mut samples) in history.read(names, raw, is_selected, self.selector, &mut scratch)? {
+        for (derived, mut samples) in
+            history.read(names, raw, is_selected, self.selector, (self.context.budget, &mut scratch))?
+        {
             if rollup::restrict(&mut samples, self.selector, &mut scratch)? {
                 self.warnings.insert(rollup::APPROXIMATE.to_owned());
             }
             if !samples.times.is_empty() {
-                self.add(series, &SeriesLabels { stored, derived: &derived }, &mut samples)?;
+                self.add(series, &SeriesLabels { stored, derived: &derived }, samples.writers, &mut samples)?;
             }
         }
         Ok(())
@@ -390,23 +403,33 @@ fn select_scalars(
     let windows = &selected.selector.windows;
     let matcher = filter.matcher;
     let mut samples = LeafSeries::default();
-    let mut result = Ok(());
-    ha_deduplicated_samples(selected.context.scan, scope, budget, filter, |found| {
+    let is_counter = selected.selector.access.is_counter();
+    let scan = selected.context.scan;
+    let mut add = |found: SeriesSamples<'_>| {
+        let selection = select_ha_replicas(&found, is_counter, budget)?;
+        let found = selection.as_ref().map_or(found, |selection| selection.samples());
         if let Some(history) = histories.remove(found.series.id) {
-            result = selected.add_history(&mut matcher.borrow_mut(), &history, Some(&found));
-            return flow(&result);
+            return selected.add_history(&mut matcher.borrow_mut(), &history, Some(&found));
         }
         let SeriesMatcher { families, labels, .. } = &mut *matcher.borrow_mut();
         let stored = labels.of(found.series);
-        let mut scratch = budget.reservation();
-        result = samples::extract_scalars(&found, windows, &mut samples, &mut scratch);
-        if result.is_ok() && samples::is_marker(&found, 0) {
-            result = selected.add_leading_marker(found.series, &stored, found.times_unix_nano[0]);
+        if samples::is_marker(&found, 0) {
+            selected.add_leading_marker(found.series, &stored, found.times_unix_nano[0])?;
         }
-        if result.is_ok() && !samples.times.is_empty() {
-            let labels = SeriesLabels { stored, derived: &families.of(&found.series.metric).name };
-            result = selected.add_raw(&found, &labels, &mut samples);
-        }
+        let labels = SeriesLabels { stored, derived: &families.of(&found.series.metric).name };
+        each_lane(&found, budget, |lane, writers| {
+            let mut scratch = budget.reservation();
+            samples::extract_scalars(lane, windows, &mut samples, &mut scratch)?;
+            if samples.times.is_empty() {
+                Ok(())
+            } else {
+                selected.add_raw(lane, &labels, Extent::of(writers), &mut samples)
+            }
+        })
+    };
+    let mut result = Ok(());
+    scan.samples(scope, budget, PointProjection::Values, filter, &mut |found| {
+        result = add(found);
         flow(&result)
     })?;
     result
@@ -439,13 +462,15 @@ fn select_distributions(
         selected.warnings.extend(without_buckets.as_deref().map(bucket_warning));
         let stored = labels.of(series);
         let is_selected = |derived: &Labels| matches_part(matchers, &SeriesLabels { stored, derived });
-        let mut scratch = budget.reservation();
-        result = parts.extract(names, &found, is_selected, windows, &mut scratch).and_then(|()| {
-            if samples::is_marker(&found, 0) {
-                selected.add_leading_marker(series, &stored, found.times_unix_nano[0])?;
-            }
+        if samples::is_marker(&found, 0) {
+            result = selected.add_leading_marker(series, &stored, found.times_unix_nano[0]);
+            flow(&result)?;
+        }
+        result = each_lane(&found, budget, |lane, writers| {
+            let mut scratch = budget.reservation();
+            parts.extract(names, lane, is_selected, windows, &mut scratch)?;
             parts.selected().try_for_each(|(derived, samples)| {
-                selected.add_raw(&found, &SeriesLabels { stored, derived }, samples)
+                selected.add_raw(lane, &SeriesLabels { stored, derived }, Extent::of(writers), samples)
             })
         });
         flow(&result)

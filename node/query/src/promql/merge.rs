@@ -42,6 +42,8 @@ pub(crate) struct Series {
     pub(crate) omitted: Vec<OmittedSamples>,
     /// Whether this is a `target_info` series derived from a resource, and not a stored series.
     pub(crate) is_synthesized: bool,
+    /// The resource and scope labels of the series' streams. Empty unless the query calls `info()`.
+    pub(crate) sources: Vec<Arc<Labels>>,
 }
 
 /// A borrowed view of a series' samples, with the same fields as [`Series`].
@@ -120,9 +122,12 @@ pub(crate) fn merge(
     markers.sort_unstable();
     all.iter_mut().flatten().try_for_each(|series| insert_markers(series, &markers, memory))?;
     let mut merged = MergedReplies { warnings, ..MergedReplies::default() };
+    let has_info = selectors.iter().any(|selector| selector.is_for_info);
+    let shared = Vec::from_iter(sources.iter().filter(|_| has_info).cloned().map(Arc::new));
+    memory.add(shared.iter().map(|labels| size_of::<[Labels; 2]>() + labels.shallow_bytes()).sum())?;
     for (selector, mut series) in selectors.iter().zip(all) {
         merged.has_collisions |= identity::disambiguate(&mut series, &sources, memory)?;
-        merged.selected.push(merge_selector(selector, series, &sources, memory)?);
+        merged.selected.push(merge_selector(selector, series, &sources, &shared, memory)?);
     }
     Ok(merged)
 }
@@ -156,11 +161,13 @@ fn insert_marker(
     Ok(())
 }
 
-/// Sorts the series of one selector by labels and merges the series with equal labels.
+/// Sorts the series of one selector by labels and merges the series with equal labels. `shared_sources` is a
+/// copy of `sources` if the series must keep theirs, and otherwise empty.
 fn merge_selector(
     selector: &Selector,
     mut all: Vec<LeafSeries>,
     sources: &[Labels],
+    shared_sources: &[Arc<Labels>],
     memory: &mut MemoryReservation<'_>,
 ) -> Result<Vec<Series>, QueryError> {
     if selector.ends_old_versions {
@@ -176,22 +183,23 @@ fn merge_selector(
         let labels = std::mem::take(&mut first.labels);
         let mut parts = vec![first];
         parts.extend(std::iter::from_fn(|| all.next_if(|next| next.labels == labels)));
-        if parts.len() > 1 {
-            let scratch = INTERLEAVE_SAMPLE_BYTES * parts.iter().map(|part| part.times.len()).sum::<usize>();
-            memory.add(scratch)?;
-            series.push(merge_series(labels, parts, memory)?);
-            memory.release(scratch);
-        } else {
-            series.push(merge_series(labels, parts, memory)?);
-        }
+        let stored = parts.iter().filter(|part| !part.is_synthesized());
+        let own = Vec::from_iter(stored.filter_map(|part| shared_sources.get(part.source as usize).cloned()));
+        let interleaved = parts.iter().filter(|_| parts.len() > 1).map(|part| part.times.len());
+        let scratch = INTERLEAVE_SAMPLE_BYTES * interleaved.sum::<usize>();
+        memory.resize(memory.bytes() + scratch + own.capacity() * size_of::<Arc<Labels>>())?;
+        series.push(Series { sources: own, ..merge_series(labels, parts, memory)? });
+        memory.release(scratch);
     }
-    if selector.whole_targets {
+    if selector.whole_targets && !selector.is_for_info {
         target_info::keep_newest(&mut series);
         let matchers = Matchers::new(&selector.matchers)?;
         series.retain(|one| !one.is_synthesized || matchers.matches(&one.labels));
     }
     let deferred = Matchers::new(&selector.deferred)?;
-    series.retain(|one| deferred.matches_either_name(&one.labels));
+    series.retain(|one| {
+        (selector.is_for_info && one.is_synthesized) || deferred.matches_either_name(&one.labels)
+    });
     Ok(series)
 }
 
@@ -212,7 +220,17 @@ fn merge_series(
     if is_synthesized {
         target_info::keep_last_per_interval(&mut times, &mut values);
     }
-    Ok(Series { labels, delta, times, values, histograms, births, omitted, is_synthesized })
+    Ok(Series {
+        labels,
+        delta,
+        times,
+        values,
+        histograms,
+        births,
+        omitted,
+        is_synthesized,
+        sources: Vec::new(),
+    })
 }
 
 /// Merges series of the same temporality by timestamp. `parts` must not be empty.

@@ -6,7 +6,7 @@
 //! computed on the storage nodes (module `push_down`).
 //!
 //! Differences from a Prometheus that receives the same metrics:
-//! - Streams that Prometheus would mix into one series stay separate (module `identity`).
+//! - Streams that Prometheus would mix into one series stay separate (modules `identity` and `writers`).
 //! - Delta sums and histograms are queryable (module `merge`).
 //! - Exponential histograms become native histograms, as in Prometheus, but also have `_count` and `_sum`
 //!   series. A query for their nonexistent classic buckets returns a warning.
@@ -41,6 +41,7 @@ mod target_info;
 #[cfg(test)]
 mod tests;
 pub mod translate;
+mod writers;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -61,6 +62,7 @@ pub use push_down::PushedDown;
 use rollup::{Access, OmittedSamples, RollupSpan};
 pub use streaming::PartialAggregate;
 pub use syntax::{format_query, is_quick_to_plan, parse_selector};
+pub use writers::Extent;
 
 /// The time ranges from which a query needs samples: `(t - range_ms, t]` for each step `t` from `first_ms` to
 /// `last_ms`, in Unix milliseconds.
@@ -104,6 +106,8 @@ pub struct Selector {
     /// If set, a match on one `target_info` series also returns all others with the same `job` and
     /// `instance`. The front node needs them all to pick the newest.
     pub whole_targets: bool,
+    /// Whether this is the second argument of `info()`, which picks among the resources of a target itself.
+    pub is_for_info: bool,
     /// Whether a series ends when its instance reports it with another `service_version`. Set for instant
     /// selectors if that label is promoted; range functions ignore the end of a series.
     pub ends_old_versions: bool,
@@ -199,6 +203,9 @@ pub struct LeafSeries {
     pub stream: u64,
     /// Index of the series' resource and scope in the reply's `sources`.
     pub source: u32,
+    /// The processes that wrote the samples. A stream has several series at once if they overlap (module `writers`).
+    #[serde(default, skip_serializing_if = "Extent::is_unknown")]
+    pub writers: Extent,
     /// Whether the values have delta temporality.
     pub delta: bool,
     /// Sample timestamps in milliseconds since the Unix epoch.
@@ -253,7 +260,7 @@ impl LeafSeries {
         self.labels.bytes() + 8 * words + self.packed.len() + histograms + omitted + unpacked
     }
 
-    /// Copies the samples into their wire form, leaving the labels, stream and source unset.
+    /// Copies the samples into their wire form, leaving the labels, stream, source and writers unset.
     fn to_wire(&self) -> LeafSeries {
         let LeafSeries { delta, histograms, births, omitted, .. } = self;
         let mut sent = LeafSeries {

@@ -234,6 +234,7 @@ impl Planner<'_> {
             matchers,
             windows,
             whole_targets,
+            is_for_info: false,
             ends_old_versions,
             deferred,
             aggregation: None,
@@ -326,10 +327,14 @@ impl Planner<'_> {
         }
         let shift = self.first_shift(&args[0])?.unwrap_or_default();
         let matchers = [&metrics[..], &data[..]].concat();
-        let selector = self.selector(&matchers, (self.lookback_ms, Access::Latest), shift, when)?;
+        let first_unshared = self.selectors.len();
+        let shared = self.selector(&matchers, (self.lookback_ms, Access::Latest), shift, when)?;
+        let selector = Selector { is_for_info: true, ..self.selectors[shared].clone() };
+        self.selectors.truncate(first_unshared);
+        let selector = self.register(selector);
         let names = with_translations(data.iter().map(|matcher| &matcher.name));
         let required = !Matchers::new(&data)?.matches(&Labels::default());
-        Ok(Node::Info { expr, selector, shift, labels: InfoLabels { metrics, names, required } })
+        Ok(Node::Info { expr, selector, shift, labels: InfoLabels { metrics, data, names, required } })
     }
 
     /// Returns the time shift of the first selector in `expr`, including that of the subqueries around it.

@@ -219,6 +219,7 @@ async fn selections_equal_the_model() {
             matchers: selectors.remove(0),
             windows: Windows::whole(start_ms, end_ms),
             whole_targets: false,
+            is_for_info: false,
             ends_old_versions: false,
             deferred: Vec::new(),
             aggregation: None,

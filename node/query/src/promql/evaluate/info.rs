@@ -8,13 +8,24 @@ use oteld_env::cancellation_point;
 
 use super::super::ast::{InfoLabels, Node, Shift};
 use super::super::labels::{Labels, METRIC_NAME, Matchers};
+use super::super::merge::Series;
 use super::super::translate::{INSTANCE, JOB};
 use super::{Column, Evaluator, Timeline, merge_duplicates};
 use crate::QueryError;
 
-impl Evaluator<'_> {
-    /// At each step, adds to each series the labels of the info series with the same `job` and `instance`. Existing
-    /// labels are kept. A series without a matching info series is unchanged, or dropped if info labels are required.
+/// An info series, with the time of its latest sample as the value of each step.
+struct Info {
+    times: Column,
+    /// Whether it is the `target_info` of a resource, and not a stored series.
+    is_synthesized: bool,
+    /// Whether it satisfies the call's matchers. The others only prevent that an older resource is used instead.
+    is_wanted: bool,
+}
+
+impl<'a> Evaluator<'a> {
+    /// At each step, adds to each series the labels of the info series with the same `job` and `instance`. If several
+    /// resources have these, a series gets the attributes of its own. Existing labels are kept. A series without a matching
+    /// info series is unchanged, or dropped if info labels are required.
     pub(super) fn info(
         &mut self,
         expr: &Node,
@@ -22,43 +33,36 @@ impl Evaluator<'_> {
         wanted: &InfoLabels,
         when: &Timeline,
     ) -> Result<Vec<Column>, QueryError> {
-        if let Some(info) =
-            self.selected[selector].iter().find(|info| info.histograms.iter().any(Option::is_some))
-        {
-            let labels = &info.labels;
-            return Err(QueryError::bad(format!(
-                "this should be an info metric, with float samples: {labels}"
-            )));
-        }
-
-        // `current_infos` needs the info series sorted by name, with sample times as values.
         let base = self.vector(expr, when)?;
-        let mut infos = self.timestamps(selector, shift, when)?;
-        infos.sort_by(|a, b| name(a).cmp(name(b)));
-        let identity = |column: &Column| column.labels.only(&[JOB, INSTANCE]);
-        let mut by_target = infos.iter().into_group_map_by(|info| identity(info));
+        let infos = self.infos(selector, shift, wanted, when)?;
+        let identity = |labels: &Labels| labels.only(&[JOB, INSTANCE]);
+        let mut by_target = infos.iter().into_group_map_by(|info| identity(&info.times.labels));
         // A series with neither `job` nor `instance` identifies no target.
         by_target.remove(&Labels::default());
+        let has_choice = by_target.values().any(|infos| infos.len() > 1);
+        let sources = if has_choice { self.sources_by_labels()? } else { HashMap::new() };
         let info_metrics = Matchers::new(&wanted.metrics)?;
         let memory = &mut self.reservation;
         let mut enriched = Vec::new();
 
         for column in base {
             // Info series are not themselves enriched.
-            if info_metrics.matches_name(name(&column)) {
+            if info_metrics.matches_name(column.labels.get(METRIC_NAME)) {
                 enriched.push(column);
                 continue;
             }
 
-            let target = by_target.get(&identity(&column)).map_or(&[][..], Vec::as_slice);
-            let agrees: Vec<bool> = target.iter().map(|info| agree(&column.labels, &info.labels)).collect();
+            let target = by_target.get(&identity(&column.labels)).map_or(&[][..], Vec::as_slice);
+            let target =
+                without_other_resources(target, sources.get(&column.labels).map_or(&[], Vec::as_slice));
+            let agrees = Vec::from_iter(target.iter().map(|info| agree(&column.labels, &info.times.labels)));
             // A series splits into several when its resource attributes change.
             let mut slots: HashMap<Vec<usize>, usize> = HashMap::new();
             let mut key_bytes = 0;
             for step in 0..when.steps() {
                 cancellation_point();
                 let Some(sample) = column.at(step) else { continue };
-                let current = current_infos(target, &agrees, step)?;
+                let current = current_infos(&target, &agrees, step)?;
                 if current.is_empty() && wanted.required {
                     continue;
                 }
@@ -67,12 +71,9 @@ impl Evaluator<'_> {
                     Entry::Vacant(slot) => {
                         key_bytes += size_of_val(&slot.key()[..]);
                         memory.add(size_of_val(&slot.key()[..]))?;
-                        let infos = slot.key().iter().map(|info| &target[*info].labels);
-                        enriched.push(Column::empty(
-                            enrich(&column.labels, infos, wanted)?,
-                            when.steps(),
-                            memory,
-                        )?);
+                        let infos = slot.key().iter().map(|info| &target[*info].times.labels);
+                        let labels = enrich(&column.labels, infos, wanted)?;
+                        enriched.push(Column::empty(labels, when.steps(), memory)?);
                         *slot.insert(enriched.len() - 1)
                     }
                 };
@@ -82,17 +83,87 @@ impl Evaluator<'_> {
         }
         merge_duplicates(enriched)
     }
+
+    /// Evaluates the selector of the info series. The result is sorted by name, and then by labels.
+    fn infos(
+        &mut self,
+        selector: usize,
+        shift: Shift,
+        wanted: &InfoLabels,
+        when: &Timeline,
+    ) -> Result<Vec<Info>, QueryError> {
+        let selected = &self.selected[selector];
+        if let Some(Series { labels, .. }) =
+            selected.iter().find(|info| info.histograms.iter().any(Option::is_some))
+        {
+            return Err(QueryError::bad(format!(
+                "this should be an info metric, with float samples: {labels}"
+            )));
+        }
+        let matchers = Matchers::new(&wanted.data)?;
+        let info = |times: Column| {
+            let found = selected.binary_search_by(|series| series.labels.cmp(&times.labels));
+            let is_synthesized = found.is_ok_and(|index| selected[index].is_synthesized);
+            Info {
+                is_wanted: !is_synthesized || matchers.matches_either_name(&times.labels),
+                is_synthesized,
+                times,
+            }
+        };
+        let mut infos = Vec::from_iter(self.timestamps(selector, shift, when)?.into_iter().map(info));
+        infos.sort_by(|a, b| a.name().cmp(b.name()));
+        Ok(infos)
+    }
+
+    /// Returns the resource and scope labels of the selected series, by their labels with and without the name.
+    fn sources_by_labels(&mut self) -> Result<HashMap<Labels, Vec<&'a Labels>>, QueryError> {
+        let mut all: HashMap<Labels, Vec<&Labels>> = HashMap::new();
+        for series in self.selected.iter().flatten().filter(|series| !series.sources.is_empty()) {
+            for labels in [series.labels.clone(), series.labels.without_metadata()] {
+                self.reservation.add(labels.shallow_bytes() + 2 * size_of::<(Labels, Vec<&Labels>)>())?;
+                all.entry(labels).or_default().extend(series.sources.iter().map(|source| &**source));
+            }
+        }
+        Ok(all)
+    }
 }
 
-fn name(column: &Column) -> &str {
-    column.labels.get(METRIC_NAME)
+impl Info {
+    fn name(&self) -> &str {
+        self.times.labels.get(METRIC_NAME)
+    }
+
+    /// Returns whether this `target_info` has only attributes of `source`.
+    fn describes(&self, source: &Labels) -> bool {
+        let mut labels =
+            self.times.labels.iter().filter(|(name, _)| ![METRIC_NAME, JOB, INSTANCE].contains(name));
+        self.is_synthesized && labels.all(|(name, value)| source.get(name) == value)
+    }
 }
 
-/// Returns the index of one series per info metric: the newest, among those that agree with the enriched series if any
-/// does. `infos` are sorted by name, and their values are the times of their samples.
-fn current_infos(infos: &[&Column], agrees: &[bool], step: usize) -> Result<Vec<usize>, QueryError> {
-    let present = Vec::from_iter(infos.iter().positions(|info| info.is_at(step)));
-    let preference = |info: usize| (agrees[info], infos[info].values[step]);
+/// Removes the `target_info` of all resources but `sources`, unless none of these has one.
+fn without_other_resources<'a>(target: &[&'a Info], sources: &[&Labels]) -> Vec<&'a Info> {
+    let mut is_own = vec![false; target.len()];
+    for source in sources {
+        cancellation_point();
+        let describing = (0..target.len()).filter(|index| target[*index].describes(source));
+        if let Some(index) = describing.max_by_key(|index| target[*index].times.labels.iter().count()) {
+            is_own[index] = true;
+        }
+    }
+    let has_own = is_own.contains(&true);
+    let kept = target.iter().zip(is_own).filter(|(info, is_own)| *is_own || !has_own || !info.is_synthesized);
+    kept.map(|(info, _)| *info).collect()
+}
+
+/// Returns the index of at most one series per info metric: the newest, among those that agree with the enriched series if
+/// any does. `infos` are sorted by name.
+fn current_infos(infos: &[&Info], agrees: &[bool], step: usize) -> Result<Vec<usize>, QueryError> {
+    let present = Vec::from_iter(infos.iter().positions(|info| info.times.is_at(step)));
+    // Resources may report at the same time. The last of them wins, as in a query for `target_info`.
+    let preference = |info: usize| {
+        (agrees[info], infos[info].times.values[step], infos[info].is_synthesized.then_some(info))
+    };
     let preferred = |all: &[usize]| {
         let best = all
             .iter()
@@ -101,11 +172,12 @@ fn current_infos(infos: &[&Column], agrees: &[bool], step: usize) -> Result<Vec<
             None => Ok(best),
             Some(other) => Err(QueryError::bad(format!(
                 "found duplicate series for info metric: existing {}, new {}",
-                infos[best].labels, infos[*other].labels
+                infos[best].times.labels, infos[*other].times.labels
             ))),
         }
     };
-    present.chunk_by(|a, b| name(infos[*a]) == name(infos[*b])).map(preferred).collect()
+    let preferred = present.chunk_by(|a, b| infos[*a].name() == infos[*b].name()).map(preferred);
+    preferred.filter_ok(|info| infos[*info].is_wanted).collect()
 }
 
 /// Returns whether the labels that both sets have are equal, apart from the metric name.

@@ -8,10 +8,14 @@ use oteld_store::model::SparseHistogram;
 use super::super::LeafSeries;
 use super::super::native::{Buckets, NativeHistogram};
 use super::super::samples::Part;
+use super::super::writers::Writer;
 use super::downsample::OMITTED_MIN;
 use super::{Access, OmittedSamples};
 
-const VERSION: u8 = 1;
+const VERSION: u8 = 2;
+
+/// The tag that ends the series of one lane.
+const NEXT_LANE: u8 = 6;
 
 /// The first byte of a sample that is not a histogram, and of a gauge histogram. That of other histograms is 1.
 const NO_HISTOGRAM: u8 = 0;
@@ -29,12 +33,47 @@ pub(super) struct Header {
     pub leading_marker_ms: Option<i64>,
 }
 
-/// Encodes the downsampled series that derive from one stored series. None may be empty.
-pub(super) fn encode(header: Header, parts: &[(Part, LeafSeries)]) -> Vec<u8> {
+/// The writers of one lane of a stored series, and the series that derive from their points. No series is empty.
+pub(super) type Lane = (Vec<Writer>, Vec<(Part, LeafSeries)>);
+
+/// Encodes the downsampled lanes of one stored series.
+pub(super) fn encode(header: Header, lanes: &[Lane]) -> Vec<u8> {
     let mut out = vec![VERSION];
-    let mut body = Vec::new();
     put_signed(&mut out, header.start_ms);
     put_signed(&mut out, header.leading_marker_ms.map_or(-1, |time_ms| time_ms - header.start_ms));
+    put_varint(&mut out, lanes.len() as u64);
+    lanes.iter().for_each(|(writers, _)| put_writers(&mut out, header.start_ms, writers));
+    for (index, (_, parts)) in lanes.iter().enumerate() {
+        out.extend((index > 0).then_some(NEXT_LANE));
+        put_parts(&mut out, header.start_ms, parts);
+    }
+    out
+}
+
+/// Each field is relative to the one before it in time, which keeps the writers of a series that often restarts small.
+fn put_writers(out: &mut Vec<u8>, mut previous_ms: i64, writers: &[Writer]) {
+    put_varint(out, writers.len() as u64);
+    for Writer { start_unix_nano, first_ms, last_ms } in writers {
+        put_signed(out, (*start_unix_nano as i64).wrapping_sub(previous_ms.wrapping_mul(1_000_000)));
+        put_signed(out, first_ms - previous_ms);
+        put_signed(out, last_ms - first_ms);
+        previous_ms = *last_ms;
+    }
+}
+
+fn read_writers(reader: &mut Reader<'_>, mut previous_ms: i64) -> Result<Vec<Writer>, FormatError> {
+    let mut writers = Vec::new();
+    for _ in 0..reader.length()? {
+        let start_unix_nano = reader.signed()?.wrapping_add(previous_ms.wrapping_mul(1_000_000)) as u64;
+        let first_ms = reader.signed()?.wrapping_add(previous_ms);
+        previous_ms = reader.signed()?.wrapping_add(first_ms);
+        writers.push(Writer { start_unix_nano, first_ms, last_ms: previous_ms });
+    }
+    Ok(writers)
+}
+
+fn put_parts(out: &mut Vec<u8>, start_ms: i64, parts: &[(Part, LeafSeries)]) {
+    let mut body = Vec::new();
     for (part, series) in parts {
         let (tag, bits) = match *part {
             Part::Value => (0, None),
@@ -47,16 +86,19 @@ pub(super) fn encode(header: Header, parts: &[(Part, LeafSeries)]) -> Vec<u8> {
         out.push(tag);
         out.extend(bits.into_iter().flat_map(u64::to_le_bytes));
         body.clear();
-        encode_series(&mut body, header.start_ms, series);
-        put_varint(&mut out, body.len() as u64);
+        encode_series(&mut body, start_ms, series);
+        put_varint(out, body.len() as u64);
         out.extend_from_slice(&body);
     }
-    out
 }
 
 /// Reads the series of a block one at a time.
 pub(super) struct BlockReader<'a> {
     pub header: Header,
+    /// The writers of each lane.
+    pub lanes: Vec<Vec<Writer>>,
+    /// The lane of the series that was read last; an index into `lanes`.
+    pub lane: usize,
     reader: Reader<'a>,
 }
 
@@ -69,16 +111,25 @@ impl<'a> BlockReader<'a> {
         let start_ms = reader.signed()?;
         let marker_ms = reader.signed()?;
         let leading_marker_ms = (marker_ms >= 0).then(|| start_ms.wrapping_add(marker_ms));
-        Ok(BlockReader { header: Header { start_ms, leading_marker_ms }, reader })
+        let lanes =
+            (0..reader.length()?).map(|_| read_writers(&mut reader, start_ms)).collect::<Result<_, _>>()?;
+        Ok(BlockReader { header: Header { start_ms, leading_marker_ms }, lanes, lane: 0, reader })
     }
 
     /// Returns the next series, still encoded.
     pub(super) fn next(&mut self) -> Result<Option<(Part, EncodedSeries<'a>)>, FormatError> {
         let reader = &mut self.reader;
-        if reader.remaining() == 0 {
-            return Ok(None);
-        }
-        let part = match reader.byte()? {
+        let tag = loop {
+            if reader.remaining() == 0 {
+                return Ok(None);
+            }
+            match reader.byte()? {
+                NEXT_LANE => self.lane += 1,
+                tag => break tag,
+            }
+        };
+        let part = match tag {
+            _ if self.lane >= self.lanes.len() => return Err(reader.invalid()),
             0 => Part::Value,
             1 => Part::Count,
             2 => Part::Sum,

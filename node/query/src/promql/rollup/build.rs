@@ -10,12 +10,15 @@ use oteld_store::model::{
     Attributes, Metric, MetricRow, Resolution, Resource, Scope, Series, SeriesId, Shard, Signal, Tenant,
     Window, weight,
 };
-use oteld_store::scan::{HaSelection, PointProjection, ScanScope, SelectSeries, SeriesSamples};
+use oteld_store::scan::{
+    PointProjection, SamplesCopy, ScanScope, SelectSeries, SeriesSamples, select_ha_replicas,
+};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::super::instants::millis;
 use super::super::samples::{Names, Part, Parts, is_marker};
+use super::super::writers::each_lane;
 use super::super::{LeafSeries, Windows};
 use super::block::{self, Header};
 use super::downsample::downsample;
@@ -188,13 +191,20 @@ impl Builder<'_> {
             *self.reply.points.entry(Window::of(same[0])).or_default() += same.len() as u64;
         }
         let Some(names) = Names::of(&series.metric).map(Arc::new) else { return Ok(()) };
-        let selection = HaSelection::of(found, self.context.budget)?;
-        let found = &selection.as_ref().map_or(*found, HaSelection::samples);
+        let selection = select_ha_replicas(found, false, self.context.budget)?;
+        let found = &selection.as_ref().map_or(*found, SamplesCopy::samples);
         let Range { start, end } = time_unix_nano(&self.request.windows);
         // The window begins at 0, so that no start time is discarded.
         let all = Windows::whole(0, millis(end));
         let mut scratch = self.context.budget.reservation();
-        let raw = self.parts.extract_owned(&names, found, |_| true, &all, &mut scratch)?;
+        let mut raw = Vec::new();
+        each_lane(found, self.context.budget, |lane, writers| {
+            raw.push((
+                writers.to_vec(),
+                self.parts.extract_owned(&names, lane, |_| true, &all, &mut scratch)?,
+            ));
+            Ok(())
+        })?;
         let header = Header {
             start_ms: millis(start),
             leading_marker_ms: is_marker(found, 0).then(|| millis(found.times_unix_nano[0])),
@@ -210,7 +220,10 @@ impl Builder<'_> {
             else {
                 continue;
             };
-            let bytes = block::encode(header, &downsample_parts(&raw, times, resolution));
+            let lanes = raw
+                .iter()
+                .map(|(writers, parts)| (writers.clone(), downsample_parts(parts, times, resolution)));
+            let bytes = block::encode(header, &Vec::from_iter(lanes));
             if stored.is_none_or(|(_, hash)| *hash != xxh3_128(&bytes)) {
                 blocks.push((resolution, generation, Bytes::from(bytes.into_boxed_slice())));
             }

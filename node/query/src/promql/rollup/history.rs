@@ -16,6 +16,7 @@ use super::super::labels::Labels;
 use super::super::leaf::event_times;
 use super::super::native::NativeHistogram;
 use super::super::samples::{Names, Part, Parts, is_delta};
+use super::super::writers::{Extent, Writer, assign_lanes, each_lane};
 use super::super::{LeafSeries, STALE, Selector};
 use super::block::BlockReader;
 use super::downsample::sum_of;
@@ -138,14 +139,14 @@ impl<'a> Histories<'a> {
 
 impl History {
     /// Returns the selected series that derive from the blocks followed by `raw`, each with its name and any `le` or
-    /// `quantile`. The caller must [`restrict`](super::restrict) them to the selector's windows.
+    /// `quantile`, and once per lane. The caller must [`restrict`](super::restrict) them to the selector's windows.
     pub(crate) fn read(
         &self,
         names: &Arc<Names>,
         raw: Option<&SeriesSamples<'_>>,
         is_selected: impl Fn(&Labels) -> bool,
         selector: &Selector,
-        memory: &mut MemoryReservation<'_>,
+        (budget, memory): (&ScanBudget, &mut MemoryReservation<'_>),
     ) -> Result<Vec<(Labels, LeafSeries)>, QueryError> {
         let corrupt = |error| self.corrupt(error);
         let delta = is_delta(self.series.metric.kind);
@@ -160,9 +161,39 @@ impl History {
             access => access,
         };
 
+        // The lanes of each block and of the raw points were assigned without knowing the others.
+        let blocks = self.readers().map_err(corrupt)?;
+        let before = |writers: &Vec<Writer>, until_ms: i64| {
+            let earlier = writers.iter().filter(|writer| writer.first_ms < until_ms);
+            Vec::from_iter(
+                earlier.map(|writer| Writer { last_ms: writer.last_ms.min(until_ms - 1), ..*writer }),
+            )
+        };
+        let stored = blocks
+            .iter()
+            .flat_map(|(block, until_ms)| block.lanes.iter().map(|lane| before(lane, *until_ms)));
+        let mut pieces = Vec::from_iter(stored);
+        let mut raw_parts = Vec::new();
+        if let Some(raw) = raw {
+            each_lane(raw, budget, |lane, writers| {
+                pieces.push(writers.to_vec());
+                raw_parts.push(Parts::default().extract_owned(
+                    names,
+                    lane,
+                    &is_selected,
+                    &selector.windows,
+                    memory,
+                )?);
+                Ok(())
+            })?;
+        }
+        memory.add(6 * size_of::<Writer>() * pieces.iter().map(Vec::len).sum::<usize>())?;
+        let (joints, extents) = join_lanes(&pieces);
+
         // `None` caches the rejection of a part, so that its labels are matched once and it is never decoded.
-        let mut parts: BTreeMap<Part, Option<(Labels, LeafSeries)>> = BTreeMap::new();
-        for (mut block, until_ms) in self.readers().map_err(corrupt)? {
+        let mut parts: BTreeMap<(usize, Part), Option<(Labels, LeafSeries)>> = BTreeMap::new();
+        let mut joints = &joints[..];
+        for (mut block, until_ms) in blocks {
             // A stale marker at the start of a block ends the series of the earlier blocks.
             if let Some(time_ms) = block.header.leading_marker_ms.filter(|time_ms| *time_ms < until_ms) {
                 let times = vec![time_ms];
@@ -171,26 +202,32 @@ impl History {
                 parts.values_mut().flatten().for_each(|(_, series)| append(series, marker.clone(), until_ms));
             }
             while let Some((part, encoded)) = block.next().map_err(corrupt)? {
-                if let Some((_, series)) = parts.entry(part).or_insert_with_key(new_series) {
+                let joint = joints[block.lane];
+                if let Some((_, series)) =
+                    parts.entry((joint.lane, part)).or_insert_with(|| new_series(&part))
+                {
                     let more = encoded.decode(access).map_err(corrupt)?;
                     // Vectors double their capacity.
                     memory.add(2 * more.heap_bytes())?;
-                    append(series, more, until_ms);
+                    append(series, joint.correct(more), until_ms);
                 }
             }
+            joints = &joints[block.lanes.len()..];
         }
-
-        if let Some(raw) = raw {
-            for (part, more) in
-                Parts::default().extract_owned(names, raw, &is_selected, &selector.windows, memory)?
-            {
-                if let Some((_, series)) = parts.entry(part).or_insert_with_key(new_series) {
+        for (joint, of_lane) in joints.iter().zip(raw_parts) {
+            for (part, more) in of_lane {
+                if let Some((_, series)) =
+                    parts.entry((joint.lane, part)).or_insert_with(|| new_series(&part))
+                {
                     memory.add(2 * more.heap_bytes())?;
-                    append(series, more, i64::MAX);
+                    append(series, joint.correct(more), i64::MAX);
                 }
             }
         }
-        Ok(parts.into_values().flatten().collect())
+        let selected = parts.into_iter().filter_map(|((lane, _), series)| Some((lane, series?)));
+        Ok(selected
+            .map(|(lane, (labels, series))| (labels, LeafSeries { writers: extents[lane], ..series }))
+            .collect())
     }
 
     fn corrupt(&self, error: FormatError) -> ScanError {
@@ -217,6 +254,48 @@ impl History {
     }
 }
 
+/// How the lane of a block, or of the raw points, continues the lanes before it.
+#[derive(Clone, Copy)]
+struct Joint {
+    /// The lane of the whole history.
+    lane: usize,
+    /// The start of the first writer, in Unix milliseconds.
+    start_ms: i64,
+    /// The birth of that writer, given the earlier points; `None` if it has such points itself.
+    birth_ms: Option<i64>,
+}
+
+impl Joint {
+    /// Corrects the first birth of samples that were extracted without the earlier points.
+    fn correct(self, mut samples: LeafSeries) -> LeafSeries {
+        if samples.births.first() == Some(&self.start_ms) {
+            samples.births.splice(..1, self.birth_ms);
+        }
+        samples
+    }
+}
+
+/// Joins `pieces`, the writers of lanes in time order. Returns the joint of each, and the extent of each joined lane.
+fn join_lanes(pieces: &[Vec<Writer>]) -> (Vec<Joint>, Vec<Extent>) {
+    let lanes = assign_lanes(&Vec::from_iter(pieces.iter().map(|writers| Extent::of(writers))));
+    let mut joined = vec![Vec::<Writer>::new(); lanes.iter().max().map_or(0, |last| last + 1)];
+    let mut seen = BTreeSet::new();
+    let joint = |(writers, lane): (&Vec<Writer>, usize)| {
+        let start_unix_nano = writers.first().map_or(0, |first| first.start_unix_nano);
+        let start_ms = millis(start_unix_nano);
+        // The same rule as for consecutive raw points.
+        let is_adjacent = joined[lane].last().is_some_and(|previous| {
+            previous.last_ms == start_ms && (1..start_ms).contains(&millis(previous.start_unix_nano))
+        });
+        let birth_ms = (!seen.contains(&start_unix_nano)).then_some(start_ms + i64::from(is_adjacent));
+        seen.extend(writers.iter().map(|writer| writer.start_unix_nano));
+        joined[lane].extend(writers);
+        Joint { lane, start_ms, birth_ms }
+    };
+    let joints = pieces.iter().zip(lanes).map(joint).collect();
+    (joints, joined.iter().map(|writers| Extent::of(writers)).collect())
+}
+
 /// Appends the samples of `more` that precede `until_ms`.
 ///
 /// `more` was extracted without the earlier points, so it reports the start time of its first point even if the series
@@ -227,7 +306,9 @@ fn append(series: &mut LeafSeries, more: LeafSeries, until_ms: i64) {
     let samples = start..more.times.partition_point(|time_ms| *time_ms < until_ms).max(start);
     series.extend_from(&more, samples.clone());
     let known_ms = series.births.last().map_or(after_ms, |birth_ms| after_ms.max(*birth_ms));
-    series.births.extend(more.births.iter().filter(|birth_ms| (known_ms + 1..until_ms).contains(birth_ms)));
+    // A later birth belongs to samples from another source, which may be in another lane.
+    let last_ms = more.times[samples.clone()].last().copied().unwrap_or(i64::MIN);
+    series.births.extend(more.births.iter().filter(|birth_ms| (known_ms + 1..=last_ms).contains(birth_ms)));
     if let [first_ms, .., last_ms] = more.times[samples] {
         let has_neighbours = |before_ms: i64| first_ms < before_ms && before_ms <= last_ms;
         series.omitted.extend(more.omitted.into_iter().filter(|omitted| has_neighbours(omitted.before_ms)));

@@ -267,6 +267,32 @@ proptest! {
     }
 
     #[test]
+    fn concurrent_writers_stay_apart_in_rollups(seed: u64, kind in proptest::sample::select(vec![2, 4, 6, 8])) {
+        let kind = KINDS[kind];
+        let random = &Random::from_seed(seed);
+        let resolution = pick(random, &Resolution::ALL);
+        let of_host = |host: u64| {
+            let begin_ms = START_MS + 21 * HOUR_MS + random.in_range(0..4 * HOUR_MS as u64) as i64;
+            let points = random_points(random, kind, begin_ms..begin_ms + 2 * HOUR_MS).into_iter();
+            // Hosts differ in their times, and send no stale markers.
+            let shift = move |time: u64| time + nanos(host as i64 * 1000);
+            points.map(move |point| Point {
+                time_unix_nano: shift(point.time_unix_nano),
+                start_time_unix_nano: shift(point.start_time_unix_nano),
+                flags: 0,
+                ..point
+            })
+        };
+        let set = rolled_up(rows(kind, (0..3).flat_map(of_host)), resolution);
+        let name = if kind.is_scalar() { "m_total" } else { "m_count" };
+        // One window has all points, so the result does not depend on which lane a restarted writer continues.
+        let query = format!("sum(increase({name}[3d]))");
+        let raw = plan(&query, START_MS + 72 * HOUR_MS, START_MS + 72 * HOUR_MS, HOUR_MS);
+        let found = execute(&set, with_rollups(raw.clone(), resolution, pick(random, &[11, 12, 13, 24])));
+        assert_close(&found, &execute(&set, raw), 1e-9, &query);
+    }
+
+    #[test]
     fn unaligned_queries_and_corrupt_blocks_do_not_panic(seed: u64, kind in proptest::sample::select(&KINDS[..])) {
         let random = &Random::from_seed(seed);
         let set = rolled_up(rows(kind, random_points(random, kind, START_MS..START_MS + 3 * HOUR_MS)), Resolution::Hour);
@@ -334,7 +360,7 @@ fn the_encoding_of_blocks_is_stable() {
     let AnyValue::Bytes(block) = &blocks[0].point.exemplars[0].filtered_attributes.0[0].1 else { panic!() };
     assert_eq!(
         format!("{block:x}"),
-        "0180809ccdca6401003902000401010002c0a9070080cc3a00c0a9073200960101950106800c0009000e00060200fe0800020100be0100daedb6db878002000000fa01"
+        "0280809ccdca64010101fface204c0a907809f49003902000401010002c0a9070080cc3a00c0a9073200960101950106800c0009000e00060200fe0800020100be0100daedb6db878002000000fa01"
     );
 }
 
@@ -347,7 +373,7 @@ fn the_encoding_of_remote_written_histograms_is_stable() {
     let AnyValue::Bytes(block) = &blocks[0].point.exemplars[0].filtered_attributes.0[0].1 else { panic!() };
     assert_eq!(
         format!("{block:x}"),
-        "0180809ccdca640100570101020000040002320000020000000000000000000000000000000040010100052003020100020801010a04f000016900000000000000000000000000000040010100052003020100020801010a04f000020001020208"
+        "0280809ccdca6401010000570101020000040002320000020000000000000000000000000000000040010100052003020100020801010a04f000016900000000000000000000000000000040010100052003020100020801010a04f000020001020208"
     );
 }
 

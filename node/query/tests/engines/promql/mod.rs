@@ -13,3 +13,4 @@ mod selectors;
 mod steps;
 mod streaming;
 mod world;
+mod writers;

@@ -4,16 +4,13 @@
 //! only on the stored points, so it needs no election, and neither the front nor the order of arrival matters.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::ControlFlow;
-use std::sync::Arc;
 
 use super::samples::SeriesSamples;
-use super::selection::SelectSeries;
+use super::samples_copy::SamplesCopy;
+use crate::model::ResetHint;
 use crate::model::metric::FLAG_NO_RECORDED_VALUE;
 use crate::model::remote_write::{FLAG_HA_REPLICA, HaReplica};
-use crate::model::{Series, weight};
-use crate::page::{Cell, Samples};
-use crate::scan::{MemoryReservation, PointProjection, Scan, ScanBudget, ScanError, ScanScope, ValueRef};
+use crate::scan::{ScanBudget, ScanError, ValueRef};
 
 /// The longest assumed scrape interval: PromQL's default lookback.
 const INTERVAL_NANOS_MAX: u64 = 300_000_000_000;
@@ -21,71 +18,72 @@ const INTERVAL_NANOS_MAX: u64 = 300_000_000_000;
 /// The greatest distance at which a point of one HA replica hides a point of another.
 pub const HA_REACH_NANOS_MAX: u64 = INTERVAL_NANOS_MAX * 3 / 2;
 
-/// Upper bounds of the memory for selecting and copying a point, and for a boxed value without its lists.
-const POINT_BYTES: usize = 128;
-const BOXED_BYTES: usize = 96;
+/// Upper bound of the memory for selecting a point.
+const POINT_BYTES: usize = 96;
 
-/// Same as [`Scan::samples`] with [`PointProjection::Values`], but applies [`HaSelection`] to each series.
-pub fn ha_deduplicated_samples(
-    scan: &dyn Scan,
-    scope: &ScanScope,
-    budget: &ScanBudget,
-    select: &mut dyn SelectSeries,
-    mut visit: impl FnMut(SeriesSamples<'_>) -> ControlFlow<()>,
-) -> Result<(), ScanError> {
-    let mut result = Ok(());
-    scan.samples(scope, budget, PointProjection::Values, select, &mut |found| match HaSelection::of(
-        &found, budget,
-    ) {
-        Ok(selection) => visit(selection.as_ref().map_or(found, HaSelection::samples)),
-        Err(error) => {
-            result = Err(error);
-            ControlFlow::Break(())
-        }
-    })?;
-    result
+/// The suffixes by which Prometheus recognizes counters.
+const COUNTER_SUFFIXES: [&str; 4] = ["_total", "_count", "_sum", "_bucket"];
+
+/// Returns the points of a series that remain after deduplication; `None` if no point is from an HA replica.
+///
+/// A counter does not decrease at a switch to a replica that lags. `is_counter` says that the series is one, whatever its
+/// name.
+///
+/// # Errors
+/// If `budget` lacks the memory.
+#[inline]
+pub fn select_ha_replicas<'a>(
+    found: &SeriesSamples<'a>,
+    is_counter: bool,
+    budget: &'a ScanBudget,
+) -> Result<Option<SamplesCopy<'a>>, ScanError> {
+    let has_replicas = found.flags.iter().fold(0, |all, flags| all | flags) & FLAG_HA_REPLICA != 0;
+    if has_replicas { copy_visible(found, is_counter, budget).map(Some) } else { Ok(None) }
 }
 
-/// A copy of the points of a series that remain after deduplication, without exemplars.
-pub struct HaSelection<'a> {
-    series: &'a Arc<Series>,
-    samples: Box<Samples>,
-    _memory: MemoryReservation<'a>,
+fn copy_visible<'a>(
+    found: &SeriesSamples<'a>,
+    is_counter: bool,
+    budget: &'a ScanBudget,
+) -> Result<SamplesCopy<'a>, ScanError> {
+    let mut memory = budget.reservation();
+    memory.add(POINT_BYTES * found.flags.len())?;
+    let rows = visible_rows(found.times_unix_nano, found.flags);
+    let is_counter =
+        is_counter || COUNTER_SUFFIXES.iter().any(|suffix| found.series.metric.name.ends_with(suffix));
+    let count = |row: usize| match found.value(row) {
+        _ if found.flags[row] & FLAG_NO_RECORDED_VALUE != 0 => None,
+        ValueRef::Double(value) if is_counter => Some(value),
+        ValueRef::NativeHistogram(histogram) if histogram.reset_hint != ResetHint::Gauge => {
+            Some(histogram.count)
+        }
+        _ => None,
+    };
+    let value_rows = hold_counter(&rows, found.flags, count);
+    SamplesCopy::new(found, rows.into_iter().zip(value_rows), budget)
 }
 
-impl<'a> HaSelection<'a> {
-    /// Returns `None` if no point is from an HA replica. Fails if `budget` lacks the memory.
-    #[inline]
-    pub fn of(found: &SeriesSamples<'a>, budget: &'a ScanBudget) -> Result<Option<Self>, ScanError> {
-        let has_replicas = found.flags.iter().fold(0, |all, flags| all | flags) & FLAG_HA_REPLICA != 0;
-        if has_replicas { Self::copy(found, budget).map(Some) } else { Ok(None) }
-    }
-
-    fn copy(found: &SeriesSamples<'a>, budget: &'a ScanBudget) -> Result<Self, ScanError> {
-        let mut memory = budget.reservation();
-        memory.add(POINT_BYTES * found.flags.len())?;
-        let rows = visible_rows(found.times_unix_nano, found.flags);
-        let mut samples = Box::new(Samples::with_capacity(rows.len()));
-        for row in rows {
-            samples.times.push(found.times_unix_nano[row]);
-            samples.start_times.push(found.start_times_unix_nano[row]);
-            samples.flags.push(found.flags[row]);
-            let cell = match found.value(row) {
-                ValueRef::Double(value) => Cell::Double(value),
-                other => {
-                    let value = other.into();
-                    memory.add(BOXED_BYTES + weight::of_point(&value, &[]))?;
-                    samples.values.add_boxed(value)
-                }
-            };
-            samples.values.cells.push(cell);
-        }
-        Ok(HaSelection { series: found.series, samples, _memory: memory })
-    }
-
-    pub fn samples(&self) -> SeriesSamples<'_> {
-        SeriesSamples::new(self.series, &self.samples, 0..self.samples.len())
-    }
+/// Returns the row whose value each of the `visible` rows shows. After a switch to a replica that has a lower `count`, that
+/// is the last row before the switch, until the replica has caught up. The decrease would otherwise count as a reset.
+///
+/// A decrease is a real reset if the replica saw it too, or if less than half of the count is left.
+fn hold_counter(visible: &[usize], flags: &[u32], count: impl Fn(usize) -> Option<f64>) -> Vec<usize> {
+    let before = neighbours(flags, 0..flags.len());
+    let lags = |row: usize, shown: usize| {
+        let Some((own, other)) = count(row).zip(count(shown)) else { return false };
+        let was_reset = before[row]
+            .own
+            .and_then(|previous| count(previous as usize))
+            .is_some_and(|previous| own < previous);
+        HaReplica::of_flags(flags[row]) != HaReplica::of_flags(flags[shown])
+            && (other / 2.0..other).contains(&own)
+            && !was_reset
+    };
+    let mut shown = None;
+    visible
+        .iter()
+        .map(|row| *shown.insert(shown.filter(|shown| lags(*row, *shown)).unwrap_or(*row)))
+        .collect()
 }
 
 /// Returns the rows that no other replica hides, which include all values of the greatest replica. `times` must ascend.
@@ -187,6 +185,27 @@ mod tests {
             let parse =
                 |text: &str| Vec::from_iter((0..).zip(text.bytes()).filter(|of| of.1.is_ascii_alphabetic()));
             assert_eq!(visible(&parse(stored)), parse(expected), "{stored}");
+        }
+    }
+
+    #[test]
+    fn only_a_replica_that_lags_is_held_back() {
+        for (stored, expected) in [
+            // The second replica is behind until it has caught up.
+            ("a100 b90 b95 b105", [100, 100, 100, 105]),
+            // Both replicas see a reset, or one sees a reset to a small count.
+            ("b90 a100 b80 b85", [90, 100, 80, 85]),
+            ("a90 a100 b5 b15", [90, 100, 5, 15]),
+            // A reset ends the wait.
+            ("a100 b90 b70 b75", [100, 100, 70, 75]),
+            ("a100 a90 a95 a105", [100, 90, 95, 105]),
+        ] {
+            let flags = Vec::from_iter(
+                stored.split(' ').map(|point| HaReplica::named(&point.as_bytes()[..1]).flags()),
+            );
+            let counts = Vec::from_iter(stored.split(' ').map(|point| point[1..].parse::<u32>().unwrap()));
+            let shown = hold_counter(&[0, 1, 2, 3], &flags, |row| Some(counts[row].into()));
+            assert_eq!(Vec::from_iter(shown.into_iter().map(|row| counts[row])), expected, "{stored}");
         }
     }
 

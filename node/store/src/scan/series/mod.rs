@@ -4,4 +4,5 @@ pub(super) mod selection;
 pub(super) mod listing;
 pub(super) mod points;
 pub(super) mod samples;
+pub(super) mod samples_copy;
 pub(super) mod ha_selection;
