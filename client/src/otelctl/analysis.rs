@@ -200,7 +200,7 @@ fn render_similar(response: &SimilarTraces) -> String {
     format!("{heading}\n\n{}", rows.trim_fmt())
 }
 
-fn counted(count: u64, noun: &str) -> String {
+pub(crate) fn counted(count: u64, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 

@@ -44,32 +44,34 @@ async fn growing_and_rotated_files_are_imported_once() {
     let start = now() / SECOND - 3600;
     let one = cluster.front(1);
     let two = cluster.front(2);
-    let first = format!("banner\n{}  half a", lines(start, 0..1500));
+    let first = format!("banner\n{}  at first\n  half a", lines(start, 0..1500));
     one.expect_ctl(
         &write(&dir, "shop.log", &first),
         1,
-        &["shop.log:1502: ", "--finished", "1501 lines imported"],
+        &["shop.log:1503: ", "--finished", "1502 lines imported, 1 failed; 1501 log records from "],
     );
     assert_eq!(count(two, "shop").await, 1501.0);
     one.digest().await;
 
+    // The last record gains a line, and replaces its shorter version.
     let grown = format!("{first} line\n{}", lines(start, 1500..2500));
     for (front, name) in [(two, "shop.log"), (one, "shop.log.1")] {
-        front.expect_ctl(&write(&dir, name, &grown), 0, &["2502 lines imported"]);
-        assert_eq!(count(front, "shop").await, 2502.0);
-        assert_eq!(front.digest().await.0, 2502);
+        front.expect_ctl(&write(&dir, name, &grown), 0, &["2503 lines imported; 2501 log records"]);
+        assert_eq!(count(front, "shop").await, 2501.0);
+        assert_eq!(front.digest().await.0, 2501);
     }
     let query =
         [("query", r#"{service_name="shop"}"#), ("since", "1d"), ("direction", "forward"), ("limit", "3000")];
     let found =
         until("the lines are complete", async || one.ask("/loki/api/v1/query_range", &query).await).await;
     let found = found["data"]["result"][0]["values"].as_array().unwrap();
-    assert!(found.iter().map(|entry| entry[1].as_str().unwrap()).eq(grown.lines()), "the order is preserved");
+    let found = found.iter().flat_map(|entry| entry[1].as_str().unwrap().lines());
+    assert!(found.eq(grown.lines()), "the order is preserved");
 
     // Another file that starts alike keeps its own lines, and another resource keeps all.
     let other = write(&dir, "other.log", &format!("banner\n{start} tock\n"));
     for (options, expected) in
-        [("", 2503.0), (" --attribute host.name=b", 2505.0), (" --tenant b --attribute a=b", 2505.0)]
+        [("", 2502.0), (" --attribute host.name=b", 2504.0), (" --tenant b --attribute a=b", 2504.0)]
     {
         one.expect_ctl(&format!("{other} --service shop{options}"), 0, &[]);
         assert_eq!(count(one, "shop").await, expected);
@@ -151,16 +153,32 @@ async fn failed_lines_are_reported_and_others_stored() {
     assert_eq!(front.digest().await.0, 4);
     let day = chrono::DateTime::from_timestamp_nanos(time as i64).date_naive();
     for _ in 0..2 {
-        front.expect_ctl(&format!("{import} --time {day}"), 1, &["4 lines imported, 3 failed"]);
+        front.expect_ctl(
+            &format!("{import} --time {day}"),
+            1,
+            &["4 lines imported, 3 failed; 1 point, 4 log records, 1 span"],
+        );
         assert_eq!(front.digest().await.0, 6);
     }
 
     // The batch exceeds the request size limit, and has lines that are too old.
     let seconds = time / SECOND;
     let text = [lines(seconds, 0..700), lines(1_000_000_000, 0..3), lines(seconds, 700..1020)].concat();
-    let expected = ["shop.log:701-703: ", "raise `ingest.age_max`", "1020 lines imported, 3 failed"];
+    let [first, last] = [seconds, seconds + 10]
+        .map(|time| chrono::DateTime::from_timestamp(time as i64, 0).unwrap().format("%FT%T.000Z"));
+    let summary = format!("1020 lines imported, 3 failed; 1020 log records from {first} to {last}");
+    let expected = ["shop.log:701-703: ", "raise `ingest.age_max`", &summary];
     front.expect_ctl(&write(&dir, "shop.log", &text), 1, &expected);
     assert_eq!((count(&front, "shop").await, front.digest().await.0), (1020.0, 1026));
     front.expect_ctl(&write(&dir, "undated.log", "hello\n"), 1, &["no timestamp", "--time"]);
+    let mostly_undated = format!("{seconds}.5 opened\none\ntwo\n");
+    front.expect_ctl(&write(&dir, "mostly.log", &mostly_undated), 0, &["warning: 2 lines have no timestamp"]);
+    let misplaced = json!({"resourceLogs": [{"scopeLogs": [{"logs": [{"timeUnixNano": time}]}]}]});
+    let expected = [
+        ":1: the items under the unknown key \"logs\"",
+        ":2: warning: the request has no items",
+        "; no items",
+    ];
+    front.expect_ctl(&write(&dir, "b.jsonl", &format!("{misplaced}\n{{}}\n")), 1, &expected);
     front.expect_ctl("import absent.log", 1, &["cannot read"]);
 }

@@ -31,6 +31,11 @@ pub(super) struct Line {
     pub(super) has_newline: bool,
 }
 
+/// Describes a line that exceeds [`LINE_BYTES_MAX`].
+pub(super) fn too_long() -> String {
+    format!("the line is longer than {} MiB", LINE_BYTES_MAX >> 20)
+}
+
 /// An iterator over the lines that are not blank. It ends after the first error.
 pub(super) struct Lines {
     reader: BufReader<Input>,

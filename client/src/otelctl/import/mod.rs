@@ -6,8 +6,12 @@
 
 mod options;
 mod lines;
+mod container;
+mod layout;
+mod zones;
 mod timestamps;
 mod text;
+mod records;
 mod otlp;
 mod reader;
 mod sender;
@@ -30,7 +34,7 @@ use tokio::time::Instant;
 use self::checkpoint::Checkpoint;
 pub(crate) use self::options::ImportOptions;
 use self::reader::{Chunk, Cursor, Reader};
-use self::report::Report;
+use self::report::{Report, Summary};
 use self::sender::{Sender, check_access};
 use crate::arguments::Arguments;
 use crate::{EXIT_REFUSED, backup, print};
@@ -86,8 +90,8 @@ struct FileImport<'a> {
     options: &'a ImportOptions,
     report: Report,
     checkpoint: Option<Checkpoint>,
-    /// The end of the acknowledged lines, if it is ahead of the checkpoint.
-    unsaved: Option<Cursor>,
+    /// The last acknowledged point at which reading can resume, and the summary up to it, if it is ahead of the checkpoint.
+    unsaved: Option<(Cursor, Summary)>,
 }
 
 impl FileImport<'_> {
@@ -96,7 +100,7 @@ impl FileImport<'_> {
         let report = &mut self.report;
         let saved = self.checkpoint.as_ref().filter(|_| !self.options.restart).and_then(Checkpoint::load);
         let reader = Reader::open(path, parsing, saved.as_ref().map(|(cursor, _)| *cursor), &report.bar)?;
-        if let Some((cursor, summary)) = saved.filter(|(cursor, _)| *cursor == reader.cursor) {
+        if let Some((cursor, summary)) = saved.filter(|(cursor, _)| *cursor == reader.start) {
             report.summary = summary;
             report.summary.error = None;
             report.note(&format!("resuming after line {}", cursor.position.line));
@@ -105,7 +109,7 @@ impl FileImport<'_> {
             }
         }
         let has_resource = parsing.service.is_some() || !parsing.attributes.is_empty();
-        if has_resource && reader.cursor.text.is_none() && report.bar.position() > 0 {
+        if has_resource && reader.start.text.is_none() && report.bar.position() > 0 {
             report.note("warning: --service and --attribute apply only to text files");
         }
         Ok(reader)
@@ -135,7 +139,11 @@ impl FileImport<'_> {
                     let chunk: Chunk = sent?;
                     bytes -= chunk.bytes();
                     self.report.add(chunk.lines, chunk.problems);
-                    self.unsaved = Some(chunk.end);
+                    self.report.summary.untimed_lines += chunk.untimed_lines;
+                    self.report.summary.items.merge(chunk.stored);
+                    if let Some(end) = chunk.end {
+                        self.unsaved = Some((end, self.report.summary.clone()));
+                    }
                     if Instant::now() >= next_save {
                         self.save();
                         next_save = Instant::now() + CHECKPOINT_INTERVAL;
@@ -145,14 +153,21 @@ impl FileImport<'_> {
             }
         }
         thread.join().expect("the reader does not panic");
+        let Summary { imported_lines, failed_lines, untimed_lines, .. } = self.report.summary;
+        if 2 * untimed_lines > imported_lines + failed_lines && self.options.parsing.time_unix_nano.is_none()
+        {
+            self.report.note(&format!(
+                "warning: {untimed_lines} lines have no timestamp, and got the time of another line; check --time-format"
+            ));
+        }
         Ok(())
     }
 
     fn save(&mut self) {
         // A resumed run does not report the lines before the checkpoint.
         self.report.flush();
-        if let Some((checkpoint, cursor)) = self.checkpoint.as_ref().zip(self.unsaved.take())
-            && let Err(error) = checkpoint.save(cursor, &self.report.summary)
+        if let Some((checkpoint, (cursor, summary))) = self.checkpoint.as_ref().zip(self.unsaved.take())
+            && let Err(error) = checkpoint.save(cursor, &summary)
         {
             self.report.note(&format!("warning: cannot save a checkpoint: {error}; pass --state-dir"));
             self.checkpoint = None;

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use chrono::FixedOffset;
 use chrono::format::StrftimeItems;
+use chrono_tz::Tz;
 use clap::{Args, ValueEnum, value_parser};
 
 use crate::time;
@@ -18,6 +19,7 @@ Exit status: 0 every line is stored; 1 some lines or files are not; 2 no respons
 Examples:
   otelctl import traces.jsonl.zst metrics.jsonl
   otelctl import --service nginx --attribute host.name=web-1 /var/log/nginx/access.log*
+  otelctl import --time-zone Europe/Berlin /var/log/syslog
   journalctl -o short-iso-precise | otelctl import --service journal -")]
 pub(crate) struct ImportOptions {
     /// Read these files, which may be compressed with gzip or zstd; `-` is standard input.
@@ -57,7 +59,13 @@ pub(super) struct Parsing {
     /// Parse the timestamps of text lines with this strftime format, such as '%d.%m.%Y %H:%M:%S'.
     #[arg(long, value_name = "FORMAT", value_parser = time_format)]
     pub(super) time_format: Option<String>,
-    /// Interpret timestamps without a zone at this offset, such as +02:00 (default: UTC).
+    /// Take the time of JSON and logfmt lines from this field (default: `timestamp`, `time`, `ts` and others).
+    #[arg(long, value_name = "KEY")]
+    pub(super) time_field: Option<String>,
+    /// Interpret timestamps without a zone in this zone, such as Europe/Berlin (default: UTC).
+    #[arg(long, value_name = "ZONE", value_parser = time_zone, conflicts_with = "utc_offset")]
+    pub(super) time_zone: Option<Tz>,
+    /// Interpret timestamps without a zone at this fixed offset, such as +02:00.
     #[arg(long, value_name = "OFFSET", allow_hyphen_values = true, value_parser = utc_offset)]
     pub(super) utc_offset: Option<FixedOffset>,
     /// Assume this year if the first timestamp has none (default: derived from the file's modification time).
@@ -87,6 +95,12 @@ fn absolute_time(text: &str) -> Result<u64, &'static str> {
 
 fn time_format(text: &str) -> Result<String, String> {
     StrftimeItems::new(text).parse().map(|_| text.to_owned()).map_err(|error| error.to_string())
+}
+
+fn time_zone(text: &str) -> Result<Tz, &'static str> {
+    text.parse().map_err(
+        |_| "expected a name of the tz database, such as Europe/Berlin; for an offset, pass --utc-offset",
+    )
 }
 
 fn utc_offset(text: &str) -> Result<FixedOffset, &'static str> {

@@ -11,15 +11,18 @@ use indicatif::ProgressBar;
 use oteld_client::import::ImportRequest;
 use serde::{Deserialize, Serialize};
 
-use super::lines::{Input, LINE_BYTES_MAX, Line, Lines, Position};
+use super::container::Output;
+use super::layout::{Layout, is_indented};
+use super::lines::{Input, Line, Lines, Position, too_long};
 use super::options::{Format, Parsing};
 use super::otlp;
-use super::report::Problem;
+use super::records::{Joiner, Record};
+use super::report::{Items, Problem};
 use super::text::{self, TextBatch, TextState};
 use super::timestamps::TimestampParser;
 use crate::arguments::now_unix_nano;
 
-/// Limits on the lines that are buffered to find the first timestamp.
+/// Limits on the lines that are buffered to find the first timestamp and the usual layout.
 const LOOKAHEAD_LINES_MAX: usize = 1000;
 const LOOKAHEAD_BYTES_MAX: usize = 1 << 20;
 
@@ -37,28 +40,43 @@ pub(super) struct Cursor {
     pub(super) text: Option<TextState>,
 }
 
-/// Consecutive lines of a file.
+/// The lines of one OTLP request, or of consecutive records.
 #[derive(Debug)]
 pub(super) struct Chunk {
     pub(super) payload: Payload,
-    /// The number of lines that are not blank.
+    /// The number of lines that are not blank, and of those that have no timestamp although they are not indented.
     pub(super) lines: u64,
+    pub(super) untimed_lines: u64,
     pub(super) problems: Vec<Problem>,
-    pub(super) end: Cursor,
+    /// The items that the server has accepted.
+    pub(super) stored: Items,
+    /// `None` if reading cannot resume here, because a record may continue.
+    pub(super) end: Option<Cursor>,
 }
 
 #[derive(Debug)]
 pub(super) enum Payload {
-    /// The request of the chunk's only line.
-    Otlp(ImportRequest),
-    /// Empty if the chunk has only a malformed line.
+    /// The request of the chunk's only line, which has this number.
+    Otlp { line: u64, request: ImportRequest, items: Items },
+    /// Empty if the chunk has nothing to send.
     Text(TextBatch),
 }
 
 impl Chunk {
+    fn new(payload: Payload) -> Self {
+        Chunk {
+            payload,
+            lines: 0,
+            untimed_lines: 0,
+            problems: Vec::new(),
+            stored: Items::default(),
+            end: None,
+        }
+    }
+
     pub(super) fn bytes(&self) -> usize {
         match &self.payload {
-            Payload::Otlp(request) => request.body.len(),
+            Payload::Otlp { request, .. } => request.body.len(),
             Payload::Text(batch) => batch.bytes,
         }
     }
@@ -70,11 +88,14 @@ pub(super) struct Reader {
     lookahead: VecDeque<Result<Line, String>>,
     timestamps: TimestampParser,
     resource: String,
-    /// The time of OTLP log records that have none.
-    default_time_unix_nano: Option<u64>,
     /// Whether a last line without a newline may be incomplete.
     may_grow: bool,
-    pub(super) cursor: Cursor,
+    /// The state at which reading started.
+    pub(super) start: Cursor,
+    /// `None` in an OTLP file.
+    joiner: Option<Joiner>,
+    /// The read error that follows the remaining chunks.
+    error: Option<String>,
 }
 
 impl Reader {
@@ -100,14 +121,18 @@ impl Reader {
                 modified_unix_nano: modified.unwrap_or(now),
             },
             resource: text::resource(path, options),
-            default_time_unix_nano: options.time_unix_nano,
-            cursor: cursor.unwrap_or_default(),
+            start: cursor.unwrap_or_default(),
+            joiner: None,
+            error: None,
         };
         match cursor {
             Some(cursor) if reader.lines.seek(cursor.position) => bar.reset_eta(),
             Some(_) => return Reader::open(path, options, None, bar),
-            None => reader.cursor.text = reader.detect(options)?,
+            None => reader.start.text = reader.detect(options)?,
         }
+        let Cursor { position, text } = reader.start;
+        reader.joiner = text
+            .map(|state| Joiner::new(reader.timestamps.clone(), reader.resource.clone(), position, state));
         Ok(reader)
     }
 
@@ -133,16 +158,95 @@ impl Reader {
             }
             _ => {}
         }
-        let time =
-            options.time_unix_nano.or_else(|| head.iter().find_map(|line| self.timestamps.parse(line, None)));
-        time.map(|time| Some(TextState::new(time))).ok_or_else(|| {
-            format!(
-                "found no timestamp in the first {} lines; pass --time-format, or a fixed time such as --time {}",
-                head.len(),
-                crate::time::format(self.timestamps.modified_unix_nano)
-            )
-        })
+        initial_state(&head, &self.timestamps).map(Some)
     }
+
+    fn next_line(&mut self) -> Option<Line> {
+        let line = self.lookahead.pop_front().or_else(|| self.lines.next())?;
+        line.map_err(|error| self.error = Some(error)).ok()
+    }
+
+    fn next_request(&mut self) -> Option<Chunk> {
+        let Line { position, bytes, .. } = self.next_line()?;
+        let line = position.line;
+        let end = Some(Cursor { position, text: None });
+        let mut chunk = Chunk { lines: 1, end, ..Chunk::new(Payload::Text(TextBatch::default())) };
+        let default_time = self.timestamps.options.time_unix_nano;
+        match bytes.ok_or_else(too_long).and_then(|bytes| otlp::request(line, bytes, default_time)) {
+            Ok(Some((request, items))) => chunk.payload = Payload::Otlp { line, request, items },
+            Ok(None) => chunk.problems.push(Problem::warning(line, "the request has no items".to_owned())),
+            Err(cause) => chunk.problems.push(Problem::failure(line, cause)),
+        }
+        Some(chunk)
+    }
+
+    fn next_record(&mut self) -> Option<Record> {
+        loop {
+            if let Some(record) = self.joiner.as_mut()?.pop() {
+                return Some(record);
+            }
+            let line = self.next_line();
+            let joiner = self.joiner.as_mut()?;
+            let Some(line) = line else {
+                // A file that cannot be read to its end may be complete in the next run.
+                joiner.finish(self.may_grow || self.error.is_some());
+                return joiner.pop();
+            };
+            joiner.push(line, self.may_grow);
+        }
+    }
+
+    /// A failed record ends the batch, because the positions of a batch are consecutive.
+    fn next_batch(&mut self) -> Option<Chunk> {
+        let mut batch = TextBatch::new(self.resource.clone());
+        let mut chunk = Chunk::new(Payload::Text(TextBatch::default()));
+        while let Some(mut record) = self.next_record() {
+            chunk.lines += record.line_count;
+            chunk.untimed_lines += record.untimed_lines;
+            chunk.end = record.end.map(|(position, state)| Cursor { position, text: Some(state) });
+            let time = match record.time {
+                Ok(time) => time,
+                Err(cause) => {
+                    chunk.problems.push(Problem::new(record.lines, record.line_count, cause));
+                    break;
+                }
+            };
+            chunk.problems.append(&mut record.warnings);
+            let body = String::from_utf8_lossy(&record.body);
+            if let Cow::Owned(_) = body {
+                let cause = "invalid UTF-8 was replaced by U+FFFD".to_owned();
+                chunk.problems.push(Problem::warning(*record.lines.start(), cause));
+            }
+            if batch.push(&record, time, &body) {
+                break;
+            }
+        }
+        chunk.payload = Payload::Text(batch);
+        (chunk.lines > 0).then_some(chunk)
+    }
+}
+
+/// Derives the usual layout of a text file, and the time of the lines before its first timestamp, from its first lines.
+fn initial_state(head: &[Cow<'_, str>], timestamps: &TimestampParser) -> Result<TextState, String> {
+    let written = |line: &str| Output::parse(line.as_bytes()).map(|output| output.time_unix_nano);
+    let plain = head.iter().filter(|line| written(line).is_none()).map(|line| (line, timestamps.find(line)));
+    let found: Vec<_> =
+        plain.filter(|(line, found)| found.is_some() || !is_indented(line)).map(|of| of.1).collect();
+    let usual = Layout::usual(&Vec::from_iter(found.iter().map(|of| of.as_ref().map(|of| of.layout))));
+    let own = found.iter().flatten().filter(|of| of.layout.is_header || Some(of.layout) == usual);
+    let times: Vec<_> = own.map(|timestamp| timestamps.resolve(timestamp, None)).collect();
+    let first_written = || head.iter().find_map(|line| written(line));
+    let first_own = || times.iter().flatten().next().map(|moment| moment.unix_nano);
+    if let Some(time) = timestamps.options.time_unix_nano.or_else(first_own).or_else(first_written) {
+        return Ok(TextState::new(time, usual));
+    }
+    Err(times.into_iter().find_map(Result::err).unwrap_or_else(|| {
+        format!(
+            "found no timestamp in the first {} lines; pass --time-format or --time-field, or a fixed time such as --time {}",
+            head.len(),
+            crate::time::format(timestamps.modified_unix_nano)
+        )
+    }))
 }
 
 /// Returns the input, and its modification time in Unix nanoseconds if it is a regular file.
@@ -160,47 +264,7 @@ impl Iterator for Reader {
     type Item = Result<Chunk, String>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        let mut batch = TextBatch::new(self.resource.clone());
-        let mut problems = Vec::new();
-        let mut lines = 0;
-        while let Some(line) = self.lookahead.pop_front().or_else(|| self.lines.next()) {
-            let Line { position, bytes, has_newline } = match line {
-                Ok(line) => line,
-                Err(error) if lines == 0 => return Some(Err(error)),
-                Err(error) => {
-                    self.lookahead.push_front(Err(error));
-                    break;
-                }
-            };
-            let number = position.line;
-            (self.cursor.position, lines) = (position, lines + 1);
-            let cause = match (bytes, &mut self.cursor.text) {
-                (None, _) => format!("the line is longer than {} MiB", LINE_BYTES_MAX >> 20),
-                (Some(bytes), None) => match otlp::request(number, bytes, self.default_time_unix_nano) {
-                    Ok(request) => {
-                        let payload = Payload::Otlp(request);
-                        return Some(Ok(Chunk { payload, lines, problems, end: self.cursor }));
-                    }
-                    Err(cause) => cause,
-                },
-                _ if !has_newline && self.may_grow => {
-                    "the line has no newline and may still be written; import again later, or pass --finished"
-                        .to_owned()
-                }
-                (Some(bytes), Some(state)) => {
-                    let text = String::from_utf8_lossy(&bytes);
-                    if let Cow::Owned(_) = text {
-                        problems.push(Problem::warning(
-                            number,
-                            "invalid UTF-8 was replaced by U+FFFD".to_owned(),
-                        ));
-                    }
-                    if batch.push(number, &text, state, &self.timestamps) { break } else { continue }
-                }
-            };
-            problems.push(Problem::failure(number, cause));
-            break;
-        }
-        (lines > 0).then_some(Ok(Chunk { payload: Payload::Text(batch), lines, problems, end: self.cursor }))
+        let chunk = if self.joiner.is_some() { self.next_batch() } else { self.next_request() };
+        chunk.map(Ok).or_else(|| self.error.take().map(Err))
     }
 }

@@ -4,7 +4,11 @@ use std::fmt;
 use std::ops::RangeInclusive;
 
 use indicatif::ProgressBar;
+use oteld_types::Signal;
 use serde::{Deserialize, Serialize};
+
+use crate::analysis::counted;
+use crate::time;
 
 /// Maximum number of warnings that are printed per file. Failures are always printed.
 const WARNINGS_MAX: u64 = 10;
@@ -61,6 +65,56 @@ impl Problem {
     }
 }
 
+/// Numbers of items, and their time range.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Items {
+    points: u64,
+    log_records: u64,
+    spans: u64,
+    /// The earliest and the latest time, if any is known.
+    first_unix_nano: Option<u64>,
+    last_unix_nano: Option<u64>,
+}
+
+impl Items {
+    pub(super) fn add(&mut self, signal: Signal, count: u64, time_unix_nano: Option<u64>) {
+        *match signal {
+            Signal::Metrics => &mut self.points,
+            Signal::Logs => &mut self.log_records,
+            Signal::Traces => &mut self.spans,
+        } += count;
+        self.first_unix_nano = self.first_unix_nano.into_iter().chain(time_unix_nano).min();
+        self.last_unix_nano = self.last_unix_nano.max(time_unix_nano);
+    }
+
+    pub(super) fn merge(&mut self, other: Items) {
+        self.add(Signal::Metrics, other.points, other.first_unix_nano);
+        self.add(Signal::Logs, other.log_records, other.last_unix_nano);
+        self.add(Signal::Traces, other.spans, None);
+    }
+
+    pub(super) fn count(&self) -> u64 {
+        self.points + self.log_records + self.spans
+    }
+}
+
+impl fmt::Display for Items {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let counts = [(self.points, "point"), (self.log_records, "log record"), (self.spans, "span")];
+        let counts =
+            counts.into_iter().filter(|(count, _)| *count > 0).map(|(count, noun)| counted(count, noun));
+        f.write_str(&if self.count() == 0 {
+            "no items".to_owned()
+        } else {
+            Vec::from_iter(counts).join(", ")
+        })?;
+        match self.first_unix_nano.zip(self.last_unix_nano) {
+            Some((first, last)) => write!(f, " from {} to {}", time::format(first), time::format(last)),
+            None => Ok(()),
+        }
+    }
+}
+
 /// The result of importing a file. Blank lines are not counted.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Summary {
@@ -69,6 +123,10 @@ pub(super) struct Summary {
     pub(super) imported_lines: u64,
     pub(super) failed_lines: u64,
     pub(super) warnings: u64,
+    /// The number of text lines that have no timestamp, although they are not indented.
+    pub(super) untimed_lines: u64,
+    /// The items that the server has accepted.
+    pub(super) items: Items,
     /// The reason why the file was not read to its end.
     pub(super) error: Option<String>,
 }
@@ -81,7 +139,7 @@ impl fmt::Display for Summary {
                 write!(f, ", {count} {label}")?;
             }
         }
-        f.write_str(if self.error.is_some() { ", INCOMPLETE" } else { "" })
+        write!(f, "{}; {}", if self.error.is_some() { ", INCOMPLETE" } else { "" }, self.items)
     }
 }
 

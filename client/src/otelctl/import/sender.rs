@@ -9,12 +9,15 @@ use oteld_types::Signal;
 use tokio::time::{Instant, sleep};
 
 use super::reader::{Chunk, Payload};
-use super::report::Problem;
+use super::report::{Items, Problem};
 use super::text::TextBatch;
 use crate::arguments::now_unix_nano;
 
 const BACKOFF_MIN: Duration = Duration::from_millis(250);
 const BACKOFF_MAX: Duration = Duration::from_secs(8);
+
+/// The number of rejected items of an invalid or oversized request.
+const REQUEST_REJECTED: usize = usize::MAX;
 
 /// Sends an empty request, so that a wrong endpoint, token or tenant is neither retried nor blamed on lines.
 pub(super) async fn check_access(client: &Client) -> Result<(), ClientError> {
@@ -45,46 +48,56 @@ pub(super) struct Sender<'a> {
 }
 
 impl Sender<'_> {
-    /// Sends a chunk, and adds its rejected lines to its problems. An error ends the import.
+    /// Sends a chunk, and adds its accepted items and rejected lines to it. An error ends the import.
     pub(super) async fn send(&self, mut chunk: Chunk) -> Result<Chunk, ClientError> {
         match &chunk.payload {
-            Payload::Otlp(request) => {
-                chunk.problems.extend(self.send_otlp(request, chunk.end.position.line).await?)
-            }
-            Payload::Text(batch) => chunk.problems.extend(self.send_text(batch).await?),
+            Payload::Otlp { line, request, items } => match self.send_with_retries(request).await? {
+                Some(PartialSuccess { rejected: rejected @ 1.., error_message }) => {
+                    // The server does not tell which items it rejected, so the times of the others are unknown.
+                    chunk.stored.add(request.signal, items.count().saturating_sub(rejected as u64), None);
+                    chunk.problems.push(Problem::failure(*line, error_message));
+                }
+                warning => {
+                    chunk.stored = *items;
+                    chunk
+                        .problems
+                        .extend(warning.map(|partial| Problem::warning(*line, partial.error_message)));
+                }
+            },
+            Payload::Text(batch) => chunk.problems.extend(self.send_text(batch, &mut chunk.stored).await?),
         }
         Ok(chunk)
     }
 
-    async fn send_otlp(&self, request: &ImportRequest, line: u64) -> Result<Option<Problem>, ClientError> {
-        Ok(self.send_with_retries(request).await?.map(|partial| match partial.rejected {
-            0 => Problem::warning(line, partial.error_message),
-            _ => Problem::failure(line, partial.error_message),
-        }))
-    }
-
     /// Bisects a batch until each range is entirely accepted or entirely rejected. That also splits a batch that is too
     /// large or spans too many windows. The server deduplicates the records that are sent again.
-    async fn send_text(&self, batch: &TextBatch) -> Result<Vec<Problem>, ClientError> {
+    async fn send_text(&self, batch: &TextBatch, stored: &mut Items) -> Result<Vec<Problem>, ClientError> {
         let mut ranges = Vec::from_iter(Some(0..batch.records.len()));
         let mut problems = Vec::new();
         while let Some(range) = ranges.pop().filter(|range| !range.is_empty()) {
-            let Some(partial) = self.send_with_retries(&batch.request(range.clone())).await? else {
-                continue;
-            };
-            if (1..range.len()).contains(&partial.rejected) {
+            let partial = self.send_with_retries(&batch.request(range.clone())).await?;
+            let rejected = partial.as_ref().map_or(0, |partial| partial.rejected);
+            if range.len() > 1 && rejected != 0 && rejected != range.len() {
                 let middle = range.start.midpoint(range.end);
                 ranges.extend([middle..range.end, range.start..middle]);
-            } else {
-                let lines = batch.records[range.start].0..=batch.records[range.end - 1].0;
-                let failed = partial.rejected.min(range.len()) as u64;
-                problems.push(Problem::new(lines, failed, partial.error_message));
+                continue;
             }
+            let records = &batch.records[range];
+            let mut failed = 0;
+            for record in records {
+                if rejected == 0 {
+                    stored.add(Signal::Logs, 1, Some(record.time_unix_nano));
+                } else {
+                    failed += record.line_count;
+                }
+            }
+            let lines = *records[0].lines.start()..=*records[records.len() - 1].lines.end();
+            problems.extend(partial.map(|partial| Problem::new(lines, failed, partial.error_message)));
         }
         Ok(problems)
     }
 
-    /// Returns a lower bound of the rejected items: an invalid or oversized request counts as one.
+    /// Returns the rejected items, which are [`REQUEST_REJECTED`] for an invalid or oversized request.
     async fn send_with_retries(
         &self,
         request: &ImportRequest,
@@ -99,7 +112,7 @@ impl Sender<'_> {
                     self.bar.set_message("");
                     return match result {
                         Err(ClientError::Refused { status: 400 | 413, message, .. }) => {
-                            Ok(Some(PartialSuccess { rejected: 1, error_message: message }))
+                            Ok(Some(PartialSuccess { rejected: REQUEST_REJECTED, error_message: message }))
                         }
                         result => result,
                     };

@@ -1,60 +1,330 @@
-//! The requests of a file must not depend on its compression, on later lines, or on where reading resumed.
+//! Tests the records of files. They must not depend on the compression, on later lines, or on where reading resumed.
 
 use std::io::{self, Read, Write};
 
 use oteld_client::import::ImportRequest;
+use proptest::prelude::*;
+use serde_json::{Value, json};
 
 use super::lines::{LINE_BYTES_MAX, Lines};
 use super::options::Parsing;
 use super::reader::Payload;
+use super::records::RECORD_LINES_MAX;
 use super::*;
+use crate::time::{format, parse_moment};
+
+const SECOND: u64 = 1_000_000_000;
+/// 2024-05-01T10:00:00Z.
+const START: u64 = 1_714_557_600 * SECOND;
 
 fn read(content: &[u8], cursor: Option<Cursor>) -> Vec<Result<Chunk, String>> {
+    read_with(content, &Parsing::default(), cursor).unwrap()
+}
+
+fn read_with(
+    content: &[u8],
+    options: &Parsing,
+    cursor: Option<Cursor>,
+) -> Result<Vec<Result<Chunk, String>>, String> {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("shop.log");
     std::fs::write(&path, content).unwrap();
-    Reader::open(&path, &Parsing::default(), cursor, &ProgressBar::hidden()).unwrap().collect()
+    Ok(Reader::open(&path, options, cursor, &ProgressBar::hidden())?.collect())
 }
 
-/// Returns one request per line.
+/// Returns one request per OTLP line or record.
 fn requests(chunks: &[Result<Chunk, String>]) -> Vec<ImportRequest> {
     let of_chunk = |chunk: &Chunk| match &chunk.payload {
-        Payload::Otlp(request) => vec![request.clone()],
+        Payload::Otlp { request, .. } => vec![request.clone()],
         Payload::Text(batch) => (0..batch.records.len()).map(|at| batch.request(at..at + 1)).collect(),
     };
     chunks.iter().flatten().flat_map(of_chunk).collect()
 }
 
+/// Returns the time and the body of a text record.
+fn record(request: &ImportRequest) -> (u64, String) {
+    let body: Value = serde_json::from_slice(&request.body).unwrap();
+    let record = &body["resourceLogs"][0]["scopeLogs"][0]["logRecords"][0];
+    let time = record["timeUnixNano"].as_str().unwrap().parse().unwrap();
+    (time, record["body"]["stringValue"].as_str().unwrap().to_owned())
+}
+
+fn records(chunks: &[Result<Chunk, String>]) -> Vec<(u64, String)> {
+    requests(chunks).iter().map(record).collect()
+}
+
+fn problems(chunks: &[Result<Chunk, String>]) -> String {
+    format!("{:?}", Vec::from_iter(chunks.iter().flatten().flat_map(|chunk| &chunk.problems)))
+}
+
+/// Checks that a file of `expected` bodies has them as its records, at these nanoseconds after [`START`].
+fn assert_records(options: &Parsing, expected: &[(u64, &str)]) -> String {
+    let content: String = expected.iter().map(|(_, body)| format!("{body}\n")).collect();
+    let chunks = read_with(content.as_bytes(), options, None).unwrap();
+    let expected = expected.iter().map(|(nanos, body)| (START + nanos, (*body).to_owned()));
+    assert_eq!(records(&chunks), Vec::from_iter(expected));
+    problems(&chunks)
+}
+
+/// Checks that reading resumes exactly at every cursor, and that the file's first `ends` bytes yield only records that the
+/// server replaces with those of the whole file.
+fn assert_repeatable(content: &[u8], ends: impl IntoIterator<Item = usize>) {
+    let chunks = read(content, None);
+    for (index, chunk) in chunks.iter().flatten().enumerate().filter(|(_, chunk)| chunk.end.is_some()) {
+        assert!(requests(&read(content, chunk.end)) == requests(&chunks[index + 1..]), "chunk {index}");
+    }
+    let identity = |request: &ImportRequest| {
+        let (time, body) = record(request);
+        (
+            (
+                request.idempotency_key.clone(),
+                request.record_offset,
+                time,
+                body.lines().next().map(str::to_owned),
+            ),
+            body,
+        )
+    };
+    let whole = std::collections::BTreeMap::from_iter(requests(&chunks).iter().map(identity));
+    for end in ends {
+        let early = read_with(&content[..end], &Parsing::default(), None).unwrap_or_default();
+        for (key, body) in requests(&early).iter().map(identity) {
+            assert!(whole.get(&key).is_some_and(|grown| grown.starts_with(&body)), "{end}: {key:?}");
+        }
+        if let Some(cursor) = early.iter().flatten().filter_map(|chunk| chunk.end).next_back() {
+            let resumed = requests(&read(content, Some(cursor)));
+            assert!(
+                requests(&chunks).ends_with(&resumed)
+                    && requests(&early).len() + resumed.len() >= whole.len()
+            );
+        }
+    }
+}
+
 #[test]
 fn partial_and_resumed_imports_produce_the_same_requests() {
     let line = |n: usize| match n % 4 {
-        _ if n == 1500 => "long".repeat(1 << 18) + "\n",
+        _ if n == 5000 => "long".repeat(1 << 18) + "\n",
         0 => "  continued\r\n".to_owned(),
         1 => "\n".to_owned(),
         _ => format!("2024-05-01 10:00:{:02} same\n", n / 100),
     };
-    let content: String = (0..3000).map(line).collect();
+    let content: String = (0..6000).map(line).collect();
     let chunks = read(content.as_bytes(), None);
     let content = content.as_bytes();
-    let whole = requests(&chunks);
-    assert_eq!((whole.len(), chunks.len()), (2250, 4));
-    for end in (99..24_000).step_by(1999).chain([content.len() - 1]) {
-        let complete = content[..end]
-            .split_inclusive(|byte| *byte == b'\n')
-            .filter(|line| line.len() > 1 && line.ends_with(b"\n"));
-        assert!(requests(&read(&content[..end], None)) == whole[..complete.count()], "{end}");
+    assert_eq!((requests(&chunks).len(), chunks.len()), (3001, 4));
+    assert_eq!(chunks.iter().flatten().map(|chunk| chunk.lines).sum::<u64>(), 4500);
+    assert_eq!(
+        chunks.iter().flatten().filter_map(|chunk| chunk.end).count(),
+        3,
+        "the last record may continue"
+    );
+    assert_repeatable(content, (99..48_000).step_by(7999).chain([content.len() - 1]));
+    let edited = read(&[b"x", content].concat(), chunks[0].as_ref().unwrap().end);
+    assert_eq!(requests(&edited).len(), 3001, "the cursor no longer applies");
+}
+
+const MESSAGES: [&str; 6] = [
+    "INFO größer",
+    r#"{"status":502,"time":"2020-01-01T00:00:00Z"}"#,
+    "ERROR refused\nshop.Expired$TokenException: 2020-01-01 00:00:00\n\tat shop.Tokens.check\nCaused by: x\n\t... 1 more",
+    "ERROR failed\nTraceback (most recent call last):\n  File \"a.py\"\n\n    run()\nKeyError: 'a'",
+    "Error: lost\n    at main (a.js:1:1) {\n  code: 7\n}",
+    "WARN slow\n  since 2020-01-01 00:00:00",
+];
+
+/// Returns the lines in which a runtime stores a message. It divides lines into parts of `part_bytes`.
+fn container_lines(
+    message: &str,
+    time: u64,
+    stream: &str,
+    part_bytes: usize,
+    is_docker: bool,
+) -> Vec<Vec<u8>> {
+    let time = format(time);
+    let mut lines = Vec::new();
+    for mut rest in message.split('\n').map(str::as_bytes) {
+        loop {
+            let length = if is_docker {
+                str::from_utf8(rest).unwrap().floor_char_boundary(part_bytes)
+            } else {
+                part_bytes
+            };
+            let part = rest.split_off(..length.min(rest.len())).unwrap();
+            let (tag, ending) = if rest.is_empty() { ("F", "\n") } else { ("P", "") };
+            lines.push(if is_docker {
+                let log = [str::from_utf8(part).unwrap(), ending].concat();
+                format!("{}\n", json!({ "log": log, "stream": stream, "time": time })).into_bytes()
+            } else {
+                [format!("{time} {stream} {tag} ").as_bytes(), part, b"\n"].concat()
+            });
+            if rest.is_empty() {
+                break;
+            }
+        }
     }
-    for (index, chunk) in chunks.iter().flatten().enumerate() {
-        assert!(requests(&read(content, Some(chunk.end))) == requests(&chunks[index + 1..]), "{index}");
+    lines
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(48))]
+
+    #[test]
+    fn interleaved_container_streams_yield_their_messages(
+        rounds in prop::collection::vec((0..MESSAGES.len(), 0..MESSAGES.len(), any::<u64>()), 1..8),
+        part_bytes in 36..60_usize,
+        is_docker: bool,
+        end: prop::sample::Index,
+    ) {
+        // The records start shortly before the end of a block.
+        let filler = (0..1020).map(|number| (START, "stdout", format!("filler {number}")));
+        let mut expected = Vec::new();
+        let mut content = Vec::new();
+        for (time, stream, message) in filler {
+            content.extend(container_lines(&message, time, stream, part_bytes, is_docker).concat());
+            expected.push((time, message));
+        }
+        let filler_bytes = content.len();
+        for ((out, err, mut order), round) in rounds.into_iter().zip(1..) {
+            let time = START + 2 * round * SECOND;
+            let mut streams = [("stdout", out), ("stderr", err)].map(|(stream, message)| {
+                expected.push((time, MESSAGES[message].to_owned()));
+                container_lines(MESSAGES[message], time, stream, part_bytes, is_docker).into_iter()
+            });
+            while let Some(line) = streams[order as usize % 2].next().or_else(|| streams.iter_mut().find_map(Iterator::next)) {
+                content.extend(line);
+                order = order.rotate_right(1);
+            }
+        }
+        let chunks = read(&content, None);
+        let mut found = Vec::from_iter(records(&chunks).into_iter().map(|(time, body)| (time / SECOND * SECOND, body)));
+        found.sort();
+        expected.sort();
+        prop_assert!(found == expected, "{:?}", &found[1020..]);
+        prop_assert_eq!(problems(&chunks), "[]");
+        assert_repeatable(&content, [filler_bytes + end.index(content.len() - filler_bytes)]);
     }
-    let edited = read(&[b"x", content].concat(), Some(chunks[0].as_ref().unwrap().end));
-    assert_eq!(requests(&edited).len(), 2250, "the cursor no longer applies");
+}
+
+#[test]
+fn partial_container_lines_join_within_a_character() {
+    let start = b"2024-05-01T12:00:00+02:00 stderr P gr\xc3\n";
+    let chunks = read(
+        &[&start[..], b"2024-05-01T10:00:09Z stderr P \xb6\n2024-05-01T10:00:09Z stderr F\n"].concat(),
+        None,
+    );
+    assert_eq!(records(&chunks), [(START, "grö".to_owned())]);
+    assert!(str::from_utf8(&requests(&chunks)[0].body).unwrap().contains("log.iostream"));
+    assert!(records(&read(start, None)).is_empty() && problems(&read(start, None)).contains("--finished"));
+    let finished = read_with(start, &Parsing { finished: true, ..Parsing::default() }, None).unwrap();
+    assert!(records(&finished).len() == 1 && problems(&finished).contains("ends in a partial line"));
+}
+
+#[test]
+fn dates_in_messages_do_not_start_records() {
+    let headers = [
+        "2024-05-01 10:00:0#.000 ERROR",
+        "[INFO] 2024-05-01T10:00:0#Z",
+        "web-1  | 2024-05-01 10:00:0#",
+        "1:M 01 May 2024 10:00:0#.000 *",
+        "::1 - ann [01/May/2024:10:00:0# +0000]",
+        "level=info ts=2024-05-01T10:00:0#Z",
+        "171455760#",
+    ];
+    let continuations = [
+        "shop.TokenException: token expired at 2024-05-01T07:00:00Z",
+        "ValueError: 2031-01-01 00:00:00 is in the future",
+        "\n\nDate: Wed, 01 May 2024 09:00:00 GMT",
+        "Caused by: Order{id=1, time=2024-04-30T10:00:00Z}",
+        r#"{"expires":"2024-05-02T10:00:00Z"}"#,
+        "\t2024-05-01 09:00:00 due",
+    ];
+    for header in headers {
+        for continuation in continuations {
+            let first = format!("{} failed\n{continuation}\n\tat shop.Login", header.replace('#', "0"));
+            let second = format!("{} next", header.replace('#', "1"));
+            let problems =
+                assert_records(&Parsing::default(), &[(0, &first), (SECOND, &second), (1, &first)]);
+            assert_eq!(problems, "[]");
+        }
+    }
+}
+
+#[test]
+fn other_layouts_count_only_if_they_follow_the_previous_time() {
+    let problems = assert_records(
+        &Parsing::default(),
+        &[
+            (0, "Log file created at: 2020/01/01 00:00:00"),
+            (1, "2024-05-01 10:00:00 response:\n1234567890 rows"),
+            (2, r#"{"timestamp":"2024-05-01T07:00:00Z"}"#),
+            (SECOND, "2024-05-01 10:00:01 next"),
+            (3600 * SECOND, r#"{"time":"2024-05-01T11:00:00Z"}"#),
+            (3600 * SECOND + 1, "panic: boom\n\ngoroutine 1 [running]:\nmain.main()"),
+            (3, "2024-05-01 10:00:00 late"),
+        ],
+    );
+    assert!(problems.matches("Problem").count() == 1 && problems.contains("4..=4"), "{problems}");
+}
+
+#[test]
+fn a_prefix_of_varying_length_starts_records() {
+    let expected = [
+        (0, "main 2024-05-01 10:00:00 a"),
+        (SECOND, "Signal Dispatcher #2: 2024-05-01 10:00:01 b"),
+        (2 * SECOND, "main 2024-05-01 10:00:02 c"),
+    ];
+    assert_eq!(assert_records(&Parsing::default(), &expected), "[]");
+}
+
+#[test]
+fn occasional_dates_are_not_the_times_of_a_file() {
+    let line = |n: u64| {
+        let message =
+            if n % 50 == 20 { "lease: 2020-01-01 00:00:00 t=4 Fri Jul 01 08:16:53 PDT 2005" } else { "ok" };
+        format!("- {} node {message}\n", START / SECOND + n)
+    };
+    let content: String = (0..200).map(line).collect();
+    assert!(read_with(content.as_bytes(), &Parsing::default(), None).unwrap_err().contains("no timestamp"));
+    let times = |options| {
+        Vec::from_iter(
+            records(&read_with(content.as_bytes(), &options, None).unwrap()).into_iter().map(|of| of.0),
+        )
+    };
+    let fixed = Parsing { time_unix_nano: Some(START), ..Parsing::default() };
+    assert_eq!(times(fixed), Vec::from_iter(START..START + 200));
+    let custom = Parsing { time_format: Some("- %s".to_owned()), ..Parsing::default() };
+    assert_eq!(times(custom), Vec::from_iter((0..200).map(|n| START + n * SECOND)));
+}
+
+#[test]
+fn a_skipped_local_time_fails_only_its_record() {
+    let content = b"2025-03-30 01:59:00 a\n2025-03-30 02:30:00 b\n\tat b\n2025-03-30 03:00:00 c\n";
+    let options = Parsing { time_zone: "Europe/Berlin".parse().ok(), ..Parsing::default() };
+    let chunks = read_with(content, &options, None).unwrap();
+    let found = Vec::from_iter(requests(&chunks).iter().map(|of| (of.record_offset, Some(record(of).0))));
+    assert_eq!(
+        found,
+        [(Some(0), parse_moment("2025-03-30T00:59:00Z")), (Some(2), parse_moment("2025-03-30T01:00:00Z"))]
+    );
+    assert!(problems(&chunks).contains("2..=3, failed: 2"), "{}", problems(&chunks));
+}
+
+#[test]
+fn an_overlong_record_is_divided_with_a_warning() {
+    let content =
+        format!("2024-05-01 10:00:00 overflow\n{}", "\tat a\n".repeat(RECORD_LINES_MAX as usize + 4));
+    let chunks = read(content.as_bytes(), None);
+    let sizes =
+        Vec::from_iter(records(&chunks).iter().map(|(time, body)| (*time, body.lines().count() as u64)));
+    assert_eq!(sizes, [(START, RECORD_LINES_MAX), (START + 1, 5)]);
+    assert!(problems(&chunks).contains("too long"));
 }
 
 #[test]
 fn compression_is_transparent_and_truncation_is_an_error() {
-    let json = br#"{"resourceSpans":[]}"#;
-    let line = b"{\"resourceSpans\":[]}\n";
+    let json = br#"{"resourceSpans":[{"scopeSpans":[{"spans":[{}]}]}]}"#;
+    let line = &[json, &b"\n"[..]].concat();
     let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
     gzip.write_all(line).unwrap();
     let frame = zstd::encode_all(&json[..], 0).unwrap();

@@ -1,10 +1,10 @@
-//! Converts text lines to log records.
+//! Assigns times and positions to the records of a text file, and batches them.
 //!
 //! The time, key and position of a record never depend on the lines that are appended later, or on how the lines
 //! are batched. That makes a repeated import exact.
 
 use std::collections::BTreeMap;
-use std::ops::Range;
+use std::ops::{Range, RangeInclusive};
 use std::path::Path;
 
 use oteld_api::import::BLOCK_RECORDS;
@@ -14,11 +14,17 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
+use super::layout::Layout;
 use super::options::Parsing;
-use super::timestamps::{Confidence, DAY_NANOS, TimestampParser};
+use super::records::Record;
+use super::timestamps::TimestampParser;
+use super::zones::Moment;
 
 /// A batch is sent when it reaches this size.
 const BATCH_BYTES: usize = 1 << 20;
+
+/// A timestamp with an unusual layout is not the time of its line if it is this much earlier than the previous one.
+const DISORDER_NANOS_MAX: u64 = 300_000_000_000;
 
 /// Returns the OTLP/JSON resource of a file's records. The default service name survives rotation and compression.
 pub(super) fn resource(path: &Path, options: &Parsing) -> String {
@@ -27,61 +33,157 @@ pub(super) fn resource(path: &Path, options: &Parsing) -> String {
     let mut attributes = BTreeMap::from([("service.name", stem)]);
     attributes.extend(options.attributes.iter().map(|(key, value)| (&**key, &**value)));
     attributes.extend(options.service.as_deref().map(|service| ("service.name", service)));
-    let pairs =
-        attributes.iter().map(|(key, value)| json!({ "key": key, "value": { "stringValue": value } }));
-    json!({ "attributes": Vec::from_iter(pairs) }).to_string()
+    json!({ "attributes": key_values(attributes) }).to_string()
 }
 
-/// The state that a line inherits from the earlier lines.
+fn key_values<'a>(pairs: impl IntoIterator<Item = (&'a str, &'a str)>) -> Value {
+    pairs.into_iter().map(|(key, value)| json!({ "key": key, "value": { "stringValue": value } })).collect()
+}
+
+/// What a line says about its time.
+#[derive(Debug)]
+pub(super) enum LineTime {
+    /// The time of a container runtime, in Unix nanoseconds.
+    Written(u64),
+    Own(Moment, Layout),
+    /// The reason why the line cannot be imported.
+    Failed(String),
+    /// The line starts like a record, but its timestamp may be part of a message.
+    Doubtful,
+    Absent,
+}
+
+impl LineTime {
+    pub(super) fn warning(&self) -> Option<&'static str> {
+        match self {
+            LineTime::Own(Moment { is_uncertain: true, .. }, _) => Some(
+                "the local time occurs twice, because the clocks went back; the first occurrence is assumed",
+            ),
+            LineTime::Doubtful => Some(
+                "the timestamp has another format than the file's and does not follow the previous one, whose time the \
+                 line gets; check --time-zone",
+            ),
+            _ => None,
+        }
+    }
+}
+
+/// The position of a record in its file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(super) struct TextState {
-    records: u64,
-    /// Hashes of the resource with the file's first line, and of the current block's first line.
+pub(super) struct Slot {
+    index: u64,
+    /// Hashes of the resource with the file's first line, and of the block's first line.
     file_hash: u64,
     block_hash: u64,
+}
+
+impl Slot {
+    fn offset(self) -> u32 {
+        (self.index % u64::from(BLOCK_RECORDS)) as u32
+    }
+
+    fn key(self) -> String {
+        let block = self.index / u64::from(BLOCK_RECORDS);
+        format!("import-{:016x}-{block}-{:016x}", self.file_hash, self.block_hash)
+    }
+}
+
+/// The state that a record inherits from the earlier ones.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(super) struct TextState {
+    next: Slot,
     /// The last distinct timestamps in Unix nanoseconds, each with the number of records that have used it. The first is
     /// the current one. Access logs are slightly out of order, and return to the others.
     recent: [(u64, u64); 16],
-    /// The confidence in the current timestamp.
-    #[serde(default)]
-    confidence: Confidence,
+    /// The layouts of the file's first lines, and of the last timestamp.
+    usual_layout: Option<Layout>,
+    last_layout: Option<Layout>,
 }
 
 impl TextState {
     /// `time_unix_nano` applies to the lines before the first timestamp.
-    pub(super) fn new(time_unix_nano: u64) -> Self {
-        TextState { recent: [(time_unix_nano, 0); _], ..TextState::default() }
+    pub(super) fn new(time_unix_nano: u64, usual_layout: Option<Layout>) -> Self {
+        TextState { recent: [(time_unix_nano, 0); _], usual_layout, ..TextState::default() }
     }
 
-    /// Returns the time of the next record. Distinct times preserve the order of the lines, and let clients page through
-    /// them.
-    fn next_time(&mut self, line: &str, timestamps: &TimestampParser) -> u64 {
-        let (previous, _) = self.recent[0];
-        if let Some(time) = timestamps.parse(line, Some(previous)) {
-            let confidence = timestamps.confidence(line);
-            // A date in a message must not move the rest of a stack trace, or change the year of all later lines.
-            if confidence >= self.confidence || time.abs_diff(previous) <= DAY_NANOS {
-                let known = self.recent.iter().position(|(other, _)| *other == time);
-                let (slot, uses) =
-                    known.map_or((self.recent.len() - 1, 0), |slot| (slot, self.recent[slot].1));
-                self.recent[..=slot].rotate_right(1);
-                (self.recent[0], self.confidence) = ((time, uses), confidence);
-            }
-        }
-        let (time, uses) = self.recent[0];
-        self.recent[0].1 += 1;
-        time + uses
+    pub(super) fn has_timestamps(&self) -> bool {
+        self.last_layout.is_some()
     }
+
+    /// Decides whether the next line has a time of its own.
+    pub(super) fn time_of(&self, line: &str, timestamps: &TimestampParser) -> LineTime {
+        let Some(timestamp) = timestamps.find(line) else { return LineTime::Absent };
+        let layout = timestamp.layout;
+        let is_expected = [self.usual_layout, self.last_layout].contains(&Some(layout));
+        let (previous, _) = self.recent[0];
+        let is_first = !self.has_timestamps();
+        // Without --time, the first timestamp would be resolved against itself.
+        let reference = (!is_first || timestamps.options.time_unix_nano.is_some()).then_some(previous);
+        let resolved = timestamps.resolve(&timestamp, reference);
+        if !is_expected && !layout.is_header {
+            let is_similar = self.usual_layout.is_some_and(|usual| layout.resembles(usual));
+            let is_near = |moment: &Moment| moment.unix_nano.abs_diff(previous) <= DISORDER_NANOS_MAX;
+            let moment = resolved.ok().filter(|moment| is_similar && is_near(moment));
+            return moment.map_or(LineTime::Absent, |moment| LineTime::Own(moment, layout));
+        }
+        match resolved {
+            Ok(moment) if is_expected || is_first || moment.unix_nano + DISORDER_NANOS_MAX >= previous => {
+                LineTime::Own(moment, layout)
+            }
+            Err(cause) if is_expected => LineTime::Failed(cause),
+            _ => LineTime::Doubtful,
+        }
+    }
+
+    /// Returns the time of the next record in Unix nanoseconds. Distinct times preserve the order of the records, and let
+    /// clients page through them.
+    pub(super) fn next_time(&mut self, time: &LineTime) -> Result<u64, String> {
+        let time = match time {
+            LineTime::Written(time) => *time,
+            LineTime::Own(moment, layout) => {
+                self.last_layout = Some(*layout);
+                moment.unix_nano
+            }
+            LineTime::Failed(cause) => return Err(cause.clone()),
+            LineTime::Doubtful | LineTime::Absent => self.recent[0].0,
+        };
+        let known = self.recent.iter().position(|(other, _)| *other == time);
+        let (slot, uses) = known.map_or((self.recent.len() - 1, 0), |slot| (slot, self.recent[slot].1));
+        self.recent[..=slot].rotate_right(1);
+        self.recent[0] = (time, uses + 1);
+        Ok(time + uses)
+    }
+
+    /// Returns the position of the next record. A failed record has one too, so that a run with corrected options finds
+    /// the others in their places.
+    pub(super) fn next_slot(&mut self, first_line: &[u8], resource: &str) -> Slot {
+        if self.next.offset() == 0 {
+            self.next.block_hash = xxh3_64(first_line);
+        }
+        if self.next.index == 0 {
+            self.next.file_hash = xxh3_64_with_seed(resource.as_bytes(), self.next.block_hash);
+        }
+        let slot = self.next;
+        self.next.index += 1;
+        slot
+    }
+}
+
+/// A record in a batch.
+#[derive(Debug)]
+pub(super) struct EncodedRecord {
+    pub(super) lines: RangeInclusive<u64>,
+    pub(super) line_count: u64,
+    pub(super) time_unix_nano: u64,
+    json: String,
 }
 
 /// Consecutive records of one block.
 #[derive(Debug, Default)]
 pub(super) struct TextBatch {
     resource: String,
-    key: String,
-    offset: u32,
-    /// The line number and the OTLP/JSON of each record.
-    pub(super) records: Vec<(u64, String)>,
+    first: Slot,
+    pub(super) records: Vec<EncodedRecord>,
     pub(super) bytes: usize,
 }
 
@@ -90,76 +192,35 @@ impl TextBatch {
         TextBatch { resource, ..TextBatch::default() }
     }
 
-    /// Adds the line with this `number`, and returns whether the batch is full.
-    pub(super) fn push(
-        &mut self,
-        number: u64,
-        line: &str,
-        state: &mut TextState,
-        timestamps: &TimestampParser,
-    ) -> bool {
-        let block = state.records / u64::from(BLOCK_RECORDS);
-        let offset = (state.records % u64::from(BLOCK_RECORDS)) as u32;
-        if offset == 0 {
-            state.block_hash = xxh3_64(line.as_bytes());
-        }
-        if state.records == 0 {
-            state.file_hash = xxh3_64_with_seed(self.resource.as_bytes(), state.block_hash);
-        }
+    /// Adds a record with its time and its body as text, and returns whether the batch is full.
+    pub(super) fn push(&mut self, record: &Record, time_unix_nano: u64, body: &str) -> bool {
         if self.records.is_empty() {
-            self.key = format!("import-{:016x}-{block}-{:016x}", state.file_hash, state.block_hash);
-            self.offset = offset;
+            self.first = record.slot;
         }
-        let time = state.next_time(line, timestamps);
-        let body = Value::from(line);
-        let record = format!(r#"{{"timeUnixNano":"{time}","body":{{"stringValue":{body}}}}}"#);
-        state.records += 1;
-        self.bytes += record.len();
-        self.records.push((number, record));
-        self.bytes >= BATCH_BYTES || offset + 1 == BLOCK_RECORDS
+        let body = Value::from(body);
+        let attributes = key_values(record.attributes.iter().map(|(key, value)| (&**key, &**value)));
+        let json = format!(
+            r#"{{"timeUnixNano":"{time_unix_nano}","body":{{"stringValue":{body}}},"attributes":{attributes}}}"#
+        );
+        self.bytes += json.len();
+        let lines = record.lines.clone();
+        self.records.push(EncodedRecord { lines, line_count: record.line_count, time_unix_nano, json });
+        self.bytes >= BATCH_BYTES || record.slot.offset() + 1 == BLOCK_RECORDS
     }
 
     /// Builds the request for some of the records.
     pub(super) fn request(&self, range: Range<usize>) -> ImportRequest {
         let resource = &self.resource;
-        let record_offset = Some(self.offset + range.start as u32);
-        let records = Vec::from_iter(self.records[range].iter().map(|(_, record)| &**record)).join(",");
+        let record_offset = Some(self.first.offset() + range.start as u32);
+        let records = Vec::from_iter(self.records[range].iter().map(|record| &*record.json)).join(",");
         let body = format!(
             r#"{{"resourceLogs":[{{"resource":{resource},"scopeLogs":[{{"logRecords":[{records}]}}]}}]}}"#
         );
         ImportRequest {
             signal: Signal::Logs,
-            idempotency_key: self.key.clone(),
+            idempotency_key: self.first.key(),
             record_offset,
             body: body.into(),
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::time::parse_moment;
-
-    #[test]
-    fn embedded_dates_are_ignored_and_ties_keep_order() {
-        let start = parse_moment("2023-12-20").unwrap();
-        let parser = TimestampParser { options: Parsing::default(), modified_unix_nano: start };
-        let mut state = TextState::new(start);
-        for (line, nanos) in [
-            ("Dec 20 00:00:00 failed", 0),
-            ("Caused by: duplicate entry '2019-03-01 10:00:00'", 1),
-            ("last login: Jul 1 10:00:00", 2),
-            ("Dec 20 00:00:01 next", 1_000_000_000),
-            ("Dec 20 00:00:00 late", 3),
-            ("1234567890 rows", 4),
-            ("::1 - ann [23/Dec/2023:00:00:00 +0000] GET", 3 * DAY_NANOS),
-            ("info 2023-12-24 00:00:00 another format", 4 * DAY_NANOS),
-            ("info 2023-12-29 00:00:00 days later", 9 * DAY_NANOS),
-            ("1704067200 a third format", 12 * DAY_NANOS),
-            ("since 2020-01-01 00:00:00", 12 * DAY_NANOS + 1),
-        ] {
-            assert_eq!(state.next_time(line, &parser), start + nanos, "{line}");
         }
     }
 }

@@ -6,34 +6,51 @@ use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 use chrono::format::{Parsed, StrftimeItems, parse, parse_and_remainder};
-use chrono::{DateTime, Datelike};
+use chrono::{DateTime, Datelike, NaiveDateTime, TimeDelta};
 use regex::Regex;
-use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
+use super::layout::{Form, Layout, is_indented};
 use super::options::Parsing;
+use super::zones::{self, Moment};
 
-pub(super) const DAY_NANOS: u64 = 86_400_000_000_000;
-
-/// Only this many bytes of a line are searched. A later timestamp is probably part of the message.
+/// A timestamp must start within this many bytes of a line, and is at most this long.
 const PREFIX_BYTES: usize = 128;
+const TIMESTAMP_BYTES_MAX: usize = 96;
 
 /// The timestamp fields of JSON and logfmt lines, in order of preference.
-const FIELDS: [&str; 8] =
-    ["@timestamp", "timestamp", "time", "ts", "t", "@t", "asctime", "__REALTIME_TIMESTAMP"];
+const FIELDS: [&str; 14] = [
+    "@timestamp",
+    "timestamp",
+    "time",
+    "ts",
+    "t",
+    "@t",
+    "asctime",
+    "__REALTIME_TIMESTAMP",
+    "Timestamp",
+    "timeMillis",
+    "time_iso8601",
+    "time_local",
+    "datetime",
+    "date",
+];
 
 /// The formats of the dates in [`TIMESTAMP`]. The last one is klog's, after its severity letter.
 const DATES: [&str; 8] =
     ["%Y-%m-%d", "%Y/%m/%d", "%d/%b/%Y", "%d-%b-%Y", "%d %b %Y", "%b %d, %Y", "%b %d", "%m%d"];
+/// The format of access logs, whose timestamp follows the client and the user.
+const ACCESS_LOG_DATE: &str = "%d/%b/%Y";
 
 static TIMESTAMP: LazyLock<Regex> = LazyLock::new(|| {
     let pattern = r"(?x-u)
         (?: \b (?<date> \d{4}[-/]\d\d[-/]\d\d | \d\d?[-/\ ][A-Z][a-z]{2}[-/\ ]\d{4}
                       | [A-Z][a-z]{2}\ +\d\d? (?: ,\ \d{4} )? )
           | ^[IWEF] (?<klog> \d{4} ) )
-        [T:\t\ ] (?<clock> (?<hour> \d\d? ) :\d\d:\d\d (?: [.,]\d+ )? )
+        (?<joint> [T:\t\ ] ) (?<clock> (?<hour> \d\d? ) :\d\d:\d\d (?: [.,]\d+ )? )
         (?: \ ?(?<half> [AP]M ) \b )?
         (?: \ ?(?: UTC | GMT )? (?<zone> [+-]\d\d (?: :?\d\d )? ) \b | (?<utc> Z | \ UTC | \ GMT ) )?
+        (?: \ (?<name> [A-Z][a-z]+/[\w/-]+ | [A-Z][A-Zh][A-Z]{1,2} ) \b )?
         (?: \ (?<year> 20\d\d ) \b )?";
     Regex::new(pattern).expect("the pattern is valid")
 });
@@ -42,17 +59,19 @@ static TIMESTAMP: LazyLock<Regex> = LazyLock::new(|| {
 static COLOUR: LazyLock<Regex> =
     LazyLock::new(|| Regex::new(r"\x1b\[[0-9;]*m").expect("the pattern is valid"));
 
-/// How likely a timestamp is the time of its line, least likely first.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(super) enum Confidence {
-    /// It follows a lower-case word, as a date in a message does.
-    #[default]
-    Prose,
-    /// It is a leading number, which could also be a count or an id.
-    Number,
-    Header,
+/// A date and time in a line. Its layout tells whether it is the time of the line.
+pub(super) struct Timestamp {
+    pub(super) layout: Layout,
+    value: Value,
 }
 
+enum Value {
+    UnixNano(u64),
+    /// The fields of a date and time, and the name of the zone that follows them.
+    Fields(Box<Parsed>, Option<String>),
+}
+
+#[derive(Clone)]
 pub(super) struct TimestampParser {
     pub(super) options: Parsing,
     /// The modification time of the file.
@@ -60,68 +79,86 @@ pub(super) struct TimestampParser {
 }
 
 impl TimestampParser {
-    /// Returns the line's time in Unix nanoseconds. The `previous` timestamp supplies a missing year.
-    pub(super) fn parse(&self, line: &str, previous: Option<u64>) -> Option<u64> {
+    /// Returns the timestamp that is most likely the time of the line.
+    pub(super) fn find(&self, line: &str) -> Option<Timestamp> {
         let line = &*COLOUR.replace_all(line, "");
-        let parse = |text: &str| {
-            let text = &text[..text.floor_char_boundary(PREFIX_BYTES)];
-            match &self.options.time_format {
-                Some(format) => self.resolve(find_custom(text, format)?, previous),
-                None => epoch(text).or_else(|| self.resolve(find_known(text)?, previous)),
-            }
-        };
         if line.starts_with('{')
             && let Ok(object) = serde_json::from_str::<BTreeMap<String, &RawValue>>(line)
         {
-            return FIELDS.iter().find_map(|field| parse(object.get(*field)?.get())).or_else(|| parse(line));
+            return self.in_fields(|name| Some(object.get(name)?.get()), true);
         }
-        // Indented lines continue a message, as in a stack trace.
-        if line.starts_with([' ', '\t']) && self.options.time_format.is_none() {
-            return None;
-        }
-        let field = || parse(logfmt_time(line)?);
-        if is_logfmt(line) { field().or_else(|| parse(line)) } else { parse(line).or_else(field) }
-    }
-
-    /// Classifies the timestamp that [`Self::parse`] found in a line.
-    pub(super) fn confidence(&self, line: &str) -> Confidence {
-        let line = &*COLOUR.replace_all(line, "");
-        if self.options.time_format.is_some() || line.starts_with('{') || is_logfmt(line) {
-            return Confidence::Header;
-        }
-        if epoch(line).is_some() {
-            return Confidence::Number;
-        }
-        let start =
-            TIMESTAMP.find(&line[..line.floor_char_boundary(PREFIX_BYTES)]).map_or(0, |found| found.start());
-        let word =
-            line[..start].trim_end_matches([' ', '\'', '"', '(', ':']).rsplit(' ').next().unwrap_or_default();
-        if !word.is_empty() && word.chars().all(char::is_lowercase) {
-            Confidence::Prose
+        let in_text = self.in_text(line);
+        let is_header = in_text.as_ref().is_some_and(|found| found.layout.is_header);
+        if is_header && !is_logfmt(line) {
+            in_text
+        } else if is_indented(line) {
+            // Indented lines continue a message, as in a stack trace.
+            in_text.filter(|_| self.options.time_format.is_some())
         } else {
-            Confidence::Header
+            let pairs = logfmt_pairs(line);
+            let value = |name: &str| pairs.iter().find(|(key, _)| *key == name).map(|(_, value)| *value);
+            self.in_fields(value, is_logfmt(line)).or(in_text)
         }
     }
 
-    fn resolve(&self, parsed: Parsed, previous: Option<u64>) -> Option<u64> {
-        let offset =
-            parsed.offset().or(self.options.utc_offset.map(|offset| offset.local_minus_utc())).unwrap_or(0);
-        let in_year = |year: Option<i32>| {
+    /// Returns the first timestamp field whose value starts with a timestamp.
+    fn in_fields<'a>(
+        &self,
+        value_of: impl Fn(&str) -> Option<&'a str>,
+        is_header: bool,
+    ) -> Option<Timestamp> {
+        let own = self.options.time_field.as_deref();
+        let names = own.into_iter().chain(FIELDS.into_iter().filter(|_| own.is_none()));
+        names.enumerate().find_map(|(index, name)| {
+            // MongoDB wraps the time in an object.
+            let text = value_of(name)?.trim_start_matches(r#"{"$date":"#).trim_start_matches('"');
+            let found = self
+                .in_text(text)
+                .filter(|of| of.layout.is_header || matches!(of.value, Value::UnixNano(_)))?;
+            Some(Timestamp { layout: Layout::of(Form::Field(index), is_header), ..found })
+        })
+    }
+
+    fn in_text(&self, text: &str) -> Option<Timestamp> {
+        let text = &text[..text.floor_char_boundary(PREFIX_BYTES + TIMESTAMP_BYTES_MAX)];
+        match &self.options.time_format {
+            Some(format) => find_custom(text, format),
+            None => find_unix(text).or_else(|| find_known(text)),
+        }
+    }
+
+    /// Returns the time of a timestamp. The `previous` one, in Unix nanoseconds, supplies a missing year, and selects
+    /// between the occurrences of a local time.
+    ///
+    /// Fails if the time does not exist, or if its zone is ambiguous.
+    pub(super) fn resolve(&self, timestamp: &Timestamp, previous: Option<u64>) -> Result<Moment, String> {
+        let (parsed, zone) = match &timestamp.value {
+            Value::UnixNano(unix_nano) => return Ok(Moment { unix_nano: *unix_nano, is_uncertain: false }),
+            Value::Fields(parsed, zone) => (parsed, zone),
+        };
+        let local =
+            self.with_year(parsed, previous).ok_or("the timestamp is not a valid date and time of day")?;
+        match parsed.timestamp().map(|_| 0).or(parsed.offset()) {
+            Some(offset) => zones::at_offset(local, offset),
+            None => zones::resolve(local, zone.as_deref(), &self.options, previous),
+        }
+    }
+
+    fn with_year(&self, parsed: &Parsed, previous: Option<u64>) -> Option<NaiveDateTime> {
+        let in_year = |year: i32| {
             let mut parsed = parsed.clone();
-            parsed.set_offset(offset.into()).ok()?;
-            year.into_iter().try_for_each(|year| parsed.set_year(year.into())).ok()?;
-            u64::try_from(parsed.to_datetime().ok()?.timestamp_nanos_opt()?).ok().filter(|time| *time > 0)
+            parsed.set_year(year.into()).ok()?;
+            parsed.to_naive_datetime_with_offset(0).ok()
         };
-        let around = |time: u64| {
-            let year = DateTime::from_timestamp_nanos(time as i64).year();
-            (year - 1..=year + 1).filter_map(|year| in_year(Some(year)))
-        };
-        in_year(None).or_else(|| match (previous, self.options.year) {
-            // The slack allows for lines that are out of order, and for a wrong zone.
-            (Some(previous), _) => around(previous).find(|time| time + 30 * DAY_NANOS >= previous),
-            (None, Some(year)) => in_year(Some(year)),
-            (None, None) => {
-                around(self.modified_unix_nano).rfind(|time| *time <= self.modified_unix_nano + DAY_NANOS)
+        let utc = |time: u64| DateTime::from_timestamp_nanos(time as i64).naive_utc();
+        let around = |time: NaiveDateTime| (time.year() - 1..=time.year() + 1).filter_map(in_year);
+        let modified = utc(self.modified_unix_nano);
+        parsed.to_naive_datetime_with_offset(0).ok().or_else(|| {
+            match (previous.map(utc), self.options.year) {
+                // The slack allows for lines that are out of order, and for the zone.
+                (Some(previous), _) => around(previous).find(|time| *time + TimeDelta::days(30) >= previous),
+                (None, Some(year)) => in_year(year),
+                (None, None) => around(modified).rfind(|time| *time <= modified + TimeDelta::days(1)),
             }
         })
     }
@@ -131,61 +168,99 @@ fn is_logfmt(line: &str) -> bool {
     line.split(' ').next().is_some_and(|word| word.contains('=') && word.starts_with(char::is_alphabetic))
 }
 
-/// Returns the text after the first timestamp key that is not within quotes.
-fn logfmt_time(line: &str) -> Option<&str> {
+/// Returns each key that is not within quotes, with the rest of the line.
+fn logfmt_pairs(line: &str) -> Vec<(&str, &str)> {
     let mut is_quoted = false;
-    let (at, _) = line.match_indices(['=', '"']).find(|(at, found)| {
-        is_quoted ^= *found == "\"" && !line[..*at].ends_with('\\');
-        *found == "="
-            && !is_quoted
-            && line[..*at].rsplit([' ', '=']).next().is_some_and(|key| FIELDS.contains(&key))
-    })?;
-    Some(&line[at + 1..])
+    let mut pairs = Vec::new();
+    for (at, found) in line.match_indices(['=', '"']) {
+        is_quoted ^= found == "\"" && !line[..at].ends_with('\\');
+        if found == "=" && !is_quoted {
+            pairs.extend(line[..at].rsplit([' ', '=']).next().map(|key| (key, &line[at + 1..])));
+        }
+    }
+    pairs
 }
 
 /// Parses a leading Unix time from 2001 to 2065 in seconds, milliseconds, microseconds or nanoseconds.
-fn epoch(text: &str) -> Option<u64> {
-    let number = text.trim_start_matches(['[', '"']).split([' ', '\t', ',', ':', ']', '"']).next()?;
+fn find_unix(text: &str) -> Option<Timestamp> {
+    let number = text.trim_start_matches(['[', '"']).split([' ', '\t', ',', ':', ']', '"', '}']).next()?;
     let (number, exponent) = number.split_once(['e', 'E']).unwrap_or((number, "0"));
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
     let digits = whole.len() + usize::from(exponent.parse::<u8>().ok()?);
     if !matches!(digits, 10 | 13 | 16 | 19) || !whole.starts_with(['1', '2']) {
         return None;
     }
-    format!("{:0<19.19}", [whole, fraction].concat()).parse().ok()
+    let unix_nano = format!("{:0<19.19}", [whole, fraction].concat()).parse().ok()?;
+    // An integer could also be a count or an id.
+    Some(Timestamp {
+        layout: Layout::of(Form::Unix, !fraction.is_empty()),
+        value: Value::UnixNano(unix_nano),
+    })
 }
 
-fn find_known(text: &str) -> Option<Parsed> {
+fn find_known(text: &str) -> Option<Timestamp> {
     let found = TIMESTAMP.captures(text)?;
-    let date = found.name("date").or(found.name("klog"))?.as_str();
-    let mut parsed = DATES.iter().find_map(|format| {
+    let whole = found.get(0).filter(|whole| whole.start() < PREFIX_BYTES)?;
+    let group = |name| found.name(name).map(|group| group.as_str());
+    let date = group("date").or(group("klog"))?;
+    let (index, mut parsed) = DATES.iter().enumerate().find_map(|(index, format)| {
         let mut parsed = Parsed::new();
-        parse(&mut parsed, date, StrftimeItems::new(format)).ok().map(|()| parsed)
+        parse(&mut parsed, date, StrftimeItems::new(format)).ok().map(|()| (index, parsed))
     })?;
-    let year = found.name("year").filter(|_| parsed.year().is_none() && found.name("klog").is_none());
-    let zone = found.name("zone").map(|zone| zone.as_str()).or(found.name("utc").map(|_| "+00"));
+
+    // In syslog, the word after the time is a host. A zone is followed by the year there, or by a colon.
+    let year = group("year").filter(|_| parsed.year().is_none() && group("klog").is_none());
+    let may_be_zone = parsed.year().is_some() || year.is_some() || text[whole.end()..].starts_with(':');
+    let name = group("name")
+        .filter(|name| may_be_zone && zones::is_zone(name) || year.is_some() && name.ends_with('T'));
+    let year = year.filter(|_| name == group("name"));
+
+    let offset = group("zone").or(group("utc").map(|_| "+00"));
     let clock = found["clock"].replace(',', ".");
-    let half =
-        found.name("half").map(|half| half.as_str()).filter(|_| matches!(found["hour"].parse(), Ok(1..=12)));
+    let half = group("half").filter(|_| matches!(found["hour"].parse(), Ok(1..=12)));
     let clock_format = if half.is_some() { "%I:%M:%S%.f" } else { "%H:%M:%S%.f" };
-    for (text, format) in
-        [(Some(&*clock), clock_format), (half, "%p"), (zone, "%#z"), (year.map(|year| year.as_str()), "%Y")]
-    {
+    for (text, format) in [(Some(&*clock), clock_format), (half, "%p"), (offset, "%#z"), (year, "%Y")] {
         if let Some(text) = text {
             parse(&mut parsed, text, StrftimeItems::new(format)).ok()?;
         }
     }
-    Some(parsed)
+
+    let prefix = &text[..whole.start()];
+    let form = Form::Date(index, found["joint"].chars().next()?);
+    let is_access_log = DATES[index] == ACCESS_LOG_DATE && prefix.ends_with('[') && !is_indented(prefix);
+    let layout = if is_access_log { Layout::of(form, true) } else { Layout::after(prefix, form)? };
+    Some(Timestamp { layout, value: Value::Fields(Box::new(parsed), name.map(str::to_owned)) })
 }
 
 /// Tries `format` at the start of each word.
-fn find_custom(text: &str, format: &str) -> Option<Parsed> {
-    let mut starts =
-        text.char_indices().map(|(at, _)| at).filter(|at| !text[..*at].ends_with(char::is_alphanumeric));
-    starts.find_map(|at| {
-        let mut parsed = Parsed::new();
-        parse_and_remainder(&mut parsed, &text[at..], StrftimeItems::new(format)).ok().map(|_| parsed)
-    })
+fn find_custom(text: &str, format: &str) -> Option<Timestamp> {
+    let is_start = |(at, first): &(usize, char)| {
+        *at < PREFIX_BYTES && !first.is_whitespace() && !text[..*at].ends_with(char::is_alphanumeric)
+    };
+    let (at, value) = text
+        .char_indices()
+        .filter(is_start)
+        .find_map(|(at, _)| Some((at, parse_custom(&text[at..], format)?)))?;
+    Some(Timestamp { layout: Layout::after(&text[..at], Form::Custom)?, value })
+}
+
+fn parse_custom(text: &str, format: &str) -> Option<Value> {
+    // chrono would skip the zone that `%Z` matches.
+    let (before, after) =
+        format.split_once("%Z").map_or((format, None), |(before, after)| (before, Some(after)));
+    let mut parsed = Parsed::new();
+    let rest = parse_and_remainder(&mut parsed, text, StrftimeItems::new(before)).ok()?.trim_start();
+    let is_in_name = |character: char| character.is_ascii_alphanumeric() || "/_+-".contains(character);
+    let (name, rest) = rest.split_at(rest.find(|character| !is_in_name(character)).unwrap_or(rest.len()));
+    if let Some(after) = after {
+        // A zone without an abbreviation is printed as its offset.
+        if name.starts_with(['+', '-']) {
+            parse(&mut parsed, name, StrftimeItems::new("%#z")).ok()?;
+        }
+        parse_and_remainder(&mut parsed, rest, StrftimeItems::new(after)).ok()?;
+    }
+    let is_zone = after.is_some() && !name.is_empty() || zones::is_zone(name);
+    Some(Value::Fields(Box::new(parsed), is_zone.then(|| name.to_owned())))
 }
 
 #[cfg(test)]
@@ -195,6 +270,12 @@ mod tests {
 
     fn parser(options: Parsing) -> TimestampParser {
         TimestampParser { options, modified_unix_nano: parse_moment("2024-02-01").unwrap() }
+    }
+
+    impl TimestampParser {
+        fn parse(&self, line: &str, previous: Option<u64>) -> Option<u64> {
+            self.resolve(&self.find(line)?, previous).ok().map(|moment| moment.unix_nano)
+        }
     }
 
     #[test]
@@ -222,6 +303,15 @@ mod tests {
             r#"msg="due time=2020-01-01T00:00:00Z" ts=2023-11-04T22:13:20.25Z"#,
             "level=info ts=1699136000250 msg=ready",
             r#"{"log":"since 2020-01-01 00:00:00","time":"2023-11-04T22:13:20.25Z"}"#,
+            "2023-11-04 17:13:20.250 EST [7] LOG: ready",
+            "Sat Nov 04 15:13:20.25 PDT 2023 ready",
+            "Nov  5 07:13:20.25 JST: ready",
+            "Nov  4 23:13:20.25 PST cron[7]: the host is called PST",
+            "Nov  4 23:13:20.25 INFO 2020 rows",
+            "2023-11-05 03:43:20.25 Asia/Kolkata ready",
+            "2023-11-05 06:13:20.25 +0800 CST ready",
+            " INFO 2023-11-04 23:13:20.25 ready",
+            r#"{"t":{"$date":"2023-11-04T22:13:20.25Z"}}"#,
             r#"{"time":12,"ts":1699136000.25}"#,
         ] {
             assert_eq!(parser.parse(line, None), parse_moment("2023-11-04T22:13:20.25Z"), "{line}");
@@ -230,10 +320,33 @@ mod tests {
             "\tdue 2023-11-04 22:13:20",
             "2023-02-30 10:00:00",
             "order 1699136000",
+            "the token expired at 2023-11-04 22:13:20",
+            r#"{"msg":"2023-11-04 22:13:20"}"#,
+            &format!("{} t=4 status=M Sat Nov 04 22:13:20 2023", "word ".repeat(30)),
             "1699136000abc",
             &"€".repeat(99),
         ] {
             assert_eq!(parser.parse(line, None), None, "{line}");
+        }
+    }
+
+    #[test]
+    fn custom_formats_and_fields_honour_zones() {
+        for (format, field, line) in [
+            ("%d.%m.%Y %T", None, "04.11.2023 23:13:20 ready"),
+            ("%d.%m.%Y %T", None, "05.11.2023 00:13:20 EET ready"),
+            ("%T %Z %F", None, "17:13:20 EST 2023-11-04 ready"),
+            ("%T %Z %F", None, "19:13:20 -03 2023-11-04 ready"),
+            ("- %s", None, "- 1699136000 ready"),
+            ("%d.%m.%Y %T", Some("when"), r#"{"time":"01.01.2020 00:00:00","when":"04.11.2023 23:13:20"}"#),
+        ] {
+            let parser = parser(Parsing {
+                time_format: Some(format.to_owned()),
+                time_field: field.map(str::to_owned),
+                time_zone: "Europe/Berlin".parse().ok(),
+                ..Parsing::default()
+            });
+            assert_eq!(parser.parse(line, None), parse_moment("2023-11-04T22:13:20Z"), "{line}");
         }
     }
 

@@ -1,7 +1,8 @@
 //! Receives the requests of `otelctl import`.
 //!
 //! A log record is normally identified by its request's body, but the last request of a text file changes when the
-//! file grows. With a record offset, the identity depends only on the idempotency key, the position and the record itself.
+//! file grows. With a record offset, the identity depends only on the idempotency key, the position and the record's first
+//! line. If a stack trace has gained lines since the last import, the longer body then wins (PROTOCOL, failure 14).
 
 use axum::Router;
 use axum::extract::{Request, State};
@@ -56,7 +57,9 @@ pub(super) fn identify(
                 "with {RECORD_OFFSET_HEADER}, a log record needs a time_unix_nano and a position below {BLOCK_RECORDS}"
             )));
         }
-        let hash = xxh3_64_with_seed(value_text(&row.record.body).as_bytes(), time ^ row.stream.id.0 as u64);
+        let body = value_text(&row.record.body);
+        let first_line = body.split('\n').next().unwrap_or_default();
+        let hash = xxh3_64_with_seed(first_line.as_bytes(), time ^ row.stream.id.0 as u64);
         (row.request, row.ordinal) =
             (block, position << HASH_BITS | (hash >> (u64::BITS - HASH_BITS)) as u32);
     }

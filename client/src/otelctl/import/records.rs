@@ -1,0 +1,300 @@
+//! Joins the lines of a text file into log records: stack traces, other continuation lines and partial container lines.
+//!
+//! A record gets its time and position at its first line, and only earlier lines decide whether a line starts a record.
+//! A file that grows therefore changes nothing but the tail of its last records, which the server then replaces.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::RangeInclusive;
+use std::sync::LazyLock;
+
+use regex::bytes::Regex;
+
+use super::container::{Output, Stream};
+use super::lines::{Line, Position, too_long};
+use super::report::Problem;
+use super::text::{LineTime, Slot, TextState};
+use super::timestamps::TimestampParser;
+
+/// A record ends this many lines of the file after its first. Java prints up to 1,024 frames of a stack.
+pub(super) const RECORD_LINES_MAX: u64 = 2000;
+/// A record ends when it and the records that wait for it have this size.
+const PENDING_BYTES_MAX: u64 = 4 << 20;
+/// A container writes a stack trace at once, so a line after a longer pause starts a record.
+const PAUSE_NANOS_MAX: u64 = 1_000_000_000;
+
+const PYTHON_TRACEBACK: &[u8] = b"Traceback (most recent call last):";
+const GO_PANICS: [&[u8]; 2] = [b"panic: ", b"fatal error: "];
+
+/// A line that continues any record.
+static CONTINUATION: LazyLock<Regex> = LazyLock::new(|| pattern(r"^(?:[ \t}\])]|Caused by:)"));
+/// The first line of a stack trace, and a line that may have logged it.
+static EXCEPTION: LazyLock<Regex> =
+    LazyLock::new(|| pattern(r"^(?:[\w.$]*(?:Exception|Error)(?::|$)|Traceback \(most recent call last\))"));
+static FAILURE: LazyLock<Regex> =
+    LazyLock::new(|| pattern(r"\b(?:WARN|WARNING|ERROR|SEVERE|CRITICAL|FATAL)\b"));
+
+fn pattern(text: &str) -> Regex {
+    Regex::new(&format!("(?-u){text}")).expect("the pattern is valid")
+}
+
+/// One or more lines that become a log record.
+#[derive(Debug)]
+pub(super) struct Record {
+    pub(super) slot: Slot,
+    /// Unix nanoseconds, or the reason why the record is not imported.
+    pub(super) time: Result<u64, String>,
+    pub(super) body: Vec<u8>,
+    pub(super) attributes: BTreeMap<String, String>,
+    /// The numbers of the first and the last line. Lines of another stream can lie between them.
+    pub(super) lines: RangeInclusive<u64>,
+    pub(super) line_count: u64,
+    /// The number of lines that have no timestamp, although they are not indented.
+    pub(super) untimed_lines: u64,
+    pub(super) warnings: Vec<Problem>,
+    /// The state from which reading can resume after this record; `None` if a later record has begun before its end, or if
+    /// the file ends.
+    pub(super) end: Option<(Position, TextState)>,
+}
+
+/// A record that has not been emitted, with the state that decides whether a line continues it.
+struct Pending {
+    record: Record,
+    /// `None` for plain lines.
+    stream: Option<Stream>,
+    /// The value of [`Joiner::bytes_read`] before the record.
+    start_bytes: u64,
+    is_open: bool,
+    is_partial: bool,
+    /// The container runtime's time of the last line.
+    written_unix_nano: Option<u64>,
+    /// The offset of the last line in the body, and the number of blank lines since.
+    last_line_start: usize,
+    blank_lines: usize,
+    has_traceback: bool,
+}
+
+/// The content of a line of the file.
+struct Piece {
+    number: u64,
+    content: Vec<u8>,
+    stream: Option<Stream>,
+    is_partial: bool,
+    time: LineTime,
+    attributes: BTreeMap<String, String>,
+}
+
+impl Piece {
+    fn written_unix_nano(&self) -> Option<u64> {
+        if let LineTime::Written(time) = self.time { Some(time) } else { None }
+    }
+
+    fn is_untimed(&self) -> bool {
+        matches!(self.time, LineTime::Absent | LineTime::Doubtful) && !self.content[0].is_ascii_whitespace()
+    }
+}
+
+impl Pending {
+    /// `has_timestamps` tells whether the plain lines of the file have had a timestamp.
+    fn is_continued_by(&self, piece: &Piece, has_timestamps: bool) -> bool {
+        let body = &self.record.body;
+        // Further text would keep queries from parsing the object.
+        let is_json = self.last_line_start == 0 && body.starts_with(b"{") && body.ends_with(b"}");
+        match piece.time {
+            _ if self.is_partial => true,
+            _ if is_json => false,
+            LineTime::Own(..) | LineTime::Failed(_) | LineTime::Doubtful => false,
+            LineTime::Absent => has_timestamps || self.is_stack_trace_with(&piece.content),
+            LineTime::Written(time) => !self.has_paused(time) && self.is_stack_trace_with(&piece.content),
+        }
+    }
+
+    /// Recognizes stack traces by their text, for lines that are records even if they have no timestamp.
+    fn is_stack_trace_with(&self, line: &[u8]) -> bool {
+        let body = &self.record.body;
+        let is_in_frames = body.get(self.last_line_start).is_some_and(u8::is_ascii_whitespace);
+        CONTINUATION.is_match(line)
+            || self.has_traceback && is_in_frames
+            || GO_PANICS.iter().any(|start| body.starts_with(start))
+            || self.last_line_start == 0 && EXCEPTION.is_match(line) && FAILURE.is_match(body)
+    }
+
+    fn has_paused(&self, now_unix_nano: u64) -> bool {
+        !self.is_partial
+            && self.written_unix_nano.is_some_and(|last| last.abs_diff(now_unix_nano) > PAUSE_NANOS_MAX)
+    }
+
+    fn append(&mut self, piece: Piece) {
+        let record = &mut self.record;
+        if record.line_count > 0 && !self.is_partial {
+            // The reader skips the blank lines of a plain file.
+            let skipped = if self.stream.is_none() { piece.number - record.lines.end() - 1 } else { 0 };
+            record.body.resize(record.body.len() + 1 + self.blank_lines + skipped as usize, b'\n');
+            self.last_line_start = record.body.len();
+        }
+        record.body.extend(&piece.content);
+        record.lines = *record.lines.start()..=piece.number;
+        record.line_count += 1;
+        record.untimed_lines += u64::from(piece.is_untimed());
+        self.has_traceback |= piece.content.starts_with(PYTHON_TRACEBACK);
+        self.written_unix_nano = piece.written_unix_nano();
+        (self.is_partial, self.blank_lines) = (piece.is_partial, 0);
+    }
+
+    fn warn(&mut self, cause: &str) {
+        self.record.warnings.push(Problem::warning(*self.record.lines.end(), cause.to_owned()));
+    }
+}
+
+/// Takes the lines of a file, and emits its records in the order of their first lines.
+pub(super) struct Joiner {
+    timestamps: TimestampParser,
+    resource: String,
+    /// The end of the last line, and the state after it.
+    position: Position,
+    state: TextState,
+    /// The size of the content that has been added to records.
+    bytes_read: u64,
+    pending: VecDeque<Pending>,
+    ready: VecDeque<Record>,
+}
+
+impl Joiner {
+    /// Starts after `position`, where no record may be open.
+    pub(super) fn new(
+        timestamps: TimestampParser,
+        resource: String,
+        position: Position,
+        state: TextState,
+    ) -> Self {
+        let (pending, ready) = Default::default();
+        Joiner { timestamps, resource, position, state, bytes_read: 0, pending, ready }
+    }
+
+    /// Adds the next line. If the file `may_grow`, a line without a newline fails.
+    pub(super) fn push(&mut self, Line { position, bytes, has_newline }: Line, may_grow: bool) {
+        let end = (std::mem::replace(&mut self.position, position), self.state);
+        let number = position.line;
+        let failed = |cause: String| {
+            let time = LineTime::Failed(cause);
+            Piece {
+                number,
+                content: Vec::new(),
+                stream: None,
+                is_partial: false,
+                time,
+                attributes: BTreeMap::new(),
+            }
+        };
+        let is_readable = bytes.is_some() && (has_newline || !may_grow);
+        let piece = match bytes {
+            Some(bytes) if is_readable => self.read(number, bytes),
+            Some(_) => failed(
+                "the line has no newline and may still be written; import again later, or pass --finished"
+                    .to_owned(),
+            ),
+            None => failed(too_long()),
+        };
+
+        // Only the latest record of the line's stream can be continued.
+        let has_timestamps = self.state.has_timestamps();
+        let latest =
+            self.pending.iter_mut().rev().find(|of| of.stream == piece.stream).filter(|of| of.is_open);
+        let is_blank = is_readable && !piece.is_partial && piece.content.trim_ascii().is_empty();
+        match latest {
+            Some(latest) if is_blank && !latest.is_partial => {
+                latest.blank_lines += 1;
+                return;
+            }
+            None if is_blank => return,
+            Some(latest) => latest.is_open = latest.is_continued_by(&piece, has_timestamps),
+            None => {}
+        }
+
+        self.emit_ended(&piece, end);
+        let bytes = piece.content.len() as u64;
+        match self.pending.iter_mut().rev().find(|of| of.stream == piece.stream).filter(|of| of.is_open) {
+            Some(latest) => latest.append(piece),
+            None => self.start(piece, is_readable),
+        }
+        self.bytes_read += bytes;
+    }
+
+    fn read(&self, number: u64, line: Vec<u8>) -> Piece {
+        if let Some(Output { time_unix_nano, stream, content, is_partial, mut attributes }) =
+            Output::parse(&line)
+        {
+            attributes.insert("log.iostream".to_owned(), stream.name().to_owned());
+            let time = LineTime::Written(time_unix_nano);
+            return Piece { number, content, stream: Some(stream), is_partial, time, attributes };
+        }
+        let time = self.state.time_of(&String::from_utf8_lossy(&line), &self.timestamps);
+        Piece { number, content: line, stream: None, is_partial: false, time, attributes: BTreeMap::new() }
+    }
+
+    /// Emits the oldest records that neither `next` nor a later line can continue. `end` is the state before `next`.
+    fn emit_ended(&mut self, next: &Piece, end: (Position, TextState)) {
+        while let Some(oldest) = self.pending.front_mut() {
+            if oldest.is_open && !next.written_unix_nano().is_some_and(|now| oldest.has_paused(now)) {
+                let lines = next.number - oldest.record.lines.start();
+                if lines < RECORD_LINES_MAX && self.bytes_read - oldest.start_bytes < PENDING_BYTES_MAX {
+                    return;
+                }
+                if oldest.is_partial || oldest.stream == next.stream {
+                    oldest.warn("the record is too long, and continues in another one");
+                }
+            }
+            let mut record = self.pending.pop_front().expect("it is the oldest").record;
+            record.end = self.pending.is_empty().then_some(end);
+            self.ready.push_back(record);
+        }
+    }
+
+    fn start(&mut self, mut piece: Piece, is_open: bool) {
+        let number = piece.number;
+        let warnings =
+            Vec::from_iter(piece.time.warning().map(|cause| Problem::warning(number, cause.to_owned())));
+        let record = Record {
+            slot: self.state.next_slot(&piece.content, &self.resource),
+            time: self.state.next_time(&piece.time),
+            body: Vec::new(),
+            attributes: std::mem::take(&mut piece.attributes),
+            lines: number..=number,
+            line_count: 0,
+            untimed_lines: 0,
+            warnings,
+            end: None,
+        };
+        let mut pending = Pending {
+            record,
+            stream: piece.stream,
+            start_bytes: self.bytes_read,
+            is_open,
+            is_partial: false,
+            written_unix_nano: None,
+            last_line_start: 0,
+            blank_lines: 0,
+            has_traceback: false,
+        };
+        pending.append(piece);
+        self.pending.push_back(pending);
+    }
+
+    /// Emits the remaining records at the end of the file. If it `may_grow`, a record that ends in a partial line fails.
+    pub(super) fn finish(&mut self, may_grow: bool) {
+        for mut pending in self.pending.drain(..) {
+            if pending.is_partial && may_grow {
+                let cause =
+                    "the line is partial and may still be written; import again later, or pass --finished";
+                pending.record.time = Err(cause.to_owned());
+            } else if pending.is_partial {
+                pending.warn("the file ends in a partial line");
+            }
+            self.ready.push_back(pending.record);
+        }
+    }
+
+    /// Returns the next complete record, if there is one.
+    pub(super) fn pop(&mut self) -> Option<Record> {
+        self.ready.pop_front()
+    }
+}
