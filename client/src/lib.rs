@@ -246,20 +246,22 @@ impl Client {
     }
 
     /// Runs a query and returns the JSON response in Prometheus, Loki or Tempo format, depending on
-    /// `language`. Partial results carry `warnings`. `limit` caps the number of log lines or traces.
+    /// `language`. Partial results carry `warnings`. `limit` caps the number of log lines, traces or PromQL series.
     pub async fn query(
         &self,
         language: Language,
         query: &str,
         when: QueryTime,
-        limit: Option<u32>,
+        limit: Option<usize>,
     ) -> Result<Value, ClientError> {
         let RawResponse { url, headers, body, .. } =
             self.send_query(language, query, when, limit, false).await?.successful()?;
         let mut answer: Value = parse_response(&body, &url)?;
         // Tempo responses have no field for warnings, so the server sends them in a header.
         if let (Some(warning), Some(answer)) = (headers.get(WARNING), answer.as_object_mut()) {
-            answer.insert("warnings".to_owned(), vec![String::from_utf8_lossy(warning.as_bytes())].into());
+            // The header has a code, an agent and the quoted text.
+            let header = String::from_utf8_lossy(warning.as_bytes());
+            answer.insert("warnings".to_owned(), vec![header.split('"').nth(1).unwrap_or(&header)].into());
         }
         Ok(answer)
     }
@@ -271,7 +273,7 @@ impl Client {
         language: Language,
         query: &str,
         when: QueryTime,
-        limit: Option<u32>,
+        limit: Option<usize>,
     ) -> Result<QueryProfile, ClientError> {
         let response = self.send_query(language, query, when, limit, true).await?;
         if response.headers.contains_key(EXPLAIN_HEADER) {
@@ -286,7 +288,7 @@ impl Client {
         language: Language,
         query: &str,
         when: QueryTime,
-        limit: Option<u32>,
+        limit: Option<usize>,
         explain: bool,
     ) -> Result<RawResponse, ClientError> {
         let send = |(path, parameters): (&str, Vec<(&str, String)>)| {
@@ -295,9 +297,7 @@ impl Client {
             self.execute(if explain { request.header(EXPLAIN_HEADER, "true") } else { request }, url)
         };
         let (path, mut parameters) = query_parameters(language, query, when);
-        if let (Some(limit), Language::LogQl | Language::TraceQl) = (limit, language) {
-            parameters.push(("limit", limit.to_string()));
-        }
+        parameters.extend(limit.map(|limit| ("limit", limit.to_string())));
         let response = send((path, parameters)).await?;
         if language == Language::TraceQl && response.is_for_metrics() {
             return send(span_metrics_parameters(query, when)).await;

@@ -102,7 +102,7 @@ async fn instant(
     let data = json!({ "resultType": "vector", "result": result });
     (
         StatusCode::OK,
-        Json(json!({ "status": "success", "data": data, "warnings": ["partial: 1 of 3 nodes"] })),
+        Json(json!({ "status": "success", "data": data, "warnings": ["PromQL warning: no buckets"] })),
     )
 }
 
@@ -314,7 +314,7 @@ async fn a_query_prints_a_table_and_its_warnings() {
     let output = otelctl(&serve(Verdict::Healthy).await, &["query", "promql", "up"]).await;
     assert!(output.status.success());
     assert!(text(&output.stdout).contains("up{job=\"cart\"}"));
-    assert!(text(&output.stderr).contains("warning: partial: 1 of 3 nodes"));
+    assert!(text(&output.stderr).contains("warning: PromQL warning: no buckets"));
 }
 
 #[tokio::test]
@@ -483,5 +483,8 @@ async fn cardinality_prints_tables_by_metric_and_label() {
     let expected = "8 series, 5 label pairs METRIC SERIES SHARE up 6 75.0 % LABEL VALUES pod 3 \
         LABEL PAIR SERIES SHARE job=cart 4 50.0 %";
     assert_eq!(text(&output.stdout).split_whitespace().collect::<Vec<_>>().join(" "), expected);
-    assert_eq!(text(&output.stderr), "warning: partial\n");
+    assert_eq!(
+        text(&output.stderr),
+        "warning: partial\nwarning: the list of label pairs is truncated at the limit of 1; raise --limit to see more\n"
+    );
 }

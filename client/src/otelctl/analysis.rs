@@ -1,5 +1,7 @@
 //! `otelctl similar`, `otelctl errors` and `otelctl patterns`.
 
+use std::process::ExitCode;
+
 use clap::{Args, ValueEnum};
 use oteld_api::analysis::{
     ErrorParameters, ErrorSource, Errors, SimilarParameters, SimilarTraces, TraceOverview,
@@ -9,6 +11,7 @@ use oteld_client::analysis::{PatternParameters, Patterns};
 use oteld_client::{Client, ClientError};
 
 use crate::arguments::{Output, parse_time};
+use crate::completeness::{self, Limit};
 use crate::status_table::table;
 
 /// Longer text is cut in tables. JSON output has all of it.
@@ -35,9 +38,9 @@ pub(crate) struct SimilarArguments {
     /// Require this cosine similarity, from -1 to 1 (default: 0.5).
     #[arg(long, allow_negative_numbers = true)]
     threshold: Option<f64>,
-    /// Show this many traces (default: 10).
-    #[arg(long)]
-    limit: Option<usize>,
+    /// Show this many traces.
+    #[arg(long, default_value = "10")]
+    limit: usize,
     #[command(flatten)]
     range: RangeArguments,
 }
@@ -66,7 +69,7 @@ Examples:
   otelctl errors
   otelctl errors 'connection refused' --service checkout --start 1d")]
 pub(crate) struct ErrorsArguments {
-    /// Select the errors whose message or exception type contains this text, ignoring case.
+    /// Select the errors whose messages, type or status code contain this text, ignoring case.
     text: Option<String>,
     /// Select the errors of this service.
     #[arg(long)]
@@ -101,21 +104,28 @@ pub(crate) async fn similar(
     client: &Client,
     arguments: &SimilarArguments,
     output: Output,
-) -> Result<(), ClientError> {
+) -> Result<ExitCode, ClientError> {
     let SimilarArguments { trace_id, threshold, limit, range: RangeArguments { start, end } } = arguments;
-    let parameters =
-        SimilarParameters { threshold: *threshold, limit: *limit, start: start.clone(), end: end.clone() };
-    let response = client.similar_traces(trace_id, &parameters).await?;
+    let send = async |limit| {
+        let parameters = SimilarParameters {
+            threshold: *threshold,
+            limit: Some(limit),
+            start: start.clone(),
+            end: end.clone(),
+        };
+        client.similar_traces(trace_id, &parameters).await
+    };
+    let (mut response, limit) = Limit::request(*limit, send).await?;
+    response.warnings.extend(limit.apply(&mut response.similar, "traces"));
     crate::print(output, &response, || render_similar(&response));
-    crate::warn(&response.warnings);
-    Ok(())
+    Ok(completeness::report(&response.warnings))
 }
 
 pub(crate) async fn errors(
     client: &Client,
     arguments: &ErrorsArguments,
     output: Output,
-) -> Result<(), ClientError> {
+) -> Result<ExitCode, ClientError> {
     let parameters = ErrorParameters {
         q: arguments.text.clone(),
         service: arguments.service.clone(),
@@ -127,28 +137,33 @@ pub(crate) async fn errors(
         end: arguments.range.end.clone(),
         limit: Some(arguments.limit),
     };
-    let response = client.errors(&parameters).await?;
+    let mut response = client.errors(&parameters).await?;
+    if response.groups.len() < response.total_groups {
+        response.warnings.push(completeness::truncated(arguments.limit, "groups"));
+    }
     crate::print(output, &response, || render_errors(&response));
-    crate::warn(&response.warnings);
-    Ok(())
+    Ok(completeness::report(&response.warnings))
 }
 
 pub(crate) async fn patterns(
     client: &Client,
     arguments: &PatternsArguments,
     output: Output,
-) -> Result<(), ClientError> {
+) -> Result<ExitCode, ClientError> {
     let PatternsArguments { query, limit, range: RangeArguments { start, end } } = arguments;
-    let parameters = PatternParameters {
-        query: query.clone(),
-        start: start.clone(),
-        end: end.clone(),
-        limit: Some(*limit),
+    let send = async |limit| {
+        let parameters = PatternParameters {
+            query: query.clone(),
+            start: start.clone(),
+            end: end.clone(),
+            limit: Some(limit),
+        };
+        client.log_patterns(&parameters).await
     };
-    let response = client.log_patterns(&parameters).await?;
+    let (mut response, limit) = Limit::request(*limit, send).await?;
+    response.warnings.extend(limit.apply(&mut response.data, "patterns"));
     crate::print(output, &response, || render_patterns(&response));
-    crate::warn(&response.warnings);
-    Ok(())
+    Ok(completeness::report(&response.warnings))
 }
 
 /// Shortens text from telemetry, and replaces the control characters with which it could disturb a terminal.

@@ -30,7 +30,8 @@ Examples:
   otelctl query promql 'sum by (service_name) (rate(http_server_requests_total[5m]))'
   otelctl query logql '{service_name=\"checkout\"} |= \"error\"' --start 1h
 
-Exit status: 0 success, 1 the server rejected the request, 2 no response or invalid usage.
+Exit status: 0 success, 1 the server rejected the request, 2 no response or invalid usage,
+3 the result is partial, because shards were unavailable.
 Some commands differ; see their --help."
 )]
 pub(crate) struct Arguments {
@@ -421,9 +422,9 @@ pub(crate) struct QueryArguments {
     /// Run an instant query at this time, in the same formats as --start (default: now).
     #[arg(long, value_name = "TIME", value_parser = parse_time, conflicts_with = "start")]
     pub(crate) time: Option<u64>,
-    /// Return at most this many log lines or traces.
+    /// Show at most this many log lines (default: 100), traces (default: 20) or PromQL series.
     #[arg(long)]
-    pub(crate) limit: Option<u32>,
+    pub(crate) limit: Option<usize>,
 }
 
 pub(crate) fn parse_time(text: &str) -> Result<u64, String> {

@@ -1,10 +1,13 @@
 //! `otelctl cardinality`: shows series counts by metric and label.
 
+use std::process::ExitCode;
+
 use clap::Args;
 use oteld_client::cardinality::{Cardinality, CardinalityRequest, NamedCount};
 use oteld_client::{Client, ClientError};
 
 use crate::arguments::{Output, parse_time};
+use crate::completeness;
 use crate::status_table::table;
 
 #[derive(Args)]
@@ -34,17 +37,21 @@ pub(crate) async fn show(
     client: &Client,
     arguments: &CardinalityArguments,
     output: Output,
-) -> Result<(), ClientError> {
+) -> Result<ExitCode, ClientError> {
     let request = CardinalityRequest {
         selectors: arguments.selectors.clone(),
         start_unix_nano: arguments.start,
         end_unix_nano: arguments.end,
         limit: arguments.limit,
     };
-    let response = client.cardinality(&request).await?;
+    let mut response = client.cardinality(&request).await?;
+    // No list is longer than that of the pairs.
+    let pairs = response.data.series_count_by_label_value_pair.len();
+    if (pairs as u64) < response.data.head_stats.num_label_pairs {
+        response.warnings.push(completeness::truncated(pairs, "label pairs"));
+    }
     crate::print(output, &response, || render(&response.data));
-    crate::warn(&response.warnings);
-    Ok(())
+    Ok(completeness::report(&response.warnings))
 }
 
 fn render(cardinality: &Cardinality) -> String {

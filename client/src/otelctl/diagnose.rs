@@ -1,5 +1,7 @@
 //! `otelctl diagnose`: ranks the services that changed from a baseline, or shows the critical path of a trace.
 
+use std::process::ExitCode;
+
 use clap::Args;
 use oteld_api::analysis::{Anomalies, AnomalyParameters, Breakdown, Call, Evidence, EvidenceKind, Period};
 use oteld_api::data::Time;
@@ -7,6 +9,7 @@ use oteld_client::{Client, ClientError};
 
 use crate::analysis::{cell, describe_trace, milliseconds, time_argument, trace_id_argument, whole_seconds};
 use crate::arguments::Output;
+use crate::completeness::{self, Limit};
 use crate::status_table::table;
 
 /// Spans with a smaller share of the critical path are omitted from its table.
@@ -34,7 +37,7 @@ pub(crate) struct DiagnoseArguments {
     /// Start the baseline at this time (default: one hour before its end).
     #[arg(long, value_name = "TIME", value_parser = time_argument)]
     baseline_start: Option<Time>,
-    /// End the baseline at this time (default: the start of the window).
+    /// End the baseline at this time (default: the start of the window, or of an incident that lasts into it).
     #[arg(long, value_name = "TIME", value_parser = time_argument)]
     baseline_end: Option<Time>,
     /// Show this many services, and this many repeated calls.
@@ -46,24 +49,25 @@ pub(crate) async fn run(
     client: &Client,
     arguments: &DiagnoseArguments,
     output: Output,
-) -> Result<(), ClientError> {
+) -> Result<ExitCode, ClientError> {
     if let Some(trace_id) = &arguments.trace_id {
         let breakdown = client.trace_breakdown(trace_id).await?;
         crate::print(output, &breakdown, || render_breakdown(&breakdown));
-        crate::warn(&breakdown.warnings);
-        return Ok(());
+        return Ok(completeness::report(&breakdown.warnings));
     }
-    let parameters = AnomalyParameters {
+    let parameters = |limit| AnomalyParameters {
         start: arguments.start.clone(),
         end: arguments.end.clone(),
         baseline_start: arguments.baseline_start.clone(),
         baseline_end: arguments.baseline_end.clone(),
-        limit: Some(arguments.limit),
+        limit: Some(limit),
     };
-    let anomalies = client.anomalies(&parameters).await?;
+    let (mut anomalies, limit) =
+        Limit::request(arguments.limit, async |limit| client.anomalies(&parameters(limit)).await).await?;
+    anomalies.warnings.extend(limit.apply(&mut anomalies.services, "services"));
+    anomalies.warnings.extend(limit.apply(&mut anomalies.repeated_calls, "repeated calls"));
     crate::print(output, &anomalies, || render_anomalies(&anomalies));
-    crate::warn(&anomalies.warnings);
-    Ok(())
+    Ok(completeness::report(&anomalies.warnings))
 }
 
 fn describe_call(call: &Call) -> String {

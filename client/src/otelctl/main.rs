@@ -5,6 +5,7 @@ mod arguments;
 mod backup;
 mod cardinality;
 mod cert;
+mod completeness;
 mod connection;
 mod diagnose;
 mod explain;
@@ -33,10 +34,15 @@ use serde::Serialize;
 use arguments::{
     Arguments, ClusterCommand, Command, Output, QueryArguments, QueryCommand, RetentionCommand, ShardsCommand,
 };
+use completeness::Limit;
 use storage_arguments::StorageCommand;
 
 /// Default time range of log queries: one hour.
 const LINES_RANGE_NANOS: u64 = 3_600_000_000_000;
+
+/// Default numbers of log lines and traces, as in Loki and Tempo.
+const LINES_LIMIT: usize = 100;
+const TRACES_LIMIT: usize = 20;
 
 const EXIT_DEGRADED: u8 = 1;
 const EXIT_DIFFERENT: u8 = 1;
@@ -178,19 +184,19 @@ async fn run(arguments: &Arguments) -> Result<ExitCode, ClientError> {
             let equal = !compared.is_empty() && compared.iter().all(|shard| shard.equal);
             return Ok(ExitCode::from(if equal { 0 } else { EXIT_DIFFERENT }));
         }
-        Command::Cardinality(selection) => cardinality::show(&client, selection, output).await?,
+        Command::Cardinality(selection) => return cardinality::show(&client, selection, output).await,
         Command::Cert(_) => unreachable!("handled above"),
         Command::Token(command) => token::run(&client, arguments, command).await?,
         Command::Tenant { command } => tenant::limits(&client, arguments, command.as_ref()).await?,
         Command::Redact { command } => tenant::redact(&client, arguments, command.as_ref()).await?,
-        Command::Rollups => rollups::show(&client, output).await?,
+        Command::Rollups => return rollups::show(&client, output).await,
         Command::Rules(command) => return rules::run(&client, arguments, command).await,
         Command::Sampling { command } => return sampling::run(&client, arguments, command.as_ref()).await,
-        Command::Services(arguments) => services::show(&client, arguments, output).await?,
-        Command::Similar(arguments) => analysis::similar(&client, arguments, output).await?,
-        Command::Errors(arguments) => analysis::errors(&client, arguments, output).await?,
-        Command::Patterns(arguments) => analysis::patterns(&client, arguments, output).await?,
-        Command::Diagnose(arguments) => diagnose::run(&client, arguments, output).await?,
+        Command::Services(arguments) => return services::show(&client, arguments, output).await,
+        Command::Similar(arguments) => return analysis::similar(&client, arguments, output).await,
+        Command::Errors(arguments) => return analysis::errors(&client, arguments, output).await,
+        Command::Patterns(arguments) => return analysis::patterns(&client, arguments, output).await,
+        Command::Diagnose(arguments) => return diagnose::run(&client, arguments, output).await,
         Command::Query { command, explain } => return query(&client, command, *explain, output).await,
     }
     Ok(ExitCode::SUCCESS)
@@ -208,21 +214,28 @@ async fn query(
         QueryCommand::Traceql(query) => (Language::TraceQl, query),
     };
     let when = when(language, query);
-    let warnings = if explain {
+    if explain {
         let profile = client.explain(language, &query.query, when, query.limit).await?;
         print(output, &profile, || explain::render(&profile));
         if let Some(error) = profile.error {
             eprintln!("otelctl: the query failed: {error}");
             return Ok(ExitCode::from(EXIT_REFUSED));
         }
-        profile.warnings
+        return Ok(completeness::report(&profile.warnings));
+    }
+    let send = async |limit| client.query(language, &query.query, when, limit).await;
+    let answer = if language == Language::PromQl {
+        // This API has a warning of its own.
+        send(query.limit).await?
     } else {
-        let answer = client.query(language, &query.query, when, query.limit).await?;
-        print(output, &answer, || query_table::render(&answer));
-        query_table::warnings(&answer)
+        let default = if language == Language::LogQl { LINES_LIMIT } else { TRACES_LIMIT };
+        let (mut answer, limit) =
+            Limit::request(query.limit.unwrap_or(default), async |limit| send(Some(limit)).await).await?;
+        query_table::apply_limit(&mut answer, limit);
+        answer
     };
-    warn(&warnings);
-    Ok(ExitCode::SUCCESS)
+    print(output, &answer, || query_table::render(&answer));
+    Ok(completeness::report(&query_table::warnings(&answer)))
 }
 
 fn warn(warnings: &[String]) {

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde::Deserialize;
 use serde_json::Value;
 
+use crate::completeness::Limit;
 use crate::status_table::table;
 use crate::time;
 
@@ -116,6 +117,38 @@ pub(crate) fn render(answer: &Value) -> String {
 pub(crate) fn warnings(answer: &Value) -> Vec<String> {
     let lists = ["warnings", "infos"].iter().filter_map(|key| answer.get(key)?.as_array());
     lists.flatten().filter_map(|warning| warning.as_str().map(str::to_owned)).collect()
+}
+
+/// Removes the log line or trace that was requested beyond the limit, and adds a warning if there may be more.
+pub(crate) fn apply_limit(answer: &mut Value, limit: Limit) {
+    let warning = if let Some(Value::Array(traces)) = answer.get_mut("traces") {
+        limit.apply(traces, "traces")
+    } else if answer["data"]["resultType"] == "streams"
+        && let Value::Array(streams) = &mut answer["data"]["result"]
+    {
+        limit_lines(streams, limit)
+    } else {
+        None
+    };
+    if let Some(warning) = warning {
+        match &mut answer["warnings"] {
+            Value::Array(warnings) => warnings.push(warning.into()),
+            absent => *absent = vec![warning].into(),
+        }
+    }
+}
+
+/// The lines of each stream are sorted newest first, so the extra line is the last of its stream.
+fn limit_lines(streams: &mut Vec<Value>, limit: Limit) -> Option<String> {
+    let lines = |stream: &Value| stream["values"].as_array().map_or(0, Vec::len);
+    let count = streams.iter().map(lines).sum();
+    if count > limit.shown {
+        let last_time = |lines: &&mut Vec<Value>| lines.last()?[0].as_str()?.parse::<u64>().ok();
+        let values = streams.iter_mut().filter_map(|stream| stream.get_mut("values")?.as_array_mut());
+        values.min_by_key(last_time).and_then(Vec::pop);
+        streams.retain(|stream| lines(stream) > 0);
+    }
+    limit.warning(count, "log lines")
 }
 
 fn render_data(data: Data) -> String {

@@ -1,16 +1,18 @@
 //! `otelctl rollups`.
 
+use std::process::ExitCode;
+
 use oteld_api::rollups::Rollups;
 use oteld_client::{Client, ClientError};
 
 use crate::arguments::Output;
+use crate::completeness;
 use crate::status_table::{format_retention, table};
 
-pub(crate) async fn show(client: &Client, output: Output) -> Result<(), ClientError> {
+pub(crate) async fn show(client: &Client, output: Output) -> Result<ExitCode, ClientError> {
     let response = client.rollups().await?;
     crate::print(output, &response, || render(&response));
-    crate::warn(&response.warnings);
-    Ok(())
+    Ok(completeness::report(&response.warnings))
 }
 
 fn render(response: &Rollups) -> String {

@@ -1,11 +1,14 @@
 //! `otelctl services`.
 
+use std::process::ExitCode;
+
 use clap::Args;
 use oteld_api::services::{Dependency, Service, ServiceParameters, ServiceStatistics, SpanStatistics};
 use oteld_client::{Client, ClientError};
 
 use crate::analysis::{RangeArguments, cell, milliseconds, whole_seconds};
 use crate::arguments::Output;
+use crate::completeness::{self, Limit};
 use crate::status_table::table;
 
 #[derive(Args)]
@@ -29,18 +32,22 @@ pub(crate) async fn show(
     client: &Client,
     arguments: &ServicesArguments,
     output: Output,
-) -> Result<(), ClientError> {
+) -> Result<ExitCode, ClientError> {
     let ServicesArguments { service, limit, range: RangeArguments { start, end } } = arguments;
-    let parameters = ServiceParameters {
+    let parameters = |limit| ServiceParameters {
         service: service.clone(),
         start: start.clone(),
         end: end.clone(),
-        limit: Some(*limit),
+        limit: Some(limit),
     };
-    let response = client.service_statistics(&parameters).await?;
+    let (mut response, limit) =
+        Limit::request(*limit, async |limit| client.service_statistics(&parameters(limit)).await).await?;
+    response.warnings.extend(limit.apply(&mut response.services, "services"));
+    for service in &mut response.services {
+        response.warnings.extend(limit.apply(&mut service.operations, "operations"));
+    }
     crate::print(output, &response, || render(&response, service.as_deref()));
-    crate::warn(&response.warnings);
-    Ok(())
+    Ok(completeness::report(&response.warnings))
 }
 
 fn render(response: &ServiceStatistics, selected: Option<&str>) -> String {

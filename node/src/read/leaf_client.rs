@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use oteld_api::data::PARTIAL_WARNING_PREFIX;
 use oteld_env::Env;
 use oteld_query::promql::rollup::RollupPolicy;
 use oteld_query::result_cache::ResultCache;
@@ -51,7 +52,8 @@ impl<T> QueryOutcome<T> {
         if self.incomplete.is_empty() {
             return Ok(self);
         }
-        let message = format!("the result is partial: {}", self.incomplete.join("; "));
+        let reasons = self.incomplete.join("; ").replace(PARTIAL_WARNING_PREFIX, "");
+        let message = format!("the result is partial: {reasons}");
         Err(QueryError::new(QueryErrorKind::Unavailable, message))
     }
 }

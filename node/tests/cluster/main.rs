@@ -11,6 +11,7 @@ mod dev;
 mod explain;
 mod faults;
 mod import;
+mod completeness;
 mod limits;
 mod membership;
 mod moves;

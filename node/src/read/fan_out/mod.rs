@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use oteld_api::data::PARTIAL_WARNING_PREFIX;
 use oteld_env::{Priority, Stage, Stages};
 use oteld_query::promql::rollup::{RollupPolicy, RollupTier};
 use oteld_query::{LeafRequest, Limits, QueryError, QueryErrorKind};
@@ -204,6 +205,7 @@ impl LeafClient for FanOut {
                     .to_owned(),
             );
         }
+        answer.incomplete.iter_mut().for_each(|warning| warning.insert_str(0, PARTIAL_WARNING_PREFIX));
         record_warnings(&answer.incomplete);
         if self.is_internal { answer.require_complete() } else { Ok(answer) }
     }
