@@ -103,7 +103,7 @@ pub enum ErrorSource {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ErrorParameters {
-    /// Selects the errors whose message or exception type contains this text, ignoring case.
+    /// Selects the errors whose messages, type or status code contain this text, ignoring case.
     pub q: Option<String>,
     /// Selects by the resource's `service.name`.
     pub service: Option<String>,
@@ -134,6 +134,7 @@ pub struct ErrorGroup {
     pub id: String,
     pub source: ErrorSource,
     pub service: String,
+    /// For errors without a type and a message, their RPC or HTTP status code.
     pub exception_type: Option<String>,
     /// The first line of the message, with `<_>` for its variable words.
     pub pattern: String,
@@ -156,7 +157,8 @@ pub struct AnomalyParameters {
     pub end: Option<Time>,
     /// The start of the baseline. The default is one hour before its end.
     pub baseline_start: Option<Time>,
-    /// The end of the baseline. The default is the start of the window.
+    /// The end of the baseline. The default is the start of the window or, if `baseline_start` is absent too, of an
+    /// incident that lasts into the window.
     pub baseline_end: Option<Time>,
     /// The maximum number of services, and of repeated calls. The default is 10.
     pub limit: Option<usize>,

@@ -36,7 +36,14 @@ pub struct Observation {
     pub lacks_logs: bool,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+impl Observation {
+    /// Returns whether the window has neither traces nor logs.
+    pub(super) fn is_empty(&self) -> bool {
+        self.profile.traces == 0 && self.lacks_logs
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum EvidenceKind {
     /// The mean self time of an operation in milliseconds.
     LocalLatency,

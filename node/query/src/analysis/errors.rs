@@ -1,11 +1,12 @@
 //! Groups error logs and failed spans by service, exception type and masked message. Groups are not clustered further,
 //! so their ids are stable.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::ops::Range;
 
-use oteld_store::model::{Signal, Span};
+use oteld_store::model::Signal;
 use oteld_store::scan::{
     ColumnBatch, Field, Flow, FormatError, Predicate, Projection, Scalar, ScanBudget, ScanError, ScanRequest,
 };
@@ -16,7 +17,7 @@ use super::mask::mask;
 use crate::leaf::Merge;
 use crate::logql::ast::{LabelFilter, LogQuery, MatchOp, Matcher, Stage};
 use crate::logql::leaf::scan_lines;
-use crate::text::scalar_text;
+use crate::text::{scalar_text, value_text};
 use crate::traceql::trace::service_name;
 use crate::vectorized;
 use crate::{LeafContext, QueryError};
@@ -30,10 +31,40 @@ const TEXT_BYTES_MAX: usize = 2048;
 
 /// OpenTelemetry's semantic conventions for exceptions, and its status code of failed spans.
 const EXCEPTION_EVENT: &str = "exception";
-const EXCEPTION_MESSAGE: &str = "exception.message";
-const EXCEPTION_TYPE: &str = "exception.type";
-const ERROR_TYPE: &str = "error.type";
 pub(super) const STATUS_ERROR: u8 = 2;
+
+/// The attributes that describe an error, in the order in which [`Description::read`] takes them.
+const ATTRIBUTES: [&str; 8] = [
+    "exception.message",
+    "error.message",
+    "exception.type",
+    "error.type",
+    "rpc.response.status_code",
+    "rpc.grpc.status_code",
+    "http.response.status_code",
+    "http.status_code",
+];
+
+/// The names of gRPC's status codes, by number.
+const GRPC_CODES: [&str; 17] = [
+    "OK",
+    "CANCELLED",
+    "UNKNOWN",
+    "INVALID_ARGUMENT",
+    "DEADLINE_EXCEEDED",
+    "NOT_FOUND",
+    "ALREADY_EXISTS",
+    "PERMISSION_DENIED",
+    "RESOURCE_EXHAUSTED",
+    "FAILED_PRECONDITION",
+    "ABORTED",
+    "OUT_OF_RANGE",
+    "UNIMPLEMENTED",
+    "INTERNAL",
+    "UNAVAILABLE",
+    "DATA_LOSS",
+    "UNAUTHENTICATED",
+];
 
 /// The signal that reported an error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -51,7 +82,7 @@ pub struct ErrorsRequest {
     pub time_unix_nano: Range<u64>,
     pub source: Option<ErrorSource>,
     pub service: Option<String>,
-    /// Text that the message, the exception message or the exception type contains, ignoring case.
+    /// Text that any message, the type or the status code of an error contains, ignoring case.
     pub text: Option<String>,
 }
 
@@ -60,7 +91,7 @@ pub struct ErrorsRequest {
 pub struct ErrorGroup {
     pub source: ErrorSource,
     pub service: String,
-    /// Empty if it is unknown.
+    /// For an error without a type and a message, its RPC or HTTP status code. Empty if it is unknown.
     pub exception_type: String,
     pub pattern: String,
     /// The message of the latest error.
@@ -116,16 +147,45 @@ impl Merge for ErrorGroups {
     }
 }
 
+/// What the attributes say about an error. Absent values are empty.
+struct Description<'a> {
+    /// `exception.message` and `error.message`.
+    messages: [&'a str; 2],
+    error_type: &'a str,
+    /// The RPC status code, or else the HTTP status code, unless it means success.
+    status_code: &'a str,
+}
+
+impl<'a> Description<'a> {
+    /// Takes the values of [`ATTRIBUTES`].
+    fn read(values: &'a [Cow<'_, str>; ATTRIBUTES.len()]) -> Self {
+        let [exception_message, error_message, exception_type, error_type, rpc, grpc, http, old_http] =
+            values.each_ref().map(|value| &**value);
+        // The older convention has gRPC's numbers, and the newer one its names.
+        let grpc = grpc.parse().ok().and_then(|code: usize| GRPC_CODES.get(code).copied()).unwrap_or(grpc);
+        let rpc = Some(first_present([rpc, grpc])).filter(|code| !code.eq_ignore_ascii_case("OK"));
+        let http = Some(first_present([http, old_http])).filter(|code| code.starts_with(['4', '5']));
+        Description {
+            messages: [exception_message, error_message],
+            error_type: first_present([exception_type, error_type]),
+            status_code: first_present([rpc, http].map(Option::unwrap_or_default)),
+        }
+    }
+}
+
+fn first_present<const N: usize>(texts: [&str; N]) -> &str {
+    texts.into_iter().find(|text| !text.is_empty()).unwrap_or_default()
+}
+
 /// One error log or failed span.
 struct Occurrence<'a> {
     source: ErrorSource,
     service: &'a str,
-    exception_type: &'a str,
-    message: &'a str,
-    /// Whether the message is a span name, which has no variables unless it has digits.
-    is_span_name: bool,
-    /// Further text to search: the exception message of a log record.
-    detail: &'a str,
+    description: Description<'a>,
+    /// The body of a log record, or the status message of a span.
+    text: &'a str,
+    /// Empty for a log record.
+    span_name: &'a str,
     time_unix_nano: u64,
     trace_id: [u8; 16],
 }
@@ -145,10 +205,25 @@ fn truncated(text: &str) -> &str {
 
 impl Collector<'_> {
     fn add(&mut self, error: Occurrence<'_>) -> Result<(), ScanError> {
-        let Occurrence { source, service, exception_type, message, time_unix_nano: time, trace_id, .. } =
+        let Occurrence { source, service, description, text, span_name, time_unix_nano: time, trace_id } =
             error;
+        let Description { messages: [exception_message, error_message], error_type, status_code } =
+            description;
+        let own_message = first_present(match source {
+            ErrorSource::Log => [text, exception_message, error_message],
+            ErrorSource::Span => [exception_message, error_message, text],
+        });
+        // Proxies report nothing but the status code, so only it tells their errors apart.
+        let (message, exception_type) = if own_message.is_empty() {
+            (span_name, first_present([error_type, status_code]))
+        } else {
+            (own_message, error_type)
+        };
         let is_found = |needle: &String| {
-            [message, exception_type, error.detail].iter().any(|text| text.to_lowercase().contains(needle))
+            let others =
+                [text, exception_message, error_message].into_iter().filter(|other| *other != message);
+            let mut texts = [message, error_type, status_code].into_iter().chain(others);
+            texts.any(|text| text.to_lowercase().contains(needle))
         };
         if self.request.service.as_ref().is_some_and(|only| only != service)
             || !self.needle.as_ref().is_none_or(is_found)
@@ -157,7 +232,8 @@ impl Collector<'_> {
         }
         // A stack trace does not change the group.
         let first_line = message.trim().lines().next().unwrap_or_default();
-        if error.is_span_name && !first_line.contains(|character: char| character.is_ascii_digit()) {
+        // A span name has no variables unless it has digits.
+        if own_message.is_empty() && !first_line.contains(|character: char| character.is_ascii_digit()) {
             truncated(first_line).clone_into(&mut self.pattern);
         } else {
             mask(first_line, &mut self.pattern);
@@ -209,19 +285,18 @@ impl Collector<'_> {
             self.request.time_unix_nano.clone(),
             "group errors",
             &mut |batch, _| {
-                let messages = batch.bodies()?.null_if(|body| body.text().is_empty());
-                let messages = messages.coalesce(batch.attribute(EXCEPTION_MESSAGE)?);
-                let details = batch.attribute(EXCEPTION_MESSAGE)?;
-                let types = batch.attribute(EXCEPTION_TYPE)?.coalesce(batch.attribute(ERROR_TYPE)?);
+                let bodies = batch.bodies()?;
+                let attributes =
+                    ATTRIBUTES.iter().map(|key| batch.attribute(key)).collect::<Result<Vec<_>, _>>()?;
                 let streams = batch.streams()?;
                 for (row, (time, trace_id)) in batch.times()?.iter().zip(batch.trace_ids()?).enumerate() {
+                    let values = std::array::from_fn(|index| scalar_text(attributes[index].get(row)));
                     self.add(Occurrence {
                         source: ErrorSource::Log,
                         service: service_name(&streams.streams[streams.indices[row] as usize].resource),
-                        exception_type: &scalar_text(types.get(row)),
-                        message: &scalar_text(messages.get(row)),
-                        is_span_name: false,
-                        detail: &scalar_text(details.get(row)),
+                        description: Description::read(&values),
+                        text: &scalar_text(bodies.get(row)),
+                        span_name: "",
                         time_unix_nano: *time,
                         trace_id,
                     })?;
@@ -235,7 +310,7 @@ impl Collector<'_> {
         let time = &self.request.time_unix_nano;
         let scope = context.scope(time);
         let predicate = Predicate::Level(STATUS_ERROR..=STATUS_ERROR);
-        let is_read = |key: &str| [EXCEPTION_MESSAGE, EXCEPTION_TYPE, ERROR_TYPE].contains(&key);
+        let is_read = |key: &str| ATTRIBUTES.contains(&key);
         let projection = Projection { attributes: Some(&is_read), ..Projection::ALL };
         let request = ScanRequest { projection, ..ScanRequest::new(Signal::Traces, &scope, &predicate) };
         vectorized::scan(context, &request, &mut |mut batch| {
@@ -243,14 +318,19 @@ impl Collector<'_> {
             for row in
                 batch.spans(&projection)?.iter().filter(|row| time.contains(&row.span.start_time_unix_nano))
             {
-                let (exception_type, message) = describe_failure(&row.span);
+                let event = row.span.events.iter().rfind(|event| &*event.name == EXCEPTION_EVENT);
+                let values = ATTRIBUTES.map(|key| {
+                    let value = event
+                        .and_then(|event| event.attributes.get(key))
+                        .or_else(|| row.span.attributes.get(key));
+                    value.map(value_text).unwrap_or_default()
+                });
                 self.add(Occurrence {
                     source: ErrorSource::Span,
                     service: service_name(&row.stream.resource),
-                    exception_type,
-                    message: message.unwrap_or(&row.span.name),
-                    is_span_name: message.is_none(),
-                    detail: "",
+                    description: Description::read(&values),
+                    text: &row.span.status_message,
+                    span_name: &row.span.name,
                     time_unix_nano: row.span.start_time_unix_nano,
                     trace_id: row.span.trace_id,
                 })?;
@@ -271,16 +351,6 @@ pub(super) fn error_logs() -> LogQuery {
 /// Returns whether each span of a batch has the error status.
 fn failed_spans(batch: &ColumnBatch<'_>) -> Result<Vec<bool>, FormatError> {
     Ok(batch.field(Field::StatusCode)?.map(|code| code == Some(Scalar::Int(STATUS_ERROR.into()))))
-}
-
-/// Returns the exception type of a failed span, and its exception message or else its status message.
-fn describe_failure(span: &Span) -> (&str, Option<&str>) {
-    let event = span.events.iter().rfind(|event| &*event.name == EXCEPTION_EVENT);
-    let attribute =
-        |key| event.and_then(|event| event.attributes.get_str(key)).or_else(|| span.attributes.get_str(key));
-    let messages = [attribute(EXCEPTION_MESSAGE).unwrap_or_default(), &span.status_message];
-    let message = messages.into_iter().find(|message| !message.is_empty());
-    (attribute(EXCEPTION_TYPE).or_else(|| attribute(ERROR_TYPE)).unwrap_or_default(), message)
 }
 
 pub(crate) fn leaf(context: &LeafContext<'_>, request: &ErrorsRequest) -> Result<ErrorGroups, QueryError> {

@@ -15,6 +15,7 @@ mod vector_index;
 pub mod similar;
 pub mod operations;
 pub mod diagnosis;
+pub mod baseline;
 pub mod statistics;
 
 #[cfg(test)]

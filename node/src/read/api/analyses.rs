@@ -2,20 +2,19 @@
 
 use std::cmp::Reverse;
 use std::ops::Range;
+use std::sync::Arc;
 
 use axum::extract::Path;
 use oteld_api::analysis::{self as api, AnomalyParameters, ErrorParameters, SimilarParameters};
 use oteld_api::data::{self, NoParameters};
 use oteld_query::QueryError;
 use oteld_query::analysis::breakdown::Breakdown;
-use oteld_query::analysis::diagnosis::{self, Evidence, EvidenceKind, Observation};
+use oteld_query::analysis::diagnosis::{self, Evidence, EvidenceKind};
 use oteld_query::analysis::errors::{ErrorGroup, ErrorGroups, ErrorSource, ErrorsRequest};
-use oteld_query::analysis::operations::OperationsRequest;
 use oteld_query::analysis::similar::{SimilarRequest, embed};
 use oteld_query::analysis::{Operation, TraceOverview};
-use oteld_query::versions::{SourceVersions, VersionsRequest};
-use oteld_store::model::Signal;
 
+use super::baseline::{default_baseline, observe};
 use super::render::{milliseconds, respond, timestamp};
 use super::request::{ApiRequest, ApiResult, Context, HOUR_NANOS, MINUTE_NANOS, invalid, ordered};
 use super::spans::fetch;
@@ -131,7 +130,7 @@ pub(super) async fn errors(ApiRequest(context, parameters): ApiRequest<ErrorPara
     Ok(context.state.env.tasks.blocking(render).await?)
 }
 
-async fn group_errors(
+pub(super) async fn group_errors(
     context: &Context,
     request: ErrorsRequest,
 ) -> Result<QueryOutcome<ErrorGroups>, QueryError> {
@@ -173,9 +172,15 @@ pub(super) async fn anomalies(ApiRequest(context, parameters): ApiRequest<Anomal
         .into());
     }
     let before = context.named_range(names, [baseline_start, baseline_end], HOUR_NANOS, Some(now.start))?;
-    let (window, baseline) = tokio::try_join!(observe(&context, &now), observe(&context, &before))?;
+    let window = observe(&context, &now).await?.map(Arc::new);
+    let (before, baseline) = if baseline_start.is_none() && baseline_end.is_none() {
+        default_baseline(&context, now.start, &window.value).await?
+    } else {
+        (before.clone(), observe(&context, &before).await?)
+    };
     let render = move || {
         let mut warnings = [window.incomplete, baseline.incomplete].concat();
+        warnings.sort();
         warnings.dedup();
         let now_observed = &window.value;
         let before_observed = &baseline.value;
@@ -202,31 +207,6 @@ pub(super) async fn anomalies(ApiRequest(context, parameters): ApiRequest<Anomal
         respond(&body, &body.warnings, window.budget)
     };
     Ok(context.state.env.tasks.blocking(render).await?)
-}
-
-async fn observe(context: &Context, time: &Range<u64>) -> Result<QueryOutcome<Observation>, QueryError> {
-    let request = OperationsRequest { time_unix_nano: time.clone() };
-    let mut profile = run_merged(&context.state, &context.tenant, request).await?;
-    let request = ErrorsRequest {
-        time_unix_nano: time.clone(),
-        source: Some(ErrorSource::Log),
-        ..ErrorsRequest::default()
-    };
-    let QueryOutcome { value: error_logs, incomplete, budget, .. } = group_errors(context, request).await?;
-    profile.budget.reserve(budget.peak_memory_bytes() as usize)?;
-    profile.incomplete.extend(incomplete);
-    let mut lacks_logs = false;
-    if error_logs.groups.is_empty() {
-        let request = VersionsRequest { signal: Signal::Logs, time_unix_nano: time.clone() };
-        let SourceVersions(sources) = run_merged(&context.state, &context.tenant, request).await?.value;
-        lacks_logs = sources.is_empty();
-    }
-    Ok(profile.map(|profile| Observation {
-        duration_nanos: time.end - time.start,
-        profile,
-        error_logs,
-        lacks_logs,
-    }))
 }
 
 fn suspect(diagnosis::Suspect { service, score, evidence }: diagnosis::Suspect) -> api::Suspect {

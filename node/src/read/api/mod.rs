@@ -7,6 +7,7 @@ mod spans;
 mod logs;
 mod metrics;
 mod analyses;
+mod baseline;
 mod services;
 mod rollups;
 

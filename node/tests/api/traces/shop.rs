@@ -50,7 +50,7 @@ impl Api {
     }
 }
 
-fn stream(service: Option<&str>) -> Arc<Stream> {
+pub(crate) fn stream(service: Option<&str>) -> Arc<Stream> {
     let mut attributes: Vec<(&str, AnyValue)> = vec![("host.cpus", AnyValue::Int(8))];
     attributes.extend(service.map(|name| ("service.name", AnyValue::from(name))));
     let resource = Resource { attributes: attributes.into_iter().collect(), ..Resource::default() };

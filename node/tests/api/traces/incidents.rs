@@ -1,0 +1,130 @@
+//! Tests error groups and the default baseline of anomalies on generated spans and logs.
+
+use std::ops::Range;
+
+use axum::body::Body;
+use http::Request;
+use oteld_api::analysis::{Anomalies, Errors, EvidenceKind};
+use oteld_store::model::{AnyValue, LogRecord, LogRow, RequestId, Rows, Shard, Span, SpanRow, Tenant};
+use serde::de::DeserializeOwned;
+
+use crate::stub::StubCluster;
+use crate::traces::shop::{T0, stream};
+
+const SECOND: u64 = 1_000_000_000;
+
+async fn get<T: DeserializeOwned>(rows: &[Rows], path: &str) -> T {
+    let mut cluster = StubCluster::default();
+    rows.iter().for_each(|rows| cluster.rows.add(&Tenant::default(), Shard(0), rows.clone()));
+    let request = Request::get(format!("{path}&end={T0}")).body(Body::empty()).unwrap();
+    let reply = cluster.serve(oteld::read::api::router(), request).await;
+    assert_eq!(reply.status, 200, "{path}: {}", reply.text());
+    serde_json::from_slice(&reply.body).unwrap()
+}
+
+/// Returns a trace of one span that starts `age_seconds` before [`T0`].
+fn request(service: &str, age_seconds: u64, has_failed: bool) -> SpanRow {
+    let start_time_unix_nano = (T0 - age_seconds) * SECOND;
+    let span = Span {
+        trace_id: (u128::from(age_seconds) << 8 | u128::from(service.as_bytes()[0])).to_be_bytes(),
+        span_id: [1; 8],
+        name: "GET".into(),
+        start_time_unix_nano,
+        end_time_unix_nano: start_time_unix_nano + 1000,
+        status_code: if has_failed { 2 } else { 0 },
+        ..Span::default()
+    };
+    SpanRow { stream: stream(Some(service)), span }
+}
+
+#[tokio::test]
+async fn errors_are_described_by_attributes_and_status_codes() {
+    let failures: [(&str, Vec<(&str, AnyValue)>); 9] = [
+        ("", vec![("http.response.status_code", 502_i64.into())]),
+        ("", vec![("http.status_code", "502".into())]),
+        ("", vec![("http.response.status_code", 404_i64.into())]),
+        ("", vec![("rpc.grpc.status_code", 14_i64.into()), ("http.response.status_code", 200_i64.into())]),
+        ("", vec![("rpc.response.status_code", "UNAVAILABLE".into())]),
+        ("", vec![("http.response.status_code", 200_i64.into())]),
+        ("", vec![("http.response.status_code", 500_i64.into()), ("error.type", "Timeout".into())]),
+        ("declined", vec![("error.message", "card expired".into()), ("http.status_code", 402_i64.into())]),
+        ("", vec![("exception.message", "wrapped".into()), ("error.message", "disk full".into())]),
+    ];
+    let spans = failures.into_iter().zip(1..).map(|((status_message, attributes), age)| {
+        let mut row = request("proxy", age, true);
+        (row.span.status_message, row.span.attributes) =
+            (status_message.into(), attributes.into_iter().collect());
+        row
+    });
+    let record = LogRecord {
+        time_unix_nano: (T0 - 1) * SECOND,
+        severity_number: 17,
+        body: "request failed".into(),
+        attributes: [("error.message", "Disk full")].into_iter().collect(),
+        ..LogRecord::default()
+    };
+    let log = LogRow { stream: stream(Some("proxy")), request: RequestId(1), ordinal: 0, record };
+    let rows = [Rows::Traces(spans.collect()), Rows::Logs(vec![log])];
+    for (text, expected) in [
+        ("GET", &["1 404: GET", "1 : GET", "1 Timeout: GET", "2 502: GET", "2 UNAVAILABLE: GET"][..]),
+        ("disk", &["1 : request failed", "1 : wrapped"]),
+        ("expired", &["1 : card expired"]),
+        ("declined", &["1 : card expired"]),
+        ("402", &["1 : card expired"]),
+    ] {
+        let Errors { groups, .. } = get(&rows, &format!("/api/v1/errors?q={text}")).await;
+        let mut found = Vec::from_iter(
+            groups
+                .into_iter()
+                .map(|of| format!("{} {}: {}", of.count, of.exception_type.unwrap_or_default(), of.pattern)),
+        );
+        found.sort();
+        assert_eq!(found, expected, "{text}");
+    }
+}
+
+/// Returns 4 requests per minute for `minutes`. Half of them fail in the `incidents`, which are ranges of ages in minutes.
+fn traffic(service: &str, minutes: u64, incidents: &[Range<u64>]) -> Rows {
+    let has_failed =
+        |number: u64| number.is_multiple_of(2) && incidents.iter().any(|ages| ages.contains(&(number / 4)));
+    Rows::Traces(
+        (0..4 * minutes).map(|number| request(service, 15 * number + 1, has_failed(number))).collect(),
+    )
+}
+
+/// Returns the age of the baseline's end in minutes, and the services with 30 failures instead of none.
+async fn diagnose(rows: &[Rows], parameters: &str) -> (i64, Vec<String>) {
+    let found: Anomalies = get(rows, &format!("/api/v1/anomalies?{parameters}")).await;
+    assert_eq!(found.warnings, [""; 0]);
+    let end = chrono::DateTime::parse_from_rfc3339(&found.baseline.end).unwrap().timestamp();
+    let causes = found.services.into_iter().filter(|suspect| {
+        let first = &suspect.evidence[0];
+        (first.kind, first.expected, first.observed, first.is_anomaly)
+            == (EvidenceKind::Failures, 0.0, 30.0, true)
+    });
+    let causes = Vec::from_iter(causes.map(|suspect| suspect.service));
+    assert_eq!(found.is_anomalous, !causes.is_empty());
+    ((T0 as i64 - end) / 60, causes)
+}
+
+#[tokio::test]
+async fn the_baseline_ends_before_a_lasting_incident() {
+    for minutes in [15_u64, 18, 30, 44, 62, 75, 100, 140, 200, 355] {
+        for healthy_minutes in [35, 400] {
+            let rows = [traffic("pay", minutes + healthy_minutes, std::slice::from_ref(&(0..minutes)))];
+            let expected = (minutes.next_multiple_of(15) as i64, vec!["pay".to_owned()]);
+            assert_eq!(diagnose(&rows, "").await, expected, "{minutes} after {healthy_minutes}");
+        }
+    }
+    let rows = [traffic("cart", 200, &[0..15, 190..200]), traffic("pay", 200, &[0..90, 190..200])];
+    assert_eq!(diagnose(&rows, "").await, (90, vec!["cart".to_owned(), "pay".to_owned()]));
+    assert_eq!(diagnose(&rows[1..], &format!("baseline_end={}", T0 - 900)).await, (15, vec![]));
+}
+
+#[tokio::test]
+async fn usual_and_past_failures_keep_the_last_hour() {
+    let periodic = Vec::from_iter((0..20).map(|period| 30 * period..30 * period + 15));
+    for incidents in [&[][..], &[0..300, 300..600], &[20..50, 100..130], &periodic] {
+        assert_eq!(diagnose(&[traffic("pay", 600, incidents)], "").await, (15, vec![]), "{incidents:?}");
+    }
+}
