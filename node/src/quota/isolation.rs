@@ -87,6 +87,11 @@ impl Lane {
         }
     }
 
+    /// Returns the moving average of the requests in flight.
+    pub(super) fn load(&self) -> f64 {
+        self.load.lock().current()
+    }
+
     pub(super) fn is_noisy(&self) -> bool {
         let load = self.load.lock();
         // The average would react too late to a burst, whose queries would all keep their normal priority.
@@ -116,9 +121,9 @@ impl Lane {
     }
 }
 
-/// Updates the thresholds of the lanes of all active tenants.
+/// Updates the thresholds of `lanes`, which must include the two heaviest and the two lightest active lanes.
 pub(super) fn classify<'a>(lanes: impl Iterator<Item = &'a Lane>) {
-    let mut lanes = Vec::from_iter(lanes.map(|lane| (lane.load.lock().current(), lane)));
+    let mut lanes = Vec::from_iter(lanes.map(|lane| (lane.load(), lane)));
     lanes.sort_by(|a, b| b.0.total_cmp(&a.0));
     let loads = Vec::from_iter(lanes.iter().map(|(load, _)| *load));
     for (index, (_, lane)) in lanes.iter().enumerate() {

@@ -4,6 +4,7 @@ mod rate;
 mod series;
 mod fair_queue;
 mod isolation;
+mod classifier;
 mod writes;
 mod queries;
 mod exchange;
@@ -18,8 +19,8 @@ use oteld_store::model::Tenant;
 use oteld_types::policy::{Quota, RedactionRules, Redactor};
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
-use tokio::time::Instant;
 
+use self::classifier::Classifier;
 use self::fair_queue::FairQueue;
 use self::isolation::{InFlight, Lane};
 use self::rate::RateLimiter;
@@ -34,7 +35,6 @@ const OTHER_TENANTS: &str = "<other>";
 
 /// A tenant's state, including its counters, is discarded after this time without requests.
 const IDLE_TIMEOUT: Duration = Duration::from_hours(1);
-const CLASSIFICATION_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The node's capacities, which tenants share.
 #[derive(Clone, Debug)]
@@ -71,12 +71,14 @@ pub struct Tenants {
     metadata: watch::Receiver<Arc<ClusterState>>,
     options: QuotaOptions,
     states: Mutex<BTreeMap<Tenant, Arc<TenantState>>>,
-    classified_at: Mutex<Instant>,
+    classifier: Mutex<Classifier>,
     queries: FairQueue,
     waiting_bytes: Semaphore,
 }
 
 struct TenantState {
+    /// Whether the tenant can be noisy, and is protected from noisy tenants.
+    is_classified: bool,
     usage: Mutex<TenantUsage>,
     rate: Mutex<RateLimiter>,
     series: Mutex<ActiveSeries>,
@@ -96,10 +98,10 @@ impl TenantState {
 impl Tenants {
     pub fn new(metadata: watch::Receiver<Arc<ClusterState>>, options: QuotaOptions) -> Self {
         let states = Mutex::default();
-        let classified_at = Mutex::new(Instant::now());
+        let classifier = Mutex::default();
         let queries = FairQueue::new(options.queries_max);
         let waiting_bytes = Semaphore::new(3 * options.waiting_bytes_max);
-        Tenants { metadata, options, states, classified_at, queries, waiting_bytes }
+        Tenants { metadata, options, states, classifier, queries, waiting_bytes }
     }
 
     /// Creates the tenants of a cluster with fixed policies. For tests of handlers.
@@ -143,25 +145,26 @@ impl Tenants {
                 let [writes, queries] = [writes::WINDOW_BYTES_PER_CORE * cores, cores.div_ceil(2)]
                     .map(|window| Lane::new(window, pacing_interval));
                 let waiting_bytes = Semaphore::new(waiting_bytes_max);
-                Arc::new(TenantState { usage, rate, series, writes, queries, waiting_bytes, redactor })
+                let is_classified = !pacing_interval.is_zero() && *tenant.0 != self.options.telemetry_tenant;
+                Arc::new(TenantState {
+                    is_classified,
+                    usage,
+                    rate,
+                    series,
+                    writes,
+                    queries,
+                    waiting_bytes,
+                    redactor,
+                })
             });
         state.clone()
     }
 
     /// Counts a request in one of the lanes of `state`, and updates which tenants are noisy if that is due.
-    fn enter<'a>(&self, state: &TenantState, lane: &'a Lane) -> InFlight<'a> {
-        let was_inactive = state.idle_time() >= isolation::ACTIVITY_TIMEOUT;
+    fn enter<'a>(&self, state: &Arc<TenantState>, lane: &'a Lane) -> InFlight<'a> {
         let in_flight = lane.enter();
-        if let Some(mut last) = self.classified_at.try_lock()
-            && (was_inactive || last.elapsed() >= CLASSIFICATION_INTERVAL)
-            && !self.options.pacing_interval.is_zero()
-        {
-            *last = Instant::now();
-            let mut states = self.all();
-            states.remove(&Tenant::new(&self.options.telemetry_tenant));
-            let active = states.values().filter(|state| state.idle_time() < isolation::ACTIVITY_TIMEOUT);
-            isolation::classify(active.clone().map(|state| &state.writes));
-            isolation::classify(active.map(|state| &state.queries));
+        if state.is_classified {
+            self.classifier.lock().observe(state);
         }
         in_flight
     }
