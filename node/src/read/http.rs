@@ -6,12 +6,12 @@ use std::time::Duration;
 use axum::Router;
 use axum::body::{Body, to_bytes};
 use axum::extract::{Request, State};
-use axum::middleware::{Next, from_fn_with_state};
+use axum::middleware::{Next, from_fn, from_fn_with_state};
 use axum::response::Response;
 use http::StatusCode;
 use tokio::time::timeout;
 
-use super::{api, jaeger, loki, prometheus, tempo};
+use super::{api, jaeger, loki, prometheus, restrictions, tempo};
 use crate::quota::Tenants;
 use crate::read::explain::profiled;
 use crate::read::leaf_client::ReadState;
@@ -23,7 +23,7 @@ use crate::tenancy::RequestContext;
 /// A client that stalls while it sends a form must not keep its permit.
 const FORM_TIMEOUT: Duration = Duration::from_secs(10);
 /// Same as the limit of the handlers' form extractor.
-const FORM_BYTES_MAX: usize = 2 << 20;
+pub(super) const FORM_BYTES_MAX: usize = 2 << 20;
 
 /// Lets the timeout of a leaf request expire first, because its error says more.
 const TIMEOUT_GRACE: Duration = Duration::from_millis(50);
@@ -39,6 +39,7 @@ pub fn router(state: ReadState, slow_log: Arc<SlowLog>, tenants: Arc<Tenants>) -
         .merge(api::router())
         .with_state(state)
         .route_layer(from_fn_with_state(query_timeout, limit_duration))
+        .route_layer(from_fn(restrictions::reject_unsupported))
         .route_layer(from_fn_with_state(tenants, limit_concurrency))
         .route_layer(from_fn_with_state(slow_log, profiled))
 }

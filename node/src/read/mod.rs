@@ -1,6 +1,7 @@
 //! The read path of a front: http → parse → plan → fan out → merge → respond.
 
 pub mod http;
+pub(crate) mod restrictions;
 mod explain;
 mod profile;
 pub mod slow_log;

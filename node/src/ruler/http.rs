@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::extract::{Query, Request, State};
+use axum::middleware::from_fn;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
@@ -14,8 +15,10 @@ use oteld_query::promql::number::format_sample;
 use oteld_query::promql::{Labels, parse_selector};
 use oteld_rules::{Alert, AlertState, Rule, RuleKind, RuleState};
 use serde_json::{Value, json};
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::{Ruler, timestamp};
+use crate::read::restrictions;
 use crate::rejection::reject;
 use crate::tenancy::RequestContext;
 
@@ -38,7 +41,7 @@ pub fn router(ruler: Arc<Ruler>) -> Router {
             router = router.route(&format!("{prefix}/{path}"), get(handler));
         }
     }
-    router.with_state(ruler)
+    router.with_state(ruler).route_layer(from_fn(restrictions::reject_unsupported))
 }
 
 async fn serve(endpoint: Endpoint, ruler: Arc<Ruler>, parameters: Parameters, request: Request) -> Response {
@@ -55,8 +58,10 @@ async fn serve(endpoint: Endpoint, ruler: Arc<Ruler>, parameters: Parameters, re
 }
 
 fn rules(ruler: &Ruler, tenant: &str, parameters: &Parameters) -> Result<Value, String> {
-    let values =
-        |name: &'static str| parameters.iter().filter(move |(key, _)| key == name).map(|(_, value)| value);
+    // Mimir also accepts the names of lists without `[]`.
+    let values = |name: &'static str| {
+        parameters.iter().filter(move |(key, _)| key.trim_end_matches("[]") == name).map(|(_, value)| value)
+    };
     let admits = |name, text: &str| values(name).next().is_none() || values(name).any(|value| value == text);
     let is_alerting = match values("type").next().map(|kind| kind.to_lowercase()).as_deref() {
         None | Some("") => None,
@@ -64,20 +69,43 @@ fn rules(ruler: &Ruler, tenant: &str, parameters: &Parameters) -> Result<Value, 
         Some(other) => return Err(format!("invalid parameter \"type\": not supported value {other:?}")),
     };
     let selectors =
-        values("match[]").map(|text| Matchers::new(&parse_selector(text, &ruler.data.read.limits)?));
+        values("match").map(|text| Matchers::new(&parse_selector(text, &ruler.data.read.limits)?));
     let selectors: Vec<_> = selectors.collect::<Result<_, _>>().map_err(|error| error.message)?;
     let mut groups = group_statuses(ruler, tenant, !values("exclude_alerts").any(|value| value == "true"));
     groups.retain_mut(|group| {
         group.rules.retain(|rule| {
             let labels = Labels::from_iter(rule.labels.clone());
             is_alerting.is_none_or(|is_alerting| is_alerting == rule.alerting.is_some())
-                && admits("rule_name[]", &rule.name)
+                && admits("rule_name", &rule.name)
                 && (selectors.is_empty()
                     || selectors.iter().any(|selector| selector.matches_ignoring(&labels, &[])))
         });
-        !group.rules.is_empty() && admits("rule_group[]", &group.name) && admits("file[]", &group.file)
+        !group.rules.is_empty() && admits("rule_group", &group.name) && admits("file", &group.file)
     });
-    Ok(json!({ "groups": groups }))
+    let first = |name| values(name).find(|value| !value.is_empty());
+    page(groups, first("group_limit"), first("group_next_token"))
+}
+
+/// Returns up to `limit` groups from the one that `token` names, and the token of the next group if there is one.
+fn page(
+    mut groups: Vec<GroupStatus>,
+    limit: Option<&String>,
+    token: Option<&String>,
+) -> Result<Value, String> {
+    let token_of = |group: &GroupStatus| {
+        format!("{:016x}", xxh3_64_with_seed(group.name.as_bytes(), xxh3_64(group.file.as_bytes())))
+    };
+    if let Some(token) = token {
+        let start = groups.iter().position(|group| token_of(group) == *token);
+        groups.drain(..start.ok_or("invalid parameter \"group_next_token\": the rule groups have changed")?);
+    }
+    let limit = limit.map_or(Some(usize::MAX), |text| text.parse().ok().filter(|limit| *limit > 0));
+    let limit = limit.ok_or("invalid parameter \"group_limit\": expected a positive number")?;
+    let mut data = json!({ "groups": &groups[..limit.min(groups.len())] });
+    if let Some(next) = groups.get(limit) {
+        data["groupNextToken"] = token_of(next).into();
+    }
+    Ok(data)
 }
 
 fn alerts(ruler: &Ruler, tenant: &str, _: &Parameters) -> Result<Value, String> {

@@ -20,6 +20,7 @@ mod oidc;
 mod power;
 mod recovery;
 mod restart;
+mod restrictions;
 mod retries;
 mod rollups;
 mod rules;

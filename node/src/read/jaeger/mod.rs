@@ -226,7 +226,8 @@ async fn dependencies(
     Extension(context): Extension<RequestContext>,
     query: RawQuery,
 ) -> Result<Response, JaegerError> {
-    let time = dependencies_time(&Params::parse(query)?, state.env.clock.now_unix_nanos())?;
+    let params = Params::parse(query)?;
+    let time = dependencies_time(&params, state.env.clock.now_unix_nanos())?;
     let found = execute::traceql::dependencies(&state, &context.tenant()?, time).await?;
     let links: Vec<DependencyLink> = found
         .value
@@ -236,6 +237,9 @@ async fn dependencies(
             parent: jaeger_service(parent).to_owned(),
             child: jaeger_service(child).to_owned(),
             call_count: *call_count,
+        })
+        .filter(|link| {
+            params.get("service").is_none_or(|service| link.parent == service || link.child == service)
         })
         .collect();
     success(links, 0, Vec::new(), &found)

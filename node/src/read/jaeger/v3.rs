@@ -33,6 +33,20 @@ use crate::tenancy::RequestContext;
 /// Default maximum number of traces in a search result, as in Jaeger.
 const SEARCH_DEPTH: usize = 100;
 
+/// The supported fields of a search. Any other is rejected, because it would restrict the result.
+const QUERY_FIELDS: [&str; 10] = [
+    "serviceName",
+    "operationName",
+    "attributes",
+    "durationMin",
+    "durationMax",
+    "startTimeMin",
+    "startTimeMax",
+    "searchDepth",
+    "numTraces",
+    "rawTraces",
+];
+
 /// OTLP's `SPAN_KIND_INTERNAL`. An operation must have a kind, and Jaeger uses this one if its spans have none.
 const INTERNAL: u8 = 1;
 
@@ -153,10 +167,13 @@ fn parameters(query: RawQuery) -> Result<Params, QueryError> {
 }
 
 fn search_request(params: &Params) -> Result<SearchRequest, QueryError> {
-    if params.get("query.filter").is_some() {
-        return Err(QueryError::bad(
-            "the experimental parameter query.filter is not supported; use query.attributes",
-        ));
+    let is_unknown =
+        |name: &str| name.strip_prefix("query.").is_some_and(|field| !QUERY_FIELDS.contains(&field));
+    if let Some((name, _)) = params.0.iter().find(|(name, value)| is_unknown(name) && !value.is_empty()) {
+        let fields = QUERY_FIELDS.join(", ");
+        return Err(QueryError::bad(format!(
+            "the parameter {name} is not supported; a query has the fields {fields}"
+        )));
     }
     let criteria = Criteria {
         service: params.get("query.serviceName"),

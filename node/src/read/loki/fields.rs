@@ -25,7 +25,7 @@ pub(super) async fn names(
     State(state): State<ReadState>,
     parameters: Parameters,
 ) -> Result<Response, LokiError> {
-    let limit = parameters.limit_or(LIMIT_DEFAULT)?;
+    let limit = limit(&parameters)?;
     let (fields, incomplete) = fields(&state, &parameters).await?;
     let fields = fields.into_iter().take(limit).map(|field| {
         let parsers = (!field.parsers.is_empty()).then_some(&field.parsers);
@@ -50,11 +50,16 @@ pub(super) async fn values(
     Path(name): Path<String>,
     parameters: Parameters,
 ) -> Result<Response, LokiError> {
-    let limit = parameters.limit_or(LIMIT_DEFAULT)?;
+    let limit = limit(&parameters)?;
     let (fields, incomplete) = fields(&state, &parameters).await?;
     let field = fields.into_iter().find(|field| field.label == name).unwrap_or_default();
     let values: Vec<_> = field.values.into_iter().take(limit).collect();
     respond::top_level(json!({"values": values, "limit": limit}), incomplete)
+}
+
+/// Returns the parameter `limit`, whose former name is `field_limit`.
+fn limit(parameters: &Parameters) -> Result<usize, LokiError> {
+    parameters.limit_or(parameters.count("field_limit")?.unwrap_or(LIMIT_DEFAULT))
 }
 
 async fn fields(

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use axum::extract::{Path, State};
 use axum::response::Response;
 use oteld_query::logql::{Labels, Matcher, StreamsRequest};
+use serde::Serialize;
 use serde_json::json;
 
 use super::error::LokiError;
@@ -21,7 +22,7 @@ pub(super) async fn names(
     let selectors = parameters.selector(&state.env.tasks).await?.into_iter().collect();
     let (streams, incomplete) = streams(&state, &parameters, selectors).await?;
     let names: BTreeSet<_> = streams.into_iter().flat_map(Labels::into_keys).collect();
-    respond::data(&names, incomplete)
+    list(names, &parameters, incomplete)
 }
 
 /// Handles `label/{name}/values`: returns the values of one stream label.
@@ -33,7 +34,7 @@ pub(super) async fn values(
     let selectors = parameters.selector(&state.env.tasks).await?.into_iter().collect();
     let (streams, incomplete) = streams(&state, &parameters, selectors).await?;
     let values: BTreeSet<_> = streams.into_iter().filter_map(|mut labels| labels.remove(&name)).collect();
-    respond::data(&values, incomplete)
+    list(values, &parameters, incomplete)
 }
 
 /// Handles `series`: returns the label sets of the streams that match any `match[]` selector.
@@ -43,7 +44,18 @@ pub(super) async fn series(
 ) -> Result<Response, LokiError> {
     let selectors = parameters.selectors(&state.env.tasks).await?;
     let (streams, incomplete) = streams(&state, &parameters, selectors).await?;
-    respond::data(&streams, incomplete)
+    list(streams, &parameters, incomplete)
+}
+
+/// Responds with the first `limit` items, and a warning if there are more.
+fn list(
+    items: BTreeSet<impl Serialize>,
+    parameters: &Parameters,
+    mut warnings: Vec<String>,
+) -> Result<Response, LokiError> {
+    let limit = parameters.limit_or(usize::MAX)?;
+    warnings.extend((items.len() > limit).then(|| "results truncated due to limit".to_owned()));
+    respond::data(Vec::from_iter(items.iter().take(limit)), warnings)
 }
 
 /// Handles `detected_labels`: returns each stream label with its cardinality.

@@ -96,9 +96,13 @@ impl Params {
         Ok((limit > 0).then_some(limit))
     }
 
-    /// Returns the values of all `match[]` parameters.
+    /// Returns the values of all `match[]` and `match` parameters.
     pub(super) fn matches(&self) -> Vec<String> {
-        self.pairs.iter().filter(|(name, _)| name == "match[]").map(|(_, text)| text.clone()).collect()
+        self.pairs
+            .iter()
+            .filter(|(name, _)| name == "match[]" || name == "match")
+            .map(|(_, text)| text.clone())
+            .collect()
     }
 
     pub(super) fn leaf_options(&self, limits: &Limits) -> Result<LeafOptions, ApiError> {
