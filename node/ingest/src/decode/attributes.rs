@@ -7,7 +7,7 @@ use oteld_store::model::identity::{ResourceIds, ScopeIds};
 use oteld_store::model::{AnyValue, Attributes, Resource, Scope, Stream};
 
 use super::wire::Reader;
-use super::{ARC_BYTES, DecodeError, Decoder};
+use super::{ARC_BYTES, DecodeError, Decoder, unknown};
 
 /// A longer list is not copied, because only one copy is charged to the memory budget.
 const BUFFERED_ATTRIBUTES_MAX: usize = 128;
@@ -160,6 +160,7 @@ impl<'a> Decoder<'a> {
         mut reader: Reader<'m>,
         mut items: impl FnMut(&mut Self, &Origin, Vec<Reader<'m>>) -> Result<(), DecodeError>,
     ) -> Result<(), DecodeError> {
+        self.reject_if_unknown(&unknown::RESOURCE_GROUP, reader)?;
         let mut resource = Resource::default();
         let mut scopes = Vec::new();
         while let Some(key) = reader.key()? {
@@ -183,6 +184,7 @@ impl<'a> Decoder<'a> {
 
     /// Decodes the scope of a `ScopeMetrics`, `ScopeLogs` or `ScopeSpans`, and returns its items undecoded.
     fn scope_group<'m>(&mut self, mut reader: Reader<'m>) -> Result<(Scope, Vec<Reader<'m>>), DecodeError> {
+        self.reject_if_unknown(&unknown::SCOPE_GROUP, reader)?;
         let mut scope = Scope::default();
         let mut items = Vec::new();
         while let Some(key) = reader.key()? {

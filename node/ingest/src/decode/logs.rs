@@ -1,11 +1,11 @@
 //! Log records (opentelemetry/proto/logs/v1).
 
-use oteld_store::model::{LogRecord, LogRow};
+use oteld_store::model::{AnyValue, LogRecord, LogRow};
 
 use super::attributes::id;
 use super::rejects::Reason;
 use super::wire::Reader;
-use super::{DecodeError, Decoder};
+use super::{DecodeError, Decoder, unknown};
 
 /// Decodes an `ExportLogsServiceRequest`. A row's ordinal is the index of its record in the request.
 pub(super) fn decode(decoder: &mut Decoder<'_>, mut reader: Reader<'_>) -> Result<Vec<LogRow>, DecodeError> {
@@ -23,6 +23,10 @@ pub(super) fn decode(decoder: &mut Decoder<'_>, mut reader: Reader<'_>) -> Resul
             }
             for item in items {
                 let mut record = decoder.log_record(item)?;
+                if matches!(record.body, AnyValue::Empty) && decoder.reject_unknown_record(item)? {
+                    ordinal += 1;
+                    continue;
+                }
                 let mut request = decoder.occurrence.id;
                 if record.effective_time_unix_nano() == 0 {
                     // The collector sets the observed time (OpenTelemetry logs data model, "Field:
@@ -51,6 +55,24 @@ fn has_precise_observed_time(record: &LogRecord) -> bool {
 }
 
 impl Decoder<'_> {
+    /// Rejects a record whose body is empty if the record or its body has only unknown fields. Returns whether it did.
+    fn reject_unknown_record(&mut self, mut record: Reader<'_>) -> Result<bool, DecodeError> {
+        if self.reject_if_unknown(&unknown::LOG_RECORD, record)? {
+            return Ok(true);
+        }
+        // An event needs no body, so an unknown field beside known ones only causes a warning.
+        if let Some(field) = unknown::LOG_RECORD_BODY.unknown_field(record)? {
+            self.report_unknown(Reason::UnknownWithoutBody, &unknown::LOG_RECORD_BODY, &field)?;
+        }
+        while let Some(key) = record.key()? {
+            if key.number == 5 {
+                return self.reject_if_unknown(&unknown::BODY, record.message(key)?);
+            }
+            record.skip(key)?;
+        }
+        Ok(false)
+    }
+
     fn log_record(&mut self, mut reader: Reader<'_>) -> Result<LogRecord, DecodeError> {
         let empty = self.strings.empty.clone();
         let mut record =

@@ -14,7 +14,7 @@ use super::attributes::Origin;
 use super::points::{DecodedPoint, PointType};
 use super::rejects::Reason;
 use super::wire::Reader;
-use super::{ARC_BYTES, DecodeError, Decoder};
+use super::{ARC_BYTES, DecodeError, Decoder, unknown};
 
 type MetricRows = Vec<MetricRow<SeriesRef>>;
 
@@ -150,6 +150,9 @@ impl Decoder<'_> {
             Some(data) if !data.points.is_empty() => self.points(rows, &mut metric, data),
             // A malformed descriptor must still fail the request.
             Some(_) => self.descriptor(&mut metric).map(drop),
+            None if self.reject_if_unknown(&unknown::METRIC, message)? => {
+                self.descriptor(&mut metric).map(drop)
+            }
             None => self.reject(&mut metric, Reason::MetricData, 0),
         };
         decoded.map(|()| temporality)
@@ -205,6 +208,7 @@ impl Decoder<'_> {
 
     /// Merges the fields of a `Gauge`, `Sum`, `Histogram`, `ExponentialHistogram` or `Summary`.
     fn data<'m>(&mut self, mut data: Data<'m>, mut reader: Reader<'m>) -> Result<Data<'m>, DecodeError> {
+        self.reject_if_unknown(&unknown::METRIC_DATA, reader)?;
         while let Some(key) = reader.key()? {
             match (key.number, data.field) {
                 (1, _) => self.push(&mut data.points, reader.message(key)?)?,

@@ -13,7 +13,8 @@
 //! - spans with invalid ids;
 //! - number points with neither a value nor the no-recorded-value flag;
 //! - histograms with inconsistent buckets and bounds;
-//! - JSON items that do not match the schema.
+//! - JSON items that do not match the schema;
+//! - messages with an unknown field in place of their content. If the request has nothing else, it fails.
 //!
 //! Invalid ids of log records and exemplars are treated as absent, as opentelemetry-proto specifies; a span
 //! link with an invalid id counts as dropped. Items that are accepted but modified or inconsistent produce a
@@ -33,6 +34,7 @@ mod rejects;
 mod remote_write;
 mod series_key;
 mod traces;
+mod unknown;
 
 use std::sync::Arc;
 
@@ -75,6 +77,9 @@ pub enum DecodeError {
     Json(#[from] JsonError),
     #[error("the request is not valid JSON for Loki push: {0}")]
     PushJson(JsonError),
+    /// The request has no valid items, and has unknown fields in their place.
+    #[error("the content of the request is not understood: {0}")]
+    Unknown(String),
     #[error("{0}")]
     Admit(#[from] AdmitError),
 }
@@ -154,17 +159,26 @@ impl<'a> Decoder<'a> {
 
     fn otlp(mut self, signal: Signal, message: &[u8]) -> Result<DecodedRequest, DecodeError> {
         let reader = Reader::new(message);
+        self.reject_if_unknown(&unknown::otlp_request(signal), reader)?;
         let rows = match signal {
             Signal::Metrics => Rows::Metrics(metrics::decode(&mut self, reader)?),
             Signal::Logs => Rows::Logs(logs::decode(&mut self, reader)?),
             Signal::Traces => Rows::Traces(traces::decode(&mut self, reader)?),
         };
-        Ok(self.finish(rows))
+        self.finish(rows)
     }
 
-    fn finish(self, rows: Rows<SeriesRef>) -> DecodedRequest {
+    fn finish(self, rows: Rows<SeriesRef>) -> Result<DecodedRequest, DecodeError> {
+        // A JSON error explains more, because an item that the transcoder removed leaves its container without content.
+        if rows.is_empty()
+            && let Some(unknown) = self.rejects.description(Reason::Unknown)
+        {
+            return Err(DecodeError::Unknown(
+                self.rejects.description(Reason::Json).unwrap_or(unknown).to_owned(),
+            ));
+        }
         let rejection = self.rejects.into_rejection(rows.signal());
-        DecodedRequest { rows, rejection, uses_arrival_time: self.uses_arrival_time }
+        Ok(DecodedRequest { rows, rejection, uses_arrival_time: self.uses_arrival_time })
     }
 
     /// Copies `text` into an `Arc<str>`. Short strings are interned per request.

@@ -16,6 +16,8 @@ const EXAMPLE_LENGTH_MAX: usize = 80;
 pub(super) enum Reason {
     /// The item does not match the OTLP/JSON schema. The message quotes the first such error.
     Json,
+    /// A message has an unknown field in place of its content, and counts as one item.
+    Unknown,
     MetricName,
     PointTime,
     PointValue,
@@ -41,12 +43,15 @@ pub(super) enum Reason {
     ItemSpanId,
     Severity,
     BucketSum,
+    UnknownWithoutBody,
 }
 
 impl Reason {
     fn text(self) -> &'static str {
         match self {
             Reason::Json => "not valid OTLP/JSON",
+            Reason::Unknown => "not understood",
+            Reason::UnknownWithoutBody => "a field was ignored",
             Reason::MetricName => "the metric has no name",
             Reason::PointTime => "time_unix_nano is 0",
             Reason::PointValue => "the point has no value and no NO_RECORDED_VALUE flag",
@@ -101,6 +106,11 @@ impl Rejects {
         self.reasons.entry(reason).or_insert((0, first)).0 += items;
     }
 
+    /// Returns the description or name of the first item with `reason`.
+    pub(super) fn description(&self, reason: Reason) -> Option<&str> {
+        self.reasons.get(&reason).map(|(_, first)| first.as_str())
+    }
+
     /// Builds the `partial_success` summary; `None` if there were no rejections or warnings.
     pub(super) fn into_rejection(self, signal: Signal) -> Option<Rejection> {
         if self.reasons.is_empty() {
@@ -122,7 +132,7 @@ impl Rejects {
                 };
                 let example = match reason {
                     _ if name.is_empty() => String::new(),
-                    Reason::Json => format!(": {name}"),
+                    Reason::Json | Reason::Unknown | Reason::UnknownWithoutBody => format!(": {name}"),
                     _ => format!(" (first: {named} {name:?})"),
                 };
                 format!("{who}: {}{example}", reason.text())

@@ -14,7 +14,7 @@ const MINUTE_NANOS: u64 = 60_000_000_000;
 
 impl ReceiveState {
     /// Returns 204, or 400 with the reason if items were rejected, as Prometheus and Loki do. A sender that does not
-    /// tolerate the error gets 204 regardless, and the reason is logged, at most once a minute.
+    /// tolerate the error gets 204 if any item was stored, and the reason is logged, at most once a minute.
     pub(super) fn acknowledge(
         &self,
         ingested: IngestOutcome,
@@ -22,7 +22,7 @@ impl ReceiveState {
         tolerates_error: bool,
     ) -> Response {
         if let Some(rejection) = ingested.rejection.filter(|rejection| rejection.rejected > 0) {
-            if tolerates_error {
+            if tolerates_error || ingested.accepted == 0 {
                 return (StatusCode::BAD_REQUEST, rejection.message).into_response();
             }
             let minute = self.clock.now_unix_nanos() / MINUTE_NANOS;

@@ -5,7 +5,7 @@ use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
 use axum::routing::post;
-use http::header::{CONTENT_ENCODING, CONTENT_TYPE, ORIGIN, USER_AGENT};
+use http::header::{ACCEPT, CONTENT_ENCODING, CONTENT_TYPE, ORIGIN, USER_AGENT};
 use http::request::Parts;
 use http::{HeaderMap, StatusCode};
 use oteld_ingest::Occurrence;
@@ -39,8 +39,11 @@ async fn handle(State(state): State<ReceiveState>, request: Request) -> Response
     let count = state.metrics.of(Signal::Logs, protocol);
     count.requested();
     match push(&state, protocol, &head, &mut body).await {
-        // After a 400, winston-loki resends the batch with every later request. It sends no `User-Agent`.
-        Ok(ingested) => state.acknowledge(ingested, &head, head.headers.contains_key(USER_AGENT)),
+        Ok(ingested) => {
+            // After a 400, winston-loki resends the batch with every later request. It sends neither of these headers.
+            let tolerates_error = [USER_AGENT, ACCEPT].iter().any(|name| head.headers.contains_key(name));
+            state.acknowledge(ingested, &head, tolerates_error)
+        }
         Err(failure) => {
             refuse(&state, count, &failure, &head, &mut body).await;
             // Agents retry only 429 and 5xx.

@@ -3,7 +3,7 @@
 use oteld_ingest::admit::{Admission, AdmitError, AdmitOptions};
 use oteld_ingest::decode::{DecodeContext, DecodeError, DecodedRequest, decode_protobuf};
 use oteld_store::batch::{PartRows, SeriesCache};
-use oteld_store::model::{Rows, Shard, Signal, Tenant};
+use oteld_store::model::{AnyValue, Rows, Shard, Signal, Tenant};
 use proptest::prelude::*;
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint};
@@ -51,6 +51,18 @@ fn assert_same_after(signal: Signal, earlier: &[u8], message: &[u8]) {
     let cached = (signal == Signal::Metrics).then(|| decode_cached(earlier, message));
     for ours in [decode(signal, message)].into_iter().chain(cached) {
         match (ours, &oracle) {
+            // Prost discards the unknown fields that cause these rejections. `unknown.rs` tests them.
+            (Err(DecodeError::Unknown(_)), Some((rows, _))) => {
+                assert!(without_empty_bodies(rows.clone()).is_empty())
+            }
+            (Ok(DecodedRequest { rows: ours, rejection: Some(rejection), .. }), Some((rows, rejected)))
+                if rejection.message.contains("not understood") =>
+            {
+                let both = [ours.materialize().unwrap(), rows.clone()];
+                assert!(rejection.rejected >= *rejected + (both[1].len() - both[0].len()) as u64);
+                let [ours, theirs] = both.map(|rows| format!("{:?}", without_empty_bodies(rows)));
+                assert_eq!(ours, theirs);
+            }
             (Ok(ours), Some((rows, rejected))) => {
                 assert_eq!(format!("{:?}", ours.rows.materialize().unwrap()), format!("{rows:?}"));
                 assert_eq!(ours.rejection.map_or(0, |rejection| rejection.rejected), *rejected);
@@ -59,6 +71,13 @@ fn assert_same_after(signal: Signal, earlier: &[u8], message: &[u8]) {
             (ours, _) => panic!("we say {ours:?}, prost says {oracle:?}"),
         }
     }
+}
+
+fn without_empty_bodies(mut rows: Rows) -> Rows {
+    if let Rows::Logs(rows) = &mut rows {
+        rows.retain(|row| row.record.body != AnyValue::Empty);
+    }
+    rows
 }
 
 fn request(signal: Signal, choices: &mut Choices) -> Vec<u8> {

@@ -1,16 +1,23 @@
 //! Tests the headers and statuses of Loki push.
 
+use axum::body::Body;
+use http::Request;
+use oteld::tenancy::with_context;
+use oteld::write::receive::loki_router;
+use tower::ServiceExt;
+
 use crate::otlp::server::{Server, gzip};
 
 const JSON: (&str, &str) = ("content-type", "application/json; charset=utf-8");
 const GZIP: (&str, &str) = ("content-encoding", "gzip");
 const ONE_VALID_ENTRY: &[u8] = br#"{"streams":[{"stream":{"a":"b"},"values":[["1","x"],["2"]]}]}"#;
 
+/// Sends a request without the default headers of an HTTP library, as winston-loki does. Returns its status.
 async fn push(server: &Server, headers: &[(&str, &str)], body: &[u8]) -> u16 {
-    let request =
-        reqwest::Client::new().post(format!("{}/loki/api/v1/push", server.url())).body(body.to_vec());
+    let request = Request::post("/loki/api/v1/push");
     let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
-    request.send().await.unwrap().status().as_u16()
+    let router = with_context(loki_router(server.state.clone()));
+    router.oneshot(request.body(Body::from(body.to_vec())).unwrap()).await.unwrap().status().as_u16()
 }
 
 #[tokio::test]
@@ -43,6 +50,14 @@ async fn rejections_are_reported_to_senders_with_user_agent() {
     assert_eq!(push(&server, &headers, ONE_VALID_ENTRY).await, 400);
     assert_eq!(server.only().rows.len(), 1);
     assert_eq!(push(&server, &headers, br#"{"streams":[{"values":[["1","x"]]}]}"#).await, 204);
+}
+
+#[tokio::test]
+async fn only_partial_rejections_are_withheld_from_winston() {
+    let server = Server::start().await;
+    assert_eq!(push(&server, &[JSON, ("accept", "*/*")], ONE_VALID_ENTRY).await, 400);
+    assert_eq!(push(&server, &[JSON], ONE_VALID_ENTRY).await, 204);
+    assert_eq!(push(&server, &[JSON], br#"{"streams":[{"values":[["1"]]}]}"#).await, 400);
 }
 
 #[tokio::test]

@@ -9,6 +9,7 @@ mod limits;
 mod loki;
 mod remote_write;
 mod sdk;
+mod unknown;
 
 mod generate;
 mod oracle;

@@ -2,8 +2,8 @@
 //! both encodings produce the same rows.
 //!
 //! Following the protobuf JSON mapping, it accepts lowerCamelCase and snake_case names, 64-bit integers as
-//! numbers or strings, and null for a default value. Unknown keys are ignored; for duplicate keys the last
-//! one wins. Enums must be numbers.
+//! numbers or strings, and null for a default value. Of unknown keys, only the first name in an object is kept, for
+//! errors. For duplicate keys the last one wins. Enums must be numbers.
 
 pub(super) mod lexer;
 mod schema;
@@ -19,6 +19,7 @@ use thiserror::Error;
 use self::lexer::{Lexer, ParseError, Token};
 use self::schema::{FIELDS_MAX, Field, Message, Type};
 use super::DecodeError;
+use super::unknown::JSON_NAME_FIELD;
 use crate::admit::{AdmitError, Ticket};
 
 /// Maximum nesting depth of messages, the same as in the protobuf decoder.
@@ -121,10 +122,14 @@ impl<'a> Writer<'a, '_> {
     fn message(&mut self, message: &'static Message, depth: usize) -> Result<(), Fault> {
         let mut written: FieldRanges = [(0, 0); FIELDS_MAX];
         let mut first = true;
+        let mut has_unknown = false;
         while let Some(name) = self.lexer.name(first)? {
             first = false;
             let token = self.lexer.value()?;
             let Some((index, field)) = message.field(&name) else {
+                if token != Token::Null && !std::mem::replace(&mut has_unknown, true) {
+                    self.length_delimited(JSON_NAME_FIELD, name.as_bytes())?;
+                }
                 self.lexer.skip(token)?;
                 continue;
             };
@@ -202,7 +207,7 @@ impl<'a> Writer<'a, '_> {
     fn default_value(&mut self, field: &'static Field) -> Result<(), Fault> {
         match field.kind {
             Type::String | Type::Bytes | Type::HexBytes | Type::Message(_) => {
-                self.length_delimited(field, &[])
+                self.length_delimited(field.number, &[])
             }
             Type::Bool => self.varint(field, 0),
             _ => self.value(field, Token::Number("0"), 0),
@@ -213,22 +218,22 @@ impl<'a> Writer<'a, '_> {
         match field.kind {
             Type::Message(message) => self.nested(field, message, token, depth),
             Type::String => match token {
-                Token::String(text) => self.length_delimited(field, text.as_bytes()),
+                Token::String(text) => self.length_delimited(field.number, text.as_bytes()),
                 _ => self.expected("a string"),
             },
             Type::Bytes => match token {
                 Token::String(text) => match base64_bytes(&text) {
-                    Some(bytes) => self.length_delimited(field, &bytes),
+                    Some(bytes) => self.length_delimited(field.number, &bytes),
                     None => self.expected("base64"),
                 },
                 _ => self.expected("a string of base64"),
             },
             Type::HexBytes => match token {
                 Token::String(text) => match hex::decode(text.as_bytes()) {
-                    Ok(bytes) => self.length_delimited(field, &bytes),
+                    Ok(bytes) => self.length_delimited(field.number, &bytes),
                     // Emit a one-byte id, which is never valid, so the item is handled as it would be in
                     // protobuf.
-                    Err(_) => self.length_delimited(field, &[0]),
+                    Err(_) => self.length_delimited(field.number, &[0]),
                 },
                 _ => self.expected("a string of hex digits"),
             },
@@ -354,8 +359,8 @@ impl<'a> Writer<'a, '_> {
         self.charge_growth()
     }
 
-    fn length_delimited(&mut self, field: &Field, bytes: &[u8]) -> Result<(), Fault> {
-        self.key(field.number, 2);
+    fn length_delimited(&mut self, number: u32, bytes: &[u8]) -> Result<(), Fault> {
+        self.key(number, 2);
         self.raw_varint(bytes.len() as u64);
         self.wire.extend_from_slice(bytes);
         self.charge_growth()

@@ -1,33 +1,46 @@
 //! The JSON forms of Loki push. A stream has a `stream` object and `values`, or in the legacy form a `labels` string and
-//! `entries`. Unknown fields are ignored, and values of any type are converted to text.
+//! `entries`. Unknown fields beside entries are ignored, and values of any type are converted to text.
 
 use std::borrow::Cow;
 
 use chrono::DateTime;
 
 use super::super::json::lexer::{Lexer, ParseError, Token};
+use super::super::rejects::Reason;
+use super::super::unknown::{Container, PUSH_REQUEST, PUSH_STREAM, UnknownField};
 use super::super::{DecodeError, Decoder, JsonError};
 use super::{Entry, Pairs, Push, PushedStream, labels};
 
 pub(super) fn request(push: &mut Push<'_>, message: &[u8]) -> Result<(), DecodeError> {
     let text = push.text(message)?;
     let lexer = &mut Lexer::lossy(&text);
-    let mut has_streams = false;
+    let mut streams = None;
+    let mut unknown = None;
     members(lexer, |lexer, name| {
         if !name.eq_ignore_ascii_case("streams") {
+            unknown.get_or_insert(name);
             return skip(lexer);
         }
-        has_streams = true;
-        elements(lexer, |lexer, _| stream(push, lexer))
+        let streams = streams.get_or_insert(0);
+        elements(lexer, |lexer, _| {
+            *streams += 1;
+            stream(push, lexer)
+        })
     })?;
     // A body of another protocol must not be acknowledged as an empty request.
-    if has_streams { lexer.end() } else { lexer.problem("the field `streams` is missing") }.map_err(invalid)
+    let Some(streams) = streams else {
+        return lexer.problem("the field `streams` is missing").map_err(invalid);
+    };
+    lexer.end().map_err(invalid)?;
+    reject_if_unknown(push, &PUSH_REQUEST, streams, unknown)
 }
 
 fn stream(push: &mut Push<'_>, lexer: &mut Lexer<'_>) -> Result<(), DecodeError> {
     // The entries that precede their labels are read afterwards.
     let mut stream = None;
     let mut deferred = Vec::new();
+    let mut count = 0;
+    let mut unknown = None;
     members(lexer, |lexer, name| {
         match (&*name, lexer.peek(), &stream) {
             ("stream", Some(b'{'), _) | ("labels", Some(b'{'), None) => {
@@ -36,12 +49,16 @@ fn stream(push: &mut Push<'_>, lexer: &mut Lexer<'_>) -> Result<(), DecodeError>
             ("stream" | "labels", Some(first), None) if first != b'n' => {
                 stream = Some(push.stream(&text(lexer)?, labels::parse)?);
             }
-            ("values" | "entries", _, Some(stream)) => entries(push, Option::as_ref(stream), lexer)?,
+            ("values" | "entries", _, Some(stream)) => count += entries(push, Option::as_ref(stream), lexer)?,
             ("values" | "entries", _, None) => {
                 push.decoder.push(&mut deferred, lexer.position())?;
                 skip(lexer)?;
             }
-            _ => skip(lexer)?,
+            ("stream" | "labels", ..) => skip(lexer)?,
+            _ => {
+                unknown.get_or_insert(name);
+                skip(lexer)?;
+            }
         }
         Ok(())
     })?;
@@ -49,10 +66,21 @@ fn stream(push: &mut Push<'_>, lexer: &mut Lexer<'_>) -> Result<(), DecodeError>
     let end = lexer.position();
     for position in deferred {
         lexer.rewind(position);
-        entries(push, stream.as_ref(), lexer)?;
+        count += entries(push, stream.as_ref(), lexer)?;
     }
     lexer.rewind(end);
-    Ok(())
+    reject_if_unknown(push, &PUSH_STREAM, count, unknown)
+}
+
+/// Rejects an object that has no `elements`, but an `unknown` member.
+fn reject_if_unknown(
+    push: &mut Push<'_>,
+    container: &Container,
+    elements: usize,
+    unknown: Option<Cow<'_, str>>,
+) -> Result<(), DecodeError> {
+    let Some(name) = unknown.filter(|_| elements == 0) else { return Ok(()) };
+    push.decoder.report_unknown(Reason::Unknown, container, &UnknownField::Name(name))
 }
 
 fn label_object<'m>(decoder: &mut Decoder<'_>, source: &'m str) -> Result<Option<Pairs<'m>>, DecodeError> {
@@ -69,15 +97,19 @@ fn pairs<'m>(
     members(lexer, |lexer, name| decoder.push(pairs, (name, text(lexer)?)))
 }
 
+/// Reads a list of entries, and returns its length.
 fn entries(
     push: &mut Push<'_>,
     stream: Option<&PushedStream>,
     lexer: &mut Lexer<'_>,
-) -> Result<(), DecodeError> {
+) -> Result<usize, DecodeError> {
+    let mut count = 0;
     elements(lexer, |lexer, _| {
+        count += 1;
         let entry = entry(&mut push.decoder, lexer)?;
         push.add(stream, entry)
-    })
+    })?;
+    Ok(count)
 }
 
 /// Reads an entry in either form. Returns `None` if it has no line.

@@ -53,7 +53,7 @@ pub enum PushFormat {
 /// requests that have the same `idempotency_key` or none. An entry without a valid timestamp has only an observed time.
 ///
 /// # Errors
-/// If the syntax is invalid or memory runs out. Malformed labels and entries are rejected individually.
+/// If the syntax is invalid, the request has only unknown content, or memory runs out. Malformed labels and entries are rejected individually.
 pub fn decode_loki_push(
     format: PushFormat,
     context: DecodeContext<'_>,
@@ -73,7 +73,7 @@ pub fn decode_loki_push(
         PushFormat::Protobuf => protobuf::request(&mut push, Reader::new(message))?,
         PushFormat::Json => json::request(&mut push, message)?,
     }
-    Ok(push.decoder.finish(Rows::Logs(push.rows)))
+    push.decoder.finish(Rows::Logs(push.rows))
 }
 
 /// The names and values of labels or structured metadata, before redaction.

@@ -1,10 +1,11 @@
 //! The protobuf form of Loki push, `logproto.PushRequest`.
 
-use super::super::DecodeError;
 use super::super::wire::Reader;
+use super::super::{DecodeError, unknown};
 use super::{Entry, Push, labels};
 
 pub(super) fn request(push: &mut Push<'_>, mut reader: Reader<'_>) -> Result<(), DecodeError> {
+    push.decoder.reject_if_unknown(&unknown::PUSH_REQUEST, reader)?;
     while let Some(key) = reader.key()? {
         match key.number {
             1 => stream(push, reader.message(key)?)?,
@@ -16,6 +17,7 @@ pub(super) fn request(push: &mut Push<'_>, mut reader: Reader<'_>) -> Result<(),
 
 /// Reads a stream in two passes, because its labels may follow its entries.
 fn stream(push: &mut Push<'_>, message: Reader<'_>) -> Result<(), DecodeError> {
+    push.decoder.reject_if_unknown(&unknown::PUSH_STREAM, message)?;
     let mut reader = message;
     let mut source = "{}".into();
     while let Some(key) = reader.key()? {
@@ -29,8 +31,11 @@ fn stream(push: &mut Push<'_>, message: Reader<'_>) -> Result<(), DecodeError> {
     while let Some(key) = reader.key()? {
         match key.number {
             2 => {
-                let entry = entry(push, reader.message(key)?)?;
-                push.add(stream.as_ref(), Some(entry))?;
+                let message = reader.message(key)?;
+                if !push.decoder.reject_if_unknown(&unknown::PUSH_ENTRY, message)? {
+                    let entry = entry(push, message)?;
+                    push.add(stream.as_ref(), Some(entry))?;
+                }
             }
             _ => reader.skip(key)?,
         }

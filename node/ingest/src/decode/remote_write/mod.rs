@@ -56,7 +56,7 @@ impl RemoteWriteOptions {
 /// row. Memory is charged to `ticket`.
 ///
 /// # Errors
-/// If the message is malformed or exceeds the memory budget. Invalid items are only counted in the result.
+/// If the message is malformed, has only unknown content, or exceeds the memory budget. Invalid items are only counted in the result.
 pub fn decode_remote_write(
     context: DecodeContext<'_>,
     options: &RemoteWriteOptions,
@@ -71,7 +71,7 @@ pub fn decode_remote_write(
         RemoteWriteVersion::V1 => v1::decode(&mut builder, Reader::new(message))?,
         RemoteWriteVersion::V2 => v2::decode(&mut builder, Reader::new(message))?,
     }
-    Ok(builder.decoder.finish(Rows::Metrics(builder.rows)))
+    builder.decoder.finish(Rows::Metrics(builder.rows))
 }
 
 /// The numbers that a response reports in its `X-Prometheus-Remote-Write-*-Written` headers.

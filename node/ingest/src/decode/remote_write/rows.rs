@@ -151,6 +151,12 @@ impl<'a, 'm> RowBuilder<'a, 'm> {
         }
     }
 
+    /// Returns whether the current series has samples or histograms.
+    #[inline]
+    pub(super) fn has_points(&self) -> bool {
+        !self.current.points.is_empty()
+    }
+
     /// Returns false if [`Self::add_points`] suffices to finish a cached series.
     #[inline]
     pub(super) fn needs_labels(&self) -> bool {

@@ -2,6 +2,7 @@
 
 use super::rows::RowBuilder;
 use super::{DecodeError, Label, Metadata, Reader, unix_nanos};
+use crate::decode::unknown;
 
 /// The field of `TimeSeries` and `Exemplar` that has the labels.
 const LABELS: u32 = 1;
@@ -11,6 +12,7 @@ pub(super) fn decode<'m>(
     builder: &mut RowBuilder<'_, 'm>,
     mut reader: Reader<'m>,
 ) -> Result<(), DecodeError> {
+    builder.decoder.reject_if_unknown(&unknown::WRITE_REQUEST_V1, reader)?;
     while let Some(key) = reader.key()? {
         match key.number {
             1 => time_series(builder, reader.message(key)?)?,
@@ -33,6 +35,9 @@ fn time_series<'m>(builder: &mut RowBuilder<'_, 'm>, message: Reader<'m>) -> Res
             4 => builder.histogram(reader.message(key)?)?,
             _ => reader.skip(key)?,
         }
+    }
+    if !builder.has_points() {
+        builder.decoder.reject_if_unknown(&unknown::TIME_SERIES_V1, message)?;
     }
     let found = match cache_key.map(|key| builder.decoder.series.find(key)) {
         Some(Ok(series)) if !builder.needs_labels() => {

@@ -2,6 +2,7 @@
 
 use super::rows::RowBuilder;
 use super::{DecodeError, Decoder, Label, Metadata, Reader, unix_nanos};
+use crate::decode::unknown;
 
 /// Field numbers of `Request`. The first is reserved, because 1.0 has its series there.
 const V1_TIME_SERIES: u32 = 1;
@@ -29,6 +30,9 @@ pub(super) fn decode<'m>(builder: &mut RowBuilder<'_, 'm>, message: Reader<'m>) 
             _ => reader.skip(key)?,
         }
     }
+    if builder.rows.is_empty() {
+        builder.decoder.reject_if_unknown(&unknown::WRITE_REQUEST_V2, message)?;
+    }
     Ok(())
 }
 
@@ -46,11 +50,8 @@ impl<'m> Symbols<'m> {
         Ok(symbol)
     }
 
-    fn time_series(
-        &self,
-        builder: &mut RowBuilder<'_, 'm>,
-        mut reader: Reader<'m>,
-    ) -> Result<(), DecodeError> {
+    fn time_series(&self, builder: &mut RowBuilder<'_, 'm>, message: Reader<'m>) -> Result<(), DecodeError> {
+        let mut reader = message;
         let mut pairs = LabelPairs(None);
         let mut metadata = Metadata::default();
         let mut created_unix_nano = 0;
@@ -70,6 +71,9 @@ impl<'m> Symbols<'m> {
             }
         }
         pairs.finish()?;
+        if !builder.has_points() {
+            builder.decoder.reject_if_unknown(&unknown::TIME_SERIES_V2, message)?;
+        }
         builder.set_default_start_time(created_unix_nano);
         builder.finish_series(metadata, None)
     }
