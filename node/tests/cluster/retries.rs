@@ -106,6 +106,43 @@ async fn retry_at_another_front_counts_once() {
     assert_eq!(lines, BTreeMap::from([("dated".to_owned(), 1), ("undated".to_owned(), 1)]));
 }
 
+const PUSH: &str = "/loki/api/v1/push";
+const SECOND: u64 = 1_000_000_000;
+
+/// Returns a Loki push request with the line "failed" at each of `times`.
+fn push_body(service: &str, times: &[u64]) -> String {
+    let values = Vec::from_iter(times.iter().map(|time| [time.to_string(), "failed".to_owned()]));
+    serde_json::json!({ "streams": [{ "stream": { "service_name": service }, "values": values }] })
+        .to_string()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn pushed_lines_with_coarse_timestamps_are_repeats() {
+    let cluster = Cluster::start().await;
+    let second = now() / SECOND * SECOND - 10 * SECOND;
+    let milli = second + 1_000_000;
+    let nano = second + 1;
+    for (service, requests, expected) in [
+        ("single", Vec::from_iter((0..30).map(|number| vec![second + number / 10 * SECOND])), 30),
+        ("batched", vec![vec![second; 10]; 3], 30),
+        ("uneven", Vec::from([4, 15, 11].map(|lines| vec![second; lines])), 30),
+        ("milliseconds", vec![vec![milli]; 30], 30),
+        ("retried", vec![vec![nano, second]; 3], 2),
+        ("merged", vec![vec![milli], vec![milli, milli + 1_000_000]], 2),
+    ] {
+        for (number, times) in requests.iter().enumerate() {
+            let front = cluster.front(1 + number % 2);
+            let request = front
+                .http
+                .post(format!("{}{PUSH}", front.otlp_http))
+                .header("content-type", "application/json");
+            assert_eq!(post(request.body(push_body(service, times))).await.status(), 204);
+        }
+        let lines = cluster.front(1).lines(service, second..now()).await.unwrap();
+        assert_eq!(lines, BTreeMap::from([("failed".to_owned(), expected)]), "{service}");
+    }
+}
+
 /// Longer than the shortest client timeout that fronts assume.
 const CLIENT_TIMEOUT: Duration = Duration::from_millis(3_300);
 

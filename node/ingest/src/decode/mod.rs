@@ -49,7 +49,7 @@ use crate::Rejection;
 use crate::admit::{AdmitError, Ticket};
 pub use json::JsonError;
 use json::TranscodedRequest;
-pub use loki::{PushFormat, decode_loki_push};
+pub use loki::{PushFormat, PushTimes, decode_loki_push};
 use rejects::{Reason, Rejects};
 pub use remote_write::{RemoteWriteOptions, RemoteWriteVersion, WrittenCounts, decode_remote_write};
 use series_key::SeriesKey;

@@ -11,7 +11,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use oteld_ingest::Occurrence;
 use oteld_ingest::admit::Ticket;
-use oteld_store::model::Window;
+use oteld_ingest::decode::PushTimes;
+use oteld_store::model::{Rows, Window};
 use tokio::time::Instant;
 
 use super::failure::Failure;
@@ -59,14 +60,18 @@ impl LogWrite<'_> {
     pub(super) async fn run(mut self) -> Result<IngestOutcome, Failure> {
         let PreparedWrite { request, occurrence, .. } = self.prepared.as_ref().expect("the body is decoded");
         let first = *occurrence;
-        if self.export.idempotency_key.is_some() {
+        let push_times = match &request.rows {
+            Rows::Logs(rows) if self.export.protocol.is_loki() => Some(PushTimes::of(rows)),
+            _ => None,
+        };
+        if self.export.idempotency_key.is_some() || push_times == Some(PushTimes::Precise) {
             return Ok(self.write(first, true).await?.0);
         }
         let is_dated = |row: usize| request.rows.event_time_unix_nano(row) != first.arrived_unix_nano;
         let now = Instant::now();
         let mut attempt = self.state.retry_detector.begin(Arrival {
             body: first.id,
-            has_timestamps: (0..request.rows.len()).any(is_dated),
+            has_timestamps: push_times != Some(PushTimes::OneSecond) && (0..request.rows.len()).any(is_dated),
             began: now.checked_sub(request.age).unwrap_or(now),
             client: self.export.client.clone(),
         });

@@ -8,10 +8,9 @@ use axum::routing::post;
 use http::header::{ACCEPT, CONTENT_ENCODING, CONTENT_TYPE, ORIGIN, USER_AGENT};
 use http::request::Parts;
 use http::{HeaderMap, StatusCode};
-use oteld_ingest::Occurrence;
 use oteld_ingest::admit::Ticket;
 use oteld_ingest::decode::{DecodeContext, DecodeError, DecodedRequest, PushFormat, decode_loki_push};
-use oteld_store::model::{Rows, Signal};
+use oteld_store::model::{RequestId, Rows, Signal};
 
 use super::body::Encoding;
 use super::failure::Failure;
@@ -91,31 +90,33 @@ fn check_media_type(headers: &HeaderMap) -> Result<(), Failure> {
 }
 
 impl Export {
+    /// Decodes a push request. `body_id` is the request id that derives from its key or body.
     pub(super) fn decode_pushed(
         &self,
         context: DecodeContext<'_>,
+        body_id: RequestId,
         message: &[u8],
         ticket: &mut Ticket,
     ) -> Result<DecodedRequest, DecodeError> {
         let format =
             if self.protocol == Protocol::LokiJson { PushFormat::Json } else { PushFormat::Protobuf };
-        decode_loki_push(format, context, self.idempotency_key.as_deref(), message, ticket)
+        // Retry detection gives a request that repeats an earlier one another id than that of its body. That id then
+        // keeps its entries apart, as a key would.
+        let id = context.occurrence.id;
+        let is_repeat = self.idempotency_key.is_none() && id != body_id;
+        let key = if is_repeat { Some(id.to_string()) } else { self.idempotency_key.clone() };
+        decode_loki_push(format, context, key.as_deref(), message, ticket)
     }
 }
 
-impl ReceiveState {
-    /// Writes pushed entries. They need no retry detection, because storage deduplicates them by their content.
-    pub(super) async fn write_pushed(&self, mut prepared: PreparedWrite) -> Result<IngestOutcome, Failure> {
-        let request = &mut prepared.request;
-        let occurrence = prepared.occurrence;
-        let mut undated = 0;
-        if let (Rows::Logs(rows), true) = (&request.rows, prepared.uses_arrival_time) {
-            undated = rows.iter().filter(|row| row.record.time_unix_nano == 0).count();
-            // Each attempt has other rows, which replicas must not take for duplicates.
-            request.id = Occurrence { id: request.id, ..occurrence }.id_with_time();
+impl PreparedWrite {
+    /// Counts the pushed entries that have no valid timestamp.
+    pub(super) fn undated_entries(&self) -> u64 {
+        match &self.request.rows {
+            Rows::Logs(rows) if self.uses_arrival_time => {
+                rows.iter().filter(|row| row.record.time_unix_nano == 0).count() as u64
+            }
+            _ => 0,
         }
-        let (ingested, _) = self.write(prepared).await?;
-        self.metrics.undated_entries.inc_by(undated as u64);
-        Ok(ingested)
     }
 }

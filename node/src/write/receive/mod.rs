@@ -28,7 +28,7 @@ use oteld_env::{Clock, Random, Stage, Stages, Tasks};
 use oteld_query::sampling::sampled_tenant;
 use oteld_store::batch::SeriesCache;
 use oteld_store::model::identity::{records_id_of, request_id_of, request_id_of_key};
-use oteld_store::model::{Rows, Signal, Tenant};
+use oteld_store::model::{RequestId, Rows, Signal, Tenant};
 use xxhash_rust::xxh3::xxh3_64;
 
 use self::body::Encoding;
@@ -164,12 +164,14 @@ impl ReceiveState {
             .iter()
             .for_each(|permit| permit.charge(prepared.ingested.accepted, prepared.request.bytes));
         // Points and spans need no retry detection: storage deduplicates them by their keys.
-        let ingested = if export.protocol.is_loki() {
-            self.write_pushed(prepared).await?
-        } else if export.signal == Signal::Logs && !prepared.request.rows.is_empty() {
+        let ingested = if export.signal == Signal::Logs && !prepared.request.rows.is_empty() {
+            let undated = if export.protocol.is_loki() { prepared.undated_entries() } else { 0 };
             let ticket = Some(ticket);
             let prepared = Some(prepared);
-            LogWrite { state: self, export, body, body_charge, ticket, prepared }.run().await?
+            let ingested =
+                LogWrite { state: self, export, body, body_charge, ticket, prepared }.run().await?;
+            self.metrics.undated_entries.inc_by(undated);
+            ingested
         } else {
             let dropped_spans = prepared.dropped_spans;
             let (ingested, _) = self.write(prepared).await?;
@@ -299,11 +301,12 @@ impl Export {
             message = body::decompress(Encoding::Snappy, &message, ticket)?.into_owned().into();
         }
         let digest = xxh3_64(&message);
+        let body_id = match &self.idempotency_key {
+            Some(key) => request_id_of_key(tenant, signal, key),
+            None => request_id_of(tenant, signal, &message),
+        };
         let occurrence = occurrence.unwrap_or_else(|| {
-            let mut id = match &self.idempotency_key {
-                Some(key) => request_id_of_key(tenant, signal, key),
-                None => request_id_of(tenant, signal, &message),
-            };
+            let mut id = body_id;
             if signal == Signal::Logs && oteld_env::mutant("retry-given-a-new-id") {
                 id.0 ^= u128::from(clocks.unix_nano);
             }
@@ -316,7 +319,7 @@ impl Export {
         };
         let redactor = self.permit.as_ref().and_then(|permit| permit.redactor.as_deref());
         let context = DecodeContext { tenant, occurrence: records, series_cache, redactor };
-        let mut decoded = self.decode(context, &message, ticket)?;
+        let mut decoded = self.decode(context, body_id, &message, ticket)?;
         let accepted = decoded.rows.len() as u64;
         let mut ingested = IngestOutcome { accepted, rejection: decoded.rejection, written: None };
         let id = match (self.record_offset, &mut decoded.rows) {
@@ -358,11 +361,14 @@ impl Export {
     fn decode(
         &self,
         context: DecodeContext<'_>,
+        body_id: RequestId,
         message: &[u8],
         ticket: &mut Ticket,
     ) -> Result<decode::DecodedRequest, Failure> {
         Ok(match self.protocol {
-            Protocol::LokiProtobuf | Protocol::LokiJson => self.decode_pushed(context, message, ticket)?,
+            Protocol::LokiProtobuf | Protocol::LokiJson => {
+                self.decode_pushed(context, body_id, message, ticket)?
+            }
             Protocol::Grpc | Protocol::HttpProtobuf => {
                 decode::decode_protobuf(self.signal, context, message, ticket)?
             }

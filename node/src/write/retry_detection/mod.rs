@@ -49,7 +49,7 @@ struct Inner {
 pub struct Arrival {
     /// Hash of the request body.
     pub body: RequestId,
-    /// Whether the client gave any record a timestamp. Otherwise identical bodies are to be expected.
+    /// Whether the records have timestamps that tell requests apart. Otherwise identical bodies are to be expected.
     pub has_timestamps: bool,
     pub began: Instant,
     pub client: Option<ConnectionRequest>,

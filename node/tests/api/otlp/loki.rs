@@ -1,9 +1,13 @@
 //! Tests the headers and statuses of Loki push.
 
+use std::collections::BTreeSet;
+
 use axum::body::Body;
 use http::Request;
 use oteld::tenancy::with_context;
+use oteld::write::WriteError;
 use oteld::write::receive::loki_router;
+use oteld_store::model::Rows;
 use tower::ServiceExt;
 
 use crate::otlp::server::{Server, gzip};
@@ -58,6 +62,22 @@ async fn only_partial_rejections_are_withheld_from_winston() {
     assert_eq!(push(&server, &[JSON, ("accept", "*/*")], ONE_VALID_ENTRY).await, 400);
     assert_eq!(push(&server, &[JSON], ONE_VALID_ENTRY).await, 204);
     assert_eq!(push(&server, &[JSON], br#"{"streams":[{"values":[["1"]]}]}"#).await, 400);
+}
+
+#[tokio::test]
+async fn whole_second_entry_keeps_its_key_only_after_a_failure() {
+    let server = Server::start().await;
+    let body = br#"{"streams":[{"values":[["5000000000","x"]]}]}"#;
+    let mut keys = Vec::new();
+    for fails in [false, true, false, false] {
+        *server.ingest.error_after_write.lock() =
+            fails.then(|| WriteError::Unavailable { reason: "timeout".into() });
+        assert_eq!(push(&server, &[JSON], body).await, if fails { 503 } else { 204 });
+        let Rows::Logs(rows) = server.only().rows else { panic!("not logs") };
+        keys.push((rows[0].request, rows[0].ordinal));
+    }
+    assert_eq!(keys[1], keys[2], "the retry");
+    assert_eq!(BTreeSet::from_iter(keys).len(), 3);
 }
 
 #[tokio::test]

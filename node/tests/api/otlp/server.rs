@@ -22,6 +22,8 @@ use crate::otlp::oracle::without_fingerprints;
 pub(crate) struct MemoryIngest {
     pub(crate) requests: Mutex<Vec<WriteRequest>>,
     pub(crate) error: Mutex<Option<WriteError>>,
+    /// Fails a request although it is stored.
+    pub(crate) error_after_write: Mutex<Option<WriteError>>,
 }
 
 #[async_trait]
@@ -43,7 +45,7 @@ impl Ingest for MemoryIngest {
             rows: without_fingerprints(request.rows),
             ..request
         });
-        Ok(WriteOutcome::default())
+        self.error_after_write.lock().clone().map_or(Ok(WriteOutcome::default()), Err)
     }
 }
 

@@ -1,7 +1,8 @@
 //! Loki push (grafana.com/docs/loki, "Loki HTTP API", "Ingest logs"; `docs/ingest-loki.md`).
 //!
 //! Stream labels become resource attributes, and structured metadata becomes record attributes. Clients merge their
-//! retries with newer entries, so an entry is identified by its content instead of its request (ADR 37).
+//! retries with newer entries, so an entry is identified by its content instead of its request (ADR 37). The
+//! exception is an entry whose timestamp is too coarse to tell a repeated line from a retry (ADR 49).
 
 mod json;
 mod labels;
@@ -42,6 +43,9 @@ const SERVICE_LABELS: [&str; 14] = [
     "k8s_job_name",
 ];
 
+const SECOND_NANOS: u64 = 1_000_000_000;
+const MILLISECOND_NANOS: u64 = 1_000_000;
+
 /// The encoding of an uncompressed push request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PushFormat {
@@ -49,8 +53,9 @@ pub enum PushFormat {
     Json,
 }
 
-/// Decodes a Loki push request into log rows, and charges their memory to `ticket`. Equal entries get equal keys in all
-/// requests that have the same `idempotency_key` or none. An entry without a valid timestamp has only an observed time.
+/// Decodes a Loki push request into log rows, and charges their memory to `ticket`. Equal entries with a subsecond timestamp get
+/// equal keys in all requests that have the same `idempotency_key` or none. The other entries are identified by the
+/// request id and their position. An entry without a valid timestamp has only an observed time.
 ///
 /// # Errors
 /// If the syntax is invalid, the request has only unknown content, or memory runs out. Malformed labels and entries are rejected individually.
@@ -74,6 +79,35 @@ pub fn decode_loki_push(
         PushFormat::Json => json::request(&mut push, message)?,
     }
     push.decoder.finish(Rows::Logs(push.rows))
+}
+
+/// How well the timestamps of a push request distinguish it from other requests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PushTimes {
+    /// One whole second, or no timestamps. A sender that repeats a line sends identical requests.
+    OneSecond,
+    /// Several whole seconds, or one whole millisecond. Separate requests are rarely identical.
+    Coarse,
+    /// An identical request is a retry.
+    Precise,
+}
+
+impl PushTimes {
+    /// Classifies the rows that [`decode_loki_push`] returned.
+    pub fn of(rows: &[LogRow]) -> Self {
+        let times = || rows.iter().map(|row| row.record.time_unix_nano).filter(|time| *time != 0);
+        let first = times().next().unwrap_or(0);
+        let is_single = times().all(|time| time == first);
+        if is_single && first.is_multiple_of(SECOND_NANOS) {
+            PushTimes::OneSecond
+        } else if is_single && first.is_multiple_of(MILLISECOND_NANOS)
+            || times().all(|time| time.is_multiple_of(SECOND_NANOS))
+        {
+            PushTimes::Coarse
+        } else {
+            PushTimes::Precise
+        }
+    }
 }
 
 /// The names and values of labels or structured metadata, before redaction.
@@ -183,15 +217,26 @@ impl Push<'_> {
         record.trace_id = take_id(&mut record.attributes, "trace_id");
         record.span_id = take_id(&mut record.attributes, "span_id");
 
+        let (request, ordinal) = self.identify(*seed, &entry)?;
+        self.decoder.push(&mut self.rows, LogRow { stream: stream.clone(), request, ordinal, record })
+    }
+
+    /// Returns the deduplication key of the next entry, whose stream has `seed`.
+    fn identify(&mut self, seed: u64, entry: &Entry<'_>) -> Result<(RequestId, u32), DecodeError> {
+        let time = entry.time_unix_nano;
+        if time.is_multiple_of(SECOND_NANOS) {
+            let occurrence = self.decoder.occurrence;
+            return Ok((
+                if time == 0 { occurrence.id_with_time() } else { occurrence.id },
+                self.rows.len() as u32,
+            ));
+        }
         // The hash precedes redaction, which can make different entries equal.
-        let time = record.effective_time_unix_nano();
-        let hash = xxh3_64_with_seed(&time.to_le_bytes(), *seed);
+        let hash = xxh3_64_with_seed(&time.to_le_bytes(), seed);
         let hash = hash_pairs(hash_text(hash, &entry.line), &entry.metadata);
-        decoder.ticket.charge(2 * size_of::<(u64, u32)>())?;
+        self.decoder.ticket.charge(2 * size_of::<(u64, u32)>())?;
         let ordinal = *self.occurrences.entry(hash).and_modify(|count| *count += 1).or_default();
-        let row =
-            LogRow { stream: stream.clone(), request: RequestId::of_content(hash, time), ordinal, record };
-        decoder.push(&mut self.rows, row)
+        Ok((RequestId::of_content(hash, time), ordinal))
     }
 }
 
