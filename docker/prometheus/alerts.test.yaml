@@ -170,9 +170,9 @@ tests:
         values: 0+1x60
       - series: oteld_receive_items_rejected_total{job="oteld", instance="a"}
         values: 0+1x60
-      - series: oteld_tenant_refused_writes_total{job="oteld", instance="a"}
+      - series: oteld_tenant_discarded_requests_total{job="oteld", instance="a", reason="rate_limit"}
         values: 0x60
-      - series: oteld_tenant_rejected_points_total{job="oteld", instance="a"}
+      - series: oteld_tenant_discarded_requests_total{job="oteld", instance="a", reason="series_limit"}
         values: 0+1x60
       - series: oteld_admit_memory_bytes{job="oteld", instance="a"}
         values: 81x60

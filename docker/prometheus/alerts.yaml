@@ -139,8 +139,7 @@ groups:
           runbook_url: docs/runbooks/failing-writes.md#invalid-requests-and-rejected-items
       - alert: OteldTenantAtLimit
         expr: |
-          sum by (job, tenant) (rate(oteld_tenant_refused_writes_total[5m])) > 0
-          or sum by (job, tenant) (rate(oteld_tenant_rejected_points_total[5m])) > 0
+          sum by (job, tenant) (rate(oteld_tenant_discarded_requests_total{reason=~"rate_limit|series_limit"}[5m])) > 0
         for: 15m
         labels: { severity: warning }
         annotations:

@@ -2,17 +2,17 @@
 
 use bytesize::ByteSize;
 use clap::{Args, Subcommand};
-use oteld_api::admin::access::{ChangeTenant, TenantList, TenantStatus};
+use oteld_api::admin::access::{ChangeTenant, DiscardCount, DiscardExample, TenantList, TenantStatus};
 use oteld_client::{Client, ClientError};
 use oteld_types::policy::{Quota, RedactionRules, TenantPolicy};
 
 use crate::arguments::Arguments;
 use crate::status_table::table;
-use crate::{matches_tenant, print};
+use crate::{matches_tenant, print, time};
 
 #[derive(Subcommand)]
 pub(crate) enum TenantCommand {
-    /// List the limits and the usage of tenants (the default).
+    /// List the limits, the usage, and the rejected and deduplicated writes of tenants (the default).
     List,
     /// Change limits. Each takes a number, `unlimited`, or `default` to inherit it from --all-tenants.
     #[command(after_help = "\
@@ -150,7 +150,7 @@ async fn change(
     all_tenants: bool,
     edit: impl FnOnce(&mut TenantPolicy) -> Result<(), &'static str>,
 ) -> Result<(), ClientError> {
-    let TenantList { defaults, mut tenants } = client.tenants().await?;
+    let TenantList { defaults, mut tenants, .. } = client.tenants().await?;
     let current = tenant.map_or(defaults, |tenant| tenants.remove(tenant).unwrap_or_default().policy);
     let mut change =
         ChangeTenant { tenant: tenant.cloned(), all_tenants, policy: current.clone(), expect: Some(current) };
@@ -178,31 +178,16 @@ fn render_limits(list: &TenantList) -> String {
         });
         limits.add_row([&[tenant.to_owned()], &cells[..]].concat());
     }
-    let header = [
-        "USAGE",
-        "BYTES",
-        "ACTIVE SERIES",
-        "ITEMS",
-        "REFUSED WRITES",
-        "REJECTED POINTS",
-        "QUERIES",
-        "REFUSED QUERIES",
-    ];
-    let mut usages = table(&header, &[1, 2, 3, 4, 5, 6, 7]);
-    for (tenant, TenantStatus { usage, policy }) in &list.tenants {
+    let header = ["USAGE", "BYTES", "ACTIVE SERIES", "ITEMS", "QUERIES", "REFUSED QUERIES"];
+    let mut usages = table(&header, &[1, 2, 3, 4, 5]);
+    for (tenant, TenantStatus { usage, policy, .. }) in &list.tenants {
         let name = if usage.is_noisy { format!("{tenant} (noisy)") } else { tenant.clone() };
         let series = policy
             .limits
             .or(list.defaults.limits)
             .active_series
             .map_or("-".to_owned(), |_| usage.active_series.to_string());
-        let counts = [
-            usage.received_items,
-            usage.refused_writes,
-            usage.rejected_points,
-            usage.queries,
-            usage.refused_queries,
-        ];
+        let counts = [usage.received_items, usage.queries, usage.refused_queries];
         usages.add_row(
             [
                 &[name, ByteSize(usage.received_bytes).to_string(), series][..],
@@ -211,7 +196,31 @@ fn render_limits(list: &TenantList) -> String {
             .concat(),
         );
     }
-    format!("{}\n\n{}", limits.trim_fmt(), usages.trim_fmt())
+    let warnings = list.warnings.iter().map(|warning| format!("warning: {warning}"));
+    let tables = [limits.trim_fmt(), usages.trim_fmt()].into_iter().chain(render_discards(list));
+    Vec::from_iter(tables.chain(warnings)).join("\n\n")
+}
+
+/// Renders the counts of rejected and deduplicated writes, followed by their examples; `None` if there are none.
+fn render_discards(list: &TenantList) -> Option<String> {
+    let mut counts = table(&["DISCARDED", "SIGNAL", "REASON", "REQUESTS", "ITEMS"], &[3, 4]);
+    let mut examples = String::new();
+    for (tenant, status) in &list.tenants {
+        for DiscardCount { signal, reason, requests, items, example } in &status.discards {
+            let items = if *items == 0 { "-".to_owned() } else { items.to_string() };
+            counts.add_row([tenant, signal, reason, &requests.to_string(), &items]);
+            let Some(DiscardExample { time_unix_nano, service, client, message }) = example else { continue };
+            examples += &format!("\n{}  {tenant}  {signal}  {reason}", time::format(*time_unix_nano));
+            for (name, value) in [("service", service), ("client", client)] {
+                if !value.is_empty() {
+                    examples += &format!("  {name}: {value}");
+                }
+            }
+            examples += &format!("\n    {message}");
+        }
+    }
+    let heading = if examples.is_empty() { "" } else { "\n\nLATEST EXAMPLES" };
+    (!counts.is_empty()).then(|| format!("{}{heading}{examples}", counts.trim_fmt()))
 }
 
 fn render_rules(list: &TenantList) -> String {

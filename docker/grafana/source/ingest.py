@@ -47,10 +47,12 @@ DASHBOARD = page(
     [
         graph("Items by tenant", "cps", "The ten tenants that send the most.",
               promql(f"topk(10, {rate('oteld_tenant_received_items_total', 'tenant')})", "{{tenant}}")),
-        graph("Throttled writes", "reqps", "Writes beyond a tenant's rate limit; see `otelctl tenant list`.",
+        graph("Delayed and discarded writes", "reqps", "`otelctl tenant list` shows the latest examples.",
               promql(f"topk(10, {rate('oteld_tenant_delayed_writes_total', 'tenant')})", "{{tenant}} delayed"),
-              promql(f"topk(10, {rate('oteld_tenant_refused_writes_total', 'tenant')})", "{{tenant}} refused")),
-        graph("Points beyond the series limit", "cps", "These points are lost; see `otelctl cardinality`.",
-              promql(f"topk(10, {rate('oteld_tenant_rejected_points_total', 'tenant')})", "{{tenant}}")),
+              promql(f"topk(10, {rate('oteld_tenant_discarded_requests_total', 'tenant, reason')})",
+                     "{{tenant}} {{reason}}")),
+        graph("Discarded items", "cps", "These items are lost, except for duplicates.",
+              promql(f"topk(10, {rate('oteld_tenant_discarded_items_total', 'tenant, reason')})",
+                     "{{tenant}} {{reason}}")),
     ],
 )

@@ -17,8 +17,8 @@ from servers import NODES, Servers, eventually
 MAY_BE_ZERO = {
     "cluster": ["Unreachable nodes", "Shards without quorum", "Under-replicated shards", "Failed requests",
                 "Store faults", "Remaining snapshot transfer"],
-    "ingest": ["Failed writes", "Rejected items", "Denied requests", "Ingest memory usage", "Throttled writes",
-               "Points beyond the series limit"],
+    "ingest": ["Failed writes", "Rejected items", "Denied requests", "Ingest memory usage",
+               "Delayed and discarded writes", "Discarded items"],
     "storage": ["Failed background rounds", "Object store errors", "Missing or corrupt objects", "Block cache lookups",
                 "Downloads"],
     "queries": ["Failed and partial queries", "Slow queries", "Concurrency", "Query memory", "Refused queries",

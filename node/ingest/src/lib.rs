@@ -30,4 +30,6 @@ pub struct Rejection {
     pub rejected: u64,
     /// The rejection reasons, each with an item count and an example.
     pub message: String,
+    /// The service of the first rejected item, after redaction; empty if it is unknown.
+    pub service: String,
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use oteld_api::admin::access::TenantUsage;
+use oteld_api::admin::access::{DiscardCount, TenantUsage};
 use oteld_store::SegmentUsage;
 use oteld_types::{NodeId, ReplicaId, Shard, Window};
 use serde::{Deserialize, Serialize};
@@ -57,6 +57,8 @@ pub struct OwnStatus {
     pub authenticates: bool,
     /// The usage of this front, by tenant.
     pub tenants: BTreeMap<String, TenantUsage>,
+    /// The writes that this front rejected or deduplicated, by tenant.
+    pub discards: BTreeMap<String, Vec<DiscardCount>>,
     /// The storage nodes that keep stalling this node's queries or read barriers.
     pub slow_nodes: BTreeSet<NodeId>,
     /// The node's wall clock when it completed this status.

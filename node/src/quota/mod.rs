@@ -6,6 +6,7 @@ mod fair_queue;
 mod isolation;
 mod classifier;
 mod writes;
+mod discards;
 mod queries;
 mod exchange;
 
@@ -21,11 +22,13 @@ use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 
 use self::classifier::Classifier;
+use self::discards::DiscardTable;
+pub use self::discards::{Discard, DiscardReason};
 use self::fair_queue::FairQueue;
 use self::isolation::{InFlight, Lane};
 use self::rate::RateLimiter;
 use self::series::ActiveSeries;
-pub use self::writes::{Throttled, WritePermit};
+pub use self::writes::{ExcessPoints, Throttled, WritePermit};
 
 /// Limit on the tenants with a state of their own. Further tenants without a policy share one, because clients can invent
 /// tenant names.
@@ -72,6 +75,7 @@ pub struct Tenants {
     options: QuotaOptions,
     states: Mutex<BTreeMap<Tenant, Arc<TenantState>>>,
     classifier: Mutex<Classifier>,
+    discards: Mutex<DiscardTable>,
     queries: FairQueue,
     waiting_bytes: Semaphore,
 }
@@ -99,9 +103,10 @@ impl Tenants {
     pub fn new(metadata: watch::Receiver<Arc<ClusterState>>, options: QuotaOptions) -> Self {
         let states = Mutex::default();
         let classifier = Mutex::default();
+        let discards = Mutex::default();
         let queries = FairQueue::new(options.queries_max);
         let waiting_bytes = Semaphore::new(3 * options.waiting_bytes_max);
-        Tenants { metadata, options, states, classifier, queries, waiting_bytes }
+        Tenants { metadata, options, states, classifier, discards, queries, waiting_bytes }
     }
 
     /// Creates the tenants of a cluster with fixed policies. For tests of handlers.
@@ -174,7 +179,9 @@ impl Tenants {
         self.states
             .lock()
             .retain(|_, state| Arc::strong_count(state) > 1 || state.idle_time() < IDLE_TIMEOUT);
-        for (tenant, state) in self.all() {
+        let states = self.all();
+        self.discards.lock().expire(|tenant| states.contains_key(tenant));
+        for (tenant, state) in states {
             let mut series = state.series.lock();
             match self.quota(&tenant.0).active_series {
                 Some(_) => series.next_minute(),

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::rate::Cost;
-use super::{TenantState, Tenants};
+use super::{Discard, DiscardReason, TenantState, Tenants};
 
 /// The pacing window of a noisy tenant's writes, in uncompressed bytes per core.
 pub(super) const WINDOW_BYTES_PER_CORE: usize = 128 << 10;
@@ -44,7 +44,7 @@ impl Tenants {
         body_bytes: usize,
         age: Duration,
         write: impl FnOnce(WritePermit) -> F,
-    ) -> Result<F::Output, Throttled> {
+    ) -> Result<F::Output, Discard> {
         let state = self.state(tenant);
         let quota = self.quota(&tenant.0);
         let _in_flight = self.enter(&state, &state.writes);
@@ -66,7 +66,12 @@ impl Tenants {
         };
         let mut slot = None;
         if !delay.is_zero() || state.writes.is_noisy() {
-            let refuse = || state.refuse(tenant, (!delay.is_zero()).then_some(&quota));
+            let refuse = || {
+                Discard::of_request(
+                    DiscardReason::RateLimit,
+                    refusal(tenant, (!delay.is_zero()).then_some(&quota)),
+                )
+            };
             // Waiting bodies occupy the memory budget of all tenants.
             let bytes = (body_bytes + REQUEST_OVERHEAD_BYTES).min(self.options.waiting_bytes_max);
             let waiting = [&state.waiting_bytes, &self.waiting_bytes]
@@ -82,12 +87,18 @@ impl Tenants {
             slot =
                 timeout_at(deadline + self.options.write_wait_max / 4, pacing).await.map_err(|_| refuse())?;
         }
-        permit.redactor = self.redactor(tenant, &state)?;
+        permit.redactor = self
+            .redactor(tenant, &state)
+            .map_err(|error| Discard::of_request(DiscardReason::Unavailable, error.0))?;
         Ok(state.writes.run(slot, write(permit)).await)
     }
 
     /// Fails if the rules are unknown or cannot be applied, because the data must not be stored without them.
-    fn redactor(&self, tenant: &Tenant, state: &TenantState) -> Result<Option<Arc<Redactor>>, Throttled> {
+    pub(super) fn redactor(
+        &self,
+        tenant: &Tenant,
+        state: &TenantState,
+    ) -> Result<Option<Arc<Redactor>>, Throttled> {
         let metadata = self.metadata.borrow().clone();
         if metadata.cluster.is_none() {
             return Err(Throttled("unavailable: this front has not joined the cluster yet".to_owned()));
@@ -105,23 +116,17 @@ impl Tenants {
     }
 }
 
-impl TenantState {
-    /// Counts a refused write. `exceeded` has the limits if they are the cause.
-    fn refuse(&self, Tenant(tenant): &Tenant, exceeded: Option<&Quota>) -> Throttled {
-        self.usage.lock().refused_writes += 1;
-        let Some(quota) = exceeded else {
-            return Throttled(format!(
-                "tenant {tenant} exceeds its share of this front; retry later, or add fronts"
-            ));
-        };
-        let rates = [(quota.ingest_items_per_second, "items"), (quota.ingest_bytes_per_second, "bytes")];
-        let rates =
-            Vec::from_iter(rates.iter().filter_map(|(rate, unit)| Some(format!("{} {unit}", (*rate)?))));
-        Throttled(format!(
-            "tenant {tenant} exceeds its ingest rate limit of {} per second; retry later, or raise it with `otelctl tenant set`",
-            rates.join(" and ")
-        ))
-    }
+/// Explains why a write is refused. `exceeded` has the limits if they are the cause.
+fn refusal(Tenant(tenant): &Tenant, exceeded: Option<&Quota>) -> String {
+    let Some(quota) = exceeded else {
+        return format!("tenant {tenant} exceeds its share of this front; retry later, or add fronts");
+    };
+    let rates = [(quota.ingest_items_per_second, "items"), (quota.ingest_bytes_per_second, "bytes")];
+    let rates = Vec::from_iter(rates.iter().filter_map(|(rate, unit)| Some(format!("{} {unit}", (*rate)?))));
+    format!(
+        "tenant {tenant} exceeds its ingest rate limit of {} per second; retry later, or raise it with `otelctl tenant set`",
+        rates.join(" and ")
+    )
 }
 
 impl WritePermit {
@@ -139,29 +144,36 @@ impl WritePermit {
         usage.received_bytes += bytes as u64;
     }
 
-    /// Removes the points of new series beyond the tenant's limit. If there were any, returns their number, a hash of their
-    /// series, and a message for the client.
-    pub fn limit_series(&self, rows: &mut Vec<MetricRow<SeriesRef>>) -> Option<(u64, u64, String)> {
+    /// Removes the points of new series beyond the tenant's limit, and returns them if there are any.
+    pub fn limit_series(&self, rows: &mut Vec<MetricRow<SeriesRef>>) -> Option<ExcessPoints> {
         let limit = self.quota.active_series?;
         let mut active = self.state.series.lock();
+        let mut first = None;
         let mut points = 0;
         let mut hash = 0;
-        rows.retain(|row| {
-            let series = row.series.short_id();
-            let is_admitted = active.admit(series, limit);
-            if !is_admitted {
-                (points, hash) = (points + 1, xxh3_64_with_seed(&series.to_le_bytes(), hash));
-            }
-            is_admitted
-        });
-        let mut usage = self.state.usage.lock();
-        usage.active_series = active.len();
-        usage.rejected_points += points;
-        (points > 0).then(|| {
+        for row in rows.extract_if(.., |row| !active.admit(row.series.short_id(), limit)) {
+            (points, hash) = (points + 1, xxh3_64_with_seed(&row.series.short_id().to_le_bytes(), hash));
+            first.get_or_insert(row);
+        }
+        self.state.usage.lock().active_series = active.len();
+        first.map(|first| {
             let remedy = "see `otelctl cardinality`, or raise it with `otelctl tenant set --active-series`";
-            (points, hash, format!("{points} rejected: new series beyond the tenant's limit of {limit} active series; {remedy}"))
+            let message = format!(
+                "{points} rejected: new series beyond the tenant's limit of {limit} active series; {remedy}"
+            );
+            ExcessPoints { points, first, hash, message }
         })
     }
+}
+
+/// The points of a request that exceed the tenant's series limit.
+pub struct ExcessPoints {
+    pub points: u64,
+    pub first: MetricRow<SeriesRef>,
+    /// A hash of their series.
+    pub hash: u64,
+    /// The explanation for the client.
+    pub message: String,
 }
 
 impl Drop for WritePermit {
@@ -173,6 +185,8 @@ impl Drop for WritePermit {
 
 #[cfg(test)]
 mod tests {
+    use std::cell::Cell;
+
     use futures_util::future::join_all;
     use oteld_cluster::state::Policies;
 
@@ -186,11 +200,13 @@ mod tests {
             let tenants = Tenants::with_policies(policies);
             let tenant = Tenant::default();
             let started = Instant::now();
+            let refusals = Cell::new(0);
             let send = async |_| {
                 while started.elapsed().as_secs() < 300 {
                     let write = async |permit: WritePermit| permit.charge(items, 1000);
                     if let Err(refusal) = tenants.run_write(&tenant, 1000, Duration::ZERO, write).await {
-                        assert!(refusal.0.contains("limit of 100 items per second"), "{refusal}");
+                        assert!(refusal.message.contains("limit of 100 items per second"), "{refusal:?}");
+                        refusals.set(refusals.get() + 1);
                         sleep(Duration::from_secs(2)).await;
                     }
                 }
@@ -198,7 +214,7 @@ mod tests {
             join_all((0..senders).map(send)).await;
             let usage = tenants.usage()["default"];
             assert!((30_000..31_500).contains(&usage.received_items), "{usage:?}");
-            assert_eq!(usage.refused_writes > 0, senders > 1, "a write waits before it is refused");
+            assert_eq!(refusals.get() > 0, senders > 1, "a write waits before it is refused");
         }
     }
 }

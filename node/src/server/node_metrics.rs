@@ -208,6 +208,7 @@ impl Inner {
             authenticates: self.config.authenticates(),
             security_warnings: self.security.warnings(),
             tenants: self.front.as_ref().map(|front| front.receive.tenants.usage()).unwrap_or_default(),
+            discards: self.front.as_ref().map(|front| front.receive.tenants.discards()).unwrap_or_default(),
             slow_nodes: selectors.flat_map(|selector| selector.slow_nodes()).collect(),
             time_unix_nano: self.env.clock.now_unix_nanos(),
         }

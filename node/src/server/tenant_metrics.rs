@@ -1,9 +1,9 @@
 //! The usage and limits of each tenant on a front.
 
-use oteld_api::admin::access::TenantUsage;
-use oteld_store::model::Tenant;
+use oteld_api::admin::access::{DiscardCount, TenantUsage};
+use oteld_store::model::{Signal, Tenant};
 
-use crate::quota::Tenants;
+use crate::quota::{DiscardReason, Tenants};
 use crate::telemetry::metrics::Metric;
 
 pub(super) fn append(tenants: &Tenants, metrics: &mut Vec<Metric>) {
@@ -23,6 +23,32 @@ pub(super) fn append(tenants: &Tenants, metrics: &mut Vec<Metric>) {
         metrics
             .extend(of_usage(usage).into_iter().chain(limits).map(|metric| metric.with("tenant", &tenant)));
     }
+    let mut discards = tenants.discards();
+    let signal = Signal::Metrics.name();
+    let of_default = discards.entry(Tenant::default().0.to_string()).or_default();
+    // These two exist from the start too, because alerts and dashboards select them.
+    for reason in [DiscardReason::RateLimit, DiscardReason::SeriesLimit].map(DiscardReason::name) {
+        if !of_default.iter().any(|count| count.signal == signal && count.reason == reason) {
+            of_default.push(DiscardCount {
+                signal: signal.into(),
+                reason: reason.into(),
+                ..Default::default()
+            });
+        }
+    }
+    for (tenant, counts) in discards {
+        metrics.extend(counts.iter().flat_map(|count| of_discards(&tenant, count)));
+    }
+}
+
+fn of_discards(tenant: &str, count: &DiscardCount) -> [Metric; 2] {
+    let requests = "Write requests that were rejected or deduplicated, entirely or in part.";
+    let items = "Items that were rejected or deduplicated individually.";
+    [
+        Metric::counter("oteld.tenant.discarded_requests", "", requests, count.requests),
+        Metric::counter("oteld.tenant.discarded_items", "", items, count.items),
+    ]
+    .map(|metric| metric.with("tenant", tenant).with("signal", &count.signal).with("reason", &count.reason))
 }
 
 fn of_usage(usage: TenantUsage) -> Vec<Metric> {
@@ -33,9 +59,7 @@ fn of_usage(usage: TenantUsage) -> Vec<Metric> {
         counter("oteld.tenant.received_items", "Items of admitted requests.", usage.received_items),
         Metric::counter("oteld.tenant.received", "By", "Uncompressed bytes admitted.", usage.received_bytes),
         counter("oteld.tenant.delayed_writes", "Writes delayed by a rate limit.", usage.delayed_writes),
-        counter("oteld.tenant.refused_writes", "Writes refused by a limit or pacing.", usage.refused_writes),
         gauge("oteld.tenant.active_series", "Active series; 0 unless they are limited.", usage.active_series),
-        counter("oteld.tenant.rejected_points", "Points beyond the series limit.", usage.rejected_points),
         counter("oteld.tenant.queries", "Queries started.", usage.queries),
         Metric { value: usage.query_microseconds as f64 / 1e6, ..query_time },
         counter("oteld.tenant.refused_queries", "Queries refused by the queue.", usage.refused_queries),

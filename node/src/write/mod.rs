@@ -10,4 +10,4 @@ pub mod remote_sampling;
 pub mod replicate;
 pub mod restore;
 
-pub use request::{Ingest, IngestOutcome, Rejection, WriteError, WriteOutcome, WriteRequest};
+pub use request::{Ingest, IngestOutcome, WriteError, WriteOutcome, WriteRequest};

@@ -4,11 +4,12 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use async_trait::async_trait;
-pub use oteld_ingest::Rejection;
 use oteld_ingest::decode::WrittenCounts;
 use oteld_store::batch::SeriesRef;
 use oteld_store::model::{RequestId, Rows, Shard, Signal, Split, Tenant, Window};
 use thiserror::Error;
+
+use crate::quota::{Discard, DiscardReason};
 
 /// A decoded export request, ready to be routed.
 #[derive(Clone, Debug, PartialEq)]
@@ -69,6 +70,8 @@ pub struct WriteOutcome {
     /// Whether a replica in the quorum had already stored rows under this request id. The earlier copy may
     /// have come from any front node or from a peer replica.
     pub was_duplicate: bool,
+    /// The rows that every replica in their quorum had already stored under this request id.
+    pub duplicate_rows: u64,
 }
 
 /// Reasons why a request was not acknowledged.
@@ -88,24 +91,35 @@ pub enum WriteError {
 /// The outcome of an acknowledged request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct IngestOutcome {
-    /// Number of accepted points, log records or spans.
+    /// Number of accepted points, log records or spans, including duplicates.
     pub accepted: u64,
-    pub rejection: Option<Rejection>,
+    /// The rejected and the duplicate items. An element without items is a warning.
+    pub discards: Vec<Discard>,
     /// The accepted items by kind; only for remote write.
     pub written: Option<WrittenCounts>,
 }
 
+/// The rejected items of an acknowledged request, for the client.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PartialRejection {
+    /// If 0, the message is a warning.
+    pub rejected: u64,
+    pub message: String,
+}
+
 impl IngestOutcome {
-    /// Moves `items` from the accepted count to the rejected count, with `message` as the reason.
-    pub fn reject(&mut self, items: u64, message: String) {
-        self.accepted -= items;
-        let rejection = match self.rejection.take() {
-            None => Rejection { rejected: items, message },
-            Some(known) => Rejection {
-                rejected: known.rejected + items,
-                message: format!("{}; {message}", known.message),
-            },
-        };
-        self.rejection = Some(rejection);
+    /// Moves the items of `discard` from the accepted to the rejected ones.
+    pub fn reject(&mut self, discard: Discard) {
+        self.accepted -= discard.items;
+        self.discards.push(discard);
+    }
+
+    /// Summarizes the rejections and warnings; `None` if there are none.
+    pub fn rejection(&self) -> Option<PartialRejection> {
+        let rejections = || self.discards.iter().filter(|discard| discard.reason != DiscardReason::Duplicate);
+        rejections().next().map(|_| PartialRejection {
+            rejected: rejections().map(|discard| discard.items).sum(),
+            message: Vec::from_iter(rejections().map(|discard| discard.message.as_str())).join("; "),
+        })
     }
 }

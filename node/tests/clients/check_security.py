@@ -10,6 +10,7 @@ import contextlib
 import json
 import os
 import pathlib
+import re
 import shutil
 import ssl
 import subprocess
@@ -154,7 +155,8 @@ def check_rate_limit(node, modules, name):
     token, monitor = node.token("write", name), node.queries("monitor")
     checks.equal(f"{name}: a request above the rate is admitted once", post_logs(node.http, node.tls, token, 1000).status, 200)
     (program,) = start_exporters(node, modules, token, only=name, TIMEOUT="60")
-    node.oteld.wait(f"{name} is refused", lambda: monitor.count(f'oteld_tenant_refused_writes_total{{tenant="{name}"}}'))
+    refusal = re.compile(rf'oteld_tenant_discarded_requests_total{{tenant="{name}",.*reason="rate_limit"}} [1-9]')
+    node.oteld.wait(f"{name} is refused", lambda: refusal.search(monitor.text("/metrics") or ""))
     node.otelctl("tenant", "set", name, "--ingest-rate", "unlimited")
     # A shutdown would cancel the retries.
     node.oteld.wait(f"{name} retries", lambda: signals(program.sent) == SIGNALS)

@@ -8,6 +8,7 @@ mod answers;
 mod api;
 mod backup;
 mod dev;
+mod discards;
 mod explain;
 mod faults;
 mod import;

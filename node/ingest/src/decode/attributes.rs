@@ -7,7 +7,7 @@ use oteld_store::model::identity::{ResourceIds, ScopeIds};
 use oteld_store::model::{AnyValue, Attributes, Resource, Scope, Stream};
 
 use super::wire::Reader;
-use super::{ARC_BYTES, DecodeError, Decoder, unknown};
+use super::{ARC_BYTES, DecodeError, Decoder, SERVICE_ATTRIBUTE, unknown};
 
 /// A longer list is not copied, because only one copy is charged to the memory budget.
 const BUFFERED_ATTRIBUTES_MAX: usize = 128;
@@ -179,6 +179,7 @@ impl<'a> Decoder<'a> {
                 Origin { ids: ids.scope(&scope), resource: resource.clone(), scope: Arc::new(scope) };
             items(self, &origin, readers)?;
         }
+        self.rejects.set_service(resource.attributes.get_str(SERVICE_ATTRIBUTE));
         Ok(())
     }
 

@@ -56,6 +56,9 @@ use series_key::SeriesKey;
 use wire::Reader;
 pub use wire::{WireError, WireErrorKind};
 
+/// The resource attribute that names a service.
+const SERVICE_ATTRIBUTE: &str = "service.name";
+
 /// The decoded rows of a request, and a summary of the rejected items.
 #[derive(Clone, Debug, PartialEq)]
 pub struct DecodedRequest {
@@ -114,7 +117,13 @@ pub fn decode_json(
     let TranscodedRequest { wire, invalid } = json::to_wire(signal, text, ticket)?;
     let mut decoder = Decoder::new(context, ticket);
     if let Some((items, error)) = invalid {
+        // The items are gone from `wire`, so the decoder would attribute them to the first resource.
+        let is_in_first_resource =
+            error.path.split('.').next().is_some_and(|resource| resource.ends_with("[0]"));
         decoder.rejects.add_described(Reason::Json, items, error.to_string());
+        if !is_in_first_resource {
+            decoder.rejects.set_service(None);
+        }
     }
     decoder.otlp(signal, &wire)
 }

@@ -89,6 +89,8 @@ impl Reason {
 #[derive(Debug, Default)]
 pub(super) struct Rejects {
     reasons: BTreeMap<Reason, (u64, String)>,
+    /// The service of the first rejected item.
+    service: Option<String>,
 }
 
 impl Rejects {
@@ -104,6 +106,18 @@ impl Rejects {
     /// Counts `items` rejected for `reason`; `first` says what is wrong with the first of them.
     pub(super) fn add_described(&mut self, reason: Reason, items: u64, first: String) {
         self.reasons.entry(reason).or_insert((0, first)).0 += items;
+    }
+
+    /// Returns whether items were rejected, and [`Self::set_service`] has not been called.
+    pub(super) fn needs_service(&self) -> bool {
+        self.service.is_none() && self.reasons.values().any(|(items, _)| *items > 0)
+    }
+
+    /// Attributes the first rejected items to `service`, which must be redacted.
+    pub(super) fn set_service(&mut self, service: Option<&str>) {
+        if self.needs_service() {
+            self.service = Some(service.unwrap_or_default().to_owned());
+        }
     }
 
     /// Returns the description or name of the first item with `reason`.
@@ -139,7 +153,7 @@ impl Rejects {
             })
             .collect();
         let rejected = self.reasons.values().map(|(items, _)| items).sum();
-        Some(Rejection { rejected, message: clauses.join("; ") })
+        Some(Rejection { rejected, message: clauses.join("; "), service: self.service.unwrap_or_default() })
     }
 }
 
@@ -150,13 +164,17 @@ mod tests {
     #[test]
     fn the_message_counts_each_reason_and_names_the_first() {
         let mut rejects = Rejects::default();
+        rejects.set_service(Some("valid"));
         rejects.add(Reason::SpanId, 1, "GET /");
+        rejects.set_service(Some("cart"));
         rejects.add(Reason::TraceId, 1, "first");
         rejects.add(Reason::TraceId, 1, "second");
+        rejects.set_service(Some("later"));
         assert_eq!(
             rejects.into_rejection(Signal::Traces),
             Some(Rejection {
                 rejected: 3,
+                service: "cart".to_owned(),
                 message:
                     "2 spans rejected: trace_id must be 16 bytes and not all zero (first: span \"first\"); \
                           1 span rejected: span_id must be 8 bytes and not all zero (first: span \"GET /\")"

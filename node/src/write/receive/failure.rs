@@ -10,7 +10,7 @@ use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, StatusExt, pb};
 
-use crate::quota::Throttled;
+use crate::quota::{Discard, DiscardReason};
 use crate::write::request::WriteError;
 use oteld_ingest::admit::{AdmitError, RETRY_AFTER};
 use oteld_ingest::decode::DecodeError;
@@ -19,18 +19,10 @@ use oteld_ingest::decode::DecodeError;
 /// details.
 const RETRY_INFO: &str = "google.rpc.retryinfo-bin";
 
-/// The stage at which a request failed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Stage {
-    Receive,
-    Admit,
-    Write,
-}
-
 /// A failed request, with both its gRPC and its HTTP status.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Failure {
-    pub(super) stage: Stage,
+    pub(super) reason: DiscardReason,
     pub(super) code: Code,
     pub(super) http: StatusCode,
     pub(super) message: String,
@@ -39,9 +31,16 @@ pub(super) struct Failure {
 }
 
 impl Failure {
-    /// Creates a failure for an incomplete or invalid request.
+    /// Creates a failure that is not retryable. Its reason follows from the statuses.
     pub(super) fn receive(code: Code, http: StatusCode, message: impl Into<String>) -> Self {
-        Failure { stage: Stage::Receive, code, http, message: message.into(), retry_after: None }
+        let reason = match (code, http) {
+            (Code::DeadlineExceeded | Code::Cancelled, _) => DiscardReason::Incomplete,
+            (_, StatusCode::UNSUPPORTED_MEDIA_TYPE) => DiscardReason::UnsupportedFormat,
+            (_, StatusCode::PAYLOAD_TOO_LARGE) => DiscardReason::TooLarge,
+            (_, StatusCode::CONFLICT) => DiscardReason::Conflict,
+            _ => DiscardReason::Malformed,
+        };
+        Failure { reason, code, http, message: message.into(), retry_after: None }
     }
 
     pub(super) fn invalid(message: impl Into<String>) -> Self {
@@ -51,12 +50,12 @@ impl Failure {
     /// Creates a retryable failure: this node cannot accept the request now, but another node might.
     pub(super) fn unavailable(message: impl Into<String>) -> Self {
         let failure = Failure::receive(Code::Unavailable, StatusCode::SERVICE_UNAVAILABLE, message);
-        Failure { retry_after: Some(RETRY_AFTER), ..failure }
+        Failure { reason: DiscardReason::Unavailable, retry_after: Some(RETRY_AFTER), ..failure }
     }
 
     /// Whether the client may still be sending the request body.
     pub(super) fn leaves_a_body(&self) -> bool {
-        !matches!(self.code, Code::DeadlineExceeded | Code::Cancelled)
+        self.reason != DiscardReason::Incomplete
     }
 
     /// Converts to a gRPC status. Retryable failures include `google.rpc.RetryInfo`, without which OTLP
@@ -90,20 +89,22 @@ impl Failure {
 impl From<AdmitError> for Failure {
     fn from(error: AdmitError) -> Self {
         let message = error.to_string();
-        let failure = match error {
+        match error {
             // Not 429 or `RESOURCE_EXHAUSTED`: some exporters drop their data on those.
-            AdmitError::Overloaded { .. } => Failure::unavailable(message),
+            AdmitError::Overloaded { .. } => {
+                Failure { reason: DiscardReason::Overloaded, ..Failure::unavailable(message) }
+            }
             AdmitError::TooLarge { .. } | AdmitError::TooLargeDecoded { .. } => {
                 Failure::receive(Code::ResourceExhausted, StatusCode::PAYLOAD_TOO_LARGE, message)
             }
-        };
-        Failure { stage: Stage::Admit, ..failure }
+        }
     }
 }
 
-impl From<Throttled> for Failure {
-    fn from(error: Throttled) -> Self {
-        Failure { stage: Stage::Admit, ..Failure::unavailable(error.to_string()) }
+impl From<Discard> for Failure {
+    /// Converts the refusal of a tenant's write, which is retryable.
+    fn from(refusal: Discard) -> Self {
+        Failure { reason: refusal.reason, ..Failure::unavailable(refusal.message) }
     }
 }
 
@@ -119,7 +120,7 @@ impl From<DecodeError> for Failure {
 impl From<WriteError> for Failure {
     fn from(error: WriteError) -> Self {
         let message = error.to_string();
-        let failure = match error {
+        match error {
             WriteError::Unavailable { .. } => Failure::unavailable(message),
             WriteError::TooLarge { .. } => {
                 Failure::receive(Code::ResourceExhausted, StatusCode::PAYLOAD_TOO_LARGE, message)
@@ -127,7 +128,6 @@ impl From<WriteError> for Failure {
             WriteError::Conflict { .. } => {
                 Failure::receive(Code::AlreadyExists, StatusCode::CONFLICT, message)
             }
-        };
-        Failure { stage: Stage::Write, ..failure }
+        }
     }
 }

@@ -67,12 +67,12 @@ async fn handle(state: &ReceiveState, signal: Signal, request: Request) -> Respo
         *response.status_mut() = StatusCode::UNSUPPORTED_MEDIA_TYPE;
         return response;
     }
-    let count = state.metrics.of(signal, Protocol::Grpc);
-    count.requested();
-    match export(state, signal, &parts, &mut body).await {
+    state.metrics.of(signal, Protocol::Grpc).requested();
+    let outcome = export(state, signal, &parts, &mut body).await;
+    state.count(signal, Protocol::Grpc, &parts, &outcome);
+    match outcome {
         Ok(ingested) => success(&ingested),
         Err(failure) => {
-            count.failed(&failure);
             if failure.leaves_a_body() {
                 drain(&mut body, state.admission.options().message_bytes_max).await;
             }
@@ -146,7 +146,7 @@ fn unframe(mut framed: Bytes) -> Result<(bool, Bytes), Failure> {
 }
 
 fn success(ingested: &IngestOutcome) -> Response {
-    let message = ExportResponse::new(ingested.rejection.as_ref()).encode_to_vec();
+    let message = ExportResponse::new(ingested.rejection().as_ref()).encode_to_vec();
     let mut framed = BytesMut::with_capacity(HEADER_BYTES + message.len());
     framed.put_u8(0);
     framed.put_u32(message.len() as u32);

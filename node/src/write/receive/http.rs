@@ -17,10 +17,10 @@ use tonic::Code;
 
 use super::body::{Encoding, receive};
 use super::failure::Failure;
-use super::metrics::{Counters, Protocol};
+use super::metrics::Protocol;
 use super::{Export, ReceiveState};
 use crate::rejection::drain;
-use crate::write::request::{IngestOutcome, Rejection};
+use crate::write::request::{IngestOutcome, PartialRejection};
 
 pub(super) const PROTOBUF: &str = "application/x-protobuf";
 pub(super) const JSON: &str = "application/json";
@@ -44,31 +44,24 @@ pub(super) async fn handle(state: &ReceiveState, signal: Signal, request: Reques
     let protocol = protocol_of(&parts.headers);
     // For an unknown media type, respond in JSON, which is human-readable, and count the request as JSON.
     let answer = *protocol.as_ref().unwrap_or(&Protocol::HttpJson);
-    let count = state.metrics.of(signal, answer);
-    count.requested();
+    state.metrics.of(signal, answer).requested();
     let form = protocol.and_then(|protocol| Ok((protocol, encoding_of(&parts.headers)?)));
     let outcome = match form {
         Ok((protocol, encoding)) => export(state, signal, protocol, encoding, &parts, &mut body).await,
         Err(failure) => Err(failure),
     };
+    state.count(signal, answer, &parts, &outcome);
     match outcome {
         Ok(ingested) => success(signal, answer, &ingested),
         Err(failure) => {
-            refuse(state, count, &failure, &parts, &mut body).await;
+            refuse(state, &failure, &parts, &mut body).await;
             error(answer, &failure)
         }
     }
 }
 
-/// Records a failed request in the metrics and discards the rest of its body.
-pub(super) async fn refuse(
-    state: &ReceiveState,
-    count: &Counters,
-    failure: &Failure,
-    head: &Parts,
-    body: &mut Body,
-) {
-    count.failed(failure);
+/// Discards the rest of the body of a failed request.
+pub(super) async fn refuse(state: &ReceiveState, failure: &Failure, head: &Parts, body: &mut Body) {
     // With `Expect: 100-continue`, reading the body would prompt the client to send it.
     if failure.leaves_a_body() && !head.headers.contains_key(EXPECT) {
         drain(body, state.admission.options().message_bytes_max).await;
@@ -139,7 +132,7 @@ struct PartialSuccess {
 }
 
 impl ExportResponse {
-    pub(super) fn new(rejection: Option<&Rejection>) -> Self {
+    pub(super) fn new(rejection: Option<&PartialRejection>) -> Self {
         let partial_success = rejection.map(|rejection| PartialSuccess {
             rejected: i64::try_from(rejection.rejected).unwrap_or(i64::MAX),
             error_message: rejection.message.clone(),
@@ -149,7 +142,8 @@ impl ExportResponse {
 }
 
 fn success(signal: Signal, protocol: Protocol, ingested: &IngestOutcome) -> Response {
-    let rejection = ingested.rejection.as_ref();
+    let rejection = ingested.rejection();
+    let rejection = rejection.as_ref();
     let body = match protocol {
         Protocol::HttpJson => json_response(signal, rejection).to_string().into_bytes(),
         _ => ExportResponse::new(rejection).encode_to_vec(),
@@ -157,7 +151,7 @@ fn success(signal: Signal, protocol: Protocol, ingested: &IngestOutcome) -> Resp
     response(StatusCode::OK, protocol, body)
 }
 
-fn json_response(signal: Signal, rejection: Option<&Rejection>) -> serde_json::Value {
+fn json_response(signal: Signal, rejection: Option<&PartialRejection>) -> serde_json::Value {
     let Some(rejection) = rejection else { return json!({}) };
     let rejected = match signal {
         Signal::Metrics => "rejectedDataPoints",

@@ -12,6 +12,7 @@ use oteld_ingest::admit::Ticket;
 use oteld_ingest::decode::{DecodeContext, DecodeError, DecodedRequest, PushFormat, decode_loki_push};
 use oteld_store::model::{RequestId, Rows, Signal};
 
+use super::acknowledge::acknowledge;
 use super::body::Encoding;
 use super::failure::Failure;
 use super::http::{JSON, PROTOBUF, encoding_of, export, refuse, retry_after, unsupported};
@@ -35,16 +36,17 @@ async fn handle(State(state): State<ReceiveState>, request: Request) -> Response
     let (head, mut body) = request.into_parts();
     let protocol =
         if media_type(&head.headers) == JSON { Protocol::LokiJson } else { Protocol::LokiProtobuf };
-    let count = state.metrics.of(Signal::Logs, protocol);
-    count.requested();
-    match push(&state, protocol, &head, &mut body).await {
+    state.metrics.of(Signal::Logs, protocol).requested();
+    let outcome = push(&state, protocol, &head, &mut body).await;
+    state.count(Signal::Logs, protocol, &head, &outcome);
+    match outcome {
         Ok(ingested) => {
             // After a 400, winston-loki resends the batch with every later request. It sends neither of these headers.
             let tolerates_error = [USER_AGENT, ACCEPT].iter().any(|name| head.headers.contains_key(name));
-            state.acknowledge(ingested, &head, tolerates_error)
+            acknowledge(&ingested, tolerates_error)
         }
         Err(failure) => {
-            refuse(&state, count, &failure, &head, &mut body).await;
+            refuse(&state, &failure, &head, &mut body).await;
             // Agents retry only 429 and 5xx.
             let is_timeout = failure.http == StatusCode::REQUEST_TIMEOUT;
             let status = if is_timeout { StatusCode::SERVICE_UNAVAILABLE } else { failure.http };

@@ -1,12 +1,9 @@
 //! Counters of the receivers, by signal and protocol.
 
-use std::sync::atomic::AtomicU64;
-
 use oteld_store::model::Signal;
 use prometheus_client::metrics::counter::Counter;
 
-use super::failure::{Failure, Stage};
-use crate::write::request::IngestOutcome;
+use crate::quota::{Discard, DiscardReason};
 
 /// The protocol and encoding of an export request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -74,19 +71,20 @@ impl Counters {
         self.bytes_decoded.inc_by(bytes as u64);
     }
 
-    pub(super) fn failed(&self, failure: &Failure) {
-        let counter = match failure.stage {
-            Stage::Admit => &self.refused,
-            Stage::Receive => &self.invalid,
-            Stage::Write => &self.replication_failures,
-        };
-        counter.inc();
+    pub(super) fn acknowledged(&self, items: u64) {
+        self.items_accepted.inc_by(items);
     }
 
-    pub(super) fn acknowledged(&self, ingested: &IngestOutcome) {
-        self.items_accepted.inc_by(ingested.accepted);
-        let rejected = ingested.rejection.as_ref().map_or(0, |rejection| rejection.rejected);
-        self.items_rejected.inc_by(rejected);
+    /// Adds a discard to the node's total for its group of reasons.
+    pub(super) fn discarded(&self, discard: &Discard) {
+        use DiscardReason::*;
+        match discard.reason {
+            Malformed | UnsupportedFormat | Incomplete | Conflict => self.invalid.inc(),
+            TooLarge | Overloaded | RateLimit => self.refused.inc(),
+            Unavailable => self.replication_failures.inc(),
+            InvalidItem | OutOfRange | Expired | SeriesLimit => self.items_rejected.inc_by(discard.items),
+            Duplicate => return,
+        };
     }
 }
 
@@ -96,8 +94,6 @@ pub struct ReceiveMetrics {
     counters: [[Counters; Protocol::ALL.len()]; Signal::ALL.len()],
     /// Acknowledged entries of Loki push that had no valid timestamp.
     pub undated_entries: Counter,
-    /// The Unix minute in which a rejection that the sender was not told of was last logged.
-    pub(super) rejection_logged_minute: AtomicU64,
 }
 
 /// The counters of one signal and protocol at one moment.
@@ -111,9 +107,9 @@ pub struct ReceiveCount {
     pub bytes_received: u64,
     /// Bytes of valid bodies, uncompressed.
     pub bytes_decoded: u64,
-    /// Requests rejected for exceeding the size limit or the memory budget.
+    /// Requests rejected for exceeding the size limit, the memory budget or a rate limit.
     pub refused: u64,
-    /// Requests rejected as invalid or incomplete.
+    /// Requests rejected as invalid, incomplete or conflicting.
     pub invalid: u64,
     /// Requests that failed to replicate.
     pub replication_failures: u64,

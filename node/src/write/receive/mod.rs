@@ -13,6 +13,7 @@ mod remote_write;
 
 mod acknowledge;
 mod body;
+mod duplicates;
 mod times;
 
 mod failure;
@@ -31,8 +32,10 @@ use oteld_store::model::identity::{records_id_of, request_id_of, request_id_of_k
 use oteld_store::model::{RequestId, Rows, Signal, Tenant};
 use xxhash_rust::xxh3::xxh3_64;
 
+use self::acknowledge::{service_at, service_of_point};
 use self::body::Encoding;
 pub use self::browsers::cors;
+pub use self::duplicates::RecentItems;
 use self::failure::Failure;
 pub use self::grpc::grpc_routes;
 pub use self::http::http_router;
@@ -41,16 +44,16 @@ use self::logs::LogWrite;
 pub use self::loki::loki_router;
 pub use self::metrics::{Protocol, ReceiveCount, ReceiveMetrics};
 pub use self::remote_write::remote_write_router;
-use self::times::Clocks;
 pub use self::times::EventTimes;
-use crate::quota::{Tenants, WritePermit};
+use self::times::{Clocks, OutOfRangeItems};
+use crate::quota::{Discard, DiscardReason, ExcessPoints, Tenants, WritePermit};
 use crate::tenancy::RequestContext;
 use crate::write::head_sampling::HeadSampler;
 use crate::write::request::{Ingest, IngestOutcome, WriteError, WriteOutcome, WriteRequest};
 use crate::write::retry_detection::{ConnectionRequest, RetryDetector};
-use oteld_ingest::Occurrence;
 use oteld_ingest::admit::{Admission, Ticket};
 use oteld_ingest::decode::{self, DecodeContext, RemoteWriteOptions, WrittenCounts};
+use oteld_ingest::{Occurrence, Rejection};
 
 /// HTTP header and gRPC metadata key for a client-chosen request id. Identical bodies with different keys are
 /// separate requests; reusing a key with a different body is a conflict.
@@ -97,6 +100,7 @@ pub struct ReceiveState {
     /// From `ingest.ha_replica_labels`.
     pub ha_replica_labels: Arc<[String]>,
     pub retry_detector: RetryDetector,
+    pub recent_items: Arc<RecentItems>,
     /// The series that need not be decoded. The replicator fills it.
     pub series_cache: Arc<SeriesCache>,
     /// `None` keeps all spans.
@@ -108,6 +112,7 @@ impl ReceiveState {
     pub fn new(tasks: Tasks, ingest: Arc<dyn Ingest>, admission: Arc<Admission>) -> Self {
         ReceiveState {
             retry_detector: RetryDetector::new(Random::from_os(), None),
+            recent_items: Arc::default(),
             tasks,
             clock: Clock::real(),
             stages: Arc::default(),
@@ -178,7 +183,6 @@ impl ReceiveState {
             self.sampler.iter().for_each(|sampler| sampler.count(&export.tenant, dropped_spans));
             ingested
         };
-        count.acknowledged(&ingested);
         Ok(ingested)
     }
 
@@ -215,7 +219,7 @@ impl ReceiveState {
         if is_long { self.tasks.blocking(prepare).await } else { prepare() }
     }
 
-    /// Writes the request, and reports rows older than the retention period as rejected.
+    /// Writes the request, and reports the rows that are older than the retention period or were stored before.
     async fn write(&self, prepared: PreparedWrite) -> Result<(IngestOutcome, WriteOutcome), WriteError> {
         let PreparedWrite { request, mut ingested, .. } = prepared;
         if request.rows.is_empty() {
@@ -223,16 +227,24 @@ impl ReceiveState {
         }
         let floor = self.ingest.floor(&request.tenant, request.rows.signal());
         ingested.written = ingested.written.map(|_| WrittenCounts::of(&request.rows, floor));
-        match expired(&request.rows, floor) {
-            0 => {}
-            items => {
-                let is_sampled =
-                    self.ingest.floor(&sampled_tenant(&request.tenant), request.rows.signal()) < floor;
-                let limit = if is_sampled { "tail sampling period" } else { "retention period" };
-                ingested.reject(items, format!("{items} rejected: older than the tenant's {limit}"));
-            }
+        if let Some((first, items)) = expired(&request.rows, floor) {
+            let is_sampled =
+                self.ingest.floor(&sampled_tenant(&request.tenant), request.rows.signal()) < floor;
+            let limit = if is_sampled { "tail sampling period" } else { "retention period" };
+            let message = format!("{items} rejected: older than the tenant's {limit}");
+            let service = service_at(&request.rows, first);
+            ingested.reject(Discard { reason: DiscardReason::Expired, items, service, message });
         }
-        Ok((ingested, self.ingest.write(request).await?))
+        let hashes = RecentItems::hashes(&request.rows);
+        let written = self.ingest.write(request).await?;
+        let items = self.recent_items.insert(&hashes).max(written.duplicate_rows).min(ingested.accepted);
+        if items > 0 {
+            let message = format!("{items} of {} items had been received before", ingested.accepted);
+            ingested
+                .discards
+                .push(Discard { items, ..Discard::of_request(DiscardReason::Duplicate, message) });
+        }
+        Ok((ingested, written))
     }
 }
 
@@ -321,7 +333,10 @@ impl Export {
         let context = DecodeContext { tenant, occurrence: records, series_cache, redactor };
         let mut decoded = self.decode(context, body_id, &message, ticket)?;
         let accepted = decoded.rows.len() as u64;
-        let mut ingested = IngestOutcome { accepted, rejection: decoded.rejection, written: None };
+        let discards = Vec::from_iter(decoded.rejection.map(|Rejection { rejected, message, service }| {
+            Discard { reason: DiscardReason::InvalidItem, items: rejected, service, message }
+        }));
+        let mut ingested = IngestOutcome { accepted, discards, written: None };
         let id = match (self.record_offset, &mut decoded.rows) {
             (Some(offset), Rows::Logs(rows)) => import::identify(rows, id, offset, digest)?,
             _ => id,
@@ -330,7 +345,8 @@ impl Export {
             None => id,
             Some(strange) => {
                 let id = strange.id_of_rest(id);
-                ingested.reject(strange.items, strange.message);
+                let OutOfRangeItems { items, service, message, .. } = strange;
+                ingested.reject(Discard { reason: DiscardReason::OutOfRange, items, service, message });
                 id
             }
         };
@@ -342,9 +358,10 @@ impl Export {
             variant ^= self.remote_write.fingerprint() ^ arrived;
         }
         if let (Some(permit), Rows::Metrics(rows)) = (&self.permit, &mut decoded.rows)
-            && let Some((points, hash, message)) = permit.limit_series(rows)
+            && let Some(ExcessPoints { points, first, hash, message }) = permit.limit_series(rows)
         {
-            ingested.reject(points, message);
+            let service = service_of_point(first);
+            ingested.reject(Discard { reason: DiscardReason::SeriesLimit, items: points, service, message });
             variant ^= hash;
         }
         // Another attempt may produce other rows, which replicas must not take for duplicates (PROTOCOL, failure 8). The low
@@ -380,10 +397,13 @@ impl Export {
     }
 }
 
-/// Counts the rows that are older than the retention floor.
-fn expired<S>(rows: &Rows<S>, floor_unix_nano: u64) -> u64 {
-    let is_expired = |index: &usize| rows.event_time_unix_nano(*index) < floor_unix_nano;
-    if floor_unix_nano == 0 { 0 } else { (0..rows.len()).filter(is_expired).count() as u64 }
+/// Returns the index of the first row that is older than the retention floor, and the number of such rows.
+fn expired<S>(rows: &Rows<S>, floor_unix_nano: u64) -> Option<(usize, u64)> {
+    if floor_unix_nano == 0 {
+        return None;
+    }
+    let mut expired = (0..rows.len()).filter(|index| rows.event_time_unix_nano(*index) < floor_unix_nano);
+    Some((expired.next()?, 1 + expired.count() as u64))
 }
 
 fn idempotency_key(headers: &HeaderMap) -> Result<Option<String>, Failure> {

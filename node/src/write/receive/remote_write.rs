@@ -10,6 +10,7 @@ use http::request::Parts;
 use oteld_ingest::decode::{RemoteWriteVersion, WrittenCounts};
 use oteld_store::model::Signal;
 
+use super::acknowledge::acknowledge;
 use super::body::Encoding;
 use super::failure::Failure;
 use super::http::{PROTOBUF, receive_export, refuse, retry_after, unsupported};
@@ -35,20 +36,20 @@ pub fn remote_write_router(state: ReceiveState) -> Router {
 
 async fn handle(state: &ReceiveState, request: Request) -> Response {
     let (parts, mut body) = request.into_parts();
-    let count = state.metrics.of(Signal::Metrics, Protocol::RemoteWrite);
-    count.requested();
+    state.metrics.of(Signal::Metrics, Protocol::RemoteWrite).requested();
     let outcome = match export_of(state, &parts) {
         Ok(export) => receive_export(state, export, &parts, &mut body).await,
         Err(failure) => Err(failure),
     };
+    state.count(Signal::Metrics, Protocol::RemoteWrite, &parts, &outcome);
     let (written, response) = match outcome {
         Ok(ingested) => {
             // After a 400, vmagent resends the request and gives up zstd.
             let tolerates_error = !parts.headers.contains_key(VICTORIA_METRICS_VERSION);
-            (ingested.written, state.acknowledge(ingested, &parts, tolerates_error))
+            (ingested.written, acknowledge(&ingested, tolerates_error))
         }
         Err(failure) => {
-            refuse(state, count, &failure, &parts, &mut body).await;
+            refuse(state, &failure, &parts, &mut body).await;
             (None, (status_of(&failure), retry_after(&failure), failure.message).into_response())
         }
     };

@@ -9,9 +9,11 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use oteld_env::Clock;
+use oteld_store::batch::SeriesRef;
 use oteld_store::model::{RequestId, Rows, Window};
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::acknowledge::service_at;
 use super::failure::Failure;
 
 /// Maximum number of two-hour windows that one request may touch; enough for over a year of daily points.
@@ -54,6 +56,8 @@ pub(super) struct OutOfRangeItems {
     /// Hash of the removed items' indexes in the request.
     digest: u64,
     pub(super) message: String,
+    /// The service of the first item.
+    pub(super) service: String,
 }
 
 impl OutOfRangeItems {
@@ -68,8 +72,8 @@ impl OutOfRangeItems {
 
 /// Removes items with timestamps outside the range in `times`. Fails if the remaining items span too many
 /// time windows.
-pub(super) fn validate<S>(
-    rows: &mut Rows<S>,
+pub(super) fn validate(
+    rows: &mut Rows<SeriesRef>,
     times: Option<&EventTimes>,
     clocks: Clocks,
 ) -> Result<Option<OutOfRangeItems>, Failure> {
@@ -93,8 +97,8 @@ pub(super) fn validate<S>(
     Ok(strange)
 }
 
-fn remove_out_of_range<S>(
-    rows: &mut Rows<S>,
+fn remove_out_of_range(
+    rows: &mut Rows<SeriesRef>,
     times: &EventTimes,
     clocks: Clocks,
 ) -> Result<Option<OutOfRangeItems>, Failure> {
@@ -136,8 +140,9 @@ fn remove_out_of_range<S>(
     // A retry may see another clock and lose other items. The digest of the rejected positions gives each
     // remainder its own request id (PROTOCOL, failure 8).
     let places: Vec<u8> = strange.iter().flat_map(|index| (*index as u64).to_le_bytes()).collect();
+    let service = service_at(rows, first);
     remove(rows, &strange);
-    Ok(Some(OutOfRangeItems { items: strange.len() as u64, digest: xxh3_64(&places), message }))
+    Ok(Some(OutOfRangeItems { items: strange.len() as u64, digest: xxh3_64(&places), message, service }))
 }
 
 /// Removes the rows at the given indexes, which must be sorted.
@@ -166,7 +171,7 @@ mod tests {
     const DAY: Duration = Duration::from_secs(86_400);
 
     /// Generates one log record for each timestamp.
-    fn logs(times: impl IntoIterator<Item = u64>) -> Rows {
+    fn logs(times: impl IntoIterator<Item = u64>) -> Rows<SeriesRef> {
         let random = Random::from_seed(1);
         let mut all = Vec::new();
         for time in times {

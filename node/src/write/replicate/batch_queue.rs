@@ -127,7 +127,9 @@ impl BatchQueues {
 
         let mut written = WriteOutcome::default();
         while let Some(outcome) = outcomes.next().await {
-            written.was_duplicate |= outcome?.was_duplicate;
+            let outcome = outcome?;
+            written.was_duplicate |= outcome.was_duplicate;
+            written.duplicate_rows += outcome.duplicate_rows;
         }
         Ok(written)
     }

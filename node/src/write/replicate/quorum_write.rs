@@ -51,6 +51,9 @@ struct OpenPart {
     /// Index in `QuorumWrite::requests` of the request that this part belongs to.
     request: usize,
     tally: Tally,
+    /// The number of rows, or 0 once a replica has stored them for the first time. A single report of a duplicate proves
+    /// nothing, because that replica may have pulled the rows from another.
+    duplicate_rows: u64,
 }
 
 struct OpenRequest {
@@ -117,8 +120,8 @@ impl<'a> QuorumWrite<'a> {
         let mut open = Vec::with_capacity(parts.len());
         for (mut part, entry, request) in parts {
             part.epoch = entry.epoch.0;
+            open.push(OpenPart { request, tally: Tally::new(entry), duplicate_rows: part.rows.len() as u64 });
             rows.push(part);
-            open.push(OpenPart { request, tally: Tally::new(entry) });
         }
         let is_small = rows.iter().map(|part| part.rows.len()).sum::<usize>() <= INLINE_ROWS_MAX;
         let has_remote = open.first().is_some_and(|part| replicas.has_remote(part.tally.entry()));
@@ -282,7 +285,7 @@ impl<'a> QuorumWrite<'a> {
     /// Counts a replica's acknowledgement of a request's rows for one shard. The request succeeds once all
     /// its shards have a quorum (PROTOCOL, F1 and F3).
     fn acknowledge(&mut self, part: usize, reply: &PartReply, replica: ReplicaId) {
-        let OpenPart { request: index, tally } = &mut self.parts[part];
+        let OpenPart { request: index, tally, duplicate_rows } = &mut self.parts[part];
         if tally.is_complete() {
             return;
         }
@@ -290,7 +293,11 @@ impl<'a> QuorumWrite<'a> {
         let request = &mut self.requests[*index];
         let index = *index;
         request.written.was_duplicate |= reply.was_there;
+        if !reply.was_there {
+            *duplicate_rows = 0;
+        }
         if tally.is_complete() {
+            request.written.duplicate_rows += *duplicate_rows;
             request.open -= 1;
             if request.open == 0 {
                 let written = request.written;

@@ -59,12 +59,61 @@ pub struct TenantList {
     pub defaults: TenantPolicy,
     /// The tenants that have a policy, or sent a request in the last hour.
     pub tenants: BTreeMap<String, TenantStatus>,
+    /// Names each front that did not respond, whose usage and discards are therefore missing.
+    #[serde(default)]
+    pub warnings: Vec<String>,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct TenantStatus {
     pub policy: TenantPolicy,
     pub usage: TenantUsage,
+    /// The rejected and deduplicated writes, by signal and reason.
+    #[serde(default)]
+    pub discards: Vec<DiscardCount>,
+}
+
+impl TenantStatus {
+    /// Adds the discards of one front, and keeps the later example.
+    pub fn add_discards(&mut self, new: DiscardCount) {
+        let order = |known: &DiscardCount| (&known.signal, &known.reason).cmp(&(&new.signal, &new.reason));
+        match self.discards.binary_search_by(order) {
+            Err(index) => self.discards.insert(index, new),
+            Ok(index) => {
+                let known = &mut self.discards[index];
+                known.requests += new.requests;
+                known.items += new.items;
+                known.example =
+                    known.example.take().into_iter().chain(new.example).max_by_key(|of| of.time_unix_nano);
+            }
+        }
+    }
+}
+
+/// The writes of one tenant and signal that fronts rejected or deduplicated for one reason.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct DiscardCount {
+    /// `metrics`, `logs` or `traces`.
+    pub signal: String,
+    /// Such as `too_large`, `series_limit` or `duplicate`.
+    pub reason: String,
+    /// The requests that were affected, entirely or in part.
+    pub requests: u64,
+    /// The points, log records and spans. It is 0 for the reasons that fail a whole request.
+    pub items: u64,
+    /// The latest occurrence. A front reports only its 256 latest examples.
+    pub example: Option<DiscardExample>,
+}
+
+/// One rejected or deduplicated write. The tenant's redaction rules apply to its texts.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct DiscardExample {
+    pub time_unix_nano: u64,
+    /// The service of the first affected item; empty if it is unknown, as when a whole request fails.
+    pub service: String,
+    /// The client's IP address and `User-Agent`.
+    pub client: String,
+    pub message: String,
 }
 
 /// A tenant's usage of the reachable fronts. A front resets the counters when it restarts, or the tenant is idle for an hour.
@@ -76,11 +125,8 @@ pub struct TenantUsage {
     /// The uncompressed size of admitted requests.
     pub received_bytes: u64,
     pub delayed_writes: u64,
-    pub refused_writes: u64,
     /// The highest count of any front. Series are counted only if they are limited.
     pub active_series: u64,
-    /// The points of series beyond the limit.
-    pub rejected_points: u64,
     pub queries: u64,
     pub query_microseconds: u64,
     pub refused_queries: u64,
@@ -96,8 +142,6 @@ impl TenantUsage {
         self.received_items += other.received_items;
         self.received_bytes += other.received_bytes;
         self.delayed_writes += other.delayed_writes;
-        self.refused_writes += other.refused_writes;
-        self.rejected_points += other.rejected_points;
         self.queries += other.queries;
         self.query_microseconds += other.query_microseconds;
         self.refused_queries += other.refused_queries;

@@ -18,11 +18,8 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::rejects::Reason;
 use super::wire::Reader;
-use super::{DecodeContext, DecodeError, DecodedRequest, Decoder};
+use super::{DecodeContext, DecodeError, DecodedRequest, Decoder, SERVICE_ATTRIBUTE};
 use crate::admit::Ticket;
-
-/// The attribute by which oteld's other APIs know the label `service_name`.
-const SERVICE_ATTRIBUTE: &str = "service.name";
 
 /// The labels that supply the service name, in order of precedence: `service_name`, and then the default of Loki's
 /// `discover_service_name`. Stream ids depend on this list.
@@ -196,6 +193,9 @@ impl Push<'_> {
                 1,
                 "",
             );
+            decoder
+                .rejects
+                .set_service(stream.and_then(|of| of.stream.resource.attributes.get_str(SERVICE_ATTRIBUTE)));
             return Ok(());
         };
         let mut record = LogRecord {

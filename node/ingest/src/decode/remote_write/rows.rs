@@ -10,7 +10,7 @@ use oteld_store::model::remote_write::{Auxiliary, HaReplica, NAME_KEY};
 use oteld_store::model::{Attributes, Exemplar, MetricRow, Point, PointValue};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::series::{Lookup, SeriesFactory, SeriesParts};
+use super::series::{Lookup, SeriesFactory, SeriesParts, service_of_job};
 use super::{
     DecodeError, Decoder, Label, Metadata, NANOS_PER_MILLI, Reader, RemoteWriteOptions, STALE_MARKER,
     empty_point, histogram, unix_nanos,
@@ -195,6 +195,11 @@ impl<'a, 'm> RowBuilder<'a, 'm> {
                 self.add_samples(parts, replica, found)?;
                 self.add_exemplars(parts)?;
             }
+        }
+        if self.decoder.rejects.needs_service() {
+            let job = labels.iter().find(|(name, _)| *name == "job").map_or("", |(_, job)| *job);
+            let service = service_of_job(&mut self.decoder, job)?;
+            self.decoder.rejects.set_service(service.as_deref());
         }
         labels.clear();
         self.current.labels = labels;

@@ -140,6 +140,12 @@ fn declare(
     decoder.masked(metadata.help)
 }
 
+/// Returns the service name that series with the label `job` get, after redaction.
+pub(super) fn service_of_job(decoder: &mut Decoder<'_>, job: &str) -> Result<Option<String>, DecodeError> {
+    let resource = origin(decoder, job, "")?.resource;
+    Ok(resource.attributes.get_str(crate::decode::SERVICE_ATTRIBUTE).map(str::to_owned))
+}
+
 /// Returns the resource of a scrape target, with an empty scope.
 fn origin(decoder: &mut Decoder<'_>, job: &str, instance: &str) -> Result<Origin, DecodeError> {
     decoder.ticket.charge(2 * size_of::<Origin>() + size_of::<Resource>() + size_of::<Scope>())?;

@@ -1,0 +1,44 @@
+//! Recognizes the pushed entries and spans that a front has written recently, in order to count them as duplicates.
+//!
+//! Replicas report a request that is resent unchanged. An item that is resent in another request is removed only by merges
+//! and scans, which cannot attribute it to a request. This table never decides what is stored.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use oteld_store::model::{LogRow, Rows, SpanRow};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+/// The number of slots, of 8 bytes each. An item replaces the one in its slot.
+const RECENT_ITEMS_MAX: usize = 1 << 17;
+
+/// The hashes of recently written items.
+pub struct RecentItems(Box<[AtomicU64]>);
+
+impl Default for RecentItems {
+    fn default() -> Self {
+        RecentItems((0..RECENT_ITEMS_MAX).map(|_| AtomicU64::new(0)).collect())
+    }
+}
+
+impl RecentItems {
+    /// Hashes the deduplication keys of the spans, and of the log records with content ids. Their streams cover the tenant.
+    pub(super) fn hashes<S>(rows: &Rows<S>) -> Vec<u64> {
+        let of_record = |row: &LogRow| Some(row.request.content_hash()? ^ u64::from(row.ordinal));
+        let of_span = |SpanRow { stream, span }: &SpanRow| {
+            let seed = stream.id.0 as u64 ^ u64::from(span.kind);
+            xxh3_64_with_seed(&span.span_id, xxh3_64_with_seed(&span.trace_id, seed))
+        };
+        match rows {
+            Rows::Metrics(_) => Vec::new(),
+            Rows::Logs(rows) => rows.iter().filter_map(of_record).collect(),
+            Rows::Traces(rows) => rows.iter().map(of_span).collect(),
+        }
+    }
+
+    /// Inserts the hashes of durable items, and returns how many were present.
+    pub(super) fn insert(&self, hashes: &[u64]) -> u64 {
+        let was_present =
+            |hash: u64| self.0[hash as usize % RECENT_ITEMS_MAX].swap(hash, Ordering::Relaxed) == hash;
+        hashes.iter().map(|hash| u64::from(was_present(*hash))).sum()
+    }
+}
