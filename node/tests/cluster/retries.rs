@@ -127,6 +127,7 @@ async fn pushed_lines_with_coarse_timestamps_are_repeats() {
         ("batched", vec![vec![second; 10]; 3], 30),
         ("uneven", Vec::from([4, 15, 11].map(|lines| vec![second; lines])), 30),
         ("milliseconds", vec![vec![milli]; 30], 30),
+        ("microseconds", vec![vec![second + 1000; 10]; 3], 30),
         ("retried", vec![vec![nano, second]; 3], 2),
         ("merged", vec![vec![milli], vec![milli, milli + 1_000_000]], 2),
     ] {

@@ -41,7 +41,7 @@ const SERVICE_LABELS: [&str; 14] = [
 ];
 
 const SECOND_NANOS: u64 = 1_000_000_000;
-const MILLISECOND_NANOS: u64 = 1_000_000;
+const MICROSECOND_NANOS: u64 = 1_000;
 
 /// The encoding of an uncompressed push request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -83,7 +83,8 @@ pub fn decode_loki_push(
 pub enum PushTimes {
     /// One whole second, or no timestamps. A sender that repeats a line sends identical requests.
     OneSecond,
-    /// Several whole seconds, or one whole millisecond. Separate requests are rarely identical.
+    /// Several whole seconds, or one whole microsecond, which a sender may give to a whole burst of lines. Separate
+    /// requests are rarely identical.
     Coarse,
     /// An identical request is a retry.
     Precise,
@@ -97,7 +98,7 @@ impl PushTimes {
         let is_single = times().all(|time| time == first);
         if is_single && first.is_multiple_of(SECOND_NANOS) {
             PushTimes::OneSecond
-        } else if is_single && first.is_multiple_of(MILLISECOND_NANOS)
+        } else if is_single && first.is_multiple_of(MICROSECOND_NANOS)
             || times().all(|time| time.is_multiple_of(SECOND_NANOS))
         {
             PushTimes::Coarse
