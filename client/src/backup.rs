@@ -13,6 +13,9 @@ use oteld_api::admin::backup::{
 use oteld_api::admin::objects::{
     FORGET_PATH, ForgetObjects, OBJECTS_PATH, ObjectInventory, VERIFY_PATH, VerifiedObject, VerifyObject,
 };
+use oteld_api::admin::settings::{
+    EXPORT_SETTINGS_PATH, ExportedSettings, RESTORE_SETTINGS_PATH, RestoreSettings, RestoredSettings,
+};
 use oteld_types::check_edition;
 
 impl Client {
@@ -42,6 +45,16 @@ impl Client {
             cause: format!("the server is {foreign}; use the otelctl of that build"),
         })?;
         Ok(sources)
+    }
+
+    /// Returns all settings of the cluster, including the secret ones.
+    pub async fn export_settings(&self) -> Result<ExportedSettings, ClientError> {
+        self.post(EXPORT_SETTINGS_PATH, &()).await
+    }
+
+    /// Plans or performs a restore of settings. The endpoint must be a front.
+    pub async fn restore_settings(&self, request: &RestoreSettings) -> Result<RestoredSettings, ClientError> {
+        self.post(RESTORE_SETTINGS_PATH, request).await
     }
 
     pub async fn take_snapshot(&self, request: &TakeSnapshot) -> Result<StoreSnapshot, ClientError> {

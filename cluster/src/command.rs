@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use bytes::Bytes;
-use oteld_types::policy::{HashKey, TenantPolicy, Token, TokenId};
+use oteld_types::policy::{HashKey, TenantPolicy, Token, TokenId, TokenOrigin};
 use oteld_types::sampling::{Policy, TailCounts, TailPolicy};
 use oteld_types::{
     ClusterId, Epoch, Incarnation, LogPrefix, MetaId, MoveId, NodeId, ReplicaId, Shard, Window,
@@ -112,6 +112,15 @@ pub enum Command {
 
     /// Atomically stores or, for `None`, deletes rule files of a tenant. The metadata does not interpret their contents.
     SetRuleFiles { tenant: String, files: BTreeMap<String, Option<Bytes>> },
+
+    /// Stores a token of a backup under `id`, which must exceed the last id. Has no effect if the token was restored
+    /// before, even if it was revoked since.
+    RestoreToken { origin: TokenOrigin, id: TokenId, token: Box<Token> },
+    /// Compare-and-set of the key with which redaction rules hash values, to that of a backup.
+    RestoreHashKey { expect: Option<HashKey>, key: HashKey },
+    /// Marks a tenant's windows before `until` as tail sampled, so that their restored traces are not sampled again.
+    /// Deletes the unsampled spans of these windows.
+    RestoreTailSampling { tenant: String, until: Window },
 
     /// Sets the setting `test.marker`. Stands for a command of the next release in upgrade tests.
     SetTestMarker,

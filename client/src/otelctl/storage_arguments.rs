@@ -1,5 +1,6 @@
 //! Command-line arguments and help text of `otelctl storage`, `backup` and `restore`.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
@@ -85,13 +86,22 @@ impl Selection {
     }
 }
 
+/// The key that protects the secrets in a backup.
+#[derive(Args)]
+pub(crate) struct BackupKeyOption {
+    /// Encrypt or decrypt the backup's secrets with the key in this file, such as the output of `openssl rand -hex 32`.
+    #[arg(long, env = "OTELCTL_BACKUP_KEY_FILE", value_name = "FILE")]
+    pub(crate) backup_key_file: Option<PathBuf>,
+}
+
 #[derive(Args)]
 #[command(after_help = "\
-The backup contains the retention settings and all unexpired data acknowledged before it started, for all
-tenants, including tiered data. Writes, queries and shard moves continue. Only the two-hour windows that have
-changed are copied. A lock in the target rejects a second backup while one runs.
+The backup contains the settings (tokens, rules, limits, redaction, sampling and retention) and all unexpired data
+acknowledged before it started, for all tenants, including tiered data. Writes, queries and shard moves continue.
+Only the two-hour windows that have changed are copied. A lock in the target rejects a second backup while one runs.
 
-If some data cannot be read, the backup contains the rest, lists what it lacks, and deletes no older backup.
+Redaction masks and the key of hashed attributes are secret, and need --backup-key-file. If that is missing, or if
+some data cannot be read, the backup contains the rest, lists what it lacks, and deletes no older backup.
 
 Credentials come from the environment, or else from the machine's cloud role:
   s3://BUCKET/PREFIX     AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION, AWS_ENDPOINT_URL (if not AWS)
@@ -102,7 +112,7 @@ Exit status: 0 success, 1 the backup is incomplete or the target has corrupt fil
 
 Examples:
   otelctl backup /mnt/backups/oteld --keep 14
-  otelctl backup s3://backups/oteld
+  otelctl backup s3://backups/oteld --backup-key-file backup.key
   otelctl backup s3://backups/oteld --list")]
 pub(crate) struct BackupArguments {
     /// Backup location: a directory, or s3://, gs:// or az://BUCKET/PREFIX.
@@ -116,22 +126,28 @@ pub(crate) struct BackupArguments {
     /// List existing backups instead of creating one.
     #[arg(long, conflicts_with = "verify")]
     pub(crate) list: bool,
-    /// Verify the checksums of all existing backups instead of creating one.
+    /// Verify the checksums of all existing backups, and any given key, instead of creating a backup.
     #[arg(long)]
     pub(crate) verify: bool,
+    #[command(flatten)]
+    pub(crate) key: BackupKeyOption,
 }
 
 #[derive(Args)]
 #[command(after_help = "\
-Restores the newest data first; --tenant, --signal, --start and --end select part of it. Rows are deduplicated,
-so a restore can safely be repeated, and it replaces rows that were lost since. Corrupt or missing files are
-listed and skipped. The endpoint must be a node with the front role.
+Restores the settings, and then the data, newest first. --signal, --start and --end select part of the data, and
+--tenant part of both. Rows are deduplicated, so a restore can safely be repeated, and it replaces rows that were
+lost since. Settings are added to those of the cluster, and revoked tokens stay revoked. The endpoint must be a node
+with the front role.
 
-Exit status: 0 success, 1 some selected data was not restored or none matched, 2 any other failure.
+If the restore would drop a setting, a secret, or rows that the backup's retention covers, it lists them and changes
+nothing. Corrupt or missing files, and rows that have expired since the backup, are listed and skipped.
+
+Exit status: 0 success, 1 something selected was not restored or nothing matched, 2 a refusal or any other failure.
 
 Examples:
-  otelctl --endpoint http://front-1:8081 restore s3://backups/oteld --retention --yes
-  otelctl restore s3://backups/oteld --tenant shop --signal logs --start 2026-01-30 --end 2026-01-31")]
+  otelctl --endpoint http://front-1:8081 restore s3://backups/oteld --backup-key-file backup.key
+  otelctl restore s3://backups/oteld --no-settings --tenant shop --signal logs --start 2026-01-30 --end 2026-01-31")]
 pub(crate) struct RestoreArguments {
     /// Backup location: a directory, or s3://, gs:// or az://BUCKET/PREFIX.
     pub(crate) source: String,
@@ -143,11 +159,16 @@ pub(crate) struct RestoreArguments {
     pub(crate) cluster: Option<String>,
     #[command(flatten)]
     pub(crate) selection: Selection,
-    /// Also restore the retention settings. A shorter period deletes older data and requires --yes.
+    #[command(flatten)]
+    pub(crate) key: BackupKeyOption,
+    /// Restore only rows, and leave all settings of the cluster unchanged.
     #[arg(long)]
-    pub(crate) retention: bool,
-    /// Confirm shorter retention periods.
-    #[arg(long, requires = "retention")]
+    pub(crate) no_settings: bool,
+    /// Restore the rest if some settings, secrets or rows cannot be restored, and exit with 1.
+    #[arg(long)]
+    pub(crate) partial: bool,
+    /// Replace settings that differ in the cluster, and confirm those that permanently delete its stored data.
+    #[arg(long, conflicts_with = "no_settings")]
     pub(crate) yes: bool,
 }
 
@@ -158,7 +179,7 @@ objects are not changed. Rows are deduplicated, so an import can safely be repea
 and settings, are only in backups. Set the retention periods first. The endpoint must be a node with the front
 role; credentials are the same as for `otelctl backup`.
 
-Exit status: 0 success, 1 some objects were corrupt or no rows matched, 2 any other failure.
+Exit status: 0 success, 1 some rows were corrupt or expired, or none matched, 2 any other failure.
 
 Example:
   otelctl storage import s3://telemetry/oteld --start 90d")]

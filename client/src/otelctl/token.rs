@@ -45,7 +45,7 @@ Examples:
     List,
     /// Revoke a token permanently.
     Revoke {
-        /// The number from `otelctl token list`, which is also the third part of the token.
+        /// The number from `otelctl token list`, which is also the third part of the token unless a restore changed it.
         id: String,
     },
 }

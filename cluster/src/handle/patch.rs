@@ -23,6 +23,7 @@ pub struct Patch {
     tenants: MapPatch<String, TenantEntry>,
     sampling: MapPatch<String, TenantSampling>,
     tokens: MapPatch<TokenId, Token>,
+    restored_tokens: MapPatch<u32, BTreeMap<TokenId, TokenId>>,
     policies: MapPatch<String, TenantPolicy>,
     rule_files: MapPatch<(String, String), Bytes>,
     options: MapPatch<String, String>,
@@ -39,6 +40,10 @@ pub fn patch(last: &ClusterState, state: &ClusterState) -> Patch {
         tenants: MapPatch::new(&last.tenants, take(&mut rest.tenants)),
         sampling: MapPatch::new(&last.sampling, take(&mut rest.sampling)),
         tokens: MapPatch::new(&last.policies.tokens.by_id, take(&mut rest.policies.tokens.by_id)),
+        restored_tokens: MapPatch::new(
+            &last.policies.tokens.restored,
+            take(&mut rest.policies.tokens.restored),
+        ),
         policies: MapPatch::new(&last.policies.by_tenant, take(&mut rest.policies.by_tenant)),
         rule_files: MapPatch::new(&last.rule_files, take(&mut rest.rule_files)),
         options: MapPatch::new(&last.options, take(&mut rest.options)),
@@ -66,6 +71,7 @@ impl Patch {
         state.tenants = self.tenants.apply(&last.tenants);
         state.sampling = self.sampling.apply(&last.sampling);
         state.policies.tokens.by_id = self.tokens.apply(&last.policies.tokens.by_id);
+        state.policies.tokens.restored = self.restored_tokens.apply(&last.policies.tokens.restored);
         state.policies.by_tenant = self.policies.apply(&last.policies.by_tenant);
         state.rule_files = self.rule_files.apply(&last.rule_files);
         state.options = self.options.apply(&last.options);
@@ -190,6 +196,7 @@ mod tests {
         };
         let (_, secret) = state.policies.tokens.next(0, [0, 0]);
         state.policies.tokens.by_id.insert(key.into(), Token { hash: secret.hash(), grant });
+        state.policies.tokens.restored.entry(key.into()).or_default().insert(key.into(), key.into());
         state.policies.by_tenant.entry(name.clone()).or_default().limits =
             Quota { active_series: Some(number), ..Quota::default() };
         state.rule_files.insert((name.clone(), name.clone()), vec![1; version.into()].into());

@@ -138,6 +138,9 @@ impl ClusterState {
                 self.policies.set(tenant, &expect, *policy, hash_key)
             }
             Command::SetRuleFiles { tenant, files } => self.set_rule_files(&tenant, files),
+            Command::RestoreToken { origin, id, token } => self.policies.restore_token(origin, id, *token),
+            Command::RestoreHashKey { expect, key } => self.policies.restore_hash_key(expect, key),
+            Command::RestoreTailSampling { tenant, until } => self.restore_tail_sampling(tenant, until),
             Command::AdvanceTime { unix_nano } => Ok(self.advance_time(unix_nano)),
             Command::SetSetting { name, expect, to } => self.set_setting(name, expect, to),
             Command::SetTestMarker => {

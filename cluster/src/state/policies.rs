@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use oteld_types::policy::{HashKey, Quota, RedactionRules, TenantPolicy, Token, TokenId, Tokens};
+use oteld_types::policy::{
+    HashKey, Quota, RedactionRules, TenantPolicy, Token, TokenId, TokenOrigin, Tokens,
+};
 use serde::{Deserialize, Serialize};
 
 use super::tenants::check_text;
@@ -10,6 +12,12 @@ use crate::command::{Applied, Rejected};
 
 /// Every node saves all tokens with each change of the metadata.
 const TOKENS_MAX: usize = 10_000;
+
+/// Maximum number of tokens that a cluster ever restores. It remembers them after their revocation.
+const RESTORED_TOKENS_MAX: usize = 10 * TOKENS_MAX;
+
+/// Maximum id of a restored token. New tokens need the ids above it.
+const RESTORED_ID_MAX: TokenId = TokenId::MAX / 2;
 
 /// The access policies of a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -19,7 +27,7 @@ pub struct Policies {
     pub defaults: TenantPolicy,
     /// The tenants whose own policy is not empty.
     pub by_tenant: BTreeMap<String, TenantPolicy>,
-    /// Never changes once it is set, so that the hash of a value stays the same.
+    /// Once it is set, only a restore changes it, so that the hash of a value stays the same.
     pub hash_key: Option<HashKey>,
 }
 
@@ -44,11 +52,41 @@ impl Policies {
     }
 
     pub(super) fn add_token(&mut self, id: TokenId, token: Token) -> Result<Applied, Rejected> {
-        let Tokens { by_id, last_id } = &mut self.tokens;
-        if by_id.get(&id) == Some(&token) {
+        if self.tokens.by_id.get(&id) == Some(&token) {
             return Ok(Applied::Unchanged);
         }
-        if id.checked_sub(1) != Some(*last_id) {
+        self.insert_token(id, token, id.checked_sub(1) == Some(self.tokens.last_id))
+    }
+
+    pub(super) fn restore_token(
+        &mut self,
+        origin: TokenOrigin,
+        id: TokenId,
+        token: Token,
+    ) -> Result<Applied, Rejected> {
+        if self.tokens.restored_id(origin).is_some() {
+            return Ok(Applied::Unchanged);
+        }
+        let invalid = |reason| Err(Rejected::Invalid("the token".to_owned(), reason));
+        if id > RESTORED_ID_MAX {
+            return invalid(format!("its id exceeds {RESTORED_ID_MAX}"));
+        }
+        if self.tokens.restored.values().map(BTreeMap::len).sum::<usize>() >= RESTORED_TOKENS_MAX {
+            return invalid(format!("the cluster has already restored {RESTORED_TOKENS_MAX} tokens"));
+        }
+        self.insert_token(id, token, id > self.tokens.last_id)?;
+        self.tokens.restored.entry(origin.issuer).or_default().insert(origin.id, id);
+        Ok(Applied::Done)
+    }
+
+    fn insert_token(
+        &mut self,
+        id: TokenId,
+        token: Token,
+        is_id_available: bool,
+    ) -> Result<Applied, Rejected> {
+        let Tokens { by_id, last_id, .. } = &mut self.tokens;
+        if !is_id_available {
             return Err(Rejected::Differs {
                 what: "the last token id".to_owned(),
                 actual: Some(last_id.to_string()),
@@ -66,6 +104,21 @@ impl Policies {
 
     pub(super) fn remove_token(&mut self, id: TokenId) -> Applied {
         self.tokens.by_id.remove(&id).map_or(Applied::Unchanged, |_| Applied::Done)
+    }
+
+    pub(super) fn restore_hash_key(
+        &mut self,
+        expect: Option<HashKey>,
+        key: HashKey,
+    ) -> Result<Applied, Rejected> {
+        if self.hash_key == Some(key) {
+            return Ok(Applied::Unchanged);
+        }
+        if self.hash_key != expect {
+            return Err(Rejected::Differs { what: "the hash key".to_owned(), actual: None });
+        }
+        self.hash_key = Some(key);
+        Ok(Applied::Done)
     }
 
     /// The proposer validates the patterns. Members with different versions of the regex library could disagree.

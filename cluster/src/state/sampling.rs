@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use oteld_types::Window;
 use oteld_types::sampling::{AdaptiveStage, HeadSchedule, Policy, TailCounts, TailPolicy};
 use serde::{Deserialize, Serialize};
 
@@ -128,6 +129,24 @@ impl ClusterState {
         sampling.tail_counts += counts;
         Ok(Applied::Done)
     }
+
+    pub(super) fn restore_tail_sampling(
+        &mut self,
+        tenant: String,
+        until: Window,
+    ) -> Result<Applied, Rejected> {
+        check_text("tenant", &tenant)?;
+        let until_unix_nano = until.0.saturating_mul(Window::NANOS);
+        if until_unix_nano <= self.tail_sampling_due(&tenant).start {
+            return Ok(Applied::Unchanged);
+        }
+        if until_unix_nano > self.time_unix_nano {
+            let reason = "it is later than the cluster time".to_owned();
+            return Err(Rejected::Invalid("the end of the sampled windows".to_owned(), reason));
+        }
+        self.sampling.entry(tenant).or_default().tail_until_unix_nano = until_unix_nano;
+        Ok(Applied::Done)
+    }
 }
 
 fn conflict(tenant: &str) -> Rejected {
@@ -137,7 +156,7 @@ fn conflict(tenant: &str) -> Rejected {
 #[cfg(test)]
 mod tests {
     use oteld_types::sampling::{AdaptivePolicy, Rates, Threshold};
-    use oteld_types::{ClusterId, Signal, Window};
+    use oteld_types::{ClusterId, Signal};
 
     use super::*;
     use crate::command::Command;

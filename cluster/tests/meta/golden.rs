@@ -13,7 +13,9 @@ use std::path::{Path, PathBuf};
 
 use oteld_cluster::command::Command;
 use oteld_cluster::state::{ClusterState, FEATURE_LEVEL, Limits, NodeState, Roles, Settings};
-use oteld_types::policy::{Grant, HashKey, Quota, RedactionRules, Scope, Secret, TenantPolicy, Token};
+use oteld_types::policy::{
+    Grant, HashKey, Quota, RedactionRules, Scope, Secret, TenantPolicy, Token, TokenOrigin,
+};
 use oteld_types::sampling::{AdaptivePolicy, AdaptiveStage, Policy, Rates, Rule, TailCounts, TailPolicy};
 use oteld_types::{
     ClusterId, Epoch, Incarnation, LogPrefix, MetaId, MoveId, NodeId, ReplicaId, Shard, Signal, Window,
@@ -121,7 +123,17 @@ fn commands() -> Vec<Command> {
     commands.extend(policy_commands());
     let files = [("kept.yaml".into(), Some("groups".into())), ("deleted.yaml".into(), None)].into();
     commands.push(Command::SetRuleFiles { tenant: "shop".into(), files });
+    commands.extend(restore_commands());
     commands
+}
+
+fn restore_commands() -> [Command; 3] {
+    let [Command::AddToken { token, .. }, ..] = policy_commands() else { unreachable!() };
+    [
+        Command::RestoreToken { origin: TokenOrigin { issuer: 6, id: 1 }, id: 7, token },
+        Command::RestoreHashKey { expect: Some(HashKey([1; 16])), key: HashKey([3; 16]) },
+        Command::RestoreTailSampling { tenant: "bank".into(), until: Window(2) },
+    ]
 }
 
 fn sampling_commands() -> [Command; 3] {
@@ -178,6 +190,9 @@ fn a_repeated_command_does_not_restore_a_revoked_token() {
     let mut state = apply_all(commands());
     assert!(!state.apply(100, kept).unwrap().is_change());
     state.apply(101, revoked).unwrap_err();
+    let [restored, ..] = restore_commands();
+    state.apply(102, Command::RemoveToken { id: 7 }).unwrap();
+    assert!(!state.apply(103, restored).unwrap().is_change());
 }
 
 #[test]

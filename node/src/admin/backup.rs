@@ -26,14 +26,14 @@ use tonic::transport::Channel;
 
 use super::gather::Gatherer;
 use super::topology::{AdminError, name_of};
-use super::verdict::{ClusterReport, layouts, retention};
+use super::verdict::{ClusterReport, layouts};
 use crate::peers::envelope::{envelope, epoch_with_config};
 
 /// Timeout for a store to catch up, flush and return a snapshot.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The cluster setting that holds the start of the last complete backup, in Unix seconds.
-const LAST_BACKUP_SETTING: &str = "backup.last";
+pub(super) const LAST_BACKUP_SETTING: &str = "backup.last";
 
 /// Returns the start of the cluster's last complete backup in Unix seconds; 0 if there was none.
 pub fn last_backup_unix_seconds(state: &ClusterState) -> u64 {
@@ -60,7 +60,6 @@ impl Gatherer {
             unix_nano: self.env.clock.now_unix_nanos(),
             split_version: state.settings.split_version,
             layouts: layouts(state),
-            retention: retention(state),
             floors: floors(state),
             accepted_losses: state.losses.len() as u64,
             stores: stores.into_iter().map(store).collect(),
@@ -209,7 +208,7 @@ fn parse_snapshot_id(id: &str) -> Result<(Bytes, Bytes), AdminError> {
 }
 
 /// Returns the default retention floors, and those of the tenants that have their own.
-fn floors(state: &ClusterState) -> Vec<RetentionFloor> {
+pub(super) fn floors(state: &ClusterState) -> Vec<RetentionFloor> {
     let mut floors = Vec::new();
     for signal in Signal::ALL {
         let floor = |tenant, floor_unix_nano| RetentionFloor {

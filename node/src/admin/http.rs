@@ -49,6 +49,7 @@ pub fn status_router(gatherer: Gatherer) -> Router {
 pub fn router(gatherer: Gatherer) -> Router {
     super::access::router()
         .merge(super::rules::router())
+        .merge(super::backup_settings::export_router())
         .route(COMPARE_PATH, get(compare))
         .route(&format!("{NODES_PATH}/{{name}}"), post(change_node))
         .route(&format!("{SHARDS_PATH}/{{shard}}/move"), post(move_shard))

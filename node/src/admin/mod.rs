@@ -13,6 +13,7 @@ mod rollups;
 pub mod rules;
 pub mod sampling;
 pub mod backup;
+pub mod backup_settings;
 pub mod compare;
 pub mod topology;
 pub mod verdict;

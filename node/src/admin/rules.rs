@@ -19,7 +19,7 @@ use super::http::ApiResult;
 use super::topology::AdminError;
 
 /// Maximum compressed size of one change. A Raft log entry must replicate within a heartbeat interval.
-const CHANGE_BYTES_MAX: usize = 256 << 10;
+pub(super) const CHANGE_BYTES_MAX: usize = 256 << 10;
 
 pub(super) fn router() -> Router<Gatherer> {
     Router::new().route(CHANGE_RULES_PATH, post(change_rules))

@@ -17,6 +17,7 @@ use chrono::{DateTime, SecondsFormat};
 use http::StatusCode;
 use oteld_api::admin::access::TOKENS_PATH;
 use oteld_api::admin::backup::{RESTORE_PATH, SNAPSHOTS_PATH};
+use oteld_api::admin::settings::RESTORE_SETTINGS_PATH;
 use oteld_env::Env;
 use oteld_types::policy::MASK;
 use parking_lot::Mutex;
@@ -143,7 +144,8 @@ impl AuditLog {
         (record.event, record.request) = ("admin", format!("{method} {}", path.join("/")));
         if uri.path() == RESTORE_PATH {
             record.detail = uri.query().unwrap_or_default().to_owned();
-        } else {
+        } else if uri.path() != RESTORE_SETTINGS_PATH {
+            // Restored settings have secrets, so their handler describes them instead.
             let Ok(body) = to_bytes(std::mem::take(request.body_mut()), BODY_BYTES_MAX).await else {
                 return (StatusCode::BAD_REQUEST, "the request body is incomplete or too large")
                     .into_response();

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use oteld_api::admin::access::{DiscardCount, TenantUsage};
 use oteld_store::SegmentUsage;
-use oteld_types::{NodeId, ReplicaId, Shard, Window};
+use oteld_types::{NodeId, ReplicaId, Shard, Signal, Window};
 use serde::{Deserialize, Serialize};
 
 /// A node's self-reported status. For compatibility between versions, fields may only be added.
@@ -39,6 +39,8 @@ pub struct OwnStatus {
     pub future_max_ms: u64,
     /// The latest event-time window for which the node's store has rows.
     pub newest_window: Option<Window>,
+    /// The earliest event-time window of each signal's rows that are not in `stored` yet.
+    pub oldest_unflushed: BTreeMap<Signal, Window>,
     /// Throughput of the node's last segment transfer from a peer.
     pub copy_bytes_per_second: Option<u64>,
     /// True while the store may lack rows that a majority of a shard's replicas has.

@@ -17,7 +17,7 @@ use std::time::Duration;
 use oteld_api::admin::access::TenantUsage;
 use oteld_cluster::state::ClusterState;
 use oteld_store::model::Tenant;
-use oteld_types::policy::{Quota, RedactionRules, Redactor};
+use oteld_types::policy::{HashKey, Quota, RedactionRules, Redactor};
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 
@@ -80,6 +80,9 @@ pub struct Tenants {
     waiting_bytes: Semaphore,
 }
 
+/// The inputs of a compiled [`Redactor`]. A restore can change the key.
+type RedactorSource = (Tenant, RedactionRules, HashKey);
+
 struct TenantState {
     /// Whether the tenant can be noisy, and is protected from noisy tenants.
     is_classified: bool,
@@ -90,7 +93,7 @@ struct TenantState {
     queries: Lane,
     waiting_bytes: Semaphore,
     /// The compiled rules, with the tenant and the rules that they were compiled from.
-    redactor: Mutex<Option<(Tenant, RedactionRules, Arc<Redactor>)>>,
+    redactor: Mutex<Option<(RedactorSource, Arc<Redactor>)>>,
 }
 
 impl TenantState {

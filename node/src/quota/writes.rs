@@ -106,11 +106,12 @@ impl Tenants {
         let rules = metadata.policies.redaction(&tenant.0);
         let Some(key) = metadata.policies.hash_key.filter(|_| !rules.is_empty()) else { return Ok(None) };
         let mut cached = state.redactor.lock();
-        if cached.as_ref().is_none_or(|(owner, source, _)| (owner, source) != (tenant, &rules)) {
-            let redactor = Redactor::new(&rules, key, &tenant.0);
+        let source = (tenant.clone(), rules, key);
+        if cached.as_ref().is_none_or(|(cached, _)| *cached != source) {
+            let redactor = Redactor::new(&source.1, key, &tenant.0);
             let redactor =
                 redactor.map_err(|error| Throttled(format!("cannot apply the redaction rules: {error}")))?;
-            *cached = Some((tenant.clone(), rules, Arc::new(redactor)));
+            *cached = Some((source, Arc::new(redactor)));
         }
         Ok(cached.as_ref().map(|(.., redactor)| redactor.clone()))
     }

@@ -194,6 +194,10 @@ impl Inner {
             problems: self.problems(store.as_ref()),
             future_max_ms: self.config.ingest.clock_skew_max.as_millis() as u64,
             newest_window: store.as_ref().and_then(|status| status.newest_window),
+            oldest_unflushed: store
+                .as_ref()
+                .map(|status| status.oldest_unflushed.clone())
+                .unwrap_or_default(),
             copy_bytes_per_second: self.parts.get().and_then(|parts| parts.fetchers.copy_bytes_per_second()),
             catching_up: self.store.is_some() && lagging.as_ref().is_none_or(|shards| !shards.is_empty()),
             lagging_shards: lagging.unwrap_or_default(),

@@ -6,6 +6,7 @@ use axum::middleware::from_fn;
 use axum::routing::{any, get, post};
 use axum::{Json, Router};
 use oteld_api::admin::backup::RESTORE_PATH;
+use oteld_api::admin::settings::RESTORE_SETTINGS_PATH;
 use oteld_api::data::OPENAPI_PATH;
 use oteld_api::openapi;
 use oteld_types::policy::Scope;
@@ -58,8 +59,11 @@ impl Node {
             .allow(Scope::Monitor, self.metrics.router());
         let with_admin = |routes: Routes| {
             let restore = match front {
-                Some(front) => restore::router(front.restore.clone()),
-                None => Router::new().route(RESTORE_PATH, post(not_found::restore_elsewhere)),
+                Some(front) => restore::router(front.restore.clone())
+                    .merge(admin::backup_settings::restore_router(gatherer.clone())),
+                None => Router::new()
+                    .route(RESTORE_PATH, post(not_found::restore_elsewhere))
+                    .route(RESTORE_SETTINGS_PATH, post(not_found::restore_elsewhere)),
             };
             (routes.allow(Scope::Monitor, admin::http::status_router(gatherer.clone())))
                 .allow(Scope::Admin, admin::http::router(gatherer.clone()).merge(restore))

@@ -205,7 +205,8 @@ async fn token_lifecycle_survives_meta_outage_without_leaks() {
     _ = tokio::time::timeout(PATIENCE, tail.read_to_end(&mut Vec::new())).await.expect("the tail ends");
     ctl("token list", "(expired)");
     ctl("redact mask --all-tenants leaked-password", "updated");
-    ctl(&format!("backup {}", secrets.path("backup")), "");
+    std::fs::write(secrets.path("backup.key"), "0123456789abcdef".repeat(2)).unwrap();
+    ctl(&format!("backup {} --backup-key-file {}", secrets.path("backup"), secrets.path("backup.key")), "");
 
     let audit = std::fs::read_to_string(cluster.fronts[0].log().with_extension("audit")).unwrap();
     for part in

@@ -197,18 +197,19 @@ async fn a_restore_selects_rows_and_continues_past_corrupt_files() {
     let (_new, new) = single_node(&dir.path().join("new"), &[]).await;
     let range = format!("--start {} --end {}", today - DAY + 2, today - DAY + 5);
     new.expect_ctl(
-        &format!("{restore} --tenant shop {range}"),
+        &format!("{restore} --no-settings --tenant shop {range}"),
         0,
-        &["restored 3 rows", "--retention restores it"],
+        &["changed 0 settings", "restored 3 rows"],
     );
     new.expect_ctl(
-        &format!("{restore} --signal traces"),
+        &format!("{restore} --no-settings --signal traces"),
         0,
         &["restored 48 rows (0 points, 0 log records, 48 spans)"],
     );
     new.expect_ctl(&format!("{restore} --tenant absent"), 1, &["no rows match"]);
     assert_eq!(new.digest().await.0, 51);
-    new.expect_ctl(&format!("{restore} --retention"), 2, &["pass --yes"]);
+    new.expect_ctl("--tenant shop retention set logs 90d --yes", 0, &[]);
+    new.expect_ctl(&restore, 2, &["it is 30d in the backup and 90d here; --yes restores it"]);
 
     // In order: the logs, metrics and spans of each day.
     let files = segment_files(&target);
@@ -219,7 +220,7 @@ async fn a_restore_selects_rows_and_continues_past_corrupt_files() {
     let restored = format!("restored {} rows", 2 * ROWS + 10 - 150 - 2 * 60);
     let reports =
         [&restored, "150 rows are lost in corrupt pages", "the file is missing", "the file is corrupt"];
-    new.expect_ctl(&format!("{restore} --retention --yes"), 1, &reports);
+    new.expect_ctl(&format!("{restore} --yes"), 1, &reports);
     new.expect_ctl("--tenant shop retention list", 0, &["30d"]);
 
     // A corrupt manifest neither blocks the next backup nor lets a restore fall back silently.

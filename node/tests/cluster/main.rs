@@ -7,6 +7,7 @@ mod access;
 mod answers;
 mod api;
 mod backup;
+mod backup_settings;
 mod dev;
 mod discards;
 mod explain;

@@ -90,7 +90,7 @@ async fn rollups_include_late_points_and_survive_expiry_and_restore() {
         front.expect_ctl(&format!("backup {backup}"), 0, &[]);
         let (_node, restored) = single_node(&dir.path().join("node"), &[]).await;
         restored.expect_ctl("retention set metrics 30d --yes", 0, &[]);
-        restored.expect_ctl(&format!("--tenant default restore {backup} --retention --yes"), 0, &[]);
+        restored.expect_ctl(&format!("--tenant default restore {backup}"), 0, &[]);
         assert_eq!(value(&restored, sum, end, "auto").await, exact);
         restored.expect_ctl("retention set metrics 2d --yes", 0, &[]);
         until("an unaligned query is approximate", async || {

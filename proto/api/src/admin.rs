@@ -36,6 +36,7 @@ pub mod access;
 pub mod backup;
 pub mod objects;
 pub mod sampling;
+pub mod settings;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

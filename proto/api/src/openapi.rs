@@ -5,7 +5,7 @@ use schemars::{JsonSchema, SchemaGenerator};
 use serde_json::{Map, Value, json};
 
 use crate::admin::backup::{self, SEGMENT_TYPE};
-use crate::admin::{self, ChangeResponse, access, objects, sampling};
+use crate::admin::{self, ChangeResponse, access, objects, sampling, settings};
 use crate::{analysis, data, services};
 
 const JSON: &str = "application/json";
@@ -122,6 +122,9 @@ fn add_backup(api: &mut Builder) {
     let download = api.get::<()>(&format!("{snapshot}/{{segment}}"), "Download a segment file");
     download.value["responses"]["200"]["content"] = file.clone();
     api.post::<()>(backup::COMPLETED_PATH, "Record a completed backup").body::<backup::CompletedBackup>();
+    api.post::<settings::ExportedSettings>(settings::EXPORT_SETTINGS_PATH, "Export the settings");
+    api.post::<settings::RestoredSettings>(settings::RESTORE_SETTINGS_PATH, "Restore settings")
+        .body::<settings::RestoreSettings>();
     let restore = api.post::<backup::RestoreProgress>(backup::RESTORE_PATH, "Restore a segment file");
     let restore = restore.query::<RestoreParameters>().value;
     restore["requestBody"] = json!({ "required": true, "content": file });
@@ -231,6 +234,7 @@ mod tests {
             include_str!("admin/backup.rs"),
             include_str!("admin/objects.rs"),
             include_str!("admin/sampling.rs"),
+            include_str!("admin/settings.rs"),
             include_str!("analysis.rs"),
             include_str!("data.rs"),
         ];

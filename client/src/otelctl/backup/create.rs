@@ -9,8 +9,9 @@ use oteld_client::Client;
 use serde::Serialize;
 use tokio::time::sleep;
 
+use super::encryption::{self, BackupKeys};
 use super::lock::Lock;
-use super::manifest::{Backup, BackupWindow, Catalog, SEGMENTS, WindowKey, path_of};
+use super::manifest::{Backup, BackupSettings, BackupWindow, Catalog, SEGMENTS, WindowKey, path_of};
 use super::sources::{Source, Sources};
 use super::target::Target;
 use super::window::{Copier, WindowCopy, WindowSegments};
@@ -38,11 +39,12 @@ pub(super) async fn create(
     arguments: &Arguments,
     options: &BackupArguments,
     target: &Target,
+    keys: Option<&BackupKeys>,
 ) -> Result<Problems, BackupError> {
     let client = arguments.connection.client(None)?;
     let lock = Lock::acquire(target).await?;
     let outcome = tokio::select! {
-        outcome = create_locked(&client, arguments, options, target, &lock) => outcome,
+        outcome = create_locked(&client, arguments, options, target, keys, &lock) => outcome,
         error = lock.keep_alive() => Err(error),
         Ok(()) = interruption() => Err(BackupError("interrupted; the next backup reuses the copied files".to_owned())),
     };
@@ -64,9 +66,17 @@ async fn create_locked(
     arguments: &Arguments,
     options: &BackupArguments,
     target: &Target,
+    keys: Option<&BackupKeys>,
     lock: &Lock<'_>,
 ) -> Result<Problems, BackupError> {
     let cluster = client.backup_sources(&[]).await?;
+    let exported = client.export_settings().await?;
+    if exported.may_be_stale {
+        eprintln!(
+            "warning: the meta group is unavailable, so the backup may lack the latest changes of settings"
+        );
+    }
+    let settings = encryption::protect(exported.settings, keys, &cluster);
     let mut catalog = Catalog::load(target).await?;
     let bar = progress(0);
     let earlier = catalog.of_cluster(&cluster.cluster_id).flat_map(|(_, backup)| &backup.windows);
@@ -81,8 +91,11 @@ async fn create_locked(
         copied_bytes: 0.into(),
         bar: &bar,
     };
-    let (backup, mut problems) = copy_all(&copier, options.retry_timeout).await?;
+    let (backup, mut problems) = copy_all(&copier, settings, options.retry_timeout).await?;
     bar.finish_and_clear();
+    problems.extend(backup.settings.secrets.iter().filter(|_| keys.is_none()).map(|secret| {
+        format!("the backup lacks {}: secrets are only stored encrypted; pass --backup-key-file", secret.name)
+    }));
 
     // The copy relied on the initial listing to skip files, so confirm that they all still exist.
     copier.stored.replace(target.list(SEGMENTS).await?);
@@ -126,7 +139,11 @@ async fn create_locked(
 }
 
 /// Copies all windows. A window from any attempt contains the rows acknowledged before the first.
-async fn copy_all(copier: &Copier<'_>, retry_timeout: Duration) -> Result<(Backup, Problems), BackupError> {
+async fn copy_all(
+    copier: &Copier<'_>,
+    settings: BackupSettings,
+    retry_timeout: Duration,
+) -> Result<(Backup, Problems), BackupError> {
     let mut done = BTreeMap::<WindowKey, BackupWindow>::new();
     let mut failed = BTreeMap::<WindowKey, WindowCopy>::new();
     let mut gaps = BTreeSet::new();
@@ -192,7 +209,7 @@ async fn copy_all(copier: &Copier<'_>, retry_timeout: Duration) -> Result<(Backu
     }
     let windows = done.into_values().collect();
     let gaps = gaps.into_iter().collect();
-    Ok((Backup { cluster: copier.cluster.clone(), windows, gaps }, problems))
+    Ok((Backup { cluster: copier.cluster.clone(), settings, windows, gaps }, problems))
 }
 
 fn by_window(sources: &[Source]) -> BTreeMap<WindowKey, WindowSegments<'_>> {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use oteld_api::admin::backup::{BackupSources, SegmentFile};
+use oteld_api::admin::settings::Setting;
 use oteld_types::{FORMAT_EDITION, check_edition};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
@@ -23,9 +24,29 @@ const FORMAT: u32 = 1;
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct Backup {
     pub(super) cluster: BackupSources,
+    pub(super) settings: BackupSettings,
     pub(super) windows: Vec<BackupWindow>,
     /// A description of each group of shards that may lack rows in any window.
     pub(super) gaps: Vec<String>,
+}
+
+/// The settings of the source cluster.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(super) struct BackupSettings {
+    /// The settings that are not secret.
+    pub(super) public: Vec<Setting>,
+    /// The secrets that a restore needs.
+    pub(super) secrets: Vec<SecretName>,
+    /// All settings, encrypted; `None` if the backup was taken without a key.
+    pub(super) encrypted: Option<String>,
+}
+
+/// Names a secret without revealing it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct SecretName {
+    pub(super) name: String,
+    /// The tenant that needs the secret; `None` if all do.
+    pub(super) tenant: Option<String>,
 }
 
 /// A signal and a two-hour window of event time.
@@ -116,7 +137,12 @@ impl Backup {
         self.windows.iter().flat_map(|window| &window.files)
     }
 
+    /// Returns whether the backup has all rows and all secrets.
     pub(super) fn is_complete(&self) -> bool {
+        self.has_all_rows() && (self.settings.secrets.is_empty() || self.settings.encrypted.is_some())
+    }
+
+    pub(super) fn has_all_rows(&self) -> bool {
         self.gaps.is_empty() && self.windows.iter().all(|window| window.missing.is_empty())
     }
 
@@ -185,11 +211,11 @@ impl Catalog {
         Ok(catalog)
     }
 
-    /// Yields the last complete backup before each data loss that the cluster has accepted.
+    /// Yields the last backup with all rows before each data loss that the cluster has accepted.
     pub(super) fn before_losses<'a>(&'a self, cluster_id: &'a str) -> impl Iterator<Item = &'a String> {
         let losses = self.of_cluster(cluster_id).map(|(_, backup)| backup.cluster.accepted_losses).max();
         let earlier = self.of_cluster(cluster_id).filter(move |(_, backup)| {
-            backup.is_complete()
+            backup.has_all_rows()
                 && backup.files().next().is_some()
                 && Some(backup.cluster.accepted_losses) < losses
         });
@@ -211,7 +237,9 @@ mod tests {
     use super::*;
 
     const BACKUP: &str = r#"{"gaps": [],
-        "cluster": {"cluster_id": "c", "unix_nano": 1, "split_version": 1, "stores": [], "retention": [],
+        "settings": {"public": [{"retention": {"tenant": "shop", "signal": "logs", "seconds": 3600}}],
+            "secrets": [{"name": "the redaction masks of tenant shop", "tenant": "shop"}], "encrypted": "AAAA"},
+        "cluster": {"cluster_id": "c", "unix_nano": 1, "split_version": 1, "stores": [],
             "layouts": [{"from_unix_nano": 0, "first_shard": 0, "shards": 4}],
             "floors": [{"signal": "logs", "tenant": "shop", "floor_unix_nano": 7200000000000}],
             "accepted_losses": 0, "unreachable_shards": []},

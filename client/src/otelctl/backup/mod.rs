@@ -8,12 +8,14 @@
 
 mod target;
 mod manifest;
+mod encryption;
 mod lock;
 mod sources;
 mod window;
 mod create;
 mod prune;
 mod upload;
+mod expiry;
 mod restore;
 mod import;
 
@@ -30,6 +32,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::arguments::{Arguments, Output, now_unix_nano};
 use crate::storage_arguments::{BackupArguments, ImportArguments, RestoreArguments};
 use crate::{EXIT_UNAVAILABLE, print};
+use encryption::BackupKeys;
 use manifest::{BackupFile, Catalog};
 use target::Target;
 
@@ -73,11 +76,12 @@ pub(crate) async fn backup(arguments: &Arguments, backup: &BackupArguments) -> E
                 "a backup always covers all tenants; omit --tenant here, and pass it to `otelctl restore`";
             return Err(BackupError(text.to_owned()));
         }
+        let keys = BackupKeys::read(&backup.key)?;
         let target = Target::open(&backup.target, !backup.list && !backup.verify)?;
         match (backup.list, backup.verify) {
             (true, _) => list(&target, arguments.output).await,
-            (_, true) => verify(&target).await,
-            _ => create::create(arguments, backup, &target).await,
+            (_, true) => verify(&target, keys.as_ref()).await,
+            _ => create::create(arguments, backup, &target, keys.as_ref()).await,
         }
     };
     exit(run.await)
@@ -112,6 +116,8 @@ struct BackupSummary<'a> {
     files: usize,
     cluster_id: &'a str,
     is_complete: bool,
+    /// Whether a restore needs the backup key.
+    needs_key: bool,
 }
 
 impl<'a> BackupSummary<'a> {
@@ -122,15 +128,17 @@ impl<'a> BackupSummary<'a> {
             files: backup.files().count(),
             cluster_id: &backup.cluster.cluster_id,
             is_complete: backup.is_complete(),
+            needs_key: backup.settings.encrypted.is_some() && !backup.settings.secrets.is_empty(),
         }
     }
 }
 
 impl fmt::Display for BackupSummary<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let BackupSummary { name, bytes, files, cluster_id, is_complete } = self;
+        let BackupSummary { name, bytes, files, cluster_id, is_complete, needs_key } = self;
+        let key = if *needs_key { ", needs its key" } else { "" };
         let incomplete = if *is_complete { "" } else { ", INCOMPLETE" };
-        write!(f, "{name}  {} in {files} files, cluster {cluster_id}{incomplete}", ByteSize(*bytes))
+        write!(f, "{name}  {} in {files} files, cluster {cluster_id}{key}{incomplete}", ByteSize(*bytes))
     }
 }
 
@@ -148,8 +156,8 @@ async fn list(target: &Target, output: Output) -> Result<Problems, BackupError> 
     Ok(catalog.unreadable.into_values().collect())
 }
 
-/// Verifies the length and checksum of every file of every backup.
-async fn verify(target: &Target) -> Result<Problems, BackupError> {
+/// Verifies the length and checksum of every file of every backup, and that `keys` decrypt the settings.
+async fn verify(target: &Target, keys: Option<&BackupKeys>) -> Result<Problems, BackupError> {
     let catalog = Catalog::load(target).await?;
 
     // Incremental backups share files. Read each file once, and report all backups that depend on it.
@@ -192,5 +200,8 @@ async fn verify(target: &Target) -> Result<Problems, BackupError> {
         problems.push(format!("{} contains no readable backups", target.name));
     }
     problems.extend(catalog.unreadable.values().cloned());
+    for (name, backup) in catalog.backups.iter().filter(|(_, backup)| backup.settings.encrypted.is_some()) {
+        problems.extend(keys.and_then(|keys| keys.decrypt(name, backup).err()).map(|error| error.0));
+    }
     Ok(problems)
 }

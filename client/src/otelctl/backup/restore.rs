@@ -1,22 +1,21 @@
-//! Restores a backup into a cluster of any size, keeping its existing data.
+//! Restores a backup into a cluster of any size, keeping its existing data and settings.
 
 use std::collections::BTreeMap;
 
 use oteld_api::admin::backup::{BackupSources, RestoreParameters, SegmentFile};
-use oteld_api::admin::{ChangeRetention, RetentionStatus};
-use oteld_client::Client;
+use oteld_api::admin::settings::{RestoreSettings, RestoreStep, RestoredSettings, Setting};
 use oteld_types::internal_tenant::{owner_of, retention_parent};
-use oteld_types::rollup::Resolution;
 use serde::Serialize;
 
+use super::encryption::BackupKeys;
+use super::expiry;
 use super::manifest::{Backup, BackupWindow, Catalog, SEGMENTS};
 use super::target::Target;
 use super::upload::{self, Totals, Upload};
 use super::{BackupError, BackupSummary, Problems};
 use crate::arguments::Arguments;
 use crate::print;
-use crate::status_table::format_retention;
-use crate::storage_arguments::RestoreArguments;
+use crate::storage_arguments::{RestoreArguments, Selection};
 
 #[derive(Serialize)]
 struct Report<'a> {
@@ -25,6 +24,10 @@ struct Report<'a> {
     totals: &'a Totals,
     /// False if the files may repeat rows, which then count more than once.
     is_exact: bool,
+    /// The changes of settings.
+    settings: &'a [String],
+    /// Everything that was selected but not restored.
+    dropped: &'a [String],
 }
 
 pub(super) async fn restore(
@@ -32,49 +35,178 @@ pub(super) async fn restore(
     options: &RestoreArguments,
 ) -> Result<Problems, BackupError> {
     let common = upload::parameters(arguments, &options.selection)?;
+    let tenant = common.tenant.as_deref();
     let source = Target::open(&options.source, false)?;
     let catalog = Catalog::load(&source).await?;
     let (name, backup) = select(&catalog, options, &source.name)?;
     let client = arguments.connection.client(None)?;
-    // Retention comes first, because the cluster discards restored rows below its retention floor.
-    restore_retention(&client, &backup.cluster, &common, options).await?;
-
     let is_selected =
         |window: &&BackupWindow| options.selection.includes(&window.key.signal, window.key.start_unix_nano);
     // Newest first, because users need that data most.
     let windows: Vec<&BackupWindow> = backup.windows.iter().rev().filter(is_selected).collect();
-    let missing = backup.gaps.iter().chain(windows.iter().flat_map(|window| &window.missing));
-    let mut problems: Problems = missing.map(|what| format!("the backup is incomplete: {what}")).collect();
+    let (uploads, missing) = list_uploads(&source, backup, &windows, &common).await?;
 
-    // A missing file is reported, but does not prevent restoring the others.
+    // Find out what would be dropped while nothing is written yet: retention floors cannot be lowered afterwards.
+    let (mut request, mut dropped) = settings_request(name, backup, options, tenant)?;
+    let revoked = omit_revoked_tokens(&mut request.settings, &catalog, backup);
+    let plan = client.restore_settings(&request).await?;
+    let expired = expiry::predict(&windows, tenant, &backup.cluster, &plan);
+    dropped.extend(plan.dropped.iter().cloned().chain(expired.avoidable));
+    if !dropped.is_empty() && !options.partial {
+        return Err(refusal(&dropped));
+    }
+    dropped.extend(expired.by_age.into_iter().chain(missing));
+    dropped.iter().for_each(|what| eprintln!("warning: not restoring {what}"));
+
+    // Settings come first, because the cluster discards restored rows below its retention floor.
+    let mut settings = RestoredSettings::default();
+    let mut problems = Problems::new();
+    if request.step == RestoreStep::Plan {
+        request.step = RestoreStep::BeforeRows;
+        settings = client.restore_settings(&request).await?;
+        settings.changes.iter().chain(&settings.notes).chain(&revoked).for_each(|line| eprintln!("{line}"));
+        let unplanned = settings.dropped.iter().filter(|what| !plan.dropped.contains(what));
+        problems.extend(unplanned.map(|what| format!("did not restore {what}")));
+    }
+    let totals = upload::upload_all(&client, &source, &uploads, &mut problems).await?;
+    if !settings.deferred.is_empty() {
+        // The plan accepted these settings when the cluster did not have the restored rows yet.
+        let step = RestoreStep::AfterRows;
+        let request = RestoreSettings { settings: settings.deferred, may_overwrite: true, step, ..request };
+        let last = client.restore_settings(&request).await?;
+        last.changes.iter().for_each(|line| eprintln!("{line}"));
+        problems.extend(last.dropped.iter().map(|what| format!("did not restore {what}")));
+    }
+
+    let is_exact = windows.iter().all(|window| window.id_digest.is_some() || window.files.len() <= 1);
+    let all_dropped = [&dropped[..], &problems[..]].concat();
+    let report = Report {
+        backup: name,
+        totals: &totals,
+        is_exact,
+        settings: &settings.changes,
+        dropped: &all_dropped,
+    };
+    print(arguments.output, &report, || {
+        let bound = if is_exact { "" } else { "at most " };
+        format!("backup {name}: changed {} settings, and restored {bound}{totals}", report.settings.len())
+    });
+    let selects_all_rows = matches!(options.selection, Selection { signal: None, start: None, end: None });
+    if !dropped.is_empty() {
+        problems.push("the restore is partial: the warnings above list what it dropped".to_owned());
+    } else if problems.is_empty() && (settings.changes.is_empty() || !selects_all_rows) {
+        problems.extend(totals.reason_if_empty());
+    }
+    Ok(problems)
+}
+
+fn refusal(dropped: &[String]) -> BackupError {
+    BackupError(format!(
+        "nothing was restored, because the restore would drop:\n  {}\n\
+         Pass --partial to restore the rest, or --no-settings to restore only rows",
+        dropped.join("\n  ")
+    ))
+}
+
+/// Returns the selected files, and a description of the selected rows that the backup lacks. A missing file does not
+/// prevent restoring the others.
+async fn list_uploads(
+    source: &Target,
+    backup: &Backup,
+    windows: &[&BackupWindow],
+    common: &RestoreParameters,
+) -> Result<(Vec<Upload>, Vec<String>), BackupError> {
+    let missing = backup.gaps.iter().chain(windows.iter().flat_map(|window| &window.missing));
+    let mut missing =
+        Vec::from_iter(missing.map(|what| format!("some rows: the backup is incomplete: {what}")));
     let stored = source.list(SEGMENTS).await?;
     let mut uploads = Vec::new();
-    for window in &windows {
-        let has_tenant = |tenants: &[String]| {
-            common.tenant.as_ref().is_none_or(|tenant| tenants.iter().any(|of| owner_of(of) == tenant))
-        };
-        for file in window.files.iter().filter(|file| has_tenant(&file.segment.tenants)) {
+    for window in windows {
+        for file in window.files.iter().filter(|file| has_tenant(&file.segment, common.tenant.as_deref())) {
             let name = file.name.clone();
             let content = window.key.to_string();
             match stored.get(&name) {
                 Some(bytes) => {
-                    let parameters = parameters_of(&file.segment, &backup.cluster, &common);
+                    let parameters = parameters_of(&file.segment, &backup.cluster, common);
                     uploads.push(Upload { name, bytes: *bytes, content, parameters });
                 }
-                None => problems.push(format!("{content}: skipped {name}: the file is missing")),
+                None => missing.push(format!("{content} in {name}: the file is missing")),
             }
         }
     }
+    Ok((uploads, missing))
+}
 
-    let totals = upload::upload_all(&client, &source, &uploads, &mut problems).await?;
-    let is_exact = windows.iter().all(|window| window.id_digest.is_some() || window.files.len() <= 1);
-    print(arguments.output, &Report { backup: name, totals: &totals, is_exact }, || {
-        format!("backup {name}: restored {}{totals}", if is_exact { "" } else { "at most " })
-    });
-    if problems.is_empty() {
-        problems.extend(totals.reason_if_empty());
+fn has_tenant(segment: &SegmentFile, tenant: Option<&str>) -> bool {
+    tenant.is_none_or(|tenant| segment.tenants.iter().any(|of| owner_of(of) == tenant))
+}
+
+/// Returns the request that plans the restore of the settings, and a description of each secret that it lacks.
+fn settings_request(
+    name: &str,
+    backup: &Backup,
+    options: &RestoreArguments,
+    tenant: Option<&str>,
+) -> Result<(RestoreSettings, Vec<String>), BackupError> {
+    let mut request = RestoreSettings {
+        cluster_id: backup.cluster.cluster_id.clone(),
+        settings: backup.settings.public.clone(),
+        tenant: tenant.map(str::to_owned),
+        may_overwrite: options.yes,
+        step: RestoreStep::Plan,
+    };
+    // A misspelt tenant must not receive the backup's defaults as its own settings.
+    if options.no_settings || tenant.is_some_and(|tenant| !is_known(backup, tenant)) {
+        return Ok((RestoreSettings { step: RestoreStep::PlanRowsOnly, ..request }, Vec::new()));
     }
-    Ok(problems)
+    if let Some(keys) = BackupKeys::read(&options.key)? {
+        request.settings = keys.decrypt(name, backup)?;
+        return Ok((request, Vec::new()));
+    }
+    let cause = match backup.settings.encrypted {
+        Some(_) => "this secret is encrypted; pass --backup-key-file",
+        None => "the backup lacks this secret, because it was taken without --backup-key-file",
+    };
+    let needed = backup.settings.secrets.iter().filter(|secret| {
+        tenant.zip(secret.tenant.as_deref()).is_none_or(|(selected, owner)| selected == owner)
+    });
+    Ok((request, needed.map(|secret| format!("{}: {cause}", secret.name)).collect()))
+}
+
+/// Returns whether the backup has rows or settings of a tenant.
+fn is_known(backup: &Backup, tenant: &str) -> bool {
+    let is_of_tenant = |setting: &Setting| match setting {
+        Setting::Tokens(tokens) => {
+            tokens.by_id.values().any(|token| token.grant.tenant.as_deref() == Some(tenant))
+        }
+        setting => setting.owner() == Some(tenant),
+    };
+    backup.files().any(|file| has_tenant(&file.segment, Some(tenant)))
+        || backup.settings.public.iter().any(is_of_tenant)
+        || backup.settings.secrets.iter().any(|secret| secret.tenant.as_deref() == Some(tenant))
+}
+
+/// Removes the tokens that another backup of the same cluster shows as revoked, and returns a message for each.
+fn omit_revoked_tokens(settings: &mut [Setting], catalog: &Catalog, backup: &Backup) -> Vec<String> {
+    let mut messages = Vec::new();
+    let Some(Setting::Tokens(tokens)) =
+        settings.iter_mut().find(|setting| matches!(setting, Setting::Tokens(_)))
+    else {
+        return messages;
+    };
+    for (name, other) in catalog.of_cluster(&backup.cluster.cluster_id) {
+        for setting in &other.settings.public {
+            let Setting::Tokens(other) = setting else { continue };
+            let revoked = tokens.by_id.extract_if(..=other.last_id, |id, _| !other.by_id.contains_key(id));
+            messages.extend(revoked.map(|(id, token)| {
+                format!(
+                    "token {id} {:?} stays revoked: it was revoked before backup {name}",
+                    token.grant.name
+                )
+            }));
+        }
+    }
+    messages
 }
 
 /// Returns the requested backup, or else the newest one if that is unambiguous.
@@ -141,79 +273,4 @@ fn parameters_of(
         tenant_floors: floors.collect(),
         ..upload::with_layout(common.clone(), cluster, segment.min_time_unix_nano)
     }
-}
-
-/// Returns the retention settings of the selected rows. Rollups are metrics, and those of a selected tenant need the setting
-/// that the tenant inherited.
-fn selected_retention(all: &[RetentionStatus], selected: &RestoreParameters) -> Vec<RetentionStatus> {
-    let select = |setting: &RetentionStatus| {
-        let is_rollup = Resolution::from_name(&setting.signal).is_some();
-        let signal = if is_rollup { "metrics" } else { &setting.signal };
-        let has_override =
-            all.iter().any(|other| other.signal == setting.signal && other.tenant == selected.tenant);
-        let is_inherited = is_rollup && setting.tenant.is_none() && !has_override;
-        let is_selected = selected.signal.as_ref().is_none_or(|selected| selected == signal)
-            && (selected.tenant.is_none() || selected.tenant == setting.tenant || is_inherited);
-        is_selected.then(|| RetentionStatus {
-            tenant: selected.tenant.clone().or(setting.tenant.clone()),
-            ..setting.clone()
-        })
-    };
-    all.iter().filter_map(select).collect()
-}
-
-/// Applies the source cluster's retention periods within the selection if requested, or else reports those that differ.
-async fn restore_retention(
-    client: &Client,
-    source: &BackupSources,
-    selected: &RestoreParameters,
-    options: &RestoreArguments,
-) -> Result<(), BackupError> {
-    let current = client.retention().await?;
-    let settings = selected_retention(&source.retention, selected);
-    let seconds_of = |signal: &String, tenant: &Option<String>| {
-        current
-            .iter()
-            .find(|other| (&other.signal, &other.tenant) == (signal, tenant))
-            .map(|other| other.seconds)
-    };
-
-    let mut changes = Vec::new();
-    let mut shortened = Vec::new();
-    // Tenant overrides come first, so that a shorter default does not delete their data in between.
-    for RetentionStatus { signal, tenant, seconds, .. } in settings.iter().rev() {
-        if seconds_of(signal, tenant) == Some(*seconds) {
-            continue;
-        }
-        let keep = format_retention(*seconds);
-        let here = seconds_of(signal, tenant).or(seconds_of(signal, &None)).unwrap_or(0);
-        let owner = tenant.as_ref().map(|tenant| format!(" of tenant {tenant}")).unwrap_or_default();
-        let difference = format!(
-            "the retention of {signal}{owner} was {keep} in the source cluster and is {} here",
-            format_retention(here)
-        );
-        if !options.retention {
-            eprintln!("warning: {difference}; --retention restores it");
-        } else if *seconds != 0 && (here == 0 || *seconds < here) {
-            shortened.push(difference);
-        }
-        changes.push(ChangeRetention {
-            signal: signal.clone(),
-            keep: Some(keep),
-            tenant: tenant.clone(),
-            may_delete: options.yes,
-        });
-    }
-
-    // Ask for confirmation before the first change, so that a refusal leaves all settings intact.
-    if !shortened.is_empty() && !options.yes {
-        return Err(BackupError(format!(
-            "{}. A shorter period permanently deletes older data; pass --yes to confirm",
-            shortened.join("; ")
-        )));
-    }
-    for change in changes.iter().filter(|_| options.retention) {
-        eprintln!("{}", client.change_retention(change).await?.message);
-    }
-    Ok(())
 }

@@ -1,6 +1,6 @@
 //! Uploads segment files to a front, which distributes their rows. Shared by restore and import.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -51,14 +51,9 @@ impl Totals {
         self.rows.values().sum()
     }
 
-    /// Explains why no rows were written.
+    /// Explains why no rows were written, if there was no other problem.
     pub(super) fn reason_if_empty(&self) -> Option<String> {
-        let reason = match self.expired {
-            0 => "no rows match: the source is empty, or the selection excludes all of it",
-            _ => {
-                "all selected rows are outside this cluster's retention, whose floors never fall; use a new cluster"
-            }
-        };
+        let reason = "no rows match: the source is empty, or the selection excludes all of it";
         (self.sum() == 0).then(|| reason.to_owned())
     }
 }
@@ -118,7 +113,7 @@ pub(super) fn with_layout(
     }
 }
 
-/// Uploads the files in order, and continues after those that are unreadable or corrupt.
+/// Uploads the files in order, and continues after those that are unreadable or corrupt. Skipped rows are `problems`.
 ///
 /// # Errors
 /// Fails if the cluster rejects an upload or stays unavailable.
@@ -130,6 +125,8 @@ pub(super) async fn upload_all(
 ) -> Result<Totals, BackupError> {
     let bar = progress(uploads.iter().map(|upload| upload.bytes).sum());
     let mut totals = Totals::default();
+    // The contents of the files with expired rows, and the number of these rows, by signal.
+    let mut skipped = BTreeMap::<String, (BTreeSet<&String>, u64)>::new();
     let sent = uploads
         .iter()
         .map(|upload| send(client, source, upload, &bar).map_ok(move |outcome| (upload, outcome)));
@@ -138,6 +135,11 @@ pub(super) async fn upload_all(
         bar.inc(*bytes);
         match outcome {
             Ok(RestoreProgress { signal, rows, expired, unreadable, .. }) => {
+                if expired > 0 {
+                    let (contents, sum) = skipped.entry(signal.clone()).or_default();
+                    contents.insert(content);
+                    *sum += expired;
+                }
                 *totals.rows.entry(signal).or_default() += rows;
                 totals.expired += expired;
                 if unreadable > 0 {
@@ -149,6 +151,14 @@ pub(super) async fn upload_all(
         }
     }
     bar.finish_and_clear();
+    for (signal, (contents, rows)) in skipped {
+        let ends =
+            BTreeSet::from_iter(contents.first().into_iter().chain(contents.last()).map(|end| end.as_str()));
+        problems.push(format!(
+            "skipped {rows} rows of {signal} that are outside this cluster's retention ({})",
+            Vec::from_iter(ends).join(", through ")
+        ));
+    }
     Ok(totals)
 }
 

@@ -32,6 +32,8 @@ pub struct StoreStatus {
     pub rows: BTreeMap<Signal, u64>,
     /// The latest event-time window that contains rows.
     pub newest_window: Option<Window>,
+    /// The earliest event-time window of each signal's rows in memtables.
+    pub oldest_unflushed: BTreeMap<Signal, Window>,
     /// Number of request ids tracked in memtables.
     pub ids: u64,
     /// Memory used by the segments' request id filters, in bytes.
@@ -80,6 +82,9 @@ impl StoreStatus {
             newest_window: (state.segments.0.iter().map(|segment| segment.meta.info.window))
                 .chain(state.memtables().filter_map(|memtable| memtable.newest_window()))
                 .max(),
+            oldest_unflushed: BTreeMap::from_iter(Signal::ALL.into_iter().filter_map(|signal| {
+                Some((signal, state.memtables().filter_map(|memtable| memtable.oldest_window(signal)).min()?))
+            })),
             ids: state.memtables().map(|memtable| memtable.request_count() as u64).sum(),
             id_filter_bytes: state.segments.filter_bytes() as u64,
             segment_cache_bytes: cache.bytes() as u64,

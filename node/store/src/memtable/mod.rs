@@ -315,6 +315,11 @@ impl Memtable {
         self.row_windows.iter().map(|(_, window)| *window).max()
     }
 
+    /// The earliest event-time window that contains rows of `signal`.
+    pub(crate) fn oldest_window(&self, signal: Signal) -> Option<Window> {
+        self.row_windows.iter().filter(|(of, _)| *of == signal).map(|(_, window)| *window).min()
+    }
+
     /// Returns the number of request parts that queries check one by one: those of logs and spans.
     pub(crate) fn part_count(&self) -> usize {
         self.parts

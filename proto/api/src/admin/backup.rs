@@ -10,13 +10,14 @@
 //! | `POST /api/v1/admin/restore/segments` | segment file, as [`SEGMENT_TYPE`] | lines of [`RestoreProgress`] |
 //!
 //! A snapshot expires three minutes after its last use. Only fronts serve restores, which take [`RestoreParameters`]
-//! in the query string and respond with 422 if the file is corrupt, or 400 if another build wrote it.
+//! in the query string and respond with 422 if the file is corrupt, or 400 if another build wrote it. For the settings,
+//! see [`settings`](super::settings).
 
 use oteld_types::internal_tenant::find_floor;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{RetentionStatus, ShardLayout};
+use super::ShardLayout;
 
 pub const SOURCES_PATH: &str = "/api/v1/admin/backup/sources";
 pub const SNAPSHOTS_PATH: &str = "/api/v1/admin/backup/snapshots";
@@ -37,7 +38,7 @@ pub struct SourcesParameters {
     pub avoid: String,
 }
 
-/// Backup plan: cluster settings and a small set of stores that together cover all shards.
+/// Backup plan: the cluster's layouts and floors, and a small set of stores that together cover all shards.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct BackupSources {
     /// Cluster id as 32 hexadecimal digits.
@@ -50,8 +51,6 @@ pub struct BackupSources {
     pub split_version: u32,
     /// Shard layouts, oldest first.
     pub layouts: Vec<ShardLayout>,
-    /// Retention by signal.
-    pub retention: Vec<RetentionStatus>,
     /// All retention floors.
     pub floors: Vec<RetentionFloor>,
     pub stores: Vec<BackupStore>,
@@ -70,11 +69,11 @@ pub struct RetentionFloor {
     pub floor_unix_nano: u64,
 }
 
-impl BackupSources {
-    /// Returns the retention floor of a tenant, or the default floor, in Unix nanoseconds.
-    pub fn floor(&self, signal: &str, tenant: Option<&str>) -> u64 {
+impl RetentionFloor {
+    /// Returns the floor in `floors` that applies to a tenant, or the default floor, in Unix nanoseconds.
+    pub fn find(floors: &[RetentionFloor], signal: &str, tenant: Option<&str>) -> u64 {
         let find = |tenant: Option<&str>| {
-            let mut floors = self.floors.iter();
+            let mut floors = floors.iter();
             floors
                 .find(|of| of.signal == signal && of.tenant.as_deref() == tenant)
                 .map(|of| of.floor_unix_nano)
@@ -83,6 +82,13 @@ impl BackupSources {
             .and_then(|tenant| find_floor(tenant, |name| find(Some(name))))
             .or_else(|| find(None))
             .unwrap_or(0)
+    }
+}
+
+impl BackupSources {
+    /// Returns the retention floor of a tenant, or the default floor, in Unix nanoseconds.
+    pub fn floor(&self, signal: &str, tenant: Option<&str>) -> u64 {
+        RetentionFloor::find(&self.floors, signal, tenant)
     }
 
     /// Returns the shard layout that covers the given event time, if any.

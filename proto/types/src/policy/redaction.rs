@@ -57,7 +57,7 @@ impl RedactionRules {
 }
 
 /// The cluster's secret for hashing attributes. Without one, a reader could find an email address by trying candidates.
-#[derive(Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct HashKey(pub [u8; 16]);
 
 impl fmt::Debug for HashKey {

@@ -2,6 +2,8 @@
 //!
 //! A token reads `oteld_CLUSTER_ID_SECRET`. Ids are consecutive, so a node can tell a token that is newer than its copy of
 //! the metadata from a revoked one. The secret has 256 random bits, so a fast hash without a salt protects it.
+//!
+//! A token that is restored from another cluster's backup keeps its text, and is mapped to an id of this cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -94,7 +96,7 @@ impl fmt::Debug for Secret {
 }
 
 /// The BLAKE3 hash of a [`Secret`]. Comparisons take constant time.
-#[derive(Clone, Copy, Debug, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct TokenHash([u8; 32]);
 
 impl PartialEq for TokenHash {
@@ -105,6 +107,15 @@ impl PartialEq for TokenHash {
 
 /// The number of a token, from 1. It is not secret.
 pub type TokenId = u64;
+
+/// The part of a token's text that identifies it in any cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TokenOrigin {
+    /// The low 32 bits of the id of the cluster that created the token.
+    pub issuer: u32,
+    /// The token's id in that cluster.
+    pub id: TokenId,
+}
 
 /// What a token permits.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -142,7 +153,7 @@ impl Grant {
 }
 
 /// The stored form of a token.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Token {
     pub hash: TokenHash,
     pub grant: Grant,
@@ -160,11 +171,15 @@ pub enum TokenError {
 }
 
 /// The tokens of a cluster.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Tokens {
     pub by_id: BTreeMap<TokenId, Token>,
     /// The highest id so far, including revoked tokens.
     pub last_id: TokenId,
+    /// The id of each restored token, by the issuer and id of its [`TokenOrigin`]. An entry outlives the revocation of
+    /// its token, so that another restore cannot bring it back.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub restored: BTreeMap<u32, BTreeMap<TokenId, TokenId>>,
 }
 
 impl Tokens {
@@ -174,6 +189,28 @@ impl Tokens {
         (id, Secret(format!("{PREFIX}{:08x}_{id}_{high:032x}{low:032x}", cluster as u32).into()))
     }
 
+    /// Returns the id that a token has or had in `cluster`, the owner of these tokens; `None` if it never had the token.
+    pub fn id_of(&self, cluster: u128, origin: TokenOrigin) -> Option<TokenId> {
+        let is_own = origin.issuer == cluster as u32 && origin.id <= self.last_id;
+        self.restored_id(origin).or(is_own.then_some(origin.id))
+    }
+
+    /// Returns the id that a restore gave to a token, even if it was revoked since.
+    pub fn restored_id(&self, origin: TokenOrigin) -> Option<TokenId> {
+        self.restored.get(&origin.issuer)?.get(&origin.id).copied()
+    }
+
+    /// Yields the unrevoked tokens of `cluster`, the owner of these tokens, in the order of their ids.
+    pub fn with_origins(&self, cluster: u128) -> impl Iterator<Item = (TokenId, TokenOrigin, &Token)> {
+        let mut origins = BTreeMap::new();
+        for (&issuer, ids) in &self.restored {
+            origins.extend(ids.iter().map(|(&id, &restored)| (restored, TokenOrigin { issuer, id })));
+        }
+        self.by_id.iter().map(move |(&id, token)| {
+            (id, origins.get(&id).copied().unwrap_or(TokenOrigin { issuer: cluster as u32, id }), token)
+        })
+    }
+
     /// Looks up a token. `cluster` is `None` while the node has no metadata.
     pub fn verify(
         &self,
@@ -181,10 +218,9 @@ impl Tokens {
         secret: &Secret,
         now_unix_seconds: u64,
     ) -> Result<(TokenId, &Grant), TokenError> {
-        let (issuer, id) = parse(secret.expose()).ok_or(TokenError::Unknown)?;
-        if cluster.is_some_and(|cluster| cluster as u32 != issuer) {
-            return Err(TokenError::OtherCluster);
-        }
+        let origin = parse(secret.expose()).ok_or(TokenError::Unknown)?;
+        let is_own = cluster.is_none_or(|cluster| cluster as u32 == origin.issuer);
+        let id = self.restored_id(origin).or(is_own.then_some(origin.id)).ok_or(TokenError::OtherCluster)?;
         match self.by_id.get(&id) {
             None if id > self.last_id => Err(TokenError::TooNew),
             None => Err(TokenError::Revoked(id)),
@@ -195,9 +231,10 @@ impl Tokens {
     }
 }
 
-fn parse(text: &str) -> Option<(u32, TokenId)> {
+fn parse(text: &str) -> Option<TokenOrigin> {
     let (cluster, rest) = text.strip_prefix(PREFIX)?.split_once('_')?;
-    Some((u32::from_str_radix(cluster, 16).ok()?, rest.split_once('_')?.0.parse().ok()?))
+    let issuer = u32::from_str_radix(cluster, 16).ok()?;
+    Some(TokenOrigin { issuer, id: rest.split_once('_')?.0.parse().ok()? })
 }
 
 #[cfg(test)]
@@ -215,7 +252,8 @@ mod tests {
             created_unix_seconds: 0,
             expires_unix_seconds: Some(100),
         };
-        (Tokens { by_id: [(id, Token { hash: secret.hash(), grant })].into(), last_id: id }, secret)
+        let by_id = [(id, Token { hash: secret.hash(), grant })].into();
+        (Tokens { by_id, last_id: id, ..Tokens::default() }, secret)
     }
 
     #[test]

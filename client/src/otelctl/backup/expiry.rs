@@ -1,0 +1,111 @@
+//! Predicts which rows of a backup lie below the retention floors of the cluster that restores them.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use oteld_api::admin::backup::{BackupSources, RetentionFloor};
+use oteld_api::admin::settings::RestoredSettings;
+use oteld_types::internal_tenant::owner_of;
+use oteld_types::rollup::Resolution;
+
+use super::manifest::BackupWindow;
+use crate::time;
+
+/// Descriptions of the rows that a restore drops, one for each signal and tenant.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct ExpiredRows {
+    /// The rows that the source cluster would still have.
+    pub(super) avoidable: Vec<String>,
+    /// The rows that have become older than the backup's own retention periods.
+    pub(super) by_age: Vec<String>,
+}
+
+/// Returns the rows of `windows`, or those of `selected_tenant`, that the cluster rejects once `plan` has been applied.
+/// Floors are at window boundaries, so a tenant's rows in a window are either all kept or all dropped.
+pub(super) fn predict(
+    windows: &[&BackupWindow],
+    selected_tenant: Option<&str>,
+    source: &BackupSources,
+    plan: &RestoredSettings,
+) -> ExpiredRows {
+    let mut ranges = BTreeMap::<(bool, &str, &str), Range<u64>>::new();
+    for BackupWindow { key, files, .. } in windows {
+        let tenants = files.iter().flat_map(|file| &file.segment.tenants).map(String::as_str);
+        for tenant in tenants.filter(|of| selected_tenant.is_none_or(|selected| selected == owner_of(of))) {
+            let times = key.start_unix_nano..key.end_unix_nano();
+            let is_below = |floors: &[RetentionFloor]| {
+                RetentionFloor::find(floors, &key.signal, Some(tenant)) >= times.end
+            };
+            // Rows that had expired when the backup was taken are not part of it.
+            if is_below(&plan.floors) && !is_below(&source.floors) {
+                let data = Resolution::split_tenant(tenant).map_or(key.signal.as_str(), |(_, of)| of.name());
+                let range = ranges.entry((is_below(&plan.backup_floors), data, owner_of(tenant)));
+                let range = range.or_insert(times.clone());
+                *range = range.start.min(times.start)..range.end.max(times.end);
+            }
+        }
+    }
+
+    let mut expired = ExpiredRows::default();
+    for ((is_by_age, data, tenant), range) in ranges {
+        let [start, end] = [range.start, range.end].map(|end| time::format(end).replace(".000", ""));
+        let rows = format!("the {data} of tenant {tenant} from {start} to {end}");
+        if is_by_age {
+            expired.by_age.push(format!(
+                "{rows}: they have expired since the backup; to read them, use --no-settings on a cluster without retention"
+            ));
+        } else {
+            expired.avoidable.push(format!(
+                "{rows}: they are below this cluster's retention floor, which never falls; \
+                 create the cluster without `retention.*` in its configuration, and let the restore set the periods"
+            ));
+        }
+    }
+    expired
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, from_value, json};
+
+    use super::*;
+
+    fn floors(floors: &[(Option<&str>, u64)]) -> Value {
+        let floor = |(tenant, window): &(Option<&str>, u64)| json!({ "signal": "metrics", "tenant": tenant, "floor_unix_nano": window * time::WINDOW_NANOS });
+        floors.iter().map(floor).collect()
+    }
+
+    #[test]
+    fn dropped_rows_are_listed_by_tenant_and_cause() {
+        let window = |window: u64| {
+            let file = json!({ "name": "", "segment": 1, "signal": "metrics", "rows": 1, "bytes": 1, "checksum": "",
+                "min_time_unix_nano": 0, "max_time_unix_nano": 0, "shards": [],
+                "tenants": ["bank", "gone", "shop", "shop/rollups-1h"] });
+            let key = json!({ "signal": "metrics", "start_unix_nano": window * time::WINDOW_NANOS });
+            from_value::<BackupWindow>(json!({ "key": key, "files": [file] })).unwrap()
+        };
+        let windows = [3, 2, 1, 0].map(window);
+        let source = json!({ "cluster_id": "c", "unix_nano": 1, "split_version": 1, "stores": [], "layouts": [],
+            "floors": floors(&[(Some("gone"), 9)]), "accepted_losses": 0, "unreachable_shards": [] });
+        let source = from_value(source).unwrap();
+        let plan = RestoredSettings {
+            floors: from_value(floors(&[(None, 3), (Some("bank"), 0)])).unwrap(),
+            backup_floors: from_value(floors(&[(None, 3), (Some("/rollups-1h"), 1)])).unwrap(),
+            ..RestoredSettings::default()
+        };
+        let subjects = |lines: Vec<String>| {
+            let subject = |line: &String| line.split(": ").next().unwrap().replace("1970-01-01T", "");
+            Vec::from_iter(lines.iter().map(subject))
+        };
+        let ExpiredRows { avoidable, by_age } = predict(&windows.each_ref(), None, &source, &plan);
+        assert_eq!(subjects(avoidable), ["the rollups-1h of tenant shop from 02:00:00Z to 06:00:00Z"]);
+        assert_eq!(
+            subjects(by_age),
+            [
+                "the metrics of tenant shop from 00:00:00Z to 06:00:00Z",
+                "the rollups-1h of tenant shop from 00:00:00Z to 02:00:00Z"
+            ]
+        );
+        assert_eq!(predict(&windows.each_ref(), Some("bank"), &source, &plan), ExpiredRows::default());
+    }
+}

@@ -1,0 +1,124 @@
+//! Lists the settings in the cluster metadata.
+//!
+//! No pattern in this file may have a `..`: a new field of the metadata must not compile until it is either exported
+//! or explicitly ignored.
+
+use std::collections::BTreeMap;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use oteld_api::admin::settings::Setting;
+use oteld_cluster::rebalance;
+use oteld_cluster::retention::CONFIRMED_TIME;
+use oteld_cluster::state::{
+    ClusterState, Limits, Policies, REPLICATION_FACTOR, Settings, TenantEntry, TenantSampling,
+    retention_setting,
+};
+use oteld_types::Signal;
+use oteld_types::policy::{Quota, RedactionRules, TenantPolicy};
+use oteld_types::sampling::Policy;
+
+use crate::admin::backup::LAST_BACKUP_SETTING;
+
+/// Returns whether a named setting is exported as a [`Setting::Named`]. A new one is, unless it is listed here.
+pub(super) fn is_portable(name: &str) -> bool {
+    let of_this_cluster = [REPLICATION_FACTOR, rebalance::SETTING, CONFIRMED_TIME, LAST_BACKUP_SETTING];
+    !of_this_cluster.contains(&name) && !Signal::ALL.map(retention_setting).contains(&name)
+}
+
+/// Returns every setting that a restore into another cluster must bring back.
+pub(super) fn settings(state: &ClusterState) -> Vec<Setting> {
+    let ClusterState {
+        tenants,
+        sampling,
+        policies: Policies { tokens, defaults, by_tenant, hash_key },
+        rule_files,
+        options,
+        // The topology, which the target of a restore has of its own. `retention_seconds` is read through its accessor.
+        settings:
+            Settings {
+                replication_factor: _,
+                shards: _,
+                expected_storage_nodes: _,
+                split_version: _,
+                retention_seconds: _,
+            },
+        cluster: _,
+        feature_level: _,
+        nodes: _,
+        meta_members: _,
+        next_node: _,
+        next_meta: _,
+        shards: _,
+        later_layouts: _,
+        // The history of this cluster.
+        time_unix_nano: _,
+        floors: _,
+        losses: _,
+        changed_at: _,
+    } = state;
+
+    let mut settings = Vec::from_iter(hash_key.map(Setting::HashKey));
+    settings.extend(policy_settings(None, defaults));
+    settings.extend(by_tenant.iter().flat_map(|(tenant, policy)| policy_settings(Some(tenant), policy)));
+    settings.extend(sampling.iter().flat_map(|(tenant, sampling)| sampling_settings(tenant, sampling)));
+    for signal in Signal::ALL {
+        settings.push(Setting::Retention { tenant: None, signal, seconds: state.retention_seconds(signal) });
+    }
+    for (tenant, TenantEntry { limits: Limits { retention_seconds }, floors: _ }) in tenants {
+        for (&signal, &seconds) in retention_seconds {
+            settings.push(Setting::Retention { tenant: Some(tenant.clone()), signal, seconds });
+        }
+    }
+    for ((tenant, name), content) in rule_files {
+        let content = STANDARD.encode(content);
+        settings.push(Setting::RuleFile { tenant: tenant.clone(), name: name.clone(), content });
+    }
+    for (name, value) in options.iter().filter(|(name, _)| is_portable(name)) {
+        settings.push(Setting::Named { name: name.clone(), value: value.clone() });
+    }
+    settings.push(Setting::Tokens(tokens.clone()));
+    settings
+}
+
+fn policy_settings(tenant: Option<&str>, policy: &TenantPolicy) -> Vec<Setting> {
+    let TenantPolicy { limits, redaction: RedactionRules { drop, hash, mask } } = policy;
+    let tenant = || tenant.map(str::to_owned);
+    let public = RedactionRules { drop: drop.clone(), hash: hash.clone(), mask: [].into() };
+    let secret = RedactionRules { drop: [].into(), hash: [].into(), mask: mask.clone() };
+    let rules = [public, secret].into_iter().filter(|rules| !rules.is_empty());
+    let limits = limits_by_name(*limits).into_iter();
+    rules
+        .map(|rules| Setting::Redaction { tenant: tenant(), rules })
+        .chain(limits.map(|(name, value)| Setting::Limit { tenant: tenant(), name, value }))
+        .collect()
+}
+
+/// Returns the limits that are set. Serialization finds all fields, including future ones.
+pub(super) fn limits_by_name(limits: Quota) -> BTreeMap<String, u64> {
+    let fields =
+        serde_json::to_value(limits).and_then(serde_json::from_value::<BTreeMap<String, Option<u64>>>);
+    let fields = fields.expect("every limit is an optional integer");
+    fields.into_iter().filter_map(|(name, value)| Some((name, value?))).collect()
+}
+
+fn sampling_settings(tenant: &str, sampling: &TenantSampling) -> Vec<Setting> {
+    // The target derives the schedule and the factor from the policy, and counts for itself.
+    let TenantSampling {
+        policy,
+        tail_until_unix_nano,
+        head: _,
+        factor: _,
+        changed_unix_nano: _,
+        tail_counts: _,
+    } = sampling;
+    let mut settings = Vec::new();
+    if *policy != Policy::default() {
+        settings.push(Setting::Sampling { tenant: tenant.to_owned(), policy: policy.clone().into() });
+    }
+    if *tail_until_unix_nano > 0 {
+        settings
+            .push(Setting::TailSampled { tenant: tenant.to_owned(), until_unix_nano: *tail_until_unix_nano });
+    }
+    settings
+}

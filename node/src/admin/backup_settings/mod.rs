@@ -1,0 +1,131 @@
+//! Exports the cluster's settings for a backup, and restores them (`docs/adr/0046-settings-in-backups.md`).
+
+mod export;
+mod select;
+mod plan;
+#[cfg(test)]
+mod tests;
+
+use std::time::Duration;
+
+use axum::extract::rejection::JsonRejection;
+use axum::extract::{DefaultBodyLimit, State};
+use axum::routing::post;
+use axum::{Extension, Json, Router};
+use oteld_api::admin::settings::{
+    EXPORT_SETTINGS_PATH, ExportedSettings, RESTORE_SETTINGS_PATH, RestoreSettings, RestoreStep,
+    RestoredSettings,
+};
+use oteld_cluster::command::{Applied, Command};
+use oteld_cluster::handle::ProposeError;
+use oteld_cluster::state::ClusterState;
+use oteld_types::Signal;
+use oteld_types::policy::HashKey;
+use tokio::time::timeout;
+
+use super::gather::Gatherer;
+use super::topology::AdminError;
+use super::verdict::ClusterReport;
+use crate::auth::AuditDetail;
+use plan::{Plan, StoredRows, Target};
+
+/// Maximum size of a restore request. It exceeds that of the most tokens and rule files that a cluster can have.
+const REQUEST_BYTES_MAX: usize = 64 << 20;
+
+/// Time allowed for the meta leader to advance the cluster time, and with it the retention floors.
+const CLUSTER_TIME_TIMEOUT: Duration = Duration::from_secs(15);
+
+pub(super) fn export_router() -> Router<Gatherer> {
+    // POST, so that the audit log records who obtained the secrets.
+    Router::new().route(EXPORT_SETTINGS_PATH, post(export_settings))
+}
+
+/// Returns the route that restores settings. Only fronts serve it, because only they can restore the rows too.
+pub fn restore_router(gatherer: Gatherer) -> Router {
+    let restore = post(restore_settings).layer(DefaultBodyLimit::max(REQUEST_BYTES_MAX));
+    Router::new().route(RESTORE_SETTINGS_PATH, restore).with_state(gatherer)
+}
+
+async fn export_settings(State(gatherer): State<Gatherer>) -> Json<ExportedSettings> {
+    // A backup is most valuable when the cluster is failing, so it must not need the meta group.
+    let latest = gatherer.latest_state().await;
+    let may_be_stale = latest.is_err();
+    let state = latest.unwrap_or_else(|_| gatherer.meta.state());
+    Json(ExportedSettings { settings: export::settings(&state), may_be_stale })
+}
+
+async fn restore_settings(
+    State(gatherer): State<Gatherer>,
+    request: Result<Json<RestoreSettings>, JsonRejection>,
+) -> Result<(Extension<AuditDetail>, Json<RestoredSettings>), AdminError> {
+    let request = request?.0;
+    let step = request.step;
+    let Plan { entries, outcome } = gatherer.plan_restore(request).await?;
+    if matches!(step, RestoreStep::Plan | RestoreStep::PlanRowsOnly) {
+        return Ok((Extension(AuditDetail("dry run".to_owned())), Json(outcome)));
+    }
+    for commands in entries {
+        gatherer.commit_all(commands).await?;
+    }
+    // Otherwise, rows would be reported as restored and expire a moment later.
+    gatherer.await_cluster_time().await;
+    Ok((Extension(AuditDetail(outcome.changes.join("; "))), Json(outcome)))
+}
+
+impl Gatherer {
+    async fn plan_restore(&self, request: RestoreSettings) -> Result<Plan, AdminError> {
+        // Rows can be restored without the meta group.
+        if request.step != RestoreStep::PlanRowsOnly {
+            self.latest_state().await?;
+            self.await_cluster_time().await;
+        }
+        let report = self.gather().await;
+        let target = Target {
+            stored: stored_rows(&report),
+            state: report.state,
+            now_unix_nano: self.env.clock.now_unix_nanos(),
+            new_hash_key: HashKey(self.env.random.next_u128().to_le_bytes()),
+        };
+        self.env.tasks.blocking(move || plan::plan(target, &request)).await
+    }
+
+    /// Waits until the cluster time and the retention floors are up to date, unless retention is paused.
+    async fn await_cluster_time(&self) {
+        let now_unix_nano = self.env.clock.now_unix_nanos();
+        let is_current =
+            |state: &ClusterState| state.time_unix_nano >= now_unix_nano || !state.is_time_due(now_unix_nano);
+        let mut states = self.meta.watch();
+        _ = timeout(CLUSTER_TIME_TIMEOUT, states.wait_for(|state| is_current(state))).await;
+    }
+
+    /// Commits commands as one Raft log entry. Fails if any of them is rejected.
+    async fn commit_all(&self, commands: Vec<Command>) -> Result<(), AdminError> {
+        if let Applied::Each(results) = self.meta.propose(Command::Each { commands }).await?
+            && let Some(rejected) = results.into_iter().find_map(Result::err)
+        {
+            return Err(ProposeError::Rejected(rejected).into());
+        }
+        self.latest_state().await.map(drop)
+    }
+}
+
+/// Returns the age of the cluster's rows. If a shard has no quorum, it may have rows of any age.
+fn stored_rows(report: &ClusterReport) -> Vec<StoredRows> {
+    if !report.without_quorum().is_empty() {
+        return Signal::ALL.map(|signal| StoredRows { signal, tenant: None, oldest_unix_nano: 0 }).into();
+    }
+    let mut rows = Vec::new();
+    for own in report.own.values() {
+        rows.extend(own.stored.iter().map(|usage| StoredRows {
+            signal: usage.signal,
+            tenant: usage.tenant.as_ref().map(|tenant| tenant.0.to_string()),
+            oldest_unix_nano: usage.oldest_unix_nano,
+        }));
+        rows.extend(own.oldest_unflushed.iter().map(|(signal, window)| StoredRows {
+            signal: *signal,
+            tenant: None,
+            oldest_unix_nano: window.start_unix_nano(),
+        }));
+    }
+    rows
+}

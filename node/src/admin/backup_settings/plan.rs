@@ -1,0 +1,420 @@
+//! Decides which commands restore the settings of a backup, and which settings are dropped.
+//!
+//! Each command is applied to a copy of the metadata, so a plan predicts the rejections and the retention floors.
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use oteld_api::admin::backup::RetentionFloor;
+use oteld_api::admin::settings::{RestoreSettings, RestoreStep, RestoredSettings, Setting};
+use oteld_cluster::command::{Command, Rejected};
+use oteld_cluster::retention::{floor_at, retention_text};
+use oteld_cluster::state::{ClusterState, retention_setting};
+use oteld_types::internal_tenant::retention_parent;
+use oteld_types::policy::{HashKey, RedactionRules, TenantPolicy, Token, Tokens};
+use oteld_types::sampling::Policy;
+use oteld_types::{ClusterId, Signal, Window};
+
+use super::export::{is_portable, limits_by_name};
+use super::select;
+use crate::admin::access::check_tenant;
+use crate::admin::backup::floors;
+use crate::admin::rules::CHANGE_BYTES_MAX;
+use crate::admin::sampling::CHANGE_DELAY_NANOS;
+use crate::admin::topology::AdminError;
+
+/// The cluster into which settings are restored.
+pub(super) struct Target {
+    pub(super) state: ClusterState,
+    pub(super) stored: Vec<StoredRows>,
+    pub(super) now_unix_nano: u64,
+    /// A random key, which is used if neither the cluster nor the backup has one.
+    pub(super) new_hash_key: HashKey,
+}
+
+/// Rows that the target already has, and that a restored setting could delete.
+pub(super) struct StoredRows {
+    pub(super) signal: Signal,
+    /// `None` if the rows may belong to any tenant.
+    pub(super) tenant: Option<String>,
+    pub(super) oldest_unix_nano: u64,
+}
+
+/// The changes that restore the settings.
+#[derive(Debug, Default)]
+pub(super) struct Plan {
+    /// The commands of each Raft log entry. An entry must be committed only if all earlier commands were accepted.
+    pub(super) entries: Vec<Vec<Command>>,
+    pub(super) outcome: RestoredSettings,
+}
+
+/// The command that restores a setting.
+struct Change {
+    command: Command,
+    /// The new value, if it is short and not secret.
+    value: Option<String>,
+    /// The reason why the operator must confirm the change, if any.
+    objection: Option<String>,
+}
+
+/// A change, `None` if the cluster needs none, or the reason why the setting cannot be restored.
+type Decision = Result<Option<Change>, String>;
+
+/// Plans a restore of settings.
+///
+/// # Errors
+/// Fails if the request has an invalid cluster id or tenant, or if the target is not initialized.
+pub(super) fn plan(target: Target, request: &RestoreSettings) -> Result<Plan, AdminError> {
+    let source = u128::from_str_radix(&request.cluster_id, 16)
+        .map_err(|_| AdminError::Invalid("`cluster_id` must be 32 hexadecimal digits".to_owned()))?;
+    let cluster =
+        target.state.cluster.ok_or_else(|| AdminError::Unavailable(Rejected::NotInitialised.to_string()))?;
+    let tenant = request.tenant.as_deref().map(check_tenant).transpose()?;
+    let backup_floors = backup_floors(&request.settings, target.now_unix_nano);
+    let mut settings = match tenant {
+        _ if request.step == RestoreStep::PlanRowsOnly => Vec::new(),
+        Some(tenant) => select::of_tenant(&request.settings, &tenant, &target.state),
+        None => request.settings.clone(),
+    };
+    settings.sort_by_key(rank);
+
+    let mut planner = Planner { target, request, source, cluster, plan: Plan::default(), entry_bytes: None };
+    planner.advance_time();
+    for group in settings.chunk_by(|a, b| rank(a) == rank(b)) {
+        planner.entry_bytes = None;
+        group.iter().for_each(|setting| planner.restore(setting));
+    }
+    planner.advance_time();
+
+    // Spans below the floor of tail sampling are not dropped, but stored as sampled ones.
+    planner.target.state.sampling.clear();
+    let outcome =
+        RestoredSettings { floors: floors(&planner.target.state), backup_floors, ..planner.plan.outcome };
+    Ok(Plan { entries: planner.plan.entries, outcome })
+}
+
+/// Returns the position of a setting in a restore. Any prefix of this order is safe, if the restore is interrupted.
+fn rank(setting: &Setting) -> u8 {
+    match setting {
+        // Before the rules that use it.
+        Setting::HashKey(_) => 0,
+        Setting::Redaction { .. } | Setting::Limit { .. } | Setting::Named { .. } => 1,
+        Setting::Sampling { .. } | Setting::TailSampled { .. } => 2,
+        // An override starts at the floor that it inherits, so it must exist before a shorter period raises that floor.
+        Setting::Retention { .. } if setting.owner().is_some() => 3,
+        Setting::Retention { tenant: Some(_), .. } => 4,
+        Setting::Retention { tenant: None, .. } => 5,
+        Setting::RuleFile { .. } => 6,
+        // Last, so that no sender can write before its redaction rules and limits apply.
+        Setting::Tokens(_) => 7,
+    }
+}
+
+/// Returns the floors that the retention periods among `settings` give at a time.
+fn backup_floors(settings: &[Setting], now_unix_nano: u64) -> Vec<RetentionFloor> {
+    let floor = |setting: &Setting| match setting {
+        Setting::Retention { tenant, signal, seconds } => Some(RetentionFloor {
+            signal: signal.name().to_owned(),
+            tenant: tenant.clone(),
+            floor_unix_nano: if *seconds == 0 { 0 } else { floor_at(now_unix_nano, *seconds) },
+        }),
+        _ => None,
+    };
+    settings.iter().filter_map(floor).collect()
+}
+
+struct Planner<'a> {
+    /// The target after the commands so far.
+    target: Target,
+    request: &'a RestoreSettings,
+    /// The id of the cluster that took the backup.
+    source: u128,
+    cluster: ClusterId,
+    plan: Plan,
+    /// The size of the last entry; `None` if the next command must start another.
+    entry_bytes: Option<usize>,
+}
+
+impl Planner<'_> {
+    fn restore(&mut self, setting: &Setting) {
+        let decision = match setting {
+            _ if setting.owner().is_some_and(|owner| check_tenant(owner).is_err()) => {
+                Err("the tenant name is invalid".to_owned())
+            }
+            Setting::HashKey(key) => self.hash_key(*key),
+            Setting::Redaction { tenant, rules } => self.redaction(tenant.as_deref(), rules),
+            Setting::Limit { tenant, name, value } => self.limit(tenant.as_deref(), name, *value),
+            Setting::Sampling { tenant, policy } => self.sampling(tenant, policy),
+            Setting::TailSampled { tenant, until_unix_nano } => {
+                Ok(self.tail_sampled(tenant, *until_unix_nano))
+            }
+            Setting::Retention { tenant, signal, seconds } => {
+                Ok(self.retention(tenant.as_deref(), *signal, *seconds))
+            }
+            Setting::RuleFile { tenant, name, content } => self.rule_file(tenant, name, content),
+            Setting::Named { name, value } => self.named(name, value),
+            Setting::Tokens(tokens) => return self.tokens(tokens),
+        };
+        if self.record(&setting.to_string(), decision)
+            && let Setting::Sampling { tenant, policy } = setting
+            && self.target.state.sampling_policy(tenant) != **policy
+        {
+            self.plan.outcome.deferred.push(setting.clone());
+        }
+    }
+
+    /// Adds a change to the plan, or records why it is dropped. Returns whether it was added.
+    fn record(&mut self, name: &str, decision: Decision) -> bool {
+        let Some(change) = decision.transpose() else { return false };
+        let added = change.and_then(|Change { command, value, objection }| {
+            // In the cluster that took the backup, even the absence of a setting is a later decision of the operator.
+            let is_rollback = self.source == self.cluster.0;
+            let objection = objection.or(is_rollback.then(|| "it was changed after the backup".to_owned()));
+            if let Some(objection) = objection.filter(|_| !self.request.may_overwrite) {
+                return Err(format!("{objection}; --yes restores it"));
+            }
+            self.add(command).map(|()| value).map_err(|rejected| rejected.to_string())
+        });
+        let outcome = &mut self.plan.outcome;
+        match &added {
+            Ok(Some(value)) => outcome.changes.push(format!("restored {name}: {value}")),
+            Ok(None) => outcome.changes.push(format!("restored {name}")),
+            Err(cause) => outcome.dropped.push(format!("{name}: {cause}")),
+        }
+        added.is_ok()
+    }
+
+    fn add(&mut self, command: Command) -> Result<(), Rejected> {
+        let bytes = rmp_serde::to_vec_named(&command).expect("serializing a command cannot fail").len();
+        let state = &mut self.target.state;
+        state.apply(state.changed_at + 1, command.clone())?;
+        let joined_bytes =
+            self.entry_bytes.map(|so_far| so_far + bytes).filter(|sum| *sum <= CHANGE_BYTES_MAX);
+        match self.plan.entries.last_mut().filter(|_| joined_bytes.is_some()) {
+            Some(entry) => entry.push(command),
+            None => self.plan.entries.push(vec![command]),
+        }
+        self.entry_bytes = Some(joined_bytes.unwrap_or(bytes));
+        Ok(())
+    }
+
+    /// Raises the floors as the meta leader will.
+    fn advance_time(&mut self) {
+        let Target { state, now_unix_nano, .. } = &mut self.target;
+        _ = state.apply(state.changed_at + 1, Command::AdvanceTime { unix_nano: *now_unix_nano });
+    }
+
+    /// Returns whether the target may have rows before a time that belong to a selected tenant.
+    fn has_rows(&self, signal: Signal, before_unix_nano: u64, is_selected: impl Fn(&str) -> bool) -> bool {
+        self.target.stored.iter().any(|rows| {
+            rows.signal == signal
+                && rows.oldest_unix_nano < before_unix_nano
+                && rows.tenant.as_deref().is_none_or(&is_selected)
+        })
+    }
+
+    fn hash_key(&self, key: HashKey) -> Decision {
+        let policies = &self.target.state.policies;
+        let expect = policies.hash_key;
+        let is_needed = self.request.settings.iter().any(Setting::needs_hash_key);
+        if expect == Some(key) || expect.is_some() && !is_needed {
+            return Ok(None);
+        }
+        let own = policies.by_tenant.iter().map(|(tenant, policy)| (Some(tenant), policy));
+        let hashing =
+            own.chain([(None, &policies.defaults)]).filter(|(_, policy)| !policy.redaction.hash.is_empty());
+        let users = Vec::from_iter(hashing.map(|(tenant, _)| tenant));
+        if let Some(selected) = &self.request.tenant
+            && users.iter().any(|user| *user != Some(selected))
+        {
+            return Err(
+                "other tenants use another key, so new hashes will differ from the restored ones".to_owned()
+            );
+        }
+        let objection = (!users.is_empty()).then(|| "this cluster hashes with another key".to_owned());
+        Ok(Some(Change { command: Command::RestoreHashKey { expect, key }, value: None, objection }))
+    }
+
+    /// Adds the rules to those of the target, so that a restore never weakens redaction.
+    fn redaction(&self, tenant: Option<&str>, rules: &RedactionRules) -> Decision {
+        let current = self.target.state.policies.get(tenant);
+        let redaction = current.redaction.union(rules);
+        if redaction == current.redaction {
+            return Ok(None);
+        }
+        redaction.validate()?;
+        let command = self.set_policy(tenant, TenantPolicy { redaction, ..current });
+        Ok(Some(Change { command, value: None, objection: None }))
+    }
+
+    fn limit(&self, tenant: Option<&str>, name: &str, value: u64) -> Decision {
+        let current = self.target.state.policies.get(tenant);
+        let mut limits = limits_by_name(current.limits);
+        let here = limits.insert(name.to_owned(), value);
+        if here == Some(value) {
+            return Ok(None);
+        }
+        let limits = serde_json::to_value(limits)
+            .and_then(serde_json::from_value)
+            .map_err(|error| error.to_string())?;
+        let command = self.set_policy(tenant, TenantPolicy { limits, ..current });
+        let objection = here.map(|here| differs(value, here));
+        Ok(Some(Change { command, value: Some(value.to_string()), objection }))
+    }
+
+    fn set_policy(&self, tenant: Option<&str>, policy: TenantPolicy) -> Command {
+        Command::SetTenantPolicy {
+            tenant: tenant.map(str::to_owned),
+            expect: self.target.state.policies.get(tenant).into(),
+            policy: policy.into(),
+            hash_key: self.target.new_hash_key,
+        }
+    }
+
+    fn sampling(&self, tenant: &str, policy: &Policy) -> Decision {
+        let current = self.target.state.sampling_policy(tenant);
+        if current == *policy {
+            return Ok(None);
+        }
+        policy.validate().map_err(|error| error.to_string())?;
+        let now_unix_nano = self.target.now_unix_nano;
+        let new_tail = policy.tail.as_ref().filter(|_| policy.tail != current.tail);
+        let without_tail = Policy { tail: None, ..policy.clone() };
+        let objection = if new_tail.is_some_and(|tail| {
+            self.has_rows(Signal::Traces, floor_at(now_unix_nano, tail.after_seconds), |of| of == tenant)
+        }) {
+            Some("its tail sampling permanently deletes traces that this cluster stores".to_owned())
+        } else {
+            (current != Policy::default() && current != without_tail).then(|| DIFFERS.to_owned())
+        };
+        let is_deferred = new_tail.is_some() && self.request.step != RestoreStep::AfterRows;
+        let command = Command::SetSampling {
+            tenant: tenant.to_owned(),
+            expect: current.into(),
+            policy: Box::new(if is_deferred { without_tail } else { policy.clone() }),
+            from_unix_nano: now_unix_nano + CHANGE_DELAY_NANOS,
+        };
+        let value = is_deferred.then(|| "its tail sampling starts after the rows are restored".to_owned());
+        Ok(Some(Change { command, value, objection }))
+    }
+
+    /// If the target has spans of its own in the sampled windows, it keeps them, and the restored ones join them.
+    fn tail_sampled(&self, tenant: &str, until_unix_nano: u64) -> Option<Change> {
+        let is_due = until_unix_nano > self.target.state.tail_sampling_due(tenant).start
+            && !self.has_rows(Signal::Traces, until_unix_nano, |of| of == tenant);
+        let command =
+            Command::RestoreTailSampling { tenant: tenant.to_owned(), until: Window::of(until_unix_nano) };
+        is_due.then_some(Change { command, value: None, objection: None })
+    }
+
+    fn retention(&self, tenant: Option<&str>, signal: Signal, seconds: u64) -> Option<Change> {
+        let state = &self.target.state;
+        let (here, command) = match tenant {
+            Some(tenant) => {
+                let expect = state.limits(tenant);
+                let mut limits = expect.clone();
+                let here = limits.retention_seconds.insert(signal, seconds);
+                (here, Command::SetLimits { tenant: tenant.to_owned(), expect, limits })
+            }
+            None => {
+                let name = retention_setting(signal).to_owned();
+                let expect = state.options.get(&name).cloned();
+                // A cluster in which no period was ever set retains forever.
+                let here = Some(state.retention_seconds(signal))
+                    .filter(|here| *here > 0 || expect.is_some() || seconds == 0);
+                (here, Command::SetSetting { name, expect, to: Some(retention_text(seconds)) })
+            }
+        };
+        if here == Some(seconds) {
+            return None;
+        }
+        // The period applies to the tenants that find no override on the way to it.
+        let has_override = |name: &&str| state.limits(name).retention_seconds.contains_key(&signal);
+        let is_governed = |of: &str| {
+            let mut names = [Some(of), retention_parent(of)].into_iter().flatten();
+            names.find(|name| Some(*name) == tenant || has_override(name)) == tenant
+        };
+        let value = retention_text(seconds);
+        let floor = floor_at(self.target.now_unix_nano, seconds);
+        let objection = if seconds > 0 && self.has_rows(signal, floor, is_governed) {
+            Some(format!("{value} permanently deletes older rows that this cluster stores"))
+        } else {
+            here.map(|here| differs(&value, retention_text(here)))
+        };
+        Some(Change { command, value: Some(value), objection })
+    }
+
+    fn rule_file(&self, tenant: &str, name: &str, content: &str) -> Decision {
+        let content =
+            Bytes::from(STANDARD.decode(content).map_err(|error| format!("it is corrupt: {error}"))?);
+        let here = self.target.state.rule_files.get(&(tenant.to_owned(), name.to_owned()));
+        if here == Some(&content) {
+            return Ok(None);
+        }
+        if content.len() > CHANGE_BYTES_MAX {
+            return Err(format!("it exceeds {} KiB", CHANGE_BYTES_MAX >> 10));
+        }
+        oteld_rules::decode(&content).map_err(|error| format!("it is corrupt: {error}"))?;
+        let files = [(name.to_owned(), Some(content))].into();
+        let command = Command::SetRuleFiles { tenant: tenant.to_owned(), files };
+        Ok(Some(Change { command, value: None, objection: here.map(|_| DIFFERS.to_owned()) }))
+    }
+
+    fn named(&self, name: &str, value: &str) -> Decision {
+        if !is_portable(name) {
+            return Err("it cannot be restored".to_owned());
+        }
+        let expect = self.target.state.options.get(name).cloned();
+        if expect.as_deref() == Some(value) {
+            return Ok(None);
+        }
+        let objection = expect.as_ref().map(|here| differs(value, here));
+        let command = Command::SetSetting { name: name.to_owned(), expect, to: Some(value.to_owned()) };
+        Ok(Some(Change { command, value: Some(value.to_owned()), objection }))
+    }
+
+    /// Adds the tokens that the target never had. A token that either cluster has revoked ends up revoked.
+    fn tokens(&mut self, backup: &Tokens) {
+        let request = self.request;
+        let is_selected = |token: &Token| request.tenant.is_none() || token.grant.tenant == request.tenant;
+        let before = self.target.state.policies.tokens.clone();
+        for (id, origin, token) in before.with_origins(self.cluster.0) {
+            let is_revoked =
+                backup.id_of(self.source, origin).is_some_and(|id| !backup.by_id.contains_key(&id));
+            if is_revoked && is_selected(token) && self.add(Command::RemoveToken { id }).is_ok() {
+                self.plan.outcome.changes.push(format!("revoked token {id}, as the source cluster did"));
+            }
+        }
+        for (source_id, origin, token) in backup.with_origins(self.source) {
+            let name = format!("token {source_id} {:?}", token.grant.name);
+            if !is_selected(token) {
+                if token.grant.tenant.is_none() {
+                    self.plan.outcome.notes.push(format!("{name} is not selected: it is for all tenants"));
+                }
+                continue;
+            }
+            let decision = match before.id_of(self.cluster.0, origin).map(|id| before.by_id.get(&id)) {
+                Some(None) => {
+                    self.plan.outcome.notes.push(format!("{name} stays revoked"));
+                    continue;
+                }
+                Some(Some(here)) if here.hash == token.hash => continue,
+                Some(Some(_)) => Err("this cluster has issued another token with its id".to_owned()),
+                None => token.grant.validate().map(|()| {
+                    // Operators revoke by id, so the token keeps its id if that is free.
+                    let id = source_id.max(self.target.state.policies.tokens.last_id + 1);
+                    let command = Command::RestoreToken { origin, id, token: token.clone().into() };
+                    let value = (id != source_id).then(|| format!("its id is now {id}"));
+                    Some(Change { command, value, objection: None })
+                }),
+            };
+            self.record(&name, decision);
+        }
+    }
+}
+
+const DIFFERS: &str = "this cluster has another one";
+
+fn differs(backup: impl std::fmt::Display, here: impl std::fmt::Display) -> String {
+    format!("it is {backup} in the backup and {here} here")
+}
