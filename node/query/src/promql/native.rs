@@ -80,6 +80,11 @@ impl NativeHistogram {
         (SCHEMA_MIN..=SCHEMA_MAX).contains(&schema) || schema == SparseHistogram::CUSTOM_SCHEMA
     }
 
+    /// Returns whether a histogram can have a bucket with this index. Arithmetic on other indexes can overflow.
+    pub(crate) fn is_index(index: i64) -> bool {
+        (i64::from(-INDEX_MAX)..=i64::from(INDEX_MAX) + 1).contains(&index)
+    }
+
     /// Converts a stored histogram. Returns `None` if its schema is invalid.
     pub fn of_stored(stored: &SparseHistogram) -> Option<Self> {
         let buckets = |buckets: &[(i32, f64)]| {

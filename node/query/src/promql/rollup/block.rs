@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use oteld_store::column::{Effort, FormatError, Reader, Selection, floats, integers, put_signed, put_varint};
-use oteld_store::model::SparseHistogram;
+use oteld_store::model::{Resolution, SparseHistogram};
 
 use super::super::LeafSeries;
 use super::super::native::{Buckets, NativeHistogram};
@@ -293,8 +293,9 @@ impl EncodedSeries<'_> {
         let increases = self.floats(summaries)?;
         let mut omitted = Vec::with_capacity(summaries);
         for (index, at) in neighbours.iter().map(|at| *at as usize).enumerate() {
-            // Each omitted sample had its own millisecond.
-            if !(OMITTED_MIN as i64..(times[at] - times[at - 1]).min(1 << 31)).contains(&counts[index]) {
+            // Each omitted sample had its own millisecond in one bucket. This bounds the work of interpolation.
+            let gap_ms = times[at] - times[at - 1];
+            if gap_ms > Resolution::Hour.millis() || !(OMITTED_MIN as i64..gap_ms).contains(&counts[index]) {
                 return Err(self.reader.invalid());
             }
             omitted.push(OmittedSamples {
@@ -378,6 +379,10 @@ impl EncodedSeries<'_> {
             i32::try_from(self.reader.signed()?).ok().filter(|schema| NativeHistogram::is_schema(*schema));
         let schema = schema.ok_or_else(|| self.reader.invalid())?;
         let zero_threshold = f64::from_bits(self.reader.u64()?);
+        // Aligning two histograms widens their zero buckets until the thresholds are equal, which NaN never is.
+        if zero_threshold.is_nan() {
+            return Err(self.reader.invalid());
+        }
         let sum = f64::from_bits(self.reader.u64()?);
         let counts = self.floats(2)?;
         let zero_count = counts[0];
@@ -403,6 +408,60 @@ impl EncodedSeries<'_> {
 
     fn buckets(&mut self) -> Result<Buckets, FormatError> {
         let len = self.reader.count()?;
-        Ok(self.integers(len)?.into_iter().map(|index| index as i32).zip(self.floats(len)?).collect())
+        let indexes = self.integers(len)?;
+        if !indexes.iter().copied().all(NativeHistogram::is_index) {
+            return Err(self.reader.invalid());
+        }
+        Ok(indexes.into_iter().map(|index| index as i32).zip(self.floats(len)?).collect())
+    }
+}
+
+/// Decodes all series of a block, and adds up the native histograms of each. The entry point of the fuzz target.
+///
+/// # Errors
+/// Fails if the block is corrupt.
+#[cfg(any(test, fuzzing))]
+pub fn check_block(bytes: &[u8]) -> Result<(), FormatError> {
+    let mut reader = BlockReader::new(bytes)?;
+    while let Some((_, encoded)) = reader.next()? {
+        let series = encoded.decode(Access::Gauge)?;
+        super::downsample::sum_of(series.histograms.iter().flatten().map(|histogram| &**histogram));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Encodes a series of two samples, `gap_ms` apart.
+    fn block(gap_ms: i64, omitted: u32, histogram: Option<NativeHistogram>) -> Vec<u8> {
+        let summary = OmittedSamples { before_ms: gap_ms, count: omitted, ..OmittedSamples::default() };
+        let series = LeafSeries {
+            times: vec![0, gap_ms],
+            values: vec![1.0, 2.0],
+            histograms: histogram.map_or(Vec::new(), |histogram| vec![Some(Arc::new(histogram)); 2]),
+            omitted: vec![summary],
+            ..LeafSeries::default()
+        };
+        encode(Header { start_ms: 0, leading_marker_ms: None }, &[(Vec::new(), vec![(Part::Value, series)])])
+    }
+
+    #[test]
+    fn summary_longer_than_a_bucket_is_corrupt() {
+        assert!(check_block(&block(3_600_000, 3_599_999, None)).is_ok());
+        assert!(check_block(&block(1 << 31, i32::MAX as u32, None)).is_err());
+    }
+
+    #[test]
+    fn histogram_that_would_hang_or_overflow_is_corrupt() {
+        let check = |zero_threshold, index| {
+            let positive = [(index, 1.0)].into();
+            let histogram = NativeHistogram { zero_threshold, positive, ..NativeHistogram::default() };
+            check_block(&block(1000, 4, Some(histogram)))
+        };
+        assert!(check(0.5, i32::MAX / 2 + 1).is_ok() && check(0.5, -(i32::MAX / 2)).is_ok());
+        assert!(check(0.5, i32::MIN).is_err());
+        assert!(check(f64::NAN, 1).is_err());
     }
 }

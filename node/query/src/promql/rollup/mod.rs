@@ -31,6 +31,8 @@ use serde::{Deserialize, Serialize};
 use super::ast::RangeFunction;
 use super::instants::millis;
 use super::native::NativeHistogram;
+#[cfg(any(test, fuzzing))]
+pub use block::check_block;
 pub(crate) use build::build;
 pub use build::{BuildRequest, NewBlocks};
 pub use coverage::{Coverage, CoverageRequest, DayState};

@@ -11,7 +11,6 @@ use proptest::prelude::*;
 
 use super::super::leaf::leaf;
 use super::super::{Data, Execution, LOOKBACK_MS, Plan, QueryOutput, Timeline};
-use super::block::BlockReader;
 use super::*;
 use crate::own_series::own_series;
 use crate::test_store::{TestStore, pick};
@@ -307,10 +306,7 @@ proptest! {
         for _ in 0..200 {
             let mut bytes = block.to_vec();
             bytes[random.in_range(0..block.len() as u64) as usize] = random.in_range(0..256) as u8;
-            let Ok(mut reader) = BlockReader::new(&bytes) else { continue };
-            while let Ok(Some((_, series))) = reader.next() {
-                drop(series.decode(Access::Gauge));
-            }
+            _ = check_block(&bytes);
         }
     }
 }
