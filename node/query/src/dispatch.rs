@@ -2,6 +2,7 @@
 //!
 //! Callers use the typed [`Request`]. Only the transport sees the enums [`LeafRequest`] and [`LeafReply`].
 
+use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 
 use crate::analysis::statistics::{self, checkpoints, compute, fingerprints, series};
@@ -140,6 +141,8 @@ impl LeafRequest {
 
     /// Deserializes the output of [`Self::encode`].
     pub fn decode(bytes: &[u8]) -> Result<Self, rmp_serde::decode::Error> {
+        // A first pass without a type applies the decoder's nesting limit to the whole message, which protects the stack.
+        rmp_serde::from_slice::<IgnoredAny>(bytes)?;
         rmp_serde::from_slice(bytes)
     }
 

@@ -89,6 +89,39 @@ fn requests_of_every_version_are_answered() {
     }
 }
 
+/// Returns a TraceQL request whose filter is negated `count` times, by repeating the encoding of one negation.
+fn negated_request(count: usize) -> Vec<u8> {
+    const NOT: &[u8] = b"\x81\xa3Not";
+    let LeafRequest::Search(mut search) = requests().remove("traceql-search").unwrap() else {
+        unreachable!()
+    };
+    search.query = traceql::parse("{ !(span.a = 1 && span.b = 2) }", 1000).unwrap();
+    let bytes = LeafRequest::Search(search).encode().unwrap();
+    let at = bytes.windows(NOT.len()).position(|found| found == NOT).unwrap();
+    [&bytes[..at], &NOT.repeat(count)[..], &bytes[at + NOT.len()..]].concat()
+}
+
+#[test]
+fn a_request_beyond_the_nesting_limit_is_rejected() {
+    LeafRequest::decode(&negated_request(200)).unwrap();
+    LeafRequest::decode(&negated_request(1025)).unwrap_err();
+}
+
+#[test]
+fn requests_of_the_deepest_queries_decode() {
+    let limits = Limits::default();
+    let query = format!("sum({}x{}{})", "abs(".repeat(60), ")".repeat(60), " + 1".repeat(190));
+    let plan = promql::Plan::instant(&query, 1_000_000, promql::LOOKBACK_MS, &limits).unwrap();
+    let LeafRequest::Search(mut search) = requests().remove("traceql-search").unwrap() else {
+        unreachable!()
+    };
+    let query = format!("{{ {}span.a{} > 1{} }}", "!(".repeat(30), " + span.b".repeat(95), ")".repeat(30));
+    search.query = traceql::parse(&query, 10_000).unwrap();
+    for request in [LeafRequest::Samples(plan.leaf_request().unwrap()), LeafRequest::Search(search)] {
+        LeafRequest::decode(&request.encode().unwrap()).unwrap();
+    }
+}
+
 /// A newer front may send a limit that this version does not know.
 #[test]
 fn unknown_limits_are_ignored() {
