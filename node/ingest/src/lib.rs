@@ -1,7 +1,8 @@
-//! The per-row stages of the write path on a front node: [`admit`], [`decode`] and [`route`]. Performs no
-//! I/O.
+//! The per-row stages of the write path on a front node: [`admit`], [`decompress`], [`decode`] and [`route`].
+//! Performs no I/O.
 
 pub mod admit;
+pub mod decompress;
 pub mod decode;
 pub mod route;
 

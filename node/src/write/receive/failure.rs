@@ -14,6 +14,7 @@ use crate::quota::{Discard, DiscardReason};
 use crate::write::request::WriteError;
 use oteld_ingest::admit::{AdmitError, RETRY_AFTER};
 use oteld_ingest::decode::DecodeError;
+use oteld_ingest::decompress::DecompressError;
 
 /// gRPC metadata key for a `google.rpc.RetryInfo`. The Python exporter reads this instead of the status
 /// details.
@@ -105,6 +106,15 @@ impl From<Discard> for Failure {
     /// Converts the refusal of a tenant's write, which is retryable.
     fn from(refusal: Discard) -> Self {
         Failure { reason: refusal.reason, ..Failure::unavailable(refusal.message) }
+    }
+}
+
+impl From<DecompressError> for Failure {
+    fn from(error: DecompressError) -> Self {
+        match error {
+            DecompressError::Admit(error) => error.into(),
+            error => Failure::invalid(error.to_string()),
+        }
     }
 }
 
