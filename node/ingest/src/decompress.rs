@@ -65,12 +65,7 @@ pub fn decompress<'a>(
             return Ok(Cow::Borrowed(body));
         }
         Encoding::Gzip => read_all(flate2::bufread::MultiGzDecoder::new(body), body.len(), ticket, "gzip")?,
-        Encoding::Deflate if !has_zlib_header(body) => {
-            read_all(flate2::bufread::DeflateDecoder::new(body), body.len(), ticket, "deflate")?
-        }
-        Encoding::Deflate => {
-            read_all(flate2::bufread::ZlibDecoder::new(body), body.len(), ticket, "deflate")?
-        }
+        Encoding::Deflate => decompress_deflate(body, ticket)?,
         Encoding::Zstd => decompress_zstd(body, ticket)?,
         Encoding::Snappy => {
             let invalid = |error: snap::Error| broken("snappy", error);
@@ -81,6 +76,20 @@ pub fn decompress<'a>(
         }
     };
     Ok(Cow::Owned(message))
+}
+
+fn decompress_deflate(body: &[u8], ticket: &mut Ticket) -> Result<Vec<u8>, DecompressError> {
+    let mut rest = body;
+    let message = if has_zlib_header(body) {
+        read_all(flate2::bufread::ZlibDecoder::new(&mut rest), body.len(), ticket, "deflate")?
+    } else {
+        read_all(flate2::bufread::DeflateDecoder::new(&mut rest), body.len(), ticket, "deflate")?
+    };
+    // These decoders stop at the end of the first stream, and the items of another would be acknowledged but not stored.
+    match rest.len() {
+        0 => Ok(message),
+        bytes => Err(broken("deflate", format!("{bytes} bytes follow the end of the stream"))),
+    }
 }
 
 /// Checks the compression method and the check bits (RFC 1950, section 2.2).
@@ -144,4 +153,48 @@ fn read_all(
     ticket.check_message(filled)?;
     message.truncate(filled);
     Ok(message)
+}
+
+#[cfg(test)]
+mod tests {
+    use flate2::Compression;
+    use flate2::read::{DeflateEncoder, GzEncoder, ZlibEncoder};
+
+    use super::*;
+    use crate::admit::{Admission, AdmitOptions};
+
+    const MESSAGE: &[u8] = b"a line\na line\nanother line\n";
+
+    fn bodies() -> [(Encoding, Vec<u8>); 5] {
+        let read = |encoder: &mut dyn Read| {
+            let mut body = Vec::new();
+            encoder.read_to_end(&mut body).unwrap();
+            body
+        };
+        [
+            (Encoding::Gzip, read(&mut GzEncoder::new(MESSAGE, Compression::default()))),
+            (Encoding::Deflate, read(&mut ZlibEncoder::new(MESSAGE, Compression::default()))),
+            (Encoding::Deflate, read(&mut DeflateEncoder::new(MESSAGE, Compression::default()))),
+            (Encoding::Zstd, zstd::encode_all(MESSAGE, 3).unwrap()),
+            (Encoding::Snappy, snap::raw::Encoder::new().compress_vec(MESSAGE).unwrap()),
+        ]
+    }
+
+    fn message_of(encoding: Encoding, body: &[u8]) -> Option<Vec<u8>> {
+        decompress(encoding, body, &mut Admission::new(AdmitOptions::default()).ticket())
+            .ok()
+            .map(Cow::into_owned)
+    }
+
+    #[test]
+    fn body_is_decompressed_entirely_or_rejected() {
+        for (encoding, body) in bodies() {
+            assert_eq!(message_of(encoding, &body).as_deref(), Some(MESSAGE), "{encoding:?}");
+            let twice = message_of(encoding, &body.repeat(2));
+            assert!(twice.is_none_or(|message| message == MESSAGE.repeat(2)), "{encoding:?}");
+            for length in 1..body.len() {
+                assert_eq!(message_of(encoding, &body[..length]), None, "{encoding:?}, {length} bytes");
+            }
+        }
+    }
 }
