@@ -26,6 +26,7 @@ pub mod analysis;
 mod backup;
 pub mod cardinality;
 mod connect;
+pub mod manifest;
 mod rules;
 pub mod import;
 

@@ -6,12 +6,13 @@ use std::time::Duration;
 use bytesize::ByteSize;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use oteld_client::Client;
+use oteld_client::manifest::{Backup, BackupSettings, BackupWindow, SEGMENTS, WindowKey};
 use serde::Serialize;
 use tokio::time::sleep;
 
+use super::catalog::{Catalog, describe, path_of};
 use super::encryption::{self, BackupKeys};
 use super::lock::Lock;
-use super::manifest::{Backup, BackupSettings, BackupWindow, Catalog, SEGMENTS, WindowKey, path_of};
 use super::sources::{Source, Sources};
 use super::target::Target;
 use super::window::{Copier, WindowCopy, WindowSegments};
@@ -191,6 +192,7 @@ async fn copy_all(
         else {
             break;
         };
+        let key = describe(key);
         let cause = copy.failures.values().next().cloned().unwrap_or_default();
         copier
             .bar
@@ -204,6 +206,7 @@ async fn copy_all(
     for BackupWindow { key, files, missing, .. } in done.values() {
         problems.extend(missing.iter().cloned());
         if files.iter().any(|file| key.has_expired_rows(&file.segment, copier.cluster)) {
+            let key = describe(key);
             problems.push(format!("{key}: cannot remove expired rows from the copy; a restore skips them"));
         }
     }

@@ -6,10 +6,10 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use oteld_api::admin::backup::BackupSources;
 use oteld_api::admin::settings::Setting;
+use oteld_client::manifest::{Backup, BackupSettings, SecretName};
 use oteld_types::policy::Secret;
 
 use super::BackupError;
-use super::manifest::{Backup, BackupSettings, SecretName};
 use crate::connection;
 use crate::storage_arguments::BackupKeyOption;
 

@@ -5,10 +5,10 @@ use std::ops::Range;
 
 use oteld_api::admin::backup::{BackupSources, RetentionFloor};
 use oteld_api::admin::settings::RestoredSettings;
+use oteld_client::manifest::BackupWindow;
 use oteld_types::internal_tenant::owner_of;
 use oteld_types::rollup::Resolution;
 
-use super::manifest::BackupWindow;
 use crate::time;
 
 /// Descriptions of the rows that a restore drops, one for each signal and tenant.

@@ -7,7 +7,7 @@
 //! ```
 
 mod target;
-mod manifest;
+mod catalog;
 mod encryption;
 mod lock;
 mod sources;
@@ -26,15 +26,16 @@ use std::process::ExitCode;
 use bytesize::ByteSize;
 use indicatif::{ProgressBar, ProgressStyle};
 use oteld_client::ClientError;
+use oteld_client::manifest::{Backup, BackupFile};
 use serde::Serialize;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::arguments::{Arguments, Output, now_unix_nano};
 use crate::storage_arguments::{BackupArguments, ImportArguments, RestoreArguments};
 use crate::{EXIT_UNAVAILABLE, print};
+use catalog::Catalog;
 use encryption::BackupKeys;
-use manifest::{BackupFile, Catalog};
-use target::Target;
+use target::{FileDigest, Target};
 
 const EXIT_INCOMPLETE: u8 = 1;
 
@@ -121,7 +122,7 @@ struct BackupSummary<'a> {
 }
 
 impl<'a> BackupSummary<'a> {
-    fn of(name: &'a str, backup: &'a manifest::Backup) -> Self {
+    fn of(name: &'a str, backup: &'a Backup) -> Self {
         BackupSummary {
             name,
             bytes: backup.files().map(|file| file.segment.bytes).sum(),
@@ -172,7 +173,7 @@ async fn verify(target: &Target, keys: Option<&BackupKeys>) -> Result<Problems, 
     let mut problems = Problems::new();
     for (name, (file, backups)) in &files {
         let cause = match target.digest(name).await {
-            Ok(found) if found == file.digest() => None,
+            Ok(found) if found == FileDigest::of(file) => None,
             Ok(_) => Some(format!("{name} is corrupt")),
             Err(error) => Some(error.to_string()),
         };

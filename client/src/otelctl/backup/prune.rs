@@ -2,8 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use oteld_client::manifest::SEGMENTS;
+
+use super::catalog::{Catalog, path_of};
 use super::lock::Lock;
-use super::manifest::{Catalog, SEGMENTS, path_of};
 use super::target::Target;
 use super::{BackupError, Problems};
 

@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 
 use oteld_api::admin::backup::{BackupSources, RestoreParameters, SegmentFile};
 use oteld_api::admin::settings::{RestoreSettings, RestoreStep, RestoredSettings, Setting};
+use oteld_client::manifest::{Backup, BackupWindow, SEGMENTS};
 use oteld_types::internal_tenant::{owner_of, retention_parent};
 use serde::Serialize;
 
+use super::catalog::{Catalog, describe};
 use super::encryption::BackupKeys;
 use super::expiry;
-use super::manifest::{Backup, BackupWindow, Catalog, SEGMENTS};
 use super::target::Target;
 use super::upload::{self, Totals, Upload};
 use super::{BackupError, BackupSummary, Problems};
@@ -124,7 +125,7 @@ async fn list_uploads(
     for window in windows {
         for file in window.files.iter().filter(|file| has_tenant(&file.segment, common.tenant.as_deref())) {
             let name = file.name.clone();
-            let content = window.key.to_string();
+            let content = describe(&window.key);
             match stored.get(&name) {
                 Some(bytes) => {
                     let parameters = parameters_of(&file.segment, &backup.cluster, common);

@@ -13,6 +13,7 @@ use object_store::path::Path;
 use object_store::prefix::PrefixStore;
 use object_store::{ObjectStore, ObjectStoreExt, parse_url_opts};
 use oteld_api::admin::backup::SEGMENT_FOOTER_BYTES;
+use oteld_client::manifest::BackupFile;
 use reqwest::Url;
 use xxhash_rust::xxh3::Xxh3;
 
@@ -30,6 +31,13 @@ pub(super) struct Target {
 pub(super) struct FileDigest {
     pub(super) bytes: u64,
     pub(super) checksum: String,
+}
+
+impl FileDigest {
+    /// Returns the digest that a manifest records for a file.
+    pub(super) fn of(file: &BackupFile) -> Self {
+        FileDigest { bytes: file.segment.bytes, checksum: file.segment.checksum.clone() }
+    }
 }
 
 impl Target {

@@ -7,13 +7,14 @@ use futures_util::future::try_join_all;
 use indicatif::ProgressBar;
 use object_store::buffered::BufWriter;
 use oteld_api::admin::backup::{BackupSources, ExportSegments, SegmentFile};
+use oteld_client::manifest::{BackupFile, BackupWindow, WindowKey};
 use oteld_client::{Client, ClientError};
 use tokio::io::AsyncWriteExt;
 
 use super::BackupError;
-use super::manifest::{BackupFile, BackupWindow, WindowKey};
+use super::catalog::describe;
 use super::sources::Source;
-use super::target::{SegmentHasher, Target, without_xml};
+use super::target::{FileDigest, SegmentHasher, Target, without_xml};
 
 /// The segments of one window, by the snapshot that has them.
 pub(super) type WindowSegments<'a> = Vec<(&'a Source, Vec<&'a SegmentFile>)>;
@@ -105,9 +106,10 @@ impl Copier<'_> {
                         object.as_ref().map_or(format!("segment {segment} of {}", source.node), |name| {
                             format!("object {name}")
                         });
-                    window
-                        .missing
-                        .push(format!("{}: cannot read {rows} rows in {place}: {cause}", window.key));
+                    window.missing.push(format!(
+                        "{}: cannot read {rows} rows in {place}: {cause}",
+                        describe(&window.key)
+                    ));
                     failures.insert(source.node.clone(), cause);
                 }
             }
@@ -171,7 +173,7 @@ impl Copier<'_> {
             };
         }
         writer.shutdown().await.map_err(|error| self.write_error(name, &error))?;
-        if self.target.digest(name).await? != file.digest() {
+        if self.target.digest(name).await? != FileDigest::of(file) {
             self.target.remove(name).await?;
             return Err(self.write_error(name, &"the file read back differs from the one written"));
         }
@@ -198,7 +200,7 @@ impl Copier<'_> {
                 .await
                 .map_err(|error| CopyError::Target(self.write_error(&file.name, &error)))?;
         }
-        if hasher.finish() == file.digest() {
+        if hasher.finish() == FileDigest::of(file) {
             Ok(())
         } else {
             Err(CopyError::Source("the download has the wrong length or checksum".to_owned()))
