@@ -123,6 +123,11 @@ impl Backup {
         self.windows.iter().flat_map(|window| &window.files)
     }
 
+    /// Returns the total length of the files. It saturates, because a manifest can state any lengths.
+    pub fn bytes(&self) -> u64 {
+        self.files().map(|file| file.segment.bytes).fold(0, u64::saturating_add)
+    }
+
     /// Returns whether the backup has all rows and all secrets.
     pub fn is_complete(&self) -> bool {
         self.has_all_rows() && (self.settings.secrets.is_empty() || self.settings.encrypted.is_some())
@@ -203,6 +208,15 @@ mod tests {
             let error = Backup::decode(foreign.as_bytes()).unwrap_err();
             assert!(error.contains("another development build"), "{error}");
         }
+    }
+
+    #[test]
+    fn impossible_file_lengths_do_not_overflow() {
+        let mut backup: Backup = serde_json::from_str(BACKUP).unwrap();
+        backup.windows.push(backup.windows[0].clone());
+        assert_eq!(backup.bytes(), 600);
+        backup.windows[0].files[0].segment.bytes = u64::MAX;
+        assert_eq!(backup.bytes(), u64::MAX);
     }
 
     #[test]

@@ -125,7 +125,7 @@ impl<'a> BackupSummary<'a> {
     fn of(name: &'a str, backup: &'a Backup) -> Self {
         BackupSummary {
             name,
-            bytes: backup.files().map(|file| file.segment.bytes).sum(),
+            bytes: backup.bytes(),
             files: backup.files().count(),
             cluster_id: &backup.cluster.cluster_id,
             is_complete: backup.is_complete(),
@@ -169,7 +169,7 @@ async fn verify(target: &Target, keys: Option<&BackupKeys>) -> Result<Problems, 
         }
     }
 
-    let bar = progress(files.values().map(|(file, _)| file.segment.bytes).sum());
+    let bar = progress(files.values().map(|(file, _)| file.segment.bytes).fold(0, u64::saturating_add));
     let mut problems = Problems::new();
     for (name, (file, backups)) in &files {
         let cause = match target.digest(name).await {

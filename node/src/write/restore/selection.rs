@@ -34,6 +34,14 @@ impl Selection {
         let tenant_floors = parameters.tenant_floors.split_terminator(',').map(floor).collect::<Option<_>>();
         let tenant_floors =
             tenant_floors.ok_or_else(|| invalid("`tenant_floors` must be a list of TENANT:TIME"))?;
+        // Routing divides by the count, and adds the first shard.
+        let first_shard = parameters.first_shard.unwrap_or(0);
+        if parameters.shard_count.is_some_and(|count| count == 0 || first_shard.checked_add(count).is_none())
+        {
+            return Err(invalid(
+                "`first_shard` and `shard_count` must describe at least one shard below 2^32",
+            ));
+        }
         Ok(Selection { parameters, shards, tenant_floors })
     }
 
@@ -74,5 +82,20 @@ impl Selection {
     pub(super) fn split(&self) -> Option<Split> {
         let RestoreParameters { split_version, first_shard, shard_count, .. } = self.parameters;
         Some(Split { version: split_version?, first: Shard(first_shard?), shards: shard_count? })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn impossible_shard_layout_is_rejected() {
+        for (first, count, is_valid) in [(4, 8, true), (0, 0, false), (u32::MAX, 2, false)] {
+            let first_shard = Some(first);
+            let parameters =
+                RestoreParameters { first_shard, shard_count: Some(count), ..Default::default() };
+            assert_eq!(Selection::parse(parameters).is_ok(), is_valid, "{first} {count}");
+        }
     }
 }
