@@ -181,17 +181,8 @@ impl Backup {
 mod tests {
     use super::*;
 
-    const BACKUP: &str = r#"{"gaps": [],
-        "settings": {"public": [{"retention": {"tenant": "shop", "signal": "logs", "seconds": 3600}}],
-            "secrets": [{"name": "the redaction masks of tenant shop", "tenant": "shop"}], "encrypted": "AAAA"},
-        "cluster": {"cluster_id": "c", "unix_nano": 1, "split_version": 1, "stores": [],
-            "layouts": [{"from_unix_nano": 0, "first_shard": 0, "shards": 4}],
-            "floors": [{"signal": "logs", "tenant": "shop", "floor_unix_nano": 7200000000000}],
-            "accepted_losses": 0, "unreachable_shards": []},
-        "windows": [{"key": {"start_unix_nano": 0, "signal": "logs"}, "id_digest": null,
-            "files": [{"name": "segments/r/1.seg", "segment": 1, "signal": "logs", "rows": 2, "bytes": 300,
-                "checksum": "00000000000000ff", "min_time_unix_nano": 5, "max_time_unix_nano": 6,
-                "shards": [0], "tenants": ["shop"]}]}]}"#;
+    /// The content of a manifest, which is also the seed of its fuzz target.
+    const BACKUP: &str = include_str!("manifest.sample.json");
 
     #[test]
     fn foreign_manifest_is_rejected() {

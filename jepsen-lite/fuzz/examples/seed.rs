@@ -2,13 +2,19 @@
 #![allow(clippy::disallowed_methods, reason = "reads files of the repository")]
 
 use std::fs;
+use std::io::Read;
 use std::path::{Path, PathBuf};
 
+use flate2::Compression;
+use flate2::read::{DeflateEncoder, GzEncoder, ZlibEncoder};
 // The instrumented crates call into libFuzzer.
 use libfuzzer_sys as _;
-use oteld_fuzz::{dataset, store};
-use oteld_query::{Limits, logql, promql, traceql};
-use oteld_store::model::Signal;
+use oteld_client::manifest::Backup;
+use oteld_fuzz::{dataset, query, store};
+use oteld_query::promql::rollup::{BuildRequest, Day};
+use oteld_query::{LeafReply, LeafRequest, Limits, logql, promql, traceql};
+use oteld_store::model::{AnyValue, Resolution, Rows, Shard, Signal, Tenant, Window};
+use oteld_store::scan::RowSet;
 
 type AddSeed<'a> = &'a mut dyn FnMut(&str, &[u8]);
 
@@ -21,7 +27,10 @@ fn main() {
         fs::write(out.join(target).join(count.to_string()), bytes).expect("a writable directory");
     };
     requests(add);
+    compressed_bodies(add);
     queries(add);
+    leaf_messages_and_blocks(add);
+    backup_manifests(add);
     store::block_on(generated_files(add));
     for (target, prefix) in [("wal", store::WAL), ("manifest", store::MANIFEST)] {
         add(target, store::newest_file(prefix).1);
@@ -125,6 +134,70 @@ fn requests(add: AddSeed<'_>) {
         add("remote_write", &field(1, &[&labels, &label(("replica", "a")), &field(4, &[&histogram])]));
         let series = field(5, &[&series.concat(), &field(3, &[&histogram])]);
         add("remote_write", &[symbols.clone(), series.repeat(2)].concat());
+    }
+}
+
+/// Adds a small body and one above the size limit of the target, in every encoding.
+fn compressed_bodies(add: AddSeed<'_>) {
+    let read = |encoder: &mut dyn Read| {
+        let mut body = Vec::new();
+        encoder.read_to_end(&mut body).expect("compressing in memory cannot fail");
+        body
+    };
+    for message in [dataset::LINES.concat().into_bytes(), vec![0; 2 << 20]] {
+        let message = message.as_slice();
+        add("decompress", &read(&mut GzEncoder::new(message, Compression::default())));
+        add("decompress", &read(&mut ZlibEncoder::new(message, Compression::default())));
+        add("decompress", &read(&mut DeflateEncoder::new(message, Compression::default())));
+        add("decompress", &zstd::encode_all(message, 3).expect("compressing in memory cannot fail"));
+        add("decompress", &snap::raw::Encoder::new().compress_vec(message).expect("a small message"));
+    }
+}
+
+/// Adds the golden leaf requests and one that builds rollups, the replies to them, and the blocks in these.
+fn leaf_messages_and_blocks(add: AddSeed<'_>) {
+    let tenant = Tenant::default();
+    let Rows::Metrics(mut points) = dataset::rows(Signal::Metrics, 1, 16) else { unreachable!() };
+    // A block has summaries only for a series with a run of similar points.
+    for mut row in points.clone() {
+        for _ in 0..12 {
+            row.point.time_unix_nano += 1_000_000_000;
+            points.push(row.clone());
+        }
+    }
+    let mut rows = RowSet::default();
+    for of_signal in
+        [Rows::Metrics(points), dataset::rows(Signal::Traces, 1, 8), dataset::log_rows(&dataset::LINES)]
+    {
+        rows.add(&tenant, Shard(0), of_signal);
+    }
+    let build = BuildRequest {
+        windows: Day::of(Window::of(dataset::TIME_UNIX_NANO.start)).windows(),
+        shard: Shard(0),
+        slice: 0,
+        slices: 1,
+        resolutions: vec![Resolution::Hour],
+    };
+    let golden = files(Path::new("node/query/tests/golden"), "");
+    let golden = golden.iter().filter_map(|bytes| LeafRequest::decode(bytes).ok());
+    for request in golden.chain([LeafRequest::Rollups(build)]) {
+        let reply = query::reply_to(&request, &rows).expect("a valid request");
+        add("leaf", &request.encode().expect("a serializable request"));
+        add("leaf", &reply.encode().expect("a serializable reply"));
+        let LeafReply::Rollups(blocks) = reply else { continue };
+        for (row, _) in blocks.rows(&tenant, Resolution::Hour) {
+            if let AnyValue::Bytes(block) = &row.point.exemplars[0].filtered_attributes.0[0].1 {
+                add("rollup_block", block);
+            }
+        }
+    }
+}
+
+/// Adds the sample manifest of the client's tests, without and with its checksum.
+fn backup_manifests(add: AddSeed<'_>) {
+    for content in files(Path::new("client/src/manifest.sample.json"), "") {
+        add("backup_manifest", &content);
+        add("backup_manifest", &serde_json::from_slice::<Backup>(&content).expect("a manifest").encode());
     }
 }
 

@@ -6,10 +6,24 @@ use oteld_ingest::decode::{
     DecodeContext, DecodeError, DecodedRequest, RemoteWriteOptions, RemoteWriteVersion, decode_json,
     decode_protobuf, decode_remote_write,
 };
+use oteld_ingest::decompress::Encoding;
 use oteld_ingest::route::route;
 use oteld_store::batch::{Batch, PartRows, SeriesCache};
 use oteld_store::canonical::row_bytes;
 use oteld_store::model::{RequestId, Rows, Shard, Signal, Split, Splits, Tenant};
+
+/// Decompresses `data` in every encoding, and checks the size limit and that all memory is released.
+pub fn decompress(data: &[u8]) {
+    const BYTES_MAX: usize = 1 << 20;
+    let admission = Admission::new(AdmitOptions { message_bytes_max: BYTES_MAX, ..AdmitOptions::default() });
+    for encoding in [Encoding::Gzip, Encoding::Deflate, Encoding::Zstd, Encoding::Snappy] {
+        let mut ticket = admission.ticket();
+        if let Ok(message) = oteld_ingest::decompress::decompress(encoding, data, &mut ticket) {
+            assert!(message.len() <= BYTES_MAX, "{encoding:?} exceeded the size limit");
+        }
+    }
+    assert_eq!(admission.snapshot().used_bytes, 0);
+}
 
 pub fn protobuf(signal: Signal, data: &[u8]) {
     round_trip(|context, ticket| decode_protobuf(signal, context, data, ticket));

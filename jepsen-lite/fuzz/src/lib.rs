@@ -5,3 +5,4 @@ pub mod ingest;
 pub mod query;
 pub mod store;
 pub mod cluster;
+pub mod backup;

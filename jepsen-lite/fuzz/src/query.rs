@@ -1,4 +1,4 @@
-//! Plans queries and executes them on a few rows.
+//! Plans queries and executes them on a few rows, and decodes leaf messages and rollup blocks.
 
 use std::sync::{Arc, LazyLock};
 
@@ -6,7 +6,7 @@ use oteld_query::logql::{Direction, QueryParameters, QueryResult, QueryTime};
 use oteld_query::promql::{Execution, LOOKBACK_MS, Plan, Timeline};
 use oteld_query::traceql::metrics::Intervals;
 use oteld_query::traceql::{MetricsRound, NamesOf, NamesRequest, SearchRequest};
-use oteld_query::{LeafContext, Limits, QueryError, Request, logql, promql, traceql};
+use oteld_query::{LeafContext, LeafReply, LeafRequest, Limits, QueryError, Request, logql, promql, traceql};
 use oteld_store::model::{Shard, Signal, Tenant};
 use oteld_store::scan::{Pin, QueryMemory, RowSet, Scan, ScanBudget};
 
@@ -38,6 +38,30 @@ fn execute(scan: &dyn Scan, query: impl FnOnce(&LeafContext<'_>) -> Result<(), Q
     let tenant = Tenant::default();
     let shards = Arc::new([Shard(0)].into());
     let _ = query(&LeafContext { scan, tenant, shards, budget: &budget(), limits: &LIMITS });
+}
+
+/// Reads `data` as a leaf request and as a reply. Nodes trust each other's plans, so the request is not executed.
+pub fn leaf_message(data: &[u8]) {
+    if let Ok(request) = LeafRequest::decode(data) {
+        let _ = (request.partitioning(), request.encode());
+    }
+    if let Ok(reply) = LeafReply::decode(data) {
+        let _ = (reply.decoded_bytes(data.len()), reply.encode());
+    }
+}
+
+pub fn rollup_block(data: &[u8]) {
+    let _ = promql::rollup::check_block(data);
+}
+
+/// Executes a request on `rows`, for the seeds.
+pub fn reply_to(request: &LeafRequest, rows: &RowSet) -> Result<LeafReply, QueryError> {
+    let tenant = Tenant::default();
+    let shards = Arc::new([Shard(0)].into());
+    oteld_query::leaf(
+        &LeafContext { scan: rows, tenant, shards, budget: &budget(), limits: &LIMITS },
+        request,
+    )
 }
 
 pub fn promql(text: &str) {
