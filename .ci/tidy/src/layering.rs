@@ -104,12 +104,12 @@ const MAY_IMPORT: &[(&str, &[(&str, &str)])] = &[
             ("template", "error duration byte_size string_literal regexp labels"),
             ("vectorized", "error leaf"),
             ("own_series", ""),
-            ("versions", "error leaf"),
             ("test_store", "limits leaf"),
+            ("versions", "error leaf own_series test_store"),
             // The engines do not import each other.
             (
                 "promql",
-                "error limits leaf footprint math text duration regexp labels label_value timeline own_series test_store",
+                "error limits leaf footprint math text duration regexp labels label_value timeline own_series versions test_store",
             ),
             (
                 "logql",

@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use oteld_store::model::Signal;
-use oteld_store::scan::SourceVersion;
+use oteld_store::scan::{ScanError, ScanScope, SourceVersion};
 use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::leaf::Merge;
 use crate::{LeafContext, QueryError};
@@ -38,6 +39,21 @@ pub(crate) fn leaf(
         context.budget.reserve(4 * size_of::<SourceVersion>())
     })?;
     Ok(SourceVersions(versions))
+}
+
+/// Returns a hash of `scope` and the versions of its sources. If two hashes are equal, so are the rows in scope.
+pub(crate) fn hash_of_sources(
+    context: &LeafContext<'_>,
+    signal: Signal,
+    scope: &ScanScope,
+) -> Result<u64, ScanError> {
+    let mut sum = 0_u64;
+    context.scan.each_source(signal, scope, context.budget, &mut |version, _| {
+        sum = sum.wrapping_add(version.hash);
+        Ok(())
+    })?;
+    let Range { start, end } = scope.time_unix_nano;
+    Ok(xxh3_64_with_seed([start, end].map(u64::to_le_bytes).as_flattened(), sum))
 }
 
 /// A request for the names of the tenants that may have rows of a signal. The request's own tenant is irrelevant.

@@ -10,9 +10,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use oteld_query::Merge;
-use oteld_query::promql::rollup::{
-    BuildRequest, Coverage, CoverageRequest, Day, DayState, NewBlocks, rollup_tenant,
-};
+use oteld_query::promql::rollup::{BuildRequest, CoverageRequest, Day, DayState, NewBlocks, rollup_tenant};
 use oteld_query::versions::TenantsRequest;
 use oteld_query::{QueryError, QueryErrorKind};
 use oteld_rpc::jobs::Job;
@@ -71,10 +69,17 @@ impl DayProgress {
     ) -> Vec<Resolution> {
         let is_unflushed = states.iter().any(|(_, state)| *state == DayState::Unflushed);
         self.has_changed |= is_unflushed && is_owner;
+        // A repaired day can lose the same number of blocks again.
+        self.built.retain(|resolution, built| {
+            !(matches!(built, DayState::Inconsistent(_))
+                && states.contains(&(*resolution, DayState::Current)))
+        });
         let is_due = |(resolution, state): &&(Resolution, DayState)| match state {
             DayState::Current => self.has_changed,
             DayState::Unflushed => true,
-            DayState::Outdated(_) => self.has_changed || self.built.get(resolution) != Some(state),
+            DayState::Outdated(_) | DayState::Inconsistent(_) => {
+                self.has_changed || self.built.get(resolution) != Some(state)
+            }
         };
         let due: Vec<Resolution> = states.iter().filter(is_due).map(|(resolution, _)| *resolution).collect();
         if due.is_empty() {
@@ -159,7 +164,7 @@ impl RollupWriter {
                 break;
             };
             attempted.insert(day);
-            match self.build_day(tenant, day, &resolutions, &coverage).await {
+            match self.build_day(tenant, day, &resolutions).await {
                 Ok(()) => {
                     let has_changed = states.iter().any(|(_, state)| *state == DayState::Unflushed);
                     progress.insert(
@@ -179,7 +184,6 @@ impl RollupWriter {
         tenant: &Tenant,
         day: Day,
         resolutions: &[Resolution],
-        coverage: &Coverage,
     ) -> Result<(), QueryError> {
         let started = Instant::now();
         let mut total = NewBlocks::default();
@@ -200,10 +204,12 @@ impl RollupWriter {
             // The other shards are probably as large.
             slices = request.slices;
         }
+        let request = CoverageRequest { days: day..Day(day.0 + 1), resolutions: resolutions.to_vec() };
+        let coverage = self.data.query(tenant, request).await?;
         for &resolution in resolutions {
-            if !(total.is_partly_expired && coverage.has_rollups(resolution, day)) {
-                let rows = Rows::Metrics(Coverage::checkpoint_rows(tenant, resolution, &total.points));
-                self.data.write(&rollup_tenant(tenant, resolution), rows, 0).await?;
+            let rows = coverage.checkpoint_rows(tenant, resolution, day, &total);
+            if !rows.is_empty() {
+                self.data.write(&rollup_tenant(tenant, resolution), Rows::Metrics(rows), 0).await?;
             }
         }
         self.counters.days_built.fetch_add(1, Ordering::Relaxed);

@@ -20,8 +20,11 @@ pub(super) async fn status(ApiRequest(context, NoParameters {}): ApiRequest<NoPa
         let found = run_merged(state, tenant, request).await?;
         let of_tier =
             |(resolution, tier): (&Resolution, &_)| describe(*resolution, tier, &policy, &found.value, end);
-        body =
-            Rollups { resolutions: policy.tiers.iter().map(of_tier).collect(), warnings: found.incomplete };
+        let losses =
+            policy.resolutions().filter_map(|of| found.value.loss_warning(of, policy.floor_unix_nano));
+        let mut warnings = Vec::from_iter(found.incomplete.iter().cloned().chain(losses));
+        warnings.dedup();
+        body = Rollups { resolutions: policy.tiers.iter().map(of_tier).collect(), warnings };
     }
     Ok(respond(&body, &body.warnings, state.leaf_client.budget(tenant))?)
 }
@@ -34,7 +37,7 @@ fn describe(
     end: Day,
 ) -> RollupStatus {
     let days = coverage.days();
-    let built = Vec::from_iter(days.iter().filter(|day| coverage.has_rollups(resolution, **day)));
+    let built = Vec::from_iter(days.iter().filter(|day| coverage.has_checkpoint(resolution, **day)));
     let is_pending = |day: &&Day| {
         policy
             .buildable_states(coverage, **day)

@@ -12,7 +12,7 @@ use oteld_query::analysis::statistics::fingerprints::FingerprintsRequest;
 use oteld_query::analysis::statistics::series::StoredRequest;
 use oteld_query::analysis::statistics::summary::{ServiceSummary, SpanTotals, Summary};
 use oteld_query::analysis::statistics::{Aggregates, Minute, influencing};
-use oteld_query::promql::rollup::RollupPolicy;
+use oteld_query::promql::rollup::{CoverageRequest, Day, RollupPolicy};
 use oteld_query::versions::VersionsRequest;
 use oteld_query::{Merge, Request};
 use oteld_store::model::{Resolution, Signal, Window};
@@ -108,6 +108,11 @@ impl Reader<'_> {
             let end = first_scanned.into_iter().fold(end, Minute::min).clamp(minutes.start, minutes.end);
             (resolution, std::mem::replace(&mut minutes.start, end)..end)
         });
+        if let Some((resolution, minutes)) = rolled_up.as_ref().filter(|(_, minutes)| !minutes.is_empty()) {
+            let days = Day::of(minutes.start.window())..Day(Day::of(minutes.end.window()).0 + 1);
+            let coverage = self.query(CoverageRequest { days, resolutions: vec![*resolution] }).await?;
+            self.warnings.extend(coverage.loss_warning(*resolution, minutes.end.start_unix_nano()));
+        }
         let mut totals =
             self.query(StoredRequest { signal, minutes, except: outdated.clone(), rolled_up }).await?.0;
         if scanned > 0 {

@@ -1,7 +1,8 @@
 //! Decides on the front which time ranges a selector reads from rollups.
 //!
 //! If raw points exist, rollups replace them only if the result is the same: the selector is aligned, and no point has
-//! arrived since they were built. For expired points, a selector uses an aligned resolution, or else the finest.
+//! arrived since they were built. For expired points, a selector uses the resolution that has the most of them. If
+//! several do, it uses an aligned one, or else the finest.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -12,6 +13,7 @@ use super::super::leaf::event_times;
 use super::super::plan::Plan;
 use super::super::translate::TARGET_INFO;
 use super::super::{MatchOp, Selector, Windows};
+use super::coverage::loss_warning;
 use super::{Access, Coverage, CoverageRequest, Day, DayState, RollupSpan};
 
 /// Rollups are read by day, so the raw points of fewer windows than this are faster to read.
@@ -46,7 +48,7 @@ impl RollupPolicy {
         let Range { start, end } = day.time_unix_nano();
         let is_buildable = |resolution: &Resolution| {
             end > self.floor_unix_nano.max(self.tiers[resolution].floor_unix_nano)
-                && (start >= self.floor_unix_nano || !coverage.has_rollups(*resolution, day))
+                && (start >= self.floor_unix_nano || !coverage.has_checkpoint(*resolution, day))
         };
         self.resolutions()
             .filter(is_buildable)
@@ -89,28 +91,56 @@ impl Selector {
                 .any(|resolution| start < policy.floor() || is_long && self.is_exact_with(resolution))
     }
 
-    /// Returns the spans to read from rollups. They end at the first window that needs its raw points.
+    /// Returns the resolution to read for a day, given the needed windows that have `expired`. A resolution that was enabled
+    /// while the day expired has only its last windows.
+    fn resolution_of(
+        &self,
+        policy: &RollupPolicy,
+        coverage: &Coverage,
+        day: Day,
+        expired: &Range<Window>,
+    ) -> Option<Resolution> {
+        let is_usable = |of: &Resolution| {
+            coverage.has_rollups(*of, day) && (self.is_exact_with(*of) || !expired.is_empty())
+        };
+        policy.resolutions().filter(is_usable).max_by_key(|&of| {
+            let preference = if self.is_exact_with(of) { of.millis() } else { -of.millis() };
+            (!coverage.lacks_blocks(of, day), coverage.points(of, expired.clone()), preference)
+        })
+    }
+
+    /// Returns the spans to read from rollups. They end at the first window that needs its raw points. Adds the days of
+    /// which the selector will miss samples to `incomplete`.
     fn rollup_spans(
         &self,
         policy: &RollupPolicy,
         coverage: &Coverage,
         days: &BTreeSet<Day>,
+        incomplete: &mut BTreeSet<Day>,
     ) -> Vec<RollupSpan> {
         let needed = self.storage_windows();
         let mut spans = Vec::<RollupSpan>::new();
         for &day in days.range(Day::of(needed.start)..).take_while(|day| day.windows().start < needed.end) {
             let Range { start, end } = day.windows();
             let expired_end = policy.floor().clamp(start, end);
-            let available = || policy.resolutions().filter(|of| coverage.has_rollups(*of, day));
-            let exact = available().find(|resolution| self.is_exact_with(*resolution));
+            let windows = start.max(needed.start)..end.min(needed.end);
+            let expired = windows.start..windows.end.min(expired_end);
+            let resolution = self.resolution_of(policy, coverage, day, &expired);
+            if let Some(chosen) = resolution {
+                let points = |of| coverage.points(of, expired.clone());
+                if coverage.has_loss(chosen, windows.clone(), policy.floor())
+                    || policy.resolutions().any(|other| points(other) > points(chosen))
+                {
+                    incomplete.insert(day);
+                }
+            }
+            let exact = resolution.filter(|resolution| self.is_exact_with(*resolution));
             let is_covered = |window: &Window| {
                 *window < expired_end.max(needed.start)
                     || exact.is_some_and(|exact| coverage.covers(exact, *window))
             };
             let covered_end = day.each_window().find(|window| !is_covered(window)).unwrap_or(end);
-            if let Some(resolution) =
-                exact.or(available().next_back()).filter(|_| covered_end > needed.start.max(start))
-            {
+            if let Some(resolution) = resolution.filter(|_| covered_end > windows.start) {
                 match spans.last_mut() {
                     Some(last) if last.resolution == resolution => last.windows.end = covered_end,
                     _ => spans.push(RollupSpan { resolution, windows: start..covered_end }),
@@ -134,12 +164,13 @@ impl Plan {
         Some(CoverageRequest { days, resolutions: policy.resolutions().collect() })
     }
 
-    /// Makes the selectors read rollups where `coverage` allows it. Returns a warning for the response.
-    pub fn use_rollups(&mut self, policy: &RollupPolicy, coverage: &Coverage) -> Option<String> {
+    /// Makes the selectors read rollups where `coverage` allows it. Returns warnings for the response.
+    pub fn use_rollups(&mut self, policy: &RollupPolicy, coverage: &Coverage) -> Vec<String> {
         let days = coverage.days();
+        let mut incomplete = BTreeSet::new();
         let mut lacks_target_info = false;
         for selector in self.selectors.iter_mut().filter(|selector| selector.may_use_rollups(policy)) {
-            selector.rollups = selector.rollup_spans(policy, coverage, &days);
+            selector.rollups = selector.rollup_spans(policy, coverage, &days, &mut incomplete);
             let start = selector.storage_windows().start;
             let is_expired =
                 selector.rollups.first().is_some_and(|span| span.windows.start.max(start) < policy.floor());
@@ -149,8 +180,9 @@ impl Plan {
                     .iter()
                     .any(|matcher| matcher.op == MatchOp::Equal && matcher.value == TARGET_INFO);
         }
-        lacks_target_info.then(|| {
+        let of_target_info = lacks_target_info.then(|| {
             format!("{TARGET_INFO} is not derived from rollups: it is missing where raw samples have expired")
-        })
+        });
+        of_target_info.into_iter().chain(loss_warning(&incomplete)).collect()
     }
 }

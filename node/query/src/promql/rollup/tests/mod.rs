@@ -1,9 +1,10 @@
 //! Compares results from rollups with those from raw points.
 
+mod lifecycle;
+
 use std::collections::BTreeMap;
 
 use oteld_env::Random;
-use oteld_store::Floors;
 use oteld_store::model::metric::FLAG_NO_RECORDED_VALUE;
 use oteld_store::model::*;
 use oteld_store::scan::{RowSet, Scan, ScanBudget};
@@ -13,7 +14,7 @@ use super::super::leaf::leaf;
 use super::super::{Data, Execution, LOOKBACK_MS, Plan, QueryOutput, Timeline};
 use super::*;
 use crate::own_series::own_series;
-use crate::test_store::{TestStore, pick};
+use crate::test_store::pick;
 use crate::{LeafContext, Limits};
 
 const MINUTE_MS: i64 = 60_000;
@@ -154,7 +155,7 @@ fn with_context<T>(scan: &dyn Scan, run: impl FnOnce(&LeafContext<'_>) -> T) -> 
     run(&LeafContext { scan, tenant: Tenant::default(), shards, budget, limits })
 }
 
-fn build_day(scan: &dyn Scan, day: Day, resolution: Resolution) -> (Vec<MetricRow>, BTreeMap<Window, u64>) {
+fn build_day(scan: &dyn Scan, day: Day, resolution: Resolution) -> (Vec<MetricRow>, NewBlocks) {
     let request = BuildRequest {
         windows: day.windows(),
         shard: Shard(0),
@@ -163,7 +164,7 @@ fn build_day(scan: &dyn Scan, day: Day, resolution: Resolution) -> (Vec<MetricRo
         resolutions: vec![resolution],
     };
     let new = with_context(scan, |context| build(context, &request)).unwrap();
-    (new.rows(&Tenant::default(), resolution).map(|(row, _)| row).collect(), new.points.clone())
+    (new.rows(&Tenant::default(), resolution).map(|(row, _)| row).collect(), new.clone())
 }
 
 /// Returns a set with `raw` and the rollups of its first two days.
@@ -371,89 +372,4 @@ fn the_encoding_of_remote_written_histograms_is_stable() {
         format!("{block:x}"),
         "0280809ccdca6401010000570101020000040002320000020000000000000000000000000000000040010100052003020100020801010a04f000016900000000000000000000000000000040010100052003020100020801010a04f000020001020208"
     );
-}
-
-/// A store whose rollups are planned and built as a front would.
-struct Cluster {
-    store: TestStore,
-    policy: RollupPolicy,
-    requests: u128,
-}
-
-impl Cluster {
-    async fn write(&mut self, tenant: &Tenant, rows: Rows) {
-        self.requests += 1;
-        self.store.append_to(tenant, RequestId(self.requests), [(Shard(0), rows)]).await;
-    }
-
-    fn coverage(&self) -> Coverage {
-        let request =
-            CoverageRequest { days: FIRST_DAY..Day(FIRST_DAY.0 + 9), resolutions: vec![Resolution::Hour] };
-        with_context(&self.store.store.pin(), |context| {
-            coverage(context, &request, &RowCountCache::default())
-        })
-        .unwrap()
-    }
-
-    /// Returns the number of blocks that were written.
-    async fn build(&mut self, day: u64) -> usize {
-        let (mut rows, points) = build_day(&self.store.store.pin(), Day(FIRST_DAY.0 + day), Resolution::Hour);
-        let blocks = rows.len();
-        rows.extend(Coverage::checkpoint_rows(&Tenant::default(), Resolution::Hour, &points));
-        self.write(&rollup_tenant(&Tenant::default(), Resolution::Hour), Rows::Metrics(rows)).await;
-        blocks
-    }
-
-    /// Returns the sum of all samples, and the number of windows that are read from rollups.
-    fn total(&self, offset: &str) -> (f64, u64) {
-        let end_ms = START_MS + 72 * HOUR_MS;
-        let mut plan = plan(&format!("sum(sum_over_time(m[80h] {offset}))"), end_ms, end_ms, 1);
-        plan.use_rollups(&self.policy, &self.coverage());
-        let windows =
-            plan.selectors[0].rollups.iter().map(|span| span.windows.end.0 - span.windows.start.0).sum();
-        (numbers(&execute(&self.store.store.pin(), plan)).into_values().sum(), windows)
-    }
-}
-
-#[tokio::test]
-async fn stale_rollups_are_read_only_after_points_expire() {
-    let policy =
-        RollupPolicy { tiers: [(Resolution::Hour, RollupTier::default())].into(), floor_unix_nano: 0 };
-    let mut cluster = Cluster { store: TestStore::empty().await, policy, requests: 0 };
-    let tenant = &Tenant::default();
-    let samples = |times_ms: &[i64], value| {
-        rows(MetricKind::Gauge, times_ms.iter().map(|ms| point(START_MS + ms, 0, PointValue::Int(value))))
-    };
-    cluster.write(tenant, samples(&Vec::from_iter((0..72 * 60).map(|minute| minute * MINUTE_MS)), 1)).await;
-    cluster.store.store.flush().await.unwrap();
-    assert_eq!(cluster.total(""), (4320.0, 0));
-    assert_eq!([cluster.build(0).await, cluster.build(1).await, cluster.build(1).await], [1, 1, 0]);
-    assert_eq!(cluster.total(""), (4320.0, 24));
-    assert_eq!(cluster.total("offset 1m"), (4320.0, 0), "an unaligned query reads raw points");
-
-    // A late point, a repeated point, and a point with a greater value, each in the fourth window of the second day.
-    for (time_ms, value, total, blocks) in [(1, 5, 4325.0, 1), (0, 1, 4325.0, 0), (0, 3, 4327.0, 1)] {
-        cluster.write(tenant, samples(&[30 * HOUR_MS + time_ms], value)).await;
-        assert_eq!(cluster.total(""), (total, 15));
-        cluster.store.store.flush().await.unwrap();
-        assert_eq!(cluster.total(""), (total, 15));
-        assert_eq!(cluster.build(1).await, blocks);
-        cluster.store.store.compact().await.unwrap();
-        assert_eq!(cluster.total("").0, total);
-    }
-
-    let floor = nanos(START_MS + 36 * HOUR_MS);
-    let own = [(Signal::Metrics, [(Tenant::new(Resolution::Hour.default_tenant()), 0)].into())].into();
-    cluster
-        .store
-        .store
-        .raise_floors(Floors { everyone: [(Signal::Metrics, floor)].into(), own, version: 1 })
-        .await
-        .unwrap();
-    cluster.store.store.flush().await.unwrap();
-    cluster.store.store.compact().await.unwrap();
-    cluster.policy.floor_unix_nano = floor;
-    assert_eq!(cluster.total(""), (4327.0, 24));
-    assert_eq!(cluster.total("offset 1m"), (4327.0, 18));
-    assert_eq!(cluster.build(1).await, 0, "the remaining raw points do not replace a complete block");
 }
