@@ -5,7 +5,7 @@
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 
-use crate::analysis::statistics::{self, checkpoints, compute, fingerprints, series};
+use crate::analysis::statistics::{self, checkpoints, compute, counts, fingerprints, series};
 use crate::analysis::{self, errors, operations, patterns, similar};
 use crate::logql;
 use crate::logql::view::log_labels_bytes;
@@ -111,6 +111,7 @@ requests! {
     // Service statistics.
     Fingerprints(fingerprints::FingerprintsRequest) -> fingerprints::Fingerprints = fingerprints::leaf, fingerprints;
     Checkpoints(checkpoints::CheckpointsRequest) -> checkpoints::Checkpoints = checkpoints::leaf;
+    Counts(counts::CountsRequest) -> counts::Counts = counts::leaf, stored_counts;
     Compute(compute::ComputeRequest) -> statistics::Aggregates = compute::leaf;
     Stored(series::StoredRequest) -> series::StoredTotals = series::leaf;
 
@@ -170,7 +171,9 @@ impl LeafRequest {
             // Each set of shards would have its own vector index.
             Self::Similar(_) => Partitioning::None,
             // Versions depend on the set of shards, which must not vary with the number of idle cores.
-            Self::Versions(_) | Self::Fingerprints(_) | Self::Coverage(_) => Partitioning::None,
+            Self::Versions(_) | Self::Fingerprints(_) | Self::Counts(_) | Self::Coverage(_) => {
+                Partitioning::None
+            }
             Self::Catalog(_)
             | Self::Exemplars(_)
             | Self::Cardinality(_)
@@ -239,6 +242,7 @@ impl LeafReply {
             | Self::Operations(_)
             | Self::Fingerprints(_)
             | Self::Checkpoints(_)
+            | Self::Counts(_)
             | Self::TraceCount(_)
             | Self::Versions(_)
             | Self::Tenants(_) => 6 * wire_bytes,
@@ -251,6 +255,7 @@ impl LeafReply {
 pub struct LeafCaches {
     trace_vectors: analysis::VectorCache,
     fingerprints: fingerprints::FingerprintCache,
+    stored_counts: counts::CountCache,
     row_counts: rollup::RowCountCache,
 }
 

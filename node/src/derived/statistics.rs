@@ -15,6 +15,7 @@ use oteld_query::analysis::statistics::checkpoints::{
     Checkpoint, Checkpoints, CheckpointsRequest, due_times,
 };
 use oteld_query::analysis::statistics::compute::ComputeRequest;
+use oteld_query::analysis::statistics::counts::Counts;
 use oteld_query::analysis::statistics::fingerprints::{Fingerprints, FingerprintsRequest};
 use oteld_query::versions::{TenantsRequest, VersionsRequest};
 use oteld_query::{QueryError, QueryErrorKind};
@@ -25,6 +26,7 @@ use tokio::time::Instant;
 use tracing::warn;
 
 use super::DataAccess;
+use crate::cluster_view::ClusterView;
 use crate::jobs::ownership::Share;
 use crate::jobs::periodic::PeriodicJob;
 
@@ -41,6 +43,8 @@ const POINT_BYTES: usize = 1024;
 const ROUND_BUDGET: Duration = Duration::from_secs(10);
 /// The check of an older window is not stored if nothing changed. The window may have been compacted and tiered.
 const RECENT_NANOS: u64 = 3 * Window::NANOS;
+/// The interval at which the checkpoints of a window that still receives rows are verified, which reads its aggregates.
+const VERIFY_NANOS: u64 = 10 * Minute::NANOS;
 
 /// Counters of the task.
 #[derive(Debug, Default)]
@@ -53,10 +57,20 @@ pub struct StatisticsCounters {
 /// The time of the latest known check of each window, in Unix nanoseconds. It saves reading the checkpoints.
 type CheckTimes = BTreeMap<Window, u64>;
 
+/// What a front remembers between rounds.
+#[derive(Default)]
+pub(crate) struct Progress {
+    /// The checks of traces and of logs, by tenant.
+    checks: [BTreeMap<String, CheckTimes>; 2],
+    /// The number of data losses that the cluster had accepted before these checks.
+    losses: usize,
+}
+
 /// Keeps the stored service statistics of all tenants up to date.
 #[derive(Clone)]
 pub struct StatisticsWriter {
     pub data: DataAccess,
+    pub view: ClusterView,
     /// The time between rounds. Must be positive.
     pub interval: Duration,
     pub counters: Arc<StatisticsCounters>,
@@ -68,8 +82,7 @@ impl PeriodicJob for StatisticsWriter {
     const SUBJECT: &'static str = "service statistics";
     const FAILS_OVER_ON_ERRORS: bool = true;
 
-    /// The checks of traces and of logs, by tenant.
-    type Progress = [BTreeMap<String, CheckTimes>; 2];
+    type Progress = Progress;
 
     /// Rounds start soon after a minute becomes eligible.
     fn until_next_round(&self) -> Duration {
@@ -87,7 +100,11 @@ impl PeriodicJob for StatisticsWriter {
     }
 
     async fn round(&self, share: &Share, progress: &mut Self::Progress) -> Result<(), QueryError> {
-        let [traces, logs] = progress;
+        let losses = self.view.state().losses.len();
+        if losses != progress.losses {
+            *progress = Progress { losses, ..Progress::default() };
+        }
+        let [traces, logs] = &mut progress.checks;
         let outcome = self.update(share, Signal::Traces, traces).await;
         outcome.and(self.update(share, Signal::Logs, logs).await)
     }
@@ -142,7 +159,9 @@ impl StatisticsWriter {
                 && checks.get(&window) < Some(&due_unix_nano)
                 && share.has_period(&tenant.0, window.start_unix_nano())
             {
-                let checked = self.update_window(tenant, signal, window, due_unix_nano).await;
+                let verifies = now >= due_unix_nano
+                    || checks.get(&window).is_none_or(|time| time / VERIFY_NANOS != now / VERIFY_NANOS);
+                let checked = self.update_window(tenant, signal, window, due_unix_nano, verifies).await;
                 outcome = outcome.and(checked.map(|time| _ = checks.insert(window, time)));
                 count += 1;
                 if count >= 2 && Instant::now() > deadline {
@@ -154,20 +173,18 @@ impl StatisticsWriter {
     }
 
     /// Stores the outdated minutes of a window, unless it was checked just now, or completely after `due_unix_nano`.
-    /// Returns the time of its latest check.
+    /// Returns the time of its latest check. Unless `verifies` is set, it trusts the checkpoints.
     async fn update_window(
         &self,
         tenant: &Tenant,
         signal: Signal,
         window: Window,
         due_unix_nano: u64,
+        verifies: bool,
     ) -> Result<u64, QueryError> {
         let now = self.data.now_unix_nanos();
         let time_unix_nano = window.start_unix_nano()..window.end_unix_nano();
-        let checkpoints = self
-            .data
-            .query(tenant, CheckpointsRequest { signal, time_unix_nano: time_unix_nano.clone() })
-            .await?;
+        let checkpoints = self.checkpoints(tenant, signal, &time_unix_nano, verifies).await?;
         let last = checkpoints.windows.get(&window);
         let (last_check, was_complete) =
             last.map_or((0, false), |last| (last.checked_unix_nano(), last.is_complete()));
@@ -183,12 +200,13 @@ impl StatisticsWriter {
             return Ok(now);
         }
         let failure = self.store_outdated(tenant, signal, &outdated, &fingerprints, now).await?;
-        let is_complete = failure.is_none();
+        let added = outdated.iter().filter(|minute| !checkpoints.minutes.contains_key(minute));
+        let minutes = failure.is_none().then(|| checkpoints.minutes.len() + added.count());
         if let Some((minute, error)) = failure {
             // The older minutes are probably no better, and each attempt is a scan.
             self.count_skipped(tenant, signal, outdated.partition_point(|older| *older <= minute), &error);
         }
-        let checkpoint = Checkpoint::of_window(now, is_complete);
+        let checkpoint = Checkpoint::of_window(now, minutes);
         let checkpoints = Checkpoints { windows: [(window, checkpoint)].into(), ..Checkpoints::default() };
         self.write(tenant, checkpoints.to_rows(tenant, signal)).await.map(|()| checkpoint.checked_unix_nano())
     }
@@ -205,10 +223,7 @@ impl StatisticsWriter {
         if self.interval.is_zero() || time_unix_nano.end <= self.data.ingest.floor(tenant, Signal::Metrics) {
             return Ok(());
         }
-        let checkpoints = self
-            .data
-            .query(tenant, CheckpointsRequest { signal, time_unix_nano: time_unix_nano.clone() })
-            .await?;
+        let checkpoints = self.checkpoints(tenant, signal, &time_unix_nano, true).await?;
         let fingerprints = self.data.query(tenant, FingerprintsRequest { signal, time_unix_nano }).await?;
         let mut outdated = Vec::from_iter(checkpoints.outdated(&fingerprints));
         while let Some((minute, error)) =
@@ -221,6 +236,26 @@ impl StatisticsWriter {
             outdated.retain(|older| *older < minute);
         }
         Ok(())
+    }
+
+    /// Reads the checkpoints of a time range. If `verifies` is set, omits those that have outlived their aggregates.
+    async fn checkpoints(
+        &self,
+        tenant: &Tenant,
+        signal: Signal,
+        time_unix_nano: &Range<u64>,
+        verifies: bool,
+    ) -> Result<Checkpoints, QueryError> {
+        let request = CheckpointsRequest { signal, time_unix_nano: time_unix_nano.clone() };
+        let mut checkpoints = self.data.query(tenant, request).await?;
+        if verifies {
+            let counts = match checkpoints.counts_request(signal, time_unix_nano) {
+                Some(request) => self.data.query(tenant, request).await?,
+                None => Counts::default(),
+            };
+            checkpoints.verify(&counts, time_unix_nano);
+        }
+        Ok(checkpoints)
     }
 
     fn count_skipped(&self, tenant: &Tenant, signal: Signal, minutes: usize, error: &QueryError) {
@@ -241,8 +276,9 @@ impl StatisticsWriter {
         let mut chunks = Vec::from_iter(outdated.chunks(CHUNK_MINUTES));
         while let Some(minutes) = chunks.pop() {
             match self.store_minutes(tenant, signal, minutes).await {
-                Ok(()) => {
-                    let checkpoints = Checkpoints::of_minutes(minutes, fingerprints, checked_unix_nano);
+                Ok(counts) => {
+                    let checkpoints =
+                        Checkpoints::of_minutes(minutes, fingerprints, &counts, checked_unix_nano);
                     self.write(tenant, checkpoints.to_rows(tenant, signal)).await?;
                 }
                 Err(error) if !matches!(error.kind, QueryErrorKind::Limit | QueryErrorKind::Timeout) => {
@@ -255,12 +291,13 @@ impl StatisticsWriter {
         Ok(None)
     }
 
+    /// Computes and stores the aggregates of some minutes. Returns their counts.
     async fn store_minutes(
         &self,
         tenant: &Tenant,
         signal: Signal,
         minutes: &[Minute],
-    ) -> Result<(), QueryError> {
+    ) -> Result<Counts, QueryError> {
         let request = ComputeRequest { signal, minutes: minutes.iter().copied().collect(), by_minute: true };
         let aggregates = self.data.query(tenant, request).await?;
         if aggregates.0.len() > KEYS_MAX {
@@ -269,12 +306,13 @@ impl StatisticsWriter {
             );
             return Err(QueryError::new(QueryErrorKind::Limit, message));
         }
+        let counts = Counts::of(&aggregates);
         let mut rows = aggregates.into_rows(tenant).peekable();
         while rows.peek().is_some() {
             self.write(tenant, rows.by_ref().take(WRITE_POINTS).collect()).await?;
         }
         self.counters.minutes_stored.fetch_add(minutes.len() as u64, Ordering::Relaxed);
-        Ok(())
+        Ok(counts)
     }
 
     async fn write(&self, tenant: &Tenant, rows: Vec<MetricRow>) -> Result<(), QueryError> {

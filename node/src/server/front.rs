@@ -134,6 +134,7 @@ impl Front {
         let ruler = Ruler::new(config, local_front, data.clone(), receive.clone())?;
         let statistics = StatisticsWriter {
             data: data.clone(),
+            view: view.clone(),
             interval: config.statistics.interval,
             counters: Arc::default(),
         };

@@ -8,6 +8,7 @@ use oteld_api::services::{self as api, ServiceParameters};
 use oteld_query::QueryError;
 use oteld_query::analysis::statistics::checkpoints::{CheckpointsRequest, due_times, inner_windows};
 use oteld_query::analysis::statistics::compute::ComputeRequest;
+use oteld_query::analysis::statistics::counts::Counts;
 use oteld_query::analysis::statistics::fingerprints::FingerprintsRequest;
 use oteld_query::analysis::statistics::series::StoredRequest;
 use oteld_query::analysis::statistics::summary::{ServiceSummary, SpanTotals, Summary};
@@ -75,7 +76,12 @@ impl Reader<'_> {
         let signal = self.signal;
         let versions = self.query(VersionsRequest { signal, time_unix_nano: influencing(time) }).await?;
         let mut due = due_times(&versions);
-        let checkpoints = self.query(CheckpointsRequest { signal, time_unix_nano: time.clone() }).await?;
+        let mut checkpoints = self.query(CheckpointsRequest { signal, time_unix_nano: time.clone() }).await?;
+        let counts = match checkpoints.counts_request(signal, time) {
+            Some(request) => self.query(request).await?,
+            None => Counts::default(),
+        };
+        let lost = checkpoints.verify(&counts, time);
         due.retain(|window, due_unix_nano| {
             let checkpoint = checkpoints.windows.get(window);
             !checkpoint.is_some_and(|last| last.is_final(*due_unix_nano))
@@ -91,6 +97,16 @@ impl Reader<'_> {
                     checkpoints.outdated(&self.query(FingerprintsRequest { signal, time_unix_nano }).await?),
                 );
             }
+        }
+        let mut without_rows = lost.difference(&outdated);
+        if let Some(first) = without_rows.next() {
+            self.warnings.push(format!(
+                "counts may be too low: the stored statistics of {} minutes from {} on are incomplete, and no {} remain to \
+                 compute them again",
+                1 + without_rows.count(),
+                timestamp(first.start_unix_nano()),
+                signal.name(),
+            ));
         }
         Ok(outdated)
     }

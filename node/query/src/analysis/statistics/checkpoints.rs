@@ -1,7 +1,8 @@
 //! Checkpoints record which rows the stored aggregates cover, and decide which windows and minutes are out of date.
 //!
 //! They are points of one gauge in the tenant's metrics, so they are replicated, backed up and expired together with the
-//! aggregates. A checkpoint is written only after the aggregates that it describes are durable.
+//! aggregates. A checkpoint is written only after the aggregates that it describes are durable. They can be lost later, so
+//! it also records their [`Counts`], and readers [verify](Checkpoints::verify) it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{ControlFlow, Range};
@@ -10,6 +11,7 @@ use oteld_store::model::{MetricKind, MetricRow, Point, PointValue, Signal, Tenan
 use oteld_store::scan::{PointProjection, SourceVersion, ValueRef};
 use serde::{Deserialize, Serialize};
 
+use super::counts::{Counts, CountsRequest};
 use super::fingerprints::Fingerprints;
 use super::series::SCOPE;
 use super::{Minute, SECOND_NANOS, influencing};
@@ -24,6 +26,7 @@ const SIGNAL_LABEL: &str = "signal";
 const INTERVAL_LABEL: &str = "interval";
 const MINUTE: &str = "minute";
 const WINDOW: &str = "window";
+const COUNT: &str = "minute_count";
 
 /// A window is checked again until this long after its last write, which tolerates as much clock skew between nodes.
 const SETTLE_NANOS: u64 = 2 * Minute::NANOS;
@@ -37,14 +40,16 @@ const STATE_BITS: u32 = 31;
 const STATE_MASK: u64 = (1 << STATE_BITS) - 1;
 
 impl Checkpoint {
-    /// The state of a minute is its fingerprint. That of a window is 1 if all of its minutes are stored.
+    /// The state of a minute is its fingerprint. That of a window is 0 unless all of its minutes are stored, and then 1 more
+    /// than their number.
     fn new(checked_unix_nano: u64, state: u64) -> Self {
         Checkpoint((checked_unix_nano / SECOND_NANOS) << STATE_BITS | state & STATE_MASK)
     }
 
-    /// Creates the checkpoint of a window whose rows were read after `checked_unix_nano`.
-    pub fn of_window(checked_unix_nano: u64, is_complete: bool) -> Self {
-        Checkpoint::new(checked_unix_nano, is_complete.into())
+    /// Creates the checkpoint of a window whose rows were read after `checked_unix_nano`. If all of its minutes are stored,
+    /// `minutes` is the number of their checkpoints.
+    pub fn of_window(checked_unix_nano: u64, minutes: Option<usize>) -> Self {
+        Checkpoint::new(checked_unix_nano, minutes.map_or(0, |minutes| minutes as u64 + 1))
     }
 
     pub fn checked_unix_nano(self) -> u64 {
@@ -52,7 +57,7 @@ impl Checkpoint {
     }
 
     pub fn is_complete(self) -> bool {
-        self.0 & STATE_MASK == 1
+        self.0 & STATE_MASK > 0
     }
 
     /// Returns whether a window needs no further check, given its entry in [`due_times`].
@@ -115,9 +120,11 @@ pub struct CheckpointsRequest {
 pub struct Checkpoints {
     pub windows: BTreeMap<Window, Checkpoint>,
     pub minutes: BTreeMap<Minute, Checkpoint>,
+    /// The greatest [`Counts`] that were stored for each minute.
+    pub counts: BTreeMap<Minute, u64>,
 }
 
-fn keep_latest<K: Ord>(all: &mut BTreeMap<K, Checkpoint>, key: K, checkpoint: Checkpoint) {
+fn keep_latest<K: Ord, V: Copy + Ord>(all: &mut BTreeMap<K, V>, key: K, checkpoint: V) {
     all.entry(key).and_modify(|known| *known = checkpoint.max(*known)).or_insert(checkpoint);
 }
 
@@ -125,10 +132,39 @@ impl Merge for Checkpoints {
     fn merge(&mut self, other: Self) {
         other.windows.into_iter().for_each(|(window, more)| keep_latest(&mut self.windows, window, more));
         other.minutes.into_iter().for_each(|(minute, more)| keep_latest(&mut self.minutes, minute, more));
+        other.counts.into_iter().for_each(|(minute, more)| keep_latest(&mut self.counts, minute, more));
     }
 }
 
 impl Checkpoints {
+    /// Returns the request whose reply verifies the checkpoints of the minutes that start in a time range; `None` if none of
+    /// them has stored points.
+    pub fn counts_request(&self, signal: Signal, time_unix_nano: &Range<u64>) -> Option<CountsRequest> {
+        let request =
+            CountsRequest::covering(signal, self.counts_in(time_unix_nano).map(|(minute, _)| minute));
+        (!request.ranges.is_empty()).then_some(request)
+    }
+
+    fn counts_in(&self, time_unix_nano: &Range<u64>) -> impl Iterator<Item = (Minute, u64)> {
+        let counts = self.counts.iter().map(|(minute, count)| (*minute, *count));
+        counts.filter(|(minute, count)| *count > 0 && time_unix_nano.contains(&minute.start_unix_nano()))
+    }
+
+    /// Discards the checkpoints that have outlived their data, given the reply to [`Checkpoints::counts_request`]. Returns
+    /// the minutes that have lost aggregates.
+    pub fn verify(&mut self, stored: &Counts, time_unix_nano: &Range<u64>) -> BTreeSet<Minute> {
+        let lost = self.counts_in(time_unix_nano).filter(|(minute, count)| stored.get(*minute) < *count);
+        let lost: BTreeSet<Minute> = lost.map(|(minute, _)| minute).collect();
+        let Checkpoints { windows, minutes, counts } = self;
+        minutes.retain(|minute, _| counts.contains_key(minute) && !lost.contains(minute));
+        windows.retain(|window, checkpoint| {
+            let own = Minute::of(window.start_unix_nano())..Minute::of(window.end_unix_nano());
+            lost.range(own.clone()).next().is_none()
+                && minutes.range(own).count() as u64 + 1 >= checkpoint.0 & STATE_MASK
+        });
+        lost
+    }
+
     /// Returns the minutes that have rows, and whose aggregates are not stored for these rows.
     pub fn outdated(&self, Fingerprints(current): &Fingerprints) -> BTreeSet<Minute> {
         let is_stored = |minute, hash: u64| {
@@ -139,19 +175,30 @@ impl Checkpoints {
     }
 
     /// Creates the checkpoints of `minutes`, whose aggregates were computed after `fingerprints`.
-    pub fn of_minutes(minutes: &[Minute], fingerprints: &Fingerprints, checked_unix_nano: u64) -> Self {
+    pub fn of_minutes(
+        minutes: &[Minute],
+        fingerprints: &Fingerprints,
+        counts: &Counts,
+        checked_unix_nano: u64,
+    ) -> Self {
         let checkpoint = |minute: &Minute| {
             Some((*minute, Checkpoint::new(checked_unix_nano, fingerprints.0.get(minute)?.hash)))
         };
-        Checkpoints { minutes: minutes.iter().filter_map(checkpoint).collect(), windows: BTreeMap::new() }
+        let counts = minutes.iter().map(|minute| (*minute, counts.get(*minute))).collect();
+        Checkpoints {
+            minutes: minutes.iter().filter_map(checkpoint).collect(),
+            counts,
+            windows: BTreeMap::new(),
+        }
     }
 
     /// Converts the checkpoints to points. Like that of an aggregate, the time of a point is the end of its (first) minute.
     pub fn to_rows(&self, tenant: &Tenant, signal: Signal) -> Vec<MetricRow> {
         let windows =
-            self.windows.iter().map(|(window, of)| (WINDOW, Minute::of(window.start_unix_nano()), *of));
-        let minutes = self.minutes.iter().map(|(minute, of)| (MINUTE, *minute, *of));
-        let row = |(interval, minute, Checkpoint(bits)): (&str, Minute, Checkpoint)| {
+            self.windows.iter().map(|(window, of)| (WINDOW, Minute::of(window.start_unix_nano()), of.0));
+        let minutes = self.minutes.iter().map(|(minute, of)| (MINUTE, *minute, of.0));
+        let counts = self.counts.iter().map(|(minute, count)| (COUNT, *minute, *count));
+        let row = |(interval, minute, bits): (&str, Minute, u64)| {
             let labels = [(SIGNAL_LABEL, signal.name()), (INTERVAL_LABEL, interval)];
             let series = own_series(tenant, SCOPE, (METRIC, DESCRIPTION, MetricKind::Gauge), labels);
             let time_unix_nano = minute.end_unix_nano();
@@ -167,7 +214,7 @@ impl Checkpoints {
                 },
             }
         };
-        windows.chain(minutes).map(row).collect()
+        windows.chain(minutes).chain(counts).map(row).collect()
     }
 }
 
@@ -199,6 +246,7 @@ pub(crate) fn leaf(
                         Some(WINDOW) => {
                             keep_latest(&mut found.windows, minute.window(), Checkpoint(bits as u64))
                         }
+                        Some(COUNT) => keep_latest(&mut found.counts, minute, bits as u64),
                         _ => keep_latest(&mut found.minutes, minute, Checkpoint(bits as u64)),
                     }
                 }

@@ -9,6 +9,7 @@ pub mod compute;
 pub mod fingerprints;
 pub mod checkpoints;
 pub mod series;
+pub mod counts;
 pub mod summary;
 #[cfg(test)]
 mod tests;

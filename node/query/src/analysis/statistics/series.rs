@@ -31,6 +31,15 @@ pub const SPAN_CALLS: &str = "traces_spanmetrics_calls_total";
 pub const SPAN_DURATION: &str = "traces_spanmetrics_duration_milliseconds";
 
 impl Measure {
+    /// Returns the measures that are computed from a signal.
+    pub(super) fn of(signal: Signal) -> &'static [Measure] {
+        match signal {
+            Signal::Traces => &[Measure::Spans, Measure::Calls, Measure::ClientCalls, Measure::FailedCalls],
+            Signal::Logs => &[Measure::ErrorLogs],
+            Signal::Metrics => &[],
+        }
+    }
+
     /// Returns the names of a key's labels.
     fn label_names(self) -> &'static [&'static str] {
         match self {
@@ -41,7 +50,7 @@ impl Measure {
     }
 
     /// Returns the metrics of this measure. The first is the one that is read back.
-    fn metrics(self) -> &'static [Definition] {
+    pub(super) fn metrics(self) -> &'static [Definition] {
         match self {
             Measure::Spans => &[
                 (SPAN_DURATION, "Durations of spans in milliseconds.", NATIVE),
@@ -65,6 +74,11 @@ impl Measure {
             }
         }
     }
+}
+
+/// Returns the names of all metrics that are computed from a signal.
+pub(super) fn metric_names(signal: Signal) -> Vec<&'static str> {
+    Measure::of(signal).iter().flat_map(|measure| measure.metrics()).map(|metric| metric.0).collect()
 }
 
 impl Aggregates {

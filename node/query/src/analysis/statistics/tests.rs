@@ -10,6 +10,7 @@ use proptest::prelude::*;
 use super::super::tests::{in_memory, log, run, stream};
 use super::checkpoints::{Checkpoint, Checkpoints, CheckpointsRequest, due_times};
 use super::compute::ComputeRequest;
+use super::counts::Counts;
 use super::fingerprints::{Fingerprints, FingerprintsRequest};
 use super::series::StoredRequest;
 use super::summary::Summary;
@@ -144,13 +145,15 @@ proptest! {
             spans.add(&tenant, Shard(0), Rows::Traces(delivery.to_vec()));
             let current = fingerprints(&spans);
             let outdated = checkpoints.outdated(&current);
-            for (key, minutes) in compute(&spans, signal, outdated.clone(), true).0 {
+            let computed = compute(&spans, signal, outdated.clone(), true);
+            let counts = Counts::of(&computed);
+            for (key, minutes) in computed.0 {
                 for (minute, new) in minutes {
                     let old = stored.0.entry(key.clone()).or_default().insert(minute, new.clone());
                     prop_assert!(old.is_none_or(|old| old.count <= new.count), "the store keeps the highest count");
                 }
             }
-            let new = Checkpoints::of_minutes(&Vec::from_iter(outdated), &current, seconds * SECOND_NANOS);
+            let new = Checkpoints::of_minutes(&Vec::from_iter(outdated), &current, &counts, seconds * SECOND_NANOS);
             let points = in_memory([Rows::Metrics(new.to_rows(&tenant, signal))]);
             checkpoints.merge(run(&points, CheckpointsRequest { signal, time_unix_nano: TIME }));
             prop_assert!(checkpoints.outdated(&current).is_empty());
@@ -161,6 +164,51 @@ proptest! {
         let points = in_memory([Rows::Metrics(stored.into_rows(&tenant).collect())]);
         let read = run(&points, StoredRequest { signal, minutes: minutes(), except, rolled_up: None }).0;
         prop_assert_eq!(Summary::of(&read), Summary::of(&expected));
+    }
+
+    /// Loses some points of the aggregates and checkpoints, or reverts them to those from before a late delivery.
+    #[test]
+    fn checkpoints_never_outlive_their_aggregates(seed: u64, rarity in 2..200_u64) {
+        let random = Random::from_seed(seed);
+        let tenant = Tenant::default();
+        let signal = Signal::Traces;
+        let rows = random_spans(&random, 12);
+        let points = |aggregates: Aggregates| {
+            BTreeMap::from_iter(aggregates.into_rows(&tenant).map(|row| ((row.series.id, row.point.time_unix_nano), row)))
+        };
+        let early = in_memory([Rows::Traces(rows.iter().step_by(2).cloned().collect())]);
+        let early = points(compute(&early, signal, all_minutes(), true));
+        let spans = in_memory([Rows::Traces(rows)]);
+        let current = fingerprints(&spans);
+        let minutes = Vec::from_iter(Checkpoints::default().outdated(&current));
+        let aggregates = compute(&spans, signal, all_minutes(), true);
+        let mut written = Checkpoints::of_minutes(&minutes, &current, &Counts::of(&aggregates), SECOND_NANOS);
+        for same in minutes.chunk_by(|a, b| a.window() == b.window()) {
+            written.windows.insert(same[0].window(), Checkpoint::of_window(SECOND_NANOS, Some(same.len())));
+        }
+
+        let mut kept = written.to_rows(&tenant, signal);
+        kept.retain(|_| random.in_range(0..rarity) > 0);
+        let has_all_checkpoints = kept.len() == written.to_rows(&tenant, signal).len();
+        let mut damaged = BTreeSet::new();
+        for (key, row) in points(aggregates) {
+            let left = if random.in_range(0..rarity) > 0 { Some(&row) } else { early.get(&key) };
+            if left.is_none_or(|left| left.point != row.point) {
+                damaged.insert(Minute::of(key.1 - 1));
+            }
+            kept.extend(left.cloned());
+        }
+        let stored = in_memory([Rows::Metrics(kept)]);
+        let mut checkpoints = run(&stored, CheckpointsRequest { signal, time_unix_nano: TIME });
+        let counts = checkpoints.counts_request(signal, &TIME).map(|request| run(&stored, request));
+        let lost = checkpoints.verify(&counts.unwrap_or_default(), &TIME);
+        let outdated = checkpoints.outdated(&current);
+        prop_assert!(outdated.is_superset(&damaged) && damaged.is_superset(&lost));
+        prop_assert!(outdated.iter().all(|minute| !checkpoints.windows.contains_key(&minute.window())));
+        if has_all_checkpoints {
+            prop_assert_eq!((&lost, &outdated), (&damaged, &damaged));
+            prop_assert_eq!(checkpoints.windows == written.windows, damaged.is_empty());
+        }
     }
 }
 
@@ -196,7 +244,7 @@ fn window_is_due_after_closing_and_late_writes() {
     assert_eq!(due(&[[10, 110, 500], [130, 140, 141]]), [502, 502], "late parents");
     assert_eq!(due(&[[10, 730, 731], [370, 380, 381]]), [733, 383, 733], "a wide memtable bucket");
     assert!(
-        Checkpoint::of_window(at(2), false) > Checkpoint::of_window(at(1), true),
+        Checkpoint::of_window(at(2), None) > Checkpoint::of_window(at(1), Some(120)),
         "the latest check wins"
     );
 }
