@@ -5,8 +5,8 @@
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 
-use crate::analysis::statistics::{self, checkpoints, compute, counts, fingerprints, series};
-use crate::analysis::{self, errors, operations, patterns, similar};
+use crate::analysis::statistics::{self, checkpoints, compute, counts, fingerprints, overflow, series};
+use crate::analysis::{self, admission, errors, operations, patterns, similar};
 use crate::logql;
 use crate::logql::view::log_labels_bytes;
 use crate::promql::{self, rollup};
@@ -113,6 +113,8 @@ requests! {
     Checkpoints(checkpoints::CheckpointsRequest) -> checkpoints::Checkpoints = checkpoints::leaf;
     Counts(counts::CountsRequest) -> counts::Counts = counts::leaf, stored_counts;
     Compute(compute::ComputeRequest) -> statistics::Aggregates = compute::leaf;
+    StoredNames(overflow::StoredNamesRequest) -> admission::AdmittedNames = overflow::stored_names;
+    FirstNames(overflow::FirstNamesRequest) -> overflow::FirstNames = overflow::first_names;
     Stored(series::StoredRequest) -> series::StoredTotals = series::leaf;
 
     // Sampling.
@@ -166,6 +168,7 @@ impl LeafRequest {
             | Self::Errors(_)
             | Self::Operations(_)
             | Self::Compute(_)
+            | Self::FirstNames(_)
             | Self::Stored(_)
             | Self::TraceCount(_) => Partitioning::ByShard,
             // Each set of shards would have its own vector index.
@@ -180,6 +183,7 @@ impl LeafRequest {
             | Self::Rollups(_)
             | Self::LogStreams(_)
             | Self::Checkpoints(_)
+            | Self::StoredNames(_)
             | Self::Retained(_)
             | Self::Tenants(_) => Partitioning::None,
         }
@@ -235,6 +239,7 @@ impl LeafReply {
             Self::Compute(aggregates) | Self::Stored(series::StoredTotals(aggregates)) => {
                 2 * aggregates.memory_bytes()
             }
+            Self::StoredNames(names) => 2 * names.memory_bytes(),
             Self::Rollups(_) | Self::Retained(_) => 3 * wire_bytes,
             Self::Coverage(_)
             | Self::Errors(_)
@@ -243,6 +248,7 @@ impl LeafReply {
             | Self::Fingerprints(_)
             | Self::Checkpoints(_)
             | Self::Counts(_)
+            | Self::FirstNames(_)
             | Self::TraceCount(_)
             | Self::Versions(_)
             | Self::Tenants(_) => 6 * wire_bytes,

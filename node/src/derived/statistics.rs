@@ -10,13 +10,15 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use oteld_query::analysis::statistics::Minute;
+use oteld_query::analysis::admission::OVERFLOW;
 use oteld_query::analysis::statistics::checkpoints::{
     Checkpoint, Checkpoints, CheckpointsRequest, due_times,
 };
 use oteld_query::analysis::statistics::compute::ComputeRequest;
 use oteld_query::analysis::statistics::counts::Counts;
 use oteld_query::analysis::statistics::fingerprints::{Fingerprints, FingerprintsRequest};
+use oteld_query::analysis::statistics::overflow::{FirstNamesRequest, StoredNamesRequest};
+use oteld_query::analysis::statistics::{Aggregates, Minute};
 use oteld_query::versions::{TenantsRequest, VersionsRequest};
 use oteld_query::{QueryError, QueryErrorKind};
 use oteld_rpc::jobs::Job;
@@ -34,8 +36,6 @@ use crate::jobs::periodic::PeriodicJob;
 const EXPORT_DELAY_NANOS: u64 = 10_000_000_000;
 /// Number of minutes that one request aggregates, unless that exceeds a query limit.
 const CHUNK_MINUTES: usize = 30;
-/// A minute with more aggregates is not stored. Ids in span names would otherwise flood the tenant's metrics.
-const KEYS_MAX: usize = 10_000;
 /// Number of points per write, and an estimate of the size of each in bytes.
 const WRITE_POINTS: usize = 4096;
 const POINT_BYTES: usize = 1024;
@@ -273,7 +273,10 @@ impl StatisticsWriter {
         fingerprints: &Fingerprints,
         checked_unix_nano: u64,
     ) -> Result<Option<(Minute, QueryError)>, QueryError> {
-        let mut chunks = Vec::from_iter(outdated.chunks(CHUNK_MINUTES));
+        let mut chunks = Vec::new();
+        for of_window in outdated.chunk_by(|a, b| a.window() == b.window()) {
+            chunks.extend(of_window.chunks(CHUNK_MINUTES));
+        }
         while let Some(minutes) = chunks.pop() {
             match self.store_minutes(tenant, signal, minutes).await {
                 Ok(counts) => {
@@ -291,21 +294,14 @@ impl StatisticsWriter {
         Ok(None)
     }
 
-    /// Computes and stores the aggregates of some minutes. Returns their counts.
+    /// Computes and stores the aggregates of some minutes of one window. Returns their counts.
     async fn store_minutes(
         &self,
         tenant: &Tenant,
         signal: Signal,
         minutes: &[Minute],
     ) -> Result<Counts, QueryError> {
-        let request = ComputeRequest { signal, minutes: minutes.iter().copied().collect(), by_minute: true };
-        let aggregates = self.data.query(tenant, request).await?;
-        if aggregates.0.len() > KEYS_MAX {
-            let message = format!(
-                "a minute has more than {KEYS_MAX} operations and dependencies: keep ids out of span names"
-            );
-            return Err(QueryError::new(QueryErrorKind::Limit, message));
-        }
+        let aggregates = self.compute(tenant, signal, minutes).await?;
         let counts = Counts::of(&aggregates);
         let mut rows = aggregates.into_rows(tenant).peekable();
         while rows.peek().is_some() {
@@ -313,6 +309,38 @@ impl StatisticsWriter {
         }
         self.counters.minutes_stored.fetch_add(minutes.len() as u64, Ordering::Relaxed);
         Ok(counts)
+    }
+
+    /// Computes the aggregates of some minutes of one window, within the limits on its services and span names.
+    async fn compute(
+        &self,
+        tenant: &Tenant,
+        signal: Signal,
+        minutes: &[Minute],
+    ) -> Result<Aggregates, QueryError> {
+        let mut names =
+            self.data.query(tenant, StoredNamesRequest { signal, window: minutes[0].window() }).await?;
+        let minutes = minutes.iter().copied().collect();
+        let request = ComputeRequest { signal, minutes, by_minute: true, names: names.clone() };
+        let aggregates = self.data.query(tenant, request.clone()).await?;
+        if aggregates.fit(&names) {
+            return Ok(aggregates);
+        }
+        drop(aggregates);
+
+        // A limit is reached in these minutes, so all scans must be told which names get the remaining room.
+        self.data.query(tenant, FirstNamesRequest(request.clone())).await?.admit(&mut names);
+        let aggregates = self.data.query(tenant, ComputeRequest { names: names.frozen(), ..request }).await?;
+        if !aggregates.fit(&names) {
+            let message =
+                format!("late rows of tenant {} arrived while its names were being selected", tenant.0);
+            return Err(QueryError::new(QueryErrorKind::Unavailable, message));
+        }
+        if aggregates.has_overflow() {
+            let signal = signal.name();
+            warn!(tenant = %tenant.0, signal, "too many span names or services: counting the others as {OVERFLOW}");
+        }
+        Ok(aggregates)
     }
 
     async fn write(&self, tenant: &Tenant, rows: Vec<MetricRow>) -> Result<(), QueryError> {

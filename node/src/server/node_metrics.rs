@@ -348,7 +348,7 @@ fn front_metrics(front: &Front, metrics: &mut Vec<Metric>) {
 fn add_derived(front: &Front, metrics: &mut Vec<Metric>) {
     let StatisticsCounters { minutes_stored, minutes_skipped, failures } = &*front.statistics.counters;
     let help =
-        "Minutes of service statistics that this front stored, or skipped because of their cardinality.";
+        "Minutes of service statistics that this front stored, or skipped because they exceed a query limit.";
     for (result, minutes) in [("stored", minutes_stored), ("skipped", minutes_skipped)] {
         let minutes = minutes.load(Ordering::Relaxed);
         metrics.push(

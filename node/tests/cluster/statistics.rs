@@ -260,3 +260,46 @@ async fn a_cached_result_includes_late_data_that_another_front_acknowledged() {
     write(4).await;
     assert_points(3).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn ids_in_span_names_limit_only_their_own_service() {
+    let mut cluster = Cluster::prepare();
+    for node in cluster.nodes_mut() {
+        node.configure("statistics: { interval: 1s }");
+        node.start();
+    }
+    cluster.all_ready().await;
+    let front = cluster.front(1);
+    let start = (now() / HOUR - 8) * HOUR;
+    front.store(&span("shop", 1, 1, start + 50 * SECOND), Way::Grpc).await;
+
+    // The name of a span has its id. The second delivery is late, and has earlier spans.
+    for (deliveries, start) in [(1, start + 30 * SECOND), (2, start)] {
+        for trace in 7 * deliveries..7 * deliveries + 7 {
+            let ids = (0..1500).map(|index| (trace * 1500 + index, start + index));
+            front.store(&spans("careless", trace.into(), ids), Way::Grpc).await;
+        }
+        until("the totals are stored", async || {
+            let sum = |service| {
+                format!("round(sum(increase(traces_spanmetrics_calls_total{{service='{service}'}}[12h])))")
+            };
+            let found = [
+                front.prometheus_value(&sum("shop")).await?,
+                front.prometheus_value(&sum("careless")).await?,
+            ];
+            if found == [1.0, 10_500.0 * deliveries as f64] { Ok(()) } else { Err(format!("{found:?}")) }
+        })
+        .await;
+    }
+    let names = "count(increase(traces_spanmetrics_calls_total{service='careless'}[12h]))";
+    assert_eq!(front.prometheus_value(names).await, Ok(1001.0));
+    let url = format!("{}/api/v1/services/stats?start=12h&service=careless", front.query);
+    let body: Value =
+        serde_json::from_str(&front.http.get(url).send().await.unwrap().text().await.unwrap()).unwrap();
+    let service = &body["services"][0];
+    assert_eq!(
+        [&service["spans"]["count"], &service["operations"][0]["name"]],
+        [&json!(21_000), &json!("__overflow__")]
+    );
+    assert!(body["warnings"][0].as_str().unwrap().contains("too many span names"), "{}", body["warnings"]);
+}

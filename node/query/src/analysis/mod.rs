@@ -8,6 +8,7 @@ mod mask;
 mod drain;
 pub mod patterns;
 pub mod errors;
+pub mod admission;
 pub(crate) mod trace;
 pub mod breakdown;
 mod vector;

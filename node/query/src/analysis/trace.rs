@@ -3,16 +3,16 @@
 use std::fmt;
 use std::ops::Range;
 
-use foldhash::HashSet;
+use foldhash::{HashMap, HashSet};
 use oteld_store::model::{Signal, SpanRow};
 use oteld_store::scan::{
-    ColumnBatch, Deduplication, Field, Flow, Phase, Predicate, Projection, Scalar, ScanBudget, ScanError,
-    ScanRequest,
+    ColumnBatch, Deduplication, Field, Flow, MemoryReservation, Phase, Predicate, Projection, Scalar,
+    ScanBudget, ScanError, ScanRequest,
 };
 use oteld_types::sampling::TraceState;
 use serde::{Deserialize, Serialize};
-use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
+use super::admission::{AdmittedNames, OVERFLOW, escape, hashes};
 use super::errors::STATUS_ERROR;
 use crate::text::scalar_text;
 use crate::traceql::stream_fields::{StreamField, StreamFields};
@@ -59,6 +59,8 @@ pub struct TraceOverview {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct OperationId {
     pub number: u32,
+    /// The number of the service's first operation, if the operations are [limited](Operations::limited).
+    pub service_number: u32,
     pub hash: u64,
     pub service_hash: u64,
 }
@@ -67,22 +69,41 @@ pub(crate) struct OperationId {
 pub(crate) struct Operations<'a> {
     names: Groups<'a>,
     ids: Vec<OperationId>,
+    limit: Option<NameLimit<'a>>,
+}
+
+struct NameLimit<'a> {
+    admitted: AdmittedNames,
+    /// The number of each service's first operation, by the hash of the service; `None` stands for the overflow.
+    services: HashMap<Option<u64>, u32>,
+    memory: MemoryReservation<'a>,
 }
 
 impl<'a> Operations<'a> {
     pub(crate) fn new(budget: &'a ScanBudget) -> Self {
-        Operations { names: Groups::new(budget), ids: Vec::new() }
+        Operations { names: Groups::new(budget), ids: Vec::new(), limit: None }
+    }
+
+    /// Same as [`Operations::new`], with bounded memory: the operations that `admitted` has no room for share the number of
+    /// an [`OVERFLOW`] name. They keep their own hashes.
+    pub(crate) fn limited(budget: &'a ScanBudget, admitted: AdmittedNames) -> Self {
+        let limit = NameLimit { admitted, services: HashMap::default(), memory: budget.reservation() };
+        Operations { limit: Some(limit), ..Operations::new(budget) }
+    }
+
+    /// Same as [`Operations::limited`], for a query that needs no names.
+    pub(crate) fn anonymous(budget: &'a ScanBudget) -> Self {
+        Operations::limited(budget, AdmittedNames::default().frozen())
     }
 
     fn intern(&mut self, service: &str, name: &str) -> Result<OperationId, ScanError> {
-        let number = self.names.id(|key| [service, name].into_iter().for_each(|field| key.push(field)))?;
+        if let Some(limit) = &mut self.limit {
+            return limit.intern(&mut self.names, escape(service), escape(name));
+        }
+        let number = number_of(&mut self.names, service, name)?;
         if number as usize == self.ids.len() {
-            let service_hash = xxh3_64(service.as_bytes());
-            self.ids.push(OperationId {
-                number,
-                hash: xxh3_64_with_seed(name.as_bytes(), service_hash),
-                service_hash,
-            });
+            let (service_hash, hash) = hashes(service, name);
+            self.ids.push(OperationId { number, service_number: number, hash, service_hash });
         }
         Ok(self.ids[number as usize])
     }
@@ -96,6 +117,28 @@ impl<'a> Operations<'a> {
         let (service, name) = self.names(number);
         Operation { service: service.to_owned(), name: name.to_owned() }
     }
+}
+
+impl NameLimit<'_> {
+    fn intern(
+        &mut self,
+        names: &mut Groups<'_>,
+        service: &str,
+        name: &str,
+    ) -> Result<OperationId, ScanError> {
+        let (service_hash, hash) = hashes(service, name);
+        let has_name = self.admitted.admit_name((service_hash, hash));
+        let has_service = has_name || self.admitted.admit_service(service_hash);
+        let service = if has_service { service } else { OVERFLOW };
+        let number = number_of(names, service, if has_name { name } else { OVERFLOW })?;
+        let service_number = *self.services.entry(has_service.then_some(service_hash)).or_insert(number);
+        self.memory.resize(self.admitted.memory_bytes())?;
+        Ok(OperationId { number, service_number, hash, service_hash })
+    }
+}
+
+fn number_of(names: &mut Groups<'_>, service: &str, name: &str) -> Result<u32, ScanError> {
+    names.id(|key| [service, name].into_iter().for_each(|field| key.push(field)))
 }
 
 #[derive(Clone, Copy, Debug)]

@@ -47,7 +47,7 @@ impl Merge for TraceCount {
 pub(crate) fn count(context: &LeafContext<'_>, request: &CountRequest) -> Result<TraceCount, QueryError> {
     let time = &request.time_unix_nano;
     let mut count = 0;
-    scan_traces(context, time.clone(), None, &mut Operations::new(context.budget), &mut |trace| {
+    scan_traces(context, time.clone(), None, &mut Operations::anonymous(context.budget), &mut |trace| {
         count += u64::from(time.contains(&trace.start()));
         Ok(())
     })?;

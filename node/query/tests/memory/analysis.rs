@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use oteld_query::analysis::admission::AdmittedNames;
 use oteld_query::analysis::errors::ErrorsRequest;
 use oteld_query::analysis::operations::OperationsRequest;
 use oteld_query::analysis::patterns::PatternsRequest;
@@ -9,6 +10,7 @@ use oteld_query::analysis::similar::{SimilarRequest, embed};
 use oteld_query::analysis::statistics::Minute;
 use oteld_query::analysis::statistics::compute::ComputeRequest;
 use oteld_query::analysis::statistics::fingerprints::FingerprintsRequest;
+use oteld_query::analysis::statistics::overflow::FirstNamesRequest;
 use oteld_query::sampling::SelectRequest;
 use oteld_query::{Limits, Merge, QueryError, Request};
 use oteld_store::model::{Rows, Shard, Signal, Window};
@@ -56,9 +58,9 @@ async fn profiles_statistics_and_similar_traces_are_charged() {
         run(&mut harness, OperationsRequest { time_unix_nano: TIME }, |profile, _| Ok(profile));
         let signal = Signal::Traces;
         let minutes = (Minute::of(TIME.start).0..Minute::of(TIME.end).0).map(Minute).collect();
-        run(&mut harness, ComputeRequest { signal, minutes, by_minute: true }, |aggregates, _| {
-            Ok(aggregates)
-        });
+        let request = ComputeRequest { signal, minutes, by_minute: true, names: AdmittedNames::default() };
+        run(&mut harness, request.clone(), |aggregates, _| Ok(aggregates));
+        run(&mut harness, FirstNamesRequest(request), |names, _| Ok(names));
         run(&mut harness, FingerprintsRequest { signal, time_unix_nano: TIME }, |fingerprints, _| {
             Ok(fingerprints)
         });

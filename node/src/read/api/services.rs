@@ -1,11 +1,12 @@
 //! The endpoint for service statistics. It adds the stored aggregates to those of the minutes that are not stored yet.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
 use oteld_api::services::{self as api, ServiceParameters};
 use oteld_query::QueryError;
+use oteld_query::analysis::admission::{AdmittedNames, OVERFLOW};
 use oteld_query::analysis::statistics::checkpoints::{CheckpointsRequest, due_times, inner_windows};
 use oteld_query::analysis::statistics::compute::ComputeRequest;
 use oteld_query::analysis::statistics::counts::Counts;
@@ -132,7 +133,10 @@ impl Reader<'_> {
         let mut totals =
             self.query(StoredRequest { signal, minutes, except: outdated.clone(), rolled_up }).await?.0;
         if scanned > 0 {
-            totals.merge(self.query(ComputeRequest { signal, minutes: outdated, by_minute: false }).await?);
+            let names = AdmittedNames::default();
+            totals.merge(
+                self.query(ComputeRequest { signal, minutes: outdated, by_minute: false, names }).await?,
+            );
         }
         Ok((totals, scanned))
     }
@@ -150,7 +154,7 @@ pub(super) async fn statistics(ApiRequest(context, parameters): ApiRequest<Servi
     let mut logs = reader(Signal::Logs);
     let ((mut totals, span_minutes), (of_logs, log_minutes)) =
         tokio::try_join!(traces.totals(&time), logs.totals(&time))?;
-    let warnings = Vec::from_iter(BTreeSet::from_iter([traces.warnings, logs.warnings].concat()));
+    let mut warnings = Vec::from_iter(BTreeSet::from_iter([traces.warnings, logs.warnings].concat()));
     let held = [traces.budgets, logs.budgets];
     let budget = context.state.leaf_client.budget(&context.tenant);
     // The part of the last minute that is still in the future would lower the rates.
@@ -159,7 +163,9 @@ pub(super) async fn statistics(ApiRequest(context, parameters): ApiRequest<Servi
     let seconds = (elapsed_end - time.start) as f64 / 1e9;
     let render = move || {
         totals.merge(of_logs);
+        totals.fold_rare_names();
         let Summary { mut services, mut dependencies } = Summary::of(&totals);
+        warnings.extend(overflow_warnings(&services, parameters.service.as_deref()));
         if let Some(only) = &parameters.service {
             services.retain(|name, _| name == only);
             dependencies.retain(|(client, server), _| client == only || server == only);
@@ -191,6 +197,25 @@ pub(super) async fn statistics(ApiRequest(context, parameters): ApiRequest<Servi
         response
     };
     Ok(context.state.env.tasks.blocking(render).await?)
+}
+
+/// Returns a warning for each limit that makes counts of the response inexact. Only a `selected` service lists operations.
+fn overflow_warnings(services: &BTreeMap<String, ServiceSummary>, selected: Option<&str>) -> Vec<String> {
+    let has_overflow = |service: &ServiceSummary| service.operations.keys().any(|(name, _)| name == OVERFLOW);
+    let mut warnings = Vec::new();
+    if services.contains_key(OVERFLOW) {
+        warnings.push(format!(
+            "there are too many services: some of their spans and logs are counted as {OVERFLOW}. Keep ids out of \
+             service names"
+        ));
+    }
+    if selected.and_then(|name| services.get(name)).is_some_and(has_overflow) {
+        warnings.push(format!(
+            "there are too many span names: some spans are counted as {OVERFLOW} instead of their operation. Keep ids \
+             out of span names"
+        ));
+    }
+    warnings
 }
 
 fn service(name: String, summary: ServiceSummary, seconds: f64, operations_max: usize) -> api::Service {

@@ -1,5 +1,6 @@
 //! Computes aggregates from deduplicated spans and log records.
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
@@ -9,6 +10,7 @@ use oteld_store::model::Signal;
 use oteld_store::scan::{MemoryReservation, ScanError};
 use serde::{Deserialize, Serialize};
 
+use super::super::admission::{AdmittedNames, OVERFLOW, escape, hashes};
 use super::super::errors::error_logs;
 use super::super::trace::{Operations, TimedSpan, Trace, scan_traces};
 use super::{Aggregates, DELAY_NANOS, Distribution, Key, Measure, Minute, SKEW_NANOS, reach};
@@ -20,7 +22,7 @@ use crate::vectorized::{Distinct, Groups};
 use crate::{LeafContext, QueryError, QueryErrorKind};
 
 /// The client of a call that a server span without a parent received, as in Tempo's service graph.
-const EXTERNAL_CLIENT: &str = "user";
+pub(super) const EXTERNAL_CLIENT: &str = "user";
 const KIND_SERVER: u8 = 2;
 
 /// A request for the aggregates of some minutes of traces or logs.
@@ -30,11 +32,13 @@ pub struct ComputeRequest {
     pub minutes: BTreeSet<Minute>,
     /// If not set, the reply has the totals of all minutes.
     pub by_minute: bool,
+    /// The names that are counted individually. Each scan adds those that it finds first, until there is no room.
+    pub names: AdmittedNames,
 }
 
 impl ComputeRequest {
     /// Returns the time ranges to scan. Each is within a window, and covers the requested minutes in that window.
-    fn ranges(&self) -> Vec<Range<u64>> {
+    pub(super) fn ranges(&self) -> Vec<Range<u64>> {
         let windows = self.minutes.iter().chunk_by(|minute| minute.window());
         let bounds = windows.into_iter().filter_map(|(_, minutes)| minutes.minmax().into_option());
         bounds.map(|(first, last)| first.start_unix_nano()..last.end_unix_nano()).collect()
@@ -42,7 +46,7 @@ impl ComputeRequest {
 
     /// Returns the minute of the reply that counts an event; `None` if the event is not requested from this scan.
     #[inline]
-    fn minute_of(&self, scanned: &Range<u64>, time_unix_nano: u64) -> Option<Minute> {
+    pub(super) fn minute_of(&self, scanned: &Range<u64>, time_unix_nano: u64) -> Option<Minute> {
         let minute = Minute::of(time_unix_nano);
         let is_requested = scanned.contains(&time_unix_nano) && self.minutes.contains(&minute);
         is_requested.then_some(if self.by_minute { minute } else { Minute::default() })
@@ -76,11 +80,10 @@ impl SpanCollector<'_> {
     fn add(&mut self, trace: &Trace, minute_of: impl Fn(u64) -> Option<Minute>) -> Result<(), ScanError> {
         for (span, parent) in trace.spans.iter().zip(&trace.parents) {
             let Some(minute) = minute_of(span.start) else { continue };
-            let server = span.operation.number;
             let kind = span.kind;
             let status = span.status;
             self.record(
-                Subject::Span { operation: server, kind, status },
+                Subject::Span { operation: span.operation.number, kind, status },
                 minute,
                 span.duration(),
                 span.weight,
@@ -95,8 +98,8 @@ impl SpanCollector<'_> {
             };
             let call = |measure| Subject::Call {
                 measure,
-                client: caller.map(|parent| parent.operation.number),
-                server,
+                client: caller.map(|parent| parent.operation.service_number),
+                server: span.operation.service_number,
             };
             // With consistent sampling, both spans are stored whenever the less probable one is.
             let weight = caller.map_or(span.weight, |parent| parent.weight.max(span.weight));
@@ -143,14 +146,18 @@ pub(crate) fn leaf(context: &LeafContext<'_>, request: &ComputeRequest) -> Resul
     }
 }
 
+/// Extends a time range to the spans that can be the parents of its calls.
+pub(super) fn with_parents(time_unix_nano: &Range<u64>) -> Range<u64> {
+    time_unix_nano.start.saturating_sub(DELAY_NANOS)..time_unix_nano.end.saturating_add(SKEW_NANOS)
+}
+
 fn aggregate_spans(context: &LeafContext<'_>, request: &ComputeRequest) -> Result<Aggregates, QueryError> {
     let budget = context.budget;
-    let mut operations = Operations::new(context.budget);
+    let mut operations = Operations::limited(budget, request.names.clone());
     let mut collector =
         SpanCollector { distributions: HashMap::default(), bytes: 0, memory: budget.reservation() };
     for time in request.ranges() {
-        let with_parents = time.start.saturating_sub(DELAY_NANOS)..time.end.saturating_add(SKEW_NANOS);
-        scan_traces(context, with_parents, None, &mut operations, &mut |trace| {
+        scan_traces(context, with_parents(&time), None, &mut operations, &mut |trace| {
             Ok(collector.add(trace, |start| request.minute_of(&time, start))?)
         })?;
     }
@@ -171,6 +178,7 @@ fn count_error_logs(context: &LeafContext<'_>, request: &ComputeRequest) -> Resu
     let budget = context.budget;
     let streams = StreamFields::default();
     let mut services = Groups::new(budget);
+    let admitted = RefCell::new(request.names.clone());
     let mut counts = HashMap::<(u32, Minute), u64>::default();
     for time in request.ranges() {
         scan_lines(
@@ -182,7 +190,15 @@ fn count_error_logs(context: &LeafContext<'_>, request: &ComputeRequest) -> Resu
                 let names = streams.read(batch, StreamField::Service)?;
                 let before = counts.len();
                 let distinct = Distinct::new(batch.len(), [&names]);
-                let ids = services.assign(distinct, |row, key| key.push(&scalar_text(names.get(row))))?;
+                let ids = services.assign(distinct, |row, key| {
+                    let name = scalar_text(names.get(row));
+                    let name = escape(&name);
+                    key.push(if admitted.borrow_mut().admit_service(hashes(name, "").0) {
+                        name
+                    } else {
+                        OVERFLOW
+                    });
+                })?;
                 for (service, event_time) in ids.into_vec().into_iter().zip(batch.times()?.iter()) {
                     if let Some(minute) = request.minute_of(&time, *event_time) {
                         *counts.entry((service, minute)).or_default() += 1;
@@ -205,22 +221,28 @@ fn count_error_logs(context: &LeafContext<'_>, request: &ComputeRequest) -> Resu
 
 impl Aggregates {
     /// Returns the minutes of a key. A new key is charged to the budget and counts towards the series limit.
-    pub(super) fn entry(
+    fn entry(
         &mut self,
         key: Key,
         context: &LeafContext<'_>,
     ) -> Result<&mut BTreeMap<Minute, Distribution>, QueryError> {
         if !self.0.contains_key(&key) {
-            let limit = context.limits.series_max;
-            if self.0.len() >= limit {
-                let message = format!(
-                    "the service statistics exceed the limit of {limit} series: keep ids out of span names, or raise \
-                     `query.series_max`"
-                );
-                return Err(QueryError::new(QueryErrorKind::Limit, message));
-            }
+            check_series_limit(self.0.len() + 1, context)?;
             context.budget.reserve(key.memory_bytes())?;
         }
         Ok(self.0.entry(key).or_default())
     }
+}
+
+/// Fails if a reply cannot have this many keys.
+pub(super) fn check_series_limit(keys: usize, context: &LeafContext<'_>) -> Result<(), QueryError> {
+    let limit = context.limits.series_max;
+    if keys <= limit {
+        return Ok(());
+    }
+    let message = format!(
+        "the service statistics exceed the limit of {limit} series: keep ids out of service names, or raise \
+         `query.series_max`"
+    );
+    Err(QueryError::new(QueryErrorKind::Limit, message))
 }

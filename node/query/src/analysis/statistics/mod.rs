@@ -10,6 +10,7 @@ pub mod fingerprints;
 pub mod checkpoints;
 pub mod series;
 pub mod counts;
+pub mod overflow;
 pub mod summary;
 #[cfg(test)]
 mod tests;

@@ -13,6 +13,7 @@ use oteld_store::model::{
 use oteld_store::scan::{PointProjection, SeriesSamples, ValueRef};
 use serde::{Deserialize, Serialize};
 
+use super::compute::check_series_limit;
 use super::{Aggregates, Distribution, Key, Measure, Minute};
 use crate::leaf::Merge;
 use crate::own_series::{Definition, OwnSeries, own_series};
@@ -25,6 +26,10 @@ pub(super) const SCOPE: &str = "oteld.service_statistics";
 const COUNTER: MetricKind = MetricKind::Sum { monotonic: true, temporality: Temporality::Delta };
 const CLASSIC: MetricKind = MetricKind::Histogram { temporality: Temporality::Delta };
 const NATIVE: MetricKind = MetricKind::ExponentialHistogram { temporality: Temporality::Delta };
+
+/// A scan of stored aggregates drops the rare span names once it has this many keys, and again whenever it has this many
+/// more than twice the remainder.
+const FOLD_KEYS: usize = 2048;
 
 /// The counter of spans, and the native histogram of their durations.
 pub const SPAN_CALLS: &str = "traces_spanmetrics_calls_total";
@@ -41,7 +46,7 @@ impl Measure {
     }
 
     /// Returns the names of a key's labels.
-    fn label_names(self) -> &'static [&'static str] {
+    pub(super) fn label_names(self) -> &'static [&'static str] {
         match self {
             Measure::Spans => &["service", "span_name", "span_kind", "status_code"],
             Measure::Calls | Measure::ClientCalls | Measure::FailedCalls => &["client", "server"],
@@ -158,6 +163,8 @@ pub(crate) fn leaf(context: &LeafContext<'_>, request: &StoredRequest) -> Result
     let [start, end] =
         [request.minutes.start, request.minutes.end].map(|minute| minute.start_unix_nano().saturating_add(1));
     let mut aggregates = Aggregates::default();
+    let mut memory = context.budget.reservation();
+    let mut keys_max = FOLD_KEYS;
     let mut add = |series: &Series, total: Distribution| {
         if let Some(index) =
             names.iter().position(|name| *name == &*series.metric.name).filter(|_| total.count > 0)
@@ -167,8 +174,15 @@ pub(crate) fn leaf(context: &LeafContext<'_>, request: &StoredRequest) -> Result
                 measure: measures[index],
                 labels: measures[index].label_names().iter().map(label).collect(),
             };
-            context.budget.reserve(total.memory_bytes())?;
-            aggregates.entry(key, context)?.entry(Minute::default()).or_default().add(&total);
+            memory.add(key.memory_bytes() + total.memory_bytes())?;
+            aggregates.0.entry(key).or_default().entry(Minute::default()).or_default().add(&total);
+            // Each window admits other names, so a long range can have any number.
+            if aggregates.0.len() > keys_max {
+                aggregates.fold_rare_names();
+                check_series_limit(aggregates.0.len(), context)?;
+                memory.resize(aggregates.memory_bytes())?;
+                keys_max = 2 * aggregates.0.len() + FOLD_KEYS;
+            }
         }
         Ok::<_, QueryError>(())
     };
@@ -197,5 +211,8 @@ pub(crate) fn leaf(context: &LeafContext<'_>, request: &StoredRequest) -> Result
         result = add(samples.series, request.total(&samples));
         if result.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     })?;
-    result.map(|()| StoredTotals(aggregates))
+    result?;
+    check_series_limit(aggregates.0.len(), context)?;
+    memory.keep();
+    Ok(StoredTotals(aggregates))
 }

@@ -1,22 +1,26 @@
 //! Tests the service statistics against a model, and the invariants on which their stored form relies.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use oteld_env::Random;
 use oteld_store::model::{RequestId, Rows, Shard, Signal, Span, SpanRow, Tenant};
-use oteld_store::scan::{RowSet, Scan, SourceVersion};
+use oteld_store::scan::{RowSet, Scan, ScanBudget, SourceVersion};
 use proptest::prelude::*;
 
+use super::super::admission::{AdmittedNames, OVERFLOW, SERVICE_NAMES_MAX, SERVICES_MAX};
 use super::super::tests::{in_memory, log, run, stream};
 use super::checkpoints::{Checkpoint, Checkpoints, CheckpointsRequest, due_times};
 use super::compute::ComputeRequest;
 use super::counts::Counts;
 use super::fingerprints::{Fingerprints, FingerprintsRequest};
+use super::overflow::{FirstNamesRequest, StoredNamesRequest};
 use super::series::StoredRequest;
 use super::summary::Summary;
 use super::*;
 use crate::test_store::{SHARDS, START, TestStore, pick};
 use crate::versions::SourceVersions;
+use crate::{LeafContext, Limits, Request};
 
 /// Straddles two windows.
 const TIME: Range<u64> = START - 6 * Minute::NANOS..START + 6 * Minute::NANOS;
@@ -57,7 +61,7 @@ fn minutes() -> Range<Minute> {
 }
 
 fn compute(scan: &dyn Scan, signal: Signal, minutes: BTreeSet<Minute>, by_minute: bool) -> Aggregates {
-    run(scan, ComputeRequest { signal, minutes, by_minute })
+    run(scan, ComputeRequest { signal, minutes, by_minute, names: AdmittedNames::default() })
 }
 
 fn all_minutes() -> BTreeSet<Minute> {
@@ -247,4 +251,134 @@ fn window_is_due_after_closing_and_late_writes() {
         Checkpoint::of_window(at(2), None) > Checkpoint::of_window(at(1), Some(120)),
         "the latest check wins"
     );
+}
+
+/// Returns a root server span in the minutes after [`START`]. Each call has another trace.
+fn root_span(random: &Random, service: &str, name: &str, minutes: u64) -> SpanRow {
+    let start_time_unix_nano = random.in_range(START..START + minutes * Minute::NANOS);
+    let span = Span {
+        trace_id: random.next_u128().to_be_bytes(),
+        span_id: [1; 8],
+        name: name.into(),
+        kind: 2,
+        status_code: pick(random, &[0, 0, 2]),
+        start_time_unix_nano,
+        end_time_unix_nano: start_time_unix_nano + 1000,
+        ..Span::default()
+    };
+    SpanRow { stream: stream(service), span }
+}
+
+fn merged<R: Request<Reply: Merge>>(leaves: &[RowSet], request: R) -> R::Reply {
+    Merge::merge_all(leaves.iter().map(|leaf| run(leaf, request.clone())).collect())
+}
+
+/// Computes a minute as a front does, given the stored aggregates.
+fn compute_within_limits(leaves: &[RowSet], stored: &Aggregates, minute: Minute) -> Aggregates {
+    let signal = Signal::Traces;
+    let points = in_memory([Rows::Metrics(stored.clone().into_rows(&Tenant::default()).collect())]);
+    let mut names = run(&points, StoredNamesRequest { signal, window: minute.window() });
+    let request = ComputeRequest { signal, minutes: [minute].into(), by_minute: true, names: names.clone() };
+    let aggregates = merged(leaves, request.clone());
+    if aggregates.fit(&names) {
+        return aggregates;
+    }
+    merged(leaves, FirstNamesRequest(request.clone())).admit(&mut names);
+    let aggregates = merged(leaves, ComputeRequest { names: names.frozen(), ..request });
+    assert!(aggregates.fit(&names));
+    aggregates
+}
+
+#[test]
+fn totals_stay_exact_with_too_many_names_and_late_spans() {
+    for (seed, ids_in_services) in [(1, false), (2, false), (3, true)] {
+        let random = &Random::from_seed(seed);
+        let mut rows = Vec::new();
+        let mut leaves = [RowSet::default(), RowSet::default()];
+        let mut stored = Aggregates::default();
+        for _ in 0..3 {
+            for index in 0..1500 {
+                let id = random.in_range(0..6000).to_string();
+                let (service, name) = match index % 10 {
+                    0 => ("shop", pick(random, &["cart", "pay", OVERFLOW])),
+                    _ if ids_in_services => (&*id, "get"),
+                    _ => ("careless", &*id),
+                };
+                rows.push(root_span(random, service, name, 2));
+                let row = Rows::Traces(rows[rows.len() - 1..].to_vec());
+                leaves[random.in_range(0..2) as usize].add(&Tenant::default(), Shard(0), row);
+            }
+            for minute in [Minute::of(START), Minute::of(START + Minute::NANOS)] {
+                let computed = compute_within_limits(&leaves, &stored, minute);
+                let replica = [in_memory([Rows::Traces(rows.clone())])];
+                assert!(computed.0.keys().eq(compute_within_limits(&replica, &stored, minute).0.keys()));
+                for (key, mut minutes) in computed.0 {
+                    let known = stored.0.entry(key).or_default().entry(minute).or_default();
+                    *known =
+                        std::cmp::max_by_key(known.clone(), minutes.remove(&minute).unwrap(), |of| of.count);
+                }
+            }
+            let Summary { services, dependencies } = Summary::of(&stored);
+            let counts =
+                BTreeMap::from_iter(services.iter().map(|(name, of)| (name, of.spans.durations.count)));
+            let expected = model(&rows).0;
+            assert!(counts.iter().all(|(name, count)| *name == OVERFLOW || expected[*name] == *count));
+            assert_eq!(counts.values().sum::<u64>(), rows.len() as u64);
+            assert_eq!(dependencies.values().map(|(calls, _)| calls).sum::<u64>(), rows.len() as u64);
+            assert_eq!(services["shop"].operations.len(), 3);
+        }
+        let services = Summary::of(&stored).services;
+        if ids_in_services {
+            assert_eq!(services.len(), SERVICES_MAX + 1);
+        } else {
+            assert_eq!((services.len(), services["careless"].operations.len()), (2, SERVICE_NAMES_MAX + 1));
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn memory_does_not_grow_with_the_number_of_span_names() {
+    let random = &Random::from_seed(5);
+    let store = TestStore::empty().await;
+    for shard in 0..SHARDS {
+        let rows = (0..2500).map(|id| root_span(random, "careless", &format!("GET /users/{shard}/{id}"), 1));
+        store.append(RequestId(shard.into()), [(Shard(shard), Rows::Traces(rows.collect()))]).await;
+    }
+    store.store.flush().await.unwrap();
+    let budget = &ScanBudget::unlimited();
+    let shards = Arc::new((0..SHARDS).map(Shard).collect());
+    let scan = &store.store.pin();
+    let context = LeafContext { scan, tenant: Tenant::default(), shards, budget, limits: &Limits::default() };
+    let names = AdmittedNames::default();
+    let request = ComputeRequest { signal: Signal::Traces, minutes: all_minutes(), by_minute: true, names };
+    let summary = Summary::of(&request.execute(&context).unwrap());
+    FirstNamesRequest(request).execute(&context).unwrap();
+    assert_eq!(summary.services["careless"].spans.durations.count, 60_000);
+    assert!(budget.peak_memory_bytes() < 8 << 20, "{} bytes", budget.peak_memory_bytes());
+}
+
+#[test]
+fn long_ranges_keep_the_totals_and_the_frequent_names() {
+    let random = &Random::from_seed(6);
+    let tenant = Tenant::default();
+    let signal = Signal::Traces;
+    let mut points = RowSet::default();
+    // Each batch stands for a window that admitted other names.
+    for batch in 0..5 {
+        let mut rows =
+            Vec::from_iter((0..900).map(|id| root_span(random, "careless", &format!("{batch}/{id}"), 1)));
+        rows.extend((0..2).map(|_| root_span(random, "careless", &format!("cart {batch}"), 1)));
+        rows.iter_mut().for_each(|row| row.span.status_code = 0);
+        let aggregates = compute(&in_memory([Rows::Traces(rows)]), signal, all_minutes(), true);
+        points.add(&tenant, Shard(0), Rows::Metrics(aggregates.into_rows(&tenant).collect()));
+    }
+    let request = StoredRequest { signal, minutes: minutes(), except: BTreeSet::new(), rolled_up: None };
+    let mut totals = run(&points, request).0;
+    assert!(totals.0.len() < 4500);
+    totals.fold_rare_names();
+    let service = &Summary::of(&totals).services["careless"];
+    assert_eq!((service.spans.durations.count, service.operations.len()), (4510, SERVICE_NAMES_MAX + 1));
+    for batch in 0..5 {
+        assert_eq!(service.operations[&(format!("cart {batch}"), "server".to_owned())].durations.count, 2);
+    }
 }
