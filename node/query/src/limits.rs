@@ -47,6 +47,8 @@ pub struct Limits {
     pub memory_bytes_max: u64,
     /// Maximum memory used by all queries of the tenant on each node, in bytes.
     pub tenant_memory_bytes_max: Option<u64>,
+    /// Whether the query is from a rule or a background job. These share half of the query memory on each node.
+    pub is_internal: bool,
     /// The CPU priority of the query's scans.
     pub priority: Priority,
     /// Maximum number of log lines or traces in a response.
@@ -71,6 +73,7 @@ impl Default for Limits {
             samples_max: 50_000_000,
             memory_bytes_max: 1 << 30,
             tenant_memory_bytes_max: None,
+            is_internal: false,
             priority: Priority::Normal,
             entries_max: 5_000,
             steps_max: 11_000,

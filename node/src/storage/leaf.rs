@@ -104,7 +104,12 @@ impl Leaf {
         let tenant = Tenant::new(&request.tenant);
         let is_mixed_up = tenant != Tenant::default() && oteld_env::mutant("tenant-not-in-scope");
         let tenant = if is_mixed_up { Tenant::default() } else { tenant };
-        let memory = self.barrier.store.query_memory().share(&tenant, limits.tenant_memory_bytes_max);
+        let pool = self.barrier.store.query_memory();
+        let memory = if limits.is_internal {
+            pool.internal_share()
+        } else {
+            pool.share(&tenant, limits.tenant_memory_bytes_max)
+        };
         let priority: Priority = limits.priority;
         let permits = &self.permits[priority as usize];
         let rows_max = limits.rows_scanned_max;

@@ -85,7 +85,8 @@ impl FanOut {
     }
 
     /// Returns a client for oteld's own queries. A tenant's limits do not apply, and a partial result is an error: data
-    /// derived from it would be stored as complete, and missing rows could fire or resolve an alert.
+    /// derived from it would be stored as complete, and missing rows could fire or resolve an alert. These queries
+    /// together get half of the query memory.
     #[must_use]
     pub fn internal(&self) -> Self {
         FanOut { is_internal: true, ..self.clone() }
@@ -131,7 +132,9 @@ impl FanOut {
             )
         };
         let tenant_memory_bytes_max = self.memory_limit(tenant);
-        let limits = Limits { tenant_memory_bytes_max, priority: Priority::current(), ..self.limits.clone() };
+        let priority = Priority::current();
+        let is_internal = self.is_internal;
+        let limits = Limits { tenant_memory_bytes_max, is_internal, priority, ..self.limits.clone() };
         Ok(WireRequest {
             envelope: None,
             tenant: tenant.0.to_string(),
@@ -149,11 +152,12 @@ impl FanOut {
 #[async_trait]
 impl LeafClient for FanOut {
     fn budget(&self, tenant: &Tenant) -> Arc<ScanBudget> {
-        Arc::new(ScanBudget::with_memory(
-            u64::MAX,
-            u64::MAX,
-            self.memory.share(tenant, self.memory_limit(tenant)),
-        ))
+        let memory = if self.is_internal {
+            self.memory.internal_share()
+        } else {
+            self.memory.share(tenant, self.memory_limit(tenant))
+        };
+        Arc::new(ScanBudget::with_memory(u64::MAX, u64::MAX, memory))
     }
 
     fn layout_start_unix_nano(&self, time_unix_nano: u64) -> u64 {

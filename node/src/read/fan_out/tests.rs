@@ -177,6 +177,25 @@ impl Cluster {
 }
 
 #[tokio::test(start_paused = true)]
+async fn internal_queries_leave_half_of_the_memory_to_clients() {
+    let clients = Cluster::of_copysets(3, "").fan_out;
+    let internal = clients.internal();
+    let half = Limits::default().memory_bytes_max as usize / 2;
+    let [first, second] = ["a", "b"].map(Tenant::new);
+    let running = internal.budget(&first);
+    running.reserve(half).unwrap();
+    assert!(internal.budget(&second).reserve(1).is_err());
+    clients.budget(&first).reserve(half).unwrap();
+
+    let request = TenantsRequest { signal: Signal::Logs }.into();
+    let sent = [&clients, &internal].map(|fan_out| {
+        let wire = fan_out.encode(&first, &request, LeafOptions::default()).unwrap();
+        rmp_serde::from_slice::<Limits>(&wire.limits).unwrap().is_internal
+    });
+    assert_eq!(sent, [false, true]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_repeated_small_query_rotates_among_minimal_covers() {
     for nodes in [3, 9, 24] {
         let cluster = Cluster::of_copysets(nodes, "");

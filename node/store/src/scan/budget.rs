@@ -32,11 +32,22 @@ impl QueryMemory {
     /// Returns the pool for a tenant whose queries together may use `bytes_max` bytes of this pool; `None` means all of it.
     pub fn share(self: &Arc<Self>, tenant: &Tenant, bytes_max: Option<u64>) -> Arc<Self> {
         let Some(bytes_max) = bytes_max.filter(|bytes| *bytes < self.bytes_max) else { return self.clone() };
+        self.share_of(tenant.clone(), "otelctl tenant set --query-memory", bytes_max)
+    }
+
+    /// Returns the pool for rules and background jobs. Together they may use half of this pool, so the rest remains for the
+    /// queries of clients.
+    pub fn internal_share(self: &Arc<Self>) -> Arc<Self> {
+        // No tenant of a client has a slash in its name.
+        self.share_of(Tenant::new("/"), self.setting, self.bytes_max / 2)
+    }
+
+    fn share_of(self: &Arc<Self>, tenant: Tenant, setting: &'static str, bytes_max: u64) -> Arc<Self> {
         let mut shares = self.shares.lock();
         shares.retain(|_, share| share.strong_count() > 0);
-        let slot = shares.entry((tenant.clone(), bytes_max)).or_default();
+        let slot = shares.entry((tenant, bytes_max)).or_default();
         let share = slot.upgrade().unwrap_or_else(|| {
-            let share = QueryMemory::new("otelctl tenant set --query-memory", bytes_max);
+            let share = QueryMemory::new(setting, bytes_max);
             Arc::new(QueryMemory { parent: Some(self.clone()), ..share })
         });
         *slot = Arc::downgrade(&share);
