@@ -1,9 +1,10 @@
 //! Lists the versions of the segments and memtables that hold a tenant's rows, and the tenants that have rows.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use oteld_store::model::Signal;
+use oteld_store::model::internal_tenant::owner_of;
 use oteld_store::scan::{ScanError, ScanScope, SourceVersion};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -62,12 +63,21 @@ pub struct TenantsRequest {
     pub signal: Signal,
 }
 
+/// Each tenant with a time after which none of its rows was added, in Unix nanoseconds. The rows of an internal tenant count
+/// for its owner.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct TenantNames(pub BTreeSet<String>);
+pub struct TenantNames(pub BTreeMap<String, u64>);
+
+impl TenantNames {
+    fn add(&mut self, name: String, written_unix_nano: u64) {
+        let last = self.0.entry(name).or_default();
+        *last = written_unix_nano.max(*last);
+    }
+}
 
 impl Merge for TenantNames {
     fn merge(&mut self, other: Self) {
-        self.0.extend(other.0);
+        other.0.into_iter().for_each(|(name, time)| self.add(name, time));
     }
 }
 
@@ -75,5 +85,50 @@ pub(crate) fn tenants(
     context: &LeafContext<'_>,
     request: &TenantsRequest,
 ) -> Result<TenantNames, QueryError> {
-    Ok(TenantNames(context.scan.tenants(request.signal)?.iter().map(|tenant| tenant.0.to_string()).collect()))
+    let mut names = TenantNames::default();
+    for (tenant, time) in context.scan.tenants(request.signal)? {
+        names.add(owner_of(&tenant.0).to_owned(), time);
+    }
+    Ok(names)
+}
+
+#[cfg(test)]
+mod tests {
+    use oteld_store::model::{MetricKind, MetricRow, Point, PointValue, RequestId, Rows, Shard, Tenant};
+    use oteld_store::scan::ScanBudget;
+
+    use super::*;
+    use crate::own_series::own_series;
+    use crate::test_store::{START, TestStore};
+
+    #[tokio::test]
+    async fn only_its_own_writes_advance_the_time_of_a_tenant() {
+        let store = TestStore::empty().await;
+        let write = async |request: u64, name: &str| {
+            let tenant = Tenant::new(name);
+            let series = own_series(&tenant, "", ("m", "", MetricKind::Gauge), []);
+            let value = PointValue::Int(1);
+            let time_unix_nano = START + request;
+            let point =
+                Point { time_unix_nano, start_time_unix_nano: 0, flags: 0, value, exemplars: Vec::new() };
+            let rows = Rows::Metrics(vec![MetricRow { series, point }]);
+            store.append_to(&tenant, RequestId(request.into()), [(Shard(0), rows)]).await;
+        };
+        let times = || {
+            let request = TenantsRequest { signal: Signal::Metrics };
+            let list = |context: &LeafContext<'_>| tenants(context, &request).unwrap();
+            TenantNames::merge_all(store.on_leaves(&ScanBudget::unlimited(), list)).0
+        };
+        write(0, "idle").await;
+        write(1, "busy").await;
+        for (request, name) in [(2, "busy"), (3, "busy/rollups-1h"), (4, "busy")] {
+            let before = times();
+            write(request, name).await;
+            let after = times();
+            assert!(after.len() == 2 && after["idle"] == before["idle"] && after["busy"] > before["busy"]);
+            store.store.flush().await.unwrap();
+            store.store.compact().await.unwrap();
+            assert_eq!(times(), after);
+        }
+    }
 }

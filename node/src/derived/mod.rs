@@ -3,6 +3,7 @@
 //! They access rows only through the query path and the write path. Their writes are idempotent, and sampling commits its
 //! progress by compare-and-set, so it is safe if two fronts believe that they own the same work.
 
+mod schedule;
 pub mod statistics;
 pub mod rollups;
 pub mod sampling;
@@ -11,10 +12,12 @@ use std::mem::take;
 use std::sync::Arc;
 use std::time::Duration;
 
+use oteld_query::versions::TenantsRequest;
 use oteld_query::{Merge, QueryError, QueryErrorKind, Request};
 use oteld_store::batch::SeriesRef;
-use oteld_store::model::{RequestId, Rows, Splits, Tenant};
+use oteld_store::model::{RequestId, Rows, Signal, Splits, Tenant};
 
+use self::schedule::TenantListing;
 use crate::cluster_view::ClusterView;
 use crate::read::execute::run_merged;
 use crate::read::leaf_client::ReadState;
@@ -41,6 +44,13 @@ impl DataAccess {
         R: Request<Reply: Merge>,
     {
         Ok(run_merged(&self.read, tenant, request).await?.value)
+    }
+
+    /// Lists the tenants that have rows of a signal.
+    async fn tenants(&self, signal: Signal) -> Result<TenantListing, QueryError> {
+        let listed_unix_nano = self.now_unix_nanos();
+        let write_times = self.query(&Tenant::default(), TenantsRequest { signal }).await?.0;
+        Ok(TenantListing { write_times, listed_unix_nano })
     }
 
     /// Writes rows, each with its size in bytes, in as many requests as they need.

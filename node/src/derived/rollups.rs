@@ -11,14 +11,13 @@ use std::time::Duration;
 use async_trait::async_trait;
 use oteld_query::Merge;
 use oteld_query::promql::rollup::{BuildRequest, CoverageRequest, Day, DayState, NewBlocks, rollup_tenant};
-use oteld_query::versions::TenantsRequest;
 use oteld_query::{QueryError, QueryErrorKind};
 use oteld_rpc::jobs::Job;
 use oteld_store::model::{Resolution, Rows, Shard, Signal, Tenant, Window};
-use oteld_types::internal_tenant::is_internal;
 use tokio::time::Instant;
 use tracing::info;
 
+use super::schedule::Schedule;
 use super::{DataAccess, splits};
 use crate::cluster_view::ClusterView;
 use crate::jobs::ownership::Share;
@@ -28,6 +27,8 @@ use crate::jobs::periodic::PeriodicJob;
 const UNFLUSHED_ROUNDS: u32 = 60;
 /// A tenant gets this much time per round, or the time for one day if that is longer.
 const TENANT_BUDGET: Duration = Duration::from_secs(30);
+/// Time per round after which the remaining tenants wait for the next round.
+const ROUND_BUDGET: Duration = Duration::from_mins(1);
 /// A request that exceeds a query limit is divided, up to this many parts per shard.
 const SLICES_MAX: u32 = 1 << 12;
 
@@ -46,6 +47,16 @@ pub struct RollupWriter {
     /// The time between rounds. Must be positive.
     pub interval: Duration,
     pub counters: Arc<RollupCounters>,
+}
+
+/// What can make a day due, other than a write.
+#[derive(PartialEq)]
+pub(crate) struct Conditions {
+    share_version: u64,
+    /// The number of data losses that the cluster has accepted.
+    losses: usize,
+    first_unfinished: Day,
+    resolutions: Vec<Resolution>,
 }
 
 /// What a front remembers of a day between rounds.
@@ -100,7 +111,7 @@ impl PeriodicJob for RollupWriter {
     const SUBJECT: &'static str = "rollups";
     const FAILS_OVER_ON_ERRORS: bool = true;
 
-    type Progress = BTreeMap<String, BTreeMap<Day, DayProgress>>;
+    type Progress = Schedule<BTreeMap<Day, DayProgress>, Conditions>;
 
     fn until_next_round(&self) -> Duration {
         self.interval
@@ -111,7 +122,7 @@ impl PeriodicJob for RollupWriter {
     }
 
     fn has_unfinished_work(progress: &Self::Progress) -> bool {
-        progress.values().flat_map(BTreeMap::values).any(|day| day.has_changed)
+        progress.progress().flat_map(BTreeMap::values).any(|day| day.has_changed)
     }
 
     fn failures(&self) -> &AtomicU64 {
@@ -119,33 +130,44 @@ impl PeriodicJob for RollupWriter {
     }
 
     async fn round(&self, share: &Share, progress: &mut Self::Progress) -> Result<(), QueryError> {
-        let mut tenants =
-            self.data.query(&Tenant::default(), TenantsRequest { signal: Signal::Metrics }).await?.0;
-        tenants.retain(|name| !is_internal(name));
-        progress.retain(|name, _| tenants.contains(name));
+        let listing = self.data.tenants(Signal::Metrics).await?;
+        let share_version = share.version();
+        let losses = self.view.state().losses.len();
+        let first_unfinished = Day::first_unfinished(listing.listed_unix_nano);
+        let turns = progress.round(listing, ROUND_BUDGET, |name| {
+            let policy = self.data.read.leaf_client.rollup_policy(&Tenant::new(name));
+            Conditions {
+                share_version,
+                losses,
+                first_unfinished,
+                resolutions: policy.resolutions().collect(),
+            }
+        });
         let mut outcome = Ok(());
-        for name in tenants {
-            outcome = outcome
-                .and(self.update_tenant(share, &Tenant::new(&name), progress.entry(name).or_default()).await);
+        for mut turn in turns {
+            let updated = self.update_tenant(share, &turn.tenant.clone(), turn.progress()).await;
+            turn.finish(updated == Ok(true));
+            outcome = outcome.and(updated.map(drop));
         }
         outcome
     }
 }
 
 impl RollupWriter {
+    /// Builds the due days of this front's share. Returns whether none is left.
     async fn update_tenant(
         &self,
         share: &Share,
         tenant: &Tenant,
         progress: &mut BTreeMap<Day, DayProgress>,
-    ) -> Result<(), QueryError> {
+    ) -> Result<bool, QueryError> {
         let deadline = Instant::now() + TENANT_BUDGET;
         let mut outcome = Ok(());
         let mut attempted = BTreeSet::new();
         while Instant::now() < deadline {
             let policy = self.data.read.leaf_client.rollup_policy(tenant);
             if policy.tiers.is_empty() {
-                break;
+                return Ok(true);
             }
             let days = Day::of(Window::of(policy.floor_unix_nano))
                 ..Day::first_unfinished(self.data.now_unix_nanos());
@@ -161,7 +183,10 @@ impl RollupWriter {
             });
             // The oldest day expires first, and a query reads raw points from the first outdated day on.
             let Some((day, resolutions, states)) = due.min_by_key(|(day, ..)| *day) else {
-                break;
+                let is_pending = |(day, of): (&Day, &DayProgress)| {
+                    of.has_changed || of.due_since.is_some() && share.has_period(&tenant.0, day.0)
+                };
+                return outcome.map(|()| !progress.iter().any(is_pending));
             };
             attempted.insert(day);
             match self.build_day(tenant, day, &resolutions).await {
@@ -175,7 +200,7 @@ impl RollupWriter {
                 Err(error) => outcome = outcome.and(Err(error)),
             }
         }
-        outcome
+        outcome.map(|()| false)
     }
 
     /// Writes the missing and outdated blocks of a day, and then its checkpoints.

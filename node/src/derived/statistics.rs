@@ -19,15 +19,16 @@ use oteld_query::analysis::statistics::counts::Counts;
 use oteld_query::analysis::statistics::fingerprints::{Fingerprints, FingerprintsRequest};
 use oteld_query::analysis::statistics::overflow::{FirstNamesRequest, StoredNamesRequest};
 use oteld_query::analysis::statistics::{Aggregates, Minute};
-use oteld_query::versions::{TenantsRequest, VersionsRequest};
+use oteld_query::versions::{SourceVersions, VersionsRequest};
 use oteld_query::{QueryError, QueryErrorKind};
 use oteld_rpc::jobs::Job;
 use oteld_store::model::{MetricRow, Rows, Signal, Tenant, Window};
-use oteld_types::internal_tenant::is_internal;
+use oteld_store::scan::SourceVersion;
 use tokio::time::Instant;
 use tracing::warn;
 
 use super::DataAccess;
+use super::schedule::{Schedule, Turn};
 use crate::cluster_view::ClusterView;
 use crate::jobs::ownership::Share;
 use crate::jobs::periodic::PeriodicJob;
@@ -40,7 +41,9 @@ const CHUNK_MINUTES: usize = 30;
 const WRITE_POINTS: usize = 4096;
 const POINT_BYTES: usize = 1024;
 /// Time per round and signal after which each tenant gets only its newest two due windows. It throttles a backfill.
-const ROUND_BUDGET: Duration = Duration::from_secs(10);
+const BACKFILL_BUDGET: Duration = Duration::from_secs(10);
+/// Time per round and signal after which the remaining tenants wait for the next round.
+const ROUND_BUDGET: Duration = Duration::from_secs(25);
 /// The check of an older window is not stored if nothing changed. The window may have been compacted and tiered.
 const RECENT_NANOS: u64 = 3 * Window::NANOS;
 /// The interval at which the checkpoints of a window that still receives rows are verified, which reads its aggregates.
@@ -60,8 +63,8 @@ type CheckTimes = BTreeMap<Window, u64>;
 /// What a front remembers between rounds.
 #[derive(Default)]
 pub(crate) struct Progress {
-    /// The checks of traces and of logs, by tenant.
-    checks: [BTreeMap<String, CheckTimes>; 2],
+    /// The checks of traces and of logs. The condition is the version of the share.
+    checks: [Schedule<CheckTimes, u64>; 2],
     /// The number of data losses that the cluster had accepted before these checks.
     losses: usize,
 }
@@ -111,54 +114,60 @@ impl PeriodicJob for StatisticsWriter {
 }
 
 impl StatisticsWriter {
-    /// Updates all tenants, even if one fails. Returns the first error.
+    /// Updates the tenants that are not idle, even if one fails. Returns the first error.
     async fn update(
         &self,
         share: &Share,
         signal: Signal,
-        checks: &mut BTreeMap<String, CheckTimes>,
+        schedule: &mut Schedule<CheckTimes, u64>,
     ) -> Result<(), QueryError> {
-        let mut tenants = self.data.query(&Tenant::default(), TenantsRequest { signal }).await?.0;
-        tenants.retain(|name| !is_internal(name));
-        checks.retain(|name, _| tenants.contains(name));
-        let deadline = Instant::now() + ROUND_BUDGET;
+        let listing = self.data.tenants(signal).await?;
+        let deadline = Instant::now() + BACKFILL_BUDGET;
+        let version = share.version();
+        let turns = schedule.round(listing, ROUND_BUDGET, |_| version);
         let mut outcome = Ok(());
-        // The first tenant gets most of the time, so they take turns.
-        let mut tenants = Vec::from_iter(tenants);
-        let random = &self.data.read.env.random;
-        let first = random.in_range(0..tenants.len() as u64 + 1);
-        tenants.rotate_left(first as usize);
-        for name in tenants {
-            let tenant = Tenant::new(&name);
-            outcome = outcome.and(
-                self.update_tenant(share, &tenant, signal, checks.entry(name).or_default(), deadline).await,
-            );
+        for mut turn in turns {
+            let updated = self.update_tenant(share, &mut turn, signal, deadline).await;
+            turn.finish(updated == Ok(true));
+            outcome = outcome.and(updated.map(drop));
         }
         outcome
     }
 
+    /// Checks the due windows of this front's share. Returns whether all of them are final.
     async fn update_tenant(
         &self,
         share: &Share,
-        tenant: &Tenant,
+        turn: &mut Turn<'_, CheckTimes, u64>,
         signal: Signal,
-        checks: &mut CheckTimes,
         deadline: Instant,
-    ) -> Result<(), QueryError> {
+    ) -> Result<bool, QueryError> {
+        let tenant = &turn.tenant.clone();
         // Aggregates below the retention floor of metrics would be discarded.
         let floor = self.data.ingest.floor(tenant, Signal::Metrics);
         let now = self.data.now_unix_nanos();
-        let due = due_times(
-            &self.data.query(tenant, VersionsRequest { signal, time_unix_nano: floor..now }).await?,
-        );
+        let sources =
+            self.data.query(tenant, VersionsRequest { signal, time_unix_nano: floor..u64::MAX }).await?.0;
+        // The windows within a wide memtable bucket become due with its flush, which is not a write.
+        let has_inner_windows =
+            sources.iter().any(|of| Window::of(of.last_unix_nano).0 > Window::of(of.first_unix_nano).0 + 1);
+        // The time of a source also reflects the writes of other tenants.
+        let written_unix_nano = turn.written_unix_nano;
+        let of_tenant = |source: SourceVersion| SourceVersion {
+            modified_unix_nano: source.modified_unix_nano.min(written_unix_nano),
+            ..source
+        };
+        let mut due = due_times(&SourceVersions(sources.into_iter().map(of_tenant).collect()));
+        due.retain(|window, _| {
+            window.start_unix_nano() >= floor && share.has_period(&tenant.0, window.start_unix_nano())
+        });
+
+        let checks = turn.progress();
         checks.retain(|window, _| due.contains_key(window));
         let mut outcome = Ok(());
         let mut count = 0;
-        for (window, due_unix_nano) in due.into_iter().rev() {
-            if (floor..now).contains(&window.start_unix_nano())
-                && checks.get(&window) < Some(&due_unix_nano)
-                && share.has_period(&tenant.0, window.start_unix_nano())
-            {
+        for (&window, &due_unix_nano) in due.iter().rev() {
+            if window.start_unix_nano() < now && checks.get(&window) < Some(&due_unix_nano) {
                 let verifies = now >= due_unix_nano
                     || checks.get(&window).is_none_or(|time| time / VERIFY_NANOS != now / VERIFY_NANOS);
                 let checked = self.update_window(tenant, signal, window, due_unix_nano, verifies).await;
@@ -170,6 +179,7 @@ impl StatisticsWriter {
             }
         }
         outcome
+            .map(|()| !has_inner_windows && due.iter().all(|(window, time)| checks.get(window) >= Some(time)))
     }
 
     /// Stores the outdated minutes of a window, unless it was checked just now, or completely after `due_unix_nano`.

@@ -253,6 +253,12 @@ impl Share {
         !fronts.is_empty() && !fronts.values().any(|name| *name == self.name)
     }
 
+    /// Returns a value that changes whenever the division of the work does.
+    pub(crate) fn version(&self) -> u64 {
+        let fronts = self.assignment.fronts.iter();
+        fronts.fold(0, |hash, (id, name)| xxh3_64_with_seed(name.as_bytes(), hash ^ id.0))
+    }
+
     /// Returns whether the front owns a tenant, for jobs that do not divide tenants.
     pub(crate) fn has_tenant(&self, tenant: &str) -> bool {
         self.has_period(tenant, 0)

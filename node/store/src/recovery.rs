@@ -17,6 +17,7 @@ use crate::engine::quarantine;
 use crate::engine::read_back::read_back;
 use crate::engine::request_ids::RequestIds;
 use crate::engine::state::{Counters, State, WriteState};
+use crate::engine::write_times::WriteTimes;
 use crate::engine::{DirectoryLock, segments_dir, wal_dir};
 use crate::error::{OpenError, lost_text};
 use crate::manifest::cursor::Cursor;
@@ -126,6 +127,7 @@ pub(crate) fn recover(env: &Env, options: &StoreOptions) -> Result<RecoveredStor
         memtable: rebuild.memtable,
         frozen: Vec::new(),
         trace_id_cache: Arc::default(),
+        write_times: Arc::new(WriteTimes::of_segments(&segments.0)),
         segments: Arc::new(segments),
         log: rebuild.log,
         position: LogPosition { boot: boot.counter, sequence: 0 },
@@ -175,6 +177,7 @@ pub(crate) fn recover_lost(
         memtable: Memtable::default(),
         frozen: Vec::new(),
         trace_id_cache: Arc::default(),
+        write_times: Arc::default(),
         segments: Arc::default(),
         log: LogIndex::default(),
         position: LogPosition { boot: boot.counter, sequence: 0 },

@@ -182,7 +182,7 @@ impl ScanMetadata for SampledScan<'_> {
         self.inner.retention_floor(signal, tenant)
     }
 
-    fn tenants(&self, signal: Signal) -> Result<BTreeSet<Tenant>, ScanError> {
+    fn tenants(&self, signal: Signal) -> Result<BTreeMap<Tenant, u64>, ScanError> {
         self.inner.tenants(signal)
     }
 

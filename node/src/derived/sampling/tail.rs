@@ -1,7 +1,6 @@
 //! Samples the due windows, oldest first: copies their retained traces to an internal tenant, and then raises the floor
 //! of the original. A failure before that last step deletes nothing.
 
-use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -19,6 +18,7 @@ use tokio::time::Instant;
 use tracing::info;
 
 use super::SamplingTasks;
+use crate::derived::schedule::Schedule;
 use crate::derived::splits;
 use crate::jobs::ownership::Share;
 use crate::jobs::periodic::PeriodicJob;
@@ -28,6 +28,8 @@ use crate::read::execute;
 const WAIT_ROUNDS_MAX: u32 = 60;
 /// A tenant gets this much time per round, or the time for one window if that is longer.
 const TENANT_BUDGET: Duration = Duration::from_secs(30);
+/// Time per round after which the remaining tenants wait for the next round.
+const ROUND_BUDGET: Duration = Duration::from_mins(1);
 /// The number of spans per read.
 const READ_SPANS: u64 = 10_000;
 
@@ -51,7 +53,8 @@ impl PeriodicJob for TailSampling {
     /// Each attempt writes its copies again, so further fronts would defeat the backoff.
     const FAILS_OVER_ON_ERRORS: bool = false;
 
-    type Progress = BTreeMap<Tenant, Progress>;
+    /// The condition is the time range that is due, in Unix nanoseconds.
+    type Progress = Schedule<Progress, Range<u64>>;
 
     fn until_next_round(&self) -> Duration {
         self.0.interval
@@ -65,44 +68,44 @@ impl PeriodicJob for TailSampling {
         &self.0.counters.failures
     }
 
-    async fn round(&self, share: &Share, by_tenant: &mut Self::Progress) -> Result<(), QueryError> {
-        let mut tenants = Vec::new();
-        for (name, sampling) in &self.0.view.state().sampling {
-            if sampling.policy.tail.is_some() && share.has_tenant(name) {
-                tenants.push(Tenant::new(name));
-            }
-        }
-        by_tenant.retain(|tenant, _| tenants.contains(tenant));
-        for tenant in tenants {
-            let Progress { waited_rounds, failure, backoff_rounds } =
-                by_tenant.entry(tenant.clone()).or_default();
+    async fn round(&self, share: &Share, schedule: &mut Self::Progress) -> Result<(), QueryError> {
+        let mut listing = self.0.data.tenants(Signal::Traces).await?;
+        let state = self.0.view.state();
+        listing.write_times.retain(|name, _| {
+            state.sampling.get(name).is_some_and(|sampling| sampling.policy.tail.is_some())
+                && share.has_tenant(name)
+        });
+        let turns = schedule.round(listing, ROUND_BUDGET, |name| state.tail_sampling_due(name));
+        for mut turn in turns {
+            let tenant = turn.tenant.clone();
+            let Progress { waited_rounds, failure, backoff_rounds } = turn.progress();
             if let Some((_, remaining @ 1..)) = failure {
                 *remaining -= 1;
+                turn.finish(false);
                 continue;
             }
-            *failure = self
-                .0
-                .sample_tenant(&tenant, waited_rounds)
-                .await
-                .err()
-                .map(|error| (error, *backoff_rounds));
+            let sampled = self.0.sample_tenant(&tenant, waited_rounds).await;
+            let is_done = sampled == Ok(true);
+            *failure = sampled.err().map(|error| (error, *backoff_rounds));
             *backoff_rounds =
                 if failure.is_some() { WAIT_ROUNDS_MAX.min(2 * *backoff_rounds + 1) } else { 0 };
+            turn.finish(is_done);
         }
-        let failure = by_tenant.values().find_map(|progress| progress.failure.clone());
+        let failure = schedule.progress().find_map(|progress| progress.failure.clone());
         failure.map_or(Ok(()), |(error, _)| Err(error))
     }
 }
 
 impl SamplingTasks {
-    async fn sample_tenant(&self, tenant: &Tenant, waited_rounds: &mut u32) -> Result<(), QueryError> {
+    /// Samples the due windows. Returns whether none is left.
+    async fn sample_tenant(&self, tenant: &Tenant, waited_rounds: &mut u32) -> Result<bool, QueryError> {
         let state = self.view.state();
         let deadline = Instant::now() + TENANT_BUDGET;
         let signal = Signal::Traces;
         let mut due = state.tail_sampling_due(&tenant.0);
         let Some(policy) = state.sampling_policy(&tenant.0).tail.filter(|_| !due.is_empty()) else {
             *waited_rounds = 0;
-            return Ok(());
+            return Ok(true);
         };
         let sources =
             self.data.query(tenant, VersionsRequest { signal, time_unix_nano: due.clone() }).await?.0;
@@ -111,7 +114,7 @@ impl SamplingTasks {
             && sources.iter().any(|source| source.modified_unix_nano > idle_since)
         {
             *waited_rounds += 1;
-            return Ok(());
+            return Ok(false);
         }
         let mut next_unix_nano = state.storage_floor(&tenant.0, signal);
         while Instant::now() < deadline {
@@ -120,7 +123,7 @@ impl SamplingTasks {
             let window = source.map(|source| Window::of(source.first_unix_nano.max(next_unix_nano)));
             let Some(window) = window.filter(|window| window.end_unix_nano() <= due.end) else {
                 *waited_rounds = 0;
-                break;
+                return Ok(true);
             };
             next_unix_nano = window.end_unix_nano();
             let Some(counts) = self.copy_window(tenant, due.start, window, &policy).await? else { continue };
@@ -136,7 +139,7 @@ impl SamplingTasks {
             self.counters.tail_dropped_spans.fetch_add(dropped_spans, Ordering::Relaxed);
             info!(tenant = %tenant.0, window = window.0, kept_spans, dropped_spans, "tail sampled a window");
         }
-        Ok(())
+        Ok(false)
     }
 
     /// Stores everything that must outlive the spans of a window: its statistics, and the retained traces. Returns `None` if

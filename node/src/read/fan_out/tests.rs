@@ -70,7 +70,7 @@ impl Transport for Nodes {
             sleep(behaviour.wait).await;
             progress.enter(SCAN_STAGE);
             sleep(behaviour.scan).await;
-            let names = TenantNames(shards.iter().map(|epoch| epoch.shard.to_string()).collect());
+            let names = TenantNames(shards.iter().map(|epoch| (epoch.shard.to_string(), 0)).collect());
             Bytes::from(LeafReply::Tenants(names).encode().unwrap())
         });
         let messages = reports.map(move |(profile, reply)| {
@@ -152,7 +152,8 @@ impl Cluster {
         let started = Instant::now();
         let answer = self.fan_out.query(&Tenant::default(), request, LeafOptions::default()).await.unwrap();
         assert_eq!(answer.incomplete, [""; 0]);
-        let names = TenantsRequest::replies(answer.value).unwrap().into_iter().flat_map(|names| names.0);
+        let names =
+            TenantsRequest::replies(answer.value).unwrap().into_iter().flat_map(|names| names.0.into_keys());
         let mut shards: Vec<u32> = names.map(|name| name.parse().unwrap()).collect();
         shards.sort_unstable();
         assert_eq!(shards, Vec::from_iter(0..SHARDS));

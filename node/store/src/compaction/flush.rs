@@ -172,6 +172,7 @@ impl Engine {
                 let unloaded = state.log.unload(state.wal_floor);
                 state.wal_floor = wal_floor.max(state.wal_floor);
                 state.segments = Arc::new(state.segments.replace(&BTreeSet::new(), written));
+                Arc::make_mut(&mut state.write_times).add_memtable(&frozen.memtable);
                 state.frozen.retain(|other| !Arc::ptr_eq(other, &frozen));
                 state.counters.flushes += 1;
                 state.segments.trim_filters(id_filter_bytes_max);

@@ -9,6 +9,7 @@ pub(crate) mod quarantine;
 pub(crate) mod state;
 pub(crate) mod status;
 pub(crate) mod usage;
+pub(crate) mod write_times;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;

@@ -9,6 +9,7 @@ use tokio::sync::watch;
 
 use crate::engine::log_index::LogIndex;
 use crate::engine::request_ids::{AbsentRequests, Check, Origin, RequestIds};
+use crate::engine::write_times::WriteTimes;
 use crate::manifest::FenceEntry;
 use crate::manifest::cursor::Cursor;
 use crate::manifest::dropped_shards::DroppedShards;
@@ -61,6 +62,7 @@ pub(crate) struct State {
     /// Immutable memtables waiting to be flushed, oldest first.
     pub frozen: Vec<Arc<FrozenMemtable>>,
     pub segments: Arc<SegmentSet>,
+    pub write_times: Arc<WriteTimes>,
     pub trace_id_cache: Arc<TraceIdCache>,
     pub log: LogIndex,
     /// The log position of the latest committed write.

@@ -117,6 +117,8 @@ struct BucketParts {
     tenants: HashMap<Tenant, u32>,
     /// The earliest and latest event time of each tenant, by that index.
     times: Vec<(u64, u64)>,
+    /// When the last part of each tenant was added, by that index.
+    write_times: Vec<u64>,
     /// When the last part was added.
     modified_unix_nano: u64,
 }
@@ -135,7 +137,7 @@ struct Key {
 
 impl Bucket {
     fn push(&self, part: MemPart, now_unix_nano: u64) {
-        let BucketParts { parts, tenants, times, modified_unix_nano } = &mut *self.parts.write();
+        let BucketParts { parts, tenants, times, write_times, modified_unix_nano } = &mut *self.parts.write();
         *modified_unix_nano = now_unix_nano.max(*modified_unix_nano);
         let PartHeader { request, digest, tenant, shard, min_time_unix_nano, max_time_unix_nano, .. } =
             part.header();
@@ -145,9 +147,11 @@ impl Bucket {
                 let place = u32::try_from(tenants.len()).expect("the tenant count fits in u32");
                 tenants.insert(tenant.clone(), place);
                 times.push((u64::MAX, 0));
+                write_times.push(0);
                 place
             }
         };
+        write_times[tenant as usize] = *modified_unix_nano;
         let (min, max) = &mut times[tenant as usize];
         (*min, *max) = ((*min).min(*min_time_unix_nano), (*max).max(*max_time_unix_nano));
         let id = [request.0, u128::from(*digest) << 64 | u128::from(shard.0)].map(u128::to_le_bytes);
@@ -168,9 +172,10 @@ impl Bucket {
         Some(min..=max)
     }
 
-    /// Returns the tenants in unspecified order.
-    pub(crate) fn tenants(&self) -> Vec<Tenant> {
-        self.parts.read().tenants.keys().cloned().collect()
+    /// Returns the tenants in unspecified order, each with the time of its last write in Unix nanoseconds.
+    pub(crate) fn tenants(&self) -> Vec<(Tenant, u64)> {
+        let BucketParts { tenants, write_times, .. } = &*self.parts.read();
+        tenants.iter().map(|(tenant, index)| (tenant.clone(), write_times[*index as usize])).collect()
     }
 
     /// Returns a hash that identifies the first `len` request parts, and a time after which none of them was added.

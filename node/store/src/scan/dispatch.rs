@@ -1,8 +1,10 @@
 //! Implements the scan interface for a [`Pin`], by passing its sources to the scans of series and of records.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::sync::Arc;
+
+use foldhash::HashMap;
 
 use super::records::batches;
 use super::records::incremental::{ScanCheckpoint, scan_since};
@@ -132,13 +134,23 @@ impl ScanMetadata for Pin {
         self.floor(signal, tenant)
     }
 
-    fn tenants(&self, signal: Signal) -> Result<BTreeSet<Tenant>, ScanError> {
-        let buckets = self.buckets.iter().filter(|pinned| pinned.signal == signal);
-        let mut tenants: BTreeSet<Tenant> = buckets.flat_map(|pinned| pinned.bucket.tenants()).collect();
+    fn tenants(&self, signal: Signal) -> Result<BTreeMap<Tenant, u64>, ScanError> {
+        let mut tenants = HashMap::<Tenant, u64>::default();
+        let mut add = |tenant, time: u64| {
+            let last = tenants.entry(tenant).or_default();
+            *last = time.max(*last);
+        };
         for segment in self.segments.0.iter().filter(|segment| segment.meta.info.signal == signal) {
-            tenants.extend(segment.tenants().map_err(in_segment(segment))?);
+            for tenant in segment.tenants().map_err(in_segment(segment))? {
+                // Both times are upper bounds.
+                let time = segment.meta.added_unix_nano.min(self.write_times.of(signal, &tenant));
+                add(tenant, time);
+            }
         }
-        Ok(tenants)
+        for pinned in self.buckets.iter().filter(|pinned| pinned.signal == signal) {
+            pinned.bucket.tenants().into_iter().for_each(|(tenant, time)| add(tenant, time));
+        }
+        Ok(tenants.into_iter().collect())
     }
 
     fn segment_counts(&self, signal: Signal, scope: &ScanScope) -> (usize, usize) {

@@ -14,7 +14,7 @@ mod versions;
 mod dispatch;
 pub mod reference;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
@@ -285,8 +285,10 @@ pub trait ScanMetadata: Send + Sync {
         0
     }
 
-    /// Returns the tenants that have rows of `signal` in any shard, and possibly some whose rows were deleted.
-    fn tenants(&self, signal: Signal) -> Result<BTreeSet<Tenant>, ScanError>;
+    /// Returns the tenants that have rows of `signal` in any shard, and possibly some whose rows were deleted. Each has a
+    /// time of this node's clock after which none of these rows was added, in Unix nanoseconds. Flushes, compactions and
+    /// the writes of other tenants do not change it.
+    fn tenants(&self, signal: Signal) -> Result<BTreeMap<Tenant, u64>, ScanError>;
 
     /// Returns the numbers of local and of tiered segments that a scan of `scope` would consider.
     fn segment_counts(&self, _signal: Signal, _scope: &ScanScope) -> (usize, usize) {

@@ -192,11 +192,11 @@ impl ScanMetadata for RowSet {
         visit(SourceVersion { first_unix_nano, last_unix_nano, hash, modified_unix_nano: u64::MAX }, self)
     }
 
-    fn tenants(&self, signal: Signal) -> Result<BTreeSet<Tenant>, ScanError> {
+    fn tenants(&self, signal: Signal) -> Result<BTreeMap<Tenant, u64>, ScanError> {
         Ok(match signal {
-            Signal::Metrics => self.metrics.iter().map(|(tenant, ..)| tenant.clone()).collect(),
-            Signal::Logs => self.logs.iter().map(|(tenant, ..)| tenant.clone()).collect(),
-            Signal::Traces => self.spans.iter().map(|(tenant, ..)| tenant.clone()).collect(),
+            Signal::Metrics => self.metrics.iter().map(|(tenant, ..)| (tenant.clone(), u64::MAX)).collect(),
+            Signal::Logs => self.logs.iter().map(|(tenant, ..)| (tenant.clone(), u64::MAX)).collect(),
+            Signal::Traces => self.spans.iter().map(|(tenant, ..)| (tenant.clone(), u64::MAX)).collect(),
         })
     }
 }

@@ -307,6 +307,7 @@ async fn install(
                 state.counters.segments_installed += segments.len() as u64;
             }
             let infos: Vec<_> = segments.iter().map(|segment| segment.meta.info.clone()).collect();
+            Arc::make_mut(&mut state.write_times).add_segments(&segments);
             state.segments = Arc::new(state.segments.replace(&BTreeSet::new(), segments));
             // Unstage last, so that the objects are always referenced by the staging area or the segment set.
             infos.iter().for_each(|info| drop(staging.take(info)));

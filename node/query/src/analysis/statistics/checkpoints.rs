@@ -29,7 +29,7 @@ const WINDOW: &str = "window";
 const COUNT: &str = "minute_count";
 
 /// A window is checked again until this long after its last write, which tolerates as much clock skew between nodes.
-const SETTLE_NANOS: u64 = 2 * Minute::NANOS;
+pub const SETTLE_NANOS: u64 = 2 * Minute::NANOS;
 
 /// The time of a check in Unix seconds, followed by `STATE_BITS` bits of state. If a series has several points with one
 /// timestamp, the greatest wins, which is that of the latest check.

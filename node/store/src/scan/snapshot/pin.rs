@@ -7,6 +7,7 @@ use std::sync::atomic::AtomicU64;
 use oteld_types::LogPosition;
 
 use crate::engine::state::State;
+use crate::engine::write_times::WriteTimes;
 use crate::manifest::dropped_shards::DroppedShards;
 use crate::manifest::floors::{Floors, floor_of};
 use crate::memtable::PinnedBucket;
@@ -20,6 +21,7 @@ use crate::segment::trace_id_cache::TraceIdCache;
 pub struct Pin {
     pub(crate) buckets: Vec<PinnedBucket>,
     pub(crate) segments: Arc<SegmentSet>,
+    pub(crate) write_times: Arc<WriteTimes>,
     pub(crate) dropped: Arc<DroppedShards>,
     pub(super) trace_id_cache: Arc<TraceIdCache>,
     floors: Arc<Floors>,
@@ -46,6 +48,7 @@ impl Pin {
         Pin {
             buckets: frozen.chain(state.memtable.pin()).collect(),
             segments: state.segments.clone(),
+            write_times: state.write_times.clone(),
             dropped: state.dropped.clone(),
             trace_id_cache: state.trace_id_cache.clone(),
             floors: state.floors.clone(),
