@@ -405,9 +405,11 @@ fn select_scalars(
     let mut samples = LeafSeries::default();
     let is_counter = selected.selector.access.is_counter();
     let scan = selected.context.scan;
+    let scanned = selected.selector.with_ha_margin(scope);
     let mut add = |found: SeriesSamples<'_>| {
         let selection = select_ha_replicas(&found, is_counter, budget)?;
         let found = selection.as_ref().map_or(found, |selection| selection.samples());
+        let Some(found) = found.within(&scope.time_unix_nano) else { return Ok(()) };
         if let Some(history) = histories.remove(found.series.id) {
             return selected.add_history(&mut matcher.borrow_mut(), &history, Some(&found));
         }
@@ -428,7 +430,7 @@ fn select_scalars(
         })
     };
     let mut result = Ok(());
-    scan.samples(scope, budget, PointProjection::Values, filter, &mut |found| {
+    scan.samples(&scanned, budget, PointProjection::Values, filter, &mut |found| {
         result = add(found);
         flow(&result)
     })?;

@@ -23,7 +23,7 @@ use super::super::{LeafSeries, Windows};
 use super::block::{self, Header};
 use super::downsample::downsample;
 use super::envelope::{self, Generation};
-use super::{rollup_tenant, time_unix_nano};
+use super::{HA_MARGIN_NANOS, rollup_tenant, time_unix_nano};
 use crate::leaf::Merge;
 use crate::{LeafContext, QueryError, QueryErrorKind};
 
@@ -141,6 +141,9 @@ pub(crate) fn build(context: &LeafContext<'_>, request: &BuildRequest) -> Result
     };
     let mut result = Ok(());
     let mut slice = Slice { request, owner: None };
+    let Range { start, end } = scope.time_unix_nano;
+    let time_unix_nano = start.saturating_sub(HA_MARGIN_NANOS)..end.saturating_add(HA_MARGIN_NANOS);
+    let scope = ScanScope { time_unix_nano, ..scope };
     context.scan.samples(&scope, context.budget, PointProjection::Values, &mut slice, &mut |found| {
         result = builder.add(&found);
         if result.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
@@ -184,16 +187,20 @@ struct Builder<'a> {
 }
 
 impl Builder<'_> {
+    /// Adds a series. `found` includes its points in the margins.
     fn add(&mut self, found: &SeriesSamples<'_>) -> Result<(), QueryError> {
         let series = found.series;
-        let times = found.times_unix_nano;
+        let Range { start, end } = time_unix_nano(&self.request.windows);
+        let Some(SeriesSamples { times_unix_nano: times, .. }) = found.within(&(start..end)) else {
+            return Ok(());
+        };
         for same in times.chunk_by(|a, b| Window::of(*a) == Window::of(*b)) {
             *self.reply.points.entry(Window::of(same[0])).or_default() += same.len() as u64;
         }
         let Some(names) = Names::of(&series.metric).map(Arc::new) else { return Ok(()) };
         let selection = select_ha_replicas(found, false, self.context.budget)?;
-        let found = &selection.as_ref().map_or(*found, SamplesCopy::samples);
-        let Range { start, end } = time_unix_nano(&self.request.windows);
+        let selected = selection.as_ref().map_or(*found, SamplesCopy::samples);
+        let Some(found) = &selected.within(&(start..end)) else { return Ok(()) };
         // The window begins at 0, so that no start time is discarded.
         let all = Windows::whole(0, millis(end));
         let mut scratch = self.context.budget.reservation();

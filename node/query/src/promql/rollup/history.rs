@@ -20,11 +20,23 @@ use super::super::writers::{Extent, Writer, assign_lanes, each_lane};
 use super::super::{LeafSeries, STALE, Selector};
 use super::block::BlockReader;
 use super::downsample::sum_of;
-use super::{Access, Day, RollupSpan, envelope, rollup_tenant, time_unix_nano};
+use super::{Access, Day, HA_MARGIN_NANOS, RollupSpan, envelope, rollup_tenant, time_unix_nano};
 use crate::{LeafContext, QueryError};
 
 /// Limit on the blocks of several shards that are in memory at once. A sixteenth of the query memory caps it.
 const LOADED_BYTES_MAX: usize = 64 << 20;
+
+impl Selector {
+    /// Extends the scope of the raw points that follow the rollups by the earlier points that can hide them in an HA pair.
+    pub(crate) fn with_ha_margin(&self, raw: &ScanScope) -> ScanScope {
+        let first_unix_nano = event_times(self.windows.start_ms(), self.windows.last_ms).start;
+        let Range { start, end } = raw.time_unix_nano;
+        ScanScope {
+            time_unix_nano: start.saturating_sub(HA_MARGIN_NANOS).max(first_unix_nano)..end,
+            ..raw.clone()
+        }
+    }
+}
 
 /// The blocks of one stored series.
 pub(crate) struct History {

@@ -26,6 +26,7 @@ use std::sync::Arc;
 use bytes::{Buf, Bytes};
 use chrono::DateTime;
 use oteld_store::model::{Resolution, Tenant, Window};
+use oteld_store::scan::HA_REACH_NANOS_MAX;
 use serde::{Deserialize, Serialize};
 
 use super::ast::RangeFunction;
@@ -46,6 +47,10 @@ pub(super) use restrict::restrict;
 pub(super) const APPROXIMATE: &str = "the result is approximate: raw samples have expired, and were interpolated from \
     rollups. Rollups are exact if the evaluation times and ranges are multiples of their resolution (1h or 5m), except \
     for operations that need every sample, such as quantile_over_time, deriv and range vector results";
+
+/// How far a scan looks beyond the edge of a block to select the samples of an HA pair. Whether a sample is hidden depends
+/// on its neighbours, and a query of raw points sees those on both sides of the edge.
+const HA_MARGIN_NANOS: u64 = HA_REACH_NANOS_MAX;
 
 /// A day in UTC, numbered from the Unix epoch. Rollups are built and stored by day.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]

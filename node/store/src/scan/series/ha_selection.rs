@@ -96,7 +96,9 @@ fn visible_rows(times: &[u64], flags: &[u32]) -> Vec<usize> {
         // Estimate the scrape interval from the replica's own neighbouring samples. Another replica hides the
         // row only within 1.5 intervals, so that longer gaps are filled.
         let distance = |other: u32| times[row].abs_diff(times[other as usize]);
-        let interval = before[row].own.map(distance).max(after[row].own.map(distance));
+        // A neighbour beyond an outage is ignored, so that a scan with this margin selects like one of all points.
+        let own = [before[row].own, after[row].own].into_iter().flatten().map(distance);
+        let interval = own.filter(|distance| *distance < HA_REACH_NANOS_MAX).max();
         let reach = interval.unwrap_or(u64::MAX).min(INTERVAL_NANOS_MAX) * 3 / 2;
         let is_near = |other: &u32| distance(*other) <= reach;
         let earlier = if is_value(row) {

@@ -38,6 +38,14 @@ impl<'a> SeriesSamples<'a> {
         }
     }
 
+    /// Returns the points in a half-open range of Unix nanoseconds; `None` if there are none.
+    #[inline]
+    pub fn within(&self, time_unix_nano: &Range<u64>) -> Option<Self> {
+        let row = |end: u64| self.first + self.times_unix_nano.partition_point(|time| *time < end);
+        let rows = row(time_unix_nano.start)..row(time_unix_nano.end);
+        (!rows.is_empty()).then(|| SeriesSamples::new(self.series, self.samples, rows))
+    }
+
     /// Returns the indices of the points.
     pub fn rows(&self) -> Range<usize> {
         0..self.times_unix_nano.len()

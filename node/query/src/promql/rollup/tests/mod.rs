@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use oteld_env::Random;
 use oteld_store::model::metric::FLAG_NO_RECORDED_VALUE;
+use oteld_store::model::remote_write::HaReplica;
 use oteld_store::model::*;
 use oteld_store::scan::{RowSet, Scan, ScanBudget};
 use proptest::prelude::*;
@@ -263,6 +264,32 @@ proptest! {
             let expected = execute(&set, raw);
             assert_close(&found, &expected, 1e-9, &query);
             prop_assert_eq!((found.warnings, found.infos), (expected.warnings, expected.infos), "{}", query);
+        }
+    }
+
+    /// Either replica can be down for some minutes around midnight, or around the end of the rollups.
+    #[test]
+    fn ha_pairs_have_the_same_result_as_on_raw_points(seed: u64) {
+        let random = &Random::from_seed(seed);
+        let resolution = pick(random, &Resolution::ALL);
+        let number = |range: Range<u64>| random.in_range(range) as i64;
+        let interval_ms = pick(random, &[15_000, 30_000, 60_000, 240_000]);
+        let mut points = Vec::new();
+        for (replica, parity) in [(b"a", 1), (b"b", 0)] {
+            let shift_ms = 2 * pick(random, &[0, number(0..interval_ms as u64 / 2)]) + parity;
+            let down_ms = pick(random, &[22, 24, 24, 26]) * HOUR_MS - number(0..4) * MINUTE_MS;
+            let outage_ms = down_ms..down_ms + pick(random, &[0, 1, 2, 3, 40]) * MINUTE_MS;
+            let times_ms = (20 * HOUR_MS + shift_ms..28 * HOUR_MS).step_by(interval_ms as usize);
+            let flags = HaReplica::named(replica).flags();
+            let sample = |ms: i64| Point { flags, ..point(START_MS + ms, 0, PointValue::Double(ms as f64 / 1e3)) };
+            points.extend(times_ms.filter(|ms| !outage_ms.contains(ms)).map(sample));
+        }
+        let set = rolled_up(rows(MetricKind::Gauge, points), resolution);
+        for function in ["count_over_time", "rate", "delta", "sum_over_time"] {
+            let query = format!("{function}(m[{}ms])", resolution.millis());
+            let raw = plan(&query, START_MS + 20 * HOUR_MS, START_MS + 29 * HOUR_MS, resolution.millis());
+            let found = execute(&set, with_rollups(raw.clone(), resolution, pick(random, &[11, 12, 13, 24])));
+            assert_close(&found, &execute(&set, raw), 1e-9, &query);
         }
     }
 
