@@ -76,6 +76,10 @@ async fn rollups_include_late_points_and_survive_expiry_and_restore() {
     .await;
     cluster.storage[0].kill();
     assert_eq!(value(cluster.front(1), sum, end, "auto").await, exact);
+    let [first, last] = [start, start + DAY].map(|nanos| (nanos / 1_000_000_000).to_string());
+    let range = [("start", &*first), ("end", &*last)];
+    let names = cluster.front(1).ask("/prometheus/api/v1/label/__name__/values", &range).await.unwrap();
+    assert_eq!(names["data"], json!(["load"]));
     let unaligned = value(cluster.front(1), "sum(avg_over_time(load[1h]))", end - 2 * MINUTE, "auto").await;
     assert_eq!(unaligned.map(|(value, _)| value), Ok(json!("3")));
 

@@ -6,13 +6,16 @@ use std::sync::Arc;
 
 use oteld_store::model::remote_write::{Auxiliary, HELP_KEY, TYPE_KEY, UNIT_KEY};
 use oteld_store::model::{Metric, MetricKind, Resource, Series};
-use oteld_store::scan::{LabelSource, PointProjection, ScanScope, SelectSeries, SeriesLabel, SeriesListing};
+use oteld_store::scan::{
+    LabelSource, PointProjection, ScanError, ScanScope, SelectSeries, SeriesLabel, SeriesListing,
+};
 
 use super::index_selector::{IndexSelector, StoredLabel};
 use super::labels::{LabelView, Labels, METRIC_NAME, Matchers};
 use super::leaf::{check_limit, scope};
 use super::metadata::{Catalog, CatalogBuilder, MetadataEntry};
 use super::promotion::{Naming, Promotion, attribute_contributes};
+use super::rollup::{WithoutCheckpoints, expired_scopes, parts_of_blocks};
 use super::samples::{Names, PART_LABELS, Part, parts_of};
 use super::series_labels::{LabelReader, SeriesLabels};
 use super::translate::{
@@ -24,18 +27,28 @@ use crate::{LeafContext, QueryError};
 
 /// Lists `what` of the series that match any of `selectors`, or of all series if there are none.
 pub(crate) fn leaf(context: &LeafContext<'_>, request: &CatalogRequest) -> Result<Catalog, QueryError> {
-    let CatalogRequest { ref selectors, start_ms, end_ms, ref what } = *request;
+    let CatalogRequest { ref selectors, start_ms, end_ms, ref what, only_raw } = *request;
     describe::listing(context.budget.profile(), describe::catalog(what), selectors, start_ms, end_ms);
     let promotion = &Promotion::new(&context.limits.promoted_attributes);
     let scope = &scope(context, start_ms, end_ms);
+    let rollups = if only_raw { Vec::new() } else { expired_scopes(context, scope) };
     let mut output = Output { context, what, catalog: CatalogBuilder::default(), error: None };
     for selector in selectors.iter().map(Vec::as_slice).chain(selectors.is_empty().then_some(&[][..])) {
         let matchers = &Matchers::new(selector)?;
         let labels = LabelReader::new(matchers, promotion);
         let label = output.label();
         let stored_label = label.map(|name| StoredLabel::new(name, promotion));
-        StoredListing { output: &mut output, promotion, matchers, labels, label: stored_label, naming: None }
-            .run(scope)?;
+        let mut stored = StoredListing {
+            output: &mut output,
+            promotion,
+            matchers,
+            labels,
+            label: stored_label,
+            naming: None,
+        };
+        for scope in [scope].into_iter().chain(&rollups) {
+            stored.run(scope)?;
+        }
         if matchers.matches_name(TARGET_INFO) {
             let label = label.map(|name| TargetLabel::new(name, promotion));
             let mut targets = TargetListing { output: &mut output, promotion, matchers, label };
@@ -109,8 +122,9 @@ struct StoredListing<'l, 'a> {
 }
 
 impl StoredListing<'_, '_> {
-    fn run(mut self, scope: &ScanScope) -> Result<(), QueryError> {
-        let StoredListing { promotion, matchers, .. } = self;
+    /// Adds the series of a scope of raw points or of rollups.
+    fn run(&mut self, scope: &ScanScope) -> Result<(), QueryError> {
+        let StoredListing { promotion, matchers, .. } = *self;
         let Output { context, what, .. } = *self.output;
         // The values of `le` and `quantile` come from the points, which are read only if these labels matter.
         let needs_points = PART_LABELS.iter().any(|label| matchers.references(label))
@@ -120,35 +134,40 @@ impl StoredListing<'_, '_> {
         match what {
             CatalogWhat::Series => {
                 // The filter receives each series, and the scan retains none.
-                let mut add_each = select().visiting(|series| _ = self.add(series));
+                let mut add_each = WithoutCheckpoints(select().visiting(|series| _ = self.add(series)));
                 context.scan.series(scope, context.budget, &mut add_each)?;
             }
             CatalogWhat::LabelNames => {
                 for naming in [Naming::RemoteWrite, Naming::OpenTelemetry, Naming::Scraped] {
                     self.naming = Some(naming);
-                    let mut select = select().with_naming(naming);
-                    context.scan.list_series(scope, context.budget, &mut select, &mut self)?;
+                    let mut select = WithoutCheckpoints(select().with_naming(naming));
+                    context.scan.list_series(scope, context.budget, &mut select, self)?;
                 }
             }
-            _ => context.scan.list_series(scope, context.budget, &mut select(), &mut self)?,
+            _ => context.scan.list_series(scope, context.budget, &mut WithoutCheckpoints(select()), self)?,
         }
-        if needs_points {
-            let mut select = IndexSelector::new(matchers, promotion).with_parts(Some(true));
-            context.scan.samples(
-                scope,
-                context.budget,
-                PointProjection::Buckets,
-                &mut select,
-                &mut |found| {
-                    let mut parts = BTreeSet::new();
-                    for row in found.rows() {
-                        parts_of(found.value(row), &mut |part, _| _ = parts.insert(part));
-                    }
-                    self.add_parts(found.series, parts)
-                },
-            )?;
-        }
-        Ok(())
+        if needs_points { self.add_from_points(scope) } else { Ok(()) }
+    }
+
+    /// Adds the histograms and summaries, with the buckets and quantiles that their points or blocks have.
+    fn add_from_points(&mut self, scope: &ScanScope) -> Result<(), QueryError> {
+        let context = self.output.context;
+        let has_blocks = scope.tenant != context.tenant;
+        let projection = if has_blocks { PointProjection::All } else { PointProjection::Buckets };
+        let mut select = IndexSelector::new(self.matchers, self.promotion).with_parts(Some(true));
+        let mut result = Ok(());
+        context.scan.samples(scope, context.budget, projection, &mut select, &mut |found| {
+            let mut parts = BTreeSet::new();
+            if has_blocks {
+                result = parts_of_blocks(&found).map(|of_blocks| parts = of_blocks);
+            } else {
+                found
+                    .rows()
+                    .for_each(|row| parts_of(found.value(row), &mut |part, _| _ = parts.insert(part)));
+            }
+            if result.is_ok() { self.add_parts(found.series, parts) } else { ControlFlow::Break(()) }
+        })?;
+        Ok(result.map_err(ScanError::from)?)
     }
 
     /// Adds the matching ones of the series that are derived from `series`: `_sum`, `_count`, a bucket and so on.

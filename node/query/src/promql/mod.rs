@@ -140,6 +140,8 @@ pub struct CatalogRequest {
     pub start_ms: i64,
     pub end_ms: i64,
     pub what: CatalogWhat,
+    /// Unless this is set, the series that have rollups of a day count as having points in all of its expired times.
+    pub only_raw: bool,
 }
 
 /// A request for the exemplars in `(start_ms, end_ms]` of the series that match any of `selectors`.

@@ -192,7 +192,7 @@ async fn catalogs_equal_the_model() {
                 }
             }
 
-            let request = CatalogRequest { selectors, start_ms, end_ms, what: what.clone() };
+            let request = CatalogRequest { selectors, start_ms, end_ms, what: what.clone(), only_raw: false };
             let replies = store.on_leaves(&budget, |context| listing::leaf(context, &request).unwrap());
             assert_eq!(merge_catalogs(replies, &what, &Limits::default()).unwrap(), expected, "{request:?}");
         }

@@ -300,8 +300,13 @@ async fn listings_and_exemplars_are_charged() {
             CatalogWhat::Series,
             CatalogWhat::Metadata(None),
         ] {
-            let request =
-                promql::CatalogRequest { selectors: selectors.clone(), start_ms, end_ms, what: what.clone() };
+            let request = promql::CatalogRequest {
+                selectors: selectors.clone(),
+                start_ms,
+                end_ms,
+                what: what.clone(),
+                only_raw: false,
+            };
             harness.run(&format!("{what:?} of {selector}"), Some(request), |replies, _| {
                 promql::merge_catalogs(replies, &what, &limits)
             });

@@ -51,7 +51,8 @@ async fn list(Context { state, tenant, .. }: &Context, time_ms: Range<i64>) -> R
     let what = CatalogWhat::Metadata(None);
     let start_ms = time_ms.start - 1;
     let end_ms = time_ms.end;
-    let request = CatalogRequest { selectors: Vec::new(), start_ms, end_ms, what: what.clone() };
+    let request =
+        CatalogRequest { selectors: Vec::new(), start_ms, end_ms, what: what.clone(), only_raw: false };
     let QueryOutcome { value: replies, incomplete, budget, .. } =
         run(state, tenant, request, LeafOptions::default()).await?;
     let limits = state.limits.clone();

@@ -61,7 +61,13 @@ async fn look_up(state: &ReadState, params: &Params, what: CatalogWhat) -> ApiRe
         return Err(ApiError::bad_data("no match[] parameter provided"));
     }
     with_timeout(options, async {
-        let request = CatalogRequest { selectors, start_ms: start_ms - 1, end_ms, what: what.clone() };
+        let request = CatalogRequest {
+            selectors,
+            start_ms: start_ms - 1,
+            end_ms,
+            what: what.clone(),
+            only_raw: options.only_raw,
+        };
         let QueryOutcome { value: replies, incomplete, budget, .. } =
             run(state, &params.tenant, request, options).await.map_err(ApiError::execution)?;
         let limits = state.limits.clone();

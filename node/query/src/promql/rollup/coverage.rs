@@ -25,7 +25,7 @@ use crate::versions::hash_of_sources;
 use crate::{LeafContext, QueryError};
 
 const SCOPE: &str = "oteld.rollups";
-const METRIC: &str = "oteld_rollup_checkpoint";
+pub(super) const METRIC: &str = "oteld_rollup_checkpoint";
 
 /// The offset of the checkpoint's point that holds the [`BlockCount`]. The points of the windows precede it.
 const BLOCKS_OFFSET_NANOS: u64 = Day::WINDOWS;

@@ -16,6 +16,7 @@ mod coverage;
 mod planning;
 mod history;
 mod restrict;
+mod listing;
 #[cfg(test)]
 mod tests;
 
@@ -40,6 +41,7 @@ pub use coverage::{Coverage, CoverageRequest, DayState};
 pub(crate) use coverage::{RowCountCache, coverage};
 pub(crate) use history::sum_deltas;
 pub(super) use history::{Histories, History};
+pub(super) use listing::{WithoutCheckpoints, expired_scopes, parts_of_blocks};
 pub use planning::{RollupPolicy, RollupTier};
 pub(super) use restrict::restrict;
 

@@ -53,8 +53,13 @@ impl Cluster {
     }
 
     fn list(&self, what: CatalogWhat) -> Vec<String> {
-        let request =
-            CatalogRequest { selectors: Vec::new(), start_ms: 0, end_ms: END_MS, what: what.clone() };
+        let request = CatalogRequest {
+            selectors: Vec::new(),
+            start_ms: 0,
+            end_ms: END_MS,
+            what: what.clone(),
+            only_raw: false,
+        };
         match merge_catalogs(self.replies(&request), &what, &self.1).unwrap() {
             Catalog::Strings(strings) => strings.into_iter().collect(),
             Catalog::Series(series) => series.iter().map(ToString::to_string).collect(),

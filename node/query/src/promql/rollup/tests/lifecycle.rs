@@ -3,6 +3,7 @@
 use oteld_store::Floors;
 
 use super::*;
+use crate::promql::{CatalogRequest, CatalogWhat};
 use crate::test_store::TestStore;
 
 /// A store whose rollups are planned and built as a front would.
@@ -217,5 +218,38 @@ async fn partly_built_resolution_does_not_hide_a_complete_one() {
                 assert!(warnings == expected || earlier == Resolution::FiveMinutes && warnings.is_empty());
             }
         }
+    }
+}
+
+#[tokio::test]
+async fn listings_are_the_same_after_raw_points_expire() {
+    let random = &Random::from_seed(1);
+    let mut cluster = Cluster::new().await;
+    for kind in KINDS {
+        let points = random_points(random, kind, START_MS + HOUR_MS..START_MS + 2 * HOUR_MS);
+        cluster.write(&Tenant::default(), rows(kind, points)).await;
+    }
+    cluster.build(0).await;
+    let list = |cluster: &Cluster, start_ms: i64, only_raw| {
+        let values = |label: &str| CatalogWhat::LabelValues(label.to_owned());
+        let all = [CatalogWhat::Series, CatalogWhat::LabelNames, CatalogWhat::Metadata(None)];
+        let all = all.into_iter().chain(["__name__", "job", "le", "quantile"].map(values));
+        Vec::from_iter(all.map(|what| {
+            let end_ms = start_ms + 3 * HOUR_MS;
+            let request = CatalogRequest { selectors: Vec::new(), start_ms, end_ms, what, only_raw };
+            with_context(&cluster.store.store.pin(), |context| {
+                crate::promql::listing::leaf(context, &request)
+            })
+            .unwrap()
+        }))
+    };
+    let before = list(&cluster, START_MS, false);
+    let empty = list(&cluster, START_MS + 5 * HOUR_MS, false);
+    assert!(before.iter().zip(&empty).all(|(before, empty)| before != empty));
+    for expired_hours in [4, 48] {
+        cluster.expire(expired_hours).await;
+        assert_eq!(list(&cluster, START_MS, false), before);
+        assert_eq!(list(&cluster, START_MS, true), empty);
+        assert_eq!(list(&cluster, START_MS + 25 * HOUR_MS, false), empty);
     }
 }
