@@ -165,12 +165,13 @@ impl Checkpoints {
         lost
     }
 
-    /// Returns the minutes that have rows, and whose aggregates are not stored for these rows.
-    pub fn outdated(&self, Fingerprints(current): &Fingerprints) -> BTreeSet<Minute> {
+    /// Returns the minutes that still have all their rows, and whose aggregates are not stored for these rows.
+    pub fn outdated(&self, current: &Fingerprints) -> BTreeSet<Minute> {
         let is_stored = |minute, hash: u64| {
             self.minutes.get(minute).is_some_and(|stored| (stored.0 ^ hash) & STATE_MASK == 0)
         };
-        let outdated = current.iter().filter(|(minute, of)| of.has_rows && !is_stored(*minute, of.hash));
+        let minutes = current.minutes.range(Minute::of(current.floor_unix_nano)..);
+        let outdated = minutes.filter(|(minute, of)| of.has_rows && !is_stored(*minute, of.hash));
         outdated.map(|(minute, _)| *minute).collect()
     }
 
@@ -182,7 +183,7 @@ impl Checkpoints {
         checked_unix_nano: u64,
     ) -> Self {
         let checkpoint = |minute: &Minute| {
-            Some((*minute, Checkpoint::new(checked_unix_nano, fingerprints.0.get(minute)?.hash)))
+            Some((*minute, Checkpoint::new(checked_unix_nano, fingerprints.minutes.get(minute)?.hash)))
         };
         let counts = minutes.iter().map(|minute| (*minute, counts.get(*minute))).collect();
         Checkpoints {

@@ -139,6 +139,13 @@ impl Subject {
 }
 
 pub(crate) fn leaf(context: &LeafContext<'_>, request: &ComputeRequest) -> Result<Aggregates, QueryError> {
+    // The caller saw these rows, and would take the remaining ones for all.
+    let floor = context.scan.retention_floor(request.signal, &context.tenant);
+    if request.minutes.first().is_some_and(|first| first.start_unix_nano() < floor) {
+        let message =
+            format!("{} expired or were tail sampled during the query: retry it", request.signal.name());
+        return Err(QueryError::new(QueryErrorKind::Unavailable, message));
+    }
     match request.signal {
         Signal::Traces => aggregate_spans(context, request),
         Signal::Logs => count_error_logs(context, request),

@@ -49,18 +49,27 @@ impl Merge for Fingerprint {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Fingerprints(pub(super) BTreeMap<Minute, Fingerprint>);
+pub struct Fingerprints {
+    pub(super) minutes: BTreeMap<Minute, Fingerprint>,
+    /// The highest floor of any storage node, in Unix nanoseconds. Earlier minutes have lost some of their rows to retention
+    /// or tail sampling, even if other nodes still have theirs.
+    pub(super) floor_unix_nano: u64,
+}
 
 impl Fingerprints {
     /// Returns each minute that has rows, with a fingerprint that other minutes do not affect.
     pub fn of_rows(&self) -> Vec<(Minute, u64)> {
-        self.0.iter().filter(|(_, of)| of.has_rows).map(|(minute, of)| (*minute, of.own_hash)).collect()
+        self.minutes.iter().filter(|(_, of)| of.has_rows).map(|(minute, of)| (*minute, of.own_hash)).collect()
     }
 }
 
 impl Merge for Fingerprints {
     fn merge(&mut self, other: Self) {
-        other.0.into_iter().for_each(|(minute, more)| self.0.entry(minute).or_default().merge(more));
+        other
+            .minutes
+            .into_iter()
+            .for_each(|(minute, more)| self.minutes.entry(minute).or_default().merge(more));
+        self.floor_unix_nano = self.floor_unix_nano.max(other.floor_unix_nano);
     }
 }
 
@@ -99,7 +108,7 @@ pub(crate) fn leaf(
         }
         budget.reserve((all.len() - before) * MINUTE_BYTES)
     })?;
-    Ok(Fingerprints(all))
+    Ok(Fingerprints { minutes: all, floor_unix_nano: context.scan.retention_floor(*signal, &context.tenant) })
 }
 
 fn scan_source(

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use oteld_env::Random;
+use oteld_store::Floors;
 use oteld_store::model::{RequestId, Rows, Shard, Signal, Span, SpanRow, Tenant};
 use oteld_store::scan::{RowSet, Scan, ScanBudget, SourceVersion};
 use proptest::prelude::*;
@@ -20,7 +21,7 @@ use super::summary::Summary;
 use super::*;
 use crate::test_store::{SHARDS, START, TestStore, pick};
 use crate::versions::SourceVersions;
-use crate::{LeafContext, Limits, Request};
+use crate::{LeafContext, Limits, QueryErrorKind, Request};
 
 /// Straddles two windows.
 const TIME: Range<u64> = START - 6 * Minute::NANOS..START + 6 * Minute::NANOS;
@@ -130,7 +131,7 @@ async fn a_flush_changes_no_fingerprint_unless_it_removes_duplicates() {
     once.append(RequestId(1), [(Shard(0), Rows::Traces(rows))]).await;
     let unflushed = fingerprints(&once.store.pin());
     once.store.flush().await.unwrap();
-    assert_eq!((fingerprints(&once.store.pin()), unflushed.0.len()), (unflushed, 12));
+    assert_eq!((fingerprints(&once.store.pin()), unflushed.minutes.len()), (unflushed, 12));
 }
 
 proptest! {
@@ -381,4 +382,22 @@ fn long_ranges_keep_the_totals_and_the_frequent_names() {
     for batch in 0..5 {
         assert_eq!(service.operations[&(format!("cart {batch}"), "server".to_owned())].durations.count, 2);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn minutes_that_one_node_has_deleted_are_not_computed() {
+    let rows = random_spans(&Random::from_seed(7), 100);
+    let signal = Signal::Traces;
+    let store = TestStore::empty().await;
+    let everyone = [(signal, START)].into();
+    store.store.raise_floors(Floors { everyone, own: BTreeMap::new(), version: 1 }).await.unwrap();
+
+    // Another node has not received the floor yet.
+    let mut current = fingerprints(&in_memory([Rows::Traces(rows)]));
+    current.merge(fingerprints(&store.store.pin()));
+    assert_eq!(Checkpoints::default().outdated(&current).first(), Some(&Minute::of(START)));
+    let request =
+        ComputeRequest { signal, minutes: all_minutes(), by_minute: false, names: AdmittedNames::default() };
+    let replies: Vec<_> = store.on_leaves(&ScanBudget::unlimited(), |context| request.execute(context));
+    assert_eq!(replies[0].as_ref().unwrap_err().kind, QueryErrorKind::Unavailable);
 }
