@@ -130,6 +130,15 @@ pub const ALL: &[Mutant] = &[
         "a partial query result is not marked as partial"),
     planted("partial-flag-swallowed-by-loki", "P5", "R4",
         "the Loki API does not mark a partial result as partial"),
+    // Derived data.
+    planted("first-rollup-block-skipped", "P3", "P3",
+        "a build does not write the first rollup block of each shard"),
+    planted("late-spans-not-counted", "P3", "P3",
+        "the service statistics of a minute are stored only once"),
+    planted("retained-trace-not-copied", "P3", "P3",
+        "tail sampling omits the last retained trace of each shard"),
+    planted("partial-result-recorded", "P3", "P3",
+        "rules and background jobs use a partial result as if it were complete"),
     // Moves.
     planted("moved-before-catch-up", "P1", "M3",
         "a store reports that it has caught up to the fenced positions before it has"),

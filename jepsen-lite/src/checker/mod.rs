@@ -252,6 +252,8 @@ impl Checkers {
                     "T1" => Guarantee::P4,
                     // Reads return rows that do not exist.
                     "A1" => Guarantee::P2,
+                    // Derived data differs from the rows.
+                    "P3" => Guarantee::P3,
                     _ => Guarantee::P1,
                 };
                 found.add(promise, *at_us, format!("{what}, violating protocol rule {rule}"), None);

@@ -8,6 +8,7 @@ mod write;
 mod read;
 mod probe;
 mod aged;
+mod derived;
 pub mod meta;
 mod mover;
 mod agree;
@@ -96,6 +97,8 @@ pub struct Plan {
     pub burst_every: usize,
     /// Expected retention floor throughout the run, in Unix nanoseconds. 0 if retention is unlimited.
     pub floor_unix_nano: u64,
+    /// Whether to check rollups, service statistics, tail sampling and rules. Needs the simulation's clock and short intervals.
+    pub derives: bool,
     /// Maximum request size configured on the front nodes (`ingest.request_bytes_max`).
     pub request_bytes_max: u64,
     /// Timeout for one write attempt, after which the client retries.
@@ -241,7 +244,7 @@ pub async fn run(env: Env, run: Run, plan: Plan, targets: Targets, driver: Drive
     if shared.plan.floor_unix_nano > 0 {
         running.push(tokio::task::spawn_local(aged::aged(shared.clone())));
     }
-    let mut failures = Vec::new();
+    let mut failures = if shared.plan.derives { derived::run(&shared).await } else { Vec::new() };
     for task in running {
         if let Err(error) = task.await {
             failures.push(format!("a client task failed: {error}"));

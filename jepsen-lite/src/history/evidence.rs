@@ -70,6 +70,8 @@ pub const LESSER_SENT: &str = "lesser_sent";
 
 /// Counts non-partial reads of the log records near the retention floor.
 pub const AGED_LOOKS: &str = "aged_looks";
+/// Counts the complete responses about rollups, service statistics and sampled traces that were compared with the writes.
+pub const DERIVED_READS: &str = "derived_reads";
 
 /// Returns the counters that show a fault of this kind took effect. One nonzero counter suffices.
 pub fn evidence_of(kind: FaultKind) -> &'static [&'static str] {

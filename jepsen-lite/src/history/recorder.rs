@@ -81,6 +81,11 @@ impl Recorder {
         }
     }
 
+    /// Returns the current value of the coverage counter named `what`.
+    pub fn counted(&self, what: &str) -> u64 {
+        self.0.borrow().as_ref().and_then(|recording| recording.coverage.get(what).copied()).unwrap_or(0)
+    }
+
     pub fn live(&self) -> Live {
         match self.0.borrow().as_ref() {
             Some(recording) => {

@@ -143,6 +143,7 @@ pub fn run_seed(options: &SimOptions, trace: &Trace) -> Result<SeedReport, Strin
     let failures = shared.borrow_mut().failures.take().unwrap_or_default();
     let end = end_of(&mut world, trace, &recorder, failures);
     add_all(&mut coverage, &end.coverage);
+    coverage.insert(evidence::DERIVED_READS.to_owned(), recorder.counted(evidence::DERIVED_READS));
     let outcome = recorder.finish(end).map_err(|error| format!("cannot write the history: {error}"))?;
     Ok(SeedReport { seed: options.seed, schedule: faults, outcome, coverage, trace: trace.digest() })
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use oteld::config::{
     Config, IngestConfig, ListenConfig, MetaConfig, NodeConfig, ObjectStoreConfig, QueryConfig,
-    RetentionConfig, Role, StatisticsConfig, StorageConfig,
+    RetentionConfig, Role, RollupConfig, SamplingConfig, StatisticsConfig, StorageConfig,
 };
 use oteld::server::Node;
 use oteld_cluster::handle::MetaLog;
@@ -159,6 +159,7 @@ fn plan() -> Plan {
         probes: true,
         burst_every: 8,
         floor_unix_nano: 0,
+        derives: false,
         request_bytes_max: REQUEST_BYTES_MAX,
         write_timeout: Duration::from_secs(4),
         read_timeout: Duration::from_secs(10),
@@ -455,6 +456,7 @@ fn config(name: &str, shape: &Shape) -> Config {
     let has = |names: &[String]| names.iter().any(|other| other == name);
     let roles = [(has(fronts), Role::Front), (has(storage), Role::Storage), (has(meta), Role::Meta)];
     let listen = |port: u16| if has(fronts) { format!("0.0.0.0:{port}") } else { String::new() };
+    let interval = |default| if shape.plan.derives { Duration::from_secs(1) } else { default };
     Config {
         node: NodeConfig {
             name: name.into(),
@@ -501,7 +503,9 @@ fn config(name: &str, shape: &Shape) -> Config {
         },
         retention: RetentionConfig::all(shape.retention),
         query: QueryConfig { entries_max: 100_000_000, ..QueryConfig::default() },
-        statistics: StatisticsConfig { interval: Duration::ZERO },
+        statistics: StatisticsConfig { interval: interval(Duration::ZERO) },
+        rollups: RollupConfig { interval: interval(RollupConfig::default().interval) },
+        sampling: SamplingConfig { interval: interval(SamplingConfig::default().interval) },
         ..Config::default()
     }
 }

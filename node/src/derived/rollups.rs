@@ -263,13 +263,9 @@ impl RollupWriter {
         for slice in 0..request.slices {
             let new = self.data.query(tenant, BuildRequest { slice, ..request.clone() }).await?;
             for &resolution in &request.resolutions {
-                self.data
-                    .write_all(
-                        &rollup_tenant(tenant, resolution),
-                        new.rows(tenant, resolution),
-                        Rows::Metrics,
-                    )
-                    .await?;
+                let rows =
+                    new.rows(tenant, resolution).skip(oteld_env::mutant("first-rollup-block-skipped").into());
+                self.data.write_all(&rollup_tenant(tenant, resolution), rows, Rows::Metrics).await?;
             }
             total.merge(new.without_blocks());
         }

@@ -206,6 +206,9 @@ impl StatisticsWriter {
         let fingerprints = self.data.query(tenant, FingerprintsRequest { signal, time_unix_nano }).await?;
         let mut outdated = Vec::from_iter(checkpoints.outdated(&fingerprints));
         outdated.retain(|minute| minute.end_unix_nano() + EXPORT_DELAY_NANOS <= now);
+        outdated.retain(|minute| {
+            !(checkpoints.minutes.contains_key(minute) && oteld_env::mutant("late-spans-not-counted"))
+        });
         if outdated.is_empty() && was_complete && now > window.end_unix_nano() + RECENT_NANOS {
             return Ok(now);
         }

@@ -66,6 +66,7 @@ pub(super) fn plan(rate: u64) -> Plan {
         probes: true,
         burst_every: 24,
         floor_unix_nano: 0,
+        derives: false,
         request_bytes_max: REQUEST_BYTES_MAX,
         write_timeout: Duration::from_secs(5),
         read_timeout: Duration::from_secs(20),

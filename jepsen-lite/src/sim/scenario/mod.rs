@@ -3,12 +3,14 @@
 //! Each fixes the cluster configuration and the faults. The seed determines exact timing, the workload and
 //! scheduling. The result is unknown if the scenario's required events did not occur.
 
+mod derived;
 mod known;
 mod rules;
 mod shapes;
 
 use oteld_env::Random;
 
+use self::derived::DERIVED;
 use self::known::KNOWN;
 use self::rules::RULES;
 use super::world::Shape;
@@ -31,7 +33,7 @@ pub struct Scenario {
 
 impl Scenario {
     pub fn all() -> impl Iterator<Item = &'static Scenario> {
-        KNOWN.iter().chain(RULES)
+        KNOWN.iter().chain(RULES).chain(DERIVED)
     }
 
     pub fn find(name: &str) -> Option<&'static Scenario> {

@@ -153,3 +153,24 @@ pub(super) fn never_flushes() -> Shape {
 pub(super) fn with_alternating_releases() -> Shape {
     Shape { alternates_releases: true, ..three() }
 }
+
+/// A cluster that builds rollups, stores service statistics, tail samples and evaluates a rule.
+pub(super) fn derives() -> Shape {
+    let shape = Shape { may_shrink_bounds: false, ..Shape::of(Topology::new(4, 3, 2), 3) };
+    Shape {
+        plan: Plan {
+            derives: true,
+            writers: 2,
+            items_per_second: 120,
+            readers: 1,
+            probes: false,
+            ..shape.plan
+        },
+        ..shape
+    }
+}
+
+/// Same as [`derives`], with replication factor 1, so that each stopped store makes results partial.
+pub(super) fn derives_from_single_copies() -> Shape {
+    Shape { replication_factor: 1, ..derives() }
+}

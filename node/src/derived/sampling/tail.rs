@@ -170,6 +170,7 @@ impl SamplingTasks {
             let mut retained = self.data.query(tenant, request).await?;
             // Neighbouring ids share pages.
             retained.traces.sort_unstable();
+            retained.traces.pop_if(|_| oteld_env::mutant("retained-trace-not-copied"));
             self.copy_traces(tenant, &retained.traces, start..end + MARGIN_NANOS).await?;
             counts += retained.counts;
         }

@@ -211,6 +211,9 @@ impl LeafClient for FanOut {
         }
         answer.incomplete.iter_mut().for_each(|warning| warning.insert_str(0, PARTIAL_WARNING_PREFIX));
         record_warnings(&answer.incomplete);
+        if self.is_internal && !answer.incomplete.is_empty() && oteld_env::mutant("partial-result-recorded") {
+            answer.incomplete.clear();
+        }
         if self.is_internal { answer.require_complete() } else { Ok(answer) }
     }
 }
