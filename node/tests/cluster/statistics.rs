@@ -1,8 +1,9 @@
 //! Tests the service statistics and the result cache on a replicated cluster.
 
 use serde_json::{Value, json};
+use tempfile::TempDir;
 
-use crate::ctl::has_otelctl;
+use crate::ctl::{flip_bit, has_otelctl, segment_files, single_node};
 use crate::harness::Cluster;
 use crate::process::until;
 use crate::send::{Export, Front, Way, logs, metrics, now, spans};
@@ -302,4 +303,29 @@ async fn ids_in_span_names_limit_only_their_own_service() {
         [&json!(21_000), &json!("__overflow__")]
     );
     assert!(body["warnings"][0].as_str().unwrap().contains("too many span names"), "{}", body["warnings"]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn statistics_lost_in_a_restore_are_reported_and_stored_again() {
+    if !has_otelctl() {
+        return;
+    }
+    let dir = TempDir::new().unwrap();
+    let settings = ["statistics.interval=1s", "meta.shards=4"];
+    let (_old, old) = single_node(&dir.path().join("old"), &settings).await;
+    old.store(&span("db", 1, 1, (now() / HOUR - 8) * HOUR), Way::Grpc).await;
+    let expected = json!([["db", 1, 0, 0], ["user", "db", 1, 0]]);
+    until_stored(&old, &expected).await;
+    let backup = dir.path().join("backup");
+    old.expect_ctl(&format!("backup {}", backup.display()), 0, &[]);
+
+    // The first file has the metrics, and its first page some of the aggregates.
+    flip_bit(&segment_files(&backup)[0]);
+    let (_new, new) = single_node(&dir.path().join("new"), &settings).await;
+    new.expect_ctl(&format!("restore {} --signal metrics", backup.display()), 1, &["lost in corrupt pages"]);
+    new.expect_ctl("services --start 12h", 0, &["counts may be too low"]);
+    new.expect_ctl(&format!("restore {} --signal traces", backup.display()), 0, &[]);
+    until_stored(&new, &expected).await;
+    let series = "count(last_over_time({__name__=~'traces_.+'}[12h]))";
+    assert_eq!(new.prometheus_value(series).await, Ok(old.prometheus_value(series).await.unwrap()));
 }
