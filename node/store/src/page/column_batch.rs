@@ -400,7 +400,7 @@ impl<'a> ColumnBatch<'a> {
     }
 
     /// Returns the deduplication keys of log records: request id and position in the request.
-    pub(crate) fn record_keys(&self) -> Result<impl Iterator<Item = (RequestId, u32)> + use<>, FormatError> {
+    pub fn record_keys(&self) -> Result<impl Iterator<Item = (RequestId, u32)> + use<>, FormatError> {
         let requests = self.ids(logs::REQUEST, self.positions())?.into_iter();
         let ordinals = self.integers(logs::ORDINAL)?.into_iter().map(|ordinal| ordinal as u32);
         Ok(requests.map(|id| RequestId(u128::from_be_bytes(id))).zip(ordinals))

@@ -1,7 +1,8 @@
 //! Fingerprints the stored rows of each minute, which is far cheaper than aggregating them.
 //!
 //! A fingerprint is the wrapping sum of a hash of each stored copy of a row. It is therefore the same on all replicas,
-//! adds up over shards and segments, and survives flushes and compactions unless they remove duplicates.
+//! adds up over shards and segments, and survives flushes and compactions unless they remove duplicates. The hash
+//! covers the identity of the row. Otherwise, a new row with the same time could replace a removed duplicate unnoticed.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -10,9 +11,11 @@ use std::sync::Arc;
 use foldhash::HashMap;
 use oteld_store::ByteCache;
 use oteld_store::model::Signal;
-use oteld_store::scan::{Deduplication, Flow, Predicate, Projection, Scan, ScanError, ScanRequest};
+use oteld_store::scan::{
+    ColumnBatch, Deduplication, Flow, Predicate, Projection, Scan, ScanError, ScanRequest,
+};
 use serde::{Deserialize, Serialize};
-use xxhash_rust::xxh3::xxh3_64_with_seed;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::{Minute, influencing, reach};
 use crate::leaf::Merge;
@@ -126,10 +129,12 @@ fn scan_source(
     let mut memory = context.budget.reservation();
     source.scan(&request, context.budget, &mut |batch| {
         let durations = if signal == Signal::Traces { batch.durations()? } else { Vec::new() };
+        let identities = identities(signal, &batch)?;
         for (row, &time) in batch.times()?.iter().enumerate() {
             let duration = durations.get(row).copied();
             let own = Minute::of(time);
-            let hash = xxh3_64_with_seed(&time.to_le_bytes(), duration.unwrap_or(0));
+            let hash =
+                xxh3_64([time, duration.unwrap_or(0), identities[row]].map(u64::to_le_bytes).as_flattened());
             let affected = duration.map_or(time..time.saturating_add(1), |nanos| reach(time, nanos));
             for minute in (Minute::of(affected.start).0..=Minute::of(affected.end - 1).0).map(Minute) {
                 let (has_rows, own_hash) = if minute == own { (true, hash) } else { (false, 0) };
@@ -139,4 +144,16 @@ fn scan_source(
         memory.resize(minutes.len() * MINUTE_BYTES).map(|()| Flow::Continue)
     })?;
     Ok(minutes.into_iter().collect())
+}
+
+/// Returns a hash of the ids of each span or log record.
+fn identities(signal: Signal, batch: &ColumnBatch<'_>) -> Result<Vec<u64>, ScanError> {
+    if signal == Signal::Traces {
+        let ids = batch.trace_ids()?.into_iter().zip(batch.span_ids()?);
+        return Ok(ids.map(|(trace, span)| xxh3_64_with_seed(&trace, u64::from_le_bytes(span))).collect());
+    }
+    let keys = batch.record_keys()?;
+    Ok(keys
+        .map(|(request, ordinal)| xxh3_64_with_seed(&request.0.to_le_bytes(), u64::from(ordinal)))
+        .collect())
 }

@@ -401,3 +401,26 @@ async fn minutes_that_one_node_has_deleted_are_not_computed() {
     let replies: Vec<_> = store.on_leaves(&ScanBudget::unlimited(), |context| request.execute(context));
     assert_eq!(replies[0].as_ref().unwrap_err().kind, QueryErrorKind::Unavailable);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn duplicate_and_simultaneous_rows_have_different_fingerprints() {
+    let span = root_span(&Random::from_seed(8), "a", "x", 1);
+    let mut other_span = span.clone();
+    other_span.span.span_id = [2; 8];
+    let record = log("a", 1, 17, "x");
+    let mut other_record = record.clone();
+    other_record.ordinal = 2;
+    let spans = [span, other_span].map(|row| Rows::Traces(vec![row]));
+    let records = [record, other_record].map(|row| Rows::Logs(vec![row]));
+    for [first, other] in [spans, records] {
+        let mut found = Vec::new();
+        for second in [first.clone(), other] {
+            let store = TestStore::empty().await;
+            store.append(RequestId(1), [(Shard(0), first.clone())]).await;
+            store.append(RequestId(2), [(Shard(0), second)]).await;
+            let request = FingerprintsRequest { signal: first.signal(), time_unix_nano: TIME };
+            found.push(run(&store.store.pin(), request));
+        }
+        assert_ne!(found[0], found[1]);
+    }
+}
