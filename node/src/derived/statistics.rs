@@ -12,7 +12,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use oteld_query::analysis::admission::OVERFLOW;
 use oteld_query::analysis::statistics::checkpoints::{
-    Checkpoint, Checkpoints, CheckpointsRequest, due_times,
+    Checkpoint, Checkpoints, CheckpointsRequest, SETTLE_NANOS, due_times,
 };
 use oteld_query::analysis::statistics::compute::ComputeRequest;
 use oteld_query::analysis::statistics::counts::Counts;
@@ -57,14 +57,22 @@ pub struct StatisticsCounters {
     pub failures: AtomicU64,
 }
 
-/// The time of the latest known check of each window, in Unix nanoseconds. It saves reading the checkpoints.
-type CheckTimes = BTreeMap<Window, u64>;
+/// The latest known check of a window.
+#[derive(Clone, Copy)]
+struct Check {
+    time_unix_nano: u64,
+    /// Whether this front saw that the window had no rows in unfinished minutes.
+    is_exhaustive: bool,
+}
+
+/// The checks by window. They save reading the checkpoints.
+type Checks = BTreeMap<Window, Check>;
 
 /// What a front remembers between rounds.
 #[derive(Default)]
 pub(crate) struct Progress {
     /// The checks of traces and of logs. The condition is the version of the share.
-    checks: [Schedule<CheckTimes, u64>; 2],
+    checks: [Schedule<Checks, u64>; 2],
     /// The number of data losses that the cluster had accepted before these checks.
     losses: usize,
 }
@@ -119,7 +127,7 @@ impl StatisticsWriter {
         &self,
         share: &Share,
         signal: Signal,
-        schedule: &mut Schedule<CheckTimes, u64>,
+        schedule: &mut Schedule<Checks, u64>,
     ) -> Result<(), QueryError> {
         let listing = self.data.tenants(signal).await?;
         let deadline = Instant::now() + BACKFILL_BUDGET;
@@ -138,7 +146,7 @@ impl StatisticsWriter {
     async fn update_tenant(
         &self,
         share: &Share,
-        turn: &mut Turn<'_, CheckTimes, u64>,
+        turn: &mut Turn<'_, Checks, u64>,
         signal: Signal,
         deadline: Instant,
     ) -> Result<bool, QueryError> {
@@ -162,28 +170,40 @@ impl StatisticsWriter {
             window.start_unix_nano() >= floor && share.has_period(&tenant.0, window.start_unix_nano())
         });
 
+        // The event times of a segment are shared too, so the due time of its window advances while any tenant writes.
+        let settled_unix_nano = written_unix_nano.saturating_add(SETTLE_NANOS);
+        let is_final = |check: Option<&Check>, due_unix_nano: u64| {
+            check.is_some_and(|check| {
+                check.time_unix_nano >= due_unix_nano
+                    || check.is_exhaustive && check.time_unix_nano >= settled_unix_nano
+            })
+        };
+
         let checks = turn.progress();
         checks.retain(|window, _| due.contains_key(window));
         let mut outcome = Ok(());
         let mut count = 0;
         for (&window, &due_unix_nano) in due.iter().rev() {
-            if window.start_unix_nano() < now && checks.get(&window) < Some(&due_unix_nano) {
-                let verifies = now >= due_unix_nano
-                    || checks.get(&window).is_none_or(|time| time / VERIFY_NANOS != now / VERIFY_NANOS);
+            if window.start_unix_nano() < now && !is_final(checks.get(&window), due_unix_nano) {
+                let verifies = now >= due_unix_nano.min(settled_unix_nano)
+                    || checks
+                        .get(&window)
+                        .is_none_or(|last| last.time_unix_nano / VERIFY_NANOS != now / VERIFY_NANOS);
                 let checked = self.update_window(tenant, signal, window, due_unix_nano, verifies).await;
-                outcome = outcome.and(checked.map(|time| _ = checks.insert(window, time)));
+                outcome = outcome.and(checked.map(|check| _ = checks.insert(window, check)));
                 count += 1;
                 if count >= 2 && Instant::now() > deadline {
                     break;
                 }
             }
         }
-        outcome
-            .map(|()| !has_inner_windows && due.iter().all(|(window, time)| checks.get(window) >= Some(time)))
+        outcome.map(|()| {
+            !has_inner_windows && due.iter().all(|(window, time)| is_final(checks.get(window), *time))
+        })
     }
 
     /// Stores the outdated minutes of a window, unless it was checked just now, or completely after `due_unix_nano`.
-    /// Returns the time of its latest check. Unless `verifies` is set, it trusts the checkpoints.
+    /// Returns its latest check. Unless `verifies` is set, it trusts the checkpoints.
     async fn update_window(
         &self,
         tenant: &Tenant,
@@ -191,7 +211,7 @@ impl StatisticsWriter {
         window: Window,
         due_unix_nano: u64,
         verifies: bool,
-    ) -> Result<u64, QueryError> {
+    ) -> Result<Check, QueryError> {
         let now = self.data.now_unix_nanos();
         let time_unix_nano = window.start_unix_nano()..window.end_unix_nano();
         let checkpoints = self.checkpoints(tenant, signal, &time_unix_nano, verifies).await?;
@@ -201,16 +221,18 @@ impl StatisticsWriter {
         if last.is_some_and(|last| last.is_final(due_unix_nano))
             || now.abs_diff(last_check) < self.interval.as_nanos() as u64 / 2
         {
-            return Ok(last_check);
+            return Ok(Check { time_unix_nano: last_check, is_exhaustive: false });
         }
         let fingerprints = self.data.query(tenant, FingerprintsRequest { signal, time_unix_nano }).await?;
         let mut outdated = Vec::from_iter(checkpoints.outdated(&fingerprints));
-        outdated.retain(|minute| minute.end_unix_nano() + EXPORT_DELAY_NANOS <= now);
+        let is_finished = |minute: &Minute| minute.end_unix_nano() + EXPORT_DELAY_NANOS <= now;
+        let check = Check { time_unix_nano: now, is_exhaustive: outdated.iter().all(is_finished) };
+        outdated.retain(is_finished);
         outdated.retain(|minute| {
             !(checkpoints.minutes.contains_key(minute) && oteld_env::mutant("late-spans-not-counted"))
         });
         if outdated.is_empty() && was_complete && now > window.end_unix_nano() + RECENT_NANOS {
-            return Ok(now);
+            return Ok(check);
         }
         let failure = self.store_outdated(tenant, signal, &outdated, &fingerprints, now).await?;
         let added = outdated.iter().filter(|minute| !checkpoints.minutes.contains_key(minute));
@@ -221,7 +243,7 @@ impl StatisticsWriter {
         }
         let checkpoint = Checkpoint::of_window(now, minutes);
         let checkpoints = Checkpoints { windows: [(window, checkpoint)].into(), ..Checkpoints::default() };
-        self.write(tenant, checkpoints.to_rows(tenant, signal)).await.map(|()| checkpoint.checked_unix_nano())
+        self.write(tenant, checkpoints.to_rows(tenant, signal)).await.map(|()| check)
     }
 
     /// Stores the outdated span statistics of a time range now, because spans that they depend on are about to be deleted.
