@@ -35,7 +35,9 @@ mod tenants;
 mod tls;
 mod upgrade;
 
+mod cancellation;
 mod ctl;
+mod deltas;
 mod harness;
 mod load;
 #[path = "../ports/mod.rs"]
