@@ -269,8 +269,9 @@ impl SeriesCollector<'_> {
         if let Some(raw) = raw.filter(|raw| samples::is_marker(raw, 0)) {
             self.add_leading_marker(series, &stored, raw.times_unix_nano[0])?;
         }
+        let memory = (self.context.budget, &mut scratch);
         for (derived, mut samples) in
-            history.read(names, raw, is_selected, self.selector, (self.context.budget, &mut scratch))?
+            history.read(names, raw, is_selected, self.selector, memory, self.warnings)?
         {
             if rollup::restrict(&mut samples, self.selector, &mut scratch)? {
                 self.warnings.insert(rollup::APPROXIMATE.to_owned());

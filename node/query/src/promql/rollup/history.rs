@@ -38,6 +38,10 @@ impl Selector {
     }
 }
 
+/// The warning for a writer that resumed after its lane had been given to another.
+pub(super) const RESUMED_WRITER: &str = "the result is approximate: one of several processes that send a series without \
+    a `service.instance.id` paused at the end of a day of rollups; `resolution=raw` reads the raw samples";
+
 /// The blocks of one stored series.
 pub(crate) struct History {
     /// The series with the id that its raw points have.
@@ -159,6 +163,7 @@ impl History {
         is_selected: impl Fn(&Labels) -> bool,
         selector: &Selector,
         (budget, memory): (&ScanBudget, &mut MemoryReservation<'_>),
+        warnings: &mut BTreeSet<String>,
     ) -> Result<Vec<(Labels, LeafSeries)>, QueryError> {
         let corrupt = |error| self.corrupt(error);
         let delta = is_delta(self.series.metric.kind);
@@ -201,6 +206,7 @@ impl History {
         }
         memory.add(6 * size_of::<Writer>() * pieces.iter().map(Vec::len).sum::<usize>())?;
         let (joints, extents) = join_lanes(&pieces);
+        warnings.extend(joints.iter().any(|joint| joint.is_detached).then(|| RESUMED_WRITER.to_owned()));
 
         // `None` caches the rejection of a part, so that its labels are matched once and it is never decoded.
         let mut parts: BTreeMap<(usize, Part), Option<(Labels, LeafSeries)>> = BTreeMap::new();
@@ -275,6 +281,8 @@ struct Joint {
     start_ms: i64,
     /// The birth of that writer, given the earlier points; `None` if it has such points itself.
     birth_ms: Option<i64>,
+    /// Whether those points are in another lane. The increase between them and the new ones is then unknown.
+    is_detached: bool,
 }
 
 impl Joint {
@@ -300,9 +308,12 @@ fn join_lanes(pieces: &[Vec<Writer>]) -> (Vec<Joint>, Vec<Extent>) {
             previous.last_ms == start_ms && (1..start_ms).contains(&millis(previous.start_unix_nano))
         });
         let birth_ms = (!seen.contains(&start_unix_nano)).then_some(start_ms + i64::from(is_adjacent));
+        let is_continued =
+            joined[lane].last().is_some_and(|previous| previous.start_unix_nano == start_unix_nano);
+        let is_detached = start_unix_nano != 0 && birth_ms.is_none() && !is_continued;
         seen.extend(writers.iter().map(|writer| writer.start_unix_nano));
         joined[lane].extend(writers);
-        Joint { lane, start_ms, birth_ms }
+        Joint { lane, start_ms, birth_ms, is_detached }
     };
     let joints = pieces.iter().zip(lanes).map(joint).collect();
     (joints, joined.iter().map(|writers| Extent::of(writers)).collect())

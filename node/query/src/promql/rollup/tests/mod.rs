@@ -316,7 +316,8 @@ proptest! {
         let query = format!("sum(increase({name}[3d]))");
         let raw = plan(&query, START_MS + 72 * HOUR_MS, START_MS + 72 * HOUR_MS, HOUR_MS);
         let found = execute(&set, with_rollups(raw.clone(), resolution, pick(random, &[11, 12, 13, 24])));
-        assert_close(&found, &execute(&set, raw), 1e-9, &query);
+        let is_approximate = found.warnings.contains(super::history::RESUMED_WRITER);
+        assert_close(&found, &execute(&set, raw), if is_approximate { 0.2 } else { 1e-9 }, &query);
     }
 
     #[test]
@@ -337,6 +338,26 @@ proptest! {
             _ = check_block(&bytes);
         }
     }
+}
+
+#[test]
+fn a_writer_that_pauses_over_midnight_gets_a_warning() {
+    let midnight_ms = START_MS + 24 * HOUR_MS;
+    // The second writer starts during the pause, so that the first day has only one lane.
+    let points =
+        [(-60, -50), (-60, -40), (-30, -20), (-60, 10), (-30, 20)].map(|(start, time): (i64, i64)| {
+            point(
+                midnight_ms + time * MINUTE_MS,
+                midnight_ms + start * MINUTE_MS,
+                PointValue::Int(time - start),
+            )
+        });
+    let set = rolled_up(rows(COUNTER, points), Resolution::Hour);
+    let raw = plan("sum(increase(m_total[3d]))", START_MS + 72 * HOUR_MS, START_MS + 72 * HOUR_MS, HOUR_MS);
+    let found = execute(&set, with_rollups(raw.clone(), Resolution::Hour, 24));
+    assert!(
+        found.warnings.contains(super::history::RESUMED_WRITER) && execute(&set, raw).warnings.is_empty()
+    );
 }
 
 #[test]
