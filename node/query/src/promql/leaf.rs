@@ -270,9 +270,7 @@ impl SeriesCollector<'_> {
             self.add_leading_marker(series, &stored, raw.times_unix_nano[0])?;
         }
         let memory = (self.context.budget, &mut scratch);
-        for (derived, mut samples) in
-            history.read(names, raw, is_selected, self.selector, memory, self.warnings)?
-        {
+        for (derived, mut samples) in history.read(names, raw, is_selected, self.selector, memory)? {
             if rollup::restrict(&mut samples, self.selector, &mut scratch)? {
                 self.warnings.insert(rollup::APPROXIMATE.to_owned());
             }

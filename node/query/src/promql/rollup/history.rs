@@ -16,9 +16,10 @@ use super::super::labels::Labels;
 use super::super::leaf::event_times;
 use super::super::native::NativeHistogram;
 use super::super::samples::{Names, Part, Parts, is_delta};
-use super::super::writers::{Extent, Writer, assign_lanes, each_lane};
-use super::super::{LeafSeries, STALE, Selector};
+use super::super::writers::each_lane;
+use super::super::{LeafSeries, Selector};
 use super::block::BlockReader;
+use super::concatenation::{Concatenation, WRITER_BYTES};
 use super::downsample::sum_of;
 use super::{Access, Day, HA_MARGIN_NANOS, RollupSpan, envelope, rollup_tenant, time_unix_nano};
 use crate::{LeafContext, QueryError};
@@ -37,10 +38,6 @@ impl Selector {
         }
     }
 }
-
-/// The warning for a writer that resumed after its lane had been given to another.
-pub(super) const RESUMED_WRITER: &str = "the result is approximate: one of several processes that send a series without \
-    a `service.instance.id` paused at the end of a day of rollups; `resolution=raw` reads the raw samples";
 
 /// The blocks of one stored series.
 pub(crate) struct History {
@@ -163,89 +160,57 @@ impl History {
         is_selected: impl Fn(&Labels) -> bool,
         selector: &Selector,
         (budget, memory): (&ScanBudget, &mut MemoryReservation<'_>),
-        warnings: &mut BTreeSet<String>,
     ) -> Result<Vec<(Labels, LeafSeries)>, QueryError> {
         let corrupt = |error| self.corrupt(error);
         let delta = is_delta(self.series.metric.kind);
-        let new_series = |part: &Part| {
-            let labels = names.labels(&Labels::default(), *part);
-            is_selected(&labels).then(|| (labels, LeafSeries { delta, ..LeafSeries::default() }))
-        };
         // Interpolation needs the summaries.
         let access = match selector.access {
             Access::Latest if !selector.is_aligned() => Access::Gauge,
             Access::Latest if delta => Access::Counter,
             access => access,
         };
-
-        // The lanes of each block and of the raw points were assigned without knowing the others.
-        let blocks = self.readers().map_err(corrupt)?;
-        let before = |writers: &Vec<Writer>, until_ms: i64| {
-            let earlier = writers.iter().filter(|writer| writer.first_ms < until_ms);
-            Vec::from_iter(
-                earlier.map(|writer| Writer { last_ms: writer.last_ms.min(until_ms - 1), ..*writer }),
-            )
+        // `None` caches the rejection of a part, so that its labels are matched once and it is never decoded.
+        let mut labels = BTreeMap::<Part, Option<Labels>>::new();
+        let mut labels_of = |part: Part| {
+            let derive = || Some(names.labels(&Labels::default(), part)).filter(&is_selected);
+            labels.entry(part).or_insert_with(derive).clone()
         };
-        let stored = blocks
-            .iter()
-            .flat_map(|(block, until_ms)| block.lanes.iter().map(|lane| before(lane, *until_ms)));
-        let mut pieces = Vec::from_iter(stored);
-        let mut raw_parts = Vec::new();
+
+        let blocks = self.readers().map_err(corrupt)?;
+        let mut raw_lanes = Vec::new();
         if let Some(raw) = raw {
             each_lane(raw, budget, |lane, writers| {
-                pieces.push(writers.to_vec());
-                raw_parts.push(Parts::default().extract_owned(
-                    names,
-                    lane,
-                    &is_selected,
-                    &selector.windows,
-                    memory,
-                )?);
+                let parts =
+                    Parts::default().extract_owned(names, lane, &is_selected, &selector.windows, memory)?;
+                memory.add(2 * parts.iter().map(|(_, series)| series.heap_bytes()).sum::<usize>())?;
+                raw_lanes.push((writers.to_vec(), parts));
                 Ok(())
             })?;
         }
-        memory.add(6 * size_of::<Writer>() * pieces.iter().map(Vec::len).sum::<usize>())?;
-        let (joints, extents) = join_lanes(&pieces);
-        warnings.extend(joints.iter().any(|joint| joint.is_detached).then(|| RESUMED_WRITER.to_owned()));
+        let stored = blocks.iter().flat_map(|(block, _)| &block.lanes);
+        let writers = stored.chain(raw_lanes.iter().map(|(writers, _)| writers)).flatten().copied();
+        memory.add(WRITER_BYTES * writers.clone().count())?;
+        let mut all = Concatenation::new(writers);
 
-        // `None` caches the rejection of a part, so that its labels are matched once and it is never decoded.
-        let mut parts: BTreeMap<(usize, Part), Option<(Labels, LeafSeries)>> = BTreeMap::new();
-        let mut joints = &joints[..];
         for (mut block, until_ms) in blocks {
             // A stale marker at the start of a block ends the series of the earlier blocks.
             if let Some(time_ms) = block.header.leading_marker_ms.filter(|time_ms| *time_ms < until_ms) {
-                let times = vec![time_ms];
-                let values = vec![f64::from_bits(STALE)];
-                let marker = LeafSeries { times, values, ..LeafSeries::default() };
-                parts.values_mut().flatten().for_each(|(_, series)| append(series, marker.clone(), until_ms));
+                all.end_at(time_ms);
             }
+            let mut lanes = Vec::from_iter(block.lanes.iter().map(|writers| (writers.clone(), Vec::new())));
             while let Some((part, encoded)) = block.next().map_err(corrupt)? {
-                let joint = joints[block.lane];
-                if let Some((_, series)) =
-                    parts.entry((joint.lane, part)).or_insert_with(|| new_series(&part))
-                {
-                    let more = encoded.decode(access).map_err(corrupt)?;
+                if labels_of(part).is_some() {
+                    let series = encoded.decode(access).map_err(corrupt)?;
                     // Vectors double their capacity.
-                    memory.add(2 * more.heap_bytes())?;
-                    append(series, joint.correct(more), until_ms);
+                    memory.add(2 * series.heap_bytes())?;
+                    lanes[block.lane].1.push((part, series));
                 }
             }
-            joints = &joints[block.lanes.len()..];
+            all.append(&lanes, until_ms);
         }
-        for (joint, of_lane) in joints.iter().zip(raw_parts) {
-            for (part, more) in of_lane {
-                if let Some((_, series)) =
-                    parts.entry((joint.lane, part)).or_insert_with(|| new_series(&part))
-                {
-                    memory.add(2 * more.heap_bytes())?;
-                    append(series, joint.correct(more), i64::MAX);
-                }
-            }
-        }
-        let selected = parts.into_iter().filter_map(|((lane, _), series)| Some((lane, series?)));
-        Ok(selected
-            .map(|(lane, (labels, series))| (labels, LeafSeries { writers: extents[lane], ..series }))
-            .collect())
+        all.append(&raw_lanes, i64::MAX);
+        let labelled = |(part, series)| Some((labels_of(part)?, LeafSeries { delta, ..series }));
+        Ok(all.finish().filter_map(labelled).collect())
     }
 
     fn corrupt(&self, error: FormatError) -> ScanError {
@@ -255,8 +220,8 @@ impl History {
         }
     }
 
-    /// Opens the blocks in time order. A restore into a cluster with other shard layouts can leave a block that a later
-    /// one includes; it is skipped.
+    /// Opens the blocks in time order, each with the end of its span, at which its writers are cut off. A restore into a
+    /// cluster with other shard layouts can leave a block that a later one includes; it is skipped.
     fn readers(&self) -> Result<Vec<(BlockReader<'_>, i64)>, FormatError> {
         let mut readers: Vec<(BlockReader<'_>, i64)> = Vec::with_capacity(self.blocks.len());
         for block in self.blocks.iter().rev() {
@@ -264,77 +229,18 @@ impl History {
                 .last()
                 .is_none_or(|(later, _)| millis(block.window.end_unix_nano()) <= later.header.start_ms)
             {
-                readers.push((BlockReader::new(&block.bytes)?, block.until_ms));
+                let mut reader = BlockReader::new(&block.bytes)?;
+                for writers in &mut reader.lanes {
+                    writers.retain(|writer| writer.first_ms < block.until_ms);
+                    writers
+                        .iter_mut()
+                        .for_each(|writer| writer.last_ms = writer.last_ms.min(block.until_ms - 1));
+                }
+                readers.push((reader, block.until_ms));
             }
         }
         readers.reverse();
         Ok(readers)
-    }
-}
-
-/// How the lane of a block, or of the raw points, continues the lanes before it.
-#[derive(Clone, Copy)]
-struct Joint {
-    /// The lane of the whole history.
-    lane: usize,
-    /// The start of the first writer, in Unix milliseconds.
-    start_ms: i64,
-    /// The birth of that writer, given the earlier points; `None` if it has such points itself.
-    birth_ms: Option<i64>,
-    /// Whether those points are in another lane. The increase between them and the new ones is then unknown.
-    is_detached: bool,
-}
-
-impl Joint {
-    /// Corrects the first birth of samples that were extracted without the earlier points.
-    fn correct(self, mut samples: LeafSeries) -> LeafSeries {
-        if samples.births.first() == Some(&self.start_ms) {
-            samples.births.splice(..1, self.birth_ms);
-        }
-        samples
-    }
-}
-
-/// Joins `pieces`, the writers of lanes in time order. Returns the joint of each, and the extent of each joined lane.
-fn join_lanes(pieces: &[Vec<Writer>]) -> (Vec<Joint>, Vec<Extent>) {
-    let lanes = assign_lanes(&Vec::from_iter(pieces.iter().map(|writers| Extent::of(writers))));
-    let mut joined = vec![Vec::<Writer>::new(); lanes.iter().max().map_or(0, |last| last + 1)];
-    let mut seen = BTreeSet::new();
-    let joint = |(writers, lane): (&Vec<Writer>, usize)| {
-        let start_unix_nano = writers.first().map_or(0, |first| first.start_unix_nano);
-        let start_ms = millis(start_unix_nano);
-        // The same rule as for consecutive raw points.
-        let is_adjacent = joined[lane].last().is_some_and(|previous| {
-            previous.last_ms == start_ms && (1..start_ms).contains(&millis(previous.start_unix_nano))
-        });
-        let birth_ms = (!seen.contains(&start_unix_nano)).then_some(start_ms + i64::from(is_adjacent));
-        let is_continued =
-            joined[lane].last().is_some_and(|previous| previous.start_unix_nano == start_unix_nano);
-        let is_detached = start_unix_nano != 0 && birth_ms.is_none() && !is_continued;
-        seen.extend(writers.iter().map(|writer| writer.start_unix_nano));
-        joined[lane].extend(writers);
-        Joint { lane, start_ms, birth_ms, is_detached }
-    };
-    let joints = pieces.iter().zip(lanes).map(joint).collect();
-    (joints, joined.iter().map(|writers| Extent::of(writers)).collect())
-}
-
-/// Appends the samples of `more` that precede `until_ms`.
-///
-/// `more` was extracted without the earlier points, so it reports the start time of its first point even if the series
-/// had begun long before. That birth, or the zero sample of a delta series, is dropped here.
-fn append(series: &mut LeafSeries, more: LeafSeries, until_ms: i64) {
-    let after_ms = series.times.last().copied().unwrap_or(i64::MIN);
-    let start = more.times.partition_point(|time_ms| *time_ms <= after_ms);
-    let samples = start..more.times.partition_point(|time_ms| *time_ms < until_ms).max(start);
-    series.extend_from(&more, samples.clone());
-    let known_ms = series.births.last().map_or(after_ms, |birth_ms| after_ms.max(*birth_ms));
-    // A later birth belongs to samples from another source, which may be in another lane.
-    let last_ms = more.times[samples.clone()].last().copied().unwrap_or(i64::MIN);
-    series.births.extend(more.births.iter().filter(|birth_ms| (known_ms + 1..=last_ms).contains(birth_ms)));
-    if let [first_ms, .., last_ms] = more.times[samples] {
-        let has_neighbours = |before_ms: i64| first_ms < before_ms && before_ms <= last_ms;
-        series.omitted.extend(more.omitted.into_iter().filter(|omitted| has_neighbours(omitted.before_ms)));
     }
 }
 

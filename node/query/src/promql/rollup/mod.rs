@@ -15,6 +15,7 @@ mod build;
 mod coverage;
 mod planning;
 mod history;
+mod concatenation;
 mod restrict;
 mod listing;
 #[cfg(test)]

@@ -316,8 +316,7 @@ proptest! {
         let query = format!("sum(increase({name}[3d]))");
         let raw = plan(&query, START_MS + 72 * HOUR_MS, START_MS + 72 * HOUR_MS, HOUR_MS);
         let found = execute(&set, with_rollups(raw.clone(), resolution, pick(random, &[11, 12, 13, 24])));
-        let is_approximate = found.warnings.contains(super::history::RESUMED_WRITER);
-        assert_close(&found, &execute(&set, raw), if is_approximate { 0.2 } else { 1e-9 }, &query);
+        assert_close(&found, &execute(&set, raw), 1e-9, &query);
     }
 
     #[test]
@@ -341,7 +340,7 @@ proptest! {
 }
 
 #[test]
-fn a_writer_that_pauses_over_midnight_gets_a_warning() {
+fn a_writer_that_pauses_over_midnight_keeps_its_lane() {
     let midnight_ms = START_MS + 24 * HOUR_MS;
     // The second writer starts during the pause, so that the first day has only one lane.
     let points =
@@ -353,11 +352,12 @@ fn a_writer_that_pauses_over_midnight_gets_a_warning() {
             )
         });
     let set = rolled_up(rows(COUNTER, points), Resolution::Hour);
-    let raw = plan("sum(increase(m_total[3d]))", START_MS + 72 * HOUR_MS, START_MS + 72 * HOUR_MS, HOUR_MS);
-    let found = execute(&set, with_rollups(raw.clone(), Resolution::Hour, 24));
-    assert!(
-        found.warnings.contains(super::history::RESUMED_WRITER) && execute(&set, raw).warnings.is_empty()
-    );
+    let raw = plan("increase(m_total[3d])", START_MS + 72 * HOUR_MS, START_MS + 72 * HOUR_MS, HOUR_MS);
+    // The second day is read from its raw points, and then from its rollups.
+    for windows in [12, 24] {
+        let found = execute(&set, with_rollups(raw.clone(), Resolution::Hour, windows));
+        assert_close(&found, &execute(&set, raw.clone()), 1e-9, "increase");
+    }
 }
 
 #[test]
