@@ -1,27 +1,39 @@
 //! Tests that the delta points of one series and time are added up, but not their retries.
 
-use serde_json::json;
+use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::ctl::single_node;
 use crate::send::{now, post};
 
-#[tokio::test(flavor = "multi_thread")]
-async fn deltas_of_one_request_and_time_are_added_once() {
+const SECOND: u64 = 1_000_000_000;
+
+/// Sends requests whose points have the same series and time, and the given values. Returns the stored total.
+async fn total_of(requests: &[&[u64]], time: u64) -> Value {
     let dir = TempDir::new().unwrap();
     let (_node, front) = single_node(&dir.path().join("node"), &[]).await;
-    let time = now() - 10_000_000_000;
-    let worker = |hits: u64| {
-        let point =
-            json!({ "startTimeUnixNano": time - 60_000_000_000, "timeUnixNano": time, "asInt": hits });
+    let worker = |hits: &u64| {
+        let point = json!({ "startTimeUnixNano": time - 60 * SECOND, "timeUnixNano": time, "asInt": hits });
         json!({ "name": "hits", "sum": { "aggregationTemporality": 1, "isMonotonic": true, "dataPoints": [point] } })
     };
-    for _attempt in 0..2 {
-        let request =
-            json!({ "resourceMetrics": [{ "scopeMetrics": [{ "metrics": ([3, 5, 5].map(worker)) }] }] });
+    for values in requests {
+        let metrics = Vec::from_iter(values.iter().map(worker));
+        let request = json!({ "resourceMetrics": [{ "scopeMetrics": [{ "metrics": metrics }] }] });
         let request = front.http.post(format!("{}/v1/metrics", front.otlp_http)).body(request.to_string());
         assert_eq!(post(request.header("content-type", "application/json")).await.status(), 200);
     }
     let sum = front.ask("/api/v1/query", &[("query", "sum(hits_total)")]).await.unwrap();
-    assert_eq!(sum["data"]["result"][0]["value"][1], "13", "{sum}");
+    sum["data"]["result"][0]["value"][1].clone()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn deltas_of_one_request_and_time_are_added_once() {
+    assert_eq!(total_of(&[&[3, 5, 5], &[3, 5, 5]], (now() - 10 * SECOND) | 1).await, "13");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn aligned_deltas_of_separate_requests_are_added_once() {
+    // The last requests repeat the points in other batches.
+    let requests: [&[u64]; 5] = [&[50], &[22], &[5, 5], &[22, 5], &[5, 50, 5]];
+    assert_eq!(total_of(&requests, (now() / SECOND - 10) * SECOND).await, "82");
 }

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use oteld_store::batch::{CacheMiss, SeriesRef};
 use oteld_store::canonical::origin_bytes;
 use oteld_store::model::identity::{SeriesIds, kind_code};
-use oteld_store::model::{Attributes, Metric, MetricKind, MetricRow, Series, Temporality};
-use xxhash_rust::xxh3::xxh3_128;
+use oteld_store::model::{Attributes, Metric, MetricKind, MetricRow, Point, PointValue, Series, Temporality};
+use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
 use super::attributes::Origin;
 use super::points::{DecodedPoint, PointType};
@@ -17,6 +17,11 @@ use super::wire::Reader;
 use super::{ARC_BYTES, DecodeError, Decoder, unknown};
 
 type MetricRows = Vec<MetricRow<SeriesRef>>;
+
+const NANOS_PER_SECOND: u64 = 1_000_000_000;
+
+/// The number of nanoseconds that [`distinct_time`] chooses from. The rest of the millisecond is for [`DeltaTimes`].
+const DELTA_OFFSETS: u64 = 900_000;
 
 /// Reads an `ExportMetricsServiceRequest`.
 pub(super) fn decode(decoder: &mut Decoder<'_>, mut reader: Reader<'_>) -> Result<MetricRows, DecodeError> {
@@ -43,9 +48,28 @@ pub(super) fn decode(decoder: &mut Decoder<'_>, mut reader: Reader<'_>) -> Resul
     let mut times = DeltaTimes(HashMap::with_capacity(points));
     for row in deltas.into_iter().flatten() {
         let MetricRow { series, point } = &mut rows[row];
-        point.time_unix_nano = times.take(series.short_id(), point.time_unix_nano);
+        point.time_unix_nano = times.take(series.short_id(), distinct_time(point));
     }
     Ok(rows)
+}
+
+/// Moves a delta point at a whole second to a nanosecond of the same millisecond that depends on its content.
+///
+/// Senders that align their steps produce equal times in separate requests. A store then keeps the points that differ, but
+/// still takes equal ones for retries, however they are batched.
+fn distinct_time(point: &Point) -> u64 {
+    if !point.time_unix_nano.is_multiple_of(NANOS_PER_SECOND) {
+        return point.time_unix_nano;
+    }
+    let (count, sum) = match &point.value {
+        PointValue::Int(value) => (*value as u64, None),
+        PointValue::Double(value) => (0, Some(*value)),
+        PointValue::Histogram(histogram) => (histogram.count, histogram.sum),
+        PointValue::ExponentialHistogram(histogram) => (histogram.count, histogram.sum),
+        _ => return point.time_unix_nano,
+    };
+    let content = [point.start_time_unix_nano, count, sum.map_or(0, f64::to_bits)].map(u64::to_le_bytes);
+    point.time_unix_nano + xxh3_64(content.as_flattened()) % DELTA_OFFSETS
 }
 
 /// The times that the delta points of a request occupy, by series. Each maps to a later time before which none is free.
