@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
-use axum::body::{Body, to_bytes};
+use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::middleware::{Next, from_fn, from_fn_with_state};
 use axum::response::Response;
@@ -19,11 +19,6 @@ use crate::read::profile::StageTimer;
 use crate::read::slow_log::SlowLog;
 use crate::rejection::reject;
 use crate::tenancy::RequestContext;
-
-/// A client that stalls while it sends a form must not keep its permit.
-const FORM_TIMEOUT: Duration = Duration::from_secs(10);
-/// Same as the limit of the handlers' form extractor.
-pub(super) const FORM_BYTES_MAX: usize = 2 << 20;
 
 /// Lets the timeout of a leaf request expire first, because its error says more.
 const TIMEOUT_GRACE: Duration = Duration::from_millis(50);
@@ -54,14 +49,7 @@ async fn limit_concurrency(State(tenants): State<Arc<Tenants>>, request: Request
     let mut request = Some(request);
     let query = async {
         drop(queueing);
-        let (head, body) = request.take().expect("the query runs once").into_parts();
-        match timeout(FORM_TIMEOUT, to_bytes(body, FORM_BYTES_MAX)).await {
-            Ok(Ok(form)) => next.run(Request::from_parts(head, form.into())).await,
-            _ => {
-                let message = "the request body is too large, or did not arrive in time";
-                reject(Request::from_parts(head, Body::empty()), StatusCode::BAD_REQUEST, message).await
-            }
-        }
+        next.run(request.take().expect("the query runs once")).await
     };
     match tenants.run_query(&tenant, query).await {
         Ok(response) => response,

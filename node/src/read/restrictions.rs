@@ -4,6 +4,8 @@
 //! a caller that merges shards would count everything several times. Other unknown parameters stay ignored, because
 //! clients send hints for many servers.
 
+use std::time::Duration;
+
 use axum::body::{Body, to_bytes};
 use axum::extract::{Form, FromRequest, Query, Request};
 use axum::middleware::Next;
@@ -11,12 +13,17 @@ use axum::response::Response;
 use bytes::Bytes;
 use http::request::Parts;
 use http::{Method, StatusCode, header};
+use tokio::time::timeout;
 
-use super::http::FORM_BYTES_MAX;
 use crate::rejection::reject;
 use crate::tenancy::RequestContext;
 
 type Pairs = Vec<(String, String)>;
+
+/// A client that stalls while it sends a form must not keep its query permit.
+const FORM_TIMEOUT: Duration = Duration::from_secs(10);
+/// Same as the limit of the handlers' form extractor.
+const FORM_BYTES_MAX: usize = 2 << 20;
 
 /// The label policies of Grafana's enterprise servers, Loki's limits per request, and Mimir's selection of stores.
 const HEADERS: [&str; 3] = ["X-Prom-Label-Policy", "X-Loki-Query-Limits", "X-Filter-Queryables"];
@@ -56,12 +63,12 @@ const PARAMETERS: [(&str, &[&str]); 22] = [
 /// The labels by which selectors of Mimir and Loki select a shard. No stored series has them.
 const SHARD_LABELS: [&str; 2] = ["__query_shard__", "__cortex_shard__"];
 
-/// Middleware that responds with 400 if a request has an unsupported restriction.
+/// Middleware that buffers the body, and responds with 400 if the request has an unsupported restriction.
 pub(crate) async fn reject_unsupported(request: Request, next: Next) -> Response {
     let (head, body) = request.into_parts();
-    let checked = match to_bytes(body, FORM_BYTES_MAX).await {
-        Ok(form) => check(&head, &form).await.map(|()| form),
-        Err(error) => Err(format!("cannot read the request body: {error}")),
+    let checked = match timeout(FORM_TIMEOUT, to_bytes(body, FORM_BYTES_MAX)).await {
+        Ok(Ok(form)) => check(&head, &form).await.map(|()| form),
+        _ => Err("the request body is too large, or did not arrive in time".to_owned()),
     };
     match checked {
         Ok(form) => next.run(Request::from_parts(head, form.into())).await,
