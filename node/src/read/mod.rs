@@ -17,3 +17,6 @@ mod json_body;
 pub(crate) mod execute;
 pub mod leaf_client;
 pub mod fan_out;
+
+/// Prometheus' warning for a result that `limit` has truncated.
+const TRUNCATED: &str = "results truncated due to limit";

@@ -25,7 +25,7 @@ pub(super) async fn default_baseline(
     start_unix_nano: u64,
     window: &Arc<Observation>,
 ) -> Result<(Range<u64>, QueryOutcome<Observation>), QueryError> {
-    // The search sends many requests, each of which has the whole timeout.
+    // A search that is too slow must leave time for a result.
     let deadline = Instant::now() + Duration::from_millis(context.state.limits.timeout_ms / 2);
     let budget = context.state.leaf_client.budget(&context.tenant);
     let mut history = History::default();

@@ -11,6 +11,7 @@ use serde_json::json;
 use super::error::LokiError;
 use super::parameters::{LABELS_SINCE_NANOS, Parameters};
 use super::respond;
+use crate::read::TRUNCATED;
 use crate::read::execute::run;
 use crate::read::leaf_client::{LeafOptions, ReadState};
 
@@ -54,7 +55,7 @@ fn list(
     mut warnings: Vec<String>,
 ) -> Result<Response, LokiError> {
     let limit = parameters.limit_or(usize::MAX)?;
-    warnings.extend((items.len() > limit).then(|| "results truncated due to limit".to_owned()));
+    warnings.extend((items.len() > limit).then(|| TRUNCATED.to_owned()));
     respond::data(Vec::from_iter(items.iter().take(limit)), warnings)
 }
 

@@ -9,8 +9,9 @@ use oteld_store::scan::ScanBudget;
 
 use super::error::ApiError;
 use super::params::{Params, parse_selectors, unescape_label_name};
-use super::query::{TRUNCATED, now_ms, with_timeout};
+use super::query::{now_ms, with_timeout};
 use super::respond::{ApiResult, Success, series_data, strings_data};
+use crate::read::TRUNCATED;
 use crate::read::execute::{merge, run};
 use crate::read::leaf_client::{QueryOutcome, ReadState};
 

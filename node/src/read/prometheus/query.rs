@@ -9,12 +9,10 @@ use oteld_query::promql::{self, Data, ExemplarsRequest, LOOKBACK_MS, Plan, Query
 use super::error::ApiError;
 use super::params::Params;
 use super::respond::{ApiResult, Success, exemplar_data};
+use crate::read::TRUNCATED;
 use crate::read::execute::promql::{Query, execute_cached, plan};
 use crate::read::execute::{merge, run_optional};
 use crate::read::leaf_client::{LeafOptions, QueryOutcome, ReadState};
-
-/// Prometheus' warning text for a result truncated by `limit`.
-pub(super) const TRUNCATED: &str = "results truncated due to limit";
 
 pub(super) async fn query(State(state): State<ReadState>, params: Params) -> ApiResult {
     let time_ms = match params.time_ms("time")? {
