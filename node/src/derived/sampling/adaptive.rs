@@ -8,14 +8,16 @@ use async_trait::async_trait;
 use oteld_cluster::command::Command;
 use oteld_cluster::state::TenantSampling;
 use oteld_query::QueryError;
+use oteld_query::analysis::statistics::checkpoints::SETTLE_NANOS;
 use oteld_query::sampling::CountRequest;
 use oteld_rpc::jobs::Job;
-use oteld_store::model::Tenant;
+use oteld_store::model::{Signal, Tenant};
 use oteld_types::NodeId;
 use oteld_types::sampling::{AdaptiveStage, Observation};
 
 use super::SamplingTasks;
 use crate::admin::sampling::CHANGE_DELAY_NANOS;
+use crate::derived::schedule::TenantListing;
 use crate::jobs::ownership::Share;
 use crate::jobs::periodic::PeriodicJob;
 
@@ -51,9 +53,17 @@ impl PeriodicJob for AdaptiveSampling {
         let current = BTreeMap::from_iter(report.own.iter().map(|(node, own)| (*node, own.throttled_writes)));
         let is_overloaded = throttled.iter().any(|(node, before)| current.get(node) > Some(before));
         *throttled = current;
+
+        // Without traces, a factor only rises to 1, so an idle tenant needs no query after that.
+        let TenantListing { write_times, listed_unix_nano } = self.0.data.tenants(Signal::Traces).await?;
+        let idle_unix_nano =
+            listed_unix_nano.saturating_sub(2 * self.0.interval.as_nanos() as u64 + SETTLE_NANOS);
         let mut outcome = Ok(());
         for (name, sampling) in &report.state.sampling {
-            if share.has_tenant(name) {
+            let is_active = write_times.get(name).is_some_and(|written| *written > idle_unix_nano);
+            let is_reduced =
+                sampling.policy.adaptive.is_some_and(|adaptive| sampling.factor_of(adaptive.stage) < 1.0);
+            if (is_active || is_reduced) && share.has_tenant(name) {
                 outcome = outcome.and(self.0.adjust(&Tenant::new(name), sampling, is_overloaded).await);
             }
         }
