@@ -348,3 +348,12 @@ fn an_overlong_line_is_skipped() {
     let lines = Lines::new(Box::new(input)).unwrap().flatten().map(|line| (line.position.line, line.bytes));
     assert!(lines.eq([(1, None), (2, Some(b"next".to_vec()))]));
 }
+
+#[test]
+fn an_assumed_year_is_reported_once() {
+    let content = b"May  1 10:00:00 host sshd: one\nMay  1 10:00:01 host sshd: two\n";
+    for (year, warnings) in [(None, 1), (Some(2024), 0)] {
+        let problems = problems(&read_with(content, &Parsing { year, ..Parsing::default() }, None).unwrap());
+        assert_eq!(problems.matches("has no year").count(), warnings, "{problems}");
+    }
+}

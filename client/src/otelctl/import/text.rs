@@ -18,7 +18,7 @@ use super::layout::Layout;
 use super::options::Parsing;
 use super::records::Record;
 use super::timestamps::TimestampParser;
-use super::zones::Moment;
+use super::zones::{Assumption, Moment};
 
 /// A batch is sent when it reaches this size.
 const BATCH_BYTES: usize = 1 << 20;
@@ -56,7 +56,10 @@ pub(super) enum LineTime {
 impl LineTime {
     pub(super) fn warning(&self) -> Option<&'static str> {
         match self {
-            LineTime::Own(Moment { is_uncertain: true, .. }, _) => Some(
+            LineTime::Own(Moment { assumption: Some(Assumption::Year), .. }, _) => Some(
+                "the timestamp has no year, so the year up to the file's modification time is assumed; --year sets it",
+            ),
+            LineTime::Own(Moment { assumption: Some(Assumption::FirstOccurrence), .. }, _) => Some(
                 "the local time occurs twice, because the clocks went back; the first occurrence is assumed",
             ),
             LineTime::Doubtful => Some(

@@ -12,7 +12,7 @@ use serde_json::value::RawValue;
 
 use super::layout::{Form, Layout, is_indented};
 use super::options::Parsing;
-use super::zones::{self, Moment};
+use super::zones::{self, Assumption, Moment};
 
 /// A timestamp must start within this many bytes of a line, and is at most this long.
 const PREFIX_BYTES: usize = 128;
@@ -133,15 +133,19 @@ impl TimestampParser {
     /// Fails if the time does not exist, or if its zone is ambiguous.
     pub(super) fn resolve(&self, timestamp: &Timestamp, previous: Option<u64>) -> Result<Moment, String> {
         let (parsed, zone) = match &timestamp.value {
-            Value::UnixNano(unix_nano) => return Ok(Moment { unix_nano: *unix_nano, is_uncertain: false }),
+            Value::UnixNano(unix_nano) => return Ok(Moment { unix_nano: *unix_nano, assumption: None }),
             Value::Fields(parsed, zone) => (parsed, zone),
         };
         let local =
             self.with_year(parsed, previous).ok_or("the timestamp is not a valid date and time of day")?;
-        match parsed.timestamp().map(|_| 0).or(parsed.offset()) {
-            Some(offset) => zones::at_offset(local, offset),
-            None => zones::resolve(local, zone.as_deref(), &self.options, previous),
-        }
+        let moment = match parsed.timestamp().map(|_| 0).or(parsed.offset()) {
+            Some(offset) => zones::at_offset(local, offset)?,
+            None => zones::resolve(local, zone.as_deref(), &self.options, previous)?,
+        };
+        let is_year_known = previous.is_some()
+            || self.options.year.is_some()
+            || parsed.to_naive_datetime_with_offset(0).is_ok();
+        Ok(if is_year_known { moment } else { Moment { assumption: Some(Assumption::Year), ..moment } })
     }
 
     fn with_year(&self, parsed: &Parsed, previous: Option<u64>) -> Option<NaiveDateTime> {

@@ -48,8 +48,16 @@ const AMBIGUOUS: [&str; 5] = ["AST", "CST", "GST", "IST", "SST"];
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Moment {
     pub(super) unix_nano: u64,
-    /// Whether the local time occurs twice, and nothing shows which occurrence is meant.
-    pub(super) is_uncertain: bool,
+    pub(super) assumption: Option<Assumption>,
+}
+
+/// A part of a time that neither the file nor the options determine.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Assumption {
+    /// The local time occurs twice, and nothing shows which occurrence is meant.
+    FirstOccurrence,
+    /// The year is derived from the file's modification time.
+    Year,
 }
 
 /// Returns whether a word is a zone abbreviation or a name like `Europe/Berlin`.
@@ -107,7 +115,7 @@ pub(super) fn resolve(
 pub(super) fn at_offset(local: NaiveDateTime, offset_seconds: i32) -> Result<Moment, String> {
     let nanos = local.and_utc().timestamp_nanos_opt();
     match nanos.and_then(|nanos| nanos.checked_sub(i64::from(offset_seconds) * 1_000_000_000)) {
-        Some(nanos @ 1..) => Ok(Moment { unix_nano: nanos.unsigned_abs(), is_uncertain: false }),
+        Some(nanos @ 1..) => Ok(Moment { unix_nano: nanos.unsigned_abs(), assumption: None }),
         _ => Err(format!("{local} is not between 1970 and 2262")),
     }
 }
@@ -116,7 +124,8 @@ pub(super) fn at_offset(local: NaiveDateTime, offset_seconds: i32) -> Result<Mom
 fn occurrence(first: Moment, second: Moment, previous: Option<u64>) -> Moment {
     match previous.map(|previous| first.unix_nano as i64 - previous as i64) {
         Some(step) if step < -DISORDER_NANOS_MAX => second,
-        step => Moment { is_uncertain: step.is_none_or(|step| step > PAUSE_NANOS_MAX), ..first },
+        Some(step) if step <= PAUSE_NANOS_MAX => first,
+        _ => Moment { assumption: Some(Assumption::FirstOccurrence), ..first },
     }
 }
 
@@ -141,7 +150,7 @@ mod tests {
                 let local =
                     DateTime::from_timestamp_nanos(time as i64).with_timezone(&options.time_zone.unwrap());
                 let found = resolve(local.naive_local(), None, &options, Some(previous));
-                assert_eq!(found, Ok(Moment { unix_nano: time, is_uncertain: false }), "{name} {local}");
+                assert_eq!(found, Ok(Moment { unix_nano: time, assumption: None }), "{name} {local}");
                 previous = time;
             }
         }
@@ -164,7 +173,11 @@ mod tests {
                     .unwrap(),
             );
             let unix_nano = parse_moment(&format!("2025-10-26T{utc}Z")).unwrap();
-            assert_eq!(previous, Some(Moment { unix_nano, is_uncertain }), "{local}");
+            assert_eq!(
+                previous,
+                Some(Moment { unix_nano, assumption: is_uncertain.then_some(Assumption::FirstOccurrence) }),
+                "{local}"
+            );
         }
     }
 
