@@ -42,7 +42,7 @@ test("only the services that the incident affects have alerts", async ({ page })
 test("evidence depends on the baseline, and leads to logs", async ({ page }) => {
   await page.goto(demo.ui("services?tab=anomalies&baseline=7d&range=15m"));
   await expect(page.getByText("The baseline has no traces to compare")).toBeVisible();
-  await select(page, "Baseline").selectOption("The hour before");
+  await select(page, "Baseline").selectOption("The hour before any incident");
   await expect(page.getByText("Anomaly detected")).toBeVisible();
   await link(panel(page, "payment"), "Logs").first().click();
   await expect(messages(page).first()).toContainText("connection pool exhausted");

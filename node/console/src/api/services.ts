@@ -102,7 +102,7 @@ export function errorGroups(
   return get("/api/v1/errors", { ...rangeParams(range), ...filters });
 }
 
-/** The default baseline is the hour before the window. */
+/** The default baseline is the hour before the window, or before an incident that lasts into it. */
 export function findAnomalies(window: TimeRange, baseline?: TimeRange): Query<Anomalies> {
   const params = baseline && { baseline_start: rfc3339(baseline.start), baseline_end: rfc3339(baseline.end) };
   return get("/api/v1/anomalies", { ...rangeParams(window), ...params });

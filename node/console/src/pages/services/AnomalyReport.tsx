@@ -27,7 +27,7 @@ const WINDOWS: Option[] = [
   ["range", "The whole range"],
 ];
 const BASELINES: Option[] = [
-  ["", "The hour before"],
+  ["", "The hour before any incident"],
   ["1d", "A day earlier"],
   ["7d", "A week earlier"],
 ];
