@@ -113,7 +113,7 @@ const MAY_IMPORT: &[(&str, &[(&str, &str)])] = &[
             ),
             (
                 "logql",
-                "error limits leaf footprint math text duration byte_size string_literal regexp label_value timeline template vectorized test_store",
+                "error limits leaf footprint math text duration byte_size string_literal regexp labels label_value timeline template vectorized test_store",
             ),
             ("traceql", "error limits leaf footprint math text duration regexp vectorized test_store"),
             // Users of the engines.
@@ -122,7 +122,7 @@ const MAY_IMPORT: &[(&str, &[(&str, &str)])] = &[
                 "error limits leaf footprint math text vectorized own_series versions test_store promql logql traceql",
             ),
             ("sampling", "error leaf test_store traceql analysis"),
-            ("result_cache", "error limits leaf timeline versions test_store promql logql"),
+            ("result_cache", "error limits leaf labels timeline versions test_store promql logql"),
             ("dispatch", "error leaf versions promql logql traceql analysis sampling"),
         ],
     ),

@@ -1,7 +1,9 @@
 //! The label set of a Prometheus series or an alert.
 
+use std::cmp::Ordering;
 use std::sync::Arc;
 
+use oteld_env::cancellation_point;
 use serde::{Deserialize, Serialize};
 
 /// The label that holds a metric's name.
@@ -16,6 +18,12 @@ const ARC_HEADER_BYTES: usize = 16;
 /// Returns the heap size of one label's text.
 pub(crate) fn label_bytes(name: &str, value: &str) -> usize {
     2 * ARC_HEADER_BYTES + name.len() + value.len()
+}
+
+/// Compares label sets for a sort, which takes long if they have a long common prefix.
+pub(crate) fn cancellable_cmp<L: Ord>(a: &L, b: &L) -> Ordering {
+    cancellation_point();
+    a.cmp(b)
 }
 
 /// The labels of a series, sorted by name and with unique names. An empty value is equivalent to a missing

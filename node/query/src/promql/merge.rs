@@ -21,6 +21,7 @@ use super::leaf::check_limit;
 use super::native::NativeHistogram;
 use super::rollup::OmittedSamples;
 use super::{Histograms, LeafSeries, STALE, SamplesReply, Selector, identity, is_stale, target_info};
+use crate::labels::cancellable_cmp;
 use crate::{Limits, QueryError};
 
 /// Temporary memory per sample for interleaving several series by time.
@@ -175,7 +176,7 @@ fn merge_selector(
             insert_marker(&mut all[index], time_ms, memory)?;
         }
     }
-    all.sort_by(|a, b| a.labels.cmp(&b.labels));
+    all.sort_by(|a, b| cancellable_cmp(&a.labels, &b.labels));
     let mut series = Vec::with_capacity(all.len());
     let mut all = all.into_iter().peekable();
     while let Some(mut first) = all.next() {

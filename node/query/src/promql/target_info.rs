@@ -13,6 +13,7 @@ use super::promotion::Promotion;
 use super::translate::{INSTANCE, JOB, target_info_labels};
 use super::{LeafSeries, STALE, Selector, instants};
 use crate::footprint::btree_bytes;
+use crate::labels::cancellable_cmp;
 use crate::{LeafContext, QueryError};
 
 /// `target_info` has one sample per interval of this length in which its resource reported data.
@@ -96,7 +97,7 @@ pub(crate) fn keep_newest(selected: &mut [Series]) {
     }
     for mut resources in targets.into_values().filter(|resources| resources.len() > 1) {
         // For equal timestamps the greatest label set wins, regardless of reply order.
-        resources.sort_by(|a, b| a.labels.cmp(&b.labels));
+        resources.sort_by(|a, b| cancellable_cmp(&a.labels, &b.labels));
         let mut newest: BTreeMap<i64, usize> = BTreeMap::new();
         for (slot, series) in resources.iter().enumerate() {
             newest.extend(series.times.iter().map(|time_ms| (*time_ms, slot)));

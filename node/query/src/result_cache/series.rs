@@ -4,6 +4,7 @@ use std::cmp::Ordering;
 use std::ops::Range;
 
 use super::NANOS_PER_MS;
+use crate::labels::cancellable_cmp;
 use crate::logql::Samples;
 use crate::logql::view::log_labels_bytes;
 use crate::promql::MatrixSeries;
@@ -34,7 +35,7 @@ fn append<T>(earlier: &mut Vec<T>, later: Vec<T>) {
 
 impl CachedSeries for MatrixSeries {
     fn compare_labels(&self, other: &Self) -> Ordering {
-        self.labels.cmp(&other.labels)
+        cancellable_cmp(&self.labels, &other.labels)
     }
 
     fn slice(&self, time_ms: &Range<i64>) -> Option<Self> {
@@ -58,7 +59,7 @@ impl CachedSeries for MatrixSeries {
 
 impl CachedSeries for Samples {
     fn compare_labels(&self, other: &Self) -> Ordering {
-        self.labels.cmp(&other.labels)
+        cancellable_cmp(&self.labels, &other.labels)
     }
 
     fn slice(&self, time_ms: &Range<i64>) -> Option<Self> {

@@ -10,6 +10,7 @@ use super::super::leaf::{self, PackedValues, Partial, SeriesPartials};
 use super::super::request::Steps;
 use super::super::series_labels::SeriesLabels;
 use super::Values;
+use crate::labels::cancellable_cmp;
 use crate::math::{NonFinite, quantile};
 use crate::vectorized::Statistics;
 use crate::{Limits, QueryError};
@@ -24,7 +25,7 @@ pub(super) fn merge(
 ) -> Result<BTreeMap<SeriesLabels, Values>, QueryError> {
     let mut all = Vec::with_capacity(replies.iter().map(Vec::len).sum());
     replies.into_iter().for_each(|reply| all.extend(reply));
-    all.sort_by(|a, b| a.labels.cmp(&b.labels));
+    all.sort_by(|a, b| cancellable_cmp(&a.labels, &b.labels));
 
     let mut merged = Vec::new();
     let mut samples = 0;

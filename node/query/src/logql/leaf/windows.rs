@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize, Serializer};
 use super::super::ast::{RangeAggregation, RangeOp};
 use super::super::request::SamplesRequest;
 use super::super::series_labels::SeriesLabels;
+use crate::labels::cancellable_cmp;
 use crate::vectorized::{BatchError, Grid, Groups, Ids, Statistics, TimeBuckets};
 use crate::{LeafContext, QueryError, QueryErrorKind};
 
@@ -204,7 +205,7 @@ impl<'a> Windows<'a> {
         self.memory.add(uncharged)?;
         self.memory.keep();
         // Only series that lack a label are out of order.
-        all.sort_by(|a, b| a.labels.cmp(&b.labels));
+        all.sort_by(|a, b| cancellable_cmp(&a.labels, &b.labels));
         Ok(all)
     }
 

@@ -17,6 +17,7 @@ use super::{
 };
 use crate::QueryError;
 use crate::footprint::btree_bytes;
+use crate::labels::cancellable_cmp;
 
 /// Size of an aggregation group's entries in vectors and maps, without its labels.
 pub(super) const GROUP_BYTES: usize = 96;
@@ -192,7 +193,7 @@ impl Evaluator<'_> {
                 }
             }
         }
-        counted.sort_unstable_by(|a, b| a.labels.cmp(&b.labels));
+        counted.sort_unstable_by(|a, b| cancellable_cmp(&a.labels, &b.labels));
         Ok(counted)
     }
 }
@@ -221,7 +222,7 @@ fn limitk(
     check_k(k)?;
     let limit = |mut group: Vec<Column>| {
         if !is_sorted {
-            group.sort_unstable_by(|a, b| a.labels.cmp(&b.labels));
+            group.sort_unstable_by(|a, b| cancellable_cmp(&a.labels, &b.labels));
         }
         for (step, k) in k.iter().enumerate() {
             cancellation_point();
@@ -286,7 +287,7 @@ pub(super) fn rank(op: Aggregation, a: f64, b: f64) -> Ordering {
 /// and the front keep the same series. Instant query results are sorted by rank.
 pub(super) fn select_k(op: Aggregation, mut group: Vec<Column>, k: &[f64], when: &Timeline) -> Vec<Column> {
     let order = |a: f64, b: f64| rank(op, a, b);
-    group.sort_unstable_by(|a, b| a.labels.cmp(&b.labels));
+    group.sort_unstable_by(|a, b| cancellable_cmp(&a.labels, &b.labels));
     for column in &mut group {
         column.histograms = Vec::new();
     }

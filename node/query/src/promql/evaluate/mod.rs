@@ -41,6 +41,7 @@ use super::native::NativeHistogram;
 use super::plan::{Plan, Root};
 use super::syntax::Position;
 use super::{Histograms, is_stale};
+use crate::labels::cancellable_cmp;
 use crate::timeline::Timeline;
 use crate::{Limits, QueryError};
 pub(crate) use annotations::Annotations;
@@ -130,7 +131,7 @@ fn result_data(value: Value, instant: bool, when: &Timeline) -> Data {
         })
         .filter(|series| !series.samples.is_empty() || !series.histograms.is_empty())
         .collect();
-    matrix.sort_by(|a, b| a.labels.cmp(&b.labels));
+    matrix.sort_by(|a, b| cancellable_cmp(&a.labels, &b.labels));
     Data::Matrix(matrix)
 }
 

@@ -15,6 +15,7 @@ use super::super::{STALE, is_stale};
 use super::aggregate::{GROUP_BYTES, checked_sum, rank, select_k};
 use super::histogram_sum::{HistogramSum, Term};
 use super::{Annotations, Column, Finding, Findings, Position, Sample, Timeline, cell};
+use crate::labels::cancellable_cmp;
 use crate::{QueryError, QueryErrorKind};
 
 /// Separates the parts of a group key. It does not occur in UTF-8.
@@ -383,7 +384,7 @@ impl Aggregator {
             columns.push(Column::of(group.labels.clone(), values, memory)?);
         }
         notes.add_all(&findings, "", self.at);
-        columns.sort_unstable_by(|a, b| a.labels.cmp(&b.labels));
+        columns.sort_unstable_by(|a, b| cancellable_cmp(&a.labels, &b.labels));
         Ok(Some(columns))
     }
 

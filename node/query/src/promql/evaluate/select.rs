@@ -13,6 +13,7 @@ use super::super::rollup::OmittedSamples;
 use super::extended::ExtendedRange;
 use super::{Column, Data, Evaluator, MatrixSeries, Sample, Timeline, is_stale};
 use crate::QueryError;
+use crate::labels::cancellable_cmp;
 
 /// Temporary memory per sample of the current [`RangeSeries`]: copies of timestamps and values, counter
 /// resets and a sorted window.
@@ -378,7 +379,7 @@ impl<'a> Evaluator<'a> {
                 matrix.push(MatrixSeries { labels: series.labels.into_owned(), samples, histograms });
             }
         }
-        matrix.sort_by(|a, b| a.labels.cmp(&b.labels));
+        matrix.sort_by(|a, b| cancellable_cmp(&a.labels, &b.labels));
         Ok(Data::Matrix(matrix))
     }
 }
