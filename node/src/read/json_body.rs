@@ -6,6 +6,7 @@ use std::sync::Arc;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use http::header;
+use oteld_env::cancellation_point;
 use oteld_query::footprint::grow;
 use oteld_query::{QueryError, QueryErrorKind};
 use oteld_store::scan::{ScanBudget, ScanError};
@@ -60,6 +61,7 @@ impl io::Write for Buffer {
 
     #[inline]
     fn write_all(&mut self, bytes: &[u8]) -> io::Result<()> {
+        cancellation_point();
         grow(&mut self.bytes, bytes.len(), &self.budget).map_err(io::Error::other)?;
         self.bytes.extend_from_slice(bytes);
         Ok(())

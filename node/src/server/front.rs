@@ -109,14 +109,8 @@ impl Front {
         receive.tenants = Arc::new(Tenants::new(view.changes(), quota_options(env, config)));
         let head_sampler = Arc::new(HeadSampler::new(view.clone()));
         receive.sampler = Some(head_sampler.clone());
-        let fan_out = FanOut::new(
-            env.stages.clone(),
-            view.clone(),
-            peers.clone(),
-            local,
-            &config.node.zone,
-            config.query.limits(),
-        );
+        let fan_out =
+            FanOut::new(env, view.clone(), peers.clone(), local, &config.node.zone, config.query.limits());
         let query_memory = fan_out.memory().clone();
         let read = ReadState {
             env: env.clone(),

@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use oteld_env::cancellation_point;
+
 use super::evaluate::Entry;
 use super::pipeline::json_scanner::{self, Scanner};
 use super::pipeline::{ERROR, ERROR_DETAILS, RowLabels, logfmt};
@@ -24,7 +26,8 @@ pub struct DetectedField {
 impl DetectedField {
     /// Infers the field's type from its values: `int`, `float`, `boolean`, `duration`, `bytes` or `string`.
     pub fn kind(&self) -> &'static str {
-        let all = |reads: fn(&str) -> bool| self.values.iter().all(|value| reads(value));
+        let values = || self.values.iter().inspect(|_| cancellation_point());
+        let all = |reads: fn(&str) -> bool| values().all(|value| reads(value));
         match () {
             () if all(|value| value.parse::<i64>().is_ok()) => "int",
             () if all(|value| value.parse::<f64>().is_ok()) => "float",
@@ -80,6 +83,7 @@ fn add(
     parser: Option<&'static str>,
     path: &[String],
 ) {
+    cancellation_point();
     if value.is_empty() {
         return;
     }

@@ -4,6 +4,7 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::fmt;
 
+use oteld_env::cancellation_point;
 use serde::de::{DeserializeSeed, Error, MapAccess, Visitor};
 use serde::ser::SerializeMap;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -133,6 +134,7 @@ impl<'de> Visitor<'de> for Appender<'_> {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<(), A::Error> {
+        cancellation_point();
         while map.next_key_seed(Appender(self.0))?.is_some() {
             map.next_value_seed(Appender(self.0))?;
         }

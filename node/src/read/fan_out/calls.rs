@@ -74,17 +74,18 @@ impl<'a> Calls<'a> {
 
     /// Sends `request` for the sorted shards of `epochs`, and records the call in the query's profile.
     pub(super) fn start(&mut self, member: Member, epochs: Vec<ShardEpoch>, request: &WireRequest) {
-        let Calls { fan_out, budget, may_hedge, started: number, .. } = *self;
+        let Calls { fan_out, budget, deadline, may_hedge, started: number, .. } = *self;
         let started = Instant::now();
         let shards: Vec<Shard> = epochs.iter().map(|epoch| Shard(epoch.shard)).collect();
         let cluster = fan_out.view.cluster_id().unwrap_or_default();
         let request = WireRequest {
             envelope: Some(envelope(cluster, None, member.replica, epochs)),
-            timeout_ms: self.deadline.saturating_duration_since(started).as_millis() as u64,
+            timeout_ms: deadline.saturating_duration_since(started).as_millis() as u64,
             ..request.clone()
         };
         let due = Arc::new(Mutex::new(started));
         let next_due = due.clone();
+        let last_due = due.clone();
         let mut is_first = true;
         let on_progress = move || {
             let now = Instant::now();
@@ -97,10 +98,14 @@ impl<'a> Calls<'a> {
         let in_flight = fan_out.selector.begin(member.node);
         let response = async move {
             let _in_flight = in_flight;
-            let part = match fan_out.transport.send(member, request).await {
-                Ok(messages) => receive(messages, budget, &mut timer, on_progress).await,
-                Err(error) => Err(error),
+            let part = async {
+                let messages = fan_out.transport.send(member, request).await?;
+                let received = receive(messages, budget, &mut timer, on_progress).await?;
+                // The node has done its part, so a hedge cannot be faster.
+                *last_due.lock() = deadline;
+                received.decode(&fan_out.tasks, budget).await
             };
+            let part = part.await;
             timer.finish(part.as_ref().err().map(LeafError::message));
             (number, part)
         };

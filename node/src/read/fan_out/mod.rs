@@ -16,7 +16,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use oteld_api::data::PARTIAL_WARNING_PREFIX;
-use oteld_env::{Priority, Stage, Stages};
+use oteld_env::{Env, Priority, Stage, Stages, Tasks};
 use oteld_query::promql::rollup::{RollupPolicy, RollupTier};
 use oteld_query::{LeafRequest, Limits, QueryError, QueryErrorKind};
 use oteld_rpc::node::LeafRequest as WireRequest;
@@ -42,6 +42,7 @@ const HEDGE_DELAY_MIN: Duration = Duration::from_millis(50);
 #[derive(Clone)]
 pub struct FanOut {
     stages: Arc<Stages>,
+    tasks: Tasks,
     view: ClusterView,
     transport: Arc<dyn Transport>,
     selector: Arc<ReplicaSelector>,
@@ -54,7 +55,7 @@ pub struct FanOut {
 impl FanOut {
     /// Creates the fan-out of a front in `zone`, which is empty if the front has none.
     pub fn new(
-        stages: Arc<Stages>,
+        env: &Env,
         view: ClusterView,
         connections: Peers,
         local: Arc<OnceLock<StorageParts>>,
@@ -62,18 +63,19 @@ impl FanOut {
         limits: Limits,
     ) -> Self {
         let transport = Arc::new(StorageNodes { view: view.clone(), connections, local });
-        FanOut::with_transport(stages, view, transport, zone, limits)
+        FanOut::with_transport(env, view, transport, zone, limits)
     }
 
     fn with_transport(
-        stages: Arc<Stages>,
+        env: &Env,
         view: ClusterView,
         transport: Arc<dyn Transport>,
         zone: &str,
         limits: Limits,
     ) -> Self {
         FanOut {
-            stages,
+            stages: env.stages.clone(),
+            tasks: env.tasks.clone(),
             selector: Arc::new(ReplicaSelector::new(view.clone(), zone, HEDGE_DELAY_MIN)),
             view,
             transport,

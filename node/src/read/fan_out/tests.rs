@@ -135,7 +135,7 @@ impl Cluster {
         let view = ClusterView::follow(&Env::real(), watch::channel(Arc::new(state)).1);
         let nodes = Arc::new(Nodes::default());
         nodes.behaviours.lock().extend((0..count).map(|id| (id, HEALTHY)));
-        let fan_out = FanOut::with_transport(Arc::default(), view, nodes.clone(), zone, Limits::default());
+        let fan_out = FanOut::with_transport(&Env::real(), view, nodes.clone(), zone, Limits::default());
         Cluster { fan_out, nodes }
     }
 

@@ -8,9 +8,10 @@ use bytes::BytesMut;
 use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
 use oteld_cluster::shard_map::Member;
+use oteld_env::Tasks;
 use oteld_query::{LeafReply, QueryError};
 use oteld_rpc::node::{LeafReply as WireReply, LeafRequest as WireRequest, Refusal};
-use oteld_store::scan::ScanBudget;
+use oteld_store::scan::{MemoryReservation, ScanBudget};
 
 use super::small_queries::ScanCost;
 use crate::cluster_view::ClusterView;
@@ -19,6 +20,9 @@ use crate::peers::connections::Peers;
 use crate::read::profile::LeafTimer;
 use crate::storage::leaf::SCAN_STAGE;
 use crate::storage::service::{StorageParts, leaf_replies};
+
+/// A larger reply is deserialized on the blocking pool, where it can be cancelled and does not delay other requests.
+const INLINE_BYTES_MAX: usize = 256 << 10;
 
 /// The messages of a response. Dropping the stream cancels the request.
 pub(super) type Messages = BoxStream<'static, Result<WireReply, tonic::Status>>;
@@ -59,14 +63,21 @@ pub(super) struct LeafPart {
     pub cost: ScanCost,
 }
 
+/// A response whose replies are still serialized.
+pub(super) struct Received<'a> {
+    part: LeafPart,
+    packed: Vec<BytesMut>,
+    memory: MemoryReservation<'a>,
+}
+
 /// Receives a response, and charges it to `budget`. Calls `on_progress` for each message that shows that the node is
 /// past its read barrier and its queue.
-pub(super) async fn receive(
+pub(super) async fn receive<'a>(
     mut messages: Messages,
-    budget: &ScanBudget,
+    budget: &'a ScanBudget,
     timer: &mut LeafTimer,
     mut on_progress: impl FnMut(),
-) -> Result<LeafPart, LeafError> {
+) -> Result<Received<'a>, LeafError> {
     let mut part = LeafPart::default();
     let mut packed: Vec<BytesMut> = Vec::new();
     let mut receiving = budget.reservation();
@@ -93,18 +104,28 @@ pub(super) async fn receive(
         part.rows_scanned += chunk.rows_scanned;
         part.bytes_scanned += chunk.bytes_scanned;
     }
-    let unpack = |packed: BytesMut| {
-        let reply = LeafReply::decode(&packed)
-            .map_err(|error| LeafError::text(format!("cannot deserialize the query response: {error}")))?;
-        receiving.release(2 * packed.len());
-        let reserved = budget.reserve(reply.decoded_bytes(packed.len()));
-        reserved.map(|()| reply).map_err(|error| LeafError::Query(error.into()))
-    };
-    part.replies = packed.into_iter().map(unpack).collect::<Result<_, _>>()?;
-    if part.replies.is_empty() {
+    if packed.is_empty() {
         return Err(LeafError::text("the storage node sent an empty query response"));
     }
-    Ok(part)
+    Ok(Received { part, packed, memory: receiving })
+}
+
+impl Received<'_> {
+    /// Deserializes the replies, and charges them to `budget`.
+    pub(super) async fn decode(mut self, tasks: &Tasks, budget: &ScanBudget) -> Result<LeafPart, LeafError> {
+        for packed in self.packed {
+            let bytes = packed.len();
+            let decode = move || LeafReply::decode(&packed).map(|reply| (reply.decoded_bytes(bytes), reply));
+            let decoded = if bytes <= INLINE_BYTES_MAX { decode() } else { tasks.blocking(decode).await };
+            let (decoded_bytes, reply) = decoded.map_err(|error| {
+                LeafError::text(format!("cannot deserialize the query response: {error}"))
+            })?;
+            self.memory.release(2 * bytes);
+            budget.reserve(decoded_bytes).map_err(|error| LeafError::Query(error.into()))?;
+            self.part.replies.push(reply);
+        }
+        Ok(self.part)
+    }
 }
 
 pub(super) enum LeafError {

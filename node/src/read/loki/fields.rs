@@ -5,7 +5,7 @@ use axum::response::Response;
 use oteld_query::logql::{
     self, DetectedField, Direction, QueryParameters, QueryResult, QueryTime, detect_fields,
 };
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::error::LokiError;
 use super::parameters::{Parameters, QUERY_SINCE_NANOS};
@@ -26,22 +26,22 @@ pub(super) async fn names(
     parameters: Parameters,
 ) -> Result<Response, LokiError> {
     let limit = limit(&parameters)?;
-    let (fields, incomplete) = fields(&state, &parameters).await?;
-    let fields = fields.into_iter().take(limit).map(|field| {
-        let parsers = (!field.parsers.is_empty()).then_some(&field.parsers);
-        let mut body = json!({
-            "label": field.label,
-            "type": field.kind(),
-            "cardinality": field.values.len(),
-            "parsers": parsers,
-        });
-        if !field.json_path.is_empty() {
-            body["jsonPath"] = json!(field.json_path);
-        }
-        body
+    let body = move |fields: Vec<DetectedField>| json!({"fields": Vec::from_iter(fields.iter().take(limit).map(describe)), "limit": limit});
+    respond_with_fields(&state, &parameters, body).await
+}
+
+fn describe(field: &DetectedField) -> Value {
+    let parsers = (!field.parsers.is_empty()).then_some(&field.parsers);
+    let mut body = json!({
+        "label": field.label,
+        "type": field.kind(),
+        "cardinality": field.values.len(),
+        "parsers": parsers,
     });
-    let body = json!({"fields": fields.collect::<Vec<_>>(), "limit": limit});
-    respond::top_level(body, incomplete)
+    if !field.json_path.is_empty() {
+        body["jsonPath"] = json!(field.json_path);
+    }
+    body
 }
 
 /// Returns the values of one detected field in the sampled log entries.
@@ -51,10 +51,11 @@ pub(super) async fn values(
     parameters: Parameters,
 ) -> Result<Response, LokiError> {
     let limit = limit(&parameters)?;
-    let (fields, incomplete) = fields(&state, &parameters).await?;
-    let field = fields.into_iter().find(|field| field.label == name).unwrap_or_default();
-    let values: Vec<_> = field.values.into_iter().take(limit).collect();
-    respond::top_level(json!({"values": values, "limit": limit}), incomplete)
+    let body = move |fields: Vec<DetectedField>| {
+        let field = fields.into_iter().find(|field| field.label == name).unwrap_or_default();
+        json!({"values": Vec::from_iter(field.values.into_iter().take(limit)), "limit": limit})
+    };
+    respond_with_fields(&state, &parameters, body).await
 }
 
 /// Returns the parameter `limit`, whose former name is `field_limit`.
@@ -62,10 +63,12 @@ fn limit(parameters: &Parameters) -> Result<usize, LokiError> {
     parameters.limit_or(parameters.count("field_limit")?.unwrap_or(LIMIT_DEFAULT))
 }
 
-async fn fields(
+/// Detects the fields, and builds the response from them on the blocking pool.
+async fn respond_with_fields(
     state: &ReadState,
     parameters: &Parameters,
-) -> Result<(Vec<DetectedField>, Vec<String>), LokiError> {
+    body: impl FnOnce(Vec<DetectedField>) -> Value + Send + 'static,
+) -> Result<Response, LokiError> {
     let times = parameters.times(QUERY_SINCE_NANOS)?;
     let kind = QueryTime::Range {
         start_unix_nano: times.start,
@@ -83,7 +86,7 @@ async fn fields(
         return Err(not_logs());
     }
     let detect = move |found: QueryOutcome<QueryResult>| match found.value {
-        QueryResult::Entries(entries) => Ok((detect_fields(&entries), found.incomplete)),
+        QueryResult::Entries(entries) => respond::top_level(body(detect_fields(&entries)), found.incomplete),
         _ => Err(not_logs()),
     };
     execute(state, &parameters.tenant, LeafOptions::default(), plan, detect).await

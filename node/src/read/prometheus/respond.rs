@@ -9,6 +9,7 @@ use axum::body::Body;
 use axum::response::{IntoResponse, Response};
 use futures_util::{StreamExt, stream};
 use http::header;
+use oteld_env::cancellation_point;
 use oteld_query::QueryError;
 use oteld_query::promql::number::push_sample;
 use oteld_query::promql::{Data, ExemplarSeries, Labels, MatrixSeries, NativeHistogram, QueryOutput, Sample};
@@ -135,29 +136,39 @@ fn query_result(data: Data) -> (&'static str, WriteNext) {
             write_timed(&mut json, time_ms, |json| write_string(json, &value));
             ("string", whole(json))
         }
-        Data::Vector { time_ms, samples } => {
-            ("vector", write_items(samples, move |json, one| write_vector_item(json, time_ms, one)))
-        }
+        Data::Vector { time_ms, samples } => (
+            "vector",
+            write_items(samples, move |json, one| {
+                write_vector_item(json, time_ms, &one);
+                None
+            }),
+        ),
         Data::Matrix(matrix) => ("matrix", write_items(matrix, write_series)),
     }
 }
 
-/// Returns a writer that serializes `items` as a JSON array, one item per call.
+/// Returns a writer that serializes `items` as a JSON array, one item per call. If `write` returns a writer for the rest of
+/// its item, the next calls go to that.
 fn write_items<T: Send + 'static>(
     items: Vec<T>,
-    write: impl Fn(&mut String, &T) + Send + 'static,
+    write: impl Fn(&mut String, T) -> Option<WriteNext> + Send + 'static,
 ) -> WriteNext {
     let mut items = items.into_iter();
     let mut before = '[';
+    let mut rest: Option<WriteNext> = None;
     Box::new(move |json| {
-        let item = items.next();
-        if let Some(item) = &item {
+        if let Some(write_rest) = &mut rest {
+            if !write_rest(json) {
+                rest = None;
+            }
+        } else if let Some(item) = items.next() {
             json.push(std::mem::replace(&mut before, ','));
-            write(json, item);
+            rest = write(json, item);
         } else {
             json.push_str(if before == '[' { "[]" } else { "]" });
+            return false;
         }
-        item.is_some()
+        true
     })
 }
 
@@ -177,7 +188,8 @@ fn write_vector_item(json: &mut String, time_ms: i64, (labels, sample): &(Labels
     json.push('}');
 }
 
-fn write_series(json: &mut String, series: &MatrixSeries) {
+/// Returns a writer for the histograms, if there are any. Their text can be far larger than they are, because steps share them.
+fn write_series(json: &mut String, series: MatrixSeries) -> Option<WriteNext> {
     json.push_str("{\"metric\":");
     write_labels(json, &series.labels);
     if !series.samples.is_empty() {
@@ -186,13 +198,20 @@ fn write_series(json: &mut String, series: &MatrixSeries) {
             write_sample(json, *time_ms, *value);
         });
     }
-    if !series.histograms.is_empty() {
-        json.push_str(",\"histograms\":");
-        write_list(json, series.histograms.iter(), |json, (time_ms, histogram)| {
-            write_histogram(json, *time_ms, histogram);
-        });
+    if series.histograms.is_empty() {
+        json.push('}');
+        return None;
     }
-    json.push('}');
+    json.push_str(",\"histograms\":");
+    let mut write_histograms = write_items(series.histograms, |json, (time_ms, histogram)| {
+        write_histogram(json, time_ms, &histogram);
+        None
+    });
+    Some(Box::new(move |json| {
+        let is_more = write_histograms(json);
+        json.extend((!is_more).then_some('}'));
+        is_more
+    }))
 }
 
 /// Serializes the `data` field of an exemplar query response.
@@ -233,6 +252,7 @@ pub(super) fn strings_data<'a>(strings: impl Iterator<Item = &'a String>) -> Str
 fn write_list<T>(json: &mut String, items: impl Iterator<Item = T>, mut write: impl FnMut(&mut String, T)) {
     json.push('[');
     for (index, item) in items.enumerate() {
+        cancellation_point();
         if index > 0 {
             json.push(',');
         }

@@ -66,6 +66,7 @@ pub struct Partial {
 impl Serialize for Partial {
     /// Omits the field names. The derived deserializer accepts a sequence.
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        cancellation_point();
         (self.rows, self.sum, self.min, self.max, &self.values).serialize(serializer)
     }
 }

@@ -232,6 +232,7 @@ struct CompiledPick {
 
 impl CompiledPick {
     fn matches(&self, name: &str, value: &str) -> bool {
+        cancellation_point();
         self.name == name && self.matcher.as_ref().is_none_or(|matcher| matcher.matches(value))
     }
 }
