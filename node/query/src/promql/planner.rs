@@ -43,6 +43,7 @@ pub(super) fn plan(
         lookback_ms,
         promotes_version: limits.promoted_attributes.iter().any(is_version),
         is_in_duration: false,
+        is_in_info: false,
         selectors: Vec::new(),
         aggregation_inputs: BTreeMap::new(),
         is_range_dependent: false,
@@ -79,6 +80,8 @@ struct Planner<'a> {
     promotes_version: bool,
     /// Whether the current expression is part of a range, step or offset.
     is_in_duration: bool,
+    /// Whether the current expression is part of the input of `info()`, which needs the resources of the selected series.
+    is_in_info: bool,
     selectors: Vec<Selector>,
     aggregation_inputs: BTreeMap<usize, (Node, Timeline)>,
     is_range_dependent: bool,
@@ -316,7 +319,9 @@ impl Planner<'_> {
 
     /// Plans `info(v)` or `info(v, {matchers})`. The matchers select the info series and name the labels to add.
     fn info(&mut self, args: &[Expr], when: Timeline) -> Result<Node, QueryError> {
+        let was_in_info = std::mem::replace(&mut self.is_in_info, true);
         let expr = Box::new(self.node(&args[0], when)?);
+        self.is_in_info = was_in_info;
         let written = args.get(1).and_then(Expr::as_selector).map_or(&[][..], |selector| &selector.matchers);
         let (mut metrics, data): (Vec<_>, Vec<_>) =
             written.iter().cloned().partition(|matcher| matcher.name == METRIC_NAME);
@@ -384,7 +389,7 @@ impl Planner<'_> {
     fn push_down(&mut self, pushed: PushedDown, expr: &mut Node, first_unshared: usize) -> Option<usize> {
         let selector = self.selectors[*selector_of(expr)?].clone();
         // Without its name, `target_info` could duplicate another series, which its fixed hash would not reveal.
-        if selector.whole_targets && !pushed.keeps_name() {
+        if selector.whole_targets && !pushed.keeps_name() || self.is_in_info {
             return None;
         }
         let timeline = pushed.timeline;

@@ -7,11 +7,15 @@ use itertools::Itertools;
 use oteld_env::cancellation_point;
 
 use super::super::ast::{InfoLabels, Node, Shift};
+use super::super::identity::STREAM_LABEL;
 use super::super::labels::{Labels, METRIC_NAME, Matchers};
 use super::super::merge::Series;
 use super::super::translate::{INSTANCE, JOB};
 use super::{Column, Evaluator, Timeline, merge_duplicates};
 use crate::QueryError;
+
+/// The labels that identify the resource of a series whose other labels an operator has changed.
+const PROCESS_LABELS: [&str; 3] = [JOB, INSTANCE, STREAM_LABEL];
 
 /// An info series, with the time of its latest sample as the value of each step.
 struct Info {
@@ -53,8 +57,9 @@ impl<'a> Evaluator<'a> {
             }
 
             let target = by_target.get(&identity(&column.labels)).map_or(&[][..], Vec::as_slice);
-            let target =
-                without_other_resources(target, sources.get(&column.labels).map_or(&[], Vec::as_slice));
+            let own =
+                sources.get(&column.labels).or_else(|| sources.get(&column.labels.only(&PROCESS_LABELS)));
+            let target = without_other_resources(target, own.map_or(&[], Vec::as_slice));
             let agrees = Vec::from_iter(target.iter().map(|info| agree(&column.labels, &info.times.labels)));
             // A series splits into several when its resource attributes change.
             let mut slots: HashMap<Vec<usize>, usize> = HashMap::new();
@@ -115,14 +120,22 @@ impl<'a> Evaluator<'a> {
         Ok(infos)
     }
 
-    /// Returns the resource and scope labels of the selected series, by their labels with and without the name.
+    /// Returns the resource and scope labels of the selected series, by their labels with and without the name, and by
+    /// their [`PROCESS_LABELS`].
     fn sources_by_labels(&mut self) -> Result<HashMap<Labels, Vec<&'a Labels>>, QueryError> {
         let mut all: HashMap<Labels, Vec<&Labels>> = HashMap::new();
         for series in self.selected.iter().flatten().filter(|series| !series.sources.is_empty()) {
-            for labels in [series.labels.clone(), series.labels.without_metadata()] {
+            for labels in
+                [series.labels.clone(), series.labels.without_metadata(), series.labels.only(&PROCESS_LABELS)]
+            {
                 self.reservation.add(labels.shallow_bytes() + 2 * size_of::<(Labels, Vec<&Labels>)>())?;
                 all.entry(labels).or_default().extend(series.sources.iter().map(|source| &**source));
             }
+        }
+        for sources in all.values_mut() {
+            cancellation_point();
+            sources.sort_unstable_by_key(|source| std::ptr::from_ref(*source));
+            sources.dedup_by_key(|source| std::ptr::from_ref(*source));
         }
         Ok(all)
     }
