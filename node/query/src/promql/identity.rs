@@ -88,6 +88,11 @@ pub(crate) fn disambiguate(
     Ok(true)
 }
 
+/// Returns whether a series is one of several concurrent writers of its stream.
+pub(crate) fn is_lane(labels: &Labels) -> bool {
+    labels.get(STREAM_LABEL).rsplit(',').next().is_some_and(|last| last.starts_with("writer="))
+}
+
 /// Appends `name=value` to the value of [`STREAM_LABEL`].
 fn extend_stream_label(
     labels: &mut Labels,

@@ -13,6 +13,7 @@ use oteld_store::scan::{
 };
 
 use super::families::{Families, Family};
+use super::ha_counters;
 use super::instants::millis;
 use super::labels::{LabelView, Labels, METRIC_NAME, Matchers};
 use super::promotion::Promotion;
@@ -409,6 +410,9 @@ fn select_scalars(
         let selection = select_ha_replicas(&found, is_counter, budget)?;
         let found = selection.as_ref().map_or(found, |selection| selection.samples());
         let Some(found) = found.within(&scope.time_unix_nano) else { return Ok(()) };
+        if is_counter && selection.is_some() {
+            selected.warnings.extend(ha_counters::failover_warning(&found));
+        }
         if let Some(history) = histories.remove(found.series.id) {
             return selected.add_history(&mut matcher.borrow_mut(), &history, Some(&found));
         }

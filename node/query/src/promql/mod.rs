@@ -18,6 +18,7 @@ mod evaluate;
 mod execution;
 pub(crate) mod exemplars;
 mod families;
+mod ha_counters;
 mod identity;
 mod index_selector;
 mod instants;

@@ -6,6 +6,7 @@ use oteld_env::cancellation_point;
 use oteld_store::scan::MemoryReservation;
 
 use super::super::ast::{Matching, Operator};
+use super::super::identity::{STREAM_LABEL, is_lane};
 use super::super::native::Layouts;
 use super::matching::{matched, set};
 use super::trim::trim;
@@ -13,6 +14,10 @@ use super::{
     Column, Evaluator, Finding, Findings, Position, Sample, Timeline, Value, drop_empty, without_names,
 };
 use crate::QueryError;
+
+/// The warning for an operator that matches series by the numbers of their writers, which differ between metrics.
+const MATCHED_WRITERS: &str = "the operands may pair different processes, because several send these series without a \
+    `service.instance.id`: aggregate both sides with `sum without (otel_stream)`, or set that attribute";
 
 impl Evaluator<'_> {
     pub(super) fn binary(
@@ -24,6 +29,12 @@ impl Evaluator<'_> {
         at: Position,
         when: &Timeline,
     ) -> Result<Value, QueryError> {
+        if let (Value::Vector(lhs), Value::Vector(rhs)) = (&lhs, &rhs)
+            && matching.on == matching.labels.iter().any(|name| name == STREAM_LABEL)
+            && lhs.iter().chain(rhs).any(|column| is_lane(&column.labels))
+        {
+            self.notes.warn(MATCHED_WRITERS, at);
+        }
         let mut findings = Findings::default();
         let memory = &mut self.reservation;
         let return_bool = matching.return_bool;

@@ -16,6 +16,7 @@ use oteld_store::scan::{
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_128;
 
+use super::super::ha_counters::looks_like_counter;
 use super::super::instants::millis;
 use super::super::samples::{Names, Part, Parts, is_marker};
 use super::super::writers::each_lane;
@@ -198,7 +199,7 @@ impl Builder<'_> {
             *self.reply.points.entry(Window::of(same[0])).or_default() += same.len() as u64;
         }
         let Some(names) = Names::of(&series.metric).map(Arc::new) else { return Ok(()) };
-        let selection = select_ha_replicas(found, false, self.context.budget)?;
+        let selection = select_ha_replicas(found, looks_like_counter(found), self.context.budget)?;
         let selected = selection.as_ref().map_or(*found, SamplesCopy::samples);
         let Some(found) = &selected.within(&(start..end)) else { return Ok(()) };
         // The window begins at 0, so that no start time is discarded.

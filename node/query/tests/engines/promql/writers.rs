@@ -117,6 +117,19 @@ fn writers_with_equal_start_times_get_a_warning() {
 }
 
 #[test]
+fn matching_series_by_their_writers_gets_a_warning() {
+    let world = two_hosts([500_000.0, 1000.0], |uptime| -uptime);
+    for (query, warns) in [
+        ("m_total / m_total", true),
+        ("m_total and on (otel_stream) m_total", true),
+        ("m_total / ignoring (otel_stream) group_left sum without (otel_stream) (m_total)", false),
+        ("sum(m_total) / sum(m_total) * 2", false),
+    ] {
+        assert_eq!(!world.instant(query, 115.0).unwrap().warnings.is_empty(), warns, "{query}");
+    }
+}
+
+#[test]
 fn a_restart_at_the_previous_point_is_a_reset() {
     let intervals =
         (0..5).map(|index| point(MetricKind::Summary, f64::from(index * 10), f64::from(index * 10 + 10), 80));
@@ -149,6 +162,9 @@ fn info_gives_each_process_its_own_attributes() {
                {process_executable_name=\"postgres\"} 0";
     assert_eq!(by_name("info(memory)"), all);
     assert_eq!(by_name("info(max_over_time(memory[1m]))"), all);
+    assert_eq!(by_name("info(topk(3, memory))"), all);
+    assert_eq!(by_name("info(label_replace(memory, 'a', 'b', '', ''))"), all);
+    assert_eq!(by_name("info(sum without (state) (nginx))"), "{process_executable_name=\"nginx\"} 1");
     assert_eq!(by_name("info(nginx)"), "{process_executable_name=\"nginx\"} 1");
     assert_eq!(
         by_name("info(memory, {process_executable_name='nginx'})"),
@@ -176,5 +192,30 @@ fn failover_to_a_lagging_replica_is_no_reset() {
         );
         assert_eq!(world.query(&format!("sum(round(rate({name}[15m]), 0.2))"), 1200.0), "{} 1");
         assert_eq!(world.query(&format!("sum(resets({name}[15m]))"), 1200.0), "{} 0");
+    }
+}
+
+#[test]
+fn replicas_that_disagree_at_a_failover_get_a_warning() {
+    type Counter = fn(u32) -> u32;
+    let steady: Counter = |seconds| 100_000 + seconds;
+    // The first replica stops after 600 s.
+    let cases: [(Counter, Counter, bool); 4] = [
+        (steady, |seconds| 30_000 + seconds, true),
+        (|seconds| (100_000 + seconds) % 100_560, |seconds| (99_910 + seconds) % 100_560, true),
+        (steady, |seconds| 99_910 + seconds, false),
+        (steady, |seconds| (100_000 + seconds) % 100_600, false),
+    ];
+    for (index, (first, second, warns)) in cases.into_iter().enumerate() {
+        let scrape = |replica: &[u8], seconds: u32, counter: Counter| Point {
+            flags: HaReplica::named(replica).flags(),
+            ..World::point(seconds.into(), PointValue::Double(counter(seconds).into()))
+        };
+        let points = (5..600).step_by(15).map(|seconds| scrape(b"a", seconds, first));
+        let points = points.chain((12..1200).step_by(15).map(|seconds| scrape(b"b", seconds, second)));
+        let mut world = World::remote_write("job", "instance");
+        world.add("m_total", "", GAUGE, &[], points.collect());
+        let warnings = world.instant("rate(m_total[15m])", 1200.0).unwrap().warnings;
+        assert_eq!(!warnings.is_empty(), warns, "case {index}: {warnings:?}");
     }
 }

@@ -340,6 +340,25 @@ proptest! {
 }
 
 #[test]
+fn a_lagging_replica_does_not_reset_a_counter_without_a_suffix() {
+    let scrape = |replica: &[u8], minute: i64, lag: i64| Point {
+        flags: HaReplica::named(replica).flags(),
+        ..point(
+            START_MS + minute * MINUTE_MS + lag,
+            0,
+            PointValue::Double((1_000_000 + 60 * minute - lag) as f64),
+        )
+    };
+    let preferred =
+        (1..300).filter(|minute| !(90..150).contains(minute)).map(|minute| scrape(b"a", minute, 0));
+    let points = preferred.chain((1..300).map(|minute| scrape(b"b", minute, 900)));
+    let set = rolled_up(rows(MetricKind::Gauge, points), Resolution::Hour);
+    let raw = plan("increase(m[1h])", START_MS + 2 * HOUR_MS, START_MS + 4 * HOUR_MS, HOUR_MS);
+    let found = execute(&set, with_rollups(raw.clone(), Resolution::Hour, 12));
+    assert_close(&found, &execute(&set, raw), 1e-9, "increase");
+}
+
+#[test]
 fn a_writer_that_pauses_over_midnight_keeps_its_lane() {
     let midnight_ms = START_MS + 24 * HOUR_MS;
     // The second writer starts during the pause, so that the first day has only one lane.
