@@ -23,6 +23,8 @@ pub enum TenantError {
     TooLong,
     #[error("the tenant name in X-Scope-OrgID may hold letters, digits and !-_.*'() only")]
     BadCharacter,
+    #[error("the request has several X-Scope-OrgID headers that differ")]
+    Ambiguous,
 }
 
 /// The identity of a request, resolved once before its handler runs.
@@ -69,7 +71,11 @@ pub fn with_context(router: Router) -> Router {
 
 /// Extracts and validates the tenant from HTTP headers or gRPC metadata; `None` if the request names none.
 pub fn requested_tenant(headers: &HeaderMap) -> Result<Option<Tenant>, TenantError> {
-    let Some(value) = headers.get(TENANT_HEADER).filter(|value| !value.is_empty()) else { return Ok(None) };
+    let mut values = headers.get_all(TENANT_HEADER).into_iter().filter(|value| !value.is_empty());
+    let Some(value) = values.next() else { return Ok(None) };
+    if values.any(|other| other != value) {
+        return Err(TenantError::Ambiguous);
+    }
     parse_tenant(value.to_str().map_err(|_| TenantError::NotAscii)?).map(Some)
 }
 
@@ -96,6 +102,14 @@ mod tests {
     #[test]
     fn a_request_without_the_header_names_no_tenant() {
         assert_eq!(requested_tenant(&HeaderMap::new()), Ok(None));
+    }
+
+    #[test]
+    fn repeated_headers_must_agree() {
+        for (second, expected) in [("a", Ok(Some(Tenant::new("a")))), ("b", Err(TenantError::Ambiguous))] {
+            let headers = ["a", second].map(|name| (TENANT_HEADER.parse().unwrap(), name.parse().unwrap()));
+            assert_eq!(requested_tenant(&HeaderMap::from_iter(headers)), expected);
+        }
     }
 
     #[test]

@@ -31,6 +31,9 @@ const HEADERS: [&str; 3] = ["X-Prom-Label-Policy", "X-Loki-Query-Limits", "X-Fil
 /// The tenant headers of Thanos and Jaeger. They are accepted if they name the request's tenant.
 const TENANT_HEADERS: [&str; 2] = ["Thanos-Tenant", "X-Tenant"];
 
+/// The tenant headers of VictoriaLogs and VictoriaTraces. They are accepted if they name the default, 0.
+const NUMERIC_TENANT_HEADERS: [&str; 2] = ["AccountID", "ProjectID"];
+
 /// The unsupported parameters of the paths that start with a prefix, each with or without the suffix `[]`.
 const PARAMETERS: [(&str, &[&str]); 22] = [
     // VictoriaMetrics and VictoriaLogs.
@@ -39,7 +42,7 @@ const PARAMETERS: [(&str, &[&str]); 22] = [
     ("/api/v1/", &["storeMatch", "shard_info", "shard", "shards", "max_lookback", "date", "topN"]),
     ("/api/v1/query", &["match"]),
     ("/api/v1/alerts", &["match"]),
-    ("/loki/", &["shard", "shards", "storeChunks"]),
+    ("/loki/", &["shard", "shards", "storeChunks", "regexp"]),
     ("/loki/api/v1/query", &["match"]),
     ("/loki/api/v1/tail", &["match"]),
     ("/loki/api/v1/label", &["match"]),
@@ -99,8 +102,10 @@ fn check_headers(head: &Parts) -> Result<(), String> {
     }
     // The handler reports an invalid tenant.
     let Ok(tenant) = RequestContext::of(&head.extensions).tenant() else { return Ok(()) };
-    match TENANT_HEADERS.into_iter().find(|name| values(name).any(|value| *value != *tenant.0)) {
-        Some(name) => {
+    let expected = TENANT_HEADERS.map(|name| (name, &*tenant.0));
+    let mut expected = expected.into_iter().chain(NUMERIC_TENANT_HEADERS.map(|name| (name, "0")));
+    match expected.find(|(name, neutral)| values(name).any(|value| value != *neutral)) {
+        Some((name, _)) => {
             Err(format!("the header {name} is not supported: select the tenant with X-Scope-OrgID"))
         }
         None => Ok(()),

@@ -55,9 +55,14 @@ async fn unsupported_restrictions_are_rejected_by_name() {
     for path in PATHS {
         let (status, text) = respond(get(&front, path).header("x-tenant", "default")).await;
         assert_eq!(status, 200, "{path}: {text}");
-        for name in
-            ["X-Prom-Label-Policy", "X-Loki-Query-Limits", "X-Filter-Queryables", "Thanos-Tenant", "X-Tenant"]
-        {
+        for name in [
+            "X-Prom-Label-Policy",
+            "X-Loki-Query-Limits",
+            "X-Filter-Queryables",
+            "Thanos-Tenant",
+            "X-Tenant",
+            "AccountID",
+        ] {
             assert_rejected(get(&front, path).header(name, "shop"), name).await;
         }
         for name in ["extra_label", "extra_filters", "extra_filters[]"] {
@@ -76,6 +81,7 @@ async fn unsupported_restrictions_are_rejected_by_name() {
         ("/api/v1/services/stats?host=a", "host"),
         ("/loki/api/v1/query_range?query={job=`a`}&shards=0_of_2", "shards"),
         ("/loki/api/v1/query_range?query={job=`a`,__cortex_shard__=`0_of_2`}", "__cortex_shard__"),
+        ("/loki/api/v1/query_range?query={job=`a`}&regexp=a", "regexp"),
         ("/loki/api/v1/series?shards=0_of_2", "shards"),
         ("/loki/api/v1/series?query={job=`a`}", "query"),
         ("/loki/api/v1/label/job/values?match[]={job=`a`}", "match[]"),
