@@ -45,12 +45,14 @@ pub(super) struct Layout {
     words: usize,
     /// The punctuation before the timestamp.
     separator: Option<char>,
+    /// Whether an offset or the name of a zone follows the time.
+    has_zone: bool,
 }
 
 impl Layout {
     /// Returns a layout that does not depend on a position, such as that of a field.
     pub(super) fn of(form: Form, is_header: bool) -> Self {
-        Layout { is_header, form, words: 0, separator: None }
+        Layout { is_header, form, words: 0, separator: None, has_zone: false }
     }
 
     /// Returns the layout of a timestamp that follows `prefix`; `None` if it is part of a sentence.
@@ -60,7 +62,11 @@ impl Layout {
         let words = WORD.find_iter(prefix).count() + usize::from(!is_header && is_indented(prefix));
         let separator = prefix.trim_end().chars().next_back().filter(char::is_ascii_punctuation);
         let is_prose = PROSE.iter().any(|word| word.eq_ignore_ascii_case(last_word));
-        (!is_prose).then_some(Layout { is_header, form, words, separator })
+        (!is_prose).then_some(Layout { is_header, form, words, separator, has_zone: false })
+    }
+
+    pub(super) fn with_zone(self, has_zone: bool) -> Self {
+        Layout { has_zone, ..self }
     }
 
     /// Returns whether this may be the `usual` layout with a longer or shorter prefix, such as another thread name.

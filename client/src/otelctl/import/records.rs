@@ -23,6 +23,8 @@ const PENDING_BYTES_MAX: u64 = 4 << 20;
 const PAUSE_NANOS_MAX: u64 = 1_000_000_000;
 
 const PYTHON_TRACEBACK: &[u8] = b"Traceback (most recent call last):";
+/// The starts of the lines between the tracebacks of chained Python exceptions.
+const PYTHON_CHAINS: [&[u8]; 2] = [b"During handling of the above exception", b"The above exception was the"];
 const GO_PANICS: [&[u8]; 2] = [b"panic: ", b"fatal error: "];
 
 /// A line that continues any record.
@@ -112,8 +114,10 @@ impl Pending {
     fn is_stack_trace_with(&self, line: &[u8]) -> bool {
         let body = &self.record.body;
         let is_in_frames = body.get(self.last_line_start).is_some_and(u8::is_ascii_whitespace);
+        let is_chain = |line: &[u8]| PYTHON_CHAINS.iter().any(|start| line.starts_with(start));
         CONTINUATION.is_match(line)
-            || self.has_traceback && is_in_frames
+            || self.has_traceback
+                && (is_in_frames || is_chain(line) || is_chain(&body[self.last_line_start..]))
             || GO_PANICS.iter().any(|start| body.starts_with(start))
             || self.last_line_start == 0 && EXCEPTION.is_match(line) && FAILURE.is_match(body)
     }

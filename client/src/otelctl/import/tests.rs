@@ -124,11 +124,14 @@ fn partial_and_resumed_imports_produce_the_same_requests() {
     assert_eq!(requests(&edited).len(), 3001, "the cursor no longer applies");
 }
 
-const MESSAGES: [&str; 6] = [
+const MESSAGES: [&str; 7] = [
     "INFO größer",
     r#"{"status":502,"time":"2020-01-01T00:00:00Z"}"#,
     "ERROR refused\nshop.Expired$TokenException: 2020-01-01 00:00:00\n\tat shop.Tokens.check\nCaused by: x\n\t... 1 more",
     "ERROR failed\nTraceback (most recent call last):\n  File \"a.py\"\n\n    run()\nKeyError: 'a'",
+    "Traceback (most recent call last):\n  File \"a.py\"\nKeyError: 1\n\n\
+     The above exception was the direct cause of the following exception:\n\n\
+     Traceback (most recent call last):\n  File \"b.py\"\nValueError: 2",
     "Error: lost\n    at main (a.js:1:1) {\n  code: 7\n}",
     "WARN slow\n  since 2020-01-01 00:00:00",
 ];
@@ -355,5 +358,16 @@ fn an_assumed_year_is_reported_once() {
     for (year, warnings) in [(None, 1), (Some(2024), 0)] {
         let problems = problems(&read_with(content, &Parsing { year, ..Parsing::default() }, None).unwrap());
         assert_eq!(problems.matches("has no year").count(), warnings, "{problems}");
+    }
+}
+
+#[test]
+fn a_zone_that_comes_or_goes_does_not_turn_back_time() {
+    for lines in [
+        ["2024-05-01 12:00:00 +02:00 failed", "2019-01-01 00:00:00 is not a valid date"],
+        ["2024-05-01 10:00:00 ready", "2024-05-01 10:00:00 WEST gate opened"],
+    ] {
+        let problems = assert_records(&Parsing::default(), &[(0, lines[0]), (1, lines[1])]);
+        assert!(problems.contains("another format"), "{problems}");
     }
 }

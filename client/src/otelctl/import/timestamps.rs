@@ -48,8 +48,10 @@ static TIMESTAMP: LazyLock<Regex> = LazyLock::new(|| {
                       | [A-Z][a-z]{2}\ +\d\d? (?: ,\ \d{4} )? )
           | ^[IWEF] (?<klog> \d{4} ) )
         (?<joint> [T:\t\ ] ) (?<clock> (?<hour> \d\d? ) :\d\d:\d\d (?: [.,]\d+ )? )
-        (?: \ ?(?<half> [AP]M ) \b )?
-        (?: \ ?(?: UTC | GMT )? (?<zone> [+-]\d\d (?: :?\d\d )? ) \b | (?<utc> Z | \ UTC | \ GMT ) )?
+        (?: \ ?(?<half> [AP]M | [ap]m ) \b )?
+        (?: \ ?(?: UTC | GMT )? (?<zone> [+-][01]\d (?: :?(?: 00 | 30 | 45 ) )? ) \b
+          | \ ?(?: UTC | GMT ) (?<sign> [+-] ) (?<hours> \d (?: :\d\d )? ) \b
+          | (?<utc> Z | \ UTC | \ GMT ) )?
         (?: \ (?<name> [A-Z][a-z]+/[\w/-]+ | [A-Z][A-Zh][A-Z]{1,2} ) \b )?
         (?: \ (?<year> 20\d\d ) \b )?";
     Regex::new(pattern).expect("the pattern is valid")
@@ -219,7 +221,8 @@ fn find_known(text: &str) -> Option<Timestamp> {
         .filter(|name| may_be_zone && zones::is_zone(name) || year.is_some() && name.ends_with('T'));
     let year = year.filter(|_| name == group("name"));
 
-    let offset = group("zone").or(group("utc").map(|_| "+00"));
+    let padded = group("sign").zip(group("hours")).map(|(sign, hours)| format!("{sign}0{hours}"));
+    let offset = group("zone").or(padded.as_deref()).or(group("utc").map(|_| "+00"));
     let clock = found["clock"].replace(',', ".");
     let half = group("half").filter(|_| matches!(found["hour"].parse(), Ok(1..=12)));
     let clock_format = if half.is_some() { "%I:%M:%S%.f" } else { "%H:%M:%S%.f" };
@@ -233,6 +236,7 @@ fn find_known(text: &str) -> Option<Timestamp> {
     let form = Form::Date(index, found["joint"].chars().next()?);
     let is_access_log = DATES[index] == ACCESS_LOG_DATE && prefix.ends_with('[') && !is_indented(prefix);
     let layout = if is_access_log { Layout::of(form, true) } else { Layout::after(prefix, form)? };
+    let layout = layout.with_zone(offset.or(name).is_some());
     Some(Timestamp { layout, value: Value::Fields(Box::new(parsed), name.map(str::to_owned)) })
 }
 
@@ -304,6 +308,11 @@ mod tests {
             "Nov 05, 2023 1:13:20.25 AM +03 shop.Main start",
             "2023-11-04 11:13:20.25 PM ready",
             "2023-11-05 00:13:20.25 GMT+0200 ready",
+            "2023-11-04 17:13:20.25 UTC-5 ready",
+            "2023-11-05 03:43:20.25 GMT+5:30 ready",
+            "2023-11-05 03:58:20.25 NPT ready",
+            "2023-11-04 11:13:20.25 pm ready",
+            "2023-11-04 23:13:20.25 -1234 rows",
             r#"msg="due time=2020-01-01T00:00:00Z" ts=2023-11-04T22:13:20.25Z"#,
             "level=info ts=1699136000250 msg=ready",
             r#"{"log":"since 2020-01-01 00:00:00","time":"2023-11-04T22:13:20.25Z"}"#,

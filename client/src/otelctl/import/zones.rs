@@ -14,7 +14,7 @@ const DISORDER_NANOS_MAX: i64 = MINUTE_NANOS;
 const PAUSE_NANOS_MAX: i64 = 10 * MINUTE_NANOS;
 
 /// Zone abbreviations, by their offset from UTC in minutes. The tz database maps zones to abbreviations, but not back.
-const ABBREVIATIONS: [(i32, &[&str]); 24] = [
+const ABBREVIATIONS: [(i32, &[&str]); 25] = [
     (-600, &["HST"]),
     (-540, &["AKST", "HDT"]),
     (-480, &["PST", "AKDT"]),
@@ -30,6 +30,7 @@ const ABBREVIATIONS: [(i32, &[&str]); 24] = [
     (120, &["CEST", "MEST", "MESZ", "EET", "CAT", "SAST"]),
     (180, &["EEST", "MSK", "EAT", "IDT", "TRT"]),
     (300, &["PKT"]),
+    (345, &["NPT"]),
     (420, &["WIB", "ICT"]),
     (480, &["AWST", "HKT", "WITA", "SGT", "MYT", "PHT"]),
     (540, &["JST", "KST", "WIT"]),
