@@ -1,15 +1,17 @@
-//! Predicts which rows of a backup lie below the retention floors of the cluster that restores them.
+//! Predicts which rows of a backup a restore drops: those below the cluster's retention floors, and rollups that it cuts.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use oteld_api::admin::backup::{BackupSources, RetentionFloor};
 use oteld_api::admin::settings::RestoredSettings;
-use oteld_client::manifest::BackupWindow;
+use oteld_client::manifest::{Backup, BackupWindow};
 use oteld_types::internal_tenant::owner_of;
 use oteld_types::rollup::Resolution;
 
 use crate::time;
+
+const DAY_NANOS: u64 = 12 * time::WINDOW_NANOS;
 
 /// Descriptions of the rows that a restore drops, one for each signal and tenant.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -64,6 +66,36 @@ pub(super) fn predict(
     expired
 }
 
+/// Returns a description of the rollups that a restore loses by ending at `end_unix_nano`. The rollups of a day are stored
+/// at its end, so they are omitted as a whole. That matters if the backup lacks the raw points to rebuild them.
+pub(super) fn cut_rollups(backup: &Backup, selected_tenant: Option<&str>, end_unix_nano: u64) -> Vec<String> {
+    let day_start = end_unix_nano / DAY_NANOS * DAY_NANOS;
+    let day = backup.windows.iter().filter(|window| {
+        day_start < end_unix_nano
+            && end_unix_nano < window.key.end_unix_nano()
+            && window.key.start_unix_nano / DAY_NANOS == day_start / DAY_NANOS
+    });
+    let mut owners = rollup_owners(day, selected_tenant);
+    owners.retain(|owner| backup.cluster.floor("metrics", Some(owner)) > day_start);
+    let date = &time::format(day_start)[..10];
+    let describe = |owner| {
+        format!(
+            "the rollups of tenant {owner} on {date}: they are restored by whole days; set --end to midnight UTC"
+        )
+    };
+    owners.into_iter().map(describe).collect()
+}
+
+/// Returns the tenants that have rollups in `windows`.
+pub(super) fn rollup_owners<'a>(
+    windows: impl Iterator<Item = &'a BackupWindow>,
+    selected_tenant: Option<&str>,
+) -> BTreeSet<&'a str> {
+    let tenants = windows.flat_map(|window| &window.files).flat_map(|file| &file.segment.tenants);
+    let owners = tenants.filter_map(|tenant| Some(Resolution::split_tenant(tenant)?.0));
+    owners.filter(|owner| selected_tenant.is_none_or(|selected| selected == *owner)).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::{Value, from_value, json};
@@ -73,6 +105,25 @@ mod tests {
     fn floors(floors: &[(Option<&str>, u64)]) -> Value {
         let floor = |(tenant, window): &(Option<&str>, u64)| json!({ "signal": "metrics", "tenant": tenant, "floor_unix_nano": window * time::WINDOW_NANOS });
         floors.iter().map(floor).collect()
+    }
+
+    #[test]
+    fn an_end_within_a_day_loses_rollups_without_raw_points() {
+        let file = json!({ "name": "", "segment": 1, "signal": "metrics", "rows": 1, "bytes": 1, "checksum": "",
+            "min_time_unix_nano": 0, "max_time_unix_nano": 0, "shards": [],
+            "tenants": ["bank/rollups-1h", "shop/rollups-1h"] });
+        let key = json!({ "signal": "metrics", "start_unix_nano": 23 * time::WINDOW_NANOS });
+        let cluster = json!({ "cluster_id": "c", "unix_nano": 1, "split_version": 1, "stores": [], "layouts": [],
+            "floors": floors(&[(Some("shop"), 30)]), "accepted_losses": 0, "unreachable_shards": [] });
+        let backup = Backup {
+            cluster: from_value(cluster).unwrap(),
+            settings: from_value(json!({ "public": [], "secrets": [] })).unwrap(),
+            windows: vec![from_value(json!({ "key": key, "files": [file] })).unwrap()],
+            gaps: Vec::new(),
+        };
+        let cut = |tenant, window: u64| cut_rollups(&backup, tenant, window * time::WINDOW_NANOS);
+        assert!(matches!(&cut(None, 18)[..], [one] if one.contains("tenant shop on 1970-01-02")));
+        assert!([cut(None, 6), cut(None, 12), cut(None, 24), cut(Some("bank"), 18)].concat().is_empty());
     }
 
     #[test]

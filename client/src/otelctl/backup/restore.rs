@@ -53,11 +53,21 @@ pub(super) async fn restore(
     let plan = client.restore_settings(&request).await?;
     let expired = expiry::predict(&windows, tenant, &backup.cluster, &plan);
     dropped.extend(plan.dropped.iter().cloned().chain(expired.avoidable));
+    let Selection { signal, end, .. } = &options.selection;
+    if let Some(end) = end.filter(|_| signal.as_deref().is_none_or(|signal| signal == "metrics")) {
+        dropped.extend(expiry::cut_rollups(backup, tenant, end));
+    }
     if !dropped.is_empty() && !options.partial {
         return Err(refusal(&dropped));
     }
     dropped.extend(expired.by_age.into_iter().chain(missing));
     dropped.iter().for_each(|what| eprintln!("warning: not restoring {what}"));
+
+    if options.no_settings && !expiry::rollup_owners(windows.iter().copied(), tenant).is_empty() {
+        eprintln!(
+            "note: queries read the restored rollups only if `otelctl retention set rollups-1h` has enabled them"
+        );
+    }
 
     // Settings come first, because the cluster discards restored rows below its retention floor.
     let mut settings = RestoredSettings::default();
