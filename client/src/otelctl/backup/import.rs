@@ -73,7 +73,7 @@ pub(super) async fn import(
         // The bucket does not record shard layouts, so only this cluster's are known.
         let start = object.window.map(|(_, start)| start).or((own.layouts.len() == 1).then_some(0));
         let mut parameters = match start.filter(|_| is_own) {
-            Some(start) => upload::with_layout(parameters.clone(), &own, start),
+            Some(start) => parameters.clone().with_layout(&own, start),
             None => parameters.clone(),
         };
         // Unlike the files of a backup, objects can have rows in common. Stores merge those of different runs.

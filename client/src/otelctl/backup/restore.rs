@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use oteld_api::admin::backup::{BackupSources, RestoreParameters, SegmentFile};
+use oteld_api::admin::backup::{RestoreParameters, SegmentFile};
 use oteld_api::admin::settings::{RestoreSettings, RestoreStep, RestoredSettings, Setting};
 use oteld_client::manifest::{Backup, BackupWindow, SEGMENTS};
-use oteld_types::internal_tenant::{owner_of, retention_parent};
+use oteld_types::internal_tenant::owner_of;
 use serde::Serialize;
 
 use super::catalog::{Catalog, describe};
@@ -138,7 +138,7 @@ async fn list_uploads(
             let content = describe(&window.key);
             match stored.get(&name) {
                 Some(bytes) => {
-                    let parameters = parameters_of(&file.segment, &backup.cluster, common);
+                    let parameters = common.clone().with_file(&backup.cluster, &file.segment);
                     uploads.push(Upload { name, bytes: *bytes, content, parameters });
                 }
                 None => missing.push(format!("{content} in {name}: the file is missing")),
@@ -262,26 +262,5 @@ fn select<'a>(
             Err(BackupError(format!("{error}; pass --backup NAME to restore an older backup ({list})")))
         }
         (newest, _) => newest.ok_or_else(|| BackupError(format!("no matching backup found; {list}"))),
-    }
-}
-
-fn parameters_of(
-    segment: &SegmentFile,
-    cluster: &BackupSources,
-    common: &RestoreParameters,
-) -> RestoreParameters {
-    let floors = cluster.floors.iter().filter(|floor| floor.signal == segment.signal);
-    let floors = floors.filter_map(|floor| {
-        let tenant = floor.tenant.as_ref().filter(|tenant| {
-            segment.tenants.iter().any(|of| of == *tenant || retention_parent(of) == Some(tenant))
-        })?;
-        Some(format!("{tenant}:{},", floor.floor_unix_nano))
-    });
-    RestoreParameters {
-        checksum: Some(segment.checksum.clone()),
-        shards: Some(segment.shards.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")),
-        floor_unix_nano: cluster.floor(&segment.signal, None),
-        tenant_floors: floors.collect(),
-        ..upload::with_layout(common.clone(), cluster, segment.min_time_unix_nano)
     }
 }

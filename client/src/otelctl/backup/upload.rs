@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, TryFutureExt, TryStreamExt, stream};
 use indicatif::ProgressBar;
-use oteld_api::admin::backup::{BackupSources, RestoreParameters, RestoreProgress};
+use oteld_api::admin::backup::{RestoreParameters, RestoreProgress};
 use oteld_client::{Client, ClientError};
 use reqwest::Body;
 use serde::Serialize;
@@ -95,22 +95,6 @@ pub(super) fn parameters(
         end_unix_nano: selection.end,
         ..RestoreParameters::default()
     })
-}
-
-/// Adds the source cluster's shard layout for a file with a row at `time_unix_nano`. A file covers one window and
-/// layouts start at window boundaries, so exactly one layout applies.
-pub(super) fn with_layout(
-    parameters: RestoreParameters,
-    source: &BackupSources,
-    time_unix_nano: u64,
-) -> RestoreParameters {
-    let layout = source.layout_at(time_unix_nano);
-    RestoreParameters {
-        split_version: Some(source.split_version),
-        first_shard: layout.map(|layout| layout.first_shard),
-        shard_count: layout.map(|layout| layout.shards),
-        ..parameters
-    }
 }
 
 /// Uploads the files in order, and continues after those that are unreadable or corrupt. Skipped rows are `problems`.

@@ -13,7 +13,7 @@
 //! in the query string and respond with 422 if the file is corrupt, or 400 if another build wrote it. For the settings,
 //! see [`settings`](super::settings).
 
-use oteld_types::internal_tenant::find_floor;
+use oteld_types::internal_tenant::{find_floor, retention_parent};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -202,6 +202,38 @@ pub struct RestoreParameters {
     /// The source cluster's floors of single tenants, such as `shop:1700000000000000000,ads:0`.
     #[serde(default)]
     pub tenant_floors: String,
+}
+
+impl RestoreParameters {
+    /// Adds the checksum, shards, floors and shard layout of a file in a backup of `source`.
+    pub fn with_file(self, source: &BackupSources, segment: &SegmentFile) -> Self {
+        let floors = source.floors.iter().filter(|floor| floor.signal == segment.signal);
+        let floors = floors.filter_map(|floor| {
+            let tenant = floor.tenant.as_ref().filter(|tenant| {
+                segment.tenants.iter().any(|of| of == *tenant || retention_parent(of) == Some(tenant))
+            })?;
+            Some(format!("{tenant}:{},", floor.floor_unix_nano))
+        });
+        RestoreParameters {
+            checksum: Some(segment.checksum.clone()),
+            shards: Some(segment.shards.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")),
+            floor_unix_nano: source.floor(&segment.signal, None),
+            tenant_floors: floors.collect(),
+            ..self.with_layout(source, segment.min_time_unix_nano)
+        }
+    }
+
+    /// Adds the source cluster's shard layout for a file with a row at `time_unix_nano`. A file covers one window and
+    /// layouts start at window boundaries, so exactly one layout applies.
+    pub fn with_layout(self, source: &BackupSources, time_unix_nano: u64) -> Self {
+        let layout = source.layout_at(time_unix_nano);
+        RestoreParameters {
+            split_version: Some(source.split_version),
+            first_shard: layout.map(|layout| layout.first_shard),
+            shard_count: layout.map(|layout| layout.shards),
+            ..self
+        }
+    }
 }
 
 /// Progress of restoring one segment file, streamed as JSON lines. The last line sets `done` or `error`.
