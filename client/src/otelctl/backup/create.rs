@@ -77,7 +77,7 @@ async fn create_locked(
             "warning: the meta group is unavailable, so the backup may lack the latest changes of settings"
         );
     }
-    let settings = encryption::protect(exported.settings, keys, &cluster);
+    let settings = encryption::protect(exported.for_backup(&cluster), keys, &cluster);
     let mut catalog = Catalog::load(target).await?;
     let bar = progress(0);
     let earlier = catalog.of_cluster(&cluster.cluster_id).flat_map(|(_, backup)| &backup.windows);

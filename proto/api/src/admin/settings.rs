@@ -17,7 +17,7 @@ use oteld_types::sampling::Policy;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::backup::RetentionFloor;
+use super::backup::{BackupSources, RetentionFloor};
 
 pub const EXPORT_SETTINGS_PATH: &str = "/api/v1/admin/backup/settings";
 pub const RESTORE_SETTINGS_PATH: &str = "/api/v1/admin/restore/settings";
@@ -147,6 +147,21 @@ pub struct ExportedSettings {
     pub may_be_stale: bool,
 }
 
+impl ExportedSettings {
+    /// Returns the settings for a backup that has the floors of `cluster`, which were read earlier.
+    ///
+    /// A window that was tail sampled in between must not count as sampled. The snapshots may still have its dropped spans,
+    /// and a restore would store them as retained ones.
+    pub fn for_backup(mut self, cluster: &BackupSources) -> Vec<Setting> {
+        for setting in &mut self.settings {
+            if let Setting::TailSampled { tenant, until_unix_nano } = setting {
+                *until_unix_nano = cluster.floor(Signal::Traces.name(), Some(tenant)).min(*until_unix_nano);
+            }
+        }
+        self.settings
+    }
+}
+
 /// Request to add the settings of a backup to those of the cluster. It is idempotent.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -190,4 +205,35 @@ pub struct RestoredSettings {
     pub floors: Vec<RetentionFloor>,
     /// The floors that the backup's retention periods give at the current time.
     pub backup_floors: Vec<RetentionFloor>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tail_sampling_progress_does_not_exceed_the_floor_of_a_backup() {
+        let floor = RetentionFloor {
+            signal: "traces".to_owned(),
+            tenant: Some("shop".to_owned()),
+            floor_unix_nano: 7,
+        };
+        let cluster = BackupSources {
+            cluster_id: String::new(),
+            edition: 0,
+            unix_nano: 0,
+            split_version: 0,
+            layouts: Vec::new(),
+            floors: vec![floor],
+            stores: Vec::new(),
+            accepted_losses: 0,
+            unreachable_shards: Vec::new(),
+        };
+        for (tenant, exported, expected) in [("shop", 8, 7), ("shop", 6, 6), ("ads", 8, 0)] {
+            let sampled =
+                |until_unix_nano| vec![Setting::TailSampled { tenant: tenant.to_owned(), until_unix_nano }];
+            let settings = ExportedSettings { settings: sampled(exported), may_be_stale: false };
+            assert_eq!(settings.for_backup(&cluster), sampled(expected));
+        }
+    }
 }
