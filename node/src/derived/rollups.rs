@@ -82,13 +82,13 @@ impl DayProgress {
         self.has_changed |= is_unflushed && is_owner;
         // A repaired day can lose the same number of blocks again.
         self.built.retain(|resolution, built| {
-            !(matches!(built, DayState::Inconsistent(_))
+            !(matches!(built, DayState::Inconsistent { .. })
                 && states.contains(&(*resolution, DayState::Current)))
         });
         let is_due = |(resolution, state): &&(Resolution, DayState)| match state {
             DayState::Current => self.has_changed,
             DayState::Unflushed => true,
-            DayState::Outdated(_) | DayState::Inconsistent(_) => {
+            DayState::Outdated(_) | DayState::Inconsistent { .. } => {
                 self.has_changed || self.built.get(resolution) != Some(state)
             }
         };
@@ -313,5 +313,13 @@ mod tests {
             [Resolution::Hour],
             "points keep arriving"
         );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn inconsistent_day_is_rebuilt_when_its_raw_points_arrive() {
+        let hourly = |raw_rows| [(Resolution::Hour, DayState::Inconsistent { blocks: 3, raw_rows })];
+        let mut day = DayProgress { built: hourly(0).into(), ..DayProgress::default() };
+        assert!(day.due(&hourly(0), true, Duration::from_mins(1)).is_empty());
+        assert_eq!(day.due(&hourly(64), true, Duration::from_mins(1)), [Resolution::Hour]);
     }
 }

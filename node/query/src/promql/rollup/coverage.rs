@@ -84,8 +84,8 @@ pub enum DayState {
     Unflushed,
     /// The rollups are missing, or the segments have late or duplicate points. Has the number of raw rows.
     Outdated(u64),
-    /// The stored blocks are not those that the checkpoint counted. Has their number.
-    Inconsistent(u64),
+    /// The stored blocks are not those that the checkpoint counted. A build may succeed once either number changes.
+    Inconsistent { blocks: u64, raw_rows: u64 },
 }
 
 impl Merge for Coverage {
@@ -171,14 +171,15 @@ impl Coverage {
 
     /// Returns what a day needs.
     pub fn state(&self, resolution: Resolution, day: Day) -> DayState {
+        let raw_rows = self.flushed.range(day.windows()).map(|(_, rows)| rows).sum();
         if self.unflushed.iter().any(|(first, last)| [*first, *last].map(Day::of).contains(&day)) {
             DayState::Unflushed
         } else if self.has_checkpoint(resolution, day) && !self.is_consistent(resolution, day) {
-            DayState::Inconsistent(self.block_count(resolution, day))
+            DayState::Inconsistent { blocks: self.block_count(resolution, day), raw_rows }
         } else if day.each_window().all(|window| self.covers_segments(resolution, window)) {
             DayState::Current
         } else {
-            DayState::Outdated(self.flushed.range(day.windows()).map(|(_, rows)| rows).sum())
+            DayState::Outdated(raw_rows)
         }
     }
 

@@ -171,9 +171,11 @@ async fn days_with_lost_blocks_are_read_raw_and_rebuilt() {
             if is_flushed {
                 cluster.store.store.flush().await.unwrap();
             }
-            assert_eq!(
-                (cluster.total(""), cluster.state()),
-                ((4323.0, 0), DayState::Inconsistent(kept.len() as u64))
+            assert_eq!(cluster.total(""), (4323.0, 0));
+            let state = cluster.state();
+            assert!(
+                matches!(state, DayState::Inconsistent { blocks, raw_rows: 1.. } if blocks == kept.len() as u64),
+                "{state:?}"
             );
         }
         cluster.build(0).await;
