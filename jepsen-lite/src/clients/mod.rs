@@ -8,6 +8,7 @@ mod write;
 mod read;
 mod probe;
 mod aged;
+mod backup;
 mod derived;
 pub mod meta;
 mod mover;
@@ -61,6 +62,8 @@ pub struct Targets {
     pub nodes: Vec<NodeAddress>,
     /// RPC addresses of the metadata Raft members.
     pub meta: Vec<String>,
+    /// One front of each empty cluster into which the workloads for derived data restore a backup.
+    pub empty_clusters: Vec<Front>,
 }
 
 /// Workload parameters: client counts, rates and timeouts.

@@ -72,6 +72,14 @@ pub const LESSER_SENT: &str = "lesser_sent";
 pub const AGED_LOOKS: &str = "aged_looks";
 /// Counts the complete responses about rollups, service statistics and sampled traces that were compared with the writes.
 pub const DERIVED_READS: &str = "derived_reads";
+/// Counts the later evaluations of a firing alert that had failed, and must have left it firing.
+pub const ALERTS_HELD: &str = "alerts_held";
+/// Counts the backups that were completed while faults were being injected.
+pub const BACKUPS_DURING_FAULTS: &str = "backups_during_faults";
+/// Counts the restored clusters whose derived data was checked.
+pub const RESTORES_CHECKED: &str = "restores_checked";
+/// Counts the backup files from which a restore omitted derived data.
+pub const DERIVED_DATA_OMITTED: &str = "derived_data_omitted";
 
 /// Returns the counters that show a fault of this kind took effect. One nonzero counter suffices.
 pub fn evidence_of(kind: FaultKind) -> &'static [&'static str] {

@@ -4,6 +4,7 @@
 //! within a deadline, and all written data is read back and checked.
 
 pub mod trace;
+mod config;
 mod drains;
 mod inside;
 mod world;
@@ -54,6 +55,15 @@ const SAMPLE_MS: u64 = 1_000;
 /// Timestamp of the first workload items. It lies just before the end of a two-hour storage time window, so
 /// that every run writes to two windows.
 const START_UNIX_NANO: u64 = SIMULATION_EPOCH_NANOS + 2 * 3600 * 1_000_000_000 - 20 * 1_000_000;
+
+/// The counters of the clients that scenarios can require.
+const CLIENT_EVIDENCE: [&str; 5] = [
+    evidence::DERIVED_READS,
+    evidence::ALERTS_HELD,
+    evidence::BACKUPS_DURING_FAULTS,
+    evidence::RESTORES_CHECKED,
+    evidence::DERIVED_DATA_OMITTED,
+];
 
 /// Options of a simulation.
 #[derive(Clone, Default)]
@@ -143,7 +153,7 @@ pub fn run_seed(options: &SimOptions, trace: &Trace) -> Result<SeedReport, Strin
     let failures = shared.borrow_mut().failures.take().unwrap_or_default();
     let end = end_of(&mut world, trace, &recorder, failures);
     add_all(&mut coverage, &end.coverage);
-    coverage.insert(evidence::DERIVED_READS.to_owned(), recorder.counted(evidence::DERIVED_READS));
+    coverage.extend(CLIENT_EVIDENCE.map(|what| (what.to_owned(), recorder.counted(what))));
     let outcome = recorder.finish(end).map_err(|error| format!("cannot write the history: {error}"))?;
     Ok(SeedReport { seed: options.seed, schedule: faults, outcome, coverage, trace: trace.digest() })
 }
@@ -228,7 +238,7 @@ fn add_clients(
     phases: watch::Receiver<Phase>,
     shared: &Rc<RefCell<Shared>>,
 ) {
-    let targets = World::targets(&shape.topology);
+    let targets = World::targets(shape);
     let recorder = recorder.clone();
     let shared = shared.clone();
     let plan = shape.plan.clone();

@@ -85,13 +85,13 @@ async fn write(pool: Pool, writer: u32, spans: u64) {
 /// Returns the messages between nodes per request, beyond those of the idle cluster.
 fn messages_per_request(nodes: u32, writers: u32, spans: u64) -> f64 {
     let topology = Topology::new(nodes, 3, 1);
-    let targets = World::targets(&topology);
     let shape = Shape {
         shards: 64,
         memtable_bytes_max: 256 << 20,
         wal_keep_bytes: 256 << 20,
         ..Shape::of(topology, 3)
     };
+    let targets = World::targets(&shape);
     let counter = MessageCounter::default();
     let _guard = tracing::subscriber::set_default(tracing_subscriber::registry().with(counter.clone()));
     let mut world = World::new(1, &shape, 2 * TIMEOUT);

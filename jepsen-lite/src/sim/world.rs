@@ -7,10 +7,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use oteld::config::{
-    Config, IngestConfig, ListenConfig, MetaConfig, NodeConfig, ObjectStoreConfig, QueryConfig,
-    RetentionConfig, Role, RollupConfig, SamplingConfig, StatisticsConfig, StorageConfig,
-};
+use oteld::config::Config;
 use oteld::server::Node;
 use oteld_cluster::handle::MetaLog;
 use oteld_cluster::raft::SimulatedLog;
@@ -22,6 +19,7 @@ use oteld_env::{Clock, Env, ObjectStores, Random, SimObjects, Tasks, WorkQueue};
 use oteld_types::Window;
 use tokio::sync::watch;
 
+use super::config::config;
 use crate::clients::{Front, LostResponses, NodeAddress, Plan, Targets};
 use crate::history::event::{Sample, ShardSample};
 use crate::nemesis::fault::Link;
@@ -36,11 +34,7 @@ pub(super) const DISK_BYTES: u64 = 1 << 30;
 pub(super) const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Maximum request size on a simulated front node.
-const REQUEST_BYTES_MAX: u64 = 256 << 10;
-
-/// Memory budget for in-flight requests on a simulated front node. Small enough for the workload's overload
-/// bursts to exceed it.
-const MEMORY_BYTES_MAX: usize = 1 << 20;
+pub(super) const REQUEST_BYTES_MAX: u64 = 256 << 10;
 
 /// The state of a simulated machine that survives a process restart.
 pub(super) struct Machine {
@@ -78,6 +72,8 @@ pub(super) struct Shape {
     pub(super) may_shrink_bounds: bool,
     /// Whether each restart switches a node between this release and the simulated next one.
     pub(super) alternates_releases: bool,
+    /// The shard count of each empty single-node cluster into which a backup is restored. Faults do not affect them.
+    pub(super) restore_shards: &'static [u32],
     pub(super) plan: Plan,
 }
 
@@ -95,6 +91,7 @@ impl Shape {
             work_wait_max: Duration::from_millis(20),
             may_shrink_bounds: true,
             alternates_releases: false,
+            restore_shards: &[],
             plan: plan(),
         }
     }
@@ -120,6 +117,16 @@ impl Shape {
             ..self.plan
         };
         Shape { plan, may_shrink_bounds: false, ..self }
+    }
+
+    /// Returns the node name and the configuration of each cluster in [`Shape::restore_shards`].
+    fn restore_targets(&self) -> impl Iterator<Item = (String, Shape)> {
+        self.restore_shards.iter().zip(1..).map(|(&shards, number)| {
+            let name = format!("restored-{number}");
+            let [storage, meta, fronts] = [(); 3].map(|()| vec![name.clone()]);
+            let topology = Topology { storage, meta, fronts };
+            (name, Shape { topology, replication_factor: 1, shards, ..self.clone() })
+        })
     }
 
     /// Derives a random cluster configuration from `seed`.
@@ -200,12 +207,16 @@ impl World {
         for name in shape.topology.all() {
             machines.insert(name.clone(), add_machine(&mut sim, seed, shape, &name, &objects));
         }
+        for (name, shape) in shape.restore_targets() {
+            add_machine(&mut sim, seed, &shape, &name, &objects);
+        }
         let (drained, lost_responses, cuts, holds, counted) = Default::default();
         World { sim, machines, objects, drained, lost_responses, cuts, holds, counted }
     }
 
     /// Returns the listen addresses of the simulated nodes, for the workload clients.
-    pub(super) fn targets(topology: &Topology) -> Targets {
+    pub(super) fn targets(shape: &Shape) -> Targets {
+        let topology = &shape.topology;
         let front = |name: &String| Front {
             name: name.clone(),
             otlp_http: format!("{name}:4318"),
@@ -218,6 +229,7 @@ impl World {
             fronts: topology.fronts.iter().map(front).collect(),
             nodes: topology.all().into_iter().map(node).collect(),
             meta: topology.meta.iter().map(|name| format!("{name}:7070")).collect(),
+            empty_clusters: shape.restore_targets().map(|(name, _)| front(&name)).collect(),
         }
     }
 
@@ -449,63 +461,4 @@ async fn run_node(seed: u64, machine: &Machine, config: &Config) -> turmoil::Res
         node.stop().await;
     }
     Ok(())
-}
-
-fn config(name: &str, shape: &Shape) -> Config {
-    let Topology { storage, meta, fronts } = &shape.topology;
-    let has = |names: &[String]| names.iter().any(|other| other == name);
-    let roles = [(has(fronts), Role::Front), (has(storage), Role::Storage), (has(meta), Role::Meta)];
-    let listen = |port: u16| if has(fronts) { format!("0.0.0.0:{port}") } else { String::new() };
-    let interval = |default| if shape.plan.derives { Duration::from_secs(1) } else { default };
-    Config {
-        node: NodeConfig {
-            name: name.into(),
-            roles: roles.into_iter().filter(|(has, _)| *has).map(|(_, role)| role).collect(),
-            data_dir: DATA_DIR.into(),
-            zone: String::new(),
-            ..NodeConfig::default()
-        },
-        listen: ListenConfig {
-            otlp_grpc: listen(4317),
-            otlp_http: listen(4318),
-            query: "0.0.0.0:8081".into(),
-            node: "0.0.0.0:7070".into(),
-            ..ListenConfig::default()
-        },
-        advertise: format!("{name}:7070"),
-        meta: MetaConfig {
-            members: meta.iter().map(|name| format!("{name}={name}:7070")).collect(),
-            expected_storage_nodes: storage.len() as u32,
-            replication_factor: shape.replication_factor,
-            shards: shape.shards,
-            ..MetaConfig::default()
-        },
-        ingest: IngestConfig {
-            timeout: Duration::from_millis(shape.ingest_timeout_ms),
-            request_bytes_max: REQUEST_BYTES_MAX as usize,
-            memory_bytes_max: MEMORY_BYTES_MAX,
-            ..IngestConfig::default()
-        },
-        storage: StorageConfig {
-            memtable_bytes_max: shape.memtable_bytes_max,
-            min_free_bytes: 1 << 20,
-            wal_retention_bytes: shape.wal_keep_bytes,
-            // Room for only a few segments, to exercise eviction and reloading.
-            segment_cache_bytes_max: 64 << 10,
-            full_compaction_after: if shape.tiers { Duration::ZERO } else { Duration::from_hours(1) },
-            ..StorageConfig::default()
-        },
-        object_store: ObjectStoreConfig {
-            url: if shape.tiers { "s3://simulated".to_owned() } else { String::new() },
-            tier_after: Duration::ZERO,
-            upload_takeover_after: Duration::ZERO,
-            ..ObjectStoreConfig::default()
-        },
-        retention: RetentionConfig::all(shape.retention),
-        query: QueryConfig { entries_max: 100_000_000, ..QueryConfig::default() },
-        statistics: StatisticsConfig { interval: interval(Duration::ZERO) },
-        rollups: RollupConfig { interval: interval(RollupConfig::default().interval) },
-        sampling: SamplingConfig { interval: interval(SamplingConfig::default().interval) },
-        ..Config::default()
-    }
 }

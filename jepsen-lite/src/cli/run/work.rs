@@ -25,6 +25,7 @@ pub(super) async fn work_with(work: Work, members: &[String], run: Run, plan: Pl
         fronts: work.fronts.iter().map(front).collect(),
         nodes: nodes.collect(),
         meta: members.iter().map(|name| work.nodes[name].node.clone()).collect(),
+        empty_clusters: Vec::new(),
     };
     let env = Env { random: Random::from_seed(run.seed), ..Env::real() };
     let (phases, phase) = watch::channel(Phase::Work);

@@ -170,6 +170,12 @@ pub(super) fn derives() -> Shape {
     }
 }
 
+/// Same as [`derives`], with two clusters to restore into. The first has another shard count, so it rewrites the rows. The
+/// second has the same, so it adopts their pages.
+pub(super) fn derives_and_restores() -> Shape {
+    Shape { restore_shards: &[3, 8], ..derives() }
+}
+
 /// Same as [`derives`], with replication factor 1, so that each stopped store makes results partial.
 pub(super) fn derives_from_single_copies() -> Shape {
     Shape { replication_factor: 1, ..derives() }

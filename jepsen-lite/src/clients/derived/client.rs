@@ -1,0 +1,236 @@
+//! The requests of the workloads for derived data, and the comparison of their responses with the expected values.
+
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use bytes::Bytes;
+use hyper::Request;
+use oteld_api::rollups::ROLLUPS_PATH;
+use serde_json::{Value, json};
+use tokio::time::{Instant, sleep};
+
+use super::{SERVICES, TODAY};
+use crate::clients::{Front, Phase, Shared};
+use crate::history::event::{Breach, Event};
+use crate::history::evidence;
+
+/// Lists all spans of a tenant.
+pub(super) const SPANS_PATH: &str = "/spans?start=5d&limit=1000";
+
+pub(super) const PAUSE: Duration = Duration::from_millis(300);
+/// Bounds a write or a wait. It is longer than the faults and the recovery together.
+const PATIENCE: Duration = Duration::from_secs(100);
+
+/// The writes of all tenants so far. A row is its tenant and a number: the id of a span, or the time of a point in Unix
+/// nanoseconds plus the number of its service.
+#[derive(Clone, Default)]
+pub(super) struct Writes {
+    pub(super) sent: BTreeSet<(&'static str, u64)>,
+    pub(super) acknowledged: BTreeSet<(&'static str, u64)>,
+    /// The tenants whose change of settings was acknowledged.
+    pub(super) configured: BTreeSet<&'static str>,
+}
+
+/// A query whose response is reduced to a number.
+pub(super) struct Count {
+    pub(super) what: &'static str,
+    pub(super) path: String,
+    pub(super) of: fn(&Value) -> Option<u64>,
+}
+
+impl Count {
+    /// Evaluates PromQL, given in URL encoding, at a time in Unix nanoseconds.
+    pub(super) fn promql(what: &'static str, query: &str, time_unix_nano: u64) -> Self {
+        let path = format!("/prometheus/api/v1/query?query={query}&time={}", time_unix_nano / 1_000_000_000);
+        Count { what, path, of: first_sample }
+    }
+
+    pub(super) fn of_statistics() -> Self {
+        let path = "/api/v1/services/stats?start=5d".to_owned();
+        Count {
+            what: "spans in the service statistics",
+            path,
+            of: |body| body["services"][0]["spans"]["count"].as_u64(),
+        }
+    }
+
+    pub(super) fn of_stored_statistics() -> Self {
+        let query = "round(sum(increase(traces_spanmetrics_calls_total%5B5d%5D)))";
+        Count::promql("spans in the stored service statistics", query, TODAY)
+    }
+
+    pub(super) fn of_rollups() -> Self {
+        Count::promql("points according to the rollups", "sum(count_over_time(load%5B5d%5D))", TODAY)
+    }
+
+    pub(super) fn of_rollup_days() -> Self {
+        let path = ROLLUPS_PATH.to_owned();
+        Count { what: "days with rollups", path, of: |body| body["resolutions"][0]["days"].as_u64() }
+    }
+
+    pub(super) fn of_spans() -> Self {
+        let path = SPANS_PATH.to_owned();
+        Count { what: "spans", path, of: |body| Some(body["spans"].as_array()?.len() as u64) }
+    }
+
+    pub(super) fn of_failed_spans() -> Self {
+        let of = |body: &Value| {
+            Some(body["spans"].as_array()?.iter().filter(|span| span["name"] == "failed").count() as u64)
+        };
+        Count { what: "failed spans", path: SPANS_PATH.to_owned(), of }
+    }
+}
+
+/// Returns the first value of an instant vector.
+pub(super) fn first_sample(body: &Value) -> Option<u64> {
+    body["data"]["result"][0]["value"][1].as_str()?.parse().ok()
+}
+
+/// The only span of a trace.
+pub(super) struct Span {
+    pub(super) id: u64,
+    pub(super) start_unix_nano: u64,
+    pub(super) has_failed: bool,
+}
+
+fn span(&Span { id, start_unix_nano, has_failed }: &Span) -> Value {
+    json!({
+        "traceId": format!("{id:032x}"),
+        "spanId": format!("{id:016x}"),
+        "name": if has_failed { "failed" } else { "fine" },
+        "kind": 2,
+        "startTimeUnixNano": start_unix_nano.to_string(),
+        "endTimeUnixNano": (start_unix_nano + 1_000_000).to_string(),
+        "status": { "code": if has_failed { 2 } else { 0 } },
+    })
+}
+
+fn resource(service: &str) -> Value {
+    json!({ "attributes": [{ "key": "service.name", "value": { "stringValue": service } }] })
+}
+
+/// The client of one tenant in one cluster.
+#[derive(Clone, Copy)]
+pub(super) struct Client<'a> {
+    pub(super) shared: &'a Shared,
+    pub(super) fronts: &'a [Front],
+    pub(super) writes: &'a RefCell<Writes>,
+    pub(super) tenant: &'static str,
+    /// The time that a job has to reach a value.
+    pub(super) catch_up_max: Duration,
+}
+
+impl Client<'_> {
+    /// Waits a moment. Returns whether faults are still being injected.
+    pub(super) async fn pause(&self) -> bool {
+        self.shared.sleep_in_work(PAUSE).await;
+        self.shared.phase() == Phase::Work
+    }
+
+    /// Writes one point for each of the [`SERVICES`].
+    pub(super) async fn write_points(&self, time_unix_nano: u64) -> Result<(), String> {
+        let point = json!({ "timeUnixNano": time_unix_nano.to_string(), "asInt": "1" });
+        let scopes = json!([{ "metrics": [{ "name": "load", "gauge": { "dataPoints": [point] } }] }]);
+        let of_service =
+            |service: u64| json!({ "resource": resource(&service.to_string()), "scopeMetrics": scopes });
+        let body = json!({ "resourceMetrics": Vec::from_iter((0..SERVICES).map(of_service)) });
+        self.write("/v1/metrics", body, (0..SERVICES).map(|service| time_unix_nano + service)).await
+    }
+
+    pub(super) async fn write_spans(&self, spans: &[Span]) -> Result<(), String> {
+        let scopes = json!([{ "spans": Vec::from_iter(spans.iter().map(span)) }]);
+        let body = json!({ "resourceSpans": [{ "resource": resource("shop"), "scopeSpans": scopes }] });
+        self.write("/v1/traces", body, spans.iter().map(|span| span.id)).await
+    }
+
+    async fn write(&self, path: &str, body: Value, rows: impl Iterator<Item = u64>) -> Result<(), String> {
+        let rows = Vec::from_iter(rows.map(|row| (self.tenant, row)));
+        self.writes.borrow_mut().sent.extend(&rows);
+        self.post(path, body, false).await?;
+        self.writes.borrow_mut().acknowledged.extend(rows);
+        Ok(())
+    }
+
+    pub(super) async fn change(&self, path: &str, body: Value) -> Result<(), String> {
+        self.post(path, body, true).await?;
+        self.writes.borrow_mut().configured.insert(self.tenant);
+        Ok(())
+    }
+
+    fn some_front(&self) -> &Front {
+        &self.fronts[self.shared.env.random.in_range(0..self.fronts.len() as u64) as usize]
+    }
+
+    /// Repeats a request until a front acknowledges it.
+    async fn post(&self, path: &str, body: Value, is_admin: bool) -> Result<(), String> {
+        let Shared { pool, plan, .. } = self.shared;
+        let deadline = Instant::now() + PATIENCE;
+        loop {
+            let front = self.some_front();
+            let address = if is_admin { &front.query } else { &front.otlp_http };
+            let request = Request::post(path)
+                .header("content-type", "application/json")
+                .header("x-scope-orgid", self.tenant);
+            match pool.exchange(address, request, body.to_string().into(), plan.write_timeout).await {
+                Ok(response) if response.status == 200 => return Ok(()),
+                failure if Instant::now() >= deadline => {
+                    return Err(format!("cannot post to {path}: {failure:?}"));
+                }
+                _ => sleep(PAUSE).await,
+            }
+        }
+    }
+
+    /// Returns `None` if the request fails or the response has a warning.
+    pub(super) async fn read(&self, path: &str) -> Option<Value> {
+        let Shared { pool, plan, .. } = self.shared;
+        let address = &self.some_front().query;
+        let request = Request::get(path).header("x-scope-orgid", self.tenant);
+        let response = pool.exchange(address, request, Bytes::new(), plan.read_timeout).await.ok()?;
+        let body: Value = serde_json::from_slice(&response.body).ok().filter(|_| response.status == 200)?;
+        body["warnings"].as_array().is_none_or(Vec::is_empty).then_some(body)
+    }
+
+    async fn count(&self, count: &Count) -> Option<u64> {
+        let body = self.read(&count.path).await?;
+        self.shared.count(evidence::DERIVED_READS);
+        Some((count.of)(&body).unwrap_or(0))
+    }
+
+    /// Records a violation if a complete response has another value than `expected`.
+    pub(super) async fn check(&self, count: &Count, expected: u64) {
+        if let Some(found) = self.count(count).await.filter(|found| *found != expected) {
+            self.record_difference(count, found, expected);
+        }
+    }
+
+    /// Waits for a value that a job must reach. Fails if no response is complete, and records a violation if the value stays
+    /// wrong.
+    pub(super) async fn until(&self, count: &Count, expected: u64) -> Result<(), String> {
+        let deadline = Instant::now() + self.catch_up_max;
+        let mut last = None;
+        while Instant::now() < deadline {
+            last = self.count(count).await.or(last);
+            if last == Some(expected) {
+                return Ok(());
+            }
+            sleep(PAUSE).await;
+        }
+        let found = last.ok_or_else(|| format!("cannot read the number of {}", count.what))?;
+        self.record_difference(count, found, expected);
+        Ok(())
+    }
+
+    fn record_difference(&self, count: &Count, found: u64, expected: u64) {
+        self.record_violation("P3", &format!("has {found} {} instead of {expected}", count.what));
+    }
+
+    /// Records that the tenant violates a guarantee or a protocol rule. `what` continues a sentence about the tenant.
+    pub(super) fn record_violation(&self, rule: &str, what: &str) {
+        let fronts = Vec::from_iter(self.fronts.iter().map(|front| front.name.as_str())).join(" or ");
+        let what = format!("at {fronts}, tenant {} {what}", self.tenant);
+        let at_us = self.shared.timeline.now_us();
+        self.shared.recorder.record(Event::Breach(Breach { at_us, rule: rule.to_owned(), what }));
+    }
+}

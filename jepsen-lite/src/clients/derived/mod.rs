@@ -1,0 +1,114 @@
+//! Workloads for derived data: rollups, service statistics, tail sampling and rules.
+//!
+//! Each has its own tenant and one writer, which retries a write until it is acknowledged. The writer therefore knows the
+//! value of every query, and any response without a warning must have it.
+
+mod client;
+mod rules;
+mod restored;
+
+use std::cell::RefCell;
+
+use oteld_api::admin::sampling::SAMPLING_PATH;
+use oteld_api::admin::{COMPARE_PATH, RETENTION_PATH};
+use oteld_env::clock::SIMULATION_EPOCH_NANOS;
+use oteld_types::Window;
+use serde_json::json;
+
+use self::client::{Client, Count, Span};
+use super::Shared;
+
+/// The start of the simulation, which is midnight.
+const TODAY: u64 = SIMULATION_EPOCH_NANOS;
+const MINUTE: u64 = 60_000_000_000;
+const DAY: u64 = 24 * 60 * MINUTE;
+
+const ROLLUPS: &str = "rollups";
+const STATISTICS: &str = "statistics";
+const SAMPLING: &str = "sampling";
+const RULES: &str = "rules";
+
+/// The number of services of a write of points, which spreads it over the shards.
+const SERVICES: u64 = 16;
+/// The number of windows to tail sample. Each has one failed trace and three others.
+const SAMPLED_WINDOWS: u64 = 24;
+const SAMPLED_SPANS: u64 = 4 * SAMPLED_WINDOWS;
+
+/// Runs the workloads until the faults have ended and all jobs have caught up. Returns the liveness failures.
+pub(super) async fn run(shared: &Shared) -> Vec<String> {
+    let catch_up_max = shared.plan.recover_max;
+    let writes = RefCell::default();
+    let client =
+        |tenant| Client { shared, fronts: &shared.targets.fronts, writes: &writes, tenant, catch_up_max };
+    let outcomes = tokio::join!(
+        rollups(client(ROLLUPS)),
+        statistics(client(STATISTICS)),
+        tail_sampling(client(SAMPLING)),
+        rules::run(client(RULES)),
+        restored::run(client(RULES))
+    );
+    <[Result<(), String>; 5]>::from(outcomes).into_iter().filter_map(Result::err).collect()
+}
+
+/// Counts the points of two days, of which the second keeps receiving late ones.
+async fn rollups(client: Client<'_>) -> Result<(), String> {
+    let count = Count::of_rollups();
+    client.write_points(TODAY - 3 * DAY).await?;
+    client.write_points(TODAY - 2 * DAY).await?;
+    client
+        .change(RETENTION_PATH, json!({ "signal": "rollups-1h", "keep": "1y", "tenant": client.tenant }))
+        .await?;
+    let mut writes = 2;
+    while client.pause().await {
+        if client.shared.one_in(15) {
+            client.write_points(TODAY - 2 * DAY + writes * 17 * MINUTE).await?;
+            writes += 1;
+        }
+        client.check(&count, writes * SERVICES).await;
+    }
+
+    // A comparison of the replicas flushes them, after which the days are built.
+    client.read(COMPARE_PATH).await;
+    client.until(&Count::of_rollup_days(), 2).await?;
+    client.until(&count, writes * SERVICES).await
+}
+
+/// Keeps adding late spans to a few minutes.
+async fn statistics(client: Client<'_>) -> Result<(), String> {
+    let mut spans = 0;
+    while client.pause().await {
+        spans += 1;
+        let start = TODAY - 2 * Window::NANOS + client.shared.env.random.in_range(0..4) * MINUTE - 2 * MINUTE;
+        client.write_spans(&[Span { id: spans, start_unix_nano: start, has_failed: false }]).await?;
+        client.check(&Count::of_statistics(), spans).await;
+    }
+    client.until(&Count::of_stored_statistics(), spans).await
+}
+
+/// Has old windows sampled, which must keep the failed traces and the statistics of all.
+async fn tail_sampling(client: Client<'_>) -> Result<(), String> {
+    let start = |id: u64| TODAY - (2 + id / 4) * Window::NANOS + (30 + id % 4) * MINUTE;
+    let span = |id| Span { id: id + 1, start_unix_nano: start(id), has_failed: id % 4 == 0 };
+    client.write_spans(&Vec::from_iter((0..SAMPLED_SPANS).map(span))).await?;
+    let policy = json!({ "tail": { "after_seconds": 3600, "others": { "probability": 0 } } });
+    client
+        .change(SAMPLING_PATH, json!({ "tenant": client.tenant, "policy": policy, "may_delete": true }))
+        .await?;
+
+    while client.pause().await {
+        check_sampling(client).await;
+    }
+    until_sampled(client).await
+}
+
+async fn check_sampling(client: Client<'_>) {
+    client.check(&Count::of_failed_spans(), SAMPLED_WINDOWS).await;
+    client.check(&Count::of_statistics(), SAMPLED_SPANS).await;
+}
+
+async fn until_sampled(client: Client<'_>) -> Result<(), String> {
+    client.until(&Count::of_spans(), SAMPLED_WINDOWS).await?;
+    client.until(&Count::of_failed_spans(), SAMPLED_WINDOWS).await?;
+    client.until(&Count::of_statistics(), SAMPLED_SPANS).await?;
+    client.until(&Count::of_stored_statistics(), SAMPLED_SPANS).await
+}

@@ -1,0 +1,183 @@
+//! Backs up the cluster while its jobs run, restores it, and compares the derived data there with the restored rows.
+
+use std::collections::BTreeSet;
+use std::slice;
+use std::time::Duration;
+
+use oteld_api::admin::COMPARE_PATH;
+use oteld_api::admin::backup::SegmentFile;
+use oteld_types::internal_tenant::owner_of;
+use serde_json::Value;
+use tokio::time::sleep;
+
+use super::client::{Client, Count, PAUSE, SPANS_PATH};
+use super::{ROLLUPS, RULES, SAMPLING, STATISTICS, TODAY, check_sampling, rules, until_sampled};
+use crate::clients::backup::{self, Selection};
+use crate::clients::{Front, Phase, Shared};
+use crate::history::evidence;
+
+/// The number of times that each query is checked while the jobs of a restored cluster catch up.
+const CHECKS: u32 = 10;
+/// The time that these jobs have. No fault delays them.
+const CATCH_UP_MAX: Duration = Duration::from_secs(15);
+
+type Rows = BTreeSet<(&'static str, u64)>;
+
+/// Restores two backups, if there are clusters for them. The first overlaps the initial work of the jobs. The second has
+/// their results, of which its restore omits some.
+pub(super) async fn run(source: Client<'_>) -> Result<(), String> {
+    let [first, second] = &source.shared.targets.empty_clusters[..] else { return Ok(()) };
+    while source.writes.borrow().configured != [ROLLUPS, SAMPLING, RULES].into() {
+        if !source.pause().await {
+            return Err("cannot back up: the settings were not acknowledged during the faults".to_owned());
+        }
+    }
+    let delay = |range_ms| Duration::from_millis(source.shared.env.random.in_range(range_ms));
+    let whole = |file: &SegmentFile| vec![Selection { tenant: None, shards: file.shards.clone() }];
+    let (first, second) = tokio::join!(
+        round_trip(source, delay(0..8_000), first, whole),
+        round_trip(source, delay(12_000..18_000), second, |file| omit_derived_data(source.shared, file))
+    );
+    first.and(second)
+}
+
+/// Omits random shards of the rollups and statistics that can be rebuilt, as if their pages were corrupt. A checkpoint then
+/// often outlives its data.
+fn omit_derived_data(shared: &Shared, file: &SegmentFile) -> Vec<Selection> {
+    let has_raw_points = file.tenants.iter().any(|tenant| tenant == ROLLUPS);
+    let select = |owner: &str| {
+        let mut shards = file.shards.clone();
+        if file.signal == "metrics" && (owner == STATISTICS || owner == ROLLUPS && !has_raw_points) {
+            shards.retain(|_| shared.one_in(2));
+        }
+        if shards != file.shards {
+            shared.count(evidence::DERIVED_DATA_OMITTED);
+        }
+        Selection { tenant: Some(owner.to_owned()), shards }
+    };
+    BTreeSet::from_iter(file.tenants.iter().map(|tenant| owner_of(tenant))).into_iter().map(select).collect()
+}
+
+async fn round_trip(
+    source: Client<'_>,
+    delay: Duration,
+    target: &Front,
+    select: impl Fn(&SegmentFile) -> Vec<Selection>,
+) -> Result<(), String> {
+    let shared = source.shared;
+    sleep(delay).await;
+    let required = source.writes.borrow().acknowledged.clone();
+    let backup = backup::create(shared).await?;
+    let allowed = source.writes.borrow().sent.clone();
+    if shared.phase() == Phase::Work {
+        shared.count(evidence::BACKUPS_DURING_FAULTS);
+    }
+    backup::restore(shared, &backup, target, select).await?;
+
+    let client =
+        |tenant| Client { fronts: slice::from_ref(target), tenant, catch_up_max: CATCH_UP_MAX, ..source };
+    let bounds = RowBounds { required, allowed };
+    tokio::try_join!(
+        rollups(client(ROLLUPS), &bounds),
+        statistics(client(STATISTICS), &bounds),
+        tail_sampling(client(SAMPLING)),
+        rules::until_evaluated(client(RULES))
+    )?;
+    shared.count(evidence::RESTORES_CHECKED);
+    Ok(())
+}
+
+async fn rollups(client: Client<'_>, bounds: &RowBounds) -> Result<(), String> {
+    let path = Count::promql("points", "load%5B5d%5D", TODAY).path + "&resolution=raw";
+    let points = bounds.count_rows(client, &path, point_rows).await?;
+    watch(client, &Count::of_rollups(), points).await;
+    // A comparison of the replicas flushes them, after which the days are built.
+    client.read(COMPARE_PATH).await;
+    watch(client, &Count::of_rollups(), points).await;
+    client.until(&Count::of_rollup_days(), 2).await?;
+    let of = |body: &Value| Some(body["resolutions"][0]["pending_days"].as_array()?.len() as u64);
+    client.until(&Count { what: "days with pending rollups", of, ..Count::of_rollup_days() }, 0).await?;
+    client.until(&Count::of_rollups(), points).await
+}
+
+async fn statistics(client: Client<'_>, bounds: &RowBounds) -> Result<(), String> {
+    let spans = bounds.count_rows(client, SPANS_PATH, span_rows).await?;
+    watch(client, &Count::of_statistics(), spans).await;
+    client.until(&Count::of_stored_statistics(), spans).await?;
+    client.until(&Count::of_statistics(), spans).await
+}
+
+/// All spans were acknowledged before the backup, so the expected values are those of the source cluster.
+async fn tail_sampling(client: Client<'_>) -> Result<(), String> {
+    for _ in 0..CHECKS {
+        check_sampling(client).await;
+        sleep(PAUSE).await;
+    }
+    until_sampled(client).await
+}
+
+async fn watch(client: Client<'_>, count: &Count, expected: u64) {
+    for _ in 0..CHECKS {
+        client.check(count, expected).await;
+        sleep(PAUSE).await;
+    }
+}
+
+/// The rows that a backup can have.
+struct RowBounds {
+    /// Acknowledged before it began.
+    required: Rows,
+    /// Sent before it ended.
+    allowed: Rows,
+}
+
+impl RowBounds {
+    /// Reads the raw rows of a tenant, checks them against the bounds, and returns their number.
+    async fn count_rows(
+        &self,
+        client: Client<'_>,
+        path: &str,
+        rows_of: fn(&Value) -> Option<Vec<u64>>,
+    ) -> Result<u64, String> {
+        let rows = client.read(path).await.as_ref().and_then(rows_of);
+        let rows =
+            rows.ok_or_else(|| format!("cannot read the restored rows of tenant {}", client.tenant))?;
+        let found = Rows::from_iter(rows.iter().map(|row| (client.tenant, *row)));
+        if let Some((_, row)) = self.required.difference(&found).find(|(tenant, _)| *tenant == client.tenant)
+        {
+            client.record_violation(
+                "P1",
+                &format!("lacks row {row}, which was acknowledged before the backup"),
+            );
+        }
+        if let Some((_, row)) = found.difference(&self.allowed).next() {
+            client.record_violation(
+                "A1",
+                &format!("has row {row}, which was not sent before the backup ended"),
+            );
+        }
+        if rows.len() > found.len() {
+            client.record_violation("P3", "has duplicate rows");
+        }
+        Ok(found.len() as u64)
+    }
+}
+
+fn point_rows(body: &Value) -> Option<Vec<u64>> {
+    let mut rows = Vec::new();
+    for series in body["data"]["result"].as_array()? {
+        let service: u64 = series["metric"]["job"].as_str()?.parse().ok()?;
+        for sample in series["values"].as_array()? {
+            rows.push(sample[0].as_f64()? as u64 * 1_000_000_000 + service);
+        }
+    }
+    Some(rows)
+}
+
+fn span_rows(body: &Value) -> Option<Vec<u64>> {
+    body["spans"]
+        .as_array()?
+        .iter()
+        .map(|span| u64::from_str_radix(span["span_id"].as_str()?, 16).ok())
+        .collect()
+}
