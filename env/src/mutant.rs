@@ -139,6 +139,10 @@ pub const ALL: &[Mutant] = &[
         "tail sampling omits the last retained trace of each shard"),
     planted("partial-result-recorded", "P3", "P3",
         "rules and background jobs use a partial result as if it were complete"),
+    planted("failed-rule-query-counted-as-empty", "P3", "P3",
+        "a rule treats a failed query as an empty result, which resolves its alerts"),
+    planted("rule-files-not-restored", "P3", "P3",
+        "a restore silently skips the rule files"),
     // Moves.
     planted("moved-before-catch-up", "P1", "M3",
         "a store reports that it has caught up to the fenced positions before it has"),

@@ -40,6 +40,8 @@ const SHOWN_BY: &[(&str, &str)] = &[
     ("late-spans-not-counted", "derived-data-while-nodes-fail"),
     ("retained-trace-not-copied", "derived-data-while-nodes-fail"),
     ("partial-result-recorded", "derived-data-while-shards-are-down"),
+    ("failed-rule-query-counted-as-empty", "derived-data-while-shards-are-down"),
+    ("rule-files-not-restored", "derived-data-through-backup-and-restore"),
     ("stale-metadata-read", "a-leader-that-was-deposed-answers"),
     ("vote-not-persisted", "who-elected-a-leader-restarts-beside-the-old-one"),
     ("restarted-leader-reads-at-once", "meta-members-restart-in-an-instant"),

@@ -32,7 +32,10 @@ impl Backend for TenantBackend {
                 Language::LogQl => self.logql(query).await,
             }
         };
-        QueryDeadline::after(timeout_ms).wait(hold_until_work_ends(permit, Box::pin(run))).await?
+        match QueryDeadline::after(timeout_ms).wait(hold_until_work_ends(permit, Box::pin(run))).await? {
+            Err(_) if oteld_env::mutant("failed-rule-query-counted-as-empty") => Ok(Vector::new()),
+            result => result,
+        }
     }
 
     async fn write(&self, samples: Vec<(Labels, i64, Sample)>) -> Result<(), QueryError> {

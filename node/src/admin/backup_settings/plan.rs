@@ -348,7 +348,7 @@ impl Planner<'_> {
         let content =
             Bytes::from(STANDARD.decode(content).map_err(|error| format!("it is corrupt: {error}"))?);
         let here = self.target.state.rule_files.get(&(tenant.to_owned(), name.to_owned()));
-        if here == Some(&content) {
+        if here == Some(&content) || oteld_env::mutant("rule-files-not-restored") {
             return Ok(None);
         }
         if content.len() > CHANGE_BYTES_MAX {
