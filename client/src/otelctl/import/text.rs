@@ -62,6 +62,10 @@ impl LineTime {
             LineTime::Own(Moment { assumption: Some(Assumption::FirstOccurrence), .. }, _) => Some(
                 "the local time occurs twice, because the clocks went back; the first occurrence is assumed",
             ),
+            LineTime::Own(Moment { assumption: Some(Assumption::SecondOccurrence), .. }, _) => Some(
+                "the local time occurs twice, and is a few minutes before the previous one; it is assumed that the clocks \
+                 went back here, and not that the line is out of order",
+            ),
             LineTime::Doubtful => Some(
                 "the timestamp has another format than the file's and does not follow the previous one, whose time the \
                  line gets; check --time-zone",

@@ -57,6 +57,8 @@ pub(super) struct Moment {
 pub(super) enum Assumption {
     /// The local time occurs twice, and nothing shows which occurrence is meant.
     FirstOccurrence,
+    /// The local time occurs twice, and the file steps back so little that the line may only be out of order.
+    SecondOccurrence,
     /// The year is derived from the file's modification time.
     Year,
 }
@@ -124,7 +126,10 @@ pub(super) fn at_offset(local: NaiveDateTime, offset_seconds: i32) -> Result<Mom
 /// Selects the first occurrence of a repeated local time, unless the file has already passed it.
 fn occurrence(first: Moment, second: Moment, previous: Option<u64>) -> Moment {
     match previous.map(|previous| first.unix_nano as i64 - previous as i64) {
-        Some(step) if step < -DISORDER_NANOS_MAX => second,
+        Some(step) if step < -PAUSE_NANOS_MAX => second,
+        Some(step) if step < -DISORDER_NANOS_MAX => {
+            Moment { assumption: Some(Assumption::SecondOccurrence), ..second }
+        }
         Some(step) if step <= PAUSE_NANOS_MAX => first,
         _ => Moment { assumption: Some(Assumption::FirstOccurrence), ..first },
     }
@@ -154,6 +159,15 @@ mod tests {
                 assert_eq!(found, Ok(Moment { unix_nano: time, assumption: None }), "{name} {local}");
                 previous = time;
             }
+        }
+    }
+
+    #[test]
+    fn a_small_step_back_in_a_repeated_hour_is_an_assumption() {
+        let at = |minute: u64| Moment { unix_nano: minute * MINUTE_NANOS as u64, assumption: None };
+        for (previous, assumption) in [(65, Some(Assumption::SecondOccurrence)), (119, None)] {
+            let found = occurrence(at(63), at(123), Some(at(previous).unix_nano));
+            assert_eq!(found, Moment { assumption, ..at(123) });
         }
     }
 
