@@ -347,3 +347,27 @@ fn write_string(json: &mut String, text: &str) {
         json.push_str(&serde_json::Value::from(text).to_string());
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+
+    #[test]
+    fn the_histograms_of_one_series_are_streamed() {
+        let shared = Arc::new(NativeHistogram::default());
+        let histograms = Vec::from_iter((0..50_000).map(|step| (step, shared.clone())));
+        let series = MatrixSeries { labels: Labels::default(), samples: Vec::new(), histograms };
+        let (warnings, infos) = Default::default();
+        let data = Data::Matrix(vec![series; 2]);
+        let output = QueryOutput { data, warnings, infos, is_range_dependent: false };
+        let Success(mut body, rest) = Success::of_query(output, ());
+        assert!(body.len() < 2 * CHUNK_BYTES);
+
+        let mut rest = rest.unwrap();
+        while rest(&mut body) {}
+        let body: serde_json::Value = serde_json::from_str(&body).unwrap();
+        assert_eq!(body["data"]["result"][1]["histograms"].as_array().unwrap().len(), 50_000);
+    }
+}
