@@ -62,6 +62,20 @@ pub(super) async fn create(shared: &Shared) -> Result<Backup, String> {
     });
     let settings = settings.await?.for_backup(&cluster);
 
+    let mut files = copy_all(shared, &cluster).await?;
+    let now: BackupSources = retry(shared, async |admin| admin.get(SOURCES_PATH).await).await?;
+    if now.has_sampled_since(&cluster) {
+        files.retain(|(file, _)| file.signal != "metrics");
+        files.extend(
+            copy_all(shared, &cluster).await?.into_iter().filter(|(file, _)| file.signal == "metrics"),
+        );
+    }
+    // The order in which `otelctl` restores them.
+    files.sort_by_key(|(file, _)| Reverse(window_of(file)));
+    Ok(Backup { cluster, settings, files })
+}
+
+async fn copy_all(shared: &Shared, cluster: &BackupSources) -> Result<Vec<(SegmentFile, Bytes)>, String> {
     let shards = cluster.stores.iter().flat_map(|store| &store.shards).chain(&cluster.unreachable_shards);
     let mut remaining: BTreeSet<u32> = shards.copied().collect();
     let mut files = Vec::new();
@@ -72,9 +86,7 @@ pub(super) async fn create(shared: &Shared) -> Result<Backup, String> {
         files.extend(copied);
         sleep(Duration::from_millis(shared.env.random.in_range(SNAPSHOT_PAUSE_MS))).await;
     }
-    // The order in which `otelctl` restores them.
-    files.sort_by_key(|(file, _)| Reverse(window_of(file)));
-    Ok(Backup { cluster, settings, files })
+    Ok(files)
 }
 
 async fn retry<T>(shared: &Shared, step: impl AsyncFn(Admin<'_>) -> Result<T, String>) -> Result<T, String> {

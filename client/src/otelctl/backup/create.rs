@@ -150,6 +150,7 @@ async fn copy_all(
     let mut gaps = BTreeSet::new();
     let mut avoid = BTreeSet::new();
     let mut futile_attempts = 0;
+    let mut has_checked_sampling = false;
     loop {
         // Each attempt selects its sources again, avoiding nodes that have failed. Finished windows are kept.
         let sources = Sources::take(copier.client, copier.bar, &avoid, retry_timeout).await?;
@@ -190,7 +191,11 @@ async fn copy_all(
         futile_attempts = if done.len() > done_before { 0 } else { futile_attempts + 1 };
         let Some((key, copy)) = failed.first_key_value().filter(|_| futile_attempts < FUTILE_ATTEMPTS_MAX)
         else {
-            break;
+            if std::mem::replace(&mut has_checked_sampling, true) || !may_have_sampled(copier).await {
+                break;
+            }
+            done.retain(|key, _| key.signal != "metrics");
+            continue;
         };
         let key = describe(key);
         let cause = copy.failures.values().next().cloned().unwrap_or_default();
@@ -202,17 +207,25 @@ async fn copy_all(
 
     // A partial copy is better than none. The manifest records its missing files.
     done.extend(failed.into_iter().map(|(key, copy)| (key, copy.window)));
-    let mut problems: Problems = gaps.iter().cloned().collect();
-    for BackupWindow { key, files, missing, .. } in done.values() {
-        problems.extend(missing.iter().cloned());
-        if files.iter().any(|file| key.has_expired_rows(&file.segment, copier.cluster)) {
-            let key = describe(key);
-            problems.push(format!("{key}: cannot remove expired rows from the copy; a restore skips them"));
-        }
-    }
+    let problems =
+        gaps.iter().cloned().chain(done.values().flat_map(|window| problems_of(window, copier))).collect();
     let windows = done.into_values().collect();
     let gaps = gaps.into_iter().collect();
     Ok((Backup { cluster: copier.cluster.clone(), settings, windows, gaps }, problems))
+}
+
+/// Returns whether tail sampling has deleted spans since the backup began, or whether that is unknown.
+async fn may_have_sampled(copier: &Copier<'_>) -> bool {
+    copier.client.backup_sources(&[]).await.ok().is_none_or(|now| now.has_sampled_since(copier.cluster))
+}
+
+fn problems_of(BackupWindow { key, files, missing, .. }: &BackupWindow, copier: &Copier<'_>) -> Problems {
+    let mut problems = missing.clone();
+    if files.iter().any(|file| key.has_expired_rows(&file.segment, copier.cluster)) {
+        let key = describe(key);
+        problems.push(format!("{key}: cannot remove expired rows from the copy; a restore skips them"));
+    }
+    problems
 }
 
 fn by_window(sources: &[Source]) -> BTreeMap<WindowKey, WindowSegments<'_>> {

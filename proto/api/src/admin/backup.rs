@@ -91,6 +91,14 @@ impl BackupSources {
         RetentionFloor::find(&self.floors, signal, tenant)
     }
 
+    /// Returns whether tail sampling may have deleted spans since `earlier`. A backup must then copy the metrics again:
+    /// a snapshot of the service statistics could precede their counts, while a later snapshot already lacks the spans.
+    pub fn has_sampled_since(&self, earlier: &BackupSources) -> bool {
+        let mut of_tenants =
+            self.floors.iter().filter(|floor| floor.signal == "traces" && floor.tenant.is_some());
+        of_tenants.any(|floor| floor.floor_unix_nano > earlier.floor(&floor.signal, floor.tenant.as_deref()))
+    }
+
     /// Returns the shard layout that covers the given event time, if any.
     pub fn layout_at(&self, time_unix_nano: u64) -> Option<ShardLayout> {
         self.layouts.iter().rfind(|layout| layout.from_unix_nano <= time_unix_nano).copied()
