@@ -141,6 +141,8 @@ pub const ALL: &[Mutant] = &[
         "rules and background jobs use a partial result as if it were complete"),
     planted("failed-rule-query-counted-as-empty", "P3", "P3",
         "a rule treats a failed query as an empty result, which resolves its alerts"),
+    planted("rollup-checkpoint-not-verified", "P3", "P3",
+        "the checkpoint of a day's rollups is trusted even if blocks are missing"),
     planted("rule-files-not-restored", "P3", "P3",
         "a restore silently skips the rule files"),
     // Moves.

@@ -41,6 +41,7 @@ const SHOWN_BY: &[(&str, &str)] = &[
     ("retained-trace-not-copied", "derived-data-while-nodes-fail"),
     ("partial-result-recorded", "derived-data-while-shards-are-down"),
     ("failed-rule-query-counted-as-empty", "derived-data-while-shards-are-down"),
+    ("rollup-checkpoint-not-verified", "derived-data-through-backup-and-restore"),
     ("rule-files-not-restored", "derived-data-through-backup-and-restore"),
     ("stale-metadata-read", "a-leader-that-was-deposed-answers"),
     ("vote-not-persisted", "who-elected-a-leader-restarts-beside-the-old-one"),

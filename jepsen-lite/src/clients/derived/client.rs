@@ -2,6 +2,7 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -56,8 +57,13 @@ impl Count {
     }
 
     pub(super) fn of_stored_statistics() -> Self {
+        Count::of_stored_statistics_at(TODAY)
+    }
+
+    /// Counts the spans up to a time in Unix nanoseconds.
+    pub(super) fn of_stored_statistics_at(time_unix_nano: u64) -> Self {
         let query = "round(sum(increase(traces_spanmetrics_calls_total%5B5d%5D)))";
-        Count::promql("spans in the stored service statistics", query, TODAY)
+        Count::promql("spans in the stored service statistics", query, time_unix_nano)
     }
 
     pub(super) fn of_rollups() -> Self {
@@ -189,7 +195,11 @@ impl Client<'_> {
         let request = Request::get(path).header("x-scope-orgid", self.tenant);
         let response = pool.exchange(address, request, Bytes::new(), plan.read_timeout).await.ok()?;
         let body: Value = serde_json::from_slice(&response.body).ok().filter(|_| response.status == 200)?;
-        body["warnings"].as_array().is_none_or(Vec::is_empty).then_some(body)
+        let warnings = body["warnings"].as_array().filter(|warnings| !warnings.is_empty());
+        if let Some(warnings) = warnings {
+            tracing::info!(target: "jepsen", address, tenant = self.tenant, path, ?warnings, "ignoring a response");
+        }
+        warnings.is_none().then_some(body)
     }
 
     async fn count(&self, count: &Count) -> Option<u64> {
@@ -200,7 +210,12 @@ impl Client<'_> {
 
     /// Records a violation if a complete response has another value than `expected`.
     pub(super) async fn check(&self, count: &Count, expected: u64) {
-        if let Some(found) = self.count(count).await.filter(|found| *found != expected) {
+        self.check_within(count, &(expected..=expected)).await;
+    }
+
+    /// Same as [`Self::check`], for a value that is known only within bounds.
+    pub(super) async fn check_within(&self, count: &Count, expected: &RangeInclusive<u64>) {
+        if let Some(found) = self.count(count).await.filter(|found| !expected.contains(found)) {
             self.record_difference(count, found, expected);
         }
     }
@@ -208,11 +223,20 @@ impl Client<'_> {
     /// Waits for a value that a job must reach. Fails if no response is complete, and records a violation if the value stays
     /// wrong.
     pub(super) async fn until(&self, count: &Count, expected: u64) -> Result<(), String> {
+        self.until_within(count, &(expected..=expected)).await
+    }
+
+    /// Same as [`Self::until`], for a value that is known only within bounds.
+    pub(super) async fn until_within(
+        &self,
+        count: &Count,
+        expected: &RangeInclusive<u64>,
+    ) -> Result<(), String> {
         let deadline = Instant::now() + self.catch_up_max;
         let mut last = None;
         while Instant::now() < deadline {
             last = self.count(count).await.or(last);
-            if last == Some(expected) {
+            if last.is_some_and(|last| expected.contains(&last)) {
                 return Ok(());
             }
             sleep(PAUSE).await;
@@ -222,7 +246,8 @@ impl Client<'_> {
         Ok(())
     }
 
-    fn record_difference(&self, count: &Count, found: u64, expected: u64) {
+    fn record_difference(&self, count: &Count, found: u64, expected: &RangeInclusive<u64>) {
+        let expected = found.clamp(*expected.start(), *expected.end());
         self.record_violation("P3", &format!("has {found} {} instead of {expected}", count.what));
     }
 

@@ -33,6 +33,9 @@ const SERVICES: u64 = 16;
 /// The number of windows to tail sample. Each has one failed trace and three others.
 const SAMPLED_WINDOWS: u64 = 24;
 const SAMPLED_SPANS: u64 = 4 * SAMPLED_WINDOWS;
+/// The number of windows that get one span and no late ones. Only a verification repairs their lost statistics.
+const SETTLED_WINDOWS: u64 = 8;
+const SETTLED_END: u64 = TODAY - 3 * Window::NANOS;
 
 /// Runs the workloads until the faults have ended and all jobs have caught up. Returns the liveness failures.
 pub(super) async fn run(shared: &Shared) -> Vec<String> {
@@ -75,7 +78,9 @@ async fn rollups(client: Client<'_>) -> Result<(), String> {
 
 /// Keeps adding late spans to a few minutes.
 async fn statistics(client: Client<'_>) -> Result<(), String> {
-    let mut spans = 0;
+    let settled = |id| Span { id, start_unix_nano: SETTLED_END - id * Window::NANOS, has_failed: false };
+    client.write_spans(&Vec::from_iter((1..=SETTLED_WINDOWS).map(settled))).await?;
+    let mut spans = SETTLED_WINDOWS;
     while client.pause().await {
         spans += 1;
         let start = TODAY - 2 * Window::NANOS + client.shared.env.random.in_range(0..4) * MINUTE - 2 * MINUTE;

@@ -1,6 +1,7 @@
 //! Backs up the cluster while its jobs run, restores it, and compares the derived data there with the restored rows.
 
 use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
 use std::slice;
 use std::time::Duration;
 
@@ -11,7 +12,10 @@ use serde_json::Value;
 use tokio::time::sleep;
 
 use super::client::{Client, Count, PAUSE, SPANS_PATH};
-use super::{ROLLUPS, RULES, SAMPLING, STATISTICS, TODAY, check_sampling, rules, until_sampled};
+use super::{
+    ROLLUPS, RULES, SAMPLING, SETTLED_END, SETTLED_WINDOWS, STATISTICS, TODAY, check_sampling, rules,
+    until_sampled,
+};
 use crate::clients::backup::{self, Selection};
 use crate::clients::{Front, Phase, Shared};
 use crate::history::evidence;
@@ -48,7 +52,7 @@ fn omit_derived_data(shared: &Shared, file: &SegmentFile) -> Vec<Selection> {
     let select = |owner: &str| {
         let mut shards = file.shards.clone();
         if file.signal == "metrics" && (owner == STATISTICS || owner == ROLLUPS && !has_raw_points) {
-            shards.retain(|_| shared.one_in(2));
+            shards.retain(|_| !shared.one_in(3));
         }
         if shards != file.shards {
             shared.count(evidence::DERIVED_DATA_OMITTED);
@@ -90,10 +94,10 @@ async fn round_trip(
 async fn rollups(client: Client<'_>, bounds: &RowBounds) -> Result<(), String> {
     let path = Count::promql("points", "load%5B5d%5D", TODAY).path + "&resolution=raw";
     let points = bounds.count_rows(client, &path, point_rows).await?;
-    watch(client, &Count::of_rollups(), points).await;
+    watch(client, &Count::of_rollups(), &(points..=points)).await;
     // A comparison of the replicas flushes them, after which the days are built.
     client.read(COMPARE_PATH).await;
-    watch(client, &Count::of_rollups(), points).await;
+    watch(client, &Count::of_rollups(), &(points..=points)).await;
     client.until(&Count::of_rollup_days(), 2).await?;
     let of = |body: &Value| Some(body["resolutions"][0]["pending_days"].as_array()?.len() as u64);
     client.until(&Count { what: "days with pending rollups", of, ..Count::of_rollup_days() }, 0).await?;
@@ -102,9 +106,17 @@ async fn rollups(client: Client<'_>, bounds: &RowBounds) -> Result<(), String> {
 
 async fn statistics(client: Client<'_>, bounds: &RowBounds) -> Result<(), String> {
     let spans = bounds.count_rows(client, SPANS_PATH, span_rows).await?;
-    watch(client, &Count::of_statistics(), spans).await;
-    client.until(&Count::of_stored_statistics(), spans).await?;
-    client.until(&Count::of_statistics(), spans).await
+    // A later snapshot can have the counts of spans that an earlier one lacks, and stored counts never decrease.
+    let counted = spans..=bounds.rows_max(client).max(spans);
+    watch(client, &Count::of_statistics(), &counted).await;
+    client.until_within(&Count::of_stored_statistics(), &counted).await?;
+    client.until_within(&Count::of_statistics(), &counted).await?;
+
+    // These bounds could hide a loss, but the settled windows have received nothing since their spans.
+    if bounds.required.contains(&(client.tenant, SETTLED_WINDOWS)) {
+        client.until(&Count::of_stored_statistics_at(SETTLED_END), SETTLED_WINDOWS).await?;
+    }
+    Ok(())
 }
 
 /// All spans were acknowledged before the backup, so the expected values are those of the source cluster.
@@ -116,9 +128,9 @@ async fn tail_sampling(client: Client<'_>) -> Result<(), String> {
     until_sampled(client).await
 }
 
-async fn watch(client: Client<'_>, count: &Count, expected: u64) {
+async fn watch(client: Client<'_>, count: &Count, expected: &RangeInclusive<u64>) {
     for _ in 0..CHECKS {
-        client.check(count, expected).await;
+        client.check_within(count, expected).await;
         sleep(PAUSE).await;
     }
 }
@@ -132,6 +144,10 @@ struct RowBounds {
 }
 
 impl RowBounds {
+    fn rows_max(&self, client: Client<'_>) -> u64 {
+        self.allowed.iter().filter(|(tenant, _)| *tenant == client.tenant).count() as u64
+    }
+
     /// Reads the raw rows of a tenant, checks them against the bounds, and returns their number.
     async fn count_rows(
         &self,

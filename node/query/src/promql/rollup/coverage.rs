@@ -141,6 +141,7 @@ impl Coverage {
     /// Returns whether the day has exactly the blocks that its checkpoint counted.
     fn is_consistent(&self, resolution: Resolution, day: Day) -> bool {
         self.expected_block_count(resolution, day) == Some(self.block_count(resolution, day))
+            || oteld_env::mutant("rollup-checkpoint-not-verified")
     }
 
     /// Returns whether the day has rollups, but fewer blocks than its checkpoint counted, or no such count.
