@@ -160,7 +160,18 @@ fn last_oneof_member_wins() {
     assert_eq!(body(r#"{"stringValue":"a","stringValue":null}"#), AnyValue::Empty);
     let record = r#"{"timeUnixNano":1,"attributes":[{"key":"a"}],"severityText":"x","attributes":[],"severityText":"y"}"#;
     let record = log_record(record);
-    assert_eq!((record.attributes.len(), &*record.severity_text), (0, "y"));
+    assert_eq!((record.attributes.len(), &*record.severity_text), (1, "y"));
+}
+
+#[test]
+fn duplicate_arrays_and_data_of_other_signals_are_not_lost_silently() {
+    let logs = r#""resourceLogs":[{"scopeLogs":[{"logRecords":[{"timeUnixNano":1}]}]}]"#;
+    assert_eq!(decode(Signal::Logs, &format!("{{{logs},{logs}}}")).unwrap().rows.len(), 2);
+
+    let mixed = decode(Signal::Logs, &format!(r#"{{"resourceSpans":[{{}}],{logs}}}"#)).unwrap();
+    assert_eq!(mixed.rows.len(), 1);
+    let report = format!("{mixed:?}");
+    assert!(report.contains("resourceSpans: this data was not stored: send it to /v1/traces"), "{report}");
 }
 
 #[test]

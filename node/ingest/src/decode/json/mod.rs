@@ -3,7 +3,7 @@
 //!
 //! Following the protobuf JSON mapping, it accepts lowerCamelCase and snake_case names, 64-bit integers as
 //! numbers or strings, and null for a default value. Of unknown keys, only the first name in an object is kept, for
-//! errors. For duplicate keys the last one wins. Enums must be numbers.
+//! errors. As in protobuf, the arrays of duplicate keys are joined, and otherwise the last one wins. Enums must be numbers.
 
 pub(super) mod lexer;
 mod schema;
@@ -54,11 +54,6 @@ pub(super) fn to_wire(
         message: "the request body is not UTF-8".to_owned(),
         offset: error.valid_up_to(),
     })?;
-    let message = match signal {
-        Signal::Metrics => &schema::METRICS,
-        Signal::Logs => &schema::LOGS,
-        Signal::Traces => &schema::TRACES,
-    };
     let mut writer = Writer {
         lexer: Lexer::new(text),
         wire: Vec::new(),
@@ -67,10 +62,18 @@ pub(super) fn to_wire(
         invalid: None,
         ticket,
     };
-    match writer.request(message) {
+    match writer.request(schema_of(signal)) {
         Ok(()) => Ok(TranscodedRequest { wire: writer.wire, invalid: writer.invalid }),
         Err(Fault::Admit(error)) => Err(error.into()),
         Err(Fault::Problem(problem)) => Err(writer.error(problem).into()),
+    }
+}
+
+fn schema_of(signal: Signal) -> &'static Message {
+    match signal {
+        Signal::Metrics => &schema::METRICS,
+        Signal::Logs => &schema::LOGS,
+        Signal::Traces => &schema::TRACES,
     }
 }
 
@@ -123,6 +126,7 @@ impl<'a> Writer<'a, '_> {
         let mut written: FieldRanges = [(0, 0); FIELDS_MAX];
         let mut first = true;
         let mut has_unknown = false;
+        let mut misplaced = None;
         while let Some(name) = self.lexer.name(first)? {
             first = false;
             let token = self.lexer.value()?;
@@ -130,11 +134,16 @@ impl<'a> Writer<'a, '_> {
                 if token != Token::Null && !std::mem::replace(&mut has_unknown, true) {
                     self.length_delimited(JSON_NAME_FIELD, name.as_bytes())?;
                 }
+                if depth == 0 && token == Token::Array && self.lexer.peek() != Some(b']') {
+                    misplaced = misplaced.or(self.other_signal(&name));
+                }
                 self.lexer.skip(token)?;
                 continue;
             };
             self.path.push(Step::Field(field.name));
-            self.erase(&mut written, index);
+            if !field.repeated {
+                self.erase(&mut written, index);
+            }
             let start = self.wire.len();
             match token {
                 Token::Null => {}
@@ -145,7 +154,18 @@ impl<'a> Writer<'a, '_> {
             written[index] = (start, self.wire.len());
             self.path.pop();
         }
+        // A request that has no data of its own signal is rejected as unknown content.
+        if let Some(error) = misplaced.filter(|_| written[0].0 < written[0].1) {
+            self.invalid.get_or_insert((0, error)).0 += 1;
+        }
         Ok(())
+    }
+
+    /// Returns an error if `name` is the key under which the request of another signal has its data.
+    fn other_signal(&self, name: &str) -> Option<JsonError> {
+        let signal = Signal::ALL.into_iter().find(|signal| schema_of(*signal).field(name).is_some())?;
+        let message = format!("this data was not stored: send it to /v1/{}", signal.name());
+        Some(JsonError { path: format!("{name}: "), message, offset: self.lexer.position() })
     }
 
     /// Removes the output of an earlier duplicate of a JSON key, so that the last value wins.
