@@ -49,7 +49,8 @@ static TIMESTAMP: LazyLock<Regex> = LazyLock::new(|| {
           | ^[IWEF] (?<klog> \d{4} ) )
         (?<joint> [T:\t\ ] ) (?<clock> (?<hour> \d\d? ) :\d\d:\d\d (?: [.,]\d+ )? )
         (?: \ ?(?<half> [AP]M | [ap]m ) \b )?
-        (?: \ ?(?: UTC | GMT )? (?<zone> [+-][01]\d (?: :?(?: 00 | 30 | 45 ) )? ) \b
+        (?: (?: \ ?(?: UTC | GMT ) )? (?<attached> [+-][01]\d (?: :?[0-5]\d )? ) \b
+          | \ (?<zone> [+-][01]\d (?: :[0-5]\d | 00 | 30 | 45 )? ) \b
           | \ ?(?: UTC | GMT ) (?<sign> [+-] ) (?<hours> \d (?: :\d\d )? ) \b
           | (?<utc> Z | \ UTC | \ GMT ) )?
         (?: \ (?<name> [A-Z][a-z]+/[\w/-]+ | [A-Z][A-Zh][A-Z]{1,2} ) \b )?
@@ -222,7 +223,7 @@ fn find_known(text: &str) -> Option<Timestamp> {
     let year = year.filter(|_| name == group("name"));
 
     let padded = group("sign").zip(group("hours")).map(|(sign, hours)| format!("{sign}0{hours}"));
-    let offset = group("zone").or(padded.as_deref()).or(group("utc").map(|_| "+00"));
+    let offset = group("attached").or(group("zone")).or(padded.as_deref()).or(group("utc").map(|_| "+00"));
     let clock = found["clock"].replace(',', ".");
     let half = group("half").filter(|_| matches!(found["hour"].parse(), Ok(1..=12)));
     let clock_format = if half.is_some() { "%I:%M:%S%.f" } else { "%H:%M:%S%.f" };
@@ -313,6 +314,8 @@ mod tests {
             "2023-11-05 03:58:20.25 NPT ready",
             "2023-11-04 11:13:20.25 pm ready",
             "2023-11-04 23:13:20.25 -1234 rows",
+            "2023-11-05T03:33:20.25+0520 ready",
+            "2023-11-05 03:33:20.25 +05:20 ready",
             r#"msg="due time=2020-01-01T00:00:00Z" ts=2023-11-04T22:13:20.25Z"#,
             "level=info ts=1699136000250 msg=ready",
             r#"{"log":"since 2020-01-01 00:00:00","time":"2023-11-04T22:13:20.25Z"}"#,
