@@ -55,19 +55,20 @@ impl PeriodicJob for AdaptiveSampling {
         *throttled = current;
 
         // Without traces, a factor only rises to 1, so an idle tenant needs no query after that.
-        let TenantListing { write_times, listed_unix_nano } = self.0.data.tenants(Signal::Traces).await?;
-        let idle_unix_nano =
-            listed_unix_nano.saturating_sub(2 * self.0.interval.as_nanos() as u64 + SETTLE_NANOS);
+        let listing = self.0.data.tenants(Signal::Traces).await;
+        let idle_nanos = 2 * self.0.interval.as_nanos() as u64 + SETTLE_NANOS;
         let mut outcome = Ok(());
         for (name, sampling) in &report.state.sampling {
-            let is_active = write_times.get(name).is_some_and(|written| *written > idle_unix_nano);
+            let is_active = listing.as_ref().is_ok_and(|TenantListing { write_times, listed_unix_nano }| {
+                write_times.get(name).is_some_and(|written| written + idle_nanos > *listed_unix_nano)
+            });
             let is_reduced =
                 sampling.policy.adaptive.is_some_and(|adaptive| sampling.factor_of(adaptive.stage) < 1.0);
             if (is_active || is_reduced) && share.has_tenant(name) {
                 outcome = outcome.and(self.0.adjust(&Tenant::new(name), sampling, is_overloaded).await);
             }
         }
-        outcome
+        outcome.and(listing.map(drop))
     }
 }
 
