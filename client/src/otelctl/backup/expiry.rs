@@ -1,4 +1,5 @@
-//! Predicts which rows of a backup a restore drops: those below the cluster's retention floors, and rollups that it cuts.
+//! Predicts which rows of a backup a restore drops: those below the cluster's retention floors, and rollups that it cuts or
+//! cannot merge.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -86,6 +87,36 @@ pub(super) fn cut_rollups(backup: &Backup, selected_tenant: Option<&str>, end_un
     owners.into_iter().map(describe).collect()
 }
 
+/// Returns a description of the rollups in `windows` that may meet those of another cluster. Queries use one rollup of each
+/// series and day, which loses points if the backup lacks the raw points to rebuild it.
+pub(super) fn competing_rollups(
+    windows: &[&BackupWindow],
+    selected_tenant: Option<&str>,
+    source: &BackupSources,
+    plan: &RestoredSettings,
+) -> Vec<String> {
+    let mut days = BTreeMap::<&str, BTreeSet<u64>>::new();
+    for window in windows {
+        let day_start = window.key.start_unix_nano / DAY_NANOS * DAY_NANOS;
+        for owner in rollup_owners([*window].into_iter(), selected_tenant) {
+            let oldest = plan.other_rollups_unix_nano.get(owner);
+            if oldest.is_some_and(|oldest| *oldest < day_start + DAY_NANOS)
+                && source.floor("metrics", Some(owner)) > day_start
+            {
+                days.entry(owner).or_default().insert(day_start);
+            }
+        }
+    }
+    let describe = |(owner, days): (&str, BTreeSet<u64>)| {
+        let [first, last] = [days.first()?, days.last()?].map(|day| time::format(*day)[..10].to_owned());
+        Some(format!(
+            "some rollups of tenant {owner} from {first} to {last}: this cluster has rollups of those days too, and \
+             queries use only one of each series and day; restore into a cluster of its own"
+        ))
+    };
+    days.into_iter().filter_map(describe).collect()
+}
+
 /// Returns the tenants that have rollups in `windows`.
 pub(super) fn rollup_owners<'a>(
     windows: impl Iterator<Item = &'a BackupWindow>,
@@ -108,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn an_end_within_a_day_loses_rollups_without_raw_points() {
+    fn rollups_without_raw_points_cannot_be_cut_or_merged() {
         let file = json!({ "name": "", "segment": 1, "signal": "metrics", "rows": 1, "bytes": 1, "checksum": "",
             "min_time_unix_nano": 0, "max_time_unix_nano": 0, "shards": [],
             "tenants": ["bank/rollups-1h", "shop/rollups-1h"] });
@@ -124,6 +155,14 @@ mod tests {
         let cut = |tenant, window: u64| cut_rollups(&backup, tenant, window * time::WINDOW_NANOS);
         assert!(matches!(&cut(None, 18)[..], [one] if one.contains("tenant shop on 1970-01-02")));
         assert!([cut(None, 6), cut(None, 12), cut(None, 24), cut(Some("bank"), 18)].concat().is_empty());
+
+        let competing = |tenant: &str, window: u64| {
+            let other_rollups_unix_nano = [(tenant.to_owned(), window * time::WINDOW_NANOS)].into();
+            let plan = RestoredSettings { other_rollups_unix_nano, ..RestoredSettings::default() };
+            competing_rollups(&[&backup.windows[0]], None, &backup.cluster, &plan)
+        };
+        assert!(matches!(&competing("shop", 23)[..], [one] if one.contains("tenant shop from 1970-01-02")));
+        assert!([competing("shop", 24), competing("bank", 23)].concat().is_empty());
     }
 
     #[test]

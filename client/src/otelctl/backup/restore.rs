@@ -53,6 +53,7 @@ pub(super) async fn restore(
     let plan = client.restore_settings(&request).await?;
     let expired = expiry::predict(&windows, tenant, &backup.cluster, &plan);
     dropped.extend(plan.dropped.iter().cloned().chain(expired.avoidable));
+    dropped.extend(expiry::competing_rollups(&windows, tenant, &backup.cluster, &plan));
     let Selection { signal, end, .. } = &options.selection;
     if let Some(end) = end.filter(|_| signal.as_deref().is_none_or(|signal| signal == "metrics")) {
         dropped.extend(expiry::cut_rollups(backup, tenant, end));

@@ -20,10 +20,15 @@ use oteld_types::sampling::Policy;
 
 use crate::admin::backup::LAST_BACKUP_SETTING;
 
+/// The prefix of the named settings that record from which clusters backups were restored.
+pub(super) const RESTORED_PREFIX: &str = "restored.";
+
 /// Returns whether a named setting is exported as a [`Setting::Named`]. A new one is, unless it is listed here.
 pub(super) fn is_portable(name: &str) -> bool {
     let of_this_cluster = [REPLICATION_FACTOR, rebalance::SETTING, CONFIRMED_TIME, LAST_BACKUP_SETTING];
-    !of_this_cluster.contains(&name) && !Signal::ALL.map(retention_setting).contains(&name)
+    !of_this_cluster.contains(&name)
+        && !name.starts_with(RESTORED_PREFIX)
+        && !Signal::ALL.map(retention_setting).contains(&name)
 }
 
 /// Returns every setting that a restore into another cluster must bring back.

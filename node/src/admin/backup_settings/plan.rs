@@ -2,6 +2,8 @@
 //!
 //! Each command is applied to a copy of the metadata, so a plan predicts the rejections and the retention floors.
 
+use std::collections::BTreeMap;
+
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
@@ -12,10 +14,11 @@ use oteld_cluster::retention::{floor_at, retention_text};
 use oteld_cluster::state::{ClusterState, retention_setting};
 use oteld_types::internal_tenant::retention_parent;
 use oteld_types::policy::{HashKey, RedactionRules, TenantPolicy, Token, Tokens};
+use oteld_types::rollup::Resolution;
 use oteld_types::sampling::Policy;
 use oteld_types::{ClusterId, Signal, Window};
 
-use super::export::{is_portable, limits_by_name};
+use super::export::{RESTORED_PREFIX, is_portable, limits_by_name};
 use super::select;
 use crate::admin::access::check_tenant;
 use crate::admin::backup::floors;
@@ -80,10 +83,12 @@ pub(super) fn plan(target: Target, request: &RestoreSettings) -> Result<Plan, Ad
 
     let mut planner = Planner { target, request, source, cluster, plan: Plan::default(), entry_bytes: None };
     planner.advance_time();
+    planner.plan.outcome.other_rollups_unix_nano = planner.other_rollups();
     for group in settings.chunk_by(|a, b| rank(a) == rank(b)) {
         planner.entry_bytes = None;
         group.iter().for_each(|setting| planner.restore(setting));
     }
+    planner.record_source();
     planner.advance_time();
 
     // Spans below the floor of tail sampling are not dropped, but stored as sampled ones.
@@ -108,6 +113,10 @@ fn rank(setting: &Setting) -> u8 {
         // Last, so that no sender can write before its redaction rules and limits apply.
         Setting::Tokens(_) => 7,
     }
+}
+
+fn is_rollup_retention(setting: &Setting) -> bool {
+    matches!(setting, Setting::Retention { tenant: Some(tenant), .. } if Resolution::split_tenant(tenant).is_some())
 }
 
 /// Returns the floors that the retention periods among `settings` give at a time.
@@ -202,6 +211,37 @@ impl Planner<'_> {
     fn advance_time(&mut self) {
         let Target { state, now_unix_nano, .. } = &mut self.target;
         _ = state.apply(state.changed_at + 1, Command::AdvanceTime { unix_nano: *now_unix_nano });
+    }
+
+    /// Returns the name of the setting which says that the source's data of a tenant, or of all, was restored.
+    fn source_setting(&self, tenant: Option<&str>) -> String {
+        format!("{RESTORED_PREFIX}{}.{}", ClusterId(self.source), tenant.unwrap_or_default())
+    }
+
+    /// Lets a repeated restore tell the rollups of the first one from those of other clusters.
+    fn record_source(&mut self) {
+        if self.source != self.cluster.0 && self.request.settings.iter().any(is_rollup_retention) {
+            let name = self.source_setting(self.request.tenant.as_deref());
+            // It is rejected if it exists.
+            _ = self.add(Command::SetSetting { name, expect: None, to: Some(String::new()) });
+        }
+    }
+
+    /// Returns the time of the oldest rollups of each tenant that has no data from the source.
+    fn other_rollups(&self) -> BTreeMap<String, u64> {
+        let was_restored = |tenant| self.target.state.options.contains_key(&self.source_setting(tenant));
+        let mut oldest = BTreeMap::new();
+        for rows in &self.target.stored {
+            if let Some((owner, _)) = rows.tenant.as_deref().and_then(Resolution::split_tenant)
+                && self.source != self.cluster.0
+                && !was_restored(None)
+                && !was_restored(Some(owner))
+            {
+                let time = oldest.entry(owner.to_owned()).or_insert(u64::MAX);
+                *time = rows.oldest_unix_nano.min(*time);
+            }
+        }
+        oldest
     }
 
     /// Returns whether the target may have rows before a time that belong to a selected tenant.

@@ -308,3 +308,16 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn rollups_of_an_earlier_restore_do_not_compete_with_the_backup() {
+    let backup = Cluster::configured().backup();
+    let mut target = Cluster::new(2, 0);
+    target.rows = vec![(Signal::Metrics, "shop/rollups-1h", 9), (Signal::Metrics, "bank", 9)];
+    let first = target.restore(&backup).other_rollups_unix_nano;
+    assert_eq!(first, [("shop".to_owned(), NOW - 9 * DAY_NANOS)].into());
+    assert!(target.restore(&backup).other_rollups_unix_nano.is_empty());
+
+    let other = RestoreSettings { cluster_id: ClusterId(3).to_string(), ..backup };
+    assert_eq!(target.restore(&other).other_rollups_unix_nano, first);
+}

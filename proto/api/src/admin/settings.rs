@@ -7,6 +7,7 @@
 //!
 //! Only fronts serve restores.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use oteld_types::Signal;
@@ -205,6 +206,9 @@ pub struct RestoredSettings {
     pub floors: Vec<RetentionFloor>,
     /// The floors that the backup's retention periods give at the current time.
     pub backup_floors: Vec<RetentionFloor>,
+    /// The time of each tenant's oldest rollups in the cluster, in Unix nanoseconds. It omits the tenants whose rollups may
+    /// come from the same cluster as the backup.
+    pub other_rollups_unix_nano: BTreeMap<String, u64>,
 }
 
 #[cfg(test)]
