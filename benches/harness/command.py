@@ -5,7 +5,7 @@ import os
 import pathlib
 import re
 
-from harness.report import PEER
+from harness.report import PEERS
 
 TARGET = pathlib.Path(os.environ.get("CARGO_TARGET_DIR") or pathlib.Path(__file__).resolve().parents[2] / "target")
 REPEATED = {"action": "append", "default": []}
@@ -17,8 +17,8 @@ class UsageError(Exception):
 
 def labelled_binary(text):
     match = re.fullmatch(r"([\w-]+)=(.+)", text)
-    if not match or match[1] == PEER:
-        raise argparse.ArgumentTypeError(f"expected LABEL=BINARY with a label other than {PEER}")
+    if not match or match[1] in PEERS:
+        raise argparse.ArgumentTypeError(f"expected LABEL=BINARY with a label other than {', '.join(PEERS)}")
     return match.groups()
 
 

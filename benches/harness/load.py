@@ -12,6 +12,8 @@ from harness.server import BenchmarkError, output_of
 
 SIGNALS = ("metrics", "logs", "traces")
 DAY_SECONDS = 86_400
+# The default of otelgen's --real-percent.
+DEFAULT_REAL_PERCENT = 20
 
 
 def flags(**values):
@@ -27,6 +29,7 @@ class Dataset:
     seconds: int
     seed: int = 1
     logs_dir: str | None = None
+    real_percent: int = DEFAULT_REAL_PERCENT
 
     @property
     def start(self):
@@ -34,9 +37,9 @@ class Dataset:
 
     def requests(self, options, signal):
         """Yields the encoded OTLP requests."""
-        with subprocess.Popen(
-            [options.bin / "otelgen", signal, *flags(**vars(self))], stdout=subprocess.PIPE
-        ) as process:
+        real_percent = None if self.real_percent == DEFAULT_REAL_PERCENT else self.real_percent
+        arguments = flags(**vars(self) | {"real_percent": real_percent})
+        with subprocess.Popen([options.bin / "otelgen", signal, *arguments], stdout=subprocess.PIPE) as process:
             fcntl.fcntl(process.stdout, fcntl.F_SETPIPE_SZ, 1 << 20)
             try:
                 while length := process.stdout.read(4):

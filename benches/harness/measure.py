@@ -8,7 +8,7 @@ import time
 import urllib.error
 from collections.abc import Callable
 
-from harness.report import PEER
+from harness.report import EXACT, PEERS
 
 # A query that takes longer is not repeated.
 SLOW_MS = 3000
@@ -26,15 +26,25 @@ class Request:
 class Query:
     name: str
     oteld: Request
-    peer: Request | None
-    # Allowed relative difference from the peer's digest. None if the APIs return different things.
-    tolerance: float | None = 1e-9
+    # By label, for the peers that have an equivalent request.
+    peers: dict[str, Request]
+    # By label, the allowed relative difference of a peer's digest, which is `EXACT` by default. None if the APIs
+    # return different things.
+    tolerances: dict[str, float | None] = dataclasses.field(default_factory=dict)
     # Whether the number of results must be equal regardless of the tolerance.
     has_exact_count: bool = False
 
+    def request(self, label):
+        return self.peers.get(label) if label in PEERS else self.oteld
+
+    def tolerance(self, *labels):
+        """Returns the allowed relative difference between the digests of servers, or None if they are incomparable."""
+        tolerances = [self.tolerances.get(label, EXACT) for label in labels]
+        return None if None in tolerances else max(tolerances)
+
 
 def requests_for(label, queries):
-    return {query.name: request for query in queries if (request := query.peer if label == PEER else query.oteld)}
+    return {query.name: request for query in queries if (request := query.request(label))}
 
 
 def rounds(server, queries):

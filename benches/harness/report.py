@@ -5,8 +5,18 @@ import itertools
 import math
 import statistics
 
+# The labels of servers other than oteld. `PEER` is the only peer of the metrics suite.
 PEER = "peer"
+VICTORIA_LOGS = "victoria-logs"
+VICTORIA_TRACES = "victoria-traces"
+CLICKHOUSE = "clickhouse"
+PEERS = (PEER, VICTORIA_LOGS, VICTORIA_TRACES, CLICKHOUSE)
+# The relative difference that the order of a floating-point sum can cause.
+EXACT = 1e-9
 RATIO_MAX = 1.5
+# A query is an outlier if it exceeds this ratio and takes at least this long.
+OUTLIER_RATIO = 4
+OUTLIER_MS_MIN = 25
 
 
 @dataclasses.dataclass
@@ -30,7 +40,7 @@ class Column:
 def disagreements(query, columns):
     """Describes each pair of servers whose responses differ."""
     for first, second in itertools.combinations(columns, 2):
-        tolerance = query.tolerance if PEER in (first.label, second.label) else 1e-9
+        tolerance = query.tolerance(first.label, second.label)
         digests = first.get(query, "digest"), second.get(query, "digest")
         if tolerance is not None and all(digests):
             is_close = all(math.isclose(a, b, rel_tol=tolerance) for a, b in zip(*digests, strict=True))
@@ -75,21 +85,48 @@ def print_rows(rows):
         print(text.splitlines()[-1] if index else text, flush=True)
 
 
+def ratios_to_peers(build, peers, queries):
+    """Returns the latency of a build relative to the fastest peer of each query, by query name."""
+    ratios = {}
+    for query in queries:
+        peer_ms = min(filter(None, (peer.get(query, "ms") for peer in peers)), default=None)
+        if peer_ms and build.get(query, "ms"):
+            ratios[query.name] = build.get(query, "ms") / peer_ms
+    return ratios
+
+
+def ratio_summary(build, ratios):
+    """Summarizes the result of `ratios_to_peers`, as cells by row title."""
+    values = ratios.values()
+    mean = f"{statistics.geometric_mean(values):.2f} of {len(values)}" if values else "–"
+    outliers = sum(
+        ratio > OUTLIER_RATIO and build.results[name]["ms"] >= OUTLIER_MS_MIN for name, ratio in ratios.items()
+    )
+    return {
+        "**geometric mean of answered queries**": mean,
+        f"ratios above {RATIO_MAX}": sum(ratio > RATIO_MAX for ratio in values),
+        f"ratios above {OUTLIER_RATIO}, at {OUTLIER_MS_MIN} ms or more": outliers,
+    }
+
+
+def server_rows(columns):
+    """Yields the rows about each server as a whole: its failures, its memory and its cost of loading."""
+    failures = (sum("failure" in result for result in column.results.values()) for column in columns)
+    yield ["refused or timed out", *failures]
+    peaks = [max((result["peak_mib"] for result in column.results.values()), default=None) for column in columns]
+    yield ["peak RSS during queries, MiB", *(number(peak, 0) for peak in peaks)]
+    for key in dict.fromkeys(key for column in columns for key in column.load):
+        yield [key, *(number(column.load.get(key)) for column in columns)]
+
+
 def table(title, queries, columns, with_first=False):
-    peer = next((column for column in columns if column.label == PEER), None)
-    builds = [column for column in columns if peer and column is not peer]
-    ratios = [
-        {
-            query.name: build.get(query, "ms") / peer.get(query, "ms")
-            for query in queries
-            if build.get(query, "ms") and peer.get(query, "ms")
-        }
-        for build in builds
-    ]
+    peers = [column for column in columns if column.label in PEERS]
+    builds = [column for column in columns if peers and column.label not in PEERS]
+    ratios = [ratios_to_peers(build, peers, queries) for build in builds]
     header = [
         f"{title}, median{' (first)' if with_first else ''} ms",
         *(column.title for column in columns),
-        *(f"{build.label} / peer" for build in builds),
+        *(f"{build.label} / {'faster peer' if len(peers) > 1 else 'peer'}" for build in builds),
         "results",
     ]
     rows = []
@@ -98,25 +135,7 @@ def table(title, queries, columns, with_first=False):
         count = next((digest[0] for column in columns if (digest := column.get(query, "digest"))), "–")
         check = "**differ**" if any(disagreements(query, columns)) else count
         rows.append([query.name, *times, *(number(ratio.get(query.name), 2) for ratio in ratios), check])
-    blank = [""] * len(columns)
-    means = [f"{statistics.geometric_mean(ratio.values()):.2f} of {len(ratio)}" if ratio else "–" for ratio in ratios]
-    if builds:
-        rows.append(["**geometric mean of answered queries**", *blank, *means])
-        rows.append(
-            [
-                f"ratios above {RATIO_MAX}",
-                *blank,
-                *(sum(value > RATIO_MAX for value in ratio.values()) for ratio in ratios),
-            ]
-        )
-    rows.append(
-        [
-            "refused or timed out",
-            *(sum("failure" in result for result in column.results.values()) for column in columns),
-        ]
-    )
-    peaks = [max((result["peak_mib"] for result in column.results.values()), default=None) for column in columns]
-    rows.append(["peak RSS during queries, MiB", *(number(peak, 0) for peak in peaks)])
-    for key in dict.fromkeys(key for column in columns for key in column.load):
-        rows.append([key, *(number(column.load.get(key)) for column in columns)])
-    return markdown(header, rows)
+    summaries = list(map(ratio_summary, builds, ratios))
+    for key in summaries[0] if summaries else ():
+        rows.append([key, *[""] * len(columns), *(summary[key] for summary in summaries)])
+    return markdown(header, [*rows, *server_rows(columns)])

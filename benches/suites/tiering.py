@@ -20,19 +20,20 @@ from harness.load import DAY_SECONDS, Dataset, open_dataset
 from harness.measure import measure
 from harness.oteld import Oteld
 from harness.server import BenchmarkError, fail_if_any, wait_until
-from suites.search import SIGNALS, log_queries, trace_queries
+from suites.search import SIGNALS, log_queries, logs, spans, trace_queries
 
-DEFAULT_QUERIES = re.compile("^(absent word|rare substring|common phrase|trace (by )?id)$|absent UUID|of one service")
+DEFAULT_QUERIES = re.compile(
+    "^(absent word|rare substring|common phrase|trace (by )?id|(volume|span rate) of one service)$|absent UUID"
+)
 CACHE_STATES = ("empty cache", "memory tier", "disk tier")
 WINDOW_SECONDS = 7200
 
 
 def queries_of(signal, dataset):
     if signal == "logs":
-        logql, logsql = log_queries.JSON
-        panel = log_queries.metric(dataset, "volume of one service", f"{logql} | drop __error__", logsql, "severity")
+        panel = logs.metric(dataset, "volume of one service", log_queries.JSON & logs.DROP_ERRORS, logs.LEVEL)
     else:
-        panel = trace_queries.metric(dataset, "span rate of one service", *trace_queries.FILTERS["service"])
+        panel = spans.metric(dataset, "span rate of one service", trace_queries.FILTERS["service"])
     return [*SIGNALS[signal].fixed(dataset), panel]
 
 

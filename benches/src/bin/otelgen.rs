@@ -34,9 +34,12 @@ struct Arguments {
     /// Derive all values from this number.
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Take a fifth of the log records from the files in this directory, one service per file.
+    /// Take log records from the files in this directory, one service per file.
     #[arg(long)]
     logs_dir: Option<PathBuf>,
+    /// Take this percentage of the log records from the files in `--logs-dir`.
+    #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u64).range(0..=100))]
+    real_percent: u64,
 }
 
 fn main() -> ExitCode {
@@ -61,6 +64,7 @@ fn run(arguments: &Arguments) -> Result<(), String> {
         start_unix_nano: u64::from(start) * SECOND_NS,
         duration_ns: u64::from(arguments.seconds) * SECOND_NS,
         files,
+        real_percent: arguments.real_percent,
     };
     let mut output = io::stdout().lock();
     let write = |request: Vec<u8>| {

@@ -8,9 +8,6 @@ use super::wire::Message;
 use super::wire::Value::{Double, Text};
 use super::{Batch, Dataset, LogFile, RARE_REQUEST_ID, RARE_TRACE_ID, RARE_WORD};
 
-/// Share of the records that come from log files, if there are any.
-const REAL_PERCENT: u64 = 20;
-
 // Field numbers of `LogRecord`.
 const TIME: u32 = 1;
 const SEVERITY_NUMBER: u32 = 2;
@@ -26,7 +23,7 @@ pub(super) fn add(dataset: &Dataset, index: u64, lines_read: &mut [usize], batch
     let random = &mut Random::new(dataset.seed, index);
     let time = dataset.time_unix_nano(index, random);
     let is_rare = super::rare_ordinal(index, dataset.items).is_some();
-    let is_real = !is_rare && !dataset.files.is_empty() && random.below(100) < REAL_PERCENT;
+    let is_real = !is_rare && !dataset.files.is_empty() && random.below(100) < dataset.real_percent;
     let file = is_real.then(|| random.below(dataset.files.len() as u64) as usize);
     let service = file.map_or_else(|| random.zipf(SERVICES.len()), |file| SERVICES.len() + file);
     let pod = if is_real { 0 } else { random.bits() };

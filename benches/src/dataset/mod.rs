@@ -42,6 +42,8 @@ pub struct Dataset {
     pub start_unix_nano: u64,
     pub duration_ns: u64,
     pub files: Vec<LogFile>,
+    /// Share of the log records that come from `files`, if there are any. Rare records are always synthetic.
+    pub real_percent: u64,
 }
 
 impl Dataset {
@@ -150,7 +152,7 @@ mod tests {
 
     fn dataset(seed: u64, items: u64) -> Dataset {
         let files = vec![LogFile { name: "sshd".into(), lines: vec!["closed port 52683".into()] }];
-        Dataset { seed, items, start_unix_nano: 1 << 60, duration_ns: 1 << 40, files }
+        Dataset { seed, items, start_unix_nano: 1 << 60, duration_ns: 1 << 40, files, real_percent: 20 }
     }
 
     #[test]

@@ -13,7 +13,7 @@ from suites.cluster.sender import check_count, load
 from suites.cluster.servers import idle_cluster
 from suites.cluster.usage import Usage
 from suites.cluster.workload import SCRAPES, prepare_all, recent_dataset
-from suites.search import log_queries, trace_queries
+from suites.search import log_queries, logs, trace_queries
 from suites.search.query import checksum
 
 # The names in this suite, and in the metrics and search suites.
@@ -51,12 +51,12 @@ def define(dataset):
     scrapes = metrics.Dataset(end=dataset.end, scrapes=SCRAPES, protocol="otlp")
     candidates = [
         *metrics.definitions.build(scrapes),
-        log_queries.search(dataset, "newest 100", log_queries.ALL, "*", limit=100),
+        logs.search(dataset, "newest 100", logs.ALL, limit=100),
         *log_queries.fixed(dataset),
         *trace_queries.fixed(dataset),
     ]
     by_name = {query.name: query for query in candidates}
-    # The search suite compares only the number of traces, because its peer finds other ones.
+    # The search suite compares only the number of traces, because its peers find other ones.
     search = by_name[NAMES["trace search"]]
     by_name[search.name] = dataclasses.replace(search, oteld=dataclasses.replace(search.oteld, digest=trace_ids))
     return [dataclasses.replace(by_name[source], name=name) for name, source in NAMES.items()]

@@ -5,6 +5,7 @@ import math
 import time
 
 from harness.measure import Query, Request
+from harness.report import PEER
 
 INTERVAL_SECONDS = 30
 WINDOW_SECONDS = 300
@@ -82,9 +83,8 @@ def build(dataset, shift_seconds=0):
         oteld_labels = ("job" if is_otlp else "service", "instance")
         peer_labels = ("service_name", "service_instance_id") if is_otlp else oteld_labels
         extra = {"date": time.strftime("%F", time.gmtime(end))} if digest is cardinality else {}
-        return Query(
-            name, request(*oteld_labels, nocache="1"), request(*peer_labels, nocache="1", **extra), tolerance, True
-        )
+        peers = {PEER: request(*peer_labels, nocache="1", **extra)}
+        return Query(name, request(*oteld_labels, nocache="1"), peers, {PEER: tolerance}, has_exact_count=True)
 
     period = {"start": start, "end": end}
     matching = period | {"match[]": f"http_requests_total{{{ONE_SERVICE}}}"}

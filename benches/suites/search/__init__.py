@@ -1,12 +1,17 @@
-"""Compare log and trace queries between builds, and with VictoriaLogs and VictoriaTraces.
+"""Compare log and trace queries between builds, and with VictoriaLogs, VictoriaTraces and ClickHouse.
 
     benches/run.py search --items 1000000 --oteld old=/tmp/oteld --oteld new=target/release/oteld
+    benches/run.py search --data /tmp/search --victoria-logs victoria-logs --clickhouse venv/bin/python
     benches/run.py search --data /tmp/search --oteld new=target/release/oteld \\
-        --victoria-logs victoria-logs --victoria-traces victoria-traces
-    benches/run.py search --data /tmp/search --oteld new=target/release/oteld --saved peer --only 'rare|absent'
+        --saved victoria-logs --saved clickhouse --only 'rare|absent'
+    benches/run.py search --signal logs --items 3000000 --logs-dir loghub --real-percent 100
 
 The first run records the dataset's parameters in the data directory. Each server is loaded once per signal, and
-servers run one at a time. A query that takes 3 s is not repeated. Fails if a query fails or servers disagree.
+servers run one at a time. The label of a peer is the name of its option. Ratios are relative to the faster peer of
+each query. A query that takes 3 s is not repeated. Fails if a query fails or servers disagree.
+
+ClickHouse's ingest CPU is the cost of inserting and merging rows. It excludes the conversion of OTLP to rows, which
+the OpenTelemetry Collector does for ClickHouse's users. The ingest CPU of the other servers includes decoding OTLP.
 """
 
 import concurrent.futures
@@ -23,14 +28,21 @@ import time
 
 from harness import report
 from harness.command import UsageError, add_dataset_options, add_query_options, builds, positive
-from harness.load import Dataset, open_dataset
+from harness.load import DEFAULT_REAL_PERCENT, Dataset, open_dataset
 from harness.measure import measure_all, requests_for, rounds
-from harness.report import Column
+from harness.report import CLICKHOUSE, VICTORIA_LOGS, VICTORIA_TRACES, Column
 from harness.server import BenchmarkError, fail_if_any
-from suites.search import log_queries, trace_queries
-from suites.search.servers import Build, Peer, load_once
+from suites.search import log_queries, real_queries, trace_queries
+from suites.search.clickhouse import ClickHouse
+from suites.search.servers import Build, VictoriaPeer, load_once
 
 SIGNALS = {"logs": log_queries, "traces": trace_queries}
+# The class and the signals of each peer.
+PEER_SERVERS = {
+    VICTORIA_LOGS: (VictoriaPeer, ("logs",)),
+    VICTORIA_TRACES: (VictoriaPeer, ("traces",)),
+    CLICKHOUSE: (ClickHouse, ("logs", "traces")),
+}
 # The batch size of otelgen.
 ITEMS_PER_REQUEST = 4096
 
@@ -38,10 +50,18 @@ ITEMS_PER_REQUEST = 4096
 def add_options(add):
     add_query_options(add)
     add_dataset_options(add)
-    add("--victoria-logs", metavar="BINARY", help="run this server for logs, with the label `peer`")
-    add("--victoria-traces", metavar="BINARY", help="run this server for traces, with the label `peer`")
+    add("--victoria-logs", metavar="BINARY", help="run this server for logs")
+    add("--victoria-traces", metavar="BINARY", help="run this server for traces")
+    add("--clickhouse", metavar="PYTHON", help="run ClickHouse in this Python interpreter, which has the package chdb")
     add("--items", type=positive, help="load this many items per signal [10000000]")
     add("--logs-dir", type=lambda path: str(pathlib.Path(path).resolve()), metavar="DIR", help="mix in these log files")
+    add(
+        "--real-percent",
+        type=int,
+        choices=range(101),
+        metavar="PERCENT",
+        help=f"take this share of the logs from --logs-dir; 100 runs queries for real lines [{DEFAULT_REAL_PERCENT}]",
+    )
     add("--signal", choices=SIGNALS, help="run only this signal")
     add("--random", type=int, default=10, help="add this many random queries per signal [%(default)s]")
     add("--query-seed", type=int, default=1, help="seed the random queries [%(default)s]")
@@ -56,11 +76,36 @@ def add_options(add):
     add("--json", type=pathlib.Path, metavar="FILE", help="write all results to this file")
 
 
+def check_options(options):
+    if options.real_percent is not None and not options.logs_dir:
+        raise UsageError("--real-percent needs --logs-dir")
+    if options.clickhouse and options.during_ingest:
+        raise UsageError("--during-ingest is not supported with --clickhouse")
+
+
 def select_queries(signal, dataset, options):
-    combinations = list(SIGNALS[signal].combinations(dataset))
-    random.Random(options.query_seed).shuffle(combinations)
-    queries = SIGNALS[signal].fixed(dataset) + combinations[: options.random]
+    if signal == "logs" and dataset.real_percent == 100:
+        queries = real_queries.fixed(dataset)
+    else:
+        combinations = list(SIGNALS[signal].combinations(dataset))
+        random.Random(options.query_seed).shuffle(combinations)
+        queries = SIGNALS[signal].fixed(dataset) + combinations[: options.random]
     return [query for query in queries if options.only.search(query.name)]
+
+
+def stores(label, signal):
+    return label not in PEER_SERVERS or signal in PEER_SERVERS[label][1]
+
+
+def select_servers(signal, options):
+    """Returns the builds and the peers to run for a signal."""
+    peers = {label: binary for label in PEER_SERVERS if (binary := getattr(options, label.replace("-", "_")))}
+    servers = [Build(label, binary, signal, options) for label, binary in builds(options, peers or options.saved)]
+    for label, binary in peers.items():
+        server_class, signals = PEER_SERVERS[label]
+        if signal in signals:
+            servers.append(server_class(label, binary, signal, options))
+    return servers
 
 
 def ingest(server, dataset, options, stop):
@@ -128,14 +173,14 @@ def saved_column(label, signal, queries, options):
 def print_requests(queries):
     for query in queries:
         print(query.name)
-        for request in filter(None, (query.oteld, query.peer)):
+        for request in (query.oteld, *query.peers.values()):
             print(f"    {request.path}", *(f"{key}={value!r}" for key, value in request.parameters.items()))
 
 
 def run(options):
+    check_options(options)
     # The data ends at a full hour, so that all servers align steps alike.
     dataset = open_dataset(options, Dataset(items=10_000_000, end=int(time.time()) // 3600 * 3600, seconds=36_000))
-    binaries = builds(options, options.victoria_logs or options.victoria_traces or options.saved)
     selected = {
         signal: select_queries(signal, dataset, options) for signal in SIGNALS if options.signal in (None, signal)
     }
@@ -147,11 +192,8 @@ def run(options):
         if options.list or not queries:
             print_requests(queries)
             continue
-        servers = [Build(label, binary, signal, options) for label, binary in binaries]
-        if peer := getattr(options, f"victoria_{signal}"):
-            servers.append(Peer(peer, signal, options))
-        columns = [saved_column(label, signal, queries, options) for label in options.saved]
-        columns += [run_server(server, dataset, queries, options) for server in servers]
+        columns = [saved_column(label, signal, queries, options) for label in options.saved if stores(label, signal)]
+        columns += [run_server(server, dataset, queries, options) for server in select_servers(signal, options)]
         if columns:
             print(report.table(signal, queries, columns), end="\n\n", flush=True)
         problems += [f"{signal}: {text}" for text in report.problems(queries, columns)]

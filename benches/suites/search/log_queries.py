@@ -1,214 +1,259 @@
-"""The log queries of the search benchmark, in LogQL and in VictoriaLogs' LogsQL.
-
-The peer gets its idiomatic word or phrase filter for `|=`, unless the needle is only part of a word.
-"""
+"""The log queries of the search benchmark for synthetic records, which can be mixed with real lines."""
 
 import dataclasses
 import itertools
 import json
 
-from harness.measure import Query, Request
+from harness.measure import Query
+from harness.report import CLICKHOUSE, VICTORIA_LOGS
+from suites.search import logs, real_queries
 from suites.search import query as q
+from suites.search.logs import ALL, DROP_ERRORS, LEVEL, POD, SERVICE, Term, attribute, count, metric, search
 
-ALL = '{service_name=~".+"}'
-SYNTHETIC = '{service_name=~".+", k8s_namespace_name!="real"}'
-# Selectors of services by body format, as (LogQL, LogsQL).
-TEXT, JSON, LOGFMT = (
-    (f'{{service_name="{name}"}}', f'{{service.name="{name}"}}') for name in ("frontend", "checkout", "cart")
+SYNTHETIC = Term('{service_name=~".+", k8s_namespace_name!="real"}', "*")
+REAL = logs.namespace("real")
+# Selectors of services by body format.
+TEXT, JSON, LOGFMT = map(logs.service, ("frontend", "checkout", "cart"))
+JSON_NAMES = ("checkout", "payment", "inventory", "recommendation", "fraud", "images", "returns")
+ALL_JSON = Term(
+    f'{{service_name=~"{"|".join(JSON_NAMES)}"}}',
+    f'{{service.name=~"{"|".join(JSON_NAMES)}"}}',
+    f"ServiceName IN {JSON_NAMES}",
 )
-JSON_SERVICES = "checkout|payment|inventory|recommendation|fraud|images|returns"
-REAL = ('{k8s_namespace_name="real"}', '{k8s.namespace.name="real"}')
-STATUS = "http.response.status_code"
-# Occurs once in the samples of github.com/logpai/loghub.
-REAL_WORD = "SelectChannelConnectorWithSafeStartup"
-# LogQL interpolates between values and the peer does not, which matters in small groups with a long tail.
-QUANTILE_TOLERANCE = 0.3
+
+STATUS = attribute("http.response.status_code", "Int64")
+DURATION = attribute("duration_ms", "Float64")
+SIZE = attribute("http.response.body.size", "Int64")
+ROUTE = attribute("http.route")
+TENANT = attribute("tenant.id")
+USER = attribute("user.id")
+REQUEST_ID = attribute("request.id")
 
 FILTERS = {
-    "namespace": ('{k8s_namespace_name="shop"}', '{k8s.namespace.name="shop"}'),
-    "word": (f'{ALL} |= "refreshed"', "refreshed"),
-    "negated word": (f'{TEXT[0]} != "completed"', f"{TEXT[1]} -completed"),
-    "status": (f"{ALL} | http_response_status_code >= 400", f"{STATUS}:>=400"),
-    "slow POST": (
-        f'{ALL} | duration_ms > 250 | http_request_method="POST"',
-        "duration_ms:>250 http.request.method:=POST",
-    ),
-    "tenant": (f'{ALL} | tenant_id="tenant-017"', 'tenant.id:="tenant-017"'),
-    "route regex": (f'{ALL} | http_route=~"/api/cart.*"', 'http.route:="/api/cart"*'),
-    "user": (f'{ALL} | user_id="u100123"', "user.id:=u100123"),
+    "namespace": logs.namespace("shop"),
+    "word": ALL & logs.word("refreshed"),
+    "negated word": TEXT & logs.without_word("completed"),
+    "status": ALL & logs.compares(STATUS, ">=", 400),
+    "slow POST": ALL & logs.compares(DURATION, ">", 250) & logs.equals(attribute("http.request.method"), "POST"),
+    "tenant": ALL & logs.equals(TENANT, "tenant-017"),
+    "route regex": ALL
+    & Term('| http_route=~"/api/cart.*"', 'http.route:="/api/cart"*', f"startsWith({ROUTE.sql}, '/api/cart')"),
+    "user": ALL & logs.equals(USER, "u100123"),
 }
-GROUPS = ("", "service.name", "k8s.pod.name", "severity", "http.route", STATUS, "tenant.id", "client.region")
-# The LogQL templates take a log query, a range and a grouping clause.
+GROUPS = {
+    "": logs.UNGROUPED,
+    "service.name": SERVICE,
+    "k8s.pod.name": POD,
+    "severity": LEVEL,
+    **{field.logsql: field for field in (ROUTE, STATUS, TENANT, attribute("client.region"))},
+}
 AGGREGATES = {
-    "count": ("sum {2} (count_over_time({0} {1}))", "count()"),
-    "bytes": ("sum {2} (bytes_over_time({0} {1}))", "sum_len(_msg)"),
-    "sum": ("sum {2} (sum_over_time({0} | unwrap http_response_body_size {1}))", "sum(http.response.body.size)"),
-    "avg": ("avg_over_time({0} | unwrap duration_ms {1}) {2}", "avg(duration_ms)"),
-    "max": ("max {2} (max_over_time({0} | unwrap duration_ms {1}))", "max(duration_ms)"),
-    "p95": ("quantile_over_time(0.95, {0} | unwrap duration_ms {1}) {2}", "quantile(0.95, duration_ms)"),
+    "count": logs.COUNT,
+    "bytes": logs.BYTES,
+    "sum": Term(
+        "sum {2} (sum_over_time({0} | unwrap http_response_body_size {1}))", f"sum({SIZE.logsql})", f"sum({SIZE.sql})"
+    ),
+    "avg": Term("avg_over_time({0} | unwrap duration_ms {1}) {2}", "avg(duration_ms)", f"avg({DURATION.sql})"),
+    "max": Term("max {2} (max_over_time({0} | unwrap duration_ms {1}))", "max(duration_ms)", f"max({DURATION.sql})"),
+    "p95": Term(
+        "quantile_over_time(0.95, {0} | unwrap duration_ms {1}) {2}",
+        "quantile(0.95, duration_ms)",
+        f"quantile(0.95)({DURATION.sql})",
+    ),
 }
 
 
-def loki(period, endpoint, digest, **parameters):
-    times = {"start": period.start * 10**9, "end": period.end * 10**9}
-    return Request(f"/loki/api/v1/{endpoint}", {**times, "nocache": 1, **parameters}, digest)
+def json_field(key, sql_type="String"):
+    return Term(key, key, f"JSONExtract{sql_type}(Body, '{key}')")
 
 
-def search(period, name, logql, logsql, limit=1000):
-    request = loki(period, "query_range", q.loki_lines, query=logql, limit=limit, direction="backward")
-    return Query(name, request, q.logsql(period, logsql, q.logsql_lines, limit=limit))
+def logfmt_field(key):
+    # Faster than extractKeyValuePairs, which builds a map of all fields.
+    return Term(key, key, f"extract(Body, ' {key}=([^ ]*)')")
 
 
-def metric(period, name, logql, logsql, by="", aggregate=AGGREGATES["count"], step=300, top=None):
-    """Builds a range query, or an instant query over the whole period if `step` is None."""
-    label = "detected_level" if by == "severity" else by.replace(".", "_")
-    logql = aggregate[0].format(logql, f"[{step or period.seconds}s]", f"by ({label})")
-    logql = logql.replace("by () (", "(")
-    logsql = q.logsql_stats(logsql, [by], aggregate[1], step)
-    if top:
-        logql, logsql = f"topk({top}, {logql})", f"{logsql} | sort by (value desc) limit {top}"
-    if step:
-        # A Loki sample covers the step before its timestamp.
-        request = loki(
-            period, "query_range", q.loki_samples, query=logql, step=step, start=(period.start + step) * 10**9
-        )
-    else:
-        request = Request("/loki/api/v1/query", {"query": logql, "time": period.end * 10**9}, q.loki_samples)
-    tolerance = QUANTILE_TOLERANCE if "quantile" in logql else Query.tolerance
-    peer = q.logsql(period, logsql, q.logsql_samples)
-    if by == "severity" and period.logs_dir and "unwrap" not in logql:
-        # The peer does not detect the level of real lines, so only the totals agree.
-        request, peer = q.total_only(request), q.total_only(peer)
-    return Query(name, request, peer, tolerance)
+def unpack(body_format, keys, *filters):
+    """Parses JSON or logfmt bodies. LogsQL extracts only the fields that the query uses."""
+    return logs.parsed(body_format, f"unpack_{body_format} fields ({keys})", *filters)
 
 
-def searches(period):
-    yield search(period, "newest 1000", ALL, "*")
-    yield search(period, "newest 100 of a service", *JSON, limit=100)
-    yield search(period, "newest errors", f'{SYNTHETIC} | detected_level="error"', "severity:=ERROR")
-    words = {
-        "absent word": "xylophone",
-        "rare word": q.RARE_WORD,
-        "UUID in the body": q.RARE_REQUEST_ID,
-        "common phrase": "connection refused",
-    }
-    for name, text in words.items():
-        yield search(period, name, f'{ALL} |= "{text}"', f'"{text}"')
-    yield search(period, "rare substring", f'{ALL} |= "{q.RARE_WORD[2:-2]}"', f'~"{q.RARE_WORD[2:-2]}"')
-    yield search(period, "rare word, any case", f'{ALL} |~ "(?i){q.RARE_WORD}"', f"i({q.RARE_WORD})")
+def line_searches(period):
+    yield search(period, "newest 1000", ALL)
+    yield search(period, "newest 100 of a service", JSON, limit=100)
+    errors = Term('| detected_level="error"', f"{LEVEL.logsql}:=ERROR", "SeverityText = 'ERROR'")
+    yield search(period, "newest errors", SYNTHETIC & errors)
+    yield search(period, "absent word", ALL & logs.word("xylophone"))
+    yield search(period, "rare word", ALL & logs.word(q.RARE_WORD))
+    yield search(period, "UUID in the body", ALL & logs.phrase(q.RARE_REQUEST_ID))
+    yield search(period, "common phrase", ALL & logs.phrase("connection refused"))
+    yield search(period, "rare substring", ALL & logs.substring(q.RARE_WORD[2:-2]))
+    yield search(period, "rare word, any case", ALL & logs.word_in_any_case(q.RARE_WORD))
     pattern = "payment-[0-9]+.shop.svc:8080 failed: (deadlock|circuit)"
-    yield search(period, "regex", f'{ALL} |~ "{pattern}"', f'~"{pattern}"', limit=100)
-    for name, key, value in (
-        ("trace id", "trace_id", q.RARE_TRACE_ID),
-        ("absent UUID attribute", "request.id", q.ABSENT_REQUEST_ID),
-        ("rare UUID attribute", "request.id", q.RARE_REQUEST_ID),
-        ("user id", "user.id", "u223456"),
+    yield search(period, "regex", ALL & logs.regex(pattern, "failed"), limit=100)
+    both = ALL & logs.word("refreshed") & logs.word("examined")
+    yield search(period, "two common words that never meet", both, limit=100)
+    if period.logs_dir:
+        yield search(period, "real lines, rare word", REAL & logs.word(real_queries.RARE_WORD))
+
+
+def field_searches(period):
+    for name, field, value in (
+        ("trace id", Term("trace_id", "trace_id", "TraceId"), q.RARE_TRACE_ID),
+        ("absent UUID attribute", REQUEST_ID, q.ABSENT_REQUEST_ID),
+        ("rare UUID attribute", REQUEST_ID, q.RARE_REQUEST_ID),
+        ("user id", USER, "u223456"),
     ):
-        yield search(period, name, f'{ALL} | {key.replace(".", "_")}="{value}"', f'{key}:="{value}"')
-    yield search(period, "numeric outliers", f"{ALL} | duration_ms > 30000", "duration_ms:>30000")
-    yield search(
-        period,
-        "json field filter",
-        f"{JSON[0]} | json | status >= 500",
-        f"{JSON[1]} | unpack_json | filter status:>=500",
-        100,
-    )
-    yield search(
-        period,
-        "Drilldown lines",
-        f"{JSON[0]} | json | logfmt | drop __error__, __error_details__",
-        f"{JSON[1]} | unpack_json",
-    )
-    if period.logs_dir:
-        yield search(period, "real lines, rare word", f'{REAL[0]} |= "{REAL_WORD}"', f"{REAL[1]} {REAL_WORD}")
+        yield search(period, name, ALL & logs.equals(field, value))
+    yield search(period, "numeric outliers", ALL & logs.compares(DURATION, ">", 30000))
+    fields = "*, JSONExtractKeysAndValuesRaw(Body)"
+    failed = logs.parsed("json", "unpack_json", logs.compares(json_field("status", "Int"), ">=", 500))
+    yield search(period, "json field filter", JSON & failed, 100, fields)
+    parsers = logs.parsed("json | logfmt | drop __error__, __error_details__", "unpack_json")
+    yield search(period, "Drilldown lines", JSON & parsers, columns=fields)
 
 
-def metrics(period):
+def line_metrics(period):
     hour = dataclasses.replace(period, seconds=3600)
-    volume = f"{ALL} | drop __error__"
-    yield metric(period, "count", ALL, "*", step=None)
-    yield metric(period, "volume by level", volume, "*", "severity", step=60)
-    yield metric(hour, "volume by level, last hour", volume, "*", "severity", step=10)
-    yield metric(period, "volume of a word", f'{ALL} |= "timeout" | drop __error__', "timeout", "severity", step=60)
-    yield metric(
-        period, "count, numeric filter", f"{ALL} | http_response_status_code >= 500", f"{STATUS}:>=500", step=None
-    )
-    yield metric(period, "average of an attribute", ALL, "*", aggregate=AGGREGATES["avg"], step=None)
-    yield metric(period, "p95 by route", *TEXT, "http.route", AGGREGATES["p95"])
-    yield metric(hour, "top 10 users, last hour", *TEXT, "user.id", step=None, top=10)
-    sources = (
-        f'{{service_name=~"{JSON_SERVICES}"}} | json',
-        f'{{service.name=~"{JSON_SERVICES}"}} | unpack_json fields (sku)',
-    )
-    yield metric(period, "json, top 5 of a field", *sources, "sku", step=None, top=5)
-    latency = ('avg_over_time({0} | unwrap latency | __error__="" {1}) {2}', "avg(latency)")
-    yield metric(
-        period,
-        "json, average",
-        f"{JSON[0]} | json",
-        f"{JSON[1]} | unpack_json fields (latency, method)",
-        "method",
-        latency,
-    )
-    yield metric(
-        period,
-        "pattern",
-        f'{TEXT[0]} | pattern "<_> returned <code> <_>"',
-        f'{TEXT[1]} | extract " returned <code> "',
-        "code",
-    )
-    yield metric(period, "Drilldown by pod", '{service_name="frontend", k8s_pod_name!=""}', TEXT[1], "k8s.pod.name")
-    yield metric(
-        period, "Drilldown by attribute", f'{TEXT[0]} | http_route!=""', f"{TEXT[1]} http.route:*", "http.route"
-    )
-    sources = f'{LOGFMT[0]} | logfmt | table!=""', f"{LOGFMT[1]} | unpack_logfmt fields (table) | filter table:*"
-    yield metric(period, "Drilldown by logfmt field", *sources, "table")
+    yield count(period, "count", ALL)
+    yield metric(period, "volume by level", ALL & DROP_ERRORS, LEVEL, step=60)
+    yield metric(hour, "volume by level, last hour", ALL & logs.within(hour) & DROP_ERRORS, LEVEL, step=10)
+    yield metric(period, "volume of a word", ALL & logs.phrase("timeout") & DROP_ERRORS, LEVEL, step=60)
+    yield metric(period, "volume of a word by service", ALL & logs.word("examined"), SERVICE)
+    yield count(period, "count of a word, any case", ALL & logs.word_in_any_case("published"))
+    yield count(period, "count without a word", ALL & logs.without_word("refreshed"))
+    yield count(period, "count of a common phrase", ALL & logs.phrase("cache miss for key"))
+    yield count(period, "count, regex of alternatives", ALL & logs.any_word("deadlock", "breaker", "examined"))
     if period.logs_dir:
-        yield metric(period, "real lines, volume by level", f"{REAL[0]} | drop __error__", REAL[1], "severity", step=60)
-        yield metric(
-            period, "real lines, count of a phrase", f'{REAL[0]} |= "Failed password"', f'{REAL[1]} "Failed password"'
-        )
+        yield metric(period, "real lines, volume by level", REAL & DROP_ERRORS, LEVEL, step=60)
+        yield metric(period, "real lines, count of a phrase", REAL & logs.phrase("Failed password"))
 
 
-def listings(period):
-    def listing(name, endpoint, key, parameters, peer_endpoint, text, tolerance=0, **peer_parameters):
-        peer = q.logsql(period, text, q.length_of("values"), peer_endpoint, **peer_parameters)
-        return Query(name, loki(period, endpoint, q.length_of(key), **parameters), peer, tolerance)
+def attribute_metrics(period):
+    hour = dataclasses.replace(period, seconds=3600)
+    yield count(period, "count, numeric filter", ALL & logs.compares(STATUS, ">=", 500))
+    yield metric(period, "average of an attribute", ALL, aggregate=AGGREGATES["avg"], step=None)
+    yield metric(period, "p95 by route", TEXT, ROUTE, AGGREGATES["p95"])
+    yield metric(hour, "top 10 users, last hour", TEXT & logs.within(hour), USER, step=None, top=10)
+    yield metric(period, "top 10 users", ALL & logs.exists(USER), USER, step=None, top=10)
+    yield logs.distinct(period, "number of distinct addresses", ALL, attribute("client.address"))
+    pods = dataclasses.replace(TEXT, logql='{service_name="frontend", k8s_pod_name!=""}')
+    yield metric(period, "Drilldown by pod", pods, POD)
+    yield metric(period, "Drilldown by attribute", TEXT & logs.exists(ROUTE), ROUTE)
 
-    service = {"query": JSON[0]}
-    yield listing("label names", "labels", "data", {}, "stream_field_names", "*", None)
-    yield listing(
-        "label values", "label/service_name/values", "data", {}, "stream_field_values", "*", field="service.name"
+
+def parser_metrics(period):
+    yield metric(
+        period, "json, top 5 of a field", ALL_JSON & unpack("json", "sku"), json_field("sku"), step=None, top=5
     )
-    yield listing("series", "series", "data", {"match[]": JSON[0]}, "streams", JSON[1])
-    yield listing("detected labels", "detected_labels", "detectedLabels", service, "stream_field_names", JSON[1], None)
+    method = json_field("method")
+    latency = Term(
+        'avg_over_time({0} | unwrap latency | __error__="" {1}) {2}',
+        "avg(latency)",
+        "avg(JSONExtractFloat(Body, 'latency'))",
+    )
+    yield metric(period, "json, average", JSON & unpack("json", "latency, method"), method, latency)
+    filters = logs.compares(json_field("status", "Int"), ">=", 500), logs.equals(method, "POST")
+    yield count(period, "json, count with two field filters", ALL_JSON & unpack("json", "status, method", *filters))
+    code = logs.parsed('pattern "<_> returned <code> <_>"', 'extract " returned <code> "')
+    yield metric(period, "pattern", TEXT & code, Term("code", "code", "extract(Body, ' returned ([^ ]*) ')"))
+    table = logfmt_field("table")
+    yield metric(period, "Drilldown by logfmt field", LOGFMT & unpack("logfmt", "table", logs.exists(table)), table)
+    rows = Term("rows", "rows", f"toInt64OrZero({logfmt_field('rows').sql})")
+    yield count(
+        period, "logfmt, count with a numeric filter", LOGFMT & unpack("logfmt", "rows", logs.compares(rows, ">", 20))
+    )
+
+
+def listing(name, request, logsql, sql, is_comparable=True):
+    """Compares the number of entries in a list, if the APIs list the same things."""
+    peers = {VICTORIA_LOGS: logsql, CLICKHOUSE: q.sql(sql, q.row_count)}
+    return Query(name, request, peers, {} if is_comparable else dict.fromkeys(peers))
+
+
+def label_listings(period):
+    values = q.length_of("values")
+    all_rows = q.sql_rows(logs.TABLE)
+    service_rows = q.sql_rows(logs.TABLE, JSON.sql)
+    names = "SELECT arrayJoin(distinctJSONPaths(ResourceAttributes))"
+    yield listing(
+        "label names",
+        logs.loki(period, "labels", q.length_of("data")),
+        q.logsql(period, "*", values, "stream_field_names"),
+        f"{names} {all_rows}",
+        is_comparable=False,
+    )
+    yield listing(
+        "label values",
+        logs.loki(period, "label/service_name/values", q.length_of("data")),
+        q.logsql(period, "*", values, "stream_field_values", field="service.name"),
+        f"SELECT DISTINCT ServiceName {all_rows}",
+    )
+    yield listing(
+        "series",
+        logs.loki(period, "series", q.length_of("data"), **{"match[]": JSON.logql}),
+        q.logsql(period, JSON.logsql, values, "streams"),
+        f"SELECT DISTINCT ServiceName, ResourceAttributes.k8s.namespace.name, {POD.sql} {service_rows}",
+    )
+    yield listing(
+        "detected labels",
+        logs.loki(period, "detected_labels", q.length_of("detectedLabels"), query=JSON.logql),
+        q.logsql(period, JSON.logsql, values, "stream_field_names"),
+        f"{names} {service_rows}",
+        is_comparable=False,
+    )
+
+
+def field_listings(period):
     # Loki detects fields in a sample of 1000 lines.
-    sample = f"{JSON[1]} | limit 1000"
-    fields = loki(period, "detected_fields", q.length_of("fields"), **service)
-    yield Query("detected fields", fields, q.logsql(period, f"{sample} | unpack_json | facets", q.logsql_rows), None)
+    logsql_sample = f"{JSON.logsql} | limit 1000"
+    sql_sample = f"{q.sql_rows(logs.TABLE, JSON.sql)} LIMIT 1000"
+    fields = "arrayConcat(JSONExtractKeysAndValuesRaw(Body), JSONExtractKeysAndValuesRaw(toJSONString(LogAttributes)))"
+    yield listing(
+        "detected fields",
+        logs.loki(period, "detected_fields", q.length_of("fields"), query=JSON.logql),
+        q.logsql(period, f"{logsql_sample} | unpack_json | facets", q.row_count),
+        f"SELECT field.1, uniq(field.2) FROM (SELECT Body, LogAttributes {sql_sample}) ARRAY JOIN {fields} AS field"
+        " GROUP BY ALL",
+        is_comparable=False,
+    )
     yield listing(
         "detected field values",
-        "detected_field/http_route/values",
-        "values",
-        service,
-        "field_values",
-        sample,
-        None,
-        field="http.route",
+        logs.loki(period, "detected_field/http_route/values", q.length_of("values"), query=JSON.logql),
+        q.logsql(period, logsql_sample, q.length_of("values"), "field_values", field="http.route"),
+        f"SELECT DISTINCT route FROM (SELECT {ROUTE.sql} AS route {sql_sample})",
+        is_comparable=False,
     )
-    # Loki answers these two from its index, so the peer counts rows instead of reading the bodies.
-    volume = loki(period, "index/volume", lambda body: q.loki_samples(body)[:1], query=ALL, limit=5000)
-    yield Query("index volume", volume, q.logsql(period, "* | stats by (service.name) count()", q.logsql_rows))
-    stats = loki(period, "index/stats", lambda body: [1, json.loads(body)["entries"]], **service)
-    yield Query("index stats", stats, q.logsql(period, f"{JSON[1]} | stats count() value", q.logsql_samples), None)
+
+
+def index_statistics(period):
+    """Loki answers these from its index, so the peers count rows instead of reading the bodies."""
+    yield listing(
+        "index volume",
+        logs.loki(period, "index/volume", lambda body: q.loki_samples(body)[:1], query=ALL.logql, limit=5000),
+        q.logsql(period, "* | stats by (service.name) count()", q.row_count),
+        q.sql_stats(q.sql_rows(logs.TABLE), SERVICE.sql, "count()", None),
+    )
+    stats = logs.loki(period, "index/stats", lambda body: [1, json.loads(body)["entries"]], query=JSON.logql)
+    query = count(period, "index stats", JSON)
+    yield dataclasses.replace(query, oteld=stats, tolerances=dict.fromkeys(query.peers))
 
 
 def fixed(period):
-    return [*searches(period), *metrics(period), *listings(period)]
+    groups = (
+        line_searches,
+        field_searches,
+        line_metrics,
+        attribute_metrics,
+        parser_metrics,
+        label_listings,
+        field_listings,
+        index_statistics,
+    )
+    return [query for group in groups for query in group(period)]
 
 
 def combinations(period):
     """Yields every combination of filter, grouping and aggregate."""
     for condition, by, aggregate in itertools.product(FILTERS, GROUPS, AGGREGATES):
         name = f"random: {condition}, {aggregate} by ({by})"
-        yield metric(period, name, *FILTERS[condition], by, AGGREGATES[aggregate], step=600)
+        yield metric(period, name, FILTERS[condition], GROUPS[by], AGGREGATES[aggregate], step=600)

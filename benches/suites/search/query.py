@@ -59,16 +59,21 @@ def logsql_lines(body):
     return checksum(json.loads(line)["_msg"] for line in body.splitlines())
 
 
-def logsql_samples(body):
+def sql_lines(body):
+    return checksum(json.loads(line)["Body"] for line in body.splitlines())
+
+
+def row_samples(body):
+    """Digests the field `value` of JSON lines, which are the response format of both LogsQL and SQL."""
     return total(json.loads(line).get("value") for line in body.splitlines())
 
 
-def logsql_rows(body):
+def row_count(body):
     return [len(body.splitlines())]
 
 
 def logsql(period, text, digest, endpoint="query", **parameters):
-    """Builds a request for a peer. `period` has the attributes `start` and `end`."""
+    """Builds a request for VictoriaLogs or VictoriaTraces. `period` has the attributes `start` and `end`."""
     return Request(
         f"/select/logsql/{endpoint}", {"query": text, "start": period.start, "end": period.end, **parameters}, digest
     )
@@ -78,3 +83,33 @@ def logsql_stats(source, fields, function, step):
     """Returns a LogsQL aggregation by the non-empty `fields`, and by time if `step` is set."""
     keys = ([f"_time:{step}s"] if step else []) + [f'"{field}"' for field in fields if field]
     return f"{source} | stats by ({', '.join(keys)}) {function} value"
+
+
+def sql(text, digest):
+    """Builds a request for ClickHouse."""
+    return Request("/", {"query": text}, digest)
+
+
+def sql_all(*conditions):
+    """Returns the conjunction of the non-empty conditions."""
+    return " AND ".join(filter(None, conditions))
+
+
+def sql_within(period):
+    """Returns the condition for the rows of a period.
+
+    Log queries of the whole dataset omit it, so that ClickHouse can count words in its text index alone.
+    """
+    return f"Timestamp >= toDateTime({period.start}) AND Timestamp < toDateTime({period.end})"
+
+
+def sql_rows(table, *conditions):
+    """Returns the clauses FROM and WHERE for the rows that satisfy all conditions."""
+    return f"FROM {table}" + (f" WHERE {sql_all(*conditions)}" if any(conditions) else "")
+
+
+def sql_stats(rows, group, function, step):
+    """Returns an SQL aggregation of the result of `sql_rows` by `group` if it is set, and by time if `step` is set."""
+    keys = [f"toStartOfInterval(toDateTime(Timestamp), INTERVAL {step} SECOND) AS time"] if step else []
+    keys += [f"{group} AS label"] if group else []
+    return f"SELECT {', '.join([*keys, function])} AS value {rows}" + (" GROUP BY ALL" if keys else "")

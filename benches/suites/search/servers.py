@@ -4,7 +4,6 @@ import json
 import shutil
 
 from harness.oteld import EARLY_COMPACTION, FULL_COMPACTION_SECONDS, Oteld
-from harness.report import PEER
 from harness.server import Victoria
 
 
@@ -18,18 +17,23 @@ class Build(Oteld):
         super().__init__(label, options, settings, binary=binary, directory=f"{label}-{signal}")
         self.signal = signal
 
+    def load(self, dataset):
+        dataset.send(self, self.signal)
+        self.flush()
 
-class Peer(Victoria):
+
+class VictoriaPeer(Victoria):
     """VictoriaLogs or VictoriaTraces."""
 
     otlp_path = "/insert/opentelemetry/v1"
     quiet_seconds = 10
 
-    def __init__(self, binary, signal, options):
-        super().__init__(PEER, options, binary, f"{PEER}-{signal}")
+    def __init__(self, label, binary, signal, options):
+        super().__init__(label, options, binary, f"{label}-{signal}")
         self.signal = signal
 
-    def flush(self):
+    def load(self, dataset):
+        dataset.send(self, self.signal)
         self.get("/internal/force_flush")
 
     def stored_mib(self):
@@ -43,8 +47,7 @@ def load_once(server, dataset, options):
         if server.directory.exists():
             shutil.rmtree(server.directory)
         with server:
-            dataset.send(server, server.signal)
-            server.flush()
+            server.load(dataset)
             cost = {"ingest CPU until flushed, s": server.cpu_seconds()}
             server.settle(server.quiet_seconds)
             cost["ingest CPU until compacted, s"] = server.cpu_seconds()
