@@ -102,7 +102,7 @@ const MAY_IMPORT: &[(&str, &[(&str, &str)])] = &[
             ("label_value", "error regexp"),
             ("timeline", ""),
             ("template", "error duration byte_size string_literal regexp labels"),
-            ("vectorized", "error leaf"),
+            ("vectorized", "error leaf footprint"),
             ("own_series", ""),
             ("test_store", "limits leaf"),
             ("versions", "error leaf own_series test_store"),

@@ -227,7 +227,7 @@ impl LeafReply {
             Self::Exemplars(series) => series.iter().map(promql::ExemplarSeries::bytes).sum(),
             Self::Cardinality(counts) => counts.bytes(),
             Self::LogEntries(reply) => reply.bytes(),
-            Self::LogSamples(ranges) => ranges.iter().flatten().map(logql::leaf::SeriesPartials::bytes).sum(),
+            Self::LogSamples(ranges) => ranges.iter().map(logql::leaf::RangePartials::bytes).sum(),
             Self::LogStreams(streams) => streams.iter().map(log_labels_bytes).sum(),
             Self::LogVolumes(volumes) => volumes.iter().map(|volume| log_labels_bytes(&volume.labels)).sum(),
             Self::SpanMetrics(reply) => reply.bytes(),

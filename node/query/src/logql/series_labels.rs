@@ -1,20 +1,13 @@
-//! The labels of a series in one allocation. A metric query can have 100,000 series before `topk` keeps ten.
+//! The labels of a series in one allocation.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::fmt;
 
-use oteld_env::cancellation_point;
-use serde::de::{DeserializeSeed, Error, MapAccess, Visitor};
-use serde::ser::SerializeMap;
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
-
 use super::view::Labels;
+use crate::vectorized::{TERMINATOR, compare_keys, key_fields};
 
-/// Terminates each name and value. It cannot occur in UTF-8.
-const TERMINATOR: u8 = 0xff;
-
-/// An immutable label set that is ordered and serialized like [`Labels`]. It must be built in order of names.
+/// An immutable label set that is ordered like [`Labels`]. It must be built in order of names, and has the form of a group key.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct SeriesLabels(Vec<u8>);
 
@@ -23,6 +16,14 @@ impl SeriesLabels {
         self.0.reserve((text.len() + 1).max(32_usize.saturating_sub(self.0.len())));
         self.0.extend_from_slice(text.as_bytes());
         self.0.push(TERMINATOR);
+    }
+
+    /// Replaces the labels with those of a group key; `None` if it is malformed.
+    pub(super) fn set(&mut self, key: &[u8]) -> Option<()> {
+        let is_ascii = key.iter().fold(true, |is_ascii, byte| is_ascii & (byte.wrapping_add(1) <= 0x80));
+        self.0.clear();
+        self.0.extend_from_slice(key);
+        (is_ascii || key_fields(key).all(|field| field.is_some())).then_some(())
     }
 
     /// Yields the names and values.
@@ -79,66 +80,13 @@ impl fmt::Debug for SeriesLabels {
 
 impl Ord for SeriesLabels {
     fn cmp(&self, other: &Self) -> Ordering {
-        // The terminator wraps to zero, so that a string sorts before its extensions.
-        match self.0.iter().zip(&other.0).find(|(a, b)| a != b) {
-            Some((a, b)) => a.wrapping_add(1).cmp(&b.wrapping_add(1)),
-            None => self.0.len().cmp(&other.0.len()),
-        }
+        compare_keys(&self.0, &other.0)
     }
 }
 
 impl PartialOrd for SeriesLabels {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
-    }
-}
-
-impl Serialize for SeriesLabels {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let texts = self.0.iter().filter(|byte| **byte == TERMINATOR).count();
-        let mut map = serializer.serialize_map(Some(texts / 2))?;
-        self.iter().try_for_each(|(name, value)| map.serialize_entry(name, value))?;
-        map.end()
-    }
-}
-
-impl<'de> Deserialize<'de> for SeriesLabels {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let mut labels = SeriesLabels::default();
-        deserializer.deserialize_map(Appender(&mut labels))?;
-        Ok(labels)
-    }
-}
-
-/// Appends a string, or the strings of a map.
-struct Appender<'a>(&'a mut SeriesLabels);
-
-impl<'de> DeserializeSeed<'de> for Appender<'_> {
-    type Value = ();
-
-    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<(), D::Error> {
-        deserializer.deserialize_str(self)
-    }
-}
-
-impl<'de> Visitor<'de> for Appender<'_> {
-    type Value = ();
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("labels")
-    }
-
-    fn visit_str<E: Error>(self, text: &str) -> Result<(), E> {
-        self.0.push(text);
-        Ok(())
-    }
-
-    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<(), A::Error> {
-        cancellation_point();
-        while map.next_key_seed(Appender(self.0))?.is_some() {
-            map.next_value_seed(Appender(self.0))?;
-        }
-        Ok(())
     }
 }
 
@@ -154,12 +102,12 @@ mod tests {
 
     proptest! {
         #[test]
-        fn order_and_serialization_are_those_of_a_map(a in labels(), b in labels()) {
+        fn order_is_that_of_a_map(a in labels(), b in labels()) {
             let compact = SeriesLabels::from_iter(&a);
-            let wire = rmp_serde::to_vec(&a).unwrap();
             prop_assert_eq!(compact.cmp(&b.iter().collect()), a.cmp(&b));
-            prop_assert_eq!(&rmp_serde::to_vec(&compact).unwrap(), &wire);
-            prop_assert_eq!(rmp_serde::from_slice::<SeriesLabels>(&wire).unwrap().to_labels(), a);
+            let mut copy = SeriesLabels::default();
+            prop_assert_eq!((copy.set(&compact.0), copy.to_labels()), (Some(()), a));
+            prop_assert_eq!(copy.set(&[0xc3, TERMINATOR]), None);
         }
     }
 }

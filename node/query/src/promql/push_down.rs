@@ -26,6 +26,8 @@ pub struct PushedDown {
     pub(crate) grouping: Grouping,
     /// The parameter of `topk` and `bottomk`; otherwise 0.
     pub(crate) k: usize,
+    /// The parameter of `count_values`.
+    pub(crate) value_label: Option<String>,
     pub(crate) batch: Batch,
     pub(crate) extension: Option<Extension>,
     pub(crate) positions: Positions,
@@ -80,6 +82,16 @@ impl PushedDown {
             _ => 0,
         };
 
+        // Invalid and reserved names are left to the front.
+        let value_label = match (op, param) {
+            (Aggregation::CountValues, Some(Node::String(name)))
+                if !name.is_empty() && !name.starts_with("__") =>
+            {
+                Some(name.clone())
+            }
+            _ => None,
+        };
+
         // Peel off the per-series operations from the outside in. Leaves apply them in the opposite order.
         let mut stages = Vec::new();
         let mut node = expr;
@@ -120,6 +132,7 @@ impl PushedDown {
             op,
             grouping,
             k,
+            value_label,
             batch,
             extension,
             positions,
@@ -136,7 +149,9 @@ impl PushedDown {
         {
             return Err(QueryError::bad("the query's step width or step count is out of range"));
         }
-        if matches!(self.op, Aggregation::CountValues | Aggregation::Limitk | Aggregation::LimitRatio) {
+        if matches!(self.op, Aggregation::Limitk | Aggregation::LimitRatio)
+            || (self.op == Aggregation::CountValues) != self.value_label.is_some()
+        {
             return Err(QueryError::not_supported(format!("{} on a storage node", self.op.name())));
         }
         Ok(())

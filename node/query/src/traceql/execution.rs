@@ -4,8 +4,8 @@ use oteld_store::scan::ScanBudget;
 
 use super::ast::{Aggregation, MetricsFunction, MetricsQuery, SeriesExpr};
 use super::compare::{CompareReply, CompareRequest};
-use super::metrics::{self, Intervals, MetricsReply, MetricsRequest};
-use super::series::{NAME_LABEL, Series, series};
+use super::metrics::{Intervals, MetricsReply, MetricsRequest};
+use super::series::{NAME_LABEL, Series, SeriesBuilder};
 use super::series_operators::{combine, filter, limit_exemplars};
 use crate::{Limits, QueryError};
 
@@ -47,7 +47,8 @@ enum State {
         aggregations: Vec<Aggregation>,
         expression: SeriesExpr,
         exemplars_max: usize,
-        replies: Vec<MetricsReply>,
+        /// The replies for each aggregation.
+        replies: Vec<Vec<MetricsReply>>,
     },
     Compare {
         request: Box<CompareRequest>,
@@ -78,7 +79,7 @@ impl MetricsExecution {
     /// Returns the next request; `None` if all replies have been received.
     pub fn request(&self) -> Option<MetricsRound> {
         match &self.state {
-            State::Series { aggregations, exemplars_max, replies, .. } => {
+            State::Series { aggregations, expression, exemplars_max, replies } => {
                 let Aggregation { of, function, field, by } = aggregations.get(replies.len())?.clone();
                 Some(MetricsRound::Series(Box::new(MetricsRequest {
                     query: of,
@@ -90,6 +91,7 @@ impl MetricsExecution {
                     by,
                     intervals: self.intervals,
                     with_exemplars: *exemplars_max > 0,
+                    is_intermediate: is_ranked(expression, aggregations, replies.len()),
                 })))
             }
             State::Compare { request, counts } => {
@@ -98,15 +100,14 @@ impl MetricsExecution {
         }
     }
 
-    /// Merges the replies to a [`MetricsRound::Series`], which must stay charged until the query ends.
+    /// Takes the replies to a [`MetricsRound::Series`], which must stay charged until the query ends.
     ///
     /// # Panics
     /// If the query made no such request.
     pub fn receive_series(&mut self, received: Vec<MetricsReply>) {
         let State::Series { replies, .. } = &mut self.state else { panic!("no series were requested") };
-        let merged = metrics::merge(received);
-        self.inspected_traces += merged.inspected_traces;
-        replies.push(merged);
+        self.inspected_traces += received.iter().map(|reply| reply.inspected_traces).sum::<u64>();
+        replies.push(received);
     }
 
     /// Same as [`Self::receive_series`], for a [`MetricsRound::Compare`].
@@ -132,7 +133,7 @@ impl MetricsExecution {
     pub fn finish(self, limits: &Limits, budget: &ScanBudget) -> Result<MetricsResult, QueryError> {
         let intervals = self.intervals;
         let has_spans = match &self.state {
-            State::Series { replies, .. } => replies.iter().any(|reply| !reply.series.is_empty()),
+            State::Series { replies, .. } => replies.iter().flatten().any(MetricsReply::has_spans),
             State::Compare { request, .. } => request.values.iter().any(|values| !values.is_empty()),
         };
         let series = match self.state {
@@ -151,9 +152,28 @@ impl MetricsExecution {
     }
 }
 
+/// If `expression` starts by ranking the series of one aggregation, returns its index and the parameters of the ranking.
+fn leading_ranking(expression: &SeriesExpr, aggregations: &[Aggregation]) -> Option<(usize, (usize, f64))> {
+    let SeriesExpr::Pipeline { of, stages } = expression else { return None };
+    let SeriesExpr::Aggregation(index) = **of else { return None };
+    Some((index, aggregations[index].ranking_by(stages.first()?)?))
+}
+
+/// Returns whether the aggregation with the given index has a [`leading_ranking`] anywhere in `expression`.
+fn is_ranked(expression: &SeriesExpr, aggregations: &[Aggregation], index: usize) -> bool {
+    let is_in = |operand| is_ranked(operand, aggregations, index);
+    match expression {
+        SeriesExpr::Aggregation(_) | SeriesExpr::Scalar(_) => false,
+        SeriesExpr::Arithmetic { left, right, .. } => is_in(left) || is_in(right),
+        SeriesExpr::Pipeline { of, .. } => {
+            leading_ranking(expression, aggregations).is_some_and(|(ranked, _)| ranked == index) || is_in(of)
+        }
+    }
+}
+
 struct Evaluator<'a> {
     aggregations: Vec<Aggregation>,
-    replies: Vec<MetricsReply>,
+    replies: Vec<Vec<MetricsReply>>,
     intervals: Intervals,
     limits: &'a Limits,
     budget: &'a ScanBudget,
@@ -162,10 +182,15 @@ struct Evaluator<'a> {
 impl Evaluator<'_> {
     fn evaluate(&self, expression: &SeriesExpr) -> Result<Vec<Series>, QueryError> {
         let Evaluator { intervals, limits, budget, .. } = *self;
+        let builder = |index: usize| SeriesBuilder {
+            query: &self.aggregations[index],
+            replies: &self.replies[index],
+            intervals,
+            limits,
+            budget,
+        };
         match expression {
-            SeriesExpr::Aggregation(index) => {
-                series(&self.aggregations[*index], &self.replies[*index], intervals, limits, budget)
-            }
+            SeriesExpr::Aggregation(index) => builder(*index).all(),
             SeriesExpr::Scalar(value) => {
                 let samples = (0..intervals.count).map(|index| (intervals.end_unix_nano(index), *value));
                 let constant =
@@ -177,7 +202,10 @@ impl Evaluator<'_> {
                 combine(*op, self.evaluate(left)?, self.evaluate(right)?, budget)
             }
             SeriesExpr::Pipeline { of, stages } => {
-                let mut all = self.evaluate(of)?;
+                let (mut all, stages) = match leading_ranking(expression, &self.aggregations) {
+                    Some((index, ranking)) => (builder(index).ranked(ranking)?, &stages[1..]),
+                    None => (self.evaluate(of)?, &stages[..]),
+                };
                 stages.iter().try_for_each(|stage| filter(&mut all, stage, budget))?;
                 Ok(all)
             }

@@ -3,7 +3,6 @@
 //! A span is counted in the interval in which it starts. Storage nodes compute counts, sums and histograms,
 //! from which the front node builds the requested series.
 
-use std::collections::BTreeMap;
 use std::ops::Range;
 
 use oteld_store::scan::{MemoryReservation, retain_by_mask};
@@ -16,18 +15,18 @@ use super::names::{ValueKind, kind_and_text};
 use super::projection::SpanProjection;
 use super::span_scan::{self, Spans};
 pub use super::summary::{Exemplar, Histogram, Summary};
-use crate::footprint::btree_bytes;
-use crate::vectorized::{BatchError, Distinct, Grid, Groups, Ids, TimeBuckets};
+use crate::vectorized::partials::{self, Cell, MergedGroup, Partials, PartialsWriter};
+use crate::vectorized::{BatchError, Distinct, Grid, Groups, Ids, TimeBuckets, key_fields};
 use crate::{LeafContext, QueryError, QueryErrorKind};
 
-/// The codes of value types in group keys.
+/// The codes of value types in group keys. They ascend like the types, so keys are ordered like [`Group`]s.
 const KIND_CODES: [(ValueKind, &str); 6] = [
-    (ValueKind::String, "s"),
-    (ValueKind::Int, "i"),
-    (ValueKind::Float, "f"),
-    (ValueKind::Bool, "b"),
-    (ValueKind::Duration, "d"),
-    (ValueKind::Keyword, "k"),
+    (ValueKind::String, "1"),
+    (ValueKind::Int, "2"),
+    (ValueKind::Float, "3"),
+    (ValueKind::Bool, "4"),
+    (ValueKind::Duration, "5"),
+    (ValueKind::Keyword, "6"),
 ];
 
 /// Consecutive time intervals of equal length. Each is `(start, end]`, as in Prometheus.
@@ -96,6 +95,8 @@ pub struct MetricsRequest {
     pub by: Vec<Field>,
     pub intervals: Intervals,
     pub with_exemplars: bool,
+    /// Whether the front ranks the series. The series limit then applies only to its result, and memory limits bound the groups.
+    pub is_intermediate: bool,
 }
 
 /// The grouping key of a series: one value per `by` field, or `None` if the spans lack that field.
@@ -104,8 +105,11 @@ pub type Group = Vec<Option<(ValueKind, String)>>;
 /// A storage node's partial aggregates for a TraceQL metrics query.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct MetricsReply {
-    /// The aggregates per group and interval index.
-    pub series: BTreeMap<Group, BTreeMap<u32, Summary>>,
+    /// The groups, with a cell for each interval that has spans.
+    groups: Partials,
+    /// The histogram and the exemplar of each cell, if the request asks for them.
+    histograms: Vec<Histogram>,
+    exemplars: Vec<Option<Exemplar>>,
     /// The number of traces evaluated as a whole; 0 if the query needs only spans.
     pub inspected_traces: u64,
     pub inspected_spans: u64,
@@ -131,9 +135,9 @@ pub(crate) fn leaf(context: &LeafContext<'_>, request: &MetricsRequest) -> Resul
         aggregator.add(spans, &filter, &buckets)
     })?;
     Ok(MetricsReply {
-        series: aggregator.finish()?,
         inspected_traces: inspected.traces,
         inspected_spans: inspected.spans,
+        ..aggregator.finish()?
     })
 }
 
@@ -187,7 +191,9 @@ impl Aggregator<'_> {
             }
             self.memory.add(grown)?;
         }
-        check_limit("series", self.groups.len(), self.context.limits.series_max)?;
+        if !self.request.is_intermediate {
+            check_limit("series", self.groups.len(), self.context.limits.series_max)?;
+        }
         Ok(check_limit("samples", self.grid.len(), self.context.limits.samples_max)?)
     }
 
@@ -221,44 +227,42 @@ impl Aggregator<'_> {
             Distinct::new(len, columns.iter().map(|column| &column.vector)),
             |row, key| {
                 for column in columns {
-                    let mut first = None;
+                    let mut has_value = false;
                     column.items(column.vector.get(row), |item| {
-                        if first.is_none() {
+                        if !std::mem::replace(&mut has_value, true) {
                             let (kind, text) = kind_and_text(item);
+                            key.push(KIND_CODES[kind as usize].1);
                             key.push(&text);
-                            first = Some(kind);
                         }
                     });
-                    match KIND_CODES.iter().find(|(kind, _)| Some(*kind) == first) {
-                        Some((_, code)) => key.push(code),
-                        None => (0..2).for_each(|_| key.push("")),
+                    if !has_value {
+                        (0..2).for_each(|_| key.push(""));
                     }
                 }
             },
         )?)
     }
 
-    /// Returns the series, which stay charged until the query ends.
-    fn finish(mut self) -> Result<BTreeMap<Group, BTreeMap<u32, Summary>>, QueryError> {
-        let mut series = BTreeMap::new();
-        self.grid.try_for_each(&self.groups, |group, cells| {
-            let key_bytes: usize =
-                self.groups.fields(group).map(|field| field.len() + size_of::<String>()).sum();
-            self.memory.add(key_bytes + btree_bytes::<u32, Summary>(cells.len()))?;
-            let typed = |(text, code): (&str, &str)| {
-                Some((KIND_CODES.iter().find(|kind| kind.1 == code)?.0, text.to_owned()))
-            };
-            let summaries = cells.iter().map(|cell| {
+    /// Returns the groups, which stay charged until the query ends.
+    fn finish(mut self) -> Result<MetricsReply, QueryError> {
+        let budget = self.context.budget;
+        self.memory.add(size_of_val(&self.histograms[..]))?;
+        let mut histograms = Vec::with_capacity(self.histograms.len());
+        let mut exemplars = Vec::with_capacity(self.exemplars.len());
+        let mut groups = PartialsWriter::default();
+        let mut intervals = Vec::new();
+        self.grid.try_for_each(&self.groups, budget, |group, cells| {
+            intervals.clear();
+            for cell in cells {
                 let (bucket, statistics) = self.grid.get(*cell);
-                let histogram = self.histograms.get_mut(*cell as usize).map(std::mem::take);
-                let exemplar = self.exemplars.get(*cell as usize).copied().flatten().map(Box::new);
-                (bucket - 1, Summary { exemplar, ..Summary::new(statistics, histogram.unwrap_or_default()) })
-            });
-            series.insert(self.groups.pairs(group).map(typed).collect(), summaries.collect());
-            Ok::<(), QueryError>(())
+                intervals.push((bucket - 1, *statistics));
+                histograms.extend(self.histograms.get_mut(*cell as usize).map(std::mem::take));
+                exemplars.extend(self.exemplars.get(*cell as usize));
+            }
+            groups.push(self.groups.key(group), &intervals, budget)
         })?;
         self.memory.keep();
-        Ok(series)
+        Ok(MetricsReply { groups: groups.finish(), histograms, exemplars, ..MetricsReply::default() })
     }
 }
 
@@ -284,32 +288,68 @@ pub(super) fn check_limit(what: &str, count: usize, max: usize) -> Result<(), Qu
 impl MetricsReply {
     /// Estimates the memory size in bytes.
     pub(crate) fn bytes(&self) -> usize {
-        let series = self.series.iter().map(|(group, intervals)| {
-            let text = group.iter().flatten().map(|(_, text)| text.len());
-            let buckets = intervals
-                .values()
-                .map(|one| one.buckets.bytes() + one.exemplar.as_deref().map_or(0, size_of_val));
-            let summaries = btree_bytes::<u32, Summary>(intervals.len());
-            size_of_val(&group[..]) + summaries + text.chain(buckets).sum::<usize>()
-        });
-        series.sum()
+        let histograms = self.histograms.iter().map(|histogram| size_of_val(histogram) + histogram.bytes());
+        self.groups.bytes() + size_of_val(&self.exemplars[..]) + histograms.sum::<usize>()
+    }
+
+    pub(super) fn has_spans(&self) -> bool {
+        !self.groups.is_empty()
     }
 }
 
-/// Merges the partial aggregates of all storage nodes.
-pub fn merge(replies: Vec<MetricsReply>) -> MetricsReply {
-    let mut merged = MetricsReply::default();
-    for reply in replies {
-        merged.inspected_traces += reply.inspected_traces;
-        merged.inspected_spans += reply.inspected_spans;
-        for (group, numbers) in reply.series {
-            let series = merged.series.entry(group).or_default();
-            for (interval, summary) in numbers {
-                series.entry(interval).or_default().merge(summary);
-            }
-        }
+/// The aggregates of one group from all storage nodes.
+pub struct GroupSummaries<'a> {
+    key: &'a [u8],
+    /// The intervals that have spans, in time order.
+    pub by_interval: &'a [(u32, Summary)],
+}
+
+impl GroupSummaries<'_> {
+    /// Decodes the values that identify the group.
+    ///
+    /// # Errors
+    /// Fails if the reply is malformed.
+    pub fn group(&self) -> Result<Group, QueryError> {
+        let fields = key_fields(self.key).collect::<Option<Vec<_>>>().ok_or_else(QueryError::wrong_reply)?;
+        let typed = |[code, text]: &[&str; 2]| {
+            Some((KIND_CODES.iter().find(|kind| kind.1 == *code)?.0, (*text).to_owned()))
+        };
+        Ok(fields.as_chunks().0.iter().map(typed).collect())
     }
-    merged
+}
+
+/// Merges the replies of all storage nodes, and visits one group after another in their order.
+///
+/// # Errors
+/// Fails if a reply is malformed, or if `visit` fails.
+pub fn merge(
+    replies: &[MetricsReply],
+    intervals: Intervals,
+    mut visit: impl FnMut(GroupSummaries<'_>) -> Result<(), QueryError>,
+) -> Result<(), QueryError> {
+    let summary = |cells: &[Cell]| {
+        let mut summary = Summary::new(&partials::total(cells), Histogram::default());
+        for Cell { reply, position, .. } in cells {
+            let MetricsReply { histograms, exemplars, .. } = &replies[*reply];
+            histograms
+                .get(*position)
+                .into_iter()
+                .for_each(|histogram| summary.buckets.merge(histogram.0.clone()));
+            let exemplar = exemplars.get(*position).copied().flatten();
+            summary.exemplar = if exemplar > summary.exemplar { exemplar } else { summary.exemplar };
+        }
+        (cells[0].index, summary)
+    };
+    let mut by_interval = Vec::new();
+    partials::merge(
+        replies.iter().map(|reply| &reply.groups),
+        intervals.count,
+        |MergedGroup { key, cells, .. }| {
+            by_interval.clear();
+            by_interval.extend(cells.chunk_by(|a, b| a.index == b.index).map(summary));
+            visit(GroupSummaries { key, by_interval: &by_interval })
+        },
+    )
 }
 
 #[cfg(test)]

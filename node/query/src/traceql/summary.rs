@@ -8,8 +8,8 @@ use crate::vectorized::Statistics;
 /// A count and a sum per bucket. 32 buckets per power of two bound the quantile error at about 2%.
 pub type Histogram = ExponentialHistogram<(u64, f64), 5>;
 
-/// Mergeable statistics of a set of values: count, sum, minimum, maximum and an optional histogram.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+/// Statistics of a set of values: count, sum, minimum, maximum and an optional histogram.
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct Summary {
     pub count: u64,
     pub sum: f64,
@@ -17,8 +17,7 @@ pub struct Summary {
     pub max: f64,
     pub buckets: Histogram,
     /// The greatest exemplar, if the request asked for exemplars.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub exemplar: Option<Box<Exemplar>>,
+    pub exemplar: Option<Exemplar>,
 }
 
 /// A span that contributed to a sample. Exemplars are ordered by their fields, so every replica selects the same one.
@@ -34,21 +33,6 @@ impl Summary {
     pub(super) fn new(statistics: &Statistics, buckets: Histogram) -> Self {
         let Statistics { count, min, max, .. } = *statistics;
         Summary { count, sum: statistics.sum(), min, max, buckets, exemplar: None }
-    }
-
-    pub(super) fn merge(&mut self, other: Summary) {
-        if self.count == 0 {
-            *self = other;
-            return;
-        }
-        self.min = self.min.min(other.min);
-        self.max = self.max.max(other.max);
-        self.count += other.count;
-        self.sum += other.sum;
-        self.buckets.merge(other.buckets.0);
-        if other.exemplar > self.exemplar {
-            self.exemplar = other.exemplar;
-        }
     }
 
     /// Estimates a quantile (0 to 1) from the histogram.
@@ -91,9 +75,9 @@ mod tests {
 
     #[test]
     fn quantiles_are_accurate_after_merging() {
-        let [mut all, other] =
-            [1, 2].map(|first| summary((first..=1000).step_by(2).map(|n| f64::from(n) / 100.0)));
-        all.merge(other);
+        let values = |first, step| (first..=1000).step_by(step).map(|n| f64::from(n) / 100.0);
+        let mut all = Summary { buckets: summary(values(1, 2)).buckets, ..summary(values(1, 1)) };
+        all.buckets.merge(summary(values(2, 2)).buckets.0);
         for (quantile, value) in [(0.0, 0.01), (0.5, 5.0), (0.9, 9.0), (0.99, 9.9), (1.0, 10.0)] {
             let found = all.quantile(quantile);
             assert!((found - value).abs() <= 0.022 * value, "{quantile}: {found}");

@@ -120,6 +120,20 @@ fn metrics_request(text: &str, intervals: Intervals) -> MetricsRequest {
     }
 }
 
+/// Returns the count and the sum of each group and interval.
+fn totals(store: &TestStore, request: &MetricsRequest) -> BTreeMap<(metrics::Group, u32), (u64, f64)> {
+    let replies: Vec<_> =
+        store.on_leaves(&ScanBudget::unlimited(), |context| metrics::leaf(context, request).unwrap());
+    let mut totals = BTreeMap::new();
+    let merged = metrics::merge(&replies, request.intervals, |merged| {
+        for (interval, summary) in merged.by_interval {
+            assert_eq!(totals.insert((merged.group()?, *interval), (summary.count, summary.sum)), None);
+        }
+        Ok(())
+    });
+    merged.map(|()| totals).unwrap()
+}
+
 fn for_each_selected(traces: &[Vec<SpanRow>], query: &Spanset, mut visit: impl FnMut(&Filter, Subject<'_>)) {
     let filter = Filter::new(query).unwrap();
     for facts in traces.iter().map(|spans| TraceFacts::of(spans)) {
@@ -203,14 +217,7 @@ async fn metrics_and_value_listings_equal_the_model() {
             let (count, sum) = sums.entry((group, interval)).or_default();
             (*count, *sum) = (*count + 1, *sum + value);
         });
-        let reply =
-            metrics::merge(store.on_leaves(&budget, |context| metrics::leaf(context, &request).unwrap()));
-        let found = reply.series.iter().flat_map(|(group, summaries)| {
-            summaries
-                .iter()
-                .map(|(interval, summary)| ((group.clone(), *interval), (summary.count, summary.sum)))
-        });
-        assert_eq!(found.collect::<BTreeMap<_, _>>(), sums, "{text}");
+        assert_eq!(totals(&store, &request), sums, "{text}");
         non_empty += usize::from(!sums.is_empty());
 
         // Unfiltered listings also include shadowed values.
@@ -284,8 +291,7 @@ async fn a_trace_in_two_shards_counts_once() {
     let time_unix_nano = START - SECOND..START + 200 * SECOND;
     let request =
         metrics_request("{} | count_over_time() by (rootName)", Intervals::one(time_unix_nano.clone()));
-    let reply = metrics::merge(store.on_leaves(&budget, |context| metrics::leaf(context, &request).unwrap()));
-    let count: u64 = reply.series.values().map(|summaries| summaries[&0].count).sum();
+    let count: u64 = totals(&store, &request).values().map(|(count, _)| count).sum();
     assert_eq!(count as usize, traces.iter().flatten().count());
 
     let query = parse("{} | count() > 0", 99).unwrap();
@@ -391,4 +397,47 @@ async fn a_frequent_value_among_unique_ones_is_counted_exactly() {
         Vec::from_iter(found),
         ["baseline z 61", "baseline_total nil 9000", "__too_many_values__ nil 0"]
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn ranking_while_merging_equals_ranking_the_series() {
+    let (_, store) = dataset(&Random::from_seed(5)).await;
+    let intervals = Intervals::aligned(START..START + 100 * SECOND, 7 * SECOND, 100).unwrap();
+    let budget = ScanBudget::unlimited();
+    let run_with = |text: &str, intervals, limits: &crate::Limits| {
+        let mut execution = MetricsExecution::new(parse_metrics(text, 9999).expect(text), intervals, 1000);
+        while let Some(MetricsRound::Series(request)) = execution.request() {
+            let leaf = |context: &crate::LeafContext<'_>| {
+                metrics::leaf(
+                    &crate::LeafContext {
+                        limits,
+                        tenant: context.tenant.clone(),
+                        shards: context.shards.clone(),
+                        ..*context
+                    },
+                    &request,
+                )
+            };
+            execution.receive_series(store.on_leaves::<_, Result<_, _>>(&budget, leaf)?);
+        }
+        execution.finish(limits, &budget).map(|result| result.series)
+    };
+    let limits = crate::Limits::default();
+    let run = |text: &str, limits| run_with(text, intervals, limits);
+    for function in
+        ["rate()", "count_over_time()", "avg_over_time(duration)", "quantile_over_time(duration, 0.9)"]
+    {
+        for stage in ["topk(1)", "topk(3)", "bottomk(2)", "topk(99) | bottomk(1)"] {
+            let series = format!("{{}} | {function} by (name, span.a)");
+            let expected = run(&format!("{series} >= 0 | {stage}"), &limits).unwrap();
+            assert!(!expected.is_empty());
+            assert_eq!(run(&format!("{series} | {stage}"), &limits).unwrap(), expected, "{series} | {stage}");
+        }
+    }
+
+    let limits = crate::Limits { series_max: 1, ..crate::Limits::default() };
+    let count =
+        |text| run_with(text, Intervals::one(START..START + 100 * SECOND), &limits).map(|all| all.len());
+    assert!(count("{} | rate() by (name, span.a)").is_err());
+    assert_eq!(count("{} | rate() by (name, span.a) | topk(1)").unwrap(), 1);
 }

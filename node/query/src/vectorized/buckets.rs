@@ -61,8 +61,24 @@ impl TimeBuckets {
     pub(crate) fn assign(&self, batch: &ColumnBatch<'_>) -> Result<Ids, FormatError> {
         Ok(match batch.time_bounds().map(|times| (self.of(*times.start()), self.of(*times.end()))) {
             Some((id, last)) if id == last => Ids::Constant { id, len: batch.len() },
-            _ => Ids::PerRow(batch.times()?.iter().map(|time| self.of(*time)).collect()),
+            _ => Ids::PerRow(self.of_each(batch.times()?)),
         })
+    }
+
+    /// The rows of a stream are in time order, and those of a trace close together, so a bucket is often the previous one.
+    fn of_each(&self, times: &[u64]) -> Vec<u32> {
+        let mut bucket = 0;
+        let mut start = 0;
+        let mut width = 0;
+        let of = |time: &u64| {
+            if time.wrapping_sub(start) >= width {
+                bucket = self.of(*time);
+                start = self.start(bucket);
+                width = self.boundaries.get(bucket as usize).unwrap_or(&u64::MAX) - start;
+            }
+            bucket
+        };
+        times.iter().map(of).collect()
     }
 }
 
@@ -79,8 +95,9 @@ mod tests {
             time: u64,
         ) {
             let buckets = TimeBuckets::new(boundaries.iter().copied().collect());
-            for time in boundaries.iter().flat_map(|at| [at.wrapping_sub(1), *at, at.wrapping_add(1), time]) {
-                prop_assert_eq!(buckets.of(time) as usize, boundaries.range(..=time).count());
+            let times = Vec::from_iter(boundaries.iter().flat_map(|at| [at.wrapping_sub(1), *at, at.wrapping_add(1), time]));
+            for (time, bucket) in times.iter().zip(buckets.of_each(&times)) {
+                prop_assert_eq!(bucket as usize, boundaries.range(..=time).count());
             }
         }
     }

@@ -1,18 +1,22 @@
 //! Operators on column batches that LogQL and TraceQL share (ADR 18).
 //!
 //! An aggregation maps each row to a group ([`Groups`]) and a time bucket ([`TimeBuckets`]), and updates the
-//! accumulator of that pair ([`Grid`]). Its memory depends on the size of the result, not on the row count.
+//! accumulator of that pair ([`Grid`]). Its memory depends on the size of the result, not on the row count. The
+//! front merges the [`partials`] of all storage nodes one group at a time.
 
 mod buckets;
 mod grid;
 mod groups;
+pub(crate) mod partials;
+mod ranking;
 
 use oteld_store::scan::{ColumnBatch, Flow, FormatError, ScanError, ScanRequest, TextVectorBuilder, Vector};
 
 use crate::{LeafContext, QueryError};
 pub(crate) use buckets::TimeBuckets;
 pub(crate) use grid::{Grid, Statistics};
-pub(crate) use groups::{Distinct, Groups};
+pub(crate) use groups::{Distinct, GroupKey, Groups, TERMINATOR, compare_keys, key_fields};
+pub(crate) use ranking::{RankedSample, Ranking};
 
 /// An error in processing a batch. Storage errors return through the scan, which adds the file name.
 #[derive(Debug)]

@@ -147,12 +147,18 @@ async fn duplicate_span_within_request_counts_once() {
         query: traceql::parse("{}", 10).unwrap(),
         of: None,
         with_exemplars: false,
+        is_intermediate: false,
         with_histogram: false,
         by: Vec::new(),
         intervals: Intervals::one(START - 1..END),
     };
     let [reply, _] = both.query(&request);
-    let counts: Vec<u64> = reply.series.values().flat_map(|of| of.values().map(|one| one.count)).collect();
+    let mut counts = Vec::new();
+    let merged = traceql::metrics::merge(&[reply], request.intervals, |group| {
+        counts.extend(group.by_interval.iter().map(|(_, summary)| summary.count));
+        Ok(())
+    });
+    merged.unwrap();
     assert_eq!(counts, [1]);
 }
 
@@ -259,7 +265,12 @@ async fn span_metrics_and_searches_match_the_reference() {
             let Some(traceql::MetricsRound::Series(request)) = round else { unreachable!() };
             let answers = both.query(&*request);
             let [columns, rows] = answers.map(|reply| {
-                let mut series = reply.series;
+                let mut series = BTreeMap::new();
+                let merged = traceql::metrics::merge(&[reply], intervals, |merged| {
+                    series.insert(merged.group()?, BTreeMap::from_iter(merged.by_interval.to_vec()));
+                    Ok(())
+                });
+                merged.unwrap();
                 // Floating-point sums depend on the order of addition.
                 for summary in series.values_mut().flat_map(BTreeMap::values_mut) {
                     summary.sum = 0.0;

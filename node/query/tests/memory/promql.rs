@@ -221,7 +221,9 @@ async fn remote_written_histograms_are_charged() {
 async fn count_values_over_a_day_of_gauges_reaches_the_limit() {
     let mut harness = Harness::new([gauges("m", (100, 1440))]).await;
     assert_ne!(run(&mut harness, r#"count_values("v", m)"#, 1440), Outcome::Success);
-    assert_eq!(run(&mut harness, r#"count_values("v", m{n=~"1.*"})"#, 1440), Outcome::FrontLimit);
+    assert_ne!(run(&mut harness, r#"count_values("v", m{n=~"1.*"})"#, 1440), Outcome::Success);
+    // Storage nodes cannot evaluate `sort`.
+    assert_eq!(run(&mut harness, r#"count_values("v", sort(m{n=~"1.*"}))"#, 1440), Outcome::FrontLimit);
     assert_eq!(run(&mut harness, r#"m{n=~"[1-4].*"}[1d]"#, 1), Outcome::Success);
 }
 

@@ -12,12 +12,13 @@ use oteld_env::cancellation_point;
 use oteld_store::model::RequestId;
 use oteld_store::scan::{MemoryReservation, ScanBudget};
 
+use self::aggregate::Aggregator;
 use super::ast::VectorOp;
-use super::leaf::{EntriesReply, SamplesReply, SeriesPartials, too_many_series};
+use super::leaf::{EntriesReply, RangePartials, SamplesReply, too_many_series};
 use super::request::{Direction, EntriesRequest, Node, SamplesRequest};
 use super::series_labels::SeriesLabels;
 use super::view::{Labels, log_labels_bytes};
-use crate::footprint::btree_bytes;
+use crate::footprint::{btree_bytes, reserve};
 use crate::{Limits, QueryError};
 
 /// The result of a LogQL query.
@@ -78,6 +79,9 @@ pub fn group_streams(entries: Vec<Entry>, categorized: bool) -> Vec<LogStream> {
 
 /// The (step index, value) pairs of a series, sorted by step and without duplicate steps.
 type Values = Vec<(u32, f64)>;
+
+/// Receives the labels and the values of one series after another, in the order of the labels.
+type SeriesVisitor<'a> = &'a mut dyn FnMut(&SeriesLabels, &[(u32, f64)]) -> Result<(), QueryError>;
 
 /// The value of an expression at all steps.
 enum Value {
@@ -149,7 +153,7 @@ pub(super) fn metric(
     limits: &Limits,
     budget: &ScanBudget,
 ) -> Result<QueryResult, QueryError> {
-    let mut ranges: Vec<Vec<Vec<SeriesPartials>>> = vec![Vec::new(); request.ranges.len()];
+    let mut ranges: Vec<Vec<RangePartials>> = vec![Vec::new(); request.ranges.len()];
     for samples in replies {
         if samples.len() != ranges.len() {
             return Err(QueryError::wrong_reply());
@@ -158,12 +162,8 @@ pub(super) fn metric(
             range.push(samples);
         }
     }
-    let merged = ranges.into_iter().zip(&request.ranges);
-    let merged =
-        merged.map(|(partials, range)| windows::merge(range, request.steps, partials, limits, budget));
     let steps = request.steps.count() as u32;
-    let memory = budget.reservation();
-    let mut evaluation = Evaluation { ranges: merged.collect::<Result<_, _>>()?, steps, limits, memory };
+    let mut evaluation = Evaluation { request, ranges, steps, limits, budget, memory: budget.reservation() };
     let value = evaluation.value(node)?;
     evaluation.memory.release(evaluation.memory.bytes());
     budget.reserve(value.bytes())?;
@@ -217,11 +217,12 @@ fn ordered(node: &Node, mut samples: Vec<(Labels, f64)>) -> Vec<(Labels, f64)> {
 }
 
 struct Evaluation<'a> {
-    /// The merged series of each range aggregation. Each element is consumed once, by its plan node. Until
-    /// then, the charge for the replies covers it.
-    ranges: Vec<BTreeMap<SeriesLabels, Values>>,
+    request: &'a SamplesRequest,
+    /// The replies for each range aggregation, which the caller has charged. Each element is consumed once, by its plan node.
+    ranges: Vec<Vec<RangePartials>>,
     steps: u32,
     limits: &'a Limits,
+    budget: &'a ScanBudget,
     /// Reservation for the live intermediate values.
     memory: MemoryReservation<'a>,
 }
@@ -241,18 +242,32 @@ impl Evaluation<'_> {
         Ok(match node {
             Node::Scalar(value) => Value::Scalar(*value),
             Node::Vector(value) => Value::Series(self.constant(*value)),
-            Node::Range(place) => Value::Series(std::mem::take(&mut self.ranges[*place])),
-            Node::Aggregate { op, parameter, grouping, of } => match self.value(of)? {
-                Value::Series(series) => {
-                    Value::Series(aggregate::aggregate(*op, *parameter, grouping, series, &mut self.memory)?)
-                }
-                Value::Scalar(_) => {
-                    return Err(QueryError::bad("an aggregation needs a vector, not a scalar"));
-                }
-            },
+            Node::Range(_) => {
+                let mut series = Vec::new();
+                let mut memory = self.budget.reservation();
+                self.for_each_series(node, &mut |labels, values| {
+                    reserve(&mut series, 1, &mut memory)?;
+                    memory.add(labels.bytes() + size_of::<Values>() + size_of_val(values))?;
+                    series.push((labels.clone(), values.to_vec()));
+                    Ok(())
+                })?;
+                Value::Series(series.into_iter().collect())
+            }
+            // The order applies to the final result.
+            Node::Aggregate { op: VectorOp::Sort | VectorOp::SortDesc, of, .. } => {
+                Value::Series(self.vector(of)?)
+            }
+            Node::Aggregate { op, parameter, grouping, of } => {
+                let mut aggregator = Aggregator::new(*op, *parameter, grouping, self.budget);
+                self.for_each_series(of, &mut |labels, values| aggregator.add(labels, values))?;
+                Value::Series(aggregator.finish()?)
+            }
             Node::Absent { range, labels } => {
-                let found = std::mem::take(&mut self.ranges[*range]);
-                let found: BTreeSet<u32> = found.into_values().flatten().map(|(step, _)| step).collect();
+                let mut found = BTreeSet::new();
+                self.for_each_series(&Node::Range(*range), &mut |_, values| {
+                    found.extend(values.iter().map(|(step, _)| *step));
+                    Ok(())
+                })?;
                 let absent = (0..self.steps).filter(|step| !found.contains(step));
                 let values: Values = absent.map(|step| (step, 1.0)).collect();
                 let series = (!values.is_empty()).then(|| (labels.iter().collect(), values));
@@ -272,6 +287,28 @@ impl Evaluation<'_> {
                 binary::binary(*op, *returns_bool, matching, left, right, &mut self.memory)?
             }
         })
+    }
+
+    /// Evaluates the input of an aggregation.
+    fn vector(&mut self, node: &Node) -> Result<BTreeMap<SeriesLabels, Values>, QueryError> {
+        match self.value(node)? {
+            Value::Series(series) => Ok(series),
+            Value::Scalar(_) => Err(QueryError::bad("an aggregation needs a vector, not a scalar")),
+        }
+    }
+
+    /// Same as [`Self::vector`], but holds only one series of a range aggregation at a time.
+    fn for_each_series(&mut self, node: &Node, visit: SeriesVisitor<'_>) -> Result<(), QueryError> {
+        if let Node::Range(index) = node {
+            let SamplesRequest { ranges, steps, .. } = self.request;
+            let replies = std::mem::take(&mut self.ranges[*index]);
+            return windows::merge(&ranges[*index], *steps, &replies, (self.limits, self.budget), visit);
+        }
+        for (labels, values) in self.vector(node)? {
+            visit(&labels, &values)?;
+            self.memory.release(labels.bytes() + size_of_val(&values[..]));
+        }
+        Ok(())
     }
 
     fn constant(&self, value: f64) -> BTreeMap<SeriesLabels, Values> {

@@ -1,90 +1,85 @@
 //! Merges the storage nodes' partial aggregates into the final values of range aggregations.
 
-use std::collections::BTreeMap;
-
 use oteld_env::cancellation_point;
 use oteld_store::scan::ScanBudget;
 
 use super::super::ast::{RangeAggregation, RangeOp};
-use super::super::leaf::{self, PackedValues, Partial, SeriesPartials};
+use super::super::leaf::{self, PackedValues, RangePartials};
 use super::super::request::Steps;
 use super::super::series_labels::SeriesLabels;
-use super::Values;
-use crate::labels::cancellable_cmp;
+use super::{SeriesVisitor, Values};
 use crate::math::{NonFinite, quantile};
 use crate::vectorized::Statistics;
+use crate::vectorized::partials::{self, Cell, MergedGroup};
 use crate::{Limits, QueryError};
 
-/// Merges the replies one series at a time. The result is smaller than the replies, which the caller has charged.
+/// Merges the replies, and visits the series in the order of their labels.
 pub(super) fn merge(
     range: &RangeAggregation,
     steps: Steps,
-    replies: Vec<Vec<SeriesPartials>>,
-    limits: &Limits,
-    budget: &ScanBudget,
-) -> Result<BTreeMap<SeriesLabels, Values>, QueryError> {
-    let mut all = Vec::with_capacity(replies.iter().map(Vec::len).sum());
-    replies.into_iter().for_each(|reply| all.extend(reply));
-    all.sort_by(|a, b| cancellable_cmp(&a.labels, &b.labels));
-
-    let mut merged = Vec::new();
+    replies: &[RangePartials],
+    (limits, budget): (&Limits, &ScanBudget),
+    visit: SeriesVisitor<'_>,
+) -> Result<(), QueryError> {
+    let mut labels = SeriesLabels::default();
+    let mut values = Values::new();
+    let mut packed = Vec::new();
     let mut samples = 0;
-    let mut partials = Vec::new();
-    for parts in all.chunk_by_mut(|a, b| a.labels == b.labels) {
-        partials.clear();
-        parts.iter_mut().for_each(|part| partials.extend(std::mem::take(&mut part.steps)));
-        let mut packed: Vec<_> = parts.iter_mut().flat_map(|part| std::mem::take(&mut part.packed)).collect();
-        // Sums are sorted so that their rounding does not depend on the order of the replies.
-        partials.sort_by(|a, b| a.0.cmp(&b.0).then(a.1.sum.total_cmp(&b.1.sum)));
+    let series = replies.iter().map(|reply| &reply.series);
+    partials::merge(series, steps.count() as u32, |MergedGroup { key, cells, origins }| {
+        packed.clear();
+        packed.extend(
+            origins.iter().filter_map(|(reply, series)| replies[*reply].packed.get(*series)).flatten(),
+        );
         packed.sort_by_key(|packed| (packed.steps.start, packed.steps.end));
         samples += packed.iter().map(|packed| packed.values.len() / size_of::<f64>()).sum::<usize>();
 
-        let mut values = Values::new();
-        for partials in partials.chunk_by(|a, b| a.0 == b.0) {
+        values.clear();
+        for cells in cells.chunk_by(|a, b| a.index == b.index) {
             cancellation_point();
-            let step = partials[0].0;
+            let step = cells[0].index;
             // The starts and the ends of the step ranges both ascend, so those that cover a step are
             // contiguous.
             let started = &packed[..packed.partition_point(|packed| packed.steps.start <= step)];
-            let window = Window {
-                partials,
-                packed: &started[started.partition_point(|packed| packed.steps.end <= step)..],
-            };
-            let mut memory = budget.reservation();
+            let packed = &started[started.partition_point(|packed| packed.steps.end <= step)..];
+            let window = Window { replies, cells, packed };
+            let mut memory = None;
             if range.op.needs_values() {
-                memory.add(window.sample_bytes())?;
+                memory.insert(budget.reservation()).add(window.sample_bytes())?;
+                samples += window.timed_lists().map(<[_]>::len).sum::<usize>();
             }
-            samples += 1 + window.partials().map(|partial| partial.values.len()).sum::<usize>();
             values.extend(window.value(range, steps.time_unix_nano(step)).map(|value| (step, value)));
+            samples += 1;
         }
 
-        merged.push((std::mem::take(&mut parts[0].labels), values));
         if samples > limits.samples_max {
             return Err(leaf::too_many_samples(limits.samples_max));
         }
-    }
-    Ok(merged.into_iter().filter(|(_, values)| !values.is_empty()).collect())
+        labels.set(key).ok_or_else(QueryError::wrong_reply)?;
+        if values.is_empty() { Ok(()) } else { visit(&labels, &values) }
+    })
 }
 
 /// The data of one series in one range window, from all storage nodes.
 struct Window<'a> {
-    partials: &'a [(u32, Partial)],
-    packed: &'a [PackedValues],
+    replies: &'a [RangePartials],
+    cells: &'a [Cell],
+    packed: &'a [&'a PackedValues],
 }
 
 impl Window<'_> {
-    fn partials(&self) -> impl Iterator<Item = &Partial> {
-        self.partials.iter().map(|(_, partial)| partial)
+    fn timed_lists(&self) -> impl Iterator<Item = &[(u64, f64)]> {
+        self.cells.iter().filter_map(|cell| Some(&self.replies[cell.reply].timed.get(cell.position)?[..]))
     }
 
     fn sample_bytes(&self) -> usize {
-        let timed = self.partials().map(|partial| size_of_val(&partial.values[..]));
+        let timed = self.timed_lists().map(size_of_val);
         timed.chain(self.packed.iter().map(|packed| packed.values.len())).sum()
     }
 
     /// Returns the samples that have a timestamp, sorted by time, then by value.
     fn timed(&self) -> Vec<(u64, f64)> {
-        let mut values: Vec<_> = self.partials().flat_map(|partial| &partial.values).copied().collect();
+        let mut values: Vec<_> = self.timed_lists().flatten().copied().collect();
         values.sort_unstable_by(|a, b| a.0.cmp(&b.0).then(a.1.total_cmp(&b.1)));
         values
     }
@@ -92,7 +87,7 @@ impl Window<'_> {
     /// Returns all samples in unspecified order.
     fn values(&self) -> Vec<f64> {
         let mut values = Vec::with_capacity(self.sample_bytes() / size_of::<f64>());
-        values.extend(self.partials().flat_map(|partial| &partial.values).map(|(_, value)| value));
+        values.extend(self.timed_lists().flatten().map(|(_, value)| value));
         for packed in self.packed {
             values.extend(packed.values.as_chunks().0.iter().map(|bytes| f64::from_le_bytes(*bytes)));
         }
@@ -101,8 +96,9 @@ impl Window<'_> {
 
     /// Computes the value of the window ending at `end_unix_nano`. Returns `None` if there are too few samples.
     fn value(&self, range: &RangeAggregation, end_unix_nano: u64) -> Option<f64> {
-        let rows = self.partials().map(|partial| partial.rows).sum::<u64>() as f64;
-        let sum: f64 = self.partials().map(|partial| partial.sum).sum();
+        let total = partials::total(self.cells);
+        let rows = total.count as f64;
+        let sum = if total.has_values() { total.sum() } else { rows };
         let seconds = range.range_nanos as f64 / 1e9;
         Some(match range.op {
             RangeOp::RateCounter => {
@@ -115,8 +111,8 @@ impl Window<'_> {
             RangeOp::Rate | RangeOp::BytesRate => sum / seconds,
             RangeOp::Bytes | RangeOp::Sum => sum,
             RangeOp::Avg => sum / rows,
-            RangeOp::Min => self.partials().map(|partial| partial.min).reduce(f64::min)?,
-            RangeOp::Max => self.partials().map(|partial| partial.max).reduce(f64::max)?,
+            RangeOp::Min => total.min,
+            RangeOp::Max => total.max,
             RangeOp::StdVar => variance(&self.values()),
             RangeOp::StdDev => variance(&self.values()).sqrt(),
             RangeOp::Quantile => {

@@ -16,15 +16,15 @@ use crate::{LeafContext, Limits, QueryError, QueryErrorKind};
 
 pub use entries::{EntriesReply, LeafEntry};
 pub use streams::StreamVolume;
-pub use windows::{PackedValues, Partial, SeriesPartials};
+pub use windows::{PackedValues, RangePartials};
 
 pub(crate) use entries::entries;
 pub(crate) use lines::scan_lines;
 pub(crate) use streams::{streams, volumes};
 pub(super) use windows::too_many_samples;
 
-/// Partial aggregates: one list per range aggregation in the request, sorted by labels.
-pub type SamplesReply = Vec<Vec<SeriesPartials>>;
+/// Partial aggregates: one element per range aggregation in the request.
+pub type SamplesReply = Vec<RangePartials>;
 
 /// Computes the partial aggregates of each range aggregation.
 pub(crate) fn samples(

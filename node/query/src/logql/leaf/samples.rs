@@ -15,17 +15,17 @@ use super::super::pipeline::{
 use super::super::request::SamplesRequest;
 use super::super::selector::StreamSelector;
 use super::super::view::Labels;
-use super::windows::{SeriesPartials, Windows};
+use super::windows::{RangePartials, Windows};
 use super::{row_projection, too_many_series};
 use crate::text::scalar_text;
-use crate::vectorized::{self, BatchError, Distinct, Groups, Ids};
+use crate::vectorized::{self, BatchError, Distinct, GroupKey, Groups, Ids};
 use crate::{LeafContext, QueryError};
 
 pub(super) fn samples(
     context: &LeafContext<'_>,
     range: &RangeAggregation,
     request: &SamplesRequest,
-) -> Result<Vec<SeriesPartials>, QueryError> {
+) -> Result<RangePartials, QueryError> {
     let budget = context.budget;
     let profile = context.budget.profile();
     let selector = StreamSelector::new(&range.query.selector, budget)?;
@@ -116,8 +116,7 @@ impl<'a> Sampler<'a> {
         let labels = by.iter().map(|name| frame.label(name).cloned()).collect::<Result<Vec<_>, _>>()?;
         Ok(groups.assign(Distinct::new(frame.len(), &labels), |row, key| {
             for (name, label) in by.iter().zip(&labels) {
-                key.push(name);
-                key.push(&scalar_text(label.get(row)));
+                push_label(key, name, &scalar_text(label.get(row)));
             }
         })?)
     }
@@ -138,15 +137,22 @@ impl<'a> Sampler<'a> {
                 self.fatal_errors.check(error, view.labels())?;
             }
             let labels = reduced(&output.labels, self.range.grouping.as_ref());
-            ids.push(groups.id(|key| {
-                labels.iter().flat_map(|(name, value)| [name, value]).for_each(|text| key.push(text))
-            })?);
+            ids.push(groups.id(|key| labels.iter().for_each(|(name, value)| push_label(key, name, value)))?);
             samples.push(sample);
             *passes = true;
         }
         frame.retain(&mask);
         frame.samples = (self.unwrap.is_some() || self.counts_bytes).then_some(samples);
         Ok(Ids::PerRow(ids))
+    }
+}
+
+/// Adds a label to a key, which then has the form of [`SeriesLabels`](super::super::SeriesLabels).
+#[inline]
+fn push_label(key: &mut GroupKey, name: &str, value: &str) {
+    if !value.is_empty() {
+        key.push(name);
+        key.push(value);
     }
 }
 

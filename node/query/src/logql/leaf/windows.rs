@@ -8,38 +8,35 @@ use std::ops::Range;
 use bytes::Bytes;
 use oteld_env::cancellation_point;
 use oteld_store::scan::{ColumnBatch, MemoryReservation, ScanError};
-use serde::{Deserialize, Serialize, Serializer};
+use serde::{Deserialize, Serialize};
 
 use super::super::ast::{RangeAggregation, RangeOp};
 use super::super::request::SamplesRequest;
-use super::super::series_labels::SeriesLabels;
-use crate::labels::cancellable_cmp;
+use crate::footprint::{grow, reserve};
+use crate::vectorized::partials::{Partials, PartialsWriter};
 use crate::vectorized::{BatchError, Grid, Groups, Ids, Statistics, TimeBuckets};
 use crate::{LeafContext, QueryError, QueryErrorKind};
 
-/// The reply is charged in amounts of this many bytes, because threads contend for the budget.
-const CHARGE_BYTES: usize = 64 << 10;
-
-/// The partial aggregates of one series.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct SeriesPartials {
-    pub labels: SeriesLabels,
-    /// (step index, partial aggregate) pairs. Steps without rows are omitted.
-    pub steps: Vec<(u32, Partial)>,
-    /// The samples of a quantile or deviation in time order.
+/// The partial aggregates of one range aggregation.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct RangePartials {
+    /// The series, keyed by their labels, with a cell for each step whose window has rows. A row's sample is its unwrapped
+    /// label, or its line length in bytes for `bytes_*`.
+    pub(in super::super) series: Partials,
+    /// For each cell, the samples that the operation needs with their times in Unix nanoseconds. Empty if it needs none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub packed: Vec<PackedValues>,
+    pub(in super::super) timed: Vec<Vec<(u64, f64)>>,
+    /// For each series, the samples of a quantile or deviation in time order. Empty for other operations.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(in super::super) packed: Vec<Vec<PackedValues>>,
 }
 
-impl SeriesPartials {
+impl RangePartials {
     /// Estimates the memory size after deserialization.
     pub(crate) fn bytes(&self) -> usize {
-        let values = self.steps.iter().map(|(_, partial)| size_of_val(&partial.values[..]));
-        let packed = self.packed.iter().map(|packed| size_of_val(packed) + packed.values.len());
-        size_of::<Self>()
-            + self.labels.bytes()
-            + size_of_val(&self.steps[..])
-            + values.chain(packed).sum::<usize>()
+        let timed = self.timed.iter().map(|values| size_of_val(values) + size_of_val(&values[..]));
+        let packed = self.packed.iter().flatten().map(|packed| size_of_val(packed) + packed.values.len());
+        self.series.bytes() + size_of_val(&self.packed[..]) + timed.chain(packed).sum::<usize>()
     }
 }
 
@@ -49,26 +46,6 @@ pub struct PackedValues {
     pub steps: Range<u32>,
     /// Little-endian `f64` values.
     pub values: Bytes,
-}
-
-/// Partial aggregate of one range window: the row count and the sum, minimum and maximum of the samples. A
-/// row's sample is its unwrapped label, its line length in bytes for `bytes_*`, or otherwise 1.
-#[derive(Clone, Debug, PartialEq, Deserialize)]
-pub struct Partial {
-    pub rows: u64,
-    pub sum: f64,
-    pub min: f64,
-    pub max: f64,
-    /// The individual samples that the operation needs, as (Unix nanoseconds, value), unless they are packed.
-    pub values: Vec<(u64, f64)>,
-}
-
-impl Serialize for Partial {
-    /// Omits the field names. The derived deserializer accepts a sequence.
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        cancellation_point();
-        (self.rows, self.sum, self.min, self.max, &self.values).serialize(serializer)
-    }
 }
 
 pub(super) struct Windows<'a> {
@@ -89,14 +66,13 @@ pub(super) struct Windows<'a> {
     memory: MemoryReservation<'a>,
 }
 
-/// Appends an item, and charges the capacity, which grows by a quarter at a time.
+/// Appends an item, and charges the capacity.
 #[inline]
 fn push<T>(items: &mut Vec<T>, item: T, memory: &mut MemoryReservation<'_>) -> Result<(), ScanError> {
-    if items.len() == items.capacity() {
-        let additional = items.len() / 4 + items.len().clamp(1, 64);
-        memory.add(additional * size_of::<T>() + if items.is_empty() { size_of::<Vec<T>>() } else { 0 })?;
-        items.reserve_exact(additional);
+    if items.is_empty() {
+        memory.add(size_of::<Vec<T>>())?;
     }
+    reserve(items, 1, memory)?;
     items.push(item);
     Ok(())
 }
@@ -178,50 +154,60 @@ impl<'a> Windows<'a> {
         if count > max { Err(too_many_samples(max)) } else { Ok(()) }
     }
 
-    /// Returns the series sorted by labels. They stay charged until the query ends.
-    pub(super) fn finish(mut self, groups: &Groups<'_>) -> Result<Vec<SeriesPartials>, QueryError> {
+    /// Returns the series, which stay charged until the query ends.
+    pub(super) fn finish(mut self, groups: &Groups<'_>) -> Result<RangePartials, QueryError> {
         let budget = self.context.budget;
         let mut packed = std::mem::take(&mut self.packed);
         self.memory.add(packed.len() * size_of::<PackedValues>())?;
-        let mut all = Vec::with_capacity(groups.len());
+        let mut reply = RangePartials::default();
+        let mut series = PartialsWriter::default();
+        let mut windows = Vec::new();
         let mut samples = 0;
-        let mut uncharged = 0;
-        self.grid.try_for_each(groups, |group, cells| {
-            cancellation_point();
-            let labels = groups.pairs(group).filter(|(_, value)| !value.is_empty());
-            let labels: SeriesLabels = labels.collect();
-            let steps = self.partials(cells)?;
-            uncharged += size_of::<SeriesPartials>() + labels.bytes() + size_of_val(&steps[..]);
-            if uncharged > CHARGE_BYTES {
-                budget.reserve(std::mem::take(&mut uncharged))?;
+        self.grid.try_for_each(groups, budget, |group, cells| {
+            windows.clear();
+            self.slide(cells, |step, total, cells| {
+                windows.push((step, total));
+                if !self.timed.is_empty() {
+                    let values = self.timed_values(cells)?;
+                    samples += values.len();
+                    grow(&mut reply.timed, 1, budget)?;
+                    reply.timed.push(values);
+                }
+                Ok(())
+            })?;
+            series.push(groups.key(group), &windows, budget)?;
+            if self.packs_values {
+                let of_cell = |cell: &u32| {
+                    let values = std::mem::take(&mut packed[*cell as usize]).into_flattened().into();
+                    PackedValues { steps: self.steps_of(*cell).clone(), values }
+                };
+                grow(&mut reply.packed, 1, budget)?;
+                reply.packed.push(cells.iter().map(of_cell).collect());
             }
-            samples += steps.iter().map(|(_, partial)| 1 + partial.values.len()).sum::<usize>();
-            let packed = cells.iter().filter_map(|cell| {
-                let values = std::mem::take(packed.get_mut(*cell as usize)?).into_flattened().into();
-                Some(PackedValues { steps: self.steps_of(*cell).clone(), values })
-            });
-            all.push(SeriesPartials { labels, steps, packed: packed.collect() });
+            samples += windows.len();
             self.check_samples(samples)
         })?;
-        self.memory.add(uncharged)?;
         self.memory.keep();
-        // Only series that lack a label are out of order.
-        all.sort_by(|a, b| cancellable_cmp(&a.labels, &b.labels));
-        Ok(all)
+        Ok(RangePartials { series: series.finish(), ..reply })
     }
 
     fn steps_of(&self, cell: u32) -> &Range<u32> {
         &self.steps[self.grid.get(cell).0 as usize]
     }
 
-    /// Slides the window over the cells of one series, in linear time (the two-stack algorithm).
-    fn partials(&self, cells: &[u32]) -> Result<Vec<(u32, Partial)>, ScanError> {
+    /// Slides the window over the cells of one series, in linear time (the two-stack algorithm). Visits each step that has
+    /// rows, with their statistics and cells.
+    fn slide(
+        &self,
+        cells: &[u32],
+        mut visit: impl FnMut(u32, Statistics, &[u32]) -> Result<(), ScanError>,
+    ) -> Result<(), ScanError> {
+        cancellation_point();
         // The window consists of older cells, for which suffix aggregates are stacked, and newer cells.
         let mut older = Vec::new();
         let mut newer = Statistics::default();
         let mut window = 0..0;
         let mut step = 0;
-        let mut partials = Vec::with_capacity(cells.len());
         while let Some(oldest) = cells.get(window.start).map(|cell| self.steps_of(*cell)) {
             step = step.max(oldest.start);
             while let Some(cell) = cells.get(window.end).filter(|cell| self.steps_of(**cell).start <= step) {
@@ -230,38 +216,35 @@ impl<'a> Windows<'a> {
             }
             if step < oldest.end {
                 let total = older.last().map_or(newer, |older| newer.merge(older));
-                partials.push((step, self.partial(&total, &cells[window.clone()])?));
+                visit(step, total, &cells[window.clone()])?;
                 step += 1;
                 continue;
             }
             if older.is_empty() {
                 newer = Statistics::default();
-                for cell in cells[window.clone()].iter().rev() {
+                // The oldest cell leaves at once.
+                for cell in cells[window.clone()].iter().skip(1).rev() {
                     older.push(self.grid.get(*cell).1.merge(older.last().unwrap_or(&newer)));
                 }
+            } else {
+                older.pop();
             }
-            older.pop();
             window.start += 1;
         }
-        partials.shrink_to_fit();
-        Ok(partials)
+        Ok(())
     }
 
-    fn partial(&self, total: &Statistics, cells: &[u32]) -> Result<Partial, ScanError> {
+    /// Returns the samples of a window that the operation needs.
+    fn timed_values(&self, cells: &[u32]) -> Result<Vec<(u64, f64)>, ScanError> {
+        cancellation_point();
         let cells = match self.range.op {
-            _ if self.timed.is_empty() => &[],
             RangeOp::First => &cells[..1],
             RangeOp::Last => &cells[cells.len() - 1..],
             _ => cells,
         };
         let lists: Vec<&[(u64, f64)]> = cells.iter().map(|cell| &self.timed[*cell as usize][..]).collect();
-        if !lists.is_empty() {
-            self.context.budget.reserve(lists.iter().map(|list| size_of_val(*list)).sum())?;
-        }
-        let counts_rows =
-            self.range.unwrap.is_none() && !matches!(self.range.op, RangeOp::Bytes | RangeOp::BytesRate);
-        let sum = if counts_rows { total.count as f64 } else { total.sum() };
-        Ok(Partial { rows: total.count, sum, min: total.min, max: total.max, values: lists.concat() })
+        self.context.budget.reserve(lists.iter().map(|list| size_of_val(*list)).sum())?;
+        Ok(lists.concat())
     }
 }
 

@@ -33,7 +33,13 @@ impl Evaluator<'_> {
         when: &Timeline,
     ) -> Result<Vec<Column>, QueryError> {
         // A pushed-down aggregation yields either its final result or the member series to aggregate here.
+        self.has_computed_labels |= op == Aggregation::CountValues;
         let groups = match pushed {
+            Some(pushed) if op == Aggregation::Quantile => {
+                let params = param.map_or(Ok(Vec::new()), |param| self.scalar(param, when))?;
+                self.warn_of_quantiles(&params, param_at);
+                return Ok(drop_empty(pushed.quantiles(&params, &mut self.reservation)?));
+            }
             Some(pushed) => match pushed.result(&mut self.notes, &mut self.reservation)? {
                 Some(columns) => return Ok(drop_empty(columns)),
                 None => pushed.members(&mut self.reservation)?,
@@ -174,12 +180,8 @@ impl Evaluator<'_> {
             for column in group {
                 for step in 0..when.steps() {
                     cancellation_point();
-                    let value = match column.at(step) {
-                        Some(Sample::Float(value)) => format_float(value),
-                        Some(Sample::Histogram(histogram)) => histogram.to_string(),
-                        None => continue,
-                    };
-                    let slot = match by_value.entry(value) {
+                    let Some(value) = column.at(step) else { continue };
+                    let slot = match by_value.entry(value_label(&value)) {
                         Entry::Occupied(slot) => *slot.get(),
                         Entry::Vacant(slot) => {
                             let mut labels = labels.clone();
@@ -195,6 +197,14 @@ impl Evaluator<'_> {
         }
         counted.sort_unstable_by(|a, b| cancellable_cmp(&a.labels, &b.labels));
         Ok(counted)
+    }
+}
+
+/// Returns the label value under which `count_values` counts a sample.
+pub(super) fn value_label(sample: &Sample) -> String {
+    match sample {
+        Sample::Float(value) => format_float(*value),
+        Sample::Histogram(histogram) => histogram.to_string(),
     }
 }
 

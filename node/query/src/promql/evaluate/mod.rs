@@ -22,6 +22,7 @@ mod over_range;
 mod partial;
 mod per_series;
 mod relabel;
+mod samples;
 mod select;
 mod sort;
 pub(super) mod sum;

@@ -1,7 +1,8 @@
 //! Partial aggregates: the state of an aggregation to which series, and other partial aggregates, can be added.
-//! Memory use follows the number of groups and steps. Only `quantile` holds every series.
+//! Memory use follows the number of groups and steps. Only `quantile` holds every sample, in 8 bytes.
 
 use std::collections::BTreeMap;
+use std::iter::repeat;
 
 use foldhash::HashMap;
 use oteld_env::cancellation_point;
@@ -12,8 +13,9 @@ use super::super::ast::{Aggregation, Grouping};
 use super::super::labels::{LabelView, Labels, METADATA_LABELS, METRIC_NAME};
 use super::super::push_down::PushedDown;
 use super::super::{STALE, is_stale};
-use super::aggregate::{GROUP_BYTES, checked_sum, rank, select_k};
+use super::aggregate::{GROUP_BYTES, checked_sum, rank, select_k, value_label};
 use super::histogram_sum::{HistogramSum, Term};
+use super::samples::Samples;
 use super::{Annotations, Column, Finding, Findings, Position, Sample, Timeline, cell};
 use crate::labels::cancellable_cmp;
 use crate::{QueryError, QueryErrorKind};
@@ -32,7 +34,10 @@ pub(crate) struct Group {
     /// In a reply, the compensation of each sum in `histograms`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     compensations: Vec<f64>,
-    /// The candidates of `topk` and `bottomk`, or the unlabelled input of `quantile`.
+    /// The input of `quantile` at each step.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    samples: Vec<Samples>,
+    /// The candidates of `topk` and `bottomk`.
     members: Vec<Column>,
     /// The number of members after the last pruning, and the k-th value at each step that had k values then.
     #[serde(skip)]
@@ -48,6 +53,7 @@ impl Group {
             + (size_of_val(&self.cells[..])
                 + size_of_val(&self.histograms[..])
                 + size_of_val(&self.pruned.1[..]))
+            + self.samples.iter().map(Samples::bytes).sum::<usize>()
             + histograms.chain(self.members.iter().map(member_bytes)).sum::<usize>()
     }
 
@@ -81,6 +87,8 @@ pub(crate) struct Aggregator {
     grouping: Grouping,
     keeps_name: bool,
     k: usize,
+    /// The label by which `count_values`, which is run as `count`, groups in addition.
+    value_label: Option<String>,
     timeline: Timeline,
     at: Position,
     groups: Vec<Group>,
@@ -106,8 +114,16 @@ impl Aggregator {
             Grouping::By(names) => names.retain(|name| !METADATA_LABELS.contains(&name.as_str())),
             Grouping::Without(names) => names.extend(METADATA_LABELS.map(String::from)),
         }
+        match (&mut grouping, &pushed.value_label) {
+            (_, None) => {}
+            (Grouping::By(names), Some(label)) => {
+                names.extend((!names.contains(label)).then(|| label.clone()))
+            }
+            (Grouping::Without(names), Some(label)) => names.retain(|name| name != label),
+        }
         Aggregator {
-            op: pushed.op,
+            op: if pushed.value_label.is_some() { Aggregation::Count } else { pushed.op },
+            value_label: pushed.value_label.clone(),
             grouping,
             keeps_name,
             k: pushed.k,
@@ -160,16 +176,18 @@ impl Aggregator {
         if values.iter().all(|value| value.is_none() || (!counts && !sums && is_histogram(value))) {
             return Ok(());
         }
-        let index = self.find(labels).unwrap_or_else(|| {
-            let labels = self.grouping.key(&labels.materialize());
-            self.insert(Group {
-                labels,
-                cells: vec![f64::from_bits(STALE); width * steps],
-                ..Group::default()
-            })
-        });
+        if let Some(label) = self.value_label.clone() {
+            return self.count_values(labels, &label, values, budget);
+        }
+        let index = self.group_of(labels);
 
-        // Operators without a fixed-size state per step keep member series instead.
+        // Operators without a fixed-size state per step keep samples or member series instead.
+        if op == Aggregation::Quantile {
+            for (samples, value) in self.groups[index].samples.iter_mut().zip(values) {
+                self.bytes += if let Some(Sample::Float(value)) = value { samples.push(*value) } else { 0 };
+            }
+            return self.charge(budget);
+        }
         if width == 0 {
             self.add_member(index, labels, values);
             return self.charge(budget);
@@ -200,6 +218,47 @@ impl Aggregator {
         }
         notes.add_all(&findings, "", self.at);
         self.charge(budget)
+    }
+
+    /// Counts a series in the group of each of its values.
+    fn count_values(
+        &mut self,
+        labels: &impl LabelView,
+        label: &str,
+        values: &[Option<Sample>],
+        budget: &ScanBudget,
+    ) -> Result<(), QueryError> {
+        let mut labels = self.grouping.key(&labels.materialize());
+        let is_same = |a: &Option<Sample>, b: &Option<Sample>| matches!((a, b), (Some(Sample::Float(a)), Some(Sample::Float(b))) if a.to_bits() == b.to_bits());
+        let mut end = 0;
+        for run in values.chunk_by(is_same) {
+            cancellation_point();
+            end += run.len();
+            let Some(value) = &run[0] else { continue };
+            labels.set(label, &value_label(value));
+            let index = self.group_of(&labels);
+            cell::add_all(self.op, &mut self.groups[index].cells[end - run.len()..end], repeat(Some(1.0)));
+            self.charge(budget)?;
+        }
+        Ok(())
+    }
+
+    /// Returns the index of the group of a series, which it creates if necessary.
+    #[inline]
+    fn group_of(&mut self, labels: &impl LabelView) -> usize {
+        self.find(labels).unwrap_or_else(|| {
+            self.insert(Group {
+                labels: self.grouping.key(&labels.materialize()),
+                cells: vec![f64::from_bits(STALE); cell::width(self.op) * self.steps()],
+                samples: vec![Samples::default(); self.sampled_steps()],
+                ..Group::default()
+            })
+        })
+    }
+
+    /// Returns the length of [`Group::samples`].
+    fn sampled_steps(&self) -> usize {
+        if self.op == Aggregation::Quantile { self.steps() } else { 0 }
     }
 
     /// Returns the index of the group of a series, if the group exists. Leaves its key in `self.key`.
@@ -246,21 +305,16 @@ impl Aggregator {
             _ => None,
         });
         let group = &mut self.groups[index];
-        let mut member_labels = Labels::default();
-        if self.op == Aggregation::Quantile {
-            self.members += 1;
-        } else {
-            let may_rank = |(step, value): (usize, Option<f64>)| {
-                let kth = group.pruned.1.get(step).filter(|kth| !is_stale(**kth));
-                value.is_some_and(|value| kth.is_none_or(|kth| rank(self.op, value, *kth).is_le()))
-            };
-            if !floats.clone().enumerate().any(may_rank) {
-                return;
-            }
-            member_labels = labels.materialize();
-            if !self.keeps_name {
-                METADATA_LABELS.iter().for_each(|name| member_labels.set(name, ""));
-            }
+        let may_rank = |(step, value): (usize, Option<f64>)| {
+            let kth = group.pruned.1.get(step).filter(|kth| !is_stale(**kth));
+            value.is_some_and(|value| kth.is_none_or(|kth| rank(self.op, value, *kth).is_le()))
+        };
+        if !floats.clone().enumerate().any(may_rank) {
+            return;
+        }
+        let mut member_labels = labels.materialize();
+        if !self.keeps_name {
+            METADATA_LABELS.iter().for_each(|name| member_labels.set(name, ""));
         }
         let member = Column::floats(member_labels, floats.collect());
         self.bytes += member_bytes(&member);
@@ -317,6 +371,7 @@ impl Aggregator {
 
             // The group may come from another node, so validate its shape before indexing into it.
             let is_valid = more.cells.len() == width * steps
+                && more.samples.len() == self.sampled_steps()
                 && [0, steps].contains(&more.histograms.len())
                 && more
                     .members
@@ -330,9 +385,6 @@ impl Aggregator {
             more.pruned = Default::default();
             let sums = more.histograms.iter_mut().flatten().zip(std::mem::take(&mut more.compensations));
             sums.for_each(|(sum, compensation)| sum.compensation = compensation);
-            if op == Aggregation::Quantile {
-                self.members += more.members.len();
-            }
 
             // A new group is moved in, together with the charge that the caller made for it.
             let Some(index) = self.find(&more.labels) else {
@@ -349,6 +401,8 @@ impl Aggregator {
             // The growth replaces memory of `more`.
             let mut growth = more.members.iter().map(member_bytes).sum::<usize>();
             group.members.append(&mut more.members);
+            growth +=
+                group.samples.iter_mut().zip(more.samples).map(|(all, more)| all.append(more)).sum::<usize>();
             for (step, histograms) in more.histograms.into_iter().enumerate() {
                 growth += histograms
                     .map_or(0, |sum| group.add_histograms((step, steps), sum.as_term(), op, &mut findings));
@@ -386,6 +440,25 @@ impl Aggregator {
         notes.add_all(&findings, "", self.at);
         columns.sort_unstable_by(|a, b| cancellable_cmp(&a.labels, &b.labels));
         Ok(Some(columns))
+    }
+
+    /// Returns the result of `quantile`, sorted by labels, given its parameter at each step.
+    pub(super) fn quantiles(
+        &self,
+        parameters: &[f64],
+        memory: &mut MemoryReservation<'_>,
+    ) -> Result<Vec<Column>, QueryError> {
+        let mut columns = Vec::with_capacity(self.groups.len());
+        for Group { labels, samples, .. } in &self.groups {
+            let copy_bytes = samples.iter().map(Samples::bytes).max().unwrap_or(0);
+            memory.add(copy_bytes)?;
+            let values =
+                samples.iter().zip(parameters).map(|(samples, q)| samples.quantile(*q).map(Sample::Float));
+            columns.push(Column::of(labels.clone(), values, memory)?);
+            memory.release(copy_bytes);
+        }
+        columns.sort_unstable_by(|a, b| cancellable_cmp(&a.labels, &b.labels));
+        Ok(columns)
     }
 
     /// Returns a copy of the members of each group.

@@ -74,13 +74,14 @@ fn the_series_limit_applies_to_the_result_of_an_aggregation() {
         ("count by (pod) (topk(1, c_total))", "{pod=\"0\"} 1@50 1@60"),
         ("sum(c_total) / scalar(c_total{pod=\"7\"})", "{} 100@50 100@60"),
         ("max_over_time(count(c_total)[30s:10s])", "{} 100@50 100@60"),
+        ("quantile(0.5, c_total)", "{} 1050@50 1060@60"),
+        ("count_values(\"v\", c_total)", "{v=\"1050\"} 100@50\n{v=\"1060\"} 100@60"),
         ("count({service=\"a\"})", "{} 200@50 200@60"),
     ];
     for (query, expected) in cases {
         assert_eq!(run(&world, query), (expected.to_owned(), 1), "{query}");
     }
-    for query in ["c_total", "sum by (pod) (c_total)", "quantile(0.5, c_total)", "topk by (pod) (1, c_total)"]
-    {
+    for query in ["c_total", "sum by (pod) (c_total)", "limitk(1, c_total)", "topk by (pod) (1, c_total)"] {
         let error = world.execute(plan(&world, query, (50, 60, 10))).expect_err(query);
         assert_eq!(error.kind, QueryErrorKind::Limit, "{query}");
     }
@@ -155,6 +156,7 @@ const AGGREGATIONS: &[&str] = &[
     "topk G (1, X)",
     "bottomk G (2, X)",
     "quantile G (0.3, X)",
+    "count_values G (\"a\", X)",
     "sum G (X) / count G (X) or X",
     "max_over_time(count G (X)[1m:20s])",
 ];
