@@ -13,6 +13,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::{LeafContext, Limits, QueryError, QueryErrorKind};
 
+mod bodies;
 mod differential;
 mod imperfect;
 mod metric;

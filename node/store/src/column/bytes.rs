@@ -92,6 +92,13 @@ pub fn encode_plain(out: &mut Vec<u8>, effort: Effort, values: &[&[u8]]) {
     }
 }
 
+/// Appends a plain, uncompressed column of the strings that `text` concatenates.
+pub(crate) fn encode_concatenated(out: &mut Vec<u8>, text: &[u8], lengths: &[usize]) {
+    out.push(0);
+    integers::encode(out, Effort::Fast, lengths.iter().map(|len| *len as i64));
+    out.extend_from_slice(text);
+}
+
 fn put_strings(out: &mut Vec<u8>, effort: Effort, flags: u8, values: &[&[u8]]) {
     let len: usize = values.iter().map(|value| value.len()).sum();
     assert!(len as u64 <= BYTES_MAX, "column exceeds the maximum size of 1 GiB");
@@ -359,6 +366,13 @@ impl<'a> Texts<'a> {
     /// If `index` is out of range.
     pub(super) fn get(&self, index: usize) -> &[u8] {
         &self.bytes[self.ranges[index].clone()]
+    }
+
+    /// Same as [`Texts::get`], but returns all bytes from the start of the string, and its length.
+    #[inline]
+    pub(super) fn suffix(&self, index: usize) -> (&[u8], usize) {
+        let range = &self.ranges[index];
+        (&self.bytes[range.start..], range.end - range.start)
     }
 }
 

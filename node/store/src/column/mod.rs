@@ -9,11 +9,13 @@ mod error;
 pub(crate) mod compression;
 pub(crate) mod gather;
 mod heap;
+pub(crate) mod postings;
 mod reader;
 mod scalar;
 pub(crate) mod search;
 mod selection;
 mod templates;
+pub(crate) mod tokens;
 mod vector;
 
 pub mod bytes;

@@ -39,16 +39,15 @@ impl Column {
 /// Appends a table to `out`. The `write` callback adds its columns.
 pub fn write(out: &mut Vec<u8>, effort: Effort, write: impl FnOnce(&mut TableWriter<'_>)) {
     let start = out.len();
-    let mut table = TableWriter { out, effort, columns: [(0, 0); COLUMNS_MAX], count: 0 };
+    let mut table = TableWriter { out, effort, first: [(0, 0); INLINE_COLUMNS], count: 0, more: Vec::new() };
     write(&mut table);
-    let columns = table.columns;
-    let count = table.count;
+    let TableWriter { first, count, more, .. } = table;
 
     // Append the directory and rotate it to the front. A batch has thousands of small tables, and this
     // avoids an allocation for each.
     let end = out.len();
-    put_varint(out, count as u64);
-    for (id, len) in &columns[..count] {
+    put_varint(out, (count + more.len()) as u64);
+    for (id, len) in first[..count].iter().chain(&more) {
         put_varint(out, u64::from(*id));
         put_varint(out, *len as u64);
     }
@@ -56,23 +55,29 @@ pub fn write(out: &mut Vec<u8>, effort: Effort, write: impl FnOnce(&mut TableWri
     out[start..].rotate_right(directory_len);
 }
 
-/// Maximum number of columns that can be written to one table.
-const COLUMNS_MAX: usize = 32;
+/// Writing a table with up to this many columns does not allocate.
+const INLINE_COLUMNS: usize = 32;
 
 /// A table that is being written.
 #[derive(Debug)]
 pub struct TableWriter<'o> {
     out: &'o mut Vec<u8>,
     effort: Effort,
-    /// Id and byte length of each non-empty column. Only the first `count` entries are valid.
-    columns: [(u32, usize); COLUMNS_MAX],
+    /// Id and byte length of each non-empty column. The first `count` are in `first`, and any others in `more`.
+    first: [(u32, usize); INLINE_COLUMNS],
     count: usize,
+    more: Vec<(u32, usize)>,
 }
 
 impl TableWriter<'_> {
     /// Returns whether the table belongs to a batch, which omits the layouts that are too slow for ingestion.
     pub(crate) fn is_batch(&self) -> bool {
         self.effort == Effort::Fast
+    }
+
+    /// Returns the size of the output so far.
+    pub(crate) fn bytes_written(&self) -> usize {
+        self.out.len()
     }
 
     /// Adds a column whose data `write` appends.
@@ -93,14 +98,16 @@ impl TableWriter<'_> {
 
     fn note(&mut self, column: Column, start: usize) {
         debug_assert!(
-            self.columns[..self.count].iter().all(|(id, _)| *id != column.id),
+            self.first[..self.count].iter().chain(&self.more).all(|(id, _)| *id != column.id),
             "duplicate column {}",
             column.id
         );
         let len = self.out.len() - start;
-        if len > 0 {
-            self.columns[self.count] = (column.id, len);
+        if len > 0 && self.count < INLINE_COLUMNS {
+            self.first[self.count] = (column.id, len);
             self.count += 1;
+        } else if len > 0 {
+            self.more.push((column.id, len));
         }
     }
 }

@@ -3,13 +3,15 @@
 //!
 //! A variable is an alphanumeric run that contains a digit. The template is the string with each variable
 //! replaced by a zero byte. Layout: template count (varint), templates (byte column), template index of each
-//! string (integers), kind of each variable of each template (integers), numeric values (integers), other
+//! string (integers), kind of each variable of each template (integers), numeric values (see [`numbers`]), other
 //! values (byte column). Values are ordered by template, variable and string, so that similar values are
 //! adjacent.
 //!
 //! Substring search checks the templates first and decodes values only if they could match, so it rarely
 //! reconstructs a string.
 
+mod numbers;
+mod render;
 mod search;
 
 use std::ops::Range;
@@ -17,6 +19,7 @@ use std::ops::Range;
 use foldhash::{HashMap, HashMapExt};
 
 use super::bytes::{self, Texts};
+use super::tokens::for_each_variable;
 use super::{Effort, FormatError, Reader, Selection, integers, put_varint};
 
 /// Placeholder byte for a variable in a template.
@@ -33,8 +36,8 @@ const DIGITS_MAX: usize = 16;
 
 /// Initial limit on the number of templates in a column. The limit grows by one per `TEXTS_PER_TEMPLATE`
 /// strings; exceeding it aborts template encoding.
-const TEMPLATES_MIN: usize = 16;
-const TEXTS_PER_TEMPLATE: usize = 8;
+const TEMPLATES_MIN: usize = 96;
+const TEXTS_PER_TEMPLATE: usize = 4;
 
 /// Encoder state for the strings that share one template.
 #[derive(Default)]
@@ -73,6 +76,10 @@ pub(super) fn encode(texts: &[&[u8]], effort: Effort) -> Option<Vec<u8>> {
         of_texts.push(slot as i64);
     }
 
+    if groups.len() > texts.len() / 2 {
+        return None;
+    }
+
     // Order the templates by first use, so that the output is independent of hash map order.
     let mut templates = vec![&[][..]; groups.len()];
     slots.iter().for_each(|(template, slot)| templates[*slot] = template);
@@ -80,7 +87,7 @@ pub(super) fn encode(texts: &[&[u8]], effort: Effort) -> Option<Vec<u8>> {
     // Transpose each template's values into one column per variable. The values of a variable are similar,
     // and numeric ones can use the integer codec.
     let mut kinds = Vec::new();
-    let mut numbers = Vec::new();
+    let mut encoded_numbers = Vec::new();
     let mut others = Vec::new();
     for group in &groups {
         let variables = group.values.len() / group.texts;
@@ -90,7 +97,10 @@ pub(super) fn encode(texts: &[&[u8]], effort: Effort) -> Option<Vec<u8>> {
             kinds.push(i64::from(kind));
             match kind {
                 TEXT => others.extend(values()),
-                kind => numbers.extend(values().map(|value| number_of(kind, value))),
+                kind => {
+                    let values = Vec::from_iter(values().map(|value| number_of(kind, value)));
+                    numbers::encode(&mut encoded_numbers, effort, &values);
+                }
             }
         }
     }
@@ -98,43 +108,28 @@ pub(super) fn encode(texts: &[&[u8]], effort: Effort) -> Option<Vec<u8>> {
     let mut out = Vec::new();
     put_varint(&mut out, templates.len() as u64);
     bytes::encode_plain(&mut out, effort, &templates);
-    integers::encode(&mut out, Effort::Small, of_texts);
+    integers::encode(&mut out, if effort == Effort::Compressed { effort } else { Effort::Small }, of_texts);
     integers::encode(&mut out, Effort::Small, kinds);
-    integers::encode(&mut out, Effort::Small, numbers);
+    out.extend(encoded_numbers);
     bytes::encode_values(&mut out, effort, &others);
     Some(out)
 }
 
 /// Splits `text` into its template and variable values; `None` if it contains the placeholder byte [`HOLE`].
 fn split<'a>(text: &'a [u8], template: &mut Vec<u8>, values: &mut Vec<&'a [u8]>) -> Option<()> {
-    let mut at = 0;
-    // Each variable contains a digit, so the bytes between digits need no classification.
-    while let Some(offset) = text[at..].iter().position(|byte| byte.is_ascii_digit() || *byte == HOLE) {
-        let digit = at + offset;
-        if text[digit] == HOLE {
-            return None;
-        }
-        let is_in_run = |byte: &&u8| IS_ALPHANUMERIC[usize::from(**byte)];
-        let start = digit - text[at..digit].iter().rev().take_while(is_in_run).count();
-        template.extend_from_slice(&text[at..start]);
-        at = digit + text[digit..].iter().take_while(is_in_run).count();
-        template.push(HOLE);
-        values.push(&text[start..at]);
+    if memchr::memchr(HOLE, text).is_some() {
+        return None;
     }
-    template.extend_from_slice(&text[at..]);
+    let mut end = 0;
+    for_each_variable(text, |variable, _| {
+        template.extend_from_slice(&text[end..variable.start]);
+        template.push(HOLE);
+        end = variable.end;
+        values.push(&text[variable]);
+    });
+    template.extend_from_slice(&text[end..]);
     Some(())
 }
-
-/// A table, because branches on the character class of an id's bytes are unpredictable.
-static IS_ALPHANUMERIC: [bool; 256] = {
-    let mut table = [false; 256];
-    let mut byte = 0;
-    while byte < table.len() {
-        table[byte] = (byte as u8).is_ascii_alphanumeric();
-        byte += 1;
-    }
-    table
-};
 
 /// Splits `text` into alternating alphanumeric and non-alphanumeric runs.
 fn runs(text: &[u8]) -> impl Iterator<Item = &[u8]> {
@@ -172,16 +167,6 @@ fn number_of(kind: u8, value: &[u8]) -> i64 {
     value.iter().fold(0, |number: u64, next| number.wrapping_mul(base).wrapping_add(digit(next))) as i64
 }
 
-/// Formats a numeric variable exactly as in the original string and appends it to `out`.
-fn write(kind: u8, number: i64, out: &mut Vec<u8>) {
-    if kind == NUMBER {
-        out.extend_from_slice(itoa::Buffer::new().format(number as u64).as_bytes());
-        return;
-    }
-    let digit = |slot: u8| b"0123456789abcdef"[(number as u64 >> (4 * slot)) as usize & 15];
-    out.extend((0..kind - NUMBER).rev().map(digit));
-}
-
 /// The decoded templates of a column, and a reader over the rest of the column.
 pub(super) struct Templates<'a> {
     /// The template strings, with a `HOLE` byte in place of each variable.
@@ -200,6 +185,7 @@ pub(super) struct TemplateColumn<'a> {
 }
 
 struct Template {
+    /// The template, followed by [`render::PADDING`] bytes.
     text: Vec<u8>,
     variables: Vec<Variable>,
     /// Number of strings that use this template.
@@ -231,7 +217,11 @@ struct Values<'a> {
 impl<'a> Templates<'a> {
     pub(super) fn read(mut reader: Reader<'a>) -> Result<Self, FormatError> {
         let count = reader.count()?;
-        let texts = bytes::decode_plain(&mut reader, &Selection::all(count), |text| Ok(text.to_vec()))?;
+        let texts = bytes::decode_plain(&mut reader, &Selection::all(count), |text| {
+            let mut copy = Vec::with_capacity(text.len() + render::PADDING);
+            copy.extend_from_slice(text);
+            Ok(copy)
+        })?;
         Ok(Templates { texts, rest: reader })
     }
 
@@ -253,7 +243,7 @@ impl<'a> Templates<'a> {
         let mut kinds = integers::decode_indices(&mut reader, &Selection::all(kinds), kinds_end)?.into_iter();
         let mut numbers = 0_usize;
         let mut others = 0_usize;
-        let templates = texts.into_iter().zip(counts).map(|(text, count)| {
+        let templates = texts.into_iter().zip(counts).map(|(mut text, count)| {
             let variable = |(offset, kind): (usize, usize)| {
                 let end = if kind == usize::from(TEXT) { &mut others } else { &mut numbers };
                 let start = *end;
@@ -261,6 +251,7 @@ impl<'a> Templates<'a> {
                 Variable { kind: kind as u8, start, offset }
             };
             let variables = memchr::memchr_iter(HOLE, &text).zip(&mut kinds).map(variable).collect();
+            text.extend([b' '; render::PADDING]);
             Template { text, variables, count: count as usize }
         });
         let templates = templates.collect();
@@ -271,19 +262,15 @@ impl<'a> Templates<'a> {
 }
 
 impl<'a> TemplateColumn<'a> {
-    /// Decodes the variable values. Numeric values outside `ranges` are skipped and set to 0.
-    fn values(&self, ranges: impl IntoIterator<Item = Range<usize>>) -> Result<Values<'a>, FormatError> {
+    /// Decodes the variable values. A numeric variable is skipped, and its values are 0, unless `is_needed` holds for the
+    /// index of its template and its own.
+    fn values(&self, is_needed: impl Fn(usize, usize) -> bool) -> Result<Values<'a>, FormatError> {
         let mut reader = self.values.clone();
         let (numbers, others) = self.counts;
-        let selection = Selection::of(numbers, ranges);
-        let mut numbers = integers::decode(&mut reader, &selection)?;
-        if !selection.is_all() {
-            let found = std::mem::replace(&mut numbers, vec![0; selection.count()]);
-            let mut found = &found[..];
-            for range in selection.ranges() {
-                let (now, later) = found.split_at(range.len());
-                numbers[range.clone()].copy_from_slice(now);
-                found = later;
+        let mut numbers = Vec::with_capacity(numbers);
+        for (index, template) in self.templates.iter().enumerate() {
+            for (position, _) in template.variables.iter().enumerate().filter(|(_, of)| of.kind != TEXT) {
+                numbers::decode(&mut reader, template.count, is_needed(index, position), &mut numbers)?;
             }
         }
         let others = Texts::read(&mut reader, others)?;
@@ -303,7 +290,15 @@ impl<'a> TemplateColumn<'a> {
         if selection.is_empty() {
             return Ok((out, lengths));
         }
-        let values = self.values(std::iter::once(0..self.counts.0))?;
+        let mut is_used = vec![false; self.templates.len()];
+        selection
+            .ranges()
+            .iter()
+            .cloned()
+            .flatten()
+            .for_each(|text| is_used[self.texts[text].0 as usize] = true);
+        let values = self.values(|template, _| is_used[template])?;
+        out.reserve(self.estimated_bytes(selection, &values).min(bytes_max));
         for text in selection.ranges().iter().cloned().flatten() {
             let start = out.len();
             self.write_text(text, &values, bytes_max, &mut out)?;
@@ -312,6 +307,19 @@ impl<'a> TemplateColumn<'a> {
         Ok((out, lengths))
     }
 
+    /// Estimates the total length of the selected strings, which must not be none.
+    fn estimated_bytes(&self, selection: &Selection, values: &Values<'_>) -> usize {
+        const NUMBER_BYTES: usize = 4;
+        let without_texts = |text: usize| {
+            let Template { text, variables, .. } = &self.templates[self.texts[text].0 as usize];
+            text.len() - render::PADDING + NUMBER_BYTES * variables.len()
+        };
+        let texts: usize = (0..self.counts.1).map(|index| values.others.suffix(index).1).sum();
+        let selected = selection.ranges().iter().cloned().flatten();
+        selected.map(without_texts).sum::<usize>() + texts.div_ceil(self.texts.len()) * selection.len()
+    }
+
+    #[inline]
     fn write_text(
         &self,
         text: usize,
@@ -323,18 +331,22 @@ impl<'a> TemplateColumn<'a> {
         let template = &self.templates[template as usize];
         let mut literal_start = 0;
         for Variable { kind, start, offset } in &template.variables {
-            out.extend_from_slice(&template.text[literal_start..*offset]);
+            render::text(&template.text[literal_start..], offset - literal_start, out);
             literal_start = offset + 1;
             match *kind {
                 _ if out.len() > bytes_max => return Err(self.values.invalid()),
-                TEXT => out.extend_from_slice(values.others.get(start + slot as usize)),
-                kind => write(kind, values.numbers[start + slot as usize], out),
+                TEXT => {
+                    let (source, len) = values.others.suffix(start + slot as usize);
+                    render::text(source, len, out);
+                }
+                kind => render::number(kind, values.numbers[start + slot as usize], out),
             }
         }
-        if out.len() > bytes_max && literal_start < template.text.len() {
+        let rest = &template.text[literal_start..];
+        if out.len() > bytes_max && rest.len() > render::PADDING {
             return Err(self.values.invalid());
         }
-        out.extend_from_slice(&template.text[literal_start..]);
+        render::text(rest, rest.len() - render::PADDING, out);
         Ok(())
     }
 }

@@ -161,6 +161,17 @@ impl Vector {
         })
     }
 
+    /// Returns whether a string of the dictionary contains `byte`.
+    pub fn any_text_contains(&self, byte: u8) -> bool {
+        self.dictionary.iter().any(|entries| match &**entries {
+            Entries::Ints(_) | Entries::Doubles(_) => false,
+            Entries::Texts(texts) => memchr::memchr(byte, texts.text.as_bytes()).is_some(),
+            Entries::Values(values) => values
+                .iter()
+                .any(|value| matches!(value, AnyValue::String(text) if text.as_bytes().contains(&byte))),
+        })
+    }
+
     /// Returns the value of a dictionary code; `None` for null.
     #[inline]
     pub fn decode(&self, code: u32) -> Option<Scalar<'_>> {

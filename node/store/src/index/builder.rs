@@ -7,6 +7,7 @@ use foldhash::HashSet;
 use super::bloom::{FilterShape, STRIPES};
 use super::dictionaries::{DictionariesBuilder, Listing};
 use super::ngrams::{self, NgramSet};
+use super::text::TextIndexBuilder;
 use super::{FILTER_KINDS, KeySummary, PageFilters, PageSummary, ZoneMap, trace_id_hash, value_hasher};
 use crate::attributes::Shapes;
 use crate::column::{RecentRows, Scalar, canonical};
@@ -60,6 +61,7 @@ pub(crate) struct IndexBuilder {
     /// The filter of each page, by kind.
     filters: [Vec<Vec<u8>>; FILTER_KINDS],
     pub dictionaries: DictionariesBuilder,
+    pub text: TextIndexBuilder,
     /// The keys of the current page.
     values: HashSet<u64>,
     ngrams: Option<[NgramSet; 2]>,
@@ -75,7 +77,11 @@ impl IndexBuilder {
             let [words, identifiers] = self.ngrams.get_or_insert_default();
             words.clear();
             identifiers.clear();
-            logs.bodies.iter().for_each(|body| ngrams::add(&body.text(), words, identifiers));
+            let texts = Vec::from_iter(logs.bodies.iter().map(|body| body.text()));
+            texts.iter().for_each(|text| ngrams::add_identifiers(text, identifiers));
+            self.text.add_page(&Vec::from_iter(texts.iter().map(|text| &**text)), page_bytes, words);
+        } else {
+            self.text.copy_page(logs.bodies.len(), None);
         }
         let len =
             |body: &Scalar<'_>| if let Scalar::Text(text) = body { Some(text.len() as u32) } else { None };

@@ -1,14 +1,15 @@
 //! Skip indexes of log and trace segments, which let a scan prune pages without reading them (ADR 18).
 //!
 //! Each page has a [`PageSummary`] with zone maps in the segment's directory, and up to three Bloom filters.
-//! Trace segments also have dictionaries that answer name and value listings. An index can report false
-//! positives but never false negatives.
+//! Log segments also have a [`text`] index, and trace segments dictionaries that answer name and value listings.
+//! An index can report false positives but never false negatives.
 
 pub(crate) mod bloom;
 mod builder;
 pub(crate) mod dictionaries;
-pub(crate) mod ngrams;
+mod ngrams;
 mod summary;
+pub(crate) mod text;
 
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
@@ -20,7 +21,7 @@ pub(crate) use summary::{KeySummary, PageSummary, ZoneMap, decode_summaries, enc
 pub(crate) enum FilterKind {
     /// Trace ids, and the string values of row and event attributes.
     Values,
-    /// N-grams of the words in log bodies.
+    /// N-grams of the words in log bodies that the text index does not cover.
     Words,
     /// N-grams of the numbers, ids and addresses in log bodies.
     Identifiers,

@@ -1,75 +1,66 @@
-//! The n-grams by which log bodies are indexed.
+//! The n-grams by which the Bloom filters index log bodies.
 //!
 //! Whether an n-gram is indexed depends only on its own bytes. Every n-gram of a substring is therefore an
 //! n-gram of the whole text, even if the substring starts or ends inside a token. ASCII case is ignored.
 //!
-//! - A *word* n-gram is four letters. Non-ASCII bytes count as letters.
+//! - A *word* n-gram is three or four letters, not all of them hexadecimal digits. Non-ASCII bytes count as letters. Only
+//!   the words that the [text index](super::text) does not cover have them.
 //! - An *identifier* n-gram is six letters, digits or `-._`, at least one of them a digit.
 
-use super::FilterKind;
+use crate::column::tokens::{BLOCK, bitmask, block_at};
 
-/// Texts are classified in blocks of this many bytes, one bit of a `u64` each.
-const BLOCK: usize = 64;
 /// Blocks overlap, so that every n-gram lies within one of them.
 const STEP: usize = 56;
 
 /// N-grams are reduced to fingerprints of this many bits, which a bitmap can deduplicate.
 const FINGERPRINT_BITS: u32 = 22;
 
-const LETTER: u8 = 0;
-const DIGIT: u8 = 1;
-const JOINER: u8 = 2;
+const IDENTIFIER_LEN: usize = 6;
 
-/// Calls `word` and `identifier` with the fingerprint of each n-gram of `text`.
+const IN_IDENTIFIER: u8 = 0;
+const DIGIT: u8 = 1;
+
+/// Calls `visit` with the fingerprint of each identifier n-gram of `text`.
 #[inline]
-fn for_each(text: &[u8], mut word: impl FnMut(u32), mut identifier: impl FnMut(u32)) {
+fn for_each_identifier(text: &[u8], mut visit: impl FnMut(u32)) {
     for start in (0..text.len()).step_by(STEP) {
-        let block = text[start..].first_chunk().copied().unwrap_or_else(|| {
-            let mut padded = [0; BLOCK];
-            padded[..text.len() - start].copy_from_slice(&text[start..]);
-            padded
-        });
-        let mut classes = [0; BLOCK];
-        for (class, byte) in classes.iter_mut().zip(block) {
+        let block: [u8; BLOCK] = block_at(text, start);
+        let classes = block.map(|byte| {
             let is_letter = ((byte | 0x20).wrapping_sub(b'a') < 26) | (byte >= 0x80);
             let is_joiner = (byte.wrapping_sub(b'-') < 2) | (byte == b'_');
-            *class = u8::from(is_letter) << LETTER
+            u8::from(is_letter | is_joiner | byte.is_ascii_digit()) << IN_IDENTIFIER
                 | u8::from(byte.is_ascii_digit()) << DIGIT
-                | u8::from(is_joiner) << JOINER;
+        });
+        let mut starts =
+            runs(bitmask(&classes, IN_IDENTIFIER)) & !runs(!bitmask(&classes, DIGIT)) & ((1 << STEP) - 1);
+        while starts != 0 {
+            let bytes =
+                block[starts.trailing_zeros() as usize..].first_chunk().expect("blocks overlap by 8 bytes");
+            visit(fingerprint(u64::from_le_bytes(*bytes), IDENTIFIER_LEN));
+            starts &= starts - 1;
         }
-        let letters = bitmask(&classes, LETTER);
-        let digits = bitmask(&classes, DIGIT);
-        let joiners = bitmask(&classes, JOINER);
-        emit(&block, runs(letters, 4), 4, &mut word);
-        emit(&block, runs(letters | digits | joiners, 6) & !runs(!digits, 6), 6, &mut identifier);
     }
 }
 
-/// Collects bit `class` of every byte.
+/// Returns the positions at which [`IDENTIFIER_LEN`] consecutive set bits start.
 #[inline]
-fn bitmask(classes: &[u8; BLOCK], class: u8) -> u64 {
-    classes.as_chunks::<8>().0.iter().rfold(0, |mask, bytes| {
-        let bits = u64::from_le_bytes(*bytes) >> class & 0x0101_0101_0101_0101;
-        mask << 8 | bits.wrapping_mul(0x0102_0408_1020_4080) >> 56
+fn runs(mask: u64) -> u64 {
+    (1..IDENTIFIER_LEN).fold(mask, |starts, shift| starts & mask >> shift)
+}
+
+/// Yields the fingerprints of the n-grams of `len` letters in a word.
+fn word_ngrams(word: &[u8], len: usize) -> impl Iterator<Item = u32> {
+    let ngrams = word.windows(len).filter(|ngram| !ngram.iter().all(u8::is_ascii_hexdigit));
+    ngrams.map(move |ngram| {
+        fingerprint(ngram.iter().rfold(0, |bytes, byte| bytes << 8 | u64::from(*byte)), len)
     })
 }
 
-/// Returns the positions at which `len` consecutive set bits start.
+/// Reduces the `len` low bytes of `bytes` to a fingerprint.
 #[inline]
-fn runs(mask: u64, len: u32) -> u64 {
-    (1..len).fold(mask, |starts, shift| starts & mask >> shift)
-}
-
-#[inline]
-fn emit(block: &[u8; BLOCK], starts: u64, len: u32, visit: &mut impl FnMut(u32)) {
-    let mut starts = starts & ((1 << STEP) - 1);
-    while starts != 0 {
-        let bytes =
-            block[starts.trailing_zeros() as usize..].first_chunk().expect("blocks overlap by 8 bytes");
-        let ngram = (u64::from_le_bytes(*bytes) | 0x2020_2020_2020) & ((1 << (8 * len)) - 1);
-        visit((ngram.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> (64 - FINGERPRINT_BITS)) as u32);
-        starts &= starts - 1;
-    }
+fn fingerprint(bytes: u64, len: usize) -> u32 {
+    let ngram = (bytes | 0x2020_2020_2020) & ((1 << (8 * len)) - 1);
+    (ngram.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> (64 - FINGERPRINT_BITS)) as u32
 }
 
 /// Expands a fingerprint to a Bloom filter key.
@@ -78,34 +69,39 @@ fn hash(fingerprint: u32) -> u64 {
     hash ^ hash >> 29
 }
 
-/// Returns the filter keys that every text containing `needle` has, words first.
-pub(crate) fn keys_of(needle: &str) -> Vec<(FilterKind, u64)> {
-    let mut words = Vec::new();
-    let mut identifiers = Vec::new();
-    for_each(
-        needle.as_bytes(),
-        |ngram| words.push((FilterKind::Words, hash(ngram))),
-        |ngram| identifiers.push((FilterKind::Identifiers, hash(ngram))),
-    );
-    words.extend(identifiers);
-    words
+/// Returns the keys that every text containing `needle` has in the identifier filter.
+pub(super) fn identifier_keys(needle: &str) -> Vec<u64> {
+    let mut keys = Vec::new();
+    for_each_identifier(needle.as_bytes(), |ngram| keys.push(hash(ngram)));
+    keys
 }
 
-/// Adds the n-grams of `text` to the two sets.
-pub(super) fn add(text: &str, words: &mut NgramSet, identifiers: &mut NgramSet) {
-    let mut add = |text: &str| {
-        for_each(text.as_bytes(), |ngram| words.insert_common(ngram), |ngram| identifiers.insert(ngram))
-    };
+/// Returns the keys that every word containing the letters `word` has in the word filter.
+pub(super) fn word_keys(word: &[u8]) -> Vec<u64> {
+    word_ngrams(word, word.len().clamp(3, 4)).map(hash).collect()
+}
+
+pub(super) fn add_word(word: &[u8], words: &mut NgramSet) {
+    word_ngrams(word, 3).chain(word_ngrams(word, 4)).for_each(|ngram| words.insert(ngram));
+}
+
+pub(super) fn add_identifiers(text: &str, identifiers: &mut NgramSet) {
+    let mut add = |text: &str| for_each_identifier(text.as_bytes(), |ngram| identifiers.insert(ngram));
     add(text);
-    // Case-insensitive patterns match the Kelvin sign as `k` and the long s as `s`.
-    if !text.is_ascii() && text.contains(['\u{212a}', '\u{17f}']) {
+    if has_folding_letter(text) {
         add(&text.replace('\u{212a}', "k").replace('\u{17f}', "s"));
     }
 }
 
+/// Returns whether `text` has the Kelvin sign or the long s, which case-insensitive patterns match as `k` and `s`.
+#[inline]
+pub(super) fn has_folding_letter(text: &str) -> bool {
+    !text.is_ascii() && text.contains(['\u{212a}', '\u{17f}'])
+}
+
 /// The distinct n-grams of one page.
 #[derive(Debug)]
-pub(super) struct NgramSet {
+pub(crate) struct NgramSet {
     bitmap: Vec<u64>,
     /// The members are the first `len` elements.
     members: Vec<u32>,
@@ -130,14 +126,6 @@ impl NgramSet {
         self.members[self.len] = fingerprint;
         self.len += usize::from(*word & bit == 0);
         *word |= bit;
-    }
-
-    /// Same as `insert`, but faster if most n-grams are already members.
-    #[inline]
-    fn insert_common(&mut self, fingerprint: u32) {
-        if self.bitmap[fingerprint as usize / 64] & 1 << (fingerprint % 64) == 0 {
-            self.insert(fingerprint);
-        }
     }
 
     pub(super) fn len(&self) -> usize {
@@ -165,11 +153,9 @@ mod tests {
     use super::*;
 
     fn has_all_keys(text: &str, needle: &str) -> bool {
-        let (mut words, mut identifiers) = Default::default();
-        add(text, &mut words, &mut identifiers);
-        keys_of(needle).into_iter().all(|(kind, key)| {
-            if kind == FilterKind::Words { &words } else { &identifiers }.hashes().any(|hash| hash == key)
-        })
+        let mut identifiers = NgramSet::default();
+        add_identifiers(text, &mut identifiers);
+        identifier_keys(needle).into_iter().all(|key| identifiers.hashes().any(|hash| hash == key))
     }
 
     proptest! {
@@ -186,8 +172,12 @@ mod tests {
 
     #[test]
     fn words_and_identifiers_have_keys() {
-        assert_eq!(["abc de", "error", "10.0.0.1", "12345"].map(|text| keys_of(text).len()), [0, 2, 3, 0]);
-        assert!(!has_all_keys("connection refused", "connection reset"));
-        assert!(has_all_keys("di\u{17f}\u{212a} full", "disk"));
+        assert_eq!(
+            ["of", "get", "error", "added"].map(|word| word_keys(word.as_bytes()).len()),
+            [0, 1, 2, 0]
+        );
+        assert_eq!(["error", "10.0.0.1", "12345"].map(|text| identifier_keys(text).len()), [0, 3, 0]);
+        assert!(!has_all_keys("10.0.0.1", "10.0.0.2"));
+        assert!(has_all_keys("di\u{17f}\u{212a}-17 full", "disk-17"));
     }
 }

@@ -1,24 +1,19 @@
-//! Log bodies in a page. A large segment page stores them in blocks that are page columns of their own, so a query
-//! reads and decompresses only the blocks that have selected rows.
+//! The log bodies of a page that are not stored as [fields](super::body_fields). A large segment page stores them in blocks
+//! that are page columns of their own, so a query reads and decompresses only the blocks that have selected rows.
 
 use std::ops::Range;
 
-use super::logs::{BODY, BODY_LENGTH};
-use crate::column::{
-    Column, FormatError, Reader, Scalar, Selection, Table, TableWriter, integers, put_varint, values,
-};
+use super::logs::BODY;
+use crate::column::{Column, FormatError, Reader, Scalar, Selection, Table, TableWriter, put_varint, values};
 
 /// The row count of each block (varints). The following ids are the blocks, each encoded like [`BODY`].
-const BLOCK_ROWS: Column = Column::first(300);
+pub(super) const BLOCK_ROWS: Column = Column::first(300);
 const BLOCKS_MAX: usize = 16;
 
 /// A block ends with the stream in which it reaches this many bytes, or at the latest at [`BLOCK_GROWTH_MAX`] times
 /// that. Smaller blocks compress worse.
 const BLOCK_BYTES_MIN: usize = 64 << 10;
 const BLOCK_GROWTH_MAX: usize = 4;
-
-/// Minimum encoded size of the average body, in bytes, for which [`BODY_LENGTH`] is worth its space.
-const BODY_BYTES_MIN: usize = 8;
 
 fn block_column(index: usize) -> Column {
     Column::first(BLOCK_ROWS.id() + 1 + index as u32)
@@ -48,41 +43,17 @@ fn blocks_of(bodies: &[Scalar<'_>], streams: &[u32]) -> Vec<Range<usize>> {
     blocks
 }
 
-/// Adds `bodies` to `table`, in a segment with their lengths. `streams` has the stream reference of each row.
+/// Adds `bodies` to the table of a segment page. `streams` has the stream reference of each.
 pub(super) fn encode(table: &mut TableWriter<'_>, bodies: &[Scalar<'_>], streams: &[u32]) {
-    if table.is_batch() {
-        return table.column(BODY, |out, effort| values::encode_mixed(out, effort, bodies));
-    }
-    let mut encoded_bytes = 0;
-    let mut put = |table: &mut TableWriter<'_>, column, bodies: &[Scalar<'_>]| {
-        table.column(column, |out, effort| {
-            let start = out.len();
-            values::encode_mixed(out, effort, bodies);
-            encoded_bytes += out.len() - start;
-        });
+    let put = |table: &mut TableWriter<'_>, column, bodies: &[Scalar<'_>]| {
+        table.column(column, |out, effort| values::encode_mixed(out, effort, bodies));
     };
     let blocks = blocks_of(bodies, streams);
     if blocks.len() < 2 {
-        put(table, BODY, bodies);
-    } else {
-        table
-            .column(BLOCK_ROWS, |out, _| blocks.iter().for_each(|block| put_varint(out, block.len() as u64)));
-        blocks
-            .into_iter()
-            .enumerate()
-            .for_each(|(index, block)| put(table, block_column(index), &bodies[block]));
+        return put(table, BODY, bodies);
     }
-    table.column(BODY_LENGTH, |out, effort| {
-        let len =
-            |body: &Scalar<'_>| if let Scalar::Text(text) = body { Some(text.len() as i64) } else { None };
-        if bodies.len() >= integers::BLOCK && encoded_bytes >= bodies.len() * BODY_BYTES_MIN {
-            integers::encode(
-                out,
-                effort,
-                bodies.iter().map(len).collect::<Option<Vec<_>>>().unwrap_or_default(),
-            );
-        }
-    });
+    table.column(BLOCK_ROWS, |out, _| blocks.iter().for_each(|block| put_varint(out, block.len() as u64)));
+    blocks.into_iter().enumerate().for_each(|(index, block)| put(table, block_column(index), &bodies[block]));
 }
 
 /// Returns the columns that hold the bodies of the selected rows, each with the selection within it.
@@ -90,6 +61,9 @@ pub(super) fn selected_blocks(
     table: &mut Table<'_>,
     selection: &Selection,
 ) -> Result<Vec<(Column, Selection)>, FormatError> {
+    if selection.is_empty() {
+        return Ok(Vec::new());
+    }
     let Some(reader) = table.reader(BLOCK_ROWS)? else { return Ok(vec![(BODY, selection.clone())]) };
     let blocks = read_blocks(reader, selection.count())?.into_iter().enumerate();
     let blocks = blocks.map(|(index, rows)| (block_column(index), selection.slice(rows)));
@@ -109,29 +83,6 @@ fn read_blocks(mut reader: Reader<'_>, rows: usize) -> Result<Vec<Range<usize>>,
     } else {
         Err(FormatError::Invalid { what: "body blocks" })
     }
-}
-
-/// Decodes the selected bodies. `decode` reads the values of one type code from a block.
-pub(super) fn decode<T: Clone + Default>(
-    table: &mut Table<'_>,
-    selection: &Selection,
-    mut decode: impl FnMut(&mut Reader<'_>, u8, &Selection) -> Result<Vec<T>, FormatError>,
-) -> Result<Vec<T>, FormatError> {
-    let mut block =
-        |reader: &mut Reader<'_>, selection: &Selection| values::decode_mixed(reader, selection, &mut decode);
-    if !table.has(BLOCK_ROWS) {
-        return table.read(BODY, selection, block);
-    }
-    let mut bodies = Vec::with_capacity(selection.len());
-    for (column, selection) in selected_blocks(table, selection)? {
-        bodies.extend(table.read_required(column, &selection, &mut block)?);
-    }
-    Ok(bodies)
-}
-
-/// Hides the bodies, so that [`decode`] yields empty values.
-pub(super) fn exclude(table: &mut Table<'_>) {
-    table.exclude(&[BODY, BLOCK_ROWS]);
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use foldhash::HashMap;
 use super::record_chunk::{FieldType, Schema};
 use super::record_columns::{RecordColumns, Values};
 use super::spans::{self, SpanId};
-use super::{attribute_columns, body_blocks};
+use super::{attribute_columns, bodies, logs};
 use crate::attributes::{AttributeCells, Shapes};
 use crate::column::{
     Cell, Column, FormatError, Reader, Selection, Table, ValueHeap, bytes, integers, values,
@@ -72,6 +72,12 @@ impl ChunkTable {
                 FieldType::U64 | FieldType::OptionalU64 => {
                     ChunkColumn::Integers(table.read(column, selection, integers::decode_u64)?)
                 }
+                FieldType::ObservedTime => {
+                    let Some(ChunkColumn::Integers(times)) = columns.last() else {
+                        unreachable!("the schema has the times first")
+                    };
+                    ChunkColumn::Integers(logs::decode_observed_times(table, selection, times)?)
+                }
                 FieldType::ShortId => {
                     ChunkColumn::ShortIds(table.read(column, selection, bytes::decode_arrays)?)
                 }
@@ -88,7 +94,7 @@ impl ChunkTable {
                     })?)
                 }
                 FieldType::Body => {
-                    ChunkColumn::Bodies(body_blocks::decode(table, selection, |reader, code, selection| {
+                    ChunkColumn::Bodies(bodies::decode(table, selection, |reader, code, selection| {
                         Ok(heap
                             .decode(reader, code, selection)?
                             .into_iter()
@@ -228,6 +234,10 @@ fn gather_column<'a>(index: usize, field_type: FieldType, runs: &[Run<'a>], len:
         }
         FieldType::OptionalU64 => match concat!(Integers, |_, value| value) {
             Values::Integers(values) if values.iter().all(|value| *value == 0) => Values::Omitted,
+            values => values,
+        },
+        FieldType::ObservedTime => match concat!(Integers, |_, value| value) {
+            Values::Integers(values) => Values::ObservedTimes(values),
             values => values,
         },
         FieldType::ShortId => concat!(ShortIds, |_, id| id),

@@ -3,16 +3,16 @@
 use std::borrow::Cow;
 use std::cell::OnceCell;
 use std::ops::RangeInclusive;
+use std::rc::Rc;
 use std::sync::{Arc, LazyLock};
 
 use foldhash::HashMap;
 
 use super::attribute_columns::AttributeColumns;
 use super::record_classes::CLASSES;
-use super::{OpenPage, PageColumns, Projection, REFERENCE, body_blocks, logs, metrics, spans};
+use super::{OpenPage, PageColumns, Projection, REFERENCE, logs, metrics, spans};
 use crate::attributes::AttributeColumn;
 use crate::column::gather::{self, Positions, SparsePositions};
-use crate::column::search::{self, TextFilter};
 use crate::column::{Column, Effort, FormatError, Selection, Vector, retain_by_mask, values};
 use crate::model::{LogRow, RecordClassifier, RequestId, Rows, Signal, SpanRow, Stream};
 
@@ -70,7 +70,9 @@ pub struct StreamColumn<'a> {
 pub struct ColumnBatch<'a> {
     page: &'a OpenPage<'a>,
     attributes: &'a OnceCell<AttributeColumns>,
-    rows: Cow<'static, [u32]>,
+    pub(super) rows: Cow<'static, [u32]>,
+    /// One bit per row of the page whose body the text index has not decided; `None` for all.
+    pub(super) unverified: Option<Rc<[u64]>>,
     times: OnceCell<Vec<u64>>,
     streams: OnceCell<StreamColumn<'a>>,
 }
@@ -100,6 +102,7 @@ impl<'a> ColumnBatch<'a> {
             page,
             attributes: &OnceCell::new(),
             rows,
+            unverified: None,
             times: OnceCell::new(),
             streams: OnceCell::new(),
         })
@@ -182,6 +185,7 @@ impl<'a> ColumnBatch<'a> {
     pub fn subset(&self, mask: &[bool]) -> ColumnBatch<'a> {
         let mut subset = ColumnBatch {
             rows: self.rows.clone(),
+            unverified: self.unverified.clone(),
             times: OnceCell::new(),
             streams: self.streams.clone(),
             ..*self
@@ -190,7 +194,7 @@ impl<'a> ColumnBatch<'a> {
         subset
     }
 
-    fn positions(&self) -> Positions<'_> {
+    pub(super) fn positions(&self) -> Positions<'_> {
         Positions { count: self.page.rows.count(), rows: &self.rows }
     }
 
@@ -406,24 +410,6 @@ impl<'a> ColumnBatch<'a> {
         Ok(requests.map(|id| RequestId(u128::from_be_bytes(id))).zip(ordinals))
     }
 
-    /// Returns the bodies of log records.
-    pub fn bodies(&self) -> Result<Vector, FormatError> {
-        let mut bodies = Vector::default();
-        for (column, selection) in self.body_blocks()? {
-            let Some(mut reader) = self.page.column(column)? else { return Ok(Vector::nulls(self.len())) };
-            let rows: Vec<u32> = selection.ranges().iter().cloned().flatten().map(|row| row as u32).collect();
-            bodies.append(gather::mixed(&mut reader, Positions { count: selection.count(), rows: &rows })?);
-        }
-        Ok(bodies)
-    }
-
-    fn body_blocks(&self) -> Result<Vec<(Column, Selection)>, FormatError> {
-        if self.is_empty() {
-            return Ok(Vec::new());
-        }
-        self.page.table(|table| body_blocks::selected_blocks(table, &self.positions().selection()))
-    }
-
     /// Returns the length of each log body in bytes; `None` if the page does not record it.
     pub fn body_lengths(&self) -> Result<Option<Vec<i64>>, FormatError> {
         self.page
@@ -455,19 +441,6 @@ impl<'a> ColumnBatch<'a> {
             }
         });
         if runs.len() == bytes.len() { volumes.collect() } else { None }
-    }
-
-    /// Evaluates `filter` on the encoded log bodies; `None` if it meets a body that is not a string.
-    pub fn search_bodies(&self, filter: TextFilter<'_>) -> Result<Option<Vec<bool>>, FormatError> {
-        let mut mask = Vec::with_capacity(self.len());
-        for (column, selection) in self.body_blocks()? {
-            let Some(mut reader) = self.page.column(column)? else { return Ok(None) };
-            if !values::skip_codes_if_all_text(&mut reader, selection.count())? {
-                return Ok(None);
-            }
-            mask.extend(search::find(&mut reader, &selection, filter)?);
-        }
-        Ok(Some(mask))
     }
 
     fn attributes(&self) -> Result<&'a AttributeColumns, FormatError> {

@@ -18,7 +18,7 @@ const METRICS: [&str; 13] = [
     "histogram buckets",
     "histogram bounds",
 ];
-const LOGS: [&str; 17] = [
+const LOGS: [&str; 18] = [
     "stream",
     "request",
     "ordinal",
@@ -36,6 +36,7 @@ const LOGS: [&str; 17] = [
     "body length",
     "record class",
     "arrival time",
+    "observed time",
 ];
 const SPANS: [&str; 21] = [
     "stream",
@@ -66,7 +67,7 @@ pub(crate) fn column_name(signal: Signal, id: u32) -> String {
     if signal != Signal::Metrics && super::attribute_columns::is_split_column(id) {
         return "attributes".to_owned();
     }
-    if signal == Signal::Logs && super::body_blocks::is_block_column(id) {
+    if signal == Signal::Logs && super::bodies::is_body_column(id) {
         return "body".to_owned();
     }
     let names: &[&str] = match signal {

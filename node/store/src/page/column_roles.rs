@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{OpenPage, PageColumns, Projection, attribute_columns, attributes_of, body_blocks, logs, spans};
+use super::{OpenPage, PageColumns, Projection, attribute_columns, attributes_of, bodies, spans};
 use crate::column::{Column, Table};
 use crate::index::PageSummary;
 use crate::model::Signal;
@@ -37,7 +37,7 @@ impl ColumnRole {
 
     /// Returns the role of column `id` of a page.
     pub(crate) fn of(signal: Signal, summary: &PageSummary, id: u32) -> Self {
-        if signal == Signal::Logs && (id == logs::BODY.id() || body_blocks::is_block_column(id)) {
+        if signal == Signal::Logs && bodies::is_body_column(id) {
             ColumnRole::Body
         } else if attribute_columns::is_split_column(id) || attributes_of(signal).map(Column::id) == Some(id)
         {

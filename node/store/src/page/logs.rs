@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use super::record_chunk::{FieldType, Schema};
 use super::record_columns::{RecordColumns, Values};
-use super::{Projection, attribute_columns, body_blocks};
-use crate::column::{Column, FormatError, Selection, Table, bytes, integers, values};
+use super::{Projection, attribute_columns, bodies};
+use crate::column::{Column, FormatError, Selection, Table, TableWriter, bytes, integers, values, zigzag};
 use crate::entities::collect;
 use crate::model::{LogRecord, LogRow, RequestId, Stream};
 
@@ -29,11 +29,14 @@ pub(super) const BODY_LENGTH: Column = Column::first(15);
 /// Omitted if no record has an arrival time.
 pub(super) const ARRIVAL: Column = Column::first(17);
 
+/// Observed time minus time. It replaces [`OBSERVED_TIME`] in a segment page if it is smaller.
+const OBSERVED_DELAY: Column = Column::first(18);
+
 pub(super) const SCHEMA: Schema = &[
     (REQUEST, FieldType::LongId),
     (ORDINAL, FieldType::U32),
     (TIME, FieldType::U64),
-    (OBSERVED_TIME, FieldType::U64),
+    (OBSERVED_TIME, FieldType::ObservedTime),
     (SEVERITY_NUMBER, FieldType::U8),
     (SEVERITY_TEXT, FieldType::Text),
     (EVENT_NAME, FieldType::Text),
@@ -48,7 +51,7 @@ pub(super) const SCHEMA: Schema = &[
 
 pub(super) fn leave_out(table: &mut Table<'_>, parts: &Projection<'_>) {
     if !parts.body {
-        body_blocks::exclude(table);
+        bodies::exclude(table);
     }
     if !parts.fields {
         table.exclude(&[
@@ -71,7 +74,10 @@ pub(super) fn columns(rows: &[LogRow]) -> RecordColumns<'_> {
         (REQUEST, Values::LongIds(rows.iter().map(|row| row.request.0.to_be_bytes()).collect())),
         (ORDINAL, Values::integers(rows.iter().map(|row| row.ordinal))),
         (TIME, Values::integers(records().map(|record| record.time_unix_nano))),
-        (OBSERVED_TIME, Values::integers(records().map(|record| record.observed_time_unix_nano))),
+        (
+            OBSERVED_TIME,
+            Values::ObservedTimes(records().map(|record| record.observed_time_unix_nano).collect()),
+        ),
         (SEVERITY_NUMBER, Values::integers(records().map(|record| record.severity_number))),
         (SEVERITY_TEXT, Values::texts(records().map(|record| &record.severity_text))),
         (EVENT_NAME, Values::texts(records().map(|record| &record.event_name))),
@@ -86,6 +92,37 @@ pub(super) fn columns(rows: &[LogRow]) -> RecordColumns<'_> {
     RecordColumns { len: rows.len(), columns }
 }
 
+pub(super) fn encode_observed_times(table: &mut TableWriter<'_>, observed: &[u64], times: &[u64]) {
+    // The width of a block of integers follows from the differences between its values.
+    let bits = |values: &[u64]| -> u32 {
+        values
+            .windows(2)
+            .map(|pair| zigzag(pair[1].wrapping_sub(pair[0]) as i64).checked_ilog2().unwrap_or(0))
+            .sum()
+    };
+    // A record without a time is found by its observed time, which must then need no other column.
+    let delays = (!table.is_batch() && !times.contains(&0)).then(|| {
+        Vec::from_iter(observed.iter().zip(times).map(|(observed, time)| observed.wrapping_sub(*time)))
+    });
+    let (column, values) = match &delays {
+        Some(delays) if bits(delays) < bits(observed) => (OBSERVED_DELAY, &delays[..]),
+        _ => (OBSERVED_TIME, observed),
+    };
+    table.column(column, |out, effort| integers::encode_u64(out, effort, values.iter().copied()));
+}
+
+/// Decodes the selected observed times, given the `times` of the same rows.
+pub(super) fn decode_observed_times(
+    table: &mut Table<'_>,
+    selection: &Selection,
+    times: &[u64],
+) -> Result<Vec<u64>, FormatError> {
+    match table.find(OBSERVED_DELAY, selection, integers::decode_u64)? {
+        Some(delays) => Ok(times.iter().zip(delays).map(|(time, delay)| time.wrapping_add(delay)).collect()),
+        None => table.read(OBSERVED_TIME, selection, integers::decode_u64),
+    }
+}
+
 pub(super) fn decode(
     table: &mut Table<'_>,
     selection: &Selection,
@@ -95,12 +132,13 @@ pub(super) fn decode(
 ) -> Result<Vec<LogRow>, FormatError> {
     let mut requests = table.read(REQUEST, selection, bytes::decode_arrays)?.into_iter();
     let mut ordinals = table.read(ORDINAL, selection, integers::decode_as)?.into_iter();
-    let mut times = table.read(TIME, selection, integers::decode_u64)?.into_iter();
-    let mut observed = table.read(OBSERVED_TIME, selection, integers::decode_u64)?.into_iter();
+    let times = table.read(TIME, selection, integers::decode_u64)?;
+    let mut observed = decode_observed_times(table, selection, &times)?.into_iter();
+    let mut times = times.into_iter();
     let mut severities = table.read(SEVERITY_NUMBER, selection, integers::decode_as)?.into_iter();
     let mut severity_texts = table.read(SEVERITY_TEXT, selection, bytes::decode_strings)?.into_iter();
     let mut event_names = table.read(EVENT_NAME, selection, bytes::decode_strings)?.into_iter();
-    let mut bodies = body_blocks::decode(table, selection, values::decode)?.into_iter();
+    let mut bodies = bodies::decode(table, selection, values::decode)?.into_iter();
     let mut attributes = attribute_columns::decode(table, ATTRIBUTES, selection, parts)?.into_iter();
     let mut dropped = table.read(DROPPED_ATTRIBUTES, selection, integers::decode_as)?.into_iter();
     let mut flags = table.read(FLAGS, selection, integers::decode_as)?.into_iter();

@@ -3,7 +3,9 @@
 //! page.
 
 mod attribute_columns;
+mod bodies;
 mod body_blocks;
+mod body_fields;
 mod buckets;
 mod chunk_table;
 mod column_batch;
@@ -32,6 +34,8 @@ use crate::entities::collect;
 use crate::index::PageSummary;
 use crate::model::{Rows, Signal, Stream};
 pub(crate) use attribute_columns::split_attributes;
+pub(crate) use bodies::BodyMatches;
+pub use body_fields::{BodyFields, LineFormat, Skeleton};
 pub use column_batch::{ColumnBatch, Field, StreamColumn};
 pub(crate) use column_names::column_name;
 pub(crate) use column_roles::ColumnRole;

@@ -20,6 +20,8 @@ pub(super) enum FieldType {
     U64,
     /// Same as `U64`, but the column is omitted if all values are 0.
     OptionalU64,
+    /// Same as `U64`, but possibly stored relative to the previous column.
+    ObservedTime,
     /// 8 bytes.
     ShortId,
     /// 16 bytes.

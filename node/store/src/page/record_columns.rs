@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::spans::{self, SpanId};
-use super::{body_blocks, logs, put_ids, write_page};
+use super::{bodies, logs, put_ids, write_page};
 use crate::attributes::Shapes;
 use crate::column::{Column, Effort, Scalar, TableWriter, bytes, integers};
 use crate::index::{LogColumns, SpanColumns};
@@ -22,6 +22,7 @@ pub(super) enum Values<'a> {
     /// The column is not written.
     Omitted,
     Integers(Vec<u64>),
+    ObservedTimes(Vec<u64>),
     ShortIds(Vec<[u8; 8]>),
     LongIds(Vec<[u8; 16]>),
     SpanAndParentIds(Vec<[SpanId; 2]>),
@@ -73,6 +74,9 @@ impl RecordColumns<'_> {
                         integers::encode_u64(out, effort, values.iter().copied())
                     });
                 }
+                Values::ObservedTimes(observed) => {
+                    logs::encode_observed_times(table, observed, values!(self, logs::TIME, Integers));
+                }
                 Values::ShortIds(ids) => {
                     table.column(column, |out, effort| put_ids(out, effort, ids, |id| id))
                 }
@@ -83,7 +87,7 @@ impl RecordColumns<'_> {
                 Values::Texts(texts) => table.column(column, |out, effort| {
                     bytes::encode(out, effort, &texts.iter().map(|text| text.as_bytes()).collect::<Vec<_>>());
                 }),
-                Values::Bodies(bodies) => body_blocks::encode(table, bodies, references),
+                Values::Bodies(values) => bodies::encode(table, values, references),
                 Values::Attributes(shapes) => table.column(column, |out, effort| shapes.encode(out, effort)),
                 Values::Table(items) => table.table(column, items.len, |table| items.write(table, &[])),
             }

@@ -26,9 +26,11 @@ pub use crate::attributes::AttributeColumn;
 pub use crate::column::search::TextFilter;
 pub use crate::column::{FormatError, Scalar, TextVectorBuilder, Vector, retain_by_mask};
 pub use crate::index::dictionaries::Listing;
+pub use crate::index::text::BodyFilter;
 use crate::model::{AnyValue, Series, Shard, Signal, SpanRow, Stream, Tenant};
 pub use crate::page::{
-    ColumnBatch, Field, HistogramRef, HistogramRun, PointProjection, Projection, StreamColumn, ValueRef,
+    BodyFields, ColumnBatch, Field, HistogramRef, HistogramRun, LineFormat, PointProjection, Projection,
+    Skeleton, StreamColumn, ValueRef,
 };
 pub use crate::series::{LabelSource, SeriesLabel};
 pub use budget::{MemoryReservation, QueryMemory, ScanBudget};

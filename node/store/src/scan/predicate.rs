@@ -5,14 +5,15 @@ use std::fmt;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
+use crate::index::text::BodyFilter;
 use crate::model::Stream;
 
 type StreamTest<'a> = Box<dyn Fn(&Arc<Stream>) -> bool + 'a>;
 
 /// A necessary condition for a log record or span to affect a query.
 ///
-/// The scan skips pages in which no row can satisfy it. It does not filter rows: the query engine does that on
-/// each [`ColumnBatch`](super::ColumnBatch), by the rules of its language.
+/// The scan skips pages in which no row can satisfy it. The query engine filters the rows of each
+/// [`ColumnBatch`](super::ColumnBatch), by the rules of its language.
 pub enum Predicate<'a> {
     True,
     /// The row's resource and scope satisfy `matches`. `description` appears in plans.
@@ -29,8 +30,9 @@ pub enum Predicate<'a> {
     /// The span's duration in nanoseconds is in the range.
     Duration(RangeInclusive<f64>),
     TraceIds(BTreeSet<[u8; 16]>),
-    /// The [text](crate::model::value_text) of the log body contains the string, ignoring ASCII case.
-    BodyContains(String),
+    /// The log body passes the filter. Unless this is an operand of `Or`, the scan also deselects the rows that the text
+    /// index rules out, and [marks](super::ColumnBatch::unverified_bodies) those that it cannot decide.
+    Body(BodyFilter),
     /// The row is not in a segment that [`span_dictionary`](super::ScanMetadata::span_dictionary) has answered for.
     Unlisted(ListedSegments),
     And(Vec<Predicate<'a>>),
@@ -79,6 +81,15 @@ impl<'a> Predicate<'a> {
         if parts.len() > 1 { Predicate::And(parts) } else { parts.pop().unwrap_or(Predicate::True) }
     }
 
+    /// Returns the filters that every row's body must pass.
+    pub(super) fn body_filters(&self) -> Vec<BodyFilter> {
+        match self {
+            Predicate::Body(filter) => vec![filter.clone()],
+            Predicate::And(parts) => parts.iter().flat_map(Predicate::body_filters).collect(),
+            _ => Vec::new(),
+        }
+    }
+
     /// Returns the simplified disjunction of `parts`.
     pub fn any(parts: impl IntoIterator<Item = Self>) -> Self {
         let mut parts: Vec<_> = parts.into_iter().collect();
@@ -114,7 +125,7 @@ impl fmt::Display for Predicate<'_> {
             }
             Predicate::Duration(range) => write!(f, "duration in [{}, {}] ns", range.start(), range.end()),
             Predicate::TraceIds(_) => f.write_str("trace id in set"),
-            Predicate::BodyContains(text) => write!(f, "body contains {text:?}"),
+            Predicate::Body(filter) => filter.fmt(f),
             Predicate::Unlisted(_) => f.write_str("not covered by dictionaries"),
             Predicate::Or(parts) if parts.is_empty() => f.write_str("false"),
             Predicate::And(parts) => write!(f, "({})", joined(parts, " and ")),

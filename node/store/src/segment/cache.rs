@@ -1,4 +1,4 @@
-//! A size-bounded cache of segment metadata: page directories and series or stream dictionaries. With long
+//! A size-bounded cache of segment metadata: page directories, and series, stream and text dictionaries. With long
 //! retention, keeping the metadata of every segment would use too much memory.
 
 use std::collections::BTreeMap;
@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 
 use super::file::SegmentFile;
 use super::{Segment, interner};
+use crate::index::text::TextDictionary;
 use crate::model::Window;
 
 /// Size-bounded cache of the segment metadata of one store.
@@ -32,6 +33,7 @@ struct CacheState {
 #[derive(Clone, Debug)]
 struct Entry {
     metadata: CachedMetadata,
+    text: Option<Arc<TextDictionary>>,
     bytes: usize,
     window: Window,
     /// Value of the cache's insertion counter when this entry was last accessed.
@@ -84,10 +86,27 @@ impl SegmentCache {
         self.insert(key, segment.info().window, bytes, CachedMetadata::Segment(segment.clone()));
     }
 
+    pub(super) fn text_dictionary(&self, key: u64) -> Option<Arc<TextDictionary>> {
+        self.state.lock().segments.get(&key)?.text.clone()
+    }
+
+    /// Adds a text dictionary to the entry of its segment, if there is one.
+    pub(super) fn insert_text_dictionary(&self, key: u64, dictionary: &Arc<TextDictionary>) {
+        let mut held = self.state.lock();
+        let Some(entry) = held.segments.get_mut(&key).filter(|entry| entry.text.is_none()) else { return };
+        entry.text = Some(dictionary.clone());
+        entry.bytes += dictionary.memory_bytes();
+        held.bytes += dictionary.memory_bytes();
+        drop(held);
+        self.trim();
+    }
+
     fn insert(&self, key: u64, window: Window, bytes: usize, metadata: CachedMetadata) {
         let mut held = self.state.lock();
         held.insertions += 1;
-        let entry = Entry { metadata, bytes, window, accessed_at: held.insertions };
+        let text = held.segments.get(&key).and_then(|entry| entry.text.clone());
+        let bytes = bytes + text.as_deref().map_or(0, TextDictionary::memory_bytes);
+        let entry = Entry { metadata, text, bytes, window, accessed_at: held.insertions };
         held.bytes += bytes;
         let replaced = held.segments.insert(key, entry);
         held.bytes -= replaced.as_ref().map_or(0, |replaced| replaced.bytes);
@@ -162,6 +181,7 @@ mod tests {
             held.insertions += 1;
             let entry = Entry {
                 metadata: CachedMetadata::File(file.clone()),
+                text: None,
                 bytes: 1,
                 window: Window(id),
                 accessed_at: held.insertions,

@@ -121,7 +121,7 @@ impl Directory {
         });
         put_varint(&mut out, self.pages.len() as u64);
         table::write(&mut out, Effort::Smallest, |table| encode_pages(table, self.signal, &self.pages));
-        self.indexes.encode(&mut out);
+        self.indexes.encode(&mut out, self.signal);
         out
     }
 
@@ -135,7 +135,7 @@ impl Directory {
         let id_count = reader.varint()?;
         let (mut groups, entry_rows) = decode_groups(&mut reader)?;
         let mut pages = decode_pages(&mut reader, signal)?;
-        let indexes = IndexSections::decode(&mut reader, &pages)?;
+        let indexes = IndexSections::decode(&mut reader, signal, &pages)?;
         reader.finish()?;
         for (number, group) in groups.iter_mut().enumerate() {
             let of_group =

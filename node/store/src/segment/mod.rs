@@ -335,7 +335,7 @@ impl SegmentError {
         move |source| SegmentError::Io { doing, path: path.to_owned(), source }
     }
 
-    fn corrupt(path: &Path) -> impl FnOnce(FormatError) -> Self {
+    pub(crate) fn corrupt(path: &Path) -> impl FnOnce(FormatError) -> Self {
         move |source| SegmentError::Corrupt { path: path.to_owned(), source }
     }
 }

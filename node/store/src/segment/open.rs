@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use crate::index::text::TextDictionary;
 use crate::model::{RequestId, Rows, Shard, Signal, Tenant, Window};
 use crate::page::{OpenPage, PageColumns};
 use crate::segment::cache::SegmentCache;
@@ -415,6 +416,15 @@ impl OpenSegment {
     /// Returns whether the series or stream dictionary is cached.
     pub(crate) fn has_dictionary(&self) -> bool {
         self.context.cache.segment(self.cache_key).is_some()
+    }
+
+    /// Returns the dictionary of the text index if it is cached.
+    pub(super) fn cached_text_dictionary(&self) -> Option<Arc<TextDictionary>> {
+        self.context.cache.text_dictionary(self.cache_key)
+    }
+
+    pub(super) fn cache_text_dictionary(&self, dictionary: &Arc<TextDictionary>) {
+        self.context.cache.insert_text_dictionary(self.cache_key, dictionary);
     }
 
     /// Returns the object that holds the segment's rows; `None` if the segment is local.

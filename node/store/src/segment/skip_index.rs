@@ -1,8 +1,9 @@
-//! Locates and reads the Bloom filter stripes and dictionaries of a segment.
+//! Locates and reads the Bloom filter stripes, dictionaries and posting lists of a segment.
 
 use std::collections::BTreeMap;
 use std::collections::hash_map::Entry;
 use std::ops::Range;
+use std::sync::Arc;
 
 use foldhash::HashMap;
 use oteld_env::DiskFile;
@@ -14,12 +15,15 @@ use super::{PageInfo, SegmentError, SegmentFile};
 use crate::column::{FormatError, Reader, put_varint};
 use crate::index::bloom::{STRIPES, stripe_of};
 use crate::index::dictionaries::{self, Listing, StoredDictionaries};
+use crate::index::text::{PagePostings, TextDictionary, page_starts};
 use crate::index::{FILTER_KINDS, FilterKind, PageFilters};
+use crate::model::Signal;
 
 /// Maximum size of the stripes that one reader keeps in memory, in bytes.
 const CACHED_BYTES_MAX: usize = 2 << 20;
 
-/// The directory's description of the skip indexes: the stripes of each filter kind, then the dictionaries.
+/// The directory's description of the skip indexes: the stripes of each filter kind, the dictionaries, and the posting
+/// lists of a text index.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct IndexSections {
     /// For each filter kind, the offset of each page's partition in a stripe, followed by the stripe's length.
@@ -27,7 +31,9 @@ pub(super) struct IndexSections {
     offsets: [Vec<u64>; FILTER_KINDS],
     /// The checksums of the non-empty stripes.
     checksums: Vec<u64>,
+    /// The listings of a trace segment, the text dictionary of a log segment, or the series index.
     dictionaries: Section,
+    pub(super) postings_len: u64,
 }
 
 impl IndexSections {
@@ -39,7 +45,7 @@ impl IndexSections {
             }
             if offsets.last() == Some(&0) { Vec::new() } else { offsets }
         });
-        IndexSections { offsets, checksums, dictionaries }
+        IndexSections { offsets, checksums, dictionaries, postings_len: 0 }
     }
 
     /// Yields the stripe length of each of the first `kinds` filter kinds that the segment has.
@@ -53,6 +59,10 @@ impl IndexSections {
 
     /// Returns the stored size of all skip indexes in bytes.
     pub(super) fn len(&self) -> u64 {
+        self.postings_offset().saturating_add(self.postings_len)
+    }
+
+    fn postings_offset(&self) -> u64 {
         self.filters_len(FILTER_KINDS).saturating_add(self.dictionaries.len)
     }
 
@@ -60,7 +70,10 @@ impl IndexSections {
         self.offsets.iter().chain([&self.checksums]).map(|numbers| size_of_val(&**numbers)).sum()
     }
 
-    pub(super) fn encode(&self, out: &mut Vec<u8>) {
+    pub(super) fn encode(&self, out: &mut Vec<u8>, signal: Signal) {
+        if signal == Signal::Logs {
+            put_varint(out, self.postings_len);
+        }
         put_varint(out, self.dictionaries.len);
         let of_dictionaries = (self.dictionaries.len > 0).then_some(&self.dictionaries.checksum);
         out.extend(
@@ -68,13 +81,19 @@ impl IndexSections {
         );
     }
 
-    pub(super) fn decode(reader: &mut Reader<'_>, pages: &[PageInfo]) -> Result<Self, FormatError> {
+    pub(super) fn decode(
+        reader: &mut Reader<'_>,
+        signal: Signal,
+        pages: &[PageInfo],
+    ) -> Result<Self, FormatError> {
+        let postings_len = if signal == Signal::Logs { reader.varint()? } else { 0 };
         let len = reader.varint()?;
         let dictionaries = Section { len, checksum: if len > 0 { reader.u64()? } else { 0 } };
         let sections = IndexSections::new(pages, Vec::new(), dictionaries);
         let stripes = sections.stripe_lengths(FILTER_KINDS).count() * STRIPES;
         Ok(IndexSections {
             checksums: (0..stripes).map(|_| reader.u64()).collect::<Result<_, _>>()?,
+            postings_len,
             ..sections
         })
     }
@@ -113,6 +132,32 @@ impl SegmentFile {
         }
         let bytes = self.read_in_sequence(file, sections.filters_len(FILTER_KINDS), sections.dictionaries)?;
         StoredDictionaries::decode(&bytes).map_err(SegmentError::corrupt(self.path()))
+    }
+
+    /// Reads the text index of a log segment, and returns the postings of `pages`; none if it has no such index.
+    pub(super) fn read_postings(
+        &self,
+        file: &dyn DiskFile,
+        pages: impl Iterator<Item = usize>,
+    ) -> Result<BTreeMap<usize, PagePostings>, SegmentError> {
+        let sections = &self.directory.indexes;
+        if sections.postings_len == 0 {
+            return Ok(BTreeMap::new());
+        }
+        let corrupt = || SegmentError::corrupt(self.path());
+        let bytes = self.read_in_sequence(file, sections.filters_len(FILTER_KINDS), sections.dictionaries)?;
+        let dictionary = TextDictionary::decode(&bytes, sections.postings_len).map_err(corrupt())?;
+        let mut postings = Vec::new();
+        for chunk in dictionary.chunks() {
+            let section = Section { len: chunk.bytes.end - chunk.bytes.start, checksum: chunk.checksum };
+            postings.extend(self.read_in_sequence(
+                file,
+                sections.postings_offset() + chunk.bytes.start,
+                section,
+            )?);
+        }
+        let starts = page_starts(self.pages().iter().map(|page| page.rows as usize));
+        dictionary.split_by_page(&postings, &starts, pages).map_err(corrupt())
     }
 
     /// Reads a section at `offset` from the start of the skip indexes, and prefetches its neighbours.
@@ -210,6 +255,56 @@ impl<'a> IndexReader<'a> {
             }
         };
         Ok(shape.may_contain(&bytes[sections.offsets[kind][page] as usize..], hash))
+    }
+
+    /// Returns those of `pages` that [may contain](IndexReader::may_contain) the key.
+    pub(crate) fn pages_with_key(
+        &mut self,
+        pages: Vec<usize>,
+        kind: FilterKind,
+        hash: u64,
+    ) -> Result<Vec<usize>, SegmentError> {
+        let mut found = Vec::new();
+        for page in pages {
+            found.extend(self.may_contain(page, kind, hash)?.then_some(page));
+        }
+        Ok(found)
+    }
+
+    /// Returns the byte range of the text dictionary; `None` if it is cached or the segment has no text index.
+    pub(crate) fn text_dictionary_range(&self) -> Option<Range<u64>> {
+        let sections = &self.source.directory.directory.indexes;
+        let end = self.postings_range(0..0).start;
+        (sections.postings_len > 0 && self.source.segment.cached_text_dictionary().is_none())
+            .then(|| end - sections.dictionaries.len..end)
+    }
+
+    /// Reads the dictionary of the text index; `None` if the segment has none.
+    pub(crate) fn text_dictionary(&mut self) -> Result<Option<Arc<TextDictionary>>, SegmentError> {
+        let segment = self.source.segment;
+        let sections = &self.source.directory.directory.indexes;
+        let cached = segment.cached_text_dictionary();
+        if cached.is_some() || sections.postings_len == 0 {
+            return Ok(cached);
+        }
+        let bytes = self.source.read(sections.filters_len(FILTER_KINDS), sections.dictionaries)?;
+        let dictionary = TextDictionary::decode(&bytes, sections.postings_len);
+        let dictionary = Arc::new(dictionary.map_err(SegmentError::corrupt(segment.path()))?);
+        segment.cache_text_dictionary(&dictionary);
+        Ok(Some(dictionary))
+    }
+
+    /// Converts a byte range of the posting lists to one of the file.
+    pub(crate) fn postings_range(&self, bytes: Range<u64>) -> Range<u64> {
+        let directory = &self.source.directory.directory;
+        let start = directory.pages_end() + directory.indexes.postings_offset();
+        start + bytes.start..start + bytes.end
+    }
+
+    /// Reads a chunk of posting lists.
+    pub(crate) fn postings(&mut self, bytes: Range<u64>, checksum: u64) -> Result<Vec<u8>, SegmentError> {
+        let offset = self.source.directory.directory.indexes.postings_offset() + bytes.start;
+        self.source.read(offset, Section { len: bytes.end - bytes.start, checksum })
     }
 
     /// Reads a dictionary as [`dictionaries::read`] does; `None` if the segment cannot answer the listing.

@@ -26,7 +26,7 @@ use crate::model::{RecordClassifier, Shard, Signal, Stream, Tenant, Window};
 use crate::page::{self, PointColumns, RecordRef, RecordRuns};
 use crate::series::{Dictionary, Remapping, SeriesView};
 
-/// A segment with fewer bytes of pages than this gets no filters: it is cheap to scan, and their checksums would be
+/// A segment with fewer bytes of pages than this gets no filters and no text index: it is cheap to scan, and their checksums would be
 /// a significant part of its size.
 const FILTERED_BYTES_MIN: u64 = 256 << 10;
 /// The same for dictionaries, which have only one checksum.
@@ -414,12 +414,20 @@ impl SegmentWriter {
                 self.output.write(&stripe)?;
             }
         }
-        if data_bytes < LISTED_BYTES_MIN {
-            return Ok(IndexSections::default());
-        }
-        let dictionaries = self.index.dictionaries(data_bytes as usize);
+        let (dictionaries, postings) = match self.signal {
+            Signal::Logs if data_bytes >= FILTERED_BYTES_MIN => {
+                mem::take(&mut self.index.text).finish(self.compressor.as_mut())
+            }
+            Signal::Traces if data_bytes >= LISTED_BYTES_MIN => {
+                (self.index.dictionaries(data_bytes as usize), Vec::new())
+            }
+            _ => return Ok(IndexSections::default()),
+        };
         self.output.write(&dictionaries)?;
-        Ok(IndexSections::new(&self.pages, checksums, Section::of(&dictionaries)))
+        self.output.write(&postings)?;
+        let mut sections = IndexSections::new(&self.pages, checksums, Section::of(&dictionaries));
+        sections.postings_len = postings.len() as u64;
+        Ok(sections)
     }
 
     /// Writes the remaining rows and the metadata, then fsyncs the file. The caller must fsync the parent

@@ -5,8 +5,8 @@ use std::ops::Range;
 use roaring::RoaringBitmap;
 
 use super::{Dictionary, SeriesView};
-use crate::column::integers::{self, BLOCK};
-use crate::column::{Effort, FormatError, Reader, Selection, put_varint};
+use crate::column::FormatError;
+use crate::column::postings::{PostingWriter, find_run};
 
 /// Names a posting list by an index into the [`Dictionary`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -86,27 +86,11 @@ impl Postings {
     }
 }
 
-/// Appends a posting list as runs of consecutive entries: their count, then for each block of runs the distances from
-/// the previous run and the lengths.
+/// Appends a posting list.
 pub(crate) fn encode_postings(out: &mut Vec<u8>, entries: &RoaringBitmap) {
-    let mut gaps = Vec::<i64>::new();
-    let mut lengths = Vec::<i64>::new();
-    let mut end = 0;
-    entries.iter().map(i64::from).for_each(|entry| {
-        match lengths.last_mut().filter(|_| entry == end) {
-            Some(length) => *length += 1,
-            None => {
-                gaps.push(entry - end);
-                lengths.push(1);
-            }
-        }
-        end = entry + 1;
-    });
-    put_varint(out, gaps.len() as u64);
-    for (gaps, lengths) in gaps.chunks(BLOCK).zip(lengths.chunks(BLOCK)) {
-        integers::encode_unordered(out, Effort::Small, gaps);
-        integers::encode_unordered(out, Effort::Small, lengths);
-    }
+    let mut writer = PostingWriter::default();
+    entries.iter().for_each(|entry| writer.push(entry as usize..entry as usize + 1));
+    writer.finish(out);
 }
 
 /// Decodes a posting list. Fails unless all entries are below `entry_count`.
@@ -129,23 +113,5 @@ pub(crate) fn find_in_postings(
     entry_count: usize,
     mut find: impl FnMut(Range<u32>) -> Option<u32>,
 ) -> Result<Option<u32>, FormatError> {
-    let mut reader = Reader::new(bytes, "posting list");
-    let runs = reader.count()?;
-    let mut end = 0;
-    for first in (0..runs).step_by(BLOCK) {
-        let block = Selection::all(BLOCK.min(runs - first));
-        let gaps = integers::decode_indices(&mut reader, &block, entry_count)?;
-        let lengths = integers::decode_indices(&mut reader, &block, entry_count + 1)?;
-        for (gap, length) in gaps.into_iter().zip(lengths) {
-            let start = end + gap;
-            end = start + length;
-            if end > entry_count {
-                return Err(reader.invalid());
-            }
-            if let Some(entry) = find(start as u32..end as u32) {
-                return Ok(Some(entry));
-            }
-        }
-    }
-    Ok(None)
+    find_run(bytes, entry_count, |run| find(run.start as u32..run.end as u32))
 }

@@ -7,8 +7,8 @@ use oteld_env::{Disk, Random};
 use oteld_store::Store;
 use oteld_store::model::{AnyValue, Rows, Signal, value_text};
 use oteld_store::scan::{
-    Counter, Deduplication, Flow, KeyPattern, Listing, Predicate, Scan, ScanBudget, ScanError, ScanMetadata,
-    ScanRequest, ValueTest,
+    BodyFilter, Counter, Deduplication, Flow, KeyPattern, Listing, Predicate, Scan, ScanBudget, ScanError,
+    ScanMetadata, ScanRequest, ValueTest,
 };
 use oteld_store::segment::SegmentFile;
 
@@ -61,6 +61,10 @@ fn equals<'a>(key: &'a str, value: &'a str) -> Predicate<'a> {
     Predicate::Attribute(KeyPattern::exact(key), ValueTest::Equals(value))
 }
 
+pub(crate) fn body_contains(text: String) -> Predicate<'static> {
+    Predicate::Body(BodyFilter::ContainsAnyCase(text))
+}
+
 /// Calls `visit` with tests that `value` passes.
 fn each_test(value: &AnyValue, mut visit: impl FnMut(ValueTest<'_>)) {
     let (text, number) = match value {
@@ -91,7 +95,7 @@ fn each_predicate(row: &Row, random: &Random, visit: &dyn Fn(Predicate<'_>)) {
             visit(Predicate::Level(row.record.severity_number..=row.record.severity_number));
             let line = &value_text(&row.record.body);
             for case in [str::to_owned, str::to_ascii_lowercase, str::to_ascii_uppercase].repeat(3) {
-                visit(Predicate::BodyContains(case(&substring(random, line))));
+                visit(body_contains(case(&substring(random, line))));
             }
         }
         Row::Span(row) => {
@@ -157,7 +161,7 @@ async fn pages_without_a_value_are_pruned() {
         match signal {
             Signal::Logs => cases.extend(
                 ["deadlock", "見つかりません", "5f3a9c0e71b2d4486a"]
-                    .map(|text| (Predicate::BodyContains(text.into()), 0)),
+                    .map(|text| (body_contains(text.into()), 0)),
             ),
             _ => cases.push((Predicate::Duration(2000.0..=3000.0), 1)),
         }
@@ -198,7 +202,7 @@ async fn a_corrupt_index_fails_the_scan_and_the_verification() {
                 if let Row::Log(row) = row
                     && let AnyValue::String(line) = &row.record.body
                 {
-                    parts.push(Predicate::BodyContains(line.to_string()));
+                    parts.push(body_contains(line.to_string()));
                 }
                 times(&store, signal, &Predicate::all(parts), &budget)
                     .map(|times| assert!(times.contains(&row.time())))
@@ -265,9 +269,7 @@ async fn the_pages_of_a_pruned_tiered_segment_are_not_fetched() {
             (Predicate::all([Predicate::stream("all", |_| true), equals("session", "absent")]), total / 10),
             (Predicate::stream("none", |_| false), total / 10),
         ];
-        cases.extend(
-            (signal == Signal::Logs).then(|| (Predicate::BodyContains("deadlock".into()), total / 1000)),
-        );
+        cases.extend((signal == Signal::Logs).then(|| (body_contains("deadlock".into()), total / 1000)));
         for (predicate, bytes_max) in cases {
             let (rows, bytes) = fetch(&predicate);
             assert!(rows == 0 && bytes <= bytes_max, "{predicate}: {rows} rows, {bytes} of {total} bytes");
@@ -293,7 +295,7 @@ async fn pages_with_structured_bodies_are_pruned_by_their_text() {
     let pin = store.pin();
     let scope = scope();
     for (needle, expected) in [("xylophones", 0), (r#"{"city":"zugzwang\nquaint"}"#, 1)] {
-        let predicate = Predicate::BodyContains(needle.into());
+        let predicate = body_contains(needle.into());
         let mut pages = 0;
         pin.scan(&ScanRequest::new(Signal::Logs, &scope, &predicate), &ScanBudget::unlimited(), &mut |_| {
             pages += 1;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use oteld_env::cancellation_point;
-use oteld_store::scan::{Scalar, ScanError, TextVectorBuilder, Vector};
+use oteld_store::scan::{LineFormat, Scalar, ScanError, TextVectorBuilder, Vector};
 
 use super::super::ast::Conversion;
 use super::super::view::may_become;
@@ -24,9 +24,23 @@ use crate::text::scalar_text;
 use crate::vectorized::{Distinct, combine, text_vector};
 
 /// Collects the labels in use from a parser.
-struct VectorSink<'a> {
-    row: usize,
+pub(super) struct VectorSink<'a> {
+    pub(super) row: usize,
     labels: Vec<(&'a str, TextVectorBuilder)>,
+}
+
+impl<'a> VectorSink<'a> {
+    pub(super) fn new(names: &BTreeSet<&'a str>, rows: usize) -> Self {
+        VectorSink {
+            row: 0,
+            labels: names.iter().map(|name| (*name, TextVectorBuilder::new(rows))).collect(),
+        }
+    }
+
+    /// Returns the labels in the order of their names.
+    pub(super) fn finish(self) -> Vec<Vector> {
+        self.labels.into_iter().map(|(_, builder)| builder.finish()).collect()
+    }
 }
 
 impl LabelSink for VectorSink<'_> {
@@ -48,7 +62,7 @@ impl LabelSink for VectorSink<'_> {
 }
 
 /// Same as [`filter::convert`] on the value's text, without formatting numbers.
-#[inline]
+#[inline(always)]
 fn convert(value: Scalar<'_>, conversion: Conversion) -> Option<f64> {
     match (value, conversion) {
         (Scalar::Int(number), Conversion::None) => Some(number as f64),
@@ -95,11 +109,21 @@ impl<'a> Frame<'a, '_> {
     }
 
     fn filter_lines(&mut self, filter: &CompiledLine) -> Result<(), ScanError> {
-        let mask = match if self.lines.is_none() { filter.search(&self.batch)? } else { None } {
-            Some(mask) => mask,
-            None => self.lines()?.map(|line| filter.matches(&scalar_text(line))),
+        if let Some(lines) = &self.lines {
+            self.retain(&lines.map(|line| filter.matches(&scalar_text(line))));
+            return Ok(());
+        }
+        // A filter of the stored lines is part of the scan's predicate.
+        let Some(is_unverified) = self.batch.unverified_bodies() else { return Ok(()) };
+        let unverified = self.batch.subset(&is_unverified);
+        let passes = match filter.search(&unverified)? {
+            Some(passes) => passes,
+            None => unverified.bodies()?.map(|line| filter.matches(&scalar_text(line))),
         };
-        self.retain(&mask);
+        let mut passes = passes.into_iter();
+        self.retain(&Vec::from_iter(
+            is_unverified.iter().map(|is_open| !is_open || passes.next() == Some(true)),
+        ));
         Ok(())
     }
 
@@ -179,13 +203,19 @@ impl<'a> Frame<'a, '_> {
                 .zip(self.label(name)?.codes())
                 .for_each(|(is_needed, code)| *is_needed |= *code == 0);
         }
+        if is_needed.contains(&true) {
+            self.parse_fields(parser, outputs, &mut is_needed)?;
+        }
         if !is_needed.contains(&true) {
             return Ok(());
         }
-        let labels = outputs.labels.iter().map(|name| (*name, TextVectorBuilder::new(len))).collect();
-        let mut sink = VectorSink { row: 0, labels };
+        let mut sink = VectorSink::new(&outputs.labels, len);
         let mut changed = TextVectorBuilder::new(len);
-        let lines = self.lines()?.clone();
+        let lines = if self.lines.is_none() && is_needed.contains(&false) {
+            self.batch.subset(&is_needed).bodies()?.scatter(&is_needed)
+        } else {
+            self.lines()?.clone()
+        };
         for row in (0..len).filter(|row| is_needed[*row]) {
             cancellation_point();
             sink.row = row;
@@ -195,12 +225,36 @@ impl<'a> Frame<'a, '_> {
             self.memory
                 .resize(reserved + sink.labels.iter().map(|(_, builder)| builder.bytes()).sum::<usize>())?;
         }
-        for (name, builder) in sink.labels {
-            let label = self.take_label(name)?.coalesce(builder.finish());
+        self.add_labels(outputs, sink.finish())?;
+        self.memory.add(changed.bytes())?;
+        if parser.writes_line() { self.replace_lines(changed.finish()) } else { Ok(()) }
+    }
+
+    /// Parses the lines that the page stores as fields, and clears `is_needed` for them.
+    fn parse_fields(
+        &mut self,
+        parser: &Parser,
+        outputs: &Demand<'a>,
+        is_needed: &mut [bool],
+    ) -> Result<(), ScanError> {
+        if self.lines.is_none()
+            && parser.reads_fields_of(LineFormat::Logfmt)
+            && let Some(fields) = self.batch.body_fields()?
+        {
+            let stored = parser.run_on_fields(&fields, &outputs.labels)?;
+            combine(is_needed, &stored.is_parsed, |is_needed, is_parsed| is_needed & !is_parsed);
+            self.add_labels(outputs, stored.labels)?;
+        }
+        Ok(())
+    }
+
+    /// Gives the rows that lack one of the `outputs` its value in `labels`.
+    fn add_labels(&mut self, outputs: &Demand<'a>, labels: Vec<Vector>) -> Result<(), ScanError> {
+        for (name, values) in outputs.labels.iter().zip(labels) {
+            let label = self.take_label(name)?.coalesce(values);
             self.labels.insert(name, label);
         }
-        self.memory.add(changed.bytes())?;
-        self.replace_lines(changed.finish())
+        Ok(())
     }
 
     fn accept_partial_json(&mut self, names: &'a BTreeSet<String>) -> Result<(), ScanError> {

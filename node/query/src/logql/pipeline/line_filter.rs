@@ -1,14 +1,15 @@
-//! Line filters, and the literals by which they prune pages and skip lines.
+//! Line filters, and the literals by which they search the text index and skip lines.
 
 use memchr::memmem::Finder;
 use oteld_env::cancellation_point;
-use oteld_store::scan::{ColumnBatch, FormatError, Predicate, TextFilter};
-use regex_syntax::hir::{Class, Hir, HirKind};
+use oteld_store::scan::{BodyFilter, ColumnBatch, FormatError, TextFilter};
+use regex_syntax::hir::{Hir, HirKind};
 
 use super::super::ast::{LineFilter, LineOp};
 use super::super::matcher;
 use super::ip::IpRange;
 use super::pattern::LinePattern;
+use super::regex_literals::{self, sequence};
 use crate::QueryError;
 use crate::regexp::Regex;
 
@@ -60,12 +61,10 @@ impl CompiledLine {
         Ok(mask)
     }
 
-    pub(super) fn predicate(&self) -> Predicate<'static> {
-        if self.negative {
-            Predicate::True
-        } else {
-            Predicate::any(self.values.iter().map(LineValue::predicate))
-        }
+    /// Returns the same filter in the terms of the text index.
+    pub(super) fn body_filter(&self) -> BodyFilter {
+        let any = BodyFilter::Any(self.values.iter().map(LineValue::body_filter).collect());
+        if self.negative { BodyFilter::Not(any.into()) } else { any }
     }
 }
 
@@ -96,92 +95,19 @@ impl LineValue {
         literals.iter().max_by_key(|literal| literal.len()).map(|literal| Finder::new(literal).into_owned())
     }
 
-    fn predicate(&self) -> Predicate<'static> {
+    fn body_filter(&self) -> BodyFilter {
+        cancellation_point();
         match self {
-            LineValue::Text(text) => contains(text.needle()),
-            LineValue::Regex(regex) => {
-                regex_syntax::parse(regex.as_str()).map_or(Predicate::True, |hir| required(&hir))
+            LineValue::Text(text) => {
+                BodyFilter::Contains(String::from_utf8_lossy(text.needle()).into_owned())
             }
+            LineValue::Regex(regex) => regex_syntax::parse(regex.as_str())
+                .map_or(BodyFilter::Unknown, |hir| regex_literals::body_filter(&hir)),
             LineValue::Pattern(pattern) => {
-                Predicate::all(pattern.literals().map(|text| contains(text.as_bytes())))
+                let literals = pattern.literals().map(|text| BodyFilter::Contains(text.clone()));
+                BodyFilter::All(literals.chain([BodyFilter::Unknown]).collect())
             }
-            LineValue::Ip(_) => Predicate::True,
-        }
-    }
-}
-
-fn contains(literal: &[u8]) -> Predicate<'static> {
-    match str::from_utf8(literal) {
-        Ok("") | Err(_) => Predicate::True,
-        Ok(text) => Predicate::BodyContains(text.to_owned()),
-    }
-}
-
-/// Returns the parts of a concatenation.
-fn sequence(hir: &Hir) -> &[Hir] {
-    match hir.kind() {
-        HirKind::Concat(parts) => parts,
-        _ => std::slice::from_ref(hir),
-    }
-}
-
-/// Derives the literals that every match of a regular expression contains, ignoring case.
-fn required(hir: &Hir) -> Predicate<'static> {
-    let mut parts = Vec::new();
-    let mut literal = Vec::new();
-    for part in sequence(hir) {
-        if let Some(bytes) = folded_literal(part) {
-            literal.extend(bytes);
-            continue;
-        }
-        parts.push(contains(&std::mem::take(&mut literal)));
-        parts.push(match part.kind() {
-            HirKind::Capture(capture) => required(&capture.sub),
-            HirKind::Repetition(repetition) if repetition.min > 0 => required(&repetition.sub),
-            HirKind::Alternation(branches) => Predicate::any(branches.iter().map(required)),
-            _ => Predicate::True,
-        });
-    }
-    Predicate::all(parts.into_iter().chain([contains(&literal)]))
-}
-
-/// Returns the text of a literal, or of a class that holds only the cases of one ASCII letter.
-fn folded_literal(hir: &Hir) -> Option<Vec<u8>> {
-    // The index folds the Kelvin sign and the long s in the same way.
-    let fold = |c: char| match c {
-        '\u{212a}' => 'k',
-        '\u{17f}' => 's',
-        c => c.to_ascii_lowercase(),
-    };
-    match hir.kind() {
-        HirKind::Literal(text) => {
-            Some(str::from_utf8(&text.0).ok()?.chars().map(fold).collect::<String>().into())
-        }
-        HirKind::Class(Class::Unicode(class)) => {
-            let mut letters = class.iter().flat_map(|range| range.start()..=range.end()).map(fold);
-            let first = letters.next().filter(char::is_ascii)?;
-            letters.all(|letter| letter == first).then(|| vec![first as u8])
-        }
-        _ => None,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn regular_expressions_require_their_literals() {
-        for (pattern, expected) in [
-            ("(?i)Disk full", r#""disk full""#),
-            ("pay-[0-9]+ (lock|circuit)s?", r#"("pay-" and " " and ("lock" or "circuit"))"#),
-            ("(ab)*(cd)+", r#""cd""#),
-            ("[Ee]rror|[ab]", "true"),
-            ("abc|", "true"),
-        ] {
-            let filter =
-                CompiledLine::new(&LineFilter { op: LineOp::Match, values: vec![pattern.to_owned()] });
-            assert_eq!(filter.unwrap().predicate().to_string().replace("body contains ", ""), expected);
+            LineValue::Ip(_) => BodyFilter::Unknown,
         }
     }
 }

@@ -12,6 +12,7 @@ mod line_filter;
 pub(super) mod logfmt;
 mod parser;
 mod pattern;
+mod regex_literals;
 mod unwrap;
 
 mod batch_plan;
@@ -19,6 +20,7 @@ mod batch_stages;
 mod frame;
 mod predicate;
 mod projection;
+mod stored_fields;
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;

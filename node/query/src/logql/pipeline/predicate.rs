@@ -20,7 +20,7 @@ impl Pipeline {
             let earlier = &self.stages[..index];
             match stage {
                 CompiledStage::Line(filter) if !earlier.iter().any(CompiledStage::writes_line) => {
-                    filter.predicate()
+                    Predicate::Body(filter.body_filter())
                 }
                 CompiledStage::Filter(filter) => Pushdown { selector, earlier }.filter(filter),
                 _ => Predicate::True,

@@ -189,7 +189,11 @@ fn random_plan(random: &Random, rule: &str) -> (String, Plan) {
     (text, plan)
 }
 
-fn execute(store: &TestStore, plan: &Plan, budget: &ScanBudget) -> Result<QueryResult, QueryError> {
+pub(super) fn execute(
+    store: &TestStore,
+    plan: &Plan,
+    budget: &ScanBudget,
+) -> Result<QueryResult, QueryError> {
     match plan {
         Plan::Entries(request) => {
             let replies: Result<_, _> =
@@ -236,6 +240,36 @@ async fn log_queries_equal_the_model() {
     );
 }
 
+/// Asserts that a metric query equals the model, and returns whether it has series.
+pub(super) fn check_metric_query(
+    text: &str,
+    plan: &Plan,
+    rows: &[LogRow],
+    store: &TestStore,
+    budget: &ScanBudget,
+) -> bool {
+    let Plan::Metric(MetricPlan { request, .. }) = plan else { panic!("{text}") };
+    match (model(rows, &request.ranges[0], request.steps), execute(store, plan, budget)) {
+        (None, Err(error)) => assert!(error.message.starts_with("pipeline error"), "{text}: {error}"),
+        (Some(mut expected), Ok(QueryResult::Matrix(series))) => {
+            let has_series = !series.is_empty();
+            for Samples { labels, values } in series {
+                for (time, value) in values {
+                    let model = expected.remove(&(labels.clone(), time)).unwrap_or(f64::NAN);
+                    assert!(
+                        (value - model).abs() <= 1e-9 * model.abs(),
+                        "{text}: {labels:?}: {value} != {model}"
+                    );
+                }
+            }
+            assert_eq!(expected.first_key_value(), None, "{text}");
+            return has_series;
+        }
+        (_, result) => panic!("{text}: only one side failed: {:?}", result.err()),
+    }
+    false
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn metric_queries_equal_the_model() {
     let random = &Random::from_seed(2);
@@ -244,24 +278,7 @@ async fn metric_queries_equal_the_model() {
     let (rows, store) = dataset(random).await;
     for _ in 0..1000 {
         let (text, plan) = random_plan(random, "$metric");
-        let Plan::Metric(MetricPlan { request, .. }) = &plan else { panic!("{text}") };
-        match (model(&rows, &request.ranges[0], request.steps), execute(&store, &plan, &budget)) {
-            (None, Err(error)) => assert!(error.message.starts_with("pipeline error"), "{text}: {error}"),
-            (Some(mut expected), Ok(QueryResult::Matrix(series))) => {
-                non_empty += usize::from(!series.is_empty());
-                for Samples { labels, values } in series {
-                    for (time, value) in values {
-                        let model = expected.remove(&(labels.clone(), time)).unwrap_or(f64::NAN);
-                        assert!(
-                            (value - model).abs() <= 1e-9 * model.abs(),
-                            "{text}: {labels:?}: {value} != {model}"
-                        );
-                    }
-                }
-                assert_eq!(expected.first_key_value(), None, "{text}");
-            }
-            (_, result) => panic!("{text}: only one side failed: {:?}", result.err()),
-        }
+        non_empty += usize::from(check_metric_query(&text, &plan, &rows, &store, &budget));
     }
     assert!(non_empty > 500, "only {non_empty} results are non-empty");
 }

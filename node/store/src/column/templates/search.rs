@@ -1,8 +1,6 @@
 //! Substring search in template-encoded columns. Variable values are decoded only if they could be part of a
 //! match.
 
-use std::ops::Range;
-
 use memchr::memmem;
 
 use super::{
@@ -72,16 +70,11 @@ impl Templates<'_> {
         let texts = self.with_texts(count)?;
         let places: Vec<_> =
             texts.templates.iter().zip(places).map(|(of, places)| of.possible(places)).collect();
-        let mut needed = Vec::new();
-        for (template, places) in texts.templates.iter().zip(&places) {
-            let variables = places.iter().flatten().map(|(variable, _)| template.variables[*variable]);
-            needed.extend(variables.filter(|of| of.kind != TEXT).map(|of| of.value_range(template.count)));
-        }
-        needed.retain(|range: &Range<usize>| !range.is_empty());
-        needed.sort_unstable_by_key(|range| range.start);
-        needed.dedup();
+        let is_needed = |template: usize, variable| {
+            places[template].iter().flatten().any(|(other, _)| *other == variable)
+        };
         let is_by_values = places.iter().flatten().any(|place| !place.is_empty());
-        let values = if is_by_values { Some(texts.values(needed)?) } else { None };
+        let values = if is_by_values { Some(texts.values(is_needed)?) } else { None };
         let found = texts.templates.iter().zip(places).map(|(template, places)| match &values {
             _ if places.iter().any(Vec::is_empty) => vec![true; template.count],
             Some(values) if !places.is_empty() => template.find(&places, values),
@@ -138,7 +131,7 @@ impl Variable {
         let mut text = Vec::new();
         for (holds, value) in holds.iter_mut().zip(values).filter(|(holds, _)| **holds) {
             text.clear();
-            super::write(self.kind, *value, &mut text);
+            super::render::number(self.kind, *value, &mut text);
             *holds = part.is_in(&text);
         }
     }

@@ -6,12 +6,14 @@ use std::ops::ControlFlow;
 use oteld_env::cancellation_point;
 
 use super::dedup::LogDeduplicator;
-use super::prune;
+use super::prune::{Candidates, Pruning};
 use super::split_traces::SplitTraces;
 use crate::model::Signal;
+use crate::page::BodyMatches;
 use crate::scan::snapshot::{PagePrefetcher, PageRef, ScanChunk, Sources, in_segment};
 use crate::scan::{
-    BatchVisitor, ColumnBatch, Counter, Deduplication, Flow, Order, Phase, ScanError, ScanRequest,
+    BatchVisitor, ColumnBatch, Counter, Deduplication, Flow, MemoryReservation, Order, Phase, ScanError,
+    ScanRequest,
 };
 use crate::segment::open::OpenSegment;
 
@@ -25,8 +27,11 @@ const GROUP_BYTES_MAX: u64 = 4 << 30;
 /// does not touch older segments, except for a group of tiered ones.
 enum Task<'a> {
     Prune(&'a OpenSegment),
-    Read(ScanChunk<'a>),
+    Read(Read<'a>),
 }
+
+/// A chunk, and what the text index knows of its rows.
+type Read<'a> = (ScanChunk<'a>, Option<BodyMatches>);
 
 /// Pending work by rank, then by insertion order.
 #[derive(Default)]
@@ -42,9 +47,9 @@ impl<'a> Queue<'a> {
     }
 
     /// Adds chunks, ranked by the first row that they could yield, or by `position` if there is no order.
-    fn push_chunks(&mut self, order: Order, position: u64, chunks: impl IntoIterator<Item = ScanChunk<'a>>) {
-        for chunk in chunks {
-            self.push(rank(order, chunk.times(), position), Task::Read(chunk));
+    fn push_chunks(&mut self, order: Order, position: u64, chunks: impl IntoIterator<Item = Read<'a>>) {
+        for (chunk, matches) in chunks {
+            self.push(rank(order, chunk.times(), position), Task::Read((chunk, matches)));
         }
     }
 
@@ -75,7 +80,10 @@ pub(super) fn scan_with(
     visit: BatchVisitor<'_>,
 ) -> Result<(), ScanError> {
     sources.budget.profile().describe(|| request.to_string());
-    let mut scan = BatchScan { sources, request, rank_max: u64::MAX, logs: None, split_traces: None };
+    let pruning = Pruning::new(request.predicate);
+    let memory = sources.budget.reservation();
+    let mut scan =
+        BatchScan { sources, request, pruning, memory, rank_max: u64::MAX, logs: None, split_traces: None };
     if scan.run(prefetcher, visit)?.is_break() {
         return Ok(());
     }
@@ -85,6 +93,9 @@ pub(super) fn scan_with(
 struct BatchScan<'a> {
     sources: &'a Sources<'a>,
     request: &'a ScanRequest<'a>,
+    pruning: Pruning<'a>,
+    /// The reservation for the [`BodyMatches`] of queued pages.
+    memory: MemoryReservation<'a>,
     /// The [`Order::rank`] of the visitor's cutoff.
     rank_max: u64,
     /// Deduplication state, created when the first chunk is read.
@@ -105,7 +116,7 @@ impl<'a> BatchScan<'a> {
         // the head of the queue, so segments beyond the visitor's cutoff are never pruned or read. Without an
         // order, memtables come first and segments follow in storage order.
         let mut queue = Queue::default();
-        queue.push_chunks(order, 0, sources.parts.iter().map(ScanChunk::Parts));
+        queue.push_chunks(order, 0, sources.parts.iter().map(|parts| (ScanChunk::Parts(parts), None)));
         for (segment, position) in sources.segments.iter().zip(1..) {
             let info = &segment.meta.info;
             let times = (info.min_time_unix_nano, info.max_time_unix_nano);
@@ -123,14 +134,14 @@ impl<'a> BatchScan<'a> {
                     group_segments = GROUP_SEGMENTS_MAX;
                 }
                 Task::Prune(segment) => queue.push_chunks(order, first, self.prune(segment)?),
-                Task::Read(chunk) => {
+                Task::Read((chunk, matches)) => {
                     let upcoming = queue.until(self.rank_max).filter_map(|(_, task)| match task {
-                        Task::Read(chunk) => chunk.page(),
+                        Task::Read((chunk, _)) => chunk.page(),
                         Task::Prune(_) => None,
                     });
-                    match prefetcher
-                        .with_batch(sources, &chunk, upcoming, |batch| self.read(&chunk, batch, visit))?
-                    {
+                    match prefetcher.with_batch(sources, &chunk, upcoming, |batch| {
+                        self.read(&chunk, matches, batch, visit)
+                    })? {
                         Flow::Stop => return Ok(ControlFlow::Break(())),
                         flow => self.rank_max = self.rank_max.min(flow.rank_max(order)),
                     }
@@ -142,7 +153,7 @@ impl<'a> BatchScan<'a> {
 
     /// Prunes `head`, a tiered segment with the rank `first`, and the next ones in the queue: `count` at most.
     fn prune_group(
-        &self,
+        &mut self,
         queue: &mut Queue<'a>,
         first: u64,
         head: &'a OpenSegment,
@@ -158,11 +169,7 @@ impl<'a> BatchScan<'a> {
             bytes <= GROUP_BYTES_MAX
         });
         let others: Vec<_> = others.collect();
-        self.prefetch(head);
-        for (_, segment) in &others {
-            cancellation_point();
-            self.prefetch(segment);
-        }
+        self.prefetch(&Vec::from_iter([head].into_iter().chain(others.iter().map(|(_, segment)| *segment))));
 
         queue.push_chunks(self.request.order, first, self.prune(head)?);
         for (key, segment) in others {
@@ -175,26 +182,36 @@ impl<'a> BatchScan<'a> {
         Ok(())
     }
 
-    fn prefetch(&self, segment: &OpenSegment) {
-        // The actual read reports errors.
-        if let Ok(directory) = segment.directory() {
-            prune::prefetch(
+    /// Fetches the skip indexes of `segments` in two round trips. The actual reads report errors.
+    fn prefetch(&self, segments: &[&OpenSegment]) {
+        let directories = || {
+            let with_directory =
+                segments.iter().filter_map(|segment| Some((*segment, segment.directory().ok()?)));
+            with_directory.inspect(|_| cancellation_point())
+        };
+        for (segment, directory) in directories() {
+            self.pruning.prefetch(segment, &directory, self.sources.pages_in_scope(segment, &directory));
+        }
+        _ = directories().try_for_each(|(segment, directory)| {
+            self.pruning.prefetch_postings(
                 segment,
                 &directory,
-                self.request.predicate,
                 self.sources.pages_in_scope(segment, &directory),
-            );
-        }
+            )
+        });
     }
 
-    fn prune(&self, segment: &'a OpenSegment) -> Result<Vec<ScanChunk<'a>>, ScanError> {
+    fn prune(&mut self, segment: &'a OpenSegment) -> Result<Vec<Read<'a>>, ScanError> {
         let profile = self.sources.budget.profile();
         let _timer = profile.time(Phase::Prune);
         let directory = segment.directory().map_err(in_segment(segment))?;
         let pages = self.sources.pages_in_scope(segment, &directory);
         let in_scope = pages.len() as u64;
-        let (pages, index_bytes) =
-            prune::prune(segment, &directory, self.request.predicate, pages).map_err(in_segment(segment))?;
+        let Candidates { pages, index_bytes, memory_bytes } =
+            self.pruning.prune(segment, &directory, pages).map_err(in_segment(segment))?;
+        let matches = pages.iter().filter_map(|(_, matches)| matches.as_ref());
+        self.memory.add(memory_bytes + matches.map(BodyMatches::memory_bytes).sum::<usize>())?;
+        self.memory.release(memory_bytes);
         self.sources.record_pruning(segment, pages.len(), in_scope as usize);
         profile.add(Counter::Segments, 1);
         profile.add(Counter::SegmentsPruned, pages.is_empty().into());
@@ -203,13 +220,16 @@ impl<'a> BatchScan<'a> {
         profile.add(Counter::IndexBytes, index_bytes);
         Ok(pages
             .into_iter()
-            .map(|index| ScanChunk::Page(PageRef::new(segment, index, &directory.pages()[index])))
+            .map(|(index, matches)| {
+                (ScanChunk::Page(PageRef::new(segment, index, &directory.pages()[index])), matches)
+            })
             .collect())
     }
 
     fn read(
         &mut self,
         chunk: &ScanChunk<'a>,
+        matches: Option<BodyMatches>,
         mut batch: ColumnBatch<'_>,
         visit: BatchVisitor<'_>,
     ) -> Result<Flow, ScanError> {
@@ -217,6 +237,10 @@ impl<'a> BatchScan<'a> {
         let order = self.request.order;
         let is_accessed = batch.access_probe();
         let (min, max) = chunk.times();
+        if let Some(matches) = matches {
+            self.memory.release(matches.memory_bytes());
+            batch.retain_matches(matches);
+        }
         if let Some(traces) = self.request.traces {
             batch.retain_traces(|id| traces.contains(&id))?;
         }

@@ -1,6 +1,8 @@
 //! Scans of log records and spans: prunes pages, reads the others as column batches, and drops duplicate rows.
 
 mod prune;
+mod row_bitmaps;
+mod text_search;
 pub(super) mod batches;
 mod dedup;
 mod dedup_content;

@@ -3,48 +3,104 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use super::text_search::TextSearch;
 use crate::column::values::{BOOL, DOUBLE, INT, TEXT};
-use crate::index::{FilterKind, KeySummary, ngrams, trace_id_hash, value_hasher};
+use crate::index::text::{IndexQuery, RowQuery};
+use crate::index::{FilterKind, KeySummary, trace_id_hash, value_hasher};
 use crate::model::{Signal, Stream};
-use crate::scan::{KeyPattern, Predicate, ValueTest};
+use crate::page::BodyMatches;
+use crate::scan::{BodyFilter, KeyPattern, Predicate, ValueTest};
 use crate::segment::open::OpenSegment;
 use crate::segment::skip_index::IndexReader;
 use crate::segment::{SegmentError, SegmentFile};
 
-/// Maximum number of n-grams of one search string that are looked up. Each costs a read.
-const NGRAMS_MAX: usize = 48;
-
 /// Maximum number of trace ids that are looked up in filters. With more, nearly every page has a positive.
 const TRACE_IDS_MAX: usize = 512;
 
-/// Returns the subset of `pages`, ascending indices into the segment's pages, that may satisfy `predicate`,
-/// and the number of index bytes read.
-pub(super) fn prune(
-    segment: &OpenSegment,
-    directory: &SegmentFile,
-    predicate: &Predicate<'_>,
-    pages: Vec<usize>,
-) -> Result<(Vec<usize>, u64), SegmentError> {
-    let mut pruner =
-        Pruner { segment, directory, index: IndexReader::new(segment, directory), planned: None };
-    Ok((pruner.filter(predicate, pages)?, pruner.index.bytes_read()))
+/// A predicate, prepared for the segments of a scan.
+pub(super) struct Pruning<'a> {
+    predicate: &'a Predicate<'a>,
+    /// `None` if no index can tell anything about the bodies.
+    bodies: Option<IndexQuery>,
 }
 
-/// Starts fetching the parts of a tiered segment that [`prune`] will read.
-pub(super) fn prefetch(
-    segment: &OpenSegment,
-    directory: &SegmentFile,
-    predicate: &Predicate<'_>,
-    pages: Vec<usize>,
-) {
-    let index = IndexReader::new(segment, directory);
-    let planned = Some(PlannedReads::default());
-    let mut pruner = Pruner { segment, directory, index, planned };
-    let is_pruned = pruner.filter(predicate, pages).is_ok_and(|pages| pages.is_empty());
-    let Some(PlannedReads { keys, needs_streams }) = pruner.planned.filter(|_| !is_pruned) else { return };
-    let stripes = keys.into_iter().filter_map(|(kind, hash)| pruner.index.stripe_range(kind, hash));
-    let dictionary = (needs_streams && !segment.has_dictionary()).then(|| directory.dictionary_range());
-    segment.prefetch(&stripes.chain(dictionary).collect::<Vec<_>>());
+/// The pages of a segment that may satisfy a predicate.
+pub(super) struct Candidates {
+    /// Ascending indices into the segment's pages, each with what the text index knows of its rows.
+    pub(super) pages: Vec<(usize, Option<BodyMatches>)>,
+    pub(super) index_bytes: u64,
+    /// The temporary memory that finding them took.
+    pub(super) memory_bytes: usize,
+}
+
+impl<'a> Pruning<'a> {
+    pub(super) fn new(predicate: &'a Predicate<'a>) -> Self {
+        let filters = predicate.body_filters();
+        let bodies = (!filters.is_empty()).then(|| IndexQuery::new(&BodyFilter::All(filters)));
+        let is_useful = |query: &IndexQuery| {
+            query.possible != RowQuery::Constant(true) || query.certain != RowQuery::Constant(false)
+        };
+        Pruning { predicate, bodies: bodies.filter(is_useful) }
+    }
+
+    /// Prunes `pages`, which are ascending indices into the segment's pages.
+    pub(super) fn prune(
+        &self,
+        segment: &OpenSegment,
+        directory: &SegmentFile,
+        pages: Vec<usize>,
+    ) -> Result<Candidates, SegmentError> {
+        let mut pruner =
+            Pruner { segment, directory, index: IndexReader::new(segment, directory), planned: None };
+        let pages = pruner.filter(self.predicate, pages)?;
+        let mut memory_bytes = 0;
+        let pages = match self.bodies.as_ref().filter(|_| !pages.is_empty()) {
+            Some(query) => {
+                let mut search = TextSearch::new(&mut pruner.index, directory);
+                let found = search.run(query, &pages)?;
+                memory_bytes = search.memory_bytes();
+                found.into_iter().map(|(page, matches)| (page, Some(matches))).collect()
+            }
+            None => pages.into_iter().map(|page| (page, None)).collect(),
+        };
+        Ok(Candidates { pages, index_bytes: pruner.index.bytes_read(), memory_bytes })
+    }
+
+    /// Starts fetching the parts of a tiered segment that [`Pruning::prune`] will read first.
+    pub(super) fn prefetch(&self, segment: &OpenSegment, directory: &SegmentFile, pages: Vec<usize>) {
+        let index = IndexReader::new(segment, directory);
+        let mut pruner = Pruner { segment, directory, index, planned: Some(PlannedReads::default()) };
+        let is_pruned = pruner.filter(self.predicate, pages).is_ok_and(|pages| pages.is_empty());
+        let Some(PlannedReads { mut keys, needs_streams }) = pruner.planned.filter(|_| !is_pruned) else {
+            return;
+        };
+        let mut needs_text = false;
+        for query in self.bodies.iter().flat_map(|query| [&query.possible, &query.certain]) {
+            query.for_each_leaf(&mut |leaf| match leaf {
+                RowQuery::Filter(kind, hashes) => keys.extend(hashes.iter().map(|hash| (*kind, *hash))),
+                leaf => needs_text |= !matches!(leaf, RowQuery::Constant(_)),
+            });
+        }
+        let stripes = keys.into_iter().filter_map(|(kind, hash)| pruner.index.stripe_range(kind, hash));
+        let text = pruner.index.text_dictionary_range().filter(|_| needs_text);
+        let dictionary = (needs_streams && !segment.has_dictionary()).then(|| directory.dictionary_range());
+        segment.prefetch(&stripes.chain(text).chain(dictionary).collect::<Vec<_>>());
+    }
+
+    /// Waits for the result of [`Pruning::prefetch`], and starts fetching the posting lists that it points to.
+    pub(super) fn prefetch_postings(
+        &self,
+        segment: &OpenSegment,
+        directory: &SegmentFile,
+        pages: Vec<usize>,
+    ) -> Result<(), SegmentError> {
+        let Some(query) = &self.bodies else { return Ok(()) };
+        let mut pruner =
+            Pruner { segment, directory, index: IndexReader::new(segment, directory), planned: None };
+        let pages = pruner.filter(self.predicate, pages)?;
+        segment.prefetch(&TextSearch::new(&mut pruner.index, directory).plan(query, &pages)?);
+        Ok(())
+    }
 }
 
 #[derive(Default)]
@@ -76,7 +132,7 @@ impl Pruner<'_> {
         let infos = self.directory.pages();
         match predicate {
             _ if pages.is_empty() => Ok(pages),
-            Predicate::True => Ok(pages),
+            Predicate::True | Predicate::Body(_) => Ok(pages),
             Predicate::Unlisted(listed) => {
                 Ok(if listed.0.contains(&self.segment.meta.id) { Vec::new() } else { pages })
             }
@@ -95,15 +151,6 @@ impl Pruner<'_> {
                 try_retain(pages, |page| Ok(infos[page].summary.durations.may_overlap(range)))
             }
             Predicate::TraceIds(ids) => self.by_trace_ids(ids, pages),
-            Predicate::BodyContains(text) => {
-                // A matching page has all n-grams of the text, so probing a subset can add only false
-                // positives.
-                let keys = ngrams::keys_of(text);
-                let mut sample = keys.iter().step_by(keys.len().div_ceil(NGRAMS_MAX).max(1));
-                sample.try_fold(pages, |pages, (kind, hash)| {
-                    try_retain(pages, |page| self.may_contain(page, *kind, *hash))
-                })
-            }
             Predicate::And(parts) => parts.iter().try_fold(pages, |pages, part| self.filter(part, pages)),
             Predicate::Or(parts) => {
                 let mut is_match = vec![false; infos.len()];

@@ -1,7 +1,7 @@
 //! Copies (shard, tenant) groups between segments without decoding their rows (ADR 44).
 //!
 //! Pages, zone maps and Bloom filters stay as they are. Only what depends on a group's position in its segment is
-//! rebuilt: the column of series or stream references, the dictionaries and the series index.
+//! rebuilt: the column of series or stream references, the dictionaries, the text index and the series index.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -15,6 +15,7 @@ use super::{FILTERED_BYTES_MIN, SegmentWriter};
 use crate::column::{FormatError, Reader, Selection, compression, integers, table};
 use crate::index::PageFilters;
 use crate::index::dictionaries::StoredDictionaries;
+use crate::index::text::PagePostings;
 use crate::model::{Shard, Signal};
 use crate::page::REFERENCE;
 use crate::segment::directory::Section;
@@ -36,6 +37,8 @@ pub(crate) struct CopySource<'a> {
     file: Box<dyn DiskFile>,
     /// The filters of the pages that remain to be copied. They are striped on disk, so all are read at once.
     filters: BTreeMap<usize, PageFilters>,
+    /// Their parts of the text index.
+    postings: BTreeMap<usize, PagePostings>,
     /// `None` unless the segment has spans.
     dictionaries: Option<StoredDictionaries>,
     remapping: Remapping,
@@ -46,10 +49,11 @@ impl<'a> CopySource<'a> {
     pub(crate) fn open(segment: &'a Segment, groups: &[usize]) -> Result<Self, SegmentError> {
         let file = segment.file()?;
         let pages = groups.iter().flat_map(|group| segment.groups()[*group].pages.clone());
-        let filters = segment.read_filters(&*file, pages)?;
+        let filters = segment.read_filters(&*file, pages.clone())?;
+        let postings = segment.read_postings(&*file, pages)?;
         let has_spans = segment.info().signal == Signal::Traces;
         let dictionaries = has_spans.then(|| segment.read_dictionaries(&*file)).transpose()?;
-        Ok(CopySource { segment, file, filters, dictionaries, remapping: Remapping::default() })
+        Ok(CopySource { segment, file, filters, postings, dictionaries, remapping: Remapping::default() })
     }
 }
 
@@ -126,6 +130,9 @@ impl SegmentWriter {
             }
             self.index
                 .add_filters(source.filters.remove(&index).expect("the source was opened for the group"));
+            if self.signal == Signal::Logs {
+                self.index.text.copy_page(page.rows as usize, source.postings.remove(&index));
+            }
             self.pages.push(PageInfo { group: number, offset: self.output.position(), ..page });
             self.output.write(&bytes).map_err(CopyError::Write)?;
         }

@@ -18,6 +18,8 @@ use oteld_store::scan::{
     ScanRequest, ScanScope, ValueTest,
 };
 
+use crate::pruning::body_contains;
+
 /// The segments have a window of their own, and one page per shard.
 const START: u64 = super::START + Window::NANOS;
 const PAGE_ROWS: u64 = 128;
@@ -123,8 +125,8 @@ pub(super) fn check(scan: &dyn Scan) {
             (both, Predicate::Attribute(KeyPattern::exact("row"), ValueTest::Range(number..=number))),
             (both, Predicate::TraceIds([trace_id(row)].into())),
             (both, Predicate::Level(page as u8..=page as u8)),
-            (logs, Predicate::BodyContains(WORDS[page as usize].to_ascii_uppercase())),
-            (logs, Predicate::BodyContains(user.clone())),
+            (logs, body_contains(WORDS[page as usize].to_ascii_uppercase())),
+            (logs, body_contains(user.clone())),
             (traces, Predicate::EventAttribute(KeyPattern::exact("peer"), ValueTest::Equals(&user))),
             (traces, Predicate::Duration(number..=number)),
         ];
