@@ -261,6 +261,10 @@ impl Vector {
 
     /// Appends the rows of `other`.
     pub(crate) fn append(&mut self, other: Vector) {
+        if self.is_empty() {
+            *self = other;
+            return;
+        }
         let offset = self.code_count() as u32 - 1;
         self.codes.extend(other.codes.iter().map(|code| if *code == 0 { 0 } else { code + offset }));
         self.dictionary.extend(other.dictionary);

@@ -124,22 +124,27 @@ impl Layout {
     /// Reassembles the lines of the ascending `rows`, which must have skeletons, as a column of mixed values.
     pub(super) fn assemble(&self, table: &mut Table<'_>, rows: &[u32]) -> Result<Vec<u8>, FormatError> {
         let skeleton_of = |row: &u32| usize::from(self.ids[*row as usize]) - 1;
-        let mut is_used = vec![false; self.skeletons.len()];
-        rows.iter().for_each(|row| is_used[skeleton_of(row)] = true);
+        let mut counts = vec![0; self.skeletons.len()];
+        rows.iter().for_each(|row| counts[skeleton_of(row)] += 1);
 
         // The values of each field, and the index of the next one.
         let mut columns = vec![(Vector::default(), 0); self.codes.len()];
-        for (skeleton, _) in self.skeletons.iter().zip(is_used).filter(|(_, is_used)| *is_used) {
+        // Growing the text instead would take up to three times its size.
+        let mut capacity = 0;
+        for (skeleton, count) in self.skeletons.iter().zip(counts).filter(|(_, count)| *count > 0) {
+            capacity += count * skeleton.literals.iter().map(String::len).sum::<usize>();
             for field in &skeleton.fields {
                 let (values, _) = &mut columns[usize::from(*field)];
                 if values.is_empty() {
                     let reader = table.reader(field_column(usize::from(*field)))?.ok_or(INVALID)?;
                     *values = self.values(*field, reader, rows)?.0;
+                    let lengths = values.map_codes(|value| value.map_or(0, numbers::len_max));
+                    capacity += values.codes().iter().map(|code| lengths[*code as usize]).sum::<usize>();
                 }
             }
         }
 
-        let mut text = Vec::new();
+        let mut text = Vec::with_capacity(capacity.min(LINE_BYTES_MAX));
         let mut lengths = Vec::with_capacity(rows.len());
         for Skeleton { literals, fields, .. } in rows.iter().map(|row| &self.skeletons[skeleton_of(row)]) {
             let start = text.len();

@@ -40,6 +40,17 @@ fn decimal(text: &str) -> Option<Scalar<'static>> {
     text.parse().ok().filter(|_| is_regular).map(Scalar::Double)
 }
 
+/// Returns an upper bound of the number of bytes that [`write()`] appends.
+pub(super) fn len_max(value: Scalar<'_>) -> usize {
+    let with_sign = |magnitude: u64| 2 + magnitude.checked_ilog10().unwrap_or(0) as usize;
+    match value {
+        Scalar::Text(text) => text.len(),
+        Scalar::Int(number) => with_sign(number.unsigned_abs()),
+        Scalar::Double(number) => with_sign(number.abs() as u64) + 1 + FRACTION_DIGITS,
+        Scalar::Bool(_) | Scalar::Other(_) => 0,
+    }
+}
+
 /// Appends the text of a result of [`typed`]. This is several times faster than [`Scalar::text`].
 #[inline]
 pub(super) fn write(value: Scalar<'_>, out: &mut Vec<u8>) {
@@ -78,6 +89,7 @@ mod tests {
                 let mut written = Vec::new();
                 write(value, &mut written);
                 prop_assert_eq!((&written[..], &*value.text()), (text.as_bytes(), *text));
+                prop_assert!(written.len() <= len_max(value));
             }
         }
     }
