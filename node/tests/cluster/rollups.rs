@@ -1,5 +1,7 @@
 //! Tests rollups on a replicated cluster.
 
+use oteld_query::promql::rollup::Day;
+use oteld_store::model::Window;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -23,13 +25,17 @@ async fn value(front: &Front, query: &str, time: u64, resolution: &str) -> Resul
 }
 
 impl Cluster {
-    /// Flushes the memtables until each resolution has at least `days` days, and none is pending.
+    /// Flushes the memtables until each resolution has at least `days` days, and none is pending except yesterday. In the
+    /// first hours of a day, the statistics of recent spans keep adding points to yesterday.
     pub(crate) async fn until_rollups_are_built(&self, days: u64) {
+        let yesterday = json!([Day::of(Window::of(now() - DAY)).to_string()]);
         until("the rollups are built", async || {
             self.equal_replicas().await;
             let body = self.front(1).ask("/api/v1/rollups", &[]).await?;
-            let is_built =
-                |tier: &Value| tier["days"].as_u64() >= Some(days) && tier["pending_days"] == json!([]);
+            let is_built = |tier: &Value| {
+                tier["days"].as_u64() >= Some(days)
+                    && [&json!([]), &yesterday].contains(&&tier["pending_days"])
+            };
             let tiers =
                 body["resolutions"].as_array().filter(|all| !all.is_empty() && all.iter().all(is_built));
             tiers.map(drop).ok_or(body.to_string())
