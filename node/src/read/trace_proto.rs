@@ -7,6 +7,7 @@ use opentelemetry_proto::tonic::common::v1::{
 };
 use opentelemetry_proto::tonic::resource::v1::Resource;
 use opentelemetry_proto::tonic::trace::v1::{ResourceSpans, ScopeSpans, Span, Status, span};
+use oteld_env::cancellation_point;
 use oteld_store::model::{self, SpanRow, StreamId};
 use prost::Message;
 
@@ -47,6 +48,7 @@ pub(super) fn trace(rows: &[SpanRow]) -> Trace {
     let mut groups: Vec<(&model::Resource, ResourceSpans)> = Vec::new();
     let mut indices: BTreeMap<StreamId, (usize, usize)> = BTreeMap::new();
     for row in rows {
+        cancellation_point();
         let (group, scope) = *indices.entry(row.stream.id).or_insert_with(|| {
             let resource = &*row.stream.resource;
             let group = groups.iter().position(|(known, _)| *known == resource).unwrap_or_else(|| {
