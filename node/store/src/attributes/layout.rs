@@ -159,7 +159,7 @@ impl Layout {
                 let sparse = if repeats {
                     SparsePositions::new(at, lengths)
                 } else {
-                    SparsePositions::of_mask(at, lengths.map(|len| len > 0).collect())
+                    SparsePositions::of_optional(at, &self.shapes, |shape| counts[*shape as usize] > 0)
                 };
                 gather::vector(reader, code, sparse.positions())?.scatter(&sparse.is_present)
             };

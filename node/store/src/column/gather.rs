@@ -60,28 +60,32 @@ impl SparsePositions {
         SparsePositions { count: count as usize, firsts, is_present }
     }
 
-    /// Same as [`SparsePositions::new`] for rows with at most one value, given whether each row has one.
-    pub(crate) fn of_mask(at: Positions<'_>, has_value: Vec<bool>) -> Self {
-        let count = |mask: &[bool]| -> u32 {
+    /// Same as [`SparsePositions::new`] for rows with at most one value. `rows` has an element for every row.
+    #[inline]
+    pub(crate) fn of_optional<T>(at: Positions<'_>, rows: &[T], has_value: impl Fn(&T) -> bool) -> Self {
+        if at.is_all() {
+            let is_present = Vec::from_iter(rows.iter().map(has_value));
             // Sums of bytes vectorize with the most lanes.
-            mask.chunks(128).map(|chunk| u32::from(chunk.iter().map(|has| u8::from(*has)).sum::<u8>())).sum()
-        };
-        let total = count(&has_value);
-        let firsts = if at.is_all() {
-            (0..total).collect()
-        } else if at.rows.len() * 16 < at.count {
-            let mut previous = 0;
-            let mut position = 0;
-            let rows = at.rows.iter().map(|row| *row as usize).filter(|row| has_value[*row]);
-            let positions = rows.map(|row| {
-                position += count(&has_value[std::mem::replace(&mut previous, row)..row]);
-                position
-            });
-            positions.collect()
-        } else {
-            return SparsePositions::new(at, has_value.into_iter().map(u32::from));
-        };
-        SparsePositions { count: total as usize, firsts, is_present: at.take(has_value) }
+            let sums = is_present.chunks(128).map(|chunk| chunk.iter().map(|has| u8::from(*has)).sum::<u8>());
+            let count: u32 = sums.map(u32::from).sum();
+            return SparsePositions { count: count as usize, firsts: (0..count).collect(), is_present };
+        }
+        // A bitmap of the rows with a value, and the number of values before each of its words.
+        let mut count = 0;
+        let words = Vec::from_iter(rows.chunks(64).map(|rows| {
+            let bits = rows.iter().rfold(0, |bits, row| bits << 1 | u64::from(has_value(row)));
+            count += bits.count_ones();
+            (bits, count - bits.count_ones())
+        }));
+        let word_of = |row: &u32| words[*row as usize / 64];
+        let is_present = Vec::from_iter(at.rows.iter().map(|row| word_of(row).0 >> (row % 64) & 1 == 1));
+        let mut firsts = at.rows.to_vec();
+        super::retain_by_mask(&mut firsts, &is_present);
+        for row in &mut firsts {
+            let (bits, before) = word_of(row);
+            *row = before + (bits & ((1 << (*row % 64)) - 1)).count_ones();
+        }
+        SparsePositions { count: count as usize, firsts, is_present }
     }
 
     pub(crate) fn positions(&self) -> Positions<'_> {
@@ -279,6 +283,20 @@ mod tests {
     use super::*;
 
     proptest! {
+        #[test]
+        fn optional_values_are_located_like_lists(rows in prop::collection::vec(any::<(bool, bool)>(), 0..200)) {
+            let chosen = Vec::from_iter((0..).zip(&rows).filter(|(_, row)| row.0).map(|(index, _)| index));
+            for chosen in [chosen, (0..rows.len() as u32).collect()] {
+                let at = Positions { count: rows.len(), rows: &chosen };
+                let [found, expected] = [
+                    SparsePositions::of_optional(at, &rows, |row| row.1),
+                    SparsePositions::new(at, rows.iter().map(|row| u32::from(row.1))),
+                ]
+                .map(|sparse| (sparse.count, sparse.firsts, sparse.is_present));
+                prop_assert_eq!(found, expected);
+            }
+        }
+
         #[test]
         fn indices_round_trip_unless_one_is_out_of_range(
             base in prop_oneof![-2_i64..300, Just(i64::from(u32::MAX) - 3)],

@@ -380,10 +380,7 @@ impl<'a> ColumnBatch<'a> {
             return Ok(self.parent_ids()?.into_iter().map(|id| id == [0; 8]).collect());
         };
         let distances = gather::all_integers(&mut reader, self.page.rows.count())?;
-        let orphans = SparsePositions::of_mask(
-            self.positions(),
-            distances.iter().map(|distance| *distance == 0).collect(),
-        );
+        let orphans = SparsePositions::of_optional(self.positions(), &distances, |distance| *distance == 0);
         let parents = self.ids::<8>(spans::PARENT_SPAN_ID, orphans.positions())?;
         let mut are_roots = orphans.is_present;
         if parents.iter().any(|id| *id != [0; 8]) {
