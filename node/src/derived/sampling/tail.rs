@@ -168,7 +168,7 @@ impl SamplingTasks {
         for shard in (split.first.0..split.first.0 + split.shards).map(Shard) {
             let request = SelectRequest { window, shard, policy: policy.clone(), follows_sampled };
             let mut retained = self.data.query(tenant, request).await?;
-            // Neighbouring ids share pages.
+            // Neighbouring ids share a block of pages.
             retained.traces.sort_unstable();
             retained.traces.pop_if(|_| oteld_env::mutant("retained-trace-not-copied"));
             self.copy_traces(tenant, &retained.traces, start..end + MARGIN_NANOS).await?;

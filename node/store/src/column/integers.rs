@@ -145,6 +145,7 @@ macro_rules! narrow {
 }
 narrow! {
     u8: 0, u8::MAX as i64;
+    u16: 0, u16::MAX as i64;
     u32: 0, u32::MAX as i64;
     i32: i32::MIN as i64, i32::MAX as i64;
     usize: 0, i64::MAX;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use oteld_env::bound;
 
-/// Maximum number of inputs per compaction. Each input keeps one page in memory.
+/// Maximum number of inputs per compaction. Each input keeps one page in memory, or one block of clustered traces.
 const INPUTS_MAX: usize = 16;
 
 /// A segment that is eligible for compaction.

@@ -66,10 +66,23 @@ pub(super) fn sort_and_deduplicate(rows: &mut Vec<(RowKey, RecordRef)>) {
     dedup_rows(rows, |(key, _)| *key, |new, held| new.1.supersedes(&held.1));
 }
 
-/// A merge input: sorted pages of a segment, of which one is loaded at a time.
+/// Divides pages of one group into sequences whose rows are in key order. Only clustered traces need more than one.
+fn sorted_runs(segment: &LoadedSegment<'_>, pages: Range<usize>) -> Vec<Vec<usize>> {
+    let ids = |page: usize| &segment.pages()[page].ids;
+    let mut runs: Vec<Vec<usize>> = Vec::new();
+    for page in pages {
+        match runs.iter_mut().find(|run| ids(run[run.len() - 1]).end() <= ids(page).start()) {
+            Some(run) => run.push(page),
+            None => runs.push(vec![page]),
+        }
+    }
+    runs
+}
+
+/// A merge input: a [sorted run](sorted_runs) of pages, of which one is loaded at a time.
 struct Source<'a, R> {
     segment: &'a LoadedSegment<'a>,
-    pages: Range<usize>,
+    pages: std::vec::IntoIter<usize>,
     floor_unix_nano: u64,
     rows: std::vec::IntoIter<(RowKey, R)>,
 }
@@ -94,9 +107,13 @@ pub(super) fn merge<'a, R: MergeRow>(
     floor_unix_nano: u64,
     mut visit: impl FnMut(RowKey, R) -> Result<(), StoreError>,
 ) -> Result<(), StoreError> {
-    let source =
-        |(segment, pages)| Source::<R> { segment, pages, floor_unix_nano, rows: Vec::new().into_iter() };
-    let mut sources = inputs.map(source).collect::<Vec<_>>();
+    let mut sources = Vec::new();
+    for (segment, pages) in inputs {
+        for run in sorted_runs(segment, pages) {
+            let rows = Vec::new().into_iter();
+            sources.push(Source::<R> { segment, pages: run.into_iter(), floor_unix_nano, rows });
+        }
+    }
     let mut next_keys = BinaryHeap::new();
     for (index, source) in sources.iter_mut().enumerate() {
         next_keys.extend(source.peek()?.map(|key| Reverse((key, index))));

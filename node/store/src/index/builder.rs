@@ -1,5 +1,6 @@
 //! Builds the skip indexes of a segment, one page at a time, within a fixed share of its size.
 
+use std::collections::BTreeSet;
 use std::ptr;
 
 use foldhash::HashSet;
@@ -8,13 +9,18 @@ use super::bloom::{FilterShape, STRIPES};
 use super::dictionaries::{DictionariesBuilder, Listing};
 use super::ngrams::{self, NgramSet};
 use super::text::TextIndexBuilder;
-use super::{FILTER_KINDS, KeySummary, PageFilters, PageSummary, ZoneMap, trace_id_hash, value_hasher};
+use super::{
+    FILTER_KINDS, KeySummary, PageFilters, PageSummary, ZoneMap, service_hash, trace_id_hash, value_hasher,
+};
 use crate::attributes::Shapes;
 use crate::column::{RecentRows, Scalar, canonical};
 use crate::model::Stream;
 
 /// Maximum number of attribute columns listed for a page. More usually means that keys are generated.
 const KEYS_MAX: usize = 256;
+
+/// Maximum number of services listed for a page.
+const SERVICES_MAX: usize = 256;
 
 /// Maximum size of a page's filters, and of a segment's dictionaries, in percent of the indexed data.
 const FILTERS_PERCENT: usize = 12;
@@ -128,6 +134,7 @@ impl IndexBuilder {
             levels: ZoneMap::of(spans.status_codes.iter().map(|code| *code as f64)),
             durations: ZoneMap::of(spans.starts_unix_nano.iter().zip(spans.durations_nano).map(duration)),
             has_unique_spans,
+            services: services(spans.streams),
             ..PageSummary::default()
         };
         self.finish_page(summary, page_bytes * FILTERS_PERCENT / 100, false)
@@ -221,6 +228,14 @@ impl IndexBuilder {
         let small = (data_bytes * FILTERS_PERCENT / 100).min(SMALL_DICTIONARIES_BYTES);
         self.dictionaries.encode(small.max(data_bytes * DICTIONARIES_PERCENT / 100))
     }
+}
+
+/// Returns [`PageSummary::services`].
+fn services(streams: &[&Stream]) -> Vec<u16> {
+    let mut seen = HashSet::default();
+    let distinct = streams.iter().filter(|stream| seen.insert(stream.id));
+    let services = BTreeSet::from_iter(distinct.map(|stream| service_hash(stream)));
+    if services.len() <= SERVICES_MAX { Vec::from_iter(services) } else { Vec::new() }
 }
 
 /// Divides `available` bytes among filters with the given key counts. Each passes on the space it does not use.

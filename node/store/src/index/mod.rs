@@ -13,6 +13,7 @@ pub(crate) mod text;
 
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
+use crate::model::Stream;
 pub(crate) use builder::{IndexBuilder, LogColumns, SpanColumns};
 pub(crate) use summary::{KeySummary, PageSummary, ZoneMap, decode_summaries, encode_summaries};
 
@@ -42,4 +43,22 @@ pub(crate) fn value_hasher(key: &str) -> impl Fn(&str) -> u64 + use<> {
 /// Hashes a trace id for [`FilterKind::Values`].
 pub(crate) fn trace_id_hash(id: &[u8; 16]) -> u64 {
     xxh3_64(id)
+}
+
+/// Hashes the service name of a stream for [`PageSummary::services`].
+pub(crate) fn service_hash(stream: &Stream) -> u16 {
+    xxh3_64(stream.resource.attributes.get_str("service.name").unwrap_or_default().as_bytes()) as u16
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::{Resource, StreamId};
+
+    #[test]
+    fn stored_service_hashes_do_not_change() {
+        let attributes = [("service.name", "cart")].into_iter().collect();
+        let resource = Resource { attributes, ..Resource::default() }.into();
+        assert_eq!(service_hash(&Stream { id: StreamId(0), resource, scope: Default::default() }), 0x15d);
+    }
 }

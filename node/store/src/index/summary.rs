@@ -27,6 +27,9 @@ const PAGE_FIELDS: [Column; 8] = [
 /// Columns with the number of body sizes of each page, and these sizes.
 const BODY_BYTES_COUNT: Column = Column::first(27);
 const BODY_BYTES: Column = Column::first(28);
+/// Columns with the number of services of each page, and their hashes.
+const SERVICE_COUNT: Column = Column::first(29);
+const SERVICE: Column = Column::first(30);
 /// Bit in the stored types of a key that marks an event attribute.
 const EVENT_FLAG: i64 = 1 << 8;
 
@@ -93,6 +96,8 @@ pub(crate) struct PageSummary {
     pub has_unique_spans: bool,
     /// The total length of the log bodies of each stream, in row order; empty if a body is not a string.
     pub body_bytes: Vec<u32>,
+    /// The [hashes](super::service_hash) of the services of the spans; empty for logs, or if there are too many.
+    pub services: Vec<u16>,
     pub filters: [FilterShape; FILTER_KINDS],
 }
 
@@ -132,6 +137,7 @@ impl PageSummary {
         Some(PageSummary {
             keys: None,
             body_bytes: Vec::new(),
+            services: Vec::new(),
             levels: ZoneMap { min: fields[0], max: fields[1] },
             durations: ZoneMap { min: fields[2], max: fields[3] },
             has_unique_spans: fields[4] == 1,
@@ -160,6 +166,15 @@ pub(crate) fn encode_summaries(table: &mut TableWriter<'_>, pages: &[&PageSummar
     table.column(BODY_BYTES, |out, effort| {
         integers::encode(out, effort, sizes().flatten().map(|size| i64::from(*size)))
     });
+    let services = || pages.iter().map(|page| &page.services);
+    if services().any(|services| !services.is_empty()) {
+        table.column(SERVICE_COUNT, |out, effort| {
+            integers::encode(out, effort, services().map(|services| services.len() as i64))
+        });
+        table.column(SERVICE, |out, effort| {
+            integers::encode(out, effort, services().flatten().map(|hash| i64::from(*hash)))
+        });
+    }
     let fields = |key: &KeySummary| {
         [i64::from(key.types) + EVENT_FLAG * i64::from(key.is_event), key.numbers.min, key.numbers.max]
     };
@@ -191,12 +206,15 @@ pub(crate) fn decode_summaries(table: &mut Table<'_>, pages: usize) -> Result<Ve
         });
     let (size_counts, all) = table.counts(BODY_BYTES_COUNT, BODY_BYTES, &Selection::all(pages))?;
     let mut sizes = table.read(BODY_BYTES, &all, integers::decode_as)?.into_iter();
+    let (service_counts, all) = table.counts(SERVICE_COUNT, SERVICE, &Selection::all(pages))?;
+    let mut services = table.read(SERVICE, &all, integers::decode_as)?.into_iter();
 
     let decoded = read_fields(table, PAGE_FIELDS, pages)?.into_iter().map(PageSummary::from_fields);
     let mut summaries: Vec<_> = decoded.collect::<Option<_>>().ok_or_else(|| table.invalid())?;
-    for ((summary, count), size_count) in summaries.iter_mut().zip(counts).zip(size_counts) {
-        summary.body_bytes = sizes.by_ref().take(size_count).collect();
-        summary.keys = count.checked_sub(1).map(|count| keys.by_ref().take(count as usize).collect());
+    for (page, summary) in summaries.iter_mut().enumerate() {
+        summary.body_bytes = sizes.by_ref().take(size_counts[page]).collect();
+        summary.services = services.by_ref().take(service_counts[page]).collect();
+        summary.keys = counts[page].checked_sub(1).map(|count| keys.by_ref().take(count as usize).collect());
     }
     Ok(summaries)
 }

@@ -201,6 +201,13 @@ impl RecordRef {
         self.chunk.last_times_unix_nano[self.row]
     }
 
+    /// Returns whether this is a span with the status `error`.
+    pub(crate) fn has_error(&self) -> bool {
+        const STATUS_CODE_ERROR: u64 = 2;
+        self.signal() == Signal::Traces
+            && values!(self.chunk.table, spans::STATUS_CODE, Integers)[self.row] == STATUS_CODE_ERROR
+    }
+
     /// Returns whether this is a span with events.
     pub(crate) fn has_events(&self) -> bool {
         self.signal() == Signal::Traces

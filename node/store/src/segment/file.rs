@@ -354,6 +354,7 @@ impl SegmentFile {
                 + size_of_val(&*page.columns)
                 + keys(page)
                 + size_of_val(&*page.summary.body_bytes)
+                + size_of_val(&*page.summary.services)
         };
         let group = |group: &Group| size_of::<Group>() + group.tenant.0.len();
         size_of::<SegmentFile>()

@@ -1,5 +1,5 @@
-//! A segment is an immutable file with the rows of one signal and window, sorted by (shard, tenant, key).
-//! `docs/format/segment.md` specifies the format.
+//! A segment is an immutable file with the rows of one signal and window, sorted by (shard, tenant, key), except
+//! that the pages of spans can overlap. `docs/format/segment.md` specifies the format.
 //!
 //! [`SegmentWriter`] writes sorted rows. [`SegmentFile`] loads the footer and directory; [`Segment`] also
 //! loads the series or stream dictionary and reads individual pages. Every section's checksum is verified

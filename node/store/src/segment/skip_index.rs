@@ -225,20 +225,20 @@ impl<'a> IndexReader<'a> {
         Some(start..start + len)
     }
 
-    /// Returns false if the filter of `page` proves that it lacks the key. Testing the same key against other
-    /// pages needs no further I/O.
-    pub(crate) fn may_contain(
+    /// Omits those of `pages` whose filter proves that they lack the key. Testing the same key again needs no further I/O.
+    pub(crate) fn pages_with_key(
         &mut self,
-        page: usize,
+        mut pages: Vec<usize>,
         kind: FilterKind,
         hash: u64,
-    ) -> Result<bool, SegmentError> {
+    ) -> Result<Vec<usize>, SegmentError> {
         let directory = &self.source.directory.directory;
         let kind = kind as usize;
         let stripe = stripe_of(hash);
-        let shape = directory.pages[page].summary.filters[kind];
+        let shape = |page: &usize| directory.pages[*page].summary.filters[kind];
         let sections = &directory.indexes;
-        let Some(&len) = sections.offsets[kind].last().filter(|_| shape.width > 0) else { return Ok(true) };
+        let has_filter = pages.iter().any(|page| shape(page).width > 0);
+        let Some(&len) = sections.offsets[kind].last().filter(|_| has_filter) else { return Ok(pages) };
         if self.cached_bytes > CACHED_BYTES_MAX && !self.stripes.contains_key(&(kind, stripe)) {
             self.stripes.clear();
             self.cached_bytes = 0;
@@ -254,21 +254,11 @@ impl<'a> IndexReader<'a> {
                 )
             }
         };
-        Ok(shape.may_contain(&bytes[sections.offsets[kind][page] as usize..], hash))
-    }
-
-    /// Returns those of `pages` that [may contain](IndexReader::may_contain) the key.
-    pub(crate) fn pages_with_key(
-        &mut self,
-        pages: Vec<usize>,
-        kind: FilterKind,
-        hash: u64,
-    ) -> Result<Vec<usize>, SegmentError> {
-        let mut found = Vec::new();
-        for page in pages {
-            found.extend(self.may_contain(page, kind, hash)?.then_some(page));
-        }
-        Ok(found)
+        pages.retain(|page| {
+            let partition = &bytes[sections.offsets[kind][*page] as usize..];
+            shape(page).width == 0 || shape(page).may_contain(partition, hash)
+        });
+        Ok(pages)
     }
 
     /// Returns the byte range of the text dictionary; `None` if it is cached or the segment has no text index.

@@ -175,11 +175,15 @@ fn assert_holds(segment: &Segment, rows: &Sorted) {
         let found_alone = read_rows(segment, OpenPage { rows: some.clone(), ..read }).unwrap();
         let expected: Vec<_> = some.take(rows.iter().map(bits).collect());
         assert_eq!(found_alone.iter().map(bits).collect::<Vec<_>>(), expected);
+        assert!(rows.is_sorted_by_key(RowKey::of));
         for row in rows {
             let key = RowKey::of(&row);
             assert!(page.ids.contains(&key.id) && page.time_unix_nano.contains(&key.time_unix_nano));
             found.push(((group.shard, group.tenant.clone(), key), bits(&row)));
         }
+    }
+    if segment.info().signal == Signal::Traces && segment.is_compressed() {
+        found.sort();
     }
     let expected: Vec<_> = rows.iter().map(|(key, row)| (key.clone(), bits(row))).collect();
     assert_eq!(found, expected);

@@ -1,6 +1,7 @@
 //! Writes segments from sorted rows.
 
 pub(super) mod copy;
+mod trace_block;
 
 use std::borrow::Cow;
 use std::mem;
@@ -10,6 +11,7 @@ use std::sync::Arc;
 
 use oteld_env::{Disk, bound};
 
+use self::trace_block::TraceBlock;
 use super::directory::{Directory, Footer, Section, header};
 use super::output::Output;
 use super::series_writer::SeriesWriter;
@@ -56,6 +58,8 @@ pub struct SegmentWriter {
     entry_rows: Vec<u32>,
     /// The streams of the (shard, tenant) group being written.
     group_streams: StreamSet,
+    /// The spans of a compressed segment that have no page yet.
+    block: TraceBlock,
     page: OpenPage,
     last: Option<RowKey>,
     index: IndexBuilder,
@@ -121,6 +125,7 @@ impl SegmentWriter {
             pages: Vec::new(),
             entry_rows: Vec::new(),
             group_streams: StreamSet::default(),
+            block: TraceBlock::default(),
             page: OpenPage::new(),
             last: None,
             index: IndexBuilder::default(),
@@ -135,7 +140,7 @@ impl SegmentWriter {
         SegmentWriter { classifier, ..self }
     }
 
-    /// Enables zstd compression for subsequent writes. It is slower, so it is meant for long-lived segments.
+    /// Enables zstd compression, and the clustering of traces. That is slower, so it is meant for long-lived segments.
     pub(crate) fn enable_compression(&mut self) {
         self.compressor = Some(match self.signal {
             Signal::Metrics => ColumnCompressor::new(),
@@ -168,8 +173,22 @@ impl SegmentWriter {
         assert_eq!(record.signal(), self.signal, "row does not match the segment's signal");
         let is_next_trace = self.signal == Signal::Traces && self.last.is_some_and(|last| last.id != key.id);
         self.advance(shard, tenant, key, key.time_unix_nano)?;
-        let ends_with_trace = is_next_trace && self.page.references.len() + TRACE_ROWS_SLACK >= PAGE_ROWS_MAX;
-        if ends_with_trace || !self.page.has_room(1, record.weight()) {
+        if self.signal == Signal::Traces && self.compressor.is_some() {
+            if self.block.ends_before(&key) {
+                self.finish_block()?;
+            }
+            self.block.push(key, record);
+            return Ok(());
+        }
+        if is_next_trace && self.page.references.len() + TRACE_ROWS_SLACK >= PAGE_ROWS_MAX {
+            self.finish_page()?;
+        }
+        self.add_record(key, record)
+    }
+
+    /// Adds a row to the open page, or to a new one if that is full.
+    fn add_record(&mut self, key: RowKey, record: RecordRef) -> Result<(), SegmentError> {
+        if !self.page.has_room(1, record.weight()) {
             self.finish_page()?;
         }
         let stream = self.group_streams.index(record.stream(), &mut self.entities);
@@ -306,7 +325,16 @@ impl SegmentWriter {
         Ok(())
     }
 
+    fn finish_block(&mut self) -> Result<(), SegmentError> {
+        for spans in self.block.take_pages() {
+            spans.into_iter().try_for_each(|(key, record)| self.add_record(key, record))?;
+            self.finish_page()?;
+        }
+        Ok(())
+    }
+
     fn finish_group(&mut self) -> Result<(), SegmentError> {
+        self.finish_block()?;
         self.finish_page()?;
         self.streams.extend(mem::take(&mut self.group_streams).items);
         if let Some(group) = self.groups.last_mut() {

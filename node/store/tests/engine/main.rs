@@ -11,6 +11,7 @@ mod world;
 
 mod appends;
 mod claims;
+mod clustered_traces;
 mod cold_reads;
 mod column_batches;
 mod corruption;

@@ -210,9 +210,9 @@ impl TextDictionary {
             }
         }
         // A term that was listed twice would get its runs out of order.
-        let is_sorted =
+        let terms =
             self.text[1..].split_inclusive(|byte| *byte == SEPARATOR).map(|term| &term[..term.len() - 1]);
-        if is_sorted.is_sorted_by(|a, b| a < b) { Ok(result) } else { Err(INVALID) }
+        if terms.is_sorted_by(|a, b| a < b) { Ok(result) } else { Err(INVALID) }
     }
 }
 

@@ -6,13 +6,13 @@ use std::sync::Arc;
 use super::text_search::TextSearch;
 use crate::column::values::{BOOL, DOUBLE, INT, TEXT};
 use crate::index::text::{IndexQuery, RowQuery};
-use crate::index::{FilterKind, KeySummary, trace_id_hash, value_hasher};
+use crate::index::{FilterKind, KeySummary, service_hash, trace_id_hash, value_hasher};
 use crate::model::{Signal, Stream};
 use crate::page::BodyMatches;
 use crate::scan::{BodyFilter, KeyPattern, Predicate, ValueTest};
 use crate::segment::open::OpenSegment;
 use crate::segment::skip_index::IndexReader;
-use crate::segment::{SegmentError, SegmentFile};
+use crate::segment::{PageInfo, SegmentError, SegmentFile};
 
 /// Maximum number of trace ids that are looked up in filters. With more, nearly every page has a positive.
 const TRACE_IDS_MAX: usize = 512;
@@ -166,12 +166,14 @@ impl Pruner<'_> {
         }
     }
 
-    fn may_contain(&mut self, page: usize, kind: FilterKind, hash: u64) -> Result<bool, SegmentError> {
-        let Some(planned) = &mut self.planned else { return self.index.may_contain(page, kind, hash) };
-        if self.directory.pages()[page].summary.filters[kind as usize].width > 0 {
+    /// Returns those of `pages` whose value filter may contain a key.
+    fn pages_with_value(&mut self, pages: Vec<usize>, hash: u64) -> Result<Vec<usize>, SegmentError> {
+        let kind = FilterKind::Values;
+        let Some(planned) = &mut self.planned else { return self.index.pages_with_key(pages, kind, hash) };
+        if pages.iter().any(|page| self.directory.pages()[*page].summary.filters[kind as usize].width > 0) {
             planned.keys.insert((kind, hash));
         }
-        Ok(true)
+        Ok(pages)
     }
 
     fn by_streams(
@@ -201,7 +203,21 @@ impl Pruner<'_> {
                 return Ok(if first { pages } else { Vec::new() });
             }
         }
-        pages.retain(|page| segment.page_entries(*page).any(&mut is_match));
+        // The services of each group's matching streams.
+        let mut services = foldhash::HashMap::default();
+        pages.retain(|page| {
+            let PageInfo { group, summary, .. } = &segment.pages()[*page];
+            let mut entries = segment.page_entries(*page);
+            if summary.services.is_empty() {
+                return entries.any(&mut is_match);
+            }
+            let matching = services.entry(group).or_insert_with(|| {
+                let streams =
+                    entries.filter(|entry| is_match(*entry)).filter_map(|entry| segment.stream(entry));
+                foldhash::HashSet::from_iter(streams.map(|stream| service_hash(stream)))
+            });
+            summary.services.iter().any(|service| matching.contains(service))
+        });
         Ok(pages)
     }
 
@@ -211,7 +227,7 @@ impl Pruner<'_> {
         pages: Vec<usize>,
     ) -> Result<Vec<usize>, SegmentError> {
         let directory = self.directory;
-        // Only spans are sorted by trace id.
+        // Only pages of spans record their range of trace ids.
         let range = |page: usize| match directory.info().signal {
             Signal::Traces => directory.pages()[page].ids.clone(),
             _ => 0..=u128::MAX,
@@ -224,17 +240,16 @@ impl Pruner<'_> {
                     .is_some())
             });
         }
-        let mut candidates: Vec<_> = pages.into_iter().map(|page| (page, range(page), false)).collect();
+        let ranges = Vec::from_iter(pages.iter().map(|page| (*page, range(*page))));
+        let mut is_match = vec![false; directory.pages().len()];
         for id in ids {
             let number = u128::from_be_bytes(*id);
-            let hash = trace_id_hash(id);
-            for (page, range, is_match) in &mut candidates {
-                if range.contains(&number) {
-                    *is_match |= self.may_contain(*page, FilterKind::Values, hash)?;
-                }
+            let in_range = ranges.iter().filter(|(_, ids)| ids.contains(&number)).map(|(page, _)| *page);
+            for page in self.pages_with_value(in_range.collect(), trace_id_hash(id))? {
+                is_match[page] = true;
             }
         }
-        Ok(candidates.into_iter().filter_map(|(page, _, is_match)| is_match.then_some(page)).collect())
+        try_retain(pages, |page| Ok(is_match[page]))
     }
 
     fn may_have_attribute(
@@ -264,7 +279,7 @@ impl Pruner<'_> {
         let code = column.types.is_power_of_two().then(|| column.types.ilog2() as u8);
         Ok(match (test, code) {
             (ValueTest::Equals(text), Some(TEXT)) => {
-                self.may_contain(page, FilterKind::Values, value_hasher(&column.key)(text))?
+                !self.pages_with_value(vec![page], value_hasher(&column.key)(text))?.is_empty()
             }
             (ValueTest::Equals(text), Some(BOOL)) => text.parse::<bool>().is_ok(),
             (ValueTest::Equals(text), Some(INT | DOUBLE)) => {

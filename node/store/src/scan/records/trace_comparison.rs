@@ -17,8 +17,10 @@ use crate::scan::snapshot::{PagePrefetcher, PageRef, ScanChunk, Sources, in_segm
 use crate::scan::{ColumnBatch, Deduplication, MemoryReservation, ScanError};
 use crate::segment::trace_id_cache::ComparisonKey;
 
-/// A shard is compared in slices of the trace id space with about this many spans each.
-const SLICE_ROWS: usize = 1 << 18;
+/// A shard is compared in slices of the trace id space, and a page is read for each slice that it overlaps. A slice has a span
+/// for this many bytes of the query's memory limit, within the given bounds.
+const MEMORY_BYTES_PER_ROW: usize = 512;
+const SLICE_ROWS: RangeInclusive<usize> = 1 << 18..=1 << 21;
 
 /// The identity of a span (ADR 6): trace id, span id and kind.
 type SpanKey = (u128, u64, u8);
@@ -86,8 +88,15 @@ fn prefetch_trace_ids(
     reached
 }
 
-/// Returns whether the trace ids ascend from page to page.
-fn are_disjoint<'p, 'a: 'p>(pages: impl Iterator<Item = &'p Page<'a>>) -> bool {
+/// Returns whether the directories prove that no trace is in two of `pages`.
+fn are_disjoint<'p, 'a: 'p>(pages: impl Iterator<Item = &'p Page<'a>> + Clone) -> bool {
+    if pages.clone().map(|page| page.page.segment.meta.id).is_sorted_by(|a, b| a == b) {
+        // Within a segment, a trace continues only from the end of one page to the start of a later one.
+        let mut ends = HashSet::default();
+        return pages
+            .into_iter()
+            .all(|Page { trace_ids, .. }| !ends.contains(trace_ids.start()) && ends.insert(trace_ids.end()));
+    }
     pages.is_sorted_by(|a, b| a.trace_ids.end() < b.trace_ids.start())
 }
 
@@ -106,7 +115,8 @@ fn among_pages<'a>(
     }
     let mut split = HashSet::default();
     let mut memory = sources.budget.reservation();
-    for trace_ids in slices(pages) {
+    let rows = sources.budget.memory_bytes_max() / MEMORY_BYTES_PER_ROW;
+    for trace_ids in slices(pages, rows.clamp(*SLICE_ROWS.start(), *SLICE_ROWS.end())) {
         let overlaps = |page: &&Page<'_>| {
             page.trace_ids.start() <= trace_ids.end() && page.trace_ids.end() >= trace_ids.start()
         };
@@ -172,8 +182,8 @@ fn by_shard<'a>(
     Ok(shards)
 }
 
-/// Divides the trace id space into ranges with similar span counts, assuming uniform ids within a page.
-fn slices(pages: &[Page<'_>]) -> Vec<RangeInclusive<u128>> {
+/// Divides the trace id space into ranges of about `rows` spans, assuming uniform ids within a page.
+fn slices(pages: &[Page<'_>], rows: usize) -> Vec<RangeInclusive<u128>> {
     const ROWS_PER_SAMPLE: usize = 256;
     let mut samples = Vec::new();
     for Page { page, trace_ids, .. } in pages {
@@ -182,7 +192,7 @@ fn slices(pages: &[Page<'_>]) -> Vec<RangeInclusive<u128>> {
         samples.extend((1..=count).map(|sample| trace_ids.start() + step * sample));
     }
     samples.sort_unstable();
-    let ends = samples.into_iter().step_by(bound("trace slice", SLICE_ROWS / ROWS_PER_SAMPLE)).skip(1);
+    let ends = samples.into_iter().step_by(bound("trace slice", rows / ROWS_PER_SAMPLE)).skip(1);
     let ends: BTreeSet<u128> = ends.chain([u128::MAX]).collect();
     let mut start = 0;
     ends.into_iter().map(|end| std::mem::replace(&mut start, end.saturating_add(1))..=end).collect()
@@ -247,7 +257,7 @@ impl Slice<'_, '_> {
                 .sources
                 .with_batch(&ScanChunk::Page(page.page.clone()), |batch| Ok(batch.page_trace_ids()?))?;
             if index == 0 {
-                owners.reserve((ids.len() * self.pages.len()).min(SLICE_ROWS / 8));
+                owners.reserve((ids.len() * self.pages.len()).min(SLICE_ROWS.start() / 8));
             }
             for id in ids.into_iter().map(u128::from_be_bytes).filter(|id| self.trace_ids.contains(id)) {
                 let other = *owners.entry(fingerprint(id)).or_insert(index);
