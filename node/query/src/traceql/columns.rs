@@ -34,7 +34,7 @@ pub(super) struct Column {
 }
 
 impl Column {
-    fn new(field: &Field, vector: Vector) -> Self {
+    pub(super) fn new(field: &Field, vector: Vector) -> Self {
         let ints = match field {
             Field::IsRoot => IntType::Bool,
             Field::Status => IntType::Status,
@@ -153,6 +153,11 @@ impl Column {
             _ => return Ok(None),
         };
         Ok(Some(Column::new(field, per_trace.gather(&per_row(traces, 0..)))))
+    }
+
+    /// Returns a column of the given rows.
+    pub(super) fn gather(&self, rows: &[u32]) -> Self {
+        Column { vector: self.vector.clone().gather(rows), ints: self.ints }
     }
 
     /// Calls `visit` with a value of this column, or with each element if it is an array.

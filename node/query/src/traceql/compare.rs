@@ -1,60 +1,45 @@
 //! `compare()`: counts the values of every attribute in a selection of spans, and in the other spans (the baseline).
 //!
-//! Attributes such as request ids have a value per span, so the query takes two passes. The first finds the most
-//! frequent values in bounded memory (Misra and Gries, "Finding repeated elements", 1982). The second counts only those
-//! values, exactly and per interval.
+//! Attributes such as request ids have a value per span, so the first pass counts only the [frequent
+//! values](super::frequent_values). A second pass counts them again, exactly, for the attributes that need it.
 
-use std::cmp::Reverse;
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
 use oteld_env::cancellation_point;
 use oteld_store::model::AnyValue;
-use oteld_store::scan::{MemoryReservation, ScanBudget, ScanError};
+use oteld_store::scan::ScanBudget;
 use serde::{Deserialize, Serialize};
 
 use super::ast::{Comparison, Field};
-use super::columns::Column;
 use super::filter::Filter;
+use super::frequent_values::{Counter, Tally};
+use super::group_key::TypedValue;
 use super::item::NIL;
 use super::metrics::Intervals;
-use super::names::{ValueKind, kind_and_text};
 use super::projection::SpanProjection;
 use super::series::{Series, any_value, check_size};
-use super::span_scan;
-use crate::footprint::btree_bytes;
-use crate::vectorized::Distinct;
+use super::span_scan::{self, Spans};
+use crate::vectorized::{BatchError, TimeBuckets};
 use crate::{LeafContext, Limits, QueryError};
 
-/// Upper bound of [`Comparison::values_max`].
-pub(super) const VALUES_MAX: usize = 1000;
-
-/// The first pass is exact for an attribute with at most this many values. Otherwise, it underestimates a frequency by
-/// at most the attribute's span count divided by [`VALUES_MAX`].
-const TRACKED_VALUES_MAX: usize = 2 * VALUES_MAX;
+/// With more intervals than this, the first pass has only one, because it tracks thousands of values.
+const FIRST_PASS_INTERVALS_MAX: u32 = 16;
 
 /// The intrinsics that are compared. Ids and durations are too diverse to be informative.
 const INTRINSICS: [Field; 6] =
     [Field::Name, Field::Status, Field::StatusMessage, Field::Kind, Field::ScopeName, Field::ScopeVersion];
 
-type TypedValue = (ValueKind, String);
-
 /// A field, in the selection (`true`) or in the baseline.
 type Subset = (Field, bool);
-
-/// Where a span is counted.
-#[derive(Clone, Copy)]
-struct Slot {
-    is_selected: bool,
-    interval: u32,
-}
 
 /// A storage node request for one pass of `compare()`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct CompareRequest {
-    pub(super) comparison: Comparison,
-    pub(super) intervals: Intervals,
+    comparison: Comparison,
+    intervals: Intervals,
     /// The values to count; `None` in the first pass.
-    pub(super) values: Option<BTreeMap<Subset, BTreeSet<TypedValue>>>,
+    values: Option<BTreeMap<Subset, BTreeSet<TypedValue>>>,
 }
 
 /// A storage node's span counts for one pass of `compare()`.
@@ -64,168 +49,156 @@ pub struct CompareReply {
     pub(super) inspected_traces: u64,
 }
 
-/// The span counts of a [`Subset`] by interval. The first pass has one interval.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-struct Tally {
-    /// The spans that have the field.
-    total: Vec<u64>,
-    values: BTreeMap<TypedValue, Vec<u64>>,
+impl CompareRequest {
+    /// Returns the first pass of a comparison over `intervals`.
+    pub(super) fn first(comparison: Comparison, mut intervals: Intervals) -> Self {
+        if intervals.count > FIRST_PASS_INTERVALS_MAX {
+            intervals =
+                Intervals::one(intervals.start_unix_nano..intervals.end_unix_nano(intervals.count - 1));
+        }
+        CompareRequest { comparison, intervals, values: None }
+    }
+
+    /// Moves the final tallies of this pass from `replies` to `result`. Returns the next pass, if others remain.
+    pub(super) fn next(
+        self,
+        replies: Vec<CompareReply>,
+        intervals: Intervals,
+        result: &mut CompareReply,
+    ) -> Option<Self> {
+        let mut tallies = BTreeMap::<Subset, Tally>::new();
+        for (subset, tally) in replies.into_iter().flat_map(|reply| reply.tallies) {
+            cancellation_point();
+            tallies.entry(subset).or_default().merge(tally);
+        }
+        let mut values = BTreeMap::new();
+        for (subset, mut tally) in tallies {
+            cancellation_point();
+            tally.truncate(self.comparison.values_max);
+            if self.values.is_some() || tally.is_exact() && self.intervals == intervals {
+                result.tallies.insert(subset, tally);
+            } else {
+                values.insert(subset, tally.ranked().into_iter().map(|(value, _)| value.clone()).collect());
+            }
+        }
+        (!values.is_empty()).then_some(CompareRequest { intervals, values: Some(values), ..self })
+    }
 }
 
 /// Runs one pass on this storage node's spans.
 pub(crate) fn leaf(context: &LeafContext<'_>, request: &CompareRequest) -> Result<CompareReply, QueryError> {
     let CompareRequest { comparison, intervals, values } = request;
-    let filter = Filter::new(&comparison.of)?;
-    let selection = Filter::new(&comparison.selection)?;
-    let time = intervals.time_unix_nano();
-    let buckets = intervals.buckets();
-    let profile = context.budget.profile();
-    let step = if values.is_some() { "count the frequent values" } else { "find the frequent values" };
-    profile.describe(|| format!("filter spans | {step} of each attribute"));
-    let mut counter = Counter { request, tallies: BTreeMap::new(), memory: context.budget.reservation() };
-    let (start, end) = comparison.window_unix_nano.unwrap_or((0, u64::MAX));
-    let slot = |(time, matches): (u64, bool)| {
-        let interval = buckets.of(time).checked_sub(1).filter(|interval| *interval < intervals.count)?;
-        Some(Slot { is_selected: matches && start < time && time <= end, interval })
+    let budget = context.budget;
+    let mut pass = Pass {
+        request,
+        filter: &Filter::new(&comparison.of)?,
+        selection: Filter::new(&comparison.selection)?,
+        buckets: intervals.buckets(),
+        counters: BTreeMap::new(),
+        budget,
     };
-    let needs_whole = selection.needs_whole();
+    let step = if values.is_some() { "recount the frequent values" } else { "count the frequent values" };
+    budget.profile().describe(|| format!("filter spans | {step} of each attribute"));
+    let time = intervals.time_unix_nano();
+    let needs_whole = pass.selection.needs_whole();
     let inspected =
-        span_scan::scan(context, time, &filter, SpanProjection::ALL, needs_whole, &mut |spans| {
-            let matches = spans.matches(&selection, profile)?;
-            let slots: Vec<_> = spans.times()?.into_iter().zip(matches).map(slot).collect();
-            if slots.iter().any(Option::is_some) {
-                for field in INTRINSICS.into_iter().chain(spans.attributes()?) {
-                    cancellation_point();
-                    counter.add(&field, &spans.column(&filter, &field)?, &slots)?;
-                }
-            }
-            Ok(())
+        span_scan::scan(context, time, pass.filter, SpanProjection::ALL, needs_whole, &mut |spans| {
+            pass.add(spans)
         })?;
-    counter.memory.keep();
-    Ok(CompareReply { tallies: counter.tallies, inspected_traces: inspected.traces })
+    let mut tallies = BTreeMap::new();
+    for (subset, counter) in pass.counters {
+        cancellation_point();
+        tallies.insert(subset, counter.finish()?);
+    }
+    Ok(CompareReply { tallies, inspected_traces: inspected.traces })
 }
 
-struct Counter<'a> {
+struct Pass<'a> {
     request: &'a CompareRequest,
-    tallies: BTreeMap<Subset, Tally>,
-    memory: MemoryReservation<'a>,
+    filter: &'a Filter,
+    selection: Filter,
+    buckets: TimeBuckets,
+    counters: BTreeMap<Subset, Counter<'a>>,
+    budget: &'a ScanBudget,
 }
 
-impl Counter<'_> {
-    /// Counts the first value of each span that has a slot.
-    fn add(&mut self, field: &Field, column: &Column, slots: &[Option<Slot>]) -> Result<(), ScanError> {
-        // Sort by subset and dictionary code, so that each distinct value is materialized once per subset
-        // instead of once per span.
-        let Distinct { rows, indices } = Distinct::new(slots.len(), [&column.vector]);
-        let cells = slots
-            .iter()
-            .zip(indices.into_vec())
-            .filter_map(|(slot, index)| slot.map(|slot| (slot.is_selected, index, slot.interval)));
-        let mut cells: Vec<_> = cells.collect();
-        cells.sort_unstable();
+/// The spans of a batch that are in the selection, or those in the baseline.
+#[derive(Default)]
+struct Side {
+    rows: Vec<u32>,
+    /// The interval of each row.
+    intervals: Vec<u32>,
+}
 
-        let len = self.request.intervals.count as usize;
-        for cells in cells.chunk_by(|a, b| a.0 == b.0) {
-            let subset = (field.clone(), cells[0].0);
-            let wanted = self.request.values.as_ref().map(|values| values.get(&subset));
-            if !self.tallies.contains_key(&subset) {
-                self.memory.add(tally_bytes(field, len))?;
-            }
-            let tally = self.tallies.entry(subset).or_default();
-            tally.total.resize(len, 0);
-            for cells in cells.chunk_by(|a, b| a.1 == b.1) {
-                let Some(value) = first_value(column, rows[cells[0].1 as usize]) else { continue };
-                let count = |counts: &mut [u64]| cells.iter().for_each(|cell| counts[cell.2 as usize] += 1);
-                // The total includes values that are not tracked individually.
-                count(&mut tally.total);
-                if let Some(counts) = tally.values.get_mut(&value) {
-                    count(counts);
-                } else if wanted.is_none_or(|values| values.is_some_and(|values| values.contains(&value))) {
-                    self.memory.add(value_bytes(&value, len))?;
-                    count(tally.values.entry(value).or_insert(vec![0; len]));
-                    self.memory.release(tally.evict());
+impl Pass<'_> {
+    fn add(&mut self, spans: Spans<'_, '_>) -> Result<(), BatchError> {
+        let CompareRequest { intervals, values, .. } = self.request;
+        let sides = self.sides(spans)?;
+        if sides.iter().all(|side| side.rows.is_empty()) {
+            return Ok(());
+        }
+        for field in INTRINSICS.into_iter().chain(spans.attributes()?) {
+            cancellation_point();
+            let mut column = None;
+            for (side, is_selection) in sides.iter().zip([false, true]) {
+                let subset = (field.clone(), is_selection);
+                let wanted = values.as_ref().map(|values| values.get(&subset));
+                if side.rows.is_empty() || wanted == Some(None) {
+                    continue;
                 }
+                let counter = match self.counters.entry(subset) {
+                    Entry::Occupied(entry) => entry.into_mut(),
+                    Entry::Vacant(entry) => {
+                        self.budget.reserve(subset_bytes(&field))?;
+                        entry.insert(Counter::new(wanted.flatten(), intervals.count as usize, self.budget)?)
+                    }
+                };
+                let column = match &mut column {
+                    Some(column) => column,
+                    unread => unread.insert(spans.column(self.filter, &field)?),
+                };
+                counter.add(&column.gather(&side.rows), &side.intervals)?;
             }
         }
         Ok(())
     }
-}
 
-fn first_value(column: &Column, row: usize) -> Option<TypedValue> {
-    let mut first = None;
-    column.items(column.vector.get(row), |item| {
-        if first.is_none() {
-            let (kind, text) = kind_and_text(item);
-            first = Some((kind, text.into_owned()));
+    /// Returns the baseline and the selection.
+    fn sides(&self, spans: Spans<'_, '_>) -> Result<[Side; 2], BatchError> {
+        let CompareRequest { comparison, intervals, .. } = self.request;
+        let mut is_selected = spans.matches(&self.selection, self.budget.profile())?;
+        if let Some((start, end)) = comparison.window_unix_nano {
+            let times = is_selected.iter_mut().zip(spans.times()?);
+            times.for_each(|(is_selected, time)| *is_selected &= start < time && time <= end);
         }
-    });
-    first
-}
-
-fn tally_bytes(field: &Field, intervals: usize) -> usize {
-    let nodes = 2 * size_of::<(Subset, Tally)>() + btree_bytes::<TypedValue, Vec<u64>>(1);
-    nodes + field.to_string().len() + intervals * size_of::<u64>()
-}
-
-fn value_bytes((_, text): &TypedValue, intervals: usize) -> usize {
-    2 * size_of::<(TypedValue, Vec<u64>)>() + text.len() + intervals * size_of::<u64>()
-}
-
-impl Tally {
-    /// If the first pass tracks too many values, keeps the more frequent half, and subtracts the highest evicted count
-    /// so that values which become frequent later can displace them. Returns the number of freed bytes.
-    fn evict(&mut self) -> usize {
-        if self.values.len() <= TRACKED_VALUES_MAX {
-            return 0;
+        let mut sides: [Side; 2] = Default::default();
+        for ((row, bucket), is_selected) in (0..).zip(spans.buckets(&self.buckets)?).zip(is_selected) {
+            if (1..=intervals.count).contains(&bucket) {
+                let side = &mut sides[usize::from(is_selected)];
+                side.rows.push(row);
+                side.intervals.push(bucket - 1);
+            }
         }
-        let mut kept = self.take_ranked();
-        let evicted = kept.split_off(VALUES_MAX);
-        kept.iter_mut().for_each(|(_, counts)| counts[0] -= evicted[0].1[0]);
-        self.values = kept.into_iter().collect();
-        evicted.iter().map(|(value, _)| value_bytes(value, 1)).sum()
+        Ok(sides)
     }
+}
 
-    /// Removes the values and returns them, the most frequent first. Ties are in the order of the values.
-    fn take_ranked(&mut self) -> Vec<(TypedValue, Vec<u64>)> {
-        let mut values = Vec::from_iter(std::mem::take(&mut self.values));
-        values.sort_by_cached_key(|(_, counts)| Reverse(counts.iter().sum::<u64>()));
-        values
-    }
+/// Estimates the size of a map's entry for a field, without the counts.
+fn subset_bytes(field: &Field) -> usize {
+    2 * size_of::<(Subset, Counter<'_>)>() + field.to_string().len()
 }
 
 impl CompareReply {
     /// Estimates the memory size in bytes.
     pub(crate) fn bytes(&self) -> usize {
-        let tallies = self.tallies.iter().map(|((field, _), Tally { total, values })| {
-            tally_bytes(field, total.len())
-                + values.keys().map(|value| value_bytes(value, total.len())).sum::<usize>()
-        });
-        tallies.sum()
+        self.tallies.iter().map(|((field, _), tally)| subset_bytes(field) + tally.bytes()).sum()
     }
 
-    pub(super) fn merge(&mut self, other: CompareReply) {
-        fn add(sums: &mut Vec<u64>, counts: Vec<u64>) {
-            sums.resize(counts.len(), 0);
-            sums.iter_mut().zip(counts).for_each(|(sum, count)| *sum += count);
-        }
-        self.inspected_traces += other.inspected_traces;
-        for (subset, Tally { total, values }) in other.tallies {
-            let tally = self.tallies.entry(subset).or_default();
-            add(&mut tally.total, total);
-            values
-                .into_iter()
-                .for_each(|(value, counts)| add(tally.values.entry(value).or_default(), counts));
-        }
+    pub(super) fn has_spans(&self) -> bool {
+        !self.tallies.is_empty()
     }
 
-    /// Selects the values for the second pass from the merged replies of the first.
-    pub(super) fn most_frequent(self, count: usize) -> BTreeMap<Subset, BTreeSet<TypedValue>> {
-        let top =
-            |mut tally: Tally| tally.take_ranked().into_iter().take(count).map(|(value, _)| value).collect();
-        self.tallies.into_iter().map(|(subset, tally)| (subset, top(tally))).collect()
-    }
-
-    /// Builds the result from the merged replies of the second pass. It stays charged until `budget` is dropped.
+    /// Builds the result from the final tallies. It stays charged until `budget` is dropped.
     pub(super) fn into_series(
         self,
         intervals: Intervals,
@@ -244,14 +217,15 @@ impl CompareReply {
             all.push(series);
             Ok::<(), QueryError>(())
         };
-        for ((field, is_selection), mut tally) in self.tallies {
+        for ((field, is_selection), tally) in self.tallies {
             let side = if is_selection { "selection" } else { "baseline" };
             let total: u64 = tally.total.iter().sum();
-            if tally.values.values().flatten().sum::<u64>() < total {
+            let values = tally.ranked();
+            if values.iter().flat_map(|(_, counts)| *counts).sum::<u64>() < total {
                 truncated.insert(field.clone());
             }
-            for (value, counts) in tally.take_ranked() {
-                push(("__meta_type", side), &field, any_value(&value), &counts)?;
+            for (value, counts) in values {
+                push(("__meta_type", side), &field, any_value(value), counts)?;
             }
             if total > 0 {
                 push(("__meta_type", &format!("{side}_total")), &field, NIL.into(), &tally.total)?;

@@ -51,8 +51,9 @@ enum State {
         replies: Vec<Vec<MetricsReply>>,
     },
     Compare {
-        request: Box<CompareRequest>,
-        counts: Option<CompareReply>,
+        request: Option<Box<CompareRequest>>,
+        /// The tallies that need no further pass.
+        counts: CompareReply,
     },
 }
 
@@ -64,14 +65,10 @@ impl MetricsExecution {
                 let exemplars_max = hint.unwrap_or(exemplars_max).min(EXEMPLARS_MAX);
                 State::Series { aggregations, expression, exemplars_max, replies: Vec::new() }
             }
-            MetricsQuery::Compare(comparison) => {
-                let intervals =
-                    Intervals::one(intervals.start_unix_nano..intervals.end_unix_nano(intervals.count - 1));
-                State::Compare {
-                    request: Box::new(CompareRequest { comparison, intervals, values: None }),
-                    counts: None,
-                }
-            }
+            MetricsQuery::Compare(comparison) => State::Compare {
+                request: Some(Box::new(CompareRequest::first(comparison, intervals))),
+                counts: CompareReply::default(),
+            },
         };
         MetricsExecution { intervals, state, inspected_traces: 0 }
     }
@@ -94,9 +91,7 @@ impl MetricsExecution {
                     is_intermediate: is_ranked(expression, aggregations, replies.len()),
                 })))
             }
-            State::Compare { request, counts } => {
-                counts.is_none().then(|| MetricsRound::Compare(request.clone()))
-            }
+            State::Compare { request, .. } => request.clone().map(MetricsRound::Compare),
         }
     }
 
@@ -113,16 +108,8 @@ impl MetricsExecution {
     /// Same as [`Self::receive_series`], for a [`MetricsRound::Compare`].
     pub fn receive_counts(&mut self, received: Vec<CompareReply>) {
         let State::Compare { request, counts } = &mut self.state else { panic!("no counts were requested") };
-        let mut merged = CompareReply::default();
-        received.into_iter().for_each(|reply| merged.merge(reply));
-        self.inspected_traces += merged.inspected_traces;
-        if request.values.is_some() {
-            *counts = Some(merged);
-        } else {
-            // The first round selects the values, and the second counts them in each interval.
-            request.values = Some(merged.most_frequent(request.comparison.values_max));
-            request.intervals = self.intervals;
-        }
+        self.inspected_traces += received.iter().map(|reply| reply.inspected_traces).sum::<u64>();
+        *request = request.take().and_then(|pass| pass.next(received, self.intervals, counts)).map(Box::new);
     }
 
     /// Returns the result, which stays charged until `budget` is dropped. Fails if the series,
@@ -134,7 +121,7 @@ impl MetricsExecution {
         let intervals = self.intervals;
         let has_spans = match &self.state {
             State::Series { replies, .. } => replies.iter().flatten().any(MetricsReply::has_spans),
-            State::Compare { request, .. } => request.values.iter().any(|values| !values.is_empty()),
+            State::Compare { counts, .. } => counts.has_spans(),
         };
         let series = match self.state {
             State::Series { aggregations, expression, exemplars_max, replies } => {
@@ -144,8 +131,9 @@ impl MetricsExecution {
                 limit_exemplars(&mut all, exemplars_max);
                 all
             }
-            State::Compare { counts, .. } => {
-                counts.expect("no request remains").into_series(intervals, limits, budget)?
+            State::Compare { request, counts } => {
+                assert!(request.is_none(), "no request remains");
+                counts.into_series(intervals, limits, budget)?
             }
         };
         Ok(MetricsResult { series, has_spans, inspected_traces: self.inspected_traces })

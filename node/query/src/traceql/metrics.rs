@@ -9,25 +9,17 @@ use oteld_store::scan::{MemoryReservation, retain_by_mask};
 use serde::{Deserialize, Serialize};
 
 use super::ast::{Field, Spanset};
+use super::cell_histograms::CellHistograms;
 use super::columns::Column;
 use super::filter::Filter;
-use super::names::{ValueKind, kind_and_text};
+use super::group_key;
+use super::names::ValueKind;
 use super::projection::SpanProjection;
 use super::span_scan::{self, Spans};
 pub use super::summary::{Exemplar, Histogram, Summary};
 use crate::vectorized::partials::{self, Cell, MergedGroup, Partials, PartialsWriter};
-use crate::vectorized::{BatchError, Distinct, Grid, Groups, Ids, TimeBuckets, key_fields};
+use crate::vectorized::{BatchError, Distinct, Grid, Groups, Ids, TimeBuckets};
 use crate::{LeafContext, QueryError, QueryErrorKind};
-
-/// The codes of value types in group keys. They ascend like the types, so keys are ordered like [`Group`]s.
-const KIND_CODES: [(ValueKind, &str); 6] = [
-    (ValueKind::String, "1"),
-    (ValueKind::Int, "2"),
-    (ValueKind::Float, "3"),
-    (ValueKind::Bool, "4"),
-    (ValueKind::Duration, "5"),
-    (ValueKind::Keyword, "6"),
-];
 
 /// Consecutive time intervals of equal length. Each is `(start, end]`, as in Prometheus.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -123,7 +115,8 @@ pub(crate) fn leaf(context: &LeafContext<'_>, request: &MetricsRequest) -> Resul
     let buckets = request.intervals.buckets();
     let groups = Groups::new(budget);
     let grid = Grid::new(buckets.len(), budget);
-    let (histograms, exemplars) = Default::default();
+    let histograms = CellHistograms::new(budget);
+    let exemplars = Vec::new();
     let mut aggregator =
         Aggregator { context, request, groups, grid, histograms, exemplars, memory: budget.reservation() };
     let fields = || request.by.iter().chain(&request.of);
@@ -146,8 +139,8 @@ struct Aggregator<'a> {
     request: &'a MetricsRequest,
     groups: Groups<'a>,
     grid: Grid<'a>,
-    /// The histogram of each cell, if requested.
-    histograms: Vec<Histogram>,
+    /// Empty unless requested.
+    histograms: CellHistograms<'a>,
     /// The exemplar of each cell, if requested.
     exemplars: Vec<Option<Exemplar>>,
     memory: MemoryReservation<'a>,
@@ -181,15 +174,7 @@ impl Aggregator<'_> {
             self.add_exemplars(spans, &mask, &cells, values.as_deref())?;
         }
         if self.request.with_histogram {
-            self.histograms.resize_with(self.grid.len(), Histogram::default);
-            let mut grown = 0;
-            for (cell, value) in cells.into_iter().zip(values.unwrap_or_default()) {
-                let histogram = &mut self.histograms[cell as usize];
-                let before = histogram.bytes();
-                histogram.record(value, (1, value));
-                grown += histogram.bytes() - before;
-            }
-            self.memory.add(grown)?;
+            self.histograms.add(&cells, values.as_deref().unwrap_or_default(), self.grid.len())?;
         }
         if !self.request.is_intermediate {
             check_limit("series", self.groups.len(), self.context.limits.series_max)?;
@@ -223,31 +208,18 @@ impl Aggregator<'_> {
 
     /// Groups spans by the type and text of each column's first value.
     fn group(&mut self, len: usize, columns: &[Column]) -> Result<Ids, QueryError> {
-        Ok(self.groups.assign(
-            Distinct::new(len, columns.iter().map(|column| &column.vector)),
-            |row, key| {
-                for column in columns {
-                    let mut has_value = false;
-                    column.items(column.vector.get(row), |item| {
-                        if !std::mem::replace(&mut has_value, true) {
-                            let (kind, text) = kind_and_text(item);
-                            key.push(KIND_CODES[kind as usize].1);
-                            key.push(&text);
-                        }
-                    });
-                    if !has_value {
-                        (0..2).for_each(|_| key.push(""));
-                    }
-                }
-            },
-        )?)
+        let distinct = Distinct::new(len, columns.iter().map(|column| &column.vector));
+        Ok(self.groups.assign(distinct, |row, key| {
+            columns.iter().for_each(|column| group_key::push_first(column, row, key));
+        })?)
     }
 
     /// Returns the groups, which stay charged until the query ends.
     fn finish(mut self) -> Result<MetricsReply, QueryError> {
         let budget = self.context.budget;
-        self.memory.add(size_of_val(&self.histograms[..]))?;
-        let mut histograms = Vec::with_capacity(self.histograms.len());
+        let mut of_cells = self.histograms.finish()?;
+        self.memory.add(size_of_val(&of_cells[..]))?;
+        let mut histograms = Vec::with_capacity(of_cells.len());
         let mut exemplars = Vec::with_capacity(self.exemplars.len());
         let mut groups = PartialsWriter::default();
         let mut intervals = Vec::new();
@@ -256,7 +228,7 @@ impl Aggregator<'_> {
             for cell in cells {
                 let (bucket, statistics) = self.grid.get(*cell);
                 intervals.push((bucket - 1, *statistics));
-                histograms.extend(self.histograms.get_mut(*cell as usize).map(std::mem::take));
+                histograms.extend(of_cells.get_mut(*cell as usize).map(std::mem::take));
                 exemplars.extend(self.exemplars.get(*cell as usize));
             }
             groups.push(self.groups.key(group), &intervals, budget)
@@ -310,11 +282,7 @@ impl GroupSummaries<'_> {
     /// # Errors
     /// Fails if the reply is malformed.
     pub fn group(&self) -> Result<Group, QueryError> {
-        let fields = key_fields(self.key).collect::<Option<Vec<_>>>().ok_or_else(QueryError::wrong_reply)?;
-        let typed = |[code, text]: &[&str; 2]| {
-            Some((KIND_CODES.iter().find(|kind| kind.1 == *code)?.0, (*text).to_owned()))
-        };
-        Ok(fields.as_chunks().0.iter().map(typed).collect())
+        group_key::decode(self.key).ok_or_else(QueryError::wrong_reply)
     }
 }
 
@@ -334,7 +302,7 @@ pub fn merge(
             histograms
                 .get(*position)
                 .into_iter()
-                .for_each(|histogram| summary.buckets.merge(histogram.0.clone()));
+                .for_each(|histogram| summary.buckets.merge(histogram.0.iter().copied()));
             let exemplar = exemplars.get(*position).copied().flatten();
             summary.exemplar = if exemplar > summary.exemplar { exemplar } else { summary.exemplar };
         }

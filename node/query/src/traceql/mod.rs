@@ -11,10 +11,13 @@ pub mod parser;
 
 mod batch_filter;
 mod candidates;
+mod cell_histograms;
 mod columns;
 mod display;
 mod fields;
 mod filter;
+mod frequent_values;
+mod group_key;
 mod item;
 mod pipeline;
 mod predicate;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use oteld_store::model::{Signal, SpanRow, Stream};
-use oteld_store::scan::{ColumnBatch, Flow, FormatError, Phase, Profile, ScanRequest};
+use oteld_store::scan::{ColumnBatch, Flow, FormatError, Phase, Profile, ScanRequest, StreamColumn};
 
 use super::ast::{AttributeScope, Field};
 use super::columns::Column;
@@ -128,7 +128,10 @@ impl Spans<'_, '_> {
         match self {
             Spans::Batch(batch) => {
                 keys.extend(batch.attribute_keys()?.into_iter().map(|key| (AttributeScope::Span, key)));
-                keys.extend(batch.streams()?.streams.iter().flat_map(|stream| stream_keys(stream)));
+                let StreamColumn { streams, indices } = batch.streams()?;
+                let mut is_unseen = vec![true; streams.len()];
+                let used = indices.iter().filter(|index| std::mem::take(&mut is_unseen[**index as usize]));
+                keys.extend(used.flat_map(|index| stream_keys(streams[*index as usize])));
             }
             Spans::Trace(facts, selected) => {
                 for SpanRow { stream, span } in selected.iter().map(|index| &facts.spans[*index]) {

@@ -245,6 +245,26 @@ impl<'a> Groups<'a> {
         Ok(id)
     }
 
+    /// Removes the groups at which `mask` is false. The others get consecutive ids in their previous order.
+    pub(crate) fn retain(&mut self, mask: &[bool]) {
+        self.slots.fill(VACANT);
+        let mut len = 0;
+        let mut start = 0;
+        for (id, is_kept) in mask.iter().enumerate() {
+            let key = std::mem::replace(&mut start, self.offsets[id + 1])..start;
+            if *is_kept {
+                let hash = self.hash(&self.keys[key.clone()]);
+                let index = self.probe(hash, |_| false);
+                self.slots[index] = Slot { hash, id: len as u32 };
+                self.offsets[len + 1] = self.offsets[len] + key.len();
+                self.keys.copy_within(key, self.offsets[len]);
+                len += 1;
+            }
+        }
+        self.offsets.truncate(len + 1);
+        self.keys.truncate(self.offsets[len]);
+    }
+
     /// Returns the groups in the order of their keys.
     pub(crate) fn sorted(&self, budget: &ScanBudget) -> Result<Vec<u32>, ScanError> {
         /// The number of bytes of a key that are sorted as an integer, along with the id.

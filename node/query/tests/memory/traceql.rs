@@ -228,6 +228,9 @@ async fn deduplication_of_single_span_traces_is_charged() {
 async fn a_comparison_of_unique_values_fits_the_budget() {
     let mut harness = Harness::new(spans(50_000, 8, 8)).await;
     assert_eq!(run_metrics(&mut harness, "{} | compare({ span.n > 25000 })"), Outcome::Success);
+
+    // Few enough values are all counted in every interval.
+    let mut harness = Harness::new(spans(1500, 8, 8)).await;
     assert_eq!(run_metrics(&mut harness, "{} | compare({}, 1000)"), Outcome::LeafLimit);
 }
 

@@ -17,7 +17,7 @@ use crate::traceql::ast::{
     Aggregation, ArithmeticOp, Comparison, Computed, MetricsFunction, MetricsQuery, Op, SeriesExpr,
     SeriesStage, Spanset,
 };
-use crate::traceql::compare::VALUES_MAX;
+use crate::traceql::frequent_values::VALUES_MAX;
 use crate::traceql::item::{Item, arithmetic};
 use crate::traceql::lexer::{Position, Token};
 
