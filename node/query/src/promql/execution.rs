@@ -140,7 +140,8 @@ impl Execution {
             }
             selected[index] = Vec::new();
         }
-        let held = self.aggregations.iter().flatten().map(|state| state.aggregator.series_count());
+        let aggregators = self.aggregations.iter().flatten().map(|state| &state.aggregator);
+        let held = aggregators.filter(|aggregator| !aggregator.is_intermediate).map(Aggregator::series_count);
         check_limit("series", held.chain(selected.iter().map(Vec::len)).sum(), limits.series_max)?;
 
         // New duplicates can appear in every round, so bound the rounds without progress.

@@ -209,7 +209,7 @@ impl SeriesCollector<'_> {
         writers: Extent,
         samples: &mut LeafSeries,
     ) -> Result<(), QueryError> {
-        if self.selector.access.is_counter() {
+        if self.selector.is_counter {
             self.warnings.extend(mixed_writers_warning(
                 found,
                 labels.derived,
@@ -222,7 +222,8 @@ impl SeriesCollector<'_> {
         {
             let new = aggregation.aggregator.series_count().saturating_sub(self.aggregated_series);
             self.aggregated_series += new;
-            return self.used.add(self.context, new, new * aggregation.aggregator.steps());
+            let series = if aggregation.aggregator.is_intermediate { 0 } else { new };
+            return self.used.add(self.context, series, new * aggregation.aggregator.steps());
         }
         self.used.add(self.context, 1, samples.sample_count())?;
         let labels = labels.materialize();
@@ -403,7 +404,7 @@ fn select_scalars(
     let windows = &selected.selector.windows;
     let matcher = filter.matcher;
     let mut samples = LeafSeries::default();
-    let is_counter = selected.selector.access.is_counter();
+    let is_counter = selected.selector.is_counter;
     let scan = selected.context.scan;
     let scanned = selected.selector.with_ha_margin(scope);
     let mut add = |found: SeriesSamples<'_>| {

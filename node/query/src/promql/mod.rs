@@ -112,6 +112,8 @@ pub struct Selector {
     /// Whether a series ends when its instance reports it with another `service_version`. Set for instant
     /// selectors if that label is promoted; range functions ignore the end of a series.
     pub ends_old_versions: bool,
+    /// Whether a function such as `rate` treats the samples as counters, directly or through a subquery.
+    pub is_counter: bool,
     /// Further matchers, which the front applies after it has merged the streams (module `identity`).
     pub deferred: Vec<Matcher>,
     /// An aggregation for storage nodes to compute instead of returning samples.

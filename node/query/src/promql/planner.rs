@@ -44,6 +44,8 @@ pub(super) fn plan(
         promotes_version: limits.promoted_attributes.iter().any(is_version),
         is_in_duration: false,
         is_in_info: false,
+        is_in_counter: false,
+        is_in_aggregation: false,
         selectors: Vec::new(),
         aggregation_inputs: BTreeMap::new(),
         is_range_dependent: false,
@@ -66,6 +68,22 @@ fn with_translations<'a>(names: impl IntoIterator<Item = &'a String>) -> Vec<Str
     names
 }
 
+/// Returns whether the result of an expression is still a counter if its input is one.
+fn passes_counters(expr: &Expr) -> bool {
+    match &*expr.syntax {
+        Syntax::Call { function, .. } => {
+            matches!(
+                *function,
+                "label_replace" | "label_join" | "info" | "last_over_time" | "histogram_count"
+            )
+        }
+        Syntax::Aggregate { op, .. } => {
+            !matches!(op, Aggregation::Count | Aggregation::Group | Aggregation::CountValues)
+        }
+        _ => true,
+    }
+}
+
 /// Returns the position at which annotations about an argument point.
 fn position(arg: &Expr) -> Position {
     arg.without_parentheses().at
@@ -82,6 +100,10 @@ struct Planner<'a> {
     is_in_duration: bool,
     /// Whether the current expression is part of the input of `info()`, which needs the resources of the selected series.
     is_in_info: bool,
+    /// Whether the current expression is part of a subquery whose result is treated as a counter.
+    is_in_counter: bool,
+    /// Whether the current expression is part of the input of an aggregation.
+    is_in_aggregation: bool,
     selectors: Vec<Selector>,
     aggregation_inputs: BTreeMap<usize, (Node, Timeline)>,
     is_range_dependent: bool,
@@ -98,6 +120,14 @@ impl Planner<'_> {
                 self.node(operand, when)
             }
             Syntax::Sign { operand, .. } => self.node(operand, when).map(Box::new).map(Node::Negate),
+            Syntax::Call { .. } | Syntax::Aggregate { .. }
+                if self.is_in_counter && !passes_counters(expr) =>
+            {
+                self.is_in_counter = false;
+                let node = self.node(expr, when);
+                self.is_in_counter = true;
+                node
+            }
             Syntax::Call { function, args } => self.call(function, args, expr.at, when),
             Syntax::Aggregate { op, grouping, args } => self.aggregate(*op, grouping, args, when),
             Syntax::Binary { op, lhs, rhs, matching } => {
@@ -146,7 +176,13 @@ impl Planner<'_> {
     fn range(&mut self, expr: &Expr, access: Access, when: Timeline) -> Result<Range, QueryError> {
         match &*expr.without_parentheses().syntax {
             Syntax::Selector(selector) => self.range_selector(selector, access, when),
-            Syntax::Subquery(subquery) => self.subquery(subquery, when),
+            Syntax::Subquery(subquery) => {
+                let was_in_counter = self.is_in_counter;
+                self.is_in_counter |= access.is_counter();
+                let range = self.subquery(subquery, when);
+                self.is_in_counter = was_in_counter;
+                range
+            }
             _ => unreachable!("the parser checked the type"),
         }
     }
@@ -239,6 +275,7 @@ impl Planner<'_> {
             whole_targets,
             is_for_info: false,
             ends_old_versions,
+            is_counter: self.is_in_counter || access.is_counter(),
             deferred,
             aggregation: None,
             access,
@@ -378,8 +415,11 @@ impl Planner<'_> {
         let selectors_before = self.selectors.len();
         let at = position(input);
         let param_at = position(&args[0]);
+        let is_intermediate = std::mem::replace(&mut self.is_in_aggregation, true);
         let mut expr = Box::new(self.node(input, when)?);
+        self.is_in_aggregation = is_intermediate;
         let pushed = PushedDown::plan((op, &grouping), (&expr, at), param.as_deref(), when, self.limits);
+        let pushed = pushed.map(|pushed| PushedDown { is_intermediate, ..pushed });
         let pushed_selector = pushed.and_then(|pushed| self.push_down(pushed, &mut expr, selectors_before));
         Ok(Node::Aggregate { op, expr, param, grouping, pushed_selector, at, param_at })
     }

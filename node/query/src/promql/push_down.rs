@@ -28,6 +28,8 @@ pub struct PushedDown {
     pub(crate) k: usize,
     /// The parameter of `count_values`.
     pub(crate) value_label: Option<String>,
+    /// Whether the groups are aggregated again. The series limit then applies only to the query's result.
+    pub(crate) is_intermediate: bool,
     pub(crate) batch: Batch,
     pub(crate) extension: Option<Extension>,
     pub(crate) positions: Positions,
@@ -133,6 +135,7 @@ impl PushedDown {
             grouping,
             k,
             value_label,
+            is_intermediate: false,
             batch,
             extension,
             positions,

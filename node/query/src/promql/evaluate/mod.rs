@@ -183,7 +183,13 @@ impl<'a> Evaluator<'a> {
         let when = plan.timeline;
         let data = match &plan.root {
             Root::Range(range) => self.raw_range(range, &when)?,
-            Root::Node(node) => result_data(self.node(node, &when)?, plan.instant, &when),
+            Root::Node(node) => {
+                let value = self.node(node, &when)?;
+                if let Value::Vector(columns) = &value {
+                    check_limit("series", columns.len(), self.limits.series_max)?;
+                }
+                result_data(value, plan.instant, &when)
+            }
         };
         self.reservation.keep();
         Ok(self.notes.into_output(data))

@@ -86,6 +86,8 @@ pub(crate) struct Aggregator {
     op: Aggregation,
     grouping: Grouping,
     keeps_name: bool,
+    /// Same as [`PushedDown::is_intermediate`].
+    pub(crate) is_intermediate: bool,
     k: usize,
     /// The label by which `count_values`, which is run as `count`, groups in addition.
     value_label: Option<String>,
@@ -126,6 +128,7 @@ impl Aggregator {
             value_label: pushed.value_label.clone(),
             grouping,
             keeps_name,
+            is_intermediate: pushed.is_intermediate,
             k: pushed.k,
             timeline: pushed.timeline,
             at: pushed.positions.aggregation,
@@ -229,7 +232,10 @@ impl Aggregator {
         budget: &ScanBudget,
     ) -> Result<(), QueryError> {
         let mut labels = self.grouping.key(&labels.materialize());
-        let is_same = |a: &Option<Sample>, b: &Option<Sample>| matches!((a, b), (Some(Sample::Float(a)), Some(Sample::Float(b))) if a.to_bits() == b.to_bits());
+        let is_same = |a: &Option<Sample>, b: &Option<Sample>| match (a, b) {
+            (Some(Sample::Float(a)), Some(Sample::Float(b))) => a.to_bits() == b.to_bits(),
+            _ => false,
+        };
         let mut end = 0;
         for run in values.chunk_by(is_same) {
             cancellation_point();

@@ -77,11 +77,19 @@ fn the_series_limit_applies_to_the_result_of_an_aggregation() {
         ("quantile(0.5, c_total)", "{} 1050@50 1060@60"),
         ("count_values(\"v\", c_total)", "{v=\"1050\"} 100@50\n{v=\"1060\"} 100@60"),
         ("count({service=\"a\"})", "{} 200@50 200@60"),
+        ("count(sum by (pod) (c_total) > 1055)", "{} 100@60"),
+        ("topk(1, sum by (pod) (c_total))", "{pod=\"0\"} 1050@50 1060@60"),
     ];
     for (query, expected) in cases {
         assert_eq!(run(&world, query), (expected.to_owned(), 1), "{query}");
     }
-    for query in ["c_total", "sum by (pod) (c_total)", "limitk(1, c_total)", "topk by (pod) (1, c_total)"] {
+    for query in [
+        "c_total",
+        "sum by (pod) (c_total)",
+        "limitk(1, c_total)",
+        "topk by (pod) (1, c_total)",
+        "max by (pod) (sum by (pod, service) (c_total))",
+    ] {
         let error = world.execute(plan(&world, query, (50, 60, 10))).expect_err(query);
         assert_eq!(error.kind, QueryErrorKind::Limit, "{query}");
     }

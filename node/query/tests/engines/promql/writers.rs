@@ -112,8 +112,17 @@ fn hosts_with_equal_resources_become_two_series() {
 #[test]
 fn writers_with_equal_start_times_get_a_warning() {
     let world = two_hosts([500_000.0, 1000.0], |_| -600_000.0);
-    let warnings = world.instant("sum(rate(m_total[2m]))", 115.0).unwrap().warnings;
-    assert!(warnings.first().unwrap().contains("service.instance.id"), "{warnings:?}");
+    for (query, warns) in [
+        ("sum(rate(m_total[2m]))", true),
+        ("rate(m_total[2m:5s])", true),
+        ("increase(sum(m_total)[2m:5s])", true),
+        ("max_over_time(m_total[2m:5s])", false),
+        ("rate(timestamp(m_total)[2m:5s])", false),
+        ("resets(count(m_total)[2m:5s])", false),
+    ] {
+        let warnings = world.instant(query, 115.0).unwrap().warnings;
+        assert_eq!(warnings.iter().any(|text| text.contains("service.instance.id")), warns, "{query}");
+    }
 }
 
 #[test]
@@ -192,6 +201,7 @@ fn failover_to_a_lagging_replica_is_no_reset() {
         );
         assert_eq!(world.query(&format!("sum(round(rate({name}[15m]), 0.2))"), 1200.0), "{} 1");
         assert_eq!(world.query(&format!("sum(resets({name}[15m]))"), 1200.0), "{} 0");
+        assert_eq!(world.query(&format!("sum(resets({name}[15m:5s]))"), 1200.0), "{} 0");
     }
 }
 
