@@ -28,6 +28,7 @@ EXPRESSIONS = [
         "histogram_quantile(0.99, sum by ($service, le) (rate(http_request_duration_seconds_bucket[5m])))",
         RATE,
     ),
+    ("quantile of rates, all pods", "quantile by ($service) (0.9, rate(http_requests_total[5m]))", RATE),
     (
         "regex matchers",
         'sum by (status) (rate(http_requests_total{$service=~"c.*-api", route=~"/api/(cart|users).*"}[5m]))',
