@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::ops::Range;
 
-use oteld_store::model::Signal;
+use oteld_store::model::{Signal, Span};
 use oteld_store::scan::{
     ColumnBatch, Field, Flow, FormatError, Predicate, Projection, Scalar, ScanBudget, ScanError, ScanRequest,
 };
@@ -29,9 +29,8 @@ const EXAMPLES_MAX: usize = 5;
 /// Messages, types and service names are truncated to this length in bytes.
 const TEXT_BYTES_MAX: usize = 2048;
 
-/// OpenTelemetry's semantic conventions for exceptions, and its status code of failed spans.
+/// OpenTelemetry's semantic conventions for exceptions.
 const EXCEPTION_EVENT: &str = "exception";
-pub(super) const STATUS_ERROR: u8 = 2;
 
 /// The attributes that describe an error, in the order in which [`Description::read`] takes them.
 const ATTRIBUTES: [&str; 8] = [
@@ -309,7 +308,7 @@ impl Collector<'_> {
     fn add_spans(&mut self, context: &LeafContext<'_>) -> Result<(), QueryError> {
         let time = &self.request.time_unix_nano;
         let scope = context.scope(time);
-        let predicate = Predicate::Level(STATUS_ERROR..=STATUS_ERROR);
+        let predicate = Predicate::Level(Span::STATUS_ERROR..=Span::STATUS_ERROR);
         let is_read = |key: &str| ATTRIBUTES.contains(&key);
         let projection = Projection { attributes: Some(&is_read), ..Projection::ALL };
         let request = ScanRequest { projection, ..ScanRequest::new(Signal::Traces, &scope, &predicate) };
@@ -350,7 +349,7 @@ pub(super) fn error_logs() -> LogQuery {
 
 /// Returns whether each span of a batch has the error status.
 fn failed_spans(batch: &ColumnBatch<'_>) -> Result<Vec<bool>, FormatError> {
-    Ok(batch.field(Field::StatusCode)?.map(|code| code == Some(Scalar::Int(STATUS_ERROR.into()))))
+    Ok(batch.field(Field::StatusCode)?.map(|code| code == Some(Scalar::Int(Span::STATUS_ERROR.into()))))
 }
 
 pub(crate) fn leaf(context: &LeafContext<'_>, request: &ErrorsRequest) -> Result<ErrorGroups, QueryError> {

@@ -4,7 +4,7 @@ use std::fmt;
 use std::ops::Range;
 
 use foldhash::{HashMap, HashSet};
-use oteld_store::model::{Signal, SpanRow};
+use oteld_store::model::{Signal, Span, SpanRow};
 use oteld_store::scan::{
     ColumnBatch, Deduplication, Field, Flow, MemoryReservation, Phase, Predicate, Projection, Scalar,
     ScanBudget, ScanError, ScanRequest,
@@ -13,7 +13,6 @@ use oteld_types::sampling::TraceState;
 use serde::{Deserialize, Serialize};
 
 use super::admission::{AdmittedNames, OVERFLOW, escape, hashes};
-use super::errors::STATUS_ERROR;
 use crate::text::scalar_text;
 use crate::traceql::stream_fields::{StreamField, StreamFields};
 use crate::traceql::trace::{duration_nanos, service_name};
@@ -158,7 +157,7 @@ pub(crate) struct TimedSpan {
 
 impl TimedSpan {
     pub(crate) fn has_failed(&self) -> bool {
-        self.status == STATUS_ERROR
+        self.status == Span::STATUS_ERROR
     }
 
     pub(super) fn duration(&self) -> u64 {

@@ -85,6 +85,7 @@ impl<B: Bucket, const SCALE: i32> ExponentialHistogram<B, SCALE> {
         let mantissa = value.to_bits() & ((1 << MANTISSA_BITS) - 1);
         let (first, bound) = BUCKET_BOUNDS[(mantissa >> (MANTISSA_BITS - SCALE_MAX as u32 - 1)) as usize];
         let finest = (exponent << SCALE_MAX) + first + i32::from(mantissa > bound);
+        const { assert!(SCALE <= SCALE_MAX) };
         -(-finest >> (SCALE_MAX - SCALE))
     }
 

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::columns::Column;
 use super::group_key::{self, TypedValue};
-use crate::footprint::btree_bytes;
+use crate::footprint::{btree_bytes, reserve};
 use crate::vectorized::{Distinct, Groups};
 
 /// The most values that can be requested. A count is too low by at most the field's span count divided by this.
@@ -104,11 +104,9 @@ impl<'a> Counter<'a> {
 
     fn track_new_ids(&mut self) -> Result<(), ScanError> {
         let len = self.ids.len();
-        if len > self.missed_max.capacity() {
-            self.memory.resize(2 * len * (self.intervals + 1) * size_of::<u64>())?;
-            self.missed_max.reserve_exact(2 * len - self.missed_max.len());
-            self.counts.reserve_exact(2 * len * self.intervals - self.counts.len());
-        }
+        let new = len - self.missed_max.len();
+        reserve(&mut self.missed_max, new, &mut self.memory)?;
+        reserve(&mut self.counts, new * self.intervals, &mut self.memory)?;
         self.missed_max.resize(len, self.untracked_max);
         self.counts.resize(len * self.intervals, 0);
         Ok(())

@@ -5,7 +5,7 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{ControlFlow, Range};
 
-use oteld_store::model::AnyValue;
+use oteld_store::model::{AnyValue, Span};
 use oteld_store::scan::{Flow, MemoryReservation};
 use serde::{Deserialize, Serialize};
 
@@ -23,9 +23,6 @@ pub const SPANS_PER_TRACE_MAX: usize = 100;
 
 /// Maximum number of spansets in a trace summary. `by()` can split a trace into many.
 pub const SETS_PER_TRACE_MAX: usize = 100;
-
-/// OTLP's `STATUS_CODE_ERROR`.
-const STATUS_ERROR: u8 = 2;
 
 /// If a candidate trace may fail to match, a search first tries this many candidates per result.
 const CANDIDATES_PER_RESULT: usize = 2;
@@ -309,7 +306,7 @@ impl Search<'_> {
             attributes: first.attributes,
             more_sets: sets.take(SETS_PER_TRACE_MAX - 1).collect(),
             services: ServiceCounts::sum(facts.spans.iter().map(|row| {
-                (service_name(&row.stream.resource), 1, u64::from(row.span.status_code == STATUS_ERROR))
+                (service_name(&row.stream.resource), 1, u64::from(row.span.status_code == Span::STATUS_ERROR))
             })),
             orphans: Some(facts.orphan_count()),
         })

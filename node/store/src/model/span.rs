@@ -31,6 +31,9 @@ pub struct Span {
 }
 
 impl Span {
+    /// The [status code](Span::status_code) of a failed span: OTLP's `STATUS_CODE_ERROR`.
+    pub const STATUS_ERROR: u8 = 2;
+
     /// Returns the span's end time, or its start time if the end is unset or precedes the start.
     pub fn last_time_unix_nano(&self) -> u64 {
         self.end_time_unix_nano.max(self.start_time_unix_nano)

@@ -8,7 +8,7 @@ use super::chunk_table::{self, ChunkColumn, ChunkTable, Run};
 use super::record_columns::RecordColumns;
 use super::{OpenPage, PageColumns, Projection, REFERENCE, logs, spans};
 use crate::column::{Column, Effort, FormatError, Selection, ValueHeap, integers};
-use crate::model::{Rows, Signal, Stream, weight};
+use crate::model::{Rows, Signal, Span, Stream, weight};
 
 /// The columns of a table in the order in which they are written.
 pub(super) type Schema = &'static [(Column, FieldType)];
@@ -203,9 +203,9 @@ impl RecordRef {
 
     /// Returns whether this is a span with the status `error`.
     pub(crate) fn has_error(&self) -> bool {
-        const STATUS_CODE_ERROR: u64 = 2;
         self.signal() == Signal::Traces
-            && values!(self.chunk.table, spans::STATUS_CODE, Integers)[self.row] == STATUS_CODE_ERROR
+            && values!(self.chunk.table, spans::STATUS_CODE, Integers)[self.row]
+                == u64::from(Span::STATUS_ERROR)
     }
 
     /// Returns whether this is a span with events.

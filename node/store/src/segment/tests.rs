@@ -183,7 +183,9 @@ fn assert_holds(segment: &Segment, rows: &Sorted) {
         }
     }
     if segment.info().signal == Signal::Traces && segment.is_compressed() {
-        found.sort();
+        let groups =
+            found.chunk_by_mut(|((a, a_tenant, _), _), ((b, b_tenant, _), _)| (a, a_tenant) == (b, b_tenant));
+        groups.for_each(<[_]>::sort);
     }
     let expected: Vec<_> = rows.iter().map(|(key, row)| (key.clone(), bits(row))).collect();
     assert_eq!(found, expected);
