@@ -1,7 +1,8 @@
 """Runs ClickHouse, embedded in the Python package chdb, as a peer of the search benchmark.
 
 ClickHouse does not accept OTLP: its users run the OpenTelemetry Collector, which converts requests to rows. A second,
-unmeasured ClickHouse process does that here. The measured process only inserts the rows, indexes and merges them.
+unmeasured ClickHouse process does that here. The measured process parses the attributes of the rows, and inserts, indexes and
+merges them.
 """
 
 import itertools

@@ -1,6 +1,6 @@
 """Converts OTLP requests to table rows with ClickHouse's Protobuf input format, because Python would be too slow.
 
-The rows have the column types of their table, so that inserting them parses no JSON.
+The rows are Native blocks in which attributes are JSON text, as the Collector's ClickHouse exporter sends them.
 """
 
 import pathlib
@@ -96,5 +96,6 @@ def statement(signal, requests_file, rows_file):
             ARRAY JOIN entry.scopes AS scoped
         )
         ARRAY JOIN items AS item
-        SETTINGS format_schema = '{SCHEMA}:{signal.title()}', engine_file_truncate_on_insert = 1
+        SETTINGS format_schema = '{SCHEMA}:{signal.title()}', engine_file_truncate_on_insert = 1,
+            output_format_native_write_json_as_string = 1
     """
