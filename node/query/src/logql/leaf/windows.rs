@@ -251,6 +251,8 @@ impl<'a> Windows<'a> {
 pub(in super::super) fn too_many_samples(samples_max: usize) -> QueryError {
     QueryError::new(
         QueryErrorKind::Limit,
-        format!("the query reached its limit of {samples_max} samples in memory"),
+        format!(
+            "the query reached its limit of {samples_max} samples in memory; use a longer step or fewer groups, or raise `query.samples_max`"
+        ),
     )
 }
