@@ -300,6 +300,10 @@ impl Objects for Bucket {
         }
     }
 
+    fn erase_cache(&self) -> io::Result<()> {
+        self.reader.as_ref().map_or(Ok(()), |reader| wait(reader.erase_cache()))
+    }
+
     fn reads(&self) -> ObjectReads {
         self.reader.as_deref().map(CachedReader::stats).unwrap_or_default()
     }

@@ -34,6 +34,9 @@ pub trait BlockCache: Send + Sync + Debug {
     /// Removes blocks from the memory and disk tiers.
     fn invalidate(&self, keys: Vec<BlockKey>) -> BoxFuture<'_, ()>;
 
+    /// Removes all blocks, and destroys their data on disk.
+    fn erase(&self) -> BoxFuture<'_, std::io::Result<()>>;
+
     /// Bytes that a tier occupies. The disk tier always occupies its whole capacity.
     fn size_bytes(&self, tier: CacheTier) -> u64;
 }

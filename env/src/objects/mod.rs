@@ -66,6 +66,14 @@ pub trait Objects: Send + Sync + Debug {
     /// Evicts a byte range from the cache, for example after a checksum mismatch.
     fn invalidate(&self, _object: &Object, _range: Range<u64>) {}
 
+    /// Empties the cache, and destroys its data on disk.
+    ///
+    /// # Errors
+    /// Fails on a disk error.
+    fn erase_cache(&self) -> io::Result<()> {
+        Ok(())
+    }
+
     /// Cache and download statistics; all zero without a cache.
     fn reads(&self) -> ObjectReads {
         ObjectReads::default()

@@ -230,6 +230,11 @@ impl CachedReader {
         self.cache.invalidate(blocks.map(|index| key(object, index)).collect()).await;
     }
 
+    pub(super) async fn erase_cache(&self) -> io::Result<()> {
+        let _update = self.update_lock.lock().await;
+        self.cache.erase().await
+    }
+
     fn count_hit(&self, tier: CacheTier, bytes: u64) {
         if bytes == 0 {
             return;

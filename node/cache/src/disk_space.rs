@@ -26,7 +26,7 @@ const MIB: u64 = 1 << 20;
 const DIR_PREFIX: &str = "blocks-";
 
 /// The files of the disk tier.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct DiskLayout {
     pub dir: PathBuf,
     pub file_bytes: u64,
@@ -76,6 +76,16 @@ impl DiskLayout {
             // Best effort: the next start sizes the tier again.
             let _ = fs::File::create(path);
         }
+    }
+
+    /// Replaces the content of the files with zeros.
+    pub(crate) fn erase(&self) -> io::Result<()> {
+        for path in list(&self.dir)? {
+            let file = OpenOptions::new().write(true).truncate(true).open(path)?;
+            file.set_len(self.file_bytes)?;
+            file.sync_all()?;
+        }
+        self.reserve()
     }
 
     /// Allocates the files that foyer created, if the file system supports it.

@@ -61,7 +61,7 @@ pub fn open(options: BlockCacheOptions) -> BoxFuture<'static, io::Result<Arc<dyn
 #[derive(Debug)]
 struct TieredCache {
     blocks: HybridCache<BlockKey, Bytes>,
-    disk_bytes: u64,
+    disk: Option<DiskLayout>,
     /// Bytes inserted since the write buffer was last known to be empty.
     buffered_bytes: Mutex<usize>,
     /// Set from a flush timeout until that flush completes. Meanwhile, inserts do not wait for the disk.
@@ -111,10 +111,9 @@ impl TieredCache {
         }
         let blocks = builder.build().await.map_err(io::Error::other)?;
         disk.map_or(Ok(()), DiskLayout::reserve)?;
-        let disk_bytes = disk.map_or(0, DiskLayout::bytes);
         Ok(TieredCache {
             blocks,
-            disk_bytes,
+            disk: disk.cloned(),
             buffered_bytes: Mutex::new(0),
             is_stalled: Arc::default(),
             _lock: None,
@@ -181,10 +180,19 @@ impl BlockCache for TieredCache {
         })
     }
 
+    fn erase(&self) -> BoxFuture<'_, io::Result<()>> {
+        Box::pin(async move {
+            let _no_inserts = self.buffered_bytes.lock().await;
+            // This waits for pending writes, but leaves their data in the files (`findings/foyer-clear-keeps-data.sh`).
+            self.blocks.clear().await.map_err(io::Error::other)?;
+            self.disk.as_ref().map_or(Ok(()), DiskLayout::erase)
+        })
+    }
+
     fn size_bytes(&self, tier: CacheTier) -> u64 {
         match tier {
             CacheTier::Memory => self.blocks.memory().usage() as u64,
-            CacheTier::Disk => self.disk_bytes,
+            CacheTier::Disk => self.disk.as_ref().map_or(0, DiskLayout::bytes),
         }
     }
 }

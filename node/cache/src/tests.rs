@@ -140,3 +140,24 @@ fn oversized_capacity_still_gives_a_disk_tier() {
     let layout = DiskLayout::prepare(&options).unwrap().expect("a disk tier");
     assert!(layout.bytes() < 8192 * MIB, "{layout:?}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn erased_blocks_leave_the_disk_and_the_cache_stays_usable() {
+    let dir = tempfile::tempdir().unwrap();
+    let cache = filled(&options(dir.path()), 64).await;
+    cache.flush().await;
+    let has_block = |key: BlockKey| {
+        let finder =
+            |file: &PathBuf| fs::read(file).unwrap().windows(64).any(|bytes| bytes == &block(key)[..64]);
+        files(dir.path()).iter().any(finder)
+    };
+    assert!(has_block(7));
+    cache.erase().await.unwrap();
+    assert!(files(dir.path()).iter().all(|file| fs::read(file).unwrap().iter().all(|byte| *byte == 0)));
+    assert_eq!(lookup(&cache, 7).await, None);
+
+    cache.insert(vec![(100, block(100))]).await;
+    cache.flush().await;
+    cache.blocks.memory().clear();
+    assert_eq!(lookup(&cache, 100).await, Some(CacheTier::Disk));
+}

@@ -37,6 +37,11 @@ impl BlockCache for MapCache {
         async move { self.0.lock().retain(|key, _| !keys.contains(key)) }.boxed()
     }
 
+    fn erase(&self) -> BoxFuture<'_, io::Result<()>> {
+        self.0.lock().clear();
+        ready(Ok(())).boxed()
+    }
+
     fn size_bytes(&self, _: CacheTier) -> u64 {
         0
     }
