@@ -28,6 +28,7 @@ pub mod cardinality;
 mod connect;
 pub mod manifest;
 mod rules;
+mod deletion;
 pub mod import;
 
 use std::time::Duration;

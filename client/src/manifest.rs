@@ -96,7 +96,7 @@ impl BackupFile {
             "{SEGMENTS}/{signal}-{}/{checksum}-{bytes}.seg",
             segment.min_time_unix_nano / Window::NANOS
         );
-        BackupFile { name, segment: SegmentFile { id_digest: None, ..segment } }
+        BackupFile { name, segment: SegmentFile { id_digest: None, may_have_deleted_rows: false, ..segment } }
     }
 }
 

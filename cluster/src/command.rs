@@ -10,6 +10,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use oteld_types::policy::{HashKey, TenantPolicy, Token, TokenId, TokenOrigin};
 use oteld_types::sampling::{Policy, TailCounts, TailPolicy};
+use oteld_types::tombstone::Deletion;
 use oteld_types::{
     ClusterId, Epoch, Incarnation, LogPrefix, MetaId, MoveId, NodeId, ReplicaId, Shard, Window,
 };
@@ -121,6 +122,12 @@ pub enum Command {
     /// Marks a tenant's windows before `until` as tail sampled, so that their restored traces are not sampled again.
     /// Deletes the unsampled spans of these windows.
     RestoreTailSampling { tenant: String, until: Window },
+
+    /// Adds a tombstone, unless an equal one exists. A retention rule replaces the active rule with the same query. The
+    /// metadata does not interpret the query.
+    AddTombstone { deletion: Box<Deletion>, created_unix_nano: u64 },
+    /// Ends a retention rule. Its tombstone remains for the rows that it has deleted.
+    EndRetentionRule { id: u64 },
 
     /// Sets the setting `test.marker`. Stands for a command of the next release in upgrade tests.
     SetTestMarker,

@@ -13,7 +13,7 @@ pub const PLANTED: bool = cfg!(debug_assertions);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Mutant {
     pub name: &'static str,
-    /// Id of the guarantee that the bug violates (P1 to P10 in `docs/fault-injection.md`). That guarantee's
+    /// Id of the guarantee that the bug violates (P1 to P11 in `docs/fault-injection.md`). That guarantee's
     /// checker must detect the bug.
     pub guarantee: &'static str,
     /// Id of the related rule or failure case in `docs/protocol.md`. If none applies, this repeats
@@ -86,6 +86,8 @@ pub const ALL: &[Mutant] = &[
         "compaction omits the last page of each group in its inputs"),
     planted("events-lost-in-merges", "P2", "P2",
         "compaction drops span events"),
+    planted("deleted-rows-kept-in-merges", "P11", "D2",
+        "compaction keeps deleted rows, and marks its output as purged"),
     planted("merge-inputs-deleted-early", "P1", "failure 9",
         "compaction deletes its inputs before the manifest references its output"),
     planted("equal-keys-by-arrival", "P4", "failure 14",
@@ -246,7 +248,7 @@ mod tests {
     fn mutant_table_rows_are_complete() {
         let names: BTreeSet<&str> = ALL.iter().map(|mutant| mutant.name).collect();
         assert_eq!(names.len(), ALL.len(), "a name stands for one mutant");
-        let promises: BTreeSet<String> = (1..=10).map(|number| format!("P{number}")).collect();
+        let promises: BTreeSet<String> = (1..=11).map(|number| format!("P{number}")).collect();
         for Mutant { name, guarantee: promise, rule, what } in ALL {
             let words: Vec<&str> = name.split('-').collect();
             let is_word = |word: &&str| !word.is_empty() && word.chars().all(|c| c.is_ascii_lowercase());

@@ -37,6 +37,7 @@ const SHOWN_BY: &[(&str, &str)] = &[
     ("partial-flag-swallowed", "partial-answers-end-with-the-fault"),
     ("partial-flag-swallowed-by-loki", "partial-answers-end-with-the-fault"),
     ("first-rollup-block-skipped", "derived-data-while-nodes-fail"),
+    ("deleted-rows-kept-in-merges", "derived-data-while-nodes-fail"),
     ("late-spans-not-counted", "derived-data-while-nodes-fail"),
     ("retained-trace-not-copied", "derived-data-while-nodes-fail"),
     ("partial-result-recorded", "derived-data-while-shards-are-down"),

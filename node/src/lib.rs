@@ -20,6 +20,7 @@ pub mod derived;
 pub mod ruler;
 pub mod moves;
 pub mod admin;
+mod deletion;
 mod console;
 
 pub mod server;

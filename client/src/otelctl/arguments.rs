@@ -8,6 +8,7 @@ use crate::analysis::{ErrorsArguments, PatternsArguments, SimilarArguments};
 use crate::cardinality::CardinalityArguments;
 use crate::cert::CertCommand;
 use crate::connection::Connection;
+use crate::delete::{DeleteCommand, RuleCommand};
 use crate::diagnose::DiagnoseArguments;
 use crate::import::ImportOptions;
 use crate::rules::RulesCommand;
@@ -87,6 +88,20 @@ Examples:
     },
     /// Show the metrics and labels with the most series.
     Cardinality(CardinalityArguments),
+    /// Permanently delete the logs, spans or series that a query selects.
+    #[command(
+        subcommand,
+        after_help = "\
+Without --yes, shows the number of rows and some examples, and exits with 1. Rows that arrive later are deleted too if
+their event time is in the range.
+
+Examples:
+  otelctl delete logs '{service_name=\"shop\"} |= \"password=\"' --from 3d
+  otelctl delete traces '{ span.user.id = \"42\" }' --yes --wait
+  otelctl --tenant shop delete metrics 'http_requests_total{path=~\"/users/.+\"}' --yes
+  otelctl delete status"
+    )]
+    Delete(DeleteCommand),
     /// Show or change how long data is retained.
     Retention {
         #[command(subcommand)]
@@ -262,6 +277,16 @@ Examples:
         #[arg(long)]
         yes: bool,
     },
+    /// Add, list or remove rules that retain some rows for a shorter time.
+    #[command(
+        subcommand,
+        after_help = "\
+Examples:
+  otelctl retention rule add logs '{service_name=~\".+\"} | detected_level=\"debug\"' 3d --dry-run
+  otelctl retention rule add traces '{ name = \"GET /health\" }' 6h --yes
+  otelctl retention rule list"
+    )]
+    Rule(RuleCommand),
     /// Resume retention after a long downtime by confirming this machine's time. Expired data is deleted.
     #[command(after_help = "\
 If the nodes' clocks jump ahead by more than 6 hours, as after a long downtime, retention pauses for

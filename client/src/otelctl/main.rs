@@ -7,6 +7,7 @@ mod cardinality;
 mod cert;
 mod completeness;
 mod connection;
+mod delete;
 mod diagnose;
 mod explain;
 mod import;
@@ -150,6 +151,10 @@ async fn run(arguments: &Arguments) -> Result<ExitCode, ClientError> {
             // Keep multi-tenant segments, which may contain rows of the selected tenant.
             storage.retain(|of| matches_tenant(arguments, of.tenant.as_deref()));
             print(output, &storage, || status_table::storage(&storage));
+        }
+        Command::Delete(command) => return delete::run(&client, arguments, command).await,
+        Command::Retention { command: RetentionCommand::Rule(command) } => {
+            return delete::rules(&client, arguments, command).await;
         }
         Command::Retention { command: RetentionCommand::List } => {
             let mut retention = client.retention().await?;

@@ -15,10 +15,12 @@ mod rules;
 mod sampling;
 mod shards;
 mod tenants;
+mod tombstones;
 pub(crate) mod types;
 
 use std::collections::BTreeMap;
 
+use oteld_types::tombstone::Tombstones;
 use oteld_types::{ClusterId, MetaId, NodeId, ReplicaId, Shard, Signal};
 use serde::{Deserialize, Serialize};
 
@@ -64,6 +66,8 @@ pub struct ClusterState {
     pub policies: Policies,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub rule_files: RuleFiles,
+    #[serde(skip_serializing_if = "Tombstones::is_initial")]
+    pub tombstones: Tombstones,
     /// Time at which retention floors were last computed, in Unix nanoseconds, as confirmed by the clocks of
     /// a majority of storage nodes.
     pub time_unix_nano: u64,
@@ -141,6 +145,10 @@ impl ClusterState {
             Command::RestoreToken { origin, id, token } => self.policies.restore_token(origin, id, *token),
             Command::RestoreHashKey { expect, key } => self.policies.restore_hash_key(expect, key),
             Command::RestoreTailSampling { tenant, until } => self.restore_tail_sampling(tenant, until),
+            Command::AddTombstone { deletion, created_unix_nano } => {
+                self.add_tombstone(*deletion, created_unix_nano)
+            }
+            Command::EndRetentionRule { id } => self.end_retention_rule(id),
             Command::AdvanceTime { unix_nano } => Ok(self.advance_time(unix_nano)),
             Command::SetSetting { name, expect, to } => self.set_setting(name, expect, to),
             Command::SetTestMarker => {

@@ -59,6 +59,8 @@ impl ClusterState {
         state.next_node.0 = generation * AHEAD + state.next_node.0 % GENERATIONS_PER_SECOND;
         state.next_meta.0 = generation * AHEAD;
         state.changed_at = generation * INDEXES_AHEAD;
+        // Stores may have applied tombstones that this copy lacks. Their ids must not be used again.
+        state.tombstones.version.revision = state.changed_at;
         Some(state)
     }
 

@@ -135,6 +135,7 @@ impl ClusterState {
             floors.insert(signal, floor);
         }
         self.time_unix_nano = unix_nano;
+        self.advance_tombstones();
         Applied::Done
     }
 }

@@ -56,10 +56,11 @@ pub enum Guarantee {
     P8,
     P9,
     P10,
+    P11,
 }
 
 impl Guarantee {
-    pub const ALL: [Guarantee; 10] = [
+    pub const ALL: [Guarantee; 11] = [
         Guarantee::P1,
         Guarantee::P2,
         Guarantee::P3,
@@ -70,9 +71,10 @@ impl Guarantee {
         Guarantee::P8,
         Guarantee::P9,
         Guarantee::P10,
+        Guarantee::P11,
     ];
 
-    /// Returns the guarantee's identifier, `P1` to `P10`.
+    /// Returns the guarantee's identifier, `P1` to `P11`.
     pub fn number(self) -> &'static str {
         let name = self.name();
         name.split_once(' ').map_or(name, |(number, _)| number)
@@ -90,6 +92,7 @@ impl Guarantee {
             Guarantee::P8 => "P8 safe input handling",
             Guarantee::P9 => "P9 backpressure",
             Guarantee::P10 => "P10 leaderless data path",
+            Guarantee::P11 => "P11 deletions are final",
         }
     }
 }
@@ -254,6 +257,7 @@ impl Checkers {
                     "A1" => Guarantee::P2,
                     // Derived data differs from the rows.
                     "P3" => Guarantee::P3,
+                    "D1" | "D2" => Guarantee::P11,
                     _ => Guarantee::P1,
                 };
                 found.add(promise, *at_us, format!("{what}, violating protocol rule {rule}"), None);

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::analysis::statistics::{self, checkpoints, compute, counts, fingerprints, overflow, series};
 use crate::analysis::{self, admission, errors, operations, patterns, similar};
+use crate::deletion;
 use crate::logql;
 use crate::logql::view::log_labels_bytes;
 use crate::promql::{self, rollup};
@@ -121,6 +122,9 @@ requests! {
     TraceCount(sampling::CountRequest) -> sampling::TraceCount = sampling::count;
     Retained(sampling::SelectRequest) -> sampling::RetainedTraces = sampling::select;
 
+    // Deletion.
+    DeletionPreview(deletion::PreviewRequest) -> deletion::Preview = deletion::preview;
+
     // Store metadata.
     Versions(versions::VersionsRequest) -> versions::SourceVersions = versions::leaf;
     Tenants(versions::TenantsRequest) -> versions::TenantNames = versions::tenants;
@@ -170,6 +174,7 @@ impl LeafRequest {
             | Self::Compute(_)
             | Self::FirstNames(_)
             | Self::Stored(_)
+            | Self::DeletionPreview(_)
             | Self::TraceCount(_) => Partitioning::ByShard,
             // Each set of shards would have its own vector index.
             Self::Similar(_) => Partitioning::None,
@@ -203,6 +208,7 @@ impl LeafRequest {
                 | Self::Errors(_)
                 | Self::Similar(_)
                 | Self::Operations(_)
+                | Self::DeletionPreview(_)
         )
     }
 }
@@ -250,6 +256,7 @@ impl LeafReply {
             | Self::Counts(_)
             | Self::FirstNames(_)
             | Self::TraceCount(_)
+            | Self::DeletionPreview(_)
             | Self::Versions(_)
             | Self::Tenants(_) => 6 * wire_bytes,
         }

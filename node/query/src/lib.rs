@@ -70,6 +70,7 @@ pub mod traceql;
 // Users of the engines.
 pub mod analysis;
 pub mod sampling;
+pub mod deletion;
 pub mod result_cache;
 mod dispatch;
 

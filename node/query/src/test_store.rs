@@ -30,14 +30,18 @@ impl TestStore {
 
     /// Opens an empty store. Tests of logs pass the classifier that a node would use.
     pub(crate) async fn open(record_classifier: Option<RecordClassifier>) -> Self {
+        TestStore::with_options(StoreOptions { record_classifier, ..StoreOptions::default() }).await
+    }
+
+    /// Opens an empty store with the hooks of `options`.
+    pub(crate) async fn with_options(options: StoreOptions) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let options = StoreOptions {
             dir: dir.path().to_owned(),
             min_free_bytes: 0,
             background: false,
             compact_fan_in: 2,
-            record_classifier,
-            ..StoreOptions::default()
+            ..options
         };
         TestStore { store: Store::open(Env::real(), options).await.unwrap(), _dir: dir }
     }

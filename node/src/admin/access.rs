@@ -143,7 +143,7 @@ fn select_tenant(tenant: Option<String>, all_tenants: bool) -> Result<Option<Str
 }
 
 /// Validates the `tenant` field of a request.
-pub(super) fn check_tenant(name: &str) -> Result<String, AdminError> {
+pub(crate) fn check_tenant(name: &str) -> Result<String, AdminError> {
     match parse_tenant(name) {
         _ if name.is_empty() => Err(AdminError::Invalid("`tenant` must not be empty".to_owned())),
         Ok(_) => Ok(name.to_owned()),

@@ -239,6 +239,7 @@ fn file_of(segment: &SnapshotSegment, shards: &BTreeSet<Shard>) -> Option<Segmen
         tenants: segment.tenants.clone(),
         object: Some(segment.object.clone()).filter(|name| !name.is_empty()),
         id_digest: segment.id_digest.map(|digest| format!("{digest:016x}")),
+        may_have_deleted_rows: segment.may_have_deleted_rows,
     })
 }
 

@@ -2,7 +2,7 @@
 
 pub mod http;
 pub mod gather;
-mod access;
+pub(crate) mod access;
 mod objects;
 mod membership;
 pub mod outliers;

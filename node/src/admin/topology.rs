@@ -56,13 +56,13 @@ impl From<ProposeError> for AdminError {
 
 impl Gatherer {
     /// Reads the metadata through the leader.
-    pub(super) async fn latest_state(&self) -> Result<std::sync::Arc<ClusterState>, AdminError> {
+    pub(crate) async fn latest_state(&self) -> Result<std::sync::Arc<ClusterState>, AdminError> {
         self.meta.read().await.map_err(|error| AdminError::Unavailable(error.to_string()))
     }
 
     /// Commits a metadata command and waits until this node's copy of the metadata reflects it. The client's
     /// next status request to this node then sees the change.
-    pub(super) async fn commit(&self, command: Command) -> Result<(), AdminError> {
+    pub(crate) async fn commit(&self, command: Command) -> Result<(), AdminError> {
         self.meta.propose(command).await?;
         self.meta.read().await.map_err(|error| AdminError::Unavailable(error.to_string()))?;
         Ok(())

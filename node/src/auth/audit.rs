@@ -257,7 +257,8 @@ fn hide_masks(body: &mut Value) {
     for (key, value) in body.as_object_mut().into_iter().flatten() {
         match value {
             Value::Array(patterns) if key == "mask" => patterns.fill(MASK.into()),
-            value if key == "mask" => *value = MASK.into(),
+            // The query of a deletion may quote a secret too.
+            value if key == "mask" || key == "query" => *value = MASK.into(),
             value => hide_masks(value),
         }
     }

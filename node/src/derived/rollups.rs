@@ -88,7 +88,7 @@ impl DayProgress {
         let is_due = |(resolution, state): &&(Resolution, DayState)| match state {
             DayState::Current => self.has_changed,
             DayState::Unflushed => true,
-            DayState::Outdated(_) | DayState::Inconsistent { .. } => {
+            DayState::Outdated(_) | DayState::Inconsistent { .. } | DayState::Deleted(_) => {
                 self.has_changed || self.built.get(resolution) != Some(state)
             }
         };

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use oteld_api::admin::access::{DiscardCount, TenantUsage};
-use oteld_store::SegmentUsage;
+use oteld_store::{ErasureStatus, SegmentUsage};
 use oteld_types::{NodeId, ReplicaId, Shard, Signal, Window};
 use serde::{Deserialize, Serialize};
 
@@ -41,6 +41,8 @@ pub struct OwnStatus {
     pub newest_window: Option<Window>,
     /// The earliest event-time window of each signal's rows that are not in `stored` yet.
     pub oldest_unflushed: BTreeMap<Signal, Window>,
+    /// Where the store may still have deleted rows.
+    pub erasure: ErasureStatus,
     /// Throughput of the node's last segment transfer from a peer.
     pub copy_bytes_per_second: Option<u64>,
     /// True while the store may lack rows that a majority of a shard's replicas has.

@@ -48,7 +48,7 @@ impl<T> QueryOutcome<T> {
     }
 
     /// Fails with [`QueryErrorKind::Unavailable`] if the result may be partial.
-    pub(super) fn require_complete(self) -> Result<Self, QueryError> {
+    pub(crate) fn require_complete(self) -> Result<Self, QueryError> {
         if self.incomplete.is_empty() {
             return Ok(self);
         }

@@ -81,6 +81,11 @@ pub(super) async fn admin_elsewhere() -> Response {
         .into_response()
 }
 
+/// Handles a deletion on a node without the front role.
+pub(super) async fn delete_elsewhere() -> (StatusCode, &'static str) {
+    (StatusCode::NOT_FOUND, "only fronts manage deletions; connect to a node with the front role\n")
+}
+
 /// Handles a restore on a node without the front role.
 pub(super) async fn restore_elsewhere(request: Request) -> Response {
     drain(&mut request.into_body(), DRAIN_BYTES_MAX).await;

@@ -6,6 +6,7 @@ use axum::middleware::from_fn;
 use axum::routing::{any, get, post};
 use axum::{Json, Router};
 use oteld_api::admin::backup::RESTORE_PATH;
+use oteld_api::admin::deletion::{DELETIONS_PATH, PREVIEW_PATH};
 use oteld_api::admin::settings::RESTORE_SETTINGS_PATH;
 use oteld_api::data::OPENAPI_PATH;
 use oteld_api::openapi;
@@ -18,6 +19,7 @@ use super::{Addresses, Node, StartError, health, not_found};
 use crate::admin::gather::Gatherer;
 use crate::auth::{Routes, tls_required};
 use crate::cluster_view::ClusterView;
+use crate::deletion::{self, Deletions};
 use crate::storage::service::NodeService;
 use crate::tls::Audience;
 use crate::write::receive::{
@@ -58,15 +60,21 @@ impl Node {
             .public(console::router().route("/", post(not_found::query_fallback)))
             .allow(Scope::Monitor, self.metrics.router());
         let with_admin = |routes: Routes| {
-            let restore = match front {
+            let of_fronts = match front {
                 Some(front) => restore::router(front.restore.clone())
-                    .merge(admin::backup_settings::restore_router(gatherer.clone())),
+                    .merge(admin::backup_settings::restore_router(gatherer.clone()))
+                    .merge(deletion::http::router(Deletions {
+                        gatherer: gatherer.clone(),
+                        read: front.read.clone(),
+                    })),
                 None => Router::new()
                     .route(RESTORE_PATH, post(not_found::restore_elsewhere))
-                    .route(RESTORE_SETTINGS_PATH, post(not_found::restore_elsewhere)),
+                    .route(RESTORE_SETTINGS_PATH, post(not_found::restore_elsewhere))
+                    .route(DELETIONS_PATH, any(not_found::delete_elsewhere))
+                    .route(PREVIEW_PATH, any(not_found::delete_elsewhere)),
             };
             (routes.allow(Scope::Monitor, admin::http::status_router(gatherer.clone())))
-                .allow(Scope::Admin, admin::http::router(gatherer.clone()).merge(restore))
+                .allow(Scope::Admin, admin::http::router(gatherer.clone()).merge(of_fronts))
         };
         let mut queries = if listen.admin.is_empty() {
             with_admin(common)

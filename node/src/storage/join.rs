@@ -75,6 +75,7 @@ pub async fn open(env: &Env, config: &Config) -> Result<Store, OpenError> {
             scrub_bytes_per_second: objects.scrub_bytes_per_second,
             scrub_interval: objects.scrub_interval,
             record_classifier: Some(oteld_query::logql::LEVEL_CLASSIFIER),
+            deletion_matcher: Some(oteld_query::deletion::match_rows),
             ..StoreOptions::default()
         };
         let failed = match Store::open(env.clone(), options.clone()).await {

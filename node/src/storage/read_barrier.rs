@@ -30,6 +30,9 @@ use crate::storage::replication::fetchers::Fetchers;
 /// Minimum wait for the chosen peers before contacting the others.
 pub(super) const HEDGE_DELAY_MIN: Duration = Duration::from_millis(20);
 
+/// Interval at which a barrier checks whether the store has received the tombstones that a peer has.
+const TOMBSTONE_POLL: Duration = Duration::from_millis(5);
+
 /// Synchronizes a replica with a read quorum before a query, so that the query sees all acknowledged writes.
 #[derive(Clone)]
 pub struct ReadBarrier {
@@ -140,6 +143,13 @@ impl ReadBarrier {
                 None => break reply,
             }
         };
+        // The tombstones are on their way from the meta group, unless this node is cut off from it.
+        while self.store.tombstone_revision() < reply.tombstone_revision {
+            if Instant::now() >= deadline {
+                return Err(StepError::Text("knows of a deletion that this replica has not received"));
+            }
+            tokio::time::sleep(TOMBSTONE_POLL).await;
+        }
         let confirmed = reply.caught_up.then_some(published);
         if oteld_env::mutant("pull-skipped") {
             return Ok(confirmed);

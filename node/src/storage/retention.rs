@@ -1,11 +1,13 @@
-//! Applies the cluster's retention floors (the event times before which rows are expired) to this node's
-//! store.
+//! Applies the cluster's retention floors (the event times before which rows are expired) and its tombstones to
+//! this node's store.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
 use oteld_cluster::state::ClusterState;
 use oteld_store::model::{Signal, Tenant};
+use oteld_store::scan::ScanMetadata;
 use oteld_store::{Floors, Store, StoreError};
 use tokio::sync::watch;
 use tracing::warn;
@@ -28,7 +30,7 @@ fn floors_of(state: &ClusterState) -> Floors {
     floors
 }
 
-/// Applies the retention floors in `state` to the store. Must be called before serving requests.
+/// Applies the retention floors and tombstones in `state` to the store. Must be called before serving requests.
 ///
 /// # Errors
 /// Disk I/O errors.
@@ -37,15 +39,27 @@ pub(super) async fn raise(store: &Store, state: &ClusterState) -> Result<(), Sto
         // A store that lost data serves neither reads nor writes.
         return Ok(());
     }
-    store.raise_floors(floors_of(state)).await
+    // A tombstone is forgotten once the floors have passed it, so they come first.
+    let raised = store.raise_floors(floors_of(state)).await;
+    let mut tombstones = Cow::Borrowed(&state.tombstones);
+    if raised.is_err() {
+        // A full disk must not delay new deletions.
+        let known = store.pin().tombstones();
+        let forgotten =
+            known.list.iter().filter(|of| state.tombstones.list.iter().all(|other| other.id != of.id));
+        let list = &mut tombstones.to_mut().list;
+        list.extend(forgotten.cloned());
+        list.sort_by_key(|tombstone| tombstone.id);
+    }
+    raised.and(store.apply_tombstones(&tombstones).await)
 }
 
-/// Applies the retention floors on every metadata change, until the channel closes.
+/// Applies the retention floors and tombstones on every metadata change, until the channel closes.
 pub(super) async fn follow(store: Store, mut states: watch::Receiver<Arc<ClusterState>>) {
     loop {
         let state = states.borrow_and_update().clone();
         if let Err(error) = raise(&store, &state).await {
-            warn!(%error, "cannot apply retention; expired data is still visible on this node");
+            warn!(%error, "cannot apply retention and deletions; expired data is still visible on this node");
             tokio::time::sleep(RETRY_BACKOFF).await;
             states.mark_changed();
         }

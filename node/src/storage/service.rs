@@ -201,7 +201,8 @@ impl NodeService {
             // The reply confirms a write-back, so recheck the epochs as a write-back does.
             self.admitted(request.envelope).await?;
         }
-        Ok(CheckReply { refusal: None, position: Some(to_wire(store.published())), caught_up })
+        let position = Some(to_wire(store.published()));
+        Ok(CheckReply { refusal: None, position, caught_up, tombstone_revision: store.tombstone_revision() })
     }
 
     async fn handle_write_back(&self, request: WriteBackRequest) -> Result<(), Refusal> {

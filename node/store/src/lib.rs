@@ -1,8 +1,8 @@
 //! The storage engine of a single node. It has no networking.
 //!
 //! From the bottom up: the data model and encodings ([`model`] to [`batch`]), on-disk structures (`wal`,
-//! [`segment`], `manifest`), the shared engine state, and the operations on it: write, compaction,
-//! replication and [`scan`].
+//! [`segment`], `manifest`), the [`scan`] of a snapshot, the shared engine state, and the operations on it: write,
+//! compaction and replication.
 //!
 //! # Example
 //! Append a log record twice, as a retry would, and read it back once:
@@ -55,9 +55,11 @@ mod wal;
 pub mod segment;
 mod manifest;
 
-pub mod options;
 pub mod error;
 mod memtable;
+pub mod scan;
+
+pub mod options;
 mod engine;
 mod recovery;
 pub mod store;
@@ -65,10 +67,10 @@ pub mod store;
 mod write;
 mod compaction;
 mod tiering;
+mod erasure;
 mod maintenance;
 pub mod objects;
 pub mod replication;
-pub mod scan;
 
 pub use cache::ByteCache;
 pub use column::canonical;
@@ -76,6 +78,7 @@ pub use compaction::digest::ShardDigest;
 pub use engine::log_index::{TailEntry, TailPage};
 pub use engine::status::StoreStatus;
 pub use engine::usage::SegmentUsage;
+pub use erasure::{ErasureStatus, Remnants};
 pub use error::{AppendError, OpenError, StoreError, TailError};
 pub use format::IncompatibleFormat;
 pub use manifest::FenceEntry;

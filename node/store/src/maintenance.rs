@@ -1,4 +1,4 @@
-//! A store's background tasks: flush, compaction, tiering and scrubbing. Each runs separately, so a long compaction
+//! A store's background tasks: flush, compaction, erasure, tiering and scrubbing. Each runs separately, so a long compaction
 //! cannot delay a flush.
 
 use std::panic::AssertUnwindSafe;
@@ -85,6 +85,20 @@ pub(crate) async fn run_compactions(engine: Arc<Engine>, mut stop: watch::Receiv
         }
         let outcome = catch_panic("compact segments", engine.compact()).await;
         if back_off_on_error(&engine, "compaction", outcome, &mut failures, &mut stop).await {
+            return;
+        }
+    }
+}
+
+/// Runs the erasure of deleted rows until `stop` is set or the store has failed or closed.
+pub(crate) async fn run_erasure(engine: Arc<Engine>, mut stop: watch::Receiver<bool>) {
+    let mut failures = Failures::default();
+    let mut last_flush = None;
+    while tokio::time::timeout(TICK, stop.wait_for(|stop| *stop)).await.is_err()
+        && engine.check_writable().is_ok()
+    {
+        let outcome = catch_panic("erase deleted rows", engine.erase_next(&mut last_flush)).await;
+        if back_off_on_error(&engine, "erasure", outcome, &mut failures, &mut stop).await {
             return;
         }
     }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use oteld_env::Objects;
 
 use crate::model::RecordClassifier;
+use crate::scan::DeletionMatcher;
 
 /// The directory, the limits and the thresholds of a store.
 #[derive(Clone, Debug)]
@@ -63,6 +64,8 @@ pub struct StoreOptions {
     pub scrub_interval: Duration,
     /// Classifies the log records in new segments; `None` stores no classes.
     pub record_classifier: Option<RecordClassifier>,
+    /// Evaluates the queries of tombstones. Without it, reading a segment that a tombstone overlaps fails.
+    pub deletion_matcher: Option<DeletionMatcher>,
     /// Memory limit in bytes for the data held by all running queries together.
     pub query_memory_bytes_max: u64,
     /// Whether flushes, compactions and, after [`crate::Store::start_tiering`], tiering run in the background. If false, call
@@ -119,6 +122,7 @@ impl Default for StoreOptions {
             scrub_bytes_per_second: 1 << 20,
             scrub_interval: Duration::from_hours(7 * 24),
             record_classifier: None,
+            deletion_matcher: None,
             query_memory_bytes_max: 1 << 30,
             background: true,
         }

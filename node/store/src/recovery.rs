@@ -17,7 +17,6 @@ use crate::engine::quarantine;
 use crate::engine::read_back::read_back;
 use crate::engine::request_ids::RequestIds;
 use crate::engine::state::{Counters, State, WriteState};
-use crate::engine::write_times::WriteTimes;
 use crate::engine::{DirectoryLock, segments_dir, wal_dir};
 use crate::error::{OpenError, lost_text};
 use crate::manifest::cursor::Cursor;
@@ -25,6 +24,7 @@ use crate::manifest::log::ManifestLog;
 use crate::manifest::{BootRecord, FileSummary, Manifest};
 use crate::memtable::Memtable;
 use crate::options::StoreOptions;
+use crate::scan::WriteTimes;
 use crate::segment::location::objects_folder;
 use crate::segment::open::{OpenSegment, SegmentContext};
 use crate::segment::open::{file_number, is_received, local_path};
@@ -132,6 +132,9 @@ pub(crate) fn recover(env: &Env, options: &StoreOptions) -> Result<RecoveredStor
         log: rebuild.log,
         position: LogPosition { boot: boot.counter, sequence: 0 },
         floors: Arc::new(next.floors.clone()),
+        tombstones: Arc::new(next.tombstones.clone()),
+        erased: next.erased,
+        erasure_checkpoint: None,
         dropped: Arc::new(next.dropped.clone()),
         entries: next.entries.clone(),
         ends: next.ends(),
@@ -182,6 +185,9 @@ pub(crate) fn recover_lost(
         log: LogIndex::default(),
         position: LogPosition { boot: boot.counter, sequence: 0 },
         floors: Arc::new(current.floors.clone()),
+        tombstones: Arc::new(current.tombstones.clone()),
+        erased: current.erased,
+        erasure_checkpoint: None,
         dropped: Arc::new(current.dropped.clone()),
         entries: current.entries.clone(),
         ends: current.ends(),

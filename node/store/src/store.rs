@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use oteld_env::Env;
+use oteld_types::tombstone::Tombstones;
 use oteld_types::{Boot, LogPosition, LogPrefix, ReplicaId};
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, oneshot, watch};
@@ -17,10 +18,11 @@ use crate::engine::request_ids::Origin;
 use crate::engine::state::WriteState;
 use crate::engine::status::StoreStatus;
 use crate::engine::usage::SegmentUsage;
+use crate::erasure::ErasureStatus;
 use crate::error::{AppendError, OpenError, StoreError};
 use crate::maintenance;
-use crate::manifest::FenceEntry;
 use crate::manifest::floors::Floors;
+use crate::manifest::{FenceEntry, Manifest};
 use crate::model::{RequestId, Shard, Signal, Tenant, Window};
 use crate::options::StoreOptions;
 use crate::recovery::{self, RecoveredStore};
@@ -84,6 +86,7 @@ impl Store {
             next_segment: AtomicU64::new(manifest.current().next_segment),
             boot,
             position: watch::channel(state.position).0,
+            durable_tombstones: Mutex::new(state.tombstones.version),
             loss_recorded: watch::channel(wal.is_none()).0,
             recording_loss: tokio::sync::Mutex::new(()),
             postponed: Mutex::default(),
@@ -120,6 +123,7 @@ impl Store {
                 // WAL replay may have filled the memtable.
                 engine.wake_flush.notify_one();
                 tasks.push(env.tasks.spawn(maintenance::run_flushes(engine.clone(), stopped.clone())));
+                tasks.push(env.tasks.spawn(maintenance::run_erasure(engine.clone(), stopped.clone())));
                 tasks.push(env.tasks.spawn(maintenance::run_compactions(engine.clone(), stopped)));
             }
         }
@@ -398,7 +402,7 @@ impl Store {
 
     /// Returns an immutable view of all committed data. Its files are not deleted until the view is dropped.
     pub fn pin(&self) -> Pin {
-        Pin::new(&self.engine().state.lock())
+        self.engine().pin()
     }
 
     /// Durably raises the retention floors, the event times before which rows are expired. Later queries no
@@ -420,6 +424,59 @@ impl Store {
             .await?;
         self.engine().wake_compaction.notify_one();
         Ok(())
+    }
+
+    /// Durably applies the cluster's tombstones. Later scans no longer see their rows, and the background tasks erase them.
+    /// An older version is ignored.
+    ///
+    /// # Errors
+    /// Fails on a disk error. Scans omit the rows nevertheless, until the next restart.
+    pub async fn apply_tombstones(&self, tombstones: &Tombstones) -> Result<(), StoreError> {
+        let engine = self.engine();
+        let next = {
+            let mut state = engine.state.lock();
+            if !state.tombstones.version.covers(tombstones.version) {
+                let version = state.tombstones.version.join(tombstones.version);
+                let is_newer = tombstones.version.revision >= state.tombstones.version.revision;
+                let list = if is_newer { &tombstones.list } else { &state.tombstones.list };
+                state.tombstones = Arc::new(Tombstones { version, list: list.clone() });
+            }
+            state.tombstones.clone()
+        };
+        if engine.durable_tombstones.lock().covers(next.version) {
+            return Ok(());
+        }
+        let version = next.version;
+        let change = move |manifest: &mut Manifest| {
+            let is_newer = !manifest.tombstones.version.covers(next.version);
+            if is_newer {
+                manifest.tombstones = Tombstones::clone(&next);
+            }
+            is_newer
+        };
+        engine.commit(change, |_| ()).await?;
+        let mut durable = engine.durable_tombstones.lock();
+        *durable = durable.join(version);
+        engine.wake_compaction.notify_one();
+        Ok(())
+    }
+
+    /// Returns the revision of the tombstones that new scans apply.
+    pub fn tombstone_revision(&self) -> u64 {
+        self.engine().state.lock().tombstones.version.revision
+    }
+
+    /// Reports where deleted rows may remain. Takes time in proportion to the number of segments.
+    pub fn erasure_status(&self) -> ErasureStatus {
+        self.engine().erasure_status()
+    }
+
+    /// Takes the next step of erasing deleted rows. The steps in between are [`Store::compact`] and [`Store::tier`].
+    ///
+    /// # Errors
+    /// Fails on a disk error.
+    pub async fn erase(&self) -> Result<(), StoreError> {
+        self.engine().erase_next(&mut None).await
     }
 
     /// Returns the retention floor of a tenant and signal in Unix nanoseconds, or 0 if none is set.

@@ -42,7 +42,7 @@ fn permitted(path: &str) -> Option<&'static str> {
         _ if is_in("/metrics admin/cluster/status admin/nodes admin/shards admin/storage", call) => {
             "monitor admin"
         }
-        _ if call.starts_with("admin/") => "admin",
+        _ if call.starts_with("admin/") || call == "delete" => "admin",
         _ if is_in("write /v1/metrics /v1/logs /v1/traces", call) || call.ends_with("/Export") => {
             "write admin"
         }

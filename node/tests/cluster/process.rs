@@ -15,14 +15,23 @@ pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 ///
 /// # Panics
 /// After [`PATIENCE`], with a message that contains `what` and the last error.
-pub(crate) async fn until<T>(what: &str, mut ask: impl AsyncFnMut() -> Result<T, String>) -> T {
-    let deadline = Instant::now() + PATIENCE;
+pub(crate) async fn until<T>(what: &str, ask: impl AsyncFnMut() -> Result<T, String>) -> T {
+    until_within(PATIENCE, what, ask).await
+}
+
+/// Same as [`until`], for a condition that can take up to `timeout`.
+pub(crate) async fn until_within<T>(
+    timeout: Duration,
+    what: &str,
+    mut ask: impl AsyncFnMut() -> Result<T, String>,
+) -> T {
+    let deadline = Instant::now() + timeout;
     loop {
         let seen = match ask().await {
             Ok(answer) => return answer,
             Err(seen) => seen,
         };
-        assert!(Instant::now() < deadline, "not within {PATIENCE:?}: {what}; last seen: {seen}");
+        assert!(Instant::now() < deadline, "not within {timeout:?}: {what}; last seen: {seen}");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }

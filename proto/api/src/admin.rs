@@ -34,6 +34,7 @@
 
 pub mod access;
 pub mod backup;
+pub mod deletion;
 pub mod objects;
 pub mod sampling;
 pub mod settings;

@@ -5,7 +5,7 @@ use schemars::{JsonSchema, SchemaGenerator};
 use serde_json::{Map, Value, json};
 
 use crate::admin::backup::{self, SEGMENT_TYPE};
-use crate::admin::{self, ChangeResponse, access, objects, sampling, settings};
+use crate::admin::{self, ChangeResponse, access, deletion, objects, sampling, settings};
 use crate::{analysis, data, services};
 
 const JSON: &str = "application/json";
@@ -100,6 +100,12 @@ fn add_storage(api: &mut Builder) {
     api.get::<Vec<admin::RetentionStatus>>(RETENTION_PATH, "List retention periods");
     api.change::<admin::ChangeRetention>(RETENTION_PATH, "Change a retention period");
     api.change::<admin::ConfirmTime>(admin::CONFIRM_TIME_PATH, "Confirm the time for retention");
+    api.get::<Vec<deletion::DeletionStatus>>(deletion::DELETIONS_PATH, "List deletions and retention rules");
+    api.post::<deletion::CreatedDeletion>(deletion::DELETIONS_PATH, "Delete rows by query")
+        .body::<deletion::DeleteRows>();
+    api.post::<deletion::DeletionPreview>(deletion::PREVIEW_PATH, "Count the rows of a deletion")
+        .body::<deletion::DeleteRows>();
+    api.post::<ChangeResponse>(deletion::END_RULE_PATH, "Remove a retention rule");
     api.get::<Vec<sampling::SamplingStatus>>(sampling::SAMPLING_PATH, "List sampling policies");
     api.change::<sampling::ChangeSampling>(sampling::SAMPLING_PATH, "Replace a sampling policy");
     api.get::<Vec<OrphanedObjects>>(ORPHANS_PATH, "List orphaned objects");
@@ -232,6 +238,7 @@ mod tests {
         let sources = [
             include_str!("admin.rs"),
             include_str!("admin/backup.rs"),
+            include_str!("admin/deletion.rs"),
             include_str!("admin/objects.rs"),
             include_str!("admin/sampling.rs"),
             include_str!("admin/settings.rs"),

@@ -9,6 +9,7 @@ pub mod rollup;
 pub mod internal_tenant;
 pub mod policy;
 pub mod sampling;
+pub mod tombstone;
 
 pub use edition::{FORMAT_EDITION, ForeignEdition, check_edition};
 pub use ids::{

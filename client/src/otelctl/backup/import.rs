@@ -22,9 +22,9 @@ struct BucketObject<'a> {
     cluster: &'a str,
     /// The signal and window start of a shared object. The name of a private object has neither.
     window: Option<(&'a str, u64)>,
-    /// The name of the original upload, and the number of tenants if this is a purged copy of it.
+    /// The name of the original upload, and the number of rows if this is a purged copy of it.
     root: &'a str,
-    tenants: Option<usize>,
+    rows: Option<u64>,
 }
 
 impl<'a> BucketObject<'a> {
@@ -40,8 +40,8 @@ impl<'a> BucketObject<'a> {
             [cluster, replica, _] if is_id(cluster) && is_id(replica) => (cluster, None),
             _ => return None,
         };
-        let tenants = suffix.split_once('-').and_then(|(tenants, _)| tenants.parse().ok());
-        Some(BucketObject { name, bytes, cluster, window, root, tenants })
+        let rows = suffix.split_once('-').and_then(|(rows, _)| rows.parse().ok());
+        Some(BucketObject { name, bytes, cluster, window, root, rows })
     }
 }
 
@@ -132,9 +132,9 @@ fn of_one_cluster<'a>(
     }))
 }
 
-/// Omits the objects that have a purged copy, so that expired tenants do not return.
+/// Omits the objects that have a purged copy, so that expired and deleted rows do not return.
 fn latest_copies(mut objects: Vec<BucketObject<'_>>) -> Vec<BucketObject<'_>> {
-    objects.sort_by_key(|object| (object.root, object.tenants.unwrap_or(usize::MAX)));
+    objects.sort_by_key(|object| (object.root, object.rows.unwrap_or(u64::MAX)));
     objects.dedup_by_key(|object| object.root);
     objects
 }

@@ -8,6 +8,7 @@
 
 mod target;
 mod catalog;
+mod deletions;
 mod encryption;
 mod lock;
 mod sources;

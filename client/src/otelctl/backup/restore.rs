@@ -10,10 +10,10 @@ use serde::Serialize;
 
 use super::catalog::{Catalog, describe};
 use super::encryption::BackupKeys;
-use super::expiry;
 use super::target::Target;
 use super::upload::{self, Totals, Upload};
 use super::{BackupError, BackupSummary, Problems};
+use super::{deletions, expiry};
 use crate::arguments::Arguments;
 use crate::print;
 use crate::storage_arguments::{RestoreArguments, Selection};
@@ -49,6 +49,18 @@ pub(super) async fn restore(
 
     // Find out what would be dropped while nothing is written yet: retention floors cannot be lowered afterwards.
     let (mut request, mut dropped) = settings_request(name, backup, options, tenant)?;
+    request.settings.retain(|setting| !setting.is_deletion_request());
+    let mut deletions = RestoreSettings { settings: Vec::new(), step: RestoreStep::Plan, ..request.clone() };
+    // The cluster that took the backup still has its tombstones.
+    if client.cluster_status().await?.cluster_id.as_ref() != Some(&backup.cluster.cluster_id) {
+        let keys = BackupKeys::read(&options.key)?;
+        let unreadable;
+        (deletions.settings, unreadable) = deletions::requests(&catalog, backup, keys.as_ref(), tenant);
+        dropped.extend(unreadable);
+    }
+    if !deletions.settings.is_empty() {
+        dropped.extend(client.restore_settings(&deletions).await?.dropped);
+    }
     let revoked = omit_revoked_tokens(&mut request.settings, &catalog, backup);
     let plan = client.restore_settings(&request).await?;
     let expired = expiry::predict(&windows, tenant, &backup.cluster, &plan);
@@ -73,6 +85,14 @@ pub(super) async fn restore(
     // Settings come first, because the cluster discards restored rows below its retention floor.
     let mut settings = RestoredSettings::default();
     let mut problems = Problems::new();
+    if !deletions.settings.is_empty() {
+        let restored =
+            client.restore_settings(&RestoreSettings { step: RestoreStep::BeforeRows, ..deletions }).await?;
+        restored.changes.iter().for_each(|line| eprintln!("{line}"));
+        if let Some(what) = restored.dropped.iter().find(|what| !dropped.contains(what)) {
+            return Err(BackupError(format!("no rows were restored, because the cluster rejected {what}")));
+        }
+    }
     if request.step == RestoreStep::Plan {
         request.step = RestoreStep::BeforeRows;
         settings = client.restore_settings(&request).await?;
@@ -181,6 +201,7 @@ fn settings_request(
     };
     let needed = backup.settings.secrets.iter().filter(|secret| {
         tenant.zip(secret.tenant.as_deref()).is_none_or(|(selected, owner)| selected == owner)
+            && !Setting::names_deletion_request(&secret.name)
     });
     Ok((request, needed.map(|secret| format!("{}: {cause}", secret.name)).collect()))
 }

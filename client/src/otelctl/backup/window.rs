@@ -120,7 +120,7 @@ impl Copier<'_> {
         Ok(WindowCopy { window, failures })
     }
 
-    /// Returns files with each unexpired row of `segments` once, and downloads the temporary ones among them. The
+    /// Returns files with each live row of `segments` once, and downloads the temporary ones among them. The
     /// inner error is the node's.
     async fn export(
         &self,
@@ -134,7 +134,9 @@ impl Copier<'_> {
             segments.iter().flat_map(|segment| &segment.shards).all(|shard| shards.insert(shard));
         // Nodes that report no digests cannot export for a backup.
         let can_export = segments.iter().all(|segment| segment.id_digest.is_some());
-        if !can_export || is_disjoint && !segments.iter().any(|segment| has_expired_rows(segment)) {
+        let has_dead_rows =
+            segments.iter().any(|segment| has_expired_rows(segment) || segment.may_have_deleted_rows);
+        if !can_export || is_disjoint && !has_dead_rows {
             return Ok(Ok(segments.iter().copied().cloned().collect()));
         }
         let _exporting = source.export.lock().await;

@@ -1,9 +1,10 @@
-//! Workloads for derived data: rollups, service statistics, tail sampling and rules.
+//! Workloads for derived data: rollups, service statistics, tail sampling, rules and deletions.
 //!
 //! Each has its own tenant and one writer, which retries a write until it is acknowledged. The writer therefore knows the
 //! value of every query, and any response without a warning must have it.
 
 mod client;
+mod deletion;
 mod rules;
 mod restored;
 
@@ -26,6 +27,7 @@ const DAY: u64 = 24 * 60 * MINUTE;
 const ROLLUPS: &str = "rollups";
 const STATISTICS: &str = "statistics";
 const SAMPLING: &str = "sampling";
+const DELETION: &str = "deletion";
 const RULES: &str = "rules";
 
 /// The number of services of a write of points, which spreads it over the shards.
@@ -47,10 +49,11 @@ pub(super) async fn run(shared: &Shared) -> Vec<String> {
         rollups(client(ROLLUPS)),
         statistics(client(STATISTICS)),
         tail_sampling(client(SAMPLING)),
+        deletion::run(client(DELETION)),
         rules::run(client(RULES)),
         restored::run(client(RULES))
     );
-    <[Result<(), String>; 5]>::from(outcomes).into_iter().filter_map(Result::err).collect()
+    <[Result<(), String>; 6]>::from(outcomes).into_iter().filter_map(Result::err).collect()
 }
 
 /// Counts the points of two days, of which the second keeps receiving late ones.

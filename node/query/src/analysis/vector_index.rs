@@ -28,11 +28,13 @@ pub(super) struct Entry {
     pub vector: TraceVector,
 }
 
-/// The traces of one tenant and set of shards. It may still have traces that were deleted.
+/// The traces of one tenant and set of shards. It may still have traces that have expired.
 #[derive(Debug, Default)]
 pub(super) struct VectorIndex {
     pub entries: IndexMap<[u8; 16], Entry, foldhash::fast::RandomState>,
     checkpoint: ScanCheckpoint,
+    /// The digest of the tenant's tombstones when the index was started.
+    deleted: u64,
 }
 
 #[derive(Debug)]
@@ -64,12 +66,17 @@ impl VectorCache {
         let traces_max = context.budget.memory_bytes_max() / MEMORY_DIVISOR / ENTRY_BYTES;
         let shared = self.get(context);
         let mut index = lock(&shared);
+        let deleted =
+            context.scan.tombstones().digest(Signal::Traces, 0..u64::MAX, |of| *of == *context.tenant.0);
+        if index.deleted != deleted {
+            *index = VectorIndex { deleted, ..VectorIndex::default() };
+        }
         let mut update = || {
             let had_entries = !index.entries.is_empty();
             if index.update(context, time, traces_max)? {
                 return Ok(true);
             }
-            *index = VectorIndex::default();
+            *index = VectorIndex { deleted, ..VectorIndex::default() };
             Ok::<_, QueryError>(had_entries && index.update(context, time, traces_max)?)
         };
         let fits = update();

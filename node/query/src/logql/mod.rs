@@ -18,6 +18,7 @@ pub mod plan;
 pub mod leaf;
 pub mod evaluate;
 mod fields;
+pub(crate) mod deletion;
 
 pub use ast::Matcher;
 pub use evaluate::{Entry, LogStream, QueryResult, Samples, group_streams};

@@ -114,11 +114,15 @@ impl<'a> IndexSelector<'a> {
         self,
         mut visit: impl FnMut(&Series),
     ) -> IndexSelector<'a, impl FnMut(&Series) -> bool> {
-        let IndexSelector { matchers, families, labels, naming, has_parts, .. } = self;
-        let visit = move |series: &Series| {
+        self.filtered(move |series| {
             visit(series);
             false
-        };
+        })
+    }
+
+    /// Selects only the matching series that pass `visit`.
+    pub(super) fn filtered<F: FnMut(&Series) -> bool>(self, visit: F) -> IndexSelector<'a, F> {
+        let IndexSelector { matchers, families, labels, naming, has_parts, .. } = self;
         IndexSelector { matchers, families, labels, naming, has_parts, visit }
     }
 }

@@ -13,6 +13,7 @@
 
 mod ast;
 pub(crate) mod cardinality;
+pub(crate) mod deletion;
 mod describe;
 mod evaluate;
 mod execution;

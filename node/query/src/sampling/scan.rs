@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
+use oteld_store::model::tombstone::Tombstones;
 use oteld_store::model::{AnyValue, Series, Signal, SpanRow, Stream, Tenant};
 use oteld_store::scan::{
     BatchVisitor, Flow, Listing, Order, PointProjection, Predicate, Projection, Scan, ScanBudget,
@@ -180,6 +181,10 @@ impl ScanMetadata for SampledScan<'_> {
 
     fn retention_floor(&self, signal: Signal, tenant: &Tenant) -> u64 {
         self.inner.retention_floor(signal, tenant)
+    }
+
+    fn tombstones(&self) -> Arc<Tombstones> {
+        self.inner.tombstones()
     }
 
     fn tenants(&self, signal: Signal) -> Result<BTreeMap<Tenant, u64>, ScanError> {

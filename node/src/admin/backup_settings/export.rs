@@ -17,6 +17,7 @@ use oteld_cluster::state::{
 use oteld_types::Signal;
 use oteld_types::policy::{Quota, RedactionRules, TenantPolicy};
 use oteld_types::sampling::Policy;
+use oteld_types::tombstone::Tombstones;
 
 use crate::admin::backup::LAST_BACKUP_SETTING;
 
@@ -38,6 +39,7 @@ pub(super) fn settings(state: &ClusterState) -> Vec<Setting> {
         sampling,
         policies: Policies { tokens, defaults, by_tenant, hash_key },
         rule_files,
+        tombstones: Tombstones { list: tombstones, version: _ },
         options,
         // The topology, which the target of a restore has of its own. `retention_seconds` is read through its accessor.
         settings:
@@ -75,6 +77,7 @@ pub(super) fn settings(state: &ClusterState) -> Vec<Setting> {
             settings.push(Setting::Retention { tenant: Some(tenant.clone()), signal, seconds });
         }
     }
+    settings.extend(tombstones.iter().map(|tombstone| Setting::Tombstone(tombstone.clone().into())));
     for ((tenant, name), content) in rule_files {
         let content = STANDARD.encode(content);
         settings.push(Setting::RuleFile { tenant: tenant.clone(), name: name.clone(), content });

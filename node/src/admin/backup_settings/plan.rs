@@ -12,10 +12,11 @@ use oteld_api::admin::settings::{RestoreSettings, RestoreStep, RestoredSettings,
 use oteld_cluster::command::{Command, Rejected};
 use oteld_cluster::retention::{floor_at, retention_text};
 use oteld_cluster::state::{ClusterState, retention_setting};
-use oteld_types::internal_tenant::retention_parent;
+use oteld_types::internal_tenant::{owner_of, retention_parent};
 use oteld_types::policy::{HashKey, RedactionRules, TenantPolicy, Token, Tokens};
 use oteld_types::rollup::Resolution;
 use oteld_types::sampling::Policy;
+use oteld_types::tombstone::Tombstone;
 use oteld_types::{ClusterId, Signal, Window};
 
 use super::export::{RESTORED_PREFIX, is_portable, limits_by_name};
@@ -104,7 +105,7 @@ fn rank(setting: &Setting) -> u8 {
         // Before the rules that use it.
         Setting::HashKey(_) => 0,
         Setting::Redaction { .. } | Setting::Limit { .. } | Setting::Named { .. } => 1,
-        Setting::Sampling { .. } | Setting::TailSampled { .. } => 2,
+        Setting::Sampling { .. } | Setting::TailSampled { .. } | Setting::Tombstone(_) => 2,
         // An override starts at the floor that it inherits, so it must exist before a shorter period raises that floor.
         Setting::Retention { .. } if setting.owner().is_some() => 3,
         Setting::Retention { tenant: Some(_), .. } => 4,
@@ -160,6 +161,7 @@ impl Planner<'_> {
             Setting::Retention { tenant, signal, seconds } => {
                 Ok(self.retention(tenant.as_deref(), *signal, *seconds))
             }
+            Setting::Tombstone(tombstone) => Ok(self.tombstone(tombstone)),
             Setting::RuleFile { tenant, name, content } => self.rule_file(tenant, name, content),
             Setting::Named { name, value } => self.named(name, value),
             Setting::Tokens(tokens) => return self.tokens(tokens),
@@ -251,6 +253,24 @@ impl Planner<'_> {
                 && rows.oldest_unix_nano < before_unix_nano
                 && rows.tenant.as_deref().is_none_or(&is_selected)
         })
+    }
+
+    fn tombstone(&self, Tombstone { created_unix_nano, deletion, .. }: &Tombstone) -> Option<Change> {
+        let state = &self.target.state;
+        if state.has_expired(deletion)
+            || state.tombstones.list.iter().any(|other| other.deletion == *deletion)
+        {
+            return None;
+        }
+        let end = deletion.range_at(self.target.now_unix_nano).end;
+        let objection = self
+            .has_rows(deletion.signal, end, |tenant| owner_of(tenant) == deletion.tenant)
+            .then(|| "it may permanently delete rows that this cluster stores".to_owned());
+        let command = Command::AddTombstone {
+            deletion: deletion.clone().into(),
+            created_unix_nano: *created_unix_nano,
+        };
+        Some(Change { command, value: None, objection })
     }
 
     fn hash_key(&self, key: HashKey) -> Decision {

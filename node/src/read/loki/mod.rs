@@ -4,7 +4,7 @@
 //! has top-level `warnings` and must not be cached. Loki 3 has that field only for queries; its clients
 //! ignore it elsewhere. Errors are JSON with `code`, `status` and `message`.
 
-pub(super) mod time;
+pub(crate) mod time;
 mod parameters;
 mod query;
 mod tail;

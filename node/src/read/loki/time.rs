@@ -8,7 +8,7 @@ const SECOND_NANOS: u64 = 1_000_000_000;
 /// Parses a timestamp into Unix nanoseconds. Accepts integer seconds (up to ten digits), integer nanoseconds
 /// (longer), fractional seconds (millisecond precision) and RFC 3339. Returns `None` if invalid or outside
 /// the years 1970 to 2554.
-pub(in crate::read) fn parse_time(text: &str) -> Option<u64> {
+pub(crate) fn parse_time(text: &str) -> Option<u64> {
     if let Ok(number) = text.parse::<u64>() {
         return if text.len() <= 10 { number.checked_mul(SECOND_NANOS) } else { Some(number) };
     }

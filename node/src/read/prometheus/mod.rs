@@ -16,6 +16,7 @@ use axum::Router;
 use axum::routing::{MethodRouter, get};
 
 use crate::read::leaf_client::ReadState;
+pub(crate) use params::parse_time_ms;
 
 /// Returns the Prometheus API routes, under both `/prometheus/api/v1` and `/api/v1`.
 pub fn router() -> Router<ReadState> {

@@ -141,7 +141,7 @@ pub(super) fn parse_selectors(texts: &[String], limits: &Limits) -> Result<Vec<V
 }
 
 /// Parses fractional Unix seconds or RFC 3339 into Unix milliseconds.
-fn parse_time_ms(text: &str) -> Option<i64> {
+pub(crate) fn parse_time_ms(text: &str) -> Option<i64> {
     if let Ok(seconds) = text.parse::<f64>() {
         let ms = (seconds * 1000.0).round();
         return (ms.abs() <= TIME_MS_MAX).then_some(ms as i64);

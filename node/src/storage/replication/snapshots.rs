@@ -369,6 +369,7 @@ fn offer_to_wire(offer: &SegmentOffer) -> SnapshotSegment {
         object: offer.object.clone().unwrap_or_default(),
         lost: offer.is_lost,
         may_have_duplicates: offer.may_have_duplicates,
+        may_have_deleted_rows: offer.may_have_deleted_rows,
         id_digest: None,
     }
 }
@@ -393,6 +394,7 @@ pub fn offer_from_wire(offer: &SnapshotSegment) -> Option<SegmentOffer> {
         object: Some(offer.object.clone()).filter(|name| !name.is_empty()),
         is_lost: offer.lost,
         may_have_duplicates: offer.may_have_duplicates,
+        may_have_deleted_rows: offer.may_have_deleted_rows,
     })
 }
 

@@ -34,7 +34,7 @@ pub(crate) fn add_window(
     mut take: impl FnMut(u64) -> Result<bool, StoreError>,
     digests: &mut BTreeMap<Shard, ShardDigest>,
 ) -> Result<(), StoreError> {
-    let inputs = read_all(inputs)?;
+    let inputs = read_all(engine, inputs)?;
     each_row(engine, taken, &inputs, floors, |shard, tenant, key, row| {
         if take(key.time_unix_nano)? {
             let digest = digests.entry(shard).or_default();

@@ -213,6 +213,24 @@ impl Engine {
         self.drop_wal_files().await
     }
 
+    /// Deletes the WAL files numbered below `floor`, which must be flushed, even if peers still need them.
+    pub(crate) async fn release_wal_before(self: &Arc<Self>, floor: u64) -> Result<(), StoreError> {
+        let _flushing = self.flushing.lock().await;
+        self.check_open()?;
+        let engine = self.clone();
+        let change = move |manifest: &mut Manifest| {
+            let state = engine.state.lock();
+            if manifest.wal_kept >= floor {
+                return false;
+            }
+            (manifest.wal_kept, manifest.gaps) = state.log.without_flushed(floor, 0, 0);
+            manifest.wal_flushed = state.log.summaries(manifest.wal_kept, manifest.wal_floor);
+            true
+        };
+        self.commit(change, |_| ()).await?;
+        self.drop_wal_files().await
+    }
+
     /// Deletes WAL files that are flushed and no longer retained for peers.
     async fn drop_wal_files(self: &Arc<Self>) -> Result<(), StoreError> {
         let kept = self.manifest.lock().await.current().wal_kept;

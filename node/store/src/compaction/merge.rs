@@ -26,6 +26,14 @@ pub(crate) struct Target<'a> {
     pub id: u64,
     pub level: u32,
     pub selection: ShardSelection<'a>,
+    /// Whether to write a segment even if no rows remain.
+    pub may_be_empty: bool,
+}
+
+impl<'a> Target<'a> {
+    pub(crate) fn new(id: u64, level: u32, selection: ShardSelection<'a>) -> Self {
+        Target { id, level, selection, may_be_empty: false }
+    }
 }
 
 /// Selects which shards' rows and request ids a merge reads from its inputs.
@@ -43,7 +51,7 @@ impl ShardSelection<'_> {
     }
 }
 
-/// Merges segments of one time window into a new segment, omitting expired rows. Returns `None` if no rows
+/// Merges segments of one time window into a new segment, omitting expired and deleted rows. Returns `None` if no rows
 /// remain. The caller must sync the directory.
 pub(crate) fn write(
     engine: &Engine,
@@ -69,7 +77,8 @@ fn write_file(
 ) -> Result<Option<Arc<OpenSegment>>, StoreError> {
     let (signal, window) = inputs.first().expect("a merge has inputs").key();
     let is_final = engine.is_final_merge(inputs);
-    let inputs = read_all(inputs)?;
+    let purged = engine.state.lock().tombstones.version;
+    let inputs = read_all(engine, inputs)?;
     let mut writer = SegmentWriter::create(&*engine.env.disk, path, signal, window)
         .map_err(|error| write_error(&error))?
         .with_classifier(engine.options.record_classifier);
@@ -100,8 +109,8 @@ fn write_file(
         )?;
     }
 
-    // The selection and the retention floors may have removed every row.
-    if writer.is_empty() {
+    // The selection, the retention floors and the tombstones may have removed every row.
+    if writer.is_empty() && !target.may_be_empty {
         return Ok(None);
     }
 
@@ -112,7 +121,11 @@ fn write_file(
     let may_have_duplicates = inputs.iter().any(|input| input.open.meta.may_have_duplicates);
     engine
         .adopt(
-            SegmentMeta { may_have_duplicates, ..SegmentMeta::new(target.id, target.level, info, added) },
+            SegmentMeta {
+                may_have_duplicates,
+                purged,
+                ..SegmentMeta::new(target.id, target.level, info, added)
+            },
             path,
         )
         .map(Some)
@@ -126,9 +139,18 @@ fn without_events(record: &RecordRef) -> RecordRef {
     RecordRef::of_row(&rows)
 }
 
-/// Loads the metadata of each input segment and keeps it in memory for the merge.
-pub(crate) fn read_all(inputs: &[Arc<OpenSegment>]) -> Result<Vec<LoadedSegment<'_>>, StoreError> {
-    inputs.iter().map(|segment| segment.read().map_err(|error| segment_read_error(segment, &error))).collect()
+/// Loads the metadata and the deleted rows of each input segment, and keeps them in memory for the merge.
+pub(crate) fn read_all<'a>(
+    engine: &Engine,
+    inputs: &'a [Arc<OpenSegment>],
+) -> Result<Vec<LoadedSegment<'a>>, StoreError> {
+    let read = |segment: &'a Arc<OpenSegment>| {
+        let mut loaded = segment.read().map_err(|error| segment_read_error(segment, &error))?;
+        loaded.deleted = Some(engine.deleted_rows(segment)?)
+            .filter(|rows| !rows.is_empty() && !oteld_env::mutant("deleted-rows-kept-in-merges"));
+        Ok(loaded)
+    };
+    inputs.iter().map(read).collect()
 }
 
 /// Converts a segment read error into a `StoreError`.
@@ -218,7 +240,8 @@ fn series_input<'a>(
     let mut series = segment.series_reader();
     let dictionary = series.dictionary();
     let chunks = pages.map(move |page| {
-        segment.open.check_loss(segment.series_chunk(&*file, &mut series, page)).map_err(failed)
+        let chunk = segment.series_chunk(&*file, &mut series, page, segment.deleted.as_deref());
+        segment.open.check_loss(chunk).map_err(failed)
     });
     Ok(MergeInput { source, dictionary, chunks: Box::new(chunks) })
 }

@@ -1,6 +1,7 @@
 //! Compaction: merges the segments of a time window as a set union, so order and duplicates do not affect the
 //! result. Submodules implement flushing, retention and the background tasks.
 
+mod deletion;
 pub(crate) mod digest;
 pub(crate) mod flush;
 pub(crate) mod merge;
@@ -61,7 +62,7 @@ impl CancelFlag {
 const POSTPONED_FOR: Duration = Duration::from_secs(3600);
 
 impl Engine {
-    /// Deletes expired segments, runs all due compactions, purges dropped shards and expired tenants, and deletes
+    /// Deletes expired segments, runs all due compactions, purges dropped shards, expired tenants and deleted rows, and deletes
     /// unreferenced files.
     ///
     /// A compaction without enough disk space is retried on the next call, and an unreadable segment is
@@ -84,9 +85,9 @@ impl Engine {
         loop {
             // Reclaim the space freed by the previous compaction or deletion.
             self.empty_trash().await;
-            let (mut segments, dropped) = {
+            let (mut segments, dropped, tombstones) = {
                 let state = self.state.lock();
-                (SegmentSet::clone(&state.segments), state.dropped.clone())
+                (SegmentSet::clone(&state.segments), state.dropped.clone(), state.tombstones.clone())
             };
             segments.0.retain(|segment| {
                 !postponed.contains(&segment.meta.id) && (may_read_objects || !segment.is_tiered())
@@ -96,11 +97,18 @@ impl Engine {
             // Oldest window first; compactions that read from the object store last.
             let due = segments.windows().filter_map(|window| self.next_merge_in(window));
             let merge = due.min_by_key(|inputs| (inputs[0].is_tiered(), inputs[0].meta.info.window));
-            let Some(inputs) = merge.or_else(|| gone().map(|segment| vec![segment.clone()])) else {
-                return outcome;
-            };
+            let inputs = merge.or_else(|| gone().map(|segment| vec![segment.clone()]));
             // Release the other segments, so that their files can be deleted.
-            drop(segments);
+            let mut unchecked = segments.0;
+            unchecked.retain(|of| inputs.is_none() && !of.meta.is_shared() && !of.is_purged(&tombstones));
+            let inputs = match inputs {
+                Some(inputs) => inputs,
+                None if unchecked.is_empty() => return outcome,
+                None => match self.find_deleted_rows(unchecked).await? {
+                    Some(segment) => vec![segment],
+                    None => continue,
+                },
+            };
             if let Err(error) = self.check_merge_space(&inputs, &dropped) {
                 let waiting = inputs.iter().filter(|segment| has_rows(segment, &dropped));
                 postponed.extend(waiting.map(|segment| segment.meta.id));
@@ -256,11 +264,8 @@ impl Engine {
             }
             let level = sources.iter().map(|segment| segment.meta.level).max().unwrap_or(0);
             let level = level + u32::from(sources.len() > 1);
-            let target = Target {
-                id: engine.new_segment_id(),
-                level,
-                selection: ShardSelection { shards: None, dropped: &dropped },
-            };
+            let selection = ShardSelection { shards: None, dropped: &dropped };
+            let target = Target::new(engine.new_segment_id(), level, selection);
             let mut written = PendingSegments::default();
             if let Some(segment) = merge::write(&engine, &target, &sources, &floors)? {
                 written.push(segment);
@@ -298,9 +303,17 @@ impl Engine {
         opened: Vec<Arc<OpenSegment>>,
         publish: impl FnOnce(&mut crate::engine::state::State) + Send + 'static,
     ) -> Result<(), StoreError> {
+        // Rows that arrived after their erasure have left copies again. An unchecked segment may have had such rows.
+        let erased_max = {
+            let state = self.state.lock();
+            let segments = state.segments.0.iter().filter(|segment| removed.contains(&segment.meta.id));
+            segments.filter_map(|segment| segment.first_request(&state.tombstones)).min().map(|id| id - 1)
+        };
+        let erased_max = erased_max.unwrap_or(u64::MAX);
         let gone = removed.clone();
         self.commit(
             move |manifest| {
+                manifest.erased = manifest.erased.min(erased_max);
                 manifest.segments.retain(|meta| !gone.contains(&meta.id));
                 for meta in added {
                     manifest.next_segment = manifest.next_segment.max(meta.id + 1);
@@ -310,6 +323,8 @@ impl Engine {
             },
             move |state| {
                 state.segments = Arc::new(state.segments.replace(&removed, opened));
+                state.erased = state.erased.min(erased_max);
+                state.erasure_checkpoint.iter_mut().for_each(|of| of.through = of.through.min(erased_max));
                 publish(state);
             },
         )

@@ -24,7 +24,10 @@ impl CopyPlan {
     ) -> Option<Self> {
         let mut groups = BTreeMap::new();
         for (input, segment) in inputs.iter().enumerate() {
-            if segment.is_compressed() != is_compressed || inputs.len() > 1 && !segment.is_fully_indexed() {
+            if segment.deleted.is_some()
+                || segment.is_compressed() != is_compressed
+                || inputs.len() > 1 && !segment.is_fully_indexed()
+            {
                 return None;
             }
             for (index, group) in segment.groups().iter().enumerate() {

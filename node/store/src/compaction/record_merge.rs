@@ -14,7 +14,7 @@ use crate::segment::{RowKey, SegmentError, SegmentRow};
 
 /// The form in which a merge holds rows: in columns if they are written, and materialized if they are hashed.
 pub(super) trait MergeRow: Sized {
-    /// Reads the rows of a page whose event time is at least `floor_unix_nano`, with their keys.
+    /// Reads the rows of a page that are not deleted and whose event time is at least `floor_unix_nano`, with their keys.
     fn read_page(
         segment: &LoadedSegment<'_>,
         page: usize,
@@ -31,8 +31,10 @@ impl MergeRow for SegmentRow {
         page: usize,
         floor_unix_nano: u64,
     ) -> Result<Vec<(RowKey, Self)>, SegmentError> {
-        let rows = SegmentRow::all(segment.page(page)?).into_iter();
-        let rows = rows.map(|row| (RowKey::of(&row), row));
+        let is_live = segment.deleted.as_ref().and_then(|deleted| deleted.live_records(page));
+        let rows = SegmentRow::all(segment.page(page)?).into_iter().enumerate();
+        let rows = rows.filter(|(index, _)| is_live.as_ref().is_none_or(|is_live| is_live(*index)));
+        let rows = rows.map(|(_, row)| (RowKey::of(&row), row));
         Ok(rows.filter(|(key, _)| key.time_unix_nano >= floor_unix_nano).collect())
     }
 
@@ -47,7 +49,7 @@ impl MergeRow for RecordRef {
         page: usize,
         floor_unix_nano: u64,
     ) -> Result<Vec<(RowKey, Self)>, SegmentError> {
-        segment.open.check_loss(segment.records(page, floor_unix_nano))
+        segment.open.check_loss(segment.records(page, floor_unix_nano, segment.deleted.as_deref()))
     }
 
     fn supersedes(&self, held: &Self) -> bool {

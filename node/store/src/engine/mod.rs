@@ -9,7 +9,6 @@ pub(crate) mod quarantine;
 pub(crate) mod state;
 pub(crate) mod status;
 pub(crate) mod usage;
-pub(crate) mod write_times;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -17,6 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use oteld_env::{Env, is_indeterminate};
+use oteld_types::tombstone::TombstoneVersion;
 use oteld_types::{Boot, LogPosition, ReplicaId};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, Semaphore, mpsc, oneshot, watch};
@@ -33,6 +33,7 @@ use crate::manifest::floors::Floors;
 use crate::manifest::log::ManifestLog;
 use crate::model::Tenant;
 use crate::options::StoreOptions;
+use crate::scan::Pin;
 use crate::segment::open::{SegmentContext, record_loss};
 
 /// An open store, shared by its callers and tasks.
@@ -48,6 +49,8 @@ pub(crate) struct Engine {
     pub queue: mpsc::Sender<Command>,
     pub queue_bytes: Arc<Semaphore>,
     pub position: watch::Sender<LogPosition>,
+    /// The version of the tombstones in the manifest. Those in `state` can be newer.
+    pub durable_tombstones: Mutex<TombstoneVersion>,
     /// True once a detected data loss is recorded in the manifest.
     pub loss_recorded: watch::Sender<bool>,
     /// Held while a data loss is being recorded in the manifest.
@@ -128,6 +131,36 @@ pub(crate) fn segments_dir(options: &StoreOptions) -> PathBuf {
 }
 
 impl Engine {
+    /// Returns a snapshot of all rows.
+    pub(crate) fn pin(&self) -> Pin {
+        let state = self.state.lock();
+        let frozen = state.frozen.iter().filter(|_| !oteld_env::mutant("frozen-memtable-not-scanned"));
+        let buckets = frozen.flat_map(|frozen| frozen.memtable.pin()).chain(state.memtable.pin()).collect();
+        Pin { buckets, segments: state.segments.clone(), ..self.empty_pin(&state) }
+    }
+
+    /// Returns a snapshot that evaluates tombstones, but keeps no file alive.
+    pub(crate) fn pin_without_rows(&self) -> Pin {
+        self.empty_pin(&self.state.lock())
+    }
+
+    fn empty_pin(&self, state: &State) -> Pin {
+        Pin {
+            buckets: Vec::new(),
+            segments: Arc::default(),
+            write_times: state.write_times.clone(),
+            dropped: state.dropped.clone(),
+            trace_id_cache: state.trace_id_cache.clone(),
+            floors: state.floors.clone(),
+            tombstones: state.tombstones.clone(),
+            deletion_matcher: self.options.deletion_matcher,
+            has_all_shards: false,
+            position: state.position,
+            log_partition: None,
+            rows_read: state.memtable.rows_read().clone(),
+        }
+    }
+
     /// Fails if the store is closed, or read-only until a restart.
     pub(crate) fn check_writable(&self) -> Result<(), AppendError> {
         match &*self.state.lock().writes.borrow() {

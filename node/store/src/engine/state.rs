@@ -3,19 +3,20 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use oteld_types::tombstone::Tombstones;
 use oteld_types::{LogPosition, LogPrefix, ReplicaId};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::engine::log_index::LogIndex;
 use crate::engine::request_ids::{AbsentRequests, Check, Origin, RequestIds};
-use crate::engine::write_times::WriteTimes;
 use crate::manifest::FenceEntry;
 use crate::manifest::cursor::Cursor;
 use crate::manifest::dropped_shards::DroppedShards;
 use crate::manifest::floors::Floors;
 use crate::memtable::{Memtable, PartId};
 use crate::model::Shard;
+use crate::scan::WriteTimes;
 use crate::segment::open::OpenSegment;
 use crate::segment::set::SegmentSet;
 use crate::segment::trace_id_cache::TraceIdCache;
@@ -68,6 +69,10 @@ pub(crate) struct State {
     /// The log position of the latest committed write.
     pub position: LogPosition,
     pub floors: Arc<Floors>,
+    pub tombstones: Arc<Tombstones>,
+    /// Same as [`Manifest::erased`](crate::manifest::Manifest::erased).
+    pub erased: u64,
+    pub erasure_checkpoint: Option<ErasureCheckpoint>,
     pub dropped: Arc<DroppedShards>,
     pub entries: BTreeMap<Shard, FenceEntry>,
     pub cursors: BTreeMap<ReplicaId, BTreeMap<Shard, Cursor>>,
@@ -84,6 +89,16 @@ pub(crate) struct State {
     pub counters: Counters,
 }
 
+/// A point in time at which no live segment had rows of some deletion requests. Only older files can still have them.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ErasureCheckpoint {
+    /// The greatest id of these requests.
+    pub through: u64,
+    /// The numbers of the first segment file and WAL file that are newer.
+    pub next_segment: u64,
+    pub wal_floor: u64,
+}
+
 /// Store statistics since startup.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Counters {
@@ -97,12 +112,19 @@ pub(crate) struct Counters {
     pub maintenance_errors: BTreeMap<&'static str, String>,
     /// Number of segments tiered to the object store.
     pub tierings: u64,
-    /// Number of shared objects replaced by copies without expired tenants.
+    /// Number of shared objects replaced by copies without expired tenants or deleted rows.
     pub purges: u64,
     /// Number of appends that arrived when a write stall was near.
     pub throttled_appends: u64,
     /// Number of undecodable batches in the quarantine directory.
     pub quarantined: u64,
+}
+
+impl Counters {
+    /// Returns the number of events that can add a reference to an object without uploading it.
+    pub(crate) fn object_additions(&self) -> u64 {
+        self.segments_installed + self.purges
+    }
 }
 
 impl State {

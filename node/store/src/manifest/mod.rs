@@ -12,6 +12,7 @@ pub(crate) mod log_gaps;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use oteld_types::tombstone::Tombstones;
 use oteld_types::{Boot, ReplicaId};
 use serde::{Deserialize, Serialize};
 
@@ -60,6 +61,13 @@ pub(crate) struct Manifest {
     pub entries: BTreeMap<Shard, FenceEntry>,
     pub cursors: BTreeMap<ReplicaId, BTreeMap<Shard, Cursor>>,
     pub floors: Floors,
+    /// A copy of the cluster's tombstones.
+    #[serde(default, skip_serializing_if = "Tombstones::is_initial")]
+    pub tombstones: Tombstones,
+    /// No file, object or cached block of this store has rows of the deletion requests up to this id, other than the
+    /// memtables and segments that have not been checked for them.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub erased: u64,
     /// The live segments, unordered.
     pub segments: Vec<SegmentMeta>,
     pub next_segment: u64,
@@ -82,6 +90,10 @@ pub(crate) struct Manifest {
     pub object_faults: BTreeMap<String, ObjectFault>,
 }
 
+fn is_zero(number: &u64) -> bool {
+    *number == 0
+}
+
 impl Manifest {
     /// The manifest of an empty store.
     pub(crate) fn new(replica: ReplicaId) -> Self {
@@ -92,6 +104,8 @@ impl Manifest {
             entries: BTreeMap::new(),
             cursors: BTreeMap::new(),
             floors: Floors::default(),
+            tombstones: Tombstones::default(),
+            erased: 0,
             segments: Vec::new(),
             next_segment: 1,
             wal_floor: 1,

@@ -73,6 +73,8 @@ pub struct ColumnBatch<'a> {
     pub(super) rows: Cow<'static, [u32]>,
     /// One bit per row of the page whose body the text index has not decided; `None` for all.
     pub(super) unverified: Option<Rc<[u64]>>,
+    /// Identifies the stored page or batch within its segment or the memtables; `None` for reassembled rows.
+    pub(crate) chunk: Option<usize>,
     times: OnceCell<Vec<u64>>,
     streams: OnceCell<StreamColumn<'a>>,
 }
@@ -103,6 +105,7 @@ impl<'a> ColumnBatch<'a> {
             attributes: &OnceCell::new(),
             rows,
             unverified: None,
+            chunk: None,
             times: OnceCell::new(),
             streams: OnceCell::new(),
         })
@@ -192,6 +195,16 @@ impl<'a> ColumnBatch<'a> {
         };
         subset.retain(mask);
         subset
+    }
+
+    /// Returns the stored page or batch, and the positions of the selected rows in it.
+    pub(crate) fn origin(&self) -> Option<(usize, &[u32])> {
+        Some((self.chunk?, &self.rows))
+    }
+
+    /// Keeps the selected rows whose positions satisfy `test`.
+    pub(crate) fn retain_positions(&mut self, test: impl Fn(usize) -> bool) {
+        self.retain(&Vec::from_iter(self.rows.iter().map(|row| test(*row as usize))));
     }
 
     pub(super) fn positions(&self) -> Positions<'_> {

@@ -5,6 +5,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use foldhash::HashMap;
+use oteld_types::tombstone::Tombstones;
 
 use super::records::batches;
 use super::records::incremental::{ScanCheckpoint, scan_since};
@@ -123,6 +124,9 @@ impl ScanMetadata for Pin {
             return Ok(None);
         }
         for segment in &sources.segments {
+            if sources.deleted(Some(segment))?.is_some() {
+                return Ok(None);
+            }
             let loaded = segment.read().map_err(in_segment(segment))?;
             let pages = loaded.pages_of(&scope.tenant, sources.shards(segment));
             rows += pages.map(|(_, page)| page.rows).sum::<u64>();
@@ -132,6 +136,10 @@ impl ScanMetadata for Pin {
 
     fn retention_floor(&self, signal: Signal, tenant: &Tenant) -> u64 {
         self.floor(signal, tenant)
+    }
+
+    fn tombstones(&self) -> Arc<Tombstones> {
+        self.tombstones.clone()
     }
 
     fn tenants(&self, signal: Signal) -> Result<BTreeMap<Tenant, u64>, ScanError> {

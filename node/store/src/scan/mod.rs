@@ -12,6 +12,7 @@ mod series;
 mod records;
 mod versions;
 mod dispatch;
+mod deletion;
 pub mod reference;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,6 +21,7 @@ use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 
 use foldhash::HashSet;
+use oteld_types::tombstone::Tombstones;
 use thiserror::Error;
 
 pub use crate::attributes::AttributeColumn;
@@ -34,6 +36,7 @@ pub use crate::page::{
 };
 pub use crate::series::{LabelSource, SeriesLabel};
 pub use budget::{MemoryReservation, QueryMemory, ScanBudget};
+pub use deletion::{DeletionMatcher, MatchSink};
 pub use predicate::{KeyPattern, ListedSegments, Predicate, ValueTest};
 pub use profile::{Counter, Phase, PhaseTimer, Profile};
 pub use records::incremental::ScanCheckpoint;
@@ -45,6 +48,7 @@ pub use series::samples::SeriesSamples;
 pub use series::samples_copy::SamplesCopy;
 pub use series::selection::{SelectSeries, SeriesPredicate};
 pub use snapshot::Pin;
+pub(crate) use snapshot::WriteTimes;
 pub use versions::{SourceVersion, SourceVisitor};
 
 /// The tenant, shards and time range that a scan covers.
@@ -277,7 +281,7 @@ pub trait ScanMetadata: Send + Sync {
     ) -> Result<(), ScanError>;
 
     /// Returns the number of rows that the segments in scope hold for its tenant and shards, counting every stored copy.
-    /// Returns `None` if a memtable may have rows in scope.
+    /// Returns `None` if a memtable may have rows in scope, or if a segment still has deleted rows.
     fn flushed_rows(&self, _: Signal, _: &ScanScope, _: &ScanBudget) -> Result<Option<u64>, ScanError> {
         Ok(None)
     }
@@ -285,6 +289,11 @@ pub trait ScanMetadata: Send + Sync {
     /// Returns the event time, in Unix nanoseconds, before which the rows of `tenant` have expired.
     fn retention_floor(&self, _signal: Signal, _tenant: &Tenant) -> u64 {
         0
+    }
+
+    /// Returns the tombstones whose rows this snapshot omits.
+    fn tombstones(&self) -> Arc<Tombstones> {
+        Arc::default()
     }
 
     /// Returns the tenants that have rows of `signal` in any shard, and possibly some whose rows were deleted. Each has a

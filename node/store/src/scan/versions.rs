@@ -11,6 +11,7 @@ use xxhash_rust::xxh3::{Xxh3Default, xxh3_64_with_seed};
 
 use super::snapshot::in_segment;
 use super::{Pin, Scan, ScanBudget, ScanError, ScanScope};
+use crate::model::internal_tenant::owner_of;
 use crate::model::{Shard, Signal, Tenant};
 use crate::segment::set::SegmentSet;
 
@@ -42,7 +43,9 @@ pub(super) fn each_source(
     let version = |times: RangeInclusive<u64>, content: u64, view: u64, modified_unix_nano| {
         let (first_unix_nano, last_unix_nano) = times.into_inner();
         let expired = if floor > first_unix_nano { floor } else { 0 };
-        let hash = xxh3_64_with_seed([content, expired].map(u64::to_le_bytes).as_flattened(), view);
+        let times = first_unix_nano..last_unix_nano.saturating_add(1);
+        let deleted = pin.tombstones.digest(signal, times, |tenant| tenant == owner_of(&scope.tenant.0));
+        let hash = xxh3_64_with_seed([content, expired, deleted].map(u64::to_le_bytes).as_flattened(), view);
         SourceVersion { first_unix_nano, last_unix_nano, hash, modified_unix_nano }
     };
     let mut only = pin.clone();

@@ -66,25 +66,25 @@ pub(crate) fn window_of(name: &str) -> Option<(Signal, Window)> {
 }
 
 /// The position of a shared object among the copies that purging made of one upload. A purged copy of `ROOT.seg` is
-/// named `ROOT.TENANTS-NONCE.seg`. Tenants only ever expire, so a copy with fewer tenants is a later one.
+/// named `ROOT.ROWS-NONCE.seg`. Rows are only ever removed, so a copy with fewer rows is a later one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Lineage<'a> {
     /// The name of the original upload, without its extension.
     pub root: &'a str,
-    /// The number of tenants in a purged copy; `usize::MAX` for the original.
-    pub tenants: usize,
+    /// The number of rows in a purged copy; `u64::MAX` for the original.
+    pub rows: u64,
 }
 
 impl<'a> Lineage<'a> {
     pub(crate) fn of(name: &'a str) -> Self {
         let (root, suffix) = name.split_once('.').unwrap_or((name, ""));
-        let tenants = suffix.split_once('-').and_then(|(tenants, _)| tenants.parse().ok());
-        Lineage { root, tenants: tenants.unwrap_or(usize::MAX) }
+        let rows = suffix.split_once('-').and_then(|(rows, _)| rows.parse().ok());
+        Lineage { root, rows: rows.unwrap_or(u64::MAX) }
     }
 
     /// Returns the name of a purged copy.
-    pub(crate) fn successor(self, tenants: usize, nonce: u64) -> String {
-        format!("{}.{tenants}-{nonce:016x}.seg", self.root)
+    pub(crate) fn successor(self, rows: u64, nonce: u64) -> String {
+        format!("{}.{rows}-{nonce:016x}.seg", self.root)
     }
 
     /// Yields the later copies in `listing`, which must be sorted by name.
@@ -92,7 +92,7 @@ impl<'a> Lineage<'a> {
         let from = &listing[listing.partition_point(|object| object.name.as_str() < self.root)..];
         from.iter().take_while(move |object| object.name.starts_with(self.root)).filter(move |object| {
             let other = Lineage::of(&object.name);
-            other.root == self.root && other.tenants < self.tenants
+            other.root == self.root && other.rows < self.rows
         })
     }
 }

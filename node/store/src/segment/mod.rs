@@ -8,6 +8,7 @@
 pub(crate) mod cache;
 mod columns;
 mod definitions;
+pub(crate) mod deleted;
 mod directory;
 pub(crate) mod faults;
 mod file;
@@ -34,6 +35,7 @@ use std::io;
 use std::ops::{Range, RangeInclusive};
 use std::path::{Path, PathBuf};
 
+use oteld_types::tombstone::TombstoneVersion;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
@@ -159,6 +161,9 @@ pub(crate) struct SegmentMeta {
     /// segments may have the same rows.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub may_have_duplicates: bool,
+    /// The segment has no row that this version of the tombstones deletes.
+    #[serde(default, skip_serializing_if = "TombstoneVersion::is_initial")]
+    pub purged: TombstoneVersion,
     /// Location in the object store; `None` if the segment has not been tiered.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tiered: Option<TieredSegment>,
@@ -170,7 +175,17 @@ impl SegmentMeta {
     pub(crate) fn new(id: u64, level: u32, info: SegmentInfo, added_unix_nano: u64) -> Self {
         let summary =
             SegmentSummary { last_end_unix_nano: info.max_time_unix_nano, ..SegmentSummary::default() };
-        SegmentMeta { id, level, info, summary, added_unix_nano, may_have_duplicates: false, tiered: None }
+        let purged = TombstoneVersion::default();
+        SegmentMeta {
+            id,
+            level,
+            info,
+            summary,
+            added_unix_nano,
+            may_have_duplicates: false,
+            purged,
+            tiered: None,
+        }
     }
 
     /// Returns the segment's size on local disk in bytes.

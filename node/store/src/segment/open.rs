@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
 use oteld_env::{Disk, DiskFile, Object, Objects};
+use oteld_types::tombstone::{Tombstone, TombstoneVersion, Tombstones, intersection};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -17,6 +18,7 @@ use crate::model::{RequestId, Rows, Shard, Signal, Tenant, Window};
 use crate::page::{OpenPage, PageColumns};
 use crate::segment::cache::SegmentCache;
 use crate::segment::columns::FileColumns;
+use crate::segment::deleted::{DeletionVector, Evaluation};
 use crate::segment::directory::Section;
 use crate::segment::faults::{ObjectFault, ObjectFaults};
 use crate::segment::file::read_section;
@@ -139,6 +141,9 @@ pub(crate) struct OpenSegment {
     has_expired: AtomicBool,
     /// The result of [`OpenSegment::id_digests`].
     id_digests: OnceLock<Box<[u64]>>,
+    pub evaluation: Mutex<Evaluation>,
+    /// Held while tombstones are evaluated, so that concurrent readers share the work.
+    pub evaluating: Mutex<()>,
 }
 
 /// A segment with its metadata loaded, ready for reading rows. Cheap to clone.
@@ -146,6 +151,8 @@ pub(crate) struct OpenSegment {
 pub(crate) struct LoadedSegment<'a> {
     pub open: &'a OpenSegment,
     segment: Arc<Segment>,
+    /// The rows that a merge omits.
+    pub deleted: Option<Arc<DeletionVector>>,
 }
 
 impl Deref for LoadedSegment<'_> {
@@ -193,6 +200,8 @@ impl OpenSegment {
         let cache_key = context.cache.new_key();
         let location = context.location(&meta, &path);
         OpenSegment {
+            evaluation: Mutex::new(Evaluation::new(meta.purged)),
+            evaluating: Mutex::default(),
             meta,
             cache_key,
             location,
@@ -257,7 +266,7 @@ impl OpenSegment {
 
     /// Pairs this handle with its already loaded metadata.
     pub(crate) fn loaded(&self, segment: Arc<Segment>) -> LoadedSegment<'_> {
-        LoadedSegment { open: self, segment }
+        LoadedSegment { open: self, segment, deleted: None }
     }
 
     /// Returns the latest span end time; for metrics and logs, the latest time.
@@ -284,6 +293,45 @@ impl OpenSegment {
         shares.is_none_or(|shares| shares.iter().any(|share| share.tenant == *tenant))
     }
 
+    /// Yields the tombstones added since `earlier` that may delete rows of this segment, each with a tenant and the event times
+    /// to search.
+    pub(crate) fn tombstones_since<'a>(
+        &'a self,
+        tombstones: &'a Tombstones,
+        earlier: TombstoneVersion,
+    ) -> impl Iterator<Item = (&'a Tombstone, Tenant, Range<u64>)> {
+        let info = &self.meta.info;
+        let times = info.min_time_unix_nano..info.max_time_unix_nano.saturating_add(1);
+        let added = tombstones.added_since(earlier, info.signal, times).flat_map(|(tombstone, within)| {
+            let scopes = tombstones.scopes_of(tombstone).into_iter();
+            scopes
+                .map(move |(tenant, range)| (tombstone, Tenant::new(&tenant), intersection(&range, &within)))
+        });
+        added.filter(|(_, tenant, range)| !range.is_empty() && self.may_have_tenant(tenant))
+    }
+
+    /// Yields the tombstones whose rows this segment may still have, by ascending id and possibly repeated.
+    pub(crate) fn pending_tombstones<'a>(
+        &'a self,
+        tombstones: &'a Tombstones,
+    ) -> impl Iterator<Item = &'a Tombstone> {
+        let purged = self.evaluation.lock().purged;
+        self.tombstones_since(tombstones, purged).map(|(tombstone, ..)| tombstone)
+    }
+
+    /// Returns the least id of a deletion request that has or may have rows in this segment.
+    pub(crate) fn first_request(&self, tombstones: &Tombstones) -> Option<u64> {
+        let Evaluation { evaluated, rows, .. } = self.evaluation.lock().clone();
+        let unchecked = self.tombstones_since(tombstones, evaluated).map(|(tombstone, ..)| tombstone);
+        let unchecked = unchecked.filter(|tombstone| tombstone.deletion.keep_seconds.is_none());
+        unchecked.map(|tombstone| tombstone.id).chain(rows.first_request).min()
+    }
+
+    /// Returns whether the segment is known to have no deleted rows.
+    pub(crate) fn is_purged(&self, tombstones: &Tombstones) -> bool {
+        self.pending_tombstones(tombstones).next().is_none()
+    }
+
     /// Returns whether the segment is past the retention period of all its tenants. May block on I/O.
     pub(crate) fn is_expired(&self, floor_of: impl Fn(&Tenant) -> u64) -> Result<bool, SegmentError> {
         let end = self.meta.info.window.end_unix_nano();
@@ -291,7 +339,9 @@ impl OpenSegment {
         if kept_for.as_ref().is_some_and(|tenant| floor_of(tenant) < end) {
             return Ok(false);
         }
-        *kept_for = self.tenants()?.into_iter().find(|tenant| floor_of(tenant) < end);
+        // The purged copy of an object can be empty. It must stay, so that other replicas find it.
+        let mut tenants = self.tenants()?.into_iter().chain((self.meta.info.rows == 0).then(Tenant::default));
+        *kept_for = tenants.find(|tenant| floor_of(tenant) < end);
         Ok(kept_for.is_none())
     }
 

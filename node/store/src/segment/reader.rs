@@ -8,6 +8,7 @@ use std::sync::Arc;
 use oteld_env::{Disk, DiskFile};
 
 use super::definitions::SegmentDictionary;
+use super::deleted::DeletionVector;
 use super::directory::Section;
 use super::file::{SegmentFile, read_section};
 use super::series_index::SeriesReader;
@@ -163,7 +164,7 @@ impl Segment {
     pub fn page(&self, index: usize) -> Result<Rows, SegmentError> {
         if self.info().signal == Signal::Metrics {
             let mut series = self.series_reader();
-            let mut chunk = self.series_chunk(&*self.file()?, &mut series, index)?;
+            let mut chunk = self.series_chunk(&*self.file()?, &mut series, index, None)?;
             return Ok(Rows::Metrics(chunk.take_rows(series.dictionary())));
         }
         let page = self.read_page(&*self.file()?, index)?;
@@ -175,7 +176,7 @@ impl Segment {
     pub fn page_keys(&self, index: usize) -> Result<Rows, SegmentError> {
         if self.info().signal == Signal::Metrics {
             let mut series = self.series_reader();
-            let mut chunk = self.series_chunk(&*self.file()?, &mut series, index)?;
+            let mut chunk = self.series_chunk(&*self.file()?, &mut series, index, None)?;
             return Ok(Rows::Metrics(chunk.take_first_rows(series.dictionary())));
         }
         let keys = Projection { body: false, fields: false, attributes: Some(&|_| false), events: false };
@@ -191,8 +192,12 @@ impl Segment {
         &self,
         index: usize,
         floor_unix_nano: u64,
+        deleted: Option<&DeletionVector>,
     ) -> Result<Vec<(RowKey, RecordRef)>, SegmentError> {
         let mut page = self.read_page(&*self.file()?, index)?;
+        if let Some(is_live) = deleted.and_then(|deleted| deleted.live_records(index)) {
+            page.rows = page.rows.narrow(is_live);
+        }
         let decode = |page: &OpenPage<'_>| {
             if page.rows.is_empty() {
                 Ok(Vec::new())

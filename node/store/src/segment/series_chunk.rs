@@ -5,8 +5,10 @@ use std::sync::Arc;
 
 use oteld_env::DiskFile;
 
+use super::deleted::DeletionVector;
 use super::series_index::SeriesReader;
 use super::{Segment, SegmentError};
+use crate::column::retain_by_mask;
 use crate::model::MetricRow;
 use crate::page::PointColumns;
 use crate::series::{Dictionary, SeriesColumns};
@@ -56,15 +58,25 @@ impl SeriesChunk {
 }
 
 impl Segment {
-    /// Reads a page of points. `series` must come from [`Segment::series_reader`].
+    /// Reads a page of points, without the `deleted` ones. `series` must come from [`Segment::series_reader`].
     pub(crate) fn series_chunk(
         &self,
         file: &dyn DiskFile,
         series: &mut SeriesReader<'_>,
         page: usize,
+        deleted: Option<&DeletionVector>,
     ) -> Result<SeriesChunk, SegmentError> {
         let decoded = self.read_page(file, page)?.points(series.len());
-        let (references, points) = decoded.map_err(SegmentError::corrupt(self.path()))?;
+        let (mut references, mut points) = decoded.map_err(SegmentError::corrupt(self.path()))?;
+        if let Some(deleted) = deleted {
+            let is_live = |(entry, time): (&usize, &u64)| {
+                !deleted.deleted_times(*entry as u32).any(|times| times.contains(time))
+            };
+            let mask = Vec::from_iter(references.iter().zip(&points.times).map(is_live));
+            let mut all = std::mem::take(&mut points);
+            (0..mask.len()).filter(|row| mask[*row]).for_each(|row| points.append(&mut all, row..row + 1));
+            retain_by_mask(&mut references, &mask);
+        }
         let mut chunk = SeriesChunk { points, ..SeriesChunk::default() };
         let mut end = 0;
         for run in references.chunk_by(|a, b| a == b) {

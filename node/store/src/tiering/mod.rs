@@ -8,7 +8,7 @@
 //! needed: on a mismatch, a replica keeps its rows and uploads them itself.
 //!
 //! # Deletion
-//! A shared object is deleted only when all of its rows have expired, or are in a copy without the expired tenants
+//! A shared object is deleted only when all of its rows have expired, or are in a copy without the expired and deleted rows
 //! ([`purge`]). Expiry is the same for all replicas and irreversible, so no reference counting is needed
 //! (PROTOCOL, S3). Shared objects are never compaction inputs.
 //!
@@ -237,7 +237,10 @@ impl Engine {
             tracing::info!(segments = moved, "tiered segments to the object store");
         }
         if purged > 0 {
-            tracing::info!(objects = purged, "replaced shared objects by copies without expired tenants");
+            tracing::info!(
+                objects = purged,
+                "replaced shared objects by copies without expired or deleted rows"
+            );
         }
         self.replace_by_shared(removed, outputs, moved).await?;
         self.state.lock().counters.purges += purged;
@@ -267,9 +270,9 @@ impl Engine {
     /// Returns the unshared segments of each time window that is due for tiering: old enough, idle and with
     /// no compaction pending.
     fn due_windows(&self) -> DueWindows {
-        let (segments, dropped) = {
+        let (segments, dropped, tombstones) = {
             let state = self.state.lock();
-            (state.segments.clone(), state.dropped.clone())
+            (state.segments.clone(), state.dropped.clone(), state.tombstones.clone())
         };
         let postponed = self.postponed();
         // Do not wait for a compaction that lacks disk space: tiering may free it.
@@ -281,7 +284,7 @@ impl Engine {
                 self.next_merge_in(&segments.cloned().collect::<Vec<_>>()).is_some_and(has_space)
             };
             let is_rewritten = || {
-                let due = own().find(|segment| dropped.is_rewrite_due(&segment.meta));
+                let due = own().find(|of| dropped.is_rewrite_due(&of.meta) || !of.is_purged(&tombstones));
                 due.is_some_and(|segment| has_space(vec![segment.clone()]))
             };
             let is_quiet = || {

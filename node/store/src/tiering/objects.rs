@@ -139,10 +139,7 @@ impl Engine {
         let folder = folder.to_owned();
         let verify = move || {
             let mut last = engine.object_verification.lock();
-            let additions = {
-                let counters = &engine.state.lock().counters;
-                counters.segments_installed + counters.purges
-            };
+            let additions = engine.state.lock().counters.object_additions();
             if last.next.is_some_and(|next| Instant::now() < next) && last.additions == additions {
                 return Ok(());
             }
@@ -253,7 +250,12 @@ impl Engine {
                 SegmentLocation::whole_object(self.env.disk.clone(), objects.clone(), object.clone());
             let file = SegmentFile::open_at(&location);
             objects.invalidate(object, 0..object.bytes);
-            match file.map(|file| file.groups().iter().map(|group| &group.tenant).find(is_live).cloned()) {
+            // An empty copy expires like `OpenSegment::is_expired` says.
+            let live_tenant = |file: SegmentFile| {
+                let default = file.groups().is_empty().then(Tenant::default);
+                file.groups().iter().map(|group| &group.tenant).chain(&default).find(is_live).cloned()
+            };
+            match file.map(live_tenant) {
                 Ok(None) => drop(self.home.object_trash.lock().insert(object.name.clone())),
                 Ok(live) => drop(retained_for.insert(object.name.clone(), live)),
                 Err(error) if skip_unreadable(object, &error).is_ok() => {
@@ -346,6 +348,16 @@ impl Engine {
         });
         let objects = segments.filter_map(|segment| segment.object().cloned()).chain(staged);
         objects.map(|object| (object.name.clone(), object)).collect()
+    }
+
+    /// Returns whether objects that this store has stopped using may still exist. Blocking.
+    pub(crate) fn has_obsolete_objects(&self) -> bool {
+        let last = self.object_verification.lock();
+        let additions = self.state.lock().counters.object_additions();
+        last.next.is_none()
+            || last.additions != additions
+            || !last.superseded.is_empty()
+            || !self.home.object_trash.lock().is_empty()
     }
 
     /// Deletes the objects that are scheduled for deletion.

@@ -1,4 +1,4 @@
-//! Purging: replaces a shared object by a copy without the tenants whose retention has ended (PROTOCOL, S5).
+//! Purging: replaces a shared object by a copy without its expired tenants and deleted rows (PROTOCOL, S5).
 //!
 //! One replica rewrites the object, with all its shards and request ids, under a name derived from the original's (see
 //! [`Lineage`]). The other replicas find the copy by that name and check it against their local index of the original.
@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use oteld_env::{Object, Objects, bound};
+use oteld_types::tombstone::{TombstoneVersion, Tombstones};
 use tokio::time::Instant;
 
 use super::objects::{LIST_OBJECTS, failed, skip_unreadable, write};
@@ -20,6 +21,7 @@ use crate::engine::{Engine, segments_dir};
 use crate::error::StoreError;
 use crate::manifest::dropped_shards::DroppedShards;
 use crate::manifest::floors::Floors;
+use crate::model::{Shard, Tenant};
 use crate::segment::location::{Lineage, SegmentLocation, shared_folder};
 use crate::segment::open::{OpenSegment, PartialFileGuard, PendingSegments, index_path};
 use crate::segment::{SegmentError, SegmentFile, SegmentMeta, SegmentSummary, TieredSegment};
@@ -27,38 +29,54 @@ use crate::segment::{SegmentError, SegmentFile, SegmentMeta, SegmentSummary, Tie
 /// Progress of purging, carried from one tiering pass to the next.
 #[derive(Debug, Default)]
 pub(super) struct PurgeState {
-    /// When it is this replica's turn to rewrite each object that has an expired tenant.
+    /// When it is this replica's turn to rewrite each object that needs purging.
     rewrite_at: BTreeMap<String, Instant>,
     /// Copies that are corrupt or do not match their original.
     rejected: BTreeSet<String>,
+    /// The tombstones by which they were compared.
+    version: TombstoneVersion,
     next_poll: Option<Instant>,
     /// The error of the last pass, if it failed.
     pub(super) failure: Option<StoreError>,
 }
 
-/// One pass over the objects that have expired tenants. Its methods perform blocking I/O.
+/// One pass over the objects that may have expired tenants or deleted rows. Its methods perform blocking I/O.
 struct PurgePass {
     engine: Arc<Engine>,
     objects: Arc<dyn Objects>,
     floors: Arc<Floors>,
+    tombstones: Arc<Tombstones>,
     dropped: Arc<DroppedShards>,
     is_over: CancelFlag,
     state: PurgeState,
     ready: Vec<TieredWindow>,
+    /// Whether an object was found to have no deleted rows.
+    has_verified: bool,
 }
 
 impl Engine {
-    /// Prepares the replacement of some shared objects that have expired tenants. Cancel safe.
+    /// Prepares the replacement of some shared objects that have expired tenants or deleted rows. Cancel safe.
     pub(super) async fn purge_next(
         self: &Arc<Self>,
         state: &mut PurgeState,
         objects: &Arc<dyn Objects>,
         folder: &str,
     ) -> Vec<TieredWindow> {
+        let (floors, tombstones, dropped) = {
+            let state = self.state.lock();
+            (state.floors.clone(), state.tombstones.clone(), state.dropped.clone())
+        };
+        if std::mem::replace(&mut state.version, tombstones.version) != tombstones.version {
+            state.rejected.clear();
+            state.next_poll = None;
+        }
         if state.next_poll.is_some_and(|at| Instant::now() < at) {
             return Vec::new();
         }
         let mut due = self.partly_expired().await;
+        let segments = self.state.lock().segments.clone();
+        due.extend(segments.0.iter().filter(|segment| !segment.is_purged(&tombstones)).cloned());
+        drop(segments);
         due.retain(|segment| segment.meta.is_shared());
         if due.is_empty() {
             *state = PurgeState::default();
@@ -66,38 +84,53 @@ impl Engine {
         }
 
         // Stagger the replicas by rank, so that normally one rewrites an object and the others adopt its
-        // copy.
+        // copy. An operator waits for a deletion request, so its turns are shorter.
+        let mut poll = self.takeover_after() / POLLS_PER_TAKEOVER;
         for segment in &due {
             let (signal, window) = segment.key();
-            let turn = || Instant::now() + self.takeover_after() * self.rank(signal, window);
-            state.rewrite_at.entry(name_of(segment).to_owned()).or_insert_with(turn);
+            let mut turn = self.takeover_after();
+            if segment.first_request(&tombstones).is_some() {
+                turn /= POLLS_PER_TAKEOVER;
+                poll = poll.min(turn / POLLS_PER_TAKEOVER);
+            }
+            let at = Instant::now() + turn * self.rank(signal, window);
+            let known = state.rewrite_at.entry(name_of(segment).to_owned()).or_insert(at);
+            *known = at.min(*known);
         }
         due.sort_by_key(|segment| state.rewrite_at[name_of(segment)]);
 
-        let (floors, dropped) = {
-            let state = self.state.lock();
-            (state.floors.clone(), state.dropped.clone())
-        };
         let (_caller, is_over) = CancelOnDrop::new();
         let folder = shared_folder(folder);
         let engine = self.clone();
         let objects = objects.clone();
         let taken = std::mem::take(state);
-        let mut pass =
-            PurgePass { engine, objects, floors, dropped, is_over, state: taken, ready: Vec::new() };
+        let (ready, has_verified) = Default::default();
+        let mut pass = PurgePass {
+            engine,
+            objects,
+            floors,
+            tombstones,
+            dropped,
+            is_over,
+            state: taken,
+            ready,
+            has_verified,
+        };
         let run = move || {
             pass.state.failure = None;
             if let Err(error) = pass.run(due, &folder) {
                 pass.state.failure = Some(error);
             }
-            (pass.state, pass.ready)
+            (pass.state, pass.ready, pass.has_verified)
         };
-        let ready;
-        (*state, ready) = self.env.tasks.blocking(run).await;
+        let (next, ready, has_verified) = self.env.tasks.blocking(run).await;
+        *state = next;
+        if has_verified && let Err(error) = self.commit_purged_versions().await {
+            state.failure = Some(error);
+        }
 
         // Back off only if the pass made no progress.
-        state.next_poll =
-            ready.is_empty().then(|| Instant::now() + self.takeover_after() / POLLS_PER_TAKEOVER);
+        state.next_poll = (ready.is_empty() && !has_verified).then(|| Instant::now() + poll);
         ready
     }
 }
@@ -123,7 +156,9 @@ impl PurgePass {
             }
             let name = name_of(segment);
             let is_turn = self.state.rewrite_at[name] <= Instant::now() && segment.fault().is_none();
-            if !is_turn && !has_copy(segment) || !names.insert(name) {
+            let is_due =
+                has_copy(segment) || segment.fault().is_none() && self.needs_rewrite(segment) && is_turn;
+            if !is_due || !names.insert(name) {
                 continue;
             }
             // List again: rewrites are slow, and other replicas may have added a copy.
@@ -135,6 +170,18 @@ impl PurgePass {
             }
         }
         Ok(())
+    }
+
+    /// Returns whether a segment has expired tenants or deleted rows. Returns false, and records the failure, if it is unreadable.
+    fn needs_rewrite(&mut self, segment: &Arc<OpenSegment>) -> bool {
+        let was_purged = segment.is_purged(&self.tombstones);
+        let needs_rewrite = self.engine.deleted_rows(segment).and_then(|deleted| {
+            let tenants = split_tenants(segment, &self.floors);
+            let (expired, live) = tenants.map_err(|error| segment_read_error(segment, &error))?;
+            self.has_verified |= !was_purged && deleted.is_empty();
+            Ok(!live.is_empty() && (!expired.is_empty() || !deleted.is_empty()))
+        });
+        needs_rewrite.map_err(|error| self.state.failure = Some(error)).unwrap_or(false)
     }
 
     fn list(&self, folder: &str) -> Result<Vec<Object>, StoreError> {
@@ -149,44 +196,53 @@ impl PurgePass {
         listing: &[Object],
         is_turn: bool,
     ) -> Result<Option<TieredWindow>, StoreError> {
-        let (_, live) =
-            split_tenants(segment, &self.floors).map_err(|error| segment_read_error(segment, &error))?;
+        let original = segment.directory().map_err(|error| segment_read_error(segment, &error))?;
+        let rows_min = self.intact_groups(segment, &original).iter().map(|(.., rows)| rows).sum();
         let mut copies: Vec<&Object> = Lineage::of(name_of(segment)).successors(listing).collect();
-        // A copy with fewer tenants is valid only under floors that this replica is about to receive.
-        let is_behind =
-            copies.extract_if(.., |copy| Lineage::of(&copy.name).tenants < live.len()).count() > 0;
+        // A copy with fewer rows is valid only under floors or tombstones that this replica is about to receive.
+        let is_behind = copies.extract_if(.., |copy| Lineage::of(&copy.name).rows < rows_min).count() > 0;
         copies.retain(|copy| !self.state.rejected.contains(&copy.name));
-        copies.sort_by_key(|copy| Lineage::of(&copy.name).tenants);
+        copies.sort_by_key(|copy| Lineage::of(&copy.name).rows);
         for copy in copies {
             let checked = self.open_copy(segment, copy);
             // The copy is read only once, so do not let it displace cached query data.
             self.objects.invalidate(copy, 0..copy.bytes);
             match checked? {
-                Some(file) => return self.replace(segment, copy.clone(), &file).map(Some),
+                Some(file) => {
+                    return self.replace(segment, copy.clone(), &file, segment.meta.purged).map(Some);
+                }
                 None => drop(self.state.rejected.insert(copy.name.clone())),
             }
         }
-        if is_turn && !is_behind { self.rewrite(segment, live.len()) } else { Ok(None) }
+        if is_turn && !is_behind && self.needs_rewrite(segment) { self.rewrite(segment) } else { Ok(None) }
+    }
+
+    /// Returns the shard, tenant and row count of the groups of `file` that a purged copy of `segment` must have in full: those
+    /// of the tenants that have neither expired nor a pending tombstone.
+    fn intact_groups(&self, segment: &OpenSegment, file: &SegmentFile) -> Vec<(Shard, Tenant, u64)> {
+        let (signal, window) = segment.key();
+        let purged = segment.evaluation.lock().purged;
+        let deleting = BTreeSet::from_iter(segment.tombstones_since(&self.tombstones, purged).map(|of| of.1));
+        let groups = file.groups().iter().filter(|group| {
+            self.floors.of(signal, &group.tenant) < window.end_unix_nano()
+                && !deleting.contains(&group.tenant)
+        });
+        groups.map(|group| (group.shard, group.tenant.clone(), group.rows)).collect()
     }
 
     /// Opens another replica's copy. Returns `None` unless it is intact and has the original's request ids and its
-    /// number of rows for each shard and live tenant.
+    /// [intact groups](Self::intact_groups).
     fn open_copy(&self, segment: &OpenSegment, copy: &Object) -> Result<Option<SegmentFile>, StoreError> {
         let local = |error| segment_read_error(segment, &error);
         let original = segment.directory().map_err(local)?;
         let ids = segment.ids().map_err(local)?;
         let (signal, window) = segment.key();
-        let live_rows = |file: &SegmentFile| {
-            let groups = file.groups().iter();
-            let live = groups.filter(|group| self.floors.of(signal, &group.tenant) < window.end_unix_nano());
-            live.map(|group| (group.shard, group.tenant.clone(), group.rows)).collect::<Vec<_>>()
-        };
         let location =
             SegmentLocation::whole_object(self.engine.env.disk.clone(), self.objects.clone(), copy.clone());
         let open = || -> Result<_, SegmentError> {
             let file = SegmentFile::open_at(&location)?;
             let is_equal = (file.info().signal, file.info().window) == (signal, window)
-                && live_rows(&file) == live_rows(&original)
+                && self.intact_groups(segment, &file) == self.intact_groups(segment, &original)
                 && file.ids()? == ids;
             if is_equal {
                 file.verify()?;
@@ -201,26 +257,24 @@ impl PurgePass {
         open().or_else(|error| skip_unreadable(copy, &error).map(|()| None))
     }
 
-    /// Uploads a copy of `segment` that has only its `tenants` live tenants.
-    fn rewrite(
-        &self,
-        segment: &Arc<OpenSegment>,
-        tenants: usize,
-    ) -> Result<Option<TieredWindow>, StoreError> {
+    /// Uploads a copy of `segment` without its expired tenants and deleted rows.
+    fn rewrite(&self, segment: &Arc<OpenSegment>) -> Result<Option<TieredWindow>, StoreError> {
         let engine = &self.engine;
         let needed = engine.options.min_free_bytes.saturating_add(segment.meta.info.bytes);
-        engine.check_space("remove expired tenants from an object", needed)?;
+        engine.check_space("purge an object", needed)?;
         // Other replicas use the shards that this one does not.
         let mut meta = segment.meta.clone();
         meta.tiered.iter_mut().for_each(|tiered| tiered.shared_for = None);
         let whole = [Arc::new(OpenSegment::new(meta, segment.path().to_owned(), engine.home.clone()))];
+        *whole[0].evaluation.lock() = segment.evaluation.lock().clone();
         let selection = ShardSelection { shards: None, dropped: &DroppedShards::default() };
         // Whole tenants only: all copies must have the same rows of the tenants that they keep.
         let floors = self.floors.rounded_to_windows();
         let copy = {
             let _files = engine.lock_tiering_files()?;
-            let target = Target { id: engine.new_segment_id(), level: segment.meta.level, selection };
-            merge::write(engine, &target, &whole, &floors)?
+            // Other replicas learn from an empty copy that the original is no longer needed.
+            let target = Target::new(engine.new_segment_id(), segment.meta.level, selection);
+            merge::write(engine, &Target { may_be_empty: true, ..target }, &whole, &floors)?
         };
         let Some(copy) = copy else { return Ok(None) };
         // The temporary file is deleted after the upload.
@@ -231,16 +285,21 @@ impl PurgePass {
             add_window(engine, segments, selection, &floors, take, &mut digests).map(|()| digests)
         };
         // No other replica compares the rows, and the original will be deleted.
-        if digest(&whole)? != digest(std::slice::from_ref(&copy))? {
-            let reason = "the rewritten rows differ, which is a bug: please report it";
-            return Err(failed(&format!("remove expired tenants from {}", segment.source_name()), &reason));
+        let is_equal = digest(&whole)? == digest(std::slice::from_ref(&copy))?;
+        if engine.state.lock().tombstones.version != copy.meta.purged {
+            // The digests may be of different tombstones.
+            return Ok(None);
         }
-        let name = Lineage::of(name_of(segment)).successor(tenants, engine.env.random.next_u64());
+        if !is_equal {
+            let reason = "the rewritten rows differ, which is a bug: please report it";
+            return Err(failed(&format!("purge {}", segment.source_name()), &reason));
+        }
+        let name = Lineage::of(name_of(segment)).successor(copy.meta.info.rows, engine.env.random.next_u64());
         let object = Object { name, bytes: copy.meta.info.bytes };
         write(&copy, &*self.objects, &object, &self.is_over)?;
         engine.env.disk.crash_point("tiering.uploaded");
         let file = copy.directory().map_err(|error| segment_read_error(&copy, &error))?;
-        self.replace(segment, object, &file).map(Some)
+        self.replace(segment, object, &file, copy.meta.purged).map(Some)
     }
 
     /// Writes the local index of `object`, whose content is `file`, and returns the replacement of `segment`.
@@ -249,6 +308,7 @@ impl PurgePass {
         segment: &Arc<OpenSegment>,
         object: Object,
         file: &SegmentFile,
+        purged: TombstoneVersion,
     ) -> Result<TieredWindow, StoreError> {
         let engine = &self.engine;
         let inputs = vec![segment.clone()];
@@ -270,6 +330,7 @@ impl PurgePass {
             id,
             info: file.info().clone(),
             summary: SegmentSummary::of(file),
+            purged,
             tiered: Some(TieredSegment { object, file: id, end_start, shared_for }),
             ..segment.meta.clone()
         };

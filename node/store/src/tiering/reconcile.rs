@@ -321,7 +321,7 @@ impl TieringPass {
         } else {
             let level = self.inputs.iter().map(|segment| segment.meta.level).max().unwrap_or_default();
             let selection = ShardSelection { shards: Some(shards), dropped: &self.dropped };
-            let target = Target { id: engine.new_segment_id(), level, selection };
+            let target = Target::new(engine.new_segment_id(), level, selection);
             let _files = engine.lock_tiering_files()?;
             let Some(cut) = merge::write(engine, &target, &self.inputs, &self.floors)? else {
                 return Ok(None);

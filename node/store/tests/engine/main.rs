@@ -16,6 +16,7 @@ mod cold_reads;
 mod column_batches;
 mod corruption;
 mod deduplication;
+mod deletion;
 mod digests;
 mod golden;
 mod histories;

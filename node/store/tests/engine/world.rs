@@ -132,6 +132,7 @@ impl World {
             // Even seeds disable the segment metadata cache.
             segment_cache_bytes_max: seed as usize % 2 * (64 << 20),
             compact_fan_in: 3,
+            deletion_matcher: Some(crate::deletion::match_rows),
             background: false,
             ..StoreOptions::default()
         };

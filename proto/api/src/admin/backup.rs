@@ -182,6 +182,9 @@ pub struct SegmentFile {
     /// shards of a window identifies its rows, whichever replicas and segments hold them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub id_digest: Option<String>,
+    /// Whether deletions may select some of its rows. An export omits them.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub may_have_deleted_rows: bool,
 }
 
 /// Selects the rows to restore from an uploaded segment file. An absent filter selects everything.

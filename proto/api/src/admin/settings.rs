@@ -15,6 +15,7 @@ use oteld_types::internal_tenant::owner_of;
 use oteld_types::policy::{HashKey, RedactionRules, Tokens};
 use oteld_types::rollup::Resolution;
 use oteld_types::sampling::Policy;
+use oteld_types::tombstone::Tombstone;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -58,6 +59,8 @@ pub enum Setting {
         signal: Signal,
         seconds: u64,
     },
+    /// A deletion request or a retention rule.
+    Tombstone(Box<Tombstone>),
     /// A file of alerting and recording rules. `content` is the base64 of its stored form.
     RuleFile {
         tenant: String,
@@ -81,6 +84,8 @@ impl Setting {
             Setting::HashKey(_) => true,
             // Operators mask leaked secrets literally.
             Setting::Redaction { rules, .. } => !rules.mask.is_empty(),
+            // The query may quote the secret that it deletes.
+            Setting::Tombstone(_) => self.is_deletion_request(),
             // A token has 256 random bits, so its hash does not reveal it.
             Setting::Tokens(_) => false,
             Setting::Limit { .. }
@@ -90,6 +95,16 @@ impl Setting {
             | Setting::RuleFile { .. }
             | Setting::Named { .. } => false,
         }
+    }
+
+    /// Returns whether this is a tombstone other than a retention rule.
+    pub fn is_deletion_request(&self) -> bool {
+        matches!(self, Setting::Tombstone(tombstone) if tombstone.deletion.keep_seconds.is_none())
+    }
+
+    /// Same as [`Setting::is_deletion_request`], for the name of a setting.
+    pub fn names_deletion_request(name: &str) -> bool {
+        name.starts_with("deletion ")
     }
 
     /// Returns whether the setting has redaction rules that use the [`Setting::HashKey`].
@@ -107,6 +122,7 @@ impl Setting {
             Setting::Sampling { tenant, .. }
             | Setting::TailSampled { tenant, .. }
             | Setting::RuleFile { tenant, .. } => Some(tenant),
+            Setting::Tombstone(tombstone) => Some(&tombstone.deletion.tenant),
             Setting::HashKey(_) | Setting::Named { .. } | Setting::Tokens(_) => None,
         }
     }
@@ -131,6 +147,8 @@ impl fmt::Display for Setting {
                     rollups.map_or(signal.name(), |(_, resolution)| resolution.name())
                 )
             }
+            Setting::Tombstone(of) if self.is_deletion_request() => write!(f, "deletion {}", of.id),
+            Setting::Tombstone(of) => write!(f, "retention rule {}", of.id),
             Setting::RuleFile { name, .. } => write!(f, "the rule file {name}"),
         }?;
         match self.owner() {

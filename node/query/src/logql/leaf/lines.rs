@@ -14,21 +14,21 @@ use crate::vectorized::{self, BatchError};
 use crate::{LeafContext, QueryError};
 
 /// A compiled log query.
-pub(super) struct LineSelection<'a> {
+pub(in crate::logql) struct LineSelection<'a> {
     query: &'a LogQuery,
     pub(super) selector: StreamSelector<'a>,
     pub(super) pipeline: Pipeline,
 }
 
 impl<'a> LineSelection<'a> {
-    pub(super) fn new(query: &'a LogQuery, budget: &'a ScanBudget) -> Result<Self, QueryError> {
+    pub(in crate::logql) fn new(query: &'a LogQuery, budget: &'a ScanBudget) -> Result<Self, QueryError> {
         let selector = StreamSelector::new(&query.selector, budget)?;
         let pipeline = Pipeline::new(&query.stages)?;
         Ok(LineSelection { query, selector, pipeline })
     }
 
     /// Runs `request` with this query's predicate, and visits the rows that pass. `consumer` appears in the plan.
-    pub(super) fn scan(
+    pub(in crate::logql) fn scan(
         &self,
         context: &LeafContext<'_>,
         request: ScanRequest<'_>,

@@ -19,6 +19,7 @@ pub use streams::StreamVolume;
 pub use windows::{PackedValues, RangePartials};
 
 pub(crate) use entries::entries;
+pub(super) use lines::LineSelection;
 pub(crate) use lines::scan_lines;
 pub(crate) use streams::{streams, volumes};
 pub(super) use windows::too_many_samples;

@@ -22,9 +22,10 @@ use super::super::samples::{Names, Part, Parts, is_marker};
 use super::super::writers::each_lane;
 use super::super::{LeafSeries, Windows};
 use super::block::{self, Header};
+use super::coverage::deletion_digest;
 use super::downsample::downsample;
 use super::envelope::{self, Generation};
-use super::{HA_MARGIN_NANOS, rollup_tenant, time_unix_nano};
+use super::{Day, HA_MARGIN_NANOS, rollup_tenant, time_unix_nano};
 use crate::leaf::Merge;
 use crate::{LeafContext, QueryError, QueryErrorKind};
 
@@ -50,6 +51,8 @@ pub struct NewBlocks {
     pub points: BTreeMap<Window, u64>,
     /// Whether some windows have expired. Stored blocks have more samples then, so they were not checked.
     pub is_partly_expired: bool,
+    /// The digests of the tombstones that the storage nodes applied.
+    pub(super) deletions: BTreeSet<u64>,
     series: Vec<SeriesBlocks>,
 }
 
@@ -67,6 +70,7 @@ impl Merge for NewBlocks {
     fn merge(&mut self, mut other: Self) {
         other.points.into_iter().for_each(|(window, more)| *self.points.entry(window).or_default() += more);
         self.is_partly_expired |= other.is_partly_expired;
+        self.deletions.append(&mut other.deletions);
         self.series.append(&mut other.series);
     }
 }
@@ -132,12 +136,13 @@ pub(crate) fn build(context: &LeafContext<'_>, request: &BuildRequest) -> Result
     let scope = ScanScope { tenant, shards, time_unix_nano: time_unix_nano(&request.windows) };
     let is_partly_expired =
         context.scan.retention_floor(Signal::Metrics, &scope.tenant) > scope.time_unix_nano.start;
+    let deletions = [deletion_digest(context, Day::of(request.windows.start))].into();
     let mut builder = Builder {
         context,
         request,
         stored: stored_versions(context, request, &scope)?,
         parts: Parts::default(),
-        reply: NewBlocks { is_partly_expired, ..NewBlocks::default() },
+        reply: NewBlocks { is_partly_expired, deletions, ..NewBlocks::default() },
         reply_bytes: 0,
     };
     let mut result = Ok(());

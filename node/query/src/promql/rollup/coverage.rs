@@ -6,6 +6,9 @@
 //!
 //! The checkpoint also has the number of blocks. They are in other shards and pages, so they can be lost without it
 //! (`docs/adr/0047-checkpoints-count-their-data.md`).
+//!
+//! A deletion lowers both numbers. The checkpoint therefore has a digest of the day's tombstones. If that has changed, its numbers
+//! say nothing about losses, and the day is built again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{ControlFlow, Range};
@@ -27,8 +30,10 @@ use crate::{LeafContext, QueryError};
 const SCOPE: &str = "oteld.rollups";
 pub(super) const METRIC: &str = "oteld_rollup_checkpoint";
 
-/// The offset of the checkpoint's point that holds the [`BlockCount`]. The points of the windows precede it.
+/// The offset of the checkpoint's point that holds the number of blocks. The points of the windows precede it.
 const BLOCKS_OFFSET_NANOS: u64 = Day::WINDOWS;
+/// The offset of the point that holds the digest of the tombstones. It is absent if the day never had any.
+const DELETIONS_OFFSET_NANOS: u64 = BLOCKS_OFFSET_NANOS + 1;
 
 /// Enough for the segments of several years.
 const CACHE_BYTES: u64 = 4 << 20;
@@ -50,28 +55,40 @@ pub struct Coverage {
     /// The first and the last window of each memtable bucket. The windows between them may have rows too.
     unflushed: BTreeSet<(Window, Window)>,
     /// The number of distinct raw points in each window, according to the checkpoints.
-    checkpoints: BTreeMap<(Resolution, Window), u64>,
+    checkpoints: BTreeMap<(Resolution, Window), Revised>,
     /// The number of blocks, according to the checkpoints.
-    expected_blocks: BTreeMap<(Resolution, Day), BlockCount>,
+    expected_blocks: BTreeMap<(Resolution, Day), Revised>,
     /// The number of distinct blocks that are stored, including superseded ones. Never 0.
     blocks: BTreeMap<(Resolution, Day), u64>,
+    /// The digest of the tombstones of each day that has any: according to the checkpoints, and now.
+    expected_deletions: BTreeMap<(Resolution, Day), Revised>,
+    deletions: BTreeMap<Day, u64>,
 }
 
-/// A revision, followed by a number of blocks. A rebuild does not replace lost blocks that were superseded, so the number
-/// can decrease. The revision makes the new value the greatest, which is the one that the store keeps.
+/// A revision, followed by a number that can decrease: a rebuild does not replace lost blocks that were superseded, and deletions
+/// remove points. The revision makes the new value the greatest, which is the one that the store keeps.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-struct BlockCount(u64);
+struct Revised(u64);
 
-impl BlockCount {
-    const BLOCKS_MAX: u64 = (1 << 40) - 1;
+impl Revised {
+    const NUMBER_MAX: u64 = (1 << 40) - 1;
 
-    fn blocks(self) -> u64 {
-        self.0 & BlockCount::BLOCKS_MAX
+    fn number(self) -> u64 {
+        self.0 & Revised::NUMBER_MAX
     }
 
     /// Returns the value that supersedes this one.
-    fn with_blocks(self, blocks: u64) -> Self {
-        BlockCount((self.0 | BlockCount::BLOCKS_MAX).wrapping_add(1) | blocks)
+    fn with_number(self, number: u64) -> Self {
+        Revised((self.0 | Revised::NUMBER_MAX).wrapping_add(1) | number)
+    }
+
+    /// Same as [`Revised::with_number`], but keeps the revision if the number does not decrease.
+    fn raised_or_revised(self, number: u64) -> Self {
+        if number >= self.number() {
+            Revised(self.0 - self.number() + number)
+        } else {
+            self.with_number(number)
+        }
     }
 }
 
@@ -86,6 +103,8 @@ pub enum DayState {
     Outdated(u64),
     /// The stored blocks are not those that the checkpoint counted. A build may succeed once either number changes.
     Inconsistent { blocks: u64, raw_rows: u64 },
+    /// Points were deleted after the last build. Has the digest of the day's tombstones.
+    Deleted(u64),
 }
 
 impl Merge for Coverage {
@@ -96,6 +115,10 @@ impl Merge for Coverage {
         for (key, count) in other.expected_blocks {
             keep_max(&mut self.expected_blocks, key, count);
         }
+        for (key, digest) in other.expected_deletions {
+            keep_max(&mut self.expected_deletions, key, digest);
+        }
+        other.deletions.into_iter().for_each(|(day, digest)| keep_max(&mut self.deletions, day, digest));
         other.blocks.into_iter().for_each(|(key, more)| *self.blocks.entry(key).or_default() += more);
     }
 }
@@ -127,7 +150,18 @@ impl Coverage {
     /// Returns the number of raw points of some windows that were rolled up.
     pub(super) fn points(&self, resolution: Resolution, Range { start, end }: Range<Window>) -> u64 {
         let counts = self.checkpoints.range((resolution, start)..(resolution, end.max(start)));
-        counts.fold(0, |sum, (_, points)| sum.saturating_add(*points))
+        counts.fold(0, |sum, (_, points)| sum.saturating_add(points.number()))
+    }
+
+    fn window_points(&self, resolution: Resolution, window: Window) -> u64 {
+        self.checkpoints.get(&(resolution, window)).map_or(0, |points| points.number())
+    }
+
+    /// Returns the digest of a day's tombstones if its checkpoint has another one.
+    fn new_deletions(&self, resolution: Resolution, day: Day) -> Option<u64> {
+        let digest = self.deletions.get(&day).copied().unwrap_or(0);
+        let expected = self.expected_deletions.get(&(resolution, day)).map_or(0, |of| of.number());
+        (digest != expected && self.has_checkpoint(resolution, day)).then_some(digest)
     }
 
     fn block_count(&self, resolution: Resolution, day: Day) -> u64 {
@@ -135,7 +169,7 @@ impl Coverage {
     }
 
     fn expected_block_count(&self, resolution: Resolution, day: Day) -> Option<u64> {
-        self.expected_blocks.get(&(resolution, day)).map(|count| count.blocks())
+        self.expected_blocks.get(&(resolution, day)).map(|count| count.number())
     }
 
     /// Returns whether the day has exactly the blocks that its checkpoint counted.
@@ -148,6 +182,7 @@ impl Coverage {
     pub(super) fn lacks_blocks(&self, resolution: Resolution, day: Day) -> bool {
         let expected = self.expected_block_count(resolution, day);
         self.has_rollups(resolution, day)
+            && self.new_deletions(resolution, day).is_none()
             && expected.is_none_or(|blocks| self.block_count(resolution, day) < blocks)
     }
 
@@ -156,7 +191,7 @@ impl Coverage {
         let day = Day::of(windows.start);
         let lacks_raw = |window: Window| {
             // Without a checkpoint, it is not known which windows had points.
-            let was_rolled_up = self.checkpoints.contains_key(&(resolution, window))
+            let was_rolled_up = self.window_points(resolution, window) > 0
                 || !self.has_checkpoint(resolution, day) && !day.each_window().any(|of| self.has_raw(of));
             window < floor || was_rolled_up && !self.has_raw(window)
         };
@@ -175,6 +210,8 @@ impl Coverage {
         let raw_rows = self.flushed.range(day.windows()).map(|(_, rows)| rows).sum();
         if self.unflushed.iter().any(|(first, last)| [*first, *last].map(Day::of).contains(&day)) {
             DayState::Unflushed
+        } else if let Some(digest) = self.new_deletions(resolution, day) {
+            DayState::Deleted(digest)
         } else if self.has_checkpoint(resolution, day) && !self.is_consistent(resolution, day) {
             DayState::Inconsistent { blocks: self.block_count(resolution, day), raw_rows }
         } else if day.each_window().all(|window| self.covers_segments(resolution, window)) {
@@ -193,7 +230,7 @@ impl Coverage {
     }
 
     fn covers_segments(&self, resolution: Resolution, window: Window) -> bool {
-        self.flushed.get(&window).is_none_or(|rows| self.checkpoints.get(&(resolution, window)) == Some(rows))
+        self.flushed.get(&window).is_none_or(|rows| self.window_points(resolution, window) == *rows)
     }
 
     fn is_unflushed(&self, window: Window) -> bool {
@@ -208,7 +245,8 @@ impl Coverage {
     /// and this coverage must have been read after its blocks were written.
     ///
     /// The points are in the day's last window, so that they expire with the blocks. There are none if the build had fewer
-    /// raw points than an earlier one: it has not replaced what was lost, and a new checkpoint would hide that.
+    /// raw points than an earlier one, unless a deletion explains that: it has not replaced what was lost, and a new checkpoint
+    /// would hide the loss.
     pub fn checkpoint_rows(
         &self,
         owner: &Tenant,
@@ -216,25 +254,40 @@ impl Coverage {
         day: Day,
         built: &NewBlocks,
     ) -> Vec<MetricRow> {
-        let has_lost_points =
-            |window: Window| self.checkpoints.get(&(resolution, window)) > built.points.get(&window);
-        let is_partial = built.is_partly_expired || day.each_window().any(has_lost_points);
-        if built.points.is_empty() || is_partial && self.has_checkpoint(resolution, day) {
+        let deletions = self.deletions.get(&day).copied().unwrap_or(0);
+        let has_new_deletions = self.new_deletions(resolution, day).is_some();
+        let points = |window: Window| built.points.get(&window).copied().unwrap_or(0);
+        let has_lost_points = |window| self.window_points(resolution, window) > points(window);
+        let is_partial =
+            built.is_partly_expired || !has_new_deletions && day.each_window().any(has_lost_points);
+        if built.points.is_empty() && !has_new_deletions
+            || is_partial && self.has_checkpoint(resolution, day)
+            // A deletion during the build may have changed some shards but not others.
+            || built.deletions.iter().any(|digest| *digest != deletions)
+        {
             return Vec::new();
         }
         let definition = (METRIC, "Internal state of oteld's rollups.", MetricKind::Gauge);
         let series = own_series(&rollup_tenant(owner, resolution), SCOPE, definition, []);
-        let row = |(offset_nanos, value): (u64, u64)| {
+        let row = |(offset_nanos, Revised(value)): (u64, Revised)| {
             let time_unix_nano = day.time_unix_nano().end - Window::NANOS + offset_nanos;
             let value = PointValue::Int(value as i64);
             let exemplars = Vec::new();
             let point = Point { time_unix_nano, start_time_unix_nano: 0, flags: 0, value, exemplars };
             MetricRow { series: series.clone(), point }
         };
-        let stored = self.expected_blocks.get(&(resolution, day)).copied().unwrap_or_default();
-        let BlockCount(blocks) = stored.with_blocks(self.block_count(resolution, day));
-        let windows = built.points.iter().map(|(window, points)| (window.0 % Day::WINDOWS, *points));
-        windows.chain([(BLOCKS_OFFSET_NANOS, blocks)]).map(row).collect()
+        let windows = day.each_window().filter_map(|window| {
+            let stored = self.checkpoints.get(&(resolution, window)).copied().unwrap_or_default();
+            let value = stored.raised_or_revised(points(window));
+            (value.0 > 0).then_some((window.0 % Day::WINDOWS, value))
+        });
+        let revise = |all: &BTreeMap<_, Revised>, number| {
+            all.get(&(resolution, day)).copied().unwrap_or_default().with_number(number)
+        };
+        let blocks = (BLOCKS_OFFSET_NANOS, revise(&self.expected_blocks, self.block_count(resolution, day)));
+        let deletions = (deletions != 0 || has_new_deletions)
+            .then(|| (DELETIONS_OFFSET_NANOS, revise(&self.expected_deletions, deletions)));
+        windows.chain([blocks]).chain(deletions).map(row).collect()
     }
 }
 
@@ -323,11 +376,14 @@ pub(crate) fn coverage(
                 rows.entry(day).and_modify(|rows| *rows = rows.saturating_sub(1));
                 match time % Window::NANOS {
                     BLOCKS_OFFSET_NANOS => {
-                        keep_max(&mut found.expected_blocks, (resolution, day), BlockCount(value as u64));
+                        keep_max(&mut found.expected_blocks, (resolution, day), Revised(value as u64));
+                    }
+                    DELETIONS_OFFSET_NANOS => {
+                        keep_max(&mut found.expected_deletions, (resolution, day), Revised(value as u64));
                     }
                     index => {
                         let window = Window(day.windows().start.0 + index);
-                        keep_max(&mut found.checkpoints, (resolution, window), value as u64);
+                        keep_max(&mut found.checkpoints, (resolution, window), Revised(value as u64));
                     }
                 }
             }
@@ -337,7 +393,17 @@ pub(crate) fn coverage(
         found.blocks.extend(rows.into_iter().map(|(day, blocks)| ((resolution, day), blocks)));
     }
     budget.reserve(ENTRY_BYTES * (found.checkpoints.len() + found.expected_blocks.len()))?;
+
+    let digests = found.days().into_iter().map(|day| (day, deletion_digest(context, day)));
+    found.deletions = digests.filter(|(_, digest)| *digest != 0).collect();
+    budget.reserve(ENTRY_BYTES * (found.deletions.len() + found.expected_deletions.len()))?;
     Ok(found)
+}
+
+/// Returns a hash of the tombstones of a day's points that fits in a checkpoint; 0 if there are none.
+pub(super) fn deletion_digest(context: &LeafContext<'_>, day: Day) -> u64 {
+    let is_own = |tenant: &str| *tenant == *context.tenant.0;
+    context.scan.tombstones().digest(Signal::Metrics, day.time_unix_nano(), is_own) & Revised::NUMBER_MAX
 }
 
 /// Counts the distinct rows of a rollup tenant by day. A day is usually in one segment, which has no duplicates, so its

@@ -65,7 +65,7 @@ impl Engine {
         Ok(offers)
     }
 
-    /// Prepares segments without duplicate or expired rows; see [`crate::Store::export_for_backup`]. Blocking.
+    /// Prepares segments without duplicate, expired or deleted rows; see [`crate::Store::export_for_backup`]. Blocking.
     pub(crate) fn export_for_backup(
         &self,
         snapshot: &Snapshot,
@@ -79,19 +79,14 @@ impl Engine {
         for inputs in windows.into_values() {
             self.check_open()?;
 
-            // Only shards with duplicate or expired rows need a rewrite.
+            // Only shards with duplicate, expired or deleted rows need a rewrite.
             let mut merged = self.shards_with_duplicates(&inputs, selection(shards))?;
             for segment in &inputs {
                 let (expired, _) =
                     split_tenants(segment, &floors).map_err(|error| segment_read_error(segment, &error))?;
-                merged.extend(
-                    segment
-                        .meta
-                        .info
-                        .shards
-                        .iter()
-                        .filter(|shard| !expired.is_empty() && shards.contains(shard)),
-                );
+                if !expired.is_empty() || !self.deleted_rows(segment)?.is_empty() {
+                    merged.extend(segment.meta.info.shards.iter().filter(|shard| shards.contains(shard)));
+                }
             }
 
             // The original files supply the other shards. Marking the rewritten shards as dropped keeps their
@@ -138,7 +133,7 @@ impl Engine {
         }
 
         // A merge yields each key once, so stored rows in excess of the merged rows are duplicates.
-        let inputs = merge::read_all(inputs)?;
+        let inputs = merge::read_all(self, inputs)?;
         let selection = ShardSelection { shards: Some(&suspects), ..selection };
         let mut surplus: BTreeMap<Shard, u64> = BTreeMap::new();
         for input in &inputs {
@@ -165,8 +160,7 @@ impl Engine {
         let bytes: u64 = inputs.iter().map(|segment| segment.meta.info.bytes).sum();
         self.check_space("export shards", self.options.export_reserve_bytes().saturating_add(bytes))?;
         let level = inputs.iter().map(|segment| segment.meta.level).max().unwrap_or_default();
-        let cut =
-            merge::write(self, &Target { id: self.new_segment_id(), level, selection }, inputs, floors)?;
+        let cut = merge::write(self, &Target::new(self.new_segment_id(), level, selection), inputs, floors)?;
         if let Some(cut) = &cut {
             // The export is not in the manifest: its file is deleted with the last reference, and corruption
             // in it is not a data loss.

@@ -163,7 +163,7 @@ impl Engine {
             }
             let SegmentMeta { id, level, .. } = source.meta;
             let selection = ShardSelection { shards: Some(&wanted), dropped: &DroppedShards::default() };
-            let target = Target { id, level, selection };
+            let target = Target::new(id, level, selection);
             replaced.push(source.clone());
             merge::write(self, &target, &[source], floors)?
                 .into_iter()

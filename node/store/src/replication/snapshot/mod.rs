@@ -13,6 +13,7 @@ mod staging;
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 
+use oteld_types::tombstone::Tombstones;
 use oteld_types::{LogPosition, LogPrefix, ReplicaId};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -51,6 +52,8 @@ pub struct SegmentOffer {
     pub is_lost: bool,
     /// Whether other segments of the snapshot may have some of the same rows.
     pub may_have_duplicates: bool,
+    /// Whether tombstones may select some of its rows.
+    pub may_have_deleted_rows: bool,
 }
 
 /// How much of another replica's log a store has replicated for one shard.
@@ -77,6 +80,7 @@ pub struct Snapshot {
     dropped: Arc<DroppedShards>,
     /// A later floor of tail sampling would hide spans whose copies are not in the snapshot.
     floors: Arc<Floors>,
+    tombstones: Arc<Tombstones>,
     /// Request parts that the peer can still pull from the WAL, so it need not copy segments for them. Parts
     /// that span several time windows are left out and always copied. Otherwise, copying one of their
     /// segments for another reason would mark the whole part as stored.
@@ -140,6 +144,7 @@ impl Snapshot {
                 .map(|tiered| tiered.object.name.clone()),
             is_lost: segment.fault().is_some(),
             may_have_duplicates: segment.meta.may_have_duplicates,
+            may_have_deleted_rows: !segment.is_purged(&self.tombstones),
         })
     }
 
@@ -153,7 +158,11 @@ impl Snapshot {
             let digests = segment.id_digests().map_err(|error| segment_read_error(segment, &error))?;
             let live = (segment.meta.info.shards.iter().zip(digests))
                 .filter(|(shard, _)| shards.contains(shard) && !self.dropped.has(&segment.meta, **shard));
-            Ok(live.fold(0, |sum, (_, digest)| digest.wrapping_add(sum)))
+            // A deletion changes the rows, but not the ids. A factor keeps the digests additive.
+            let (signal, window) = segment.key();
+            let times = window.start_unix_nano()..window.end_unix_nano();
+            let factor = self.tombstones.digest(signal, times, |_| true) | 1;
+            Ok(live.fold(0_u64, |sum, (_, digest)| digest.wrapping_add(sum)).wrapping_mul(factor))
         };
         self.segments.iter().map(digest).collect()
     }
@@ -279,6 +288,7 @@ impl Engine {
                     exports: Mutex::default(),
                     dropped: state.dropped.clone(),
                     floors: state.floors.clone(),
+                    tombstones: state.tombstones.clone(),
                     logged: HashSet::new(),
                 };
                 Ok(Some((snapshot, logged)))

@@ -64,9 +64,10 @@ pub(crate) fn scan_since(
     // The checkpoint marks these sources as read, so scan them without time bounds. Otherwise a later call
     // with another range would miss rows.
     let mut unread = pin.clone();
-    (unread.buckets, unread.segments) = (Vec::new(), Arc::new(SegmentSet(new_segments)));
+    unread.segments = Arc::new(SegmentSet(new_segments));
     let scope = &ScanScope { time_unix_nano: 0..u64::MAX, ..scope.clone() };
-    let mut sources = unread.sources(signal, scope, budget);
+    let mut sources = unread.sources_without_parts(signal, scope, budget);
+    sources.buckets.clear();
     sources.parts = parts;
     batches::scan(&sources, &ScanRequest { scope, ..*request }, visit).map(|()| next)
 }

@@ -42,8 +42,8 @@ pub(crate) fn span_dictionary(
         profile.add(Counter::IndexBytes, index.bytes_read());
         let Some(mut found) = found else { continue };
         found.retain(|entry| !entries.contains(entry));
-        // A segment that is partly out of range must be scanned, unless it has nothing new.
-        if sources.has_whole(segment) || found.is_empty() {
+        // A segment that is partly out of range or deleted must be scanned, unless it has nothing new.
+        if found.is_empty() || sources.has_all_rows(segment)? {
             memory.add(found.iter().map(|entry| 2 * (entry.len() + size_of::<AnyValue>())).sum())?;
             entries.extend(found);
             listed.0.insert(segment.meta.id);

@@ -4,18 +4,21 @@
 //! For each metric, key or value that the listing still needs, the scan therefore finds a *witness*: a series that
 //! has it, matches the selector and has a point in scope. Once a few witnesses are found, further segments add nothing.
 
+use std::collections::hash_map::Entry;
 use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 
-use foldhash::HashSet;
+use foldhash::{HashMap, HashSet};
 use oteld_env::cancellation_point;
 use roaring::RoaringBitmap;
 
 use super::selection::{MetricSource, SelectSeries, SeriesIndex};
+use crate::memtable::HeadFilter;
 use crate::model::{Metric, Resource, Series, SeriesId, value_text, weight};
 use crate::page::OpenPage;
 use crate::scan::ScanError;
 use crate::scan::snapshot::Sources;
+use crate::segment::deleted::DeletionVector;
 use crate::segment::open::LoadedSegment;
 use crate::series::{
     Dictionary, LabelEntry, LabelSource, PostingKey, ResourceShape, SeriesLabel, SeriesView,
@@ -88,8 +91,9 @@ pub(crate) fn all_series(
     let mut prefetch = sources.start_prefetch();
     for index in 0..sources.metric_source_count() {
         prefetch.next();
+        let deleted = sources.deleted_points(index)?;
         let source = sources.metric_source(index)?;
-        let mut search = Search::new(sources, &source, select)?;
+        let mut search = Search::new(sources, &source, deleted, select)?;
         for entry in source.by_shard(sources, search.candidates.as_ref()).into_iter().flat_map(|of| of.1) {
             if tested.contains(&search.index.series(entry)?.id) || !search.has_point(entry)? {
                 continue;
@@ -111,6 +115,31 @@ pub(crate) fn all_series(
     Ok(found)
 }
 
+/// Returns the entries of the only source that match `select` and have a point in scope.
+pub(crate) fn matching_entries(
+    sources: &Sources<'_>,
+    select: &mut dyn SelectSeries,
+) -> Result<RoaringBitmap, ScanError> {
+    let mut found = RoaringBitmap::new();
+    if sources.metric_source_count() == 0 {
+        return Ok(found);
+    }
+    let source = sources.metric_source(0)?;
+    let mut search = Search::new(sources, &source, None, select)?;
+    let dictionary = search.index.dictionary();
+    for entry in source.by_shard(sources, search.candidates.as_ref()).into_iter().flat_map(|of| of.1) {
+        cancellation_point();
+        let view = search.index.series(entry)?;
+        if select.matches_metric(dictionary.metric_of(view))
+            && select.matches(&dictionary.series(view))
+            && search.has_point(entry)?
+        {
+            found.insert(entry);
+        }
+    }
+    Ok(found)
+}
+
 /// Implements [`Scan::list_series`](crate::scan::Scan::list_series).
 pub(crate) fn list(
     sources: &Sources<'_>,
@@ -124,8 +153,9 @@ pub(crate) fn list(
     let mut prefetch = sources.start_prefetch();
     for index in order {
         prefetch.next();
+        let deleted = sources.deleted_points(index)?;
         let source = sources.metric_source(index)?;
-        let search = Search::new(sources, &source, select)?;
+        let search = Search::new(sources, &source, deleted, select)?;
         let groups = source.groups(sources);
         let mut lister = Lister { search, groups, select, listing, accepts_values: false, is_done: false };
         lister.run()?;
@@ -147,22 +177,35 @@ struct Search<'a> {
     /// The pages whose times were read, and their entries with a point in the time range.
     read_pages: HashSet<usize>,
     in_time: RoaringBitmap,
+    deleted: Option<Arc<DeletionVector>>,
+    /// The entries with a point in a time range, by page and range. It has only the last pages that were read for deleted entries.
+    within: HashMap<(usize, Range<u64>), Vec<usize>>,
 }
 
 impl<'a> Search<'a> {
     fn new(
         sources: &'a Sources<'a>,
         source: &'a MetricSource<'a>,
+        deleted: Option<Arc<DeletionVector>>,
         select: &mut dyn SelectSeries,
     ) -> Result<Self, ScanError> {
         let mut index = source.index();
         let candidates = index.candidates(sources, select)?;
-        let (read_pages, in_time) = Default::default();
-        Ok(Search { sources, source, index, candidates, ended: None, read_pages, in_time })
+        let (read_pages, in_time, within) = Default::default();
+        Ok(Search { sources, source, index, candidates, ended: None, read_pages, in_time, deleted, within })
     }
 
     fn has_point(&mut self, entry: u32) -> Result<bool, ScanError> {
         cancellation_point();
+        let times = || self.source.times(self.sources);
+        if let Some(live) = self.deleted.as_ref().and_then(|deleted| deleted.live_times(entry, &times())) {
+            for times in live {
+                if self.has_point_within(entry, times)? {
+                    return Ok(true);
+                }
+            }
+            return Ok(false);
+        }
         match self.source {
             MetricSource::Head(head, filter) => Ok(head.has_point(entry, filter)),
             MetricSource::Segment(segment) if self.sources.has_whole(segment.open) => Ok(true),
@@ -170,6 +213,30 @@ impl<'a> Search<'a> {
                 Ok(!self.has_ended(entry)? && self.has_point_in(segment, entry)?)
             }
         }
+    }
+
+    /// Same as [`Search::has_point`], for a part of the time range.
+    fn has_point_within(&mut self, entry: u32, time_unix_nano: Range<u64>) -> Result<bool, ScanError> {
+        let segment = match self.source {
+            MetricSource::Head(head, filter) => {
+                return Ok(head.has_point(entry, &HeadFilter { time_unix_nano, ..filter.clone() }));
+            }
+            MetricSource::Segment(segment) => segment,
+        };
+        let pages = segment.pages_of_entry(entry);
+        self.within.retain(|(page, _), _| pages.contains(page));
+        for page in pages {
+            let entries = match self.within.entry((page, time_unix_nano.clone())) {
+                Entry::Occupied(known) => known.into_mut(),
+                Entry::Vacant(vacant) => vacant.insert(self.sources.with_page(segment, page, |page| {
+                    page.series_within(segment.dictionary_len(), &time_unix_nano)
+                })?),
+            };
+            if entries.contains(&(entry as usize)) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Rules out the series of replaced pods and the like without reading their pages.

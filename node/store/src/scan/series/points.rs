@@ -17,6 +17,7 @@ use crate::model::{Series, SeriesId, Shard, weight};
 use crate::page::{ColumnRole, PointFilter, PointProjection, Samples, SlotRanges};
 use crate::scan::snapshot::{PagePrefetcher, PageRef, Sources};
 use crate::scan::{Counter, MemoryReservation, ScanError};
+use crate::segment::deleted::DeletionVector;
 use crate::segment::open::LoadedSegment;
 use crate::series::{Dictionary, SeriesView};
 
@@ -62,6 +63,7 @@ pub(crate) fn scan(
     let mut prefetch = sources.start_prefetch();
     for index in 0..sources.metric_source_count() {
         prefetch.next();
+        let deleted = sources.deleted_points(index)?;
         let source = sources.metric_source(index)?;
         let selected = source.by_shard(sources, source.index().candidates(sources, select)?.as_ref());
         for (shard, entries) in &selected {
@@ -80,9 +82,9 @@ pub(crate) fn scan(
         source.count_pages(sources, &selected);
         only_pass.take_if(|_| total > shared_points_max);
         if let Some(pass) = &mut only_pass {
-            pass.read(&source, &selected, select)?;
+            pass.read(&source, deleted.as_deref(), &selected, select)?;
         }
-        selections.push(selected);
+        selections.push((selected, deleted));
     }
 
     if let Some(pass) = only_pass.and_then(Pass::if_exact) {
@@ -96,11 +98,11 @@ pub(crate) fn scan(
         let mut projection = projection;
         let pass = loop {
             let mut pass = Pass::new(sources, projection, ids.clone(), series_count);
-            for (index, selected) in selections.iter().enumerate() {
+            for (index, (selected, deleted)) in selections.iter().enumerate() {
                 let start = selected.partition_point(|(shard, _)| shard < shards.start());
                 let selected = &selected[start..selected.partition_point(|(shard, _)| shard <= shards.end())];
                 if !selected.is_empty() {
-                    pass.read(&sources.metric_source(index)?, selected, select)?;
+                    pass.read(&sources.metric_source(index)?, deleted.as_deref(), selected, select)?;
                 }
             }
             match pass.if_exact() {
@@ -233,6 +235,7 @@ impl<'a> Pass<'a> {
     fn read(
         &mut self,
         source: &MetricSource<'_>,
+        deleted: Option<&DeletionVector>,
         selected: &[ShardEntries],
         select: &mut dyn SelectSeries,
     ) -> Result<(), ScanError> {
@@ -244,12 +247,21 @@ impl<'a> Pass<'a> {
         let mut prefetch = |index| {
             prefetcher.advance(sources, tiered[tiered.partition_point(|page| page.index < index)..].iter())
         };
+        let times = source.times(sources);
         let mut slots = Vec::new();
         for (_, entries) in selected {
             for entry in entries {
-                match self.slot(dictionary, index.series(*entry)?, select)? {
-                    UNSELECTED => {}
-                    slot => slots.push((*entry, slot)),
+                // A series whose points are all deleted must not count towards the limits.
+                let live = deleted.and_then(|deleted| deleted.live_times(*entry, &times));
+                if live.is_some_and(|live| live.is_empty()) {
+                    continue;
+                }
+                let slot = self.slot(dictionary, index.series(*entry)?, select)?;
+                if slot != UNSELECTED {
+                    slots.push((*entry, slot));
+                    deleted.into_iter().flat_map(|of| of.deleted_times(*entry)).for_each(|times| {
+                        self.points.delete(slot, times.clone());
+                    });
                 }
             }
             if let (MetricSource::Segment(segment), false) = (source, slots.is_empty()) {

@@ -1,5 +1,6 @@
 //! Collects the points of a scan in columnar form, and merges those of each series.
 
+use std::collections::BTreeMap;
 use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 
@@ -120,6 +121,8 @@ pub(super) struct SampleSet {
     /// Whether each slot has a point, and the number of slots that do.
     has_points: Vec<bool>,
     series_count: usize,
+    /// The deleted time ranges of the slots that have any.
+    deleted: BTreeMap<u32, Vec<Range<u64>>>,
 }
 
 impl SampleSet {
@@ -148,6 +151,11 @@ impl SampleSet {
         }
         self.chunks.push(samples);
         bytes + 2 * size_of::<Samples>()
+    }
+
+    /// Hides the points of a series in a range of Unix nanoseconds.
+    pub(super) fn delete(&mut self, slot: u32, time_unix_nano: Range<u64>) {
+        self.deleted.entry(slot).or_default().push(time_unix_nano);
     }
 
     /// Returns the number of series with at least one point.
@@ -197,8 +205,11 @@ impl SampleSet {
             cancellation_point();
             let series = &series[runs[0].slot as usize];
             let is_ascending = is_ascending(chunks, runs);
+            let deleted = self.deleted.get(&runs[0].slot);
             let found = match runs {
-                [run] if is_ascending => SeriesSamples::new(series, &chunks[run.chunk as usize], run.rows()),
+                [run] if is_ascending && deleted.is_none() => {
+                    SeriesSamples::new(series, &chunks[run.chunk as usize], run.rows())
+                }
                 runs => {
                     merged.clear();
                     runs.iter().for_each(|run| merged.append(&mut chunks[run.chunk as usize], run.rows()));
@@ -206,10 +217,16 @@ impl SampleSet {
                     if !is_ascending {
                         merged = sort_and_deduplicate(merged);
                     }
+                    if let Some(deleted) = deleted {
+                        let is_live =
+                            |row: &usize| !deleted.iter().any(|of| of.contains(&merged.times[*row]));
+                        let rows = Vec::from_iter((0..merged.len()).filter(is_live));
+                        merged = take_rows(merged, &rows);
+                    }
                     SeriesSamples::new(series, &merged, 0..merged.len())
                 }
             };
-            if visit(found).is_break() {
+            if !found.rows().is_empty() && visit(found).is_break() {
                 return Ok(ControlFlow::Break(()));
             }
         }
@@ -223,7 +240,7 @@ fn is_ascending(chunks: &[Samples], runs: &[Run]) -> bool {
         && runs.windows(2).all(|pair| pair[0].times(chunks).last() < Some(&pair[1].first_unix_nano))
 }
 
-fn sort_and_deduplicate(mut all: Samples) -> Samples {
+fn sort_and_deduplicate(all: Samples) -> Samples {
     let mut rows: Vec<usize> = (0..all.len()).collect();
     rows.sort_by_key(|row| all.times[*row]);
     dedup_rows(
@@ -231,6 +248,10 @@ fn sort_and_deduplicate(mut all: Samples) -> Samples {
         |row| all.times[*row],
         |new, held| point_supersedes(&all.point(*new), &all.point(*held)),
     );
+    take_rows(all, &rows)
+}
+
+fn take_rows(mut all: Samples, rows: &[usize]) -> Samples {
     let mut kept = Samples::with_capacity(rows.len());
     for run in rows.chunk_by(|a, b| a + 1 == *b) {
         kept.append(&mut all, run[0]..run[0] + run.len());

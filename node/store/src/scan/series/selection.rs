@@ -1,9 +1,11 @@
 //! Selects series through the inverted index of a head or segment, without reading them.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 
 use oteld_env::cancellation_point;
+use oteld_types::tombstone::intersection;
 use parking_lot::RwLockReadGuard;
 use roaring::{MultiOps, RoaringBitmap};
 
@@ -12,6 +14,7 @@ use crate::model::{Metric, Resource, Scope, Series, Shard};
 use crate::page::PointProjection;
 use crate::scan::snapshot::{Sources, in_segment};
 use crate::scan::{Counter, Phase, ScanError};
+use crate::segment::deleted::DeletionVector;
 use crate::segment::open::{LoadedSegment, OpenSegment};
 use crate::segment::{SegmentError, SeriesReader};
 use crate::series::{Dictionary, LabelEntry, PostingKey, SeriesLabel, SeriesView};
@@ -69,6 +72,15 @@ impl<'a> Sources<'a> {
     /// Returns the number of heads and segments. Heads come first.
     pub(super) fn metric_source_count(&self) -> usize {
         self.buckets.len() + self.segments.len()
+    }
+
+    /// Returns the deleted points of a head or segment. Call it before opening the source, because it locks a head too.
+    pub(super) fn deleted_points(&self, index: usize) -> Result<Option<Arc<DeletionVector>>, ScanError> {
+        let Some(pinned) = self.buckets.get(index) else {
+            return self.deleted(Some(self.segments[index - self.buckets.len()]));
+        };
+        let vector = self.deleted_in_memory(std::slice::from_ref(pinned))?;
+        Ok((!vector.is_empty()).then(|| Arc::new(vector)))
     }
 
     /// Opens a head or segment. Blocks while the head catches up, or the segment's dictionary is read.
@@ -130,6 +142,14 @@ impl MetricSource<'_> {
                 })
                 .collect(),
         }
+    }
+
+    /// Returns a range that includes the event times of the source's points in scope.
+    pub(super) fn times(&self, sources: &Sources<'_>) -> Range<u64> {
+        let in_scope = sources.times().bounds().0;
+        let MetricSource::Segment(segment) = self else { return in_scope };
+        let info = segment.info();
+        intersection(&in_scope, &(info.min_time_unix_nano..info.max_time_unix_nano.saturating_add(1)))
     }
 
     /// Returns the index of the group in which an entry has points.

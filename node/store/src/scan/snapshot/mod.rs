@@ -1,6 +1,7 @@
 //! The data that a scan reads: a pinned snapshot, and its memtable batches and segments in scope. The scans of series
 //! and of records build on this module, which uses neither.
 
+mod write_times;
 mod pin;
 mod times;
 mod overlaps;
@@ -12,3 +13,4 @@ pub use pin::Pin;
 pub(super) use prefetch::{PagePrefetcher, prefetch_columns};
 pub(super) use sources::{PageRef, ScanChunk, Sources, in_segment};
 pub(super) use times::Times;
+pub(crate) use write_times::WriteTimes;

@@ -5,13 +5,14 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
 use oteld_types::LogPosition;
+use oteld_types::tombstone::Tombstones;
 
-use crate::engine::state::State;
-use crate::engine::write_times::WriteTimes;
+use super::WriteTimes;
 use crate::manifest::dropped_shards::DroppedShards;
 use crate::manifest::floors::{Floors, floor_of};
 use crate::memtable::PinnedBucket;
 use crate::model::{Shard, Signal, Tenant};
+use crate::scan::DeletionMatcher;
 use crate::segment::open::OpenSegment;
 use crate::segment::set::SegmentSet;
 use crate::segment::trace_id_cache::TraceIdCache;
@@ -23,13 +24,17 @@ pub struct Pin {
     pub(crate) segments: Arc<SegmentSet>,
     pub(crate) write_times: Arc<WriteTimes>,
     pub(crate) dropped: Arc<DroppedShards>,
-    pub(super) trace_id_cache: Arc<TraceIdCache>,
-    floors: Arc<Floors>,
-    position: LogPosition,
+    pub(crate) trace_id_cache: Arc<TraceIdCache>,
+    pub(crate) floors: Arc<Floors>,
+    pub(crate) tombstones: Arc<Tombstones>,
+    pub(crate) deletion_matcher: Option<DeletionMatcher>,
+    /// If set, scans also read the shards that this replica has dropped or does not use.
+    pub(crate) has_all_shards: bool,
+    pub(crate) position: LogPosition,
     /// Set if log scans cover only a part of the snapshot.
     pub(crate) log_partition: Option<LogPartition>,
     /// Counts the rows read from memtables.
-    pub(super) rows_read: Arc<AtomicU64>,
+    pub(crate) rows_read: Arc<AtomicU64>,
 }
 
 /// One thread's share of a log scan. Pages are assigned in turn, unless they may have duplicates, or are
@@ -42,19 +47,16 @@ pub(crate) struct LogPartition {
 }
 
 impl Pin {
-    pub(crate) fn new(state: &State) -> Self {
-        let frozen = state.frozen.iter().filter(|_| !oteld_env::mutant("frozen-memtable-not-scanned"));
-        let frozen = frozen.flat_map(|frozen| frozen.memtable.pin());
+    /// Returns a snapshot of all stored rows of some sources, including the expired, deleted and dropped ones.
+    pub(crate) fn unfiltered(&self, buckets: Vec<PinnedBucket>, segments: SegmentSet) -> Pin {
         Pin {
-            buckets: frozen.chain(state.memtable.pin()).collect(),
-            segments: state.segments.clone(),
-            write_times: state.write_times.clone(),
-            dropped: state.dropped.clone(),
-            trace_id_cache: state.trace_id_cache.clone(),
-            floors: state.floors.clone(),
-            position: state.position,
+            buckets,
+            segments: Arc::new(segments),
+            floors: Arc::default(),
+            tombstones: Arc::default(),
+            has_all_shards: true,
             log_partition: None,
-            rows_read: state.memtable.rows_read().clone(),
+            ..self.clone()
         }
     }
 

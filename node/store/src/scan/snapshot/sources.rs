@@ -1,6 +1,7 @@
 //! Finds the memtable batches and segment pages of a pinned snapshot that a scan needs to read.
 
 use std::cell::{OnceCell, RefCell};
+use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -21,6 +22,7 @@ use crate::memtable::{MemParts, PinnedBucket};
 use crate::model::{Shard, Signal, Stream, StreamId, Window};
 use crate::page::OpenPage;
 use crate::scan::{ColumnBatch, Counter, ScanBudget, ScanError, ScanScope};
+use crate::segment::deleted::DeletionVector;
 use crate::segment::open::{LoadedSegment, OpenSegment};
 use crate::segment::trace_id_cache::TraceIdCache;
 use crate::segment::{PageInfo, Segment, SegmentError, SegmentFile};
@@ -95,6 +97,8 @@ impl<'a> ScanChunk<'a> {
 /// The memtable batches and segments that may contain rows for a scan's signal, tenant, shards and time
 /// range.
 pub(crate) struct Sources<'a> {
+    pin: &'a Pin,
+    signal: Signal,
     pub(crate) scope: &'a ScanScope,
     pub(crate) budget: &'a ScanBudget,
     pub(crate) trace_id_cache: &'a TraceIdCache,
@@ -114,6 +118,8 @@ pub(crate) struct Sources<'a> {
     /// The ids of the tiered segments in which pruning left most pages.
     mostly_read: RefCell<BTreeSet<u64>>,
     partition: Option<(LogPartition, Overlaps)>,
+    /// The deleted rows of the segments that were read, by id, and the deleted records of the memtables under `None`.
+    deleted: RefCell<HashMap<Option<u64>, Arc<DeletionVector>>>,
 }
 
 impl Pin {
@@ -151,7 +157,7 @@ impl<'a> Sources<'a> {
         });
         let buckets = buckets.collect();
         let mut narrowed = BTreeMap::new();
-        for segment in &pin.segments.0 {
+        for segment in pin.segments.0.iter().filter(|_| !pin.has_all_shards) {
             let gone = pin.dropped.of(&segment.meta);
             if !gone.is_disjoint(&scope.shards) {
                 narrowed.insert(segment.meta.id, scope.shards.difference(&gone).copied().collect());
@@ -168,6 +174,8 @@ impl<'a> Sources<'a> {
         });
         let segments = segments.collect();
         Sources {
+            pin,
+            signal,
             scope,
             budget,
             trace_id_cache: &pin.trace_id_cache,
@@ -181,6 +189,7 @@ impl<'a> Sources<'a> {
             last: RefCell::default(),
             mostly_read: RefCell::default(),
             partition: None,
+            deleted: RefCell::default(),
         }
     }
 
@@ -207,6 +216,34 @@ impl<'a> Sources<'a> {
     /// Returns the requested shards, minus those whose rows in `segment` are logically deleted.
     pub(crate) fn shards(&self, segment: &OpenSegment) -> &BTreeSet<Shard> {
         shards_in(&self.narrowed, self.scope, segment)
+    }
+
+    /// Returns the deleted rows of a segment, or the deleted log records or spans of the memtables for `None`. Returns `None`
+    /// if there are none.
+    pub(crate) fn deleted(
+        &self,
+        segment: Option<&OpenSegment>,
+    ) -> Result<Option<Arc<DeletionVector>>, ScanError> {
+        if self.pin.tombstones.list.is_empty() {
+            return Ok(None);
+        }
+        let mut deleted = self.deleted.borrow_mut();
+        let vector = match deleted.entry(segment.map(|segment| segment.meta.id)) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(vacant) => vacant.insert(match segment {
+                Some(segment) => self.pin.deleted_rows_of(segment, &self.scope.tenant)?,
+                None => {
+                    let buckets = self.pin.buckets.iter().filter(|pinned| pinned.signal == self.signal);
+                    self.deleted_in_memory(&Vec::from_iter(buckets.cloned()))?.into()
+                }
+            }),
+        };
+        Ok((!vector.is_empty()).then(|| vector.clone()))
+    }
+
+    /// Returns the deleted rows in scope of memtable buckets.
+    pub(crate) fn deleted_in_memory(&self, buckets: &[PinnedBucket]) -> Result<DeletionVector, ScanError> {
+        self.pin.deleted_in_memory(buckets, &self.scope.tenant, &self.scope.shards, &self.times.bounds().0)
     }
 
     /// Returns the scan's time bounds, narrowed to exclude expired rows.
@@ -265,10 +302,10 @@ impl<'a> Sources<'a> {
         self.mostly_read.borrow().contains(&segment.meta.id)
     }
 
-    /// Returns the pages in scope of the segments that are only partly within the time bounds.
-    fn partial_pages(&self) -> Result<Vec<PageRef<'a>>, ScanError> {
+    /// Returns the pages in scope of `segments`.
+    fn pages_of(&self, segments: Vec<&'a OpenSegment>) -> Result<Vec<PageRef<'a>>, ScanError> {
         let mut pages = Vec::new();
-        for segment in self.segments.iter().filter(|segment| !self.has_whole(segment)) {
+        for segment in segments {
             let directory = segment.directory().map_err(in_segment(segment))?;
             let indices = self.pages_in_scope(segment, &directory).into_iter();
             pages.extend(indices.map(|index| PageRef::new(segment, index, &directory.pages()[index])));
@@ -309,13 +346,25 @@ impl<'a> Sources<'a> {
         self.open_again(chunk)
     }
 
-    /// Calls `visit` with all rows of a chunk, and adds the chunk's source to column errors.
+    /// Calls `visit` with the rows of a chunk that are not deleted, and adds the chunk's source to column errors.
     pub(crate) fn with_batch<T>(
         &self,
         chunk: &ScanChunk<'_>,
         visit: impl FnOnce(ColumnBatch<'_>) -> Result<T, ScanError>,
     ) -> Result<T, ScanError> {
-        ColumnBatch::of_page(self.open_again(chunk)?, visit).map_err(|error| match error {
+        let deleted = self.deleted(chunk.page().map(|page| page.segment))?;
+        let key = match chunk {
+            ScanChunk::Parts(parts) => parts.batch.bytes().as_ptr().addr(),
+            ScanChunk::Page(page) => page.index,
+        };
+        let visit_live = |mut batch: ColumnBatch<'_>| {
+            batch.chunk = Some(key);
+            if let Some(is_live) = deleted.as_ref().and_then(|deleted| deleted.live_records(key)) {
+                batch.retain_positions(is_live);
+            }
+            visit(batch)
+        };
+        ColumnBatch::of_page(self.open_again(chunk)?, visit_live).map_err(|error| match error {
             ScanError::Column(error) => chunk.corrupt()(error),
             error => error,
         })
@@ -394,7 +443,12 @@ impl<'a> Sources<'a> {
             found.entry(stream.id).or_insert_with(|| stream.clone());
         };
         let mut prefetch = self.start_prefetch();
-        for segment in self.segments.iter().filter(|segment| self.has_whole(segment)) {
+        let mut partial = Vec::new();
+        for segment in &self.segments {
+            if !self.has_all_rows(segment)? {
+                partial.push(*segment);
+                continue;
+            }
             prefetch.next();
             cancellation_point();
             read(segment)?
@@ -402,7 +456,7 @@ impl<'a> Sources<'a> {
                 .for_each(|stream| add(&mut found, stream));
         }
         let mut parts = self.parts.iter().map(ScanChunk::Parts);
-        let mut pages = self.partial_pages()?.into_iter();
+        let mut pages = self.pages_of(partial)?.into_iter();
         let mut prefetcher = PagePrefetcher::default();
         while let Some(chunk) = parts.next().or_else(|| pages.next().map(ScanChunk::Page)) {
             if let ScanChunk::Page(page) = &chunk {
@@ -422,6 +476,11 @@ impl<'a> Sources<'a> {
         let mut streams: Vec<_> = found.into_values().collect();
         streams.sort_unstable_by_key(|stream| stream.id);
         Ok(streams)
+    }
+
+    /// Returns whether all rows of `segment` are within the scan's time bounds, and none is deleted.
+    pub(crate) fn has_all_rows(&self, segment: &OpenSegment) -> Result<bool, ScanError> {
+        Ok(self.has_whole(segment) && self.deleted(Some(segment))?.is_none())
     }
 
     /// Returns whether all rows of `segment` are within the scan's time bounds.

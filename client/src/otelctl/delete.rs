@@ -1,0 +1,275 @@
+//! `otelctl delete`, and the retention rules of `otelctl retention`.
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use oteld_api::admin::deletion::{DeleteRows, DeletionPreview, DeletionStatus};
+use oteld_client::{Client, ClientError};
+use oteld_types::Signal;
+use serde_json::json;
+
+use crate::arguments::{Arguments, Output, now_unix_nano, parse_time};
+use crate::status_table::{format_retention, table};
+use crate::{EXIT_REFUSED, print, time};
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+#[derive(Subcommand)]
+pub(crate) enum DeleteCommand {
+    /// Delete the log records that a LogQL log query selects.
+    Logs(Request),
+    /// Delete the spans that a TraceQL span filter selects.
+    Traces(Request),
+    /// Delete the points and rollups of the series that a PromQL selector matches.
+    Metrics(Request),
+    /// List the deletions, and show whether their bytes have left all disks and the object store.
+    Status {
+        /// Wait until all of them are erased.
+        #[arg(long)]
+        wait: bool,
+    },
+}
+
+#[derive(Args)]
+pub(crate) struct Request {
+    /// The rows to delete. The cluster keeps this text, so select a secret by its prefix or its surroundings.
+    query: String,
+    /// Delete from this event time on: an age like 3d, a day like 2026-01-31, a time like 2026-01-31T12:00:00Z, or unix
+    /// seconds (default: the oldest row).
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    from: Option<u64>,
+    /// Delete before this event time, in the same formats as --from (default: now).
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    to: Option<u64>,
+    /// Permanently delete the rows. Without this, only show them.
+    #[arg(long)]
+    yes: bool,
+    /// Wait until the bytes are erased.
+    #[arg(long, requires = "yes")]
+    wait: bool,
+    #[command(flatten)]
+    safeguards: Safeguards,
+}
+
+#[derive(Args)]
+pub(crate) struct Safeguards {
+    /// Accept a query that selects everything.
+    #[arg(long)]
+    all: bool,
+    /// Do not count the rows first, for example if that exceeds a query limit.
+    #[arg(long, requires = "yes")]
+    no_preview: bool,
+}
+
+#[derive(Subcommand)]
+pub(crate) enum RuleCommand {
+    /// Delete the rows that a query selects when they reach an age. Replaces the rule with the same query.
+    Add {
+        #[arg(value_parser = parse_signal, value_name = "metrics|logs|traces")]
+        signal: Signal,
+        /// A PromQL selector, a LogQL log query or a TraceQL span filter.
+        query: String,
+        /// The period to retain the rows for, such as 36h or 3d.
+        keep: String,
+        /// Show what the rule would delete now, and change nothing.
+        #[arg(long, conflicts_with = "yes")]
+        dry_run: bool,
+        /// Add the rule, which permanently deletes older rows.
+        #[arg(long)]
+        yes: bool,
+        #[command(flatten)]
+        safeguards: Safeguards,
+    },
+    /// List the rules.
+    List,
+    /// Stop a rule from deleting further rows.
+    Remove { id: u64 },
+}
+
+fn parse_signal(text: &str) -> Result<Signal, String> {
+    let signal = Signal::ALL.into_iter().find(|signal| signal.name() == text);
+    signal.ok_or_else(|| "expected metrics, logs or traces".to_owned())
+}
+
+pub(crate) async fn run(
+    client: &Client,
+    arguments: &Arguments,
+    command: &DeleteCommand,
+) -> Result<ExitCode, ClientError> {
+    let (signal, request) = match command {
+        DeleteCommand::Logs(request) => (Signal::Logs, request),
+        DeleteCommand::Traces(request) => (Signal::Traces, request),
+        DeleteCommand::Metrics(request) => (Signal::Metrics, request),
+        DeleteCommand::Status { wait } => {
+            return show(client, arguments, *wait, |status| status.keep_seconds.is_none()).await;
+        }
+    };
+    let rows = DeleteRows {
+        start_unix_nano: request.from.unwrap_or(0),
+        end_unix_nano: request.to,
+        ..selection(arguments, signal, &request.query, &request.safeguards)
+    };
+    let Some(id) = delete(client, arguments, rows, &request.safeguards, request.yes).await? else {
+        eprintln!("Nothing was deleted. Pass --yes to delete these rows permanently.");
+        return Ok(ExitCode::from(EXIT_REFUSED));
+    };
+    if request.wait {
+        until_erased(client, |status| status.id == id).await?;
+    }
+    if arguments.output == Output::Table {
+        let rest = if request.wait {
+            "and their bytes are erased"
+        } else {
+            "`otelctl delete status` shows when their bytes are erased"
+        };
+        println!("deletion {id}: queries no longer return the rows; {rest}");
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+pub(crate) async fn rules(
+    client: &Client,
+    arguments: &Arguments,
+    command: &RuleCommand,
+) -> Result<ExitCode, ClientError> {
+    match command {
+        RuleCommand::Add { signal, query, keep, dry_run, yes, safeguards } => {
+            let rows =
+                DeleteRows { keep: Some(keep.clone()), ..selection(arguments, *signal, query, safeguards) };
+            match delete(client, arguments, rows, safeguards, *yes).await? {
+                Some(id) if arguments.output == Output::Table => println!("added retention rule {id}"),
+                None if !dry_run => {
+                    eprintln!("The rule was not added. Pass --yes to delete these rows permanently.");
+                    return Ok(ExitCode::from(EXIT_REFUSED));
+                }
+                _ => {}
+            }
+        }
+        RuleCommand::List => {
+            return show(client, arguments, false, |status| status.keep_seconds.is_some()).await;
+        }
+        RuleCommand::Remove { id } => println!("{}", client.end_retention_rule(*id).await?.message),
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn selection(arguments: &Arguments, signal: Signal, query: &str, safeguards: &Safeguards) -> DeleteRows {
+    let tenant = arguments.tenant.clone().unwrap_or_else(|| "default".to_owned());
+    DeleteRows {
+        tenant,
+        signal,
+        query: query.to_owned(),
+        may_select_all: safeguards.all,
+        ..DeleteRows::default()
+    }
+}
+
+/// Shows the selected rows, and deletes them if `is_confirmed`. Returns the id of the deletion.
+async fn delete(
+    client: &Client,
+    arguments: &Arguments,
+    mut rows: DeleteRows,
+    safeguards: &Safeguards,
+    is_confirmed: bool,
+) -> Result<Option<u64>, ClientError> {
+    let mut preview = None;
+    if !safeguards.no_preview {
+        let shown = preview.insert(client.preview_deletion(&rows).await?);
+        if arguments.output == Output::Table {
+            println!("{}", describe(&rows, shown));
+        }
+        // Rows that are newer than the preview must not be deleted unseen.
+        rows.end_unix_nano = rows.keep.is_none().then_some(shown.end_unix_nano);
+    }
+    let id = if is_confirmed { Some(client.delete_rows(&rows).await?.id) } else { None };
+    if arguments.output == Output::Json {
+        print(Output::Json, &json!({"preview": preview, "id": id}), String::new);
+    }
+    Ok(id)
+}
+
+fn describe(rows: &DeleteRows, preview: &DeletionPreview) -> String {
+    let unit = match rows.signal {
+        Signal::Metrics => "points",
+        Signal::Logs => "log records",
+        Signal::Traces => "spans",
+    };
+    let range = format_range(preview.start_unix_nano, preview.end_unix_nano);
+    let mut text = format!("{} {unit} of tenant {} match, {range}", preview.rows, rows.tenant);
+    for example in &preview.examples {
+        // Stored text must not control the terminal.
+        let line: String = example.text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
+        text += &format!("\n  {} {line}", time::format(example.time_unix_nano));
+    }
+    text
+}
+
+fn format_range(start_unix_nano: u64, end_unix_nano: u64) -> String {
+    match start_unix_nano {
+        0 => format!("before {}", time::format(end_unix_nano)),
+        start => format!("{} to {}", time::format(start), time::format(end_unix_nano)),
+    }
+}
+
+async fn show(
+    client: &Client,
+    arguments: &Arguments,
+    wait: bool,
+    is_listed: impl Fn(&DeletionStatus) -> bool,
+) -> Result<ExitCode, ClientError> {
+    let is_listed = |status: &DeletionStatus| {
+        is_listed(status) && arguments.tenant.as_ref().is_none_or(|tenant| *tenant == status.tenant)
+    };
+    if wait {
+        until_erased(client, is_listed).await?;
+    }
+    let mut statuses = client.deletions().await?;
+    statuses.retain(is_listed);
+    print(arguments.output, &statuses, || {
+        let mut rows = table(&["ID", "TENANT", "SIGNAL", "DELETED", "STATE", "QUERY"], &[0]);
+        for status in &statuses {
+            let range = match status.keep_seconds {
+                Some(seconds) => format!("after {}", format_retention(seconds)),
+                None => format_range(status.start_unix_nano, status.end_unix_nano),
+            };
+            let DeletionStatus { id, tenant, signal, query, .. } = status.clone();
+            rows.add_row([id.to_string(), tenant, signal.name().to_owned(), range, state(status), query]);
+        }
+        rows.to_string()
+    });
+    Ok(ExitCode::SUCCESS)
+}
+
+fn state(status: &DeletionStatus) -> String {
+    let DeletionStatus { segments, objects, pending_nodes, unreachable_nodes, .. } = status;
+    if segments + objects > 0 {
+        format!("{segments} segments and {objects} objects left")
+    } else if !pending_nodes.is_empty() {
+        format!("removing the last copies on {}", pending_nodes.join(", "))
+    } else if !unreachable_nodes.is_empty() {
+        format!("waiting for {} to return", unreachable_nodes.join(", "))
+    } else {
+        "erased".to_owned()
+    }
+}
+
+/// Waits until the selected deletions are erased, and reports each change of the oldest one that is not.
+async fn until_erased(
+    client: &Client,
+    is_selected: impl Fn(&DeletionStatus) -> bool,
+) -> Result<(), ClientError> {
+    let mut reported = String::new();
+    loop {
+        let statuses = client.deletions().await?;
+        let Some(pending) = statuses.iter().find(|status| is_selected(status) && !status.is_erased()) else {
+            return Ok(());
+        };
+        let progress = format!("deletion {}: {}", pending.id, state(pending));
+        if progress != reported {
+            eprintln!("{} {progress}", time::format(now_unix_nano()));
+            reported = progress;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}

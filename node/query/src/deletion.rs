@@ -1,0 +1,186 @@
+//! Evaluates the queries of deletions (`docs/adr/0054-deletion-by-query.md`): for the store, and as a preview.
+//!
+//! Whether a query selects a row depends only on that row, so all replicas delete the same rows in any order.
+
+use std::collections::BTreeSet;
+use std::ops::ControlFlow;
+
+use oteld_store::model::Signal;
+use oteld_store::model::tombstone::Deletion;
+use oteld_store::scan::{
+    ColumnBatch, Deduplication, MatchSink, PointProjection, Projection, Scan, ScanBudget, ScanError,
+    ScanScope,
+};
+use serde::{Deserialize, Serialize};
+
+use crate::leaf::Merge;
+use crate::text::value_text;
+use crate::traceql::trace::service_name;
+use crate::{LeafContext, Limits, QueryError, logql, promql, traceql};
+
+/// A preview has the newest so many rows, each cut to this many characters.
+const EXAMPLES_MAX: usize = 5;
+const EXAMPLE_CHARS_MAX: usize = 200;
+
+/// A value that no real data has. A query that selects it restricts nothing.
+const PROBE: &str = "probe-5d1c0e7a";
+
+/// The parsed query of a deletion.
+enum Selection {
+    Series(promql::deletion::SeriesSelection),
+    Records(logql::deletion::RecordSelection),
+    Spans(traceql::deletion::SpanSelection),
+}
+
+impl Selection {
+    fn parse(deletion: &Deletion, limits: &Limits) -> Result<Self, QueryError> {
+        let text = &deletion.query;
+        Ok(match deletion.signal {
+            Signal::Metrics => Selection::Series(promql::deletion::SeriesSelection::parse(
+                text,
+                &deletion.promoted_attributes,
+                limits,
+            )?),
+            Signal::Logs => Selection::Records(logql::deletion::RecordSelection::parse(text, limits)?),
+            Signal::Traces => Selection::Spans(traceql::deletion::SpanSelection::parse(text, limits)?),
+        })
+    }
+}
+
+/// The limits for a query that was accepted, possibly by a node with other limits.
+fn accepted_limits() -> Limits {
+    Limits { query_length_max: usize::MAX, ..Limits::default() }
+}
+
+/// Validates the query of a deletion. Returns whether it selects everything, or everything but some values.
+///
+/// # Errors
+/// If the query does not parse, or is not a condition on single rows.
+pub fn is_unrestricted(deletion: &Deletion, limits: &Limits) -> Result<bool, QueryError> {
+    match Selection::parse(deletion, limits)? {
+        Selection::Series(series) => Ok(series.selects_any(PROBE)),
+        Selection::Records(records) => records.selects_any(PROBE),
+        Selection::Spans(spans) => Ok(spans.selects_any(PROBE)),
+    }
+}
+
+/// The store's [`DeletionMatcher`](oteld_store::scan::DeletionMatcher).
+///
+/// # Errors
+/// If rows cannot be read, or the query is invalid.
+pub fn match_rows(
+    deletion: &Deletion,
+    scan: &dyn Scan,
+    scope: &ScanScope,
+    budget: &ScanBudget,
+    sink: &mut dyn MatchSink,
+) -> Result<(), ScanError> {
+    let limits = &accepted_limits();
+    let context =
+        &LeafContext { scan, tenant: scope.tenant.clone(), shards: scope.shards.clone(), budget, limits };
+    let matched = Selection::parse(deletion, limits).and_then(|selection| match selection {
+        Selection::Series(series) => Ok(series.each_selector(&mut |select| sink.add_series(select))?),
+        Selection::Records(records) => {
+            records.scan(context, scope, Deduplication::Off, &mut |batch| sink.add_records(batch))
+        }
+        Selection::Spans(spans) => {
+            spans.scan(context, scope, Deduplication::Off, &mut |batch| sink.add_records(batch))
+        }
+    });
+    matched
+        .map_err(|error| ScanError::Corrupt { what: "the rows to delete".to_owned(), reason: error.message })
+}
+
+/// A request for the rows that a deletion would remove within its `time_unix_nano`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct PreviewRequest(pub Deletion);
+
+/// The rows that a deletion would remove. Rollups are not counted.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Preview {
+    /// The number of points, log records or spans.
+    pub rows: u64,
+    /// The newest rows or series, each with its event time in Unix nanoseconds.
+    pub examples: BTreeSet<(u64, String)>,
+}
+
+impl Preview {
+    fn add_example(&mut self, time_unix_nano: u64, text: &str) {
+        let mut text: String = text.chars().take(EXAMPLE_CHARS_MAX + 1).collect();
+        if text.chars().count() > EXAMPLE_CHARS_MAX {
+            text.pop();
+            text.push('…');
+        }
+        self.examples.insert((time_unix_nano, text));
+        self.truncate();
+    }
+
+    fn truncate(&mut self) {
+        while self.examples.len() > EXAMPLES_MAX {
+            self.examples.pop_first();
+        }
+    }
+
+    /// Returns the time before which a row cannot become an example.
+    fn examples_start(&self) -> u64 {
+        self.examples.first().filter(|_| self.examples.len() == EXAMPLES_MAX).map_or(0, |(time, _)| *time)
+    }
+
+    fn add_records(&mut self, batch: &ColumnBatch<'_>, scope: &ScanScope) -> Result<(), ScanError> {
+        let times = batch.times()?;
+        let mut rows =
+            Vec::from_iter((0..times.len()).filter(|row| scope.time_unix_nano.contains(&times[*row])));
+        self.rows += rows.len() as u64;
+        rows.retain(|row| times[*row] >= self.examples_start());
+        rows.sort_by_key(|row| times[*row]);
+        let mut mask = vec![false; times.len()];
+        rows.iter().rev().take(EXAMPLES_MAX).for_each(|row| mask[*row] = true);
+        let newest = batch.subset(&mask);
+        let projection = &Projection { attributes: Some(&|_| false), events: false, ..Projection::ALL };
+        for row in newest.logs(projection)? {
+            let text = format!("{} {}", service_name(&row.stream.resource), value_text(&row.record.body));
+            self.add_example(row.record.effective_time_unix_nano(), &text);
+        }
+        for row in newest.spans(projection)? {
+            let trace_id = u128::from_be_bytes(row.span.trace_id);
+            let text = format!("{trace_id:032x} {} {}", service_name(&row.stream.resource), row.span.name);
+            self.add_example(row.span.start_time_unix_nano, &text);
+        }
+        Ok(())
+    }
+}
+
+impl Merge for Preview {
+    fn merge(&mut self, other: Self) {
+        self.rows += other.rows;
+        self.examples.extend(other.examples);
+        self.truncate();
+    }
+}
+
+pub(crate) fn preview(
+    context: &LeafContext<'_>,
+    PreviewRequest(deletion): &PreviewRequest,
+) -> Result<Preview, QueryError> {
+    let scope = &context.scope(&deletion.time_unix_nano);
+    let mut preview = Preview::default();
+    let mut add = |batch: &ColumnBatch<'_>| preview.add_records(batch, scope);
+    match Selection::parse(deletion, context.limits)? {
+        Selection::Records(records) => records.scan(context, scope, Deduplication::Rows, &mut add)?,
+        Selection::Spans(spans) => spans.scan(context, scope, Deduplication::Rows, &mut add)?,
+        Selection::Series(series) => series.each_selector(&mut |select| {
+            context.scan.samples(scope, context.budget, PointProjection::Count, select, &mut |found| {
+                preview.rows += found.rows().len() as u64;
+                let last = found.times_unix_nano[found.rows().end - 1];
+                if last >= preview.examples_start() {
+                    preview.add_example(last, &series.describe(found.series));
+                }
+                ControlFlow::Continue(())
+            })
+        })?,
+    }
+    Ok(preview)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,62 @@
+//! Selects the log records of a deletion.
+
+use std::sync::Arc;
+
+use oteld_store::model::{LogRecord, LogRow, RequestId, Signal, Stream, StreamId};
+use oteld_store::scan::{ColumnBatch, Deduplication, Flow, Predicate, ScanError, ScanRequest, ScanScope};
+
+use super::ast::{LabelFilter, LogQuery, MatchOp, Matcher, Query, Stage};
+use super::leaf::LineSelection;
+use super::matcher::CompiledMatcher;
+use super::pipeline::{ERROR, Pipeline};
+use super::view::StreamView;
+use crate::{LeafContext, Limits, QueryError};
+
+/// A log query that selects records to delete.
+pub(crate) struct RecordSelection(LogQuery);
+
+impl RecordSelection {
+    pub(crate) fn parse(text: &str, limits: &Limits) -> Result<Self, QueryError> {
+        let Query::Logs(mut query) = super::parse(text, limits.query_length_max)? else {
+            return Err(QueryError::bad(
+                r#"a deletion needs a log query, such as {service_name="shop"} |= "text""#,
+            ));
+        };
+        // A line that a parser cannot read passes the later label filters. That is no reason to delete it.
+        if query.stages.iter().any(|stage| !matches!(stage, Stage::Line(_))) && !text.contains(ERROR) {
+            let without_error = Matcher { name: ERROR.to_owned(), op: MatchOp::Equal, value: String::new() };
+            query.stages.push(Stage::Filter(LabelFilter::Matches(without_error)));
+        }
+        Ok(RecordSelection(query))
+    }
+
+    /// Returns whether the query selects a record whose labels and line are `arbitrary`.
+    pub(crate) fn selects_any(&self, arbitrary: &str) -> Result<bool, QueryError> {
+        let matchers = self.0.selector.iter().map(CompiledMatcher::new).collect::<Result<Vec<_>, _>>()?;
+        let (resource, scope) = Default::default();
+        let stream = Arc::new(Stream { id: StreamId(0), resource, scope });
+        // Every parser accepts this line.
+        let body = format!(r#"{{"{arbitrary}":"{arbitrary}"}}"#).as_str().into();
+        let record = LogRecord { body, ..LogRecord::default() };
+        let view = StreamView::new(&stream);
+        let row = LogRow { stream, request: RequestId(0), ordinal: 0, record };
+        let passes = Pipeline::new(&self.0.stages)?.run(&row, &view, None).is_some();
+        Ok(passes && matchers.iter().all(|matcher| matcher.matches(arbitrary)))
+    }
+
+    /// Visits the selected records in `scope`.
+    pub(crate) fn scan(
+        &self,
+        context: &LeafContext<'_>,
+        scope: &ScanScope,
+        deduplication: Deduplication,
+        visit: &mut dyn FnMut(&ColumnBatch<'_>) -> Result<(), ScanError>,
+    ) -> Result<(), QueryError> {
+        let request =
+            ScanRequest { deduplication, ..ScanRequest::new(Signal::Logs, scope, &Predicate::True) };
+        LineSelection::new(&self.0, context.budget)?.scan(context, request, "delete", &mut |frame| {
+            visit(&frame.batch)?;
+            Ok(Flow::Continue)
+        })
+    }
+}

@@ -1,0 +1,57 @@
+//! Selects the stored series of a deletion.
+
+use oteld_store::model::Series;
+use oteld_store::scan::{ScanError, SelectSeries};
+
+use super::index_selector::{ExemplarSelector, IndexSelector};
+use super::labels::Matchers;
+use super::promotion::Promotion;
+use super::samples::PART_LABELS;
+use crate::{Limits, QueryError};
+
+/// A series selector that selects series to delete. A histogram or summary is selected as a whole, by any of its names.
+pub(crate) struct SeriesSelection {
+    matchers: Matchers,
+    promotion: Promotion,
+}
+
+impl SeriesSelection {
+    pub(crate) fn parse(
+        text: &str,
+        promoted_attributes: &[String],
+        limits: &Limits,
+    ) -> Result<Self, QueryError> {
+        let matchers = Matchers::new(&super::parse_selector(text, limits)?)?;
+        if let Some(label) = PART_LABELS.iter().find(|label| matchers.references(label)) {
+            return Err(QueryError::bad(format!(
+                "a histogram or summary can only be deleted as a whole; remove the matcher of `{label}`"
+            )));
+        }
+        Ok(SeriesSelection { matchers, promotion: Promotion::new(promoted_attributes) })
+    }
+
+    /// Returns whether the selector matches a series whose labels are `arbitrary`.
+    pub(crate) fn selects_any(&self, arbitrary: &str) -> bool {
+        self.matchers.as_written().iter().all(|(_, predicate)| predicate.matches(arbitrary))
+    }
+
+    /// Visits the selector of the series, and then that of the exemplars which remote write stores beside them.
+    pub(crate) fn each_selector(
+        &self,
+        visit: &mut dyn FnMut(&mut dyn SelectSeries) -> Result<(), ScanError>,
+    ) -> Result<(), ScanError> {
+        let SeriesSelection { matchers, promotion } = self;
+        // Without their checkpoints, background jobs would derive the deleted data again and again.
+        let is_data = |series: &Series| {
+            !(series.scope.name.starts_with("oteld.") && series.metric.name.ends_with("_checkpoint"))
+        };
+        visit(&mut IndexSelector::new(matchers, promotion).filtered(is_data))?;
+        visit(&mut ExemplarSelector { matchers, promotion })
+    }
+
+    /// Formats the labels of a series for a preview.
+    pub(crate) fn describe(&self, series: &Series) -> String {
+        let name = super::translate::family_name(&series.metric).unwrap_or_default();
+        format!("{name}{}", self.promotion.series_labels(series))
+    }
+}

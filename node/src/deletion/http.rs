@@ -1,0 +1,64 @@
+//! The routes of the deletion APIs. All of them need the admin scope.
+
+use axum::extract::rejection::JsonRejection;
+use axum::extract::{Path, State};
+use axum::routing::{get, post};
+use axum::{Extension, Json, Router};
+use oteld_api::admin::ChangeResponse;
+use oteld_api::admin::deletion::{
+    CreatedDeletion, DELETIONS_PATH, DeleteRows, DeletionPreview, DeletionStatus, END_RULE_PATH, PREVIEW_PATH,
+};
+use oteld_cluster::command::Command;
+use oteld_types::tombstone::Deletion;
+
+use super::{Deletions, compatible};
+use crate::admin::topology::AdminError;
+use crate::auth::AuditDetail;
+
+/// Returns oteld's own routes, and those of Loki and Prometheus.
+pub(crate) fn router(deletions: Deletions) -> Router {
+    compatible::router()
+        .route(DELETIONS_PATH, get(list).post(create))
+        .route(PREVIEW_PATH, post(preview))
+        .route(END_RULE_PATH, post(end_rule))
+        .with_state(deletions)
+}
+
+/// Describes a deletion for the audit log. It omits the query, which may quote a secret.
+pub(super) fn describe(id: u64, deletion: &Deletion) -> String {
+    let Deletion { tenant, signal, time_unix_nano, .. } = deletion;
+    let which = match deletion.keep_seconds {
+        Some(seconds) => format!("older than {seconds} s"),
+        None => format!("from {} to {} ns", time_unix_nano.start, time_unix_nano.end),
+    };
+    format!("deletion {id}: {} of tenant {tenant} {which}", signal.name())
+}
+
+async fn list(State(deletions): State<Deletions>) -> Json<Vec<DeletionStatus>> {
+    Json(deletions.statuses().await)
+}
+
+async fn preview(
+    State(deletions): State<Deletions>,
+    request: Result<Json<DeleteRows>, JsonRejection>,
+) -> Result<Json<DeletionPreview>, AdminError> {
+    deletions.preview(deletions.validate(request?.0).await?).await.map(Json)
+}
+
+async fn create(
+    State(deletions): State<Deletions>,
+    request: Result<Json<DeleteRows>, JsonRejection>,
+) -> Result<(Extension<AuditDetail>, Json<CreatedDeletion>), AdminError> {
+    let deletion = deletions.validate(request?.0).await?;
+    let id = deletions.commit(deletion.clone()).await?;
+    Ok((Extension(AuditDetail(describe(id, &deletion))), Json(CreatedDeletion { id })))
+}
+
+async fn end_rule(
+    State(deletions): State<Deletions>,
+    Path(id): Path<u64>,
+) -> Result<Json<ChangeResponse>, AdminError> {
+    deletions.gatherer.commit(Command::EndRetentionRule { id }).await?;
+    let message = format!("retention rule {id} removed; the rows that it has deleted stay deleted");
+    Ok(Json(ChangeResponse { message }))
+}

@@ -1,0 +1,68 @@
+//! Finds the segments that must be rewritten without their deleted rows (ADR 54).
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use oteld_types::tombstone::TombstoneVersion;
+use tokio::time::Instant;
+
+use crate::engine::Engine;
+use crate::error::StoreError;
+use crate::manifest::Manifest;
+use crate::scan::ScanError;
+use crate::segment::deleted::DeletionVector;
+use crate::segment::open::OpenSegment;
+
+/// A search yields to other compactions after this time.
+const SEARCH_TIME_MAX: Duration = Duration::from_secs(1);
+
+impl Engine {
+    /// Returns the deleted rows of a segment. Blocks while it evaluates new tombstones.
+    pub(crate) fn deleted_rows(&self, segment: &Arc<OpenSegment>) -> Result<Arc<DeletionVector>, StoreError> {
+        let pin = self.pin_without_rows();
+        pin.deleted_rows(segment).map_err(|error| {
+            let reason = match error {
+                ScanError::Corrupt { what, reason } => format!("{what}: {reason}"),
+                error => error.to_string(),
+            };
+            StoreError::Io { what: format!("find the deleted rows of {}", segment.source_name()), reason }
+        })
+    }
+
+    /// Evaluates the tombstones on some of `candidates`, which are not [purged](OpenSegment::is_purged). Returns the first
+    /// one that has deleted rows or cannot be read, so that a merge removes them or reports the error.
+    pub(super) async fn find_deleted_rows(
+        self: &Arc<Self>,
+        candidates: Vec<Arc<OpenSegment>>,
+    ) -> Result<Option<Arc<OpenSegment>>, StoreError> {
+        let engine = self.clone();
+        let find = move || {
+            let started = Instant::now();
+            let in_time = candidates.into_iter().enumerate();
+            let mut in_time =
+                in_time.take_while(|(index, _)| *index == 0 || started.elapsed() < SEARCH_TIME_MAX);
+            let found =
+                in_time.find(|(_, segment)| !engine.deleted_rows(segment).is_ok_and(|rows| rows.is_empty()));
+            found.map(|(_, segment)| segment)
+        };
+        let found = self.env.tasks.blocking(find).await;
+        self.commit_purged_versions().await.map(|()| found)
+    }
+
+    /// Records in the manifest which segments were found to have no deleted rows, so that a restart does not repeat that.
+    pub(crate) async fn commit_purged_versions(self: &Arc<Self>) -> Result<(), StoreError> {
+        let segments = self.state.lock().segments.clone();
+        let purged = segments.0.iter().map(|segment| (segment.meta.id, segment.evaluation.lock().purged));
+        let purged: BTreeMap<u64, TombstoneVersion> = purged.collect();
+        let change = move |manifest: &mut Manifest| {
+            let mut is_changed = false;
+            for meta in &mut manifest.segments {
+                let next = purged.get(&meta.id).map_or(meta.purged, |version| version.join(meta.purged));
+                is_changed |= std::mem::replace(&mut meta.purged, next) != next;
+            }
+            is_changed
+        };
+        self.commit(change, |_| ()).await.map(drop)
+    }
+}

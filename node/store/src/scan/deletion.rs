@@ -1,0 +1,168 @@
+//! Evaluates tombstones into deletion vectors, which scans and merges then apply (ADR 54).
+//!
+//! A tombstone is evaluated once per segment, by whichever query or compaction needs it first. Memtables change, so each
+//! scan evaluates the tombstones that overlap them.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use oteld_env::cancellation_point;
+use oteld_types::tombstone::{Deletion, Tombstone, intersection};
+
+use super::series::listing::matching_entries;
+use super::snapshot::Pin;
+use super::{ColumnBatch, Scan, ScanBudget, ScanError, ScanScope, SelectSeries};
+use crate::memtable::PinnedBucket;
+use crate::model::{Shard, Signal, Tenant};
+use crate::segment::deleted::DeletionVector;
+use crate::segment::open::OpenSegment;
+use crate::segment::set::SegmentSet;
+
+/// A query that waits for another one's evaluation can be cancelled at this interval.
+const LOCK_POLL: Duration = Duration::from_millis(10);
+
+/// Passes the rows of `scope` that the query of a deletion selects to the sink. The store knows no query language, so its
+/// user provides this function. It must scan without deduplication.
+pub type DeletionMatcher =
+    fn(&Deletion, &dyn Scan, &ScanScope, &ScanBudget, &mut dyn MatchSink) -> Result<(), ScanError>;
+
+/// Receives the rows that a deletion selects.
+pub trait MatchSink {
+    /// Receives log records or spans. Spans may start before the scope.
+    fn add_records(&mut self, batch: &ColumnBatch<'_>) -> Result<(), ScanError>;
+
+    /// Receives the selector of the series.
+    fn add_series(&mut self, select: &mut dyn SelectSeries) -> Result<(), ScanError>;
+}
+
+/// Adds the matches of one tombstone and tenant to a vector.
+struct VectorSink<'a> {
+    source: &'a Pin,
+    scope: &'a ScanScope,
+    budget: &'a ScanBudget,
+    vector: &'a mut DeletionVector,
+    has_match: bool,
+}
+
+impl MatchSink for VectorSink<'_> {
+    fn add_records(&mut self, batch: &ColumnBatch<'_>) -> Result<(), ScanError> {
+        let (chunk, rows) = batch.origin().expect("a scan without deduplication delivers stored rows");
+        for (row, time) in rows.iter().zip(batch.times()?) {
+            if self.scope.time_unix_nano.contains(time) {
+                self.vector.add_record(chunk, *row);
+                self.has_match = true;
+            }
+        }
+        Ok(())
+    }
+
+    fn add_series(&mut self, select: &mut dyn SelectSeries) -> Result<(), ScanError> {
+        let entries =
+            matching_entries(&self.source.sources(Signal::Metrics, self.scope, self.budget), select)?;
+        self.has_match |= !entries.is_empty();
+        self.vector.add_points(self.scope.time_unix_nano.clone(), entries);
+        Ok(())
+    }
+}
+
+impl Pin {
+    /// Returns the rows of `segment` that this snapshot's tombstones delete, and possibly those of later ones. It covers all
+    /// shards, because the replicas that share an object must agree on whether it needs a rewrite. Blocking.
+    pub(crate) fn deleted_rows(&self, segment: &Arc<OpenSegment>) -> Result<Arc<DeletionVector>, ScanError> {
+        let version = self.tombstones.version;
+        let known = segment.evaluation.lock().clone();
+        if known.evaluated.covers(version) {
+            return Ok(known.rows);
+        }
+        let _evaluating = loop {
+            match segment.evaluating.try_lock_for(LOCK_POLL) {
+                Some(guard) => break guard,
+                None => cancellation_point(),
+            }
+        };
+        let mut known = segment.evaluation.lock().clone();
+        let source = self.unfiltered(Vec::new(), SegmentSet(vec![segment.clone()]));
+        let shards = Arc::new(BTreeSet::from_iter(segment.meta.info.shards.iter().copied()));
+        for (tombstone, tenant, time_unix_nano) in segment.tombstones_since(&self.tombstones, known.evaluated)
+        {
+            let scope = ScanScope { tenant, shards: shards.clone(), time_unix_nano };
+            source.evaluate(tombstone, &scope, Arc::make_mut(&mut known.rows))?;
+        }
+        known.evaluated = known.evaluated.join(version);
+        if known.rows.is_empty() {
+            known.purged = known.evaluated;
+        }
+        *segment.evaluation.lock() = known.clone();
+        Ok(known.rows)
+    }
+
+    /// Same as [`Pin::deleted_rows`] for a segment of this snapshot, but does not wait for the tombstones of other tenants.
+    pub(super) fn deleted_rows_of(
+        &self,
+        segment: &OpenSegment,
+        tenant: &Tenant,
+    ) -> Result<Arc<DeletionVector>, ScanError> {
+        let known = segment.evaluation.lock().clone();
+        if segment.tombstones_since(&self.tombstones, known.evaluated).all(|(_, of, _)| of != *tenant) {
+            return Ok(known.rows);
+        }
+        let (signal, window) = segment.key();
+        let shared = self.segments.of(signal, window).iter().find(|other| std::ptr::eq(&***other, segment));
+        self.deleted_rows(shared.expect("the segment is in the snapshot"))
+    }
+
+    /// Returns the deleted rows of a tenant and some shards in memtable `buckets` of one signal, at least within `times`.
+    pub(super) fn deleted_in_memory(
+        &self,
+        buckets: &[PinnedBucket],
+        tenant: &Tenant,
+        shards: &Arc<BTreeSet<Shard>>,
+        times: &Range<u64>,
+    ) -> Result<DeletionVector, ScanError> {
+        let mut vector = DeletionVector::default();
+        if self.tombstones.list.is_empty() {
+            return Ok(vector);
+        }
+        let bounds = buckets.iter().filter_map(|pinned| pinned.bucket.times(tenant));
+        let bounds = bounds.map(|times| *times.start()..times.end().saturating_add(1));
+        let Some(bounds) = bounds.reduce(|a, b| a.start.min(b.start)..a.end.max(b.end)) else {
+            return Ok(vector);
+        };
+        let source = self.unfiltered(buckets.to_vec(), SegmentSet::default());
+        for (tombstone, within) in self.tombstones.within(buckets[0].signal, intersection(&bounds, times)) {
+            for (_, range) in self.tombstones.scopes_of(tombstone).into_iter().filter(|of| *of.0 == *tenant.0)
+            {
+                let time_unix_nano = intersection(&range, &within);
+                let scope = ScanScope { tenant: tenant.clone(), shards: shards.clone(), time_unix_nano };
+                source.evaluate(tombstone, &scope, &mut vector)?;
+            }
+        }
+        Ok(vector)
+    }
+
+    /// Adds the rows in `scope` that a tombstone selects to `vector`.
+    fn evaluate(
+        &self,
+        tombstone: &Tombstone,
+        scope: &ScanScope,
+        vector: &mut DeletionVector,
+    ) -> Result<(), ScanError> {
+        if scope.time_unix_nano.is_empty() {
+            return Ok(());
+        }
+        let matcher = self.deletion_matcher.ok_or_else(|| ScanError::Corrupt {
+            what: format!("deletion {}", tombstone.id),
+            reason: "the store was opened without a matcher".to_owned(),
+        })?;
+        // The result serves all queries, so the limits of one must not fail it.
+        let budget = &ScanBudget::unlimited();
+        let mut sink = VectorSink { source: self, scope, budget, vector, has_match: false };
+        matcher(&tombstone.deletion, self, scope, budget, &mut sink)?;
+        if sink.has_match && tombstone.deletion.keep_seconds.is_none() {
+            vector.first_request = Some(vector.first_request.map_or(tombstone.id, |id| id.min(tombstone.id)));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,247 @@
+//! Tests that tombstones hide exactly their rows at once, and that erasure leaves no copy of them.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+use std::path::Path;
+use std::time::Duration;
+
+use oteld_env::{Disk, Objects};
+use oteld_store::Store;
+use oteld_store::model::tombstone::{Deletion, Tombstone, Tombstones};
+use oteld_store::model::{Rows, Series, Shard, Signal, Tenant, Window};
+use oteld_store::scan::{
+    Deduplication, Flow, MatchSink, Predicate, Scan, ScanBudget, ScanError, ScanRequest, ScanScope,
+};
+
+use crate::shared_objects::Replicas;
+use crate::tiering::tier;
+use crate::world::{Request, SHARDS, START, World};
+
+const ALL_TIME: Range<u64> = 0..START + 9 * Window::NANOS;
+
+/// The query is a number, and selects the rows whose series, stream or trace id it divides.
+fn selects(deletion: &Deletion, id: u128) -> bool {
+    id.is_multiple_of(deletion.query.parse().unwrap())
+}
+
+pub(crate) fn match_rows(
+    deletion: &Deletion,
+    scan: &dyn Scan,
+    scope: &ScanScope,
+    budget: &ScanBudget,
+    sink: &mut dyn MatchSink,
+) -> Result<(), ScanError> {
+    if deletion.signal == Signal::Metrics {
+        return sink.add_series(&mut |series: &Series| selects(deletion, series.id.0));
+    }
+    let request = ScanRequest::new(deletion.signal, scope, &Predicate::True);
+    scan.scan(&ScanRequest { deduplication: Deduplication::Off, ..request }, budget, &mut |mut batch| {
+        let column = batch.streams()?;
+        let mut ids = Vec::from_iter(column.indices.iter().map(|index| column.streams[*index as usize].id.0));
+        if deletion.signal == Signal::Traces {
+            ids = batch.trace_ids()?.into_iter().map(u128::from_be_bytes).collect();
+        }
+        batch.retain(&Vec::from_iter(ids.into_iter().map(|id| selects(deletion, id))));
+        sink.add_records(&batch).map(|()| Flow::Continue)
+    })
+}
+
+fn add(tombstones: &mut Tombstones, tenant: &str, signal: Signal, divisor: u64, time_unix_nano: Range<u64>) {
+    let tenant = tenant.to_owned();
+    let query = divisor.to_string();
+    let deletion = Deletion { tenant, signal, query, time_unix_nano, ..Deletion::default() };
+    tombstones.version.revision += 1;
+    tombstones.list.push(Tombstone { id: tombstones.version.revision, created_unix_nano: 0, deletion });
+}
+
+/// Removes the deleted rows from the reference model.
+fn forget(world: &mut World, tombstones: &Tombstones) {
+    for (signal, tenant, _, rows) in &mut world.held {
+        let is_live = |id: u128, time: u64| {
+            let mut of_row =
+                tombstones.within(*signal, time..time + 1).map(|(tombstone, _)| &tombstone.deletion);
+            !of_row.any(|deletion| *deletion.tenant == *tenant.0 && selects(deletion, id))
+        };
+        match rows {
+            Rows::Metrics(rows) => rows.retain(|row| is_live(row.series.id.0, row.point.time_unix_nano)),
+            Rows::Logs(rows) => {
+                rows.retain(|row| is_live(row.stream.id.0, row.record.effective_time_unix_nano()))
+            }
+            Rows::Traces(rows) => {
+                rows.retain(|row| {
+                    is_live(u128::from_be_bytes(row.span.trace_id), row.span.start_time_unix_nano)
+                });
+            }
+        }
+    }
+}
+
+async fn delete(world: &mut World, store: &Store, tombstones: &Tombstones) {
+    store.apply_tombstones(tombstones).await.unwrap();
+    forget(world, tombstones);
+}
+
+async fn erase(store: &Store) {
+    for _ in 0..4 {
+        store.erase().await.unwrap();
+        tier(store).await;
+    }
+    assert_eq!(store.erasure_status().remnants, [].into());
+}
+
+#[tokio::test]
+async fn scans_match_the_model_in_any_order_of_writes_deletions_and_maintenance() {
+    for seed in 0..12 {
+        let mut world = World::new(7000 + seed);
+        let mut store = world.open().await;
+        let mut tombstones = Tombstones::default();
+        for _ in 0..70 {
+            let random = world.random.clone();
+            match random.in_range(0..14) {
+                0 | 1 => {
+                    let start = START + random.in_range(0..Window::NANOS);
+                    let times = start..start + random.in_range(1..Window::NANOS);
+                    let times = if random.in_range(0..4) == 0 { ALL_TIME } else { times };
+                    let signal = Signal::ALL[random.in_range(0..3) as usize];
+                    add(&mut tombstones, "default", signal, random.in_range(1..5), times);
+                    store.apply_tombstones(&tombstones).await.unwrap();
+                }
+                2 | 3 => store.flush().await.unwrap(),
+                4 => store.compact().await.unwrap(),
+                5 => store.erase().await.unwrap(),
+                6 => {
+                    drop(store);
+                    world.disk.crash();
+                    store = world.open().await;
+                }
+                _ => world.append(&store, &world.request()).await,
+            }
+            forget(&mut world, &tombstones);
+            if random.in_range(0..4) == 0 {
+                world.check(&store.pin());
+            }
+        }
+        let shards = || BTreeSet::from_iter((0..SHARDS).map(Shard));
+        let before = store.digests(shards(), u64::MAX).await.unwrap();
+        erase(&store).await;
+        world.check(&store.pin());
+        assert_eq!(store.digests(shards(), u64::MAX).await.unwrap(), before, "seed {seed}");
+    }
+}
+
+#[tokio::test]
+async fn retention_rule_deletes_each_window_when_it_ages() {
+    let mut world = World::new(7100);
+    let store = crate::tiering::filled(&mut world, 60).await;
+    let mut tombstones = Tombstones::default();
+    add(&mut tombstones, "default", Signal::Logs, 1, 0..u64::MAX);
+    tombstones.list[0].deletion.keep_seconds = Some(7200);
+    let mut rows = Vec::new();
+    for windows in 1..4 {
+        tombstones.version.time_unix_nano = START + windows * Window::NANOS;
+        delete(&mut world, &store, &tombstones).await;
+        world.check(&store.pin());
+        store.compact().await.unwrap();
+        world.check(&store.pin());
+        rows.push(store.status().rows[&Signal::Logs]);
+    }
+    assert!(rows.is_sorted_by(|a, b| a > b), "{rows:?}");
+}
+
+/// Returns whether a file below `dir` contains the name of `tenant`, which batches and segments have in plain text.
+fn disk_has(world: &World, dir: &str, tenant: &str) -> bool {
+    world.disk.list(&Path::new("/data").join(dir)).unwrap().iter().any(|path| {
+        let file = world.disk.open(path, false).unwrap();
+        let mut bytes = vec![0; file.len().unwrap() as usize];
+        file.read_exact_at(0, &mut bytes).unwrap();
+        memchr::memmem::find(&bytes, tenant.as_bytes()).is_some()
+    })
+}
+
+#[tokio::test]
+async fn erasure_waits_for_pinned_files_and_repeats_for_late_rows() {
+    let mut world = World::new(7200);
+    let store = crate::tiering::filled(&mut world, 20).await;
+    let mut tombstones = Tombstones::default();
+    add(&mut tombstones, "leaked", Signal::Logs, 1, ALL_TIME);
+    for is_late in [false, true] {
+        let request = Request::sample(&world.random, Signal::Logs, 20, START..START + Window::NANOS);
+        world.append(&store, &Request { tenant: Tenant::new("leaked"), ..request }).await;
+        assert_eq!(store.erasure_status().remnants.contains_key(&1), is_late);
+        store.flush().await.unwrap();
+        assert!(disk_has(&world, "wal", "leaked") && disk_has(&world, "segments", "leaked"));
+        let pin = store.pin();
+        delete(&mut world, &store, &tombstones).await;
+        for _ in 0..4 {
+            store.erase().await.unwrap();
+            store.compact().await.unwrap();
+        }
+        assert!(store.erasure_status().remnants[&1].has_copies && disk_has(&world, "segments", "leaked"));
+        drop(pin);
+        erase(&store).await;
+        assert!(!disk_has(&world, "wal", "leaked") && !disk_has(&world, "segments", "leaked"));
+        world.check(&store.pin());
+    }
+}
+
+#[tokio::test]
+async fn replicas_share_the_purged_copies_even_if_they_missed_them() {
+    for seed in 7300..7306 {
+        let mut replicas = Replicas::new(seed, &[&[0, 1, 2], &[0, 1], &[1, 2]]).await;
+        replicas.fill(40).await;
+        for store in &replicas.stores {
+            tier(store).await;
+        }
+        let originals = replicas.objects.names();
+        let mut tombstones = Tombstones::default();
+        // The second round leaves empty objects.
+        for (divisor, tenants) in [(2, &["default"][..]), (1, &["default", "other"])] {
+            for (signal, tenant) in
+                Signal::ALL.into_iter().flat_map(|of| tenants.iter().map(move |to| (of, to)))
+            {
+                add(&mut tombstones, tenant, signal, divisor, ALL_TIME);
+            }
+            for replica in [1, 0] {
+                delete(&mut replicas.worlds[replica], &replicas.stores[replica], &tombstones).await;
+                replicas.worlds[replica].check(&replicas.stores[replica].pin());
+            }
+            // The replica that rewrites the objects does not use all of their shards.
+            for replica in [1, 0] {
+                erase(&replicas.stores[replica]).await;
+            }
+            let names = replicas.objects.names();
+            assert!(names.len() == originals.len() && names != originals, "seed {seed}: {names:?}");
+            replicas.restart(2).await;
+            delete(&mut replicas.worlds[2], &replicas.stores[2], &tombstones).await;
+            erase(&replicas.stores[2]).await;
+            assert_eq!((replicas.objects.names(), replicas.stores[2].faulty_objects()), (names, Vec::new()));
+            replicas.check();
+        }
+        assert!(replicas.objects.names().iter().all(|name| name.contains(".0-")), "seed {seed}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn erasure_is_incomplete_while_the_original_object_exists() {
+    let mut replicas = Replicas::new(7400, &[&[0, 1, 2]]).await;
+    replicas.fill(20).await;
+    tier(&replicas.stores[0]).await;
+    replicas.worlds[0].options.tiering.as_mut().unwrap().takeover_after = Duration::from_hours(1);
+    replicas.worlds[0].options.background = true;
+    replicas.restart(0).await;
+    let store = &replicas.stores[0];
+    store.start_tiering();
+    let bytes =
+        || replicas.objects.list(&format!("{:032x}", 7)).unwrap().iter().map(|of| of.bytes).sum::<u64>();
+    let before = bytes();
+    let mut tombstones = Tombstones::default();
+    add(&mut tombstones, "default", Signal::Logs, 1, ALL_TIME);
+    store.apply_tombstones(&tombstones).await.unwrap();
+    assert!(store.erasure_status().remnants[&1].objects > 0);
+
+    tokio::time::sleep(Duration::from_mins(30)).await;
+    let remnants = store.erasure_status().remnants[&1];
+    assert!(remnants.objects == 0 && remnants.has_copies && bytes() > before, "{remnants:?}");
+    tokio::time::sleep(Duration::from_mins(35)).await;
+    assert!(store.erasure_status().remnants.is_empty() && bytes() < before);
+}

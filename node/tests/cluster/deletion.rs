@@ -1,0 +1,255 @@
+//! Tests deletion by query on a replicated, tiered cluster.
+
+use std::path::{Path, PathBuf};
+
+use oteld_env::Env;
+use oteld_store::segment::Segment;
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use crate::ctl::{has_otelctl, segment_files, single_node};
+use crate::harness::Cluster;
+use crate::process::{PATIENCE, until, until_within};
+use crate::send::{Export, Front, Way, logs, metrics, now, spans};
+
+const WINDOW_NANOS: u64 = 7200 * 1_000_000_000;
+const DAY_NANOS: u64 = 12 * WINDOW_NANOS;
+/// The deletions name only its prefix, because the cluster keeps their queries.
+const SECRET: &str = "key-ZqXwVrTnMb";
+const LINES: &str = r#"sum(count_over_time({service_name=~".+"}[20d]))"#;
+
+/// Returns 100 log records, of which 10 have the secret, and a series and a trace of a service that is named after it.
+fn exports(start: u64) -> [Export; 5] {
+    let line = |n: u64| if n % 10 == 0 { format!("login with {SECRET}") } else { format!("record {n}") };
+    let points = || (0..10).map(|n| (start + n * 1_000_000_000, 1.0));
+    [
+        logs("shop", (0..100).map(|n| (start + n, line(n)))),
+        metrics("shop", "load", false, points()),
+        metrics(SECRET, "load", false, points()),
+        spans("shop", start.into(), [(1, start)]),
+        spans(SECRET, start.into(), [(2, start)]),
+    ]
+}
+
+/// Returns the segment files below `dir` in which a decoded row has the secret.
+fn segments_with_secret(dir: &Path) -> Vec<PathBuf> {
+    let has_secret = |path: &PathBuf| {
+        // A compaction can remove a file meanwhile.
+        let Ok(segment) = Segment::open(Env::real().disk, path) else { return false };
+        (0..segment.pages().len()).any(|page| format!("{:?}", segment.page(page)).contains(SECRET))
+    };
+    segment_files(dir).into_iter().filter(has_secret).collect()
+}
+
+async fn text(front: &Front, path: &str, parameters: &[(&str, &str)]) -> String {
+    front.ask(path, parameters).await.unwrap().to_string()
+}
+
+/// Returns whether the logs, the label values of metrics, the list of services and a trace have the secret.
+async fn shows_secret(front: &Front, trace: u64) -> [bool; 4] {
+    let first = (now() / 1_000_000_000 - 20 * 86_400).to_string();
+    let range = [("start", &*first)];
+    [
+        text(
+            front,
+            "/loki/api/v1/query_range",
+            &[("query", r#"{service_name="shop"}"#), ("limit", "999"), range[0]],
+        )
+        .await,
+        text(front, "/prometheus/api/v1/label/job/values", &range).await,
+        text(front, "/jaeger/api/services", &[]).await,
+        text(front, &format!("/jaeger/api/traces/{trace:032x}"), &[]).await,
+    ]
+    .map(|body| body.contains(SECRET))
+}
+
+async fn post(front: &Front, path: &str, parameters: &[(&str, &str)]) -> (u16, String) {
+    let response = front.http.post(format!("{}{path}", front.query)).query(parameters).send().await.unwrap();
+    (response.status().as_u16(), response.text().await.unwrap())
+}
+
+async fn tiered_cluster(bucket: &Path) -> Cluster {
+    let mut cluster = Cluster::prepare();
+    let url = format!("file://{}", bucket.display());
+    for node in &cluster.storage {
+        node.configure(&format!(
+            "object_store: {{ url: {url:?}, upload_takeover_after: 6s, cache_bytes_max: 64MiB }}\n\
+             storage: {{ full_compaction_after: 1s }}"
+        ));
+    }
+    for node in cluster.nodes_mut() {
+        // The statistics of the spans would have the name of their service.
+        node.configure("statistics: { interval: 0s }");
+        node.start();
+    }
+    cluster.all_ready().await;
+    cluster
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn secret_leaves_all_queries_disks_and_backups_and_never_returns() {
+    if !has_otelctl() {
+        return;
+    }
+    let dir = TempDir::new().unwrap();
+    let [bucket, target, key] = ["bucket", "backups", "key"].map(|name| dir.path().join(name));
+    std::fs::write(&key, "a key that is long enough to be accepted").unwrap();
+    let backups = format!("{} --backup-key-file {}", target.display(), key.display());
+    let mut cluster = tiered_cluster(&bucket).await;
+
+    // The rows are in the object store, in segments and in memtables.
+    let [cold, warm, hot] = [120, 2, 0].map(|windows| now() - windows * WINDOW_NANOS - 60_000_000_000);
+    for export in exports(cold).iter().chain(&exports(warm)) {
+        cluster.front(1).store(export, Way::Grpc).await;
+    }
+    cluster.equal_replicas().await;
+    until("all signals are tiered", async || match segments_with_secret(&bucket) {
+        found if found.len() >= 3 => Ok(()),
+        found => Err(format!("{found:?}")),
+    })
+    .await;
+    cluster.front(1).expect_ctl(&format!("backup {backups}"), 0, &[]);
+    let (_, listed) = cluster.front(1).ctl(&format!("backup {} --list -o json", target.display()));
+    let older = serde_json::from_str::<Value>(&listed).unwrap()[0]["name"].as_str().unwrap().to_owned();
+    for export in &exports(hot) {
+        cluster.front(1).store(export, Way::Grpc).await;
+    }
+    assert_eq!(shows_secret(cluster.front(2), cold).await, [true; 4]);
+
+    // One replica misses the deletions.
+    cluster.storage[0].kill();
+    let front = cluster.front(1).clone();
+    let lines = r#"delete logs {service_name="shop"}|="key-""#;
+    front.expect_ctl(lines, 1, &["30 log records", SECRET, "--yes"]);
+    front.expect_ctl(r#"delete logs {service_name=~".+"} --yes"#, 1, &["--all"]);
+    front.expect_ctl("delete traces {}>>{} --yes", 1, &["single spans"]);
+    assert_eq!(front.log_count(LINES).await, Ok(300.0));
+    front.expect_ctl(&format!("{lines} --yes"), 0, &["deletion 1"]);
+    front.expect_ctl(r#"delete traces {resource.service.name=~"key-.*"} --yes"#, 0, &["3 spans"]);
+    let series = "/prometheus/api/v1/admin/tsdb/delete_series";
+    assert_eq!(post(&front, series, &[("match[]", "load"), ("match[]", "load{")]).await.0, 400);
+    assert_eq!(post(&front, series, &[("match[]", r#"load{job=~"key-.*"}"#)]).await, (204, String::new()));
+    assert_eq!(shows_secret(cluster.front(2), cold).await, [false; 4]);
+    assert_eq!(cluster.front(2).log_count(LINES).await, Ok(270.0));
+    front.expect_ctl("delete status", 0, &["default", "traces"]);
+    assert_eq!(front.ask("/loki/api/v1/delete", &[]).await.unwrap()[0]["status"], "received");
+
+    // The replica returns, a sender repeats rows in another request, and an older backup is restored.
+    cluster.storage[0].start();
+    cluster.storage_ready(0).await;
+    front.store(&logs("shop", [(warm, format!("login with {SECRET}"))]), Way::Grpc).await;
+    front.expect_ctl(&format!("restore {backups}"), 0, &[]);
+    for front in [1, 2].map(|number| cluster.front(number)) {
+        assert_eq!(front.log_count(LINES).await, Ok(270.0));
+    }
+    // The backup and the catch-up can leave snapshots, which pin their files for three minutes.
+    until_within(6 * PATIENCE, "the deletions are erased", async || {
+        let (_, table) = front.ctl("delete status");
+        if table.matches(" erased ").count() == 3 { Ok(()) } else { Err(table) }
+    })
+    .await;
+    assert_eq!(cluster.files_with(SECRET), "");
+    let dirs = cluster.storage.iter().map(|node| node.data_dir()).chain([&*bucket]);
+    assert_eq!(Vec::from_iter(dirs.flat_map(segments_with_secret)), [] as [PathBuf; 0]);
+    assert_eq!(shows_secret(&front, warm).await, [false; 4]);
+    cluster.equal_replicas().await;
+    assert!(cluster.files_with("deletion 1: logs of tenant default").contains("front"), "it is audited");
+
+    // Another cluster learns the deletions from the newer backup.
+    front.expect_ctl(&format!("backup {backups}"), 0, &[]);
+    let (_node, other) = single_node(&dir.path().join("other"), &[]).await;
+    other.expect_ctl(
+        &format!("restore {} --backup {older}", target.display()),
+        2,
+        &["deletion 1", "--backup-key-file"],
+    );
+    other.expect_ctl(&format!("restore {backups} --backup {older}"), 0, &["restored deletion 1"]);
+    assert_eq!(other.log_count(LINES).await, Ok(180.0));
+    assert!(!segments_with_secret(&target).is_empty());
+    front.expect_ctl(&format!("backup {backups} --keep 1"), 0, &[]);
+    assert_eq!(segments_with_secret(&target), [] as [PathBuf; 0]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn retention_rule_deletes_only_old_selected_rows() {
+    if !has_otelctl() {
+        return;
+    }
+    let dir = TempDir::new().unwrap();
+    let (_node, front) = single_node(&dir.path().join("data"), &[]).await;
+    let lines = [(5, "DEBUG old"), (5, "ERROR old"), (1, "DEBUG new")];
+    front
+        .store(
+            &logs("shop", lines.map(|(days, line)| (now() - days * DAY_NANOS, line.to_owned()))),
+            Way::Grpc,
+        )
+        .await;
+    let add = r#"retention rule add logs {service_name=~".+"}|detected_level="debug" 3d"#;
+    front.expect_ctl(&format!("{add} --dry-run"), 0, &["1 log records", "DEBUG old"]);
+    front.expect_ctl(add, 1, &["--yes"]);
+    assert_eq!(front.log_count(LINES).await, Ok(3.0));
+    front.expect_ctl(&format!("{add} --yes"), 0, &["rule 1"]);
+    until("the rule applies", async || {
+        front.log_count(LINES).await.and_then(
+            |count| {
+                if count == 2.0 { Ok(()) } else { Err(count.to_string()) }
+            },
+        )
+    })
+    .await;
+    front.expect_ctl("retention rule list", 0, &["after 3d"]);
+    front.expect_ctl("retention rule remove 1", 0, &["stay deleted"]);
+    assert_eq!(front.log_count(LINES).await, Ok(2.0));
+
+    let start = (now() / 1_000_000_000 - 2 * 86_400).to_string();
+    let parameters = [("query", r#"{service_name="shop"}"#), ("start", &start)];
+    assert_eq!(post(&front, "/loki/api/v1/delete", &parameters[..1]).await.0, 400);
+    assert_eq!(post(&front, "/loki/api/v1/delete", &parameters).await.0, 204);
+    assert_eq!(front.log_count(LINES).await, Ok(1.0));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn rollups_lose_the_deleted_series_and_become_current_again() {
+    let mut cluster = Cluster::prepare();
+    for node in cluster.nodes_mut() {
+        node.configure("rollups: { interval: 200ms }");
+        node.start();
+    }
+    cluster.all_ready().await;
+    let start = (now() / DAY_NANOS - 7) * DAY_NANOS;
+    for service in ["a", "b"] {
+        let points = (0..3 * 24).map(|hour| (start + hour * WINDOW_NANOS / 2 + 1_000_000_000, 1.0));
+        cluster.front(1).store(&metrics(service, "load", false, points), Way::Grpc).await;
+    }
+    let change = async |path: &str, body: Value| cluster.change(path, body).await.0;
+    assert_eq!(change("retention", json!({"signal": "rollups-1h", "keep": "1y"})).await, 200);
+    cluster.until_rollups_are_built(3).await;
+    let delete = |start_unix_nano: u64| json!({"tenant": "default", "signal": "metrics", "query": r#"load{job="a"}"#, "start_unix_nano": start_unix_nano});
+    assert_eq!(change("deletions", delete(start + WINDOW_NANOS)).await, 400);
+    assert_eq!(change("deletions", delete(start + DAY_NANOS)).await, 200);
+
+    // A result with a warning is an error.
+    let end = ((start + 3 * DAY_NANOS) / 1_000_000_000).to_string();
+    let count = async |resolution| {
+        let parameters =
+            [("query", "sum(count_over_time(load[3d]))"), ("time", &end), ("resolution", resolution)];
+        let body = cluster.front(2).ask("/prometheus/api/v1/query", &parameters).await?;
+        if body["warnings"].is_null() {
+            Ok(body["data"]["result"][0]["value"][1].clone())
+        } else {
+            Err(body.to_string())
+        }
+    };
+    assert_eq!(count("auto").await, Ok(json!("96")));
+    cluster.until_rollups_are_built(3).await;
+    assert_eq!(
+        change("retention", json!({"signal": "metrics", "keep": "2d", "may_delete": true})).await,
+        200
+    );
+    until("the raw points expire", async || match count("raw").await? {
+        Value::Null => Ok(()),
+        found => Err(found.to_string()),
+    })
+    .await;
+    assert_eq!(count("auto").await, Ok(json!("96")));
+}

@@ -1,0 +1,88 @@
+//! The endpoints of deletion by query and of retention rules. See `docs/guides/deleting.md`.
+//!
+//! Only fronts serve them.
+
+use oteld_types::Signal;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+pub const DELETIONS_PATH: &str = "/api/v1/admin/deletions";
+pub const PREVIEW_PATH: &str = "/api/v1/admin/deletions/preview";
+pub const END_RULE_PATH: &str = "/api/v1/admin/deletions/{id}/end";
+
+/// Selects rows to delete: once, or as they age.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct DeleteRows {
+    /// Required, because the admin API ignores `X-Scope-OrgID`, and a default could delete the wrong tenant's rows.
+    pub tenant: String,
+    #[schemars(with = "String")]
+    pub signal: Signal,
+    /// A series selector for metrics, a log query for logs, or a span filter for traces.
+    pub query: String,
+    /// The first event time to delete, in Unix nanoseconds.
+    #[serde(default)]
+    pub start_unix_nano: u64,
+    /// The first event time to keep. It defaults to the current time, and cannot be later.
+    pub end_unix_nano: Option<u64>,
+    /// Makes this a retention rule, which deletes the rows when they reach this age, such as `3d`. Excludes the times.
+    pub keep: Option<String>,
+    /// Confirms a query that selects everything.
+    #[serde(default)]
+    pub may_select_all: bool,
+}
+
+/// The rows that a [`DeleteRows`] request would delete now.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct DeletionPreview {
+    /// The half-open range of event times, in Unix nanoseconds.
+    pub start_unix_nano: u64,
+    pub end_unix_nano: u64,
+    /// The number of points, log records or spans. Rollups are not counted.
+    pub rows: u64,
+    /// A few of the newest rows or series, newest first.
+    pub examples: Vec<DeletionExample>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct DeletionExample {
+    pub time_unix_nano: u64,
+    /// Up to 200 characters of a line, a span or the labels of a series.
+    pub text: String,
+}
+
+/// The response to [`DeleteRows`]. From now on, no complete query result has the rows.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct CreatedDeletion {
+    pub id: u64,
+}
+
+/// A deletion request or retention rule, and the progress of removing its bytes.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct DeletionStatus {
+    pub id: u64,
+    pub created_unix_nano: u64,
+    pub tenant: String,
+    #[schemars(with = "String")]
+    pub signal: Signal,
+    pub query: String,
+    /// The half-open range of event times that is deleted so far, in Unix nanoseconds.
+    pub start_unix_nano: u64,
+    pub end_unix_nano: u64,
+    /// The period of a retention rule that is in force, in seconds.
+    pub keep_seconds: Option<u64>,
+    /// The segments on disks, and those in the object store, that remain to be checked or rewritten. Each replica counts its own.
+    pub segments: u64,
+    pub objects: u64,
+    /// The storage nodes that may still have rows in any place, including their WAL, their block cache and replaced objects.
+    pub pending_nodes: Vec<String>,
+    /// The storage nodes that did not respond. They erase their rows when they return.
+    pub unreachable_nodes: Vec<String>,
+}
+
+impl DeletionStatus {
+    /// Returns whether all storage nodes have removed the rows.
+    pub fn is_erased(&self) -> bool {
+        self.pending_nodes.is_empty() && self.unreachable_nodes.is_empty()
+    }
+}
