@@ -115,6 +115,11 @@ pub trait LeafClient: Send + Sync {
         0
     }
 
+    /// Returns the retention period of a tenant's raw metrics; 0 if they are kept forever.
+    fn metrics_retention_seconds(&self, _tenant: &Tenant) -> u64 {
+        0
+    }
+
     /// Returns the rollup settings of a tenant. By default, it has no rollups.
     fn rollup_policy(&self, _tenant: &Tenant) -> RollupPolicy {
         RollupPolicy::default()

@@ -35,12 +35,14 @@ const TENANT_HEADERS: [&str; 2] = ["Thanos-Tenant", "X-Tenant"];
 const NUMERIC_TENANT_HEADERS: [&str; 2] = ["AccountID", "ProjectID"];
 
 /// The unsupported parameters of the paths that start with a prefix, each with or without the suffix `[]`.
-const PARAMETERS: [(&str, &[&str]); 22] = [
+const PARAMETERS: [(&str, &[&str]); 24] = [
     // VictoriaMetrics and VictoriaLogs.
     ("/", &["extra_label", "extra_filters", "extra_stream_filters"]),
     // Thanos and VictoriaMetrics.
     ("/api/v1/", &["storeMatch", "shard_info", "shard", "shards", "max_lookback", "date", "topN"]),
     ("/api/v1/query", &["match"]),
+    ("/api/v1/read", &["match"]),
+    ("/federate", &["start", "end", "max_lookback"]),
     ("/api/v1/alerts", &["match"]),
     ("/loki/", &["shard", "shards", "storeChunks", "regexp"]),
     ("/loki/api/v1/query", &["match"]),
@@ -84,14 +86,15 @@ pub(crate) async fn reject_unsupported(request: Request, next: Next) -> Response
 async fn check(head: &Parts, form: &Bytes) -> Result<(), String> {
     check_headers(head)?;
     let Query(mut pairs) = Query::<Pairs>::try_from_uri(&head.uri).map_err(|error| error.body_text())?;
-    if !form.is_empty() {
+    let path = head.uri.path();
+    let path = path.strip_prefix("/prometheus").unwrap_or(path);
+    // The body of a remote read is protobuf.
+    if !form.is_empty() && path != "/api/v1/read" {
         pairs.extend(parse_form(head, form).await.ok_or(
             "cannot read parameters from the request body: send them in the URL, or by POST as \
              application/x-www-form-urlencoded",
         )?);
     }
-    let path = head.uri.path();
-    let path = path.strip_prefix("/prometheus").unwrap_or(path);
     pairs.iter().try_for_each(|(name, value)| check_parameter(path, name, value))
 }
 

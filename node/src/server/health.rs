@@ -24,6 +24,11 @@ pub fn router(readiness: watch::Receiver<Readiness>) -> Router {
         .route("/readyz", get(ready))
         // Loki's name, which its clients use for health checks.
         .route("/ready", get(ready))
+        // Prometheus' names.
+        .route("/-/healthy", get(|| async { "ok\n" }))
+        .route("/prometheus/-/healthy", get(|| async { "ok\n" }))
+        .route("/-/ready", get(ready))
+        .route("/prometheus/-/ready", get(ready))
         .route(HEALTH_PATH, get(health))
         .with_state(readiness)
 }

@@ -35,18 +35,14 @@ const GRPC_PORT: &str = "Request rejected: this oteld port accepts only gRPC. OT
 const SEND_OTLP: &str = "send OTLP to port 4317 (gRPC) or 4318 (HTTP)";
 
 /// Prometheus API endpoints that oteld does not support.
-const PROMETHEUS: [&str; 11] = [
+const PROMETHEUS: [&str; 7] = [
     "targets",
     "targets/metadata",
     "scrape_pools",
-    "status/config",
-    "status/flags",
-    "status/runtimeinfo",
     "status/walreplay",
     "parse_query",
     "features",
     "notifications",
-    "read",
 ];
 
 /// Loki API endpoints that oteld does not support.
@@ -185,7 +181,7 @@ mod tests {
             ("/prometheus/api/v1/write", 501, "\"status\":\"error\""),
             ("/api/v1/write", 501, "nodes with the front role"),
             ("/api/v1/targets", 501, "/api/v1/targets"),
-            ("/prometheus/api/v1/status/flags", 501, "\"errorType\""),
+            ("/prometheus/api/v1/status/walreplay", 501, "\"errorType\""),
             ("/prometheus/api/v1/nonsense", 404, "no endpoint at"),
         ] {
             let (found, body) = ask(queries(), path).await;

@@ -1,13 +1,14 @@
 //! PromQL planning on the front node: validates an expression and determines which samples it needs.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
 use oteld_store::model::Signal;
 
 use super::ast::{Kind, Node, Range, Shift};
 use super::labels::Matcher;
 use super::leaf::event_times;
-use super::{SamplesRequest, Selector, planner, syntax};
+use super::{SamplesRequest, Selector, Windows, planner, syntax};
 use crate::timeline::{RangeQuery, Timeline};
 use crate::{Limits, QueryError};
 
@@ -45,6 +46,8 @@ pub(crate) enum Root {
     Node(Node),
     /// An instant query for a range vector.
     Range(Range),
+    /// The samples of the only selector, including stale markers.
+    Samples(Windows),
 }
 
 impl Plan {
@@ -88,6 +91,25 @@ impl Plan {
     /// exceeds a limit. The message of a syntax or type error starts with `LINE:COLUMN: parse error`.
     pub fn instant(query: &str, time_ms: i64, lookback_ms: i64, limits: &Limits) -> Result<Plan, QueryError> {
         Plan::new(query, Timeline::instant(time_ms), lookback_ms, true, limits)
+    }
+
+    /// Plans a query for a matrix of the samples of a selector within `time_ms`. Unlike a range selector, it returns stale
+    /// markers, as floats.
+    ///
+    /// # Errors
+    /// Same as [`Plan::instant`].
+    pub fn samples(
+        matchers: &[Matcher],
+        time_ms: RangeInclusive<i64>,
+        limits: &Limits,
+    ) -> Result<Plan, QueryError> {
+        // Clients ask for all time with the extreme integers. Stored times are 64-bit nanoseconds.
+        let clamp = |time_ms: i64| time_ms.clamp(0, i64::MAX / 1_000_000 - 1000);
+        let end_ms = clamp(*time_ms.end());
+        let start_ms = clamp(*time_ms.start()) - 1;
+        let text = format!("{}[{}ms]", syntax::format_matchers(matchers), (end_ms - start_ms).max(1));
+        let plan = Plan::instant(&text, end_ms, LOOKBACK_MS, limits)?;
+        Ok(Plan { root: Root::Samples(Windows::whole(start_ms, end_ms)), ..plan })
     }
 
     /// Plans a range query.

@@ -1,12 +1,15 @@
 //! Executes PromQL queries: planning, the result cache, rollups and the rounds of leaf requests.
 
 use std::collections::BTreeSet;
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, RangeInclusive};
 use std::sync::Arc;
 
+use oteld_api::data::PARTIAL_WARNING_PREFIX;
 use oteld_env::Stage;
 use oteld_query::promql::rollup::Coverage;
-use oteld_query::promql::{Data, Execution, Plan, QueryOutput, Timeline, is_quick_to_plan};
+use oteld_query::promql::{
+    Data, Execution, Matcher, MatrixSeries, Plan, QueryOutput, Timeline, is_quick_to_plan,
+};
 use oteld_query::result_cache::{Evaluation, Lookup};
 use oteld_query::{Merge, QueryError};
 use oteld_store::model::Tenant;
@@ -115,6 +118,29 @@ pub(crate) async fn execute<T: Send + 'static>(
             ControlFlow::Break(response) => return Ok(response),
         };
     }
+}
+
+/// Passes the raw samples that a selector has within `time_ms`, including stale markers, to `respond` on the blocking pool.
+/// Fails if the result would be partial, because the protocols that need samples have no warnings.
+pub(crate) async fn read_samples<T: Send + 'static>(
+    state: &ReadState,
+    tenant: &Tenant,
+    matchers: Vec<Matcher>,
+    time_ms: RangeInclusive<i64>,
+    respond: impl FnOnce(Vec<MatrixSeries>) -> Result<T, QueryError> + Send + 'static,
+) -> Result<T, QueryError> {
+    let limits = state.limits.clone();
+    let plan = state.env.tasks.blocking(move || Plan::samples(&matchers, time_ms, &limits)).await?;
+    let options = LeafOptions { only_raw: true, ..LeafOptions::default() };
+    let respond = move |QueryOutput { data, warnings, .. }, budget| {
+        let Data::Matrix(value) = data else { unreachable!("a range selector returns a matrix") };
+        let incomplete =
+            warnings.into_iter().filter(|text| text.starts_with(PARTIAL_WARNING_PREFIX)).collect();
+        let outcome =
+            QueryOutcome { value, incomplete, budget, ..QueryOutcome::default() }.require_complete()?;
+        respond(outcome.value)
+    };
+    execute(state, tenant, options, plan, respond).await
 }
 
 /// Makes a plan read rollups if they help. Returns warnings for the response.

@@ -171,6 +171,13 @@ impl LeafClient for FanOut {
             .unwrap_or(0)
     }
 
+    fn metrics_retention_seconds(&self, Tenant(tenant): &Tenant) -> u64 {
+        let state = self.view.state();
+        let own =
+            state.tenants.get(&**tenant).and_then(|of| of.limits.retention_seconds.get(&Signal::Metrics));
+        own.copied().unwrap_or_else(|| state.retention_seconds(Signal::Metrics))
+    }
+
     fn rollup_policy(&self, Tenant(tenant): &Tenant) -> RollupPolicy {
         let state = self.view.state();
         let tier = |resolution: Resolution| {

@@ -7,13 +7,15 @@
 mod cardinality;
 mod catalog;
 mod error;
+mod federate;
 mod params;
 mod query;
+mod remote_read;
 mod respond;
 mod status;
 
 use axum::Router;
-use axum::routing::{MethodRouter, get};
+use axum::routing::{MethodRouter, get, post};
 
 use crate::read::leaf_client::ReadState;
 pub(crate) use params::parse_time_ms;
@@ -30,6 +32,10 @@ pub fn router() -> Router<ReadState> {
         ("series", get(catalog::series).post(catalog::series)),
         ("metadata", get(catalog::metadata)),
         ("status/buildinfo", get(status::buildinfo)),
+        ("read", post(remote_read::read)),
+        ("status/config", get(status::config)),
+        ("status/flags", get(status::flags)),
+        ("status/runtimeinfo", get(status::runtimeinfo)),
         ("status/tsdb", get(cardinality::status_tsdb)),
     ];
     let mut router = Router::new();
@@ -37,6 +43,9 @@ pub fn router() -> Router<ReadState> {
         for prefix in ["/prometheus/api/v1", "/api/v1"] {
             router = router.route(&format!("{prefix}/{path}"), handler.clone());
         }
+    }
+    for prefix in ["/prometheus", ""] {
+        router = router.route(&format!("{prefix}/federate"), get(federate::federate));
     }
     router
 }

@@ -1,13 +1,23 @@
 //! Prometheus status endpoints.
 
+use axum::extract::State;
+use serde_json::json;
+
+use super::params::Params;
 use super::respond::Success;
+use crate::read::leaf_client::ReadState;
+
+/// oteld scrapes nothing. Clients derive their ranges from this interval, so it is the default of Prometheus and of
+/// OpenTelemetry's SDKs.
+const CONFIGURATION: &str =
+    "global:\n  scrape_interval: 1m\n  scrape_timeout: 10s\n  evaluation_interval: 1m\n";
 
 /// Prometheus version reported to clients. Grafana uses it to detect API features.
 const API_VERSION: &str = "3.5.0";
 
 /// Returns build information. Omits `features`, which would make Grafana treat the server as Mimir.
 pub(super) async fn buildinfo() -> Success {
-    Success::plain(&serde_json::json!({
+    Success::plain(&json!({
         "version": API_VERSION,
         "revision": concat!("oteld-", env!("CARGO_PKG_VERSION")),
         "branch": "",
@@ -15,4 +25,26 @@ pub(super) async fn buildinfo() -> Success {
         "buildDate": "",
         "goVersion": "",
     }))
+}
+
+pub(super) async fn config() -> Success {
+    Success::plain(&json!({ "yaml": CONFIGURATION }))
+}
+
+pub(super) async fn flags(State(state): State<ReadState>, params: Params) -> Success {
+    Success::plain(&json!({ "storage.tsdb.retention.time": retention(&state, &params) }))
+}
+
+/// Returns the fields of Prometheus' response that apply to oteld.
+pub(super) async fn runtimeinfo(State(state): State<ReadState>, params: Params) -> Success {
+    Success::plain(&json!({ "reloadConfigSuccess": true, "storageRetention": retention(&state, &params) }))
+}
+
+/// Formats the retention period of the tenant's raw metrics. Prometheus has no word for an unlimited one.
+fn retention(state: &ReadState, params: &Params) -> String {
+    match state.leaf_client.metrics_retention_seconds(&params.tenant) {
+        0 => "100y".to_owned(),
+        seconds if seconds % 86_400 == 0 => format!("{}d", seconds / 86_400),
+        seconds => format!("{seconds}s"),
+    }
 }

@@ -183,6 +183,7 @@ impl<'a> Evaluator<'a> {
         let when = plan.timeline;
         let data = match &plan.root {
             Root::Range(range) => self.raw_range(range, &when)?,
+            Root::Samples(window) => self.raw_samples(window)?,
             Root::Node(node) => {
                 let value = self.node(node, &when)?;
                 if let Value::Vector(columns) = &value {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use oteld_env::cancellation_point;
 
+use super::super::Windows;
 use super::super::ast::{Range, RangeFunction, Shift};
 use super::super::merge::Samples;
 use super::super::native::NativeHistogram;
@@ -347,6 +348,31 @@ impl<'a> Evaluator<'a> {
                 Ok(Box::new(series))
             }
         }
+    }
+
+    /// Returns the samples of the first selector in `window`, including stale markers.
+    pub(super) fn raw_samples(&mut self, window: &Windows) -> Result<Data, QueryError> {
+        let mut matrix = Vec::new();
+        for series in &self.selected[0] {
+            cancellation_point();
+            self.reservation.add(RANGE_SAMPLE_BYTES * series.times.len() + series.labels.shallow_bytes())?;
+            let mut samples = Vec::new();
+            let mut histograms = Vec::new();
+            for (index, time_ms) in
+                series.times.iter().enumerate().filter(|(_, time)| window.contains(**time))
+            {
+                let value = series.values[index];
+                match series.histograms.get(index).and_then(Option::clone) {
+                    Some(histogram) if !is_stale(value) => histograms.push((*time_ms, histogram)),
+                    _ => samples.push((*time_ms, value)),
+                }
+            }
+            if !samples.is_empty() || !histograms.is_empty() {
+                matrix.push(MatrixSeries { labels: series.labels.clone(), samples, histograms });
+            }
+        }
+        matrix.sort_by(|a, b| cancellable_cmp(&a.labels, &b.labels));
+        Ok(Data::Matrix(matrix))
     }
 
     /// Returns the raw samples for an instant query whose expression is a range vector.

@@ -5,6 +5,7 @@ use std::fmt;
 use itertools::Itertools;
 
 use super::super::ast::{Aggregation, Grouping, Matching, Operator, Side};
+use super::super::labels::Matcher;
 use super::super::number::format_float;
 use super::{At, Expr, Subquery, Syntax, TimeModifiers, VectorSelector};
 use crate::duration::PROMETHEUS_UNITS;
@@ -128,6 +129,12 @@ fn operator(op: Operator, matching: &Matching) -> String {
         text.extend(fill("fill_right", matching.fill_right));
     }
     text
+}
+
+/// Formats matchers as a selector.
+pub(crate) fn format_matchers(matchers: &[Matcher]) -> String {
+    let format = |of: &Matcher| format!("{}{}{}", label_name(&of.name), of.op.symbol(), quoted(&of.value));
+    format!("{{{}}}", matchers.iter().map(format).format(","))
 }
 
 fn clause(keyword: &str, names: &[String]) -> String {

@@ -1,0 +1,239 @@
+//! Prometheus remote read (<https://prometheus.io/docs/prometheus/latest/querying/remote_read_api/>), with the response type
+//! `SAMPLES`. The messages are those of `prompb`.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use axum::extract::State;
+use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
+use http::Extensions;
+use http::header::{CONTENT_ENCODING, CONTENT_TYPE};
+use oteld_env::cancellation_point;
+use oteld_query::QueryError;
+use oteld_query::promql::{MatchOp, Matcher, MatrixSeries, NativeHistogram};
+use oteld_store::model::ResetHint;
+use oteld_store::scan::ScanBudget;
+use prost::{Message, encoding};
+
+use super::error::ApiError;
+use crate::read::execute::merge;
+use crate::read::execute::promql::read_samples;
+use crate::read::json_body::charged_body;
+use crate::read::leaf_client::ReadState;
+use crate::tenancy::RequestContext;
+
+/// The limit of a decompressed request.
+const REQUEST_BYTES_MAX: usize = 1 << 20;
+
+/// The number of `ResponseType::SAMPLES`, which is also the default.
+const SAMPLES: i32 = 0;
+
+#[derive(Message)]
+struct ReadRequest {
+    #[prost(message, repeated, tag = "1")]
+    queries: Vec<Query>,
+    #[prost(int32, repeated, tag = "2")]
+    accepted_response_types: Vec<i32>,
+}
+
+/// Both times are inclusive. The hints are ignored.
+#[derive(Message)]
+struct Query {
+    #[prost(int64, tag = "1")]
+    start_ms: i64,
+    #[prost(int64, tag = "2")]
+    end_ms: i64,
+    #[prost(message, repeated, tag = "3")]
+    matchers: Vec<LabelMatcher>,
+}
+
+#[derive(Message)]
+struct LabelMatcher {
+    #[prost(int32, tag = "1")]
+    operator: i32,
+    #[prost(string, tag = "2")]
+    name: String,
+    #[prost(string, tag = "3")]
+    value: String,
+}
+
+#[derive(Message)]
+struct TimeSeries {
+    #[prost(message, repeated, tag = "1")]
+    labels: Vec<Label>,
+    #[prost(message, repeated, tag = "2")]
+    samples: Vec<Sample>,
+    #[prost(message, repeated, tag = "4")]
+    histograms: Vec<FloatHistogram>,
+}
+
+#[derive(Message)]
+struct Label {
+    #[prost(string, tag = "1")]
+    name: String,
+    #[prost(string, tag = "2")]
+    value: String,
+}
+
+#[derive(Message)]
+struct Sample {
+    /// Optional, so that a negative zero is written.
+    #[prost(double, optional, tag = "1")]
+    value: Option<f64>,
+    #[prost(int64, tag = "2")]
+    time_ms: i64,
+}
+
+/// A `Histogram`. The presence of the float counts tells a reader its type.
+#[derive(Message)]
+struct FloatHistogram {
+    #[prost(double, optional, tag = "2")]
+    count: Option<f64>,
+    #[prost(double, tag = "3")]
+    sum: f64,
+    #[prost(sint32, tag = "4")]
+    schema: i32,
+    #[prost(double, tag = "5")]
+    zero_threshold: f64,
+    #[prost(double, optional, tag = "7")]
+    zero_count: Option<f64>,
+    #[prost(message, repeated, tag = "8")]
+    negative_spans: Vec<BucketSpan>,
+    #[prost(double, repeated, tag = "10")]
+    negative_counts: Vec<f64>,
+    #[prost(message, repeated, tag = "11")]
+    positive_spans: Vec<BucketSpan>,
+    #[prost(double, repeated, tag = "13")]
+    positive_counts: Vec<f64>,
+    #[prost(int32, tag = "14")]
+    reset_hint: i32,
+    #[prost(int64, tag = "15")]
+    time_ms: i64,
+    #[prost(double, repeated, tag = "16")]
+    custom_bounds: Vec<f64>,
+}
+
+/// A run of buckets. Its offset is relative to the end of the previous run.
+#[derive(PartialEq, Message)]
+struct BucketSpan {
+    #[prost(sint32, tag = "1")]
+    offset: i32,
+    #[prost(uint32, tag = "2")]
+    length: u32,
+}
+
+pub(super) async fn read(
+    State(state): State<ReadState>,
+    extensions: Extensions,
+    body: Bytes,
+) -> Result<Response, ApiError> {
+    let tenant = RequestContext::of(&extensions).tenant();
+    let tenant = tenant.map_err(|error| ApiError::bad_data(error.to_string()))?;
+    let request = decode(&body).map_err(ApiError::bad_data)?;
+    let budget = state.leaf_client.budget(&tenant);
+    let mut response = Vec::new();
+    for Query { start_ms, end_ms, matchers } in request.queries {
+        let matchers = matchers.into_iter().map(matcher).collect::<Result<_, _>>()?;
+        let budget = budget.clone();
+        let encode = move |series: Vec<MatrixSeries>| query_result(&series, &budget);
+        let result = read_samples(&state, &tenant, matchers, start_ms..=end_ms, encode).await;
+        encoding::bytes::encode(1, &result.map_err(ApiError::planning)?, &mut response);
+    }
+    let compress = move || {
+        let compressed = snap::raw::Encoder::new().compress_vec(&response);
+        compressed.map(|bytes| charged_body(bytes, budget))
+    };
+    let too_large = |error| ApiError::bad_data(format!("cannot compress the response: {error}"));
+    let body = merge(&state, compress).await.map_err(too_large)?;
+    Ok(([(CONTENT_TYPE, "application/x-protobuf"), (CONTENT_ENCODING, "snappy")], body).into_response())
+}
+
+fn decode(body: &[u8]) -> Result<ReadRequest, String> {
+    let invalid =
+        |error: &dyn std::error::Error| format!("expected a Snappy-compressed ReadRequest: {error}");
+    if snap::raw::decompress_len(body).map_err(|error| invalid(&error))? > REQUEST_BYTES_MAX {
+        return Err(format!("the request is larger than {REQUEST_BYTES_MAX} bytes"));
+    }
+    let message = snap::raw::Decoder::new().decompress_vec(body).map_err(|error| invalid(&error))?;
+    let request = ReadRequest::decode(&message[..]).map_err(|error| invalid(&error))?;
+    match &request.accepted_response_types[..] {
+        types if types.is_empty() || types.contains(&SAMPLES) => Ok(request),
+        _ => Err("streamed responses are not supported; accept the response type SAMPLES".to_owned()),
+    }
+}
+
+fn matcher(LabelMatcher { operator, name, value }: LabelMatcher) -> Result<Matcher, ApiError> {
+    let op = match operator {
+        0 => MatchOp::Equal,
+        1 => MatchOp::NotEqual,
+        2 => MatchOp::Regex,
+        3 => MatchOp::NotRegex,
+        _ => {
+            return Err(ApiError::bad_data(format!(
+                "the matcher of {name:?} has the unknown type {operator}"
+            )));
+        }
+    };
+    Ok(Matcher { name, op, value })
+}
+
+/// Encodes a `QueryResult`, and charges it, its copy in the response and its compressed form.
+fn query_result(all: &[MatrixSeries], budget: &Arc<ScanBudget>) -> Result<Vec<u8>, QueryError> {
+    let mut result = Vec::new();
+    for MatrixSeries { labels, samples, histograms } in all {
+        cancellation_point();
+        let label = |(name, value): (&str, &str)| Label { name: name.to_owned(), value: value.to_owned() };
+        let series = TimeSeries {
+            labels: labels.iter().map(label).collect(),
+            samples: samples.iter().map(|&(time_ms, value)| Sample { value: Some(value), time_ms }).collect(),
+            histograms: histograms.iter().map(|(time_ms, of)| float_histogram(*time_ms, of)).collect(),
+        };
+        budget.reserve(3 * series.encoded_len())?;
+        encoding::message::encode(1, &series, &mut result);
+    }
+    Ok(result)
+}
+
+fn float_histogram(time_ms: i64, histogram: &NativeHistogram) -> FloatHistogram {
+    let reset_hint = if histogram.is_gauge { ResetHint::Gauge } else { ResetHint::Unknown };
+    FloatHistogram {
+        count: Some(histogram.count),
+        sum: histogram.sum,
+        schema: histogram.schema,
+        zero_threshold: histogram.zero_threshold,
+        zero_count: Some(histogram.zero_count),
+        negative_spans: spans(&histogram.negative),
+        negative_counts: histogram.negative.values().copied().collect(),
+        positive_spans: spans(&histogram.positive),
+        positive_counts: histogram.positive.values().copied().collect(),
+        reset_hint: reset_hint as i32,
+        time_ms,
+        custom_bounds: histogram.custom_bounds.clone(),
+    }
+}
+
+fn spans(buckets: &BTreeMap<i32, f64>) -> Vec<BucketSpan> {
+    let mut spans = Vec::<BucketSpan>::new();
+    let mut end = 0_i32;
+    for index in buckets.keys() {
+        match spans.last_mut() {
+            Some(last) if *index == end => last.length += 1,
+            _ => spans.push(BucketSpan { offset: index.saturating_sub(end), length: 1 }),
+        }
+        end = index.saturating_add(1);
+    }
+    spans
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn spans_are_relative_to_the_previous_one() {
+        let buckets = BTreeMap::from([-2, -1, 0, 3, 7, 8].map(|index| (index, 1.0)));
+        let expected = [(-2, 3), (2, 1), (3, 2)].map(|(offset, length)| BucketSpan { offset, length });
+        assert_eq!(spans(&buckets), expected);
+    }
+}
