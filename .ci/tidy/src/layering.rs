@@ -124,8 +124,10 @@ const MAY_IMPORT: &[(&str, &[(&str, &str)])] = &[
             ),
             ("sampling", "error leaf test_store traceql analysis"),
             ("result_cache", "error limits leaf labels timeline versions test_store promql logql"),
-            ("deletion", "error limits leaf text test_store promql logql traceql"),
-            ("dispatch", "error leaf versions promql logql traceql analysis sampling deletion"),
+            ("selection", "error limits promql logql traceql"),
+            ("deletion", "error limits leaf text test_store traceql selection"),
+            ("export", "error limits leaf test_store promql logql traceql selection"),
+            ("dispatch", "error leaf versions promql logql traceql analysis sampling deletion export"),
         ],
     ),
     (
@@ -172,7 +174,11 @@ const ONLY_IN: &[(&str, &[&str], &str)] = &[
     ("tonic", &["cluster", "proto/rpc", "node", "benches", "jepsen-lite"], "store and query know no network"),
     ("axum", &["node", "client"], "store and query know no network; client only serves itself in tests"),
     ("reqwest", &["client", "node"], "store and query know no network"),
-    ("opentelemetry-proto", &["node", "benches", "jepsen-lite"], "OTLP types end at decode"),
+    (
+        "opentelemetry-proto",
+        &["node", "client", "benches", "jepsen-lite"],
+        "the engines use the model; client converts exports to Parquet",
+    ),
     ("foyer", &["node/cache"], "the simulator must not link it"),
 ];
 

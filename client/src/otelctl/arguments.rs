@@ -4,12 +4,15 @@ use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
+use oteld_types::Signal;
+
 use crate::analysis::{ErrorsArguments, PatternsArguments, SimilarArguments};
 use crate::cardinality::CardinalityArguments;
 use crate::cert::CertCommand;
 use crate::connection::Connection;
 use crate::delete::{DeleteCommand, RuleCommand};
 use crate::diagnose::DiagnoseArguments;
+use crate::export::ExportOptions;
 use crate::import::ImportOptions;
 use crate::rules::RulesCommand;
 use crate::sampling::SamplingCommand;
@@ -154,6 +157,13 @@ Examples:
     Restore(RestoreArguments),
     /// Import OTLP JSON lines or plain log files. Running it again stores nothing twice.
     Import(ImportOptions),
+    /// Export rows as OTLP JSON lines or Parquet. Running it again resumes an interrupted export.
+    #[command(after_help = "\
+Examples:
+  otelctl export logs ./out '{service_name=\"shop\"} |= \"error\"' --from 7d
+  otelctl export traces ./out --format parquet
+  otelctl export metrics - 'up{job=\"shop\"}' --from 1h | jq .")]
+    Export(ExportOptions),
     /// Query metrics, logs or traces.
     Query {
         #[command(subcommand)]
@@ -450,6 +460,20 @@ pub(crate) struct QueryArguments {
     /// Show at most this many log lines (default: 100), traces (default: 20) or PromQL series.
     #[arg(long)]
     pub(crate) limit: Option<usize>,
+}
+
+pub(crate) fn parse_signal(text: &str) -> Result<Signal, String> {
+    let signal = Signal::ALL.into_iter().find(|signal| signal.name() == text);
+    signal.ok_or_else(|| "expected metrics, logs or traces".to_owned())
+}
+
+/// Returns the name of a signal's rows, in the plural.
+pub(crate) fn row_unit(signal: Signal) -> &'static str {
+    match signal {
+        Signal::Metrics => "points",
+        Signal::Logs => "log records",
+        Signal::Traces => "spans",
+    }
 }
 
 pub(crate) fn parse_time(text: &str) -> Result<u64, String> {

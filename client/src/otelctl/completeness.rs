@@ -5,8 +5,8 @@ use std::process::ExitCode;
 use oteld_api::data::PARTIAL_WARNING_PREFIX;
 use oteld_client::ClientError;
 
-/// The result may lack rows, because shards were unavailable.
-const EXIT_PARTIAL: u8 = 3;
+/// The result may lack rows, for example because shards were unavailable.
+pub(crate) const EXIT_PARTIAL: u8 = 3;
 
 /// Prints the warnings of a response, and returns the exit status of its command.
 pub(crate) fn report(warnings: &[String]) -> ExitCode {

@@ -9,7 +9,7 @@ use oteld_client::{Client, ClientError};
 use oteld_types::Signal;
 use serde_json::json;
 
-use crate::arguments::{Arguments, Output, now_unix_nano, parse_time};
+use crate::arguments::{Arguments, Output, now_unix_nano, parse_signal, parse_time, row_unit};
 use crate::status_table::{format_retention, table};
 use crate::{EXIT_REFUSED, print, time};
 
@@ -85,11 +85,6 @@ pub(crate) enum RuleCommand {
     List,
     /// Stop a rule from deleting further rows.
     Remove { id: u64 },
-}
-
-fn parse_signal(text: &str) -> Result<Signal, String> {
-    let signal = Signal::ALL.into_iter().find(|signal| signal.name() == text);
-    signal.ok_or_else(|| "expected metrics, logs or traces".to_owned())
 }
 
 pub(crate) async fn run(
@@ -190,12 +185,8 @@ async fn delete(
 }
 
 fn describe(rows: &DeleteRows, preview: &DeletionPreview) -> String {
-    let unit = match rows.signal {
-        Signal::Metrics => "points",
-        Signal::Logs => "log records",
-        Signal::Traces => "spans",
-    };
-    let range = format_range(preview.start_unix_nano, preview.end_unix_nano);
+    let unit = row_unit(rows.signal);
+    let range = time::format_range(preview.start_unix_nano, preview.end_unix_nano);
     let mut text = format!("{} {unit} of tenant {} match, {range}", preview.rows, rows.tenant);
     for example in &preview.examples {
         // Stored text must not control the terminal.
@@ -203,13 +194,6 @@ fn describe(rows: &DeleteRows, preview: &DeletionPreview) -> String {
         text += &format!("\n  {} {line}", time::format(example.time_unix_nano));
     }
     text
-}
-
-fn format_range(start_unix_nano: u64, end_unix_nano: u64) -> String {
-    match start_unix_nano {
-        0 => format!("before {}", time::format(end_unix_nano)),
-        start => format!("{} to {}", time::format(start), time::format(end_unix_nano)),
-    }
 }
 
 async fn show(
@@ -231,7 +215,7 @@ async fn show(
         for status in &statuses {
             let range = match status.keep_seconds {
                 Some(seconds) => format!("after {}", format_retention(seconds)),
-                None => format_range(status.start_unix_nano, status.end_unix_nano),
+                None => time::format_range(status.start_unix_nano, status.end_unix_nano),
             };
             let DeletionStatus { id, tenant, signal, query, .. } = status.clone();
             rows.add_row([id.to_string(), tenant, signal.name().to_owned(), range, state(status), query]);

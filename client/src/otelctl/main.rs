@@ -10,9 +10,11 @@ mod connection;
 mod delete;
 mod diagnose;
 mod explain;
+mod export;
 mod import;
 mod objects;
 mod query_table;
+mod retry;
 mod rollups;
 mod rules;
 mod sampling;
@@ -96,6 +98,7 @@ async fn run(arguments: &Arguments) -> Result<ExitCode, ClientError> {
         }
         Command::Backup(asked) => return Ok(backup::backup(arguments, asked).await),
         Command::Restore(asked) => return Ok(backup::restore(arguments, asked).await),
+        Command::Export(options) => return export::run(&client, arguments, options).await,
         Command::Import(options) => return import::run(&client, arguments, options).await,
         Command::Node { command } => return topology::node(&client, command, output).await,
         Command::Shards { command: ShardsCommand::Rebalance(arguments) } => {

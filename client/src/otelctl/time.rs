@@ -27,6 +27,14 @@ pub(crate) fn parse(text: &str, now_unix_nano: u64) -> Result<u64, String> {
     })
 }
 
+/// Formats a half-open range of times. A start of 0 is omitted.
+pub(crate) fn format_range(start_unix_nano: u64, end_unix_nano: u64) -> String {
+    match start_unix_nano {
+        0 => format!("before {}", format(end_unix_nano)),
+        start => format!("{} to {}", format(start), format(end_unix_nano)),
+    }
+}
+
 /// Parses a positive duration, such as `90s` or `1h30m`, in the same grammar as the server's configuration.
 pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
     let duration = humantime::parse_duration(text).ok().filter(|duration| !duration.is_zero());

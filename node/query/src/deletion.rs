@@ -8,15 +8,16 @@ use std::ops::ControlFlow;
 use oteld_store::model::Signal;
 use oteld_store::model::tombstone::Deletion;
 use oteld_store::scan::{
-    ColumnBatch, Deduplication, MatchSink, PointProjection, Projection, Scan, ScanBudget, ScanError,
-    ScanScope,
+    BatchVisitor, ColumnBatch, Deduplication, Flow, MatchSink, PointProjection, Predicate, Projection, Scan,
+    ScanBudget, ScanError, ScanRequest, ScanScope,
 };
 use serde::{Deserialize, Serialize};
 
 use crate::leaf::Merge;
+use crate::selection::Selection;
 use crate::text::value_text;
 use crate::traceql::trace::service_name;
-use crate::{LeafContext, Limits, QueryError, logql, promql, traceql};
+use crate::{LeafContext, Limits, QueryError};
 
 /// A preview has the newest so many rows, each cut to this many characters.
 const EXAMPLES_MAX: usize = 5;
@@ -25,25 +26,24 @@ const EXAMPLE_CHARS_MAX: usize = 200;
 /// A value that no real data has. A query that selects it restricts nothing.
 const PROBE: &str = "probe-5d1c0e7a";
 
-/// The parsed query of a deletion.
-enum Selection {
-    Series(promql::deletion::SeriesSelection),
-    Records(logql::deletion::RecordSelection),
-    Spans(traceql::deletion::SpanSelection),
+fn selection(deletion: &Deletion, limits: &Limits) -> Result<Selection, QueryError> {
+    Selection::parse(deletion.signal, &deletion.query, &deletion.promoted_attributes, limits)
 }
 
-impl Selection {
-    fn parse(deletion: &Deletion, limits: &Limits) -> Result<Self, QueryError> {
-        let text = &deletion.query;
-        Ok(match deletion.signal {
-            Signal::Metrics => Selection::Series(promql::deletion::SeriesSelection::parse(
-                text,
-                &deletion.promoted_attributes,
-                limits,
-            )?),
-            Signal::Logs => Selection::Records(logql::deletion::RecordSelection::parse(text, limits)?),
-            Signal::Traces => Selection::Spans(traceql::deletion::SpanSelection::parse(text, limits)?),
-        })
+/// Visits the selected log records or spans in `scope`.
+fn scan_records(
+    context: &LeafContext<'_>,
+    selection: &Selection,
+    scope: &ScanScope,
+    deduplication: Deduplication,
+    visit: &mut dyn FnMut(&ColumnBatch<'_>) -> Result<(), ScanError>,
+) -> Result<(), QueryError> {
+    let visit: BatchVisitor<'_> = &mut |batch| visit(&batch).map(|()| Flow::Continue);
+    let request = ScanRequest { deduplication, ..ScanRequest::new(Signal::Logs, scope, &Predicate::True) };
+    match selection {
+        Selection::Records(records) => records.scan(context, request, visit),
+        Selection::Spans(spans) => spans.scan(context, scope, deduplication, Predicate::True, visit),
+        Selection::Series(_) => Ok(()),
     }
 }
 
@@ -57,7 +57,7 @@ fn accepted_limits() -> Limits {
 /// # Errors
 /// If the query does not parse, or is not a condition on single rows.
 pub fn is_unrestricted(deletion: &Deletion, limits: &Limits) -> Result<bool, QueryError> {
-    match Selection::parse(deletion, limits)? {
+    match selection(deletion, limits)? {
         Selection::Series(series) => Ok(series.selects_any(PROBE)),
         Selection::Records(records) => records.selects_any(PROBE),
         Selection::Spans(spans) => Ok(spans.selects_any(PROBE)),
@@ -78,13 +78,10 @@ pub fn match_rows(
     let limits = &accepted_limits();
     let context =
         &LeafContext { scan, tenant: scope.tenant.clone(), shards: scope.shards.clone(), budget, limits };
-    let matched = Selection::parse(deletion, limits).and_then(|selection| match selection {
+    let matched = selection(deletion, limits).and_then(|selection| match selection {
         Selection::Series(series) => Ok(series.each_selector(&mut |select| sink.add_series(select))?),
-        Selection::Records(records) => {
-            records.scan(context, scope, Deduplication::Off, &mut |batch| sink.add_records(batch))
-        }
-        Selection::Spans(spans) => {
-            spans.scan(context, scope, Deduplication::Off, &mut |batch| sink.add_records(batch))
+        other => {
+            scan_records(context, &other, scope, Deduplication::Off, &mut |batch| sink.add_records(batch))
         }
     });
     matched
@@ -164,10 +161,7 @@ pub(crate) fn preview(
 ) -> Result<Preview, QueryError> {
     let scope = &context.scope(&deletion.time_unix_nano);
     let mut preview = Preview::default();
-    let mut add = |batch: &ColumnBatch<'_>| preview.add_records(batch, scope);
-    match Selection::parse(deletion, context.limits)? {
-        Selection::Records(records) => records.scan(context, scope, Deduplication::Rows, &mut add)?,
-        Selection::Spans(spans) => spans.scan(context, scope, Deduplication::Rows, &mut add)?,
+    match selection(deletion, context.limits)? {
         Selection::Series(series) => series.each_selector(&mut |select| {
             context.scan.samples(scope, context.budget, PointProjection::Count, select, &mut |found| {
                 preview.rows += found.rows().len() as u64;
@@ -177,6 +171,9 @@ pub(crate) fn preview(
                 }
                 ControlFlow::Continue(())
             })
+        })?,
+        other => scan_records(context, &other, scope, Deduplication::Rows, &mut |batch| {
+            preview.add_records(batch, scope)
         })?,
     }
     Ok(preview)

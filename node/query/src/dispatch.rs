@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::analysis::statistics::{self, checkpoints, compute, counts, fingerprints, overflow, series};
 use crate::analysis::{self, admission, errors, operations, patterns, similar};
 use crate::deletion;
+use crate::export;
 use crate::logql;
 use crate::logql::view::log_labels_bytes;
 use crate::promql::{self, rollup};
@@ -122,8 +123,9 @@ requests! {
     TraceCount(sampling::CountRequest) -> sampling::TraceCount = sampling::count;
     Retained(sampling::SelectRequest) -> sampling::RetainedTraces = sampling::select;
 
-    // Deletion.
+    // Deletion and export.
     DeletionPreview(deletion::PreviewRequest) -> deletion::Preview = deletion::preview;
+    Export(export::ExportRequest) -> export::Page = export::leaf;
 
     // Store metadata.
     Versions(versions::VersionsRequest) -> versions::SourceVersions = versions::leaf;
@@ -190,6 +192,7 @@ impl LeafRequest {
             | Self::Checkpoints(_)
             | Self::StoredNames(_)
             | Self::Retained(_)
+            | Self::Export(_)
             | Self::Tenants(_) => Partitioning::None,
         }
     }
@@ -209,6 +212,7 @@ impl LeafRequest {
                 | Self::Similar(_)
                 | Self::Operations(_)
                 | Self::DeletionPreview(_)
+                | Self::Export(_)
         )
     }
 }
@@ -238,6 +242,7 @@ impl LeafReply {
             Self::LogVolumes(volumes) => volumes.iter().map(|volume| log_labels_bytes(&volume.labels)).sum(),
             Self::SpanMetrics(reply) => reply.bytes(),
             Self::Compare(reply) => reply.bytes(),
+            Self::Export(_) => wire_bytes,
             // These replies consist of structs with named fields, and their item counts are limited.
             Self::Search(_) | Self::Traces(_) | Self::Names(_) | Self::Dependencies(_) => 2 * wire_bytes,
             // The remaining estimates include the memory for merging, which `Merge` does not charge.

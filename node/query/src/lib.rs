@@ -70,7 +70,9 @@ pub mod traceql;
 // Users of the engines.
 pub mod analysis;
 pub mod sampling;
+mod selection;
 pub mod deletion;
+pub mod export;
 pub mod result_cache;
 mod dispatch;
 

@@ -1,4 +1,4 @@
-//! OTLP spans as JSON, for the Tempo and Jaeger APIs. Zero values are left out, and 64-bit integers are strings.
+//! OTLP spans as JSON, for the Tempo and Jaeger APIs and for exports. Zero values are left out, and 64-bit integers are strings.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -12,7 +12,7 @@ use serde_json::{Map, Value as Json, json};
 use crate::read::json_body::lazy_list;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Dialect {
+pub(super) enum Dialect {
     /// The protobuf JSON mapping, which Tempo uses: ids are base64, and enums are names.
     Protobuf,
     /// OTLP/JSON, which Jaeger uses: ids are hexadecimal, and enums are numbers.
@@ -21,38 +21,45 @@ enum Dialect {
 
 /// JSON object builder that omits default values, as protobuf JSON does.
 #[derive(Default)]
-struct Object(Map<String, Json>);
+pub(super) struct Object(Map<String, Json>);
 
 impl Object {
-    fn with(mut self, key: &str, value: Json) -> Self {
+    pub(super) fn with(mut self, key: &str, value: Json) -> Self {
         self.0.insert(key.to_owned(), value);
         self
     }
 
-    fn text(self, key: &str, text: &str) -> Self {
+    pub(super) fn optional(self, key: &str, value: Option<Json>) -> Self {
+        match value {
+            Some(value) => self.with(key, value),
+            None => self,
+        }
+    }
+
+    pub(super) fn text(self, key: &str, text: &str) -> Self {
         if text.is_empty() { self } else { self.with(key, text.into()) }
     }
 
-    fn id(self, key: &str, id: &[u8], dialect: Dialect) -> Self {
+    pub(super) fn id(self, key: &str, id: &[u8], dialect: Dialect) -> Self {
         match dialect {
             Dialect::Protobuf => self.text(key, &BASE64.encode(id)),
             Dialect::Otlp => self.text(key, &hex::encode(id)),
         }
     }
 
-    fn u32(self, key: &str, number: u32) -> Self {
+    pub(super) fn u32(self, key: &str, number: u32) -> Self {
         if number == 0 { self } else { self.with(key, number.into()) }
     }
 
-    fn u64(self, key: &str, number: u64) -> Self {
+    pub(super) fn u64(self, key: &str, number: u64) -> Self {
         if number == 0 { self } else { self.with(key, number.to_string().into()) }
     }
 
-    fn list<T>(self, key: &str, items: &[T], json: impl Fn(&T) -> Json) -> Self {
+    pub(super) fn list<T>(self, key: &str, items: &[T], json: impl Fn(&T) -> Json) -> Self {
         if items.is_empty() { self } else { self.with(key, items.iter().map(json).collect()) }
     }
 
-    fn done(self) -> Json {
+    pub(super) fn done(self) -> Json {
         Json::Object(self.0)
     }
 
@@ -95,8 +102,13 @@ pub(super) fn trace_v2(spans: &[ResourceSpans], message: &str) -> impl Serialize
 
 /// An OTLP `TracesData` in the envelope of Jaeger's API v3.
 pub(super) fn jaeger_v3(spans: &[ResourceSpans]) -> impl Serialize {
-    let spans = lazy_list(spans.iter().map(|of| resource_spans(of, Dialect::Otlp)));
-    Object::default().done_with("result", Object::default().done_with("resourceSpans", spans))
+    Object::default().done_with("result", otlp(spans))
+}
+
+/// An OTLP `TracesData`, which is also an export request.
+pub(super) fn otlp(spans: &[ResourceSpans]) -> impl Serialize {
+    Object::default()
+        .done_with("resourceSpans", lazy_list(spans.iter().map(|of| resource_spans(of, Dialect::Otlp))))
 }
 
 fn resource_spans(spans: &ResourceSpans, dialect: Dialect) -> impl Serialize {
@@ -106,7 +118,7 @@ fn resource_spans(spans: &ResourceSpans, dialect: Dialect) -> impl Serialize {
         .done_with("scopeSpans", lazy_list(spans.scope_spans.iter().map(move |of| scope_spans(of, dialect))))
 }
 
-fn resource(resource: &Resource) -> Json {
+pub(super) fn resource(resource: &Resource) -> Json {
     Object::default()
         .list("attributes", &resource.attributes, key_value)
         .u32("droppedAttributesCount", resource.dropped_attributes_count)
@@ -120,7 +132,7 @@ fn scope_spans(spans: &ScopeSpans, dialect: Dialect) -> impl Serialize {
         .done_with("spans", lazy_list(spans.spans.iter().map(move |of| span(of, dialect))))
 }
 
-fn scope(scope: &InstrumentationScope) -> Json {
+pub(super) fn scope(scope: &InstrumentationScope) -> Json {
     Object::default()
         .text("name", &scope.name)
         .text("version", &scope.version)
@@ -192,7 +204,7 @@ pub(super) fn key_value(pair: &KeyValue) -> Json {
     Object::default().text("key", &pair.key).with("value", value).done()
 }
 
-fn any_value(value: &AnyValue) -> Json {
+pub(super) fn any_value(value: &AnyValue) -> Json {
     match &value.value {
         None | Some(Value::StringValueStrindex(_)) => json!({}),
         Some(Value::StringValue(text)) => json!({ "stringValue": text }),
@@ -210,7 +222,7 @@ fn any_value(value: &AnyValue) -> Json {
 }
 
 /// Converts a double to JSON. NaN and infinities become strings, since JSON numbers cannot represent them.
-fn double(value: f64) -> Json {
+pub(super) fn double(value: f64) -> Json {
     if value.is_nan() {
         "NaN".into()
     } else if value.is_infinite() {

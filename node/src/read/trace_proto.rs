@@ -65,37 +65,42 @@ pub(super) fn trace(rows: &[SpanRow]) -> Trace {
 }
 
 fn resource_spans(resource: &model::Resource) -> ResourceSpans {
-    ResourceSpans {
-        resource: Some(Resource {
-            attributes: key_values(&resource.attributes),
-            dropped_attributes_count: resource.dropped_attributes_count,
-            ..Resource::default()
-        }),
-        scope_spans: Vec::new(),
-        schema_url: resource.schema_url.to_string(),
-    }
+    let schema_url = resource.schema_url.to_string();
+    ResourceSpans { resource: Some(otlp_resource(resource)), scope_spans: Vec::new(), schema_url }
 }
 
 fn scope_spans(scope: &model::Scope) -> ScopeSpans {
-    ScopeSpans {
-        scope: Some(InstrumentationScope {
-            name: scope.name.to_string(),
-            version: scope.version.to_string(),
-            attributes: key_values(&scope.attributes),
-            dropped_attributes_count: scope.dropped_attributes_count,
-        }),
-        spans: Vec::new(),
-        schema_url: scope.schema_url.to_string(),
+    ScopeSpans { scope: Some(otlp_scope(scope)), spans: Vec::new(), schema_url: scope.schema_url.to_string() }
+}
+
+pub(super) fn otlp_resource(resource: &model::Resource) -> Resource {
+    Resource {
+        attributes: key_values(&resource.attributes),
+        dropped_attributes_count: resource.dropped_attributes_count,
+        ..Resource::default()
     }
 }
 
+pub(super) fn otlp_scope(scope: &model::Scope) -> InstrumentationScope {
+    InstrumentationScope {
+        name: scope.name.to_string(),
+        version: scope.version.to_string(),
+        attributes: key_values(&scope.attributes),
+        dropped_attributes_count: scope.dropped_attributes_count,
+    }
+}
+
+/// Converts a trace or span id. The model stores an absent one as zeros.
+pub(super) fn optional_id(id: &[u8]) -> Vec<u8> {
+    if id.iter().all(|byte| *byte == 0) { Vec::new() } else { id.to_vec() }
+}
+
 fn otlp_span(row: &model::Span) -> Span {
-    let parent = row.parent_span_id;
     Span {
         trace_id: row.trace_id.to_vec(),
         span_id: row.span_id.to_vec(),
         trace_state: row.trace_state.to_string(),
-        parent_span_id: if parent == [0; 8] { Vec::new() } else { parent.to_vec() },
+        parent_span_id: optional_id(&row.parent_span_id),
         flags: row.flags,
         name: row.name.to_string(),
         kind: i32::from(row.kind),
@@ -131,7 +136,7 @@ fn link(link: &model::SpanLink) -> span::Link {
     }
 }
 
-fn key_values(attributes: &model::Attributes) -> Vec<KeyValue> {
+pub(super) fn key_values(attributes: &model::Attributes) -> Vec<KeyValue> {
     attributes.iter().map(|(key, value)| key_value(key, value)).collect()
 }
 
@@ -140,7 +145,7 @@ pub(super) fn key_value(key: &str, value: &model::AnyValue) -> KeyValue {
     KeyValue { key: key.to_owned(), value: Some(any_value(value)), ..KeyValue::default() }
 }
 
-fn any_value(value: &model::AnyValue) -> AnyValue {
+pub(super) fn any_value(value: &model::AnyValue) -> AnyValue {
     let value = match value {
         model::AnyValue::Empty => None,
         model::AnyValue::String(text) => Some(Value::StringValue(text.to_string())),

@@ -32,6 +32,7 @@ npm ci --prefix "$work/javascript" --ignore-scripts --no-audit --no-fund --logle
   --script "$work/javascript/sampler.js"
 "$venv/bin/python" "$here/check_loki.py" --binaries "$binaries" --data-dir "$work/loki" --script "$work/javascript/loki.js"
 "$venv/bin/python" "$here/check_bucket.py" --binaries "$binaries" --work "$work/bucket"
+"$venv/bin/python" "$here/check_export.py" --binaries "$binaries" --work "$work/export"
 "$venv/bin/python" "$here/check_history.py" --binaries "$binaries" --work "$work/history"
 "$venv/bin/python" "$here/check_faults.py" --oteld "$binaries/oteld" --otelload "$binaries/otelload" \
   --rust "$binaries/examples/exporter" --modules "$work/javascript"

@@ -68,7 +68,7 @@ async fn post(front: &Front, path: &str, parameters: &[(&str, &str)]) -> (u16, S
     (response.status().as_u16(), response.text().await.unwrap())
 }
 
-async fn tiered_cluster(bucket: &Path) -> Cluster {
+pub(crate) async fn tiered_cluster(bucket: &Path) -> Cluster {
     let mut cluster = Cluster::prepare();
     let url = format!("file://{}", bucket.display());
     for node in &cluster.storage {

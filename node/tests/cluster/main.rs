@@ -12,6 +12,7 @@ mod deletion;
 mod dev;
 mod discards;
 mod explain;
+mod export;
 mod faults;
 mod import;
 mod completeness;

@@ -6,7 +6,7 @@ use serde_json::{Map, Value, json};
 
 use crate::admin::backup::{self, SEGMENT_TYPE};
 use crate::admin::{self, ChangeResponse, access, deletion, objects, sampling, settings};
-use crate::{analysis, data, services};
+use crate::{analysis, data, export, services};
 
 const JSON: &str = "application/json";
 
@@ -54,6 +54,11 @@ fn add_data(api: &mut Builder) {
     api.get::<data::Spans>(data::TRACE_PATH, "Get the spans of a trace");
     api.get::<data::Logs>(data::LOGS_PATH, "Search logs").query::<LogParameters>();
     api.get::<data::Metrics>(data::METRICS_PATH, "List or query metrics").query::<MetricParameters>();
+    let page = api.get::<()>(export::EXPORT_PATH, "Export rows").query::<export::ExportParameters>().value;
+    page["responses"]["200"] = json!({
+        "description": "A page of OTLP. The header Oteld-Next-Cursor continues the export",
+        "content": { export::JSON_LINES_TYPE: {}, export::PROTOBUF_TYPE: {} },
+    });
 }
 
 fn add_analysis(api: &mut Builder) {
@@ -244,6 +249,7 @@ mod tests {
             include_str!("admin/settings.rs"),
             include_str!("analysis.rs"),
             include_str!("data.rs"),
+            include_str!("export.rs"),
         ];
         let constants = sources.iter().flat_map(|source| source.split("_PATH: &str = \"").skip(1));
         let paths: Vec<&str> = constants.filter_map(|rest| rest.split('"').next()).collect();

@@ -6,15 +6,11 @@ use indicatif::ProgressBar;
 use oteld_client::import::{ImportRequest, PartialSuccess};
 use oteld_client::{Client, ClientError};
 use oteld_types::Signal;
-use tokio::time::{Instant, sleep};
 
 use super::reader::{Chunk, Payload};
 use super::report::{Items, Problem};
 use super::text::TextBatch;
-use crate::arguments::now_unix_nano;
-
-const BACKOFF_MIN: Duration = Duration::from_millis(250);
-const BACKOFF_MAX: Duration = Duration::from_secs(8);
+use crate::retry::{is_retryable, with_retries};
 
 /// The number of rejected items of an invalid or oversized request.
 const REQUEST_REJECTED: usize = usize::MAX;
@@ -35,10 +31,6 @@ pub(super) async fn check_access(client: &Client) -> Result<(), ClientError> {
         Err(ClientError::Refused { status, .. }) if is_retryable(status) => Ok(()),
         result => result.map(drop),
     }
-}
-
-fn is_retryable(status: u16) -> bool {
-    matches!(status, 408 | 429 | 502..=504)
 }
 
 pub(super) struct Sender<'a> {
@@ -102,32 +94,11 @@ impl Sender<'_> {
         &self,
         request: &ImportRequest,
     ) -> Result<Option<PartialSuccess>, ClientError> {
-        let started = Instant::now();
-        let mut backoff = BACKOFF_MIN;
-        loop {
-            let error = match self.client.import(request).await {
-                Err(error @ ClientError::NoResponse { .. }) => error,
-                Err(error @ ClientError::Refused { status, .. }) if is_retryable(status) => error,
-                result => {
-                    self.bar.set_message("");
-                    return match result {
-                        Err(ClientError::Refused { status: 400 | 413, message, .. }) => {
-                            Ok(Some(PartialSuccess { rejected: REQUEST_REJECTED, error_message: message }))
-                        }
-                        result => result,
-                    };
-                }
-            };
-            if started.elapsed() >= self.retry_for {
-                return Err(error);
+        match with_retries(self.retry_for, self.bar, async || self.client.import(request).await).await {
+            Err(ClientError::Refused { status: 400 | 413, message, .. }) => {
+                Ok(Some(PartialSuccess { rejected: REQUEST_REJECTED, error_message: message }))
             }
-            if self.bar.is_hidden() && self.bar.message().is_empty() {
-                eprintln!("retrying: {}", error.cause());
-            }
-            self.bar.set_message(format!("(retrying: {})", error.cause()));
-            let jitter = (now_unix_nano() / 1000 % 100) as f64 / 100.0;
-            sleep(backoff.mul_f64(1.0 + jitter)).await;
-            backoff = (2 * backoff).min(BACKOFF_MAX);
+            result => result,
         }
     }
 }

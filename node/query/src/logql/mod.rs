@@ -18,7 +18,7 @@ pub mod plan;
 pub mod leaf;
 pub mod evaluate;
 mod fields;
-pub(crate) mod deletion;
+pub(crate) mod selection;
 
 pub use ast::Matcher;
 pub use evaluate::{Entry, LogStream, QueryResult, Samples, group_streams};

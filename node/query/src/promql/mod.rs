@@ -13,7 +13,7 @@
 
 mod ast;
 pub(crate) mod cardinality;
-pub(crate) mod deletion;
+pub(crate) mod selection;
 mod describe;
 mod evaluate;
 mod execution;

@@ -32,7 +32,7 @@ mod whole_traces;
 
 pub mod by_id;
 pub(crate) mod compare;
-pub(crate) mod deletion;
+pub(crate) mod selection;
 pub mod dependencies;
 mod execution;
 pub mod metrics;

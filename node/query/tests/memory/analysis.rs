@@ -11,14 +11,16 @@ use oteld_query::analysis::statistics::Minute;
 use oteld_query::analysis::statistics::compute::ComputeRequest;
 use oteld_query::analysis::statistics::fingerprints::FingerprintsRequest;
 use oteld_query::analysis::statistics::overflow::FirstNamesRequest;
+use oteld_query::export::{Cursor, ExportRequest, Page};
 use oteld_query::sampling::SelectRequest;
 use oteld_query::{Limits, Merge, QueryError, Request};
 use oteld_store::model::{Rows, Shard, Signal, Window};
 use oteld_store::scan::ScanBudget;
 use oteld_types::sampling::{Rates, TailPolicy};
 
-use crate::harness::{Harness, SECOND, START};
+use crate::harness::{Harness, Outcome, SECOND, START};
 use crate::logql::logs;
+use crate::promql::gauges;
 use crate::traceql::spans;
 
 const TIME: Range<u64> = START..START + 1000 * SECOND;
@@ -75,5 +77,26 @@ async fn profiles_statistics_and_similar_traces_are_charged() {
         let request =
             SimilarRequest { trace_id: [0; 16], vector, time_unix_nano: TIME, threshold: -1.0, limit: 5000 };
         run(&mut harness, request, |traces, _| Ok(traces));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn export_page_fits_a_budget_that_its_rows_exceed() {
+    let rows = logs(100_000, 3, |number| format!("line {number}")).into_iter().chain(spans(50_000, 8, 8));
+    let mut harness = Harness::new(rows.chain([gauges("m", (500, 400))])).await;
+    for signal in Signal::ALL {
+        let query = ExportRequest::query_for_all(signal).to_owned();
+        let request = ExportRequest {
+            signal,
+            query,
+            time_unix_nano: 0..u64::MAX,
+            cursor: Cursor::default(),
+            bytes_max: 1 << 20,
+        };
+        let outcome = harness.run(signal.name(), Some(request), |pages, budget| {
+            let page = Page::merge_all(pages);
+            page.rows(signal, budget).inspect(|rows| assert!(!rows.is_empty() && page.next.is_some()))
+        });
+        assert_eq!(outcome, Outcome::Success, "{signal:?}");
     }
 }

@@ -10,9 +10,11 @@ mod analyses;
 mod baseline;
 mod services;
 mod rollups;
+mod export;
 
 use axum::Router;
 use axum::routing::get;
+use oteld_api::export::EXPORT_PATH;
 use oteld_api::rollups::ROLLUPS_PATH;
 use oteld_api::services::STATISTICS_PATH;
 use oteld_api::{analysis, data};
@@ -33,4 +35,5 @@ pub fn router() -> Router<ReadState> {
         .route(analysis::ANOMALIES_PATH, get(analyses::anomalies))
         .route(STATISTICS_PATH, get(services::statistics))
         .route(ROLLUPS_PATH, get(rollups::status))
+        .route(EXPORT_PATH, get(export::page))
 }

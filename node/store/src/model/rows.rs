@@ -41,6 +41,13 @@ pub struct SpanRow {
 /// Memory per attribute besides its content: the key-value pair and the header of a string allocation.
 const ATTRIBUTE_OVERHEAD_BYTES: usize = 80;
 
+impl MetricRow {
+    /// Estimates the row's memory usage in bytes, excluding the shared series.
+    pub fn memory_bytes(&self) -> usize {
+        size_of::<Self>() + weight::of_point(&self.point.value, &self.point.exemplars)
+    }
+}
+
 impl LogRow {
     /// Estimates the row's memory usage in bytes, excluding the shared stream.
     pub fn memory_bytes(&self) -> usize {

@@ -30,6 +30,8 @@ pub enum Predicate<'a> {
     /// The span's duration in nanoseconds is in the range.
     Duration(RangeInclusive<f64>),
     TraceIds(BTreeSet<[u8; 16]>),
+    /// The trace id of the span, as a big-endian number, is in the range.
+    TraceIdRange(RangeInclusive<u128>),
     /// The log body passes the filter. Unless this is an operand of `Or`, the scan also deselects the rows that the text
     /// index rules out, and [marks](super::ColumnBatch::unverified_bodies) those that it cannot decide.
     Body(BodyFilter),
@@ -125,6 +127,7 @@ impl fmt::Display for Predicate<'_> {
             }
             Predicate::Duration(range) => write!(f, "duration in [{}, {}] ns", range.start(), range.end()),
             Predicate::TraceIds(_) => f.write_str("trace id in set"),
+            Predicate::TraceIdRange(_) => f.write_str("trace id in range"),
             Predicate::Body(filter) => filter.fmt(f),
             Predicate::Unlisted(_) => f.write_str("not covered by dictionaries"),
             Predicate::Or(parts) if parts.is_empty() => f.write_str("false"),

@@ -151,6 +151,10 @@ impl Pruner<'_> {
                 try_retain(pages, |page| Ok(infos[page].summary.durations.may_overlap(range)))
             }
             Predicate::TraceIds(ids) => self.by_trace_ids(ids, pages),
+            Predicate::TraceIdRange(range) => try_retain(pages, |page| {
+                let ids = &infos[page].ids;
+                Ok(ids.start() <= range.end() && ids.end() >= range.start())
+            }),
             Predicate::And(parts) => parts.iter().try_fold(pages, |pages, part| self.filter(part, pages)),
             Predicate::Or(parts) => {
                 let mut is_match = vec![false; infos.len()];

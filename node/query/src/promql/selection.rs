@@ -1,4 +1,4 @@
-//! Selects the stored series of a deletion.
+//! Selects the stored series of a deletion or an export.
 
 use oteld_store::model::Series;
 use oteld_store::scan::{ScanError, SelectSeries};
@@ -9,7 +9,7 @@ use super::promotion::Promotion;
 use super::samples::PART_LABELS;
 use crate::{Limits, QueryError};
 
-/// A series selector that selects series to delete. A histogram or summary is selected as a whole, by any of its names.
+/// A series selector that selects stored series. A histogram or summary is selected as a whole, by any of its names.
 pub(crate) struct SeriesSelection {
     matchers: Matchers,
     promotion: Promotion,
@@ -24,7 +24,7 @@ impl SeriesSelection {
         let matchers = Matchers::new(&super::parse_selector(text, limits)?)?;
         if let Some(label) = PART_LABELS.iter().find(|label| matchers.references(label)) {
             return Err(QueryError::bad(format!(
-                "a histogram or summary can only be deleted as a whole; remove the matcher of `{label}`"
+                "a histogram or summary can only be selected as a whole; remove the matcher of `{label}`"
             )));
         }
         Ok(SeriesSelection { matchers, promotion: Promotion::new(promoted_attributes) })
@@ -35,18 +35,23 @@ impl SeriesSelection {
         self.matchers.as_written().iter().all(|(_, predicate)| predicate.matches(arbitrary))
     }
 
+    /// Returns the selector of the matching series that pass `filter`.
+    pub(crate) fn selector(&self, mut filter: impl FnMut(&Series) -> bool) -> impl SelectSeries {
+        // Checkpoints are no data. If they were deleted, background jobs would derive the deleted data again and again.
+        IndexSelector::new(&self.matchers, &self.promotion).filtered(move |series: &Series| {
+            let is_checkpoint =
+                series.scope.name.starts_with("oteld.") && series.metric.name.ends_with("_checkpoint");
+            !is_checkpoint && filter(series)
+        })
+    }
+
     /// Visits the selector of the series, and then that of the exemplars which remote write stores beside them.
     pub(crate) fn each_selector(
         &self,
         visit: &mut dyn FnMut(&mut dyn SelectSeries) -> Result<(), ScanError>,
     ) -> Result<(), ScanError> {
-        let SeriesSelection { matchers, promotion } = self;
-        // Without their checkpoints, background jobs would derive the deleted data again and again.
-        let is_data = |series: &Series| {
-            !(series.scope.name.starts_with("oteld.") && series.metric.name.ends_with("_checkpoint"))
-        };
-        visit(&mut IndexSelector::new(matchers, promotion).filtered(is_data))?;
-        visit(&mut ExemplarSelector { matchers, promotion })
+        visit(&mut self.selector(|_| true))?;
+        visit(&mut ExemplarSelector { matchers: &self.matchers, promotion: &self.promotion })
     }
 
     /// Formats the labels of a series for a preview.

@@ -1,9 +1,9 @@
-//! Selects the log records of a deletion.
+//! Selects the log records of a deletion or an export.
 
 use std::sync::Arc;
 
-use oteld_store::model::{LogRecord, LogRow, RequestId, Signal, Stream, StreamId};
-use oteld_store::scan::{ColumnBatch, Deduplication, Flow, Predicate, ScanError, ScanRequest, ScanScope};
+use oteld_store::model::{LogRecord, LogRow, RequestId, Stream, StreamId};
+use oteld_store::scan::{BatchVisitor, ScanRequest};
 
 use super::ast::{LabelFilter, LogQuery, MatchOp, Matcher, Query, Stage};
 use super::leaf::LineSelection;
@@ -12,17 +12,15 @@ use super::pipeline::{ERROR, Pipeline};
 use super::view::StreamView;
 use crate::{LeafContext, Limits, QueryError};
 
-/// A log query that selects records to delete.
+/// A log query that selects stored records.
 pub(crate) struct RecordSelection(LogQuery);
 
 impl RecordSelection {
     pub(crate) fn parse(text: &str, limits: &Limits) -> Result<Self, QueryError> {
         let Query::Logs(mut query) = super::parse(text, limits.query_length_max)? else {
-            return Err(QueryError::bad(
-                r#"a deletion needs a log query, such as {service_name="shop"} |= "text""#,
-            ));
+            return Err(QueryError::bad(r#"expected a log query, such as {service_name="shop"} |= "text""#));
         };
-        // A line that a parser cannot read passes the later label filters. That is no reason to delete it.
+        // A line that a parser cannot read passes the later label filters. That is no reason to select it, least of all for deletion.
         if query.stages.iter().any(|stage| !matches!(stage, Stage::Line(_))) && !text.contains(ERROR) {
             let without_error = Matcher { name: ERROR.to_owned(), op: MatchOp::Equal, value: String::new() };
             query.stages.push(Stage::Filter(LabelFilter::Matches(without_error)));
@@ -44,19 +42,14 @@ impl RecordSelection {
         Ok(passes && matchers.iter().all(|matcher| matcher.matches(arbitrary)))
     }
 
-    /// Visits the selected records in `scope`.
+    /// Runs `request` with this query's predicate, and visits the selected records.
     pub(crate) fn scan(
         &self,
         context: &LeafContext<'_>,
-        scope: &ScanScope,
-        deduplication: Deduplication,
-        visit: &mut dyn FnMut(&ColumnBatch<'_>) -> Result<(), ScanError>,
+        request: ScanRequest<'_>,
+        visit: BatchVisitor<'_>,
     ) -> Result<(), QueryError> {
-        let request =
-            ScanRequest { deduplication, ..ScanRequest::new(Signal::Logs, scope, &Predicate::True) };
-        LineSelection::new(&self.0, context.budget)?.scan(context, request, "delete", &mut |frame| {
-            visit(&frame.batch)?;
-            Ok(Flow::Continue)
-        })
+        LineSelection::new(&self.0, context.budget)?
+            .scan(context, request, "select", &mut |frame| Ok(visit(frame.batch)?))
     }
 }

@@ -1,14 +1,14 @@
-//! Selects the spans of a deletion.
+//! Selects the spans of a deletion or an export.
 
 use std::sync::Arc;
 
 use oteld_store::model::{Resource, Signal, Span, SpanRow, Stream, StreamId};
-use oteld_store::scan::{ColumnBatch, Deduplication, Flow, ScanError, ScanRequest, ScanScope};
+use oteld_store::scan::{BatchVisitor, Deduplication, Predicate, ScanRequest, ScanScope};
 
 use super::filter::Filter;
 use crate::{LeafContext, Limits, QueryError};
 
-/// A span filter that selects spans to delete.
+/// A span filter that selects stored spans.
 pub(crate) struct SpanSelection(Box<Filter>);
 
 impl SpanSelection {
@@ -16,7 +16,7 @@ impl SpanSelection {
         let filter = Filter::new(&super::parse(text, limits.query_length_max)?)?;
         if filter.needs_whole() {
             return Err(QueryError::bad(
-                "a deletion needs one filter on single spans, such as { span.user.id = \"42\" || trace:id = \"…\" }. \
+                "expected one filter on single spans, such as { span.user.id = \"42\" || trace:id = \"…\" }. \
                  Operators between spansets, aggregates and fields of whole traces are not supported",
             ));
         }
@@ -33,20 +33,20 @@ impl SpanSelection {
         [plain, slow].into_iter().all(|span| self.0.is_candidate(&SpanRow { stream: stream.clone(), span }))
     }
 
-    /// Visits the selected spans that overlap `scope`.
+    /// Visits the selected spans that overlap `scope`. The scan may skip those that do not satisfy `within`.
     pub(crate) fn scan(
         &self,
         context: &LeafContext<'_>,
         scope: &ScanScope,
         deduplication: Deduplication,
-        visit: &mut dyn FnMut(&ColumnBatch<'_>) -> Result<(), ScanError>,
+        within: Predicate<'_>,
+        visit: BatchVisitor<'_>,
     ) -> Result<(), QueryError> {
-        let predicate = &self.0.root.predicate();
+        let predicate = &Predicate::all([within, self.0.root.predicate()]);
         let request = ScanRequest { deduplication, ..ScanRequest::new(Signal::Traces, scope, predicate) };
         crate::vectorized::scan(context, &request, &mut |mut batch| {
             batch.retain(&self.0.candidates(&batch, context.budget.profile())?);
-            visit(&batch)?;
-            Ok(Flow::Continue)
+            Ok(visit(batch)?)
         })
     }
 }

@@ -1,0 +1,30 @@
+//! Queries that select stored rows one by one, in the language of their signal. Deletions and exports use them.
+
+use oteld_store::model::Signal;
+
+use crate::logql::selection::RecordSelection;
+use crate::promql::selection::SeriesSelection;
+use crate::traceql::selection::SpanSelection;
+use crate::{Limits, QueryError};
+
+pub(crate) enum Selection {
+    Series(SeriesSelection),
+    Records(RecordSelection),
+    Spans(SpanSelection),
+}
+
+impl Selection {
+    /// Parses a series selector, a log query or a span filter.
+    pub(crate) fn parse(
+        signal: Signal,
+        text: &str,
+        promoted_attributes: &[String],
+        limits: &Limits,
+    ) -> Result<Self, QueryError> {
+        Ok(match signal {
+            Signal::Metrics => Selection::Series(SeriesSelection::parse(text, promoted_attributes, limits)?),
+            Signal::Logs => Selection::Records(RecordSelection::parse(text, limits)?),
+            Signal::Traces => Selection::Spans(SpanSelection::parse(text, limits)?),
+        })
+    }
+}
