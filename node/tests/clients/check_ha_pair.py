@@ -182,6 +182,16 @@ def start_prometheus(options, replica, address, target, front, uses_version_2):
     return process, client
 
 
+def start_reader(options, address, front):
+    """Starts a Prometheus that has no samples of its own."""
+    config = {"remote_read": [{"url": f"{front.url}/api/v1/read", "read_recent": True}]}
+    arguments = [f"--storage.tsdb.path={options.work / 'reader'}", f"--web.listen-address={address}"]
+    process = launch(options, "reader", options.prometheus, config, [*arguments, "--web.route-prefix=/prometheus", "--config.file"])
+    client = Queries(address)
+    process.wait("Prometheus is ready", lambda: client.text("/prometheus/-/ready") is not None)
+    return client
+
+
 def observe(process, client):
     """Waits for several scrapes and rule evaluations. Returns their start and end in Unix seconds."""
     start = int(time.time()) + 1
@@ -200,7 +210,7 @@ def check(options):
     (options.work / "rules.yaml").write_text(json.dumps({"groups": [{"name": "shop", "rules": [rule]}]}))
     server = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Target)
     threading.Thread(target=server.serve_forever, daemon=True).start()
-    addresses, target = (f"127.0.0.1:{port}" for port in free_ports(18)), f"127.0.0.1:{server.server_port}"
+    addresses, target = (f"127.0.0.1:{port}" for port in free_ports(19)), f"127.0.0.1:{server.server_port}"
     (meta, _), _, (_, oteld), (_, other_front) = start_cluster(options, addresses)
     first, a = start_prometheus(options, "a", next(addresses), target, oteld, False)
     second, b = start_prometheus(options, "b", next(addresses), target, other_front, is_version_3)
@@ -209,7 +219,7 @@ def check(options):
     meta.kill()
 
     begin, end = observe(first, a)
-    raw = lambda start, end: lambda server: {
+    raw = lambda start, end, series=series: lambda server: {
         key: value for key, value in samples(server, f"{series}[{end - start}s]", end).items() if key[1] > start
     }
     # The other replica may fill in for a slow scrape. The spacing of the samples is checked below.
@@ -225,6 +235,9 @@ def check(options):
 
     start, end = observe(second, b)
     expect("samples after the failover", raw(start, end), b, oteld)
+    reader = start_reader(options, next(addresses), oteld)
+    without_rules = series.replace("shop.*", "shop_.*")
+    expect("samples by remote read", raw(start, end, without_rules), b, reader)
     expect("exemplars after the failover", lambda server: exemplars(server, start, end), b, oteld)
     # The target derives the histogram from the counter. Five eighths of its observations are between -0.5 and 1.
     orders, waits = (f"last_over_time({name}[{end - start}s])" for name in ("shop_orders_total", "shop_wait_seconds"))

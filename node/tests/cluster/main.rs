@@ -23,6 +23,7 @@ mod objects;
 mod oidc;
 mod power;
 mod recovery;
+mod remote_read;
 mod restart;
 mod restrictions;
 mod retries;

@@ -65,7 +65,7 @@ struct TimeSeries {
     #[prost(message, repeated, tag = "2")]
     samples: Vec<Sample>,
     #[prost(message, repeated, tag = "4")]
-    histograms: Vec<FloatHistogram>,
+    histograms: Vec<Histogram>,
 }
 
 #[derive(Message)]
@@ -85,9 +85,11 @@ struct Sample {
     time_ms: i64,
 }
 
-/// A `Histogram`. The presence of the float counts tells a reader its type.
+/// Has either the integer fields, whose buckets are differences from the previous bucket, or the float fields.
 #[derive(Message)]
-struct FloatHistogram {
+struct Histogram {
+    #[prost(uint64, optional, tag = "1")]
+    integer_count: Option<u64>,
     #[prost(double, optional, tag = "2")]
     count: Option<f64>,
     #[prost(double, tag = "3")]
@@ -96,14 +98,20 @@ struct FloatHistogram {
     schema: i32,
     #[prost(double, tag = "5")]
     zero_threshold: f64,
+    #[prost(uint64, optional, tag = "6")]
+    integer_zero_count: Option<u64>,
     #[prost(double, optional, tag = "7")]
     zero_count: Option<f64>,
     #[prost(message, repeated, tag = "8")]
     negative_spans: Vec<BucketSpan>,
+    #[prost(sint64, repeated, tag = "9")]
+    negative_deltas: Vec<i64>,
     #[prost(double, repeated, tag = "10")]
     negative_counts: Vec<f64>,
     #[prost(message, repeated, tag = "11")]
     positive_spans: Vec<BucketSpan>,
+    #[prost(sint64, repeated, tag = "12")]
+    positive_deltas: Vec<i64>,
     #[prost(double, repeated, tag = "13")]
     positive_counts: Vec<f64>,
     #[prost(int32, tag = "14")]
@@ -187,7 +195,7 @@ fn query_result(all: &[MatrixSeries], budget: &Arc<ScanBudget>) -> Result<Vec<u8
         let series = TimeSeries {
             labels: labels.iter().map(label).collect(),
             samples: samples.iter().map(|&(time_ms, value)| Sample { value: Some(value), time_ms }).collect(),
-            histograms: histograms.iter().map(|(time_ms, of)| float_histogram(*time_ms, of)).collect(),
+            histograms: histograms.iter().map(|(time_ms, of)| histogram(*time_ms, of)).collect(),
         };
         budget.reserve(3 * series.encoded_len())?;
         encoding::message::encode(1, &series, &mut result);
@@ -195,22 +203,44 @@ fn query_result(all: &[MatrixSeries], budget: &Arc<ScanBudget>) -> Result<Vec<u8
     Ok(result)
 }
 
-fn float_histogram(time_ms: i64, histogram: &NativeHistogram) -> FloatHistogram {
-    let reset_hint = if histogram.is_gauge { ResetHint::Gauge } else { ResetHint::Unknown };
-    FloatHistogram {
-        count: Some(histogram.count),
-        sum: histogram.sum,
-        schema: histogram.schema,
-        zero_threshold: histogram.zero_threshold,
-        zero_count: Some(histogram.zero_count),
-        negative_spans: spans(&histogram.negative),
-        negative_counts: histogram.negative.values().copied().collect(),
-        positive_spans: spans(&histogram.positive),
-        positive_counts: histogram.positive.values().copied().collect(),
+/// Returns an integer histogram if the counts allow it, as Prometheus would for a scraped one.
+fn histogram(time_ms: i64, stored: &NativeHistogram) -> Histogram {
+    let NativeHistogram { count, zero_count, positive, negative, .. } = stored;
+    let reset_hint = if stored.is_gauge { ResetHint::Gauge } else { ResetHint::Unknown };
+    let layout = Histogram {
+        sum: stored.sum,
+        schema: stored.schema,
+        zero_threshold: stored.zero_threshold,
+        negative_spans: spans(negative),
+        positive_spans: spans(positive),
         reset_hint: reset_hint as i32,
         time_ms,
-        custom_bounds: histogram.custom_bounds.clone(),
+        custom_bounds: stored.custom_bounds.clone(),
+        ..Histogram::default()
+    };
+    let mut counts = positive.values().chain(negative.values()).chain([count, zero_count]);
+    if counts.all(|count| *count >= 0.0 && *count as i64 as f64 == *count) {
+        Histogram {
+            integer_count: Some(*count as u64),
+            integer_zero_count: Some(*zero_count as u64),
+            negative_deltas: deltas(negative),
+            positive_deltas: deltas(positive),
+            ..layout
+        }
+    } else {
+        Histogram {
+            count: Some(*count),
+            zero_count: Some(*zero_count),
+            negative_counts: negative.values().copied().collect(),
+            positive_counts: positive.values().copied().collect(),
+            ..layout
+        }
     }
+}
+
+fn deltas(buckets: &BTreeMap<i32, f64>) -> Vec<i64> {
+    let mut previous = 0;
+    buckets.values().map(|count| *count as i64 - std::mem::replace(&mut previous, *count as i64)).collect()
 }
 
 fn spans(buckets: &BTreeMap<i32, f64>) -> Vec<BucketSpan> {
@@ -235,5 +265,18 @@ mod tests {
         let buckets = BTreeMap::from([-2, -1, 0, 3, 7, 8].map(|index| (index, 1.0)));
         let expected = [(-2, 3), (2, 1), (3, 2)].map(|(offset, length)| BucketSpan { offset, length });
         assert_eq!(spans(&buckets), expected);
+    }
+
+    #[test]
+    fn only_fractional_counts_are_sent_as_floats() {
+        let whole = NativeHistogram {
+            count: 7.0,
+            positive: [(1, 5.0), (4, 2.0)].into(),
+            ..NativeHistogram::default()
+        };
+        let sent = histogram(0, &whole);
+        assert_eq!((sent.integer_count, sent.count, sent.positive_deltas), (Some(7), None, vec![5, -3]));
+        let sent = histogram(0, &NativeHistogram { zero_count: 0.5, ..whole });
+        assert_eq!((sent.integer_count, sent.count, sent.positive_counts), (None, Some(7.0), vec![5.0, 2.0]));
     }
 }
