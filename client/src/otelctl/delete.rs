@@ -114,7 +114,7 @@ pub(crate) async fn run(
     }
     if arguments.output == Output::Table {
         let rest = if request.wait {
-            "and their bytes are erased"
+            "their bytes are erased"
         } else {
             "`otelctl delete status` shows when their bytes are erased"
         };
@@ -171,6 +171,10 @@ async fn delete(
     let mut preview = None;
     if !safeguards.no_preview {
         let shown = preview.insert(client.preview_deletion(&rows).await?);
+        if is_confirmed {
+            // The output of a script must not repeat the secret that it deletes.
+            shown.examples.clear();
+        }
         if arguments.output == Output::Table {
             println!("{}", describe(&rows, shown));
         }

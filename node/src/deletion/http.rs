@@ -58,6 +58,12 @@ async fn end_rule(
     State(deletions): State<Deletions>,
     Path(id): Path<u64>,
 ) -> Result<Json<ChangeResponse>, AdminError> {
+    let state = deletions.gatherer.latest_state().await?;
+    if !state.tombstones.list.iter().any(|of| of.id == id && of.deletion.keep_seconds.is_some()) {
+        return Err(AdminError::Invalid(format!(
+            "retention rule {id} does not exist; see `otelctl retention rule list`"
+        )));
+    }
     deletions.gatherer.commit(Command::EndRetentionRule { id }).await?;
     let message = format!("retention rule {id} removed; the rows that it has deleted stay deleted");
     Ok(Json(ChangeResponse { message }))

@@ -124,7 +124,9 @@ async fn secret_leaves_all_queries_disks_and_backups_and_never_returns() {
     front.expect_ctl(r#"delete logs {service_name=~".+"} --yes"#, 1, &["--all"]);
     front.expect_ctl("delete traces {}>>{} --yes", 1, &["single spans"]);
     assert_eq!(front.log_count(LINES).await, Ok(300.0));
-    front.expect_ctl(&format!("{lines} --yes"), 0, &["deletion 1"]);
+    assert!(
+        !front.expect_ctl(&format!("{lines} --yes"), 0, &["30 log records", "deletion 1"]).contains(SECRET)
+    );
     front.expect_ctl(r#"delete traces {resource.service.name=~"key-.*"} --yes"#, 0, &["3 spans"]);
     let series = "/prometheus/api/v1/admin/tsdb/delete_series";
     assert_eq!(post(&front, series, &[("match[]", "load"), ("match[]", "load{")]).await.0, 400);
@@ -198,6 +200,7 @@ async fn retention_rule_deletes_only_old_selected_rows() {
     })
     .await;
     front.expect_ctl("retention rule list", 0, &["after 3d"]);
+    front.expect_ctl("retention rule remove 9", 1, &["retention rule list"]);
     front.expect_ctl("retention rule remove 1", 0, &["stay deleted"]);
     assert_eq!(front.log_count(LINES).await, Ok(2.0));
 

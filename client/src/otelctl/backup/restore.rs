@@ -135,7 +135,7 @@ pub(super) async fn restore(
 fn refusal(dropped: &[String]) -> BackupError {
     BackupError(format!(
         "nothing was restored, because the restore would drop:\n  {}\n\
-         Pass --partial to restore the rest, or --no-settings to restore only rows",
+         Pass --partial to restore the rest, or --no-settings to restore only rows and deletions",
         dropped.join("\n  ")
     ))
 }

@@ -1,6 +1,6 @@
 //! Selects the stored series of a deletion or an export.
 
-use oteld_store::model::Series;
+use oteld_store::model::{MetricKind, Series};
 use oteld_store::scan::{ScanError, SelectSeries};
 
 use super::index_selector::{ExemplarSelector, IndexSelector};
@@ -57,6 +57,9 @@ impl SeriesSelection {
     /// Formats the labels of a series for a preview.
     pub(crate) fn describe(&self, series: &Series) -> String {
         let name = super::translate::family_name(&series.metric).unwrap_or_default();
-        format!("{name}{}", self.promotion.series_labels(series))
+        // Show a name that selects the series.
+        let has_parts = matches!(series.metric.kind, MetricKind::Histogram { .. } | MetricKind::Summary);
+        let suffix = if has_parts { "_count" } else { "" };
+        format!("{name}{suffix}{}", self.promotion.series_labels(series))
     }
 }
