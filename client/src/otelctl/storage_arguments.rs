@@ -161,7 +161,7 @@ pub(crate) struct RestoreArguments {
     pub(crate) selection: Selection,
     #[command(flatten)]
     pub(crate) key: BackupKeyOption,
-    /// Restore only rows, and leave all settings of the cluster unchanged.
+    /// Restore only rows and deletions, and leave all other settings of the cluster unchanged.
     #[arg(long)]
     pub(crate) no_settings: bool,
     /// Restore the rest if some settings, secrets or rows cannot be restored, and exit with 1.

@@ -65,7 +65,10 @@ impl Engine {
         let (segments, tombstones) = {
             let state = self.state.lock();
             for request in state.tombstones.requests() {
-                if request.id > state.erased || is_in_memtable(&state, request) {
+                // A sender that always lags must not keep a request pending. If a flush finds deleted rows, it is pending again.
+                if request.id > state.erased
+                    || !state.are_late_rows_flushed && is_in_memtable(&state, request)
+                {
                     remnants.entry(request.id).or_default().has_copies = true;
                 }
             }
@@ -86,15 +89,17 @@ impl Engine {
     /// that are about to be deleted.
     pub(crate) async fn erase_next(self: &Arc<Self>, last_flush: &mut LastFlush) -> Result<(), StoreError> {
         let (newest, erased, has_late_rows, checkpoint) = {
-            let state = self.state.lock();
-            let Some(newest) = state.tombstones.requests().next_back() else { return Ok(()) };
+            let mut state = self.state.lock();
+            let Some(newest) = state.tombstones.requests().next_back().map(|of| of.id) else { return Ok(()) };
             let has_late_rows = state.tombstones.requests().any(|request| is_in_memtable(&state, request));
-            (newest.id, state.erased, has_late_rows, state.erasure_checkpoint)
+            state.are_late_rows_flushed &= has_late_rows;
+            (newest, state.erased, has_late_rows, state.erasure_checkpoint)
         };
         let is_new = newest > erased && last_flush.is_none_or(|(flushed, _)| flushed < newest);
         if is_new || has_late_rows && last_flush.is_none_or(|(_, at)| at.elapsed() >= FLUSH_INTERVAL) {
             let started = Instant::now();
             self.flush().await?;
+            self.state.lock().are_late_rows_flushed = has_late_rows && !is_new;
             self.wake_compaction.notify_one();
             *last_flush = Some((newest, started));
         }

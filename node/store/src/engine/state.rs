@@ -73,6 +73,8 @@ pub(crate) struct State {
     /// Same as [`Manifest::erased`](crate::manifest::Manifest::erased).
     pub erased: u64,
     pub erasure_checkpoint: Option<ErasureCheckpoint>,
+    /// Whether rows keep arriving in the time range of a deletion request, and have been flushed for it at least once.
+    pub are_late_rows_flushed: bool,
     pub dropped: Arc<DroppedShards>,
     pub entries: BTreeMap<Shard, FenceEntry>,
     pub cursors: BTreeMap<ReplicaId, BTreeMap<Shard, Cursor>>,

@@ -185,6 +185,23 @@ async fn erasure_waits_for_pinned_files_and_repeats_for_late_rows() {
 }
 
 #[tokio::test]
+async fn steady_late_rows_that_are_not_deleted_do_not_keep_a_request_pending() {
+    let mut world = World::new(7250);
+    let store = world.open().await;
+    let mut tombstones = Tombstones::default();
+    add(&mut tombstones, "default", Signal::Logs, u64::MAX - 58, ALL_TIME);
+    delete(&mut world, &store, &tombstones).await;
+    for _ in 0..6 {
+        store.erase().await.unwrap();
+        store.compact().await.unwrap();
+        world
+            .append(&store, &Request::sample(&world.random, Signal::Logs, 20, START..START + Window::NANOS))
+            .await;
+    }
+    assert_eq!(store.erasure_status().remnants, [].into());
+}
+
+#[tokio::test]
 async fn replicas_share_the_purged_copies_even_if_they_missed_them() {
     for seed in 7300..7306 {
         let mut replicas = Replicas::new(seed, &[&[0, 1, 2], &[0, 1], &[1, 2]]).await;
