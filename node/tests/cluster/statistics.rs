@@ -329,3 +329,28 @@ async fn statistics_lost_in_a_restore_are_reported_and_stored_again() {
     let series = "count(last_over_time({__name__=~'traces_.+'}[12h]))";
     assert_eq!(new.prometheus_value(series).await, Ok(old.prometheus_value(series).await.unwrap()));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn deletions_change_only_the_statistics_that_they_select() {
+    if !has_otelctl() {
+        return;
+    }
+    let dir = TempDir::new().unwrap();
+    let (_node, front) = single_node(&dir.path().join("node"), &["statistics.interval=2s"]).await;
+    let start = now() - 8 * HOUR;
+    for (service, trace) in [("a", 1), ("a", 2), ("a", 3), ("b", 4), ("b", 5), ("c", 6)] {
+        front.store(&span(service, trace, 1, start), Way::Grpc).await;
+    }
+    let expected = |counts: &[(&str, u64)]| {
+        let services = counts.iter().map(|(name, count)| json!([name, count, 0, 0]));
+        Value::from_iter(services.chain(counts.iter().map(|(name, count)| json!(["user", name, count, 0]))))
+    };
+    let all = expected(&[("a", 3), ("b", 2), ("c", 1)]);
+    until_stored(&front, &all).await;
+    front.expect_ctl(r#"delete traces {resource.service.name="a"} --yes"#, 0, &["3 spans"]);
+    assert_eq!(statistics(&front).await.0, all);
+    for label in ["service", "server"] {
+        front.expect_ctl(&format!(r#"delete metrics {{{label}="c"}} --yes"#), 0, &[]);
+    }
+    until_stored(&front, &expected(&[("a", 3), ("b", 2)])).await;
+}

@@ -7,16 +7,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{ControlFlow, Range};
 
+use oteld_env::cancellation_point;
+use oteld_store::model::tombstone::{Deletion, Tombstone, intersection};
 use oteld_store::model::{MetricKind, MetricRow, Point, PointValue, Signal, Tenant, Window};
-use oteld_store::scan::{PointProjection, SourceVersion, ValueRef};
+use oteld_store::scan::{PointProjection, SelectSeries, SourceVersion, ValueRef};
 use serde::{Deserialize, Serialize};
 
 use super::counts::{Counts, CountsRequest};
 use super::fingerprints::Fingerprints;
 use super::series::SCOPE;
-use super::{Minute, SECOND_NANOS, influencing};
+use super::{Measure, Minute, SECOND_NANOS, influencing};
 use crate::leaf::Merge;
 use crate::own_series::{OwnSeries, own_series};
+use crate::promql::selection::SeriesSelection;
 use crate::versions::SourceVersions;
 use crate::{LeafContext, QueryError};
 
@@ -122,6 +125,8 @@ pub struct Checkpoints {
     pub minutes: BTreeMap<Minute, Checkpoint>,
     /// The greatest [`Counts`] that were stored for each minute.
     pub counts: BTreeMap<Minute, u64>,
+    /// The minutes that may have lost rows to a deletion since they were stored. A scan would count too few.
+    pub before_deletion: BTreeSet<Minute>,
 }
 
 fn keep_latest<K: Ord, V: Copy + Ord>(all: &mut BTreeMap<K, V>, key: K, checkpoint: V) {
@@ -133,6 +138,7 @@ impl Merge for Checkpoints {
         other.windows.into_iter().for_each(|(window, more)| keep_latest(&mut self.windows, window, more));
         other.minutes.into_iter().for_each(|(minute, more)| keep_latest(&mut self.minutes, minute, more));
         other.counts.into_iter().for_each(|(minute, more)| keep_latest(&mut self.counts, minute, more));
+        self.before_deletion.extend(other.before_deletion);
     }
 }
 
@@ -155,8 +161,9 @@ impl Checkpoints {
     pub fn verify(&mut self, stored: &Counts, time_unix_nano: &Range<u64>) -> BTreeSet<Minute> {
         let lost = self.counts_in(time_unix_nano).filter(|(minute, count)| stored.get(*minute) < *count);
         let lost: BTreeSet<Minute> = lost.map(|(minute, _)| minute).collect();
-        let Checkpoints { windows, minutes, counts } = self;
+        let Checkpoints { windows, minutes, counts, before_deletion } = self;
         minutes.retain(|minute, _| counts.contains_key(minute) && !lost.contains(minute));
+        before_deletion.retain(|minute| minutes.contains_key(minute));
         windows.retain(|window, checkpoint| {
             let own = Minute::of(window.start_unix_nano())..Minute::of(window.end_unix_nano());
             lost.range(own.clone()).next().is_none()
@@ -189,7 +196,7 @@ impl Checkpoints {
         Checkpoints {
             minutes: minutes.iter().filter_map(checkpoint).collect(),
             counts,
-            windows: BTreeMap::new(),
+            ..Checkpoints::default()
         }
     }
 
@@ -255,5 +262,53 @@ pub(crate) fn leaf(
             if charged.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         },
     )?;
-    Ok(charged.map(|()| found)?)
+    charged?;
+    apply_deletions(context, request.signal, &mut found);
+    Ok(found)
+}
+
+/// Keeps deletions from being mistaken for changed rows or for lost aggregates.
+fn apply_deletions(context: &LeafContext<'_>, signal: Signal, checkpoints: &mut Checkpoints) {
+    let tombstones = context.scan.tombstones();
+    for Tombstone { created_unix_nano, deletion, .. } in &tombstones.list {
+        cancellation_point();
+        if *deletion.tenant != *context.tenant.0 {
+            continue;
+        }
+        let deleted = deletion.range_at(tombstones.version.time_unix_nano);
+        if deletion.signal == Signal::Metrics {
+            let mut counts = checkpoints
+                .counts
+                .iter_mut()
+                .filter(|(minute, _)| deleted.contains(&minute.end_unix_nano()))
+                .peekable();
+            if counts.peek().is_some() && may_select_aggregates(context, signal, deletion) {
+                // A count of 0 is not verified.
+                counts.for_each(|(_, count)| *count = 0);
+            }
+        } else if deletion.signal == signal {
+            for (minute, checkpoint) in &checkpoints.minutes {
+                let checked = checkpoint.checked_unix_nano();
+                let known_end = if *created_unix_nano < checked { deletion.range_at(checked).end } else { 0 };
+                let rows = influencing(&(minute.start_unix_nano()..minute.end_unix_nano()));
+                if !intersection(&(deleted.start.max(known_end)..deleted.end), &rows).is_empty() {
+                    checkpoints.before_deletion.insert(*minute);
+                }
+            }
+        }
+    }
+}
+
+/// Returns whether a deletion's selector matches the name of a metric that is computed from `signal`.
+fn may_select_aggregates(context: &LeafContext<'_>, signal: Signal, deletion: &Deletion) -> bool {
+    let Ok(selection) =
+        SeriesSelection::parse(&deletion.query, &deletion.promoted_attributes, context.limits)
+    else {
+        return true;
+    };
+    let mut selector = selection.selector(|_| true);
+    let mut definitions = Measure::of(signal).iter().flat_map(|measure| measure.metrics());
+    definitions.any(|definition| {
+        selector.matches_metric(&own_series(&context.tenant, SCOPE, *definition, []).metric)
+    })
 }
