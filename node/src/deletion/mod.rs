@@ -58,14 +58,16 @@ impl Deletions {
         if deletion.signal == Signal::Metrics {
             deletion.promoted_attributes.clone_from(&limits.promoted_attributes);
         }
-        let check = move || match is_unrestricted(&deletion, &limits)? {
-            true if !may_select_all => Err(AdminError::Invalid(format!(
-                "the query selects all {} of tenant {}, or all but a few; narrow it, or confirm with --all (`may_select_all`, \
-                 or `all=true` in the APIs of Loki and Prometheus)",
-                deletion.signal.name(),
-                deletion.tenant
-            ))),
-            _ => Ok(deletion),
+        let check = move || {
+            if is_unrestricted(&deletion, &limits)? && !may_select_all {
+                return Err(AdminError::Invalid(format!(
+                    "the query selects all {} of tenant {}, or all but a few; narrow it, or confirm with --all \
+                     (`may_select_all`, or `all=true` in the APIs of Loki and Prometheus)",
+                    deletion.signal.name(),
+                    deletion.tenant
+                )));
+            }
+            Ok(deletion)
         };
         self.read.env.tasks.blocking(check).await
     }

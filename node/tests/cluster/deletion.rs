@@ -20,7 +20,8 @@ const LINES: &str = r#"sum(count_over_time({service_name=~".+"}[20d]))"#;
 
 /// Returns 100 log records, of which 10 have the secret, and a series and a trace of a service that is named after it.
 fn exports(start: u64) -> [Export; 5] {
-    let line = |n: u64| if n % 10 == 0 { format!("login with {SECRET}") } else { format!("record {n}") };
+    let line =
+        |n: u64| if n.is_multiple_of(10) { format!("login with {SECRET}") } else { format!("record {n}") };
     let points = || (0..10).map(|n| (start + n * 1_000_000_000, 1.0));
     [
         logs("shop", (0..100).map(|n| (start + n, line(n)))),

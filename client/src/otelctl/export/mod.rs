@@ -105,7 +105,7 @@ pub(crate) async fn run(
     let bar = ProgressBar::no_length().with_style(template.expect("the template is valid"));
     let mut export = Export { client, options, bar, progress: start };
     let is_piped = options.directory.as_os_str() == "-";
-    let result = if is_piped { export.to_stdout().await } else { export.to_directory().await };
+    let result = if is_piped { export.write_stdout().await } else { export.write_directory().await };
     export.bar.finish_and_clear();
     result?;
 
@@ -134,7 +134,7 @@ struct Export<'a> {
 }
 
 impl Export<'_> {
-    async fn to_stdout(&mut self) -> Result<(), ClientError> {
+    async fn write_stdout(&mut self) -> Result<(), ClientError> {
         if self.options.format == Format::Parquet {
             return Err(ClientError::Invalid("Parquet needs a directory".to_owned()));
         }
@@ -147,7 +147,7 @@ impl Export<'_> {
         Ok(())
     }
 
-    async fn to_directory(&mut self) -> Result<(), ClientError> {
+    async fn write_directory(&mut self) -> Result<(), ClientError> {
         let ExportOptions { signal, directory: path, format, part_size, .. } = self.options;
         let failed =
             |error: io::Error| ClientError::Invalid(format!("cannot export to {}: {error}", path.display()));
