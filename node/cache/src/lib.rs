@@ -6,6 +6,7 @@
 #![allow(clippy::disallowed_methods, reason = "foyer uses the real disk and never runs in a simulation")]
 
 mod disk_space;
+mod padding;
 #[cfg(test)]
 mod tests;
 
@@ -30,6 +31,7 @@ use tokio::time::timeout;
 use tracing::warn;
 
 use disk_space::DiskLayout;
+use padding::PaddedBlock;
 
 /// Size of each of foyer's two write buffers. It holds the largest download (8 MiB) and its padding.
 const WRITE_BUFFER_BYTES: usize = 9 << 20;
@@ -60,7 +62,7 @@ pub fn open(options: BlockCacheOptions) -> BoxFuture<'static, io::Result<Arc<dyn
 
 #[derive(Debug)]
 struct TieredCache {
-    blocks: HybridCache<BlockKey, Bytes>,
+    blocks: HybridCache<BlockKey, PaddedBlock>,
     disk: Option<DiskLayout>,
     /// Bytes inserted since the write buffer was last known to be empty.
     buffered_bytes: Mutex<usize>,
@@ -98,7 +100,7 @@ impl TieredCache {
             .memory(options.memory_bytes_max as usize)
             // S3-FIFO is scan-resistant: one large query does not evict the blocks that dashboards reread.
             .with_eviction_config(S3FifoConfig::default())
-            .with_weighter(|_: &BlockKey, block: &Bytes| block.len())
+            .with_weighter(|_: &BlockKey, block: &PaddedBlock| block.0.len())
             .storage()
             .with_io_engine_config(PsyncIoEngineConfig::new());
         if let Some(disk) = disk {
@@ -144,7 +146,7 @@ impl BlockCache for TieredCache {
             // foyer evicts a block that fails its checksum, but keeps one that it cannot read.
             let entry = entry.inspect_err(|_| self.blocks.remove(&key)).ok()??;
             let tier = if entry.source() == Source::Memory { CacheTier::Memory } else { CacheTier::Disk };
-            Some((entry.value().clone(), tier))
+            Some((entry.value().0.clone(), tier))
         });
         Box::pin(lookup)
     }
@@ -164,7 +166,7 @@ impl BlockCache for TieredCache {
             }
             *buffered += bytes;
             for (key, block) in blocks {
-                self.blocks.insert(key, block);
+                self.blocks.insert(key, PaddedBlock(block));
             }
         })
     }

@@ -161,3 +161,20 @@ async fn erased_blocks_leave_the_disk_and_the_cache_stays_usable() {
     cache.blocks.memory().clear();
     assert_eq!(lookup(&cache, 100).await, Some(CacheTier::Disk));
 }
+
+#[tokio::test(start_paused = true)]
+async fn later_blocks_do_not_bring_erased_bytes_back() {
+    let dir = tempfile::tempdir().unwrap();
+    let cache = filled(&options(dir.path()), 0).await;
+    let write = async |byte: u8, lengths: &[usize]| {
+        for (key, length) in (u128::from(byte) << 8..).zip(lengths) {
+            cache.insert(vec![(key, vec![byte; *length].into())]).await;
+            cache.flush().await;
+        }
+    };
+    write(0xe5, &[100_000; 4]).await;
+    cache.erase().await.unwrap();
+    write(1, &[0, 1, 4035, 4036, 4037, 9000]).await;
+    let has_erased_bytes = |file: &PathBuf| fs::read(file).unwrap().chunks(4).any(|bytes| bytes == [0xe5; 4]);
+    assert!(!files(dir.path()).iter().any(has_erased_bytes));
+}
