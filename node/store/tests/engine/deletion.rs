@@ -185,7 +185,7 @@ async fn erasure_waits_for_pinned_files_and_repeats_for_late_rows() {
 }
 
 #[tokio::test]
-async fn steady_late_rows_that_are_not_deleted_do_not_keep_a_request_pending() {
+async fn other_late_rows_do_not_keep_a_request_pending() {
     let mut world = World::new(7250);
     let store = world.open().await;
     let mut tombstones = Tombstones::default();
@@ -194,9 +194,8 @@ async fn steady_late_rows_that_are_not_deleted_do_not_keep_a_request_pending() {
     for _ in 0..6 {
         store.erase().await.unwrap();
         store.compact().await.unwrap();
-        world
-            .append(&store, &Request::sample(&world.random, Signal::Logs, 20, START..START + Window::NANOS))
-            .await;
+        let request = Request::sample(&world.random, Signal::Logs, 20, START..START + Window::NANOS);
+        world.append(&store, &Request { tenant: Tenant::default(), ..request }).await;
     }
     assert_eq!(store.erasure_status().remnants, [].into());
 }
