@@ -23,7 +23,7 @@ async fn main() {
     cache.insert(1, "removed-value ".repeat(100));
     cache.storage().wait().await;
     cache.clear().await.unwrap();
-    for file in std::fs::read_dir("cache").unwrap().map(Result::unwrap) {
+    for file in std::fs::read_dir("cache").unwrap().flatten() {
         std::fs::write(file.path(), vec![0; file.metadata().unwrap().len() as usize]).unwrap();
     }
     for key in 2..10 {
