@@ -7,12 +7,18 @@
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use oteld_cluster::shard_map::{Member, ShardConfig};
+use oteld_query::deletion::PreviewRequest;
+use oteld_query::{LeafContext, Limits, Request};
+use oteld_store::batch::PartHeader;
 use oteld_store::model::identity::{request_id_of, request_id_of_key};
 use oteld_store::model::{Signal, Tenant, Window};
-use oteld_store::{DroppedBefore, Store, TailError};
+use oteld_store::scan::{RowSet, ScanBudget, ScanMetadata};
+use oteld_store::{DroppedBefore, Store, TailEntry, TailError};
+use oteld_types::tombstone::{Deletion, Tombstone};
 use oteld_types::{LogPosition, LogPrefix, ReplicaId, Shard};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -207,7 +213,37 @@ impl StoreInspector {
     }
 }
 
-/// Counts the writes to `shard` that are in the peer's WAL between `from` and `to` but missing from `store`.
+/// Returns whether a tombstone of `store` selects every row of a part in the WAL of `peer`; `None` if that cannot be read.
+/// A segment without rows is removed together with its request ids (PROTOCOL, D2).
+async fn is_deleted(store: &Store, peer: &Store, entry: &TailEntry) -> Option<bool> {
+    let tombstones = store.pin().tombstones();
+    if tombstones.list.is_empty() {
+        return Some(false);
+    }
+    let batch = peer.read_parts(&[entry.position]).await.ok()?.pop()?;
+    let is_part = |part: &PartHeader| (part.request, part.shard) == (entry.request, entry.shard);
+    let index = batch.parts().iter().position(is_part).expect("the batch has the requested part");
+    let tenant = batch.parts()[index].tenant.clone();
+    let rows = batch.decode(index).expect("the batch has its definitions");
+    let count = rows.len() as u64;
+    let mut scan = RowSet::default();
+    scan.add(&tenant, entry.shard, rows);
+    let context = LeafContext {
+        scan: &scan,
+        tenant: tenant.clone(),
+        shards: Arc::new([entry.shard].into()),
+        budget: &ScanBudget::unlimited(),
+        limits: &Limits::default(),
+    };
+    let selects_all = |(Tombstone { deletion, .. }, time_unix_nano): (&Tombstone, _)| {
+        let request = PreviewRequest(Deletion { time_unix_nano, ..deletion.clone() });
+        *deletion.tenant == *tenant.0
+            && request.execute(&context).is_ok_and(|selected| selected.rows == count)
+    };
+    Some(tombstones.within(entry.signal, 0..u64::MAX).any(selects_all))
+}
+
+/// Counts the writes to `shard` that are in the peer's WAL between `from` and `to` but missing from `store`, and not deleted.
 /// Returns `None` if either store cannot be read.
 async fn lacking(
     store: &Store,
@@ -232,7 +268,9 @@ async fn lacking(
         let is_before = |position: LogPosition| position <= end;
         let entries: Vec<_> =
             page.entries.iter().filter(|entry| is_before(entry.position)).copied().collect();
-        lacking += store.missing_parts(&entries).await.ok()?.len();
+        for entry in store.missing_parts(&entries).await.ok()? {
+            lacking += usize::from(!is_deleted(store, peer, &entry).await?);
+        }
         if page.covered.position() >= end || !page.has_more {
             return Some(lacking);
         }
