@@ -28,6 +28,7 @@ SUITES = (
     "tiering",
     "aggregates",
     "analysis",
+    "deletion",
     "tenants",
     "tuning",
     "membership",
