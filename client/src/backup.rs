@@ -74,6 +74,11 @@ impl Client {
         error.map_or(Ok(segments), |message| Err(failed(message)))
     }
 
+    /// Unpins a snapshot, which otherwise keeps its files for a few minutes after its last use.
+    pub async fn release_snapshot(&self, node: &str, snapshot: &StoreSnapshot) -> Result<(), ClientError> {
+        self.post(&format!("{SNAPSHOTS_PATH}/{node}/{}/release", snapshot.id), &()).await
+    }
+
     /// Records that the backup which started at `unix_nano` is complete.
     pub async fn record_backup(&self, unix_nano: u64) -> Result<(), ClientError> {
         self.post(COMPLETED_PATH, &CompletedBackup { unix_nano }).await

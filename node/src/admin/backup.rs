@@ -17,7 +17,8 @@ use oteld_cluster::shard_map::Member;
 use oteld_cluster::state::ClusterState;
 use oteld_rpc::node::node_client::NodeClient;
 use oteld_rpc::node::{
-    Envelope, Refusal, SnapshotCutRequest, SnapshotFileRequest, SnapshotRequest, SnapshotSegment,
+    Envelope, Refusal, SnapshotCutRequest, SnapshotFileRequest, SnapshotReleaseRequest, SnapshotRequest,
+    SnapshotSegment,
 };
 use oteld_types::{FORMAT_EDITION, ReplicaId, Shard, Signal};
 use tokio::time::timeout;
@@ -176,6 +177,13 @@ impl Gatherer {
             Some(Err(message)) => Err(AdminError::NoResponse(format!("{node}: {message}"))),
             first => Ok(Body::from_stream(stream::iter(first).chain(pieces))),
         }
+    }
+
+    pub(super) async fn release_snapshot(&self, node: &str, id: &str) -> Result<(), AdminError> {
+        let (_, snapshot) = parse_snapshot_id(id)?;
+        let (mut client, ..) = self.store(node, &BTreeSet::new())?;
+        let released = client.snapshot_release(SnapshotReleaseRequest { snapshot }).await;
+        released.map(drop).map_err(|status| AdminError::NoResponse(format!("{node}: {}", status.message())))
     }
 
     /// Returns an RPC client, the replica id and a request envelope for `shards` of the store on node `name`.

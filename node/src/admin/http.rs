@@ -69,6 +69,7 @@ pub fn router(gatherer: Gatherer) -> Router {
         .route(SNAPSHOTS_PATH, post(take_snapshot))
         .route(&format!("{SNAPSHOTS_PATH}/{{node}}/{{id}}/{{segment}}"), get(segment_file))
         .route(&format!("{SNAPSHOTS_PATH}/{{node}}/{{id}}"), post(export_segments))
+        .route(&format!("{SNAPSHOTS_PATH}/{{node}}/{{id}}/release"), post(release_snapshot))
         .route(COMPLETED_PATH, post(record_backup))
         .with_state(gatherer)
 }
@@ -247,6 +248,13 @@ async fn export_segments(
     Json(request): Json<ExportSegments>,
 ) -> Result<Body, AdminError> {
     gatherer.export_segments(&node, &id, request).await
+}
+
+async fn release_snapshot(
+    State(gatherer): State<Gatherer>,
+    Path((node, id)): Path<(String, String)>,
+) -> ApiResult<()> {
+    gatherer.release_snapshot(&node, &id).await.map(Json)
 }
 
 async fn record_backup(

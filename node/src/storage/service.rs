@@ -17,8 +17,9 @@ use oteld_rpc::node::{
     FindLogsReply, FindLogsRequest, LeafReply, LeafRequest, MetadataReply, MetadataRequest,
     ObjectRepairReply, ObjectRepairRequest, ObjectsReply, ObjectsRequest, Refusal, ShardDigest,
     SnapshotCutReply, SnapshotCutRequest, SnapshotFileReply, SnapshotFileRequest, SnapshotIdsReply,
-    SnapshotIdsRequest, SnapshotReply, SnapshotRequest, StatusReply, StatusRequest, TailReply, TailRequest,
-    UploadReply, UploadRequest, WriteBackReply, WriteBackRequest,
+    SnapshotIdsRequest, SnapshotReleaseReply, SnapshotReleaseRequest, SnapshotReply, SnapshotRequest,
+    StatusReply, StatusRequest, TailReply, TailRequest, UploadReply, UploadRequest, WriteBackReply,
+    WriteBackRequest,
 };
 use oteld_store::batch::Batch;
 use oteld_store::model::{Shard, Signal, Window};
@@ -397,6 +398,16 @@ impl Node for NodeService {
                 Ok(Response::new(Box::pin(futures_util::stream::iter([Ok(reply)]))))
             }
         }
+    }
+
+    async fn snapshot_release(
+        &self,
+        request: Request<SnapshotReleaseRequest>,
+    ) -> Result<Response<SnapshotReleaseReply>, Status> {
+        if let Ok(StorageParts { snapshots, .. }) = self.parts() {
+            snapshots.release(&request.get_ref().snapshot);
+        }
+        Ok(Response::new(SnapshotReleaseReply {}))
     }
 
     async fn claim(&self, request: Request<ClaimRequest>) -> Result<Response<ClaimReply>, Status> {

@@ -145,7 +145,7 @@ async fn secret_leaves_all_queries_disks_and_backups_and_never_returns() {
     for front in [1, 2].map(|number| cluster.front(number)) {
         assert_eq!(front.log_count(LINES).await, Ok(270.0));
     }
-    // The backup and the catch-up can leave snapshots, which pin their files for three minutes.
+    // A catch-up that fails leaves its snapshot, which pins its files for three minutes.
     until_within(6 * PATIENCE, "the deletions are erased", async || {
         let (_, table) = front.ctl("delete status");
         if table.matches(" erased ").count() == 3 { Ok(()) } else { Err(table) }

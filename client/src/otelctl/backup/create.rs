@@ -187,6 +187,8 @@ async fn copy_all(
             }
         }
 
+        sources.release().await;
+
         // Only consecutive attempts without progress count towards the limit.
         futile_attempts = if done.len() > done_before { 0 } else { futile_attempts + 1 };
         let Some((key, copy)) = failed.first_key_value().filter(|_| futile_attempts < FUTILE_ATTEMPTS_MAX)

@@ -3,15 +3,17 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use indicatif::ProgressBar;
 use oteld_api::admin::backup::{BackupStore, StoreSnapshot, TakeSnapshot};
 use oteld_client::{Client, ClientError};
 use tokio::sync::Mutex;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::BackupError;
 
 const RETRY_BACKOFF: Duration = Duration::from_secs(1);
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Number of the most recently failed nodes that the next attempt avoids.
 const AVOIDED_MAX: usize = 2;
@@ -63,6 +65,12 @@ impl<'a> Sources<'a> {
             }
             sleep(RETRY_BACKOFF).await;
         }
+    }
+
+    /// Unpins the snapshots, so that they do not delay the erasure of deleted rows. Those that remain expire.
+    pub(super) async fn release(&self) {
+        let releases = self.sources.iter().map(|of| self.client.release_snapshot(&of.node, &of.snapshot));
+        _ = timeout(RELEASE_TIMEOUT, join_all(releases)).await;
     }
 
     async fn take_remaining(&mut self, avoid: &BTreeSet<String>, is_last: bool) -> Result<(), String> {

@@ -144,6 +144,13 @@ impl Snapshots {
         Ok(std::iter::once(first).chain(rest).collect())
     }
 
+    /// Unpins a snapshot, so that its obsolete files and deleted rows can be removed. An unknown id is ignored.
+    pub fn release(&self, snapshot: &Bytes) {
+        let id = snapshot[..].try_into().map(u128::from_be_bytes);
+        // The snapshot is dropped after the lock.
+        let _lease = id.ok().and_then(|id| self.leases.lock().remove(&id));
+    }
+
     /// The number of pinned snapshots.
     pub fn pinned(&self) -> usize {
         self.leases.lock().len()

@@ -6,6 +6,7 @@
 //! | `POST /api/v1/admin/backup/snapshots` | [`TakeSnapshot`] | [`StoreSnapshot`] |
 //! | `POST /api/v1/admin/backup/snapshots/{node}/{id}` | [`ExportSegments`] | [`ExportedSegments`] |
 //! | `GET /api/v1/admin/backup/snapshots/{node}/{id}/{segment}` | | segment file |
+//! | `POST /api/v1/admin/backup/snapshots/{node}/{id}/release` | | `null` |
 //! | `POST /api/v1/admin/backup/completed` | [`CompletedBackup`] | `null` |
 //! | `POST /api/v1/admin/restore/segments` | segment file, as [`SEGMENT_TYPE`] | lines of [`RestoreProgress`] |
 //!

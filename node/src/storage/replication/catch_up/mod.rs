@@ -14,7 +14,7 @@ use bytes::Bytes;
 use oteld_cluster::shard_map::ShardConfig;
 use oteld_env::Env;
 use oteld_rpc::node::node_client::NodeClient;
-use oteld_rpc::node::{SnapshotReply, SnapshotRequest, SnapshotSegment};
+use oteld_rpc::node::{SnapshotReleaseRequest, SnapshotReply, SnapshotRequest, SnapshotSegment};
 use oteld_store::model::Shard;
 use oteld_store::{HeldLog, SegmentOffer, Source, StoreError};
 use oteld_types::LogPrefix;
@@ -118,6 +118,12 @@ impl CatchUp<'_, '_> {
         // The cursor may skip to `covered` only now that all earlier data is durable locally (PROTOCOL, T2).
         self.fetcher.advance(offered.covered).await?;
         self.adopt_cursors(&offered, &of_peer).await?;
+        // If this fails, the lease expires.
+        let mut client = self.client.clone();
+        let release = SnapshotReleaseRequest { snapshot: offered.snapshot };
+        self.env
+            .tasks
+            .spawn(async move { drop(timeout(IDLE_TIMEOUT, client.snapshot_release(release)).await) });
         debug!(peer = self.name, ms = begun.elapsed().as_millis() as u64, "snapshot catch-up finished");
         Ok(())
     }
