@@ -26,7 +26,7 @@ impl ClusterState {
         if deletion.time_unix_nano.is_empty() || deletion.keep_seconds == Some(0) {
             return invalid("its time range is empty");
         }
-        if deletion.is_active_rule() && deletion.keep_seconds.is_none() {
+        if deletion.is_active_rule() && deletion.is_request() {
             return invalid("its time range has no end");
         }
         let query_bytes: usize = list.iter().map(|tombstone| tombstone.deletion.query.len()).sum();

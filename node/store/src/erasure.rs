@@ -117,7 +117,7 @@ impl Engine {
     fn set_checkpoint(&self, newest: u64) {
         let mut state = self.state.lock();
         let pending = state.segments.0.iter().filter_map(|segment| {
-            segment.pending_tombstones(&state.tombstones).find(|of| of.deletion.keep_seconds.is_none())
+            segment.pending_tombstones(&state.tombstones).find(|of| of.deletion.is_request())
         });
         let through = pending.map(|request| request.id - 1).fold(newest, u64::min);
         let next_segment = self.next_segment.load(Ordering::Relaxed);

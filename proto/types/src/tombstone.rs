@@ -33,6 +33,11 @@ pub struct Deletion {
 }
 
 impl Deletion {
+    /// Returns whether this is a one-time request, as opposed to a retention rule.
+    pub fn is_request(&self) -> bool {
+        self.keep_seconds.is_none()
+    }
+
     /// Returns whether this is a retention rule that has not been removed.
     pub fn is_active_rule(&self) -> bool {
         self.time_unix_nano.end == u64::MAX
@@ -151,7 +156,7 @@ impl Tombstones {
 
     /// Yields the tombstones that are not retention rules.
     pub fn requests(&self) -> impl DoubleEndedIterator<Item = &Tombstone> {
-        self.list.iter().filter(|tombstone| tombstone.deletion.keep_seconds.is_none())
+        self.list.iter().filter(|tombstone| tombstone.deletion.is_request())
     }
 
     /// Returns a hash of what is deleted from `signal` within `times`, for the owners that `is_selected` accepts. It is 0 if

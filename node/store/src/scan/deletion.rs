@@ -160,7 +160,7 @@ impl Pin {
         let budget = &ScanBudget::unlimited();
         let mut sink = VectorSink { source: self, scope, budget, vector, has_match: false };
         matcher(&tombstone.deletion, self, scope, budget, &mut sink)?;
-        if sink.has_match && tombstone.deletion.keep_seconds.is_none() {
+        if sink.has_match && tombstone.deletion.is_request() {
             vector.first_request = Some(vector.first_request.map_or(tombstone.id, |id| id.min(tombstone.id)));
         }
         Ok(())
