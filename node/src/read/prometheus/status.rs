@@ -1,6 +1,7 @@
 //! Prometheus status endpoints.
 
 use axum::extract::State;
+use oteld_cluster::retention::retention_text;
 use serde_json::json;
 
 use super::params::Params;
@@ -44,7 +45,6 @@ pub(super) async fn runtimeinfo(State(state): State<ReadState>, params: Params) 
 fn retention(state: &ReadState, params: &Params) -> String {
     match state.leaf_client.metrics_retention_seconds(&params.tenant) {
         0 => "100y".to_owned(),
-        seconds if seconds % 86_400 == 0 => format!("{}d", seconds / 86_400),
-        seconds => format!("{seconds}s"),
+        seconds => retention_text(seconds),
     }
 }
