@@ -29,6 +29,7 @@ mod connect;
 pub mod manifest;
 mod rules;
 mod deletion;
+mod usage;
 pub mod export;
 pub mod import;
 

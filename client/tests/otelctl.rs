@@ -32,6 +32,7 @@ fn node(name: &str, state: NodeState) -> NodeStatus {
         shard_bytes: None,
         shards: 64,
         disk_bytes: Some(5 << 30),
+        days_until_full: None,
         disk_free_bytes: None,
         ingest_items_per_second: Some(1234.5),
         last_heartbeat_ms: Some(350),

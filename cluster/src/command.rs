@@ -129,6 +129,11 @@ pub enum Command {
     /// Ends a retention rule. Its tombstone remains for the rows that it has deleted.
     EndRetentionRule { id: u64 },
 
+    /// Raises the retention floors of all signals of a tenant, if its size limit is still `bytes_max`.
+    ExpireBySize { tenant: String, bytes_max: u64, before: Window },
+    /// Records the keys of the metrics that each tenant has read today; see [`MetricReads`](crate::state::MetricReads).
+    RecordMetricReads { reads: BTreeMap<String, BTreeSet<String>> },
+
     /// Sets the setting `test.marker`. Stands for a command of the next release in upgrade tests.
     SetTestMarker,
 }

@@ -59,6 +59,23 @@ pub fn floor_at(now_unix_nano: u64, seconds: u64) -> u64 {
     window * Window::NANOS
 }
 
+/// Returns the oldest window that a size limit always keeps. Otherwise, a tenant that fills its limit within one window would
+/// have no data when the next one begins.
+pub(crate) fn size_floor_max(now_unix_nano: u64) -> Window {
+    Window(Window::of(now_unix_nano).0.saturating_sub(1))
+}
+
+/// Returns the window before which a tenant's data must expire to fit into `bytes_max`; `None` if none has to. `sizes` has
+/// the bytes of each window, oldest first.
+pub fn size_floor(sizes: &[(Window, u64)], bytes_max: u64, now_unix_nano: u64) -> Option<Window> {
+    let mut newer_bytes = 0_u64;
+    let (last_expired, _) = sizes.iter().rfind(|(window, bytes)| {
+        newer_bytes = newer_bytes.saturating_add(*bytes);
+        newer_bytes > bytes_max && *window < size_floor_max(now_unix_nano)
+    })?;
+    Some(Window(last_expired.0 + 1))
+}
+
 /// Returns the latest time reached by both the leader's clock and a majority of the `nodes` storage nodes, or
 /// `None` if `clocks` has too few readings. A minority of wrong clocks can neither advance it nor hold it
 /// back.
@@ -163,6 +180,18 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn size_limit_expires_the_fewest_oldest_windows(
+            sizes in prop::collection::btree_map((0u64..30).prop_map(Window), 1u64..100, 0..20),
+            bytes_max in 1u64..1000,
+        ) {
+            let sizes = Vec::from_iter(sizes);
+            let floor = size_floor(&sizes, bytes_max, 25 * Window::NANOS).map_or(0, |floor| floor.0);
+            let bytes_from = |first| sizes.iter().filter(|of| of.0.0 >= first).map(|of| of.1).sum::<u64>();
+            let expected = (0..=24).find(|first| bytes_from(*first) <= bytes_max.max(bytes_from(24)));
+            prop_assert_eq!(Some(floor), expected);
+        }
+
         #[test]
         fn data_expires_on_time_within_one_window(
             now in 0u64..2_000_000_000_000_000_000,

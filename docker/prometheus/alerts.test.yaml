@@ -256,6 +256,8 @@ tests:
         values: 0+1x90
       - series: oteld_sampling_failures_total{job="oteld", instance="a"}
         values: 0+1x90
+      - series: oteld_size_limits_failures_total{job="oteld", instance="a"}
+        values: 0+1x90
       - series: oteld_statistics_failures_total{job="oteld", instance="a"}
         values: 0+1x90
     promql_expr_test:
@@ -272,6 +274,7 @@ tests:
           - { labels: '{alertname="OteldObjectStoreFailing"}', value: 1 }
           - { labels: '{alertname="OteldRollupsFailing"}', value: 1 }
           - { labels: '{alertname="OteldSamplingFailing"}', value: 1 }
+          - { labels: '{alertname="OteldSizeLimitsFailing"}', value: 1 }
           - { labels: '{alertname="OteldStatisticsFailing"}', value: 1 }
 
   - name: Backups stop, and a cluster that never had one is quiet

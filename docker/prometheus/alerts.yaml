@@ -214,6 +214,13 @@ groups:
         annotations:
           summary: Tail or adaptive sampling fails in {{ $labels.job }}.
           runbook_url: docs/runbooks/background-failures.md
+      - alert: OteldSizeLimitsFailing
+        expr: sum by (job) (rate(oteld_size_limits_failures_total[15m])) > 0
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: Cluster {{ $labels.job }} cannot enforce the size limits of its tenants.
+          runbook_url: docs/runbooks/background-failures.md
       - alert: OteldStatisticsFailing
         expr: sum by (job) (rate(oteld_statistics_failures_total[15m])) > 0
         for: 1h

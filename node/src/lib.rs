@@ -21,6 +21,7 @@ pub mod ruler;
 pub mod moves;
 pub mod admin;
 mod deletion;
+mod usage;
 mod console;
 
 pub mod server;

@@ -65,7 +65,7 @@ const MAY_IMPORT: &[(&str, &[(&str, &str)])] = &[
             ("manifest", "model format segment wal error"),
             // The engine and its operations.
             ("memtable", "model column series page batch"),
-            ("scan", "model column attributes series index page segment manifest memtable"),
+            ("scan", "model column attributes entities series index page segment manifest memtable"),
             ("options", "model scan"),
             ("engine", "model column batch wal segment manifest memtable scan options error"),
             ("recovery", "model batch wal segment manifest memtable scan engine options error"),
@@ -127,7 +127,8 @@ const MAY_IMPORT: &[(&str, &[(&str, &str)])] = &[
             ("selection", "error limits promql logql traceql"),
             ("deletion", "error limits leaf text test_store traceql selection"),
             ("export", "error limits leaf test_store promql logql traceql selection"),
-            ("dispatch", "error leaf versions promql logql traceql analysis sampling deletion export"),
+            ("usage", "error limits leaf footprint text test_store promql logql traceql analysis deletion"),
+            ("dispatch", "error leaf versions promql logql traceql analysis sampling deletion export usage"),
         ],
     ),
     (
@@ -155,9 +156,10 @@ const MAY_IMPORT: &[(&str, &[(&str, &str)])] = &[
             ("jobs", "cluster_view peers"),
             ("ruler", "config tls telemetry tenancy peers rejection write read jobs derived"),
             ("derived", "cluster_view write read jobs admin"),
+            ("usage", "auth read admin jobs"),
             (
                 "server",
-                "config tls telemetry cluster_view peers rejection auth quota storage write read jobs derived ruler moves admin deletion console",
+                "config tls telemetry cluster_view peers rejection auth quota storage write read jobs derived ruler moves admin deletion usage console",
             ),
             ("demo", "config telemetry"),
             ("dev", "config signals telemetry server demo"),

@@ -21,6 +21,7 @@ use crate::storage_arguments::{BackupArguments, RestoreArguments, StorageCommand
 use crate::tenant::{RedactCommand, TenantCommand};
 use crate::time;
 use crate::token::TokenCommand;
+use crate::usage::{SizeArguments, UsageArguments};
 
 /// Inspect, administer and query an oteld cluster.
 #[derive(Parser)]
@@ -89,6 +90,8 @@ Examples:
         #[command(subcommand)]
         command: Option<StorageCommand>,
     },
+    /// Show the tenants, services, metrics and log patterns that store the most, and the metrics that nobody reads.
+    Usage(UsageArguments),
     /// Show the metrics and labels with the most series.
     Cardinality(CardinalityArguments),
     /// Permanently delete the logs, spans or series that a query selects.
@@ -287,6 +290,8 @@ Examples:
         #[arg(long)]
         yes: bool,
     },
+    /// Limit the stored size of a tenant. Its oldest data is deleted first.
+    Size(SizeArguments),
     /// Add, list or remove rules that retain some rows for a shorter time.
     #[command(
         subcommand,
@@ -338,7 +343,7 @@ Example:
     Replicas {
         /// Replicas per shard, 1 to 7. Requires at least that many storage nodes.
         replicas: u32,
-        /// Confirm a lower replication factor, which deletes replicas.
+        /// Confirm a lower replication factor, which deletes replicas, or a higher one under size limits.
         #[arg(long)]
         yes: bool,
         /// Start the change without waiting for it to finish.

@@ -10,8 +10,8 @@ use oteld_types::Signal;
 use serde_json::json;
 
 use crate::arguments::{Arguments, Output, now_unix_nano, parse_signal, parse_time, row_unit};
-use crate::status_table::{format_retention, table};
-use crate::{EXIT_REFUSED, print, time};
+use crate::status_table::{format_retention, printable, table};
+use crate::{EXIT_REFUSED, matches_tenant, print, time};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -193,9 +193,7 @@ fn describe(rows: &DeleteRows, preview: &DeletionPreview) -> String {
     let range = time::format_range(preview.start_unix_nano, preview.end_unix_nano);
     let mut text = format!("{} {unit} of tenant {} match, {range}", preview.rows, rows.tenant);
     for example in &preview.examples {
-        // Stored text must not control the terminal.
-        let line: String = example.text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
-        text += &format!("\n  {} {line}", time::format(example.time_unix_nano));
+        text += &format!("\n  {} {}", time::format(example.time_unix_nano), printable(&example.text));
     }
     text
 }
@@ -206,9 +204,8 @@ async fn show(
     wait: bool,
     is_listed: impl Fn(&DeletionStatus) -> bool,
 ) -> Result<ExitCode, ClientError> {
-    let is_listed = |status: &DeletionStatus| {
-        is_listed(status) && arguments.tenant.as_ref().is_none_or(|tenant| *tenant == status.tenant)
-    };
+    let is_listed =
+        |status: &DeletionStatus| is_listed(status) && matches_tenant(arguments, Some(&status.tenant));
     if wait {
         until_erased(client, is_listed).await?;
     }

@@ -25,6 +25,7 @@ mod tenant;
 mod time;
 mod token;
 mod topology;
+mod usage;
 
 use std::process::ExitCode;
 
@@ -154,6 +155,10 @@ async fn run(arguments: &Arguments) -> Result<ExitCode, ClientError> {
             // Keep multi-tenant segments, which may contain rows of the selected tenant.
             storage.retain(|of| matches_tenant(arguments, of.tenant.as_deref()));
             print(output, &storage, || status_table::storage(&storage));
+        }
+        Command::Usage(options) => return usage::show(&client, arguments, options).await,
+        Command::Retention { command: RetentionCommand::Size(options) } => {
+            return usage::change_limit(&client, arguments, options).await;
         }
         Command::Delete(command) => return delete::run(&client, arguments, command).await,
         Command::Retention { command: RetentionCommand::Rule(command) } => {

@@ -59,8 +59,20 @@ pub(crate) fn cluster(status: &ClusterStatus) -> String {
 
 pub(crate) fn nodes(nodes: &[NodeStatus]) -> String {
     let mut rows = table(
-        &["NODE", "ADDRESS", "ROLES", "ZONE", "STATE", "SHARDS", "DISK", "FREE", "ITEMS/S", "HEARTBEAT"],
-        &[5, 6, 7, 8, 9],
+        &[
+            "NODE",
+            "ADDRESS",
+            "ROLES",
+            "ZONE",
+            "STATE",
+            "SHARDS",
+            "DISK",
+            "FREE",
+            "FULL IN",
+            "ITEMS/S",
+            "HEARTBEAT",
+        ],
+        &[5, 6, 7, 8, 9, 10],
     );
     for node in nodes {
         let roles: Vec<String> = node.roles.iter().map(ToString::to_string).collect();
@@ -73,6 +85,7 @@ pub(crate) fn nodes(nodes: &[NodeStatus]) -> String {
             node.shards.to_string(),
             or_unknown(node.disk_bytes.map(bytes)),
             or_unknown(node.disk_free_bytes.map(bytes)),
+            or_unknown(node.days_until_full.map(|days| format!("{days:.0$} days", usize::from(days < 10.0)))),
             or_unknown(node.ingest_items_per_second.map(|rate| format!("{rate:.0}"))),
             or_unknown(node.last_heartbeat_ms.map(age)),
         ]);
@@ -103,11 +116,12 @@ pub(crate) fn shards(shards: &[ShardStatus]) -> String {
 pub(crate) fn retention(retention: &[RetentionStatus]) -> String {
     let mut rows = table(&["SIGNAL", "TENANT", "RETENTION", "EXPIRED BEFORE"], &[]);
     for one in retention {
+        let limit = one.bytes_max.map(|bytes_max| format!(", within {} for all signals", bytes(bytes_max)));
         let floor = Some(one.floor_unix_nano).filter(|floor| *floor > 0);
         rows.add_row([
             one.signal.clone(),
             one.tenant.clone().unwrap_or_else(|| "everyone".to_owned()),
-            format_retention(one.seconds),
+            format_retention(one.seconds) + &limit.unwrap_or_default(),
             or_unknown(floor.map(time::format)),
         ]);
     }
@@ -295,6 +309,11 @@ pub(crate) fn table(header: &[&str], numbers: &[usize]) -> Table {
         }
     }
     table
+}
+
+/// Replaces control characters, so that stored text cannot control the terminal.
+pub(crate) fn printable(text: &str) -> String {
+    text.replace(char::is_control, " ")
 }
 
 fn or_unknown(value: Option<impl ToString>) -> String {

@@ -26,6 +26,7 @@ pub struct Patch {
     restored_tokens: MapPatch<u32, BTreeMap<TokenId, TokenId>>,
     policies: MapPatch<String, TenantPolicy>,
     rule_files: MapPatch<(String, String), Bytes>,
+    metric_reads: MapPatch<String, BTreeMap<String, u64>>,
     options: MapPatch<String, String>,
     losses: ListPatch<Loss>,
 }
@@ -46,6 +47,7 @@ pub fn patch(last: &ClusterState, state: &ClusterState) -> Patch {
         ),
         policies: MapPatch::new(&last.policies.by_tenant, take(&mut rest.policies.by_tenant)),
         rule_files: MapPatch::new(&last.rule_files, take(&mut rest.rule_files)),
+        metric_reads: MapPatch::new(&last.metric_reads, take(&mut rest.metric_reads)),
         options: MapPatch::new(&last.options, take(&mut rest.options)),
         losses: ListPatch::new(&last.losses, take(&mut rest.losses)),
         rest,
@@ -74,6 +76,7 @@ impl Patch {
         state.policies.tokens.restored = self.restored_tokens.apply(&last.policies.tokens.restored);
         state.policies.by_tenant = self.policies.apply(&last.policies.by_tenant);
         state.rule_files = self.rule_files.apply(&last.rule_files);
+        state.metric_reads = self.metric_reads.apply(&last.metric_reads);
         state.options = self.options.apply(&last.options);
         state.losses = self.losses.apply(&last.losses);
         state
@@ -200,6 +203,7 @@ mod tests {
         state.policies.by_tenant.entry(name.clone()).or_default().limits =
             Quota { active_series: Some(number), ..Quota::default() };
         state.rule_files.insert((name.clone(), name.clone()), vec![1; version.into()].into());
+        state.metric_reads.entry(name.clone()).or_default().insert(name.clone(), number);
         state.options.insert(name, version.to_string());
     }
 

@@ -6,6 +6,7 @@
 
 mod features;
 mod layouts;
+mod metric_reads;
 mod moves;
 mod nodes;
 mod policies;
@@ -28,6 +29,7 @@ use crate::command::{Applied, Command, Rejected};
 
 pub use features::{FEATURE_LEVEL, Feature};
 pub use layouts::SHARDS_MAX;
+pub use metric_reads::MetricReads;
 pub use policies::Policies;
 pub use recovery::INDEXES_AHEAD;
 pub use retention::retention_setting;
@@ -68,6 +70,10 @@ pub struct ClusterState {
     pub rule_files: RuleFiles,
     #[serde(skip_serializing_if = "Tombstones::is_initial")]
     pub tombstones: Tombstones,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub metric_reads: MetricReads,
+    /// The first value of `time_unix_nano`.
+    pub created_unix_nano: u64,
     /// Time at which retention floors were last computed, in Unix nanoseconds, as confirmed by the clocks of
     /// a majority of storage nodes.
     pub time_unix_nano: u64,
@@ -149,6 +155,10 @@ impl ClusterState {
                 self.add_tombstone(*deletion, created_unix_nano)
             }
             Command::EndRetentionRule { id } => self.end_retention_rule(id),
+            Command::ExpireBySize { tenant, bytes_max, before } => {
+                self.expire_by_size(tenant, bytes_max, before)
+            }
+            Command::RecordMetricReads { reads } => Ok(self.record_reads(reads)),
             Command::AdvanceTime { unix_nano } => Ok(self.advance_time(unix_nano)),
             Command::SetSetting { name, expect, to } => self.set_setting(name, expect, to),
             Command::SetTestMarker => {

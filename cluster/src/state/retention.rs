@@ -8,8 +8,8 @@ use oteld_types::rollup::Resolution;
 use oteld_types::{Signal, Window};
 
 use super::ClusterState;
-use crate::command::Applied;
-use crate::retention::{floor_at, parse_retention};
+use crate::command::{Applied, Rejected};
+use crate::retention::{floor_at, parse_retention, size_floor_max};
 
 /// Returns the name of the cluster setting for `signal`'s retention period, in [`parse_retention`] syntax.
 pub fn retention_setting(signal: Signal) -> &'static str {
@@ -135,7 +135,63 @@ impl ClusterState {
             floors.insert(signal, floor);
         }
         self.time_unix_nano = unix_nano;
+        if self.created_unix_nano == 0 {
+            self.created_unix_nano = unix_nano;
+        }
         self.advance_tombstones();
+        self.forget_old_reads();
         Applied::Done
+    }
+
+    pub(super) fn expire_by_size(
+        &mut self,
+        tenant: String,
+        bytes_max: u64,
+        before: Window,
+    ) -> Result<Applied, Rejected> {
+        let actual = self.limits(&tenant).bytes_max;
+        if actual != Some(bytes_max) {
+            let what = format!("the size limit of tenant {tenant}");
+            return Err(Rejected::Differs { what, actual: actual.map(|bytes| bytes.to_string()) });
+        }
+        let floor = before.min(size_floor_max(self.time_unix_nano)).start_unix_nano();
+        let due =
+            Vec::from_iter(Signal::ALL.into_iter().filter(|signal| self.floor(&tenant, *signal) < floor));
+        if due.is_empty() {
+            return Ok(Applied::Unchanged);
+        }
+        self.tenants.entry(tenant).or_default().floors.extend(due.into_iter().map(|signal| (signal, floor)));
+        self.advance_tombstones();
+        Ok(Applied::Done)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn size_limit_raises_only_the_raw_floors_of_its_tenant() {
+        let mut state = ClusterState::default();
+        state.settings.retention_seconds.insert(Signal::Logs, 20 * 3600);
+        state.advance_time(100 * Window::NANOS);
+        let expire =
+            |state: &mut ClusterState, before| state.expire_by_size("shop".to_owned(), 7, Window(before));
+        let floors =
+            |state: &ClusterState, tenant| Signal::ALL.map(|of| state.floor(tenant, of) / Window::NANOS);
+        expire(&mut state, 50).unwrap_err();
+
+        state.tenants.entry("shop".to_owned()).or_default().limits.bytes_max = Some(7);
+        assert_eq!(
+            [50, 40].map(|before| expire(&mut state, before)),
+            [Ok(Applied::Done), Ok(Applied::Unchanged)]
+        );
+        assert_eq!(floors(&state, "shop"), [50, 90, 50]);
+        expire(&mut state, 1000).unwrap();
+        assert_eq!([floors(&state, "shop"), floors(&state, "shop/sampled")], [[99; 3]; 2]);
+        assert_eq!([floors(&state, "ads"), floors(&state, "shop/rollups-1h")], [[0, 90, 0]; 2]);
+
+        state.advance_time(120 * Window::NANOS);
+        assert_eq!(floors(&state, "shop"), [99, 110, 99], "the period still applies");
     }
 }

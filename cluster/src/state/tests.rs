@@ -263,6 +263,7 @@ fn advancing_time_raises_default_and_tenant_retention_floors() {
 
     let kept = |hours: Option<u64>| Limits {
         retention_seconds: hours.iter().map(|hours| (Signal::Logs, hours * 3600)).collect(),
+        bytes_max: None,
     };
     let limits = |from: Option<u64>, to: u64| Command::SetLimits {
         tenant: "t".into(),
@@ -290,6 +291,7 @@ fn nodes_of(count: u64) -> impl Strategy<Value = Vec<u64>> {
 fn any_limits() -> impl Strategy<Value = Limits> {
     prop::option::of(0u64..4).prop_map(|hours| Limits {
         retention_seconds: hours.iter().map(|hours| (Signal::Metrics, hours * 3600)).collect(),
+        bytes_max: None,
     })
 }
 

@@ -135,6 +135,9 @@ pub struct TenantEntry {
 pub struct Limits {
     /// Retention period per signal in seconds, overriding the cluster default; 0 means forever.
     pub retention_seconds: BTreeMap<Signal, u64>,
+    /// The size limit: the oldest windows expire while the tenant stores more bytes, with all replicas.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub bytes_max: Option<u64>,
 }
 
 /// Audit record of a data loss that an operator accepted for one shard.

@@ -108,9 +108,11 @@ fn commands() -> Vec<Command> {
         Command::SetLimits {
             tenant: "shop".into(),
             expect: Limits::default(),
-            limits: Limits { retention_seconds: [(Signal::Logs, 604_800)].into() },
+            limits: Limits { retention_seconds: [(Signal::Logs, 604_800)].into(), bytes_max: Some(1 << 30) },
         },
         Command::AdvanceTime { unix_nano: 1_790_000_000_000_000_000 },
+        Command::ExpireBySize { tenant: "shop".into(), bytes_max: 1 << 30, before: Window(240_000) },
+        Command::RecordMetricReads { reads: [("shop".into(), ["=up".into()].into())].into() },
         Command::AcceptDataLoss {
             shard: Shard(0),
             expect: Epoch(4),

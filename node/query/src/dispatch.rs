@@ -14,6 +14,7 @@ use crate::logql::view::log_labels_bytes;
 use crate::promql::{self, rollup};
 use crate::sampling::{self, SampledScan};
 use crate::traceql;
+use crate::usage;
 use crate::versions;
 use crate::{LeafContext, QueryError};
 
@@ -127,6 +128,11 @@ requests! {
     DeletionPreview(deletion::PreviewRequest) -> deletion::Preview = deletion::preview;
     Export(export::ExportRequest) -> export::Page = export::leaf;
 
+    // Storage usage.
+    Breakdown(usage::BreakdownRequest) -> usage::Breakdown = usage::breakdown;
+    TenantSizes(usage::TenantSizesRequest) -> usage::TenantSizes = usage::tenant_sizes;
+    WindowSizes(usage::WindowSizesRequest) -> usage::WindowSizes = usage::window_sizes;
+
     // Store metadata.
     Versions(versions::VersionsRequest) -> versions::SourceVersions = versions::leaf;
     Tenants(versions::TenantsRequest) -> versions::TenantNames = versions::tenants;
@@ -193,6 +199,9 @@ impl LeafRequest {
             | Self::StoredNames(_)
             | Self::Retained(_)
             | Self::Export(_)
+            | Self::Breakdown(_)
+            | Self::TenantSizes(_)
+            | Self::WindowSizes(_)
             | Self::Tenants(_) => Partitioning::None,
         }
     }
@@ -262,6 +271,9 @@ impl LeafReply {
             | Self::FirstNames(_)
             | Self::TraceCount(_)
             | Self::DeletionPreview(_)
+            | Self::Breakdown(_)
+            | Self::TenantSizes(_)
+            | Self::WindowSizes(_)
             | Self::Versions(_)
             | Self::Tenants(_) => 6 * wire_bytes,
         }

@@ -73,6 +73,7 @@ pub mod sampling;
 mod selection;
 pub mod deletion;
 pub mod export;
+pub mod usage;
 pub mod result_cache;
 mod dispatch;
 

@@ -6,6 +6,7 @@ pub(crate) mod access;
 mod objects;
 mod membership;
 pub mod outliers;
+mod forecast;
 mod orphans;
 pub mod recovery;
 mod settings;

@@ -136,6 +136,13 @@ fn replicas_command(state: &ClusterState, change: ChangeReplicas) -> Result<Comm
             "lowering the replication factor from {current} to {replicas} deletes replicas; pass --yes to confirm"
         )));
     }
+    let limited = state.tenants.iter().find(|(_, entry)| entry.limits.bytes_max.is_some());
+    if let Some((tenant, _)) = limited.filter(|_| replicas > current && !may_delete) {
+        return Err(AdminError::Conflict(format!(
+            "more replicas count towards size limits, such as that of tenant {tenant}, which then delete older data; raise \
+             the limits first, and pass --yes to confirm"
+        )));
+    }
     let expect = state.options.get(REPLICATION_FACTOR).cloned();
     Ok(Command::SetSetting { name: REPLICATION_FACTOR.to_owned(), expect, to: Some(replicas.to_string()) })
 }
@@ -278,6 +285,10 @@ mod tests {
         assert!(matches!(change(4, true), Err(AdminError::Conflict(_))));
         assert!(matches!(change(0, true), Err(AdminError::Invalid(_))));
         assert!(matches!(change(8, true), Err(AdminError::Invalid(_))));
+
+        state.tenants.entry("shop".to_owned()).or_default().limits.bytes_max = Some(1);
+        let raise = |may_delete| replicas_command(&state, ChangeReplicas { replicas: 3, may_delete }).is_ok();
+        assert_eq!([false, true].map(raise), [false, true]);
     }
 
     #[test]

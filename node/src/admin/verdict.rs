@@ -12,9 +12,12 @@ use oteld_cluster::shard_map::{Member, ShardConfig};
 use oteld_cluster::state::{self, ClusterState, ShardEntry};
 use oteld_types::{NodeId, ReplicaId, Shard, Signal};
 
-use super::{membership, outliers};
+use super::{forecast, membership, outliers};
 use crate::peers::failure_detector::{self, Unreachable};
 use crate::peers::own_status::OwnStatus;
+
+/// The status has a note on each disk that will be full within so many days.
+const DISK_NOTE_DAYS: f64 = 7.0;
 
 /// Cluster metadata and node status reports collected for one admin request.
 #[derive(Clone, Debug, Default)]
@@ -77,17 +80,26 @@ pub fn cluster_status(gathered: &ClusterReport) -> ClusterStatus {
         shards.iter().filter(|shard| !is_fully_replicated(shard, replicas_wanted)).count() as u32;
     let moving = shards.iter().filter(|shard| shard.new.is_some()).count() as u32;
     let (verdict, reasons) = assess_health(gathered, under_replicated);
+    let nodes = node_statuses(gathered);
     ClusterStatus {
         cluster_id: gathered.state.cluster.map(|id| id.to_string()),
         verdict,
         reasons,
-        notes: [membership::notes(gathered), outliers::notes(gathered)].concat(),
+        notes: [membership::notes(gathered), outliers::notes(gathered), disk_notes(&nodes)].concat(),
         meta: gathered.meta.clone(),
-        nodes: node_statuses(gathered),
+        nodes,
         shards: ShardTotals { total: shards_total, under_replicated, moving },
         retention: retention(&gathered.state),
         feature_level: gathered.state.cluster.map(|_| gathered.state.feature_level),
     }
+}
+
+fn disk_notes(nodes: &[NodeStatus]) -> Vec<String> {
+    let note = |node: &NodeStatus| {
+        let days = node.days_until_full.filter(|days| *days < DISK_NOTE_DAYS)?;
+        Some(format!("the disk of {} will be full in about {days:.1} days; see `otelctl usage`", node.name))
+    };
+    nodes.iter().filter_map(note).collect()
 }
 
 pub(super) fn retention(state: &ClusterState) -> Vec<RetentionStatus> {
@@ -95,16 +107,25 @@ pub(super) fn retention(state: &ClusterState) -> Vec<RetentionStatus> {
         signal: signal.name().to_owned(),
         tenant: None,
         seconds: state.retention_seconds(signal),
+        bytes_max: None,
         floor_unix_nano: state.floors.get(&signal).copied().unwrap_or(0),
     });
     let own = state.tenants.iter().flat_map(|(tenant, entry)| {
         let rollups = oteld_types::rollup::Resolution::split_tenant(tenant);
         let owner = rollups.map_or(&**tenant, |(owner, _)| owner);
-        entry.limits.retention_seconds.iter().map(move |(signal, seconds)| RetentionStatus {
+        let state::Limits { retention_seconds, bytes_max } = &entry.limits;
+        // A size limit gives a tenant floors of its own, which remain after the limit is removed.
+        let is_listed = move |signal: &Signal| {
+            let is_ahead =
+                rollups.is_none() && entry.floors.get(signal) > state.floors.get(signal).or(Some(&0));
+            retention_seconds.contains_key(signal) || bytes_max.is_some() || is_ahead
+        };
+        Signal::ALL.into_iter().filter(is_listed).map(move |signal| RetentionStatus {
             signal: rollups.map_or(signal.name(), |(_, resolution)| resolution.name()).to_owned(),
             tenant: (!owner.is_empty()).then(|| owner.to_owned()),
-            seconds: *seconds,
-            floor_unix_nano: state.floor(tenant, *signal),
+            seconds: retention_seconds.get(&signal).copied().unwrap_or(state.retention_seconds(signal)),
+            bytes_max: *bytes_max,
+            floor_unix_nano: state.floor(tenant, signal),
         })
     });
     everyone.chain(own).collect()
@@ -150,8 +171,9 @@ fn replicas_of_a_shard(state: &ClusterState) -> u64 {
 
 /// The status of all nodes that were not removed, by name.
 pub fn node_statuses(gathered: &ClusterReport) -> Vec<NodeStatus> {
-    let mut nodes: Vec<NodeStatus> =
-        gathered.state.current_nodes().map(|(id, node)| node_status(gathered, id, node)).collect();
+    let days = forecast::days_until_full(&gathered.state, &gathered.own);
+    let status = |(id, node)| node_status(gathered, id, node, days.get(&id).copied());
+    let mut nodes: Vec<NodeStatus> = gathered.state.current_nodes().map(status).collect();
     nodes.sort_by(|a, b| a.name.cmp(&b.name));
     nodes
 }
@@ -176,7 +198,12 @@ pub fn shard_statuses(gathered: &ClusterReport) -> Vec<ShardStatus> {
         .collect()
 }
 
-fn node_status(gathered: &ClusterReport, id: NodeId, node: &state::Node) -> NodeStatus {
+fn node_status(
+    gathered: &ClusterReport,
+    id: NodeId,
+    node: &state::Node,
+    days_until_full: Option<f64>,
+) -> NodeStatus {
     let own = gathered.own.get(&id);
     let holds = |entry: &ShardConfig| entry.members().iter().any(|member| member.node == id);
     let mut roles = Vec::new();
@@ -207,6 +234,7 @@ fn node_status(gathered: &ClusterReport, id: NodeId, node: &state::Node) -> Node
         }),
         disk_bytes: own.and_then(|own| own.disk_bytes),
         disk_free_bytes: own.and_then(|own| own.disk_free_bytes),
+        days_until_full,
         ingest_items_per_second: own.and_then(|own| own.ingest_items_per_second),
         last_heartbeat_ms: gathered.heartbeats.get(&node.name).copied(),
     }

@@ -211,7 +211,7 @@ mod tests {
         assert_eq!(resolved(&state, Signal::Metrics, 7, Some(u64::MAX)), Some(7..now));
         assert_eq!(resolved(&state, Signal::Logs, now, None), None);
 
-        let limits = Limits { retention_seconds: [(Signal::Metrics, 0)].into() };
+        let limits = Limits { retention_seconds: [(Signal::Metrics, 0)].into(), bytes_max: None };
         state.tenants.insert("/rollups-1h".to_owned(), TenantEntry { limits, ..TenantEntry::default() });
         assert_eq!(resolved(&state, Signal::Logs, 7, None), Some(7..now));
         assert_eq!(resolved(&state, Signal::Metrics, 7, None), None);

@@ -18,6 +18,11 @@ pub struct OwnStatus {
     pub replica: Option<ReplicaId>,
     pub disk_bytes: Option<u64>,
     pub disk_free_bytes: Option<u64>,
+    /// The part of `disk_bytes` that the WAL has.
+    pub wal_bytes: u64,
+    /// The node's `storage.min_free_bytes`, and its `object_store.tier_after` if it tiers.
+    pub min_free_bytes: u64,
+    pub tier_after_seconds: Option<u64>,
     /// The free bytes that the store needs to export a segment of the maximum size.
     pub export_space_bytes: Option<u64>,
     /// Approximate data size of each shard, in bytes.

@@ -14,6 +14,8 @@ use oteld_store::model::Tenant;
 use oteld_store::scan::ScanBudget;
 use tokio::time::{Instant, timeout_at};
 
+use crate::read::metric_reads::MetricReads;
+
 /// The replies of all storage nodes to one request, as they were transported.
 pub type LeafResponses = QueryOutcome<Vec<LeafReply>>;
 
@@ -70,6 +72,8 @@ pub struct LeafOptions {
     pub only_raw: bool,
     /// Neither reads nor updates the result cache.
     pub bypasses_cache: bool,
+    /// Does not count as a read of its metrics in the usage report.
+    pub skips_usage: bool,
 }
 
 /// A query's timeout and the resulting deadline.
@@ -123,6 +127,15 @@ pub trait LeafClient: Send + Sync {
     /// Returns the rollup settings of a tenant. By default, it has no rollups.
     fn rollup_policy(&self, _tenant: &Tenant) -> RollupPolicy {
         RollupPolicy::default()
+    }
+
+    fn replication_factor(&self) -> u32 {
+        1
+    }
+
+    /// Returns the record of the metrics that queries read, if there is one.
+    fn metric_reads(&self) -> Option<&Arc<MetricReads>> {
+        None
     }
 }
 

@@ -15,6 +15,7 @@ mod trace_proto;
 mod trace_json;
 mod json_body;
 pub(crate) mod execute;
+pub mod metric_reads;
 pub mod leaf_client;
 pub mod fan_out;
 

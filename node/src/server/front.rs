@@ -1,5 +1,6 @@
 //! Assembles the front role: receivers, admission control, the replicator and the query APIs.
 
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 
 use axum::Router;
@@ -30,6 +31,7 @@ use crate::read::slow_log::SlowLog;
 use crate::ruler::{self, Ruler};
 use crate::storage::service::{ClaimHandler, StorageParts};
 use crate::telemetry::requests::traced;
+use crate::usage::SizeLimits;
 use crate::write::head_sampling::HeadSampler;
 use crate::write::receive::{EventTimes, ReceiveState};
 use crate::write::replicate::Replicator;
@@ -51,6 +53,8 @@ pub(super) struct Front {
     pub ruler: Arc<Ruler>,
     pub head_sampler: Arc<HeadSampler>,
     pub sampling: Arc<SamplingCounters>,
+    /// Counts the failed checks of size limits.
+    pub size_limit_failures: Arc<AtomicU64>,
     view: ClusterView,
 }
 
@@ -151,6 +155,7 @@ impl Front {
             ruler,
             head_sampler,
             sampling: Arc::default(),
+            size_limit_failures: Arc::default(),
             view: view.clone(),
         })
     }
@@ -178,11 +183,28 @@ impl Front {
         };
         self.spawn_job(env, AdaptiveSampling(sampling.clone()), stop);
         self.spawn_job(env, TailSampling(sampling), stop);
+        self.spawn_job(
+            env,
+            SizeLimits { read: self.statistics.data.read.clone(), ..self.size_limits(gatherer) },
+            stop,
+        );
+        if let Some(reads) = self.read.leaf_client.metric_reads() {
+            let commits = reads.clone().commit_periodically(gatherer.meta.clone());
+            env.tasks.spawn(stop.clone().run_until_cancelled_owned(commits));
+        }
         if !self.statistics.interval.is_zero() {
             self.spawn_job(env, self.statistics.clone(), stop);
         }
         if !self.rollups.interval.is_zero() {
             self.spawn_job(env, self.rollups.clone(), stop);
+        }
+    }
+
+    pub(super) fn size_limits(&self, gatherer: &Gatherer) -> SizeLimits {
+        SizeLimits {
+            gatherer: gatherer.clone(),
+            read: self.read.clone(),
+            failures: self.size_limit_failures.clone(),
         }
     }
 

@@ -175,11 +175,15 @@ impl Inner {
         let lagging = self.parts.get().map(|parts| parts.fetchers.lagging_shards());
         let selectors = self.front.iter().map(|front| &front.selector);
         let selectors = selectors.chain(self.parts.get().map(|parts| &parts.barrier.selector));
+        let object_store = &self.config.object_store;
         OwnStatus {
             name: self.config.node.name.clone(),
             replica: self.store.as_ref().map(|store| store.replica()),
             disk_bytes: store.as_ref().map(|status| status.segment_bytes + status.wal_bytes),
             disk_free_bytes: self.env.disk.free_bytes(&self.config.node.data_dir).ok(),
+            wal_bytes: store.as_ref().map_or(0, |status| status.wal_bytes),
+            min_free_bytes: self.config.storage.min_free_bytes,
+            tier_after_seconds: (!object_store.url.is_empty()).then_some(object_store.tier_after.as_secs()),
             export_space_bytes: self
                 .store
                 .as_ref()
@@ -202,7 +206,7 @@ impl Inner {
             copy_bytes_per_second: self.parts.get().and_then(|parts| parts.fetchers.copy_bytes_per_second()),
             catching_up: self.store.is_some() && lagging.as_ref().is_none_or(|shards| !shards.is_empty()),
             lagging_shards: lagging.unwrap_or_default(),
-            object_store_url: self.store.is_some().then(|| self.config.object_store.url.clone()),
+            object_store_url: self.store.is_some().then(|| object_store.url.clone()),
             head_dropped_spans: self
                 .front
                 .iter()
@@ -382,6 +386,12 @@ fn add_derived(front: &Front, metrics: &mut Vec<Metric>) {
             "{round}",
             "Rounds of adaptive or tail sampling that failed on this front.",
             &sampling.failures,
+        ),
+        (
+            "oteld.size_limits.failures",
+            "{round}",
+            "Rounds in which this front could not enforce the size limits of tenants.",
+            &*front.size_limit_failures,
         ),
     ] {
         metrics.push(Metric::counter(name, unit, help, count.load(Ordering::Relaxed)));

@@ -46,7 +46,7 @@ const PROMETHEUS: [&str; 7] = [
 ];
 
 /// Loki API endpoints that oteld does not support.
-const LOKI: [&str; 2] = ["delete", "cache/generation_numbers"];
+const LOKI: [&str; 1] = ["cache/generation_numbers"];
 
 /// Handles unknown paths on the query port.
 pub(super) async fn query_fallback(method: Method, uri: Uri) -> Response {
@@ -78,8 +78,8 @@ pub(super) async fn admin_elsewhere() -> Response {
 }
 
 /// Handles a deletion on a node without the front role.
-pub(super) async fn delete_elsewhere() -> (StatusCode, &'static str) {
-    (StatusCode::NOT_FOUND, "only fronts manage deletions; connect to a node with the front role\n")
+pub(super) async fn needs_front() -> (StatusCode, &'static str) {
+    (StatusCode::NOT_FOUND, "only fronts serve this endpoint; connect to a node with the front role\n")
 }
 
 /// Handles a restore on a node without the front role.

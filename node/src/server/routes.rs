@@ -10,6 +10,7 @@ use oteld_api::admin::deletion::{DELETIONS_PATH, PREVIEW_PATH};
 use oteld_api::admin::settings::RESTORE_SETTINGS_PATH;
 use oteld_api::data::OPENAPI_PATH;
 use oteld_api::openapi;
+use oteld_api::usage::{CLUSTER_USAGE_PATH, SIZE_LIMIT_PATH};
 use oteld_types::policy::Scope;
 
 use super::connections::{self, Connections};
@@ -26,7 +27,7 @@ use crate::write::receive::{
     cors, grpc_routes, http_router, import_router, loki_router, remote_write_router,
 };
 use crate::write::{remote_sampling, restore};
-use crate::{admin, console};
+use crate::{admin, console, usage};
 
 const NODE_LISTENER: &str = "listen.node";
 
@@ -59,23 +60,7 @@ impl Node {
             )
             .public(console::router().route("/", post(not_found::query_fallback)))
             .allow(Scope::Monitor, self.metrics.router());
-        let with_admin = |routes: Routes| {
-            let of_fronts = match front {
-                Some(front) => restore::router(front.restore.clone())
-                    .merge(admin::backup_settings::restore_router(gatherer.clone()))
-                    .merge(deletion::http::router(Deletions {
-                        gatherer: gatherer.clone(),
-                        read: front.read.clone(),
-                    })),
-                None => Router::new()
-                    .route(RESTORE_PATH, post(not_found::restore_elsewhere))
-                    .route(RESTORE_SETTINGS_PATH, post(not_found::restore_elsewhere))
-                    .route(DELETIONS_PATH, any(not_found::delete_elsewhere))
-                    .route(PREVIEW_PATH, any(not_found::delete_elsewhere)),
-            };
-            (routes.allow(Scope::Monitor, admin::http::status_router(gatherer.clone())))
-                .allow(Scope::Admin, admin::http::router(gatherer.clone()).merge(of_fronts))
-        };
+        let with_admin = |routes: Routes| admin_routes(routes, front, &gatherer);
         let mut queries = if listen.admin.is_empty() {
             with_admin(common)
         } else {
@@ -151,4 +136,27 @@ impl Node {
         }
         Ok(Some(local))
     }
+}
+
+/// Adds the admin API. Some of its routes read or write rows, and so need a front.
+fn admin_routes(routes: Routes, front: Option<&Front>, gatherer: &Gatherer) -> Routes {
+    let routes = (routes.allow(Scope::Monitor, admin::http::status_router(gatherer.clone())))
+        .allow(Scope::Admin, admin::http::router(gatherer.clone()));
+    let Some(front) = front else {
+        let elsewhere = Router::new()
+            .route(RESTORE_PATH, post(not_found::restore_elsewhere))
+            .route(RESTORE_SETTINGS_PATH, post(not_found::restore_elsewhere))
+            .route(DELETIONS_PATH, any(not_found::needs_front))
+            .route(PREVIEW_PATH, any(not_found::needs_front))
+            .route(SIZE_LIMIT_PATH, any(not_found::needs_front));
+        let usage = Router::new().route(CLUSTER_USAGE_PATH, any(not_found::needs_front));
+        return routes.allow(Scope::Admin, elsewhere).allow(Scope::Monitor, usage);
+    };
+    let changes = restore::router(front.restore.clone())
+        .merge(admin::backup_settings::restore_router(gatherer.clone()))
+        .merge(deletion::http::router(Deletions { gatherer: gatherer.clone(), read: front.read.clone() }))
+        .merge(usage::router(front.size_limits(gatherer)));
+    routes
+        .allow(Scope::Admin, changes)
+        .allow(Scope::Monitor, usage::status_router(front.size_limits(gatherer)))
 }

@@ -9,6 +9,7 @@ mod api;
 mod backup;
 mod backup_settings;
 mod deletion;
+mod usage;
 mod dev;
 mod discards;
 mod explain;

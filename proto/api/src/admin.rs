@@ -94,6 +94,9 @@ pub struct RetentionStatus {
     pub tenant: Option<String>,
     /// Retention period in seconds; 0 means forever.
     pub seconds: u64,
+    /// The size limit of the tenant, which its metrics, logs and traces share.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bytes_max: Option<u64>,
     /// Retention floor: data with an earlier event time has expired.
     pub floor_unix_nano: u64,
 }
@@ -170,6 +173,8 @@ pub struct NodeStatus {
     /// Disk space used by the node's segments and WAL, in bytes.
     pub disk_bytes: Option<u64>,
     pub disk_free_bytes: Option<u64>,
+    /// An estimate from the last day's growth; absent if the disk lasts for more than a year, or `disk_bytes` is absent.
+    pub days_until_full: Option<f64>,
     /// Recent ingest rate of the node; absent unless it is a front node (one that accepts client writes).
     pub ingest_items_per_second: Option<f64>,
     /// Milliseconds since the node's last heartbeat; absent if none has been seen.

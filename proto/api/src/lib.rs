@@ -10,6 +10,7 @@ pub mod profile;
 pub mod rollups;
 pub mod rules;
 pub mod services;
+pub mod usage;
 
 /// The DNS name that `otelctl cert` puts into node certificates, and the default of `tls.node_name`.
 pub const NODE_CERTIFICATE_NAME: &str = "node.oteld.internal";

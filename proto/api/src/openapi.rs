@@ -6,7 +6,7 @@ use serde_json::{Map, Value, json};
 
 use crate::admin::backup::{self, SEGMENT_TYPE};
 use crate::admin::{self, ChangeResponse, access, deletion, objects, sampling, settings};
-use crate::{analysis, data, export, services};
+use crate::{analysis, data, export, services, usage};
 
 const JSON: &str = "application/json";
 
@@ -76,6 +76,8 @@ fn add_analysis(api: &mut Builder) {
     )
     .query::<services::ServiceParameters>();
     api.get::<crate::rollups::Rollups>(crate::rollups::ROLLUPS_PATH, "Get the state of rollups");
+    api.get::<usage::Usage>(usage::USAGE_PATH, "Get the largest services, metrics and log patterns")
+        .query::<usage::UsageParameters>();
 }
 
 fn add_cluster(api: &mut Builder) {
@@ -104,6 +106,9 @@ fn add_storage(api: &mut Builder) {
     api.get::<Vec<admin::StorageStatus>>(admin::STORAGE_PATH, "Get storage usage");
     api.get::<Vec<admin::RetentionStatus>>(RETENTION_PATH, "List retention periods");
     api.change::<admin::ChangeRetention>(RETENTION_PATH, "Change a retention period");
+    api.get::<usage::ClusterUsage>(usage::CLUSTER_USAGE_PATH, "Get the sizes of tenants");
+    api.post::<usage::SizeLimitEffect>(usage::SIZE_LIMIT_PATH, "Change or preview a size limit")
+        .body::<usage::ChangeSizeLimit>();
     api.change::<admin::ConfirmTime>(admin::CONFIRM_TIME_PATH, "Confirm the time for retention");
     api.get::<Vec<deletion::DeletionStatus>>(deletion::DELETIONS_PATH, "List deletions and retention rules");
     api.post::<deletion::CreatedDeletion>(deletion::DELETIONS_PATH, "Delete rows by query")
@@ -132,6 +137,7 @@ fn add_backup(api: &mut Builder) {
     api.post::<ExportedSegments>(&snapshot, "Export segments").body::<ExportSegments>();
     let download = api.get::<()>(&format!("{snapshot}/{{segment}}"), "Download a segment file");
     download.value["responses"]["200"]["content"] = file.clone();
+    api.post::<()>(&format!("{snapshot}/release"), "Release a snapshot");
     api.post::<()>(backup::COMPLETED_PATH, "Record a completed backup").body::<backup::CompletedBackup>();
     api.post::<settings::ExportedSettings>(settings::EXPORT_SETTINGS_PATH, "Export the settings");
     api.post::<settings::RestoredSettings>(settings::RESTORE_SETTINGS_PATH, "Restore settings")
@@ -250,6 +256,7 @@ mod tests {
             include_str!("analysis.rs"),
             include_str!("data.rs"),
             include_str!("export.rs"),
+            include_str!("usage.rs"),
         ];
         let constants = sources.iter().flat_map(|source| source.split("_PATH: &str = \"").skip(1));
         let paths: Vec<&str> = constants.filter_map(|rest| rest.split('"').next()).collect();

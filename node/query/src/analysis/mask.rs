@@ -25,7 +25,7 @@ fn is_variable(word: &str) -> bool {
 
 /// Sets `masked` to `message` with each variable replaced. A variable is a word with a digit or a slash, a day or a month,
 /// or everything after the first line. Variables that only spaces separate become one.
-pub(super) fn mask(message: &str, masked: &mut String) {
+pub(crate) fn mask(message: &str, masked: &mut String) {
     masked.clear();
     let line_end = memchr::memchr2(b'\n', b'\r', message.as_bytes()).unwrap_or(message.len());
     let mut rest = &message[..line_end];

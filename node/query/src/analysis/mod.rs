@@ -4,7 +4,7 @@
 //! Each analysis is a leaf request. Storage nodes reduce their rows to a reply whose size does not depend on the row count,
 //! and merging replies gives the same result in any order. `docs/analysis.md` describes the methods.
 
-mod mask;
+pub(crate) mod mask;
 mod drain;
 pub mod patterns;
 pub mod errors;

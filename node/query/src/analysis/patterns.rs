@@ -107,29 +107,39 @@ impl LineCounts {
         let mut patterns = Vec::new();
         budget.reserve(self.memory_bytes())?;
         for (level, texts) in &self.by_level {
-            let mut drain = Drain::default();
-            let mut clusters = Vec::new();
-            let mut memory = budget.reservation();
-            for (text, counts) in texts {
-                cancellation_point();
-                let cluster = drain.add(text);
-                if cluster == clusters.len() {
-                    memory.add(CLUSTER_BYTES + TOKEN_BYTES * text.split_ascii_whitespace().count())?;
-                    clusters.push(Counts::new());
-                }
-                add(&mut clusters[cluster], counts);
-            }
-            // Clusters with different token counts can have the same pattern.
-            let mut by_pattern = BTreeMap::<String, Counts>::new();
-            for (pattern, counts) in drain.patterns().into_iter().zip(clusters) {
-                add(by_pattern.entry(pattern).or_default(), &counts);
-            }
+            let by_pattern = cluster(texts.iter().map(|(text, counts)| (&**text, counts)), add, budget)?;
             let pattern = |(pattern, counts)| Pattern { pattern, level: level.clone(), counts };
             patterns.extend(by_pattern.into_iter().map(pattern));
         }
         patterns.sort_by_cached_key(|pattern| Reverse(pattern.counts.values().sum::<u64>()));
         Ok(patterns)
     }
+}
+
+/// Clusters sorted masked texts, and sums the values of each pattern with `add`.
+pub(crate) fn cluster<'a, T: Default + 'a>(
+    texts: impl Iterator<Item = (&'a str, &'a T)>,
+    add: impl Fn(&mut T, &T),
+    budget: &ScanBudget,
+) -> Result<BTreeMap<String, T>, QueryError> {
+    let mut drain = Drain::default();
+    let mut clusters = Vec::new();
+    let mut memory = budget.reservation();
+    for (text, value) in texts {
+        cancellation_point();
+        let cluster = drain.add(text);
+        if cluster == clusters.len() {
+            memory.add(CLUSTER_BYTES + TOKEN_BYTES * text.split_ascii_whitespace().count())?;
+            clusters.push(T::default());
+        }
+        add(&mut clusters[cluster], value);
+    }
+    // Clusters with different token counts can have the same pattern.
+    let mut by_pattern = BTreeMap::<String, T>::new();
+    for (pattern, value) in drain.patterns().into_iter().zip(clusters) {
+        add(by_pattern.entry(pattern).or_default(), &value);
+    }
+    Ok(by_pattern)
 }
 
 pub(crate) fn leaf(context: &LeafContext<'_>, request: &PatternsRequest) -> Result<LineCounts, QueryError> {

@@ -84,6 +84,11 @@ pub(super) struct StreamView {
     metadata: OnceCell<Labels>,
 }
 
+/// Returns the `service_name` label of a stream.
+pub(crate) fn service_name(stream: &Arc<Stream>) -> String {
+    StreamView::new(stream).label(SERVICE_NAME).unwrap_or(UNKNOWN_SERVICE).to_owned()
+}
+
 impl StreamView {
     pub(super) fn new(stream: &Arc<Stream>) -> Self {
         StreamView { stream: stream.clone(), labels: OnceCell::new(), metadata: OnceCell::new() }

@@ -62,8 +62,9 @@ pub use native::{NativeBucket, NativeHistogram};
 pub use plan::{LOOKBACK_MS, Plan};
 pub use push_down::PushedDown;
 use rollup::{Access, OmittedSamples, RollupSpan};
+pub(crate) use samples::series_names;
 pub use streaming::PartialAggregate;
-pub use syntax::{format_query, is_quick_to_plan, parse_selector};
+pub use syntax::{format_query, is_quick_to_plan, parse_selector, quoted};
 pub use writers::Extent;
 
 /// The time ranges from which a query needs samples: `(t - range_ms, t]` for each step `t` from `first_ms` to

@@ -112,6 +112,11 @@ impl Names {
     }
 }
 
+/// Returns the family name of a metric and the names of its series; `None` if it has no name.
+pub(crate) fn series_names(metric: &Metric) -> Option<(String, Vec<String>)> {
+    Names::of(metric).map(|names| (names.family.clone(), names.all()))
+}
+
 /// Returns whether the metric has delta temporality.
 pub(crate) fn is_delta(kind: MetricKind) -> bool {
     match kind {

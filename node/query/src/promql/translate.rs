@@ -276,7 +276,7 @@ pub(super) fn instance(resource: &Resource) -> Option<Cow<'_, str>> {
     names.filter_map(|key| resource.attributes.get(key).map(value_text)).find(|name| !name.is_empty())
 }
 
-pub(super) fn job(resource: &Resource) -> Option<String> {
+pub(crate) fn job(resource: &Resource) -> Option<String> {
     let name = resource.attributes.get(SERVICE_NAME).map(value_text)?;
     Some(match resource.attributes.get(SERVICE_NAMESPACE).map(value_text) {
         Some(namespace) => format!("{namespace}/{name}"),

@@ -13,6 +13,7 @@ use oteld_query::analysis::statistics::fingerprints::FingerprintsRequest;
 use oteld_query::analysis::statistics::overflow::FirstNamesRequest;
 use oteld_query::export::{Cursor, ExportRequest, Page};
 use oteld_query::sampling::SelectRequest;
+use oteld_query::usage::BreakdownRequest;
 use oteld_query::{Limits, Merge, QueryError, Request};
 use oteld_store::model::{Rows, Shard, Signal, Window};
 use oteld_store::scan::ScanBudget;
@@ -36,7 +37,7 @@ fn run<R: Request<Reply: Merge>, T>(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn patterns_and_error_groups_are_charged() {
+async fn patterns_error_groups_and_usage_are_charged() {
     let word = |number: u32| {
         number.to_string().bytes().map(|digit| char::from(digit - b'0' + b'a')).collect::<String>()
     };
@@ -50,6 +51,8 @@ async fn patterns_and_error_groups_are_charged() {
         run(&mut harness, ErrorsRequest { time_unix_nano: TIME, ..ErrorsRequest::default() }, |groups, _| {
             Ok(groups)
         });
+        let request = BreakdownRequest { replicas: 1, now_unix_nano: START };
+        run(&mut harness, request, |sizes, budget| sizes.into_consumers(&[].into(), budget));
     }
 }
 

@@ -59,6 +59,8 @@ pub(super) fn settings(state: &ClusterState) -> Vec<Setting> {
         shards: _,
         later_layouts: _,
         // The history of this cluster.
+        created_unix_nano: _,
+        metric_reads: _,
         time_unix_nano: _,
         floors: _,
         losses: _,
@@ -72,7 +74,8 @@ pub(super) fn settings(state: &ClusterState) -> Vec<Setting> {
     for signal in Signal::ALL {
         settings.push(Setting::Retention { tenant: None, signal, seconds: state.retention_seconds(signal) });
     }
-    for (tenant, TenantEntry { limits: Limits { retention_seconds }, floors: _ }) in tenants {
+    for (tenant, TenantEntry { limits: Limits { retention_seconds, bytes_max }, floors: _ }) in tenants {
+        settings.extend(bytes_max.map(|bytes_max| Setting::SizeLimit { tenant: tenant.clone(), bytes_max }));
         for (&signal, &seconds) in retention_seconds {
             settings.push(Setting::Retention { tenant: Some(tenant.clone()), signal, seconds });
         }

@@ -7,11 +7,12 @@ use std::collections::BTreeMap;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use bytesize::ByteSize;
 use oteld_api::admin::backup::RetentionFloor;
 use oteld_api::admin::settings::{RestoreSettings, RestoreStep, RestoredSettings, Setting};
 use oteld_cluster::command::{Command, Rejected};
 use oteld_cluster::retention::{floor_at, retention_text};
-use oteld_cluster::state::{ClusterState, retention_setting};
+use oteld_cluster::state::{ClusterState, Limits, retention_setting};
 use oteld_types::internal_tenant::{owner_of, retention_parent};
 use oteld_types::policy::{HashKey, RedactionRules, TenantPolicy, Token, Tokens};
 use oteld_types::rollup::Resolution;
@@ -110,7 +111,7 @@ fn rank(setting: &Setting) -> u8 {
         Setting::Retention { .. } if setting.owner().is_some() => 3,
         Setting::Retention { tenant: Some(_), .. } => 4,
         Setting::Retention { tenant: None, .. } => 5,
-        Setting::RuleFile { .. } => 6,
+        Setting::SizeLimit { .. } | Setting::RuleFile { .. } => 6,
         // Last, so that no sender can write before its redaction rules and limits apply.
         Setting::Tokens(_) => 7,
     }
@@ -161,6 +162,7 @@ impl Planner<'_> {
             Setting::Retention { tenant, signal, seconds } => {
                 Ok(self.retention(tenant.as_deref(), *signal, *seconds))
             }
+            Setting::SizeLimit { tenant, bytes_max } => Ok(self.size_limit(tenant, *bytes_max)),
             Setting::Tombstone(tombstone) => Ok(self.tombstone(tombstone)),
             Setting::RuleFile { tenant, name, content } => self.rule_file(tenant, name, content),
             Setting::Named { name, value } => self.named(name, value),
@@ -402,6 +404,23 @@ impl Planner<'_> {
             here.map(|here| differs(&value, retention_text(here)))
         };
         Some(Change { command, value: Some(value), objection })
+    }
+
+    fn size_limit(&self, tenant: &str, bytes_max: u64) -> Option<Change> {
+        let expect = self.target.state.limits(tenant);
+        if expect.bytes_max == Some(bytes_max) {
+            return None;
+        }
+        let value = ByteSize(bytes_max);
+        let has_rows = |signal| self.has_rows(signal, u64::MAX, |of| owner_of(of) == tenant);
+        let objection = if Signal::ALL.into_iter().any(has_rows) {
+            Some(format!("{value} may permanently delete rows that this cluster stores"))
+        } else {
+            expect.bytes_max.map(|here| differs(value, ByteSize(here)))
+        };
+        let limits = Limits { bytes_max: Some(bytes_max), ..expect.clone() };
+        let command = Command::SetLimits { tenant: tenant.to_owned(), expect, limits };
+        Some(Change { command, value: Some(format!("{value}, with all replicas")), objection })
     }
 
     fn rule_file(&self, tenant: &str, name: &str, content: &str) -> Decision {

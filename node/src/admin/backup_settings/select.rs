@@ -53,6 +53,7 @@ fn inherit(default: &Setting, tenant: &str, target: &ClusterState) -> Option<Set
         Setting::Named { .. }
         | Setting::Sampling { .. }
         | Setting::TailSampled { .. }
+        | Setting::SizeLimit { .. }
         | Setting::Tombstone(_)
         | Setting::RuleFile { .. } => None,
     }

@@ -36,6 +36,7 @@ impl Cluster {
     fn configured() -> Self {
         let mut cluster = Cluster::new(1, 3);
         cluster.retain("bank", Signal::Logs, 365);
+        cluster.state.tenants.entry("bank".to_owned()).or_default().limits.bytes_max = Some(1 << 40);
         cluster.retain("/rollups-1h", Signal::Metrics, 100);
         cluster.retain("bank/rollups-1h", Signal::Metrics, 200);
         cluster.apply(Command::AdvanceTime { unix_nano: NOW });
@@ -63,7 +64,7 @@ impl Cluster {
     }
 
     fn retain(&mut self, tenant: &str, signal: Signal, days: u64) {
-        let limits = Limits { retention_seconds: [(signal, days * DAY_SECONDS)].into() };
+        let limits = Limits { retention_seconds: [(signal, days * DAY_SECONDS)].into(), bytes_max: None };
         self.apply(Command::SetLimits { tenant: tenant.into(), expect: self.state.limits(tenant), limits });
     }
 

@@ -2,10 +2,11 @@
 
 use oteld_api::data::{LogParameters, LogRecord, Logs};
 use oteld_query::logql::{self, Direction, Entry, QueryParameters, QueryResult, QueryTime};
+use oteld_query::promql::quoted;
 use oteld_query::{QueryError, regexp};
 
 use super::render::{respond, timestamp};
-use super::request::{ApiRequest, ApiResult, invalid, quoted};
+use super::request::{ApiRequest, ApiResult, invalid};
 use crate::read::execute::logql::{execute, plan};
 use crate::read::leaf_client::{LeafOptions, QueryOutcome};
 use crate::read::traces::trace_id;

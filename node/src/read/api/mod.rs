@@ -11,12 +11,14 @@ mod baseline;
 mod services;
 mod rollups;
 mod export;
+mod usage;
 
 use axum::Router;
 use axum::routing::get;
 use oteld_api::export::EXPORT_PATH;
 use oteld_api::rollups::ROLLUPS_PATH;
 use oteld_api::services::STATISTICS_PATH;
+use oteld_api::usage::USAGE_PATH;
 use oteld_api::{analysis, data};
 
 use crate::read::leaf_client::ReadState;
@@ -36,4 +38,5 @@ pub fn router() -> Router<ReadState> {
         .route(STATISTICS_PATH, get(services::statistics))
         .route(ROLLUPS_PATH, get(rollups::status))
         .route(EXPORT_PATH, get(export::page))
+        .route(USAGE_PATH, get(usage::usage))
 }

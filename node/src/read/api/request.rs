@@ -124,8 +124,3 @@ pub(super) fn duration_nanos(name: &str, text: &str) -> Result<u64, QueryError> 
         .map(i64::unsigned_abs)
         .ok_or_else(|| invalid(name, format!("{text:?} is not a duration like 250ms or 1h30m")))
 }
-
-/// Quotes text as a string literal of LogQL or TraceQL.
-pub(super) fn quoted(text: &str) -> String {
-    format!("\"{}\"", text.replace('\\', r"\\").replace('"', "\\\"").replace('\n', r"\n"))
-}

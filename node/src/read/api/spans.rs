@@ -8,6 +8,7 @@ use axum::extract::Path;
 use axum::response::Response;
 use oteld_api::data::{NoParameters, Span, SpanEvent, SpanParameters, Trace, Traces};
 use oteld_query::QueryError;
+use oteld_query::promql::quoted;
 use oteld_query::traceql::ast::{kind_name, status_name};
 use oteld_query::traceql::trace::{duration_nanos, service_name};
 use oteld_query::traceql::{self, SearchReply, SearchRequest, TraceSummary};
@@ -16,7 +17,7 @@ use oteld_store::scan::ScanBudget;
 use serde::Serialize;
 
 use super::render::{attributes, milliseconds, respond, timestamp};
-use super::request::{self, ApiError, ApiRequest, ApiResult, Context, quoted};
+use super::request::{self, ApiError, ApiRequest, ApiResult, Context};
 use crate::read::execute;
 use crate::read::json_body::lazy_list;
 use crate::read::leaf_client::QueryOutcome;

@@ -11,6 +11,7 @@ use oteld_query::promql::{
     Data, Execution, Matcher, MatrixSeries, Plan, QueryOutput, Timeline, is_quick_to_plan,
 };
 use oteld_query::result_cache::{Evaluation, Lookup};
+use oteld_query::usage::read_keys;
 use oteld_query::{Merge, QueryError};
 use oteld_store::model::Tenant;
 use oteld_store::scan::ScanBudget;
@@ -93,6 +94,9 @@ pub(crate) async fn execute<T: Send + 'static>(
     mut plan: Plan,
     mut respond: impl FnOnce(QueryOutput, Arc<ScanBudget>) -> Result<T, QueryError> + Send + 'static,
 ) -> Result<T, QueryError> {
+    if let Some(reads) = state.leaf_client.metric_reads().filter(|_| !options.skips_usage) {
+        reads.record(tenant, read_keys(&plan));
+    }
     let mut warnings = use_rollups(state, tenant, options, &mut plan).await?;
     let mut execution = Execution::new(plan);
     loop {

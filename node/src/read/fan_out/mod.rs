@@ -31,6 +31,7 @@ use crate::peers::READ_BARRIER_TIMEOUT;
 use crate::peers::connections::Peers;
 use crate::peers::selector::ReplicaSelector;
 use crate::read::leaf_client::{LeafClient, LeafOptions, LeafResponses, QueryDeadline};
+use crate::read::metric_reads::MetricReads;
 use crate::read::profile::{record_warnings, time_stage};
 use crate::storage::service::StorageParts;
 
@@ -49,6 +50,7 @@ pub struct FanOut {
     small_queries: Arc<SmallQueries>,
     limits: Limits,
     memory: Arc<QueryMemory>,
+    metric_reads: Arc<MetricReads>,
     is_internal: bool,
 }
 
@@ -77,6 +79,7 @@ impl FanOut {
             stages: env.stages.clone(),
             tasks: env.tasks.clone(),
             selector: Arc::new(ReplicaSelector::new(view.clone(), zone, HEDGE_DELAY_MIN)),
+            metric_reads: Arc::new(MetricReads::new(view.clone())),
             view,
             transport,
             small_queries: Arc::new(SmallQueries::new()),
@@ -187,6 +190,14 @@ impl LeafClient for FanOut {
         };
         let tiers = Resolution::ALL.into_iter().filter_map(tier).collect();
         RollupPolicy { tiers, floor_unix_nano: state.floor(tenant, Signal::Metrics) }
+    }
+
+    fn replication_factor(&self) -> u32 {
+        self.view.state().replication_factor()
+    }
+
+    fn metric_reads(&self) -> Option<&Arc<MetricReads>> {
+        Some(&self.metric_reads)
     }
 
     async fn query(

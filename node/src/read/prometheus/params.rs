@@ -127,6 +127,7 @@ impl Params {
         let bypasses_cache = is_bypassed(self.get("nocache"));
         Ok(LeafOptions {
             bypasses_cache,
+            skips_usage: self.get("usage") == Some("false"),
             eventual,
             only_raw,
             timeout_ms: Some(requested.min(limits.timeout_ms)),

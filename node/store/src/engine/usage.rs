@@ -2,12 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use oteld_types::tombstone::DAY_NANOS;
 use serde::{Deserialize, Serialize};
 
 use crate::engine::Engine;
 use crate::model::{Signal, Tenant};
-
-const DAY_NANOS: u64 = 24 * 3600 * 1_000_000_000;
 
 /// Upper bounds of the age buckets for storage usage, in days.
 const AGES: [u64; 3] = [1, 7, 30];
@@ -23,6 +22,8 @@ pub struct SegmentUsage {
     pub bytes_by_age: [u64; 4],
     /// The portion of the stored bytes that is in the object store.
     pub tiered_bytes: u64,
+    /// The local indexes of the tiered segments, which `bytes_by_age` does not include.
+    pub index_bytes: u64,
     /// True if the data is in objects shared between replicas, in which case every replica reports it.
     pub is_shared: bool,
     /// Start time of the oldest time window that has rows.
@@ -30,7 +31,7 @@ pub struct SegmentUsage {
 }
 
 impl Engine {
-    /// Computes storage usage by signal and tenant; see [`crate::Store::stored`].
+    /// Computes storage usage sorted by signal and tenant; see [`crate::Store::stored`].
     pub(crate) fn stored(&self, now_unix_nano: u64) -> Vec<SegmentUsage> {
         let (segments, dropped) = {
             let state = self.state.lock();
@@ -53,12 +54,17 @@ impl Engine {
                     rows: 0,
                     bytes_by_age: [0; 4],
                     tiered_bytes: 0,
+                    index_bytes: 0,
                     is_shared,
                     oldest_unix_nano: start,
                 });
                 of.rows += rows;
                 of.bytes_by_age[age] += bytes;
-                of.tiered_bytes += if segment.is_tiered() { bytes } else { 0 };
+                if segment.is_tiered() {
+                    of.tiered_bytes += bytes;
+                    of.index_bytes +=
+                        (segment.meta.local_bytes() as f64 * bytes as f64 / info.bytes as f64) as u64;
+                }
                 of.oldest_unix_nano = start.min(of.oldest_unix_nano);
             };
             // What a file has beside its pages is everyone's.

@@ -15,7 +15,7 @@ use super::snapshot::{Pin, in_segment};
 use super::versions::{SourceVisitor, each_source};
 use super::{
     BatchVisitor, Flow, Listing, PointProjection, Predicate, Projection, Scan, ScanBudget, ScanError,
-    ScanMetadata, ScanRequest, ScanScope, SelectSeries, SeriesListing, SeriesSamples, series,
+    ScanMetadata, ScanRequest, ScanScope, SelectSeries, SeriesListing, SeriesSamples, StorageUsage, series,
 };
 use crate::model::{AnyValue, Series, Signal, SpanRow, Stream, Tenant};
 
@@ -159,6 +159,10 @@ impl ScanMetadata for Pin {
             pinned.bucket.tenants().into_iter().for_each(|(tenant, time)| add(tenant, time));
         }
         Ok(tenants.into_iter().collect())
+    }
+
+    fn storage_usage(&self, replicas: u32) -> Option<StorageUsage<'_>> {
+        Some(StorageUsage { pin: self, replicas })
     }
 
     fn segment_counts(&self, signal: Signal, scope: &ScanScope) -> (usize, usize) {

@@ -13,6 +13,7 @@ mod records;
 mod versions;
 mod dispatch;
 mod deletion;
+mod usage;
 pub mod reference;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -49,6 +50,7 @@ pub use series::samples_copy::SamplesCopy;
 pub use series::selection::{SelectSeries, SeriesPredicate};
 pub use snapshot::Pin;
 pub(crate) use snapshot::WriteTimes;
+pub use usage::{GroupSize, StorageUsage, UsageItem, UsageVisitor};
 pub use versions::{SourceVersion, SourceVisitor};
 
 /// The tenant, shards and time range that a scan covers.
@@ -300,6 +302,11 @@ pub trait ScanMetadata: Send + Sync {
     /// time of this node's clock after which none of these rows was added, in Unix nanoseconds. Flushes, compactions and
     /// the writes of other tenants do not change it.
     fn tenants(&self, signal: Signal) -> Result<BTreeMap<Tenant, u64>, ScanError>;
+
+    /// Returns the sizes of the snapshot's segments in a cluster with so many `replicas`; `None` if it has no files.
+    fn storage_usage(&self, _replicas: u32) -> Option<StorageUsage<'_>> {
+        None
+    }
 
     /// Returns the numbers of local and of tiered segments that a scan of `scope` would consider.
     fn segment_counts(&self, _signal: Signal, _scope: &ScanScope) -> (usize, usize) {

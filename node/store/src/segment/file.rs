@@ -260,6 +260,11 @@ impl SegmentFile {
         first..=times.map(|time| *time.end()).max().unwrap_or_default()
     }
 
+    /// Returns the stored size of the pages of one of the segment's groups.
+    pub(super) fn bytes_of(&self, group: &Group) -> u64 {
+        self.pages()[group.pages.clone()].iter().map(|page| page.bytes).sum()
+    }
+
     /// Returns the row groups that belong to `tenant` and one of `shards`.
     pub fn groups_of<'a>(
         &'a self,
@@ -297,7 +302,7 @@ impl SegmentFile {
         for group in self.groups() {
             let (rows, bytes) = shares.entry(&group.tenant).or_default();
             *rows += group.rows;
-            *bytes += self.pages()[group.pages.clone()].iter().map(|page| page.bytes).sum::<u64>();
+            *bytes += self.bytes_of(group);
         }
         let share =
             |(tenant, (rows, bytes)): (&Tenant, _)| TenantShare { tenant: tenant.clone(), rows, bytes };

@@ -141,6 +141,8 @@ pub(crate) struct OpenSegment {
     has_expired: AtomicBool,
     /// The result of [`OpenSegment::id_digests`].
     id_digests: OnceLock<Box<[u64]>>,
+    /// The result of [`OpenSegment::group_bytes`].
+    group_bytes: OnceLock<Box<[(Shard, Tenant, u64)]>>,
     pub evaluation: Mutex<Evaluation>,
     /// Held while tombstones are evaluated, so that concurrent readers share the work.
     pub evaluating: Mutex<()>,
@@ -213,6 +215,7 @@ impl OpenSegment {
             retained_for,
             has_expired,
             id_digests: OnceLock::new(),
+            group_bytes: OnceLock::new(),
         }
     }
 
@@ -280,6 +283,22 @@ impl OpenSegment {
         self.meta.info.shards.iter().copied().zip(bytes)
     }
 
+    /// Returns the stored size of the pages of each shard and tenant. If the segment has several tenants, the first call may
+    /// block on I/O.
+    pub(crate) fn group_bytes(&self) -> Result<&[(Shard, Tenant, u64)], SegmentError> {
+        if let Some(known) = self.group_bytes.get() {
+            return Ok(known);
+        }
+        let groups = if let Some([only]) = self.meta.summary.tenants.as_deref() {
+            self.shard_bytes().map(|(shard, bytes)| (shard, only.tenant.clone(), bytes)).collect()
+        } else {
+            let directory = self.directory()?;
+            let groups = directory.groups().iter();
+            groups.map(|group| (group.shard, group.tenant.clone(), directory.bytes_of(group))).collect()
+        };
+        Ok(self.group_bytes.get_or_init(|| groups))
+    }
+
     /// Returns the segment's tenants, sorted. May block on I/O if the manifest does not list them.
     pub(crate) fn tenants(&self) -> Result<Vec<Tenant>, SegmentError> {
         let known = self.meta.summary.tenants.clone();
@@ -323,7 +342,7 @@ impl OpenSegment {
     pub(crate) fn first_request(&self, tombstones: &Tombstones) -> Option<u64> {
         let Evaluation { evaluated, rows, .. } = self.evaluation.lock().clone();
         let unchecked = self.tombstones_since(tombstones, evaluated).map(|(tombstone, ..)| tombstone);
-        let unchecked = unchecked.filter(|tombstone| tombstone.deletion.keep_seconds.is_none());
+        let unchecked = unchecked.filter(|tombstone| tombstone.deletion.is_request());
         unchecked.map(|tombstone| tombstone.id).chain(rows.first_request).min()
     }
 

@@ -59,6 +59,10 @@ pub enum Setting {
         signal: Signal,
         seconds: u64,
     },
+    SizeLimit {
+        tenant: String,
+        bytes_max: u64,
+    },
     /// A deletion request or a retention rule.
     Tombstone(Box<Tombstone>),
     /// A file of alerting and recording rules. `content` is the base64 of its stored form.
@@ -92,6 +96,7 @@ impl Setting {
             | Setting::Sampling { .. }
             | Setting::TailSampled { .. }
             | Setting::Retention { .. }
+            | Setting::SizeLimit { .. }
             | Setting::RuleFile { .. }
             | Setting::Named { .. } => false,
         }
@@ -99,7 +104,7 @@ impl Setting {
 
     /// Returns whether this is a tombstone other than a retention rule.
     pub fn is_deletion_request(&self) -> bool {
-        matches!(self, Setting::Tombstone(tombstone) if tombstone.deletion.keep_seconds.is_none())
+        matches!(self, Setting::Tombstone(tombstone) if tombstone.deletion.is_request())
     }
 
     /// Same as [`Setting::is_deletion_request`], for the name of a setting.
@@ -121,6 +126,7 @@ impl Setting {
             }
             Setting::Sampling { tenant, .. }
             | Setting::TailSampled { tenant, .. }
+            | Setting::SizeLimit { tenant, .. }
             | Setting::RuleFile { tenant, .. } => Some(tenant),
             Setting::Tombstone(tombstone) => Some(&tombstone.deletion.tenant),
             Setting::HashKey(_) | Setting::Named { .. } | Setting::Tokens(_) => None,
@@ -147,6 +153,7 @@ impl fmt::Display for Setting {
                     rollups.map_or(signal.name(), |(_, resolution)| resolution.name())
                 )
             }
+            Setting::SizeLimit { .. } => f.write_str("the size limit"),
             Setting::Tombstone(of) if self.is_deletion_request() => write!(f, "deletion {}", of.id),
             Setting::Tombstone(of) => write!(f, "retention rule {}", of.id),
             Setting::RuleFile { name, .. } => write!(f, "the rule file {name}"),

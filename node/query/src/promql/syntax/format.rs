@@ -147,7 +147,8 @@ fn label_name(name: &str) -> String {
     if is_plain { name.to_owned() } else { quoted(name) }
 }
 
-fn quoted(text: &str) -> String {
+/// Quotes text as a string literal of PromQL, LogQL or TraceQL, without control characters.
+pub fn quoted(text: &str) -> String {
     let mut quoted = String::from('"');
     for character in text.chars() {
         match character {

@@ -215,7 +215,7 @@ struct Conjunct {
 }
 
 /// Records any data loss that `error` reveals, and converts it.
-pub(super) fn read_error(segment: Option<&OpenSegment>, error: SegmentError) -> ScanError {
+pub(in crate::scan) fn read_error(segment: Option<&OpenSegment>, error: SegmentError) -> ScanError {
     let segment = segment.expect("only segments are read from files");
     in_segment(segment)(segment.check_loss(Err::<(), _>(error)).expect_err("it is an error"))
 }

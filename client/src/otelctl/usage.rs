@@ -1,0 +1,232 @@
+//! `otelctl usage`, and the size limits of `otelctl retention`.
+
+use std::process::ExitCode;
+
+use bytesize::ByteSize;
+use clap::{Args, ValueEnum};
+use oteld_api::usage::{ChangeSizeLimit, ClusterUsage, SizeLimitEffect, Usage, UsageList, UsageParameters};
+use oteld_client::{Client, ClientError};
+use serde::Serialize;
+
+use crate::arguments::{Arguments, Output};
+use crate::status_table::{printable, table};
+use crate::{EXIT_REFUSED, completeness, matches_tenant, print, time};
+
+/// Longer names are cut in tables. Their commands have the whole text.
+const NAME_CHARS_MAX: usize = 60;
+
+#[derive(Args)]
+#[command(after_help = "\
+Sizes include all replicas and the object store. LAST DAY is the daily growth. Each row has a command that previews a
+shorter retention. The services, metrics and patterns are those of --tenant, and are estimated from a sample.
+
+Examples:
+  otelctl usage
+  otelctl --tenant shop usage patterns --limit 30
+  otelctl usage unread -o json")]
+pub(crate) struct UsageArguments {
+    /// Show only this table.
+    #[arg(value_enum)]
+    table: Option<Section>,
+    /// Show at most this many rows in each table.
+    #[arg(long, default_value = "10")]
+    limit: usize,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum Section {
+    Tenants,
+    Services,
+    Metrics,
+    /// The metrics that no query or rule has read in 30 days.
+    Unread,
+    Patterns,
+}
+
+#[derive(Args)]
+#[command(after_help = "\
+While the tenant is larger, its oldest two-hour windows of metrics, logs and traces are deleted. The size is that of
+`otelctl usage`, with all replicas, but without rollups. The last two windows are always kept.
+
+Examples:
+  otelctl --tenant shop retention size 500GB --dry-run
+  otelctl --tenant shop retention size 500GB --yes
+  otelctl --tenant shop retention size unlimited")]
+pub(crate) struct SizeArguments {
+    /// The limit with a unit, such as 500GB or 2TiB, or `unlimited`.
+    #[arg(value_parser = parse_limit)]
+    size: SizeLimit,
+    /// Show what the limit would delete now, and change nothing.
+    #[arg(long, conflicts_with = "yes")]
+    dry_run: bool,
+    /// Set the limit, which permanently deletes the oldest data, now and whenever the tenant exceeds it.
+    #[arg(long)]
+    yes: bool,
+}
+
+#[derive(Clone, Copy)]
+struct SizeLimit(Option<u64>);
+
+/// Rejects a bare number: a user who means gigabytes would lose nearly all data.
+fn parse_limit(text: &str) -> Result<SizeLimit, String> {
+    match text.parse() {
+        _ if text == "unlimited" => Ok(SizeLimit(None)),
+        Ok(ByteSize(bytes @ 1..)) if text.ends_with(char::is_alphabetic) => Ok(SizeLimit(Some(bytes))),
+        _ => Err("expected a positive size with a unit, such as 500GB, or `unlimited`".to_owned()),
+    }
+}
+
+#[derive(Serialize)]
+struct Report {
+    cluster: Option<ClusterUsage>,
+    tenant: Option<Usage>,
+}
+
+pub(crate) async fn show(
+    client: &Client,
+    arguments: &Arguments,
+    &UsageArguments { table: only, limit }: &UsageArguments,
+) -> Result<ExitCode, ClientError> {
+    let is_shown = |section| only.is_none_or(|only| only == section);
+    let mut report = Report { cluster: None, tenant: None };
+    if is_shown(Section::Tenants) {
+        report.cluster = match client.cluster_usage().await {
+            // A tenant's own token cannot list the tenants, and the admin API can have another port.
+            Err(error @ ClientError::Refused { status: 403 | 404, .. }) if only.is_none() => {
+                eprintln!("note: the tenants are not listed: {}", error.cause());
+                None
+            }
+            usage => Some(usage?),
+        };
+    }
+    if only != Some(Section::Tenants) {
+        report.tenant = Some(client.usage(&UsageParameters { limit: Some(limit) }).await?);
+    }
+    print(arguments.output, &report, || {
+        let mut tables =
+            Vec::from_iter(report.cluster.as_ref().map(|usage| tenants(usage, arguments, limit)));
+        if let Some(usage) = &report.tenant {
+            let tenant = arguments.tenant.as_deref().unwrap_or("default");
+            let unread = format!("Metrics not read since {}", time::format(usage.reads_since_unix_nano));
+            let lists = [
+                (Section::Services, &*format!("Services of tenant {tenant}"), &usage.services),
+                (Section::Metrics, "Metrics", &usage.metrics),
+                (Section::Unread, &unread, &usage.unread_metrics),
+                (Section::Patterns, "Log patterns", &usage.patterns),
+            ];
+            let shown = lists.into_iter().filter(|(section, ..)| is_shown(*section));
+            tables.extend(shown.map(|(section, title, list)| consumers(section, title, list)));
+        }
+        tables.push("Sizes include all replicas, but not the rows of the last five minutes.".to_owned());
+        tables.join("\n\n")
+    });
+    let of_cluster = report.cluster.into_iter().flat_map(|usage| usage.warnings);
+    let mut warnings =
+        Vec::from_iter(of_cluster.chain(report.tenant.into_iter().flat_map(|usage| usage.warnings)));
+    warnings.dedup();
+    Ok(completeness::report(&warnings))
+}
+
+fn size(bytes: u64) -> String {
+    ByteSize(bytes).to_string()
+}
+
+/// Formats a table below a line with its totals.
+fn titled(title: String, rows: &comfy_table::Table, count: usize) -> String {
+    match rows.row_count() {
+        0 => title,
+        shown if shown < count => {
+            format!("{title}\n{}\n{} more; raise --limit", rows.trim_fmt(), count - shown)
+        }
+        _ => format!("{title}\n{}", rows.trim_fmt()),
+    }
+}
+
+fn tenants(usage: &ClusterUsage, arguments: &Arguments, limit: usize) -> String {
+    let mut rows = table(&["TENANT", "SIZE", "LAST DAY", "ROLLUPS", "LIMIT", "TO REDUCE"], &[1, 2, 3, 4]);
+    let selected =
+        Vec::from_iter(usage.tenants.iter().filter(|of| matches_tenant(arguments, Some(&of.tenant))));
+    for of in selected.iter().take(limit) {
+        let [bytes, last_day, rollups] = [of.bytes, of.last_day_bytes, of.rollup_bytes].map(size);
+        let limit = of.bytes_max.map_or("-".to_owned(), size);
+        rows.add_row([of.tenant.clone(), bytes, last_day, rollups, limit, of.command.clone()]);
+    }
+    let bytes = size(usage.tenants.iter().map(|tenant| tenant.bytes).sum());
+    let title =
+        format!("Tenants: {} with {bytes}, and {} of WAL", usage.tenants.len(), size(usage.wal_bytes));
+    titled(title, &rows, selected.len())
+}
+
+fn consumers(section: Section, title: &str, list: &UsageList) -> String {
+    let names: &[&str] = match section {
+        Section::Services => &["SERVICE", "SIGNAL"],
+        Section::Patterns => &["PATTERN", "SERVICE"],
+        _ => &["METRIC"],
+    };
+    let header = [names, &["SIZE", "LAST DAY", "TO REDUCE"]].concat();
+    let mut rows = table(&header, &[names.len(), names.len() + 1]);
+    for row in &list.rows {
+        let mut cells =
+            vec![shortened(&row.name), shortened(row.service.as_deref().unwrap_or(row.signal.name()))];
+        cells.truncate(names.len());
+        cells.extend([
+            size(row.bytes),
+            size(row.last_day_bytes),
+            row.command.clone().unwrap_or("-".to_owned()),
+        ]);
+        rows.add_row(cells);
+    }
+    titled(format!("{title}: {} with {}", list.count, size(list.bytes)), &rows, list.count)
+}
+
+fn shortened(name: &str) -> String {
+    match name.char_indices().nth(NAME_CHARS_MAX) {
+        _ if name.is_empty() => "(none)".to_owned(),
+        Some((end, _)) => printable(&name[..end]) + "…",
+        None => printable(name),
+    }
+}
+
+pub(crate) async fn change_limit(
+    client: &Client,
+    arguments: &Arguments,
+    &SizeArguments { size: SizeLimit(bytes_max), dry_run, yes }: &SizeArguments,
+) -> Result<ExitCode, ClientError> {
+    let tenant = arguments.tenant.clone().unwrap_or_else(|| "default".to_owned());
+    let is_confirmed = yes || bytes_max.is_none() && !dry_run;
+    let request = ChangeSizeLimit { tenant, bytes_max, is_confirmed };
+    let effect = client.change_size_limit(&request).await?;
+    print(arguments.output, &effect, || describe(&request, &effect));
+    if is_confirmed || dry_run {
+        return Ok(ExitCode::SUCCESS);
+    }
+    if arguments.output == Output::Table {
+        eprintln!("The limit was not set. Pass --yes to let it delete the oldest data permanently.");
+    }
+    Ok(ExitCode::from(EXIT_REFUSED))
+}
+
+fn describe(request: &ChangeSizeLimit, effect: &SizeLimitEffect) -> String {
+    let ChangeSizeLimit { tenant, bytes_max, is_confirmed } = request;
+    let Some(bytes_max) = *bytes_max else {
+        let verb = if *is_confirmed { "has" } else { "would have" };
+        return format!("tenant {tenant} {verb} no size limit; deleted data stays deleted");
+    };
+    let deleted = effect.before_unix_nano.map_or("nothing now".to_owned(), |before| {
+        format!(
+            "{}: all metrics, logs and traces before {}",
+            size(effect.deleted_bytes),
+            time::format(before)
+        )
+    });
+    let (article, verb) = if *is_confirmed { ("its new", "deletes") } else { ("a", "would delete") };
+    let mut text = format!(
+        "tenant {tenant} has {}; {article} limit of {} {verb} {deleted}",
+        size(effect.bytes),
+        size(bytes_max)
+    );
+    if effect.bytes - effect.deleted_bytes > bytes_max {
+        text += "\nThe last two windows are always kept, and alone exceed this limit.";
+    }
+    text
+}

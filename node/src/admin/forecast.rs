@@ -1,0 +1,158 @@
+//! Estimates when the disk of a storage node will be full, from the sizes of its segments.
+//!
+//! Each signal of each tenant keeps growing as it did in the last day, until retention, tiering or a size limit removes
+//! data at the same rate. Retention rules and tail sampling are ignored, so with them a disk lasts longer.
+
+use std::collections::BTreeMap;
+
+use oteld_cluster::state::ClusterState;
+use oteld_store::SegmentUsage;
+use oteld_types::internal_tenant::{owner_of, retention_parent};
+use oteld_types::tombstone::DAY_NANOS;
+use oteld_types::{NodeId, Signal};
+
+use crate::peers::own_status::OwnStatus;
+
+/// Nothing is forecast beyond this many days.
+const DAYS_MAX: f64 = 365.0;
+const WINDOW_DAYS: f64 = 1.0 / 12.0;
+const DAY_SECONDS: f64 = 86_400.0;
+
+/// Local data that grows at a constant rate, until it has grown by `room_bytes`.
+struct Growth {
+    bytes_per_day: f64,
+    room_bytes: f64,
+}
+
+/// Returns the days until each node stops accepting writes for lack of space, if that is within a year.
+pub(super) fn days_until_full(
+    state: &ClusterState,
+    nodes: &BTreeMap<NodeId, OwnStatus>,
+) -> BTreeMap<NodeId, f64> {
+    let mut tenant_bytes = BTreeMap::<&str, f64>::new();
+    for stored in nodes.values().flat_map(|own| &own.stored) {
+        let copies = if stored.is_shared { state.replication_factor().max(1) } else { 1 };
+        let bytes = stored.bytes_by_age.iter().sum::<u64>() as f64 / f64::from(copies);
+        *tenant_bytes.entry(owner_of(tenant_of(stored))).or_default() += bytes;
+    }
+    let of_node = |own: &OwnStatus| {
+        let free_bytes = own.disk_free_bytes?.saturating_sub(own.min_free_bytes) as f64;
+        let parts = own.stored.chunk_by(|a, b| (a.signal, &a.tenant) == (b.signal, &b.tenant));
+        let growths = Vec::from_iter(parts.flat_map(|parts| {
+            let owner = owner_of(tenant_of(&parts[0]));
+            let limit = state.tenants.get(owner).and_then(|entry| entry.limits.bytes_max);
+            growths(state, own, parts, limit.map(|bytes_max| bytes_max as f64 / tenant_bytes[owner].max(1.0)))
+        }));
+        days_until_grown(&growths, free_bytes)
+    };
+    nodes.iter().filter_map(|(id, own)| Some((*id, of_node(own)?))).collect()
+}
+
+/// Returns the tenant of some segments, or the empty string if they have many.
+fn tenant_of(stored: &SegmentUsage) -> &str {
+    stored.tenant.as_ref().map_or("", |tenant| &tenant.0)
+}
+
+fn retention_days(state: &ClusterState, tenant: &str, signal: Signal) -> f64 {
+    let own = |tenant: &str| state.tenants.get(tenant)?.limits.retention_seconds.get(&signal).copied();
+    match own(tenant).or_else(|| own(retention_parent(tenant)?)).unwrap_or(state.retention_seconds(signal)) {
+        0 => f64::INFINITY,
+        seconds => seconds as f64 / DAY_SECONDS + WINDOW_DAYS,
+    }
+}
+
+/// Returns the growth of the local segments of one signal and tenant, and that of the indexes of its tiered ones.
+/// `factor_max` is the factor by which the tenant may grow.
+fn growths(
+    state: &ClusterState,
+    own: &OwnStatus,
+    parts: &[SegmentUsage],
+    factor_max: Option<f64>,
+) -> [Growth; 2] {
+    let sum = |bytes: fn(&SegmentUsage) -> u64| parts.iter().map(bytes).sum::<u64>() as f64;
+    let tiered_bytes = sum(|part| part.tiered_bytes);
+    let index_bytes = sum(|part| part.index_bytes);
+    let local_bytes = sum(|part| part.bytes_by_age.iter().sum()) - tiered_bytes;
+
+    // The newest age bucket has the windows that overlap the last day, or fewer in a new cluster.
+    let oldest = parts.iter().map(|part| part.oldest_unix_nano).min().unwrap_or_default();
+    let age_days = own.time_unix_nano.saturating_sub(oldest) as f64 / DAY_NANOS as f64;
+    let bytes_per_day =
+        sum(|part| part.bytes_by_age[0]) / age_days.clamp(WINDOW_DAYS, 1.0 + WINDOW_DAYS / 2.0);
+
+    let retention_days = retention_days(state, tenant_of(&parts[0]), parts[0].signal);
+    let tier_days =
+        own.tier_after_seconds.map_or(f64::INFINITY, |after| after as f64 / DAY_SECONDS + WINDOW_DAYS);
+    let growth = |bytes_per_day: f64, days: f64, bytes: f64| {
+        let final_bytes = if days.is_finite() { bytes_per_day * days } else { f64::INFINITY };
+        let final_bytes = factor_max.map_or(final_bytes, |factor| final_bytes.min(bytes * factor));
+        Growth { bytes_per_day, room_bytes: (final_bytes - bytes).max(0.0) }
+    };
+    [
+        growth(bytes_per_day, retention_days.min(tier_days), local_bytes),
+        growth(bytes_per_day * index_bytes / tiered_bytes.max(1.0), retention_days, index_bytes),
+    ]
+}
+
+fn days_until_grown(growths: &[Growth], bytes: f64) -> Option<f64> {
+    let has_grown = |days: f64| {
+        growths.iter().map(|of| (of.bytes_per_day * days).min(of.room_bytes)).sum::<f64>() > bytes
+    };
+    let mut range = 0.0..DAYS_MAX;
+    if !has_grown(range.end) {
+        return None;
+    }
+    while range.end - range.start > 0.001 {
+        let middle = range.start.midpoint(range.end);
+        range = if has_grown(middle) { range.start..middle } else { middle..range.end };
+    }
+    Some((range.end * 100.0).round() / 100.0)
+}
+
+#[cfg(test)]
+mod tests {
+    use oteld_store::model::Tenant;
+
+    use super::*;
+
+    #[test]
+    fn growth_ends_at_retention_tiering_or_a_size_limit() {
+        // The logs grow by 1,000 bytes a day, and began ten days ago.
+        let stored = SegmentUsage {
+            signal: Signal::Logs,
+            tenant: Some(Tenant::new("shop")),
+            rows: 1,
+            bytes_by_age: [1042, 5958, 3000, 0],
+            tiered_bytes: 0,
+            index_bytes: 0,
+            is_shared: false,
+            oldest_unix_nano: 90 * DAY_NANOS,
+        };
+        let days = |retention_days: u64, bytes_max, tier_after_seconds, stored: &SegmentUsage| {
+            let mut state = ClusterState::default();
+            state.settings.retention_seconds.insert(Signal::Logs, retention_days * 86_400);
+            state.tenants.entry("shop".to_owned()).or_default().limits.bytes_max = bytes_max;
+            let own = OwnStatus {
+                stored: vec![stored.clone()],
+                disk_free_bytes: Some(20_500),
+                min_free_bytes: 500,
+                tier_after_seconds,
+                time_unix_nano: 100 * DAY_NANOS,
+                ..OwnStatus::default()
+            };
+            days_until_full(&state, &[(NodeId(1), own)].into()).get(&NodeId(1)).map(|days| days.round())
+        };
+        assert_eq!(
+            [0, 31, 29].map(|retention| days(retention, None, None, &stored)),
+            [Some(20.0), Some(20.0), None]
+        );
+        assert_eq!([31_000, 29_000].map(|limit| days(0, Some(limit), None, &stored)), [Some(20.0), None]);
+        let tiered = SegmentUsage { tiered_bytes: 8000, index_bytes: 800, ..stored.clone() };
+        assert_eq!(
+            [0, 100].map(|retention| days(retention, None, Some(86_400), &tiered)),
+            [Some(200.0), None]
+        );
+        let idle = SegmentUsage { bytes_by_age: [0, 0, 0, 9000], ..stored };
+        assert_eq!(days(0, None, None, &idle), None);
+    }
+}

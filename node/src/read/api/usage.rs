@@ -1,0 +1,62 @@
+//! The endpoint for the storage usage of a tenant.
+
+use bytesize::ByteSize;
+use oteld_api::usage::{Usage, UsageList, UsageParameters, UsageRow};
+use oteld_query::QueryError;
+use oteld_query::usage::{BreakdownRequest, Consumer};
+use oteld_store::model::Tenant;
+
+use super::render::respond;
+use super::request::{ApiRequest, ApiResult, Context};
+use crate::read::execute::{merge, run_merged};
+use crate::read::leaf_client::QueryOutcome;
+
+const ROWS_DEFAULT: usize = 10;
+
+const UNNAMED_WARNING: &str = "some queries selected series without naming their metric, as `{job=\"shop\"}` does, or were too \
+                               many to record; they may have read metrics that are listed as unread";
+
+pub(super) async fn usage(ApiRequest(context, parameters): ApiRequest<UsageParameters>) -> ApiResult {
+    let limit = context.limit(parameters.limit, ROWS_DEFAULT)?;
+    let Context { state, tenant, now_unix_nano } = context;
+    let request = BreakdownRequest { replicas: state.leaf_client.replication_factor(), now_unix_nano };
+    let QueryOutcome { value, incomplete: mut warnings, budget, .. } =
+        run_merged(&state, &tenant, request).await?;
+    let (reads_since_unix_nano, keys) =
+        state.leaf_client.metric_reads().map(|reads| reads.recent(&tenant)).unwrap_or_default();
+    let finish = move || -> Result<_, QueryError> {
+        let consumers = value.into_consumers(&keys, &budget)?;
+        if consumers.has_unnamed_reads && !consumers.unread_metrics.is_empty() {
+            warnings.push(UNNAMED_WARNING.to_owned());
+        }
+        if consumers.unclassified_bytes > 0.0 {
+            let size = ByteSize(consumers.unclassified_bytes as u64);
+            warnings.push(format!("the log lines are too diverse: {size} of them are in no pattern"));
+        }
+        let list = |consumers, keep| list(consumers, limit, &tenant, keep);
+        let body = Usage {
+            services: list(consumers.services, "3d"),
+            metrics: list(consumers.metrics, "3d"),
+            unread_metrics: list(consumers.unread_metrics, "1d"),
+            reads_since_unix_nano,
+            patterns: list(consumers.patterns, "1d"),
+            warnings,
+        };
+        respond(&body, &body.warnings, budget)
+    };
+    Ok(merge(&state, finish).await?)
+}
+
+/// Converts the `limit` largest consumers, and suggests a retention rule with the period `keep` for each.
+fn list(consumers: Vec<Consumer>, limit: usize, tenant: &Tenant, keep: &str) -> UsageList {
+    let count = consumers.len();
+    let bytes = consumers.iter().map(|consumer| consumer.size.bytes).sum::<f64>().round() as u64;
+    let row = |Consumer { signal, name, service, size, selector }| {
+        let command = selector.as_deref().map(|selector| {
+            oteld_api::usage::command(&tenant.0, &["retention", "rule", "add", signal.name(), selector, keep])
+        });
+        let [bytes, last_day_bytes] = [size.bytes, size.last_day_bytes].map(|bytes| bytes.round() as u64);
+        UsageRow { signal, name, service, bytes, last_day_bytes, selector, command }
+    };
+    UsageList { rows: consumers.into_iter().take(limit).map(row).collect(), count, bytes }
+}

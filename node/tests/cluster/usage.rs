@@ -1,0 +1,100 @@
+//! Tests storage usage and size limits on a replicated, tiered cluster.
+
+use serde_json::Value;
+use tempfile::TempDir;
+
+use crate::ctl::{has_otelctl, segment_files};
+use crate::deletion::tiered_cluster;
+use crate::process::{PATIENCE, until, until_within};
+use crate::send::{Front, Way, logs, metrics, now};
+
+const DAY_NANOS: u64 = 86_400 * 1_000_000_000;
+const LINES: &str = r#"sum(count_over_time({service_name=~".+"}[20d]))"#;
+const LINES_PER_DAY: u64 = 2000;
+
+/// Stores equally large, incompressible logs for a day in the past.
+async fn store_day(front: &Front, days_ago: u64) {
+    let start = now() - days_ago * DAY_NANOS;
+    let noise =
+        |number: u64| u128::from(start + number).wrapping_mul(0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835);
+    let lines =
+        (0..LINES_PER_DAY).map(|number| (start + number, format!("order 0{:x} was paid", noise(number))));
+    front.store(&logs("shop", lines), Way::Grpc).await;
+}
+
+fn usage(front: &Front) -> Value {
+    serde_json::from_str(&front.expect_ctl("usage -o json", 0, &[])).unwrap()
+}
+
+async fn until_days_remain(front: &Front, days: u64) {
+    until_within(2 * PATIENCE, "the oldest days expire", async || match front.log_count(LINES).await? {
+        count if count == (days * LINES_PER_DAY) as f64 => Ok(()),
+        count => Err(count.to_string()),
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn usage_matches_the_files_and_a_size_limit_deletes_the_oldest_data() {
+    if !has_otelctl() {
+        return;
+    }
+    let bucket = TempDir::new().unwrap();
+    let cluster = tiered_cluster(bucket.path()).await;
+    let front = cluster.front(1);
+    for days_ago in [15, 14, 13, 12] {
+        store_day(front, days_ago).await;
+    }
+    for name in ["load", "forgotten"] {
+        front.store(&metrics("shop", name, false, [(now() - 11 * DAY_NANOS, 1.0)]), Way::Grpc).await;
+    }
+    cluster.front(2).ask("/prometheus/api/v1/query", &[("query", "rate(load[5m])")]).await.unwrap();
+    cluster.equal_replicas().await;
+
+    let stores = || cluster.storage.iter().map(|node| node.data_dir());
+    let bytes = until("the windows are tiered, and the total is that of the files", async || {
+        let files = segment_files(bucket.path());
+        let bytes: u64 = files.iter().filter_map(|path| path.metadata().ok()).map(|file| file.len()).sum();
+        let nodes = front.ask("/api/v1/admin/nodes", &[]).await?;
+        let on_disks: u64 = nodes.as_array().unwrap().iter().filter_map(|of| of["disk_bytes"].as_u64()).sum();
+        let cluster = &usage(front)["cluster"];
+        let [own, wal] =
+            [&cluster["tenants"][0]["bytes"], &cluster["wal_bytes"]].map(|of| of.as_u64().unwrap_or(0));
+        let is_tiered = files.len() >= 5 && stores().all(|dir| segment_files(dir).is_empty());
+        let difference = (own + wal).abs_diff(bytes + on_disks);
+        if is_tiered && difference < own / 100 {
+            Ok(own)
+        } else {
+            Err(format!("{cluster} {bytes} {on_disks} {files:?}"))
+        }
+    })
+    .await;
+    let pattern = r#"retention rule add logs '{service_name="shop"} |> "order <_> was paid"' 1d --dry-run"#;
+    front.expect_ctl("usage", 0, &["Tenants: 1", "Metrics: 2", pattern]);
+
+    // The limit has room for two days and a half.
+    let limit = format!("retention size {}B", bytes * 5 / 8);
+    front.expect_ctl("retention size 500", 2, &["unit"]);
+    front.expect_ctl(&format!("{limit} --dry-run"), 0, &["would delete", "before"]);
+    front.expect_ctl(&limit, 1, &["--yes"]);
+    until_days_remain(front, 4).await;
+    front.expect_ctl(&format!("{limit} --yes"), 0, &["deletes"]);
+    until_days_remain(front, 2).await;
+    front.expect_ctl("retention list", 0, &["default", "within"]);
+
+    // Newer data displaces one more day.
+    store_day(front, 10).await;
+    cluster.equal_replicas().await;
+    until_days_remain(front, 2).await;
+    front.expect_ctl("retention size unlimited", 0, &["no size limit"]);
+
+    until_within(2 * PATIENCE, "the query of the other front is known", async || {
+        let unread = usage(front)["tenant"]["unread_metrics"].take();
+        if unread["count"] == 1 && unread["rows"][0]["name"] == "forgotten" {
+            Ok(())
+        } else {
+            Err(unread.to_string())
+        }
+    })
+    .await;
+}
