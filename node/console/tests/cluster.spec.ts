@@ -17,12 +17,14 @@ test("the console follows the failure and recovery of nodes", async ({ page, cre
     await expect(page.getByText("The cluster is healthy")).toBeVisible();
     await expect(page.getByTitle(/Shard \d on node-\d: active/)).toHaveCount(12);
     await expect(page.getByText("meta leader", { exact: true })).toHaveCount(1);
+    await expect(rows(page, "Nodes").first().getByRole("cell").last()).toHaveText("over a year");
   });
 
   await test.step("without one node, results are complete", async () => {
     await third.kill();
     await expect(page.getByText("The cluster is degraded")).toBeVisible();
     await expect(rows(page, "Nodes").last()).toContainText("unreachable");
+    await expect(rows(page, "Nodes").last().getByRole("cell").last()).toHaveText("–");
     await expect(page.getByTitle(/on node-3: unreachable/)).toHaveCount(4);
     await expect(page.getByText("omit the nodes that do not respond")).toBeVisible();
     await expectAccessible(page);

@@ -12,7 +12,7 @@ test("the keyboard reaches every page, the search and a line's fields", async ({
   await expect(page.getByRole("dialog")).toContainText("Go to Logs");
   await page.keyboard.press("Escape");
   await expect(page.locator("dialog")).toHaveCount(0);
-  for (const title of ["Overview", "Traces", "Metrics", "Services", "Alerts", "Cluster", "Logs"]) {
+  for (const title of ["Overview", "Traces", "Metrics", "Services", "Alerts", "Usage", "Cluster", "Logs"]) {
     await page.keyboard.type(`g${title.charAt(0).toLowerCase()}`);
     await expect(page).toHaveTitle(`${title} · oteld`);
   }
@@ -78,7 +78,8 @@ test("no page is wider than a narrow window", async ({ page, open, send }) => {
   await send.trace(1, CHECKOUT);
   await send.logs([{ text: "long ".repeat(200) }]);
   await page.setViewportSize({ width: 400, height: 800 });
-  for (const view of ["", "logs", "traces", `traces/${traceId(1)}`, "metrics", "services", "alerts", "cluster"]) {
+  const trace = `traces/${traceId(1)}`;
+  for (const view of ["", "logs", "traces", trace, "metrics", "services", "alerts", "usage", "cluster"]) {
     await open(view);
     await loaded(page);
     await expect(page.getByRole("main"), view).toHaveJSProperty("scrollWidth", 400);

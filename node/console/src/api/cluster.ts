@@ -14,6 +14,8 @@ export interface ClusterNode {
   shards: number;
   disk_bytes: number | null;
   disk_free_bytes: number | null;
+  /** Null if the disk lasts for more than a year, or if the node reports no stored data. */
+  days_until_full: number | null;
   ingest_items_per_second: number | null;
 }
 

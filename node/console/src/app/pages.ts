@@ -6,6 +6,7 @@ import { MetricsPage } from "../pages/metrics/MetricsPage";
 import { OverviewPage } from "../pages/overview/OverviewPage";
 import { ServicesPage } from "../pages/services/ServicesPage";
 import { TracesPage } from "../pages/traces/TracesPage";
+import { UsagePage } from "../pages/usage/UsagePage";
 
 export const PAGES = [
   { path: "", title: "Overview", icon: "overview", shortcut: "o", Component: OverviewPage },
@@ -14,5 +15,6 @@ export const PAGES = [
   { path: "metrics", title: "Metrics", icon: "metrics", shortcut: "m", Component: MetricsPage },
   { path: "services", title: "Services", icon: "services", shortcut: "s", Component: ServicesPage },
   { path: "alerts", title: "Alerts", icon: "bell", shortcut: "a", Component: AlertsPage },
+  { path: "usage", title: "Usage", icon: "usage", shortcut: "u", Component: UsagePage },
   { path: "cluster", title: "Cluster", icon: "cluster", shortcut: "c", Component: ClusterPage },
 ] as const;

@@ -11,7 +11,8 @@ import { expect } from "@playwright/test";
 import { bundle, ROOT, type Bundle } from "../../scripts/bundle";
 import { startProxy } from "../../scripts/proxy";
 
-const BINARY = resolve(process.env.OTELD_BINARIES ?? join(ROOT, "../../target/debug"), "oteld");
+export const BINARIES = resolve(process.env.OTELD_BINARIES ?? join(ROOT, "../../target/debug"));
+const BINARY = join(BINARIES, "oteld");
 
 /** Below the ephemeral range, so that no outgoing connection takes a port before its server does. */
 let nextPort = 12_000 + ((process.pid * 97) % 18_000);
