@@ -52,10 +52,7 @@ impl Connection {
         let mut credentials =
             Credentials { token: self.token.as_deref().map(Into::into), ..Credentials::default() };
         if let Some(path) = self.ca_file.clone().or(in_secrets(CA_CERTIFICATE)) {
-            let authorities =
-                Certificate::from_pem_bundle(read(&path)?.as_bytes()).ok().filter(|all| !all.is_empty());
-            credentials.authorities =
-                authorities.ok_or(format!("{} is not a PEM certificate", path.display()))?;
+            credentials.authorities = read_authorities(&path)?;
         }
         if let Some(path) =
             self.token_file.clone().or(in_secrets(ADMIN_TOKEN).filter(|_| self.token.is_none()))
@@ -67,12 +64,22 @@ impl Connection {
                 Some(oteld_types::policy::Secret::in_file(&text).next().ok_or("the token file is empty")?);
         }
         if let Some((certificate, key)) = self.cert_file.as_ref().zip(self.key_file.as_ref()) {
-            let identity = Identity::from_pem(format!("{}\n{}", read(certificate)?, read(key)?).as_bytes());
+            let identity = read_identity(certificate, key)?;
             credentials.identity =
-                Some(identity.map_err(|_| "--cert-file and --key-file must be a PEM certificate and key")?);
+                Some(identity.ok_or("--cert-file and --key-file must be a PEM certificate and key")?);
         }
         Ok(credentials)
     }
+}
+
+pub(crate) fn read_authorities(path: &Path) -> Result<Vec<Certificate>, String> {
+    let authorities = Certificate::from_pem_bundle(read(path)?.as_bytes()).ok().filter(|all| !all.is_empty());
+    authorities.ok_or(format!("{} is not a PEM certificate", path.display()))
+}
+
+/// Returns `None` if the files are not a PEM certificate and its key.
+pub(crate) fn read_identity(certificate: &Path, key: &Path) -> Result<Option<Identity>, String> {
+    Ok(Identity::from_pem(format!("{}\n{}", read(certificate)?, read(key)?).as_bytes()).ok())
 }
 
 pub(crate) fn read(path: &Path) -> Result<String, String> {

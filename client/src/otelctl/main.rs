@@ -5,6 +5,7 @@ mod arguments;
 mod backup;
 mod cardinality;
 mod cert;
+mod checkpoint;
 mod completeness;
 mod connection;
 mod delete;

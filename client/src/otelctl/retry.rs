@@ -15,13 +15,14 @@ pub(crate) fn is_retryable(status: u16) -> bool {
     matches!(status, 408 | 429 | 502..=504)
 }
 
-/// Calls `send` until its result is final or `retry_for` has passed, and shows the cause of a retry in `bar`.
+/// Calls `send` until its result is final or `retry_for` has passed since the first failure. Shows the cause of a retry in
+/// `bar`.
 pub(crate) async fn with_retries<T>(
     retry_for: Duration,
     bar: &ProgressBar,
     send: impl AsyncFn() -> Result<T, ClientError>,
 ) -> Result<T, ClientError> {
-    let started = Instant::now();
+    let mut first_failure = None;
     let mut backoff = BACKOFF_MIN;
     loop {
         let error = match send().await {
@@ -32,7 +33,7 @@ pub(crate) async fn with_retries<T>(
                 return result;
             }
         };
-        if started.elapsed() >= retry_for {
+        if first_failure.get_or_insert_with(Instant::now).elapsed() >= retry_for {
             return Err(error);
         }
         if bar.is_hidden() && bar.message().is_empty() {

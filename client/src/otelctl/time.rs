@@ -27,6 +27,11 @@ pub(crate) fn parse(text: &str, now_unix_nano: u64) -> Result<u64, String> {
     })
 }
 
+/// Validates a time, but keeps its text: a resumed command must recognize an age.
+pub(crate) fn checked(text: &str) -> Result<String, String> {
+    parse(text, 0).map(|_| text.to_owned())
+}
+
 /// Formats a half-open range of times. A start of 0 is omitted.
 pub(crate) fn format_range(start_unix_nano: u64, end_unix_nano: u64) -> String {
     match start_unix_nano {

@@ -41,10 +41,10 @@ pub(crate) struct ExportOptions {
     query: Option<String>,
     /// Export from this event time on: an age like 3d, a day like 2026-01-31, a time like 2026-01-31T12:00:00Z, or unix
     /// seconds (default: the oldest row).
-    #[arg(long, value_name = "TIME", value_parser = checked_time)]
+    #[arg(long, value_name = "TIME", value_parser = time::checked)]
     from: Option<String>,
     /// Export before this event time, in the same formats as --from (default: now).
-    #[arg(long, value_name = "TIME", value_parser = checked_time)]
+    #[arg(long, value_name = "TIME", value_parser = time::checked)]
     to: Option<String>,
     #[arg(long, value_enum, default_value = "otlp")]
     format: Format,
@@ -66,11 +66,6 @@ enum Format {
     Otlp,
     /// Tables for SQL engines. Attribute values become text.
     Parquet,
-}
-
-/// Validates a time, but keeps its text: a resumed export must recognize an age.
-fn checked_time(text: &str) -> Result<String, String> {
-    parse_time(text).map(|_| text.to_owned())
 }
 
 pub(crate) async fn run(

@@ -16,7 +16,6 @@ mod otlp;
 mod reader;
 mod sender;
 mod report;
-mod checkpoint;
 #[cfg(test)]
 mod tests;
 
@@ -31,12 +30,12 @@ use oteld_client::{Client, ClientError};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use self::checkpoint::Checkpoint;
 pub(crate) use self::options::ImportOptions;
 use self::reader::{Chunk, Cursor, Reader};
 use self::report::{Report, Summary};
 use self::sender::{Sender, check_access};
 use crate::arguments::Arguments;
+use crate::checkpoint::Checkpoint;
 use crate::{EXIT_REFUSED, backup, print};
 
 /// No further chunk is sent while this many bytes are unacknowledged.
@@ -54,7 +53,7 @@ pub(crate) async fn run(
     let mut checkpoints = Vec::new();
     for path in &options.files {
         let report = Report::new(path.display().to_string(), progress_bar(path));
-        let checkpoint = Checkpoint::of(path, arguments, options);
+        let checkpoint = checkpoint_of(path, arguments, options);
         let mut import = FileImport { options, report, checkpoint, unsaved: None };
         let result = match import.open(path) {
             Ok(reader) => import.send(client, reader).await,
@@ -74,6 +73,12 @@ pub(crate) async fn run(
     print(arguments.output, &summaries, || summaries.iter().map(|summary| format!("{summary}\n")).collect());
     let is_complete = summaries.iter().all(|summary| summary.failed_lines == 0 && summary.error.is_none());
     Ok(ExitCode::from(if is_complete { 0 } else { EXIT_REFUSED }))
+}
+
+/// Returns the checkpoint for importing `file` with these options; `None` if the file is a pipe.
+fn checkpoint_of(file: &Path, arguments: &Arguments, options: &ImportOptions) -> Option<Checkpoint> {
+    let file = std::path::absolute(file).ok().filter(|file| file.is_file())?;
+    Checkpoint::new("import", (file, &options.parsing), arguments, options.state_dir.as_deref())
 }
 
 fn progress_bar(path: &Path) -> ProgressBar {
@@ -98,7 +103,11 @@ impl FileImport<'_> {
     fn open(&mut self, path: &Path) -> Result<Reader, String> {
         let parsing = &self.options.parsing;
         let report = &mut self.report;
-        let saved = self.checkpoint.as_ref().filter(|_| !self.options.restart).and_then(Checkpoint::load);
+        let saved = self
+            .checkpoint
+            .as_ref()
+            .filter(|_| !self.options.restart)
+            .and_then(Checkpoint::load::<(Cursor, Summary)>);
         let reader = Reader::open(path, parsing, saved.as_ref().map(|(cursor, _)| *cursor), &report.bar)?;
         if let Some((cursor, summary)) = saved.filter(|(cursor, _)| *cursor == reader.start) {
             report.summary = summary;
@@ -167,7 +176,7 @@ impl FileImport<'_> {
         // A resumed run does not report the lines before the checkpoint.
         self.report.flush();
         if let Some((checkpoint, (cursor, summary))) = self.checkpoint.as_ref().zip(self.unsaved.take())
-            && let Err(error) = checkpoint.save(cursor, &summary)
+            && let Err(error) = checkpoint.save(&(cursor, summary))
         {
             self.report.note(&format!("warning: cannot save a checkpoint: {error}; pass --state-dir"));
             self.checkpoint = None;
