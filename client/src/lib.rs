@@ -32,6 +32,7 @@ mod deletion;
 mod usage;
 pub mod export;
 pub mod import;
+pub mod download;
 
 use std::time::Duration;
 

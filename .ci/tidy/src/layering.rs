@@ -37,7 +37,7 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
             "node/rules",
         ],
     ),
-    ("client", &["proto/types", "proto/api", "node/rules"]),
+    ("client", &["proto/types", "proto/api", "node/rules", "node/query"]),
     ("jepsen-lite", &["proto/types", "proto/api", "env", "cluster", "node", "node/store", "node/query"]),
     ("benches", &["proto/types"]),
 ];

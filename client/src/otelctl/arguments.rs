@@ -14,6 +14,7 @@ use crate::delete::{DeleteCommand, RuleCommand};
 use crate::diagnose::DiagnoseArguments;
 use crate::export::ExportOptions;
 use crate::import::ImportOptions;
+use crate::migrate::MigrateOptions;
 use crate::rules::RulesCommand;
 use crate::sampling::SamplingCommand;
 use crate::services::ServicesArguments;
@@ -167,6 +168,8 @@ Examples:
   otelctl export traces ./out --format parquet
   otelctl export metrics - 'up{job=\"shop\"}' --from 1h | jq .")]
     Export(ExportOptions),
+    /// Copy history from Prometheus, Mimir, VictoriaMetrics or Loki. Running it again stores nothing twice.
+    Migrate(MigrateOptions),
     /// Query metrics, logs or traces.
     Query {
         #[command(subcommand)]

@@ -13,6 +13,7 @@ mod diagnose;
 mod explain;
 mod export;
 mod import;
+mod migrate;
 mod objects;
 mod query_table;
 mod retry;
@@ -102,6 +103,7 @@ async fn run(arguments: &Arguments) -> Result<ExitCode, ClientError> {
         Command::Restore(asked) => return Ok(backup::restore(arguments, asked).await),
         Command::Export(options) => return export::run(&client, arguments, options).await,
         Command::Import(options) => return import::run(&client, arguments, options).await,
+        Command::Migrate(options) => return migrate::run(&client, arguments, options).await,
         Command::Node { command } => return topology::node(&client, command, output).await,
         Command::Shards { command: ShardsCommand::Rebalance(arguments) } => {
             return topology::rebalance(&client, arguments, output).await;
