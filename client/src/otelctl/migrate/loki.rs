@@ -119,13 +119,15 @@ impl LokiReader<'_> {
         for PageStream { stream, values } in read_data::<Page>(&mut download).await?.result {
             let entries = streams.entry(stream).or_default();
             for PageEntry(time, line, EntryLabels { structured_metadata: mut metadata, parsed }) in values {
-                // Dropping such a line would make a full page look like the last one.
+                // Dropping an earlier line would make a full page look like the last one. A later line proves that it is.
+                let invalid =
+                    || download.unexpected(format!("the timestamp {time:?} is not in the requested range"));
                 let time_unix_nano =
-                    (time.parse().ok().filter(|time| range.contains(time))).ok_or_else(|| {
-                        download.unexpected(format!("the timestamp {time:?} is not in the requested range"))
-                    })?;
-                metadata.extend(parsed);
-                entries.push(Entry { time_unix_nano, line, metadata });
+                    time.parse().ok().filter(|time| *time >= range.start).ok_or_else(invalid)?;
+                if time_unix_nano < range.end {
+                    metadata.extend(parsed);
+                    entries.push(Entry { time_unix_nano, line, metadata });
+                }
             }
         }
         streams.values_mut().for_each(|entries| entries.sort_by_key(|entry| entry.time_unix_nano));

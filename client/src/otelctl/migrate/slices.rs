@@ -51,7 +51,7 @@ impl<'a> Slices<'a> {
 }
 
 /// Returns whether a request may succeed for a shorter time range. Servers have no status for that.
-pub(super) fn exceeds_limit(error: &ClientError) -> bool {
+fn exceeds_limit(error: &ClientError) -> bool {
     let cause = error.cause().to_lowercase();
     match error {
         ClientError::Refused { status: 400 | 413 | 422 | 504, .. } => {

@@ -13,7 +13,7 @@ use crate::connection::{read_authorities, read_identity};
 /// The limit of anything that is decoded as a whole: a response that is not streamed, a frame, or a line.
 pub(super) const MESSAGE_BYTES_MAX: usize = 256 << 20;
 
-/// Both start with the words that [`super::slices::exceeds_limit`] looks for.
+/// Both start with the words that make the slices shorter.
 pub(super) const MESSAGE_TOO_LARGE: &str = "limit exceeded: a message has over 256 MiB";
 pub(super) const SERIES_TOO_LARGE: &str = "limit exceeded: the samples of a series take over 64 MiB";
 
