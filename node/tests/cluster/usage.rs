@@ -49,6 +49,7 @@ async fn usage_matches_the_files_and_a_size_limit_deletes_the_oldest_data() {
         front.store(&metrics("shop", name, false, [(now() - 11 * DAY_NANOS, 1.0)]), Way::Grpc).await;
     }
     cluster.front(2).ask("/prometheus/api/v1/query", &[("query", "rate(load[5m])")]).await.unwrap();
+    front.ask("/prometheus/api/v1/query", &[("query", "forgotten"), ("usage", "false")]).await.unwrap();
     cluster.equal_replicas().await;
 
     let stores = || cluster.storage.iter().map(|node| node.data_dir());

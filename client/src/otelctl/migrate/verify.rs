@@ -128,8 +128,13 @@ impl Counter<'_> {
                 }
             }
             let time = time::format(slice.end - MILLISECOND_NANOS);
-            let parameters =
-                [("query", terms.join(" or ")), ("time", time), ("resolution", "raw".to_owned())];
+            // Counting a metric must not take it off the list of unread ones.
+            let parameters = [
+                ("query", terms.join(" or ")),
+                ("time", time),
+                ("resolution", "raw".to_owned()),
+                ("usage", "false".to_owned()),
+            ];
             let found = self.query("/prometheus/api/v1/query", &parameters).await?;
             counts.extend((0..terms.len()).map(|index| found.get(&index.to_string()).copied().unwrap_or(0)));
         }
