@@ -5,7 +5,7 @@ use std::ops::Range;
 use oteld_query::promql::STALE;
 use prost::encoding::{bytes, message};
 
-use super::prompb::{Histogram, Label, Sample};
+use super::prompb::{Histogram, Label};
 use super::selector::METRIC_NAME;
 use super::sink::{Queue, REQUEST_BYTES, Tally, Write};
 use super::slices::MILLISECOND_NANOS;
@@ -43,7 +43,7 @@ impl Series {
     }
 
     fn add(&mut self, point: Point, heap_bytes: usize) -> Result<(), &'static str> {
-        if self.time_ms.contains(&point.time_ms) {
+        if self.time_ms.start <= point.time_ms && point.time_ms < self.time_ms.end {
             self.points.push(point);
             self.bytes += size_of::<Point>() + heap_bytes;
         }
@@ -98,7 +98,7 @@ impl<'a> SeriesWriter<'a> {
             for Point { time_ms, value_bits, histogram } in points.by_ref() {
                 match histogram {
                     Some(histogram) => message::encode(4, &*histogram, &mut encoded),
-                    None => message::encode(2, &Sample { value_bits, time_ms }, &mut encoded),
+                    None => encode_float(time_ms, value_bits, &mut encoded),
                 }
                 self.request_rows += 1;
                 if encoded.len() >= labels_bytes + REQUEST_BYTES {
@@ -138,4 +138,21 @@ impl<'a> SeriesWriter<'a> {
         self.flush().await;
         self.tally
     }
+}
+
+/// Appends the field `samples` of a `TimeSeries`. prost appends byte by byte, which would take most of a migration's CPU.
+fn encode_float(time_ms: i64, value_bits: u64, to: &mut Vec<u8>) {
+    // The key and length of the message, the key and bytes of the value, and the key and varint of the time.
+    let [a, b, c, d, e, f, g, h] = value_bits.to_le_bytes();
+    let mut field = [0x12, 0, 0x09, a, b, c, d, e, f, g, h, 0x10, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
+    let mut last = 12;
+    let mut rest = time_ms as u64;
+    while rest >= 0x80 {
+        field[last] = rest as u8 | 0x80;
+        rest >>= 7;
+        last += 1;
+    }
+    field[last] = rest as u8;
+    field[1] = last as u8 - 1;
+    to.extend_from_slice(&field[..last + 1]);
 }
