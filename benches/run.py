@@ -29,6 +29,7 @@ SUITES = (
     "aggregates",
     "analysis",
     "deletion",
+    "migration",
     "tenants",
     "tuning",
     "membership",
