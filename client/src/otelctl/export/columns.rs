@@ -112,6 +112,10 @@ impl TableWriter {
                 PhysicalType::INT64 if leaf.name().ends_with("time") => properties
                     .set_column_dictionary_enabled(path(), false)
                     .set_column_encoding(path(), Encoding::DELTA_BINARY_PACKED),
+                // Comparing these texts is slow, and their bounds would prune nothing.
+                PhysicalType::BYTE_ARRAY if leaf.max_rep_level() > 0 || leaf.name() == "body" => {
+                    properties.set_column_statistics_enabled(path(), EnabledStatistics::None)
+                }
                 _ => properties,
             };
             columns.push(Column { definition_max: leaf.max_def_level(), ..Column::default() });
