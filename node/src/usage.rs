@@ -132,14 +132,38 @@ fn limited_tenants(state: &ClusterState) -> impl Iterator<Item = (&String, u64)>
 }
 
 impl SizeLimits {
+    /// Returns the sizes that count towards the limits of `tenants`.
+    ///
+    /// A window that is old enough to be tiered counts once, even while it is still on local disks. Otherwise, the size would
+    /// depend on the progress of the replica that responds, and a backfill would displace history until it is tiered.
     async fn measure(
         &self,
         state: &ClusterState,
         tenants: BTreeSet<String>,
     ) -> Result<WindowSizes, QueryError> {
         let now_unix_nano = self.read.env.clock.now_unix_nanos();
-        let request = WindowSizesRequest { tenants, replicas: state.replication_factor(), now_unix_nano };
-        Ok(run_merged(&self.read, &Tenant::default(), request).await?.require_complete()?.value)
+        let with_replicas = async |replicas| {
+            let request = WindowSizesRequest { tenants: tenants.clone(), replicas, now_unix_nano };
+            Ok::<_, QueryError>(
+                run_merged(&self.read, &Tenant::default(), request).await?.require_complete()?.value,
+            )
+        };
+        let mut sizes = with_replicas(state.replication_factor()).await?;
+        let nodes = self.gatherer.gather().await.own;
+        if let Some(seconds) = nodes.values().filter_map(|own| own.tier_after_seconds).min() {
+            let first_warm = Window::of(now_unix_nano.saturating_sub(seconds.saturating_mul(1_000_000_000)));
+            lower_to(&mut sizes, &with_replicas(1).await?, |window| window < first_warm);
+        }
+        Ok(sizes)
+    }
+}
+
+/// Lowers the size of each selected window to its size in `other`, in which a missing window is empty.
+fn lower_to(sizes: &mut WindowSizes, other: &WindowSizes, is_selected: impl Fn(Window) -> bool) {
+    for (tenant, windows) in &mut sizes.0 {
+        for (window, bytes) in windows.iter_mut().filter(|(window, _)| is_selected(**window)) {
+            *bytes = other.0.get(tenant).and_then(|of| of.get(window)).map_or(0.0, |lower| lower.min(*bytes));
+        }
     }
 }
 
@@ -149,7 +173,8 @@ impl PeriodicJob for SizeLimits {
     const SUBJECT: &'static str = "retention floors of the size limits";
     const FAILS_OVER_ON_ERRORS: bool = true;
 
-    type Progress = ();
+    /// The sizes of the previous round. Bytes count only if both rounds saw them, because compaction shrinks new segments.
+    type Progress = WindowSizes;
 
     fn until_next_round(&self) -> Duration {
         CHECK_INTERVAL
@@ -163,13 +188,15 @@ impl PeriodicJob for SizeLimits {
         &self.failures
     }
 
-    async fn round(&self, share: &Share, (): &mut ()) -> Result<(), QueryError> {
+    async fn round(&self, share: &Share, previous: &mut WindowSizes) -> Result<(), QueryError> {
         let state = self.gatherer.meta.state();
         let own = || limited_tenants(&state).filter(|(tenant, _)| share.has_tenant(tenant));
         if own().next().is_none() {
             return Ok(());
         }
-        let sizes = self.measure(&state, own().map(|(tenant, _)| tenant.clone()).collect()).await?;
+        let mut sizes = self.measure(&state, own().map(|(tenant, _)| tenant.clone()).collect()).await?;
+        let earlier = std::mem::replace(previous, sizes.clone());
+        lower_to(&mut sizes, &earlier, |_| true);
         for (tenant, bytes_max) in own() {
             let effect = sizes.0.get(tenant).map(|sizes| effect_of(sizes, bytes_max, &state));
             let Some(SizeLimitEffect { deleted_bytes, before_unix_nano: Some(before_unix_nano), .. }) =

@@ -230,7 +230,7 @@ impl ReceiveState {
         if let Some((first, items)) = expired(&request.rows, floor) {
             let is_sampled =
                 self.ingest.floor(&sampled_tenant(&request.tenant), request.rows.signal()) < floor;
-            let limit = if is_sampled { "tail sampling period" } else { "retention period" };
+            let limit = if is_sampled { "tail sampling period" } else { "retention period or size limit" };
             let message = format!("{items} rejected: older than the tenant's {limit}");
             let service = service_at(&request.rows, first);
             ingested.reject(Discard { reason: DiscardReason::Expired, items, service, message });

@@ -37,7 +37,7 @@ async fn expired_windows_are_permanently_deleted_on_all_replicas() {
 
     // The front reports the rejection once it knows the new floor. Resending the request is harmless.
     let told = until("a late record is rejected", async || cluster.write_at(old, "late").await).await;
-    assert_eq!(told, "1 rejected: older than the tenant's retention period");
+    assert_eq!(told, "1 rejected: older than the tenant's retention period or size limit");
 
     // The restart resets the clocks; expired data must not reappear.
     cluster.restart().await;
