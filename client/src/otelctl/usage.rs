@@ -45,8 +45,8 @@ enum Section {
 
 #[derive(Args)]
 #[command(after_help = "\
-While the tenant is larger, its oldest two-hour windows of metrics, logs and traces are deleted. The size is that of
-`otelctl usage`, with all replicas, but without rollups. The last two windows are always kept.
+While the tenant is larger, its oldest two-hour windows of metrics, logs and traces are deleted. The size includes
+all replicas, but no rollups. The last two windows are always kept.
 
 Examples:
   otelctl --tenant shop retention size 500GB --dry-run
@@ -106,10 +106,9 @@ pub(crate) async fn show(
         let mut tables =
             Vec::from_iter(report.cluster.as_ref().map(|usage| tenants(usage, arguments, limit)));
         if let Some(usage) = &report.tenant {
-            let tenant = arguments.tenant.as_deref().unwrap_or("default");
             let unread = format!("Metrics not read since {}", time::format(usage.reads_since_unix_nano));
             let lists = [
-                (Section::Services, &*format!("Services of tenant {tenant}"), &usage.services),
+                (Section::Services, "Services", &usage.services),
                 (Section::Metrics, "Metrics", &usage.metrics),
                 (Section::Unread, &unread, &usage.unread_metrics),
                 (Section::Patterns, "Log patterns", &usage.patterns),

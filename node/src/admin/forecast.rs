@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use oteld_cluster::state::ClusterState;
 use oteld_store::SegmentUsage;
-use oteld_types::internal_tenant::{owner_of, retention_parent};
+use oteld_types::internal_tenant::{is_internal, owner_of, retention_parent};
 use oteld_types::tombstone::DAY_NANOS;
 use oteld_types::{NodeId, Signal};
 
@@ -53,7 +53,16 @@ fn tenant_of(stored: &SegmentUsage) -> &str {
     stored.tenant.as_ref().map_or("", |tenant| &tenant.0)
 }
 
+/// Returns the retention period of a tenant, or the longest one of all tenants for the empty string.
 fn retention_days(state: &ClusterState, tenant: &str, signal: Signal) -> f64 {
+    let others =
+        state.tenants.keys().filter(|other| tenant.is_empty() && !other.is_empty() && !is_internal(other));
+    others
+        .map(|other| own_retention_days(state, other, signal))
+        .fold(own_retention_days(state, tenant, signal), f64::max)
+}
+
+fn own_retention_days(state: &ClusterState, tenant: &str, signal: Signal) -> f64 {
     let own = |tenant: &str| state.tenants.get(tenant)?.limits.retention_seconds.get(&signal).copied();
     match own(tenant).or_else(|| own(retention_parent(tenant)?)).unwrap_or(state.retention_seconds(signal)) {
         0 => f64::INFINITY,
@@ -151,6 +160,13 @@ mod tests {
         assert_eq!(
             [0, 100].map(|retention| days(retention, None, Some(86_400), &tiered)),
             [Some(200.0), None]
+        );
+        let mut state = ClusterState::default();
+        state.settings.retention_seconds.insert(Signal::Logs, 86_400);
+        state.tenants.entry("shop".to_owned()).or_default().limits.retention_seconds.insert(Signal::Logs, 0);
+        assert_eq!(
+            ["", "ads"].map(|tenant| retention_days(&state, tenant, Signal::Logs).is_finite()),
+            [false, true]
         );
         let idle = SegmentUsage { bytes_by_age: [0, 0, 0, 9000], ..stored };
         assert_eq!(days(0, None, None, &idle), None);

@@ -46,7 +46,7 @@ const PROMETHEUS: [&str; 7] = [
 ];
 
 /// Loki API endpoints that oteld does not support.
-const LOKI: [&str; 1] = ["cache/generation_numbers"];
+const LOKI: [&str; 2] = ["delete", "cache/generation_numbers"];
 
 /// Handles unknown paths on the query port.
 pub(super) async fn query_fallback(method: Method, uri: Uri) -> Response {

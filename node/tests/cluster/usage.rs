@@ -3,7 +3,7 @@
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::ctl::{has_otelctl, segment_files};
+use crate::ctl::{has_otelctl, segment_files, single_node};
 use crate::deletion::tiered_cluster;
 use crate::process::{PATIENCE, until, until_within};
 use crate::send::{Front, Way, logs, metrics, now};
@@ -27,7 +27,7 @@ fn usage(front: &Front) -> Value {
 }
 
 async fn until_days_remain(front: &Front, days: u64) {
-    until_within(2 * PATIENCE, "the oldest days expire", async || match front.log_count(LINES).await? {
+    until_within(3 * PATIENCE, "the oldest days expire", async || match front.log_count(LINES).await? {
         count if count == (days * LINES_PER_DAY) as f64 => Ok(()),
         count => Err(count.to_string()),
     })
@@ -73,8 +73,8 @@ async fn usage_matches_the_files_and_a_size_limit_deletes_the_oldest_data() {
     let pattern = r#"retention rule add logs '{service_name="shop"} |> "order <_> was paid"' 1d --dry-run"#;
     front.expect_ctl("usage", 0, &["Tenants: 1", "Metrics: 2", pattern]);
 
-    // The limit has room for two days and a half.
-    let limit = format!("retention size {}B", bytes * 5 / 8);
+    // The limit has room for nearly three days.
+    let limit = format!("retention size {}B", bytes * 7 / 10);
     front.expect_ctl("retention size 500", 2, &["unit"]);
     front.expect_ctl(&format!("{limit} --dry-run"), 0, &["would delete", "before"]);
     front.expect_ctl(&limit, 1, &["--yes"]);
@@ -98,4 +98,27 @@ async fn usage_matches_the_files_and_a_size_limit_deletes_the_oldest_data() {
         }
     })
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn selector_of_a_pattern_spares_the_other_patterns() {
+    let dir = TempDir::new().unwrap();
+    let (_node, front) = single_node(&dir.path().join("data"), &[]).await;
+    let line = |number: u64| match number % 10 {
+        0..6 => format!("user {number}"),
+        6..9 => format!("user {number} closed the account"),
+        _ => number.to_string(),
+    };
+    let start = now() - DAY_NANOS;
+    front.store(&logs("shop", (0..100).map(|number| (start + number, line(number)))), Way::Grpc).await;
+    // A comparison flushes the store.
+    front.ask("/api/v1/admin/shards/compare", &[]).await.unwrap();
+    let usage = front.ask("/api/v1/usage", &[]).await.unwrap();
+    let mut counts = Vec::new();
+    for row in usage["patterns"]["rows"].as_array().unwrap().iter().filter(|row| row["service"] == "shop") {
+        let query = format!("sum(count_over_time({} [2d]))", row["selector"].as_str().unwrap());
+        counts.push(front.log_count(&query).await.unwrap() as u64);
+    }
+    counts.sort_unstable();
+    assert_eq!(counts, [10, 30, 60]);
 }

@@ -196,7 +196,8 @@ fn replacing_a_setting_or_deleting_rows_needs_confirmation() {
             "the hash key",
             "the limit active_series of tenant bank",
             "the sampling policy of tenant bank",
-            "the retention of metrics of all tenants"
+            "the retention of metrics of all tenants",
+            "the size limit of tenant bank"
         ]
     );
     assert_eq!(target.state.policies.quota("bank").active_series, Some(8));
