@@ -83,8 +83,8 @@ pub(crate) fn nodes(nodes: &[NodeStatus]) -> String {
             or_unknown(node.zone.as_ref()),
             node.state.to_string(),
             node.shards.to_string(),
-            or_unknown(node.disk_bytes.map(bytes)),
-            or_unknown(node.disk_free_bytes.map(bytes)),
+            or_unknown(node.disk_bytes.map(format_bytes)),
+            or_unknown(node.disk_free_bytes.map(format_bytes)),
             or_unknown(node.days_until_full.map(|days| format!("{days:.0$} days", usize::from(days < 10.0)))),
             or_unknown(node.ingest_items_per_second.map(|rate| format!("{rate:.0}"))),
             or_unknown(node.last_heartbeat_ms.map(age)),
@@ -116,7 +116,8 @@ pub(crate) fn shards(shards: &[ShardStatus]) -> String {
 pub(crate) fn retention(retention: &[RetentionStatus]) -> String {
     let mut rows = table(&["SIGNAL", "TENANT", "RETENTION", "EXPIRED BEFORE"], &[]);
     for one in retention {
-        let limit = one.bytes_max.map(|bytes_max| format!(", within {} for all signals", bytes(bytes_max)));
+        let limit =
+            one.bytes_max.map(|bytes_max| format!(", within {} for all signals", format_bytes(bytes_max)));
         let floor = Some(one.floor_unix_nano).filter(|floor| *floor > 0);
         rows.add_row([
             one.signal.clone(),
@@ -168,13 +169,13 @@ pub(crate) fn storage(storage: &[StorageStatus]) -> String {
             one.signal.clone(),
             one.tenant.clone().unwrap_or_else(|| "(multiple)".to_owned()),
             one.rows.to_string(),
-            bytes(all),
+            format_bytes(all),
             format!("{:.1} B", all as f64 / one.rows.max(1) as f64),
-            bytes(day),
-            bytes(week),
-            bytes(month),
-            bytes(older),
-            bytes(one.tiered_bytes),
+            format_bytes(day),
+            format_bytes(week),
+            format_bytes(month),
+            format_bytes(older),
+            format_bytes(one.tiered_bytes),
             time::format(one.oldest_unix_nano),
         ]);
     }
@@ -187,7 +188,7 @@ pub(crate) fn orphans(orphans: &[OrphanedObjects]) -> String {
     }
     let mut rows = table(&["REPLICA", "OBJECTS", "BYTES"], &[1, 2]);
     for of in orphans {
-        rows.add_row([of.replica.clone(), of.objects.to_string(), bytes(of.bytes)]);
+        rows.add_row([of.replica.clone(), of.objects.to_string(), format_bytes(of.bytes)]);
     }
     rows.to_string()
 }
@@ -211,7 +212,7 @@ pub(crate) fn rebalance(status: &RebalanceStatus) -> String {
             planned.shard.to_string(),
             planned.from.join(", "),
             planned.to.join(", "),
-            or_unknown(planned.bytes.map(bytes)),
+            or_unknown(planned.bytes.map(format_bytes)),
             if planned.has_begun { "in progress" } else { "" }.to_owned(),
         ]);
     }
@@ -226,7 +227,7 @@ pub(crate) fn rebalance(status: &RebalanceStatus) -> String {
     };
     format!(
         "{rows}\n\n{count} moves, {} to copy, {time}. Rebalancing is {state}; nothing was changed.",
-        bytes(all)
+        format_bytes(all)
     )
 }
 
@@ -240,7 +241,7 @@ pub(crate) fn losses(losses: &[LostShard]) -> String {
             lost.shard.to_string(),
             lost.lost.join(", "),
             or_unknown(Some(lost.left.join(", ")).filter(|left| !left.is_empty())),
-            or_unknown(lost.left_bytes.map(bytes)),
+            or_unknown(lost.left_bytes.map(format_bytes)),
             lost.loss.clone(),
         ]);
     }
@@ -321,7 +322,7 @@ fn or_unknown(value: Option<impl ToString>) -> String {
 }
 
 /// Formats a size with binary units and one decimal.
-fn bytes(bytes: u64) -> String {
+pub(crate) fn format_bytes(bytes: u64) -> String {
     ByteSize(bytes).to_string()
 }
 
@@ -340,10 +341,10 @@ mod tests {
 
     #[test]
     fn sizes_and_ages_use_readable_units() {
-        assert_eq!(bytes(512), "512 B");
-        assert_eq!(bytes(1_536), "1.5 KiB");
-        assert_eq!(bytes(700 << 20), "700.0 MiB");
-        assert_eq!(bytes(u64::MAX), "16.0 EiB");
+        assert_eq!(format_bytes(512), "512 B");
+        assert_eq!(format_bytes(1_536), "1.5 KiB");
+        assert_eq!(format_bytes(700 << 20), "700.0 MiB");
+        assert_eq!(format_bytes(u64::MAX), "16.0 EiB");
         assert_eq!(age(999), "999 ms ago");
         assert_eq!(age(119_999), "119 s ago");
         assert_eq!(age(7_200_000), "2 h ago");

@@ -9,7 +9,7 @@ use oteld_client::{Client, ClientError};
 use serde::Serialize;
 
 use crate::arguments::{Arguments, Output};
-use crate::status_table::{printable, table};
+use crate::status_table::{format_bytes, printable, table};
 use crate::{EXIT_REFUSED, completeness, matches_tenant, print, time};
 
 /// Longer names are cut in tables. Their commands have the whole text.
@@ -126,10 +126,6 @@ pub(crate) async fn show(
     Ok(completeness::report(&warnings))
 }
 
-fn size(bytes: u64) -> String {
-    ByteSize(bytes).to_string()
-}
-
 /// Formats a table below a line with its totals.
 fn titled(title: String, rows: &comfy_table::Table, count: usize) -> String {
     match rows.row_count() {
@@ -146,13 +142,16 @@ fn tenants(usage: &ClusterUsage, arguments: &Arguments, limit: usize) -> String 
     let selected =
         Vec::from_iter(usage.tenants.iter().filter(|of| matches_tenant(arguments, Some(&of.tenant))));
     for of in selected.iter().take(limit) {
-        let [bytes, last_day, rollups] = [of.bytes, of.last_day_bytes, of.rollup_bytes].map(size);
-        let limit = of.bytes_max.map_or("-".to_owned(), size);
+        let [bytes, last_day, rollups] = [of.bytes, of.last_day_bytes, of.rollup_bytes].map(format_bytes);
+        let limit = of.bytes_max.map_or("-".to_owned(), format_bytes);
         rows.add_row([of.tenant.clone(), bytes, last_day, rollups, limit, of.command.clone()]);
     }
-    let bytes = size(usage.tenants.iter().map(|tenant| tenant.bytes).sum());
-    let title =
-        format!("Tenants: {} with {bytes}, and {} of WAL", usage.tenants.len(), size(usage.wal_bytes));
+    let bytes = format_bytes(usage.tenants.iter().map(|tenant| tenant.bytes).sum());
+    let title = format!(
+        "Tenants: {} with {bytes}, and {} of WAL",
+        usage.tenants.len(),
+        format_bytes(usage.wal_bytes)
+    );
     titled(title, &rows, selected.len())
 }
 
@@ -169,13 +168,13 @@ fn consumers(section: Section, title: &str, list: &UsageList) -> String {
             vec![shortened(&row.name), shortened(row.service.as_deref().unwrap_or(row.signal.name()))];
         cells.truncate(names.len());
         cells.extend([
-            size(row.bytes),
-            size(row.last_day_bytes),
+            format_bytes(row.bytes),
+            format_bytes(row.last_day_bytes),
             row.command.clone().unwrap_or("-".to_owned()),
         ]);
         rows.add_row(cells);
     }
-    titled(format!("{title}: {} with {}", list.count, size(list.bytes)), &rows, list.count)
+    titled(format!("{title}: {} with {}", list.count, format_bytes(list.bytes)), &rows, list.count)
 }
 
 fn shortened(name: &str) -> String {
@@ -214,15 +213,15 @@ fn describe(request: &ChangeSizeLimit, effect: &SizeLimitEffect) -> String {
     let deleted = effect.before_unix_nano.map_or("nothing now".to_owned(), |before| {
         format!(
             "{}: all metrics, logs and traces before {}",
-            size(effect.deleted_bytes),
+            format_bytes(effect.deleted_bytes),
             time::format(before)
         )
     });
     let (article, verb) = if *is_confirmed { ("its new", "deletes") } else { ("a", "would delete") };
     let mut text = format!(
         "tenant {tenant} has {}; {article} limit of {} {verb} {deleted}",
-        size(effect.bytes),
-        size(bytes_max)
+        format_bytes(effect.bytes),
+        format_bytes(bytes_max)
     );
     if effect.bytes - effect.deleted_bytes > bytes_max {
         text += "\nThe last two windows are always kept, and alone exceed this limit.";

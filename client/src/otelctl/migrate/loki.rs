@@ -7,11 +7,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use oteld_client::ClientError;
+use oteld_query::promql::quoted;
 use reqwest::Method;
 use serde::Deserialize;
 
 use super::push::{Entry, Labels, SECOND_NANOS, Streams, push};
-use super::selector::quoted;
 use super::sink::{Queue, Tally};
 use super::source::{Source, read_data};
 use crate::time;

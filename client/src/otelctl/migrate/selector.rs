@@ -1,12 +1,11 @@
 //! Parses the selector of a migration, so that an invalid one fails before any request.
 
-use oteld_query::promql::{self, MatchOp, Matcher};
+use oteld_query::labels::METRIC_NAME;
+use oteld_query::promql::{self, MatchOp, Matcher, quoted};
 use oteld_query::{Limits, logql};
 use regex::Regex;
 
 use super::options::Kind;
-
-pub(super) const METRIC_NAME: &str = "__name__";
 
 const ALL_SERIES: &str = r#"{__name__!=""}"#;
 
@@ -60,11 +59,6 @@ fn written_patterns(formatted: &str) -> Vec<String> {
     let string = Regex::new(r#"(~?)("(?:[^"\\]|\\.)*")"#).expect("the pattern is valid");
     let patterns = string.captures_iter(formatted).filter(|found| !found[1].is_empty());
     patterns.map(|found| serde_json::from_str(&found[2]).expect("the formatter escapes like JSON")).collect()
-}
-
-/// Returns a string literal of PromQL and LogQL, which accept the escapes of JSON.
-pub(super) fn quoted(text: &str) -> String {
-    serde_json::Value::from(text).to_string()
 }
 
 #[cfg(test)]
