@@ -55,11 +55,12 @@ fn tenant_of(stored: &SegmentUsage) -> &str {
 
 /// Returns the retention period of a tenant, or the longest one of all tenants for the empty string.
 fn retention_days(state: &ClusterState, tenant: &str, signal: Signal) -> f64 {
-    let others =
-        state.tenants.keys().filter(|other| tenant.is_empty() && !other.is_empty() && !is_internal(other));
-    others
-        .map(|other| own_retention_days(state, other, signal))
-        .fold(own_retention_days(state, tenant, signal), f64::max)
+    let own_days = own_retention_days(state, tenant, signal);
+    if !tenant.is_empty() {
+        return own_days;
+    }
+    let others = state.tenants.keys().filter(|other| !other.is_empty() && !is_internal(other));
+    others.map(|other| own_retention_days(state, other, signal)).fold(own_days, f64::max)
 }
 
 fn own_retention_days(state: &ClusterState, tenant: &str, signal: Signal) -> f64 {
