@@ -7,7 +7,7 @@ use oteld_query::promql::{LOOKBACK_MS, Labels, STALE, Sample};
 use oteld_query::template::alert::Context;
 use oteld_query::{QueryError, QueryErrorKind};
 
-use crate::expand::expand;
+use crate::expand::{expand, template_value};
 use crate::group::{Group, Language, Rule, RuleKey, RuleKind};
 use crate::series::{self, Output};
 use crate::state::{Alert, GroupState, RuleState, is_outage};
@@ -243,7 +243,7 @@ impl<B: Backend> Evaluator<B> {
                     }
                     Err(error) => Err(error.message),
                     Ok(vector) => Ok(Vec::from_iter(
-                        vector.into_iter().map(|(labels, sample)| (labels, float_of(&sample))),
+                        vector.into_iter().map(|(labels, sample)| (labels, template_value(&sample))),
                     )),
                 };
                 samples += result.as_ref().map_or(0, Vec::len);

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use oteld_query::promql::Labels;
-use oteld_query::template::alert::{AlertTemplate, Context};
+use oteld_query::promql::{Labels, Sample};
+use oteld_query::template::alert::{AlertTemplate, Context, Histogram, SampleValue};
 use oteld_query::{QueryError, QueryErrorKind};
 
 use crate::evaluate::{Vector, float_of};
@@ -25,10 +25,11 @@ pub(crate) fn expand(
     let mut alerts = BTreeMap::new();
     let mut bytes = 0;
     for (series, sample) in result {
+        let value = template_value(sample);
         let apply = |templates: &[(&str, AlertTemplate)], mut target: Labels| {
             for (name, template) in templates {
                 // As in Prometheus, a broken template must not suppress its alert.
-                let text = template.render(context, series, float_of(sample));
+                let text = template.render(context, series, &value);
                 target
                     .set(name, &text.unwrap_or_else(|error| format!("<error expanding template: {error}>")));
             }
@@ -60,6 +61,22 @@ pub(crate) fn expand(
         }
     }
     Ok(alerts)
+}
+
+/// Converts a sample to the form in which templates see it.
+pub(crate) fn template_value(sample: &Sample) -> SampleValue {
+    match sample {
+        Sample::Float(value) => SampleValue::Float(*value),
+        Sample::Histogram(histogram) => SampleValue::Histogram(Box::new(Histogram {
+            schema: histogram.schema,
+            zero_threshold: histogram.zero_threshold,
+            zero_count: histogram.zero_count,
+            count: histogram.count,
+            sum: histogram.sum,
+            custom_bounds: histogram.custom_bounds.clone(),
+            text: histogram.to_string(),
+        })),
+    }
 }
 
 fn compile(sources: &BTreeMap<String, String>) -> Result<Vec<(&str, AlertTemplate)>, QueryError> {

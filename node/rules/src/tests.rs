@@ -4,13 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use futures_util::FutureExt;
-use oteld_query::promql::{Labels, STALE, Sample, is_stale};
+use oteld_query::promql::{Labels, NativeHistogram, STALE, Sample, is_stale};
+use oteld_query::template::alert::{AlertTemplate, Context};
 use oteld_query::{QueryError, QueryErrorKind};
 use parking_lot::Mutex;
 use proptest::prelude::*;
 
 use super::*;
 use crate::evaluate::float_of;
+use crate::expand::template_value;
 use AlertState::{Firing, Inactive, Pending};
 
 const MINUTE: i64 = 60_000;
@@ -298,6 +300,16 @@ fn templates_can_run_nested_queries() {
     assert!(labels.iter().eq([("alertname", "A"), ("host", "a")]));
     assert_eq!(alert.annotations.get("a"), "7 on a");
     assert!(alert.annotations.get("b").starts_with("<error expanding template"));
+}
+
+#[test]
+fn templates_see_native_histograms() {
+    let histogram =
+        NativeHistogram { count: 2.0, sum: 3.0, positive: [(1, 2.0)].into(), ..Default::default() };
+    let value = template_value(&Sample::Histogram(Arc::new(histogram)));
+    let template = AlertTemplate::parse("{{ $value.Sum }} {{ $value }}").unwrap();
+    let text = template.render(&Context::default(), &Labels::default(), &value);
+    assert_eq!(text.unwrap(), "3 {count:2, sum:3, (1,2]:2}");
 }
 
 #[test]

@@ -1,5 +1,4 @@
-//! Template functions: the builtins of Go's `text/template` and the ones in Loki's "Template functions"
-//! documentation.
+//! The calling convention of template functions, and the functions in Loki's "Template functions" documentation.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -10,10 +9,10 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use oteld_env::cancellation_point;
 
 use super::alert::Context;
+use super::builtins::url_encoded;
 use super::decimal;
-use super::printf::printf;
 use super::time;
-use super::value::Value;
+use super::value::{IntType, Value};
 use crate::byte_size;
 use crate::duration::duration_seconds;
 use crate::regexp::{self, Captures, Regex};
@@ -69,19 +68,13 @@ pub(super) struct Function {
     call: Call,
 }
 
-impl std::fmt::Debug for Function {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(self.name)
-    }
-}
-
 pub(super) const ANY: usize = usize::MAX;
 
 pub(super) const fn function(name: &'static str, least: usize, most: usize, call: Call) -> Function {
     Function { name, arguments: (least, most), call }
 }
 
-const FUNCTIONS: &[Function] = &[
+pub(super) const FUNCTIONS: &[Function] = &[
     function("__line__", 0, 0, |scope, _| Ok(scope.line.into())),
     function("__timestamp__", 0, 0, |scope, _| Ok(Value::Time(scope.time_unix_nano.into()))),
     // String functions that take the piped value as their last argument.
@@ -137,9 +130,6 @@ const FUNCTIONS: &[Function] = &[
         Ok(Value::Text(String::from_utf8_lossy(&bytes).into_owned()))
     }),
     function("urlencode", 1, 1, |_, a| text(a, 0).map(|text| Value::Text(url_encoded(text)))),
-    function("urlquery", 1, 1, |_, a| text(a, 0).map(|text| Value::Text(url_encoded(text)))),
-    function("html", 1, 1, |_, a| bounded(html_escaped(&a[0].show()))),
-    function("js", 1, 1, |_, a| bounded(js_escaped(&a[0].show()))),
     function("urldecode", 1, 1, |_, a| url_decoded(text(a, 0)?).map(Value::Text)),
     function("fromJson", 1, 1, |_, a| {
         Ok(serde_json::from_str::<serde_json::Value>(text(a, 0)?).map_or(Value::Nil, Value::from))
@@ -189,78 +179,11 @@ const FUNCTIONS: &[Function] = &[
     function("unixEpochMillis", 1, 1, |_, a| Ok(Value::Text((nanos(&a[0])? / 1_000_000).to_string()))),
     function("unixEpochNanos", 1, 1, |_, a| Ok(Value::Text(nanos(&a[0])?.to_string()))),
     function("unixToTime", 1, 1, |_, a| from_epoch(text(a, 0)?)),
-    // Logic and comparisons. `and` and `or` return one of their arguments.
+    // Logic.
     function("default", 2, 2, |_, a| Ok(a[usize::from(a[1].is_true())].clone())),
-    function("and", 1, ANY, |_, a| Ok(a.iter().find(|a| !a.is_true()).unwrap_or(&a[a.len() - 1]).clone())),
-    function("or", 1, ANY, |_, a| Ok(a.iter().find(|a| a.is_true()).unwrap_or(&a[a.len() - 1]).clone())),
-    function("not", 1, 1, |_, a| Ok(Value::Bool(!a[0].is_true()))),
-    function("eq", 2, ANY, |_, a| {
-        let equal = a[1..].iter().map(|other| a[0].equals(other).ok_or_else(|| incomparable(a)));
-        Ok(Value::Bool(equal.collect::<Result<Vec<_>, _>>()?.contains(&true)))
-    }),
-    function("ne", 2, 2, |_, a| {
-        a[0].equals(&a[1]).map(|same| Value::Bool(!same)).ok_or_else(|| incomparable(a))
-    }),
-    function("lt", 2, 2, |_, a| ordered(a, std::cmp::Ordering::is_lt)),
-    function("le", 2, 2, |_, a| ordered(a, std::cmp::Ordering::is_le)),
-    function("gt", 2, 2, |_, a| ordered(a, std::cmp::Ordering::is_gt)),
-    function("ge", 2, 2, |_, a| ordered(a, std::cmp::Ordering::is_ge)),
-    function("len", 1, 1, |_, a| match &a[0] {
-        Value::Text(text) => Ok(Value::Int(text.len() as i64)),
-        Value::List(values) => Ok(Value::Int(values.len() as i64)),
-        Value::Map(fields) => Ok(Value::Int(fields.len() as i64)),
-        other => Err(format!("len of type {}", other.kind())),
-    }),
-    function("index", 1, ANY, |_, a| a[1..].iter().try_fold(a[0].clone(), |of, at| indexed(&of, at))),
-    function("slice", 1, 3, |_, a| {
-        slice(&a[0], &a[1..]).ok_or_else(|| "invalid operand or index".to_owned())
-    }),
-    function("print", 0, ANY, |_, a| {
-        // Go separates two operands if neither is a string.
-        let is_spaced = |index: usize| {
-            index > 0 && !a[index - 1..=index].iter().any(|value| matches!(value, Value::Text(_)))
-        };
-        Ok(Value::Text(
-            (0..a.len()).map(|index| " ".repeat(is_spaced(index).into()) + &a[index].show()).collect(),
-        ))
-    }),
-    function("println", 0, ANY, |_, a| {
-        Ok(Value::Text(a.iter().map(Value::show).collect::<Vec<_>>().join(" ") + "\n"))
-    }),
-    function("printf", 1, ANY, |_, a| bounded(printf(text(a, 0)?, &a[1..]))),
 ];
 
-/// The method `Format` of a time, which is its first argument.
-pub(super) const FORMAT_METHOD: Function =
-    function("Format", 2, 2, |_, a| Ok(Value::Text(time::format(text(a, 1)?, nanos(&a[0])?))));
-
-/// Calls a method of a time that takes no arguments.
-pub(super) fn time_method(unix_nano: i128, name: &str) -> Result<Value, String> {
-    let count = |unit_nanos| Value::Int(unix_nano.div_euclid(unit_nanos) as i64);
-    let part = |layout| Value::Int(Value::Text(time::format(layout, unix_nano)).int());
-    Ok(match name {
-        "UTC" | "Local" => Value::Time(unix_nano),
-        "Unix" => count(1_000_000_000),
-        "UnixMilli" => count(1_000_000),
-        "UnixMicro" => count(1000),
-        "UnixNano" => count(1),
-        "Year" => part("2006"),
-        "YearDay" => part("002"),
-        "Day" => part("2"),
-        "Hour" => part("15"),
-        "Minute" => part("4"),
-        "Second" => part("5"),
-        "Month" => Value::Text(time::format("January", unix_nano)),
-        "Weekday" => Value::Text(time::format("Monday", unix_nano)),
-        _ => return Err(format!("the method {name} of time.Time is not supported")),
-    })
-}
-
 impl Function {
-    pub(super) fn named(name: &str) -> Option<Function> {
-        FUNCTIONS.iter().find(|function| function.name == name).copied()
-    }
-
     /// Calls the template function.
     ///
     /// # Errors
@@ -285,7 +208,7 @@ fn too_long() -> String {
     format!("result exceeds the limit of {TEXT_BYTES_MAX} bytes of text")
 }
 
-fn bounded(text: String) -> Result<Value, String> {
+pub(super) fn bounded(text: String) -> Result<Value, String> {
     if text.len() > TEXT_BYTES_MAX { Err(too_long()) } else { Ok(Value::Text(text)) }
 }
 
@@ -390,40 +313,7 @@ fn aligned(count: i64, text: &str, left: bool) -> Result<Value, String> {
     Ok(Value::Text(if left { format!("{text}{spaces}") } else { format!("{spaces}{text}") }))
 }
 
-fn html_escaped(text: &str) -> String {
-    let entities = [('&', "&amp;"), ('<', "&lt;"), ('>', "&gt;"), ('"', "&#34;"), ('\'', "&#39;")];
-    entities.into_iter().fold(text.to_owned(), |text, (c, entity)| text.replace(c, entity))
-}
-
-/// Escapes `text` for a JavaScript string literal.
-fn js_escaped(text: &str) -> String {
-    let mut escaped = String::with_capacity(text.len());
-    for c in text.chars() {
-        match c {
-            '\\' | '\'' | '"' => escaped.extend(['\\', c]),
-            '\0'..' ' | '<' | '>' | '&' | '=' | '\u{2028}' | '\u{2029}' => {
-                escaped.push_str(&format!("\\u{:04X}", u32::from(c)))
-            }
-            _ => escaped.push(c),
-        }
-    }
-    escaped
-}
-
-/// Encodes `text` as `application/x-www-form-urlencoded` (WHATWG URL).
-fn url_encoded(text: &str) -> String {
-    let mut encoded = String::with_capacity(text.len());
-    for byte in text.bytes() {
-        match byte {
-            b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'_' | b'.' | b'~' => encoded.push(byte.into()),
-            b' ' => encoded.push('+'),
-            _ => encoded.push_str(&format!("%{byte:02X}")),
-        }
-    }
-    encoded
-}
-
-fn url_decoded(text: &str) -> Result<String, String> {
+pub(super) fn url_decoded(text: &str) -> Result<String, String> {
     let mut decoded = Vec::with_capacity(text.len());
     let mut rest = text.as_bytes();
     while let Some((first, after)) = rest.split_first() {
@@ -457,7 +347,9 @@ fn measured(read: fn(&str) -> Option<f64>, text: &str, what: &str) -> Result<Val
 fn nanos(value: &Value) -> Result<i128, String> {
     match value {
         Value::Time(nanos) => Ok(*nanos),
-        Value::Int(seconds) => Ok(i128::from(*seconds) * 1_000_000_000),
+        Value::Int(seconds) | Value::Typed(IntType::Int32 | IntType::Int64, seconds) => {
+            Ok(i128::from(*seconds) * 1_000_000_000)
+        }
         other => Err(format!("expected a time, got {}", other.kind())),
     }
 }
@@ -474,34 +366,4 @@ fn from_epoch(text: &str) -> Result<Value, String> {
         19 => number,
         _ => return Err(format!("{text:?} is not a Unix timestamp of 5, 10, 13, 16 or 19 digits")),
     }))
-}
-
-fn incomparable(arguments: &[Value]) -> String {
-    let kinds: Vec<_> = arguments.iter().map(Value::kind).collect();
-    format!("incompatible types for comparison: {}", kinds.join(", "))
-}
-
-fn ordered(a: &[Value], fits: fn(std::cmp::Ordering) -> bool) -> Result<Value, String> {
-    a[0].compare(&a[1]).map(|order| Value::Bool(fits(order))).ok_or_else(|| incomparable(a))
-}
-
-pub(super) fn indexed(of: &Value, at: &Value) -> Result<Value, String> {
-    match (of, at) {
-        (Value::Map(fields), Value::Text(key)) => Ok(fields.get(key).cloned().unwrap_or(Value::Nil)),
-        (Value::List(values), Value::Int(index)) => {
-            let found = usize::try_from(*index).ok().and_then(|index| values.get(index));
-            found.cloned().ok_or_else(|| format!("index out of range: {index}"))
-        }
-        _ => Err(format!("cannot index {} with {}", of.kind(), at.kind())),
-    }
-}
-
-fn slice(of: &Value, bounds: &[Value]) -> Option<Value> {
-    let bound =
-        |index: usize, default| bounds.get(index).map_or(Some(default), |at| usize::try_from(at.int()).ok());
-    match of {
-        Value::Text(text) => text.get(bound(0, 0)?..bound(1, text.len())?).map(Value::from),
-        Value::List(values) => Some(Value::List(values.get(bound(0, 0)?..bound(1, values.len())?)?.to_vec())),
-        _ => None,
-    }
 }

@@ -80,13 +80,10 @@ fn templates_render_as_in_go() {
             "%2Fa+b%2Fc a b c d2Fybg== warn",
         ),
         ("{{ print 1.5 true nil }}{{ indent 2 \"a\\nb\" }}", "1.5 true <nil>  a\n  b"),
-        ("{{'a'}}", ""),
+        ("{{'a'}} {{ index .level 0 }} {{ (__timestamp__.Add 5e8).Second }}", "97 119 2"),
+        ("{{ define `x` }}<{{ .level }}{{ $.no }}>{{ end }}{{ template `x` . }}", "<warn>"),
     ] {
-        if text.is_empty() {
-            assert!(fill(template).is_err(), "{template}");
-        } else {
-            assert_eq!(fill(template).as_deref(), Ok(text), "{template}");
-        }
+        assert_eq!(fill(template).as_deref(), Ok(text), "{template}");
     }
 }
 
@@ -140,7 +137,14 @@ fn runtime_errors_are_reported() {
         ("{{ lower 5 }}", "expected string"),
         ("{{ lower }}", "wrong number of arguments"),
         ("{{ .level.name }}", "can't evaluate field name"),
-        ("{{ $x }}", "undefined variable"),
+        ("{{ $x = 1 }}", "undefined variable"),
+        ("{{ .level .status }}", "not a function"),
+        ("{{ range 9000000000000000000 }}{{ end }}", "takes too long"),
+        ("{{ block `x` . }}{{ range 1 }}{{ template `x` }}{{ end }}{{ end }}", "nested more than"),
+        (
+            "{{ $x := fromJson (print `[` (repeat 9999 `1,`) `1]`) }}{{ range 99 }}{{ printf `%999v` $x }}{{ end }}",
+            "bytes of text",
+        ),
         ("{{ range 9999 }}{{ range 9999 }}{{ end }}{{ end }}", "takes too long"),
     ] {
         let error = fill(template).expect_err(template);
@@ -164,9 +168,8 @@ fn invalid_templates_are_rejected() {
         "{{ break }}",
         "{{ (.x }}",
         "{{ .x) }}",
-        "{{ .x | }}",
         "{{ | .x }}",
-        "{{ .x .y }}",
+        "{{ .x | 1 }}",
         "{{ .x..y }}",
         "{{ \"a }}",
         "{{ 1x }}",
@@ -191,11 +194,13 @@ fn a_template_names_the_labels_that_it_reads() {
         Some("abc")
     );
     assert_eq!(read("{{ index . \"a\" }}"), None);
+    assert_eq!(read("{{ __timestamp__.Format $.a }}{{ block `x` .b }}{{ end }}").as_deref(), Some("ab"));
+    assert_eq!(read("{{ block `x` $ }}{{ end }}"), None);
 }
 
 proptest::proptest! {
     #[test]
-    fn templates_never_panic(text in r#"([{}]{2}|[ .$|()a-z0-9"`*/:=,-]|if |end|range |else ){0,30}"#) {
+    fn templates_never_panic(text in r#"([{}]{2}|[ .$|()a-z0-9"`*/:=,'\\é-]|if |end|range |else |block ){0,30}"#) {
         let _ = fill(&text);
     }
 }

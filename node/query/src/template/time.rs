@@ -1,15 +1,16 @@
-//! Formats and parses times with Go layouts, which spell out the reference time 2006-01-02 15:04:05 -0700.
+//! Formats and parses times with Go layouts, which spell out the reference time 2006-01-02 15:04:05 -0700. Also
+//! formats durations, months and weekdays.
 
 use chrono::format::{Parsed, StrftimeItems, parse_and_remainder};
-use chrono::{DateTime, NaiveDate, NaiveDateTime, Offset, TimeDelta, TimeZone, Utc};
+use chrono::{DateTime, Month, NaiveDate, NaiveDateTime, Offset, TimeDelta, TimeZone, Utc};
 use chrono_tz::Tz;
 use oteld_env::cancellation_point;
 
 /// Go's zero time, 0001-01-01T00:00:00Z, in Unix nanoseconds.
-const ZERO_TIME: i128 = -62_135_596_800 * 1_000_000_000;
+pub(super) const ZERO_TIME: i128 = -62_135_596_800 * 1_000_000_000;
 
 /// The elements of a Go time layout and their `strftime` equivalents. Longer elements precede their prefixes.
-const ELEMENTS: [(&str, &str); 32] = [
+const ELEMENTS: [(&str, &str); 34] = [
     ("January", "%B"),
     ("Jan", "%b"),
     ("Monday", "%A"),
@@ -18,10 +19,12 @@ const ELEMENTS: [(&str, &str); 32] = [
     ("2006", "%Y"),
     ("-07:00:00", "+00:00:00"),
     ("-07:00", "+00:00"),
+    ("-070000", "+000000"),
     ("-0700", "+0000"),
     ("-07", "+00"),
     ("Z07:00:00", "Z"),
     ("Z07:00", "Z"),
+    ("Z070000", "Z"),
     ("Z0700", "Z"),
     ("Z07", "Z"),
     ("__2", "%_j"),
@@ -52,12 +55,17 @@ fn element(layout: &str) -> Option<(&'static str, &'static str)> {
     (!is_word).then_some((element, strftime))
 }
 
+/// Returns the date and the whole seconds of a time, clamped to the range of the calendar.
+pub(super) fn civil(unix_nano: i128) -> DateTime<Utc> {
+    let seconds = unix_nano.div_euclid(1_000_000_000) as i64;
+    let limit = if seconds < 0 { DateTime::<Utc>::MIN_UTC } else { DateTime::<Utc>::MAX_UTC };
+    DateTime::from_timestamp(seconds, 0).unwrap_or(limit)
+}
+
 /// Formats a time in UTC with a Go layout. Text that is not a layout element is copied unchanged.
 pub(super) fn format(layout: &str, unix_nano: i128) -> String {
-    let seconds = unix_nano.div_euclid(1_000_000_000) as i64;
     let nanos = unix_nano.rem_euclid(1_000_000_000) as i64;
-    let limit = if seconds < 0 { DateTime::<Utc>::MIN_UTC } else { DateTime::<Utc>::MAX_UTC };
-    let time = DateTime::from_timestamp(seconds, 0).unwrap_or(limit);
+    let time = civil(unix_nano);
     let mut out = String::new();
     let mut rest = layout;
     while let Some(c) = rest.chars().next() {
@@ -92,6 +100,38 @@ fn fraction(layout: &str, nanos: i64) -> Option<(usize, String)> {
     }
     let text = if text.is_empty() { text } else { format!("{}{text}", &layout[..1]) };
     Some((count + 1, text))
+}
+
+/// Formats nanoseconds like Go's `time.Duration`, such as `1h0m2.5s` or `750µs`.
+pub(super) fn format_duration(nanos: i64) -> String {
+    let size = nanos.unsigned_abs();
+    let decimal = |size: u64, unit: u64| {
+        let billionths = (size % unit * (1_000_000_000 / unit)) as i64;
+        format!("{}{}", size / unit, fraction(".999999999", billionths).unwrap_or_default().1)
+    };
+    let minutes = size / 60_000_000_000;
+    let seconds = decimal(size % 60_000_000_000, 1_000_000_000);
+    let text = match size {
+        1..1000 => format!("{size}ns"),
+        1000..1_000_000 => decimal(size, 1000) + "µs",
+        1_000_000..1_000_000_000 => decimal(size, 1_000_000) + "ms",
+        _ if minutes == 0 => format!("{seconds}s"),
+        _ if minutes < 60 => format!("{minutes}m{seconds}s"),
+        _ => format!("{}h{}m{seconds}s", minutes / 60, minutes % 60),
+    };
+    if nanos < 0 { format!("-{text}") } else { text }
+}
+
+/// Returns the name of a month, counted from 1.
+pub(super) fn month_name(month: i64) -> String {
+    let known = u8::try_from(month).ok().and_then(|month| Month::try_from(month).ok());
+    known.map_or_else(|| format!("%!Month({month})"), |month| month.name().to_owned())
+}
+
+/// Returns the name of the day that is `day` days after Sunday.
+pub(super) fn weekday_name(day: i64) -> String {
+    // 4 January 1970 was a Sunday.
+    format("Monday", i128::from(3 + day) * 86_400_000_000_000)
 }
 
 /// Parses `text` with a Go layout into Unix nanoseconds. The IANA time zone `zone` applies if `text` has no offset. Text
@@ -148,6 +188,7 @@ fn parse_element<'a>(element: &str, strftime: &str, text: &'a str, fields: &mut 
         // Seconds may have a fraction even if the layout has none.
         "05" | "5" => parse_fraction(rest, fields),
         "-07:00:00" | "Z07:00:00" => rest.strip_prefix(":00").or(Some(rest)),
+        "-070000" | "Z070000" => rest.strip_prefix("00").or(Some(rest)),
         _ => Some(rest),
     }
 }

@@ -76,15 +76,17 @@ async fn every_use_of_a_regular_expression_can_be_cancelled() {
 #[tokio::test(flavor = "multi_thread")]
 async fn every_template_function_can_be_cancelled() {
     let mut harness = harness(logs(1, 1, |_| "1".repeat(500_000))).await;
-    let source = include_str!("../../src/template/functions.rs");
-    let table = source.lines().take_while(|line| *line != "];");
+    let sources =
+        [include_str!("../../src/template/builtins.rs"), include_str!("../../src/template/functions.rs")];
+    let table = sources.into_iter().flat_map(|source| source.lines().take_while(|line| *line != "];"));
     let calls = table.filter_map(|line| line.strip_prefix("    function(\"")?.split_once("\", "));
     let calls = Vec::from_iter(calls);
     assert!(calls.len() > 70, "the table of functions was not found");
     // A text that nearly matches the line is the worst second argument.
     let long = ["__line__", r#"(print (repeat 500000 "2") "1")"#];
     for (name, signature) in calls {
-        let count = signature[..1].parse::<usize>().unwrap();
+        let count =
+            if signature.starts_with("0, ANY") { 1 } else { signature[..1].parse::<usize>().unwrap() };
         for first in 0..long.len() {
             let arguments = Vec::from_iter(long.into_iter().cycle().skip(first).take(count)).join(" ");
             let template = format!("{{{{ range 1000 }}}}{{{{ $x := {name} {arguments} }}}}{{{{ end }}}}");

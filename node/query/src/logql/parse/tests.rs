@@ -135,7 +135,7 @@ fn operators_bind_as_in_arithmetic() {
 fn unsupported_features_are_named() {
     for (text, name) in [
         (r#"{a="b"} | distinct x"#, "distinct"),
-        (r#"{a="b"} | line_format "{{ template \"x\" }}""#, "template"),
+        (r#"{a="b"} | line_format "{{ call .x }}""#, "call"),
         (r#"count_values(rate({a="b"}[1m]))"#, "count_values"),
     ] {
         let error = refused(text);
