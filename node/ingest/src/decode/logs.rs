@@ -1,13 +1,18 @@
 //! Log records (opentelemetry/proto/logs/v1).
 
-use oteld_store::model::{AnyValue, LogRecord, LogRow};
+use oteld_store::model::{AnyValue, LogRecord, LogRow, RequestId};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::attributes::id;
 use super::rejects::Reason;
 use super::wire::Reader;
 use super::{DecodeError, Decoder, unknown};
 
-/// Decodes an `ExportLogsServiceRequest`. A row's ordinal is the index of its record in the request.
+/// The attribute by which a sender declares that equal records are copies (OpenTelemetry semantic conventions).
+const UID_ATTRIBUTE: &str = "log.record.uid";
+
+/// Decodes an `ExportLogsServiceRequest`. A row's ordinal is the index of its record in the request, unless the record
+/// has a timestamp and a [`UID_ATTRIBUTE`]. Its key then does not depend on the request (ADR 59).
 pub(super) fn decode(decoder: &mut Decoder<'_>, mut reader: Reader<'_>) -> Result<Vec<LogRow>, DecodeError> {
     let mut rows = Vec::new();
     let mut ordinal = 0;
@@ -28,7 +33,16 @@ pub(super) fn decode(decoder: &mut Decoder<'_>, mut reader: Reader<'_>) -> Resul
                     continue;
                 }
                 let mut request = decoder.occurrence.id;
-                if record.effective_time_unix_nano() == 0 {
+                let mut row_ordinal = ordinal;
+                let time_unix_nano = record.effective_time_unix_nano();
+                if time_unix_nano != 0
+                    && record.attributes.get_str(UID_ATTRIBUTE).is_some_and(|id| !id.is_empty())
+                {
+                    // The hash covers the whole record, so that a sender that reuses an id loses no distinct record.
+                    let hash = xxh3_64_with_seed(item.remaining(), stream.id.0 as u64);
+                    (request, row_ordinal) = (RequestId::of_content(hash, time_unix_nano), 0);
+                }
+                if time_unix_nano == 0 {
                     // The collector sets the observed time (OpenTelemetry logs data model, "Field:
                     // `ObservedTimestamp`").
                     record.observed_time_unix_nano = decoder.occurrence.arrived_unix_nano;
@@ -37,7 +51,7 @@ pub(super) fn decode(decoder: &mut Decoder<'_>, mut reader: Reader<'_>) -> Resul
                 } else if !has_precise_observed_time(&record) {
                     record.arrival_unix_nano = decoder.occurrence.arrived_unix_nano;
                 }
-                let row = LogRow { stream: stream.clone(), request, ordinal, record };
+                let row = LogRow { stream: stream.clone(), request, ordinal: row_ordinal, record };
                 decoder.push(&mut rows, row)?;
                 ordinal += 1;
             }
