@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use oteld_store::model::identity::{ResourceIds, ScopeIds};
-use oteld_store::model::{AnyValue, Attributes, Resource, Scope, Stream};
+use oteld_store::model::{AnyValue, Attributes, Resource, Scope, Signal, Stream};
 
 use super::wire::Reader;
 use super::{ARC_BYTES, DecodeError, Decoder, SERVICE_ATTRIBUTE, unknown};
@@ -157,6 +157,7 @@ impl<'a> Decoder<'a> {
     /// items until their scope is.
     pub(super) fn resource_group<'m>(
         &mut self,
+        signal: Signal,
         mut reader: Reader<'m>,
         mut items: impl FnMut(&mut Self, &Origin, Vec<Reader<'m>>) -> Result<(), DecodeError>,
     ) -> Result<(), DecodeError> {
@@ -170,6 +171,10 @@ impl<'a> Decoder<'a> {
                 3 => resource.schema_url = self.masked(reader.string(key)?)?,
                 _ => reader.skip(key)?,
             }
+        }
+        // The `job` label of a series must stay the same as in Prometheus.
+        if signal != Signal::Metrics {
+            self.ensure_service(&mut resource.attributes)?;
         }
         let ids = ResourceIds::new(self.tenant, &resource);
         let resource = Arc::new(resource);

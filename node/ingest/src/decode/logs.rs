@@ -1,6 +1,6 @@
 //! Log records (opentelemetry/proto/logs/v1).
 
-use oteld_store::model::{AnyValue, LogRecord, LogRow, RequestId};
+use oteld_store::model::{AnyValue, LogRecord, LogRow, RequestId, Signal};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::attributes::id;
@@ -21,7 +21,7 @@ pub(super) fn decode(decoder: &mut Decoder<'_>, mut reader: Reader<'_>) -> Resul
             reader.skip(key)?;
             continue;
         }
-        decoder.resource_group(reader.message(key)?, |decoder, origin, items| {
+        decoder.resource_group(Signal::Logs, reader.message(key)?, |decoder, origin, items| {
             let stream = origin.stream();
             if ordinal > 0 && oteld_env::mutant("ordinal-restarts-with-each-resource") {
                 ordinal = 0;

@@ -7,7 +7,9 @@ use std::sync::Arc;
 use oteld_store::batch::{CacheMiss, SeriesRef};
 use oteld_store::canonical::origin_bytes;
 use oteld_store::model::identity::{SeriesIds, kind_code};
-use oteld_store::model::{Attributes, Metric, MetricKind, MetricRow, Point, PointValue, Series, Temporality};
+use oteld_store::model::{
+    Attributes, Metric, MetricKind, MetricRow, Point, PointValue, Series, Signal, Temporality,
+};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
 use super::attributes::Origin;
@@ -32,7 +34,7 @@ pub(super) fn decode(decoder: &mut Decoder<'_>, mut reader: Reader<'_>) -> Resul
             reader.skip(key)?;
             continue;
         }
-        decoder.resource_group(reader.message(key)?, |decoder, origin, items| {
+        decoder.resource_group(Signal::Metrics, reader.message(key)?, |decoder, origin, items| {
             let origin_hash = xxh3_128(&origin_bytes(&origin.resource, &origin.scope));
             for item in items {
                 let first = rows.len();

@@ -5,7 +5,7 @@
 //! keep the last value, and unknown fields are skipped. Fields that the data model cannot represent are
 //! dropped: `entity_refs`, and string-table indexes (`*_strindex`), which only profiles may use. Unknown enum
 //! numbers become 0 (unspecified). Log records without a timestamp get the arrival time supplied by the
-//! caller; everything else is a pure function of the bytes and the redaction rules.
+//! caller, and logs and spans without a service name get one. Everything else is a pure function of the bytes and the redaction rules.
 //!
 //! These items are rejected and reported in `partial_success`:
 //! - points of unnamed metrics;
@@ -33,6 +33,7 @@ mod redact;
 mod rejects;
 mod remote_write;
 mod series_key;
+mod service;
 mod traces;
 mod unknown;
 
@@ -53,11 +54,9 @@ pub use loki::{PushFormat, PushTimes, decode_loki_push};
 use rejects::{Reason, Rejects};
 pub use remote_write::{RemoteWriteOptions, RemoteWriteVersion, WrittenCounts, decode_remote_write};
 use series_key::SeriesKey;
+use service::SERVICE_ATTRIBUTE;
 use wire::Reader;
 pub use wire::{WireError, WireErrorKind};
-
-/// The resource attribute that names a service.
-const SERVICE_ATTRIBUTE: &str = "service.name";
 
 /// The decoded rows of a request, and a summary of the rejected items.
 #[derive(Clone, Debug, PartialEq)]

@@ -1,6 +1,6 @@
 //! Spans (opentelemetry/proto/trace/v1).
 
-use oteld_store::model::{Span, SpanEvent, SpanLink, SpanRow};
+use oteld_store::model::{Signal, Span, SpanEvent, SpanLink, SpanRow};
 
 use super::attributes::id;
 use super::rejects::Reason;
@@ -15,7 +15,7 @@ pub(super) fn decode(decoder: &mut Decoder<'_>, mut reader: Reader<'_>) -> Resul
             reader.skip(key)?;
             continue;
         }
-        decoder.resource_group(reader.message(key)?, |decoder, origin, items| {
+        decoder.resource_group(Signal::Traces, reader.message(key)?, |decoder, origin, items| {
             let stream = origin.stream();
             for item in items {
                 let (span, reject) = decoder.span(item)?;

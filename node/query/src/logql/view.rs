@@ -84,11 +84,6 @@ pub(super) struct StreamView {
     metadata: OnceCell<Labels>,
 }
 
-/// Returns the `service_name` label of a stream.
-pub(crate) fn service_name(stream: &Arc<Stream>) -> String {
-    StreamView::new(stream).label(SERVICE_NAME).unwrap_or(UNKNOWN_SERVICE).to_owned()
-}
-
 impl StreamView {
     pub(super) fn new(stream: &Arc<Stream>) -> Self {
         StreamView { stream: stream.clone(), labels: OnceCell::new(), metadata: OnceCell::new() }
@@ -215,12 +210,7 @@ fn stream_labels(stream: &Stream) -> Labels {
             }
         });
     }
-    if !labels.contains_key(SERVICE_NAME) {
-        // Loki's default fallbacks for the service name, limited to labels that OTLP streams can have.
-        let other = ["container_name", "k8s_container_name", "k8s_job_name"];
-        let name = other.iter().find_map(|name| labels.get(*name)).map_or(UNKNOWN_SERVICE, String::as_str);
-        labels.insert(SERVICE_NAME.to_owned(), name.to_owned());
-    }
+    labels.entry(SERVICE_NAME.to_owned()).or_insert_with(|| UNKNOWN_SERVICE.to_owned());
     labels
 }
 

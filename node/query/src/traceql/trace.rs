@@ -11,7 +11,8 @@ pub use super::tree::distinct_ids;
 /// The resource attribute that names a service (OpenTelemetry semantic conventions).
 pub const SERVICE_NAME: &str = "service.name";
 
-/// Returns a resource's `service.name`, or an empty string if it is not set.
+/// Returns a resource's `service.name`, or an empty string if it is not set. Only metrics can lack it: fronts add it to
+/// the resources of logs and spans.
 pub fn service_name(resource: &Resource) -> &str {
     resource.attributes.get_str(SERVICE_NAME).unwrap_or_default()
 }

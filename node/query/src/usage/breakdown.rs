@@ -15,7 +15,7 @@ use crate::promql::translate::job;
 use crate::promql::{quoted, series_names};
 use crate::text::value_text;
 use crate::traceql::trace::service_name;
-use crate::{LeafContext, QueryError, logql};
+use crate::{LeafContext, QueryError};
 
 /// Maximum number of distinct masked lines in one reply.
 const TEXTS_MAX: usize = 20_000;
@@ -116,7 +116,7 @@ impl Breakdown {
             UsageItem::MetricResource(resource) => (Signal::Metrics, job(resource).unwrap_or_default()),
             UsageItem::Span(row) => (Signal::Traces, service_name(&row.stream.resource).to_owned()),
             UsageItem::Log(row) => {
-                let service = logql::view::service_name(&row.stream);
+                let service = service_name(&row.stream.resource).to_owned();
                 self.add_line(&service, row, size, budget)?;
                 (Signal::Logs, service)
             }

@@ -23,9 +23,7 @@ use serde::Serialize;
 use self::params::{
     TracesQuery, dependencies_time, required_service, span_kind, time_of_trace, traces_query,
 };
-use self::shape::{
-    DependencyLink, NO_SERVICE_NAME, Operation, ResponseError, jaeger_kind, jaeger_service, trace_id_text,
-};
+use self::shape::{DependencyLink, Operation, ResponseError, jaeger_kind, trace_id_text};
 use super::traces::{self, ALL_TIME, Failure, NOT_FOUND, Params};
 use crate::read::execute;
 use crate::read::execute::traceql::Traces;
@@ -116,7 +114,7 @@ async fn service_names(
     let request = NamesRequest { of: NamesOf::Services, time_unix_nano: ALL_TIME };
     let found = execute::traceql::names(state, &context.tenant()?, request, usize::MAX).await?;
     let service = |name| match name {
-        Name::Service(name) => Some(jaeger_service(&name).to_owned()),
+        Name::Service(name) => Some(name),
         _ => None,
     };
     Ok(found.map(|reply| reply.names.into_iter().filter_map(service).collect()))
@@ -128,7 +126,7 @@ async fn operations_of(
     context: &RequestContext,
     service: &str,
 ) -> Result<QueryOutcome<Vec<(String, u8)>>, Failure> {
-    let service = if service == NO_SERVICE_NAME { String::new() } else { service.to_owned() };
+    let service = service.to_owned();
     let request = NamesRequest { of: NamesOf::Operations { service }, time_unix_nano: ALL_TIME };
     let found = execute::traceql::names(state, &context.tenant()?, request, usize::MAX).await?;
     let pair = |name| match name {
@@ -234,8 +232,8 @@ async fn dependencies(
         .calls
         .iter()
         .map(|((parent, child), call_count)| DependencyLink {
-            parent: jaeger_service(parent).to_owned(),
-            child: jaeger_service(child).to_owned(),
+            parent: parent.clone(),
+            child: child.clone(),
             call_count: *call_count,
         })
         .filter(|link| {

@@ -15,7 +15,6 @@ use oteld_query::{QueryError, regexp};
 use oteld_store::scan::ScanBudget;
 use serde_json::{Value, json};
 
-use super::shape::{NO_SERVICE_NAME, jaeger_service};
 use super::{JaegerError, success};
 use crate::read::execute::promql::execute;
 use crate::read::json_body::{json_response, lazy_list};
@@ -65,8 +64,7 @@ fn milliseconds(params: &Params, name: &str, default: i64) -> Result<i64, QueryE
 
 /// Builds the PromQL expression of the endpoint `name`.
 fn expression(name: &str, params: &Params, by_operation: bool) -> Result<String, QueryError> {
-    let services =
-        params.all("service").map(|name| regexp::escape(if name == NO_SERVICE_NAME { "" } else { name }));
+    let services = params.all("service").map(regexp::escape);
     let services: Vec<String> = services.collect();
     if services.is_empty() {
         return Err(QueryError::bad("parameter 'service' is required"));
@@ -131,7 +129,7 @@ fn family(name: &str, output: QueryOutput, budget: Arc<ScanBudget>) -> Result<Re
 fn metric(MatrixSeries { labels, samples, .. }: &MatrixSeries) -> Value {
     let operation =
         Some(labels.get("span_name")).filter(|name| !name.is_empty()).map(|name| ("operation", name));
-    let labels = operation.into_iter().chain([("service_name", jaeger_service(labels.get("service")))]);
+    let labels = operation.into_iter().chain([("service_name", labels.get("service"))]);
     let point = |&(time_ms, value): &(i64, f64)| {
         let timestamp = DateTime::from_timestamp_millis(time_ms)
             .map(|time| time.to_rfc3339_opts(SecondsFormat::Millis, true));

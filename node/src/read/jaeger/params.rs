@@ -7,7 +7,6 @@ use oteld_query::QueryError;
 use oteld_query::traceql::SearchRequest;
 use oteld_query::traceql::ast::{AttributeScope, Expr, Field, KIND_NAMES, Op, Spanset, Value};
 
-use super::shape::NO_SERVICE_NAME;
 use crate::read::traces::{ALL_TIME, Params, duration, trace_id};
 
 /// Default search lookback, as in Jaeger: two days.
@@ -132,13 +131,7 @@ fn compare(field: Field, op: Op, value: Value) -> Expr {
 
 fn service_is(service: &str) -> Expr {
     let field = Field::Attribute { scope: AttributeScope::Resource, key: "service.name".into() };
-    let named = |name: &str| compare(field.clone(), Op::Eq, Value::Text(name.into()));
-    if service == NO_SERVICE_NAME {
-        let unnamed = Expr::Not(Box::new(Expr::Exists(field.clone())));
-        Expr::Or(vec![unnamed, named(""), named(service)])
-    } else {
-        named(service)
-    }
+    compare(field, Op::Eq, Value::Text(service.into()))
 }
 
 /// Builds the predicate for a tag filter. Tags that Jaeger derives from span fields, such as `error`, also

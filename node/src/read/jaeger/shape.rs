@@ -14,9 +14,6 @@ use serde_json::Value as Json;
 
 use crate::read::json_body::lazy_list;
 
-/// Placeholder service name for resources without `service.name`, same as in the OpenTelemetry Collector.
-pub(super) const NO_SERVICE_NAME: &str = "OTLPResourceNoServiceName";
-
 /// Largest integer that JavaScript represents safely. Larger values are serialized as strings.
 const SAFE_INTEGER_MAX: u64 = (1 << 53) - 1;
 
@@ -130,11 +127,6 @@ pub(super) fn trace_id_text(trace_id: &[u8; 16]) -> String {
     hex::encode(trace_id)
 }
 
-/// Returns the service name, or a placeholder if it is empty.
-pub(super) fn jaeger_service(name: &str) -> &str {
-    if name.is_empty() { NO_SERVICE_NAME } else { name }
-}
-
 /// Returns Jaeger's name for an OTLP span kind; empty if the kind is unspecified.
 pub(super) fn jaeger_kind(kind: u8) -> &'static str {
     if (1..=5).contains(&kind) { kind_name(kind) } else { "" }
@@ -171,7 +163,7 @@ fn process_id(index: usize) -> String {
 fn process(resource: &Resource) -> Process {
     let others = resource.attributes.iter().filter(|(key, _)| *key != SERVICE_NAME);
     Process {
-        service_name: jaeger_service(service_name(resource)).to_owned(),
+        service_name: service_name(resource).to_owned(),
         tags: others.map(|(key, value)| tag(key, value)).collect(),
     }
 }

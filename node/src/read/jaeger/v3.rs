@@ -20,7 +20,6 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::params::{Criteria, required_service, span_kind};
-use super::shape::jaeger_service;
 use super::{operations_of, search_whole, service_names};
 use crate::read::execute;
 use crate::read::execute::traceql::Traces;
@@ -149,8 +148,6 @@ async fn dependencies(
     let time = required_time(&parameters(query)?, "startTime", "endTime")?;
     let found = execute::traceql::dependencies(&state, &context.tenant()?, time).await?;
     let links = found.value.calls.iter().map(|((parent, child), calls)| {
-        let parent = jaeger_service(parent);
-        let child = jaeger_service(child);
         json!({ "parent": parent, "child": child, "callCount": calls.to_string() })
     });
     list("dependencies", links, &found)
@@ -234,7 +231,7 @@ fn summary(trace: &TraceSummary) -> Value {
         "maxEndTimeUnixNano": trace.start_unix_nano.saturating_add(trace.duration_nanos).to_string(),
     });
     if let Some(root) = &trace.root {
-        summary["rootServiceName"] = jaeger_service(&root.service_name).into();
+        summary["rootServiceName"] = root.service_name.as_str().into();
         summary["rootOperationName"] = root.name.as_str().into();
     }
     if let Some(orphans) = trace.orphans {
@@ -243,9 +240,10 @@ fn summary(trace: &TraceSummary) -> Value {
     if !trace.services.is_empty() {
         summary["spanCount"] = trace.services.iter().map(|of| of.spans).sum::<u64>().into();
         summary["errorSpanCount"] = trace.services.iter().map(|of| of.errors).sum::<u64>().into();
-        let services = trace.services.iter().map(|of| {
-            json!({ "name": jaeger_service(&of.name), "spanCount": of.spans, "errorSpanCount": of.errors })
-        });
+        let services = trace
+            .services
+            .iter()
+            .map(|of| json!({ "name": of.name, "spanCount": of.spans, "errorSpanCount": of.errors }));
         summary["services"] = services.collect();
     }
     summary

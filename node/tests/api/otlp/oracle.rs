@@ -74,6 +74,15 @@ fn resource(resource: Option<ProtoResource>, schema_url: String) -> Arc<Resource
     })
 }
 
+/// Same as [`resource`], with the default service name. The generator has no keys from which another could be derived.
+fn named_resource(proto: Option<ProtoResource>, schema_url: String) -> Arc<Resource> {
+    let mut named = Arc::unwrap_or_clone(resource(proto, schema_url));
+    if named.attributes.get("service.name").is_none() {
+        named.attributes.0.push(("service.name".into(), "unknown_service".into()));
+    }
+    Arc::new(named)
+}
+
 fn scope(scope: Option<common::InstrumentationScope>, schema_url: String) -> Arc<Scope> {
     let scope = scope.unwrap_or_default();
     Arc::new(Scope {
@@ -102,7 +111,7 @@ fn log_rows(request: ExportLogsServiceRequest) -> Rows {
     let mut rows = Vec::new();
     let mut ordinal = 0;
     for group in request.resource_logs {
-        let resource = resource(group.resource, group.schema_url);
+        let resource = named_resource(group.resource, group.schema_url);
         for group in group.scope_logs {
             let stream = stream(&resource, scope(group.scope, group.schema_url));
             for record in group.log_records {
@@ -144,7 +153,7 @@ fn log_record(record: ProtoLog) -> LogRecord {
 fn span_rows(request: ExportTraceServiceRequest, rejected: &mut u64) -> Rows {
     let mut rows = Vec::new();
     for group in request.resource_spans {
-        let resource = resource(group.resource, group.schema_url);
+        let resource = named_resource(group.resource, group.schema_url);
         for group in group.scope_spans {
             let stream = stream(&resource, scope(group.scope, group.schema_url));
             for proto in group.spans {

@@ -34,7 +34,7 @@ fn request(service: &str, age_seconds: u64, has_failed: bool) -> SpanRow {
         status_code: if has_failed { 2 } else { 0 },
         ..Span::default()
     };
-    SpanRow { stream: stream(Some(service)), span }
+    SpanRow { stream: stream(service), span }
 }
 
 #[tokio::test]
@@ -63,7 +63,7 @@ async fn errors_are_described_by_attributes_and_status_codes() {
         attributes: [("error.message", "Disk full")].into_iter().collect(),
         ..LogRecord::default()
     };
-    let log = LogRow { stream: stream(Some("proxy")), request: RequestId(1), ordinal: 0, record };
+    let log = LogRow { stream: stream("proxy"), request: RequestId(1), ordinal: 0, record };
     let rows = [Rows::Traces(spans.collect()), Rows::Logs(vec![log])];
     for (text, expected) in [
         ("GET", &["1 404: GET", "1 : GET", "1 Timeout: GET", "2 502: GET", "2 UNAVAILABLE: GET"][..]),

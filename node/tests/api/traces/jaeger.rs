@@ -21,13 +21,13 @@ async fn data(uri: &str) -> Json {
 async fn services_and_operations_are_listed() {
     let reply = api().get("/jaeger/api/services").await;
     let expected = json!({
-        "data": ["OTLPResourceNoServiceName", "db", "shop"],
+        "data": ["db", "shop", "unknown_service"],
         "total": 3, "limit": 0, "offset": 0, "errors": null,
     });
     assert_eq!(reply.json(), expected);
     assert_eq!(data("/jaeger/api/services/shop/operations").await, json!(["GET /"]));
     assert_eq!(data("/jaeger/api/services/nobody/operations").await, json!([]));
-    let unnamed = data("/jaeger/api/operations?service=OTLPResourceNoServiceName").await;
+    let unnamed = data("/jaeger/api/operations?service=unknown_service").await;
     assert_eq!(unnamed, json!([{"name": "POST /buy", "spanKind": ""}]));
     let client = json!([{"name": "SELECT", "spanKind": "client"}]);
     assert_eq!(data("/jaeger/api/operations?service=db").await, client);
@@ -95,7 +95,7 @@ async fn a_trace_has_jaegers_exact_shape() {
     assert_eq!(data(&search).await, expected);
     let short = data("/jaeger/api/traces/abc").await;
     assert_eq!(short[0]["traceID"], "00000000000000000000000000000abc");
-    assert_eq!(short[0]["processes"]["p1"]["serviceName"], "OTLPResourceNoServiceName");
+    assert_eq!(short[0]["processes"]["p1"]["serviceName"], "unknown_service");
 }
 
 /// Runs a search and returns the name of the first span of each matching trace.
@@ -113,7 +113,7 @@ async fn searches_find_by_span() {
     let table: [(&str, &[&str]); 23] = [
         ("service=shop", page),
         ("service=db", page),
-        ("service=OTLPResourceNoServiceName", &["POST /buy"]),
+        ("service=unknown_service", &["POST /buy"]),
         ("service=nobody", &[]),
         ("service=shop&operation=GET+%2F", page),
         ("service=shop&operation=SELECT", &[]),

@@ -50,9 +50,8 @@ impl Api {
     }
 }
 
-pub(crate) fn stream(service: Option<&str>) -> Arc<Stream> {
-    let mut attributes: Vec<(&str, AnyValue)> = vec![("host.cpus", AnyValue::Int(8))];
-    attributes.extend(service.map(|name| ("service.name", AnyValue::from(name))));
+pub(crate) fn stream(service: &str) -> Arc<Stream> {
+    let attributes = [("host.cpus", AnyValue::Int(8)), ("service.name", service.into())];
     let resource = Resource { attributes: attributes.into_iter().collect(), ..Resource::default() };
     let scope = Scope { name: "lib".into(), version: "1.2".into(), ..Scope::default() };
     let id = stream_id(&Tenant::default(), &resource, &scope);
@@ -109,8 +108,8 @@ fn shop() -> RowSet {
         ..Span::default()
     };
     let of = |service, span| SpanRow { stream: stream(service), span };
-    rows.add(&tenant, Shard(0), Rows::Traces(vec![of(Some("shop"), page), of(Some("db"), query)]));
-    rows.add(&tenant, Shard(1), Rows::Traces(vec![of(None, buy)]));
+    rows.add(&tenant, Shard(0), Rows::Traces(vec![of("shop", page), of("db", query)]));
+    rows.add(&tenant, Shard(1), Rows::Traces(vec![of("unknown_service", buy)]));
     rows
 }
 

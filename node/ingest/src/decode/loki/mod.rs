@@ -17,28 +17,10 @@ use oteld_store::model::{AnyValue, Attributes, LogRecord, LogRow, RequestId, Res
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::rejects::Reason;
+use super::service::SERVICE_LABELS;
 use super::wire::Reader;
 use super::{DecodeContext, DecodeError, DecodedRequest, Decoder, SERVICE_ATTRIBUTE};
 use crate::admit::Ticket;
-
-/// The labels that supply the service name, in order of precedence: `service_name`, and then the default of Loki's
-/// `discover_service_name`. Stream ids depend on this list.
-const SERVICE_LABELS: [&str; 14] = [
-    "service_name",
-    "service",
-    "app",
-    "application",
-    "app_name",
-    "name",
-    "app_kubernetes_io_name",
-    "container",
-    "container_name",
-    "k8s_container_name",
-    "component",
-    "workload",
-    "job",
-    "k8s_job_name",
-];
 
 const SECOND_NANOS: u64 = 1_000_000_000;
 const MICROSECOND_NANOS: u64 = 1_000;
@@ -175,11 +157,7 @@ impl Push<'_> {
             let key = if name == SERVICE_LABELS[0] && !has_attribute { SERVICE_ATTRIBUTE } else { name };
             add_attribute(decoder, &mut resource.attributes, key, value)?;
         }
-        // Discovery follows redaction, or it would copy a value that a rule removes.
-        if resource.attributes.get(SERVICE_ATTRIBUTE).is_none() {
-            let attribute = (decoder.string(SERVICE_ATTRIBUTE)?, discover_service(&resource.attributes));
-            decoder.push(&mut resource.attributes.0, attribute)?;
-        }
+        decoder.ensure_service(&mut resource.attributes)?;
         let id = stream_id(decoder.tenant, &resource, &self.scope);
         let stream = Arc::new(Stream { id, resource: Arc::new(resource), scope: self.scope.clone() });
         Ok(PushedStream { stream, seed: hash_pairs(self.seed ^ id.0 as u64, &labels) })
@@ -265,16 +243,6 @@ fn add_attribute(
 ) -> Result<(), DecodeError> {
     let attribute = (decoder.string(key)?, AnyValue::String(decoder.string(value)?));
     decoder.push_attribute(to, attribute)
-}
-
-fn discover_service(labels: &Attributes) -> AnyValue {
-    let candidates = labels.iter().filter_map(|(key, value)| {
-        let name = key.replace(|c: char| !c.is_ascii_alphanumeric(), "_");
-        Some((SERVICE_LABELS.iter().position(|label| *label == name)?, value))
-    });
-    candidates
-        .min_by_key(|(rank, _)| *rank)
-        .map_or_else(|| "unknown_service".into(), |(_, value)| value.clone())
 }
 
 /// Removes and returns the id in the attribute `key`, if queries would show the record's field with the same text. The
