@@ -80,7 +80,8 @@ impl Node {
             let grpc = empty
                 .clone()
                 .public(grpc_health.into_axum_router())
-                .allow(Scope::Write, grpc_routes(receive.clone()));
+                .allow(Scope::Write, grpc_routes(receive.clone()))
+                .allow(Scope::Sampling, remote_sampling::grpc_router(view.clone()));
             let grpc = grpc.finish(not_found::grpc_fallback).layer(from_fn(not_found::require_grpc));
             bound.otlp_grpc = self.serve("OTLP/gRPC", "listen.otlp_grpc", &listen.otlp_grpc, grpc).await?;
             let http = empty.allow(Scope::Write, http_router(receive.clone())).cors(cors(&receive.origins));

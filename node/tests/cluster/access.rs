@@ -54,8 +54,8 @@ fn permitted(path: &str) -> Option<&'static str> {
         }
         _ if is_in("push /api/prom/push /otlp/v1/logs", call) => "write admin",
         _ if call.starts_with("import/") => "write admin",
-        _ if call.ends_with("/sampling") => "sampling write admin",
-        _ if call == "/spans" || is_in(queries, call.split('/').next().unwrap()) => "read admin",
+        _ if call.ends_with("/sampling") || call.ends_with("/GetSamplingStrategy") => "sampling write admin",
+        _ if is_in("/spans /mcp", call) || is_in(queries, call.split('/').next().unwrap()) => "read admin",
         "/" | "/{*__private__axum_fallback}" => "write read sampling monitor admin",
         _ => panic!("the access rule of {path} is not specified"),
     })

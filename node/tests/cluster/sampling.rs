@@ -235,3 +235,28 @@ async fn tail_sampling_preserves_traces_and_statistics_despite_failures() {
         }
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn strategy_is_served_over_grpc_on_both_otlp_ports() {
+    let cluster = start_cluster().await;
+    let rules = json!([{ "service": "shop", "operation": "a", "probability": 0.25 }]);
+    cluster.set_sampling(json!({ "remote": { "probability": 0.5, "rules": rules } })).await;
+    // `SamplingStrategyResponse`, by the field numbers of Jaeger's `sampling.proto`.
+    let double = |value: f64| [&[0x09][..], &value.to_le_bytes()].concat();
+    let field = |number: u8, bytes: &[u8]| [&[number << 3 | 2, bytes.len() as u8][..], bytes].concat();
+    let framed = |message: Vec<u8>| [vec![0, 0, 0, 0, message.len() as u8], message].concat();
+    let operation = field(3, &[field(1, b"a"), field(2, &double(0.25))].concat());
+    let expected = framed([field(2, &double(0.5)), field(4, &[double(0.5), operation].concat())].concat());
+
+    let front = cluster.front(2);
+    let http = reqwest::Client::builder().http2_prior_knowledge().no_proxy().build().unwrap();
+    for port in [&front.otlp_grpc, &front.otlp_http] {
+        until("the strategy is served", async || {
+            let request = http.post(format!("{port}/jaeger.api_v2.SamplingManager/GetSamplingStrategy"));
+            let request = request.header("content-type", "application/grpc").body(framed(field(1, b"shop")));
+            let body = request.send().await.unwrap().bytes().await.unwrap();
+            if body == expected { Ok(()) } else { Err(format!("{body:?}")) }
+        })
+        .await;
+    }
+}

@@ -5,9 +5,10 @@
 //! OUT_OF_RANGE, which OTLP clients retry forever.
 
 use std::convert::Infallible;
+use std::time::Duration;
 
 use axum::Router;
-use axum::body::Body;
+use axum::body::{Body, to_bytes};
 use axum::extract::{Request, State};
 use axum::response::Response;
 use axum::routing::post;
@@ -20,7 +21,8 @@ use http_body_util::StreamBody;
 use hyper::body::Frame;
 use oteld_store::model::Signal;
 use prost::Message;
-use tonic::Code;
+use tokio::time::timeout;
+use tonic::{Code, Status};
 
 use super::body::{Encoding, receive};
 use super::failure::Failure;
@@ -32,6 +34,10 @@ use crate::write::request::IngestOutcome;
 
 /// Size of the gRPC message header: the compressed flag and the length.
 const HEADER_BYTES: usize = 5;
+
+/// Limits on a request that is not charged to the memory budget.
+const SMALL_MESSAGE_BYTES_MAX: usize = 16 << 10;
+const SMALL_MESSAGE_TIMEOUT: Duration = Duration::from_secs(10);
 
 const GRPC_ENCODING: &str = "grpc-encoding";
 const GRPC_ACCEPT_ENCODING: &str = "grpc-accept-encoding";
@@ -71,7 +77,7 @@ async fn handle(state: &ReceiveState, signal: Signal, request: Request) -> Respo
     let outcome = export(state, signal, &parts, &mut body).await;
     state.count(signal, Protocol::Grpc, &parts, &outcome);
     match outcome {
-        Ok(ingested) => success(&ingested),
+        Ok(ingested) => respond(&ExportResponse::new(ingested.rejection().as_ref())),
         Err(failure) => {
             if failure.leaves_a_body() {
                 drain(&mut body, state.admission.options().message_bytes_max).await;
@@ -145,8 +151,22 @@ fn unframe(mut framed: Bytes) -> Result<(bool, Bytes), Failure> {
     }
 }
 
-fn success(ingested: &IngestOutcome) -> Response {
-    let message = ExportResponse::new(ingested.rejection().as_ref()).encode_to_vec();
+/// Reads the uncompressed message of a unary call that is not an export.
+pub(in crate::write) async fn read_small_message<M: Message + Default>(body: Body) -> Result<M, Status> {
+    let framed = timeout(SMALL_MESSAGE_TIMEOUT, to_bytes(body, SMALL_MESSAGE_BYTES_MAX)).await;
+    let framed = framed
+        .ok()
+        .and_then(Result::ok)
+        .ok_or_else(|| Status::invalid_argument("the request is too large, or did not arrive in time"))?;
+    match unframe(framed).map_err(|failure| failure.to_status())? {
+        (true, _) => Err(Status::unimplemented("compression is not supported for this method")),
+        (false, message) => M::decode(message).map_err(|error| Status::invalid_argument(error.to_string())),
+    }
+}
+
+/// Returns the successful response to a unary call.
+pub(in crate::write) fn respond(message: &impl Message) -> Response {
+    let message = message.encode_to_vec();
     let mut framed = BytesMut::with_capacity(HEADER_BYTES + message.len());
     framed.put_u8(0);
     framed.put_u32(message.len() as u32);

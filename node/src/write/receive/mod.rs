@@ -4,7 +4,7 @@
 //! one [`WriteRequest`]. The routers bind no sockets; the server does.
 
 mod browsers;
-mod grpc;
+pub(super) mod grpc;
 mod http;
 mod import;
 mod logs;
