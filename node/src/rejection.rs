@@ -10,9 +10,20 @@ use bytes::Bytes;
 use http::StatusCode;
 use http::header::{CONTENT_TYPE, EXPECT, RETRY_AFTER};
 use http_body_util::BodyExt;
+use prost::Message;
 use serde_json::json;
 use tokio::time::timeout;
 use tonic::{Code, Status};
+use tonic_types::pb;
+
+/// The path of the MCP server.
+pub(crate) const MCP_PATH: &str = "/mcp";
+/// The first error code that JSON-RPC 2.0 leaves to servers.
+const JSON_RPC_SERVER_ERROR: i32 = -32000;
+
+/// The media type of protobuf in OTLP/HTTP, and the ends of its paths.
+pub(crate) const PROTOBUF: &str = "application/x-protobuf";
+const OTLP_PATHS: [&str; 3] = ["/v1/metrics", "/v1/logs", "/v1/traces"];
 
 /// Maximum bytes that are drained from a request that no handler accepts.
 pub(crate) const DRAIN_BYTES_MAX: usize = 64 << 20;
@@ -21,7 +32,8 @@ pub(crate) const DRAIN_BYTES_MAX: usize = 64 << 20;
 /// waited for memory still gets the error before its own timeout.
 const DRAIN_TIME: Duration = Duration::from_secs(3);
 
-/// Discards the body of `request`, and returns an error: a gRPC status or JSON. Status 503 invites a retry.
+/// Discards the body of `request`, and returns an error in the request's encoding: a gRPC status, a protobuf
+/// `Status`, a JSON-RPC error or plain JSON. Status 503 invites a retry.
 pub(crate) async fn reject(request: Request, status: StatusCode, message: &str) -> Response {
     let (head, mut body) = request.into_parts();
     // With `Expect: 100-continue`, reading the body would prompt the client to send it.
@@ -35,16 +47,31 @@ pub(crate) async fn reject(request: Request, status: StatusCode, message: &str) 
         StatusCode::GATEWAY_TIMEOUT => (Code::DeadlineExceeded, "timeout"),
         _ => (Code::FailedPrecondition, "bad_data"),
     };
-    if head.headers.get(CONTENT_TYPE).is_some_and(|value| value.as_bytes().starts_with(b"application/grpc")) {
+    let has_type = |prefix: &[u8]| {
+        let value = head.headers.get(CONTENT_TYPE).and_then(|value| value.as_bytes().get(..prefix.len()));
+        value.is_some_and(|value| value.eq_ignore_ascii_case(prefix))
+    };
+    if has_type(b"application/grpc") {
         return Status::new(code, message).into_http();
-    }
-    // The error fields of Prometheus, of Loki and OTLP, and of Jaeger.
-    let mut body = json!({ "status": "error", "errorType": kind, "error": message, "message": message });
-    if head.uri.path().starts_with("/jaeger/") {
-        body["errors"] = json!([{ "code": status.as_u16(), "msg": message }]);
     }
     let retry =
         (code == Code::Unavailable).then_some([(RETRY_AFTER, oteld_ingest::admit::RETRY_AFTER.as_secs())]);
+    let path = head.uri.path();
+    // Prometheus and Loki's clients also send protobuf, but log the response as text.
+    if has_type(PROTOBUF.as_bytes()) && OTLP_PATHS.iter().any(|suffix| path.ends_with(suffix)) {
+        let body = pb::Status { code: code as i32, message: message.to_owned(), details: Vec::new() };
+        return (status, retry, [(CONTENT_TYPE, PROTOBUF)], body.encode_to_vec()).into_response();
+    }
+    let body = if path == MCP_PATH {
+        json!({ "jsonrpc": "2.0", "id": null, "error": { "code": JSON_RPC_SERVER_ERROR, "message": message } })
+    } else {
+        // The error fields of Prometheus, of Loki and OTLP, and of Jaeger.
+        let mut body = json!({ "status": "error", "errorType": kind, "error": message, "message": message });
+        if path.starts_with("/jaeger/") {
+            body["errors"] = json!([{ "code": status.as_u16(), "msg": message }]);
+        }
+        body
+    };
     (status, retry, Json(body)).into_response()
 }
 

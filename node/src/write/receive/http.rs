@@ -19,10 +19,10 @@ use super::body::{Encoding, receive};
 use super::failure::Failure;
 use super::metrics::Protocol;
 use super::{Export, ReceiveState};
+pub(super) use crate::rejection::PROTOBUF;
 use crate::rejection::drain;
 use crate::write::request::{IngestOutcome, PartialRejection};
 
-pub(super) const PROTOBUF: &str = "application/x-protobuf";
 pub(super) const JSON: &str = "application/json";
 
 /// The OTLP/HTTP routes.
