@@ -69,7 +69,7 @@ Examples:
   otelctl errors
   otelctl errors 'connection refused' --service checkout --start 1d")]
 pub(crate) struct ErrorsArguments {
-    /// Select the errors whose messages, type or status code contain this text, ignoring case.
+    /// Select the errors whose messages, stack trace, type or status code contain this text, ignoring case.
     text: Option<String>,
     /// Select the errors of this service.
     #[arg(long)]
@@ -229,6 +229,9 @@ fn render_errors(response: &Errors) -> String {
         table(&["COUNT", "SERVICE", "SOURCE", "FIRST SEEN", "LAST SEEN", "EXAMPLE TRACE", "ERROR"], &[0]);
     for group in &response.groups {
         let prefix = group.exception_type.as_ref().map(|name| format!("{name}: ")).unwrap_or_default();
+        let mut error = vec![cell(&(prefix + &group.pattern))];
+        error.extend(group.exception_message.iter().map(|message| cell(&format!("  {message}"))));
+        error.extend(group.root_cause.iter().map(|cause| cell(&format!("  caused by {cause}"))));
         rows.add_row([
             group.count.to_string(),
             cell(&group.service),
@@ -236,7 +239,7 @@ fn render_errors(response: &Errors) -> String {
             whole_seconds(&group.first_seen),
             whole_seconds(&group.last_seen),
             group.example_trace_ids.first().map_or("-", String::as_str).to_owned(),
-            cell(&(prefix + &group.pattern)),
+            error.join("\n"),
         ]);
     }
     format!("{heading}\n\n{}", rows.trim_fmt())

@@ -182,7 +182,7 @@ Examples:
     Similar(SimilarArguments),
     /// Show the request rate, errors and latency of each service, or of the operations of one.
     Services(ServicesArguments),
-    /// Search error logs and failed spans, and group them by message.
+    /// Search error logs and failed spans, and group them by message and root cause.
     Errors(ErrorsArguments),
     /// Summarize log lines as patterns.
     Patterns(PatternsArguments),

@@ -101,7 +101,8 @@ fn render_anomalies(anomalies: &Anomalies) -> String {
         (false, true) => "No anomalies found.\n",
     };
     for (suspect, rank) in anomalies.services.iter().zip(1..) {
-        text += &format!("\n{rank}. {} (score {:.1})\n", cell(&suspect.service), suspect.score);
+        let kind = if suspect.is_peer { "sends no spans, " } else { "" };
+        text += &format!("\n{rank}. {} ({kind}score {:.1})\n", cell(&suspect.service), suspect.score);
         for evidence in &suspect.evidence {
             text += &format!(
                 "  {} {}\n",

@@ -58,8 +58,7 @@ fn render(response: &ServiceStatistics, selected: Option<&str>) -> String {
             format!("No spans or error logs of the service {name:?} {range}. `otelctl services` lists all.")
         }
         ([service], Some(_)) => {
-            let heading =
-                format!("{} {range}; error logs: {}", service_name(&service.name), service.error_logs);
+            let heading = format!("{} {range}; error logs: {}", cell(&service.name), service.error_logs);
             let mut sections = vec![heading, render_operations(service)];
             sections.extend(
                 (!response.dependencies.is_empty()).then(|| render_dependencies(&response.dependencies)),
@@ -76,10 +75,6 @@ fn render(response: &ServiceStatistics, selected: Option<&str>) -> String {
         }
         (services, _) => format!("Services {range}\n\n{}", render_services(services)),
     }
-}
-
-fn service_name(name: &str) -> String {
-    if name.is_empty() { "(no service.name)".to_owned() } else { cell(name) }
 }
 
 fn rate_text(per_second: f64) -> String {
@@ -109,7 +104,7 @@ fn render_services(services: &[Service]) -> String {
     let mut rows = table(&headings, &[1, 2, 3, 4, 5, 6, 7, 8]);
     for Service { name, requests, spans, error_logs, .. } in services {
         let others = [spans.count, *error_logs].map(|count| count.to_string());
-        rows.add_row([service_name(name)].into_iter().chain(span_cells(requests)).chain(others));
+        rows.add_row([cell(name)].into_iter().chain(span_cells(requests)).chain(others));
     }
     rows.trim_fmt()
 }
@@ -126,11 +121,19 @@ fn render_operations(service: &Service) -> String {
 }
 
 fn render_dependencies(dependencies: &[Dependency]) -> String {
-    let mut rows = table(&["CLIENT", "SERVER", "CALLS", "RATE", "ERRORS"], &[2, 3, 4]);
-    for Dependency { client, server, calls, errors, rate } in dependencies {
+    let mut rows = table(&["CLIENT", "SERVER", "TYPE", "CALLS", "RATE", "ERRORS"], &[3, 4, 5]);
+    for Dependency { client, server, connection_type, virtual_node, calls, errors, rate } in dependencies {
+        let kind = match (connection_type.as_deref(), virtual_node.as_deref()) {
+            (Some("database"), _) => "database",
+            (Some("messaging_system"), Some(_)) => "broker",
+            (Some("messaging_system"), None) => "message",
+            (_, Some("server")) => "outside host",
+            _ => "request",
+        };
         rows.add_row([
-            service_name(client),
-            service_name(server),
+            cell(client),
+            cell(server),
+            kind.to_owned(),
             calls.to_string(),
             rate_text(*rate),
             error_share(*errors, *calls),

@@ -5,7 +5,9 @@
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 
-use crate::analysis::statistics::{self, checkpoints, compute, counts, fingerprints, overflow, series};
+use crate::analysis::statistics::{
+    self, checkpoints, compute, counts, fingerprints, links, overflow, series,
+};
 use crate::analysis::{self, admission, errors, operations, patterns, similar};
 use crate::deletion;
 use crate::export;
@@ -116,6 +118,8 @@ requests! {
     Checkpoints(checkpoints::CheckpointsRequest) -> checkpoints::Checkpoints = checkpoints::leaf;
     Counts(counts::CountsRequest) -> counts::Counts = counts::leaf, stored_counts;
     Compute(compute::ComputeRequest) -> statistics::Aggregates = compute::leaf;
+    Links(links::LinksRequest) -> links::Links = links::links;
+    LinkedCalls(links::LinkedCallsRequest) -> statistics::Aggregates = links::linked_calls;
     StoredNames(overflow::StoredNamesRequest) -> admission::AdmittedNames = overflow::stored_names;
     FirstNames(overflow::FirstNamesRequest) -> overflow::FirstNames = overflow::first_names;
     Stored(series::StoredRequest) -> series::StoredTotals = series::leaf;
@@ -180,12 +184,15 @@ impl LeafRequest {
             | Self::Errors(_)
             | Self::Operations(_)
             | Self::Compute(_)
+            | Self::Links(_)
             | Self::FirstNames(_)
             | Self::Stored(_)
             | Self::DeletionPreview(_)
             | Self::TraceCount(_) => Partitioning::ByShard,
             // Each set of shards would have its own vector index.
             Self::Similar(_) => Partitioning::None,
+            // Each partition would index all links.
+            Self::LinkedCalls(_) => Partitioning::None,
             // Versions depend on the set of shards, which must not vary with the number of idle cores.
             Self::Versions(_) | Self::Fingerprints(_) | Self::Counts(_) | Self::Coverage(_) => {
                 Partitioning::None
@@ -256,9 +263,10 @@ impl LeafReply {
             Self::Search(_) | Self::Traces(_) | Self::Names(_) | Self::Dependencies(_) => 2 * wire_bytes,
             // The remaining estimates include the memory for merging, which `Merge` does not charge.
             Self::Patterns(counts) => counts.memory_bytes(),
-            Self::Compute(aggregates) | Self::Stored(series::StoredTotals(aggregates)) => {
-                2 * aggregates.memory_bytes()
-            }
+            Self::Links(links) => 2 * links.memory_bytes(),
+            Self::Compute(aggregates)
+            | Self::LinkedCalls(aggregates)
+            | Self::Stored(series::StoredTotals(aggregates)) => 2 * aggregates.memory_bytes(),
             Self::StoredNames(names) => 2 * names.memory_bytes(),
             Self::Rollups(_) | Self::Retained(_) => 3 * wire_bytes,
             Self::Coverage(_)

@@ -32,6 +32,7 @@ use super::schedule::{Schedule, Turn};
 use crate::cluster_view::ClusterView;
 use crate::jobs::ownership::Share;
 use crate::jobs::periodic::PeriodicJob;
+use crate::read::execute::statistics::compute;
 
 /// A minute is aggregated once it ended this long ago. SDKs export spans within 5 s by default.
 const EXPORT_DELAY_NANOS: u64 = 10_000_000_000;
@@ -357,7 +358,7 @@ impl StatisticsWriter {
             self.data.query(tenant, StoredNamesRequest { signal, window: minutes[0].window() }).await?;
         let minutes = minutes.iter().copied().collect();
         let request = ComputeRequest { signal, minutes, by_minute: true, names: names.clone() };
-        let aggregates = self.data.query(tenant, request.clone()).await?;
+        let aggregates = compute(&self.data.read, tenant, request.clone()).await?.value;
         if aggregates.fit(&names) {
             return Ok(aggregates);
         }
@@ -365,7 +366,8 @@ impl StatisticsWriter {
 
         // A limit is reached in these minutes, so all scans must be told which names get the remaining room.
         self.data.query(tenant, FirstNamesRequest(request.clone())).await?.admit(&mut names);
-        let aggregates = self.data.query(tenant, ComputeRequest { names: names.frozen(), ..request }).await?;
+        let request = ComputeRequest { names: names.frozen(), ..request };
+        let aggregates = compute(&self.data.read, tenant, request).await?.value;
         if !aggregates.fit(&names) {
             let message =
                 format!("late rows of tenant {} arrived while its names were being selected", tenant.0);
@@ -373,7 +375,7 @@ impl StatisticsWriter {
         }
         if aggregates.has_overflow() {
             let signal = signal.name();
-            warn!(tenant = %tenant.0, signal, "too many span names or services: counting the others as {OVERFLOW}");
+            warn!(tenant = %tenant.0, signal, "too many span names, services or peers: counting the others as {OVERFLOW}");
         }
         Ok(aggregates)
     }

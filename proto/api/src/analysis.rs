@@ -103,7 +103,7 @@ pub enum ErrorSource {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ErrorParameters {
-    /// Selects the errors whose messages, type or status code contain this text, ignoring case.
+    /// Selects the errors whose messages, stack trace, type or status code contain this text, ignoring case.
     pub q: Option<String>,
     /// Selects by the resource's `service.name`.
     pub service: Option<String>,
@@ -127,10 +127,10 @@ pub struct Errors {
     pub warnings: Vec<String>,
 }
 
-/// Errors with the same source, service, exception type and pattern.
+/// Errors with the same source, service and exception type, whose messages and root causes differ only in variable words.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct ErrorGroup {
-    /// A hash of these four fields, which is the same in every time range.
+    /// A hash of these fields, which is the same in every time range.
     pub id: String,
     pub source: ErrorSource,
     pub service: String,
@@ -140,6 +140,10 @@ pub struct ErrorGroup {
     pub pattern: String,
     /// The message of the latest error, truncated to 2 KiB.
     pub message: String,
+    /// The first line of the message of its exception, unless `message` begins with a line that includes it.
+    pub exception_message: Option<String>,
+    /// The type and message of the innermost exception in its stack trace, if another one wraps it.
+    pub root_cause: Option<String>,
     pub count: u64,
     /// The times of the first and the last error within the range.
     pub first_seen: String,
@@ -190,6 +194,8 @@ pub struct Period {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Suspect {
     pub service: String,
+    /// Whether it is a database, broker or outside host, which has no spans of its own.
+    pub is_peer: bool,
     /// A sum of binary logarithms of ratios to the baseline: 1 is a doubling.
     pub score: f64,
     /// Up to five changes, the anomalies first.
@@ -201,7 +207,7 @@ pub struct Suspect {
 pub enum EvidenceKind {
     /// The mean self time of an operation in milliseconds.
     LocalLatency,
-    /// The mean time in milliseconds that a call takes in addition to the callee's span.
+    /// The mean time in milliseconds that a call takes in addition to the callee's span, if the callee has one.
     CallLatency,
     /// The number of failed spans without a failed child.
     Failures,

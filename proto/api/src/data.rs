@@ -152,6 +152,7 @@ pub struct LogRecord {
     pub time: String,
     pub service: String,
     pub level: String,
+    /// The name of an event that has no body.
     pub body: String,
     pub trace_id: Option<String>,
     /// The remaining stream labels and structured metadata, named as in LogQL.

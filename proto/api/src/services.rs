@@ -40,7 +40,6 @@ pub struct ServiceStatistics {
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Service {
-    /// Empty if the resource has no `service.name`.
     pub name: String,
     /// The server and consumer spans.
     pub requests: SpanStatistics,
@@ -82,12 +81,17 @@ pub struct Latency {
     pub p99_ms: f64,
 }
 
-/// The spans of `server` whose parent is in `client`.
+/// An edge of the service graph: the calls from `client` to `server`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Dependency {
     /// `user` for server spans that have no parent.
     pub client: String,
     pub server: String,
+    /// `database`, `messaging_system`, or `virtual_node` for `user` and outside hosts; null between two services that call
+    /// each other directly.
+    pub connection_type: Option<String>,
+    /// The end that is not a service and sends no spans: `client` or `server`.
+    pub virtual_node: Option<String>,
     pub calls: u64,
     /// The number of calls in which either span has the error status.
     pub errors: u64,

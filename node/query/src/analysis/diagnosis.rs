@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::errors::ErrorGroups;
-use super::operations::{OperationProfile, SpanStatistics};
+use super::operations::{Callee, OperationProfile, SpanStatistics};
 use super::trace::Operation;
 use crate::leaf::Merge;
 
@@ -20,6 +20,8 @@ const EVIDENCE_DEVIATIONS_MIN: f64 = 3.0;
 const ANOMALY_DEVIATIONS_MIN: f64 = 10.0;
 /// Callers often log the failures of the services that they call, so error logs count less than failed spans.
 const LOG_WEIGHT: f64 = 0.25;
+/// A failed call to a peer counts less for its caller than for the peer.
+const CALLER_WEIGHT: f64 = 0.5;
 /// A call can be missing only if at least this share of its parents made it in the baseline.
 const USUAL_SHARE_MIN: f64 = 0.9;
 /// Added to the number of edges in their mean, so that several slow edges outweigh a single one.
@@ -47,7 +49,8 @@ impl Observation {
 pub enum EvidenceKind {
     /// The mean self time of an operation in milliseconds.
     LocalLatency,
-    /// The mean time in milliseconds that a call takes in addition to the callee's span: network and queueing.
+    /// The mean time in milliseconds that a call takes in addition to the callee's span: network and queueing. For a
+    /// peer, it is the whole time.
     CallLatency,
     /// The number of failed spans without a failed child.
     Failures,
@@ -74,10 +77,12 @@ pub struct Evidence {
     pub example_trace_id: Option<[u8; 16]>,
 }
 
-/// A service that differs from the baseline.
+/// A service or peer that differs from the baseline.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Suspect {
     pub service: String,
+    /// Whether it is a database, broker or outside host, and has no spans of its own in either window.
+    pub is_peer: bool,
     pub score: f64,
     /// The anomalies first, and then by descending score.
     pub evidence: Vec<Evidence>,
@@ -105,6 +110,7 @@ struct Scores<'a> {
     /// The greatest score of the calls from one service to another, for those that include this service.
     edges: BTreeMap<(&'a str, &'a str), f64>,
     errors: f64,
+    is_called_peer: bool,
     evidence: Vec<Evidence>,
 }
 
@@ -114,7 +120,8 @@ type Services<'a> = BTreeMap<&'a str, Scores<'a>>;
 ///
 /// A service scores the greatest slowdown of its own operations, plus the mean slowdown of its incoming and outgoing calls,
 /// plus the greatest increase of its errors. A delay in a service's network slows all its calls, but only one of each
-/// neighbour's. If a neighbour has no other calls, the service with more slow calls wins.
+/// neighbour's. If a neighbour has no other calls, the service with more slow calls wins. A peer is ranked in the same way,
+/// by the calls to it, and wins a tie with its caller.
 pub fn rank_services(window: &Observation, baseline: &Observation) -> Vec<Suspect> {
     let mut services = Services::new();
     compare_latencies(&window.profile, &baseline.profile, &mut services);
@@ -122,15 +129,19 @@ pub fn rank_services(window: &Observation, baseline: &Observation) -> Vec<Suspec
     compare_error_logs(window, baseline, &mut services);
     compare_calls(&window.profile, &baseline.profile, &mut services);
     find_silent_services(window, baseline, &mut services);
-    let suspect = |(service, Scores { local, edges, errors, mut evidence }): (&str, Scores<'_>)| {
-        evidence.sort_by(|a, b| b.is_anomaly.cmp(&a.is_anomaly).then(b.score.total_cmp(&a.score)));
-        evidence.truncate(EVIDENCE_MAX);
-        let calls = edges.values().sum::<f64>() / (edges.len() as f64 + EDGE_SMOOTHING);
-        Suspect { service: service.to_owned(), score: local + calls + errors, evidence }
-    };
+    let with_spans = [window, baseline].into_iter().flat_map(|of| of.profile.spans.keys());
+    let with_spans = BTreeSet::from_iter(with_spans.map(|(operation, _)| &*operation.service));
+    let suspect =
+        |(service, Scores { local, edges, errors, is_called_peer, mut evidence }): (&str, Scores<'_>)| {
+            evidence.sort_by(|a, b| b.is_anomaly.cmp(&a.is_anomaly).then(b.score.total_cmp(&a.score)));
+            evidence.truncate(EVIDENCE_MAX);
+            let calls = edges.values().sum::<f64>() / (edges.len() as f64 + EDGE_SMOOTHING);
+            let is_peer = is_called_peer && !with_spans.contains(service);
+            Suspect { service: service.to_owned(), is_peer, score: local + calls + errors, evidence }
+        };
     let mut suspects: Vec<_> =
         services.into_iter().map(suspect).filter(|of| !of.evidence.is_empty()).collect();
-    suspects.sort_by(|a, b| b.score.total_cmp(&a.score));
+    suspects.sort_by(|a, b| b.score.total_cmp(&a.score).then(b.is_peer.cmp(&a.is_peer)));
     suspects
 }
 
@@ -178,7 +189,7 @@ fn compare_latencies<'a>(
         let evidence = (score >= EVIDENCE_SCORE_MIN || is_anomaly).then(|| Evidence {
             kind: if callee.is_some() { EvidenceKind::CallLatency } else { EvidenceKind::LocalLatency },
             subject: match callee {
-                Some(callee) => format!("{operation} -> {callee}"),
+                Some(callee) => format!("{operation} -> {}", callee.name()),
                 None => operation.name.clone(),
             },
             expected: mean(before),
@@ -187,10 +198,11 @@ fn compare_latencies<'a>(
             is_anomaly,
             example_trace_id: Some(now.slowest.1),
         });
-        for service in [&operation.service].into_iter().chain(callee) {
+        for service in [&*operation.service].into_iter().chain(callee.as_ref().map(Callee::name)) {
             let scores = services.entry(service).or_default();
+            scores.is_called_peer |= matches!(callee, Some(Callee::Peer(peer)) if peer == service);
             let greatest = match callee {
-                Some(callee) => scores.edges.entry((&operation.service, callee)).or_default(),
+                Some(callee) => scores.edges.entry((&operation.service, callee.name())).or_default(),
                 None => &mut scores.local,
             };
             *greatest = greatest.max(score);
@@ -240,19 +252,44 @@ fn compare_failures<'a>(
     baseline: &OperationProfile,
     services: &mut Services<'a>,
 ) {
+    if baseline.traces == 0 {
+        return;
+    }
     let before = by_operation(baseline);
-    for (operation, now) in by_operation(window).into_iter().filter(|_| baseline.traces > 0) {
+    let now = by_operation(window);
+    let expected = |operation: &Operation| {
         let rate = before.get(operation).map_or(0.0, |before| before.failures as f64 / before.count as f64);
-        let expected = rate * now.count as f64;
-        let example = Some(now.last_failure.1);
-        if let Some(evidence) =
-            count_change(EvidenceKind::Failures, &operation.name, now.failures, expected, example)
+        rate * now[operation].count as f64
+    };
+
+    // The failed calls to a peer add up over its callers.
+    let mut peers = BTreeMap::<&str, (SpanStatistics, f64)>::new();
+    let mut at_peers = BTreeMap::<&Operation, u64>::new();
+    for ((operation, callee), calls) in window.spans.iter().filter(|(_, calls)| calls.failures > 0) {
+        let Some(Callee::Peer(peer)) = callee else { continue };
+        let (total, total_expected) = peers.entry(peer).or_default();
+        total.merge(*calls);
+        *total_expected += expected(operation) * calls.failures as f64 / now[operation].failures as f64;
+        *at_peers.entry(operation).or_default() += calls.failures;
+    }
+    let mut add = |service: &'a str, subject: &str, of: &SpanStatistics, expected: f64, weight: f64| {
+        let example = Some(of.last_failure.1);
+        if let Some(evidence) = count_change(EvidenceKind::Failures, subject, of.failures, expected, example)
         {
-            let scores = services.entry(&operation.service).or_default();
-            scores.errors = scores.errors.max(evidence.score);
+            let scores = services.entry(service).or_default();
+            scores.errors = scores.errors.max(weight * evidence.score);
             scores.evidence.push(evidence);
         }
+    };
+    for (&operation, spans) in &now {
+        let is_at_peers = at_peers.get(operation).is_some_and(|failures| 2 * failures > spans.failures);
+        let weight = if is_at_peers { CALLER_WEIGHT } else { 1.0 };
+        add(&operation.service, &operation.name, spans, expected(operation), weight);
     }
+    for (peer, (calls, expected)) in &peers {
+        add(peer, &format!("calls to {peer}"), calls, *expected, 1.0);
+    }
+    peers.into_keys().for_each(|peer| services.entry(peer).or_default().is_called_peer = true);
 }
 
 fn compare_error_logs<'a>(window: &'a Observation, baseline: &Observation, services: &mut Services<'a>) {
@@ -264,7 +301,7 @@ fn compare_error_logs<'a>(window: &'a Observation, baseline: &Observation, servi
         let expected = baseline.error_logs.groups.get(id).map_or(0.0, |before| before.count as f64 * traffic);
         let example = group.examples.first().map(|(_, trace_id)| *trace_id);
         if let Some(evidence) =
-            count_change(EvidenceKind::ErrorLogs, &group.pattern, group.count, expected, example)
+            count_change(EvidenceKind::ErrorLogs, &group.signature, group.count, expected, example)
         {
             let evidence = Evidence { is_anomaly: evidence.is_anomaly && !baseline.lacks_logs, ..evidence };
             let scores = services.entry(&group.service).or_default();

@@ -1,5 +1,5 @@
-//! Analyses that no query language expresses: log patterns, error groups, similar traces, incident diagnosis and service
-//! statistics.
+//! Analyses that no query language expresses: log patterns, error groups, similar traces, incident diagnosis, service
+//! statistics and the faults of senders.
 //!
 //! Each analysis is a leaf request. Storage nodes reduce their rows to a reply whose size does not depend on the row count,
 //! and merging replies gives the same result in any order. `docs/analysis.md` describes the methods.
@@ -7,8 +7,10 @@
 pub(crate) mod mask;
 mod drain;
 pub mod patterns;
+mod stack_trace;
 pub mod errors;
 pub mod admission;
+mod peers;
 pub(crate) mod trace;
 pub mod breakdown;
 mod vector;

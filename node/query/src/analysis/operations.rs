@@ -21,10 +21,25 @@ pub struct OperationsRequest {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct OperationProfile {
     pub traces: u64,
-    /// By operation and, for calls, by the service that is called.
-    pub(super) spans: BTreeMap<(Operation, Option<String>), SpanStatistics>,
+    /// By operation and, for calls, by what is called.
+    pub(super) spans: BTreeMap<(Operation, Option<Callee<String>>), SpanStatistics>,
     /// By the operations of a parent and its child.
     pub(super) children: BTreeMap<(Operation, Operation), ChildStatistics>,
+}
+
+/// What a span calls, by name or by operation number.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub(super) enum Callee<T> {
+    Service(T),
+    /// A database, broker or outside host.
+    Peer(T),
+}
+
+impl Callee<String> {
+    pub(super) fn name(&self) -> &str {
+        let (Callee::Service(name) | Callee::Peer(name)) = self;
+        name
+    }
 }
 
 /// The greatest value seen, and its trace.
@@ -85,11 +100,11 @@ impl Merge for OperationProfile {
     }
 }
 
-/// An [`OperationProfile`] by operation number. The callee is the number of its operation.
+/// An [`OperationProfile`] by operation number.
 #[derive(Default)]
 struct Collector {
     traces: u64,
-    spans: HashMap<(u32, Option<u32>), SpanStatistics>,
+    spans: HashMap<(u32, Option<Callee<u32>>), SpanStatistics>,
     children: HashMap<(u32, u32), ChildStatistics>,
     scratch: Vec<usize>,
 }
@@ -99,10 +114,11 @@ impl Collector {
         self.traces += 1;
         for (index, span) in trace.spans.iter().enumerate() {
             let operation = span.operation.number;
+            let service = trace.callee(index).map(|callee| Callee::Service(callee.operation.number));
+            let callee = service.or_else(|| Some(Callee::Peer(trace.called_peer(index)?.id.number)));
             let nanos = trace.self_time(index);
             let is_origin = span.has_failed()
                 && !trace.children(index).iter().any(|child| trace.spans[*child].has_failed());
-            let callee = trace.callee(index).map(|callee| callee.operation.number);
             self.spans.entry((operation, callee)).or_default().merge(SpanStatistics {
                 count: 1,
                 self_ms: nanos as f64 / 1e6,
@@ -137,7 +153,7 @@ pub(crate) fn leaf(
     let budget = context.budget;
     let time = &request.time_unix_nano;
     let limit = context.limits.series_max;
-    let mut operations = Operations::new(budget);
+    let mut operations = Operations::new(budget).with_peers();
     let mut collector = Collector::default();
     let mut memory = budget.reservation();
     scan_traces(
@@ -161,15 +177,19 @@ pub(crate) fn leaf(
         },
     )?;
     memory.keep();
-    let mut name = |number: u32| {
+    let name = |number: u32| {
         let operation = operations.get(number);
         budget.reserve(operation.service.len() + operation.name.len()).map(|()| operation)
     };
     let mut profile = OperationProfile { traces: collector.traces, ..OperationProfile::default() };
     // Sorted, so that sums do not depend on the order of the hash table.
     for ((operation, callee), statistics) in BTreeMap::from_iter(collector.spans) {
-        let key = (name(operation)?, callee.map(&mut name).transpose()?.map(|callee| callee.service));
-        profile.spans.entry(key).or_default().merge(statistics);
+        let callee = match callee {
+            Some(Callee::Service(number)) => Some(Callee::Service(name(number)?.service)),
+            Some(Callee::Peer(number)) => Some(Callee::Peer(name(number)?.name)),
+            None => None,
+        };
+        profile.spans.entry((name(operation)?, callee)).or_default().merge(statistics);
     }
     for ((parent, child), statistics) in collector.children {
         profile.children.insert((name(parent)?, name(child)?), statistics);

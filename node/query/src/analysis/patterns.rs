@@ -7,7 +7,7 @@ use std::ops::Range;
 
 use foldhash::HashMap;
 use oteld_env::cancellation_point;
-use oteld_store::scan::ScanBudget;
+use oteld_store::scan::{Field, ScanBudget};
 use serde::{Deserialize, Serialize};
 
 use super::drain::Drain;
@@ -152,7 +152,13 @@ pub(crate) fn leaf(context: &LeafContext<'_>, request: &PatternsRequest) -> Resu
     let mut reply = LineCounts::default();
     let time = request.time_unix_nano.clone();
     scan_lines(context, &request.query, time, "count by masked line", &mut |batch, levels| {
-        let lines = batch.bodies()?;
+        let mut lines = batch.bodies()?;
+        // An event needs no body.
+        if lines.has_nulls() || !lines.lacks_empty_values() {
+            lines = lines
+                .null_if(|line| scalar_text(Some(line)).is_empty())
+                .coalesce(batch.field(Field::EventName)?);
+        }
         let distinct = Distinct::new(batch.len(), [&lines, levels]);
         let mut of_distinct = Vec::with_capacity(distinct.rows.len());
         let mut bytes = 0;

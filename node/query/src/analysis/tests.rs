@@ -15,7 +15,8 @@ use proptest::prelude::*;
 
 use super::breakdown::Breakdown;
 use super::diagnosis::{EvidenceKind, Observation, Suspect, rank_services, repeated_calls};
-use super::errors::{ErrorSource, ErrorsRequest};
+use super::doctor::{DoctorRequest, Fault};
+use super::errors::{ErrorGroup, ErrorSource, ErrorsRequest};
 use super::operations::OperationsRequest;
 use super::patterns::{LineCounts, Pattern, PatternsRequest};
 use super::similar::{SimilarRequest, embed};
@@ -283,7 +284,7 @@ fn errors_of_logs_and_spans_are_grouped_and_searched() {
         ["cart||item <_> is Missing", "db|Timeout|after <_>", "pay||ERROR declined", "pay||POST /charge"]
     );
     let group = &all["cart||item <_> is Missing"];
-    assert_eq!((group.count, &*group.message), (8, "item 8 is Missing"));
+    assert_eq!((group.count, &*group.latest.message), (8, "item 8 is Missing"));
     assert_eq!((group.first_unix_nano, group.last_unix_nano), (START + 1000 * MS, START + 8000 * MS));
     assert_eq!(Vec::from_iter(group.examples.iter().map(|(_, id)| id[15])), [8, 7, 6, 5, 4]);
     let text = |text: &str| search(ErrorsRequest { text: Some(text.to_owned()), ..ErrorsRequest::default() });
@@ -295,6 +296,55 @@ fn errors_of_logs_and_spans_are_grouped_and_searched() {
         Vec::from_iter(search(ErrorsRequest { source, service, ..ErrorsRequest::default() }).keys()),
         ["pay||POST /charge"]
     );
+}
+
+#[test]
+fn errors_are_told_apart_and_found_by_exception_and_root_cause() {
+    let stack = |cause: &str| {
+        format!("shop.Closed: no order\n\tat shop.Orders.place(Orders.java:6)\nCaused by: {cause}\n")
+    };
+    let causes = ["a.Http2Exception: stream 7 reset", "a.Http2Exception: stream 8 reset", "a.Timeout"];
+    let mut logs = Vec::new();
+    let mut spans = Vec::new();
+    for (cause, number) in causes.into_iter().zip(1..) {
+        logs.push(log("plain", number, 17, &format!("request failed\n{}", stack(cause))));
+        let mut row = log("go", 10 + number, 17, "request failed");
+        row.record.attributes = [("exception.message", cause)].into_iter().collect();
+        logs.push(row);
+        let mut row = trace(number.into(), &[(0, "java POST", 0, 5)]).remove(0);
+        let attributes = [("exception.message", "no order"), ("exception.stacktrace", &stack(cause))]
+            .into_iter()
+            .collect();
+        row.span.events.push(SpanEvent { name: "exception".into(), attributes, ..SpanEvent::default() });
+        row.span.status_code = 2;
+        spans.push(row);
+    }
+    let model = in_memory([Rows::Logs(logs), Rows::Traces(spans)]);
+    let search = |text: &str| {
+        let request =
+            ErrorsRequest { time_unix_nano: HOUR, text: Some(text.to_owned()), ..ErrorsRequest::default() };
+        let groups = run(&model, request).groups.into_values();
+        let describe = |of: ErrorGroup| {
+            (format!("{} {}|{}|{}", of.service, of.count, of.exception_type, of.signature), of.latest)
+        };
+        BTreeMap::from_iter(groups.map(describe))
+    };
+    let all = search("");
+    assert_eq!(
+        Vec::from_iter(all.keys()),
+        [
+            "go 1||request failed: a.Timeout",
+            "go 2||request failed: <_> stream <_> reset",
+            "java 1|shop.Closed|no order; caused by a.Timeout",
+            "java 2|shop.Closed|no order; caused by a.Http2Exception: stream <_> reset",
+            "plain 1|shop.Closed|request failed: no order; caused by a.Timeout",
+            "plain 2|shop.Closed|request failed: no order; caused by a.Http2Exception: stream <_> reset",
+        ]
+    );
+    let latest =
+        Vec::from_iter(all.values().skip(1).step_by(2).map(|of| [&*of.exception_message, &*of.root_cause]));
+    assert_eq!(latest, [[causes[1], ""], ["", causes[1]], ["no order", causes[1]]]);
+    assert_eq!(search("a.timeout").len(), 3);
 }
 
 /// Observes 150 requests in which `web` calls `cart`, which calls `db`. The delays are those of `cart`'s own work and of
@@ -347,6 +397,47 @@ fn diagnosis_blames_faulty_service_only_in_unhealthy_window() {
         panic!("one call repeats")
     };
     assert_eq!((&*calls.child.name, calls.parents, calls.calls_max, calls.is_new), ("call", 150, 6, true));
+}
+
+#[test]
+fn diagnosis_blames_a_peer_that_sends_no_spans() {
+    // The call of `cart` has no child, and names a database.
+    let with_database = |extra_ms: u64, status_code: u8| {
+        observe(0, 0, |rows| {
+            rows.truncate(4);
+            rows[3].span.kind = 3;
+            rows[3].span.attributes = [("db.system.name", "postgresql")].into_iter().collect();
+            for row in rows {
+                row.span.end_time_unix_nano += extra_ms * MS;
+                row.span.status_code = status_code;
+            }
+        })
+    };
+    for (window, kind) in
+        [(with_database(200, 0), EvidenceKind::CallLatency), (with_database(0, 2), EvidenceKind::Failures)]
+    {
+        let suspects = rank_services(&window, &with_database(0, 0));
+        let found = Vec::from_iter(suspects.iter().map(|of| (&*of.service, of.is_peer, of.evidence[0].kind)));
+        assert_eq!(found, [("postgresql", true, kind), ("cart", false, kind)]);
+    }
+}
+
+#[test]
+fn doctor_examines_a_quiet_service_beside_a_busy_one() {
+    let mut quiet = log("quiet", 0, 9, "x");
+    quiet.record.dropped_attributes_count = 3;
+    let busy = |batch: u32| {
+        Rows::Logs((1..1000).map(|ordinal| log("unknown_service", ordinal + batch, 9, "x")).collect())
+    };
+    let model = in_memory((0..20).map(|batch| busy(1000 * batch)).chain([Rows::Logs(vec![quiet])]));
+    let found = run(&model, DoctorRequest { time_unix_nano: 0..u64::MAX, now_unix_nano: u64::MAX });
+    let faults = Vec::from_iter(
+        found.faults().map(|(service, fault, symptom)| (service, fault, symptom.count < 10_000)),
+    );
+    assert_eq!(
+        faults,
+        [("quiet", Fault::DroppedLogAttributes, true), ("unknown_service", Fault::MissingServiceName, true)]
+    );
 }
 
 #[test]

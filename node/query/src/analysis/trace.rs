@@ -13,6 +13,7 @@ use oteld_types::sampling::TraceState;
 use serde::{Deserialize, Serialize};
 
 use super::admission::{AdmittedNames, OVERFLOW, escape, hashes};
+use super::peers::{PEERS, PeerColumn, PeerKind, is_peer_attribute};
 use crate::text::scalar_text;
 use crate::traceql::stream_fields::{StreamField, StreamFields};
 use crate::traceql::trace::{duration_nanos, service_name};
@@ -25,12 +26,20 @@ pub(super) const MARGIN_NANOS: u64 = 60_000_000_000;
 
 /// Memory for analyzing one span, in bytes.
 const SPAN_BYTES: usize = 320;
+/// Additional memory per span for finding the peers, in bytes.
+const PEER_BYTES: usize = 96;
+
+/// Values of OTLP's `SpanKind`.
+pub(super) const KIND_SERVER: u8 = 2;
+pub(super) const KIND_CLIENT: u8 = 3;
+pub(super) const KIND_PRODUCER: u8 = 4;
+pub(super) const KIND_CONSUMER: u8 = 5;
 
 /// Spans without their attributes and events.
 pub(crate) const BARE_SPANS: Projection<'static> =
     Projection { attributes: Some(&|_| false), events: false, ..Projection::ALL };
 
-/// A span name within a service. The service is empty if the resource has no `service.name`.
+/// A span name within a service.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Operation {
     pub service: String,
@@ -64,11 +73,20 @@ pub(crate) struct OperationId {
     pub service_hash: u64,
 }
 
+/// A database, broker or outside host. It is numbered like an operation, and its name is the span name.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Peer {
+    pub kind: PeerKind,
+    pub id: OperationId,
+}
+
 /// Numbers the operations of one query.
 pub(crate) struct Operations<'a> {
     names: Groups<'a>,
     ids: Vec<OperationId>,
     limit: Option<NameLimit<'a>>,
+    /// Limits the peers if `limit` does not. `None` unless the query needs peers.
+    peers: Option<AdmittedNames>,
 }
 
 struct NameLimit<'a> {
@@ -80,7 +98,7 @@ struct NameLimit<'a> {
 
 impl<'a> Operations<'a> {
     pub(crate) fn new(budget: &'a ScanBudget) -> Self {
-        Operations { names: Groups::new(budget), ids: Vec::new(), limit: None }
+        Operations { names: Groups::new(budget), ids: Vec::new(), limit: None, peers: None }
     }
 
     /// Same as [`Operations::new`], with bounded memory: the operations that `admitted` has no room for share the number of
@@ -93,6 +111,17 @@ impl<'a> Operations<'a> {
     /// Same as [`Operations::limited`], for a query that needs no names.
     pub(crate) fn anonymous(budget: &'a ScanBudget) -> Self {
         Operations::limited(budget, AdmittedNames::default().frozen())
+    }
+
+    /// Makes scans find the [peers](Trace::peer) of spans.
+    pub(super) fn with_peers(self) -> Self {
+        Operations { peers: Some(AdmittedNames::default()), ..self }
+    }
+
+    fn intern_peer(&mut self, name: &str) -> Result<OperationId, ScanError> {
+        let is_admitted = self.limit.is_some()
+            || self.peers.as_mut().is_some_and(|peers| peers.admit_name(hashes(PEERS, name)));
+        self.intern(PEERS, if is_admitted { name } else { OVERFLOW })
     }
 
     fn intern(&mut self, service: &str, name: &str) -> Result<OperationId, ScanError> {
@@ -174,6 +203,8 @@ pub(crate) struct Trace {
     /// The children of span `i` are `children[child_starts[i]..child_starts[i + 1]]`.
     children: Vec<usize>,
     child_starts: Vec<usize>,
+    /// Empty unless the operations were created [with peers](Operations::with_peers).
+    peers: Vec<Option<Peer>>,
 }
 
 impl Trace {
@@ -222,6 +253,45 @@ impl Trace {
                 self.children[self.child_starts[parent]] = child;
             }
         }
+    }
+
+    /// Sets the peers of the spans, which are the rows of `column` from `first_row` on.
+    fn find_peers(
+        &mut self,
+        column: &PeerColumn,
+        first_row: usize,
+        operations: &mut Operations<'_>,
+    ) -> Result<(), ScanError> {
+        let kinds = &column.kinds[first_row..];
+        self.peers.clear();
+        for (index, span) in self.spans.iter().enumerate() {
+            // A driver's spans within the span of a query or a send are parts of the same call.
+            let is_nested = self.parents[index].is_some_and(|parent| {
+                kinds[parent].is_some_and(|kind| kind != PeerKind::Host)
+                    && self.spans[parent].kind != KIND_CONSUMER
+                    && self.spans[parent].operation.service_hash == span.operation.service_hash
+            });
+            let kind = kinds[index].filter(|kind| match kind {
+                _ if span.kind == KIND_CONSUMER => span.parent_id == [0; 8],
+                PeerKind::Host => !is_nested && self.children(index).is_empty(),
+                PeerKind::Database | PeerKind::Broker => !is_nested,
+            });
+            let peer = kind.map(|kind| {
+                operations.intern_peer(&column.name(first_row + index)).map(|id| Peer { kind, id })
+            });
+            self.peers.push(peer.transpose()?);
+        }
+        Ok(())
+    }
+
+    /// Returns the peer that a span calls or, for a consumer span without a parent, the broker that it receives from.
+    pub(super) fn peer(&self, span: usize) -> Option<Peer> {
+        self.peers.get(span).copied().flatten()
+    }
+
+    /// Returns the peer that a client or producer span calls.
+    pub(super) fn called_peer(&self, span: usize) -> Option<Peer> {
+        self.peer(span).filter(|_| self.spans[span].kind != KIND_CONSUMER)
     }
 
     pub(crate) fn start(&self) -> u64 {
@@ -313,8 +383,11 @@ pub(crate) fn scan_traces(
     visit: &mut dyn FnMut(&Trace) -> Result<(), QueryError>,
 ) -> Result<(), QueryError> {
     let scope = context.scope(&time_unix_nano);
+    let has_peers = operations.peers.is_some();
+    let is_read = |key: &str| has_peers && is_peer_attribute(key);
+    let span_bytes = SPAN_BYTES + if has_peers { PEER_BYTES } else { 0 };
     let request = ScanRequest {
-        projection: BARE_SPANS,
+        projection: Projection { attributes: Some(&is_read), ..BARE_SPANS },
         deduplication: Deduplication::WholeTraces,
         traces: only,
         ..ScanRequest::new(Signal::Traces, &scope, &Predicate::True)
@@ -324,12 +397,17 @@ pub(crate) fn scan_traces(
     let mut memory = context.budget.reservation();
     vectorized::scan(context, &request, &mut |batch| {
         let _timer = context.budget.profile().time(Phase::Aggregate);
-        memory.resize(memory.bytes().max(batch.len() * SPAN_BYTES))?;
+        memory.resize(memory.bytes().max(batch.len() * span_bytes))?;
         let ids = batch.trace_ids()?;
         let spans = read_spans(&batch, &ids, &streams, operations)?;
-        let mut rest = &spans[..];
+        let peers = has_peers.then(|| PeerColumn::read(&batch, &batch.kinds()?)).transpose()?;
+        let mut first_row = 0;
         for of_trace in ids.chunk_by(|a, b| a == b) {
-            trace.reset(of_trace[0], rest.split_off(..of_trace.len()).expect("each span has a trace id"));
+            trace.reset(of_trace[0], &spans[first_row..][..of_trace.len()]);
+            if let Some(column) = &peers {
+                trace.find_peers(column, first_row, operations)?;
+            }
+            first_row += of_trace.len();
             visit(&trace)?;
         }
         Ok(Flow::Continue)

@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use oteld_query::analysis::admission::AdmittedNames;
+use oteld_query::analysis::doctor::DoctorRequest;
 use oteld_query::analysis::errors::ErrorsRequest;
 use oteld_query::analysis::operations::OperationsRequest;
 use oteld_query::analysis::patterns::PatternsRequest;
@@ -10,12 +11,13 @@ use oteld_query::analysis::similar::{SimilarRequest, embed};
 use oteld_query::analysis::statistics::Minute;
 use oteld_query::analysis::statistics::compute::ComputeRequest;
 use oteld_query::analysis::statistics::fingerprints::FingerprintsRequest;
+use oteld_query::analysis::statistics::links::{LinkedCallsRequest, Links, LinksRequest};
 use oteld_query::analysis::statistics::overflow::FirstNamesRequest;
 use oteld_query::export::{Cursor, ExportRequest, Page};
 use oteld_query::sampling::SelectRequest;
 use oteld_query::usage::BreakdownRequest;
 use oteld_query::{Limits, Merge, QueryError, Request};
-use oteld_store::model::{Rows, Shard, Signal, Window};
+use oteld_store::model::{Rows, Shard, Signal, SpanLink, Window};
 use oteld_store::scan::ScanBudget;
 use oteld_types::sampling::{Rates, TailPolicy};
 
@@ -81,6 +83,37 @@ async fn profiles_statistics_and_similar_traces_are_charged() {
             SimilarRequest { trace_id: [0; 16], vector, time_unix_nano: TIME, threshold: -1.0, limit: 5000 };
         run(&mut harness, request, |traces, _| Ok(traces));
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn peers_links_and_examinations_are_charged() {
+    // Clients of distinct hosts, and consumers that link to them from the other service.
+    let with_peers = |rows: Rows| {
+        let Rows::Traces(mut rows) = rows else { unreachable!() };
+        for index in (0..rows.len()).step_by(2) {
+            let [client, consumer] = [index, index + 1];
+            rows[client].span.kind = 3;
+            rows[client].span.attributes.0[1].0 = "server.address".into();
+            let (trace_id, span_id) = (rows[client].span.trace_id, rows[client].span.span_id);
+            rows[consumer].span.kind = 5;
+            rows[consumer].span.links = vec![SpanLink { trace_id, span_id, ..SpanLink::default() }];
+        }
+        Rows::Traces(rows)
+    };
+    let rows = spans(30_000, 1, 8).map(with_peers).chain(logs(10_000, 3, |number| format!("line {number}")));
+    let mut harness = Harness::new(rows.chain([gauges("m", (500, 40))])).await;
+    let minutes = (Minute::of(TIME.start).0..Minute::of(TIME.end).0).map(Minute).collect();
+    let compute =
+        ComputeRequest { signal: Signal::Traces, minutes, by_minute: true, names: AdmittedNames::default() };
+    run(&mut harness, compute.clone(), |aggregates, _| Ok(aggregates));
+    run(&mut harness, DoctorRequest { time_unix_nano: TIME, now_unix_nano: START }, |found, _| Ok(found));
+    let mut links = Links::default();
+    run(&mut harness, LinksRequest(compute.clone()), |found, _| {
+        links = found;
+        Ok(())
+    });
+    assert!(!links.is_empty());
+    run(&mut harness, LinkedCallsRequest { compute, links }, |aggregates, _| Ok(aggregates));
 }
 
 #[tokio::test(flavor = "multi_thread")]

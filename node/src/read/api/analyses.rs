@@ -151,7 +151,9 @@ fn error_group((id, group): (u64, ErrorGroup)) -> api::ErrorGroup {
         service: group.service,
         exception_type: Some(group.exception_type).filter(|name| !name.is_empty()),
         pattern: group.pattern,
-        message: group.message,
+        message: group.latest.message,
+        exception_message: Some(group.latest.exception_message).filter(|text| !text.is_empty()),
+        root_cause: Some(group.latest.root_cause).filter(|text| !text.is_empty()),
         count: group.count,
         first_seen: timestamp(group.first_unix_nano),
         last_seen: timestamp(group.last_unix_nano),
@@ -209,7 +211,7 @@ pub(super) async fn anomalies(ApiRequest(context, parameters): ApiRequest<Anomal
     Ok(context.state.env.tasks.blocking(render).await?)
 }
 
-fn suspect(diagnosis::Suspect { service, score, evidence }: diagnosis::Suspect) -> api::Suspect {
+fn suspect(diagnosis::Suspect { service, is_peer, score, evidence }: diagnosis::Suspect) -> api::Suspect {
     let convert = |Evidence { kind, subject, expected, observed, is_anomaly, example_trace_id, .. }| {
         let kind = match kind {
             EvidenceKind::LocalLatency => api::EvidenceKind::LocalLatency,
@@ -228,7 +230,7 @@ fn suspect(diagnosis::Suspect { service, score, evidence }: diagnosis::Suspect) 
             example_trace_id: example_trace_id.map(hex::encode),
         }
     };
-    api::Suspect { service, score, evidence: evidence.into_iter().map(convert).collect() }
+    api::Suspect { service, is_peer, score, evidence: evidence.into_iter().map(convert).collect() }
 }
 
 fn repeated_calls(of: diagnosis::RepeatedCalls) -> api::RepeatedCalls {

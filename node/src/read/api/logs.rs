@@ -60,7 +60,7 @@ fn convert(Entry { time_unix_nano, line, stream, metadata: mut labels, .. }: Ent
         time: timestamp(time_unix_nano),
         service: labels.remove("service_name").unwrap_or_default(),
         level: labels.remove("detected_level").unwrap_or_default(),
-        body: line,
+        body: if line.is_empty() { labels.get("event_name").cloned().unwrap_or_default() } else { line },
         trace_id: labels.remove("trace_id"),
         labels,
     }

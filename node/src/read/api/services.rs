@@ -12,7 +12,7 @@ use oteld_query::analysis::statistics::compute::ComputeRequest;
 use oteld_query::analysis::statistics::counts::Counts;
 use oteld_query::analysis::statistics::fingerprints::FingerprintsRequest;
 use oteld_query::analysis::statistics::series::StoredRequest;
-use oteld_query::analysis::statistics::summary::{ServiceSummary, SpanTotals, Summary};
+use oteld_query::analysis::statistics::summary::{Edge, ServiceSummary, SpanTotals, Summary};
 use oteld_query::analysis::statistics::{Aggregates, Minute, influencing};
 use oteld_query::promql::rollup::{CoverageRequest, Day, RollupPolicy};
 use oteld_query::versions::VersionsRequest;
@@ -23,6 +23,8 @@ use oteld_store::scan::ScanBudget;
 use super::render::{respond, timestamp};
 use super::request::{ApiRequest, ApiResult, Context};
 use crate::read::execute::run_merged;
+use crate::read::execute::statistics::compute;
+use crate::read::leaf_client::QueryOutcome;
 
 /// The minutes whose stored aggregates remain only in rollups.
 #[derive(Clone, Copy)]
@@ -67,9 +69,13 @@ struct Reader<'a> {
 impl Reader<'_> {
     async fn query<R: Request<Reply: Merge>>(&mut self, request: R) -> Result<R::Reply, QueryError> {
         let found = run_merged(&self.context.state, &self.context.tenant, request).await?;
+        Ok(self.keep(found))
+    }
+
+    fn keep<T>(&mut self, found: QueryOutcome<T>) -> T {
         self.warnings.extend(found.incomplete);
         self.budgets.push(found.budget);
-        Ok(found.value)
+        found.value
     }
 
     /// Returns the minutes of `time` whose stored aggregates do not cover their rows.
@@ -136,9 +142,9 @@ impl Reader<'_> {
             self.query(StoredRequest { signal, minutes, except: outdated.clone(), rolled_up }).await?.0;
         if scanned > 0 {
             let names = AdmittedNames::default();
-            totals.merge(
-                self.query(ComputeRequest { signal, minutes: outdated, by_minute: false, names }).await?,
-            );
+            let request = ComputeRequest { signal, minutes: outdated, by_minute: false, names };
+            let computed = compute(&self.context.state, &self.context.tenant, request).await?;
+            totals.merge(self.keep(computed));
         }
         Ok((totals, scanned))
     }
@@ -170,7 +176,7 @@ pub(super) async fn statistics(ApiRequest(context, parameters): ApiRequest<Servi
         warnings.extend(overflow_warnings(&services, parameters.service.as_deref()));
         if let Some(only) = &parameters.service {
             services.retain(|name, _| name == only);
-            dependencies.retain(|(client, server), _| client == only || server == only);
+            dependencies.retain(|edge, _| edge.client == *only || edge.server == *only);
         }
         let operations_max = if parameters.service.is_some() { limit } else { 0 };
         let total_services = services.len();
@@ -178,13 +184,16 @@ pub(super) async fn statistics(ApiRequest(context, parameters): ApiRequest<Servi
             services.into_iter().map(|(name, of)| service(name, of, seconds, operations_max)).collect();
         services.sort_by_key(|service| std::cmp::Reverse((service.requests.count, service.spans.count)));
         services.truncate(limit);
-        let dependency = |((client, server), (calls, errors))| api::Dependency {
-            client,
-            server,
-            calls,
-            errors,
-            rate: calls as f64 / seconds,
-        };
+        let dependency =
+            |(Edge { client, server, connection_type, virtual_node }, (calls, errors))| api::Dependency {
+                client,
+                server,
+                connection_type: Some(connection_type).filter(|label| !label.is_empty()),
+                virtual_node: Some(virtual_node).filter(|label| !label.is_empty()),
+                calls,
+                errors,
+                rate: calls as f64 / seconds,
+            };
         let body = api::ServiceStatistics {
             start: timestamp(time.start),
             end: timestamp(time.end),

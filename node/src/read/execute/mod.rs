@@ -7,6 +7,7 @@
 pub(crate) mod promql;
 pub(crate) mod logql;
 pub(crate) mod traceql;
+pub(crate) mod statistics;
 pub(super) mod result_cache;
 
 use oteld_env::Stage;

@@ -12,8 +12,9 @@ use serde::{Deserialize, Serialize};
 
 use super::super::admission::{AdmittedNames, OVERFLOW, escape, hashes};
 use super::super::errors::error_logs;
-use super::super::trace::{Operations, TimedSpan, Trace, scan_traces};
-use super::{Aggregates, DELAY_NANOS, Distribution, Key, Measure, Minute, SKEW_NANOS, reach};
+use super::super::trace::{Operations, Trace, scan_traces};
+use super::calls::{Connection, EXTERNAL_CLIENT, NumberedEdge, incoming, outgoing};
+use super::{Aggregates, DELAY_NANOS, Distribution, Key, Measure, Minute, SKEW_NANOS};
 use crate::logql::leaf::scan_lines;
 use crate::text::scalar_text;
 use crate::traceql::ast::{kind_name, status_name};
@@ -21,11 +22,7 @@ use crate::traceql::stream_fields::{StreamField, StreamFields};
 use crate::vectorized::{Distinct, Groups};
 use crate::{LeafContext, QueryError, QueryErrorKind};
 
-/// The client of a call that a server span without a parent received, as in Tempo's service graph.
-pub(super) const EXTERNAL_CLIENT: &str = "user";
-const KIND_SERVER: u8 = 2;
-
-/// A request for the aggregates of some minutes of traces or logs.
+/// A request for the aggregates of some minutes of traces or logs, except for the calls along [links](super::links).
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ComputeRequest {
     pub signal: Signal,
@@ -57,7 +54,7 @@ impl ComputeRequest {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 enum Subject {
     Span { operation: u32, kind: u8, status: u8 },
-    Call { measure: Measure, client: Option<u32>, server: u32 },
+    Call { measure: Measure, edge: NumberedEdge },
 }
 
 struct SpanCollector<'a> {
@@ -78,7 +75,7 @@ impl SpanCollector<'_> {
     }
 
     fn add(&mut self, trace: &Trace, minute_of: impl Fn(u64) -> Option<Minute>) -> Result<(), ScanError> {
-        for (span, parent) in trace.spans.iter().zip(&trace.parents) {
+        for (index, span) in trace.spans.iter().enumerate() {
             let Some(minute) = minute_of(span.start) else { continue };
             let kind = span.kind;
             let status = span.status;
@@ -88,27 +85,10 @@ impl SpanCollector<'_> {
                 span.duration(),
                 span.weight,
             );
-
-            // A call is an edge between different services, or a root server span, whose client is unknown.
-            let caller = match parent.map(|parent| &trace.spans[parent]) {
-                Some(parent) if parent.operation.service_hash == span.operation.service_hash => continue,
-                Some(parent) if reach(parent.start, parent.duration()).contains(&span.start) => Some(parent),
-                None if span.parent_id == [0; 8] && kind == KIND_SERVER => None,
-                _ => continue,
-            };
-            let call = |measure| Subject::Call {
-                measure,
-                client: caller.map(|parent| parent.operation.service_number),
-                server: span.operation.service_number,
-            };
-            // With consistent sampling, both spans are stored whenever the less probable one is.
-            let weight = caller.map_or(span.weight, |parent| parent.weight.max(span.weight));
-            self.record(call(Measure::Calls), minute, span.duration(), weight);
-            if let Some(parent) = caller {
-                self.record(call(Measure::ClientCalls), minute, parent.duration(), weight);
-            }
-            if span.has_failed() || caller.is_some_and(TimedSpan::has_failed) {
-                self.record(call(Measure::FailedCalls), minute, 0, weight);
+            for (edge, call) in incoming(trace, index).into_iter().chain(outgoing(trace, index)) {
+                for (measure, nanos) in call.measures() {
+                    self.record(Subject::Call { measure, edge }, minute, nanos, call.weight);
+                }
             }
         }
 
@@ -129,10 +109,16 @@ impl Subject {
                 let status = format!("STATUS_CODE_{}", status_name(status).to_uppercase());
                 Key { measure: Measure::Spans, labels: vec![operation.service, operation.name, kind, status] }
             }
-            Subject::Call { measure, client, server } => {
-                let client = client
-                    .map_or_else(|| EXTERNAL_CLIENT.to_owned(), |client| operations.get(client).service);
-                Key { measure, labels: vec![client, operations.get(server).service] }
+            Subject::Call { measure, edge: NumberedEdge { connection, client, server } } => {
+                let service = |number| operations.names(number).0;
+                let peer = |number| operations.names(number).1;
+                let (client, server) = match connection {
+                    Connection::Request | Connection::Message => (service(client), service(server)),
+                    Connection::FromUser => (EXTERNAL_CLIENT, service(server)),
+                    Connection::FromBroker => (peer(client), service(server)),
+                    Connection::ToPeer(_) => (service(client), peer(server)),
+                };
+                connection.key(measure, client, server)
             }
         }
     }
@@ -160,7 +146,7 @@ pub(super) fn with_parents(time_unix_nano: &Range<u64>) -> Range<u64> {
 
 fn aggregate_spans(context: &LeafContext<'_>, request: &ComputeRequest) -> Result<Aggregates, QueryError> {
     let budget = context.budget;
-    let mut operations = Operations::limited(budget, request.names.clone());
+    let mut operations = Operations::limited(budget, request.names.clone()).with_peers();
     let mut collector =
         SpanCollector { distributions: HashMap::default(), bytes: 0, memory: budget.reservation() };
     for time in request.ranges() {
@@ -228,7 +214,7 @@ fn count_error_logs(context: &LeafContext<'_>, request: &ComputeRequest) -> Resu
 
 impl Aggregates {
     /// Returns the minutes of a key. A new key is charged to the budget and counts towards the series limit.
-    fn entry(
+    pub(super) fn entry(
         &mut self,
         key: Key,
         context: &LeafContext<'_>,

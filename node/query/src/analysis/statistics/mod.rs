@@ -5,7 +5,9 @@
 //! minutes whose checkpoint is current, and computes the others. See `docs/adr/0029-service-statistics.md`.
 
 mod distribution;
+mod calls;
 pub mod compute;
+pub mod links;
 pub mod fingerprints;
 pub mod checkpoints;
 pub mod series;
@@ -14,6 +16,8 @@ pub mod overflow;
 pub mod summary;
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod graph_tests;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -50,8 +54,9 @@ impl Minute {
     }
 }
 
-/// A child span is a call of its parent only if it starts within the parent's *reach*: from [`SKEW_NANOS`] before the
-/// parent's start until [`DELAY_NANOS`] after its end. The bound determines which minutes a late parent can change.
+/// A span is a call of its parent, or of the target of its link, only if it starts within the *reach* of that span: from
+/// [`SKEW_NANOS`] before its start until [`DELAY_NANOS`] after its end. The bound determines which minutes a late parent
+/// can change.
 const SKEW_NANOS: u64 = 5 * SECOND_NANOS;
 const DELAY_NANOS: u64 = 60 * SECOND_NANOS;
 /// Longer spans reach no further than those of this duration.
@@ -74,7 +79,7 @@ pub fn influencing(time_unix_nano: &Range<u64>) -> Range<u64> {
 pub enum Measure {
     /// Spans and their durations, by service, name, kind and status.
     Spans,
-    /// Calls and the durations of their child spans, by calling and called service.
+    /// Calls and the durations of their child spans, by edge of the service graph.
     Calls,
     /// The same calls, with the durations of their parent spans.
     ClientCalls,
@@ -97,7 +102,7 @@ pub struct Aggregates(pub BTreeMap<Key, BTreeMap<Minute, Distribution>>);
 
 impl Aggregates {
     /// Estimates the memory size in bytes.
-    pub(crate) fn memory_bytes(&self) -> usize {
+    pub fn memory_bytes(&self) -> usize {
         let of_key = |(key, minutes): (&Key, &BTreeMap<Minute, Distribution>)| {
             key.memory_bytes() + minutes.values().map(Distribution::memory_bytes).sum::<usize>()
         };

@@ -16,8 +16,10 @@ use serde::{Deserialize, Serialize};
 
 use super::super::admission::{AdmittedNames, OVERFLOW, escape, hashes};
 use super::super::errors::error_logs;
+use super::super::peers::PEERS;
 use super::super::trace::{Operations, scan_traces};
-use super::compute::{ComputeRequest, EXTERNAL_CLIENT, with_parents};
+use super::calls::{VIRTUAL_CLIENT, VIRTUAL_CONNECTION, VIRTUAL_SERVER};
+use super::compute::{ComputeRequest, with_parents};
 use super::series::{SCOPE, metric_names};
 use super::{Aggregates, Key, Measure};
 use crate::leaf::Merge;
@@ -33,16 +35,20 @@ const PRUNE_CANDIDATES: usize = 4096;
 const CANDIDATE_BYTES: usize = 160;
 
 impl Key {
-    /// Yields the services of this key, each with the span name if it has one.
+    /// Yields the services of this key, each with the span name if it has one. A peer is a span name of [`PEERS`].
     fn names(&self) -> impl Iterator<Item = (&str, Option<&str>)> {
-        let label = |index: usize| self.labels.get(index).map(String::as_str);
-        let (client, service, name) = match self.measure {
-            Measure::Spans => (None, label(0), label(1)),
-            Measure::Calls | Measure::ClientCalls | Measure::FailedCalls => (label(0), label(1), None),
-            Measure::ErrorLogs => (None, label(0), None),
+        let label = |index: usize| self.labels.get(index).map_or("", String::as_str);
+        let service = |index| Some((label(index), None));
+        let peer = |index| Some((PEERS, Some(label(index))));
+        let names = match (self.measure, label(2), label(3)) {
+            (Measure::Spans, ..) => [Some((label(0), Some(label(1)))), None],
+            (Measure::ErrorLogs, ..) => [service(0), None],
+            (_, VIRTUAL_CONNECTION, VIRTUAL_CLIENT) => [None, service(1)],
+            (_, _, VIRTUAL_CLIENT) => [peer(0), service(1)],
+            (_, _, VIRTUAL_SERVER) => [service(0), peer(1)],
+            _ => [service(0), service(1)],
         };
-        let client = client.filter(|client| *client != EXTERNAL_CLIENT).map(|client| (client, None));
-        client.into_iter().chain(service.map(|service| (service, name)))
+        names.into_iter().flatten()
     }
 }
 
@@ -121,7 +127,9 @@ impl Aggregates {
         let mut admitted = AdmittedNames::default();
         let mut counts = BTreeMap::<(u64, u64), u64>::new();
         let operation = |key: &Key| match key.names().next() {
-            Some((service, Some(name))) if name != OVERFLOW => Some(hashes(service, name)),
+            Some((service, Some(name))) if key.measure == Measure::Spans && name != OVERFLOW => {
+                Some(hashes(service, name))
+            }
             _ => None,
         };
         for (key, minutes) in &self.0 {
@@ -208,12 +216,15 @@ pub(crate) fn first_names(
     let streams = StreamFields::default();
     for time in request.ranges() {
         if request.signal == Signal::Traces {
-            let operations = &mut Operations::anonymous(context.budget);
+            let operations = &mut Operations::anonymous(context.budget).with_peers();
             scan_traces(context, with_parents(&time), None, operations, &mut |trace| {
-                for span in &trace.spans {
+                for (index, span) in trace.spans.iter().enumerate() {
                     // A span of another minute can only be the client of a call.
                     let name = request.minute_of(&time, span.start).map(|_| span.operation.hash);
                     candidates.add((span.operation.service_hash, name), span.start)?;
+                    if let Some(peer) = trace.peer(index).filter(|_| name.is_some()) {
+                        candidates.add((peer.id.service_hash, Some(peer.id.hash)), span.start)?;
+                    }
                 }
                 Ok(())
             })?;

@@ -49,7 +49,9 @@ impl Measure {
     pub(super) fn label_names(self) -> &'static [&'static str] {
         match self {
             Measure::Spans => &["service", "span_name", "span_kind", "status_code"],
-            Measure::Calls | Measure::ClientCalls | Measure::FailedCalls => &["client", "server"],
+            Measure::Calls | Measure::ClientCalls | Measure::FailedCalls => {
+                &["client", "server", "connection_type", "virtual_node"]
+            }
             Measure::ErrorLogs => &["service"],
         }
     }
@@ -92,6 +94,7 @@ impl Aggregates {
         let tenant = tenant.clone();
         self.0.into_iter().flat_map(move |(Key { measure, labels }, minutes)| {
             let labels = measure.label_names().iter().copied().zip(labels.iter().map(String::as_str));
+            let labels = labels.filter(|(_, value)| !value.is_empty());
             let mut rows = Vec::new();
             for metric in measure.metrics() {
                 let series = own_series(&tenant, SCOPE, *metric, labels.clone());

@@ -21,11 +21,22 @@ pub struct ServiceSummary {
     pub error_logs: u64,
 }
 
+/// An edge of the service graph, by its labels.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Edge {
+    pub client: String,
+    pub server: String,
+    /// `database`, `messaging_system` or `virtual_node`; empty for a request between two services.
+    pub connection_type: String,
+    /// The end that sends no spans: `client` or `server`; empty if both are services.
+    pub virtual_node: String,
+}
+
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Summary {
     pub services: BTreeMap<String, ServiceSummary>,
-    /// The numbers of calls and of failed calls, by client and server.
-    pub dependencies: BTreeMap<(String, String), (u64, u64)>,
+    /// The numbers of calls and of failed calls.
+    pub dependencies: BTreeMap<Edge, (u64, u64)>,
 }
 
 impl Summary {
@@ -50,8 +61,11 @@ impl Summary {
                     totals.errors += if status == "STATUS_CODE_ERROR" { distribution.count } else { 0 };
                 }
             }
-            (Measure::Calls | Measure::FailedCalls, [client, server]) => {
-                let (calls, failed) = self.dependencies.entry((client.clone(), server.clone())).or_default();
+            (Measure::Calls | Measure::FailedCalls, [client, server, connection_type, virtual_node]) => {
+                let [client, server, connection_type, virtual_node] =
+                    [client, server, connection_type, virtual_node].map(String::clone);
+                let edge = Edge { client, server, connection_type, virtual_node };
+                let (calls, failed) = self.dependencies.entry(edge).or_default();
                 *(if measure == Measure::Calls { calls } else { failed }) += distribution.count;
             }
             (Measure::ErrorLogs, [service]) => {

@@ -115,7 +115,12 @@ async fn duplicated_and_split_traces_count_once() {
     let summary = Summary::of(&compute(&store.store.pin(), Signal::Traces, all_minutes(), false));
     let spans =
         summary.services.into_iter().map(|(name, service)| (name, service.spans.durations.count)).collect();
-    assert_eq!((spans, summary.dependencies), model(&rows));
+    let mut calls = CallCounts::new();
+    for (edge, (all, failed)) in summary.dependencies {
+        let known = calls.entry((edge.client, edge.server)).or_default();
+        *known = (known.0 + all, known.1 + failed);
+    }
+    assert_eq!((spans, calls), model(&rows));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -275,7 +280,7 @@ fn merged<R: Request<Reply: Merge>>(leaves: &[RowSet], request: R) -> R::Reply {
 }
 
 /// Computes a minute as a front does, given the stored aggregates.
-fn compute_within_limits(leaves: &[RowSet], stored: &Aggregates, minute: Minute) -> Aggregates {
+pub(super) fn compute_within_limits(leaves: &[RowSet], stored: &Aggregates, minute: Minute) -> Aggregates {
     let signal = Signal::Traces;
     let points = in_memory([Rows::Metrics(stored.clone().into_rows(&Tenant::default()).collect())]);
     let mut names = run(&points, StoredNamesRequest { signal, window: minute.window() });
