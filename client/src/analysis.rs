@@ -1,4 +1,5 @@
-//! Requests similar traces, trace breakdowns, error groups, log patterns, anomalies and service statistics.
+//! Requests similar traces, trace breakdowns, error groups, log patterns, anomalies, service statistics and the problems
+//! of senders.
 
 use serde::{Deserialize, Serialize};
 
@@ -8,6 +9,7 @@ use oteld_api::analysis::{
     Errors, SIMILAR_PATH, SimilarParameters, SimilarTraces,
 };
 use oteld_api::data::{NoParameters, Time};
+use oteld_api::doctor::{DOCTOR_PATH, DoctorParameters, DoctorReport};
 use oteld_api::rollups::{ROLLUPS_PATH, Rollups};
 use oteld_api::services::{STATISTICS_PATH, ServiceParameters, ServiceStatistics};
 
@@ -63,6 +65,10 @@ impl Client {
         parameters: &ServiceParameters,
     ) -> Result<ServiceStatistics, ClientError> {
         self.get_with(STATISTICS_PATH, parameters).await
+    }
+
+    pub async fn doctor(&self, parameters: &DoctorParameters) -> Result<DoctorReport, ClientError> {
+        self.get_with(DOCTOR_PATH, parameters).await
     }
 
     pub async fn rollups(&self) -> Result<Rollups, ClientError> {

@@ -22,6 +22,7 @@ pub mod moves;
 pub mod admin;
 mod deletion;
 mod usage;
+mod doctor;
 mod console;
 
 pub mod server;

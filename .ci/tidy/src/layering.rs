@@ -157,9 +157,10 @@ const MAY_IMPORT: &[(&str, &[(&str, &str)])] = &[
             ("ruler", "config tls telemetry tenancy peers rejection write read jobs derived"),
             ("derived", "cluster_view write read jobs admin"),
             ("usage", "auth read admin jobs"),
+            ("doctor", "read admin"),
             (
                 "server",
-                "config tls telemetry cluster_view peers rejection auth quota storage write read jobs derived ruler moves admin deletion usage console",
+                "config tls telemetry cluster_view peers rejection auth quota storage write read jobs derived ruler moves admin deletion usage doctor console",
             ),
             ("demo", "config telemetry"),
             ("dev", "config signals telemetry server demo"),

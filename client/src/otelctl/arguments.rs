@@ -12,6 +12,7 @@ use crate::cert::CertCommand;
 use crate::connection::Connection;
 use crate::delete::{DeleteCommand, RuleCommand};
 use crate::diagnose::DiagnoseArguments;
+use crate::doctor::DoctorArguments;
 use crate::export::ExportOptions;
 use crate::import::ImportOptions;
 use crate::migrate::MigrateOptions;
@@ -188,6 +189,8 @@ Examples:
     Patterns(PatternsArguments),
     /// Rank the services that changed from a baseline, or explain the latency of one trace.
     Diagnose(DiagnoseArguments),
+    /// Find problems in what each service sends, and show the setting that fixes each.
+    Doctor(DoctorArguments),
 }
 
 #[derive(Subcommand)]

@@ -21,6 +21,7 @@ mod rollups;
 mod rules;
 mod sampling;
 mod services;
+mod doctor;
 mod status_table;
 mod storage_arguments;
 mod tenant;
@@ -208,6 +209,7 @@ async fn run(arguments: &Arguments) -> Result<ExitCode, ClientError> {
         Command::Rollups => return rollups::show(&client, output).await,
         Command::Rules(command) => return rules::run(&client, arguments, command).await,
         Command::Sampling { command } => return sampling::run(&client, arguments, command.as_ref()).await,
+        Command::Doctor(arguments) => return doctor::show(&client, arguments, output).await,
         Command::Services(arguments) => return services::show(&client, arguments, output).await,
         Command::Similar(arguments) => return analysis::similar(&client, arguments, output).await,
         Command::Errors(arguments) => return analysis::errors(&client, arguments, output).await,

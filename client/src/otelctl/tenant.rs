@@ -206,10 +206,12 @@ fn render_discards(list: &TenantList) -> Option<String> {
     let mut counts = table(&["DISCARDED", "SIGNAL", "REASON", "REQUESTS", "ITEMS"], &[3, 4]);
     let mut examples = String::new();
     for (tenant, status) in &list.tenants {
-        for DiscardCount { signal, reason, requests, items, example } in &status.discards {
+        for DiscardCount { signal, reason, requests, items, examples: latest } in &status.discards {
             let items = if *items == 0 { "-".to_owned() } else { items.to_string() };
             counts.add_row([tenant, signal, reason, &requests.to_string(), &items]);
-            let Some(DiscardExample { time_unix_nano, service, client, message }) = example else { continue };
+            let Some(DiscardExample { time_unix_nano, service, client, message, .. }) = latest.first() else {
+                continue;
+            };
             examples += &format!("\n{}  {tenant}  {signal}  {reason}", time::format(*time_unix_nano));
             for (name, value) in [("service", service), ("client", client)] {
                 if !value.is_empty() {

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::analysis::statistics::{
     self, checkpoints, compute, counts, fingerprints, links, overflow, series,
 };
-use crate::analysis::{self, admission, errors, operations, patterns, similar};
+use crate::analysis::{self, admission, doctor, errors, operations, patterns, similar};
 use crate::deletion;
 use crate::export;
 use crate::logql;
@@ -112,6 +112,7 @@ requests! {
     Errors(errors::ErrorsRequest) -> errors::ErrorGroups = errors::leaf;
     Similar(similar::SimilarRequest) -> similar::SimilarTraces = similar::leaf, trace_vectors;
     Operations(operations::OperationsRequest) -> operations::OperationProfile = operations::leaf;
+    Doctor(doctor::DoctorRequest) -> doctor::Examination = doctor::leaf;
 
     // Service statistics.
     Fingerprints(fingerprints::FingerprintsRequest) -> fingerprints::Fingerprints = fingerprints::leaf, fingerprints;
@@ -191,8 +192,8 @@ impl LeafRequest {
             | Self::TraceCount(_) => Partitioning::ByShard,
             // Each set of shards would have its own vector index.
             Self::Similar(_) => Partitioning::None,
-            // Each partition would index all links.
-            Self::LinkedCalls(_) => Partitioning::None,
+            // Each partition would index all links, or examine as many rows as the whole.
+            Self::LinkedCalls(_) | Self::Doctor(_) => Partitioning::None,
             // Versions depend on the set of shards, which must not vary with the number of idle cores.
             Self::Versions(_) | Self::Fingerprints(_) | Self::Counts(_) | Self::Coverage(_) => {
                 Partitioning::None
@@ -227,6 +228,7 @@ impl LeafRequest {
                 | Self::Errors(_)
                 | Self::Similar(_)
                 | Self::Operations(_)
+                | Self::Doctor(_)
                 | Self::DeletionPreview(_)
                 | Self::Export(_)
         )
@@ -273,6 +275,7 @@ impl LeafReply {
             | Self::Errors(_)
             | Self::Similar(_)
             | Self::Operations(_)
+            | Self::Doctor(_)
             | Self::Fingerprints(_)
             | Self::Checkpoints(_)
             | Self::Counts(_)

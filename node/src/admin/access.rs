@@ -76,26 +76,35 @@ async fn revoke_token(State(gatherer): State<Gatherer>, Path(id): Path<String>) 
 }
 
 async fn list_tenants(State(gatherer): State<Gatherer>) -> Json<TenantList> {
-    let report = gatherer.gather().await;
-    let mut tenants = BTreeMap::<String, TenantStatus>::new();
-    let silent =
-        report.state.current_nodes().filter(|(id, node)| node.roles.front && !report.own.contains_key(id));
-    let warnings = Vec::from_iter(
-        silent.map(|(_, node)| format!("front {} did not respond, so its counts are missing", node.name)),
-    );
-    for own in report.own.into_values() {
-        for (tenant, usage) in own.tenants {
-            tenants.entry(tenant).or_default().usage.merge(usage);
+    Json(gatherer.tenants().await)
+}
+
+impl Gatherer {
+    /// Returns the policies of all tenants, and their usage of the fronts that respond.
+    pub(crate) async fn tenants(&self) -> TenantList {
+        let report = self.gather().await;
+        let mut tenants = BTreeMap::<String, TenantStatus>::new();
+        let silent = report
+            .state
+            .current_nodes()
+            .filter(|(id, node)| node.roles.front && !report.own.contains_key(id));
+        let warnings = Vec::from_iter(
+            silent.map(|(_, node)| format!("front {} did not respond, so its counts are missing", node.name)),
+        );
+        for own in report.own.into_values() {
+            for (tenant, usage) in own.tenants {
+                tenants.entry(tenant).or_default().usage.merge(usage);
+            }
+            for (tenant, counts) in own.discards {
+                let status = tenants.entry(tenant).or_default();
+                counts.into_iter().for_each(|count| status.add_discards(count));
+            }
         }
-        for (tenant, counts) in own.discards {
-            let status = tenants.entry(tenant).or_default();
-            counts.into_iter().for_each(|count| status.add_discards(count));
+        for (tenant, policy) in report.state.policies.by_tenant {
+            tenants.entry(tenant).or_default().policy = policy;
         }
+        TenantList { defaults: report.state.policies.defaults, tenants, warnings }
     }
-    for (tenant, policy) in report.state.policies.by_tenant {
-        tenants.entry(tenant).or_default().policy = policy;
-    }
-    Json(TenantList { defaults: report.state.policies.defaults, tenants, warnings })
 }
 
 async fn change_tenant(

@@ -1,8 +1,7 @@
 //! Counts the writes that a front rejects or deduplicates, by tenant, signal and reason. Keeps the latest example of
-//! each, and logs rejections at a bounded rate (`docs/tenants.md`).
+//! each sender, and logs rejections at a bounded rate (`docs/tenants.md`).
 
-use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use oteld_api::admin::access::{DiscardCount, DiscardExample};
@@ -13,8 +12,9 @@ use super::{IDLE_TIMEOUT, OTHER_TENANTS, Tenants};
 
 /// Limit on the combinations of tenant, signal and reason. Further ones are counted under [`OTHER_TENANTS`].
 const ENTRIES_MAX: usize = 8192;
-/// Limit on the examples in a node's status, which other nodes poll.
-const REPORTED_EXAMPLES_MAX: usize = 256;
+/// Limits on the examples of all entries and of one. They are part of a node's status, which other nodes poll.
+const EXAMPLES_MAX: usize = 256;
+const ENTRY_EXAMPLES_MAX: usize = 16;
 /// Limits on the texts of an example, in bytes.
 const MESSAGE_BYTES_MAX: usize = 512;
 const NAME_BYTES_MAX: usize = 96;
@@ -98,6 +98,8 @@ type Key = (Tenant, Signal, DiscardReason);
 #[derive(Default)]
 pub(super) struct DiscardTable {
     entries: BTreeMap<Key, Entry>,
+    /// The latest example of each sender, the newest first.
+    examples: VecDeque<(Key, DiscardExample)>,
     /// The start of the current log interval, and the number of lines in it.
     log_budget: Option<(Instant, u32)>,
 }
@@ -105,7 +107,6 @@ pub(super) struct DiscardTable {
 struct Entry {
     requests: u64,
     items: u64,
-    example: DiscardExample,
     updated: Instant,
     logged: Option<Instant>,
 }
@@ -134,17 +135,22 @@ impl Tenants {
                 service: printable(&discard.service, NAME_BYTES_MAX),
                 client: redact(client, NAME_BYTES_MAX),
                 message: redact(&discard.message, MESSAGE_BYTES_MAX),
+                requests: 1,
             },
             // Without the rules, no text of the request is safe to keep.
             Err(error) => DiscardExample {
                 time_unix_nano,
                 message: printable(&error.0, MESSAGE_BYTES_MAX),
+                requests: 1,
                 ..Default::default()
             },
         };
-        let to_log =
-            self.discards.lock().add((tenant.clone(), signal, discard.reason), discard.items, example);
-        if let Some(DiscardCount { signal, reason, requests, items, example: Some(example) }) = to_log {
+        let to_log = self.discards.lock().add(
+            (tenant.clone(), signal, discard.reason),
+            discard.items,
+            example.clone(),
+        );
+        if let Some(DiscardCount { signal, reason, requests, items, .. }) = to_log {
             let DiscardExample { service, client, message, .. } = example;
             tracing::warn!(
                 tenant = %tenant.0, service, client, %signal, %reason, total_requests = requests, total_items = items,
@@ -166,17 +172,12 @@ impl DiscardTable {
             key.0 = Tenant::new(OTHER_TENANTS);
         }
         let now = Instant::now();
-        let new = || Entry {
-            requests: 0,
-            items: 0,
-            example: DiscardExample::default(),
-            updated: now,
-            logged: None,
-        };
-        let entry = self.entries.entry(key.clone()).or_insert_with(new);
+        self.add_example(key.clone(), example);
+        let new = Entry { requests: 0, items: 0, updated: now, logged: None };
+        let entry = self.entries.entry(key.clone()).or_insert(new);
         entry.requests += 1;
         entry.items += items;
-        (entry.example, entry.updated) = (example, now);
+        entry.updated = now;
 
         self.log_budget.take_if(|(start, _)| now - *start >= LOG_INTERVAL);
         let (_, lines) = self.log_budget.get_or_insert((now, 0));
@@ -188,18 +189,33 @@ impl DiscardTable {
         }
         *lines += 1;
         entry.logged = Some(now);
-        Some(entry.count(&key, true))
+        Some(entry.count(&key))
+    }
+
+    /// Replaces the example of the same sender. Otherwise, evicts the oldest one if there is no room.
+    fn add_example(&mut self, key: Key, mut example: DiscardExample) {
+        let of_entry = || self.examples.iter().enumerate().filter(|(_, (other, _))| *other == key);
+        let previous = of_entry().find(|(_, (_, other))| other.has_same_sender(&example));
+        example.requests += previous.map_or(0, |(_, (_, other))| other.requests);
+        if let Some((index, _)) = previous.or_else(|| of_entry().nth(ENTRY_EXAMPLES_MAX - 1)) {
+            self.examples.remove(index);
+        }
+        self.examples.push_front((key, example));
+        self.examples.truncate(EXAMPLES_MAX);
     }
 
     fn by_tenant(&self) -> BTreeMap<String, Vec<DiscardCount>> {
-        let mut latest =
-            Vec::from_iter(self.entries.values().map(|entry| Reverse(entry.updated)).enumerate());
-        latest.sort_unstable_by_key(|(index, updated)| (*updated, *index));
-        let mut has_example = vec![false; latest.len()];
-        latest.iter().take(REPORTED_EXAMPLES_MAX).for_each(|(index, _)| has_example[*index] = true);
+        let mut examples = BTreeMap::<&Key, Vec<DiscardExample>>::new();
+        self.examples
+            .iter()
+            .for_each(|(key, example)| examples.entry(key).or_default().push(example.clone()));
         let mut tenants = BTreeMap::<String, Vec<DiscardCount>>::new();
-        for ((key, entry), has_example) in self.entries.iter().zip(has_example) {
-            tenants.entry(key.0.0.to_string()).or_default().push(entry.count(key, has_example));
+        for (key, entry) in &self.entries {
+            let examples = examples.remove(key).unwrap_or_default();
+            tenants
+                .entry(key.0.0.to_string())
+                .or_default()
+                .push(DiscardCount { examples, ..entry.count(key) });
         }
         tenants
     }
@@ -208,17 +224,19 @@ impl DiscardTable {
     pub(super) fn expire(&mut self, is_active: impl Fn(&Tenant) -> bool) {
         self.entries
             .retain(|(tenant, ..), entry| entry.updated.elapsed() < IDLE_TIMEOUT || is_active(tenant));
+        self.examples.retain(|(key, _)| self.entries.contains_key(key));
     }
 }
 
 impl Entry {
-    fn count(&self, (_, signal, reason): &Key, with_example: bool) -> DiscardCount {
+    /// Returns the totals, without examples.
+    fn count(&self, (_, signal, reason): &Key) -> DiscardCount {
         DiscardCount {
             signal: signal.name().to_owned(),
             reason: reason.name().to_owned(),
             requests: self.requests,
             items: self.items,
-            example: with_example.then(|| self.example.clone()),
+            examples: Vec::new(),
         }
     }
 }
@@ -267,12 +285,27 @@ mod tests {
         let tenants = table.by_tenant();
         let other = &tenants[OTHER_TENANTS][0];
         assert_eq!((tenants.len(), other.requests, other.items), (ENTRIES_MAX + 1, 100, 200));
-        let examples = tenants.values().flatten().filter(|count| count.example.is_some()).count();
-        assert_eq!((examples, other.example.is_some()), (REPORTED_EXAMPLES_MAX, true));
+        let examples = tenants.values().flatten().flat_map(|count| &count.examples).count();
+        assert_eq!((examples, other.examples.len()), (EXAMPLES_MAX, 1));
 
         advance(IDLE_TIMEOUT).await;
         table.expire(|tenant| &*tenant.0 == "00007");
         assert_eq!(Vec::from_iter(table.by_tenant().into_keys()), ["00007"]);
+    }
+
+    #[tokio::test]
+    async fn each_recent_sender_keeps_its_own_count() {
+        let mut table = DiscardTable::default();
+        for number in 0..100 {
+            for service in ["steady".to_owned(), format!("pod-{number}")] {
+                let example = DiscardExample { service, requests: 1, ..DiscardExample::default() };
+                table.add((Tenant::default(), Signal::Logs, DiscardReason::Expired), 1, example);
+            }
+        }
+        let examples = &table.by_tenant()["default"][0].examples;
+        let counts = Vec::from_iter(examples.iter().map(|of| (&*of.service, of.requests)));
+        assert_eq!(counts[..3], [("pod-99", 1), ("steady", 100), ("pod-98", 1)]);
+        assert_eq!(counts.len(), ENTRY_EXAMPLES_MAX);
     }
 
     #[test]

@@ -23,10 +23,15 @@ use crate::tenancy::RequestContext;
 /// Lets the timeout of a leaf request expire first, because its error says more.
 const TIMEOUT_GRACE: Duration = Duration::from_millis(50);
 
-/// Routes of all query APIs.
-pub fn router(state: ReadState, slow_log: Arc<SlowLog>, tenants: Arc<Tenants>) -> Router {
+/// Returns the routes of all query APIs, and `others` under the same limits.
+pub fn router(
+    state: ReadState,
+    others: Router<ReadState>,
+    slow_log: Arc<SlowLog>,
+    tenants: Arc<Tenants>,
+) -> Router {
     let query_timeout = Duration::from_millis(state.limits.timeout_ms);
-    Router::new()
+    others
         .merge(prometheus::router())
         .merge(loki::router())
         .merge(jaeger::router())

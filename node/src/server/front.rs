@@ -19,6 +19,7 @@ use crate::derived::DataAccess;
 use crate::derived::rollups::RollupWriter;
 use crate::derived::sampling::{AdaptiveSampling, SamplingCounters, SamplingTasks, TailSampling};
 use crate::derived::statistics::StatisticsWriter;
+use crate::doctor;
 use crate::jobs::ownership::LocalFront;
 use crate::jobs::periodic::{JobRunner, PeriodicJob};
 use crate::peers::connections::{BATCH_BYTES_MAX, Peers};
@@ -219,9 +220,13 @@ impl Front {
     }
 
     /// Returns the routes of the query APIs, with tracing.
-    pub(super) fn queries(&self) -> Router {
-        let queries = http::router(self.read.clone(), self.slow_log.clone(), self.receive.tenants.clone());
-        queries.merge(ruler::http::router(self.ruler.clone())).route_layer(axum::middleware::from_fn(traced))
+    pub(super) fn queries(&self, gatherer: &Gatherer) -> Router {
+        let doctor = doctor::router(gatherer.clone());
+        let queries =
+            http::router(self.read.clone(), doctor, self.slow_log.clone(), self.receive.tenants.clone())
+                .merge(ruler::http::router(self.ruler.clone()))
+                .route_layer(axum::middleware::from_fn(traced));
+        queries
     }
 }
 

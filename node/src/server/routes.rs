@@ -66,7 +66,8 @@ impl Node {
         } else {
             // With the query APIs, one endpoint serves the whole console and `otelctl`, except imports.
             let admin = with_admin(common.clone());
-            let admin = front.iter().fold(admin, |admin, front| admin.allow(Scope::Read, front.queries()));
+            let admin =
+                front.iter().fold(admin, |admin, front| admin.allow(Scope::Read, front.queries(&gatherer)));
             let admin = admin.finish(not_found::admin_fallback);
             bound.admin = self.serve("administration", "listen.admin", &listen.admin, admin).await?;
             common.public(Router::new().route("/api/v1/admin/{*path}", any(not_found::admin_elsewhere)))
@@ -88,7 +89,7 @@ impl Node {
             let http = with_senders(http).finish(not_found::otlp_fallback);
             bound.otlp_http = self.serve("OTLP/HTTP", "listen.otlp_http", &listen.otlp_http, http).await?;
             queries = queries.allow(Scope::Write, import_router(receive.clone()));
-            queries = with_senders(queries).allow(Scope::Read, front.queries());
+            queries = with_senders(queries).allow(Scope::Read, front.queries(&gatherer));
         }
         let queries = queries.finish(not_found::query_fallback);
         bound.query = self.serve("queries", "listen.query", &listen.query, queries).await?;

@@ -29,7 +29,7 @@ async fn discards(front: &Front) -> BTreeMap<String, (u64, u64, String)> {
         // A cluster that is starting can refuse a write.
         for count in status.discards.into_iter().filter(|count| count.reason != "unavailable") {
             let key = format!("{tenant} {} {}", count.signal, count.reason);
-            found.insert(key, (count.requests, count.items, count.example.unwrap().service));
+            found.insert(key, (count.requests, count.items, count.examples[0].service.clone()));
         }
     }
     found

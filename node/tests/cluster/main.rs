@@ -31,6 +31,7 @@ mod retries;
 mod rollups;
 mod rules;
 mod sampling;
+mod senders;
 mod signals;
 mod statistics;
 mod status;

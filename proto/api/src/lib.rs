@@ -3,6 +3,7 @@
 pub mod admin;
 pub mod analysis;
 pub mod data;
+pub mod doctor;
 pub mod export;
 pub mod import;
 pub mod openapi;

@@ -6,7 +6,7 @@ use serde_json::{Map, Value, json};
 
 use crate::admin::backup::{self, SEGMENT_TYPE};
 use crate::admin::{self, ChangeResponse, access, deletion, objects, sampling, settings};
-use crate::{analysis, data, export, services, usage};
+use crate::{analysis, data, doctor, export, services, usage};
 
 const JSON: &str = "application/json";
 
@@ -75,6 +75,8 @@ fn add_analysis(api: &mut Builder) {
         "Get the rate, errors and latency of services",
     )
     .query::<services::ServiceParameters>();
+    api.get::<doctor::DoctorReport>(doctor::DOCTOR_PATH, "List the problems of senders")
+        .query::<doctor::DoctorParameters>();
     api.get::<crate::rollups::Rollups>(crate::rollups::ROLLUPS_PATH, "Get the state of rollups");
     api.get::<usage::Usage>(usage::USAGE_PATH, "Get the largest services, metrics and log patterns")
         .query::<usage::UsageParameters>();
@@ -255,6 +257,7 @@ mod tests {
             include_str!("admin/settings.rs"),
             include_str!("analysis.rs"),
             include_str!("data.rs"),
+            include_str!("doctor.rs"),
             include_str!("export.rs"),
             include_str!("usage.rs"),
         ];

@@ -20,6 +20,7 @@ pub mod operations;
 pub mod diagnosis;
 pub mod baseline;
 pub mod statistics;
+pub mod doctor;
 
 #[cfg(test)]
 mod tests;

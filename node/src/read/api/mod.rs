@@ -21,6 +21,8 @@ use oteld_api::services::STATISTICS_PATH;
 use oteld_api::usage::USAGE_PATH;
 use oteld_api::{analysis, data};
 
+pub(crate) use self::render::{respond, timestamp};
+pub(crate) use self::request::{ApiRequest, ApiResult, Context, HOUR_NANOS, MINUTE_NANOS, duration_nanos};
 use crate::read::leaf_client::ReadState;
 
 /// Returns the routes that read data. `/health` and the OpenAPI document are served by nodes of every role.

@@ -15,7 +15,7 @@ use serde_json::{Map, Number, Value};
 use crate::read::json_body::json_response;
 
 /// Serializes a response within `budget`. A partial result must not be cached (guarantee P5).
-pub(super) fn respond(
+pub(crate) fn respond(
     body: &impl Serialize,
     warnings: &[String],
     budget: Arc<ScanBudget>,
@@ -28,7 +28,7 @@ pub(super) fn respond(
 }
 
 /// Formats a time as RFC 3339 with a fixed width, so that the texts sort chronologically.
-pub(super) fn timestamp(unix_nano: u64) -> String {
+pub(crate) fn timestamp(unix_nano: u64) -> String {
     let time = DateTime::from_timestamp_nanos(i64::try_from(unix_nano).unwrap_or(i64::MAX));
     time.to_rfc3339_opts(SecondsFormat::Nanos, true)
 }

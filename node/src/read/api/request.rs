@@ -18,13 +18,13 @@ use crate::read::loki::time::parse_time;
 use crate::read::traces::Failure;
 use crate::tenancy::RequestContext;
 
-pub(super) const MINUTE_NANOS: u64 = 60_000_000_000;
-pub(super) const HOUR_NANOS: u64 = 60 * MINUTE_NANOS;
+pub(crate) const MINUTE_NANOS: u64 = 60_000_000_000;
+pub(crate) const HOUR_NANOS: u64 = 60 * MINUTE_NANOS;
 
 /// An error response with an [`ErrorBody`].
-pub(super) struct ApiError(Failure);
+pub(crate) struct ApiError(Failure);
 
-pub(super) type ApiResult = Result<Response, ApiError>;
+pub(crate) type ApiResult = Result<Response, ApiError>;
 
 impl<E: Into<Failure>> From<E> for ApiError {
     fn from(error: E) -> Self {
@@ -43,14 +43,14 @@ pub(super) fn invalid(name: &str, reason: impl Display) -> QueryError {
 }
 
 /// What every handler needs.
-pub(super) struct Context {
+pub(crate) struct Context {
     pub state: ReadState,
     pub tenant: Tenant,
     pub now_unix_nano: u64,
 }
 
 /// A request with the query parameters `P`.
-pub(super) struct ApiRequest<P>(pub Context, pub P);
+pub(crate) struct ApiRequest<P>(pub Context, pub P);
 
 impl<P: DeserializeOwned> FromRequestParts<ReadState> for ApiRequest<P> {
     type Rejection = ApiError;
@@ -89,7 +89,7 @@ impl Context {
     }
 
     /// Parses a range whose start defaults to `length_nanos` before its end, and whose end to `default_end` or else now.
-    pub(super) fn named_range(
+    pub(crate) fn named_range(
         &self,
         names: [&str; 2],
         [start, end]: [&Option<Time>; 2],
@@ -117,7 +117,7 @@ pub(super) fn ordered([start, end]: [&str; 2], range: Range<u64>) -> Result<Rang
     if range.is_empty() { Err(invalid(start, format!("it must be before `{end}`"))) } else { Ok(range) }
 }
 
-pub(super) fn duration_nanos(name: &str, text: &str) -> Result<u64, QueryError> {
+pub(crate) fn duration_nanos(name: &str, text: &str) -> Result<u64, QueryError> {
     let nanos =
         humantime::parse_duration(text).ok().and_then(|duration| i64::try_from(duration.as_nanos()).ok());
     nanos

@@ -74,7 +74,7 @@ pub struct TenantStatus {
 }
 
 impl TenantStatus {
-    /// Adds the discards of one front, and keeps the later example.
+    /// Adds the discards of one front, and keeps the later example of each sender.
     pub fn add_discards(&mut self, new: DiscardCount) {
         let order = |known: &DiscardCount| (&known.signal, &known.reason).cmp(&(&new.signal, &new.reason));
         match self.discards.binary_search_by(order) {
@@ -83,8 +83,16 @@ impl TenantStatus {
                 let known = &mut self.discards[index];
                 known.requests += new.requests;
                 known.items += new.items;
-                known.example =
-                    known.example.take().into_iter().chain(new.example).max_by_key(|of| of.time_unix_nano);
+                for mut example in new.examples {
+                    if let Some(index) = known.examples.iter().position(|of| of.has_same_sender(&example)) {
+                        let other = known.examples.remove(index);
+                        let requests = other.requests + example.requests;
+                        example = std::cmp::max_by_key(other, example, |of| of.time_unix_nano);
+                        example.requests = requests;
+                    }
+                    known.examples.push(example);
+                }
+                known.examples.sort_by_key(|of| std::cmp::Reverse(of.time_unix_nano));
             }
         }
     }
@@ -101,8 +109,8 @@ pub struct DiscardCount {
     pub requests: u64,
     /// The points, log records and spans. It is 0 for the reasons that fail a whole request.
     pub items: u64,
-    /// The latest occurrence. A front reports only its 256 latest examples.
-    pub example: Option<DiscardExample>,
+    /// The latest occurrence of each sender, the newest first. A front keeps up to 16, and 256 for all tenants.
+    pub examples: Vec<DiscardExample>,
 }
 
 /// One rejected or deduplicated write. The tenant's redaction rules apply to its texts.
@@ -114,6 +122,15 @@ pub struct DiscardExample {
     /// The client's IP address and `User-Agent`.
     pub client: String,
     pub message: String,
+    /// The number of such writes from the same sender.
+    pub requests: u64,
+}
+
+impl DiscardExample {
+    /// Returns whether both have the same service or, without one, the same client.
+    pub fn has_same_sender(&self, other: &Self) -> bool {
+        self.service == other.service && (!self.service.is_empty() || self.client == other.client)
+    }
 }
 
 /// A tenant's usage of the reachable fronts. A front resets the counters when it restarts, or the tenant is idle for an hour.

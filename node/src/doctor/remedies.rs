@@ -1,0 +1,119 @@
+//! The setting that fixes each fault of a sender, by SDK. An unknown SDK is an empty string.
+
+use oteld_query::analysis::doctor::Fault;
+
+/// Returns the remedy for a fault in the telemetry of `sdk`.
+pub(super) fn of_fault(fault: Fault, sdk: &str) -> &'static str {
+    match (fault, sdk) {
+        (Fault::CollidingWriters, "collector" | "") => {
+            "Give each process its own `service.instance.id`, or each host its `host.name`. In the Collector, use the \
+             `resource` processor, or the `system` detector of the resource detection processor."
+        }
+        (Fault::CollidingWriters, "webjs") => {
+            "Add `'service.instance.id': crypto.randomUUID()` to the resource of the `MeterProvider`."
+        }
+        (Fault::CollidingWriters, _) => {
+            "Set `OTEL_RESOURCE_ATTRIBUTES=service.instance.id=ID` with another ID for each process, such as the name of \
+             its pod."
+        }
+
+        (Fault::MissingServiceName, "loki") => "Add the label `service_name` to the stream.",
+        (Fault::MissingServiceName, "collector" | "") => {
+            "Set the resource attribute `service.name`. In the Collector, use the `resource` processor, or \
+             `resource: {service.name: NAME}` in the receiver of files or syslog."
+        }
+        (Fault::MissingServiceName, "webjs") => {
+            "Pass `resource: resourceFromAttributes({'service.name': NAME})` to each provider."
+        }
+        (Fault::MissingServiceName, "nodejs") => {
+            "Set `OTEL_SERVICE_NAME` if you use `NodeSDK`. Otherwise, pass \
+             `resource: resourceFromAttributes({'service.name': NAME})` to each provider."
+        }
+        (Fault::MissingServiceName, "java") => "Set `OTEL_SERVICE_NAME`, or `-Dotel.service.name`.",
+        (Fault::MissingServiceName, _) => "Set `OTEL_SERVICE_NAME`.",
+
+        (Fault::ClockSkew, "webjs") => {
+            "Browsers use the clock of the user's device, which you cannot set. Rely only on the durations of their spans."
+        }
+        (Fault::ClockSkew, "loki" | "collector") => {
+            "Check the time zone with which the sender parses timestamps (`location` in the Collector's `timestamp` \
+             operator), and synchronize the host's clock: `timedatectl set-ntp true`."
+        }
+        (Fault::ClockSkew, _) => {
+            "Synchronize the clocks of the hosts of this service and of its callers: `timedatectl set-ntp true`."
+        }
+
+        (Fault::IdsInSpanNames, "go") => {
+            "Name spans after the route, such as `GET /users/{id}`, and put the id into an attribute. With otelhttp, \
+             return the route instead of the path from `otelhttp.WithSpanNameFormatter`."
+        }
+        (Fault::IdsInSpanNames, _) => {
+            "Name spans after the route, such as `GET /users/{id}`, and put the id into an attribute. If you cannot \
+             change the code, use `name.to_attributes.rules` of the Collector's `span` processor."
+        }
+
+        (Fault::DroppedSpanAttributes, "webjs") => {
+            "Raise `spanLimits.attributeCountLimit` of the tracer provider."
+        }
+        (Fault::DroppedSpanAttributes, _) => {
+            "Raise `OTEL_SPAN_ATTRIBUTE_COUNT_LIMIT`, which is 128 by default."
+        }
+        (Fault::DroppedSpanEvents, "webjs") => "Raise `spanLimits.eventCountLimit` of the tracer provider.",
+        (Fault::DroppedSpanEvents, _) => "Raise `OTEL_SPAN_EVENT_COUNT_LIMIT`, which is 128 by default.",
+        (Fault::DroppedLogAttributes, "webjs") => {
+            "Raise `logRecordLimits.attributeCountLimit` of the logger provider."
+        }
+        (Fault::DroppedLogAttributes, "java" | "python") => {
+            "Raise `OTEL_ATTRIBUTE_COUNT_LIMIT`, which is 128 by default."
+        }
+        (Fault::DroppedLogAttributes, _) => {
+            "Raise `OTEL_LOGRECORD_ATTRIBUTE_COUNT_LIMIT`, which is 128 by default."
+        }
+    }
+}
+
+/// Returns the remedy for the writes of `signal` that fronts discarded for `reason`; `None` if the sender has no fault.
+pub(super) fn of_rejection(reason: &str, signal: &str, sdk: &str) -> Option<&'static str> {
+    Some(match (reason, signal, sdk) {
+        ("duplicate" | "unavailable", ..) => return None,
+        ("too_large", _, "collector") => {
+            "Limit the size of batches: `sending_queue: {batch: {sizer: bytes, max_size: 4000000}}` in the exporter, or \
+             `send_batch_max_size` in the `batch` processor."
+        }
+        ("too_large", "traces", _) => {
+            "Lower `OTEL_BSP_MAX_EXPORT_BATCH_SIZE`, or raise `ingest.request_bytes_max`."
+        }
+        ("too_large", "logs", _) => {
+            "Lower `OTEL_BLRP_MAX_EXPORT_BATCH_SIZE`, or raise `ingest.request_bytes_max`."
+        }
+        ("too_large", ..) => "Send fewer series per request, or raise `ingest.request_bytes_max`.",
+        ("unsupported_format", _, "collector") => {
+            "Set `compression: gzip` or `compression: zstd` in the exporter."
+        }
+        ("unsupported_format", ..) => {
+            "Set `OTEL_EXPORTER_OTLP_PROTOCOL=http/protobuf` and `OTEL_EXPORTER_OTLP_COMPRESSION=gzip`."
+        }
+        ("incomplete", _, "collector") => "Check the network, and raise `timeout` in the exporter.",
+        ("incomplete", ..) => "Check the network, and raise `OTEL_EXPORTER_OTLP_TIMEOUT`.",
+        ("conflict", ..) => "Send a new `Idempotency-Key` with each distinct request.",
+        ("overloaded", ..) => {
+            "Add fronts, or raise `ingest.memory_bytes_max`. Data is lost only if the sender stops retrying."
+        }
+        ("rate_limit", ..) => {
+            "Send less, or raise the tenant's limit with `otelctl tenant set`. Data is lost only if the sender stops \
+             retrying."
+        }
+        ("series_limit", ..) => {
+            "Find the label with too many values with `otelctl cardinality`, and drop it in a view. Or raise the limit \
+             with `otelctl tenant set --active-series`."
+        }
+        ("out_of_range", ..) => {
+            "Send timestamps in nanoseconds, and synchronize the host's clock: `timedatectl set-ntp true`. To accept old \
+             data, raise `ingest.age_max`."
+        }
+        ("expired", ..) => "Check the host's clock, or keep data longer with `otelctl retention set`.",
+        _ => {
+            "Correct the field that the error names. Check that the path and the content type match the protocol."
+        }
+    })
+}
