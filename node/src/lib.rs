@@ -23,6 +23,7 @@ pub mod admin;
 mod deletion;
 mod usage;
 mod doctor;
+mod mcp;
 mod console;
 
 pub mod server;

@@ -158,9 +158,10 @@ const MAY_IMPORT: &[(&str, &[(&str, &str)])] = &[
             ("derived", "cluster_view write read jobs admin"),
             ("usage", "auth read admin jobs"),
             ("doctor", "read admin"),
+            ("mcp", "tenancy rejection read"),
             (
                 "server",
-                "config tls telemetry cluster_view peers rejection auth quota storage write read jobs derived ruler moves admin deletion usage doctor console",
+                "config tls telemetry cluster_view peers rejection auth quota storage write read jobs derived ruler moves admin deletion usage doctor mcp console",
             ),
             ("demo", "config telemetry"),
             ("dev", "config signals telemetry server demo"),
@@ -182,6 +183,7 @@ const ONLY_IN: &[(&str, &[&str], &str)] = &[
         &["node", "client", "benches", "jepsen-lite"],
         "the engines use the model; client converts exports to Parquet",
     ),
+    ("rmcp", &["node"], "only fronts serve MCP"),
     ("foyer", &["node/cache"], "the simulator must not link it"),
 ];
 
@@ -189,6 +191,7 @@ const ONLY_IN: &[(&str, &[&str], &str)] = &[
 const WORDS_ONLY_IN: &[(&str, &str)] = &[
     ("openraft::", "cluster/src/raft"),
     ("sled::", "cluster/src/raft"),
+    ("rmcp::", "node/src/mcp"),
     ("oteld_cache", "node/src/main.rs"),
 ];
 

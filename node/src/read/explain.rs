@@ -58,7 +58,7 @@ async fn consume(response: Response, profile: &mut QueryProfile) {
 }
 
 /// Extracts the message from the error response of any query API.
-fn error_message(body: &[u8]) -> String {
+pub(crate) fn error_message(body: &[u8]) -> String {
     let json: Value = serde_json::from_slice(body).unwrap_or_default();
     let message =
         ["/error", "/message", "/errors/0/msg"].iter().find_map(|path| json.pointer(path)?.as_str());

@@ -2,7 +2,7 @@
 
 pub mod http;
 pub(crate) mod restrictions;
-mod explain;
+pub(crate) mod explain;
 mod profile;
 pub mod slow_log;
 pub mod prometheus;

@@ -19,7 +19,6 @@ use crate::derived::DataAccess;
 use crate::derived::rollups::RollupWriter;
 use crate::derived::sampling::{AdaptiveSampling, SamplingCounters, SamplingTasks, TailSampling};
 use crate::derived::statistics::StatisticsWriter;
-use crate::doctor;
 use crate::jobs::ownership::LocalFront;
 use crate::jobs::periodic::{JobRunner, PeriodicJob};
 use crate::peers::connections::{BATCH_BYTES_MAX, Peers};
@@ -38,6 +37,7 @@ use crate::write::receive::{EventTimes, ReceiveState};
 use crate::write::replicate::Replicator;
 use crate::write::restore::Restore;
 use crate::write::retry_detection::{KnownFronts, RetryDetector};
+use crate::{doctor, mcp};
 use oteld_ingest::admit::{Admission, AdmitOptions};
 
 /// The ingest, query and restore components of a node with the front role.
@@ -219,14 +219,14 @@ impl Front {
         Arc::new(move |request| repeats.handle_claim(request))
     }
 
-    /// Returns the routes of the query APIs, with tracing.
+    /// Returns the routes of the query APIs, with tracing, and the MCP server that calls them.
     pub(super) fn queries(&self, gatherer: &Gatherer) -> Router {
         let doctor = doctor::router(gatherer.clone());
         let queries =
             http::router(self.read.clone(), doctor, self.slow_log.clone(), self.receive.tenants.clone())
                 .merge(ruler::http::router(self.ruler.clone()))
                 .route_layer(axum::middleware::from_fn(traced));
-        queries
+        mcp::router(self.read.clone(), queries.clone()).merge(queries)
     }
 }
 

@@ -18,6 +18,7 @@ const QUERY_PATHS: &str = "This is oteld's query port. It serves:\n\
     \n  /tempo/api/...           TraceQL and traces, for its Tempo data source (URL http://HOST:PORT/tempo)\
     \n  /jaeger/api/...          traces, for its Jaeger data source (URL http://HOST:PORT/jaeger)\
     \n  /api/v1/{traces,logs,metrics,errors,anomalies}  /spans   plain JSON, described in /api/v1/openapi.json\
+    \n  /mcp                     the Model Context Protocol, for AI assistants\
     \n  /api/v1/write            Prometheus remote write\
     \n  /loki/api/v1/push        Loki push\
     \n  /sampling?service=NAME   Jaeger remote sampling\

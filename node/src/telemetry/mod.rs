@@ -33,8 +33,8 @@ use crate::config::Config;
 use crate::telemetry::metrics::MetricSource;
 
 /// Log filter applied unless `OTELD_LOG` is set. Silences openraft, which logs several errors per second for
-/// an unreachable member; oteld reports such failures itself.
-const QUIET: &str = "openraft=off,foyer=warn";
+/// an unreachable member; oteld reports such failures itself. rmcp logs every request.
+const QUIET: &str = "openraft=off,foyer=warn,rmcp=error";
 
 /// Handle that keeps the OTLP exporters running. Stop it last at shutdown.
 pub struct Telemetry {

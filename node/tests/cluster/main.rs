@@ -18,6 +18,7 @@ mod faults;
 mod import;
 mod completeness;
 mod limits;
+mod mcp;
 mod membership;
 mod moves;
 mod objects;

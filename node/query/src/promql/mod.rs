@@ -64,8 +64,9 @@ pub use push_down::PushedDown;
 use rollup::{Access, OmittedSamples, RollupSpan};
 pub(crate) use samples::series_names;
 pub use streaming::PartialAggregate;
-pub use syntax::{format_query, is_quick_to_plan, parse_selector, quoted};
+pub use syntax::{format_matchers, format_query, is_quick_to_plan, parse_selector, quoted};
 pub use writers::Extent;
+pub(crate) use writers::{each_lane, is_cumulative};
 
 /// The time ranges from which a query needs samples: `(t - range_ms, t]` for each step `t` from `first_ms` to
 /// `last_ms`, in Unix milliseconds.

@@ -132,7 +132,7 @@ fn operator(op: Operator, matching: &Matching) -> String {
 }
 
 /// Formats matchers as a selector.
-pub(crate) fn format_matchers(matchers: &[Matcher]) -> String {
+pub fn format_matchers(matchers: &[Matcher]) -> String {
     let format = |of: &Matcher| format!("{}{}{}", label_name(&of.name), of.op.symbol(), quoted(&of.value));
     format!("{{{}}}", matchers.iter().map(format).format(","))
 }

@@ -16,8 +16,8 @@ use serde::{Deserialize, Serialize};
 use super::ast::{Aggregation, Boundary, Grouping, Kind, Matching, Operator};
 use super::labels::Matcher;
 use crate::{Limits, QueryError};
-pub(crate) use format::format_matchers;
-pub use format::quoted;
+
+pub use format::{format_matchers, quoted};
 pub(crate) use parser::parse;
 
 /// Returns whether parsing and planning `query` is too quick to be worth a thread switch: it is short, and has no
