@@ -133,3 +133,15 @@ test("a metric query draws a graph, and an invalid query shows the server's reas
   await runQuery(page, "{service_name}");
   await expect(page.getByRole("alert")).toContainText(/The query was rejected.*parse error/);
 });
+
+test("an event without a body shows its name, and its pattern finds it", async ({ page, open, send }) => {
+  await send.logs([
+    { text: "", otlp: { body: undefined, eventName: "cart.emptied" } },
+    { text: "has a body", otlp: { eventName: "cart.filled" } },
+  ]);
+  await open("logs");
+  await expect(messages(page)).toHaveText(["has a body", "cart.emptied"]);
+  await link(page, "Patterns").click();
+  await link(page, "cart.emptied").click();
+  await expect(messages(page)).toHaveText(["cart.emptied"]);
+});

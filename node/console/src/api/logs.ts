@@ -17,6 +17,7 @@ export interface LogLine {
   /** Unique within a result. */
   id: string;
   unixNano: bigint;
+  /** The body, or else the event name. */
   text: string;
   /** Stream labels, structured metadata and parsed fields. */
   fields: Labels;
@@ -43,7 +44,8 @@ function mergeStreams(streams: Stream[], direction: Direction): LogLine[] {
       const ordinal = ordinals.get(time) ?? 0;
       ordinals.set(time, ordinal + 1);
       const fields = { ...stream, ...own?.structuredMetadata, ...own?.parsed };
-      return { id: `${time}-${ordinal}`, unixNano: BigInt(time), text: withoutAnsiColors(text), fields };
+      const shown = withoutAnsiColors(text || fields.event_name || "");
+      return { id: `${time}-${ordinal}`, unixNano: BigInt(time), text: shown, fields };
     }),
   );
   return lines.sort((a, b) => Number(a.unixNano - b.unixNano) * (direction === "forward" ? 1 : -1));

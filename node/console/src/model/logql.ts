@@ -59,12 +59,19 @@ export function buildLogQuery({ query, text, pattern, filters = [] }: LogSearch)
     : filters.find(({ field, operator, value }) => field === "service_name" && operator === "=" && value);
   const stages = [
     query || (service ? `{${matcher(service)}}` : ALL_LOGS),
+    // A pattern of one word can be the name of an event, whose stored line is empty.
+    pattern && !/\s/.test(pattern) && lineOrElse("event_name"),
     pattern && `|> ${quote(pattern)}`,
     text && `|~ ${quote(`(?i)${escapeRegex(text)}`)}`,
     ...filters.filter((filter) => filter !== service).map((filter) => `| ${matcher(filter)}`),
   ];
   // A line break ends any comment in the user's query.
   return stages.filter(Boolean).join("\n");
+}
+
+/** Returns a stage that replaces an empty line with the first of `fields` that it has. */
+function lineOrElse(...fields: string[]): string {
+  return `| line_format "{{or __line__ ${fields.map((field) => `.${field}`).join(" ")}}}"`;
 }
 
 function matcher({ field, operator, value }: Filter): string {

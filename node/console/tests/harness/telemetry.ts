@@ -9,6 +9,8 @@ interface Item {
   /** Milliseconds after the sender's origin. */
   at?: number;
   attributes?: Attributes;
+  /** Further fields of the OTLP message. */
+  otlp?: object;
 }
 
 export interface TestLog extends Item {
@@ -58,13 +60,14 @@ export class Sender {
 
   /** By default, the records are a millisecond apart. */
   logs(logs: TestLog[]) {
-    const record = ({ text, level = "INFO", at, trace, span, attributes }: TestLog) => ({
+    const record = ({ text, level = "INFO", at, trace, span, attributes, otlp }: TestLog) => ({
       timeUnixNano: this.time(at),
       severityText: level,
       body: { stringValue: text },
       traceId: trace && traceId(trace),
       spanId: span && spanId(span),
       attributes: keyValues(attributes),
+      ...otlp,
     });
     const timed = logs.map((log, at) => ({ at, ...log }));
     const resourceLogs = byService(timed, (items) => ({ scopeLogs: [{ logRecords: items.map(record) }] }));
@@ -77,7 +80,7 @@ export class Sender {
   }
 
   trace(trace: number, spans: TestSpan[]) {
-    const span = ({ id, parent, name, at = 0, duration, error, attributes }: TestSpan) => ({
+    const span = ({ id, parent, name, at = 0, duration, error, attributes, otlp }: TestSpan) => ({
       traceId: traceId(trace),
       spanId: spanId(id),
       parentSpanId: parent && spanId(parent),
@@ -87,6 +90,7 @@ export class Sender {
       endTimeUnixNano: this.time(at + duration),
       status: error && { code: 2, message: error },
       attributes: keyValues(attributes),
+      ...otlp,
     });
     const resourceSpans = byService(spans, (items) => ({ scopeSpans: [{ spans: items.map(span) }] }));
     return this.node.post("otlp", "/v1/traces", { resourceSpans }, this.headers);
