@@ -23,7 +23,7 @@ const COLUMNS: Column<ErrorGroup>[] = [
   numberColumn("Count", ({ count }) => count),
   {
     title: "Service",
-    cell: ({ service }) => (service ? <a href={serviceLink(service)}>{service}</a> : "(unnamed)"),
+    cell: ({ service }) => <a href={serviceLink(service)}>{service}</a>,
     order: ({ service }) => service,
   },
   { title: "Source", cell: ({ source }) => <Badge>{source}</Badge> },

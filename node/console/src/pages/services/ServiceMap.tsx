@@ -99,7 +99,7 @@ function Node({ name, x, y, width, height, requests }: ServiceGraph["nodes"][num
   return (
     <a class="map-node" href={serviceLink(name)} style={style} data-failing={requests && isFailing(requests)}>
       <strong class="truncate" title={name}>
-        {name || "(unnamed)"}
+        {name}
       </strong>
       {requests && (
         <small class="truncate">

@@ -33,7 +33,7 @@ export function ServiceTable({ services, link, pageSize }: ServiceTableProps) {
     {
       title: "Service",
       kind: "wide",
-      cell: ({ name }) => (name ? <a href={link(name)}>{name}</a> : "(unnamed)"),
+      cell: ({ name }) => <a href={link(name)}>{name}</a>,
       order: ({ name }) => name,
     },
     ...statisticsColumns(services, (service) => service.requests),

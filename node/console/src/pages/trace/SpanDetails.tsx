@@ -31,7 +31,7 @@ export function SpanDetails({ node, tree }: { node: SpanNode; tree: TraceTree })
         </p>
         <div class="row">
           <LinkButton icon="services" href={serviceLink(span.service)}>
-            <span class="truncate">{span.service || "Services"}</span>
+            <span class="truncate">{span.service}</span>
           </LinkButton>
           <LinkButton icon="traces" href={traceSearchLink({ service: span.service, operation: span.name })}>
             Same operation
