@@ -93,6 +93,16 @@ test("a 64-bit attribute is exact, and finds its traces", async ({ page, open })
   await expect(rows(page, "Traces")).toHaveText([/checkout/]);
 });
 
+test("a status code finds its traces, whether it is an integer or a string", async ({ page, open, send }) => {
+  for (const [index, code] of [500n, "500", 200n].entries()) {
+    const attributes = { "http.response.status_code": code };
+    await send.trace(3 + index, [{ id: 1, name: `${typeof code} ${code}`, at: index, duration: 5, attributes }]);
+  }
+  await open(`traces/${traceId(3)}`, { span: spanId(1) });
+  await button(page, "Find traces with this http.response.status_code").click();
+  await expect(rows(page, "Traces")).toHaveText([/string 500/, /bigint 500/]);
+});
+
 test("similar traces have the same shape", async ({ page, open, send }) => {
   await send.trace(3, CHECKOUT);
   await open(`traces/${traceId(1)}`, { tab: "similar" });

@@ -44,3 +44,10 @@ test("the suggested query suits the metric's type and series", () => {
   expect(suggest("histogram", "x_count", "x")).toBe("histogram_quantile(0.95, sum by (job) (rate(x[5m])))");
   expect(suggest("gauge", "y")).toBeUndefined();
 });
+
+test("a numeric status code matches integers and strings", () => {
+  const query = (value: unknown) => traceql.attributeQuery("span", "http.status_code", value);
+  for (const value of [500, "500"])
+    expect(query(value)).toBe('{ span.http.status_code = 500 || span.http.status_code = "500" }');
+  expect(query("UNAVAILABLE")).toBe('{ span.http.status_code = "UNAVAILABLE" }');
+});
