@@ -101,3 +101,29 @@ test("error groups can be filtered, and lead to traces and logs", async ({ page,
   await link(groups, "Trace").click();
   await expect(heading(page)).toHaveText("web: checkout");
 });
+
+test("error groups show exceptions and root causes, and find logs without a body", async ({ page, open, send }) => {
+  const stackTrace = [
+    "com.shop.OrderException: cannot save the order",
+    "\tat com.shop.Orders.save(Orders.java:10)",
+    "Caused by: java.net.SocketTimeoutException: Read timed out",
+    "\tat java.net.Socket.read(Socket.java:20)",
+  ].join("\n");
+  await send.logs([
+    { text: "request failed", level: "ERROR", attributes: { "exception.stacktrace": stackTrace } },
+    { text: "request failed, but will be retried" },
+    { text: "", level: "ERROR", attributes: { "exception.message": "the disk is full" } },
+    { text: "", level: "ERROR", otlp: { eventName: "cart.lost" } },
+  ]);
+  await open("services", { tab: "errors" });
+  await expect(rows(page, "Errors").filter({ hasText: "request failed" }).locator(".error-detail")).toHaveText([
+    "Exception: cannot save the order",
+    "Root cause: java.net.SocketTimeoutException: Read timed out",
+  ]);
+  await expectAccessible(page);
+  for (const message of ["request failed", "the disk is full", "cart.lost"]) {
+    await link(rows(page, "Errors").filter({ hasText: message }), "Logs").click();
+    await expect(messages(page)).toHaveText([message]);
+    await page.goBack();
+  }
+});

@@ -42,6 +42,9 @@ export interface ErrorGroup {
   exception_type: string | null;
   pattern: string;
   message: string;
+  /** Null if `message` includes it. */
+  exception_message: string | null;
+  root_cause: string | null;
   count: number;
   first_seen: string;
   last_seen: string;

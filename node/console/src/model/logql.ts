@@ -69,6 +69,12 @@ export function buildLogQuery({ query, text, pattern, filters = [] }: LogSearch)
   return stages.filter(Boolean).join("\n");
 }
 
+/** Selects the error logs of a service, each with the message by which the server groups it. */
+export function errorLogQuery(service: string): string {
+  const message = lineOrElse("exception_message", "error_message", "event_name");
+  return `{service_name=${quote(service)}} | detected_level=~"error|critical|fatal" ${message}`;
+}
+
 /** Returns a stage that replaces an empty line with the first of `fields` that it has. */
 function lineOrElse(...fields: string[]): string {
   return `| line_format "{{or __line__ ${fields.map((field) => `.${field}`).join(" ")}}}"`;

@@ -19,7 +19,7 @@ import { serviceLink } from "../../state/links";
 import { range } from "../../state/range";
 import { param, setParams } from "../../state/router";
 import { useQuery } from "../../state/useQuery";
-import { EVIDENCE_TITLES, formatMeasure, likelyCause } from "./evidence";
+import { EVIDENCE_TITLES, formatMeasure, likelyCause, loggedPart } from "./evidence";
 import { Examples } from "./Examples";
 
 const WINDOWS: Option[] = [
@@ -111,7 +111,7 @@ function SuspectPanel({ suspect: { service, score, evidence }, isCause }: { susp
       cell: (row) => (
         <Examples
           traceId={row.example_trace_id}
-          logs={row.kind === "error_logs" && { service, pattern: row.subject }}
+          logs={row.kind === "error_logs" && { service, pattern: loggedPart(row.subject) }}
         />
       ),
     },

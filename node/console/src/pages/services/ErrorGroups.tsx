@@ -30,12 +30,7 @@ const COLUMNS: Column<ErrorGroup>[] = [
   {
     title: "Error",
     kind: "wide",
-    cell: ({ exception_type: type, pattern, message }) => (
-      <span title={message}>
-        {type && <strong>{type}: </strong>}
-        <PatternText pattern={pattern} />
-      </span>
-    ),
+    cell: (group) => <Description {...group} />,
   },
   { title: "First seen", cell: (group) => formatTime(group.first_seen), order: (group) => group.first_seen },
   { title: "Last seen", cell: (group) => formatTime(group.last_seen), order: (group) => group.last_seen },
@@ -46,6 +41,26 @@ const COLUMNS: Column<ErrorGroup>[] = [
     ),
   },
 ];
+
+/** The exception message and the root cause are those of the group's latest error. */
+function Description({ exception_type: type, pattern, message, exception_message, root_cause }: ErrorGroup) {
+  const detail = (label: string, text: string | null) =>
+    text && (
+      <div class="error-detail" title={text}>
+        <span class="muted">{label}:</span> <code>{text}</code>
+      </div>
+    );
+  return (
+    <>
+      <span title={message}>
+        {type && <strong>{type}: </strong>}
+        <PatternText pattern={pattern} />
+      </span>
+      {detail("Exception", exception_message)}
+      {detail("Root cause", root_cause)}
+    </>
+  );
+}
 
 export function ErrorGroups({ service = "" }: { service?: string }) {
   const result = useQuery(errorGroups(range.value, { service, source: param("source"), q: param("text") }));

@@ -1,4 +1,5 @@
 // Links from a finding to the telemetry behind it.
+import { errorLogQuery } from "../../model/logql";
 import { logsLink, traceLink } from "../../state/links";
 import { longestLiteral } from "./evidence";
 
@@ -11,7 +12,7 @@ export function Examples({ traceId, logs }: ExamplesProps) {
   return (
     <span class="examples">
       {traceId && <a href={traceLink(traceId)}>Trace</a>}
-      {logs && <a href={logsLink({ service_name: logs.service }, { text: longestLiteral(logs.pattern) })}>Logs</a>}
+      {logs && <a href={logsLink({}, { q: errorLogQuery(logs.service), text: longestLiteral(logs.pattern) })}>Logs</a>}
     </span>
   );
 }

@@ -24,6 +24,14 @@ export function describeChange({ kind, expected, observed }: Evidence): string {
   return `${formatMeasure(kind, observed)} instead of ${formatMeasure(kind, expected)}`;
 }
 
+/**
+ * Returns the start of the subject of `error_logs` evidence that is certainly in the log lines. The subject can continue
+ * with an exception message and a root cause, which can be in attributes.
+ */
+export function loggedPart(subject: string): string {
+  return subject.replace(/(: |; caused by ).*/s, "");
+}
+
 /** Returns text to search for. The pattern itself would miss messages of several lines, as it covers only the first. */
 export function longestLiteral(pattern: string): string {
   return pattern
