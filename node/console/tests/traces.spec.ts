@@ -103,6 +103,18 @@ test("a status code finds its traces, whether it is an integer or a string", asy
   await expect(rows(page, "Traces")).toHaveText([/string 500/, /bigint 500/]);
 });
 
+test("a span shows what its sender dropped", async ({ page, open, send }) => {
+  const otlp = { droppedAttributesCount: 91, droppedEventsCount: 1, droppedLinksCount: 2 };
+  await send.trace(3, [
+    { id: 0xf00a, name: "chat", duration: 5, otlp },
+    { id: 2, parent: 0xf00a, name: "complete", duration: 5 },
+  ]);
+  await open(`traces/${traceId(3)}`, { span: spanId(0xf00a) });
+  await expect(panel(page, "Span")).toContainText("dropped 91 attributes, 1 event and 2 links");
+  await page.getByRole("treeitem").last().click();
+  await expect(panel(page, "Span")).not.toContainText("dropped");
+});
+
 test("similar traces have the same shape", async ({ page, open, send }) => {
   await send.trace(3, CHECKOUT);
   await open(`traces/${traceId(1)}`, { tab: "similar" });

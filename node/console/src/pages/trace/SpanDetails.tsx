@@ -1,10 +1,10 @@
 // The status, logs, attributes and events of one span.
-import type { Attributes } from "../../api/traces";
+import type { Attributes, DroppedCounts } from "../../api/traces";
 import { IconButton, LinkButton } from "../../components/controls";
 import { Properties } from "../../components/display";
 import { Panel } from "../../components/layout";
 import { Notice } from "../../components/states";
-import { formatDuration } from "../../model/format";
+import { formatDuration, plural } from "../../model/format";
 import { parseUnixNano, toMillis } from "../../model/time";
 import { attributeQuery } from "../../model/traceql";
 import { serviceLink, traceSearchLink } from "../../state/links";
@@ -12,7 +12,7 @@ import { navigate, pageLink, replaceParams, viewLink } from "../../state/router"
 import { TraceLogs } from "./TraceLogs";
 import { hasFailed, type SpanNode, type TraceTree } from "./tree";
 
-export function SpanDetails({ node, tree }: { node: SpanNode; tree: TraceTree }) {
+export function SpanDetails({ node, tree, dropped }: { node: SpanNode; tree: TraceTree; dropped?: DroppedCounts }) {
   const { span } = node;
   const sinceStart = (time: string) => formatDuration(toMillis(parseUnixNano(time) - parseUnixNano(span.start)));
   return (
@@ -41,6 +41,7 @@ export function SpanDetails({ node, tree }: { node: SpanNode; tree: TraceTree })
           </LinkButton>
         </div>
         {hasFailed(node) && <Notice tone="bad">{span.status_message || "The span failed."}</Notice>}
+        {dropped && <Dropped {...dropped} />}
         <h3>Logs</h3>
         <TraceLogs ids={{ trace_id: span.trace_id, span_id: span.span_id }} range={tree.range} />
         <SearchableAttributes title="Attributes" scope="span" values={span.attributes} />
@@ -56,6 +57,12 @@ export function SpanDetails({ node, tree }: { node: SpanNode; tree: TraceTree })
       </div>
     </Panel>
   );
+}
+
+function Dropped({ droppedAttributesCount, droppedEventsCount, droppedLinksCount }: DroppedCounts) {
+  const counts = { attribute: droppedAttributesCount, event: droppedEventsCount, link: droppedLinksCount };
+  const parts = Object.entries(counts).flatMap(([noun, count]) => (count ? [plural(count, noun)] : []));
+  return <Notice tone="warning">The sender dropped {new Intl.ListFormat("en-GB").format(parts)} of this span.</Notice>;
 }
 
 interface AttributesProps {
