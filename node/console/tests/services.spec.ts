@@ -7,6 +7,7 @@ import {
   heading,
   hoverChart,
   link,
+  loaded,
   messages,
   panel,
   rows,
@@ -39,6 +40,21 @@ test("the map leads to a service, and its operations lead to traces", async ({ p
   await expectAccessible(page);
   await link(page, "charge").click();
   await expect(rows(page, "Traces")).toHaveCount(2);
+});
+
+test("the latency of a service leads to its slowest operations", async ({ page, open, send }) => {
+  await send.trace(1, [
+    { id: 1, name: "read", duration: 5 },
+    { id: 2, name: "read", duration: 5 },
+    { id: 3, name: "watch", duration: 50_000 },
+  ]);
+  await page.setViewportSize({ width: 400, height: 800 });
+  await open("services", { service: "web" });
+  await loaded(page);
+  await expect(rows(page, "Operations")).toHaveText([/read/, /watch/]);
+  await page.getByTitle("Show the operations by p95").click();
+  await expect(rows(page, "Operations")).toHaveText([/watch/, /read/]);
+  await expect(link(page, "watch")).toBeInViewport();
 });
 
 test("a large map fits the window", async ({ page, open, send }) => {

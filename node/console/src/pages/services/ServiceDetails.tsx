@@ -5,11 +5,12 @@ import { Chart } from "../../components/chart/Chart";
 import { Stats } from "../../components/display";
 import { Panel } from "../../components/layout";
 import { EmptyRange, Result } from "../../components/states";
-import { formatCount, formatDuration, formatRate, optional } from "../../model/format";
+import { ABSENT, formatCount, formatDuration, formatRate } from "../../model/format";
 import { AMBER, BLUE, RED, TEAL, type Plot } from "../../model/plots";
 import { timestamps, type Matrix, type Series } from "../../model/series";
 import { DAY, SECOND } from "../../model/time";
 import { range } from "../../state/range";
+import { viewLink } from "../../state/router";
 import { useQuery } from "../../state/useQuery";
 import { ServiceMap } from "./ServiceMap";
 import { ErrorRatio, OperationTable } from "./ServiceTable";
@@ -28,7 +29,10 @@ export function ServiceDetails({ service }: { service: string }) {
             <Totals requests={found.requests} />
             <History service={service} />
             <Versions service={service} />
-            <Panel title="Operations">
+            <Panel
+              title="Operations"
+              note="The totals include all server and consumer operations, even long polls and streams."
+            >
               <OperationTable service={found} />
             </Panel>
             <ServiceMap services={[found]} dependencies={dependencies} />
@@ -43,11 +47,25 @@ function Totals({ requests }: { requests: SpanStatistics }) {
   const items = {
     Requests: formatCount(requests.count),
     Errors: <ErrorRatio of={requests} />,
-    p50: optional(requests.latency?.p50_ms, formatDuration),
-    p95: optional(requests.latency?.p95_ms, formatDuration),
-    p99: optional(requests.latency?.p99_ms, formatDuration),
+    p50: <Latency percentile="p50" millis={requests.latency?.p50_ms} />,
+    p95: <Latency percentile="p95" millis={requests.latency?.p95_ms} />,
+    p99: <Latency percentile="p99" millis={requests.latency?.p99_ms} />,
   };
   return <Stats items={items} />;
+}
+
+/** Leads to the slowest operations, because one long poll or stream can dominate the latency of a service. */
+function Latency({ percentile, millis }: { percentile: string; millis?: number }) {
+  if (millis === undefined) return <>{ABSENT}</>;
+  return (
+    <a
+      href={viewLink({ "sort.Operations": `-${percentile}` })}
+      title={`Show the operations by ${percentile}`}
+      onClick={() => document.querySelector("section[aria-label=Operations]")?.scrollIntoView()}
+    >
+      {formatDuration(millis)}
+    </a>
+  );
 }
 
 function History({ service }: { service: string }) {
