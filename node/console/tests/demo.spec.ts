@@ -29,6 +29,13 @@ test("the cause of the incident is three clicks from the overview", async ({ pag
   await expect(panel(page, "Span")).toContainText(/service.version\s*1\.5\.0/);
 });
 
+test("the map shows the databases, which lead to the traces that call them", async ({ page }) => {
+  await page.goto(demo.ui("services?range=15m"));
+  await expect(page.locator(".map-node[data-kind=database] strong")).toHaveText(["postgresql", "redis"]);
+  await link(rows(page, "Peers"), "redis").click();
+  await expect(rows(page, "Traces").first()).toContainText("frontend");
+});
+
 test("only the services that the incident affects have alerts", async ({ page }) => {
   for (const name of ["ErrorLogs", "SlowRequests"]) {
     await page.goto(demo.ui(`alerts?find=${name}`));

@@ -14,7 +14,14 @@ import {
   select,
   submit,
 } from "./harness/page";
-import { CHECKOUT, Sender } from "./harness/telemetry";
+import { CHECKOUT, Sender, type TestSpan } from "./harness/telemetry";
+
+const CLIENT = { kind: 3 };
+
+/** A call from the root span of `CHECKOUT`. */
+function peerCall(id: number, attributes: TestSpan["attributes"], more: Partial<TestSpan> = {}): TestSpan {
+  return { id, parent: 1, name: "call", duration: 5, attributes, otlp: CLIENT, ...more };
+}
 
 test("the map leads to a service, and its operations lead to traces", async ({ page, open, send }) => {
   await send.trace(1, CHECKOUT);
@@ -55,6 +62,57 @@ test("the latency of a service leads to its slowest operations", async ({ page, 
   await page.getByTitle("Show the operations by p95").click();
   await expect(rows(page, "Operations")).toHaveText([/watch/, /read/]);
   await expect(link(page, "watch")).toBeInViewport();
+});
+
+test("the map shows peers and messages, and a peer leads to its calls", async ({ page, open, send }) => {
+  await send.trace(1, [
+    ...CHECKOUT,
+    peerCall(5, { "db.system.name": "redis" }, { error: "connection reset" }),
+    peerCall(6, { "db.system.name": "redis" }),
+    peerCall(7, { "url.full": "https://me@api.example.com:8443/v1" }),
+    peerCall(8, { "messaging.system": "kafka" }, { otlp: { kind: 4 } }),
+    { id: 9, parent: 8, service: "billing", name: "process", duration: 5, otlp: { kind: 5 } },
+    peerCall(10, { "server.address": "billing" }, { error: "refused" }),
+    peerCall(11, { "server.address": "bank" }, { error: "refused" }),
+  ]);
+  await send.trace(2, [
+    { id: 1, name: "other", duration: 5 },
+    peerCall(2, { "url.full": "http://api.example.com.au" }),
+  ]);
+  const names = (kind: string) => page.locator(`.map-node[data-kind=${kind}] strong`);
+  for (const params of [{}, { service: "web" }] as Record<string, string>[]) {
+    await open("services", params);
+    await expect(names("service")).toHaveText(["bank", "billing", "cart", "web"]);
+    await expect(names("broker")).toHaveText(["kafka"]);
+    await expect(names("host")).toHaveText(["api.example.com", "api.example.com.au"]);
+    await expect(page.locator("[data-kind=database][data-failing=true]")).toHaveText("redis1 of 2 calls failed");
+    await expect(page.locator(".map-edge", { hasText: "web to billing" }).locator("title")).toHaveText([
+      "web to billing: 2 calls, 2 failed",
+      "web to billing: 1 message, 0 failed",
+    ]);
+    await expect(page.locator("[data-message=true] path").first()).toHaveCSS("stroke-dasharray", "5px, 4px");
+    await expect(rows(page, "Peers").first()).toHaveText(/redis\s*Database\s*web\s*2\s*1\s*50%/);
+    await expectAccessible(page);
+  }
+  for (const name of ["redis", "kafka", "api.example.com"]) {
+    await panel(page, "Service map").getByText(name, { exact: true }).click();
+    await expect(rows(page, "Traces")).toHaveText([/checkout/]);
+    await page.goBack();
+  }
+});
+
+test("the map folds a thousand hosts, and keeps the one that fails", async ({ page, open, send }) => {
+  const host = (index: number) =>
+    peerCall(10 + index, { "server.address": `host-${index}` }, { error: index === 500 ? "refused" : undefined });
+  await send.trace(1, [...CHECKOUT, ...Array.from({ length: 1000 }, (_, index) => host(index))]);
+  await open("services");
+  await expect(page.locator("span.map-node[data-kind=host]")).toContainText("991 other hosts");
+  await expect(page.locator("a.map-node[data-kind=host]")).toHaveCount(9);
+  await expect(page.locator("[data-kind=host][data-failing=true]")).toContainText("host-500");
+  await expect(panel(page, "Service map")).toContainText("Rarely called peers are folded");
+  await expect(page.locator(".service-map")).toBeInViewport({ ratio: 0.99 });
+  await expect(panel(page, "Peers")).toContainText("Showing 10 of 1,000");
+  await expectAccessible(page);
 });
 
 test("a large map fits the window", async ({ page, open, send }) => {

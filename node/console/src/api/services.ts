@@ -25,6 +25,9 @@ export interface Service {
 export interface Dependency {
   client: string;
   server: string;
+  connection_type: "database" | "messaging_system" | "virtual_node" | null;
+  /** The end that sends no spans. */
+  virtual_node: "client" | "server" | null;
   calls: number;
   errors: number;
   rate: number;

@@ -1,5 +1,5 @@
 // Builds and classifies TraceQL queries.
-import { quote, withoutStrings } from "./syntax";
+import { escapeRegex, quote, withoutStrings } from "./syntax";
 
 export type SpanSearch = {
   service?: string;
@@ -27,6 +27,29 @@ export function attributeQuery(scope: "span" | "resource", key: string, value: u
   if (key.endsWith("status_code") && /^(0|[1-9]\d{0,8})$/.test(`${value}`))
     return `{ ${attribute} = ${value} || ${attribute} = "${value}" }`;
   return `{ ${attribute} = ${typeof value === "string" ? quote(value) : value} }`;
+}
+
+export type PeerKind = "database" | "broker" | "host";
+
+/** The attributes that can name a peer (node/query/src/analysis/peers.rs). */
+const ADDRESS_KEYS = ["peer.service", "service.peer.name", "server.address", "net.peer.name", "network.peer.address"];
+const PEER_KEYS: Record<PeerKind, string[]> = {
+  database: ["db.namespace", "db.name", "db.system.name", "db.system"],
+  broker: ["messaging.system"],
+  host: ["gen_ai.provider.name", "gen_ai.system"],
+};
+const URL_KEYS = ["url.full", "http.url"];
+
+/** Selects the spans that name a peer in any attribute, even if another attribute takes precedence. */
+export function peerQuery(name: string, kind?: PeerKind): string {
+  const keys = [...ADDRESS_KEYS, ...(kind ? PEER_KEYS[kind] : Object.values(PEER_KEYS).flat())];
+  const url = `[^/]*://([^/?#]*@)?\\[?${escapeRegex(name)}\\]?([:/?#].*)?`;
+  const conditions = [
+    ...keys.map((key) => `span.${key} = ${quote(name)}`),
+    ...(kind === "database" ? [] : URL_KEYS.map((key) => `span.${key} =~ ${quote(url)}`)),
+  ];
+  // A server span has its own address in the same attributes.
+  return `{ kind != server && (${conditions.join(" || ")}) }`;
 }
 
 export function isTraceId(text: string): boolean {

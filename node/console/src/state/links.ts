@@ -2,7 +2,7 @@
 import { encodeFilter, equals } from "../model/logql";
 import type { Params } from "../model/params";
 import type { Labels } from "../model/series";
-import type { SpanSearch } from "../model/traceql";
+import { peerQuery, type PeerKind, type SpanSearch } from "../model/traceql";
 import { pageLink } from "./router";
 
 export function traceLink(traceId: string, spanId?: string): string {
@@ -20,4 +20,9 @@ export function logsLink(fields: Labels, params: Params = {}): string {
 
 export function serviceLink(service: string): string {
   return pageLink("services", { service });
+}
+
+/** A peer has no page, so it leads to the traces that call it. */
+export function peerLink(name: string, kind?: PeerKind): string {
+  return pageLink("traces", { q: peerQuery(name, kind) });
 }

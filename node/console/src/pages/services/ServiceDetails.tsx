@@ -1,6 +1,8 @@
 // The requests, operations and neighbours of one service.
+import { useMemo } from "preact/hooks";
 import { requestHistory, versionHistory } from "../../api/history";
-import { serviceStatistics, type SpanStatistics } from "../../api/services";
+import { serviceStatistics, type ServiceStatistics, type SpanStatistics } from "../../api/services";
+import { tagValues } from "../../api/traces";
 import { Chart } from "../../components/chart/Chart";
 import { Stats } from "../../components/display";
 import { Panel } from "../../components/layout";
@@ -12,8 +14,10 @@ import { DAY, SECOND } from "../../model/time";
 import { range } from "../../state/range";
 import { viewLink } from "../../state/router";
 import { useQuery } from "../../state/useQuery";
+import { PeerTable } from "./PeerTable";
 import { ServiceMap } from "./ServiceMap";
 import { ErrorRatio, OperationTable } from "./ServiceTable";
+import { buildTopology } from "./topology";
 
 const CHART_PIXELS = 160;
 
@@ -21,25 +25,38 @@ export function ServiceDetails({ service }: { service: string }) {
   const result = useQuery(serviceStatistics(range.value, service));
   return (
     <Result of={result}>
-      {({ services: [found], dependencies }) =>
-        !found ? (
+      {({ services, dependencies }) =>
+        !services[0] ? (
           <EmptyRange title="This service sent no spans" />
         ) : (
           <div class="stack">
-            <Totals requests={found.requests} />
+            <Totals requests={services[0].requests} />
             <History service={service} />
             <Versions service={service} />
             <Panel
               title="Operations"
               note="The totals include all server and consumer operations, even long polls and streams."
             >
-              <OperationTable service={found} />
+              <OperationTable service={services[0]} />
             </Panel>
-            <ServiceMap services={[found]} dependencies={dependencies} />
+            <Neighbours services={services} dependencies={dependencies} />
           </div>
         )
       }
     </Result>
+  );
+}
+
+function Neighbours({ services, dependencies }: Pick<ServiceStatistics, "services" | "dependencies">) {
+  // The statistics of one service do not tell whether its peers have the names of other services.
+  const hasPeers = dependencies.some(({ virtual_node }) => virtual_node === "server");
+  const names = useQuery(hasPeers ? tagValues("resource.service.name", range.value) : undefined).data;
+  const topology = useMemo(() => buildTopology(names ?? [], dependencies), [names, dependencies]);
+  return (
+    <>
+      <ServiceMap services={services} topology={topology} />
+      <PeerTable peers={topology.peers} />
+    </>
   );
 }
 

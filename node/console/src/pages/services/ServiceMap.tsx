@@ -1,38 +1,44 @@
-// Draws the calls between services.
+// Draws the calls between services and their peers.
 import { useMemo, useRef } from "preact/hooks";
-import type { Dependency, Service, SpanStatistics } from "../../api/services";
+import type { Service, SpanStatistics } from "../../api/services";
 import { Toggle } from "../../components/controls";
+import { Icon } from "../../components/Icon";
 import { Panel } from "../../components/layout";
 import { useSize } from "../../components/useSize";
 import { formatCount, formatDuration, formatPercent, formatRate, optional, plural } from "../../model/format";
-import { serviceLink } from "../../state/links";
+import { peerLink, serviceLink } from "../../state/links";
 import { param, replaceParams } from "../../state/router";
 import { layOut, type ServiceGraph } from "./graph";
 import { errorRatio, isFailing } from "./health";
+import { createNode, PEER_TITLES, type MapNode, type Topology } from "./topology";
 
 /** A larger map is unreadable, and its layout blocks the page. */
 const SERVICES_MAX = 80;
-const DEPENDENCIES_MAX = 80;
+const EDGES_MAX = 80;
 
 /** The share of the window's height that a fitted map can take. */
 const HEIGHT_SHARE_MAX = 0.78;
 
-/** The caller that the API reports for requests without a parent span. */
-const USER = "user";
-
-export function ServiceMap({ services, dependencies }: { services: Service[]; dependencies: Dependency[] }) {
+export function ServiceMap({ services, topology }: { services: Service[]; topology: Topology }) {
   const { width, height, isCompact, nodes, edges } = useMemo(() => {
-    const busiest = new Set(dependencies.toSorted((a, b) => b.calls - a.calls).slice(0, DEPENDENCIES_MAX));
-    const names = services.slice(0, SERVICES_MAX).map(({ name }) => name);
+    const busiest = new Set(topology.edges.toSorted((a, b) => b.calls - a.calls).slice(0, EDGES_MAX));
     return layOut(
-      names,
-      dependencies.filter((dependency) => busiest.has(dependency)),
+      services.slice(0, SERVICES_MAX).map(({ name }) => createNode("service", name)),
+      topology.edges.filter((edge) => busiest.has(edge)),
     );
-  }, [services, dependencies]);
+  }, [services, topology]);
   const frame = useRef<HTMLDivElement>(null);
   const fit = Math.min(1, useSize(frame).width / width, (HEIGHT_SHARE_MAX * innerHeight) / height);
   const isActualSize = param("map") === "actual";
-  const isTruncated = services.length > SERVICES_MAX || dependencies.length > DEPENDENCIES_MAX;
+  const isTruncated = services.length > SERVICES_MAX || topology.edges.length > EDGES_MAX;
+  const notes = [
+    isTruncated && "Only the busiest services and calls are shown.",
+    topology.hasFoldedPeers && "Rarely called peers are folded into one node per kind; the Peers table lists them.",
+    "Red marks at least 1% errors.",
+    edges.some(({ edge }) => edge.isMessage) && "Dashed arrows are messages.",
+  ];
+  const requestsOf = ({ kind, name }: MapNode) =>
+    kind === "service" ? services.find((service) => service.name === name)?.requests : undefined;
   return (
     <Panel
       title="Service map"
@@ -43,7 +49,7 @@ export function ServiceMap({ services, dependencies }: { services: Service[]; de
           </Toggle>
         )
       }
-      note={isTruncated ? "Only the busiest services and calls are shown." : "Red marks at least 1% errors."}
+      note={notes.filter(Boolean).join(" ")}
     >
       <div ref={frame} class="scroll">
         <div
@@ -67,8 +73,8 @@ export function ServiceMap({ services, dependencies }: { services: Service[]; de
               <Edge {...edge} />
             ))}
           </svg>
-          {nodes.map((node) => (
-            <Node {...node} requests={services.find((service) => service.name === node.name)?.requests} />
+          {nodes.map((placed) => (
+            <Node {...placed} requests={requestsOf(placed.node)} />
           ))}
         </div>
       </div>
@@ -76,36 +82,54 @@ export function ServiceMap({ services, dependencies }: { services: Service[]; de
   );
 }
 
-function Edge({ dependency: { client, server, calls, errors, rate }, path, label }: ServiceGraph["edges"][number]) {
+function Edge({ edge: { from, to, isMessage, calls, errors, rate }, path, label }: ServiceGraph["edges"][number]) {
+  const count = plural(calls, isMessage ? "message" : "call");
   return (
-    <g class="map-edge" role="img" data-failing={isFailing({ count: calls, errors })}>
-      <title>{`${client} to ${server}: ${plural(calls, "call")}, ${formatCount(errors)} failed`}</title>
+    <g class="map-edge" role="img" data-message={isMessage} data-failing={isFailing({ count: calls, errors })}>
+      <title>{`${from.name} to ${to.name}: ${count}, ${formatCount(errors)} failed`}</title>
       <path d={path} marker-end="url(#arrow)" />
-      <text x={label.x} y={label.y - 5}>
+      <text x={label.x} y={label.y - 4}>
         {formatRate(rate)}
       </text>
     </g>
   );
 }
 
-function Node({ name, x, y, width, height, requests }: ServiceGraph["nodes"][number] & { requests?: SpanStatistics }) {
+function Node({ node, x, y, width, height, requests }: ServiceGraph["nodes"][number] & { requests?: SpanStatistics }) {
   const style = { left: `${x}px`, top: `${y}px`, width: `${width}px`, height: `${height}px` };
-  if (name === USER && !requests)
+  const { name, kind, isGroup, calls, errors } = node;
+  if (kind === "user")
     return (
       <span class="map-node external" style={style}>
         External callers
       </span>
     );
-  return (
-    <a class="map-node" href={serviceLink(name)} style={style} data-failing={requests && isFailing(requests)}>
-      <strong class="truncate" title={name}>
+
+  // A service without requests, such as a database that sends only logs, is known by its callers' spans too.
+  const isKnownByCallers = calls > 0 && !requests?.count;
+  const outcomes = isKnownByCallers ? { count: calls, errors } : requests;
+  const summary = isKnownByCallers
+    ? `${formatCount(errors)} of ${plural(calls, "call")} failed`
+    : requests &&
+      `${formatPercent(errorRatio(requests))} errors · p95 ${optional(requests.latency?.p95_ms, formatDuration)}`;
+  const shared = { class: "map-node", style, "data-kind": kind, "data-failing": outcomes && isFailing(outcomes) };
+  const title = kind === "service" ? name : `${PEER_TITLES[kind]}: ${name}, ${summary}`;
+  const content = (
+    <>
+      <strong class="truncate">
+        {kind !== "service" && <Icon name={kind} />}
         {name}
       </strong>
-      {requests && (
-        <small class="truncate">
-          {formatPercent(errorRatio(requests))} errors · p95 {optional(requests.latency?.p95_ms, formatDuration)}
-        </small>
-      )}
+      {summary && <small class="truncate">{summary}</small>}
+    </>
+  );
+  return isGroup ? (
+    <span {...shared} title={summary}>
+      {content}
+    </span>
+  ) : (
+    <a {...shared} title={title} href={kind === "service" ? serviceLink(name) : peerLink(name, kind)}>
+      {content}
     </a>
   );
 }

@@ -4,7 +4,7 @@ import { Meter } from "../../components/display";
 import { numberColumn, Table, type Column } from "../../components/Table";
 import { formatDuration, formatPercent, formatRate } from "../../model/format";
 import { traceSearchLink } from "../../state/links";
-import { errorRatio, isFailing } from "./health";
+import { errorRatio, isFailing, type Outcomes } from "./health";
 
 function statisticsColumns<Row>(rows: Row[], of: (row: Row) => SpanStatistics): Column<Row>[] {
   const rate = (row: Row) => of(row).rate;
@@ -18,7 +18,7 @@ function statisticsColumns<Row>(rows: Row[], of: (row: Row) => SpanStatistics): 
   ];
 }
 
-export function ErrorRatio({ of }: { of: SpanStatistics }) {
+export function ErrorRatio({ of }: { of: Outcomes }) {
   return <span class={isFailing(of) ? "bad" : undefined}>{formatPercent(errorRatio(of))}</span>;
 }
 

@@ -1,5 +1,6 @@
 // The services: their map and statistics, error groups and anomalies.
-import { serviceStatistics } from "../../api/services";
+import { useMemo } from "preact/hooks";
+import { serviceStatistics, type ServiceStatistics } from "../../api/services";
 import { currentTab, LinkButton, Tabs } from "../../components/controls";
 import { Page, Panel } from "../../components/layout";
 import { EmptyRange, Result } from "../../components/states";
@@ -11,9 +12,11 @@ import { pageLink, param } from "../../state/router";
 import { useQuery } from "../../state/useQuery";
 import { AnomalyReport } from "./AnomalyReport";
 import { ErrorGroups } from "./ErrorGroups";
+import { PeerTable } from "./PeerTable";
 import { ServiceDetails } from "./ServiceDetails";
 import { ServiceMap } from "./ServiceMap";
 import { ServiceTable } from "./ServiceTable";
+import { buildTopology } from "./topology";
 
 const TABS = { map: "Map", errors: "Error groups", anomalies: "Anomalies" };
 const SERVICE_TABS = { requests: "Requests", errors: "Error groups" };
@@ -36,19 +39,34 @@ function AllServices() {
   const result = useQuery(serviceStatistics(range.value));
   return (
     <Result of={result}>
-      {({ services, dependencies, total_services: total }) =>
-        total === 0 ? (
+      {(statistics) =>
+        statistics.total_services === 0 ? (
           <EmptyRange title="No service sent spans" />
         ) : (
-          <div class="stack">
-            <ServiceMap services={services} dependencies={dependencies} />
-            <Panel title="Requests" note={total > services.length && `The busiest of ${formatCount(total)} services`}>
-              <ServiceTable services={services} link={serviceLink} />
-            </Panel>
-          </div>
+          <MapAndTables {...statistics} />
         )
       }
     </Result>
+  );
+}
+
+function MapAndTables({ services, dependencies, total_services: total }: ServiceStatistics) {
+  const topology = useMemo(
+    () =>
+      buildTopology(
+        services.map(({ name }) => name),
+        dependencies,
+      ),
+    [services, dependencies],
+  );
+  return (
+    <div class="stack">
+      <ServiceMap services={services} topology={topology} />
+      <Panel title="Requests" note={total > services.length && `The busiest of ${formatCount(total)} services`}>
+        <ServiceTable services={services} link={serviceLink} />
+      </Panel>
+      <PeerTable peers={topology.peers} />
+    </div>
   );
 }
 

@@ -1,8 +1,9 @@
 // Lays out services from left to right, callers before callees.
 import { graphlib, layout } from "@dagrejs/dagre";
-import type { Dependency } from "../../api/services";
+import type { MapEdge, MapNode } from "./topology";
 
 const NODE_WIDTH = 176;
+const LANE_HEIGHT = 16;
 
 /** From this size on, nodes have room only for their names. */
 const COMPACT_NODES_MIN = 16;
@@ -17,15 +18,17 @@ export interface ServiceGraph {
   height: number;
   isCompact: boolean;
   /** Positions are centres. */
-  nodes: (Point & { name: string; width: number; height: number })[];
-  edges: { dependency: Dependency; path: string; label: Point }[];
+  nodes: (Point & { node: MapNode; width: number; height: number })[];
+  edges: { edge: MapEdge; path: string; label: Point }[];
 }
 
-export function layOut(services: string[], dependencies: Dependency[]): ServiceGraph {
-  const names = [...new Set([...services, ...dependencies.flatMap(({ client, server }) => [client, server])])].sort();
+/** Places `services` even if they have no edges. */
+export function layOut(services: MapNode[], edges: MapEdge[]): ServiceGraph {
+  const byId = new Map([...services, ...edges.flatMap(({ from, to }) => [from, to])].map((node) => [node.id, node]));
+  const nodes = [...byId.values()].sort((a, b) => (a.id < b.id ? -1 : 1));
   // The library uses ids as object keys, so they must not be untrusted names.
-  const id = (name: string) => `n${names.indexOf(name)}`;
-  const isCompact = names.length >= COMPACT_NODES_MIN;
+  const id = (node: MapNode) => `n${nodes.findIndex((known) => known.id === node.id)}`;
+  const isCompact = nodes.length >= COMPACT_NODES_MIN;
   const graph = new graphlib.Graph().setGraph({
     rankdir: "LR",
     nodesep: isCompact ? 4 : 18,
@@ -34,18 +37,29 @@ export function layOut(services: string[], dependencies: Dependency[]): ServiceG
     marginx: 16,
     marginy: 16,
   });
-  for (const name of names) graph.setNode(id(name), { width: NODE_WIDTH, height: isCompact ? 26 : 52 });
-  for (const { client, server } of dependencies)
-    graph.setEdge(id(client), id(server), { width: 44, height: 14, labelpos: "c" });
+  // A request and a message between the same nodes share one route, in two lanes.
+  const hasTwin = (edge: MapEdge) =>
+    edges.some((other) => other !== edge && other.from.id === edge.from.id && other.to.id === edge.to.id);
+  for (const node of nodes) graph.setNode(id(node), { width: NODE_WIDTH, height: isCompact ? 26 : 52 });
+  for (const edge of edges)
+    graph.setEdge(id(edge.from), id(edge.to), {
+      width: 44,
+      height: LANE_HEIGHT * (hasTwin(edge) ? 2 : 1),
+      labelpos: "c",
+    });
   layout(graph);
 
-  const edges = dependencies.map((dependency) => {
-    const [from, to] = [id(dependency.client), id(dependency.server)];
+  const placed = edges.map((edge) => {
+    const offset = hasTwin(edge) ? (edge.isMessage ? LANE_HEIGHT : -LANE_HEIGHT) / 2 : 0;
+    const inLane = ({ x, y }: Point) => ({ x, y: y + offset });
+    const from = id(edge.from);
+    const to = id(edge.to);
     const { points, x, y } = graph.edge(from, to);
-    return { dependency, path: route(graph.node(from), points.slice(1, -1), graph.node(to)), label: { x, y } };
+    const path = route(inLane(graph.node(from)), points.slice(1, -1).map(inLane), inLane(graph.node(to)));
+    return { edge, path, label: inLane({ x, y }) };
   });
   const { width, height } = graph.graph();
-  return { width, height, isCompact, edges, nodes: names.map((name) => ({ ...graph.node(id(name)), name })) };
+  return { width, height, isCompact, edges: placed, nodes: nodes.map((node) => ({ ...graph.node(id(node)), node })) };
 }
 
 /** Returns an SVG path between the facing sides of two nodes, which passes each waypoint horizontally. */

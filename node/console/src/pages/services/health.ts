@@ -2,7 +2,7 @@
 
 const FAILING_RATIO_MIN = 0.01;
 
-interface Outcomes {
+export interface Outcomes {
   count: number;
   errors: number;
 }
