@@ -1,4 +1,4 @@
-// The Services page. The tests of anomalies use the demo.
+// The Services page. Most tests of anomalies use the demo.
 import { encodeRange, MINUTE, SECOND } from "../src/model/time";
 import { expect, test } from "./harness/fixtures";
 import {
@@ -113,6 +113,26 @@ test("the map folds a thousand hosts, and keeps the one that fails", async ({ pa
   await expect(page.locator(".service-map")).toBeInViewport({ ratio: 0.99 });
   await expect(panel(page, "Peers")).toContainText("Showing 10 of 1,000");
   await expectAccessible(page);
+});
+
+test("a slow database is a suspect that leads to its calls", async ({ page, open, send }) => {
+  for (let trace = 1; trace <= 80; trace++) {
+    const isInWindow = trace > 40;
+    const at = trace * SECOND - (isInWindow ? 2 : 40) * MINUTE;
+    const duration = (isInWindow ? 900 : 10) + (trace % 3);
+    await send.trace(trace, [
+      { id: 1, name: "home", at, duration: duration + 2 },
+      peerCall(2, { "db.system.name": "mysql" }, { at: at + 1, duration }),
+    ]);
+  }
+  await open("");
+  await expect(page.getByText("The likely cause is in mysql, a database, broker or outside host")).toBeVisible();
+  await link(page, "Show the evidence").click();
+  await expect(panel(page, "mysql")).toContainText(/Database, broker or outside host.*Slower call.*the whole call/);
+  await expect(link(panel(page, "mysql"), "Open the service")).toHaveCount(0);
+  await expectAccessible(page);
+  await link(page, "Find its calls").click();
+  await expect(rows(page, "Traces")).toHaveCount(50);
 });
 
 test("a large map fits the window", async ({ page, open, send }) => {

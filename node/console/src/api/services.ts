@@ -71,6 +71,8 @@ export interface Evidence {
 
 export interface Suspect {
   service: string;
+  /** Whether it is a database, broker or outside host, which has no spans of its own. */
+  is_peer: boolean;
   score: number;
   evidence: Evidence[];
 }

@@ -55,7 +55,10 @@ function AnomalySummary({ anomalies }: { anomalies: Anomalies }) {
     <Notice tone="bad">
       <div class="row">
         <p>
-          <strong>Anomaly detected. The likely cause is in {suspect.service}.</strong>
+          <strong>
+            Anomaly detected. The likely cause is in {suspect.service}
+            {suspect.is_peer && ", a database, broker or outside host"}.
+          </strong>
           <br />
           {evidence && (
             <>

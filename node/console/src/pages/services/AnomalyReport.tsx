@@ -15,12 +15,13 @@ import { numberColumn, Table, type Column } from "../../components/Table";
 import { PatternText } from "../../components/text";
 import { formatDuration, formatTime, plural } from "../../model/format";
 import { endingAt, MINUTE, parseDuration } from "../../model/time";
-import { serviceLink } from "../../state/links";
+import { peerLink, serviceLink } from "../../state/links";
 import { range } from "../../state/range";
 import { param, setParams } from "../../state/router";
 import { useQuery } from "../../state/useQuery";
 import { EVIDENCE_TITLES, formatMeasure, likelyCause, loggedPart } from "./evidence";
 import { Examples } from "./Examples";
+import { OVERFLOW } from "./topology";
 
 const WINDOWS: Option[] = [
   ["", "The last 15 minutes of the range"],
@@ -86,7 +87,8 @@ function Conclusion({ anomalies }: { anomalies: Anomalies }) {
   );
 }
 
-function SuspectPanel({ suspect: { service, score, evidence }, isCause }: { suspect: Suspect; isCause: boolean }) {
+function SuspectPanel({ suspect, isCause }: { suspect: Suspect; isCause: boolean }) {
+  const { service, is_peer: isPeer, score, evidence } = suspect;
   const columns: Column<Evidence>[] = [
     {
       title: "Change",
@@ -119,17 +121,31 @@ function SuspectPanel({ suspect: { service, score, evidence }, isCause }: { susp
   return (
     <Panel
       title={service}
-      note={isCause && <Badge tone="bad">Likely cause</Badge>}
+      note={
+        (isPeer || isCause) && (
+          <>
+            {isPeer && <Badge>Database, broker or outside host</Badge>}{" "}
+            {isCause && <Badge tone="bad">Likely cause</Badge>}
+          </>
+        )
+      }
       actions={
         <>
           <span class="muted" title="Each point is a doubling of latency or errors">
             Score {score.toFixed(1)}
           </span>
-          <a href={serviceLink(service)}>Open the service</a>
+          {!isPeer && <a href={serviceLink(service)}>Open the service</a>}
+          {isPeer && service !== OVERFLOW && <a href={peerLink(service)}>Find its calls</a>}
         </>
       }
     >
       <Table name={`Evidence for ${service}`} columns={columns} rows={evidence} />
+      {isPeer && (
+        <p class="footnote">
+          It sends no spans, so its callers measured these values. A duration is that of the whole call, including the
+          network.
+        </p>
+      )}
     </Panel>
   );
 }
