@@ -73,7 +73,7 @@ test("markup and quotes in telemetry remain text on every page", async ({ page, 
   const text = '<em class="injected">a\\b & `c`';
   const item = { service: text, attributes: { note: text } };
   await send.logs([{ ...item, text, level: "ERROR", trace: 1, span: 1 }, { text: "plain" }]);
-  await send.trace(1, [{ ...item, id: 1, name: text, error: text, duration: 5 }]);
+  await send.trace(1, [{ ...item, id: 1, name: text, error: text, duration: 5, otlp: { droppedEventsCount: 1 } }]);
   await send.gauge("notes", [{ ...item, value: 1 }]);
 
   const views: Parameters<typeof open>[] = [
@@ -84,6 +84,7 @@ test("markup and quotes in telemetry remain text on every page", async ({ page, 
     [`traces/${traceId(1)}`, { span: spanId(1) }],
     ["metrics", { q: "notes" }],
     ["metrics", { tab: "cardinality" }],
+    ["senders"],
     ["services"],
     ["services", { tab: "errors" }],
     ["services", { service: text }],

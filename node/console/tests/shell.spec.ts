@@ -12,6 +12,8 @@ test("the keyboard reaches every page, the search and a line's fields", async ({
   await expect(page.getByRole("dialog")).toContainText("Go to Logs");
   await page.keyboard.press("Escape");
   await expect(page.locator("dialog")).toHaveCount(0);
+  await page.keyboard.type("gd");
+  await expect(page).toHaveTitle("Senders · oteld");
   for (const title of ["Overview", "Traces", "Metrics", "Services", "Alerts", "Usage", "Cluster", "Logs"]) {
     await page.keyboard.type(`g${title.charAt(0).toLowerCase()}`);
     await expect(page).toHaveTitle(`${title} · oteld`);
@@ -79,7 +81,7 @@ test("no page is wider than a narrow window", async ({ page, open, send }) => {
   await send.logs([{ text: "long ".repeat(200) }]);
   await page.setViewportSize({ width: 400, height: 800 });
   const trace = `traces/${traceId(1)}`;
-  for (const view of ["", "logs", "traces", trace, "metrics", "services", "alerts", "usage", "cluster"]) {
+  for (const view of ["", "logs", "traces", trace, "metrics", "services", "alerts", "senders", "usage", "cluster"]) {
     await open(view);
     await loaded(page);
     await expect(page.getByRole("main"), view).toHaveJSProperty("scrollWidth", 400);

@@ -4,6 +4,7 @@ import { ClusterPage } from "../pages/cluster/ClusterPage";
 import { LogsPage } from "../pages/logs/LogsPage";
 import { MetricsPage } from "../pages/metrics/MetricsPage";
 import { OverviewPage } from "../pages/overview/OverviewPage";
+import { SendersPage } from "../pages/senders/SendersPage";
 import { ServicesPage } from "../pages/services/ServicesPage";
 import { TracesPage } from "../pages/traces/TracesPage";
 import { UsagePage } from "../pages/usage/UsagePage";
@@ -15,6 +16,7 @@ export const PAGES = [
   { path: "metrics", title: "Metrics", icon: "metrics", shortcut: "m", Component: MetricsPage },
   { path: "services", title: "Services", icon: "services", shortcut: "s", Component: ServicesPage },
   { path: "alerts", title: "Alerts", icon: "bell", shortcut: "a", Component: AlertsPage },
+  { path: "senders", title: "Senders", icon: "senders", shortcut: "d", Component: SendersPage },
   { path: "usage", title: "Usage", icon: "usage", shortcut: "u", Component: UsagePage },
   { path: "cluster", title: "Cluster", icon: "cluster", shortcut: "c", Component: ClusterPage },
 ] as const;

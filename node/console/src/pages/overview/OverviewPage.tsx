@@ -1,4 +1,5 @@
 // The start page: anomalies, the telemetry that arrives now, and how to send more.
+import { findProblems } from "../../api/doctor";
 import { sliding } from "../../api/http";
 import { findAnomalies, serviceStatistics, type Anomalies } from "../../api/services";
 import { Page, Panel } from "../../components/layout";
@@ -6,6 +7,7 @@ import { Empty, Notice, Result } from "../../components/states";
 import { MINUTE } from "../../model/time";
 import { pageLink } from "../../state/router";
 import { useQuery } from "../../state/useQuery";
+import { ProblemHint } from "../senders/ProblemHint";
 import { describeChange, EVIDENCE_TITLES, likelyCause } from "../services/evidence";
 import { ServiceTable } from "../services/ServiceTable";
 import { ActiveSeries, LogArrivals, POLL_INTERVAL, RECENT, RECENT_RANGE, SpanArrivals } from "./Arrivals";
@@ -14,8 +16,23 @@ import { SendPanel } from "./SendPanel";
 export function OverviewPage() {
   const statistics = useQuery(sliding(RECENT, serviceStatistics), POLL_INTERVAL);
   const link = (service?: string) => pageLink("services", { service, range: RECENT_RANGE });
+  const hint = statistics.data && (
+    <ProblemHint
+      query={sliding(RECENT, ({ start }) => findProblems({ start }))}
+      href={pageLink("senders", { range: RECENT_RANGE })}
+      pollMs={MINUTE}
+    />
+  );
   return (
-    <Page title="Overview" actions={<span class="muted">Last 15 minutes, updated automatically</span>}>
+    <Page
+      title="Overview"
+      actions={
+        <>
+          {hint}
+          <span class="muted">Last 15 minutes, updated automatically</span>
+        </>
+      }
+    >
       <AnomalyBanner />
       <div class="columns">
         <SpanArrivals />

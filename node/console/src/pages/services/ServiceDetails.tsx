@@ -1,7 +1,7 @@
 // The requests, operations and neighbours of one service.
 import { useMemo } from "preact/hooks";
 import { requestHistory, versionHistory } from "../../api/history";
-import { serviceStatistics, type ServiceStatistics, type SpanStatistics } from "../../api/services";
+import type { ServiceStatistics, SpanStatistics } from "../../api/services";
 import { tagValues } from "../../api/traces";
 import { Chart } from "../../components/chart/Chart";
 import { Stats } from "../../components/display";
@@ -13,7 +13,7 @@ import { timestamps, type Matrix, type Series } from "../../model/series";
 import { DAY, SECOND } from "../../model/time";
 import { range } from "../../state/range";
 import { viewLink } from "../../state/router";
-import { useQuery } from "../../state/useQuery";
+import { useQuery, type QueryState } from "../../state/useQuery";
 import { PeerTable } from "./PeerTable";
 import { ServiceMap } from "./ServiceMap";
 import { ErrorRatio, OperationTable } from "./ServiceTable";
@@ -21,8 +21,7 @@ import { buildTopology } from "./topology";
 
 const CHART_PIXELS = 160;
 
-export function ServiceDetails({ service }: { service: string }) {
-  const result = useQuery(serviceStatistics(range.value, service));
+export function ServiceDetails({ service, result }: { service: string; result: QueryState<ServiceStatistics> }) {
   return (
     <Result of={result}>
       {({ services, dependencies }) =>

@@ -10,6 +10,7 @@ import { logsLink, serviceLink, traceSearchLink } from "../../state/links";
 import { range } from "../../state/range";
 import { pageLink, param } from "../../state/router";
 import { useQuery } from "../../state/useQuery";
+import { ProblemHint, problemsInRange } from "../senders/ProblemHint";
 import { AnomalyReport } from "./AnomalyReport";
 import { ErrorGroups } from "./ErrorGroups";
 import { PeerTable } from "./PeerTable";
@@ -71,10 +72,13 @@ function MapAndTables({ services, dependencies, total_services: total }: Service
 }
 
 function ServicePage({ service }: { service: string }) {
+  const tab = currentTab(SERVICE_TABS);
+  const result = useQuery(tab === "requests" ? serviceStatistics(range.value, service) : undefined);
   return (
     <Page title={service} parent={{ title: "Services", href: pageLink("services") }} actions={<TimeControls />}>
       <div class="row">
         <Tabs tabs={SERVICE_TABS} />
+        {result.data && <ProblemHint query={problemsInRange(service)} href={pageLink("senders", { service })} />}
         <div class="actions">
           <LinkButton icon="logs" href={logsLink({ service_name: service })}>
             Logs
@@ -87,7 +91,7 @@ function ServicePage({ service }: { service: string }) {
           </LinkButton>
         </div>
       </div>
-      {currentTab(SERVICE_TABS) === "errors" ? <ErrorGroups service={service} /> : <ServiceDetails service={service} />}
+      {tab === "errors" ? <ErrorGroups service={service} /> : <ServiceDetails service={service} result={result} />}
     </Page>
   );
 }
