@@ -7,6 +7,9 @@
 #   query        https://localhost:8081
 #   admin API    https://localhost:8082
 # These are the ports of node-1. Add 10000 for node-2 and 20000 for node-3.
+#
+# After the commands above, this adds an OpenTelemetry Collector on localhost:5317 (gRPC) and localhost:5318 (HTTP):
+#   EXPORT_TOKEN=TOKEN docker compose -f cluster-secure.yml --profile collector up --wait
 name: oteld-secure
 
 # The image needs a shell, which the test image of docker/image.sh lacks.
@@ -88,6 +91,27 @@ services:
     volumes: [*config, "secrets-3:/etc/oteld/secrets:ro", "node-3:/var/lib/oteld"]
     ports: ["127.0.0.1:24317:4317", "127.0.0.1:24318:4318", "127.0.0.1:28081:8081", "127.0.0.1:28082:8082"]
 
+  collector:
+    profiles: [collector]
+    image: otel/opentelemetry-collector-contrib:0.165.0
+    command: ["--config=/etc/otelcol-contrib/config.yaml", "--feature-gates=stanza.synchronousLogEmitter"]
+    # Root owns new volumes, so the image's user could not write the queue.
+    user: "0:0"
+    restart: unless-stopped
+    environment:
+      EXPORT_ENDPOINT: https://node-1:4318
+      EXPORT_CA_FILE: /etc/otelcol-contrib/ca.crt
+      EXPORT_TOKEN: ${EXPORT_TOKEN:-}
+      RECEIVE_GRPC: 0.0.0.0:4317
+      RECEIVE_HTTP: 0.0.0.0:4318
+    volumes:
+      - ./docker/collector/collector.yaml:/etc/otelcol-contrib/config.yaml:ro
+      - ./ca.crt:/etc/otelcol-contrib/ca.crt:ro
+      - ${LOG_DIR:-app-logs}:/var/log/apps:ro
+      - collector:/var/lib/otelcol
+    ports: ["127.0.0.1:5317:4317", "127.0.0.1:5318:4318"]
+    depends_on: [node-1]
+
 volumes:
   authority:
   secrets-1:
@@ -96,3 +120,5 @@ volumes:
   node-1:
   node-2:
   node-3:
+  collector:
+  app-logs:

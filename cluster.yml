@@ -6,6 +6,9 @@
 #   query            http://localhost:8081 (front-1), http://localhost:18081 (front-2)
 #   Grafana          http://localhost:3000
 #   cluster status   docker compose -f cluster.yml exec front-1 otelctl cluster status
+#
+# `--profile collector` adds an OpenTelemetry Collector on localhost:5317 (gRPC) and localhost:5318 (HTTP).
+# See docs/guides/collector.md.
 name: oteld
 
 x-node: &node
@@ -107,6 +110,24 @@ services:
     ports: ["127.0.0.1:3000:3000"]
     depends_on: [front-1]
 
+  collector:
+    profiles: [collector]
+    image: otel/opentelemetry-collector-contrib:0.165.0
+    command: ["--config=/etc/otelcol-contrib/config.yaml", "--feature-gates=stanza.synchronousLogEmitter"]
+    # Root owns new volumes, so the image's user could not write the queue.
+    user: "0:0"
+    restart: unless-stopped
+    environment:
+      EXPORT_ENDPOINT: http://front-1:4318
+      RECEIVE_GRPC: 0.0.0.0:4317
+      RECEIVE_HTTP: 0.0.0.0:4318
+    volumes:
+      - ./docker/collector/collector.yaml:/etc/otelcol-contrib/config.yaml:ro
+      - ${LOG_DIR:-app-logs}:/var/log/apps:ro
+      - collector:/var/lib/otelcol
+    ports: ["127.0.0.1:5317:4317", "127.0.0.1:5318:4318"]
+    depends_on: [front-1]
+
 volumes:
   storage-1:
   storage-2:
@@ -115,3 +136,5 @@ volumes:
   front-2:
   object-store:
   grafana:
+  collector:
+  app-logs:

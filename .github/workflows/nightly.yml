@@ -22,6 +22,11 @@ jobs:
           fetch-depth: 0 # the upgrade test builds the last release tag
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
       - uses: Swatinem/rust-cache@v2
+      # For .ci/stack. The runner has Maven and a JDK.
+      - uses: actions/setup-go@v6
+        with:
+          go-version-file: node/tests/stack/collector/go.mod
+          cache-dependency-path: node/tests/stack/*/go.sum
       - run: sudo apt-get update -q && sudo .ci/install build c++ python javascript browser valgrind
       - run: .ci/long
 

@@ -78,6 +78,47 @@ fn documents_name_files_that_exist() {
     fail_with("documents refer to missing files", &findings);
 }
 
+/// Returns the info string and the lines of each fenced block.
+fn blocks_in(document: &str) -> Vec<(&str, Vec<&str>)> {
+    let mut blocks = Vec::new();
+    let mut lines = document.lines();
+    while let Some(line) = lines.next() {
+        if let Some(info) = line.trim_start().strip_prefix("```") {
+            blocks.push((info, lines.by_ref().take_while(|line| line.trim() != "```").collect()));
+        }
+    }
+    blocks
+}
+
+/// Returns whether `block` occurs in `file` as consecutive lines, apart from indentation.
+fn is_part_of(block: &[&str], file: &[&str]) -> bool {
+    let is_same = |lines: &[&str]| lines.iter().zip(block).all(|(a, b)| a.trim_start() == b.trim_start());
+    !block.is_empty() && file.windows(block.len()).any(is_same)
+}
+
+/// A block with the marker `copy-of=PATH` or `part-of=PATH` shows code that another suite tests.
+#[test]
+fn quoted_code_matches_its_file() {
+    let mut findings = Vec::new();
+    let mut quotations = 0;
+    for document in documents() {
+        for (info, block) in blocks_in(&read(&root().join(&document))) {
+            let markers = info.split(' ').filter_map(|marker| marker.split_once('='));
+            for (marker, path) in markers.filter(|(marker, _)| ["copy-of", "part-of"].contains(marker)) {
+                quotations += 1;
+                let text = read(&root().join(path));
+                let file: Vec<&str> = text.lines().collect();
+                let matches = if marker == "copy-of" { block == file } else { is_part_of(&block, &file) };
+                if !matches {
+                    findings.push(format!("{}: {marker}={path}", document.display()));
+                }
+            }
+        }
+    }
+    assert!(quotations > 0, "no document quotes a file");
+    fail_with("blocks differ from the files that they quote", &findings);
+}
+
 /// Extracts words that look like section, rule or failure ids of `docs/protocol.md`: `LOSS`, `M3`,
 /// `failure 14`.
 fn protocol_names_in(text: &str) -> Vec<String> {

@@ -7,6 +7,8 @@ from dataclasses import dataclass
 FENCE = re.compile(r"(\s*)(`{3,}|~{3,})(.*)")
 MARKERS = {"sh": {"skip", "exit", "retry", "background"}, "text": {"skip", "excerpt", "numbers-vary"}}
 FILE_MARKERS = {"skip", "file"}
+# Checked by .ci/tidy.
+SOURCE_MARKERS = {"copy-of", "part-of"}
 
 TIMESTAMP = re.compile(r"\d{4}-\d\d-\d\d[T ]\d\d:\d\d:\d\d(\.\d+)?Z?")
 IDENTIFIER = re.compile(r"\b[0-9a-f]{16,32}\b")
@@ -58,7 +60,7 @@ def parse(name, markdown):
     steps = []
     command = None
     for block in blocks(name, markdown):
-        if unknown := block.markers.keys() - MARKERS.get(block.language, FILE_MARKERS):
+        if unknown := block.markers.keys() - MARKERS.get(block.language, FILE_MARKERS) - SOURCE_MARKERS:
             raise Failure(f"{block.location}: unknown markers: {', '.join(sorted(unknown))}")
         if block.markers.get("skip") == "":
             raise Failure(f"{block.location}: the skip marker needs a reason")

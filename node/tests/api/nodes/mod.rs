@@ -7,5 +7,6 @@
 
 mod repair;
 mod retention;
+mod senders;
 
 mod cluster;

@@ -28,13 +28,26 @@ export function snippets(origin: string, tenant: string, needsToken: boolean): R
       headers.length > 0 &&
         `export OTEL_EXPORTER_OTLP_HEADERS=${encodeURI(headers.map((pair) => pair.join("=")).join())}`,
     ),
+    // A test compares this with docker/collector/collector.yaml.
     collector: lines(
-      "# Add otlphttp/oteld to the exporters of each pipeline.",
+      "# Add file_storage to service.extensions, and otlp_http/oteld to the exporters of each pipeline.",
+      "extensions:",
+      "  file_storage:",
+      "    directory: /var/lib/otelcol",
+      "    create_directory: true",
       "exporters:",
-      "  otlphttp/oteld:",
+      "  otlp_http/oteld:",
       `    endpoint: ${otlp}`,
+      protocol === "https:" && "    tls:\n      ca_file: ca.crt",
       headers.length > 0 && "    headers:",
       ...headers.map(([name, value]) => `      ${name}: "${value}"`),
+      "    sending_queue:",
+      "      storage: file_storage # the queue survives a restart",
+      "      block_on_overflow: true # a full queue makes the receivers wait",
+      "      queue_size: 100000 # requests",
+      "      batch: { sizer: bytes, min_size: 0, max_size: 4000000 } # split large requests, but merge none",
+      "    retry_on_failure:",
+      "      max_elapsed_time: 0s # never give up",
     ),
     prometheus: lines(
       "remote_write:",
