@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Tests oteld with the unmodified OpenTelemetry SDKs for Python, JavaScript and Rust: round trips of every item type,
 # durability under faults, TLS and tokens, and exports from a browser. Also tests backup and tiering with an S3-compatible
-# server, and Prometheus remote write. Exit status: 0 passed, 1 failed.
+# server, Prometheus remote write and the official MCP clients. Exit status: 0 passed, 1 failed.
 #
 # Environment: OTELD_BINARIES   directory with oteld, otelctl, otelload and examples/exporter (default: built by cargo, dev profile)
 #              PROMETHEUS       Prometheus binary (default: skip the remote write test)
@@ -25,12 +25,16 @@ venv=${OTELD_TEST_VENV:-$work/venv}
 "$venv/bin/pip" install -q --disable-pip-version-check -r "$here/requirements.txt"
 mkdir "$work/javascript"
 cp "$here"/{package.json,package-lock.json,exporter.js,loki.js,page.js,sampler.js} "$work/javascript"
-npm ci --prefix "$work/javascript" --ignore-scripts --no-audit --no-fund --loglevel error
+cp -r "$here/assistant" "$work"
+for directory in javascript assistant; do
+  npm ci --prefix "$work/$directory" --ignore-scripts --no-audit --no-fund --loglevel error
+done
 
 "$venv/bin/python" "$here/check_otlp.py" --oteld "$binaries/oteld" --data-dir "$work/data"
 "$venv/bin/python" "$here/check_sampling.py" --binaries "$binaries" --data-dir "$work/sampling" \
   --script "$work/javascript/sampler.js"
 "$venv/bin/python" "$here/check_loki.py" --binaries "$binaries" --data-dir "$work/loki" --script "$work/javascript/loki.js"
+"$venv/bin/python" "$here/check_mcp.py" --binaries "$binaries" --clients "$work/assistant" --work "$work/mcp"
 "$venv/bin/python" "$here/check_bucket.py" --binaries "$binaries" --work "$work/bucket"
 "$venv/bin/python" "$here/check_export.py" --binaries "$binaries" --work "$work/export"
 "$venv/bin/python" "$here/check_history.py" --binaries "$binaries" --work "$work/history"
