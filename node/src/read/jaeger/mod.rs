@@ -126,8 +126,8 @@ async fn operations_of(
     context: &RequestContext,
     service: &str,
 ) -> Result<QueryOutcome<Vec<(String, u8)>>, Failure> {
-    let service = service.to_owned();
-    let request = NamesRequest { of: NamesOf::Operations { service }, time_unix_nano: ALL_TIME };
+    let of = NamesOf::Operations { service: service.to_owned() };
+    let request = NamesRequest { of, time_unix_nano: ALL_TIME };
     let found = execute::traceql::names(state, &context.tenant()?, request, usize::MAX).await?;
     let pair = |name| match name {
         Name::Operation { name, kind } => Some((name, kind)),

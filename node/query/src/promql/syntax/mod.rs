@@ -16,7 +16,6 @@ use serde::{Deserialize, Serialize};
 use super::ast::{Aggregation, Boundary, Grouping, Kind, Matching, Operator};
 use super::labels::Matcher;
 use crate::{Limits, QueryError};
-
 pub use format::{format_matchers, quoted};
 pub(crate) use parser::parse;
 
