@@ -93,6 +93,16 @@ pub struct Span {
     /// The attributes of the resource.
     pub resource: Map<String, Value>,
     pub events: Vec<SpanEvent>,
+    /// `null` if the sender dropped nothing.
+    pub dropped: Option<DroppedCounts>,
+}
+
+/// What an SDK discarded from a span at its limits.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct DroppedCounts {
+    pub attributes: u32,
+    pub events: u32,
+    pub links: u32,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]

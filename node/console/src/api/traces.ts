@@ -20,6 +20,14 @@ export interface Span {
   attributes: Attributes;
   resource: Attributes;
   events: { time: string; name: string; attributes: Attributes }[];
+  dropped: DroppedCounts | null;
+}
+
+/** What the SDK discarded from a span at its limits. */
+export interface DroppedCounts {
+  attributes: number;
+  events: number;
+  links: number;
 }
 
 export interface Call {
@@ -132,28 +140,6 @@ function tracePath(traceId: string): string {
 
 export function traceSpans(traceId: string): Query<Span[]> {
   return map(get<{ spans: Span[] }>(tracePath(traceId)), ({ spans }) => spans);
-}
-
-/** What the SDK discarded from a span at its limits. Zero counts are absent. */
-export interface DroppedCounts {
-  droppedAttributesCount?: number;
-  droppedEventsCount?: number;
-  droppedLinksCount?: number;
-}
-
-/** Returns the counts by span id. The JSON API omits them, so they come from Tempo's form of the trace. */
-export function droppedCounts(traceId: string): Query<Map<string, DroppedCounts>> {
-  type OtlpSpan = DroppedCounts & { spanId?: string };
-  type Body = { trace: { resourceSpans?: { scopeSpans: { spans: OtlpSpan[] }[] }[] } };
-  const toHex = (base64: string) =>
-    Array.from(atob(base64), (byte) => byte.charCodeAt(0).toString(16).padStart(2, "0")).join("");
-  return map(get<Body>(`/tempo/api/v2/traces/${encodeURIComponent(traceId)}`), ({ trace: { resourceSpans = [] } }) => {
-    const spans = resourceSpans.flatMap(({ scopeSpans }) => scopeSpans.flatMap(({ spans }) => spans));
-    const affected = spans.filter(
-      (span) => span.droppedAttributesCount || span.droppedEventsCount || span.droppedLinksCount,
-    );
-    return new Map(affected.map((span) => [toHex(span.spanId ?? ""), span]));
-  });
 }
 
 export function traceBreakdown(traceId: string): Query<Breakdown> {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use oteld_api::analysis::{BREAKDOWN_PATH, Breakdown};
-use oteld_api::data::{Span, Spans, TRACE_PATH};
+use oteld_api::data::{DroppedCounts, Span, Spans, TRACE_PATH};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::{Map, Value};
@@ -179,6 +179,9 @@ fn details(call: &mut Call, spans: &[Span], span_ids: &[String]) -> Result<(), A
             format!("{span_id} {} ({kind}) {} {}", short(&name), time(start), duration(*duration_ms));
         let mut rows =
             vec![format!("{heading} status={status} {}", short(status_message)).trim_end().to_owned()];
+        rows.extend(span.dropped.map(|DroppedCounts { attributes, events, links }| {
+            format!("  the sender dropped {attributes} attributes, {events} events and {links} links")
+        }));
         rows.extend(pairs("span.", &span.attributes));
         for event in &span.events {
             rows.push(format!("  event {} at {}", short(&event.name), time(&event.time)));

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use axum::extract::Path;
 use axum::response::Response;
-use oteld_api::data::{NoParameters, Span, SpanEvent, SpanParameters, Trace, Traces};
+use oteld_api::data::{DroppedCounts, NoParameters, Span, SpanEvent, SpanParameters, Trace, Traces};
 use oteld_query::QueryError;
 use oteld_query::promql::quoted;
 use oteld_query::traceql::ast::{kind_name, status_name};
@@ -144,6 +144,11 @@ fn convert(row @ SpanRow { stream, span }: &SpanRow) -> Span {
         name: event.name.to_string(),
         attributes: attributes(&event.attributes),
     });
+    let dropped = DroppedCounts {
+        attributes: span.dropped_attributes_count,
+        events: span.dropped_events_count,
+        links: span.dropped_links_count,
+    };
     Span {
         trace_id: hex::encode(span.trace_id),
         span_id: hex::encode(span.span_id),
@@ -158,5 +163,6 @@ fn convert(row @ SpanRow { stream, span }: &SpanRow) -> Span {
         attributes: attributes(&span.attributes),
         resource: attributes(&stream.resource.attributes),
         events: events.collect(),
+        dropped: (dropped != DroppedCounts::default()).then_some(dropped),
     }
 }

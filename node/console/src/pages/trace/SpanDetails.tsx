@@ -12,7 +12,7 @@ import { navigate, pageLink, replaceParams, viewLink } from "../../state/router"
 import { TraceLogs } from "./TraceLogs";
 import { hasFailed, type SpanNode, type TraceTree } from "./tree";
 
-export function SpanDetails({ node, tree, dropped }: { node: SpanNode; tree: TraceTree; dropped?: DroppedCounts }) {
+export function SpanDetails({ node, tree }: { node: SpanNode; tree: TraceTree }) {
   const { span } = node;
   const sinceStart = (time: string) => formatDuration(toMillis(parseUnixNano(time) - parseUnixNano(span.start)));
   return (
@@ -41,7 +41,7 @@ export function SpanDetails({ node, tree, dropped }: { node: SpanNode; tree: Tra
           </LinkButton>
         </div>
         {hasFailed(node) && <Notice tone="bad">{span.status_message || "The span failed."}</Notice>}
-        {dropped && <Dropped {...dropped} />}
+        {span.dropped && <Dropped {...span.dropped} />}
         <h3>Logs</h3>
         <TraceLogs ids={{ trace_id: span.trace_id, span_id: span.span_id }} range={tree.range} />
         <SearchableAttributes title="Attributes" scope="span" values={span.attributes} />
@@ -59,8 +59,8 @@ export function SpanDetails({ node, tree, dropped }: { node: SpanNode; tree: Tra
   );
 }
 
-function Dropped({ droppedAttributesCount, droppedEventsCount, droppedLinksCount }: DroppedCounts) {
-  const counts = { attribute: droppedAttributesCount, event: droppedEventsCount, link: droppedLinksCount };
+function Dropped({ attributes, events, links }: DroppedCounts) {
+  const counts = { attribute: attributes, event: events, link: links };
   const parts = Object.entries(counts).flatMap(([noun, count]) => (count ? [plural(count, noun)] : []));
   return <Notice tone="warning">The sender dropped {new Intl.ListFormat("en-GB").format(parts)} of this span.</Notice>;
 }

@@ -1,6 +1,6 @@
 // The waterfall with its filters, next to the selected span or a summary of the trace.
 import { useMemo } from "preact/hooks";
-import { droppedCounts, traceBreakdown } from "../../api/traces";
+import { traceBreakdown } from "../../api/traces";
 import { SearchBox, Toggle } from "../../components/controls";
 import { Empty } from "../../components/states";
 import { formatCount, plural } from "../../model/format";
@@ -27,7 +27,6 @@ export function Timeline({ traceId, tree }: { traceId: string; tree: TraceTree }
 
   const findNode = (key: string) => tree.nodes.find((node) => node.key === key);
   const selected = findNode(param("span"));
-  const dropped = useQuery(selected && droppedCounts(traceId));
   const zoomed = findNode(param("zoom"));
   const scale = { offsetMs: zoomed?.offsetMs ?? 0, durationMs: (zoomed?.span.duration_ms ?? tree.durationMs) || 1 };
   return (
@@ -65,12 +64,7 @@ export function Timeline({ traceId, tree }: { traceId: string; tree: TraceTree }
         )}
       </section>
       {selected ? (
-        <SpanDetails
-          key={selected.key}
-          node={selected}
-          tree={tree}
-          dropped={dropped.data?.get(selected.span.span_id)}
-        />
+        <SpanDetails key={selected.key} node={selected} tree={tree} />
       ) : (
         <TraceSummary tree={tree} breakdown={breakdown} />
       )}
