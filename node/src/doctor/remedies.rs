@@ -77,8 +77,8 @@ pub(super) fn of_rejection(reason: &str, signal: &str, sdk: &str) -> Option<&'st
     Some(match (reason, signal, sdk) {
         ("duplicate" | "unavailable", ..) => return None,
         ("too_large", _, "collector") => {
-            "Limit the size of batches: `sending_queue: {batch: {sizer: bytes, max_size: 4000000}}` in the exporter, or \
-             `send_batch_max_size` in the `batch` processor."
+            "Limit the size of batches: `sending_queue: {batch: {sizer: bytes, min_size: 0, max_size: 4000000}}` in the \
+             exporter."
         }
         ("too_large", "traces", _) => {
             "Lower `OTEL_BSP_MAX_EXPORT_BATCH_SIZE`, or raise `ingest.request_bytes_max`."
