@@ -31,7 +31,8 @@ fn call(front: &Front, tool: &str, arguments: &Value) -> reqwest::RequestBuilder
 /// Sends 40 healthy requests, and 40 recent ones whose query fails. Trace 900 has 1,000 spans.
 async fn send_incident(front: &Front) {
     let time = now();
-    let (mut spans, mut logs) = (Vec::new(), Vec::new());
+    let mut spans = Vec::new();
+    let mut logs = Vec::new();
     for trace in 1..=80 {
         let has_failed = trace > 40;
         let start = time - if has_failed { 100 - trace } else { 1800 + trace } * SECOND;

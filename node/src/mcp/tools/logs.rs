@@ -48,7 +48,8 @@ impl Tool for SearchLogs {
     async fn run(self, call: &mut Call) -> Result<(), ApiFailure> {
         let limit = RowLimit::new(call, self.limit, 20)?;
         let mut query = self.query.clone().unwrap_or_else(|| ALL_LOGS.to_owned());
-        let (text, length_max) = (query.clone(), call.limits().query_length_max);
+        let text = query.clone();
+        let length_max = call.limits().query_length_max;
         let parsed = call.blocking(move || logql::parse(&text, length_max)).await;
         if let Query::Metric(_) = parsed.map_err(|error| invalid(error.message))? {
             return Err(invalid(

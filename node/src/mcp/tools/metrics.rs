@@ -117,7 +117,8 @@ async fn fetch(
     let path = match language {
         Language::Promql => "/prometheus/api/v1/query_range",
         Language::Logql => {
-            let (text, length_max) = (query.to_owned(), call.limits().query_length_max);
+            let text = query.to_owned();
+            let length_max = call.limits().query_length_max;
             if let Ok(Query::Logs(_)) = call.blocking(move || logql::parse(&text, length_max)).await {
                 return Err(invalid(
                     "this query returns log lines: use search_logs, or wrap it in count_over_time",

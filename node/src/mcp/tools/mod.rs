@@ -39,8 +39,11 @@ pub(super) struct Definition {
     pub name: &'static str,
     pub description: &'static str,
     pub schema: Arc<Map<String, Value>>,
-    pub run: fn(&mut Call, Map<String, Value>) -> BoxFuture<'_, Result<(), String>>,
+    pub run: fn(&mut Call, Map<String, Value>) -> Running<'_>,
 }
+
+/// A call in progress. Its error is the text for the model.
+type Running<'a> = BoxFuture<'a, Result<(), String>>;
 
 pub(super) fn definitions() -> Vec<Definition> {
     vec![
@@ -73,7 +76,7 @@ fn define<T: Tool>() -> Definition {
     Definition { name: T::NAME, description: T::DESCRIPTION, schema: schema.into(), run: run::<T> }
 }
 
-fn run<T: Tool>(call: &mut Call, mut arguments: Map<String, Value>) -> BoxFuture<'_, Result<(), String>> {
+fn run<T: Tool>(call: &mut Call, mut arguments: Map<String, Value>) -> Running<'_> {
     let with_example = |message| format!("{message}. A valid call of {}: {}", T::NAME, T::EXAMPLE);
     Box::pin(async move {
         // Models often fill in the optional arguments that they do not need.

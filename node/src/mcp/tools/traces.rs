@@ -54,7 +54,8 @@ impl Tool for SearchTraces {
         call.resolve_range(HOUR_NANOS)?;
         let limit = RowLimit::new(call, self.limit, 20)?;
         let query = self.query.unwrap_or_else(|| "{}".to_owned());
-        let (text, length_max) = (query.clone(), call.limits().query_length_max);
+        let text = query.clone();
+        let length_max = call.limits().query_length_max;
         if call.blocking(move || traceql::parse_metrics(&text, length_max).is_ok()).await {
             return Err(invalid(
                 "this query returns time series: use query_metrics with the language `traceql`",
