@@ -84,7 +84,7 @@ async fn send_faulty_telemetry(front: &Front) {
     send(front, "logs", &of("unknown_service:java", "java"), json!([record(time, "nameless", &[])])).await;
     send(front, "logs", &of("ancient", "java"), json!([record(1, "rejected", &[])])).await;
     let named = |count: u64| {
-        (0..count).map(|id| span((100 * count + id, 1, 0), &format!("GET /users/{id}"), time, json!({})))
+        (0..count).map(move |id| span((100 * count + id, 1, 0), &format!("GET /users/{id}"), time, json!({})))
     };
     send(front, "traces", &of("careless", "go"), named(30).collect()).await;
     send(front, "traces", &of("few names", "go"), named(10).collect()).await;
@@ -214,7 +214,7 @@ async fn graph_joins_links_across_shards_and_stores_them() {
         send(front, "traces", &[("service.name", "shop")], producers.collect()).await;
         let edges = cluster.front(2).ask("/api/v1/services/stats", &[]).await.unwrap()["dependencies"].take();
         assert_eq!(column(&edges, "/server"), json!(["billing", "kafka"]));
-        assert_eq!(column(&edges, "/calls"), json!([total as u64; 2]));
+        assert_eq!(column(&edges, "/calls"), json!([total, total]));
         let query = "sum(increase(traces_service_graph_request_total{server='billing', connection_type='messaging_system'}[1h]))";
         until("the edge is stored", async || match front.prometheus_value(query).await? {
             calls if calls == total => Ok(()),
