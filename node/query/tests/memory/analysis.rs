@@ -94,7 +94,8 @@ async fn peers_links_and_examinations_are_charged() {
             let [client, consumer] = [index, index + 1];
             rows[client].span.kind = 3;
             rows[client].span.attributes.0[1].0 = "server.address".into();
-            let (trace_id, span_id) = (rows[client].span.trace_id, rows[client].span.span_id);
+            let trace_id = rows[client].span.trace_id;
+            let span_id = rows[client].span.span_id;
             rows[consumer].span.kind = 5;
             rows[consumer].span.links = vec![SpanLink { trace_id, span_id, ..SpanLink::default() }];
         }

@@ -145,7 +145,7 @@ proptest! {
         let random = &Random::from_seed(seed);
         let mut rows = Vec::new();
         for trace in 1..=6 {
-            let sent = random.in_range(1..=6);
+            let sent = random.in_range(1..7);
             let (kind, attribute) = pick(random, &[
                 (KIND_CLIENT, ("db.system", "redis")),
                 (KIND_CLIENT, ("server.address", "b")),
