@@ -105,7 +105,7 @@ def check_refusals(name, command, tokens):
         ("no token", [None], "missing credentials"),
         ("a wrong token", [wrong], "unknown token"),
         ("a write token", [tokens["write"]], "needs the read scope"),
-        ("another tenant's token", [tokens["bank"], "default"], "not valid for the requested tenant"),
+        ("another tenant's token", [tokens["bank"], "shop"], "not valid for the requested tenant"),
     ]:
         with Client(command, *credentials) as client:
             error = client.hello.get("error", "connected")
@@ -126,7 +126,7 @@ def main():
     oteld, queries, _, _ = start(options.binaries / "oteld", "data", "--demo", "--secrets", "secrets")
     try:
         create = ["--endpoint", queries.address, "--secrets", "secrets", "token", "create"]
-        grants = {"read": ("default", "read"), "write": ("default", "write"), "bank": ("bank", "read")}
+        grants = {"read": ("shop", "read"), "write": ("shop", "write"), "bank": ("bank", "read")}
         tokens = {key: otelctl(*create, "--tenant", tenant, "--scope", scope) for key, (tenant, scope) in grants.items()}
         python, node = [sys.executable, options.clients / "client.py"], ["node", options.clients / "client.mjs"]
         for name, program, mode, version in [
