@@ -130,10 +130,12 @@ async fn doctor_names_each_faulty_service_through_any_front() {
 async fn records_with_a_uid_are_stored_once_in_any_batch() {
     let cluster = Cluster::start().await;
     let time = now();
-    let [a, b] = ["a", "b"].map(|uid| record(time, "login failed", &[("log.record.uid", uid)]));
+    let [a, b] =
+        ["a", "b"].map(|uid| record(time, "login failed", &[("log.record.uid", uid), ("user", "x")]));
+    let reordered = record(time, "login failed", &[("user", "x"), ("log.record.uid", "b")]);
     let reused = record(time, "another line", &[("log.record.uid", "a")]);
     let plain = record(time, "no uid", &[]);
-    let batches = [json!([a, plain]), json!([b, plain]), json!([b, a, reused, a]), json!([b])];
+    let batches = [json!([a, plain]), json!([b, plain]), json!([b, a, reused, a]), json!([reordered])];
     for (batch, front) in batches.into_iter().zip([1, 2, 1, 1]) {
         send(cluster.front(front), "logs", &[("service.name", "auth")], batch).await;
     }

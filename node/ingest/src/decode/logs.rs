@@ -1,6 +1,9 @@
 //! Log records (opentelemetry/proto/logs/v1).
 
-use oteld_store::model::{AnyValue, LogRecord, LogRow, RequestId, Signal};
+use std::sync::Arc;
+
+use oteld_store::canonical::value_bytes;
+use oteld_store::model::{AnyValue, LogRecord, LogRow, RequestId, Signal, Stream, StreamId};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::attributes::id;
@@ -38,9 +41,7 @@ pub(super) fn decode(decoder: &mut Decoder<'_>, mut reader: Reader<'_>) -> Resul
                 if time_unix_nano != 0
                     && record.attributes.get_str(UID_ATTRIBUTE).is_some_and(|id| !id.is_empty())
                 {
-                    // The hash covers the whole record, so that a sender that reuses an id loses no distinct record.
-                    let hash = xxh3_64_with_seed(item.remaining(), stream.id.0 as u64);
-                    (request, row_ordinal) = (RequestId::of_content(hash, time_unix_nano), 0);
+                    (request, row_ordinal) = (content_id(stream.id, &record), 0);
                 }
                 if time_unix_nano == 0 {
                     // The collector sets the observed time (OpenTelemetry logs data model, "Field:
@@ -59,6 +60,18 @@ pub(super) fn decode(decoder: &mut Decoder<'_>, mut reader: Reader<'_>) -> Resul
         })?;
     }
     Ok(rows)
+}
+
+/// Hashes all fields of a record, so that a sender that reuses a uid loses no distinct record. The result does not depend
+/// on the encoding or on the order of the attributes.
+fn content_id(stream: StreamId, record: &LogRecord) -> RequestId {
+    let time_unix_nano = record.effective_time_unix_nano();
+    let mut record = record.clone();
+    record.attributes.0.sort_by(|(a, _), (b, _)| a.cmp(b));
+    // The id stands for the resource and the scope, which can be large.
+    let bare = Arc::new(Stream { id: stream, resource: Arc::default(), scope: Arc::default() });
+    let bytes = value_bytes(&LogRow { stream: bare, request: RequestId(0), ordinal: 0, record });
+    RequestId::of_content(xxh3_64_with_seed(&bytes, stream.0 as u64), time_unix_nano)
 }
 
 /// Returns whether the observed time is a separate reading of a clock that is finer than milliseconds. It then orders

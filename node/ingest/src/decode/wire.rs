@@ -68,11 +68,6 @@ impl<'a> Reader<'a> {
         Reader { message, position: 0, end: message.len(), depth_left: DEPTH_MAX }
     }
 
-    /// Returns the bytes of the fields that have not been read.
-    pub(super) fn remaining(&self) -> &'a [u8] {
-        &self.message[self.position..self.end]
-    }
-
     #[cold]
     fn error<T>(&self, kind: WireErrorKind) -> Result<T, WireError> {
         Err(WireError { kind, offset: self.position })
