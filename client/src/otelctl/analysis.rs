@@ -228,7 +228,8 @@ fn render_errors(response: &Errors) -> String {
     let mut rows =
         table(&["COUNT", "SERVICE", "SOURCE", "FIRST SEEN", "LAST SEEN", "EXAMPLE TRACE", "ERROR"], &[0]);
     for group in &response.groups {
-        let prefix = group.exception_type.as_ref().map(|name| format!("{name}: ")).unwrap_or_default();
+        let prefix = group.exception_type.as_ref().filter(|name| !group.pattern.starts_with(*name));
+        let prefix = prefix.map(|name| format!("{name}: ")).unwrap_or_default();
         let mut error = vec![cell(&(prefix + &group.pattern))];
         error.extend(group.exception_message.iter().map(|message| cell(&format!("  {message}"))));
         error.extend(group.root_cause.iter().map(|cause| cell(&format!("  caused by {cause}"))));

@@ -25,11 +25,11 @@ impl<'a> Exception<'a> {
     fn parse(line: &'a str) -> Self {
         let line = line.trim();
         let (name, message) = line.split_once(": ").unwrap_or((line.trim_end_matches(':'), ""));
-        // .NET adds an error code to some types.
-        let name =
-            name.split_once(" (").filter(|(_, code)| code.ends_with(')')).map_or(name, |(name, _)| name);
-        let is_type = name.contains(char::is_uppercase)
-            && name.chars().all(|character| character.is_alphanumeric() || "._$+`\\".contains(character));
+        // .NET and Node.js add an error code to some types.
+        let has_code = |(_, code): &(&str, &str)| code.starts_with(['(', '[']) && code.ends_with([')', ']']);
+        let name = name.split_once(' ').filter(has_code).map_or(name, |(name, _)| name);
+        let is_type = (name.contains(char::is_uppercase) || (name.contains('.') && name.ends_with("error")))
+            && name.chars().all(|character| character.is_alphanumeric() || "._$+`<>\\".contains(character));
         if is_type { Exception { name, message } } else { Exception { name: "", message: line } }
     }
 
@@ -61,7 +61,11 @@ impl<'a> StackTrace<'a> {
         if !text.contains('\n') {
             return StackTrace::default();
         }
-        python(text).or_else(|| php(text)).or_else(|| ruby(text)).unwrap_or_else(|| outermost_first(text))
+        python_group(text)
+            .or_else(|| python(text))
+            .or_else(|| php(text))
+            .or_else(|| ruby(text))
+            .unwrap_or_else(|| outermost_first(text))
     }
 }
 
@@ -86,13 +90,27 @@ fn python(text: &str) -> Option<StackTrace<'_>> {
     Some(StackTrace { thrown: exception(&text[last..]), root_cause })
 }
 
+/// Python draws a box around an exception group, and lists its members within. The first stands for all.
+fn python_group(text: &str) -> Option<StackTrace<'_>> {
+    let (_, group) = text.split_once("+ Exception Group Traceback")?;
+    let lines = group.lines().filter_map(|line| line.trim_start().strip_prefix("| "));
+    let lines = lines.filter(|line| !is_indented(line) && !line.ends_with(PYTHON_HEADER));
+    let mut exceptions = lines.map(Exception::parse).filter(|exception| !exception.name.is_empty());
+    let outermost = exceptions.next()?;
+    let wrapper = group.find(&format!("\n{PYTHON_HEADER}")).and_then(|start| python(&group[start..])?.thrown);
+    let root_cause = exceptions.find(|member| !member.name.ends_with("Group"));
+    Some(StackTrace { thrown: wrapper.or(Some(outermost)), root_cause })
+}
+
 /// PHP prints the root cause first, and `Next` before each exception that wraps it.
 fn php(text: &str) -> Option<StackTrace<'_>> {
     fn exception(line: &str) -> Exception<'_> {
         let line = line.split_once("Uncaught ").map_or(line, |(_, rest)| rest);
-        Exception::parse(line.rsplit_once(" in ").map_or(line, |(without_file, _)| without_file))
+        Exception::parse(line.rsplit_once(" in /").map_or(line, |(without_file, _)| without_file))
     }
-    let first = exception(text.split_once("\nStack trace:\n#0")?.0.lines().next_back()?);
+    let mut lines = text.split_once("\nStack trace:\n#0")?.0.lines().rev().map(exception);
+    // A message can have several lines.
+    let first = lines.clone().find(Exception::has_usual_name).or_else(|| lines.next())?;
     let wrapper = text.lines().rev().find_map(|line| line.strip_prefix("Next ")).map(exception);
     Some(StackTrace { thrown: wrapper.or(Some(first)), root_cause: wrapper.and(Some(first)) })
 }
@@ -119,12 +137,16 @@ fn outermost_first(text: &str) -> StackTrace<'_> {
             has_frames = true;
         } else if line == "Caused by:" {
             // `anyhow` lists the causes below, and numbers them if there are several.
+            let mut message = lines.peek().map(|line| line.trim());
             while let Some(cause) = lines.next_if(|line| is_indented(line)) {
                 let numbered =
                     cause.trim().split_once(": ").filter(|(index, _)| index.parse::<u32>().is_ok());
-                let message = numbered.map_or(cause.trim(), |(_, message)| message);
-                trace.root_cause = Some(Exception { name: "", message });
+                message = numbered.map(|(_, message)| message).or(message);
             }
+            trace.root_cause = message.map(|message| Exception { name: "", message });
+        } else if line.trim() == "[errors]: [" {
+            // The first member of an `AggregateError` of Node.js.
+            trace.root_cause = lines.next().map(Exception::parse);
         } else if let Some(outer) = line.strip_prefix("Wrapped by: ") {
             wrapper = Some(Exception::parse(outer));
         } else {
@@ -141,7 +163,9 @@ fn outermost_first(text: &str) -> StackTrace<'_> {
 
 /// Returns the exception of a line that precedes the first frame.
 fn header(line: &str) -> Option<Exception<'_>> {
-    let line = line.split(DOTNET_ARROW).next().filter(|line| !is_indented(line))?;
+    // The console logger of .NET indents whole records.
+    let is_header = |line: &&str| !is_indented(line) || Exception::parse(line).name.ends_with("Exception");
+    let line = line.split(DOTNET_ARROW).next().filter(is_header)?;
     let uncaught = line.strip_prefix("Exception in thread \"").and_then(|rest| rest.split_once("\" "));
     let line = uncaught.map_or(line.trim_start_matches("Unhandled exception. "), |(_, rest)| rest);
     Some(Exception::parse(line)).filter(Exception::has_usual_name)
@@ -151,9 +175,9 @@ fn header(line: &str) -> Option<Exception<'_>> {
 fn cause(line: &str) -> Option<&str> {
     let of_jvm = ["Caused by: ", "caused by: "].iter().find_map(|marker| line.strip_prefix(marker));
     let of_node = || line.trim_start().strip_prefix("[cause]: ");
-    let of_dotnet = || line.rsplit_once(DOTNET_ARROW).map(|(_, inner)| inner);
-    let is_repeat = |cause: &&str| cause.starts_with("[CIRCULAR") || cause.starts_with("(Inner Exception #");
-    of_jvm.or_else(of_node).or_else(of_dotnet).filter(|cause| !is_repeat(cause))
+    let is_exception = |inner: &&str| Exception::parse(inner).has_usual_name();
+    let of_dotnet = || line.rsplit_once(DOTNET_ARROW).map(|(_, inner)| inner).filter(is_exception);
+    of_jvm.or_else(of_node).or_else(of_dotnet).filter(|cause| !cause.starts_with("[CIRCULAR"))
 }
 
 #[cfg(test)]
@@ -163,7 +187,7 @@ mod tests {
     use super::*;
 
     /// A stack trace, its outermost exception and its root cause.
-    const CASES: [(&str, &str, &str); 17] = [
+    const CASES: &[(&str, &str, &str)] = &[
         (
             "request failed\njava.lang.IllegalStateException: no order\n\tat shop.Orders.place(Orders.java:6)\n\
              Caused by: java.io.IOException: no stock\n\tat shop.Stock.get(Stock.java:3)\n\
@@ -243,11 +267,45 @@ mod tests {
         ("panic: boom\n\ngoroutine 1 [running]:\nmain.main()\n\t/a.go:3 +0x1", "", ""),
         ("Error: usage\nOptions: none", "", ""),
         ("state a ---> b", "", ""),
+        ("a.Closed: state NEW ---> PAID is invalid\n\tat a.B.c(B.java:1)", "a.Closed: state NEW", ""),
+        ("no order\n\nCaused by:\n    bad TOML\n      |\n    1 | a =", "", "bad TOML"),
+        (
+            "  + Exception Group Traceback (most recent call last):\n  |   File \"a.py\", line 9\n  \
+             | ExceptionGroup: outer (1 sub-exception)\n  +-+---- 1 ----\n    | ExceptionGroup: inner (1 sub-exception)\n    \
+             +-+---- 1 ----\n      | Traceback (most recent call last):\n      |   File \"a.py\", line 2\n      \
+             | socket.gaierror: no name\n      +----\n",
+            "ExceptionGroup: outer (1 sub-exception)",
+            "socket.gaierror: no name",
+        ),
+        (
+            "  + Exception Group Traceback (most recent call last):\n  | ExceptionGroup: all\n  +-+---- 1 ----\n    \
+             | KeyError: 1\n    +----\n\nThe above exception was the direct cause of the following exception:\n\n\
+             Traceback (most recent call last):\n  File \"a.py\", line 6\nf.<locals>.Local: no order\n",
+            "f.<locals>.Local: no order",
+            "KeyError: 1",
+        ),
+        (
+            "AggregateError [ECONNREFUSED]: all\n    at f (a.js:1:1) {\n  [errors]: [\n    Error: connect ::1\n        at g (b.js)",
+            "AggregateError: all",
+            "Error: connect ::1",
+        ),
+        (
+            "fail: Shop[13]\n      System.InvalidOperationException: no order\n       ---> System.TimeoutException: late\n         \
+             at Shop.Get()",
+            "System.InvalidOperationException: no order",
+            "System.TimeoutException: late",
+        ),
+        (
+            "Http\\ServerException: GET resulted in 500:\n{}\n in /a.php:1\nStack trace:\n#0 {main}\n\n\
+             Next PayException: no pay in /a.php:5\nStack trace:\n#0 {main}",
+            "PayException: no pay",
+            "Http\\ServerException: GET resulted in 500:",
+        ),
     ];
 
     #[test]
     fn formats_yield_the_outermost_exception_and_the_root_cause() {
-        for (text, thrown, root_cause) in CASES {
+        for &(text, thrown, root_cause) in CASES {
             let found = StackTrace::parse(text);
             let found = [found.thrown, found.root_cause].map(|of| of.unwrap_or_default().to_string());
             assert_eq!(found, [thrown, root_cause], "{text}");

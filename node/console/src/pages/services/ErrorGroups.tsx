@@ -53,7 +53,7 @@ function Description({ exception_type: type, pattern, message, exception_message
   return (
     <>
       <span title={message}>
-        {type && <strong>{type}: </strong>}
+        {type && !pattern.startsWith(type) && <strong>{type}: </strong>}
         <PatternText pattern={pattern} />
       </span>
       {detail("Exception", exception_message)}
