@@ -81,7 +81,7 @@ pub struct Evidence {
 #[derive(Clone, Debug, PartialEq)]
 pub struct Suspect {
     pub service: String,
-    /// Whether it is a database, broker or outside host, and has no spans of its own in either window.
+    /// Whether it is a database, a broker, or a host that has no spans of its own in either window.
     pub is_peer: bool,
     pub score: f64,
     /// The anomalies first, and then by descending score.
@@ -110,11 +110,29 @@ struct Scores<'a> {
     /// The greatest score of the calls from one service to another, for those that include this service.
     edges: BTreeMap<(&'a str, &'a str), f64>,
     errors: f64,
-    is_called_peer: bool,
+    /// Whether it is called as an outside host.
+    is_host: bool,
     evidence: Vec<Evidence>,
 }
 
-type Services<'a> = BTreeMap<&'a str, Scores<'a>>;
+/// Identifies a suspect. A database or broker is distinct from a service of the same name.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Name<'a> {
+    text: &'a str,
+    is_backend: bool,
+}
+
+impl<'a> Name<'a> {
+    fn service(text: &'a str) -> Self {
+        Name { text, is_backend: false }
+    }
+
+    fn callee(callee: &'a Callee<String>) -> Self {
+        Name { text: callee.name(), is_backend: matches!(callee, Callee::Backend(_)) }
+    }
+}
+
+type Services<'a> = BTreeMap<Name<'a>, Scores<'a>>;
 
 /// Returns the services that have evidence, the most likely cause first.
 ///
@@ -131,14 +149,13 @@ pub fn rank_services(window: &Observation, baseline: &Observation) -> Vec<Suspec
     find_silent_services(window, baseline, &mut services);
     let with_spans = [window, baseline].into_iter().flat_map(|of| of.profile.spans.keys());
     let with_spans = BTreeSet::from_iter(with_spans.map(|(operation, _)| &*operation.service));
-    let suspect =
-        |(service, Scores { local, edges, errors, is_called_peer, mut evidence }): (&str, Scores<'_>)| {
-            evidence.sort_by(|a, b| b.is_anomaly.cmp(&a.is_anomaly).then(b.score.total_cmp(&a.score)));
-            evidence.truncate(EVIDENCE_MAX);
-            let calls = edges.values().sum::<f64>() / (edges.len() as f64 + EDGE_SMOOTHING);
-            let is_peer = is_called_peer && !with_spans.contains(service);
-            Suspect { service: service.to_owned(), is_peer, score: local + calls + errors, evidence }
-        };
+    let suspect = |(name, Scores { local, edges, errors, is_host, mut evidence }): (Name<'_>, Scores<'_>)| {
+        evidence.sort_by(|a, b| b.is_anomaly.cmp(&a.is_anomaly).then(b.score.total_cmp(&a.score)));
+        evidence.truncate(EVIDENCE_MAX);
+        let calls = edges.values().sum::<f64>() / (edges.len() as f64 + EDGE_SMOOTHING);
+        let is_peer = name.is_backend || (is_host && !with_spans.contains(name.text));
+        Suspect { service: name.text.to_owned(), is_peer, score: local + calls + errors, evidence }
+    };
     let mut suspects: Vec<_> =
         services.into_iter().map(suspect).filter(|of| !of.evidence.is_empty()).collect();
     suspects.sort_by(|a, b| b.score.total_cmp(&a.score).then(b.is_peer.cmp(&a.is_peer)));
@@ -198,9 +215,11 @@ fn compare_latencies<'a>(
             is_anomaly,
             example_trace_id: Some(now.slowest.1),
         });
-        for service in [&*operation.service].into_iter().chain(callee.as_ref().map(Callee::name)) {
-            let scores = services.entry(service).or_default();
-            scores.is_called_peer |= matches!(callee, Some(Callee::Peer(peer)) if peer == service);
+        for name in BTreeSet::from_iter(
+            [Name::service(&operation.service)].into_iter().chain(callee.as_ref().map(Name::callee)),
+        ) {
+            let scores = services.entry(name).or_default();
+            scores.is_host |= matches!(callee, Some(Callee::Host(host)) if host == name.text);
             let greatest = match callee {
                 Some(callee) => scores.edges.entry((&operation.service, callee.name())).or_default(),
                 None => &mut scores.local,
@@ -263,16 +282,16 @@ fn compare_failures<'a>(
     };
 
     // The failed calls to a peer add up over its callers.
-    let mut peers = BTreeMap::<&str, (SpanStatistics, f64)>::new();
+    let mut peers = BTreeMap::<Name<'_>, (SpanStatistics, f64)>::new();
     let mut at_peers = BTreeMap::<&Operation, u64>::new();
     for ((operation, callee), calls) in window.spans.iter().filter(|(_, calls)| calls.failures > 0) {
-        let Some(Callee::Peer(peer)) = callee else { continue };
-        let (total, total_expected) = peers.entry(peer).or_default();
+        let Some(peer @ (Callee::Backend(_) | Callee::Host(_))) = callee else { continue };
+        let (total, total_expected) = peers.entry(Name::callee(peer)).or_default();
         total.merge(*calls);
         *total_expected += expected(operation) * calls.failures as f64 / now[operation].failures as f64;
         *at_peers.entry(operation).or_default() += calls.failures;
     }
-    let mut add = |service: &'a str, subject: &str, of: &SpanStatistics, expected: f64, weight: f64| {
+    let mut add = |service: Name<'a>, subject: &str, of: &SpanStatistics, expected: f64, weight: f64| {
         let example = Some(of.last_failure.1);
         if let Some(evidence) = count_change(EvidenceKind::Failures, subject, of.failures, expected, example)
         {
@@ -284,12 +303,12 @@ fn compare_failures<'a>(
     for (&operation, spans) in &now {
         let is_at_peers = at_peers.get(operation).is_some_and(|failures| 2 * failures > spans.failures);
         let weight = if is_at_peers { CALLER_WEIGHT } else { 1.0 };
-        add(&operation.service, &operation.name, spans, expected(operation), weight);
+        add(Name::service(&operation.service), &operation.name, spans, expected(operation), weight);
     }
     for (peer, (calls, expected)) in &peers {
-        add(peer, &format!("calls to {peer}"), calls, *expected, 1.0);
+        add(*peer, &format!("calls to {}", peer.text), calls, *expected, 1.0);
     }
-    peers.into_keys().for_each(|peer| services.entry(peer).or_default().is_called_peer = true);
+    peers.into_keys().for_each(|peer| services.entry(peer).or_default().is_host = !peer.is_backend);
 }
 
 fn compare_error_logs<'a>(window: &'a Observation, baseline: &Observation, services: &mut Services<'a>) {
@@ -304,7 +323,7 @@ fn compare_error_logs<'a>(window: &'a Observation, baseline: &Observation, servi
             count_change(EvidenceKind::ErrorLogs, &group.signature, group.count, expected, example)
         {
             let evidence = Evidence { is_anomaly: evidence.is_anomaly && !baseline.lacks_logs, ..evidence };
-            let scores = services.entry(&group.service).or_default();
+            let scores = services.entry(Name::service(&group.service)).or_default();
             scores.errors = scores.errors.max(LOG_WEIGHT * evidence.score);
             scores.evidence.push(evidence);
         }
@@ -332,11 +351,11 @@ fn compare_calls<'a>(window: &OperationProfile, baseline: &'a OperationProfile, 
             continue;
         };
         if !active.contains(child.service.as_str()) {
-            let scores = services.entry(&child.service).or_default();
+            let scores = services.entry(Name::service(&child.service)).or_default();
             scores.errors = scores.errors.max(evidence.score);
             scores.evidence.push(evidence.clone());
         }
-        services.entry(&parent.service).or_default().evidence.push(evidence);
+        services.entry(Name::service(&parent.service)).or_default().evidence.push(evidence);
     }
 }
 
@@ -352,7 +371,7 @@ fn find_silent_services<'a>(window: &Observation, baseline: &'a Observation, ser
     for (service, count) in spans {
         let evidence = count_change(EvidenceKind::MissingSpans, service, 0, count as f64 * share, None);
         if let Some(evidence) = evidence.filter(|evidence| evidence.is_anomaly) {
-            services.entry(service).or_default().evidence.push(evidence);
+            services.entry(Name::service(service)).or_default().evidence.push(evidence);
         }
     }
 }

@@ -7,6 +7,7 @@ use foldhash::HashMap;
 use serde::{Deserialize, Serialize};
 
 use super::breakdown::REPETITIONS_MIN;
+use super::peers::PeerKind;
 use super::trace::{MARGIN_NANOS, Operation, Operations, Trace, scan_traces};
 use crate::leaf::Merge;
 use crate::{LeafContext, QueryError, QueryErrorKind};
@@ -31,13 +32,15 @@ pub struct OperationProfile {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub(super) enum Callee<T> {
     Service(T),
-    /// A database, broker or outside host.
-    Peer(T),
+    /// A database or broker. It often has the name of the service that owns it.
+    Backend(T),
+    /// An outside host, or the service of that name if its span is missing.
+    Host(T),
 }
 
 impl Callee<String> {
     pub(super) fn name(&self) -> &str {
-        let (Callee::Service(name) | Callee::Peer(name)) = self;
+        let (Callee::Service(name) | Callee::Backend(name) | Callee::Host(name)) = self;
         name
     }
 }
@@ -115,10 +118,16 @@ impl Collector {
         for (index, span) in trace.spans.iter().enumerate() {
             let operation = span.operation.number;
             let service = trace.callee(index).map(|callee| Callee::Service(callee.operation.number));
-            let callee = service.or_else(|| Some(Callee::Peer(trace.called_peer(index)?.id.number)));
+            let peer = trace.called_peer(index).filter(|_| service.is_none()).map(|peer| match peer.kind {
+                PeerKind::Host => Callee::Host(peer.id.number),
+                PeerKind::Database | PeerKind::Broker => Callee::Backend(peer.id.number),
+            });
+            let callee = service.or(peer);
             let nanos = trace.self_time(index);
+            // The children of a call to a peer are its steps, such as connecting.
             let is_origin = span.has_failed()
-                && !trace.children(index).iter().any(|child| trace.spans[*child].has_failed());
+                && (peer.is_some()
+                    || !trace.children(index).iter().any(|child| trace.spans[*child].has_failed()));
             self.spans.entry((operation, callee)).or_default().merge(SpanStatistics {
                 count: 1,
                 self_ms: nanos as f64 / 1e6,
@@ -186,7 +195,8 @@ pub(crate) fn leaf(
     for ((operation, callee), statistics) in BTreeMap::from_iter(collector.spans) {
         let callee = match callee {
             Some(Callee::Service(number)) => Some(Callee::Service(name(number)?.service)),
-            Some(Callee::Peer(number)) => Some(Callee::Peer(name(number)?.name)),
+            Some(Callee::Backend(number)) => Some(Callee::Backend(name(number)?.name)),
+            Some(Callee::Host(number)) => Some(Callee::Host(name(number)?.name)),
             None => None,
         };
         profile.spans.entry((name(operation)?, callee)).or_default().merge(statistics);

@@ -401,12 +401,12 @@ fn diagnosis_blames_faulty_service_only_in_unhealthy_window() {
 
 #[test]
 fn diagnosis_blames_a_peer_that_sends_no_spans() {
-    // The call of `cart` has no child, and names a database.
+    // The call of `cart` has no child, and names a database that has the same name.
     let with_database = |extra_ms: u64, status_code: u8| {
         observe(0, 0, |rows| {
             rows.truncate(4);
             rows[3].span.kind = 3;
-            rows[3].span.attributes = [("db.system.name", "postgresql")].into_iter().collect();
+            rows[3].span.attributes = [("db.namespace", "cart")].into_iter().collect();
             for row in rows {
                 row.span.end_time_unix_nano += extra_ms * MS;
                 row.span.status_code = status_code;
@@ -418,7 +418,7 @@ fn diagnosis_blames_a_peer_that_sends_no_spans() {
     {
         let suspects = rank_services(&window, &with_database(0, 0));
         let found = Vec::from_iter(suspects.iter().map(|of| (&*of.service, of.is_peer, of.evidence[0].kind)));
-        assert_eq!(found, [("postgresql", true, kind), ("cart", false, kind)]);
+        assert_eq!(found, [("cart", true, kind), ("cart", false, kind)]);
     }
 }
 

@@ -263,6 +263,7 @@ impl Trace {
         operations: &mut Operations<'_>,
     ) -> Result<(), ScanError> {
         let kinds = &column.kinds[first_row..];
+        let has_callee = self.find_callers();
         self.peers.clear();
         for (index, span) in self.spans.iter().enumerate() {
             // A driver's spans within the span of a query or a send are parts of the same call.
@@ -273,7 +274,7 @@ impl Trace {
             });
             let kind = kinds[index].filter(|kind| match kind {
                 _ if span.kind == KIND_CONSUMER => span.parent_id == [0; 8],
-                PeerKind::Host => !is_nested && self.children(index).is_empty(),
+                PeerKind::Host => !is_nested && !has_callee[index],
                 PeerKind::Database | PeerKind::Broker => !is_nested,
             });
             let peer = kind.map(|kind| {
@@ -282,6 +283,22 @@ impl Trace {
             self.peers.push(peer.transpose()?);
         }
         Ok(())
+    }
+
+    /// Returns whether each span has a descendant other than the internal spans of its service, such as a DNS lookup.
+    fn find_callers(&self) -> Vec<bool> {
+        let mut has_callee = vec![false; self.spans.len()];
+        for (span, &parent) in self.spans.iter().zip(&self.parents) {
+            let service_of = |index: usize| self.spans[index].operation.service_hash;
+            let mut next = parent.filter(|parent| {
+                span.kind >= KIND_SERVER || service_of(*parent) != span.operation.service_hash
+            });
+            while let Some(ancestor) = next.filter(|ancestor| !has_callee[*ancestor]) {
+                has_callee[ancestor] = true;
+                next = self.parents[ancestor];
+            }
+        }
+        has_callee
     }
 
     /// Returns the peer that a span calls or, for a consumer span without a parent, the broker that it receives from.

@@ -93,6 +93,8 @@ async fn peers_and_consumers_have_edges_wherever_their_spans_are_stored() {
         client(6, 1, &[("db.system", "h2"), ("db.name", "orders")]),
         failed(client(7, 1, &[("http.url", "https://key@api.example.com/v1/1")])),
         client(8, 1, &[("gen_ai.provider.name", "openai")]),
+        // A step of that call.
+        span("shop", 1, (1, 14, 8), &[]),
         client(9, 1, &[]),
         // This callee sends spans.
         client(10, 1, &[("server.address", "10.0.0.1")]),
@@ -101,6 +103,8 @@ async fn peers_and_consumers_have_edges_wherever_their_spans_are_stored() {
         linked(span("mail", KIND_CONSUMER, (1, 13, 12), &kafka), [(1, 12)]),
         span("cart", KIND_PRODUCER, (2, 1, 0), &[]),
         failed(linked(span("billing", KIND_CONSUMER, (3, 20, 0), &kafka), [(1, 12), (2, 1), (9, 9)])),
+        // The same messages again.
+        linked(span("billing", KIND_CONSUMER, (3, 21, 20), &[]), [(1, 12), (1, 12), (2, 1)]),
         // Out of the producer's reach, and within its own service.
         linked(span("late", KIND_CONSUMER, (4, 80, 0), &[]), [(1, 12)]),
         linked(span("shop", KIND_CONSUMER, (5, 20, 0), &[]), [(1, 12)]),

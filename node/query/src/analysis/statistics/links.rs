@@ -3,6 +3,7 @@
 //! The producer's trace is usually in another shard, so this takes two rounds. A [`LinksRequest`] collects the links of
 //! consumer spans, and a [`LinkedCallsRequest`] brings them to the storage nodes that have their targets.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use foldhash::{HashMap, HashSet};
@@ -46,9 +47,9 @@ struct Link {
 }
 
 impl Link {
-    /// Returns the highest [`Links::level`] that keeps this link.
+    /// Returns the highest [`Links::level`] that keeps the links to this target.
     fn level(&self) -> u32 {
-        xxh3_64_with_seed(&self.target.1, self.start).leading_zeros()
+        xxh3_64_with_seed(&self.target.0, u64::from_be_bytes(self.target.1)).leading_zeros()
     }
 }
 
@@ -175,6 +176,19 @@ pub struct LinkedCallsRequest {
     pub links: Links,
 }
 
+/// Returns the links to `producer` that count as calls, with the services of their consumers. Several spans of a service
+/// can link to one message, so each minute keeps one: a failed one if there is any, and then the longest.
+fn deliveries<'a>(producer: &SpanRow, mut links: Vec<(&'a str, &'a Link)>) -> Vec<(&'a str, &'a Link)> {
+    let times = reach(producer.span.start_time_unix_nano, duration_nanos(producer));
+    links.retain(|(consumer, link)| {
+        *consumer != service_name(&producer.stream.resource) && times.contains(&link.start)
+    });
+    let delivery = |(consumer, link): &(&'a str, &Link)| (*consumer, Minute::of(link.start));
+    links.sort_by_key(|of| (delivery(of), Reverse((of.1.has_failed, of.1.nanos, of.1.weight))));
+    links.dedup_by_key(|of| delivery(of));
+    links
+}
+
 pub(crate) fn linked_calls(
     context: &LeafContext<'_>,
     LinkedCallsRequest { compute, links }: &LinkedCallsRequest,
@@ -192,11 +206,6 @@ pub(crate) fn linked_calls(
     let mut add = |producer: &SpanRow, consumer: &str, link: &Link| {
         let client_nanos = duration_nanos(producer);
         let client = service_name(&producer.stream.resource);
-        if client == consumer
-            || !reach(producer.span.start_time_unix_nano, client_nanos).contains(&link.start)
-        {
-            return Ok(());
-        }
         let [client, server] = [client, consumer]
             .map(escape)
             .map(|service| if names.admit_service(hashes(service, "").0) { service } else { OVERFLOW });
@@ -230,7 +239,9 @@ pub(crate) fn linked_calls(
             for producer in &spans(&batch, &BARE_SPANS)? {
                 // The scans of two windows overlap, and each link must count once.
                 let found = by_target.remove(&(producer.span.trace_id, producer.span.span_id));
-                found.into_iter().flatten().try_for_each(|(consumer, link)| add(producer, consumer, link))?;
+                for (consumer, link) in deliveries(producer, found.unwrap_or_default()) {
+                    add(producer, consumer, link)?;
+                }
             }
             Ok(Flow::Continue)
         })?;
