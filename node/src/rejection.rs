@@ -57,8 +57,9 @@ pub(crate) async fn reject(request: Request, status: StatusCode, message: &str) 
     let retry =
         (code == Code::Unavailable).then_some([(RETRY_AFTER, oteld_ingest::admit::RETRY_AFTER.as_secs())]);
     let path = head.uri.path();
+    let is_otlp = OTLP_PATHS.iter().any(|suffix| path.ends_with(suffix));
     // Prometheus and Loki's clients also send protobuf, but log the response as text.
-    if has_type(PROTOBUF.as_bytes()) && OTLP_PATHS.iter().any(|suffix| path.ends_with(suffix)) {
+    if has_type(PROTOBUF.as_bytes()) && is_otlp {
         let body = pb::Status { code: code as i32, message: message.to_owned(), details: Vec::new() };
         return (status, retry, [(CONTENT_TYPE, PROTOBUF)], body.encode_to_vec()).into_response();
     }
@@ -69,6 +70,9 @@ pub(crate) async fn reject(request: Request, status: StatusCode, message: &str) 
         let mut body = json!({ "status": "error", "errorType": kind, "error": message, "message": message });
         if path.starts_with("/jaeger/") {
             body["errors"] = json!([{ "code": status.as_u16(), "msg": message }]);
+        }
+        if is_otlp {
+            body["code"] = (code as i32).into();
         }
         body
     };

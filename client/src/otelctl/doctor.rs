@@ -10,7 +10,7 @@ use crate::analysis::{RangeArguments, cell, counted, whole_seconds};
 use crate::arguments::Output;
 use crate::completeness;
 
-/// The exit status of `--check` if there are problems.
+/// The exit status of `--check` if there are problems, or no telemetry.
 const EXIT_PROBLEMS: u8 = 4;
 
 #[derive(Args)]
@@ -24,7 +24,7 @@ Examples:
 pub(crate) struct DoctorArguments {
     /// Show only the problems of this service.
     service: Option<String>,
-    /// Exit with status 4 if there are problems.
+    /// Exit with status 4 if there are problems, or no telemetry.
     #[arg(long)]
     check: bool,
     #[command(flatten)]
@@ -41,14 +41,15 @@ pub(crate) async fn show(
     let report = client.doctor(&parameters).await?;
     crate::print(output, &report, || render(&report));
     let status = completeness::report(&report.warnings);
-    Ok(if *check && !report.findings.is_empty() { EXIT_PROBLEMS.into() } else { status })
+    let is_healthy = report.services > 0 && report.findings.is_empty();
+    Ok(if *check && !is_healthy { EXIT_PROBLEMS.into() } else { status })
 }
 
 fn render(report: &DoctorReport) -> String {
     let range = format!("from {} to {}", whole_seconds(&report.start), whole_seconds(&report.end));
     if report.services == 0 {
         return format!(
-            "No telemetry {range}. Widen the range with --start, or check the sender's endpoint, token and tenant."
+            "No telemetry {range}. Widen the range with --start, or check the sender's service name, endpoint, token and tenant."
         );
     }
     let mut text = format!(

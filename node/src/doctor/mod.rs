@@ -13,6 +13,7 @@ use oteld_api::admin::access::{DiscardCount, DiscardExample, TenantStatus};
 use oteld_api::doctor::{DOCTOR_PATH, DoctorParameters, DoctorReport, Finding, Problem};
 use oteld_query::analysis::doctor::{DoctorRequest, Examination, Fault, Symptom};
 
+use self::remedies::LastHop;
 use crate::admin::gather::Gatherer;
 use crate::read::api::{ApiRequest, ApiResult, MINUTE_NANOS, respond, timestamp};
 use crate::read::execute::run_merged;
@@ -69,9 +70,10 @@ fn faults(examination: &Examination) -> impl Iterator<Item = Finding> {
                 Fault::MissingServiceName => Problem::MissingServiceName,
                 Fault::ClockSkew => Problem::ClockSkew,
                 Fault::IdsInSpanNames => Problem::IdsInSpanNames,
-                Fault::DroppedSpanAttributes | Fault::DroppedSpanEvents | Fault::DroppedLogAttributes => {
-                    Problem::DroppedAttributes
-                }
+                Fault::DroppedSpanAttributes
+                | Fault::DroppedSpanEvents
+                | Fault::DroppedSpanLinks
+                | Fault::DroppedLogAttributes => Problem::DroppedAttributes,
             },
             sdk: Some(sdk.clone()).filter(|sdk| !sdk.is_empty()),
             count: *count,
@@ -87,10 +89,10 @@ fn rejections(status: TenantStatus, time: &Range<u64>, sdks: &BTreeMap<String, S
     let mut findings = Vec::new();
     for DiscardCount { signal, reason, examples, .. } in status.discards {
         for DiscardExample { time_unix_nano, service, client, message, requests } in examples {
-            // The last hop forms the requests, whichever SDK is behind it.
+            let last_hop = LastHop::of(&client);
             let of_service = || sdks.get(&service).filter(|_| !service.is_empty()).map_or("", String::as_str);
-            let sdk = if client.to_lowercase().contains("collector") { "collector" } else { of_service() };
-            let remedy = remedies::of_rejection(&reason, &signal, sdk);
+            let sdk = if last_hop == LastHop::Collector { "collector" } else { of_service() };
+            let remedy = remedies::of_rejection(&reason, &signal, last_hop);
             let Some(remedy) = remedy.filter(|_| time.contains(&time_unix_nano)) else { continue };
             findings.push(Finding {
                 problem: Problem::RejectedData,

@@ -60,6 +60,8 @@ pub(super) fn of_fault(fault: Fault, sdk: &str) -> &'static str {
         }
         (Fault::DroppedSpanEvents, "webjs") => "Raise `spanLimits.eventCountLimit` of the tracer provider.",
         (Fault::DroppedSpanEvents, _) => "Raise `OTEL_SPAN_EVENT_COUNT_LIMIT`, which is 128 by default.",
+        (Fault::DroppedSpanLinks, "webjs") => "Raise `spanLimits.linkCountLimit` of the tracer provider.",
+        (Fault::DroppedSpanLinks, _) => "Raise `OTEL_SPAN_LINK_COUNT_LIMIT`, which is 128 by default.",
         (Fault::DroppedLogAttributes, "webjs") => {
             "Raise `logRecordLimits.attributeCountLimit` of the logger provider."
         }
@@ -72,29 +74,53 @@ pub(super) fn of_fault(fault: Fault, sdk: &str) -> &'static str {
     }
 }
 
+/// The program that formed a request, whichever SDK is behind it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum LastHop {
+    Collector,
+    /// An exporter of an OpenTelemetry SDK.
+    Sdk,
+    Other,
+}
+
+impl LastHop {
+    /// Recognizes the program in a text with its `User-Agent`.
+    pub(super) fn of(client: &str) -> Self {
+        match client.to_lowercase() {
+            text if text.contains("collector") || text.contains("otelcol") => LastHop::Collector,
+            text if text.contains("otel") && text.contains("otlp") => LastHop::Sdk,
+            _ => LastHop::Other,
+        }
+    }
+}
+
 /// Returns the remedy for the writes of `signal` that fronts discarded for `reason`; `None` if the sender has no fault.
-pub(super) fn of_rejection(reason: &str, signal: &str, sdk: &str) -> Option<&'static str> {
-    Some(match (reason, signal, sdk) {
+pub(super) fn of_rejection(reason: &str, signal: &str, last_hop: LastHop) -> Option<&'static str> {
+    Some(match (reason, signal, last_hop) {
         ("duplicate" | "unavailable", ..) => return None,
-        ("too_large", _, "collector") => {
+        ("too_large", _, LastHop::Collector) => {
             "Limit the size of batches: `sending_queue: {batch: {sizer: bytes, min_size: 0, max_size: 4000000}}` in the \
              exporter."
         }
-        ("too_large", "traces", _) => {
+        ("too_large", "traces", LastHop::Sdk) => {
             "Lower `OTEL_BSP_MAX_EXPORT_BATCH_SIZE`, or raise `ingest.request_bytes_max`."
         }
-        ("too_large", "logs", _) => {
+        ("too_large", "logs", LastHop::Sdk) => {
             "Lower `OTEL_BLRP_MAX_EXPORT_BATCH_SIZE`, or raise `ingest.request_bytes_max`."
         }
-        ("too_large", ..) => "Send fewer series per request, or raise `ingest.request_bytes_max`.",
-        ("unsupported_format", _, "collector") => {
+        ("too_large", ..) => "Send smaller batches, or raise `ingest.request_bytes_max`.",
+        ("unsupported_format", _, LastHop::Collector) => {
             "Set `compression: gzip` or `compression: zstd` in the exporter."
         }
-        ("unsupported_format", ..) => {
+        ("unsupported_format", _, LastHop::Other) => {
+            "Use a content type and a compression that the error names."
+        }
+        ("unsupported_format", _, LastHop::Sdk) => {
             "Set `OTEL_EXPORTER_OTLP_PROTOCOL=http/protobuf` and `OTEL_EXPORTER_OTLP_COMPRESSION=gzip`."
         }
-        ("incomplete", _, "collector") => "Check the network, and raise `timeout` in the exporter.",
-        ("incomplete", ..) => "Check the network, and raise `OTEL_EXPORTER_OTLP_TIMEOUT`.",
+        ("incomplete", _, LastHop::Collector) => "Check the network, and raise `timeout` in the exporter.",
+        ("incomplete", _, LastHop::Other) => "Check the network, and raise the sender's timeout.",
+        ("incomplete", _, LastHop::Sdk) => "Check the network, and raise `OTEL_EXPORTER_OTLP_TIMEOUT`.",
         ("conflict", ..) => "Send a new `Idempotency-Key` with each distinct request.",
         ("overloaded", ..) => {
             "Add fronts, or raise `ingest.memory_bytes_max`. Data is lost only if the sender stops retrying."
@@ -116,4 +142,23 @@ pub(super) fn of_rejection(reason: &str, signal: &str, sdk: &str) -> Option<&'st
             "Correct the field that the error names. Check that the path and the content type match the protocol."
         }
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn remedy_has_only_the_settings_of_the_last_hop() {
+        for (user_agent, part) in [
+            ("OpenTelemetry Collector Contrib/0.165.0 (linux/amd64)", "`compression: gzip`"),
+            ("otelcol-contrib/0.165.0", "`compression: gzip`"),
+            ("OTel-OTLP-Exporter-Python/1.46.2", "OTEL_EXPORTER_OTLP_COMPRESSION"),
+            ("OTel Go OTLP over HTTP/protobuf logs exporter/0.14.0", "OTEL_EXPORTER_OTLP_COMPRESSION"),
+            ("Prometheus/3.5.3", "that the error names"),
+        ] {
+            let remedy = of_rejection("unsupported_format", "metrics", LastHop::of(user_agent)).unwrap();
+            assert!(remedy.contains(part), "{user_agent}: {remedy}");
+        }
+    }
 }

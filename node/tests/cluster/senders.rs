@@ -78,6 +78,8 @@ async fn send_faulty_telemetry(front: &Front) {
     let client = |trace| span((trace, 1, 0), "GET /v2/users/{id}", time, json!({ "kind": 3 }));
     let server = |trace, start| json!([span((trace, 2, 1), "GET", start, json!({ "kind": 2 }))]);
     send(front, "traces", &of("healthy", "go"), json!([client(1), client(2)])).await;
+    send(front, "traces", &of("browser", "webjs"), json!([client(4)])).await;
+    send(front, "traces", &of("punctual", "go"), server(4, time - 40 * SECOND)).await;
     send(front, "traces", &of("punctual", "go"), server(1, time + SECOND / 100)).await;
     send(front, "traces", &of("behind", "python"), server(2, time - 3 * SECOND)).await;
     send(front, "logs", &of("ahead", "java"), json!([record(time + 180 * SECOND, "early", &[])])).await;
@@ -88,6 +90,10 @@ async fn send_faulty_telemetry(front: &Front) {
     };
     send(front, "traces", &of("careless", "go"), named(30).collect()).await;
     send(front, "traces", &of("few names", "go"), named(10).collect()).await;
+    let route = |id: u8| {
+        span((9, 1 + u64::from(id), 0), &format!("GET /v2.0/{}", char::from(b'a' + id)), time, json!({}))
+    };
+    send(front, "traces", &of("healthy", "go"), (0..26).map(route).collect()).await;
     let dropped = span((3, 1, 0), "chat", time, json!({ "droppedAttributesCount": 91 }));
     send(front, "traces", &of("chatty", "python"), json!([dropped])).await;
 }
@@ -102,6 +108,7 @@ async fn doctor_names_each_faulty_service_through_any_front() {
         ("ahead", "clock_skew", "s in the future", "timedatectl"),
         ("ancient", "rejected_data", "logs from 127.0.0.1", "nanoseconds"),
         ("behind", "clock_skew", "starts 3.0 s before its client span in healthy", "timedatectl"),
+        ("browser", "clock_skew", "starts 40.0 s before", "the user's device"),
         ("careless", "ids_in_span_names", "GET /users/", "otelhttp"),
         ("chatty", "dropped_attributes", "lost 91 of its attributes", "OTEL_SPAN_ATTRIBUTE_COUNT_LIMIT"),
         ("replicas", "colliding_writers", "2 processes", "service.instance.id"),
@@ -119,9 +126,10 @@ async fn doctor_names_each_faulty_service_through_any_front() {
     let other: Value = other.send().await.unwrap().json().await.unwrap();
     assert_eq!((&other["services"], &other["findings"]), (&json!(0), &json!([])));
     if has_otelctl() {
-        front.expect_ctl("doctor", 0, &["7 problems in 10 services", "colliding writers (go, "]);
+        front.expect_ctl("doctor", 0, &["8 problems in 11 services", "colliding writers (go, "]);
         front.expect_ctl("doctor chatty --check", 4, &["1 problem in 1 service", "remedy:  Raise"]);
         front.expect_ctl("doctor healthy --check", 0, &["0 problems in 1 service"]);
+        front.expect_ctl("doctor absent --check", 4, &["No telemetry"]);
         front.expect_ctl("doctor --start 2h --end 1h", 0, &["No telemetry"]);
     }
 }

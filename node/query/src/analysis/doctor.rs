@@ -14,7 +14,7 @@ use oteld_store::scan::{
     SeriesSamples,
 };
 use serde::{Deserialize, Serialize};
-use xxhash_rust::xxh3::xxh3_64;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::trace::{BARE_SPANS, KIND_CLIENT, KIND_SERVER};
 use crate::leaf::Merge;
@@ -36,8 +36,8 @@ const SERIES_BYTES: usize = 48;
 /// Examples and SDK names are truncated to this length in bytes.
 const TEXT_BYTES_MAX: usize = 200;
 
-/// A service with this many span names that contain an id is reported. Fewer may be status codes or partitions.
-const NAMES_WITH_IDS_MIN: usize = 20;
+/// A service with this many different ids in its span names is reported. Fewer may be versions or status codes.
+const IDS_MIN: usize = 20;
 /// A timestamp is in the future if it is this far ahead of the front's clock.
 const FUTURE_NANOS: u64 = 5_000_000_000;
 /// Two clocks differ if a server span starts this far outside its client span.
@@ -61,6 +61,7 @@ pub enum Fault {
     IdsInSpanNames,
     DroppedSpanAttributes,
     DroppedSpanEvents,
+    DroppedSpanLinks,
     DroppedLogAttributes,
 }
 
@@ -71,8 +72,8 @@ pub struct Symptom {
     pub count: u64,
     /// The time of the latest of them, its description, and the SDK that sent it.
     pub latest: (u64, String, String),
-    /// The lowest hashes of the span names with ids.
-    names: BTreeSet<u64>,
+    /// The lowest hashes of the ids in span names.
+    ids: BTreeSet<u64>,
 }
 
 impl Merge for Symptom {
@@ -81,9 +82,9 @@ impl Merge for Symptom {
         if other.latest > self.latest {
             self.latest = other.latest;
         }
-        self.names.extend(other.names);
-        while self.names.len() > NAMES_WITH_IDS_MIN {
-            self.names.pop_last();
+        self.ids.extend(other.ids);
+        while self.ids.len() > IDS_MIN {
+            self.ids.pop_last();
         }
     }
 }
@@ -103,7 +104,7 @@ impl Examination {
     /// Yields the faults that have enough evidence, with their services.
     pub fn faults(&self) -> impl Iterator<Item = (&str, Fault, &Symptom)> {
         let all = self.symptoms.iter().map(|((service, fault), symptom)| (&**service, *fault, symptom));
-        all.filter(|(_, fault, of)| *fault != Fault::IdsInSpanNames || of.names.len() == NAMES_WITH_IDS_MIN)
+        all.filter(|(_, fault, of)| *fault != Fault::IdsInSpanNames || of.ids.len() == IDS_MIN)
     }
 }
 
@@ -151,13 +152,11 @@ fn seconds(nanos: u64) -> String {
     format!("{:.1} s", nanos as f64 / 1e9)
 }
 
-/// Returns whether a span name has a number, or a word that looks generated.
-fn has_id(name: &str) -> bool {
-    name.split(|character: char| !character.is_ascii_alphanumeric()).any(|word| {
-        let digits = word.bytes().filter(u8::is_ascii_digit).count();
-        let is_hex = word.len() >= 8 && word.bytes().all(|byte| byte.is_ascii_hexdigit());
-        digits > 0 && (digits == word.len() || digits >= 4 || is_hex)
-    })
+/// Hashes the words of a span name that have digits; `None` if it has none. Routes that share a version have the same hash.
+fn id_of(name: &str) -> Option<u64> {
+    let words = name.split(|character: char| !character.is_ascii_alphanumeric());
+    let ids = words.filter(|word| word.contains(|character: char| character.is_ascii_digit()));
+    ids.fold(None, |hash, id| Some(xxh3_64_with_seed(id.as_bytes(), hash.unwrap_or_default())))
 }
 
 /// The number of items that each service has left in one scan.
@@ -202,18 +201,18 @@ impl<'a> Quotas<'a> {
 
 struct Examiner<'a> {
     context: &'a LeafContext<'a>,
-    request: &'a DoctorRequest,
+    now_unix_nano: u64,
     result: Examination,
 }
 
 impl Examiner<'_> {
-    /// Records a fault of an item. `name` is the span name that counts towards [`NAMES_WITH_IDS_MIN`].
+    /// Records a fault of an item. `id` is the hash that counts towards [`IDS_MIN`].
     fn report(
         &mut self,
         item: Item<'_>,
         fault: Fault,
         example: &str,
-        name: Option<&str>,
+        id: Option<u64>,
     ) -> Result<(), ScanError> {
         let key = (service_name(item.resource).to_owned(), fault);
         if !self.result.symptoms.contains_key(&key) {
@@ -222,7 +221,7 @@ impl Examiner<'_> {
         self.result.symptoms.entry(key).or_default().merge(Symptom {
             count: 1,
             latest: (item.time_unix_nano, truncated(example).to_owned(), item.sdk().to_owned()),
-            names: name.map(|name| xxh3_64(name.as_bytes())).into_iter().collect(),
+            ids: id.into_iter().collect(),
         });
         Ok(())
     }
@@ -241,7 +240,7 @@ impl Examiner<'_> {
                 None,
             )?;
         }
-        let ahead_nanos = item.time_unix_nano.saturating_sub(self.request.now_unix_nano);
+        let ahead_nanos = item.time_unix_nano.saturating_sub(self.now_unix_nano);
         if ahead_nanos > FUTURE_NANOS {
             let example = format!("{} is {} in the future", describe(), seconds(ahead_nanos));
             self.report(item, Fault::ClockSkew, &example, None)?;
@@ -254,17 +253,13 @@ impl Examiner<'_> {
         let item = Item::of(stream, span.start_time_unix_nano);
         let describe = || format!("the span {:?}", truncated(&span.name));
         self.examine(item, &describe)?;
-        if has_id(&span.name) {
-            self.report(
-                item,
-                Fault::IdsInSpanNames,
-                &format!("{} has an id in its name", describe()),
-                Some(&span.name),
-            )?;
+        if let id @ Some(_) = id_of(&span.name) {
+            self.report(item, Fault::IdsInSpanNames, &format!("{} has an id in its name", describe()), id)?;
         }
         for (fault, dropped, what) in [
             (Fault::DroppedSpanAttributes, span.dropped_attributes_count, "attributes"),
             (Fault::DroppedSpanEvents, span.dropped_events_count, "events"),
+            (Fault::DroppedSpanLinks, span.dropped_links_count, "links"),
         ] {
             if dropped > 0 {
                 self.report(item, fault, &format!("{} lost {dropped} of its {what}", describe()), None)?;
@@ -292,13 +287,20 @@ impl Examiner<'_> {
                 if early_nanos > 0 { "before" } else { "after the end of" },
                 service_name(&client.stream.resource),
             );
-            self.report(item, Fault::ClockSkew, &example, None)?;
+            // A user's device is more likely to have a wrong clock than a server.
+            let caller = Item::of(&client.stream, span.start_time_unix_nano);
+            self.report(
+                if caller.sdk() == "webjs" { caller } else { item },
+                Fault::ClockSkew,
+                &example,
+                None,
+            )?;
         }
         Ok(())
     }
 
-    fn examine_spans(&mut self) -> Result<(), QueryError> {
-        let scope = self.context.scope(&self.request.time_unix_nano);
+    fn examine_spans(&mut self, time: &Range<u64>) -> Result<(), QueryError> {
+        let scope = self.context.scope(time);
         let request = ScanRequest {
             projection: BARE_SPANS,
             order: Order::NewestFirst,
@@ -326,8 +328,8 @@ impl Examiner<'_> {
         Ok(())
     }
 
-    fn examine_logs(&mut self) -> Result<(), QueryError> {
-        let scope = self.context.scope(&self.request.time_unix_nano);
+    fn examine_logs(&mut self, time: &Range<u64>) -> Result<(), QueryError> {
+        let scope = self.context.scope(time);
         let projection = Projection { body: false, ..BARE_SPANS };
         let request = ScanRequest {
             projection,
@@ -374,7 +376,7 @@ impl Examiner<'_> {
         Ok(())
     }
 
-    fn examine_metrics(&mut self) -> Result<(), QueryError> {
+    fn examine_metrics(&mut self, time: &Range<u64>) -> Result<(), QueryError> {
         let context = self.context;
         // Only cumulative series reveal their writers, so gauges must not use up their quota.
         let mut quotas = [false, true].map(|_| Quotas::new(context, SERIES_MAX));
@@ -392,7 +394,7 @@ impl Examiner<'_> {
             }
             selected.contains(&series.id)
         };
-        let scope = context.scope(&self.request.time_unix_nano);
+        let scope = context.scope(time);
         let mut outcome = Ok(());
         context.scan.samples(
             &scope,
@@ -412,9 +414,14 @@ impl Examiner<'_> {
 }
 
 pub(crate) fn leaf(context: &LeafContext<'_>, request: &DoctorRequest) -> Result<Examination, QueryError> {
-    let mut examiner = Examiner { context, request, result: Examination::default() };
-    examiner.examine_spans()?;
-    examiner.examine_logs()?;
-    examiner.examine_metrics()?;
+    let DoctorRequest { time_unix_nano: Range { start, end }, now_unix_nano } = *request;
+    let mut examiner = Examiner { context, now_unix_nano, result: Examination::default() };
+    // Rows in the future stay the newest, and must not use up the quotas of the present.
+    let future = now_unix_nano.saturating_add(FUTURE_NANOS);
+    for time in [start..end.min(future), start.max(future)..end].iter().filter(|time| !time.is_empty()) {
+        examiner.examine_spans(time)?;
+        examiner.examine_logs(time)?;
+        examiner.examine_metrics(time)?;
+    }
     Ok(examiner.result)
 }

@@ -441,6 +441,24 @@ fn doctor_examines_a_quiet_service_beside_a_busy_one() {
 }
 
 #[test]
+fn doctor_examines_the_present_behind_many_future_rows() {
+    let mut present = log("cart", 0, 9, "x");
+    present.record.dropped_attributes_count = 3;
+    let now_unix_nano = present.record.effective_time_unix_nano();
+    let future = |ordinal| {
+        let mut row = log("cart", ordinal, 9, "x");
+        row.record.time_unix_nano = now_unix_nano + 3_600_000 * MS;
+        row
+    };
+    let batches =
+        (0..20).map(|batch| Rows::Logs((1..1000).map(|index| future(1000 * batch + index)).collect()));
+    let model = in_memory(batches.chain([Rows::Logs(vec![present])]));
+    let found = run(&model, DoctorRequest { time_unix_nano: 0..u64::MAX, now_unix_nano });
+    let faults = Vec::from_iter(found.faults().map(|(_, fault, _)| fault));
+    assert_eq!(faults, [Fault::ClockSkew, Fault::DroppedLogAttributes]);
+}
+
+#[test]
 fn error_log_anomaly_requires_baseline_logs() {
     let logs = in_memory([Rows::Logs((0..50).map(|ordinal| log("cart", ordinal, 17, "down")).collect())]);
     let error_logs = run(&logs, ErrorsRequest { time_unix_nano: HOUR, ..ErrorsRequest::default() });
