@@ -115,6 +115,15 @@ test("a span shows what its sender dropped", async ({ page, open, send }) => {
   await expect(panel(page, "Span")).not.toContainText("dropped");
 });
 
+test("a link leads to its span in another trace", async ({ page, open, send }) => {
+  const otlp = { links: [{ traceId: traceId(4), spanId: spanId(7) }] };
+  await send.trace(3, [{ id: 1, name: "process", duration: 5, otlp }]);
+  await send.trace(4, [{ id: 7, name: "publish", duration: 5 }]);
+  await open(`traces/${traceId(3)}`, { span: spanId(1) });
+  await page.getByRole("link", { name: `span ${spanId(7)}` }).click();
+  await expect(panel(page, "Span")).toContainText("publish");
+});
+
 test("similar traces have the same shape", async ({ page, open, send }) => {
   await send.trace(3, CHECKOUT);
   await open(`traces/${traceId(1)}`, { tab: "similar" });

@@ -93,8 +93,17 @@ pub struct Span {
     /// The attributes of the resource.
     pub resource: Map<String, Value>,
     pub events: Vec<SpanEvent>,
+    pub links: Vec<SpanLink>,
     /// `null` if the sender dropped nothing.
     pub dropped: Option<DroppedCounts>,
+}
+
+/// A reference to a related span, such as the producer of a message.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct SpanLink {
+    pub trace_id: String,
+    pub span_id: String,
+    pub attributes: Map<String, Value>,
 }
 
 /// What an SDK discarded from a span at its limits.

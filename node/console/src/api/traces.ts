@@ -20,6 +20,7 @@ export interface Span {
   attributes: Attributes;
   resource: Attributes;
   events: { time: string; name: string; attributes: Attributes }[];
+  links: { trace_id: string; span_id: string; attributes: Attributes }[];
   dropped: DroppedCounts | null;
 }
 

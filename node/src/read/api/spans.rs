@@ -6,7 +6,9 @@ use std::sync::Arc;
 
 use axum::extract::Path;
 use axum::response::Response;
-use oteld_api::data::{DroppedCounts, NoParameters, Span, SpanEvent, SpanParameters, Trace, Traces};
+use oteld_api::data::{
+    DroppedCounts, NoParameters, Span, SpanEvent, SpanLink, SpanParameters, Trace, Traces,
+};
 use oteld_query::QueryError;
 use oteld_query::promql::quoted;
 use oteld_query::traceql::ast::{kind_name, status_name};
@@ -144,6 +146,11 @@ fn convert(row @ SpanRow { stream, span }: &SpanRow) -> Span {
         name: event.name.to_string(),
         attributes: attributes(&event.attributes),
     });
+    let links = span.links.iter().map(|link| SpanLink {
+        trace_id: hex::encode(link.trace_id),
+        span_id: hex::encode(link.span_id),
+        attributes: attributes(&link.attributes),
+    });
     let dropped = DroppedCounts {
         attributes: span.dropped_attributes_count,
         events: span.dropped_events_count,
@@ -163,6 +170,7 @@ fn convert(row @ SpanRow { stream, span }: &SpanRow) -> Span {
         attributes: attributes(&span.attributes),
         resource: attributes(&stream.resource.attributes),
         events: events.collect(),
+        links: links.collect(),
         dropped: (dropped != DroppedCounts::default()).then_some(dropped),
     }
 }

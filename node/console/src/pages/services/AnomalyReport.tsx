@@ -54,7 +54,11 @@ export function AnomalyReport() {
           <div class="stack">
             <Conclusion anomalies={anomalies} />
             {anomalies.services.map((suspect) => (
-              <SuspectPanel key={`${suspect.is_peer} ${suspect.service}`} suspect={suspect} isCause={suspect === likelyCause(anomalies)} />
+              <SuspectPanel
+                key={`${suspect.is_peer} ${suspect.service}`}
+                suspect={suspect}
+                isCause={suspect === likelyCause(anomalies)}
+              />
             ))}
             {anomalies.repeated_calls.length > 0 && (
               <Panel title="Repeated calls" note="Possible N+1 queries. They do not affect the ranking.">

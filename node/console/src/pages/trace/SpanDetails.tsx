@@ -7,7 +7,7 @@ import { Notice } from "../../components/states";
 import { formatDuration, plural } from "../../model/format";
 import { parseUnixNano, toMillis } from "../../model/time";
 import { attributeQuery } from "../../model/traceql";
-import { serviceLink, traceSearchLink } from "../../state/links";
+import { serviceLink, traceLink, traceSearchLink } from "../../state/links";
 import { navigate, pageLink, replaceParams, viewLink } from "../../state/router";
 import { TraceLogs } from "./TraceLogs";
 import { hasFailed, type SpanNode, type TraceTree } from "./tree";
@@ -49,6 +49,14 @@ export function SpanDetails({ node, tree }: { node: SpanNode; tree: TraceTree })
           <>
             <h3>
               Event: {name} <span class="muted">after {sinceStart(time)}</span>
+            </h3>
+            <Properties values={attributes} />
+          </>
+        ))}
+        {span.links.map(({ trace_id: traceId, span_id: spanId, attributes }) => (
+          <>
+            <h3>
+              Link: <a href={traceLink(traceId, spanId)}>span {spanId}</a>
             </h3>
             <Properties values={attributes} />
           </>

@@ -15,6 +15,7 @@ function span(id: string, parent: string | null = null, fields: Partial<Span> = 
     duration_ms: 1,
     status: "unset",
     status_message: "",
+    links: [],
     dropped: null,
     attributes: {},
     resource: {},
