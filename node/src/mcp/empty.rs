@@ -100,8 +100,11 @@ async fn suggest(
     }
     fields::sort_by_similarity(&mut known, name, |field| &field.name);
     let kind = if needs_stream_label { "stream label" } else { "name" };
+    let is_sampled = signal == Signal::Logs && !needs_stream_label;
+    let subject =
+        if is_sampled { format!("The newest {} of them", fields::SAMPLED_LINES) } else { "They".to_owned() };
     Ok(format!(
-        " They have no {kind} `{name}`. Names: {}.",
+        " {subject} have no {kind} `{name}`. Names: {}.",
         closest(known.iter().map(fields::Field::describe))
     ))
 }

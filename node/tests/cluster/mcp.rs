@@ -146,6 +146,19 @@ fn cases() -> Vec<(&'static str, Value, &'static [&'static str])> {
         ("errors", json!({ "service": "pay" }), &["`service` matches no errors", "payment"]),
         ("services", json!({ "service": "pay" }), &["Services with spans or error logs: payment"]),
         ("search_logs", json!({ "start": "9h", "end": "8h" }), &["The range has no log lines at all"]),
+        (
+            "query_metrics",
+            json!({ "query": r#"{name = "x"} | rate()"#, "language": "traceql" }),
+            &["matches none"],
+        ),
+        ("query_metrics", json!({ "query": logql }), &["set `language` to `logql`"]),
+        // Results that prove nothing say so.
+        ("diagnose", json!({ "start": "3h" }), &["Cannot tell"]),
+        (
+            "query_metrics",
+            json!({ "query": "pool_size", "start": "1d" }),
+            &["only a part of its step of 1440s"],
+        ),
         // Errors have an example.
         (
             "query_metrics",

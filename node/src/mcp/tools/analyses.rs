@@ -52,6 +52,10 @@ impl Tool for Diagnose {
         ));
         report.line(match (is_anomalous, services.is_empty()) {
             (true, _) => "Anomalies found, marked with `!`. The most likely cause is first:",
+            _ if window.traces == 0 || baseline.traces == 0 => {
+                "Cannot tell whether the system is healthy. Choose a range and a baseline that both have traces, or call \
+                 `errors`."
+            }
             (false, false) => "No anomalies. These changes are small, and are normal in a healthy system:",
             (false, true) => "No anomalies, and no changes.",
         });
@@ -95,8 +99,8 @@ fn evidence(
 fn repeated(RepeatedCalls { call, calls_max, is_new, example_trace_id, .. }: &RepeatedCalls) -> String {
     let api::Call { parent_service, parent_operation, service, operation } = call;
     let names = format!("{parent_service}: {parent_operation} -> {service}: {operation}");
-    let age = if *is_new { "new" } else { "also in the baseline" };
-    format!("{}, up to {calls_max} times, {age} (trace {example_trace_id})", short(&names))
+    let age = if *is_new { ", new since the baseline" } else { "" };
+    format!("{}, up to {calls_max} times{age} (trace {example_trace_id})", short(&names))
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -165,9 +169,13 @@ impl Errors {
 fn group(group: &ErrorGroup) -> String {
     let source = if group.source == ErrorSource::Log { "logs" } else { "spans" };
     let mut row = format!("{} {source} of {}: ", group.count, short(&group.service));
-    row.extend(group.exception_type.iter().map(|name| format!("{}: ", short(name))));
-    row += &short(group.message.trim().lines().next().unwrap_or_default());
-    row.extend(group.exception_message.iter().map(|message| format!(": {}", short(message))));
+    let message = group.message.trim().lines().next().unwrap_or_default();
+    row += &short(message);
+    let name = group.exception_type.iter().filter(|name| !message.contains(*name));
+    let exception = Vec::from_iter(name.chain(&group.exception_message).map(|text| short(text)));
+    if !exception.is_empty() {
+        row += &format!("; {}", exception.join(": "));
+    }
     row.extend(group.root_cause.iter().map(|cause| format!("; caused by {}", short(cause))));
     row += &format!(" ({} to {}", time(&group.first_seen), time(&group.last_seen));
     row.extend(group.example_trace_ids.iter().take(EXAMPLES_MAX).map(|id| format!(", trace {id}")));

@@ -11,7 +11,7 @@ use serde::Deserialize;
 use super::super::call::{ApiFailure, Call, Data, SECOND_NANOS};
 use super::super::empty;
 use super::super::fields::{ALL_LOGS, Signal};
-use super::super::report::{TEXT_BYTES_MAX, short, shorten, time};
+use super::super::report::{TEXT_BYTES_MAX, short, shorten};
 use super::{RowLimit, Tool, invalid, trace_id};
 use crate::read::api::{HOUR_NANOS, MINUTE_NANOS, timestamp};
 use crate::read::loki::time::parse_time;
@@ -22,6 +22,7 @@ const TRACE_MARGIN_NANOS: u64 = 5 * MINUTE_NANOS;
 const LINE_BYTES_MAX: usize = 4000;
 /// The labels that each row shows after its line, if the record has them.
 const DETAILS: [&str; 5] = ["event_name", "exception_type", "exception_message", "error_message", "trace_id"];
+const STACK_TRACE: &str = "exception_stacktrace";
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -73,7 +74,7 @@ impl Tool for SearchLogs {
             (
                 "time, service, level and line, the newest first:",
                 rows,
-                "set `end` to the last time, or set `patterns`",
+                "set `end` just after the last time, or set `patterns`",
             )
         };
         if rows.is_empty() {
@@ -138,13 +139,17 @@ impl SearchLogs {
                 ["service_name", "detected_level"].map(|name| labels.get(name).map_or("-", String::as_str));
             let mut row = format!(
                 "{} {} {} {}",
-                time(&timestamp(unix_nano)),
+                // The time is exact, because it leads to the next page.
+                timestamp(unix_nano).replace("000000Z", "Z").replace("000Z", "Z").replace(".Z", "Z"),
                 short(service),
                 short(level),
                 shorten(line, line_bytes)
             );
             let details = labels.iter().filter(|(name, _)| shown.contains(*name));
             row.extend(details.map(|(name, value)| format!(" | {name}={}", shorten(value, line_bytes))));
+            if labels.contains_key(STACK_TRACE) && !shown.contains(STACK_TRACE) {
+                row += &format!(" | [`show` {STACK_TRACE}]");
+            }
             row
         };
         Ok(entries.into_iter().map(row).collect())

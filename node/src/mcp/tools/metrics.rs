@@ -15,7 +15,7 @@ use super::super::empty;
 use super::super::fields::Signal;
 use super::super::report::{LONG_TEXT_BYTES_MAX, number, short, shorten, time};
 use super::{Tool, invalid};
-use crate::read::api::{HOUR_NANOS, duration_nanos, timestamp};
+use crate::read::api::{HOUR_NANOS, MINUTE_NANOS, duration_nanos, timestamp};
 
 /// The number of steps by default.
 const STEPS: u64 = 60;
@@ -72,9 +72,22 @@ impl Tool for QueryMetrics {
             outcome => outcome?,
         };
         all.retain(|series| !series.points.is_empty());
-        if all.is_empty() {
+        if language != Language::Traceql && shortest_window(&self.query) < step_nanos {
+            call.warnings.insert(format!(
+                "each value covers only a part of its step of {step}, so short events can be missed: lower `step`, or \
+                 use a range as long as the step, as in max_over_time(NAME[{step}])"
+            ));
+        }
+        // TraceQL counts zero spans at each step.
+        let is_count = language == Language::Traceql
+            && ["rate", "count_over_time"].iter().any(|name| self.query.contains(name));
+        if all.is_empty() || (is_count && all.iter().all(|series| series.peak().1 == 0.0)) {
             let signal = [Signal::Metrics, Signal::Logs, Signal::Traces][language as usize];
             empty::explain(call, signal, &self.query).await;
+            if self.language.is_none() && self.query.contains("service_name") {
+                call.report
+                    .line("The query was run as PromQL: to count log lines, set `language` to `logql`.");
+            }
             return Ok(());
         }
         if language == Language::Traceql && groups_before_function(&self.query) {
@@ -197,6 +210,12 @@ async fn other_language(call: &Call, used: Language, query: String) -> &'static 
         }
     };
     call.blocking(check).await
+}
+
+/// Returns the shortest range of a PromQL or LogQL query in nanoseconds, or else PromQL's lookback.
+fn shortest_window(query: &str) -> u64 {
+    let ranges = query.split('[').skip(1).filter_map(|rest| rest.split([']', ':']).next());
+    ranges.filter_map(|text| duration_nanos("range", text).ok()).min().unwrap_or(5 * MINUTE_NANOS)
 }
 
 /// Returns whether the pipeline of a TraceQL query has a `by` stage, and its function has no `by` clause.

@@ -137,7 +137,8 @@ impl RowLimit {
         rows.truncate(self.shown);
         call.report.rows(rows, advice);
         if has_more {
-            call.report.line(format!("[there are more than {}: raise `limit`, or {advice}]", self.shown));
+            let raise = if self.shown < Self::MAX { "raise `limit`, or " } else { "" };
+            call.report.line(format!("[there are more than {}: {raise}{advice}]", self.shown));
         }
     }
 }

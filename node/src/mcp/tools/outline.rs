@@ -27,7 +27,7 @@ const CRITICAL_SHARE_MIN: f64 = 0.05;
 #[serde(deny_unknown_fields)]
 pub(super) struct GetTrace {
     trace_id: String,
-    /// Shows the attributes, resource and events of up to 10 spans, instead of the outline.
+    /// Shows the events, attributes, links and resource of up to 10 spans, instead of the outline.
     span_ids: Option<Vec<String>>,
 }
 
@@ -64,7 +64,7 @@ impl Tool for GetTrace {
         call.report.rows(rows, "search for them with search_traces");
         if omitted > 0 {
             call.report.line(format!(
-                "[{omitted} spans do not fit; failed, critical and long ones are shown first]"
+                "[{omitted} spans do not fit; failed, critical and long ones are shown first, below their ancestors]"
             ));
         }
         call.report.rows(repeated, "they are further repeated calls");
@@ -182,13 +182,23 @@ fn details(call: &mut Call, spans: &[Span], span_ids: &[String]) -> Result<(), A
         rows.extend(span.dropped.map(|DroppedCounts { attributes, events, links }| {
             format!("  the sender dropped {attributes} attributes, {events} events and {links} links")
         }));
-        rows.extend(pairs("span.", &span.attributes));
         for event in &span.events {
             rows.push(format!("  event {} at {}", short(&event.name), time(&event.time)));
-            rows.extend(pairs("  ", &event.attributes));
+            rows.extend(pairs("event.", &event.attributes));
         }
+        rows.extend(pairs("span.", &span.attributes));
+        rows.extend(
+            span.links
+                .iter()
+                .map(|link| format!("  link to span {} of trace {}", link.span_id, link.trace_id)),
+        );
         rows.extend(pairs("resource.", &span.resource));
-        call.report.rows_within(bytes_max, rows, "ask for fewer spans");
+        let advice = if span_ids.len() > 1 {
+            "ask for fewer spans"
+        } else {
+            "`fields` lists the values of an attribute"
+        };
+        call.report.rows_within(bytes_max, rows, advice);
     }
     Ok(())
 }

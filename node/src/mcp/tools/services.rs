@@ -37,6 +37,8 @@ impl Tool for Services {
         call.resolve_range(HOUR_NANOS)?;
         let statistics: ServiceStatistics =
             call.get(STATISTICS_PATH, &[("service", self.service.as_deref())]).await?;
+        let [start, end] = [&statistics.start, &statistics.end].map(|bound| time(bound));
+        call.report.line(format!("statistics are kept by minute, and cover {start} to {end}"));
         let alerts: Data<Alerts> = call.get_without_range("/api/v1/alerts", &[]).await?;
         let mut firing = alerts.data.unwrap_or_default().alerts;
         firing.retain(|alert| alert.state == "firing");
