@@ -21,9 +21,8 @@ async fn body(path: &str) -> Json {
 #[tokio::test]
 async fn listings_have_their_required_fields() {
     let services = body("services").await;
-    let unnamed = services["services"][0].as_str().unwrap();
-    assert_eq!(services, json!({"services": [unnamed, "db", "shop"]}));
-    let operations = body(&format!("operations?service={unnamed}&spanKind=internal")).await;
+    assert_eq!(services, json!({"services": ["db", "shop", "unknown_service"]}));
+    let operations = body("operations?service=unknown_service&spanKind=internal").await;
     assert_eq!(operations, json!({"operations": [{"name": "POST /buy", "spanKind": "internal"}]}));
     assert_eq!(body("operations?service=db&span_kind=server").await, json!({"operations": []}));
     let calls = body("dependencies?startTime=0001-01-01T00:00:00Z&endTime=9999-01-01T00:00:00Z").await;

@@ -282,16 +282,19 @@ async fn attribute_names_are_listed_in_both_versions() {
 #[tokio::test]
 async fn attribute_values_are_listed_in_both_versions() {
     let values = body("/tempo/api/search/tag/service.name/values").await;
-    assert_eq!(values, json!({"tagValues": ["db", "shop"]}));
+    assert_eq!(values, json!({"tagValues": ["db", "shop", "unknown_service"]}));
     let string = |text: &str| json!({"type": "string", "value": text});
     let v2 = |tag: &'static str| async move { body(&format!("/tempo/api/v2/search/tag/{tag}")).await };
     assert_eq!(
         v2("resource.service.name/values").await,
-        json!({"tagValues": [string("db"), string("shop")]})
+        json!({"tagValues": [string("db"), string("shop"), string("unknown_service")]})
     );
     let table = [
         ("resource.service.name/values?q=%7Bstatus%3Derror%7D", vec![string("db")]),
-        ("resource.service.name/values?q=%7Bstatus%3D", vec![string("db"), string("shop")]),
+        (
+            "resource.service.name/values?q=%7Bstatus%3D",
+            vec![string("db"), string("shop"), string("unknown_service")],
+        ),
         ("resource.service.name/values?limit=1", vec![string("db")]),
         ("span.http.status_code/values", vec![json!({"type": "int", "value": "200"})]),
         ("span.cached/values", vec![json!({"type": "bool", "value": "true"})]),
