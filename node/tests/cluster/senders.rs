@@ -219,7 +219,7 @@ async fn graph_joins_links_across_shards_and_stores_them() {
     let kafka = json!({ "kind": 4, "attributes": attributes(&[("messaging.system", "kafka")]) });
     send(front, "traces", &[("service.name", "billing")], (1..=20).map(consumer).collect()).await;
     // The producers arrive late, in two parts.
-    for (traces, total) in [(1..=5, 5.0), (6..=20, 20.0)] {
+    for (traces, total) in [(1..=5, 5), (6..=20, 20)] {
         let producers = traces.map(|trace| span((trace, 1, 0), "send", time, kafka.clone()));
         send(front, "traces", &[("service.name", "shop")], producers.collect()).await;
         let edges = cluster.front(2).ask("/api/v1/services/stats", &[]).await.unwrap()["dependencies"].take();
@@ -227,7 +227,7 @@ async fn graph_joins_links_across_shards_and_stores_them() {
         assert_eq!(column(&edges, "/calls"), json!([total, total]));
         let query = "sum(increase(traces_service_graph_request_total{server='billing', connection_type='messaging_system'}[1h]))";
         until("the edge is stored", async || match front.prometheus_value(query).await? {
-            calls if calls == total => Ok(()),
+            calls if calls == f64::from(total) => Ok(()),
             calls => Err(calls.to_string()),
         })
         .await;
