@@ -85,7 +85,7 @@ fn cases() -> Vec<(&'static str, Value, &'static [&'static str])> {
             json!({ "query": "sum by (pool) (pool_size)" }),
             &[r#"{pool="main"} first 5, min 5"#, ": 5 5"],
         ),
-        ("query_metrics", json!({ "query": logql, "language": "logql" }), &["1 series with a step of 60s"]),
+        ("query_metrics", json!({ "query": logql }), &["logql: 1 series with a step of 60s"]),
         (
             "query_metrics",
             json!({ "query": "{} | by(name) | rate()", "language": "traceql" }),
@@ -151,7 +151,6 @@ fn cases() -> Vec<(&'static str, Value, &'static [&'static str])> {
             json!({ "query": r#"{name = "x"} | rate()"#, "language": "traceql" }),
             &["matches none"],
         ),
-        ("query_metrics", json!({ "query": logql }), &["set `language` to `logql`"]),
         // Results that prove nothing say so.
         ("diagnose", json!({ "start": "3h" }), &["Cannot tell"]),
         (
@@ -165,7 +164,11 @@ fn cases() -> Vec<(&'static str, Value, &'static [&'static str])> {
             json!({ "query": "rate({status=error}[5m])", "language": "traceql" }),
             &["error: ", "| rate() by"],
         ),
-        ("query_metrics", json!({ "query": "{} | rate()" }), &["error: ", "set `language` to `traceql`"]),
+        (
+            "query_metrics",
+            json!({ "query": "{} | rate()", "language": "promql" }),
+            &["error: ", "set `language` to `traceql`"],
+        ),
         ("search_logs", json!({ "query": logql }), &["error: ", "use query_metrics"]),
         (
             "search_traces",

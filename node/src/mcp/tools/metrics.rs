@@ -23,20 +23,25 @@ const STEPS: u64 = 60;
 const LISTED_SERIES_MAX: usize = 5;
 const LISTED_VALUES_MAX: usize = 150;
 
-#[derive(Clone, Copy, Default, PartialEq, Deserialize, JsonSchema)]
+#[derive(Clone, Copy, PartialEq, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 enum Language {
-    #[default]
     Promql,
     Logql,
     Traceql,
+}
+
+impl Language {
+    fn name(self) -> &'static str {
+        ["promql", "logql", "traceql"][self as usize]
+    }
 }
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct QueryMetrics {
     query: String,
-    /// Default: `promql`.
+    /// Default: the language in which the query is valid.
     language: Option<Language>,
     /// The time between values, such as `1m`. Default: a 60th of the range.
     step: Option<String>,
@@ -63,11 +68,14 @@ impl Tool for QueryMetrics {
             None => (call.range.end - call.range.start) / STEPS,
         };
         let step = format!("{}s", (step_nanos / SECOND_NANOS).max(1));
-        let language = self.language.unwrap_or_default();
+        let detected = detect_language(call, self.query.clone()).await;
+        let language = self.language.or(detected).unwrap_or(Language::Promql);
         let mut all = match fetch(call, language, &self.query, &step).await {
             Err(failure) if failure.is_invalid => {
-                let advice = other_language(call, language, self.query).await;
-                return Err(invalid(failure.message + advice));
+                let other = detected.filter(|other| *other != language);
+                let advice = other
+                    .map(|other| format!(". The query is valid if you set `language` to `{}`", other.name()));
+                return Err(invalid(failure.message + &advice.unwrap_or_default()));
             }
             outcome => outcome?,
         };
@@ -95,7 +103,11 @@ impl Tool for QueryMetrics {
             call.warnings.insert(advice.to_owned());
         }
         all.sort_by(|a, b| b.peak().1.total_cmp(&a.peak().1));
-        call.report.line(format!("{} series with a step of {step}, the highest first:", all.len()));
+        call.report.line(format!(
+            "{}: {} series with a step of {step}, the highest first:",
+            language.name(),
+            all.len()
+        ));
         let lists_values = all.len() <= LISTED_SERIES_MAX;
         if !lists_values {
             call.report.line(format!("[the values are listed for up to {LISTED_SERIES_MAX} series]"));
@@ -193,23 +205,20 @@ fn labels(pairs: impl IntoIterator<Item = (String, String)>) -> String {
     )
 }
 
-/// Returns advice if `query` is valid in another language than `used`.
-async fn other_language(call: &Call, used: Language, query: String) -> &'static str {
+/// Returns a language in which `query` is valid. LogQL can also be valid PromQL, but then selects no metric by name.
+async fn detect_language(call: &Call, query: String) -> Option<Language> {
     let limits = call.limits().clone();
-    let check = move || {
+    let detect = move || {
         let length_max = limits.query_length_max;
-        let is_promql = promql::format_query(&query, &limits).is_ok();
-        let is_logql = matches!(logql::parse(&query, length_max), Ok(Query::Metric(_)));
-        let is_traceql = traceql::parse_metrics(&query, length_max).is_ok();
-        match [is_promql, is_logql, is_traceql] {
-            valid if valid[used as usize] => "",
-            [true, ..] => ". The query is valid PromQL: set `language` to `promql`",
-            [_, true, _] => ". The query is valid LogQL: set `language` to `logql`",
-            [.., true] => ". The query is valid TraceQL: set `language` to `traceql`",
-            _ => "",
+        if matches!(logql::parse(&query, length_max), Ok(Query::Metric(_))) && !query.contains("__name__") {
+            Some(Language::Logql)
+        } else if promql::format_query(&query, &limits).is_ok() {
+            Some(Language::Promql)
+        } else {
+            traceql::parse_metrics(&query, length_max).is_ok().then_some(Language::Traceql)
         }
     };
-    call.blocking(check).await
+    call.blocking(detect).await
 }
 
 /// Returns the shortest range of a PromQL or LogQL query in nanoseconds, or else PromQL's lookback.
