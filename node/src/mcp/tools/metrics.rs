@@ -92,10 +92,6 @@ impl Tool for QueryMetrics {
         if all.is_empty() || (is_count && all.iter().all(|series| series.peak().1 == 0.0)) {
             let signal = [Signal::Metrics, Signal::Logs, Signal::Traces][language as usize];
             empty::explain(call, signal, &self.query).await;
-            if self.language.is_none() && self.query.contains("service_name") {
-                call.report
-                    .line("The query was run as PromQL: to count log lines, set `language` to `logql`.");
-            }
             return Ok(());
         }
         if language == Language::Traceql && groups_before_function(&self.query) {
