@@ -79,7 +79,7 @@ impl TestStore {
                 write.entry(shard).or_insert_with(|| Rows::new(rows.signal())).append(rows.clone());
             }
         }
-        for (write, id) in writes.into_iter().zip(1..) {
+        for (write, id) in writes.into_iter().zip(1..).filter(|(write, _)| !write.is_empty()) {
             self.store.flush().await.unwrap();
             self.append(RequestId(id), write).await;
         }

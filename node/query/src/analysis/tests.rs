@@ -265,7 +265,8 @@ fn errors_of_logs_and_spans_are_grouped_and_searched() {
     let mut logs: Vec<_> =
         (1..=8).map(|ordinal| log("cart", ordinal, 17, &format!("item {ordinal} is Missing"))).collect();
     logs.extend([log("cart", 9, 9, "item 9 is Missing"), log("pay", 10, 0, "ERROR declined\n  at 5")]);
-    logs[0].record.attributes = [("exception.message", "no such row")].into_iter().collect();
+    logs.push(log("cart", 11, 17, "item 11 is Missing"));
+    logs[10].record.attributes = [("exception.message", "no such row")].into_iter().collect();
     let mut spans =
         trace(20, &[(0, "pay POST /charge", 0, 5), (1, "db query", 1, 2), (1, "db commit", 3, 1)]);
     let attributes = [("exception.type", "Timeout"), ("exception.message", "after 5s")].into_iter().collect();
@@ -275,13 +276,19 @@ fn errors_of_logs_and_spans_are_grouped_and_searched() {
     let search = |request: ErrorsRequest| {
         let groups = run(&model, ErrorsRequest { time_unix_nano: HOUR, ..request }).groups.into_values();
         groups
-            .map(|group| (format!("{}|{}|{}", group.service, group.exception_type, group.pattern), group))
+            .map(|group| (format!("{}|{}|{}", group.service, group.exception_type, group.signature), group))
             .collect::<BTreeMap<_, _>>()
     };
     let all = search(ErrorsRequest::default());
     assert_eq!(
         Vec::from_iter(all.keys()),
-        ["cart||item <_> is Missing", "db|Timeout|after <_>", "pay||ERROR declined", "pay||POST /charge"]
+        [
+            "cart||item <_> is Missing",
+            "cart||item <_> is Missing: no such row",
+            "db|Timeout|after <_>",
+            "pay||ERROR declined",
+            "pay||POST /charge"
+        ]
     );
     let group = &all["cart||item <_> is Missing"];
     assert_eq!((group.count, &*group.latest.message), (8, "item 8 is Missing"));
@@ -289,7 +296,7 @@ fn errors_of_logs_and_spans_are_grouped_and_searched() {
     assert_eq!(Vec::from_iter(group.examples.iter().map(|(_, id)| id[15])), [8, 7, 6, 5, 4]);
     let text = |text: &str| search(ErrorsRequest { text: Some(text.to_owned()), ..ErrorsRequest::default() });
     assert_eq!((text("3 IS miss")["cart||item <_> is Missing"].count, text("timeout").len()), (1, 1));
-    assert_eq!(text("such row")["cart||item <_> is Missing"].count, 1);
+    assert_eq!(text("such row")["cart||item <_> is Missing: no such row"].count, 1);
     let source = Some(ErrorSource::Span);
     let service = Some("pay".to_owned());
     assert_eq!(

@@ -134,9 +134,9 @@ async fn peers_and_consumers_have_edges_wherever_their_spans_are_stored() {
 
     // The test store duplicates rows, and splits traces between segments.
     for seed in 0..4 {
-        let parts = rows
-            .iter()
-            .map(|row| (Shard(u32::from(row.span.trace_id[15]) % SHARDS), Rows::Traces(vec![row.clone()])));
+        let parts = rows.iter().map(|row| {
+            (Shard(SHARDS - 1 - u32::from(row.span.trace_id[15]) % 2), Rows::Traces(vec![row.clone()]))
+        });
         let store = TestStore::new(&Random::from_seed(seed), parts).await;
         assert_eq!(edges(&compute(&[&store.store.pin()])), expected, "seed {seed}");
     }
