@@ -299,7 +299,7 @@ async fn attribute_values_are_listed_in_both_versions() {
         ("span.http.status_code/values", vec![json!({"type": "int", "value": "200"})]),
         ("span.cached/values", vec![json!({"type": "bool", "value": "true"})]),
         ("span.ratio/values", vec![json!({"type": "float", "value": "0.5"})]),
-        ("rootServiceName/values", vec![string("shop")]),
+        ("rootServiceName/values", vec![string("shop"), string("unknown_service")]),
         (".http.method/values", vec![string("GET")]),
         ("span.nothing/values", vec![]),
     ];
