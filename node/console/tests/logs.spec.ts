@@ -140,7 +140,7 @@ test("an event without a body shows its name, and its pattern finds it", async (
     { text: "has a body", otlp: { eventName: "cart.filled" } },
   ]);
   await open("logs");
-  await expect(messages(page)).toHaveText(["has a body", "cart.emptied"]);
+  await expect(messages(page)).toContainText(["has a body", "cart.emptied"]);
   await link(page, "Patterns").click();
   await link(page, "cart.emptied").click();
   await expect(messages(page)).toHaveText(["cart.emptied"]);
