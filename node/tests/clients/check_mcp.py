@@ -99,17 +99,17 @@ def check_tools(name, command, version, tokens):
         checks.equal(f"{name}: another tenant sees nothing", unexpected, {})
 
 
-def check_refusals(name, command, tokens):
+def check_refusals(name, command, tokens, shows_reason):
     wrong = tokens["read"][:-1] + ("1" if tokens["read"].endswith("0") else "0")
-    for what, credentials, reason in [
-        ("no token", [None], "missing credentials"),
-        ("a wrong token", [wrong], "unknown token"),
-        ("a write token", [tokens["write"]], "needs the read scope"),
-        ("another tenant's token", [tokens["bank"], "shop"], "not valid for the requested tenant"),
+    for what, credentials, status, reason in [
+        ("no token", [None], 401, "missing credentials"),
+        ("a wrong token", [wrong], 401, "unknown token"),
+        ("a write token", [tokens["write"]], 403, "needs the read scope"),
+        ("another tenant's token", [tokens["bank"], "shop"], 403, "not valid for the requested tenant"),
     ]:
         with Client(command, *credentials) as client:
             error = client.hello.get("error", "connected")
-        check_contains(f"{name}: {what} is refused with its reason", error, reason)
+        check_contains(f"{name}: {what} is refused", error, reason if shows_reason else f"HTTP {status}")
 
 
 def main():
@@ -138,7 +138,8 @@ def main():
         ]:
             command = [*program, f"https://{queries.address}/mcp", mode]
             check_tools(name, command, version, tokens)
-            check_refusals(name, command, tokens)
+            # findings/mcp-client-hides-denial-reason.sh
+            check_refusals(name, command, tokens, shows_reason=name != "TypeScript 2")
         return checks.report(oteld, "the official MCP clients work with TLS and tokens")
     finally:
         oteld.kill()
