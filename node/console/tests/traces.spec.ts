@@ -180,3 +180,9 @@ test("a missing trace and a missing parent are explained", async ({ page, open, 
   await button(page, "Retry").click();
   await expect(page.getByText("The parent of 2 spans is missing")).toBeVisible();
 });
+
+test("compare() ranks the values that distinguish the selection", async ({ page, open }) => {
+  await open("traces", { q: "{ } | compare({ duration > 100ms })" });
+  await expect(panel(page, "Comparison")).toContainText("3 spans in the selection, 2 in the baseline");
+  await expect(rows(page, "Comparison").first().getByRole("cell")).toHaveText(["status", "error", "100%", "0%"]);
+});

@@ -131,6 +131,14 @@ export function traceMetrics(query: string, grid: Grid): Query<Matrix> {
   }));
 }
 
+/** Evaluates a metric query once, over the whole range. */
+export function traceTotals(query: string, range: TimeRange): Query<{ labels: Labels; value: number }[]> {
+  type Body = { series?: { labels: KeyValue[]; value?: number }[] };
+  return map(get<Body>("/tempo/api/metrics/query", { q: query, ...inSeconds(range) }), ({ series = [] }) =>
+    series.map(({ labels, value = 0 }) => ({ labels: toLabels(labels), value })),
+  );
+}
+
 export function spanVolume(query: string, grid: Grid): Query<Matrix> {
   return traceMetrics(`${query} | count_over_time() by (status)`, grid);
 }

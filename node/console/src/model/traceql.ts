@@ -60,6 +60,10 @@ export function isMetricQuery(query: string): boolean {
   return /\|\s*(rate|\w+_over_time)\s*\(/.test(withoutStrings(query));
 }
 
+export function isComparison(query: string): boolean {
+  return /\|\s*compare\s*\(/.test(withoutStrings(query));
+}
+
 /** Returns whether a query has neither pipeline stages nor hints, so that the console can append a stage. */
 export function isPlainSelection(query: string): boolean {
   return !/\||\bwith\s*\(/.test(withoutStrings(query).replaceAll("||", ""));

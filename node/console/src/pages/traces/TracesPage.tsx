@@ -10,11 +10,12 @@ import { TimeControls } from "../../components/TimeControls";
 import { formatDuration, formatPreciseTime, plural } from "../../model/format";
 import { plotsByStatus } from "../../model/plots";
 import { bucketGrid, rateGrid } from "../../model/series";
-import { isMetricQuery, isPlainSelection } from "../../model/traceql";
+import { isComparison, isMetricQuery, isPlainSelection } from "../../model/traceql";
 import { traceLink } from "../../state/links";
 import { range } from "../../state/range";
 import { param, viewLink } from "../../state/router";
 import { useQuery } from "../../state/useQuery";
+import { Comparison } from "./Comparison";
 import { currentQuery, SearchForm } from "./SearchForm";
 
 const TRACES_DEFAULT = 50;
@@ -25,7 +26,9 @@ export function TracesPage() {
   return (
     <Page title="Traces" actions={<TimeControls />}>
       <SearchForm />
-      {isMetricQuery(query) ? (
+      {isComparison(query) ? (
+        <Comparison query={query} />
+      ) : isMetricQuery(query) ? (
         <Graph query={traceMetrics(query, rateGrid(range.value, 120))} />
       ) : (
         <Hits query={query} />
