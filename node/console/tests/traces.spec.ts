@@ -186,3 +186,12 @@ test("compare() ranks the values that distinguish the selection", async ({ page,
   await expect(panel(page, "Comparison")).toContainText("3 spans in the selection, 2 in the baseline");
   await expect(rows(page, "Comparison").first().getByRole("cell")).toHaveText(["status", "error", "100%", "0%"]);
 });
+
+test("a choice keeps the typed query", async ({ page, open }) => {
+  await open("traces");
+  await runQuery(page, '{ name = "home" }');
+  await select(page, "Status").selectOption("error");
+  await expect(editor(page)).toHaveText('{ name = "home" && status = error }');
+  await select(page, "Status").selectOption("");
+  await expect(editor(page)).toHaveText('{ name = "home" }');
+});

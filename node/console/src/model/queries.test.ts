@@ -51,3 +51,14 @@ test("a numeric status code matches integers and strings", () => {
     expect(query(value)).toBe('{ span.http.status_code = 500 || span.http.status_code = "500" }');
   expect(query("UNAVAILABLE")).toBe('{ span.http.status_code = "UNAVAILABLE" }');
 });
+
+test("the search form narrows a typed query", () => {
+  const narrow = (query: string) => traceql.buildTraceQuery({ status: "error" }, query);
+  expect(narrow("{}")).toBe("{ status = error }");
+  expect(narrow('{ .a = "}||//" }')).toBe('{ .a = "}||//" && status = error }');
+  expect(narrow("{ .a || .b } | rate()")).toBe("{ (.a || .b) && status = error } | rate()");
+  for (const query of ["{ .a } >> { .b }", "{ .a } || { .b }", "({ } | rate()) * 2", "{ .a // b\n}"]) {
+    expect(traceql.canNarrow(query), query).toBe(false);
+    expect(narrow(query)).toBe(query);
+  }
+});

@@ -9,14 +9,31 @@ export type SpanSearch = {
   slower?: string;
 };
 
-export function buildTraceQuery({ service, operation, status, slower }: SpanSearch): string {
-  const conditions = [
+/** Splits a query that consists of one span filter and any pipeline stages or hints. */
+function splitFilter(query: string): { condition: string; rest: string } | undefined {
+  // A comment could swallow the added conditions.
+  if (/\/[/*]/.test(withoutStrings(query))) return undefined;
+  const match = /^\s*\{((?:"(?:[^"\\]|\\.)*"|`[^`]*`|[^"`{}])*)\}(\s*(?:\|(?!\|).*|with\b.*)?)$/s.exec(query);
+  return match ? { condition: match[1]?.trim() ?? "", rest: match[2] ?? "" } : undefined;
+}
+
+/** Returns whether `buildTraceQuery` can add conditions to a query. */
+export function canNarrow(query: string): boolean {
+  return splitFilter(query) !== undefined;
+}
+
+/** Adds the conditions of a search to the span filter of `base`, if `canNarrow(base)`. */
+export function buildTraceQuery({ service, operation, status, slower }: SpanSearch, base = "{ }"): string {
+  const added = [
     service && `resource.service.name = ${quote(service)}`,
     operation && `name = ${quote(operation)}`,
     status && (status === "error" ? "status = error" : "status != error"),
     slower && `duration > ${slower}`,
   ].filter(Boolean);
-  return conditions.length > 0 ? `{ ${conditions.join(" && ")} }` : "{ }";
+  const parts = splitFilter(base);
+  if (!parts || added.length === 0) return base;
+  const own = withoutStrings(parts.condition).includes("||") ? `(${parts.condition})` : parts.condition;
+  return `{ ${[own, ...added].filter(Boolean).join(" && ")} }${parts.rest}`;
 }
 
 /** Selects the spans with an attribute value. Returns nothing for arrays and maps, which have no literals. */

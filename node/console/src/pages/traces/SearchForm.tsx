@@ -1,8 +1,8 @@
-// Writes TraceQL from a few choices. An edited query replaces the choices, and a choice replaces an edited query.
+// Writes TraceQL from a few choices. An edited query replaces the choices, and a choice narrows an edited query.
 import { tagValues } from "../../api/traces";
 import { Select, type Option } from "../../components/controls";
 import { QueryEditor } from "../../components/editor/QueryEditor";
-import { buildTraceQuery, isTraceId, type SpanSearch } from "../../model/traceql";
+import { buildTraceQuery, canNarrow, isTraceId, type SpanSearch } from "../../model/traceql";
 import { traceLink } from "../../state/links";
 import { range } from "../../state/range";
 import { navigate, param, refresh, setParams, submitParams } from "../../state/router";
@@ -13,7 +13,7 @@ function currentSearch(): SpanSearch {
 }
 
 export function currentQuery(): string {
-  return param("q") || buildTraceQuery(currentSearch());
+  return buildTraceQuery(currentSearch(), param("q") || undefined);
 }
 
 function run(text: string) {
@@ -34,18 +34,20 @@ export function SearchForm() {
         hint="A trace id, or a query such as { status = error && duration > 1s }"
         onRun={run}
       />
-      <div class="row">
-        <Choice label="Service" name="service" values={services.data} />
-        <Choice label="Operation" name="operation" values={operations.data} />
-        <Choice label="Status" name="status" values={["error", "ok"]} />
-        <Choice label="Slower than" name="slower" values={["10ms", "100ms", "500ms", "1s", "5s"]} />
-      </div>
+      {canNarrow(query) && (
+        <div class="row">
+          <Choice label="Service" name="service" values={services.data} />
+          <Choice label="Operation" name="operation" values={operations.data} />
+          <Choice label="Status" name="status" values={["error", "ok"]} />
+          <Choice label="Slower than" name="slower" values={["10ms", "100ms", "500ms", "1s", "5s"]} />
+        </div>
+      )}
     </>
   );
 }
 
 function Choice({ label, name, values = [] }: { label: string; name: keyof SpanSearch; values?: string[] }) {
   const options = ["", ...values].map((value): Option => [value, value || "Any"]);
-  const choose = (value: string) => setParams({ q: "", ...(name === "service" && { operation: "" }), [name]: value });
+  const choose = (value: string) => setParams({ ...(name === "service" && { operation: "" }), [name]: value });
   return <Select label={label} value={param(name)} options={options} onChange={choose} />;
 }
