@@ -145,3 +145,13 @@ test("an event without a body shows its name, and its pattern finds it", async (
   await link(page, "cart.emptied").click();
   await expect(messages(page)).toHaveText(["cart.emptied"]);
 });
+
+test("a field says that it has more values, and lists them", async ({ page, open, send }) => {
+  await send.logs(Array.from({ length: 12 }, (_, index) => ({ text: "started", service: `worker-${index}` })));
+  await open("logs");
+  const field = page.getByRole("group", { name: "service_name" });
+  await expect(field.getByRole("listitem")).toHaveCount(10);
+  await button(field, "More values").click();
+  await expect(field.getByRole("listitem")).toHaveCount(14);
+  await expect(field).not.toContainText("most frequent");
+});

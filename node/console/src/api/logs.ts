@@ -82,8 +82,8 @@ export function logVolume(query: string, grid: Grid): Query<Matrix> {
 }
 
 /** Counts the most frequent values of a field over the whole range. The empty value stands for lines without it. */
-export function topValues(query: string, field: string, { start, end }: TimeRange): Query<NamedCount[]> {
-  return map(instantQuery(`topk(10, ${countBy(query, field, end - start)})`, end, API), (rows) =>
+export function topValues(query: string, field: string, { start, end }: TimeRange, limit: number): Query<NamedCount[]> {
+  return map(instantQuery(`topk(${limit}, ${countBy(query, field, end - start)})`, end, API), (rows) =>
     rows
       .map(({ labels, value }) => ({ name: labels[field] ?? "", value: Number(value) }))
       .sort((a, b) => b.value - a.value),

@@ -11,6 +11,8 @@ import { useQuery } from "../../state/useQuery";
 import { FilterButtons } from "./filters";
 
 const PINNED = ["detected_level", "service_name"];
+const VALUES_DEFAULT = 10;
+const VALUES_MAX = 200;
 
 export function Fields({ query, lines }: { query: string; lines: LogLine[] }) {
   const names = useMemo(() => {
@@ -44,7 +46,9 @@ function Field({ name, query }: { name: string; query: string }) {
 }
 
 function FieldValues({ field, query }: { field: string; query: string }) {
-  const result = useQuery(topValues(query, field, range.value));
+  const [limit, setLimit] = useState(VALUES_DEFAULT);
+  // The extra value reveals whether the list is complete.
+  const result = useQuery(topValues(query, field, range.value, limit + 1));
   const label = ({ name }: NamedCount) => (
     <>
       <span class="truncate" title={name}>
@@ -55,5 +59,23 @@ function FieldValues({ field, query }: { field: string; query: string }) {
       </span>
     </>
   );
-  return <Result of={result}>{(values) => <Ranking items={values} label={label} />}</Result>;
+  return (
+    <Result of={result}>
+      {(values) => (
+        <>
+          <Ranking items={values.slice(0, limit)} label={label} />
+          {values.length > limit && (
+            <p class="footnote">
+              The {limit} most frequent
+              {limit < VALUES_MAX && (
+                <button class="button" onClick={() => setLimit(VALUES_MAX)}>
+                  More values
+                </button>
+              )}
+            </p>
+          )}
+        </>
+      )}
+    </Result>
+  );
 }
