@@ -195,3 +195,9 @@ test("a choice keeps the typed query", async ({ page, open }) => {
   await select(page, "Status").selectOption("");
   await expect(editor(page)).toHaveText('{ name = "home" }');
 });
+
+test("the fields of select() become columns", async ({ page, open }) => {
+  await open("traces", { q: "{ duration = 50ms || duration = 500ms } | select(span.cart.id, name)" });
+  await expect(button(page, "span.cart.id")).toBeVisible();
+  await expect(rows(page, "Traces").getByRole("cell")).toContainText(["9007199254740993", "read cart, authorize"]);
+});

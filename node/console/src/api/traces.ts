@@ -1,4 +1,5 @@
 // Tempo's search API, and the JSON API for single traces (proto/api/src/data.rs, proto/api/src/analysis.rs).
+import { formatDuration } from "../model/format";
 import { align, type Grid, type Labels, type Matrix } from "../model/series";
 import { SECOND, toMillis, type TimeRange } from "../model/time";
 import { isPlainSelection } from "../model/traceql";
@@ -64,9 +65,19 @@ export interface TraceHit {
   matchCount: number;
   /** Whether any of the matching spans in the response failed. */
   hasFailed: boolean;
+  /** The fields of the matching spans in the response, by key without scope. */
+  spans: Labels[];
 }
 
-type KeyValue = { key: string; value: Record<string, unknown> };
+type AnyValue = { arrayValue?: { values?: AnyValue[] }; kvlistValue?: { values?: KeyValue[] } };
+type KeyValue = { key: string; value: AnyValue };
+
+interface TempoSpan {
+  spanID: string;
+  name?: string;
+  durationNanos: string;
+  attributes?: KeyValue[];
+}
 
 interface TempoTrace {
   traceID: string;
@@ -74,14 +85,25 @@ interface TempoTrace {
   rootTraceName?: string;
   startTimeUnixNano: string;
   durationMs?: number;
-  spanSet?: { matched: number; spans: { attributes?: KeyValue[] }[] };
+  spanSet?: { matched: number; spans: TempoSpan[] };
 }
 
 /** The number of matching spans per trace that a search checks for failures. */
 const SPANS_PER_HIT = 30;
 
+function toText(value: AnyValue): string {
+  if (value.arrayValue) return `[${(value.arrayValue.values ?? []).map(toText).join(", ")}]`;
+  if (value.kvlistValue) return JSON.stringify(toLabels(value.kvlistValue.values));
+  return String(Object.values(value)[0] ?? "");
+}
+
 function toLabels(pairs: KeyValue[] = []): Labels {
-  return Object.fromEntries(pairs.map(({ key, value }) => [key, String(Object.values(value)[0] ?? "")]));
+  return Object.fromEntries(pairs.map(({ key, value }) => [key, toText(value)]));
+}
+
+function spanFields({ spanID, name = "", durationNanos, attributes }: TempoSpan): Labels {
+  const duration = formatDuration(toMillis(BigInt(durationNanos)));
+  return { "span:id": spanID, name, duration, ...toLabels(attributes) };
 }
 
 function inSeconds({ start, end }: TimeRange) {
@@ -100,6 +122,7 @@ export function searchTraces(query: string, range: TimeRange, limit: number): Qu
       durationMs: trace.durationMs ?? 0,
       matchCount: trace.spanSet?.matched ?? 0,
       hasFailed: (trace.spanSet?.spans ?? []).some((span) => toLabels(span.attributes).status === "error"),
+      spans: (trace.spanSet?.spans ?? []).map(spanFields),
     })),
   );
 }

@@ -62,3 +62,8 @@ test("the search form narrows a typed query", () => {
     expect(narrow(query)).toBe(query);
   }
 });
+
+test("the fields of select() have the keys of the response", () => {
+  const query = '{ name = "| select(.x)" } | select(span.user.id, resource."a, b)") | select(.c,span:kind)';
+  expect(traceql.selectedFields(query).map(({ key }) => key)).toEqual(["user.id", "a, b)", "c", "kind"]);
+});

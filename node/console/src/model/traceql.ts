@@ -81,6 +81,19 @@ export function isComparison(query: string): boolean {
   return /\|\s*compare\s*\(/.test(withoutStrings(query));
 }
 
+/** Returns the fields of a query's `select()` stages, each with the key that it has in a search response. */
+export function selectedFields(query: string): { field: string; key: string }[] {
+  // The first alternatives skip string literals.
+  const stages = query.matchAll(/"(?:[^"\\]|\\.)*"|`[^`]*`|\|\s*select\s*\(((?:"(?:[^"\\]|\\.)*"|[^")])*)\)/g);
+  const fields = [...stages].flatMap(([, list]) => list?.match(/(?:"(?:[^"\\]|\\.)*"|[^",\s])+/g) ?? []);
+  return [...new Set(fields)].map((field) => ({
+    field,
+    key: field
+      .replace(/^(span|resource|event|link|instrumentation)?\.|^span:(?=name|duration|status|kind)/, "")
+      .replace(/\\(.)|"/g, "$1"),
+  }));
+}
+
 /** Returns whether a query has neither pipeline stages nor hints, so that the console can append a stage. */
 export function isPlainSelection(query: string): boolean {
   return !/\||\bwith\s*\(/.test(withoutStrings(query).replaceAll("||", ""));

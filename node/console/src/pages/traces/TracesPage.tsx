@@ -10,7 +10,7 @@ import { TimeControls } from "../../components/TimeControls";
 import { formatDuration, formatPreciseTime, plural } from "../../model/format";
 import { plotsByStatus } from "../../model/plots";
 import { bucketGrid, rateGrid } from "../../model/series";
-import { isComparison, isMetricQuery, isPlainSelection } from "../../model/traceql";
+import { isComparison, isMetricQuery, isPlainSelection, selectedFields } from "../../model/traceql";
 import { traceLink } from "../../state/links";
 import { range } from "../../state/range";
 import { param, viewLink } from "../../state/router";
@@ -49,7 +49,7 @@ function Hits({ query }: { query: string }) {
           {(hits) => (
             <Table
               name="Traces"
-              columns={columns(hits)}
+              columns={columns(hits, query)}
               rows={hits}
               pageSize={TRACES_MAX}
               empty={<EmptyRange title="No traces match" />}
@@ -80,7 +80,16 @@ function Histogram({ query }: { query: string }) {
   );
 }
 
-function columns(hits: TraceHit[]): Column<TraceHit>[] {
+/** A column for each field of `select()` that the response has, with its distinct values among the matching spans. */
+function selectedColumns(hits: TraceHit[], query: string): Column<TraceHit>[] {
+  return selectedFields(query).flatMap(({ field, key }) => {
+    const text = ({ spans }: TraceHit) => [...new Set(spans.flatMap((span) => span[key] ?? []))].join(", ");
+    const cell = (hit: TraceHit) => <code title={text(hit)}>{text(hit)}</code>;
+    return hits.some(text) ? [{ title: field, cell, order: text }] : [];
+  });
+}
+
+function columns(hits: TraceHit[], query: string): Column<TraceHit>[] {
   const longest = Math.max(...hits.map(({ durationMs }) => durationMs));
   return [
     {
@@ -100,6 +109,7 @@ function columns(hits: TraceHit[]): Column<TraceHit>[] {
         </span>
       ),
     },
+    ...selectedColumns(hits, query),
     { title: "Trace id", cell: ({ traceId }) => <code class="muted">{traceId}</code> },
     numberColumn("Matching spans", ({ matchCount }) => matchCount),
     {
