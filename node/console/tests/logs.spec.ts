@@ -155,3 +155,13 @@ test("a field says that it has more values, and lists them", async ({ page, open
   await expect(field.getByRole("listitem")).toHaveCount(14);
   await expect(field).not.toContainText("most frequent");
 });
+
+test("a link scrolls to its expanded line", async ({ page, open, send }) => {
+  await send.logs(Array.from({ length: 190 }, (_, index) => ({ text: `line ${index}.`, at: 100 + index })));
+  await open("logs");
+  await page.getByText("line 40.").click();
+  await page.reload();
+  await expect(page.locator(".u-over")).toBeAttached();
+  await loaded(page);
+  await expect(page.locator(".log-details pre")).toBeInViewport();
+});

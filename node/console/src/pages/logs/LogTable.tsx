@@ -1,5 +1,6 @@
 // Log lines, one of which can be expanded to show its fields.
 import { Fragment } from "preact";
+import { useLayoutEffect, useRef } from "preact/hooks";
 import type { LogLine } from "../../api/logs";
 import { CopyButton, IconButton, LinkButton } from "../../components/controls";
 import { Properties } from "../../components/display";
@@ -26,13 +27,19 @@ interface LogTableProps {
 }
 
 export function LogTable({ lines, columns, match, openId, onOpen }: LogTableProps) {
+  const table = useRef<HTMLTableElement>(null);
+  // Reveals the line that a link names. A line that the user expands later is already in view.
+  useLayoutEffect(() => {
+    table.current?.querySelector("[aria-expanded=true]")?.scrollIntoView({ block: "center" });
+  }, []);
+
   function toggle(event: MouseEvent, { id }: LogLine) {
     const isSelectingText = event.detail > 0 && getSelection()?.type === "Range";
     if (!isSelectingText) onOpen(id === openId ? "" : id);
   }
   return (
     <div class="scroll">
-      <table class="table log-table" aria-label="Log lines" onKeyDown={moveFocus}>
+      <table ref={table} class="table log-table" aria-label="Log lines" onKeyDown={moveFocus}>
         <thead>
           <tr>
             <th>Time</th>
