@@ -1,5 +1,5 @@
 // Trace search and the page of one trace.
-import { encodeRange, SECOND } from "../src/model/time";
+import { DAY, encodeRange, SECOND } from "../src/model/time";
 import { expect, test } from "./harness/fixtures";
 import {
   button,
@@ -200,4 +200,16 @@ test("the fields of select() become columns", async ({ page, open }) => {
   await open("traces", { q: "{ duration = 50ms || duration = 500ms } | select(span.cart.id, name)" });
   await expect(button(page, "span.cart.id")).toBeVisible();
   await expect(rows(page, "Traces").getByRole("cell")).toContainText(["9007199254740993", "read cart, authorize"]);
+});
+
+test("the links of an old trace cover its time", async ({ page, open, send }) => {
+  await send.trace(3, [{ id: 1, name: "backup", at: -DAY, duration: 5, attributes: { disk: "a" } }]);
+  await open(`traces/${traceId(3)}`, { span: spanId(1) });
+  for (const control of [link(page, "Same operation"), button(page, "Find traces with this disk")]) {
+    await control.click();
+    await expect(rows(page, "Traces")).toHaveText([/backup/]);
+    await page.goBack();
+  }
+  await link(panel(page, "Span"), "web").click();
+  await expect(rows(page, "Operations")).toHaveText([/backup/]);
 });

@@ -9,8 +9,8 @@ export function traceLink(traceId: string, spanId?: string): string {
   return pageLink(`traces/${encodeURIComponent(traceId)}`, { span: spanId });
 }
 
-export function traceSearchLink(search: SpanSearch): string {
-  return pageLink("traces", search);
+export function traceSearchLink(search: SpanSearch, params: Params = {}): string {
+  return pageLink("traces", { ...search, ...params });
 }
 
 export function logsLink(fields: Labels, params: Params = {}): string {
@@ -18,8 +18,8 @@ export function logsLink(fields: Labels, params: Params = {}): string {
   return pageLink("logs", { filter, ...params });
 }
 
-export function serviceLink(service: string): string {
-  return pageLink("services", { service });
+export function serviceLink(service: string, params: Params = {}): string {
+  return pageLink("services", { service, ...params });
 }
 
 /** A peer has no page, so it leads to the traces that call it. */

@@ -1,6 +1,7 @@
 // The selected time range.
 import { computed } from "@preact/signals";
-import { encodeRange, endingAt, HOUR, parseRange, type TimeRange } from "../model/time";
+import type { Params } from "../model/params";
+import { encodeRange, endingAt, HOUR, parseRange, widen, type TimeRange } from "../model/time";
 import { now, param, setParams } from "./router";
 
 /** The `range` parameter, or its default if it is absent or invalid. */
@@ -10,4 +11,10 @@ export const range = computed(() => parseRange(rangeText.value, now.value) ?? en
 
 export function setRange(selected: TimeRange) {
   setParams({ range: encodeRange(selected) });
+}
+
+/** Returns the parameters with which a link covers `target`: none if the selected range does, else the hour around it. */
+export function covering(target: TimeRange): Params {
+  const isCovered = range.value.start <= target.start && target.start <= range.value.end;
+  return isCovered ? {} : { range: encodeRange(widen(target, HOUR / 2)) };
 }

@@ -5,15 +5,18 @@ import { Properties } from "../../components/display";
 import { Panel } from "../../components/layout";
 import { Notice } from "../../components/states";
 import { formatDuration, plural } from "../../model/format";
+import type { Params } from "../../model/params";
 import { parseUnixNano, toMillis } from "../../model/time";
 import { attributeQuery } from "../../model/traceql";
 import { serviceLink, traceLink, traceSearchLink } from "../../state/links";
+import { covering } from "../../state/range";
 import { navigate, pageLink, replaceParams, viewLink } from "../../state/router";
 import { TraceLogs } from "./TraceLogs";
 import { hasFailed, type SpanNode, type TraceTree } from "./tree";
 
 export function SpanDetails({ node, tree }: { node: SpanNode; tree: TraceTree }) {
   const { span } = node;
+  const period = covering(tree.range);
   const sinceStart = (time: string) => formatDuration(toMillis(parseUnixNano(time) - parseUnixNano(span.start)));
   return (
     <Panel
@@ -30,10 +33,10 @@ export function SpanDetails({ node, tree }: { node: SpanNode; tree: TraceTree })
           </span>
         </p>
         <div class="row">
-          <LinkButton icon="services" href={serviceLink(span.service)}>
+          <LinkButton icon="services" href={serviceLink(span.service, period)}>
             <span class="truncate">{span.service}</span>
           </LinkButton>
-          <LinkButton icon="traces" href={traceSearchLink({ service: span.service, operation: span.name })}>
+          <LinkButton icon="traces" href={traceSearchLink({ service: span.service, operation: span.name }, period)}>
             Same operation
           </LinkButton>
           <LinkButton icon="search" href={viewLink({ zoom: node.key })}>
@@ -44,7 +47,7 @@ export function SpanDetails({ node, tree }: { node: SpanNode; tree: TraceTree })
         {span.dropped && <Dropped {...span.dropped} />}
         <h3>Logs</h3>
         <TraceLogs ids={{ trace_id: span.trace_id, span_id: span.span_id }} range={tree.range} />
-        <SearchableAttributes title="Attributes" scope="span" values={span.attributes} />
+        <SearchableAttributes title="Attributes" scope="span" values={span.attributes} period={period} />
         {span.events.map(({ name, time, attributes }) => (
           <>
             <h3>
@@ -61,7 +64,7 @@ export function SpanDetails({ node, tree }: { node: SpanNode; tree: TraceTree })
             <Properties values={attributes} />
           </>
         ))}
-        <SearchableAttributes title="Resource" scope="resource" values={span.resource} />
+        <SearchableAttributes title="Resource" scope="resource" values={span.resource} period={period} />
       </div>
     </Panel>
   );
@@ -77,9 +80,10 @@ interface AttributesProps {
   title: string;
   scope: "span" | "resource";
   values: Attributes;
+  period: Params;
 }
 
-function SearchableAttributes({ title, scope, values }: AttributesProps) {
+function SearchableAttributes({ title, scope, values, period }: AttributesProps) {
   function searchButton(key: string, value: unknown) {
     const q = attributeQuery(scope, key, value);
     return (
@@ -87,7 +91,7 @@ function SearchableAttributes({ title, scope, values }: AttributesProps) {
         <IconButton
           icon="search"
           label={`Find traces with this ${key}`}
-          onClick={() => navigate(pageLink("traces", { q }))}
+          onClick={() => navigate(pageLink("traces", { q, ...period }))}
         />
       )
     );
