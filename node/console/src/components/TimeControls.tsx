@@ -1,6 +1,6 @@
 // Selects the time range, refreshes the page and copies a permanent link.
 import { useRef, useState } from "preact/hooks";
-import { formatTime, formatTimestamp } from "../model/format";
+import { formatRange, formatTimestamp } from "../model/format";
 import { encodeRange, parseDuration, parseRange, type TimeRange } from "../model/time";
 import { range, rangeText, setRange } from "../state/range";
 import { refresh, viewLink } from "../state/router";
@@ -48,8 +48,8 @@ export function TimeControls() {
   );
 }
 
-function describe(text: string, { start, end }: TimeRange): string {
-  return PRESETS[text] ?? (parseDuration(text) ? `Last ${text}` : `${formatTime(start)} – ${formatTime(end)}`);
+function describe(text: string, selected: TimeRange): string {
+  return PRESETS[text] ?? (parseDuration(text) ? `Last ${text}` : formatRange(selected));
 }
 
 function CustomRange({ onApply }: { onApply(): void }) {

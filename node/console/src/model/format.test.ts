@@ -1,6 +1,14 @@
 // Tests the formatting of values.
 import { expect, test } from "@playwright/test";
-import { formatAge, formatBytes, formatDuration, formatNumber, formatPercent, formatValue } from "./format";
+import {
+  formatAge,
+  formatBytes,
+  formatDuration,
+  formatNumber,
+  formatPercent,
+  formatRange,
+  formatValue,
+} from "./format";
 
 test("units follow the magnitude", () => {
   expect([0, 0.25, 12.34, 1500, 90_000].map(formatDuration)).toEqual(["0 ms", "250 µs", "12.3 ms", "1.5 s", "1.5 min"]);
@@ -15,4 +23,12 @@ test("rare errors do not round to zero", () => {
 
 test("attribute values of all types have a text", () => {
   expect(["a", true, null, 5n, { a: [5n] }].map(formatValue)).toEqual(["a", "true", "null", "5", '{"a":["5"]}']);
+});
+
+test("a range has both dates, unless it is within today", () => {
+  const today = (hour: number) => new Date().setHours(hour, 0, 0, 0);
+  expect(formatRange({ start: today(5), end: today(6) })).toBe("05:00:00 – 06:00:00");
+  expect(formatRange({ start: new Date(2015, 0, 1).getTime(), end: today(6) })).toMatch(
+    /^2015-01-01 00:00:00 – \d{4}-\d\d-\d\d 06:00:00$/,
+  );
 });

@@ -1,5 +1,5 @@
 // Formats numbers and times for display. Times are in the browser's time zone.
-import { DAY, HOUR, MINUTE, SECOND } from "./time";
+import { DAY, HOUR, MINUTE, SECOND, type TimeRange } from "./time";
 
 export const ABSENT = "–";
 
@@ -71,6 +71,13 @@ export function formatPreciseTime(time: number | string): string {
 /** Same as `formatPreciseTime`, without milliseconds. */
 export function formatTime(time: number | string): string {
   return formatPreciseTime(time).slice(0, -".000".length);
+}
+
+/** Omits the dates only if both are today's: a time without a date would seem to have the date of the other. */
+export function formatRange({ start, end }: TimeRange): string {
+  const times = [start, end];
+  const isToday = times.every((time) => formatPreciseTime(time) !== formatTimestamp(time));
+  return times.map((time) => (isToday ? formatTime(time) : formatTimestamp(time).slice(0, -".000".length))).join(" – ");
 }
 
 /** Formats an attribute value of any type. */
