@@ -1,7 +1,7 @@
 // Alerts, rules and groups that a real node evaluates.
 import { expect, test } from "./harness/fixtures";
 import type { Oteld } from "./harness/oteld";
-import { button, editor, expectAccessible, heading, link, rows, select } from "./harness/page";
+import { button, editor, expectAccessible, heading, link, messages, rows, select } from "./harness/page";
 import { Sender } from "./harness/telemetry";
 
 const SHOP = `groups:
@@ -88,6 +88,39 @@ test.describe("with a shared node", () => {
     await expect(rows(page, "Rules")).toHaveText([/^firing/, /^pending/, /^inactive/, /^recording/]);
     await page.setViewportSize({ width: 400, height: 800 });
     await expect(page.getByRole("main")).toHaveJSProperty("scrollWidth", 400);
+  });
+
+  test("a firing alert appears on the overview, and leads to its service", async ({
+    page,
+    open,
+    send,
+    sharedNode,
+    tenant,
+  }) => {
+    const item = { service: "payment", at: Date.now() - send.origin };
+    await send.gauge("queue", [
+      { service: "payment", value: 250 },
+      { service: "cart", value: 7 },
+    ]);
+    await send.logs([
+      { ...item, text: "queued" },
+      { ...item, text: "too old", at: -600_000 },
+      { ...item, service: "cart", text: "other" },
+    ]);
+    await send.trace(1, [{ ...item, id: 1, name: "enqueue", duration: 5 }]);
+    await load(sharedNode, tenant, SHOP);
+    await open("");
+    await expect(page.getByText("1 alert firing: QueueFull in payment")).toBeVisible();
+    await link(page, "Show the alerts").click();
+    await expect(link(page, "Alerts 1 firing")).toBeVisible();
+    await link(rows(page, "Alerts"), "Logs").click();
+    await expect(messages(page)).toHaveText(["queued"]);
+    await page.goBack();
+    await link(rows(page, "Alerts"), "Traces").click();
+    await expect(rows(page, "Traces")).toHaveText([/enqueue/]);
+    await page.goBack();
+    await link(rows(page, "Alerts"), "Service").click();
+    await expect(heading(page)).toHaveText("payment");
   });
 
   test("the example of the empty page fires, and appears without a reload", async ({

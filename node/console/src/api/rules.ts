@@ -44,6 +44,10 @@ export interface Group {
 
 export const ruleGroups = map(get<{ data: { groups: Group[] } }>(`${API}/rules`), ({ data }) => data.groups);
 
+export const firingAlerts = map(get<{ data: { alerts: Alert[] } }>(`${API}/alerts`), ({ data }) =>
+  data.alerts.filter(({ state }) => state === "firing"),
+);
+
 export const hasAlertmanager = map(
   get<{ data: { activeAlertmanagers: unknown[] } }>(`${API}/alertmanagers`),
   ({ data }) => data.activeAlertmanagers.length > 0,

@@ -1,8 +1,10 @@
 // The navigation, and the controls that apply to all pages.
 import { useState } from "preact/hooks";
 import { clusterStatus } from "../api/cluster";
+import { firingAlerts } from "../api/rules";
 import { Icon, type IconName } from "../components/Icon";
 import { Dialog } from "../components/layout";
+import { formatCount } from "../model/format";
 import { SECOND } from "../model/time";
 import { VERDICT_TONES } from "../pages/cluster/tones";
 import { signOut, tenant, token } from "../state/credentials";
@@ -28,6 +30,7 @@ export function Sidebar() {
           <a href={pageLink(page.path)} title={page.title} aria-current={page.path === section}>
             <Icon name={page.icon} />
             <span class="sidebar-label">{page.title}</span>
+            {page.path === "alerts" && <FiringCount />}
             {page.path === "cluster" && <HealthDot />}
           </a>
         ))}
@@ -55,6 +58,15 @@ function Command({ icon, label, onClick }: { icon: IconName; label: string; onCl
       <span class="sidebar-label truncate">{label}</span>
     </button>
   );
+}
+
+function FiringCount() {
+  const count = useQuery(firingAlerts, 30 * SECOND).data?.length;
+  return count ? (
+    <span class="badge" role="img" aria-label={`${formatCount(count)} firing`} data-tone="bad">
+      {formatCount(count)}
+    </span>
+  ) : null;
 }
 
 function HealthDot() {

@@ -1,10 +1,15 @@
 // The pending and firing alerts.
+import type { Alert } from "../../api/rules";
 import { Empty } from "../../components/states";
 import { Table, type Column } from "../../components/Table";
 import { formatDuration, formatNumber, formatTime } from "../../model/format";
-import { SECOND } from "../../model/time";
+import { encodeRange, MINUTE, SECOND } from "../../model/time";
+import { logsLink, serviceLink, traceSearchLink } from "../../state/links";
 import { age, GraphLink, Searchable, StateBadge, Title } from "./cells";
-import type { AlertRow } from "./rows";
+import { serviceOf, type AlertRow } from "./rows";
+
+/** The cause of an alert precedes its activation, because a rule evaluates a window of the past. */
+const LEAD_TIME = 5 * MINUTE;
 
 const COLUMNS: Column<AlertRow>[] = [
   { title: "State", cell: ({ alert }) => <StateBadge state={alert.state} />, order: ({ alert }) => alert.state },
@@ -54,7 +59,21 @@ function Description({ alert, rule }: AlertRow) {
         <p class="muted">Kept firing: the query has not returned it since {formatTime(alert.keepFiringSince)}.</p>
       )}
       {rule.lastError && <p class="bad">This alert may be outdated: {rule.lastError}</p>}
+      <ServiceLinks alert={alert} />
     </>
+  );
+}
+
+function ServiceLinks({ alert }: { alert: Alert }) {
+  const service = serviceOf(alert);
+  if (!service) return null;
+  const period = { range: encodeRange({ start: Date.parse(alert.activeAt) - LEAD_TIME, end: Date.now() }) };
+  return (
+    <div class="row">
+      <a href={logsLink({ service_name: service }, period)}>Logs</a>
+      <a href={traceSearchLink({ service }, period)}>Traces</a>
+      <a href={serviceLink(service, period)}>Service</a>
+    </div>
   );
 }
 

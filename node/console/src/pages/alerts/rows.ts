@@ -40,6 +40,10 @@ export function alertRows(rules: RuleRow[]): AlertRow[] {
     );
 }
 
+export function serviceOf({ labels }: Alert): string | undefined {
+  return labels.service_name || labels.service;
+}
+
 /** Identifies a group in the URL. */
 export function groupKey({ file, name }: Group): string {
   return `${file}/${name}`;

@@ -1,4 +1,4 @@
-// The start page: anomalies, the telemetry that arrives now, and how to send more.
+// The start page: alerts, anomalies, the telemetry that arrives now, and how to send more.
 import { findProblems } from "../../api/doctor";
 import { sliding } from "../../api/http";
 import { findAnomalies, serviceStatistics, type Anomalies } from "../../api/services";
@@ -10,6 +10,7 @@ import { useQuery } from "../../state/useQuery";
 import { ProblemHint } from "../senders/ProblemHint";
 import { describeChange, EVIDENCE_TITLES, likelyCause } from "../services/evidence";
 import { ServiceTable } from "../services/ServiceTable";
+import { AlertBanner } from "./AlertBanner";
 import { ActiveSeries, LogArrivals, POLL_INTERVAL, RECENT, RECENT_RANGE, SpanArrivals } from "./Arrivals";
 import { SendPanel } from "./SendPanel";
 
@@ -33,6 +34,7 @@ export function OverviewPage() {
         </>
       }
     >
+      <AlertBanner />
       <AnomalyBanner />
       <div class="columns">
         <SpanArrivals />
