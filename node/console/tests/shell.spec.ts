@@ -87,3 +87,23 @@ test("no page is wider than a narrow window", async ({ page, open, send }) => {
     await expect(page.getByRole("main"), view).toHaveJSProperty("scrollWidth", 400);
   }
 });
+
+test("tables on a phone show errors, durations and messages without scrolling", async ({ page, open, send }) => {
+  await send.trace(1, CHECKOUT);
+  await send.logs([{ text: "cannot charge the card of order 1234, because the bank declined it", level: "ERROR" }]);
+  await page.setViewportSize({ width: 390, height: 800 });
+  const tables = [
+    ["", {}, "Services", /100%\s+[\d.]+ ms/],
+    ["traces", {}, "Traces", /error\s+1 s/],
+    ["services", { service: "bank" }, "Operations", /100%\s+[\d.]+ ms/],
+    ["services", { tab: "errors" }, "Errors", /card declined/],
+    ["logs", {}, "Log lines", /declined it/],
+  ] as const;
+  for (const [view, params, name, text] of tables) {
+    await open(view, params);
+    const table = page.getByRole("table", { name, exact: true });
+    await expect(table).toContainText(text, { useInnerText: true });
+    expect(await table.evaluate((element) => element.getBoundingClientRect().right), name).toBeLessThan(390);
+  }
+  expect(await messages(page).evaluate((cell) => cell.scrollWidth - cell.clientWidth)).toBe(0);
+});

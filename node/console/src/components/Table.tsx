@@ -11,6 +11,8 @@ export interface Column<Row> {
   order?(row: Row): number | string;
   /** A `wide` column takes the remaining width and wraps. */
   kind?: "number" | "wide";
+  /** Hides the column in a narrow window, so that the others fit. */
+  isSecondary?: boolean;
 }
 
 interface TableProps<Row> {
@@ -42,7 +44,11 @@ export function Table<Row>({ name, columns, rows, empty, pageSize = 100 }: Table
         <thead>
           <tr>
             {columns.map((column) => (
-              <th class={column.kind} aria-sort={column === sortColumn ? direction : undefined}>
+              <th
+                class={column.kind}
+                data-secondary={column.isSecondary}
+                aria-sort={column === sortColumn ? direction : undefined}
+              >
                 {column.order ? <button onClick={() => sortBy(column)}>{column.title}</button> : column.title}
               </th>
             ))}
@@ -51,8 +57,10 @@ export function Table<Row>({ name, columns, rows, empty, pageSize = 100 }: Table
         <tbody>
           {sorted.slice(0, limit).map((row) => (
             <tr>
-              {columns.map(({ kind, cell }) => (
-                <td class={kind}>{cell(row)}</td>
+              {columns.map(({ kind, cell, isSecondary }) => (
+                <td class={kind} data-secondary={isSecondary}>
+                  {cell(row)}
+                </td>
               ))}
             </tr>
           ))}
@@ -73,6 +81,10 @@ export function Table<Row>({ name, columns, rows, empty, pageSize = 100 }: Table
 function sortRows<Row>(rows: Row[], order: (row: Row) => number | string, isDescending: boolean): Row[] {
   const sign = isDescending ? -1 : 1;
   return rows.toSorted((a, b) => (order(a) === order(b) ? 0 : order(a) > order(b) ? sign : -sign));
+}
+
+export function secondary<Row>(column: Column<Row>): Column<Row> {
+  return { ...column, isSecondary: true };
 }
 
 /** A sortable column of numbers, some of which may be unknown. */

@@ -1,7 +1,7 @@
 // The pending and firing alerts.
 import type { Alert } from "../../api/rules";
 import { Empty } from "../../components/states";
-import { Table, type Column } from "../../components/Table";
+import { secondary, Table, type Column } from "../../components/Table";
 import { formatDuration, formatNumber, formatTime } from "../../model/format";
 import { encodeRange, MINUTE, SECOND } from "../../model/time";
 import { logsLink, serviceLink, traceSearchLink } from "../../state/links";
@@ -14,15 +14,20 @@ const LEAD_TIME = 5 * MINUTE;
 const COLUMNS: Column<AlertRow>[] = [
   { title: "State", cell: ({ alert }) => <StateBadge state={alert.state} />, order: ({ alert }) => alert.state },
   { title: "Alert", kind: "wide", cell: (row) => <Description {...row} />, order: ({ rule }) => rule.name },
-  { title: "Active for", kind: "number", cell: activeFor, order: ({ alert }) => -Date.parse(alert.activeAt) },
-  {
+  secondary({
+    title: "Active for",
+    kind: "number",
+    cell: activeFor,
+    order: ({ alert }) => -Date.parse(alert.activeAt),
+  }),
+  secondary({
     title: "Value",
     kind: "number",
     cell: ({ alert: { value } }) => (
       <span title={value}>{isFinite(Number(value)) ? formatNumber(Number(value)) : value}</span>
     ),
     order: ({ alert }) => Number(alert.value.replace("Inf", "Infinity")) || 0,
-  },
+  }),
   { title: "Query", cell: ({ rule }) => <GraphLink rule={rule} /> },
 ];
 

@@ -2,7 +2,7 @@
 import { logPatterns, type LogPattern } from "../../api/logs";
 import { Sparkline } from "../../components/display";
 import { EmptyRange, Result } from "../../components/states";
-import { numberColumn, Table, type Column } from "../../components/Table";
+import { numberColumn, secondary, Table, type Column } from "../../components/Table";
 import { PatternText } from "../../components/text";
 import { levelColor } from "../../model/plots";
 import { range } from "../../state/range";
@@ -12,7 +12,7 @@ import { Level } from "./Level";
 
 const COLUMNS: Column<LogPattern>[] = [
   numberColumn("Lines", ({ count }) => count),
-  { title: "Trend", cell: ({ trend, level }) => <Sparkline values={trend} color={levelColor(level)} /> },
+  secondary({ title: "Trend", cell: ({ trend, level }) => <Sparkline values={trend} color={levelColor(level)} /> }),
   { title: "Level", cell: ({ level }) => <Level level={level} />, order: ({ level }) => level },
   {
     title: "Pattern",

@@ -4,7 +4,7 @@ import { SearchBox, Select, type Option } from "../../components/controls";
 import { Badge } from "../../components/display";
 import { Panel } from "../../components/layout";
 import { Empty, Result } from "../../components/states";
-import { numberColumn, Table, type Column } from "../../components/Table";
+import { numberColumn, secondary, Table, type Column } from "../../components/Table";
 import { PatternText } from "../../components/text";
 import { formatTime, plural } from "../../model/format";
 import { serviceLink } from "../../state/links";
@@ -26,14 +26,14 @@ const COLUMNS: Column<ErrorGroup>[] = [
     cell: ({ service }) => <a href={serviceLink(service)}>{service}</a>,
     order: ({ service }) => service,
   },
-  { title: "Source", cell: ({ source }) => <Badge>{source}</Badge> },
+  secondary({ title: "Source", cell: ({ source }) => <Badge>{source}</Badge> }),
   {
     title: "Error",
     kind: "wide",
     cell: (group) => <Description {...group} />,
   },
-  { title: "First seen", cell: (group) => formatTime(group.first_seen), order: (group) => group.first_seen },
-  { title: "Last seen", cell: (group) => formatTime(group.last_seen), order: (group) => group.last_seen },
+  secondary({ title: "First seen", cell: (group) => formatTime(group.first_seen), order: (group) => group.first_seen }),
+  secondary({ title: "Last seen", cell: (group) => formatTime(group.last_seen), order: (group) => group.last_seen }),
   {
     title: "Examples",
     cell: ({ service, source, pattern, example_trace_ids: [traceId] }) => (

@@ -1,7 +1,7 @@
 // Lists the databases, brokers and outside hosts, including those that the map folds.
 import { Icon } from "../../components/Icon";
 import { Panel } from "../../components/layout";
-import { numberColumn, Table, type Column } from "../../components/Table";
+import { numberColumn, secondary, Table, type Column } from "../../components/Table";
 import { peerLink } from "../../state/links";
 import { errorRatio } from "./health";
 import { ErrorRatio } from "./ServiceTable";
@@ -17,7 +17,7 @@ const COLUMNS: Column<Peer>[] = [
       name === OVERFLOW ? "Others, beyond the limit on names" : <a href={peerLink(name, kind)}>{name}</a>,
     order: ({ name }) => name,
   },
-  {
+  secondary({
     title: "Kind",
     cell: ({ kind }) => (
       <span class="muted">
@@ -25,10 +25,13 @@ const COLUMNS: Column<Peer>[] = [
       </span>
     ),
     order: ({ kind }) => kind,
-  },
-  { title: "Used by", cell: ({ services }) => <span title={services.join(", ")}>{services.join(", ")}</span> },
+  }),
+  secondary({
+    title: "Used by",
+    cell: ({ services }) => <span title={services.join(", ")}>{services.join(", ")}</span>,
+  }),
   numberColumn("Calls", ({ calls }) => calls),
-  numberColumn("Failed", ({ errors }) => errors),
+  secondary(numberColumn("Failed", ({ errors }) => errors)),
   {
     ...numberColumn("Errors", (peer) => errorRatio(outcomes(peer))),
     cell: (peer) => <ErrorRatio of={outcomes(peer)} />,

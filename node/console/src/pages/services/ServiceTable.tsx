@@ -1,7 +1,7 @@
 // Rate, errors and duration by service or by operation.
 import type { Operation, Service, SpanStatistics } from "../../api/services";
 import { Meter } from "../../components/display";
-import { numberColumn, Table, type Column } from "../../components/Table";
+import { numberColumn, secondary, Table, type Column } from "../../components/Table";
 import { formatDuration, formatPercent, formatRate } from "../../model/format";
 import { traceSearchLink } from "../../state/links";
 import { errorRatio, isFailing, type Outcomes } from "./health";
@@ -12,9 +12,9 @@ function statisticsColumns<Row>(rows: Row[], of: (row: Row) => SpanStatistics): 
   return [
     { ...numberColumn("Rate", rate), cell: (row) => <Meter share={rate(row) / peak}>{formatRate(rate(row))}</Meter> },
     { ...numberColumn("Errors", (row) => errorRatio(of(row))), cell: (row) => <ErrorRatio of={of(row)} /> },
-    numberColumn("p50", (row) => of(row).latency?.p50_ms, formatDuration),
+    secondary(numberColumn("p50", (row) => of(row).latency?.p50_ms, formatDuration)),
     numberColumn("p95", (row) => of(row).latency?.p95_ms, formatDuration),
-    numberColumn("p99", (row) => of(row).latency?.p99_ms, formatDuration),
+    secondary(numberColumn("p99", (row) => of(row).latency?.p99_ms, formatDuration)),
   ];
 }
 
@@ -37,7 +37,7 @@ export function ServiceTable({ services, link, pageSize }: ServiceTableProps) {
       order: ({ name }) => name,
     },
     ...statisticsColumns(services, (service) => service.requests),
-    numberColumn("Error logs", (service) => service.error_logs),
+    secondary(numberColumn("Error logs", (service) => service.error_logs)),
   ];
   return <Table name="Services" columns={columns} rows={services} pageSize={pageSize} />;
 }
@@ -48,7 +48,7 @@ export function OperationTable({ service }: { service: Service }) {
   );
   const columns: Column<Operation>[] = [
     { title: "Operation", kind: "wide", cell: link, order: ({ name }) => name },
-    { title: "Kind", cell: ({ kind }) => <span class="muted">{kind}</span>, order: ({ kind }) => kind },
+    secondary({ title: "Kind", cell: ({ kind }) => <span class="muted">{kind}</span>, order: ({ kind }) => kind }),
     ...statisticsColumns(service.operations, (operation) => operation),
   ];
   return <Table name="Operations" columns={columns} rows={service.operations} />;

@@ -3,24 +3,24 @@ import { similarTraces, type SimilarTrace } from "../../api/traces";
 import { Meter } from "../../components/display";
 import { Panel } from "../../components/layout";
 import { Empty, Result } from "../../components/states";
-import { numberColumn, Table, type Column } from "../../components/Table";
+import { numberColumn, secondary, Table, type Column } from "../../components/Table";
 import { formatDuration, formatPercent, formatPreciseTime } from "../../model/format";
 import { traceLink } from "../../state/links";
 import { useQuery } from "../../state/useQuery";
 
 const COLUMNS: Column<SimilarTrace>[] = [
-  {
+  secondary({
     title: "Start",
     cell: ({ start }) => <code class="muted">{formatPreciseTime(start)}</code>,
     order: ({ start }) => start,
-  },
-  { title: "Service", cell: ({ service }) => service },
+  }),
+  secondary({ title: "Service", cell: ({ service }) => service }),
   {
     title: "Root span",
     kind: "wide",
     cell: (trace) => <a href={traceLink(trace.trace_id)}>{trace.operation || trace.trace_id}</a>,
   },
-  numberColumn("Spans", (trace) => trace.spans),
+  secondary(numberColumn("Spans", (trace) => trace.spans)),
   numberColumn("Failed spans", (trace) => trace.failed_spans),
   numberColumn("Duration", (trace) => trace.duration_ms, formatDuration),
   {

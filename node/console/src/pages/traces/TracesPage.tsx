@@ -5,7 +5,7 @@ import { Graph } from "../../components/chart/Graph";
 import { Badge, Meter } from "../../components/display";
 import { Page, Panel } from "../../components/layout";
 import { EmptyRange, Result } from "../../components/states";
-import { numberColumn, Table, type Column } from "../../components/Table";
+import { numberColumn, secondary, Table, type Column } from "../../components/Table";
 import { TimeControls } from "../../components/TimeControls";
 import { formatDuration, formatPreciseTime, plural } from "../../model/format";
 import { plotsByStatus } from "../../model/plots";
@@ -92,11 +92,11 @@ function selectedColumns(hits: TraceHit[], query: string): Column<TraceHit>[] {
 function columns(hits: TraceHit[], query: string): Column<TraceHit>[] {
   const longest = Math.max(...hits.map(({ durationMs }) => durationMs));
   return [
-    {
+    secondary({
       title: "Start",
       cell: ({ start }) => <code class="muted">{formatPreciseTime(start)}</code>,
       order: ({ start }) => start,
-    },
+    }),
     { title: "Service", cell: ({ service }) => service, order: ({ service }) => service },
     {
       title: "Root span",
@@ -110,8 +110,8 @@ function columns(hits: TraceHit[], query: string): Column<TraceHit>[] {
       ),
     },
     ...selectedColumns(hits, query),
-    { title: "Trace id", cell: ({ traceId }) => <code class="muted">{traceId}</code> },
-    numberColumn("Matching spans", ({ matchCount }) => matchCount),
+    secondary({ title: "Trace id", cell: ({ traceId }) => <code class="muted">{traceId}</code> }),
+    secondary(numberColumn("Matching spans", ({ matchCount }) => matchCount)),
     {
       ...numberColumn("Duration", ({ durationMs }) => durationMs),
       cell: ({ durationMs }) => (
