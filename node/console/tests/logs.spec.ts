@@ -14,7 +14,7 @@ import {
   rows,
   runQuery,
 } from "./harness/page";
-import { CHECKOUT } from "./harness/telemetry";
+import { CHECKOUT, traceId } from "./harness/telemetry";
 
 test.beforeEach(({ send }) =>
   send.logs([
@@ -164,4 +164,14 @@ test("a link scrolls to its expanded line", async ({ page, open, send }) => {
   await expect(page.locator(".u-over")).toBeAttached();
   await loaded(page);
   await expect(page.locator(".log-details pre")).toBeInViewport();
+});
+
+test("an expanded JSON line is indented, and its trace id is a link", async ({ page, open, send }) => {
+  await send.trace(1, CHECKOUT);
+  await send.logs([{ text: JSON.stringify({ plan: "pro", trace_id: traceId(1) }) }]);
+  await open("logs", { text: "plan" });
+  await messages(page).click();
+  await expect(page.locator(".log-details pre")).toHaveText(/^\{\n  "plan": "pro",\n/);
+  await link(page, traceId(1)).click();
+  await expect(heading(page)).toHaveText("web: checkout");
 });

@@ -10,6 +10,33 @@ export function guessParser(text: string): "json" | "logfmt" | undefined {
   return /^[\w.]+=\S/.test(text) ? "logfmt" : undefined;
 }
 
+/** Bounds the growth of a deeply nested line. */
+const INDENT_DEPTH_MAX = 16;
+
+/** Indents a JSON object or array, and returns other text unchanged. Numbers, escapes and the order of keys remain. */
+export function indentJson(text: string): string {
+  try {
+    if (typeof JSON.parse(text) !== "object") return text;
+  } catch {
+    return text;
+  }
+  let depth = 0;
+  const newline = () => `\n${"  ".repeat(Math.min(depth, INDENT_DEPTH_MAX))}`;
+  return text.replace(/"(?:[^"\\]|\\.)*"|\{\s*\}|\[\s*\]|[{}[\],:]|\s+/g, (token) => {
+    if (token === "{" || token === "[") depth++;
+    if (token === "}" || token === "]") depth--;
+    if (token === "{" || token === "[" || token === ",") return token + newline();
+    if (token === "}" || token === "]") return newline() + token;
+    return token === ":" ? ": " : token.trim();
+  });
+}
+
+/** Splits JSON so that the parts with odd indexes are the values of `trace_id`, `traceId` and similar keys. */
+export function splitAtTraceIds(text: string): string[] {
+  // An id of zeros means that there is no trace.
+  return text.split(/(?<=[".]trace[_.-]?id": ?")(?!0+")([0-9a-f]{32}|[0-9a-f]{16})(?=")/i);
+}
+
 /** A short hash (FNV-1a), with which a URL tells lines of equal timestamp apart without quoting them. */
 export function digest(text: string): string {
   const hash = new TextEncoder().encode(text).reduce((hash, byte) => Math.imul(hash ^ byte, 0x01000193), 0x811c9dc5);

@@ -6,7 +6,7 @@ import { CopyButton, IconButton, LinkButton } from "../../components/controls";
 import { Properties } from "../../components/display";
 import { Highlight } from "../../components/text";
 import { formatPreciseTime } from "../../model/format";
-import { guessParser } from "../../model/line";
+import { guessParser, indentJson, splitAtTraceIds } from "../../model/line";
 import { toMillis } from "../../model/time";
 import { traceLink } from "../../state/links";
 import { FilterButtons } from "./filters";
@@ -107,7 +107,11 @@ function LineDetails({ line }: { line: LogLine }) {
   );
   return (
     <div class="stack">
-      <pre>{line.text}</pre>
+      <pre>
+        {splitAtTraceIds(indentJson(line.text)).map((part, index) =>
+          index % 2 ? <a href={traceLink(part.toLowerCase())}>{part}</a> : part,
+        )}
+      </pre>
       <div class="row">
         <LinkButton icon="logs" href={surroundingLink(line)}>
           Surrounding lines
