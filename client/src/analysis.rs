@@ -1,5 +1,5 @@
-//! Requests similar traces, trace breakdowns, error groups, log patterns, anomalies, service statistics and the problems
-//! of senders.
+//! Requests traces, their breakdowns, similar traces, error groups, log patterns, anomalies, service statistics and the
+//! problems of senders.
 
 use serde::{Deserialize, Serialize};
 
@@ -8,7 +8,7 @@ use oteld_api::analysis::{
     ANOMALIES_PATH, Anomalies, AnomalyParameters, BREAKDOWN_PATH, Breakdown, ERRORS_PATH, ErrorParameters,
     Errors, SIMILAR_PATH, SimilarParameters, SimilarTraces,
 };
-use oteld_api::data::{NoParameters, Time};
+use oteld_api::data::{NoParameters, Spans, TRACE_PATH, Time};
 use oteld_api::doctor::{DOCTOR_PATH, DoctorParameters, DoctorReport};
 use oteld_api::rollups::{ROLLUPS_PATH, Rollups};
 use oteld_api::services::{STATISTICS_PATH, ServiceParameters, ServiceStatistics};
@@ -46,6 +46,10 @@ impl Client {
         parameters: &SimilarParameters,
     ) -> Result<SimilarTraces, ClientError> {
         self.get_with(&SIMILAR_PATH.replace("{trace_id}", trace_id), parameters).await
+    }
+
+    pub async fn trace(&self, trace_id: &str) -> Result<Spans, ClientError> {
+        self.get_with(&TRACE_PATH.replace("{trace_id}", trace_id), &NoParameters {}).await
     }
 
     pub async fn trace_breakdown(&self, trace_id: &str) -> Result<Breakdown, ClientError> {

@@ -48,7 +48,7 @@ pub(crate) struct SimilarArguments {
 #[derive(Args)]
 pub(crate) struct RangeArguments {
     /// Start the range at this time: an age like 15m, a time like 2026-01-31T12:00:00Z, or unix seconds.
-    #[arg(long, value_name = "TIME", value_parser = time_argument)]
+    #[arg(long, visible_alias = "since", value_name = "TIME", value_parser = time_argument)]
     pub start: Option<Time>,
     /// End the range at this time, in the same formats as --start.
     #[arg(long, value_name = "TIME", value_parser = time_argument)]

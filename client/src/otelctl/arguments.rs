@@ -15,7 +15,9 @@ use crate::diagnose::DiagnoseArguments;
 use crate::doctor::DoctorArguments;
 use crate::export::ExportOptions;
 use crate::import::ImportOptions;
+use crate::logs::LogsArguments;
 use crate::migrate::MigrateOptions;
+use crate::query::QueryCommand;
 use crate::rules::RulesCommand;
 use crate::sampling::SamplingCommand;
 use crate::services::ServicesArguments;
@@ -23,6 +25,7 @@ use crate::storage_arguments::{BackupArguments, RestoreArguments, StorageCommand
 use crate::tenant::{RedactCommand, TenantCommand};
 use crate::time;
 use crate::token::TokenCommand;
+use crate::trace::TraceArguments;
 use crate::usage::{SizeArguments, UsageArguments};
 
 /// Inspect, administer and query an oteld cluster.
@@ -171,6 +174,10 @@ Examples:
     Export(ExportOptions),
     /// Copy history from Prometheus, Mimir, VictoriaMetrics or Loki. Running it again stores nothing twice.
     Migrate(MigrateOptions),
+    /// Print or follow log lines, without a query language.
+    Logs(LogsArguments),
+    /// Print the spans of a trace as a tree.
+    Trace(TraceArguments),
     /// Query metrics, logs or traces.
     Query {
         #[command(subcommand)]
@@ -191,6 +198,9 @@ Examples:
     Diagnose(DiagnoseArguments),
     /// Find problems in what each service sends, and show the setting that fixes each.
     Doctor(DoctorArguments),
+    /// Print a script that completes commands and flags in a shell. Does not contact the cluster.
+    #[command(after_help = "Example:\n  source <(otelctl completions bash)")]
+    Completions { shell: clap_complete::Shell },
 }
 
 #[derive(Subcommand)]
@@ -427,50 +437,6 @@ pub(crate) struct RebalanceArguments {
     /// Start rebalancing without waiting for it to finish.
     #[arg(long)]
     pub(crate) no_wait: bool,
-}
-
-#[derive(Subcommand)]
-pub(crate) enum QueryCommand {
-    /// Query metrics with PromQL.
-    #[command(after_help = "\
-Examples:
-  otelctl query promql 'up'
-  otelctl query promql 'rate(http_server_requests_total[5m])' --start 1h --step 1m
-  otelctl query promql 'up' --time 2026-01-31T12:00:00Z")]
-    Promql(QueryArguments),
-    /// Query logs with LogQL.
-    #[command(after_help = "\
-Examples:
-  otelctl query logql '{service_name=\"checkout\"} |= \"error\"' --start 15m --limit 20
-  otelctl query logql 'sum by (service_name) (rate({service_name=~\".+\"}[5m]))'")]
-    Logql(QueryArguments),
-    /// Query traces with TraceQL.
-    #[command(after_help = "\
-Example:
-  otelctl query traceql '{ resource.service.name = \"checkout\" }' --start 1h --limit 10")]
-    Traceql(QueryArguments),
-}
-
-#[derive(Args)]
-pub(crate) struct QueryArguments {
-    /// Query expression. Put it in single quotes to protect it from the shell.
-    pub(crate) query: String,
-    /// Start the range at this time: an age like 15m or 1h30m, a time like 2026-01-31T12:00:00Z, unix
-    /// seconds, or now. Log queries default to the last hour.
-    #[arg(long, value_name = "TIME", value_parser = parse_time)]
-    pub(crate) start: Option<u64>,
-    /// End the range at this time, in the same formats as --start (default: now).
-    #[arg(long, value_name = "TIME", value_parser = parse_time, requires = "start")]
-    pub(crate) end: Option<u64>,
-    /// Set the interval between the points of a range query, like 30s or 1m.
-    #[arg(long, value_name = "DURATION", value_parser = time::parse_duration, requires = "start")]
-    pub(crate) step: Option<Duration>,
-    /// Run an instant query at this time, in the same formats as --start (default: now).
-    #[arg(long, value_name = "TIME", value_parser = parse_time, conflicts_with = "start")]
-    pub(crate) time: Option<u64>,
-    /// Show at most this many log lines (default: 100), traces (default: 20) or PromQL series.
-    #[arg(long)]
-    pub(crate) limit: Option<usize>,
 }
 
 pub(crate) fn parse_signal(text: &str) -> Result<Signal, String> {

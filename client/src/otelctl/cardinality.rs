@@ -23,7 +23,7 @@ pub(crate) struct CardinalityArguments {
     selectors: Vec<String>,
     /// Count the series with samples since this time: an age like 15m, a time like 2026-01-31T12:00:00Z, or
     /// unix seconds (default: two hours before the end).
-    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    #[arg(long, visible_alias = "since", value_name = "TIME", value_parser = parse_time)]
     start: Option<u64>,
     /// End the range at this time, in the same formats as --start (default: now).
     #[arg(long, value_name = "TIME", value_parser = parse_time)]

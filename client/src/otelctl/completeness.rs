@@ -20,6 +20,11 @@ pub(crate) fn truncated(limit: usize, items: &str) -> String {
     format!("the list of {items} is truncated at the limit of {limit}; raise --limit to see more")
 }
 
+/// Returns whether a request's limit was too high. Every API then names `query.entries_max`, or Loki's equivalent.
+pub(crate) fn exceeds_entries_max(error: &ClientError) -> bool {
+    matches!(error, ClientError::Refused { message, .. } if message.contains("entries_max") || message.contains("max_entries_limit"))
+}
+
 /// The number of entries to show of each list in a response.
 #[derive(Clone, Copy)]
 pub(crate) struct Limit {
@@ -36,10 +41,7 @@ impl Limit {
         // The server explains that 0 is invalid.
         let requested = if shown == 0 { 0 } else { shown.saturating_add(1) };
         match send(requested).await {
-            // Every API names `query.entries_max`, or Loki's equivalent, if a limit exceeds it.
-            Err(ClientError::Refused { message, .. })
-                if message.contains("entries_max") || message.contains("max_entries_limit") =>
-            {
+            Err(error) if exceeds_entries_max(&error) => {
                 Ok((send(shown).await?, Limit { shown, requested: shown }))
             }
             response => Ok((response?, Limit { shown, requested })),

@@ -29,7 +29,7 @@ pub(crate) struct DiagnoseArguments {
     #[arg(value_parser = trace_id_argument, conflicts_with_all = ["start", "end", "baseline_start", "baseline_end", "limit"])]
     trace_id: Option<String>,
     /// Start the window to examine at this time (default: 15 minutes before its end).
-    #[arg(long, value_name = "TIME", value_parser = time_argument)]
+    #[arg(long, visible_alias = "since", value_name = "TIME", value_parser = time_argument)]
     start: Option<Time>,
     /// End the window at this time (default: now).
     #[arg(long, value_name = "TIME", value_parser = time_argument)]

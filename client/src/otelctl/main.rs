@@ -10,46 +10,39 @@ mod completeness;
 mod connection;
 mod delete;
 mod diagnose;
+mod doctor;
 mod explain;
 mod export;
 mod import;
+mod logs;
 mod migrate;
 mod objects;
+mod query;
 mod query_table;
 mod retry;
 mod rollups;
 mod rules;
 mod sampling;
 mod services;
-mod doctor;
 mod status_table;
 mod storage_arguments;
 mod tenant;
 mod time;
 mod token;
 mod topology;
+mod trace;
 mod usage;
 
 use std::process::ExitCode;
 
-use clap::Parser;
+use clap::{CommandFactory, Parser};
 use oteld_api::admin::{ChangeReplicas, ChangeRetention, ConfirmTime, OrphanedObjects, RecoverMeta, Verdict};
-use oteld_client::{Client, ClientError, Language, QueryTime};
+use oteld_client::ClientError;
 use oteld_types::rollup::Resolution;
 use serde::Serialize;
 
-use arguments::{
-    Arguments, ClusterCommand, Command, Output, QueryArguments, QueryCommand, RetentionCommand, ShardsCommand,
-};
-use completeness::Limit;
+use arguments::{Arguments, ClusterCommand, Command, Output, RetentionCommand, ShardsCommand};
 use storage_arguments::StorageCommand;
-
-/// Default time range of log queries: one hour.
-const LINES_RANGE_NANOS: u64 = 3_600_000_000_000;
-
-/// Default numbers of log lines and traces, as in Loki and Tempo.
-const LINES_LIMIT: usize = 100;
-const TRACES_LIMIT: usize = 20;
 
 const EXIT_DEGRADED: u8 = 1;
 const EXIT_DIFFERENT: u8 = 1;
@@ -79,6 +72,12 @@ async fn run(arguments: &Arguments) -> Result<ExitCode, ClientError> {
         return cert::run(command, arguments.connection.secrets.as_deref())
             .map(|()| ExitCode::SUCCESS)
             .map_err(ClientError::Invalid);
+    }
+    if let Command::Completions { shell } = arguments.command {
+        let mut script = Vec::new();
+        clap_complete::generate(shell, &mut Arguments::command(), "otelctl", &mut script);
+        print(Output::Table, &(), || String::from_utf8_lossy(&script).into_owned());
+        return Ok(ExitCode::SUCCESS);
     }
     let mut client = arguments.connection.client(Some(arguments.timeout))?;
     if let Some(tenant) = &arguments.tenant {
@@ -202,7 +201,7 @@ async fn run(arguments: &Arguments) -> Result<ExitCode, ClientError> {
             return Ok(ExitCode::from(if equal { 0 } else { EXIT_DIFFERENT }));
         }
         Command::Cardinality(selection) => return cardinality::show(&client, selection, output).await,
-        Command::Cert(_) => unreachable!("handled above"),
+        Command::Cert(_) | Command::Completions { .. } => unreachable!("handled above"),
         Command::Token(command) => token::run(&client, arguments, command).await?,
         Command::Tenant { command } => tenant::limits(&client, arguments, command.as_ref()).await?,
         Command::Redact { command } => tenant::redact(&client, arguments, command.as_ref()).await?,
@@ -215,45 +214,11 @@ async fn run(arguments: &Arguments) -> Result<ExitCode, ClientError> {
         Command::Errors(arguments) => return analysis::errors(&client, arguments, output).await,
         Command::Patterns(arguments) => return analysis::patterns(&client, arguments, output).await,
         Command::Diagnose(arguments) => return diagnose::run(&client, arguments, output).await,
-        Command::Query { command, explain } => return query(&client, command, *explain, output).await,
+        Command::Logs(arguments) => return logs::run(&client, arguments, output).await,
+        Command::Trace(arguments) => return trace::show(&client, arguments, output).await,
+        Command::Query { command, explain } => return query::run(&client, command, *explain, output).await,
     }
     Ok(ExitCode::SUCCESS)
-}
-
-async fn query(
-    client: &Client,
-    command: &QueryCommand,
-    explain: bool,
-    output: Output,
-) -> Result<ExitCode, ClientError> {
-    let (language, query) = match command {
-        QueryCommand::Promql(query) => (Language::PromQl, query),
-        QueryCommand::Logql(query) => (Language::LogQl, query),
-        QueryCommand::Traceql(query) => (Language::TraceQl, query),
-    };
-    let when = when(language, query);
-    if explain {
-        let profile = client.explain(language, &query.query, when, query.limit).await?;
-        print(output, &profile, || explain::render(&profile));
-        if let Some(error) = profile.error {
-            eprintln!("otelctl: the query failed: {error}");
-            return Ok(ExitCode::from(EXIT_REFUSED));
-        }
-        return Ok(completeness::report(&profile.warnings));
-    }
-    let send = async |limit| client.query(language, &query.query, when, limit).await;
-    let answer = if language == Language::PromQl {
-        // This API has a warning of its own.
-        send(query.limit).await?
-    } else {
-        let default = if language == Language::LogQl { LINES_LIMIT } else { TRACES_LIMIT };
-        let (mut answer, limit) =
-            Limit::request(query.limit.unwrap_or(default), async |limit| send(Some(limit)).await).await?;
-        query_table::apply_limit(&mut answer, limit);
-        answer
-    };
-    print(output, &answer, || query_table::render(&answer));
-    Ok(completeness::report(&query_table::warnings(&answer)))
 }
 
 fn warn(warnings: &[String]) {
@@ -264,24 +229,6 @@ fn warn(warnings: &[String]) {
 fn matches_tenant(arguments: &Arguments, tenant: Option<&str>) -> bool {
     let asked = arguments.tenant.as_deref();
     asked.is_none() || tenant.is_none() || tenant == asked
-}
-
-fn when(language: Language, query: &QueryArguments) -> QueryTime {
-    // Log queries need a range. They start with a stream selector, whereas metric queries start with a
-    // function.
-    let asks_for_lines = language == Language::LogQl && query.query.trim_start().starts_with('{');
-    match (query.start, query.time) {
-        (None, None) if asks_for_lines => {
-            let end = arguments::now_unix_nano();
-            QueryTime::Range { start: end.saturating_sub(LINES_RANGE_NANOS), end, step: query.step }
-        }
-        (Some(start), _) => {
-            let end = query.end.unwrap_or_else(arguments::now_unix_nano);
-            QueryTime::Range { start, end, step: query.step }
-        }
-        (None, Some(time)) => QueryTime::At(time),
-        (None, None) => QueryTime::Default,
-    }
 }
 
 fn print(output: Output, value: &impl Serialize, table: impl FnOnce() -> String) {

@@ -63,8 +63,17 @@ pub(crate) fn parse_moment(text: &str) -> Option<u64> {
 
 /// Formats a timestamp as RFC 3339 with milliseconds, in UTC.
 pub(crate) fn format(unix_nano: u64) -> String {
-    let moment = DateTime::from_timestamp_nanos(i64::try_from(unix_nano).unwrap_or(i64::MAX));
-    moment.to_rfc3339_opts(SecondsFormat::Millis, true)
+    rfc3339(unix_nano, SecondsFormat::Millis)
+}
+
+/// Same as [`format()`], with nanoseconds.
+pub(crate) fn format_exactly(unix_nano: u64) -> String {
+    rfc3339(unix_nano, SecondsFormat::Nanos)
+}
+
+fn rfc3339(unix_nano: u64, precision: SecondsFormat) -> String {
+    DateTime::from_timestamp_nanos(i64::try_from(unix_nano).unwrap_or(i64::MAX))
+        .to_rfc3339_opts(precision, true)
 }
 
 /// Formats the time range of a window, with times that `--start` and `--end` accept.

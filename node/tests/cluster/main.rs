@@ -34,6 +34,7 @@ mod rules;
 mod sampling;
 mod senders;
 mod signals;
+mod terminal;
 mod statistics;
 mod status;
 mod tail;

@@ -11,6 +11,7 @@ pub mod profile;
 pub mod rollups;
 pub mod rules;
 pub mod services;
+pub mod span_tree;
 pub mod usage;
 
 /// The DNS name that `otelctl cert` puts into node certificates, and the default of `tls.node_name`.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use oteld_api::analysis::{BREAKDOWN_PATH, Breakdown};
 use oteld_api::data::{DroppedCounts, Span, Spans, TRACE_PATH};
+use oteld_api::span_tree::depth_first;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::{Map, Value};
@@ -72,31 +73,6 @@ impl Tool for GetTrace {
     }
 }
 
-/// Returns each span with its depth and the position of its parent in the result, in depth-first order.
-fn depth_first(spans: &[Span]) -> Vec<(&Span, usize, Option<usize>)> {
-    let by_id =
-        BTreeMap::from_iter(spans.iter().enumerate().rev().map(|(index, span)| (&span.span_id, index)));
-    let parent_of = |span: &Span| span.parent_span_id.as_ref().and_then(|id| by_id.get(id).copied());
-    let mut children = vec![Vec::new(); spans.len()];
-    for (index, span) in spans.iter().enumerate().rev() {
-        parent_of(span).into_iter().for_each(|parent| children[parent].push(index));
-    }
-    let mut is_visited = vec![false; spans.len()];
-    let mut order = Vec::new();
-    // The spans of a cycle have no root.
-    let roots = (0..spans.len()).filter(|index| parent_of(&spans[*index]).is_none());
-    for root in roots.chain(0..spans.len()) {
-        let mut pending = vec![(root, 0, None)];
-        while let Some((index, depth, parent)) = pending.pop() {
-            if !std::mem::replace(&mut is_visited[index], true) {
-                pending.extend(children[index].iter().map(|child| (*child, depth + 1, Some(order.len()))));
-                order.push((&spans[index], depth, parent));
-            }
-        }
-    }
-    order
-}
-
 /// Returns the rows of the most important spans and their ancestors that fit in `bytes_max`, and the number of others.
 fn outline(spans: &[Span], breakdown: &Breakdown, bytes_max: usize) -> (Vec<String>, usize) {
     let critical_min_ms = CRITICAL_SHARE_MIN * breakdown.trace.trace.duration_ms;
@@ -117,7 +93,7 @@ fn outline(spans: &[Span], breakdown: &Breakdown, bytes_max: usize) -> (Vec<Stri
             duration(span.duration_ms)
         );
         row.extend(critical.get(&span.span_id).map(|ms| format!(" critical {}", duration(*ms))));
-        row.extend((span.status == "error").then(|| format!(" FAILED {}", short(&error(span)))));
+        row.extend(span.error().map(|error| format!(" FAILED {}", short(&error))));
         row.trim_end().to_owned()
     };
 
@@ -139,18 +115,6 @@ fn outline(spans: &[Span], breakdown: &Breakdown, bytes_max: usize) -> (Vec<Stri
     }));
     let omitted = order.len() - rows.len();
     (rows.into_values().collect(), omitted)
-}
-
-/// Describes the error of a failed span by its exception, its status message or its status code.
-fn error(span: &Span) -> String {
-    let exception = span.events.iter().rfind(|event| event.name == "exception");
-    let attribute = |key: &str| {
-        exception.and_then(|event| event.attributes.get(key)).or(span.attributes.get(key)).map(text)
-    };
-    let kind = ["exception.type", "error.type", "rpc.response.status_code", "http.response.status_code"];
-    let message =
-        attribute("exception.message").or(Some(span.status_message.clone())).filter(|text| !text.is_empty());
-    Vec::from_iter(kind.into_iter().find_map(attribute).into_iter().chain(message)).join(": ")
 }
 
 fn text(value: &Value) -> String {

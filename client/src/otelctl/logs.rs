@@ -1,0 +1,380 @@
+//! `otelctl logs`: prints any number of log lines, and follows new ones.
+
+use std::collections::BTreeMap;
+use std::io::{self, Write};
+use std::ops::Range;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use clap::Args;
+use indicatif::ProgressBar;
+use oteld_api::data::{LogRecord, PARTIAL_WARNING_PREFIX};
+use oteld_client::{Client, ClientError, Language, QueryTime};
+use oteld_query::promql::quoted;
+use oteld_query::{logql, regexp};
+use serde_json::Value;
+
+use crate::analysis::trace_id_argument;
+use crate::arguments::{Output, now_unix_nano, parse_time};
+use crate::query::LINES_RANGE_NANOS;
+use crate::retry::with_retries;
+use crate::{completeness, query_table, time};
+
+/// The default of `query.entries_max`. A server with a lower limit gets smaller requests.
+const PAGE_LINES_MAX: usize = 5000;
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// A followed line may arrive this long after its timestamp, or before it.
+const LATENESS_NANOS: u64 = 15_000_000_000;
+/// The number of lines that one poll reads.
+const POLL_LINES_MAX: usize = 100_000;
+/// How long following outlasts an unavailable cluster.
+const OUTAGE_MAX: Duration = Duration::from_secs(600);
+
+#[derive(Args)]
+#[command(after_help = "\
+Prints the newest matching lines, the oldest of them first. With -o json, each is one JSON object with all its labels.
+--follow shows the lines that arrive within 15 s of their timestamps, and continues after an outage.
+
+Examples:
+  otelctl logs --service payment --level error -f
+  otelctl logs exhausted pool --since 1d --limit 20000
+  otelctl logs --query '{service_name=\"payment\"} | json | status >= 500' --show status")]
+pub(crate) struct LogsArguments {
+    /// Select the lines that contain all these words, in any order, ignoring case.
+    words: Vec<String>,
+    /// Select the lines of this service.
+    #[arg(long)]
+    service: Option<String>,
+    /// Select the lines of this level, such as error.
+    #[arg(long)]
+    level: Option<String>,
+    /// Select the lines of this trace.
+    #[arg(long, value_name = "ID", value_parser = trace_id_argument)]
+    trace: Option<String>,
+    /// Select the lines that pass this LogQL log query.
+    #[arg(long, conflicts_with = "service")]
+    query: Option<String>,
+    /// Print this label after each line that has it. Repeatable.
+    #[arg(long, value_name = "LABEL")]
+    show: Vec<String>,
+    /// Keep printing new lines until interrupted.
+    #[arg(short, long, conflicts_with = "end")]
+    follow: bool,
+    /// Start at this time: an age like 15m, a time like 2026-01-31T12:00:00Z, or unix seconds (default: one hour before
+    /// the end).
+    #[arg(long, visible_alias = "since", value_name = "TIME", value_parser = parse_time)]
+    start: Option<u64>,
+    /// End at this time, in the same formats as --start (default: now).
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    end: Option<u64>,
+    /// Print at most this many stored lines. It may exceed the server's limit.
+    #[arg(short = 'n', long, default_value = "100")]
+    limit: usize,
+}
+
+impl LogsArguments {
+    fn to_logql(&self) -> String {
+        let selector = match (&self.query, &self.service) {
+            (Some(query), _) => query.clone(),
+            (None, Some(service)) => format!("{{service_name={}}}", quoted(service)),
+            (None, None) => r#"{service_name=~".+"}"#.to_owned(),
+        };
+        let words =
+            self.words.iter().map(|word| format!("|~ {}", quoted(&format!("(?i){}", regexp::escape(word)))));
+        let level = self.level.iter().map(|level| {
+            format!(
+                "| detected_level={}",
+                quoted(logql::standard_level(level).unwrap_or(&level.to_lowercase()))
+            )
+        });
+        let trace = self.trace.iter().map(|id| format!("| trace_id=\"{:0>32}\"", id.to_lowercase()));
+        // A line break ends a comment.
+        Vec::from_iter([selector].into_iter().chain(words).chain(level).chain(trace)).join("\n")
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Line {
+    time_unix_nano: u64,
+    labels: BTreeMap<String, String>,
+    text: String,
+}
+
+/// The newest lines of a time range, the oldest first.
+#[derive(Default)]
+struct Lines {
+    lines: Vec<Line>,
+    has_older: bool,
+    warnings: Vec<String>,
+}
+
+/// Sends one request.
+async fn read_page(
+    client: &Client,
+    query: &str,
+    time: Range<u64>,
+    limit: usize,
+) -> Result<Lines, ClientError> {
+    let when = QueryTime::Range { start: time.start, end: time.end, step: None };
+    let answer = client.query(Language::LogQl, query, when, Some(limit)).await?;
+    let (Some("streams"), Value::Array(streams)) =
+        (answer["data"]["resultType"].as_str(), &answer["data"]["result"])
+    else {
+        return Err(ClientError::Invalid(
+            "this query returns series: run it with `otelctl query logql`".to_owned(),
+        ));
+    };
+    let mut lines = Vec::new();
+    for stream in streams {
+        let labels: BTreeMap<_, _> = serde_json::from_value(stream["stream"].clone()).unwrap_or_default();
+        // Reversed, so that lines with equal times keep their order.
+        for entry in stream["values"].as_array().into_iter().flatten().rev() {
+            let [time, text] = [0, 1].map(|index| entry[index].as_str().unwrap_or_default());
+            let time_unix_nano = time.parse().unwrap_or_default();
+            lines.push(Line { time_unix_nano, labels: labels.clone(), text: text.to_owned() });
+        }
+    }
+    lines.sort_by_key(|line| line.time_unix_nano);
+    Ok(Lines { has_older: lines.len() >= limit, lines, warnings: query_table::warnings(&answer) })
+}
+
+/// Reads the newest `limit` lines of `time`, in as many pages as it takes.
+async fn read_newest(
+    read_page: impl AsyncFn(Range<u64>, usize) -> Result<Lines, ClientError>,
+    mut time: Range<u64>,
+    limit: usize,
+) -> Result<Lines, ClientError> {
+    let mut page_lines = PAGE_LINES_MAX.min(limit.saturating_add(1));
+    let mut newest_first = Vec::new();
+    let mut warnings = Vec::new();
+    while newest_first.len() <= limit && !time.is_empty() {
+        let mut page = match read_page(time.clone(), page_lines).await {
+            Err(error) if page_lines > 1 && completeness::exceeds_entries_max(&error) => {
+                page_lines /= 2;
+                continue;
+            }
+            page => page?,
+        };
+        warnings.append(&mut page.warnings);
+        let oldest = page.lines.first().map_or(0, |line| line.time_unix_nano);
+        let of_oldest = page.lines.partition_point(|line| line.time_unix_nano == oldest);
+        if !page.has_older || newest_first.len() + page.lines.len() > limit {
+            time.end = time.start;
+        } else if of_oldest < page.lines.len() {
+            // The page can end among the lines of one time, so the next page reads all of them.
+            page.lines.drain(..of_oldest);
+            time.end = oldest + 1;
+        } else {
+            warnings.push(format!(
+                "{PARTIAL_WARNING_PREFIX}only {of_oldest} of the lines at {} fit in one request; narrow the query",
+                time::format(oldest)
+            ));
+            time.end = oldest;
+        }
+        newest_first.extend(page.lines.into_iter().rev());
+    }
+    warnings.dedup();
+    let has_older = newest_first.len() > limit;
+    Ok(Lines { lines: newest_first.into_iter().take(limit).rev().collect(), has_older, warnings })
+}
+
+pub(crate) async fn run(
+    client: &Client,
+    arguments: &LogsArguments,
+    output: Output,
+) -> Result<ExitCode, ClientError> {
+    let query = arguments.to_logql();
+    let read = async |time, limit| read_page(client, &query, time, limit).await;
+    let end = arguments.end.unwrap_or_else(now_unix_nano);
+    let start = arguments.start.unwrap_or(end.saturating_sub(LINES_RANGE_NANOS));
+    if start >= end {
+        return Err(ClientError::Invalid("--start must be before the end".to_owned()));
+    }
+    let Lines { lines, has_older, mut warnings } = read_newest(read, start..end, arguments.limit).await?;
+    let is_open = print(&lines, arguments, output).is_ok();
+    if !arguments.follow {
+        warnings.extend(has_older.then(|| completeness::truncated(arguments.limit, "log lines")));
+        if lines.is_empty() && !has_older {
+            eprintln!(
+                "No lines match from {}. Widen the range with --since.",
+                time::format_range(start, end)
+            );
+        }
+    }
+    let status = completeness::report(&warnings);
+    if !arguments.follow || !is_open {
+        return Ok(status);
+    }
+
+    let mut tail = Tail { start, printed: BTreeMap::new() };
+    if has_older {
+        tail.start = lines.first().map_or(end, |line| line.time_unix_nano);
+    }
+    tail.unprinted(lines);
+    tail.advance(end);
+    loop {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let poll = async || {
+            let now = now_unix_nano();
+            Ok((now, read_newest(read, tail.start..now + LATENESS_NANOS, POLL_LINES_MAX).await?))
+        };
+        let (now, found) = with_retries(OUTAGE_MAX, &ProgressBar::hidden(), poll).await?;
+        if found.has_older {
+            eprintln!("warning: lines arrive too fast, so some may be skipped; narrow the query");
+        }
+        crate::warn(&found.warnings);
+        if print(&tail.unprinted(found.lines), arguments, output).is_err() {
+            return Ok(status);
+        }
+        // The next poll repeats the range of a partial result.
+        if found.warnings.is_empty() {
+            tail.advance(now);
+        }
+    }
+}
+
+/// The overlap of successive polls.
+struct Tail {
+    /// The start of the next poll, in Unix nanoseconds.
+    start: u64,
+    /// How often each line since then has been printed.
+    printed: BTreeMap<Line, usize>,
+}
+
+impl Tail {
+    /// Returns the lines of a poll that earlier polls did not have, and records them as printed.
+    fn unprinted(&mut self, mut lines: Vec<Line>) -> Vec<Line> {
+        let mut counts = BTreeMap::<Line, usize>::new();
+        lines.retain(|line| {
+            let count = counts.entry(line.clone()).or_default();
+            *count += 1;
+            self.printed.get(line).is_none_or(|printed| *count > *printed)
+        });
+        lines.iter().for_each(|line| *self.printed.entry(line.clone()).or_default() += 1);
+        lines
+    }
+
+    fn advance(&mut self, polled_unix_nano: u64) {
+        self.start = self.start.max(polled_unix_nano.saturating_sub(LATENESS_NANOS));
+        self.printed.retain(|line, _| line.time_unix_nano >= self.start);
+    }
+}
+
+/// Fails if the reader of the output has exited.
+fn print(lines: &[Line], arguments: &LogsArguments, output: Output) -> io::Result<()> {
+    let mut out = io::BufWriter::new(io::stdout().lock());
+    for line in lines {
+        match output {
+            Output::Table => writeln!(out, "{}", line.compact(&arguments.show))?,
+            Output::Json => writeln!(out, "{}", serde_json::to_string(&line.to_record())?)?,
+        }
+    }
+    out.flush()
+}
+
+impl Line {
+    fn label(&self, name: &str) -> Option<&str> {
+        self.labels.get(name).map(String::as_str)
+    }
+
+    /// Returns the text, or the name of an event that has none.
+    fn body(&self) -> &str {
+        if self.text.is_empty() { self.label("event_name").unwrap_or_default() } else { &self.text }
+    }
+
+    /// Formats the time, level, service and text. Further lines of the text are indented, and control characters escaped.
+    fn compact(&self, shown: &[String]) -> String {
+        let level = self.label("detected_level").filter(|level| *level != "unknown").unwrap_or("-");
+        let service = self.label("service_name").unwrap_or("-");
+        let mut text =
+            format!("{} {level:5} {service}  {}", time::format(self.time_unix_nano), self.body().trim_end());
+        text.extend(
+            shown
+                .iter()
+                .filter_map(|name| Some(format!("  {name}={}", self.label(&name.replace('.', "_"))?))),
+        );
+        Vec::from_iter(text.lines().map(printable)).join("\n    ")
+    }
+
+    fn to_record(&self) -> LogRecord {
+        let mut labels = self.labels.clone();
+        LogRecord {
+            time: time::format_exactly(self.time_unix_nano),
+            service: labels.remove("service_name").unwrap_or_default(),
+            level: labels.remove("detected_level").unwrap_or_default(),
+            body: self.body().to_owned(),
+            trace_id: labels.remove("trace_id"),
+            labels,
+        }
+    }
+}
+
+/// Escapes the characters by which telemetry could control a terminal.
+pub(crate) fn printable(text: &str) -> String {
+    let escape = |character: char| match character {
+        _ if character.is_control() && character != '\t' => character.escape_default().to_string(),
+        _ => character.to_string(),
+    };
+    text.chars().map(escape).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn line(time_unix_nano: u64, text: &str) -> Line {
+        Line { time_unix_nano, labels: BTreeMap::new(), text: text.to_owned() }
+    }
+
+    proptest! {
+        #[test]
+        fn pages_have_the_newest_lines_or_a_warning(
+            mut times in prop::collection::vec(1..30_u64, 0..80),
+            limit in 0..90_usize,
+            entries_max in 1..30_usize,
+        ) {
+            times.sort();
+            let stored = Vec::from_iter(times.iter().zip(0..).map(|(time, id)| line(*time, &id.to_string())));
+            let server = async |time: Range<u64>, limit| {
+                if limit > entries_max {
+                    return Err(ClientError::Refused { url: String::new(), status: 400, message: "entries_max".into() });
+                }
+                let mut lines = Vec::from_iter(stored.iter().filter(|line| time.contains(&line.time_unix_nano)).cloned());
+                lines.drain(..lines.len().saturating_sub(limit));
+                Ok(Lines { has_older: lines.len() >= limit, lines, warnings: Vec::new() })
+            };
+            let found = read_newest(server, 0..30, limit).now_or_never().unwrap().unwrap();
+            let equal_times_max = times.chunk_by(|a, b| a == b).map(<[u64]>::len).max().unwrap_or_default();
+            if found.warnings.is_empty() {
+                prop_assert_eq!(&found.lines, &stored[stored.len().saturating_sub(limit)..]);
+                prop_assert_eq!(found.has_older, stored.len() > limit);
+            } else {
+                prop_assert!(2 * equal_times_max >= entries_max);
+            }
+        }
+    }
+
+    #[test]
+    fn tail_prints_late_and_equal_lines_once_each() {
+        let mut tail = Tail { start: 0, printed: BTreeMap::new() };
+        assert_eq!(tail.unprinted(vec![line(5, "a"), line(5, "a")]).len(), 2);
+        let next = vec![line(3, "late"), line(5, "a"), line(5, "a"), line(5, "a")];
+        assert_eq!(tail.unprinted(next.clone()), [line(3, "late"), line(5, "a")]);
+        assert_eq!(tail.unprinted(next), []);
+        tail.advance(LATENESS_NANOS + 4);
+        assert_eq!((tail.start, tail.printed.len()), (4, 1));
+    }
+
+    #[test]
+    fn compact_line_cannot_pose_as_another_or_control_the_terminal() {
+        let mut line = line(0, "failed\r\n\tat \u{1b}[2J\n");
+        line.labels = [("service_name", "cart"), ("user_id", "7")]
+            .map(|(name, value)| (name.into(), value.into()))
+            .into();
+        let expected = "1970-01-01T00:00:00.000Z -     cart  failed\n    \tat \\u{1b}[2J  user.id=7";
+        assert_eq!(line.compact(&["user.id".to_owned(), "absent".to_owned()]), expected);
+    }
+}

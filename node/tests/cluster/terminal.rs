@@ -1,0 +1,81 @@
+//! Tests `otelctl logs` and `otelctl trace`.
+
+use serde_json::json;
+use tempfile::TempDir;
+
+use crate::ctl::{has_otelctl, single_node};
+use crate::process::{Process, otelctl, until};
+use crate::send::now;
+use crate::senders::{SECOND, attributes, record, send, span};
+
+const SHOP: &[(&str, &str)] = &[("service.name", "shop")];
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn logs_are_paged_beyond_the_limit_and_followed() {
+    if !has_otelctl() {
+        return;
+    }
+    let dir = TempDir::new().unwrap();
+    let (_process, front) = single_node(&dir.path().join("data"), &["query.entries_max=20"]).await;
+    let time = now() - 600 * SECOND;
+    let line = |number: u64| record(time + number / 3, &format!("Order {number} placed"), &[]);
+    send(&front, "logs", SHOP, (0..100).map(line).collect()).await;
+    let numbers = |text: &str| {
+        Vec::from_iter(
+            text.lines()
+                .filter_map(|line| line.split_once("shop  Order ")?.1.split(' ').next()?.parse::<u64>().ok()),
+        )
+    };
+    let newest = front.expect_ctl("logs placed order --since 1d -n 70", 0, &["truncated at the limit of 70"]);
+    assert_eq!(numbers(&newest), Vec::from_iter(30..100));
+    front.expect_ctl("logs --service cart", 0, &["No lines match"]);
+    front.expect_ctl("logs 99 -o json", 0, &[r#""service":"shop""#, r#""body":"Order 99 placed""#]);
+    front.expect_ctl("logs --query vector(1)", 2, &["returns series"]);
+
+    let arguments = ["--endpoint", &front.query, "logs", "-f", "-n", "2"];
+    let follower = Process::start_binary(&otelctl().unwrap(), &arguments, &dir.path().join("follow.log"));
+    let mut expected = vec![98, 99];
+    for number in [100, 100, 101, 102] {
+        until("the lines are printed once", async || {
+            let output = follower.output();
+            if numbers(&output) == expected { Ok(()) } else { Err(output) }
+        })
+        .await;
+        send(&front, "logs", SHOP, json!([record(now(), &format!("Order {number} placed"), &[])])).await;
+        expected.push(number);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn trace_is_printed_as_a_tree() {
+    if !has_otelctl() {
+        return;
+    }
+    let dir = TempDir::new().unwrap();
+    let (_process, front) = single_node(&dir.path().join("data"), &[]).await;
+    let time = now();
+    let failure = json!({ "status": { "code": 2, "message": "locked" }, "attributes": attributes(&[("table", "carts")]) });
+    let spans = json!([
+        span((7, 1, 0), "POST", time, json!({})),
+        span((7, 2, 1), "load", time + 1_000_000, json!({})),
+        span((7, 3, 1), "reply", time + 2_000_000, json!({})),
+        span((7, 4, 2), "SELECT", time + 3_000_000, failure),
+        span((7, 5, 9), "stray", time + 4_000_000, json!({})),
+    ]);
+    send(&front, "traces", SHOP, spans).await;
+    let text = front.expect_ctl("trace 7 --attributes", 0, &["5 spans from", "1 failed"]);
+    let tree = Vec::from_iter(text.lines().skip(2).map(|line| line.trim_end()));
+    let column = tree[0].find("SPAN").unwrap();
+    let expected = [
+        "SPAN",
+        "shop: POST",
+        "  shop: load",
+        "    shop: SELECT  FAILED locked",
+        "      | table = \"carts\"",
+        "  shop: reply",
+        "shop: stray (its parent is missing)",
+    ];
+    assert_eq!(Vec::from_iter(tree.iter().map(|line| &line[column..])), expected);
+    front.expect_ctl("trace 8", 1, &["404"]);
+    front.expect_ctl("completions bash", 0, &["--follow", "--since"]);
+}
