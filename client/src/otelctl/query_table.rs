@@ -1,6 +1,6 @@
 //! Renders query responses as text tables. Unrecognized responses are printed as JSON.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Deserialize;
 use serde_json::Value;
@@ -64,6 +64,31 @@ struct Trace {
     start_time_unix_nano: Value,
     #[serde(default)]
     duration_ms: u64,
+    #[serde(default)]
+    span_sets: Vec<SpanSet>,
+}
+
+#[derive(Deserialize)]
+struct SpanSet {
+    #[serde(default)]
+    spans: Vec<MatchingSpan>,
+}
+
+#[derive(Deserialize)]
+struct MatchingSpan {
+    /// The fields that the query names.
+    #[serde(default)]
+    attributes: Vec<SpanLabel>,
+}
+
+impl Trace {
+    /// Returns the distinct fields of the listed spans as `key=value`.
+    fn fields(&self) -> String {
+        let spans = self.span_sets.iter().flat_map(|set| &set.spans);
+        let pairs =
+            spans.flat_map(|span| &span.attributes).map(|field| format!("{}={}", field.key, field.text()));
+        Vec::from_iter(BTreeSet::from_iter(pairs)).join(" ")
+    }
 }
 
 /// Response to a TraceQL metrics query.
@@ -85,6 +110,13 @@ struct SpanLabel {
     key: String,
     /// An `AnyValue`: an object whose only member has the value.
     value: BTreeMap<String, Value>,
+}
+
+impl SpanLabel {
+    fn text(&self) -> String {
+        let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+        self.value.values().next().map(text).unwrap_or_default()
+    }
 }
 
 #[derive(Deserialize)]
@@ -202,19 +234,26 @@ fn render_search(search: &Search) -> String {
     if search.traces.is_empty() {
         return "no traces".to_owned();
     }
-    let mut rows = table(&["TRACE", "START", "DURATION", "SERVICE", "NAME"], &[2]);
+    let has_fields = search.traces.iter().any(|trace| !trace.fields().is_empty());
+    let columns = if has_fields { 6 } else { 5 };
+    let mut rows = table(&["TRACE", "START", "DURATION", "SERVICE", "NAME", "FIELDS"][..columns], &[2]);
     for trace in &search.traces {
         let start = match &trace.start_time_unix_nano {
             Value::String(text) => text.parse().unwrap_or(0),
             value => value.as_u64().unwrap_or(0),
         };
-        rows.add_row([
-            trace.trace_id.clone(),
-            time::format(start),
-            format!("{} ms", trace.duration_ms),
-            trace.root_service_name.clone(),
-            trace.root_trace_name.clone(),
-        ]);
+        rows.add_row(
+            [
+                trace.trace_id.clone(),
+                time::format(start),
+                format!("{} ms", trace.duration_ms),
+                trace.root_service_name.clone(),
+                trace.root_trace_name.clone(),
+                trace.fields(),
+            ]
+            .into_iter()
+            .take(columns),
+        );
     }
     rows.to_string()
 }
@@ -223,14 +262,19 @@ fn render_span_metrics(metrics: SpanMetrics) -> String {
     if metrics.series.is_empty() {
         return "no series".to_owned();
     }
-    let mut rows = table(&["SERIES", "TIME", "VALUE"], &[2]);
+    let is_instant = metrics.series.iter().all(|series| series.samples.is_empty());
+    let mut rows = if is_instant {
+        table(&["SERIES", "VALUE"], &[1])
+    } else {
+        table(&["SERIES", "TIME", "VALUE"], &[2])
+    };
     for SpanSeries { labels: pairs, samples, value } in metrics.series {
-        let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-        let pair = |label: SpanLabel| (label.key, label.value.values().next().map(text).unwrap_or_default());
-        let mut name = labels(&pairs.into_iter().map(pair).collect());
-        let at = |sample: &SpanSample| time::format(sample.timestamp_ms.parse().unwrap_or(0) * 1_000_000);
-        let samples = samples.iter().map(|sample| (at(sample), sample.value));
-        for (at, value) in samples.chain(value.map(|value| (String::new(), value))) {
+        let mut name = labels(&pairs.iter().map(|label| (label.key.clone(), label.text())).collect());
+        if let Some(value) = value {
+            rows.add_row([name.clone(), value.to_string()]);
+        }
+        for SpanSample { timestamp_ms, value } in samples {
+            let at = time::format(timestamp_ms.parse().unwrap_or(0) * 1_000_000);
             rows.add_row([std::mem::take(&mut name), at, value.to_string()]);
         }
     }
