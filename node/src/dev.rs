@@ -21,6 +21,9 @@ use crate::server::{Node, StartError};
 use crate::signals::Signals;
 use crate::telemetry;
 
+/// In another tenant, self-telemetry would clutter the user's services, and reveal the slow queries of others.
+const SELF_TELEMETRY_TENANT: &str = "oteld";
+
 /// Timeout for all nodes to become ready at startup.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
 const NODES_MAX: u32 = 9;
@@ -280,7 +283,7 @@ fn configs(options: &DevOptions, nodes: u32) -> Vec<Config> {
     }
     front.ingest.cors_origins = options.cors_origin.clone();
     if !options.no_self_telemetry {
-        front.telemetry = exporter(options, self_telemetry_tenant(options));
+        front.telemetry = exporter(options, SELF_TELEMETRY_TENANT);
     }
     configs.push(front);
     if let Some(secrets) = &options.secrets {
@@ -310,11 +313,6 @@ fn exporter(options: &DevOptions, tenant: &str) -> TelemetryConfig {
     TelemetryConfig { endpoint, token_file, tenant: tenant.to_owned(), ..TelemetryConfig::default() }
 }
 
-/// Self-telemetry needs its own tenant if it would clutter the demo, or reveal the slow queries of other tenants.
-fn self_telemetry_tenant(options: &DevOptions) -> &'static str {
-    if options.demo || options.secrets.is_some() { "oteld" } else { "" }
-}
-
 /// Builds the startup banner with usage instructions. Node counts come from the metadata, which may date from
 /// an earlier run.
 fn welcome(options: &DevOptions, cluster: &ClusterState, retention: &str) -> String {
@@ -335,15 +333,12 @@ fn welcome(options: &DevOptions, cluster: &ClusterState, retention: &str) -> Str
         ),
     };
     let hint = if options.demo { "   the demo shop's checkouts are failing: find out why" } else { "" };
-    let self_telemetry = match self_telemetry_tenant(options) {
-        _ if options.no_self_telemetry => String::new(),
-        "" => {
-            "The cluster also stores its own telemetry, even when idle (disable with --no-self-telemetry).\n"
-                .to_owned()
-        }
-        tenant => format!(
-            "The cluster stores its own telemetry in the tenant `{tenant}` (disable with --no-self-telemetry).\n"
-        ),
+    let self_telemetry = if options.no_self_telemetry {
+        String::new()
+    } else {
+        format!(
+            "The cluster stores its own telemetry in the tenant `{SELF_TELEMETRY_TENANT}` (disable with --no-self-telemetry).\n"
+        )
     };
     format!(
         r#"oteld is ready: {nodes} storage nodes ({replicas} replicas per shard), a meta group of {members} and a front; data in {}, retention: {retention}

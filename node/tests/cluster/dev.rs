@@ -106,10 +106,15 @@ async fn dev_cluster_starts_stops_and_keeps_its_data() {
     assert!(!status.success());
     assert!(second.output().contains("is in use by another process"), "{}", second.output());
 
+    let headers = [("x-scope-orgid".parse().unwrap(), "oteld".parse().unwrap())].into_iter().collect();
+    let own = Front {
+        http: reqwest::Client::builder().no_proxy().default_headers(headers).build().unwrap(),
+        ..ports.front()
+    };
     until("its own metrics, logs and traces are there", async || {
-        let nodes = front.prometheus_value("count(oteld_store_rows{signal=\"logs\"} > 0)").await?;
-        let logs = front.log_count("sum(count_over_time({service_name=\"oteld\"}[1h]))").await?;
-        let services = front.ask("/jaeger/api/services", &[]).await?;
+        let nodes = own.prometheus_value("count(oteld_store_rows{signal=\"logs\"} > 0)").await?;
+        let logs = own.log_count("sum(count_over_time({service_name=\"oteld\"}[1h]))").await?;
+        let services = own.ask("/jaeger/api/services", &[]).await?;
         let traced = services["data"].as_array().unwrap().contains(&"oteld".into());
         if nodes == 3.0 && logs > 0.0 && traced {
             Ok(())
@@ -120,7 +125,7 @@ async fn dev_cluster_starts_stops_and_keeps_its_data() {
     .await;
 
     let found =
-        front.ask("/tempo/api/search", &[("q", "{ span.http.response.status_code = 200 }")]).await.unwrap();
+        own.ask("/tempo/api/search", &[("q", "{ span.http.response.status_code = 200 }")]).await.unwrap();
     assert_eq!(found["traces"][0]["rootServiceName"], "oteld", "{found}");
 
     let output = terminate(process).await;
@@ -136,7 +141,7 @@ async fn dev_cluster_starts_stops_and_keeps_its_data() {
     let process = ports.start(&data, &log).await;
     assert_eq!(front.lines("shop", time..time + 1).await.unwrap().len(), 1);
     let rows =
-        front.prometheus_value("count(max_over_time(oteld_store_rows{signal=\"logs\"}[1h]))").await.unwrap();
+        own.prometheus_value("count(max_over_time(oteld_store_rows{signal=\"logs\"}[1h]))").await.unwrap();
     assert_eq!(rows, 3.0, "its own metrics of before");
     let output = terminate(process).await;
     assert_eq!(complaints(&output), Vec::<String>::new(), "nothing to complain of");
