@@ -212,6 +212,9 @@ pub struct Metric {
     pub kind: String,
     pub unit: String,
     pub help: String,
+    /// Present and true for a gauge whose series can be summed: an UpDownCounter of OpenTelemetry.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub additive: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]

@@ -42,6 +42,8 @@ pub struct MetadataEntry {
     pub kind: String,
     pub help: String,
     pub unit: String,
+    /// Whether this gauge is an OTLP sum that is not monotonic. Prometheus' API omits it.
+    pub is_additive: bool,
 }
 
 impl MetadataEntry {
@@ -67,7 +69,12 @@ impl MetadataEntry {
     fn declared(attributes: &Attributes, help: &str) -> Option<Self> {
         let kind = attributes.get_str(TYPE_KEY)?;
         let unit = attributes.get_str(UNIT_KEY)?;
-        Some(MetadataEntry { kind: kind.to_owned(), help: help.to_owned(), unit: unit.to_owned() })
+        Some(MetadataEntry {
+            kind: kind.to_owned(),
+            help: help.to_owned(),
+            unit: unit.to_owned(),
+            is_additive: false,
+        })
     }
 
     /// Returns the suffixes of the series of a family of this type, other than its main series.
@@ -97,11 +104,17 @@ impl MetadataEntry {
             kind: kind.to_owned(),
             help: metric.description.to_string(),
             unit: metric.unit.to_string(),
+            is_additive: matches!(metric.kind, MetricKind::Sum { monotonic: false, .. }),
         }
     }
 
     pub(super) fn of_target_info() -> Self {
-        MetadataEntry { kind: "info".to_owned(), help: "Target metadata".to_owned(), unit: String::new() }
+        MetadataEntry {
+            kind: "info".to_owned(),
+            help: "Target metadata".to_owned(),
+            unit: String::new(),
+            is_additive: false,
+        }
     }
 
     /// Estimates the memory size, assuming that this is the only entry of `family`.

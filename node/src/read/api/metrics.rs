@@ -60,7 +60,13 @@ async fn list(Context { state, tenant, .. }: &Context, time_ms: Range<i64>) -> R
         let mut metrics = Vec::new();
         if let Catalog::Metadata(families) = merge_catalogs(replies, &what, &limits)? {
             for (name, entries) in families {
-                let metric = |MetadataEntry { kind, help, unit }| Metric { name, kind, unit, help };
+                let metric = |MetadataEntry { kind, help, unit, is_additive }| Metric {
+                    name,
+                    kind,
+                    unit,
+                    help,
+                    additive: is_additive,
+                };
                 metrics.extend(entries.into_iter().next_back().map(metric));
             }
         }
