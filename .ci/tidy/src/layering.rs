@@ -104,6 +104,8 @@ const MAY_IMPORT: &[(&str, &[(&str, &str)])] = &[
             ("timeline", ""),
             ("template", "error duration byte_size string_literal regexp labels"),
             ("vectorized", "error leaf footprint"),
+            ("text_search", "error text regexp vectorized"),
+            ("subquery", "error"),
             ("own_series", ""),
             ("test_store", "limits leaf"),
             ("versions", "error leaf own_series test_store"),
@@ -114,7 +116,11 @@ const MAY_IMPORT: &[(&str, &[(&str, &str)])] = &[
             ),
             (
                 "logql",
-                "error limits leaf footprint math text duration byte_size string_literal regexp labels label_value timeline template vectorized test_store",
+                "error limits leaf footprint math text duration byte_size string_literal regexp labels label_value timeline template vectorized text_search subquery test_store",
+            ),
+            (
+                "traceql",
+                "error limits leaf footprint math text duration regexp vectorized text_search subquery test_store",
             ),
             ("traceql", "error limits leaf footprint math text duration regexp vectorized test_store"),
             // Users of the engines.
@@ -124,11 +130,16 @@ const MAY_IMPORT: &[(&str, &[(&str, &str)])] = &[
             ),
             ("sampling", "error leaf test_store traceql analysis"),
             ("result_cache", "error limits leaf labels timeline versions test_store promql logql"),
+            ("search", "error limits duration regexp promql logql traceql"),
+            ("semi_join", "error limits leaf subquery logql traceql"),
             ("selection", "error limits promql logql traceql"),
             ("deletion", "error limits leaf text test_store traceql selection"),
             ("export", "error limits leaf test_store promql logql traceql selection"),
             ("usage", "error limits leaf footprint text test_store promql logql traceql analysis deletion"),
-            ("dispatch", "error leaf versions promql logql traceql analysis sampling deletion export usage"),
+            (
+                "dispatch",
+                "error leaf versions promql logql traceql analysis sampling semi_join deletion export usage",
+            ),
         ],
     ),
     (

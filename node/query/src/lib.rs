@@ -59,6 +59,8 @@ mod label_value;
 pub mod timeline;
 pub mod template;
 mod vectorized;
+mod text_search;
+mod subquery;
 mod own_series;
 pub mod versions;
 
@@ -70,6 +72,8 @@ pub mod traceql;
 // Users of the engines.
 pub mod analysis;
 pub mod sampling;
+pub mod search;
+pub mod semi_join;
 mod selection;
 pub mod deletion;
 pub mod export;

@@ -30,8 +30,8 @@ const CLUSTER_BYTES: usize = 256;
 /// A request for the patterns of the lines that pass a log query.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct PatternsRequest {
-    query: LogQuery,
-    time_unix_nano: Range<u64>,
+    pub(crate) query: LogQuery,
+    pub(crate) time_unix_nano: Range<u64>,
     step_nanos: u64,
 }
 

@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::subquery::Subquery;
+
 /// A parsed query.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Query {
@@ -14,6 +16,18 @@ pub enum Query {
 pub struct LogQuery {
     pub selector: Vec<Matcher>,
     pub stages: Vec<Stage>,
+}
+
+impl LogQuery {
+    /// Returns the operands of the query's semi-joins.
+    pub fn subqueries(&mut self) -> Vec<&mut Subquery> {
+        let stages = self.stages.iter_mut();
+        stages
+            .flat_map(
+                |stage| if let Stage::Filter(filter) = stage { filter.subqueries() } else { Vec::new() },
+            )
+            .collect()
+    }
 }
 
 /// A label matcher in a stream selector or label filter, such as `app="api"`.
@@ -37,6 +51,11 @@ pub enum MatchOp {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Stage {
     Line(LineFilter),
+    /// `contains("text")` or `!contains("text")`: tests all fields of the stored record. Not part of Loki's LogQL.
+    Contains {
+        text: String,
+        negative: bool,
+    },
     /// The `json` parser. `fields` holds (label, JSON path) pairs; if it is empty, all fields are extracted.
     Json {
         fields: Vec<(String, String)>,
@@ -108,6 +127,23 @@ pub enum LabelFilter {
         negative: bool,
         range: String,
     },
+    /// `name in traces("…")`: the label is the id of a trace that matches a TraceQL query. Not part of Loki's LogQL.
+    InTraces {
+        name: String,
+        traces: Subquery,
+    },
+}
+
+impl LabelFilter {
+    fn subqueries(&mut self) -> Vec<&mut Subquery> {
+        match self {
+            LabelFilter::InTraces { traces, .. } => vec![traces],
+            LabelFilter::And(parts) | LabelFilter::Or(parts) => {
+                parts.iter_mut().flat_map(Self::subqueries).collect()
+            }
+            LabelFilter::Matches(_) | LabelFilter::Compare { .. } | LabelFilter::Ip { .. } => Vec::new(),
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -180,6 +216,14 @@ pub struct RangeAggregation {
     pub offset_nanos: i64,
     /// The `by` or `without` clause that determines the labels of the output series.
     pub grouping: Option<Grouping>,
+}
+
+impl RangeAggregation {
+    /// Same as [`LogQuery::subqueries`], including the filters after `unwrap`.
+    pub(crate) fn subqueries(&mut self) -> Vec<&mut Subquery> {
+        let filters = self.unwrap.iter_mut().flat_map(|unwrap| &mut unwrap.filters);
+        self.query.subqueries().into_iter().chain(filters.flat_map(LabelFilter::subqueries)).collect()
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

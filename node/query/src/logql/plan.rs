@@ -3,7 +3,9 @@
 use oteld_store::model::Signal;
 use oteld_store::scan::ScanBudget;
 
-use super::ast::{Grouping, MatchOp, Matcher, MetricExpr, Query, RangeAggregation, RangeOp, VectorOp};
+use super::ast::{
+    Grouping, LogQuery, MatchOp, Matcher, MetricExpr, Query, RangeAggregation, RangeOp, VectorOp,
+};
 use super::leaf::{EntriesReply, SamplesReply};
 use super::parse;
 use super::pipeline::{CompiledUnwrap, Pipeline};
@@ -51,7 +53,8 @@ impl Plan {
     pub fn range_query(&self, text: &str) -> Option<RangeQuery> {
         let Plan::Metric(MetricPlan { request, instant: false, .. }) = self else { return None };
         let SamplesRequest { ranges, steps, .. } = request;
-        if self.clone().bind_now(0) {
+        // The result of a semi-join also depends on spans, and on the range of the query.
+        if self.clone().bind_now(0) || ranges.iter().any(|range| !range.clone().subqueries().is_empty()) {
             return None;
         }
         let covered = ranges.iter().map(|range| steps.covered(range.range_nanos, range.offset_nanos));
@@ -101,7 +104,7 @@ impl MetricPlan {
 pub fn plan(text: &str, parameters: QueryParameters, limits: &Limits) -> Result<Plan, QueryError> {
     match (parse::parse(text, limits.query_length_max)?, parameters.kind) {
         (Query::Logs(query), QueryTime::Range { start_unix_nano, end_unix_nano, .. }) => {
-            Pipeline::new(&query.stages)?;
+            validate_log_query(&query)?;
             check_range(start_unix_nano, end_unix_nano)?;
             Ok(Plan::Entries(EntriesRequest {
                 query,
@@ -112,7 +115,7 @@ pub fn plan(text: &str, parameters: QueryParameters, limits: &Limits) -> Result<
         }
         (Query::Logs(query), QueryTime::Instant { .. }) => {
             // Report errors in the query itself first.
-            Pipeline::new(&query.stages)?;
+            validate_log_query(&query)?;
             Err(QueryError::bad(
                 "log queries are not supported as an instant query type, please change your query to a range query \
                  type",
@@ -140,7 +143,7 @@ pub fn plan(text: &str, parameters: QueryParameters, limits: &Limits) -> Result<
 /// Finds the errors that the parser leaves to compilation, such as invalid patterns.
 pub(super) fn validate(query: Query) -> Result<(), QueryError> {
     match query {
-        Query::Logs(query) => Pipeline::new(&query.stages).map(drop),
+        Query::Logs(query) => validate_log_query(&query),
         Query::Metric(expression) => {
             let mut ranges = Vec::new();
             lower(expression, &mut ranges);
@@ -149,9 +152,17 @@ pub(super) fn validate(query: Query) -> Result<(), QueryError> {
     }
 }
 
+fn validate_log_query(query: &LogQuery) -> Result<(), QueryError> {
+    let mut query = query.clone();
+    query.subqueries().into_iter().for_each(|subquery| subquery.set_result([].into()));
+    Pipeline::new(&query.stages).map(drop)
+}
+
 fn validate_range(range: &RangeAggregation) -> Result<(), QueryError> {
+    let mut range = range.clone();
+    range.subqueries().into_iter().for_each(|subquery| subquery.set_result([].into()));
     Pipeline::new(&range.query.stages)?;
-    CompiledUnwrap::of_range(range).map(drop)
+    CompiledUnwrap::of_range(&range).map(drop)
 }
 
 fn check_range(start: u64, end: u64) -> Result<(), QueryError> {

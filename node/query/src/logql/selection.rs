@@ -25,6 +25,7 @@ impl RecordSelection {
             let without_error = Matcher { name: ERROR.to_owned(), op: MatchOp::Equal, value: String::new() };
             query.stages.push(Stage::Filter(LabelFilter::Matches(without_error)));
         }
+        query.subqueries().iter().try_for_each(|subquery| subquery.result().map(drop))?;
         Ok(RecordSelection(query))
     }
 
@@ -38,7 +39,8 @@ impl RecordSelection {
         let record = LogRecord { body, ..LogRecord::default() };
         let view = StreamView::new(&stream);
         let row = LogRow { stream, request: RequestId(0), ordinal: 0, record };
-        let passes = Pipeline::new(&self.0.stages)?.run(&row, &view, None).is_some();
+        let pipeline = Pipeline::new(&self.0.stages)?;
+        let passes = pipeline.passes_contains(&row) && pipeline.run(&row, &view, None).is_some();
         Ok(passes && matchers.iter().all(|matcher| matcher.matches(arbitrary)))
     }
 

@@ -322,7 +322,7 @@ fn flatten(name: &str, value: &AnyValue, push: &mut dyn FnMut(&str, String)) {
 
 /// Converts an attribute name to a label name: applies [`sanitized`] and prepends `key_` if it starts with a
 /// digit.
-pub(super) fn label_name(name: &str) -> Cow<'_, str> {
+pub fn label_name(name: &str) -> Cow<'_, str> {
     let sanitized = sanitized(name);
     if sanitized.starts_with(char::is_numeric) { Cow::Owned(format!("key_{sanitized}")) } else { sanitized }
 }

@@ -51,7 +51,8 @@ pub(crate) fn whole_syntax(pattern: &str) -> Result<String, QueryError> {
 /// Fails with [`QueryErrorKind::Limit`] if the query has too many regular expressions. Bounds memory before
 /// any is compiled.
 pub(crate) fn check_count(query: &str) -> Result<(), QueryError> {
-    let count = ["=~", "!~", "|~"].iter().map(|operator| query.matches(operator).count()).sum::<usize>();
+    let count =
+        ["=~", "!~", "|~", "contains("].iter().map(|operator| query.matches(operator).count()).sum::<usize>();
     if count <= EXPRESSIONS_MAX {
         return Ok(());
     }

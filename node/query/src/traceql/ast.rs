@@ -3,6 +3,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::subquery::Subquery;
+
 /// An expression that selects spans of a trace. A trace matches if the resulting spanset is not empty.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Spanset {
@@ -41,17 +43,40 @@ impl Spanset {
         }
     }
 
-    /// Returns the keys of the query's tag searches ([`Expr::Text`]).
-    pub(crate) fn tag_keys(&self) -> Vec<&str> {
+    /// Returns the query's conditions on single spans, split at `&&`, `||` and `!`.
+    pub(crate) fn conditions(&self) -> Vec<&Expr> {
         match self {
-            Spanset::Filter(expr) => expr.tag_keys(),
-            Spanset::And(parts) | Spanset::Or(parts) => parts.iter().flat_map(Spanset::tag_keys).collect(),
-            Spanset::Related { left, right, .. } => [left.tag_keys(), right.tag_keys()].concat(),
+            Spanset::Filter(expr) => expr.conditions(),
+            Spanset::And(parts) | Spanset::Or(parts) => parts.iter().flat_map(Spanset::conditions).collect(),
+            Spanset::Related { left, right, .. } => [left.conditions(), right.conditions()].concat(),
             Spanset::Pipeline { of, stages } => {
-                let filters = stages
-                    .iter()
-                    .filter_map(|stage| if let Stage::Filter(filter) = stage { Some(filter) } else { None });
-                filters.chain([&**of]).flat_map(Spanset::tag_keys).collect()
+                let of_stages = stages.iter().flat_map(|stage| match stage {
+                    Stage::Filter(filter) => filter.conditions(),
+                    Stage::ByCondition(condition) => condition.conditions(),
+                    _ => Vec::new(),
+                });
+                of_stages.chain(of.conditions()).collect()
+            }
+        }
+    }
+
+    /// Returns the operands of the query's semi-joins.
+    pub(crate) fn subqueries(&mut self) -> Vec<&mut Subquery> {
+        match self {
+            Spanset::Filter(expr) => expr.subqueries(),
+            Spanset::And(parts) | Spanset::Or(parts) => {
+                parts.iter_mut().flat_map(Spanset::subqueries).collect()
+            }
+            Spanset::Related { left, right, .. } => {
+                [left, right].into_iter().flat_map(|side| side.subqueries()).collect()
+            }
+            Spanset::Pipeline { of, stages } => {
+                let of_stages = stages.iter_mut().flat_map(|stage| match stage {
+                    Stage::Filter(filter) => filter.subqueries(),
+                    Stage::ByCondition(condition) => condition.subqueries(),
+                    _ => Vec::new(),
+                });
+                of_stages.chain(of.subqueries()).collect()
             }
         }
     }
@@ -291,6 +316,10 @@ pub enum Expr {
         key: String,
         value: String,
     },
+    /// `contains("text")`: any field of the span has the text. Not part of Tempo's TraceQL.
+    Contains(String),
+    /// `trace:id in logs("…")`: a line that passes a LogQL query has the span's trace id. Not part of Tempo's TraceQL.
+    InLogs(Subquery),
     Not(Box<Expr>),
     And(Vec<Expr>),
     Or(Vec<Expr>),
@@ -303,11 +332,19 @@ impl Expr {
         Expr::Compare { field, op: Op::Regex, value: Value::Text(pattern) }
     }
 
-    fn tag_keys(&self) -> Vec<&str> {
+    fn conditions(&self) -> Vec<&Expr> {
         match self {
-            Expr::Text { key, .. } => vec![key],
-            Expr::Not(expr) => expr.tag_keys(),
-            Expr::And(parts) | Expr::Or(parts) => parts.iter().flat_map(Expr::tag_keys).collect(),
+            Expr::Not(expr) => expr.conditions(),
+            Expr::And(parts) | Expr::Or(parts) => parts.iter().flat_map(Expr::conditions).collect(),
+            condition => vec![condition],
+        }
+    }
+
+    fn subqueries(&mut self) -> Vec<&mut Subquery> {
+        match self {
+            Expr::InLogs(logs) => vec![logs],
+            Expr::Not(expr) => expr.subqueries(),
+            Expr::And(parts) | Expr::Or(parts) => parts.iter_mut().flat_map(Expr::subqueries).collect(),
             _ => Vec::new(),
         }
     }
@@ -315,7 +352,7 @@ impl Expr {
     /// Calls `visit` for each field that the expression references.
     pub fn fields<'a>(&'a self, visit: &mut dyn FnMut(&'a Field)) {
         match self {
-            Expr::Const(_) | Expr::Text { .. } => {}
+            Expr::Const(_) | Expr::Text { .. } | Expr::Contains(_) | Expr::InLogs(_) => {}
             Expr::Compare { field, .. } | Expr::Exists(field) => visit(field),
             Expr::CompareComputed { left, right, .. } => {
                 left.each(visit);

@@ -6,7 +6,7 @@ use std::cell::Cell;
 use std::ops::Range;
 
 use oteld_env::cancellation_point;
-use oteld_store::scan::{ColumnBatch, Counter, FormatError, Profile};
+use oteld_store::scan::{self, ColumnBatch, Counter, FormatError, Profile, Projection};
 
 use super::ast::{Aggregate, AttributeScope, Computed, Field, Op, StructuralMode};
 use super::columns::{Column, may_have};
@@ -15,6 +15,7 @@ use super::item::Item;
 use super::pipeline::Stage;
 use super::stream_fields::{StreamField, StreamFields};
 use crate::text::scalar_text;
+use crate::text_search::TextSearch;
 use crate::vectorized::combine;
 
 impl Filter {
@@ -147,6 +148,9 @@ impl Evaluator<'_, '_> {
                 self.test(field, unknown, |column| column.vector.map(|value| value.is_some()))
             }
             SpanPredicate::Text { key, value } => self.tag(key, value, unknown),
+            SpanPredicate::Contains(search) => self.contains(search, unknown),
+            SpanPredicate::InTraces(_) if self.batch.is_empty() => all(false),
+            SpanPredicate::InTraces(ids) => self.batch.test_traces(|id| ids.contains(&id)),
             SpanPredicate::Not(inner) => {
                 Ok(self.evaluate(inner, !unknown)?.into_iter().map(|passes| !passes).collect())
             }
@@ -203,6 +207,22 @@ impl Evaluator<'_, '_> {
     fn undecided(self, mask: Vec<bool>, unknown: bool) -> Vec<bool> {
         self.needs_rows.set(self.needs_rows.get() || mask.contains(&true));
         if unknown { mask } else { vec![false; mask.len()] }
+    }
+
+    fn contains(self, search: &TextSearch, unknown: bool) -> Result<Vec<bool>, FormatError> {
+        let fields = [scan::Field::SpanName, scan::Field::StatusMessage];
+        let Some(mut found) = search.search_columns(self.batch, &fields)? else {
+            return Ok(self.undecided(vec![true; self.batch.len()], unknown));
+        };
+        let mut is_open = may_have(self.batch, &Field::EventName)?;
+        combine(&mut is_open, &found, |has_events, is_found| has_events & !is_found);
+        if is_open.contains(&true) {
+            // Few spans have events, so only those are materialized.
+            let spans = self.batch.subset(&is_open).spans(&Projection::ALL)?;
+            let open = found.iter_mut().zip(is_open).filter(|(_, is_open)| *is_open);
+            open.zip(&spans).for_each(|((is_found, _), row)| *is_found = search.is_in_span(row));
+        }
+        Ok(found)
     }
 
     fn tag(self, key: &str, wanted: &str, unknown: bool) -> Result<Vec<bool>, FormatError> {

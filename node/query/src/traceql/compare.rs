@@ -36,8 +36,8 @@ type Subset = (Field, bool);
 /// A storage node request for one pass of `compare()`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct CompareRequest {
-    comparison: Comparison,
-    intervals: Intervals,
+    pub(crate) comparison: Comparison,
+    pub(crate) intervals: Intervals,
     /// The values to count; `None` in the first pass.
     values: Option<BTreeMap<Subset, BTreeSet<TypedValue>>>,
 }

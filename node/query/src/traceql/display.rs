@@ -99,6 +99,8 @@ impl fmt::Display for Expr {
             }
             Expr::Exists(field) => write!(f, "{field} != nil"),
             Expr::Text { key, value } => write!(f, "{key}={value:?}"),
+            Expr::Contains(text) => write!(f, "contains({text:?})"),
+            Expr::InLogs(logs) => write!(f, "trace:id in logs({:?})", logs.text),
             Expr::Not(inner) => write!(f, "!({inner})"),
             Expr::And(parts) => write!(f, "({})", parts.iter().format(") && (")),
             Expr::Or(parts) => write!(f, "({})", parts.iter().format(") || (")),

@@ -15,7 +15,9 @@ use super::stream_fields::StreamFields;
 use super::trace::TraceFacts;
 use crate::QueryError;
 use crate::regexp::Regex;
+use crate::subquery::TraceIds;
 use crate::text::value_text;
+use crate::text_search::TextSearch;
 
 /// A compiled TraceQL query.
 #[derive(Debug)]
@@ -57,6 +59,8 @@ pub(super) enum SpanPredicate {
         key: String,
         value: String,
     },
+    Contains(Box<TextSearch>),
+    InTraces(TraceIds),
     Not(Box<SpanPredicate>),
     And(Vec<SpanPredicate>),
     Or(Vec<SpanPredicate>),
@@ -269,6 +273,8 @@ impl SpanPredicate {
             Expr::CompareComputed { left, op, right } => compare(left.clone(), *op, right.clone()),
             Expr::Exists(field) => SpanPredicate::Exists(field.clone()),
             Expr::Text { key, value } => SpanPredicate::Text { key: key.clone(), value: value.clone() },
+            Expr::Contains(text) => SpanPredicate::Contains(TextSearch::new(text)?.into()),
+            Expr::InLogs(logs) => SpanPredicate::InTraces(logs.result()?),
             Expr::Not(inner) => SpanPredicate::Not(Box::new(SpanPredicate::new(inner)?)),
             Expr::And(parts) => SpanPredicate::And(all(parts)?),
             Expr::Or(parts) => SpanPredicate::Or(all(parts)?),
@@ -322,6 +328,8 @@ impl SpanPredicate {
                 Some(found)
             }
             SpanPredicate::Text { key, value } => Some(has_text(subject.row, key, value)),
+            SpanPredicate::Contains(search) => Some(search.is_in_span(subject.row)),
+            SpanPredicate::InTraces(ids) => Some(ids.contains(&subject.row.span.trace_id)),
             SpanPredicate::Not(inner) => inner.matches(subject).map(|holds| !holds),
             SpanPredicate::And(parts) => kleene(parts, subject, false),
             SpanPredicate::Or(parts) => kleene(parts, subject, true),

@@ -66,7 +66,7 @@ impl Intervals {
     }
 
     /// Returns the time range covered by all intervals.
-    pub(super) fn time_unix_nano(&self) -> Range<u64> {
+    pub(crate) fn time_unix_nano(&self) -> Range<u64> {
         self.start_unix_nano..self.end_unix_nano(self.count - 1).saturating_add(1)
     }
 

@@ -52,3 +52,4 @@ pub use metrics::{MetricsReply, MetricsRequest};
 pub use names::{Name, NamesOf, NamesReply, NamesRequest, ValueKind};
 pub use parser::{parse, parse_metrics, parse_unfinished};
 pub use search::{SearchReply, SearchRequest, SpanSummary, TraceSummary};
+pub(crate) use span_scan::collect_traces;

@@ -16,7 +16,7 @@ use oteld_store::scan::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::ast::{AttributeScope, Field, Spanset, kind_name, status_name};
+use super::ast::{AttributeScope, Expr, Field, Spanset, kind_name, status_name};
 use super::columns::{Column, may_have};
 use super::fields::{Subject, value_items};
 use super::filter::Filter;
@@ -257,7 +257,9 @@ impl Names<'_> {
             Field::Attribute { scope: AttributeScope::Resource, key } => key == SERVICE_NAME,
             field => matches!(field, Field::Name | Field::Kind),
         };
-        let mut is_covered = is_listed(field) && query.tag_keys().is_empty();
+        let names_no_field =
+            |condition: &Expr| matches!(condition, Expr::Text { .. } | Expr::Contains(_) | Expr::InLogs(_));
+        let mut is_covered = is_listed(field) && !query.conditions().into_iter().any(names_no_field);
         query.fields(&mut |field| is_covered &= is_listed(field));
         if !is_covered {
             return Ok(None);

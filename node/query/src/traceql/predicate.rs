@@ -9,6 +9,7 @@ use super::ast::{AttributeScope, Computed, Field, Op, Value};
 use super::fields::value_items;
 use super::filter::{Set, SpanPredicate, has_tag};
 use super::item::Item;
+use crate::subquery;
 
 impl Set {
     /// Returns a predicate that holds for every [candidate](super::filter::Filter::is_candidate) span.
@@ -37,6 +38,7 @@ fn of_condition(condition: &SpanPredicate) -> Predicate<'_> {
                 })
             }))
         }
+        SpanPredicate::InTraces(ids) => subquery::predicate(ids),
         SpanPredicate::And(parts) => Predicate::all(parts.iter().map(of_condition)),
         SpanPredicate::Or(parts) => Predicate::any(parts.iter().map(of_condition)),
         _ => Predicate::True,

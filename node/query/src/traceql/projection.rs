@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use oteld_store::model::SpanRow;
 use oteld_store::scan::{ColumnBatch, Flow, FormatError, Projection, ScanRequest};
 
-use super::ast::{AttributeScope, Field, Spanset};
+use super::ast::{AttributeScope, Expr, Field, Spanset};
 use crate::vectorized::{self, BatchError};
 use crate::{LeafContext, QueryError};
 
@@ -22,9 +22,18 @@ impl SpanProjection {
 
     /// Computes the projection for `query` plus the additional output fields in `shown`.
     pub(super) fn of<'a>(query: &Spanset, shown: impl IntoIterator<Item = &'a Field>) -> Self {
-        // A tag search also examines event attributes.
-        let tags: BTreeSet<String> = query.tag_keys().into_iter().map(str::to_owned).collect();
-        let mut reads = SpanProjection { events: !tags.is_empty(), keys: Some(tags) };
+        let mut reads = SpanProjection { keys: Some(BTreeSet::new()), events: false };
+        for condition in query.conditions() {
+            match condition {
+                Expr::Contains(_) => return SpanProjection::ALL,
+                // A tag search also examines event attributes.
+                Expr::Text { key, .. } => {
+                    reads.events = true;
+                    reads.add(&Field::Attribute { scope: AttributeScope::Span, key: key.clone() });
+                }
+                _ => {}
+            }
+        }
         query.fields(&mut |field| reads.add(field));
         shown.into_iter().for_each(|field| reads.add(field));
         reads

@@ -6,13 +6,14 @@ use std::ops::Range;
 use oteld_store::model::{Signal, SpanRow, Stream};
 use oteld_store::scan::{ColumnBatch, Flow, FormatError, Phase, Profile, ScanRequest, StreamColumn};
 
-use super::ast::{AttributeScope, Field};
+use super::ast::{AttributeScope, Field, Spanset};
 use super::columns::Column;
 use super::fields::Subject;
 use super::filter::Filter;
 use super::projection::SpanProjection;
 use super::trace::TraceFacts;
 use super::whole_traces::TraceReader;
+use crate::subquery::NewestTraces;
 use crate::vectorized::{BatchError, TimeBuckets};
 use crate::{LeafContext, QueryError};
 
@@ -73,6 +74,22 @@ pub(super) fn scan(
         Ok(Flow::Continue)
     })?;
     Ok(inspected)
+}
+
+/// Adds the trace ids of the spans that `query` selects, for a semi-join.
+pub(crate) fn collect_traces(
+    context: &LeafContext<'_>,
+    query: &Spanset,
+    time_unix_nano: &Range<u64>,
+    traces: &mut NewestTraces,
+) -> Result<(), QueryError> {
+    let filter = Filter::new(query)?;
+    let mut memory = context.budget.reservation();
+    scan(context, time_unix_nano.clone(), &filter, filter.projection.clone(), false, &mut |spans| {
+        spans.trace_ids()?.into_iter().zip(spans.times()?).for_each(|(id, time)| traces.add(id, time));
+        Ok(memory.resize(traces.memory_bytes())?)
+    })?;
+    Ok(())
 }
 
 impl Spans<'_, '_> {

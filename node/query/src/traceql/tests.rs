@@ -34,6 +34,7 @@ const GRAMMAR: &[(&str, &str)] = &[
         r#"$text $op "x"; $text = "y"; $text =~ "x|7"; $text !~ "x"; $attribute $op 7; $attribute $op 0.5;
         $attribute = true; $attribute != nil; duration $op 4s; traceDuration $op 8s; status = error; kind != server;
         nestedSetParent < 0; span:childCount > 1; span.n > .a + 1; trace:id = "00000000000000000000000000000007";
+        contains("X"); contains("7"); contains("00000000000000000000000000000007");
         !($condition); ($condition && $condition); ($condition && $condition); ($condition || $condition)"#,
     ),
     ("set", "{ $condition }; { $condition }; { $condition }; {}"),

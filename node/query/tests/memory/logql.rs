@@ -15,6 +15,7 @@ pub(crate) const ALL: &str = r#"{service_name=~".+"}"#;
 pub(crate) const STAGES: &[&str] = &[
     r#"|= "f1""#,
     r#"|~ "f[0-9]""#,
+    r#"| contains("F1")"#,
     "| json",
     r#"| json x="f1", y="f2""#,
     r#"| logfmt | drop __error__, __error_details__"#,

@@ -3,6 +3,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use oteld_query::semi_join::{self, TraceIdsRequest};
 use oteld_query::traceql::ast::{AttributeScope, Field, Spanset};
 use oteld_query::traceql::metrics::Intervals;
 use oteld_query::traceql::{
@@ -22,6 +23,7 @@ const TIME: Range<u64> = START..START + 1000 * SECOND;
 pub(crate) const SEARCHES: &[&str] = &[
     "{}",
     "{ span.n < 0 }",
+    r#"{ !contains("absent") }"#,
     "{ traceDuration > 0s }",
     "{ span.n > 0 } && { span.n > 1 }",
     "{ span.n > 0 } || { span.n > 1 }",
@@ -114,6 +116,7 @@ fn lookups() -> Vec<LeafRequest> {
         NamesOf::Values { field, query: Spanset::all() },
     ];
     let mut all = listings.map(|of| LeafRequest::Names(NamesRequest { of, time_unix_nano: TIME })).to_vec();
+    all.push(TraceIdsRequest::new(Signal::Traces, "{}", TIME, &Limits::default()).unwrap().into());
     all.push(LeafRequest::Dependencies(DependenciesRequest { time_unix_nano: TIME }));
     let trace_ids = (1..=100).map(u128::to_be_bytes).collect();
     all.push(LeafRequest::Traces(TracesRequest { trace_ids, time_unix_nano: TIME }));
@@ -131,6 +134,9 @@ fn run(harness: &mut Harness, name: &str, request: LeafRequest) -> Outcome {
         }
         LeafRequest::Dependencies(request) => {
             harness.run(name, Some(request), |replies, _| dependencies::merge(replies))
+        }
+        LeafRequest::TraceIds(request) => {
+            harness.run(name, Some(request), |replies, _| Ok(semi_join::merge(replies)))
         }
         _ => unreachable!("see run_metrics"),
     }

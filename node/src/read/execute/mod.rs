@@ -1,6 +1,6 @@
 //! Query execution, independent of HTTP. The APIs, the ruler and the background jobs all read through this module.
 //!
-//! [`run`] is the only caller of the leaf client. The submodules drive the queries that need planning, several rounds
+//! [`run`] is the only path to the leaf client. The submodules drive the queries that need planning, several rounds
 //! or the result cache. Callers pass a `respond` closure to them, so that one task on the blocking pool both merges
 //! the replies and formats the result.
 
@@ -9,6 +9,7 @@ pub(crate) mod logql;
 pub(crate) mod traceql;
 pub(crate) mod statistics;
 pub(super) mod result_cache;
+mod semi_join;
 
 use oteld_env::Stage;
 use oteld_query::{Merge, QueryError, Request};
@@ -26,7 +27,7 @@ pub(crate) async fn run<R: Request>(
     request: R,
     options: LeafOptions,
 ) -> Result<QueryOutcome<Vec<R::Reply>>, QueryError> {
-    state.leaf_client.query(tenant, request.into(), options).await?.try_map(R::replies)
+    semi_join::send(state, tenant, request.into(), options).await?.try_map(R::replies)
 }
 
 /// Same as [`run`], but returns no replies if the query reads no rows and thus has no request.

@@ -90,9 +90,14 @@ async fn tail(
     let query = QueryParameters { kind, limit: parameters.limit()?, direction: Direction::Backward };
     let text = parameters.query()?;
     let limits = state.limits.clone();
-    let plan = state.env.tasks.blocking(move || logql::plan(&text, query, &limits)).await?;
-    if !matches!(plan, Plan::Entries(_)) {
+    let mut plan = state.env.tasks.blocking(move || logql::plan(&text, query, &limits)).await?;
+    let Plan::Entries(request) = &mut plan else {
         return Err(LokiError::bad("only log queries can be tailed"));
+    };
+    if !request.query.subqueries().is_empty() {
+        return Err(LokiError::bad(
+            "a semi-join cannot be tailed, because spans arrive later than their logs",
+        ));
     }
     let busy = || {
         LokiError::status(

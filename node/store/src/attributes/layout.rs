@@ -18,6 +18,10 @@ impl AttributeColumn {
     pub fn is_map(&self) -> bool {
         self.code == values::MAP
     }
+
+    pub fn is_numeric(&self) -> bool {
+        self.code == values::INT || self.code == values::DOUBLE
+    }
 }
 
 /// A decoded attribute table without its values.

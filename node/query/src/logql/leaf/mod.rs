@@ -4,6 +4,7 @@ mod entries;
 mod lines;
 mod samples;
 mod streams;
+mod traces;
 mod windows;
 
 use std::collections::BTreeSet;
@@ -22,6 +23,7 @@ pub(crate) use entries::entries;
 pub(super) use lines::LineSelection;
 pub(crate) use lines::scan_lines;
 pub(crate) use streams::{streams, volumes};
+pub(crate) use traces::collect_traces;
 pub(super) use windows::too_many_samples;
 
 /// Partial aggregates: one element per range aggregation in the request.

@@ -35,7 +35,7 @@ fn has_space(tokens: &[Token]) -> bool {
     let back = |distance| tokens.iter().nth_back(distance).map_or(&End, |token| &token.kind);
     let is_in = |words: &[&str], name: &str| words.iter().any(|word| word.eq_ignore_ascii_case(name));
     match (back(2), back(1), back(0)) {
-        (_, Symbol("(" | "{" | "[" | "=" | "=~"), _)
+        (_, Symbol("(" | "{" | "[" | "=" | "=~" | "!"), _)
         | (_, _, Symbol(")" | "}" | "[" | "]" | "," | "=" | "=~")) => false,
         (_, Identifier(name), Symbol("(")) => is_in(&KEYWORDS, name),
         // A matcher has no spaces, unlike a line filter.
@@ -55,7 +55,10 @@ fn write(mut words: &[Word<'_>], depth: usize, out: &mut String) {
     let mut previous = "";
     while let Some((&(text, has_space), rest)) = words.split_first() {
         words = rest;
-        if is_long && has_space && (text.starts_with('|') || text.starts_with('!') && previous != ")") {
+        if is_long
+            && has_space
+            && (text.starts_with('|') || text.starts_with('!') && ![")", "|"].contains(&previous))
+        {
             new_line(out, depth + 1);
         } else if has_space && !previous.is_empty() {
             out.push(' ');

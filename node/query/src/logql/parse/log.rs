@@ -8,6 +8,7 @@ use super::super::matcher::CompiledMatcher;
 use super::Parser;
 use super::lexer::TokenKind;
 use crate::QueryError;
+use crate::subquery::Subquery;
 use crate::template::Template;
 
 /// Maximum number of stages in a query. Every stage adds work for every line.
@@ -122,10 +123,10 @@ impl Parser<'_> {
                 LineOp::NotContains => LineOp::NotIp,
                 _ => return Err(self.error("ip() is only allowed after |= and !=")),
             };
-            let mut values = vec![self.ip()?];
+            let mut values = vec![self.call("ip")?];
             while self.take_word("or") {
                 self.count_operator()?;
-                values.push(self.ip()?);
+                values.push(self.call("ip")?);
             }
             return Ok(LineFilter { op, values });
         }
@@ -137,15 +138,22 @@ impl Parser<'_> {
         Ok(LineFilter { op, values })
     }
 
-    /// Parses an IP filter such as `ip("10.0.0.0/8")` and returns its argument.
-    fn ip(&mut self) -> Result<String, QueryError> {
-        if !self.take_word("ip") {
-            return Err(self.unexpected("ip(...)"));
+    /// Parses a call of `function` with a string, such as `ip("10.0.0.0/8")`, and returns the string.
+    fn call(&mut self, function: &str) -> Result<String, QueryError> {
+        if !self.take_word(function) {
+            return Err(self.unexpected(&format!("{function}(...)")));
         }
         self.expect_symbol("(")?;
-        let range = self.string()?;
+        let argument = self.string()?;
         self.expect_symbol(")")?;
-        Ok(range)
+        Ok(argument)
+    }
+
+    /// Looks ahead for `name in traces`. In `| json in`, the word `in` is a field.
+    fn semi_join_follows(&self) -> bool {
+        let word = |text: &str| TokenKind::Identifier(text.to_owned());
+        let upcoming = self.tokens[self.next..].iter().skip(1).take(2).map(|token| &token.kind);
+        upcoming.eq([&word("in"), &word("traces")])
     }
 
     /// Looks two tokens ahead for a comparison operator. This distinguishes the label filter `| json = "x"`
@@ -161,8 +169,15 @@ impl Parser<'_> {
         // In `| json != "text"`, a line filter follows the stage.
         let precedes_line_filter = BARE_STAGES.iter().any(|name| self.peek_word(name))
             && matches!(self.peek_second(), TokenKind::Symbol("!=" | "!~"));
-        if self.peek_symbol("(") || self.second_compares() && !precedes_line_filter {
+        if self.peek_symbol("(")
+            || self.second_compares() && !precedes_line_filter
+            || self.semi_join_follows()
+        {
             return Ok(Stage::Filter(self.label_filter()?));
+        }
+        if self.peek_symbol("!") || self.peek_word("contains") {
+            let negative = self.take_symbol("!");
+            return Ok(Stage::Contains { text: self.call("contains")?, negative });
         }
         let TokenKind::Identifier(name) = self.peek().clone() else {
             return Err(self.unexpected("a stage"));
@@ -324,6 +339,9 @@ impl Parser<'_> {
             return Ok(filter);
         }
         let name = self.identifier()?;
+        if self.take_word("in") {
+            return Ok(LabelFilter::InTraces { name, traces: Subquery::new(self.call("traces")?) });
+        }
         let start = self.next;
         if let Some(op) = self.match_op() {
             if self.peek_word("ip") {
@@ -332,7 +350,7 @@ impl Parser<'_> {
                     MatchOp::NotEqual => true,
                     _ => return Err(self.error("ip() is only allowed after = and !=")),
                 };
-                return Ok(LabelFilter::Ip { name, negative, range: self.ip()? });
+                return Ok(LabelFilter::Ip { name, negative, range: self.call("ip")? });
             }
             if matches!(self.peek(), TokenKind::Text(_)) {
                 let matcher = Matcher { name, op, value: self.string()? };

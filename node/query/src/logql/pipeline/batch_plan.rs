@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use super::super::view::EXTRACTED;
+use super::contains::CompiledContains;
 use super::parser::Parser;
 use super::{CompiledSource, CompiledStage, ERROR, ERROR_DETAILS, Pipeline};
 use crate::template::Template;
@@ -25,6 +26,8 @@ pub(super) struct Step<'a> {
 /// The stages to run on each batch.
 pub(in super::super) struct BatchPlan<'a> {
     pub(super) steps: Vec<Step<'a>>,
+    /// These run after the leading label filters, which are cheaper.
+    pub(super) contains: &'a [CompiledContains],
     /// If false, the steps only narrow the batch, and the remaining rows must go through [`Pipeline::run`].
     pub(in super::super) is_complete: bool,
 }
@@ -43,10 +46,14 @@ impl<'a> BatchPlan<'a> {
         stages[leading..stored_line].sort_by_key(|stage| !matches!(stage, CompiledStage::Line(_)));
 
         if let Some(steps) = demand.and_then(|demand| live_steps(&stages, demand)) {
-            return BatchPlan { steps, is_complete: true };
+            return BatchPlan { steps, contains: &pipeline.contains, is_complete: true };
         }
         let prefix = (0..=stages.len()).rev().find_map(|len| live_steps(&stages[..len], Demand::default()));
-        BatchPlan { steps: prefix.unwrap_or_default(), is_complete: false }
+        BatchPlan { steps: prefix.unwrap_or_default(), contains: &pipeline.contains, is_complete: false }
+    }
+
+    pub(super) fn leading_label_filters(&self) -> usize {
+        self.steps.iter().take_while(|step| matches!(step.stage, CompiledStage::Filter(_))).count()
     }
 }
 
@@ -149,6 +156,7 @@ impl CompiledStage {
 impl fmt::Display for BatchPlan<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("select streams")?;
+        f.write_str(if self.contains.is_empty() { "" } else { " | filter(all fields)" })?;
         for Step { stage, outputs } in &self.steps {
             let mut columns: Vec<&str> =
                 outputs.labels.iter().copied().chain(outputs.line.then_some("line")).collect();

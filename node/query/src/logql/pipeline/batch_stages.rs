@@ -73,7 +73,18 @@ fn convert(value: Scalar<'_>, conversion: Conversion) -> Option<f64> {
 
 impl<'a> Frame<'a, '_> {
     pub(in super::super) fn run(&mut self, plan: &BatchPlan<'a>) -> Result<(), ScanError> {
-        for Step { stage, outputs } in &plan.steps {
+        let (label_filters, others) = plan.steps.split_at(plan.leading_label_filters());
+        self.run_steps(label_filters)?;
+        for filter in plan.contains {
+            if !self.batch.is_empty() {
+                self.retain(&filter.evaluate(&self.batch)?);
+            }
+        }
+        self.run_steps(others)
+    }
+
+    fn run_steps(&mut self, steps: &[Step<'a>]) -> Result<(), ScanError> {
+        for Step { stage, outputs } in steps {
             cancellation_point();
             match stage {
                 _ if self.batch.is_empty() => break,
@@ -115,12 +126,7 @@ impl<'a> Frame<'a, '_> {
         }
         // A filter of the stored lines is part of the scan's predicate.
         let Some(is_unverified) = self.batch.unverified_bodies() else { return Ok(()) };
-        let unverified = self.batch.subset(&is_unverified);
-        let passes = match filter.search(&unverified)? {
-            Some(passes) => passes,
-            None => unverified.bodies()?.map(|line| filter.matches(&scalar_text(line))),
-        };
-        let mut passes = passes.into_iter();
+        let mut passes = filter.evaluate(&self.batch.subset(&is_unverified))?.into_iter();
         self.retain(&Vec::from_iter(
             is_unverified.iter().map(|is_open| !is_open || passes.next() == Some(true)),
         ));
@@ -152,6 +158,9 @@ impl<'a> Frame<'a, '_> {
             CompiledFilter::Ip { name, negative, range } => self
                 .label(name)?
                 .map(|value| value.is_some() && range.matches(&scalar_text(value)) != *negative),
+            CompiledFilter::InTraces { name, ids } => self
+                .label(name)?
+                .map(|value| filter::trace_id_of(&scalar_text(value)).is_some_and(|id| ids.contains(&id))),
             CompiledFilter::Compare { name, op, value } => {
                 let (conversion, operand) = filter::operand(value);
                 let results = self.label(name)?.map(|value| match value {

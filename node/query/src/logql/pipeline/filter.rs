@@ -7,6 +7,8 @@ use super::{LabelSink, RowLabels};
 use crate::QueryError;
 use crate::byte_size;
 use crate::duration::duration_seconds;
+use crate::subquery::TraceIds;
+use crate::text_search::parse_id;
 
 /// The `__error__` value for a label that a comparison cannot parse.
 pub(super) const FILTER_ERROR: &str = "LabelFilterErr";
@@ -25,6 +27,10 @@ pub(super) enum CompiledFilter {
         name: String,
         negative: bool,
         range: IpRange,
+    },
+    InTraces {
+        name: String,
+        ids: TraceIds,
     },
     And(Vec<CompiledFilter>),
     Or(Vec<CompiledFilter>),
@@ -46,6 +52,9 @@ impl CompiledFilter {
             LabelFilter::Ip { name, negative, range } => {
                 CompiledFilter::Ip { name: name.clone(), negative: *negative, range: IpRange::new(range)? }
             }
+            LabelFilter::InTraces { name, traces } => {
+                CompiledFilter::InTraces { name: name.clone(), ids: traces.result()? }
+            }
             LabelFilter::And(filters) => CompiledFilter::And(all(filters)?),
             LabelFilter::Or(filters) => CompiledFilter::Or(all(filters)?),
         })
@@ -56,7 +65,9 @@ impl CompiledFilter {
         match self {
             CompiledFilter::Any => Vec::new(),
             CompiledFilter::Matches(matcher) => vec![&matcher.name],
-            CompiledFilter::Compare { name, .. } | CompiledFilter::Ip { name, .. } => vec![name],
+            CompiledFilter::Compare { name, .. }
+            | CompiledFilter::Ip { name, .. }
+            | CompiledFilter::InTraces { name, .. } => vec![name],
             CompiledFilter::And(parts) | CompiledFilter::Or(parts) => {
                 parts.iter().flat_map(Self::labels).collect()
             }
@@ -72,6 +83,9 @@ impl CompiledFilter {
             CompiledFilter::Matches(matcher) => matcher.matches(labels.get(&matcher.name).unwrap_or("")),
             CompiledFilter::Ip { name, negative, range } => {
                 labels.get(name).is_some_and(|value| range.matches(value) != *negative)
+            }
+            CompiledFilter::InTraces { name, ids } => {
+                labels.get(name).and_then(trace_id_of).is_some_and(|id| ids.contains(&id))
             }
             CompiledFilter::And(filters) => filters.iter().all(|filter| filter.matches(labels)),
             CompiledFilter::Or(filters) => filters.iter().any(|filter| filter.matches(labels)),
@@ -90,6 +104,11 @@ impl CompiledFilter {
             }
         }
     }
+}
+
+/// Parses a label as a trace id. Some tracers log ids of 64 bits.
+pub(in super::super) fn trace_id_of(text: &str) -> Option<[u8; 16]> {
+    parse_id(text).or_else(|| parse_id(text).map(|id| u128::from(u64::from_be_bytes(id)).to_be_bytes()))
 }
 
 /// Returns how a comparison with `value` parses labels, and the number to compare with.

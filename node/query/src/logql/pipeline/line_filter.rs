@@ -12,6 +12,7 @@ use super::pattern::LinePattern;
 use super::regex_literals::{self, sequence};
 use crate::QueryError;
 use crate::regexp::Regex;
+use crate::text::scalar_text;
 
 /// A line filter with its expressions compiled.
 pub(super) struct CompiledLine {
@@ -48,8 +49,16 @@ impl CompiledLine {
         self.values.iter().any(|value| value.matches(line)) != self.negative
     }
 
+    /// Returns whether each stored body passes.
+    pub(super) fn evaluate(&self, batch: &ColumnBatch<'_>) -> Result<Vec<bool>, FormatError> {
+        match self.search(batch)? {
+            Some(passes) => Ok(passes),
+            None => Ok(batch.bodies()?.map(|line| self.matches(&scalar_text(line)))),
+        }
+    }
+
     /// Evaluates the filter on encoded bodies; `None` if the batch has a body that is not a string.
-    pub(super) fn search(&self, batch: &ColumnBatch<'_>) -> Result<Option<Vec<bool>>, FormatError> {
+    fn search(&self, batch: &ColumnBatch<'_>) -> Result<Option<Vec<bool>>, FormatError> {
         let ([value], [Some(needle)]) = (&self.values[..], &self.needles[..]) else {
             let matches = &|line: &str| self.matches(line);
             return batch.search_bodies(TextFilter { needle: None, needle_decides: false, matches });

@@ -3,6 +3,7 @@
 //! Scans run a [`BatchPlan`] instead, which evaluates the same stages on vectors. The row interpreter builds the
 //! entries of a result, and handles the queries that need all labels of a row.
 
+mod contains;
 mod filter;
 mod ip;
 mod json;
@@ -30,7 +31,7 @@ use oteld_env::cancellation_point;
 use oteld_store::model::LogRow;
 
 pub(super) use batch_plan::{BatchPlan, Demand};
-pub(super) use filter::compare;
+pub(super) use filter::{compare, trace_id_of};
 pub(super) use frame::Frame;
 pub(super) use labels::{ERROR, ERROR_DETAILS, LabelSink, PARSER_ERROR, RowLabels};
 pub(super) use projection::{add_originals, referenced_labels};
@@ -41,6 +42,7 @@ use super::matcher::{self, CompiledMatcher};
 use super::view::{self, StreamView};
 use crate::QueryError;
 use crate::template::Template;
+use contains::CompiledContains;
 use filter::CompiledFilter;
 use line_filter::CompiledLine;
 use parser::Parser;
@@ -52,6 +54,8 @@ const TEMPLATE_ERROR: &str = "TemplateFormatErr";
 /// The compiled stages of a log query.
 pub(super) struct Pipeline {
     stages: Vec<CompiledStage>,
+    /// These filters need the whole record, so [`Pipeline::run`] leaves them to the [`BatchPlan`].
+    contains: Vec<CompiledContains>,
 }
 
 enum CompiledStage {
@@ -80,7 +84,14 @@ pub(super) struct PipelineOutput<'a> {
 
 impl Pipeline {
     pub(super) fn new(stages: &[Stage]) -> Result<Self, QueryError> {
-        Ok(Pipeline { stages: stages.iter().map(compile).collect::<Result<_, _>>()? })
+        let mut pipeline = Pipeline { stages: Vec::new(), contains: Vec::new() };
+        stages.iter().try_for_each(|stage| pipeline.add(stage))?;
+        Ok(pipeline)
+    }
+
+    /// Returns whether a whole record passes the `contains()` stages.
+    pub(super) fn passes_contains(&self, row: &LogRow) -> bool {
+        self.contains.iter().all(|filter| filter.matches(row))
     }
 
     /// Compiles the pipeline of a range aggregation. As in Loki, a malformed JSON line is not an error if it has
@@ -94,7 +105,8 @@ impl Pipeline {
         {
             names.extend(by.labels.iter().cloned());
             if !names.is_empty() && !names.contains(ERROR) && !names.contains(ERROR_DETAILS) {
-                pipeline.stages.insert(index + 1, CompiledStage::AcceptPartialJson(names));
+                let omitted = stages[..index].iter().filter(|stage| matches!(stage, Stage::Contains { .. }));
+                pipeline.stages.insert(index + 1 - omitted.count(), CompiledStage::AcceptPartialJson(names));
             }
         }
         Ok(pipeline)
@@ -116,48 +128,53 @@ impl Pipeline {
         let passes = self.stages.iter().all(|stage| stage.run(&mut line, time, &mut labels));
         passes.then_some(PipelineOutput { line, labels })
     }
-}
 
-fn compile(stage: &Stage) -> Result<CompiledStage, QueryError> {
-    Ok(match stage {
-        Stage::Line(filter) => CompiledStage::Line(CompiledLine::new(filter)?),
-        Stage::Json { fields } => {
-            let paths = fields.iter().map(|(label, path)| Ok((label.clone(), json::path(path)?)));
-            CompiledStage::Parser(Parser::Json(paths.collect::<Result<_, QueryError>>()?))
-        }
-        Stage::Logfmt { strict, keep_empty, fields } => CompiledStage::Parser(Parser::Logfmt {
-            strict: *strict,
-            keep_empty: *keep_empty,
-            fields: fields.clone(),
-        }),
-        Stage::Unpack => CompiledStage::Parser(Parser::Unpack),
-        // Colours, cursor movements and erasures: ECMA-48, section 5.4, "Control sequences".
-        Stage::Decolorize => {
-            CompiledStage::Parser(Parser::Decolorize(matcher::regex(r"\x1b\[[0-?]*[ -/]*[@-~]")?))
-        }
-        Stage::Pattern(text) => CompiledStage::Parser(Parser::Pattern(Pattern::new(text)?)),
-        Stage::Regexp(text) => {
-            let regex = matcher::regex(text)?;
-            if regex.names().next().is_none() {
-                return Err(QueryError::bad("at least one named capture must be supplied to regexp"));
+    fn add(&mut self, stage: &Stage) -> Result<(), QueryError> {
+        self.stages.push(match stage {
+            Stage::Contains { text, negative } => {
+                self.contains.push(CompiledContains::new(text, *negative)?);
+                return Ok(());
             }
-            CompiledStage::Parser(Parser::Regexp(regex))
-        }
-        Stage::Filter(filter) => CompiledStage::Filter(CompiledFilter::new(filter)?),
-        Stage::LineFormat(template) => CompiledStage::LineFormat(Template::new(template)?),
-        Stage::LabelFormat(assignments) => {
-            let compiled = assignments.iter().map(|(label, source)| {
-                let source = match source {
-                    LabelSource::Rename(from) => CompiledSource::Rename(from.clone()),
-                    LabelSource::Template(template) => CompiledSource::Template(Template::new(template)?),
-                };
-                Ok((label.clone(), source))
-            });
-            CompiledStage::LabelFormat(compiled.collect::<Result<_, QueryError>>()?)
-        }
-        Stage::Drop(picks) => CompiledStage::Drop(compile_picks(picks)?),
-        Stage::Keep(picks) => CompiledStage::Keep(compile_picks(picks)?),
-    })
+            Stage::Line(filter) => CompiledStage::Line(CompiledLine::new(filter)?),
+            Stage::Json { fields } => {
+                let paths = fields.iter().map(|(label, path)| Ok((label.clone(), json::path(path)?)));
+                CompiledStage::Parser(Parser::Json(paths.collect::<Result<_, QueryError>>()?))
+            }
+            Stage::Logfmt { strict, keep_empty, fields } => CompiledStage::Parser(Parser::Logfmt {
+                strict: *strict,
+                keep_empty: *keep_empty,
+                fields: fields.clone(),
+            }),
+            Stage::Unpack => CompiledStage::Parser(Parser::Unpack),
+            // Colours, cursor movements and erasures: ECMA-48, section 5.4, "Control sequences".
+            Stage::Decolorize => {
+                CompiledStage::Parser(Parser::Decolorize(matcher::regex(r"\x1b\[[0-?]*[ -/]*[@-~]")?))
+            }
+            Stage::Pattern(text) => CompiledStage::Parser(Parser::Pattern(Pattern::new(text)?)),
+            Stage::Regexp(text) => {
+                let regex = matcher::regex(text)?;
+                if regex.names().next().is_none() {
+                    return Err(QueryError::bad("at least one named capture must be supplied to regexp"));
+                }
+                CompiledStage::Parser(Parser::Regexp(regex))
+            }
+            Stage::Filter(filter) => CompiledStage::Filter(CompiledFilter::new(filter)?),
+            Stage::LineFormat(template) => CompiledStage::LineFormat(Template::new(template)?),
+            Stage::LabelFormat(assignments) => {
+                let compiled = assignments.iter().map(|(label, source)| {
+                    let source = match source {
+                        LabelSource::Rename(from) => CompiledSource::Rename(from.clone()),
+                        LabelSource::Template(template) => CompiledSource::Template(Template::new(template)?),
+                    };
+                    Ok((label.clone(), source))
+                });
+                CompiledStage::LabelFormat(compiled.collect::<Result<_, QueryError>>()?)
+            }
+            Stage::Drop(picks) => CompiledStage::Drop(compile_picks(picks)?),
+            Stage::Keep(picks) => CompiledStage::Keep(compile_picks(picks)?),
+        });
+        Ok(())
+    }
 }
 
 impl CompiledStage {

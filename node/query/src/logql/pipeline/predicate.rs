@@ -8,6 +8,7 @@ use super::super::selector::StreamSelector;
 use super::super::view::{EXTRACTED, LEVEL, may_become};
 use super::filter::CompiledFilter;
 use super::{CompiledStage, CompiledUnwrap, Pipeline};
+use crate::subquery;
 
 impl Pipeline {
     /// Returns a predicate that holds for every stored record that passes the selector, stages and `unwrap`.
@@ -28,7 +29,8 @@ impl Pipeline {
         });
         let last = Pushdown { selector, earlier: &self.stages };
         let unwrapped = unwrap.map(|unwrap| last.label(&unwrap.label, ValueTest::Exists, |_| true));
-        Predicate::all(filters.chain(unwrapped).chain([selector.predicate()]))
+        let contains = self.contains.iter().map(|filter| Predicate::Body(filter.body_filter()));
+        Predicate::all(filters.chain(contains).chain(unwrapped).chain([selector.predicate()]))
     }
 }
 
@@ -62,6 +64,10 @@ impl<'a> Pushdown<'a, '_> {
             CompiledFilter::Compare { name, .. } | CompiledFilter::Ip { name, .. } => {
                 self.label(name, ValueTest::Exists, |_| true)
             }
+            CompiledFilter::InTraces { name, ids } => {
+                let field = (name == "trace_id").then(|| subquery::predicate(ids));
+                self.label_or_field(name, ValueTest::Exists, field, |_| true)
+            }
             CompiledFilter::And(parts) => Predicate::all(parts.iter().map(|part| self.filter(part))),
             CompiledFilter::Or(parts) => Predicate::any(parts.iter().map(|part| self.filter(part))),
         }
@@ -70,18 +76,31 @@ impl<'a> Pushdown<'a, '_> {
     /// Requires the label `name` with a value that passes `test` and `matches`. The label can come from an
     /// attribute, a record field or the stream.
     fn label(self, name: &'a str, test: ValueTest<'a>, matches: impl Fn(&str) -> bool + 'a) -> Predicate<'a> {
+        let field = match (name, &test) {
+            ("trace_id", ValueTest::Equals(id)) => Some(Predicate::TraceIds(
+                u128::from_str_radix(id, 16).map(u128::to_be_bytes).into_iter().collect(),
+            )),
+            _ => None,
+        };
+        self.label_or_field(name, test, field, matches)
+    }
+
+    /// Same as [`Self::label`]. If `field` is set, it is the condition on the record field of that name.
+    fn label_or_field(
+        self,
+        name: &'a str,
+        test: ValueTest<'a>,
+        field: Option<Predicate<'a>>,
+        matches: impl Fn(&str) -> bool + 'a,
+    ) -> Predicate<'a> {
         if name.starts_with("__")
             || name.contains(EXTRACTED)
             || self.earlier.iter().any(|stage| stage.may_write(name))
         {
             return Predicate::True;
         }
-        let mut sources = match (name, &test) {
-            ("trace_id", ValueTest::Equals(id)) => {
-                vec![Predicate::TraceIds(
-                    u128::from_str_radix(id, 16).map(u128::to_be_bytes).into_iter().collect(),
-                )]
-            }
+        let mut sources = match (name, field) {
+            (_, Some(field)) => vec![field],
             (LEVEL, _) => {
                 // Without a valid severity number, the level comes from the labels or the line.
                 let numbers =

@@ -27,6 +27,7 @@ pub(in super::super) fn referenced_labels(
                 }
             }
             Stage::Line(_)
+            | Stage::Contains { .. }
             | Stage::Json { .. }
             | Stage::Logfmt { .. }
             | Stage::Unpack
@@ -61,7 +62,9 @@ pub(in super::super) fn add_originals(names: &mut BTreeSet<String>) {
 fn filter_reads(filter: &LabelFilter, names: &mut BTreeSet<String>) {
     match filter {
         LabelFilter::Matches(matcher) => names.extend([matcher.name.clone()]),
-        LabelFilter::Compare { name, .. } | LabelFilter::Ip { name, .. } => names.extend([name.clone()]),
+        LabelFilter::Compare { name, .. }
+        | LabelFilter::Ip { name, .. }
+        | LabelFilter::InTraces { name, .. } => names.extend([name.clone()]),
         LabelFilter::And(filters) | LabelFilter::Or(filters) => {
             filters.iter().for_each(|filter| filter_reads(filter, names));
         }

@@ -25,6 +25,7 @@ const GRAMMAR: &[(&str, &str)] = &[
         "x; x; y; 7; 0.5; 2s; true; warn; error; unknown; 10.0.0.1; 00000000000000000000000000000007; ",
     ),
     ("word", "timeout; Timeout; meou; refused; error; 10.0.0.1; x; id-48151623; 481516"),
+    ("needle", "X; 7; 0.5; 500; WARN; 00000000000000000000000000000007"),
     ("key", "a; a; n; c; d; a.b; level; service_name"),
     (
         "body",
@@ -49,6 +50,7 @@ const GRAMMAR: &[(&str, &str)] = &[
     (
         "stage",
         r#"|= "$word"; != "$word"; |= "$word" or "$word"; |~ "(?i)$word"; |~ "$word.*($word|x)"; !~ "$word .";
+        | contains("$word"); | !contains("$word"); | contains("$needle"); | !contains("$needle");
         |> "<_>$word<_>"; | $filter; | $filter; | $filter; | $filter; | json; | json; | json d="a.b", a="n"; | logfmt;
         | logfmt --strict; | logfmt --keep-empty; | logfmt c="a"; | unpack; | decolorize; | pattern "<a> <d> <_>";
         | regexp "(?P<n>[0-9]+)(?P<d>s)?"; | line_format "$template"; | label_format c="$template";
@@ -120,7 +122,8 @@ fn interpret_with<'a>(
 ) -> Vec<(u64, u32, PipelineOutput<'a>)> {
     let selector = CompiledSelector::new(selector).unwrap();
     let output = |row: &'a LogRow| {
-        let view = Some(StreamView::new(&row.stream)).filter(|view| selector.matches(view))?;
+        let view = Some(StreamView::new(&row.stream))
+            .filter(|view| selector.matches(view) && pipeline.passes_contains(row))?;
         Some((row.record.time_unix_nano, row.ordinal, pipeline.run(row, &view, None)?))
     };
     rows.iter().filter_map(output).collect()

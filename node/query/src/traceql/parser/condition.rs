@@ -4,6 +4,7 @@ use super::fields::intrinsic;
 use super::types::{check_comparison, check_numeric, is_optional};
 use super::{Parser, error_at};
 use crate::QueryError;
+use crate::subquery::Subquery;
 use crate::traceql::ast::{
     ArithmeticOp, Computed, Expr, Field, KIND_NAMES, Op, STATUS_NAMES, SpanValue, Value,
 };
@@ -76,10 +77,25 @@ impl Parser {
     fn comparison(&mut self) -> Result<Operand, QueryError> {
         let at = self.at();
         let left = self.computed(0)?;
+        if self.take_word("in") {
+            if !matches!(left, Operand::Value(Computed::Of(Field::TraceId))) || !self.take_word("logs") {
+                return Err(error_at(at, r#"expected trace:id in logs("LogQL query")"#));
+            }
+            return Ok(Operand::Condition(Expr::InLogs(Subquery::new(self.string_argument()?))));
+        }
         let Some(op) = self.symbol().and_then(comparison_op) else { return Ok(left) };
         self.next += 1;
         let right = self.computed(0)?;
         compare(left, op, right, at).map(Operand::Condition)
+    }
+
+    /// Parses a string in parentheses.
+    fn string_argument(&mut self) -> Result<String, QueryError> {
+        self.expect("(")?;
+        let Some(Token::Text(text)) = self.peek().cloned() else { return Err(self.unexpected("a string")) };
+        self.next += 1;
+        self.expect(")")?;
+        Ok(text)
     }
 
     /// Parses an arithmetic expression whose operators have a precedence above `binding`.
@@ -128,6 +144,9 @@ impl Parser {
             Token::Duration(nanos) => value(Value::Duration(nanos)),
             Token::Attribute { scope, key } => Operand::Truth(Field::Attribute { scope, key }, true),
             Token::ParentAttribute(name) => return Err(parent_error(&name, at)),
+            Token::Word(word) if word == "contains" => {
+                Operand::Condition(Expr::Contains(self.string_argument()?))
+            }
             Token::Word(word) => word_operand(&word, at)?,
             Token::Symbol("(") => {
                 self.next += 1;

@@ -2,6 +2,8 @@
 //!
 //! Callers use the typed [`Request`]. Only the transport sees the enums [`LeafRequest`] and [`LeafReply`].
 
+mod subqueries;
+
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 
@@ -15,6 +17,7 @@ use crate::logql;
 use crate::logql::view::log_labels_bytes;
 use crate::promql::{self, rollup};
 use crate::sampling::{self, SampledScan};
+use crate::semi_join;
 use crate::traceql;
 use crate::usage;
 use crate::versions;
@@ -107,6 +110,9 @@ requests! {
     SpanMetrics(traceql::MetricsRequest) -> traceql::MetricsReply = traceql::metrics::leaf;
     Compare(Box<traceql::CompareRequest>) -> traceql::CompareReply = traceql::compare::leaf;
 
+    // Semi-joins.
+    TraceIds(semi_join::TraceIdsRequest) -> semi_join::TraceIdsReply = semi_join::leaf;
+
     // Analyses.
     Patterns(patterns::PatternsRequest) -> patterns::LineCounts = patterns::leaf;
     Errors(errors::ErrorsRequest) -> errors::ErrorGroups = errors::leaf;
@@ -182,6 +188,7 @@ impl LeafRequest {
             | Self::Dependencies(_)
             | Self::SpanMetrics(_)
             | Self::Compare(_)
+            | Self::TraceIds(_)
             | Self::Errors(_)
             | Self::Operations(_)
             | Self::Compute(_)
@@ -225,6 +232,7 @@ impl LeafRequest {
                 | Self::Dependencies(_)
                 | Self::SpanMetrics(_)
                 | Self::Compare(_)
+                | Self::TraceIds(_)
                 | Self::Errors(_)
                 | Self::Similar(_)
                 | Self::Operations(_)
@@ -270,7 +278,7 @@ impl LeafReply {
             | Self::LinkedCalls(aggregates)
             | Self::Stored(series::StoredTotals(aggregates)) => 2 * aggregates.memory_bytes(),
             Self::StoredNames(names) => 2 * names.memory_bytes(),
-            Self::Rollups(_) | Self::Retained(_) => 3 * wire_bytes,
+            Self::Rollups(_) | Self::Retained(_) | Self::TraceIds(_) => 3 * wire_bytes,
             Self::Coverage(_)
             | Self::Errors(_)
             | Self::Similar(_)

@@ -1,0 +1,59 @@
+//! Finds the semi-joins in a leaf request.
+
+use std::ops::Range;
+
+use oteld_store::model::Signal;
+
+use super::LeafRequest;
+use crate::semi_join::{ParsedQuery, Subquery, TraceIdsRequest};
+use crate::traceql::NamesOf;
+use crate::traceql::ast::Spanset;
+use crate::{logql, traceql};
+
+/// A subquery, with the signal and the time range that it reads.
+type PendingSubquery<'a> = (&'a mut Subquery, Signal, Range<u64>);
+
+impl LeafRequest {
+    /// Returns the subqueries that must run before this request.
+    pub fn subqueries(&mut self) -> Vec<PendingSubquery<'_>> {
+        match self {
+            Self::LogEntries(request) => in_logql(request.query.subqueries(), &request.time_unix_nano),
+            Self::Patterns(request) => in_logql(request.query.subqueries(), &request.time_unix_nano),
+            Self::LogSamples(logql::SamplesRequest { ranges, steps, .. }) => (ranges.iter_mut())
+                .flat_map(|range| {
+                    let time = steps.covered(range.range_nanos, range.offset_nanos);
+                    in_logql(range.subqueries(), &time)
+                })
+                .collect(),
+            Self::Search(request) => in_traceql([&mut request.query], &request.time_unix_nano),
+            Self::SpanMetrics(request) => {
+                in_traceql([&mut request.query], &request.intervals.time_unix_nano())
+            }
+            Self::Compare(request) => {
+                let time = request.intervals.time_unix_nano();
+                in_traceql([&mut request.comparison.of, &mut request.comparison.selection], &time)
+            }
+            Self::Names(traceql::NamesRequest {
+                of: NamesOf::Attributes { query: Some(query), .. } | NamesOf::Values { query, .. },
+                time_unix_nano,
+            }) => in_traceql([query], time_unix_nano),
+            Self::TraceIds(TraceIdsRequest { query, time_unix_nano }) => match query {
+                ParsedQuery::Logs(query) => in_logql(query.subqueries(), time_unix_nano),
+                ParsedQuery::Spans(query) => in_traceql([query], time_unix_nano),
+            },
+            _ => Vec::new(),
+        }
+    }
+}
+
+fn in_logql<'a>(subqueries: Vec<&'a mut Subquery>, time: &Range<u64>) -> Vec<PendingSubquery<'a>> {
+    subqueries.into_iter().map(|subquery| (subquery, Signal::Traces, time.clone())).collect()
+}
+
+fn in_traceql<'a, const N: usize>(
+    queries: [&'a mut Spanset; N],
+    time: &Range<u64>,
+) -> Vec<PendingSubquery<'a>> {
+    let subqueries = queries.into_iter().flat_map(Spanset::subqueries);
+    subqueries.map(|subquery| (subquery, Signal::Logs, time.clone())).collect()
+}

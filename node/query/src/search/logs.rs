@@ -1,0 +1,112 @@
+//! Writes the conditions of a search as LogQL.
+
+use itertools::Itertools;
+
+use super::terms::{Term, Test};
+use super::{Condition, separator, wildcard_regex};
+use crate::logql::ast::Query;
+use crate::logql::{self, view};
+use crate::promql::quoted;
+use crate::{QueryError, regexp};
+
+const SERVICE: &str = "service_name";
+const LEVEL: &str = "detected_level";
+const DROP_ERRORS: &str = "| drop __error__, __error_details__";
+
+pub(super) fn query(
+    base: &str,
+    conditions: &[Condition<'_>],
+    length_max: usize,
+) -> Result<String, QueryError> {
+    // A stream selector skips other services without reading their lines.
+    let services = conditions.iter().enumerate().find_map(|(index, terms)| Some((index, selector(terms)?)));
+    let (in_selector, mut text) = match services {
+        _ if !base.is_empty() => (None, base.to_owned()),
+        Some((index, selector)) => (Some(index), selector),
+        None => (None, format!("{{{SERVICE}=~\".+\"}}")),
+    };
+    let stages = conditions.iter().enumerate().filter(|(index, _)| Some(*index) != in_selector);
+    let stages = stages.map(|(_, terms)| stage(terms)).join(" ");
+    if !stages.is_empty() {
+        text = [text, stages].join(separator(base));
+    }
+    match logql::parse(&text, length_max)? {
+        Query::Logs(_) => Ok(text),
+        Query::Metric(_) => Err(QueryError::bad("a search needs a log query, not a metric query")),
+    }
+}
+
+/// Returns the label that a key stands for.
+pub(super) fn label(key: &str) -> String {
+    match key {
+        "service" => SERVICE.to_owned(),
+        "level" => LEVEL.to_owned(),
+        "trace" | "span" => format!("{key}_id"),
+        _ => view::label_name(key).into(),
+    }
+}
+
+/// Returns the parser stage that a term selects, if any.
+pub(super) fn parser<'a>(term: &'a Term<'_>) -> Option<&'a str> {
+    match (term.key, term.is_negated, &term.test) {
+        ("parse", false, Test::Equals(format)) if ["json", "logfmt"].contains(&&**format) => Some(format),
+        _ => None,
+    }
+}
+
+/// Returns the stream selector for a condition on the service name, if there is one.
+fn selector(terms: &Condition<'_>) -> Option<String> {
+    let pattern = |term: &Term<'_>| match &term.test {
+        _ if term.is_negated || label(term.key) != SERVICE => None,
+        Test::Equals(name) if !name.is_empty() => Some(regexp::escape(name)),
+        _ => None,
+    };
+    let patterns: Vec<String> = terms.iter().map(pattern).collect::<Option<_>>()?;
+    Some(match &terms[..] {
+        [Term { test: Test::Equals(name), .. }] => format!("{{{SERVICE}={}}}", quoted(name)),
+        _ => format!("{{{SERVICE}=~{}}}", quoted(&patterns.join("|"))),
+    })
+}
+
+fn stage(terms: &Condition<'_>) -> String {
+    let first = &terms[0];
+    let filter = terms.iter().map(filter).join(" or ");
+    match (parser(first), &first.test) {
+        (Some(parser), _) => format!("| {parser} {DROP_ERRORS}"),
+        // A value that is not a number passes a comparison, with an error.
+        (_, Test::Compare(..)) if first.is_negated => format!("| {filter} {DROP_ERRORS}"),
+        (_, Test::Compare(..)) => format!("| {filter} | __error__!=\"LabelFilterErr\""),
+        _ => format!("| {filter}"),
+    }
+}
+
+fn filter(Term { is_negated, key, test, .. }: &Term<'_>) -> String {
+    let name = if key.is_empty() { String::new() } else { label(key) };
+    let either = |positive, negative| if *is_negated { negative } else { positive };
+    match test {
+        Test::Contains(text) => format!("{}contains({})", either("", "!"), quoted(text)),
+        Test::Equals(value) => {
+            let lowercase = value.to_lowercase();
+            let value = match *key {
+                "level" => logql::standard_level(value).unwrap_or(&lowercase),
+                "trace" | "span" => &lowercase,
+                _ => value,
+            };
+            format!("{name}{}{}", either("=", "!="), quoted(value))
+        }
+        Test::Wildcard(pattern) => {
+            format!("{name}{}{}", either("=~", "!~"), quoted(&wildcard_regex(pattern)))
+        }
+        Test::Exists => format!("{name}{}\"\"", either("!=", "=")),
+        Test::Compare(operator, operand) if *is_negated => {
+            let opposite = match *operator {
+                ">" => "<=",
+                ">=" => "<",
+                "<" => ">=",
+                _ => ">",
+            };
+            format!("{name}=\"\" or {name} {opposite} {operand}")
+        }
+        Test::Compare(operator, operand) => format!("{name} {operator} {operand}"),
+    }
+}

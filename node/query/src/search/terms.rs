@@ -1,0 +1,116 @@
+//! Splits the text of a search into terms.
+
+use crate::QueryError;
+use crate::duration::duration_nanos;
+
+/// Maximum number of terms. Each needs a query of its own, with all earlier terms.
+const TERMS_MAX: usize = 24;
+
+/// The comparison operators, each before its prefixes.
+const OPERATORS: [&str; 4] = [">=", "<=", ">", "<"];
+
+#[derive(Debug, PartialEq)]
+pub(super) struct Term<'a> {
+    /// The term as it was written.
+    pub source: &'a str,
+    pub is_negated: bool,
+    /// Empty for [`Test::Contains`].
+    pub key: &'a str,
+    pub test: Test<'a>,
+}
+
+#[derive(Debug, PartialEq)]
+pub(super) enum Test<'a> {
+    Contains(String),
+    Equals(String),
+    /// A value in which `*` stands for any text.
+    Wildcard(&'a str),
+    Exists,
+    /// An operator, and a number or a duration.
+    Compare(&'static str, &'a str),
+}
+
+/// Returns the terms of `text`. Anything that has no other meaning is a word, so that a pasted message can be found.
+pub(super) fn parse(text: &str) -> Result<Vec<Term<'_>>, QueryError> {
+    let mut terms = Vec::new();
+    let mut rest = text.trim_start();
+    while !rest.is_empty() {
+        let (term, after) = term(rest);
+        terms.extend((term.test != Test::Contains(String::new())).then_some(term));
+        rest = after.trim_start();
+        if terms.len() > TERMS_MAX {
+            let advice = "put a long message in double quotes";
+            return Err(QueryError::bad(format!("the search has more than {TERMS_MAX} terms; {advice}")));
+        }
+    }
+    Ok(terms)
+}
+
+/// Returns the first term of `text`, and the text after it.
+fn term(text: &str) -> (Term<'_>, &str) {
+    let negated =
+        text.strip_prefix('-').filter(|rest| rest.starts_with(|c: char| c != '-' && !c.is_whitespace()));
+    let body = negated.unwrap_or(text);
+    let (key, test, rest) = match (quoted(body), field_test(body)) {
+        (Some((phrase, rest)), _) => ("", Test::Contains(phrase), rest),
+        (None, Some(field)) => field,
+        (None, None) => {
+            let (word, rest) = first_word(body);
+            ("", Test::Contains(word.to_owned()), rest)
+        }
+    };
+    (Term { source: &text[..text.len() - rest.len()], is_negated: negated.is_some(), key, test }, rest)
+}
+
+/// Parses `key:value` or a comparison.
+fn field_test(text: &str) -> Option<(&str, Test<'_>, &str)> {
+    let (key, rest) = text.split_at(text.find(|c: char| !c.is_alphanumeric() && !"_.-/".contains(c))?);
+    if !key.starts_with(|c: char| c.is_alphabetic() || c == '_') {
+        return None;
+    }
+    let after_colon = rest.strip_prefix(':');
+    if let Some((value, rest)) = after_colon.and_then(quoted) {
+        return Some((key, Test::Equals(value), rest));
+    }
+    let (value, rest) = first_word(after_colon.unwrap_or(rest));
+    let comparison =
+        OPERATORS.into_iter().find_map(|operator| Some((operator, value.strip_prefix(operator)?)));
+    let test = match comparison.filter(|(_, operand)| is_number(operand) || is_duration(operand)) {
+        Some((operator, operand)) => Test::Compare(operator, operand),
+        // Such as `List<String>`, `Error:`, `http://host` and `std::io`.
+        None if after_colon.is_none() || value.is_empty() => return None,
+        None if value.starts_with("//") || value.starts_with(':') => return None,
+        None if value == "*" => Test::Exists,
+        None if value.contains('*') => Test::Wildcard(value),
+        None => Test::Equals(value.to_owned()),
+    };
+    Some((key, test, rest))
+}
+
+fn first_word(text: &str) -> (&str, &str) {
+    text.split_at(text.find(char::is_whitespace).unwrap_or(text.len()))
+}
+
+/// Parses text in double quotes, which may still lack the closing one.
+fn quoted(text: &str) -> Option<(String, &str)> {
+    let mut characters = text.strip_prefix('"')?.chars();
+    let mut value = String::new();
+    while let Some(character) = characters.next().filter(|character| *character != '"') {
+        let is_escape = character == '\\' && characters.as_str().starts_with(['"', '\\']);
+        value.extend(if is_escape { characters.next() } else { Some(character) });
+    }
+    Some((value, characters.as_str()))
+}
+
+/// Returns whether `text` is a decimal number that both languages can parse.
+pub(super) fn is_number(text: &str) -> bool {
+    let digits = text.strip_prefix('-').unwrap_or(text);
+    let (whole, fraction) = digits.split_once('.').unwrap_or((digits, "0"));
+    [whole, fraction]
+        .iter()
+        .all(|part| part.bytes().all(|byte| byte.is_ascii_digit()) && part.parse::<i64>().is_ok())
+}
+
+pub(super) fn is_duration(text: &str) -> bool {
+    text.starts_with(|c: char| c.is_ascii_digit()) && !is_number(text) && duration_nanos(text).is_some()
+}

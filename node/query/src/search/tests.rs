@@ -1,0 +1,81 @@
+//! Tests the text of translations. `node/tests/api/` runs them on data.
+
+use proptest::prelude::*;
+
+use super::*;
+
+fn query(target: Target, text: &str, base: &str) -> String {
+    translate(target, text, base, &Limits::default()).map_or_else(|error| error.message, |found| found.query)
+}
+
+#[test]
+fn terms_become_logql() {
+    let all = r#"{service_name=~".+"}"#;
+    for (text, stages) in [
+        ("", ""),
+        (r#"pool -"not found" """#, r#" | contains("pool") | !contains("not found")"#),
+        (
+            "level:WARNING user.id:7 user_id:8*",
+            r#" | detected_level="warn" | user_id="7" or user_id=~"(?s)8.*""#,
+        ),
+        (r#"-a:"x \"y\"" b:* -c:*"#, r#" | a!="x \"y\"" | b!="" | c="""#),
+        ("took:>=1.5s", r#" | took >= 1.5s | __error__!="LabelFilterErr""#),
+        ("-code>4", r#" | code="" or code <= 4 | drop __error__, __error_details__"#),
+        ("a:1 parse:json", r#" | json | drop __error__, __error_details__ | a="1""#),
+    ] {
+        assert_eq!(query(Target::Logs, text, ""), format!("{all}{stages}"), "{text}");
+    }
+    assert_eq!(query(Target::Logs, "x service:a", ""), r#"{service_name="a"} | contains("x")"#);
+    assert_eq!(query(Target::Logs, "service:a service.name:b", ""), r#"{service_name=~"a|b"}"#);
+    assert_eq!(query(Target::Logs, "service:a", "{b=\"c\"} # d"), "{b=\"c\"} # d\n| service_name=\"a\"");
+}
+
+#[test]
+fn terms_become_traceql() {
+    for (text, base, expected) in [
+        ("", "", "{}"),
+        ("KeyError -retry", "", r#"{ contains("KeyError") && !contains("retry") }"#),
+        ("service:a service:b", "", r#"{ (resource.service.name = "a" || resource.service.name = "b") }"#),
+        ("status:error duration>1s", "{}", "{ status = error && duration > 1s }"),
+        ("-status:500", "", r#"{ !(.status = 500 || .status = "500") }"#),
+        ("exception.type:E", "", r#"{ (.exception.type = "E" || event.exception.type = "E") }"#),
+        ("span.a:*", "{ .b || .c }", "{ (.b || .c) && span.a != nil }"),
+        ("kind:client", "{ .b } > { .c }", "{ .b } > { .c } | { kind = client }"),
+        ("duration>100", "", "in `duration>100`: a duration needs a unit, such as 100ms"),
+    ] {
+        assert_eq!(query(Target::Spans, text, base), expected);
+    }
+}
+
+#[test]
+fn text_that_only_resembles_a_field_is_a_word() {
+    for word in ["http://host/a", "std::io", "Error:", "12:30", "List<String>", "a=b", "--flag", "-", "a->b"]
+    {
+        assert_eq!(query(Target::Spans, word, ""), format!("{{ contains({word:?}) }}"));
+    }
+}
+
+#[test]
+fn each_condition_has_the_query_of_all_conditions_up_to_it() {
+    let found = translate(Target::Spans, "name:a x name:b", "{ .c }", &Limits::default()).unwrap();
+    let names = r#"(name = "a" || name = "b")"#;
+    let expected = [
+        ("{ .c }", "{ .c }".to_owned()),
+        ("name:a name:b", format!("{{ (.c) && {names} }}")),
+        ("x", format!("{{ (.c) && {names} && contains(\"x\") }}")),
+    ];
+    assert_eq!(found.conditions, expected.map(|(text, query)| (text.to_owned(), query)));
+}
+
+proptest! {
+    /// A translation fails if the generated query cannot be parsed.
+    #[test]
+    fn any_text_translates_to_a_valid_query(
+        text in r#"(-?([a-cé_./-]{0,3}|json|or|by)[:<>=]{0,2}([a1.*s"\\`{}|#é-]{0,5}|1s|-2\.5) ){0,6}"#,
+    ) {
+        for target in [Target::Logs, Target::Spans] {
+            let translated = translate(target, &text, "", &Limits::default());
+            prop_assert!(translated.is_ok(), "{translated:?}");
+        }
+    }
+}

@@ -1,0 +1,77 @@
+//! Semi-joins between logs and traces (ADR 63). Before the front sends a request, it runs each of its
+//! subqueries as a [`TraceIdsRequest`], and attaches the result.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+use oteld_store::model::Signal;
+use serde::{Deserialize, Serialize};
+
+use crate::logql::ast::{LogQuery, Query};
+use crate::subquery::NewestTraces;
+pub use crate::subquery::{Subquery, TRACES_MAX};
+use crate::traceql::ast::Spanset;
+use crate::{LeafContext, Limits, QueryError, logql, traceql};
+
+/// A request for the traces with the newest rows that a query selects.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct TraceIdsRequest {
+    pub(crate) query: ParsedQuery,
+    pub(crate) time_unix_nano: Range<u64>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) enum ParsedQuery {
+    Logs(LogQuery),
+    Spans(Spanset),
+}
+
+/// Trace ids, each with the time of its newest selected row in Unix nanoseconds. It has one more than [`TRACES_MAX`]
+/// if there are more.
+pub type TraceIdsReply = Vec<([u8; 16], u64)>;
+
+impl TraceIdsRequest {
+    /// Parses a LogQL log query if `signal` is logs, and otherwise a TraceQL search.
+    pub fn new(
+        signal: Signal,
+        text: &str,
+        time_unix_nano: Range<u64>,
+        limits: &Limits,
+    ) -> Result<Self, QueryError> {
+        let length_max = limits.query_length_max;
+        let (function, query) = if signal == Signal::Logs {
+            let query = logql::parse(text, length_max).and_then(|query| match query {
+                Query::Logs(query) => Ok(ParsedQuery::Logs(query)),
+                Query::Metric(_) => Err(QueryError::bad("expected a log query, not a metric query")),
+            });
+            ("logs", query)
+        } else {
+            ("traces", traceql::parse(text, length_max).map(ParsedQuery::Spans))
+        };
+        let within = |error: QueryError| QueryError::new(error.kind, format!("in {function}(): {error}"));
+        Ok(TraceIdsRequest { query: query.map_err(within)?, time_unix_nano })
+    }
+}
+
+pub(crate) fn leaf(
+    context: &LeafContext<'_>,
+    request: &TraceIdsRequest,
+) -> Result<TraceIdsReply, QueryError> {
+    let mut traces = NewestTraces::new(TRACES_MAX + 1);
+    let time = &request.time_unix_nano;
+    match &request.query {
+        ParsedQuery::Logs(query) => logql::leaf::collect_traces(context, query, time, &mut traces)?,
+        ParsedQuery::Spans(query) => traceql::collect_traces(context, query, time, &mut traces)?,
+    }
+    let reply = traces.take();
+    context.budget.reserve(reply.capacity() * size_of::<([u8; 16], u64)>())?;
+    Ok(reply)
+}
+
+/// Returns the [`TRACES_MAX`] newest traces of all replies, and whether there are more.
+pub fn merge(replies: Vec<TraceIdsReply>) -> (BTreeSet<[u8; 16]>, bool) {
+    let mut traces = NewestTraces::new(TRACES_MAX + 1);
+    replies.into_iter().flatten().for_each(|(id, time)| traces.add(id, time));
+    let traces = traces.take();
+    (traces.iter().take(TRACES_MAX).map(|(id, _)| *id).collect(), traces.len() > TRACES_MAX)
+}

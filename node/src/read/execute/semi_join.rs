@@ -1,0 +1,80 @@
+//! Runs the subqueries of semi-joins, and then the leaf request that contains them.
+
+use futures_util::future::BoxFuture;
+use oteld_query::semi_join::{self, TRACES_MAX, TraceIdsRequest};
+use oteld_query::{LeafRequest, QueryError, QueryErrorKind, Request};
+use oteld_store::model::{Signal, Tenant};
+use tokio::time::Instant;
+
+use super::merge;
+use crate::read::leaf_client::{LeafOptions, LeafResponses, ReadState};
+
+/// Maximum number of subqueries in a request, including nested ones. Each needs a scan.
+const SUBQUERIES_MAX: usize = 4;
+
+/// Sends `request` to all shards, after its subqueries. All of them share the timeout.
+pub(super) async fn send(
+    state: &ReadState,
+    tenant: &Tenant,
+    mut request: LeafRequest,
+    options: LeafOptions,
+) -> Result<LeafResponses, QueryError> {
+    if request.subqueries().is_empty() {
+        return state.leaf_client.query(tenant, request, options).await;
+    }
+    Execution { state, tenant, options, started: Instant::now(), subqueries: 0 }.run(request).await
+}
+
+struct Execution<'a> {
+    state: &'a ReadState,
+    tenant: &'a Tenant,
+    options: LeafOptions,
+    started: Instant,
+    subqueries: usize,
+}
+
+impl Execution<'_> {
+    fn run(&mut self, mut request: LeafRequest) -> BoxFuture<'_, Result<LeafResponses, QueryError>> {
+        Box::pin(async move {
+            let state = self.state;
+            let mut parts = Vec::new();
+            for (subquery, signal, time) in request.subqueries() {
+                self.subqueries += 1;
+                if self.subqueries > SUBQUERIES_MAX {
+                    let message = format!("the query has more than {SUBQUERIES_MAX} semi-joins");
+                    return Err(QueryError::new(QueryErrorKind::Limit, message));
+                }
+                let text = subquery.text.clone();
+                let limits = state.limits.clone();
+                let parse = move || TraceIdsRequest::new(signal, &text, time, &limits);
+                let inner = state.env.tasks.blocking(parse).await?;
+                let found = self.run(inner.into()).await?.try_map(TraceIdsRequest::replies)?;
+                let mut found = merge(state, move || found.map(semi_join::merge)).await;
+                let (ids, has_more) = std::mem::take(&mut found.value);
+                subquery.set_result(ids);
+                found.incomplete.extend(has_more.then(|| truncation_warning(signal)));
+                parts.push(found);
+            }
+
+            let timeout_ms = self.options.timeout_ms.unwrap_or(u64::MAX).min(state.limits.timeout_ms);
+            let timeout_ms = Some(timeout_ms.saturating_sub(self.started.elapsed().as_millis() as u64));
+            let options = LeafOptions { timeout_ms, ..self.options };
+            let mut outcome = state.leaf_client.query(self.tenant, request, options).await?;
+            for part in parts {
+                outcome.rows_scanned += part.rows_scanned;
+                outcome.bytes_scanned += part.bytes_scanned;
+                outcome.incomplete.extend(part.incomplete);
+            }
+            outcome.incomplete.sort();
+            outcome.incomplete.dedup();
+            Ok(outcome)
+        })
+    }
+}
+
+fn truncation_warning(signal: Signal) -> String {
+    format!(
+        "{}() matches more than {TRACES_MAX} traces, and only the newest of them were used; narrow it or the time range",
+        signal.name()
+    )
+}
