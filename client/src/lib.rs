@@ -53,6 +53,7 @@ use oteld_api::admin::{
     ShardLayout, ShardStatus, StorageStatus,
 };
 use oteld_api::profile::{EXPLAIN_HEADER, QueryProfile};
+pub use oteld_api::rules::QueryLanguage as Language;
 
 /// HTTP client for one node. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -118,14 +119,6 @@ impl RawResponse {
             message: message_of(&self.body),
         })
     }
-}
-
-/// Query language, which determines the API to call.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Language {
-    PromQl,
-    LogQl,
-    TraceQl,
 }
 
 /// Evaluation time or time range of a query, in Unix nanoseconds.

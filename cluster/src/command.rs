@@ -113,6 +113,8 @@ pub enum Command {
 
     /// Atomically stores or, for `None`, deletes rule files of a tenant. The metadata does not interpret their contents.
     SetRuleFiles { tenant: String, files: BTreeMap<String, Option<Bytes>> },
+    /// Compare-and-set of a saved view or board. `None` means that it does not exist. The metadata does not interpret it.
+    SetSavedItem { tenant: String, name: String, expect: Option<String>, to: Option<String> },
 
     /// Stores a token of a backup under `id`, which must exceed the last id. Has no effect if the token was restored
     /// before, even if it was revoked since.

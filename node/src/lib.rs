@@ -23,6 +23,7 @@ pub mod admin;
 mod deletion;
 mod usage;
 mod doctor;
+mod edit;
 mod mcp;
 mod console;
 

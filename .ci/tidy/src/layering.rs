@@ -21,7 +21,7 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
     ("node/store", &["proto/types", "env"]),
     ("node/ingest", &["proto/types", "env", "node/store"]),
     ("node/query", &["proto/types", "env", "node/store"]),
-    ("node/rules", &["node/query"]),
+    ("node/rules", &["proto/api", "node/query"]),
     (
         "node",
         &[
@@ -122,7 +122,6 @@ const MAY_IMPORT: &[(&str, &[(&str, &str)])] = &[
                 "traceql",
                 "error limits leaf footprint math text duration regexp vectorized text_search subquery test_store",
             ),
-            ("traceql", "error limits leaf footprint math text duration regexp vectorized test_store"),
             // Users of the engines.
             (
                 "analysis",
@@ -169,10 +168,11 @@ const MAY_IMPORT: &[(&str, &[(&str, &str)])] = &[
             ("derived", "cluster_view write read jobs admin"),
             ("usage", "auth read admin jobs"),
             ("doctor", "read admin"),
+            ("edit", "tenancy admin ruler"),
             ("mcp", "tenancy rejection read"),
             (
                 "server",
-                "config tls telemetry cluster_view peers rejection auth quota storage write read jobs derived ruler moves admin deletion usage doctor mcp console",
+                "config tls telemetry cluster_view peers rejection auth quota storage write read jobs derived ruler moves admin deletion usage doctor edit mcp console",
             ),
             ("demo", "config telemetry"),
             ("dev", "config signals telemetry server demo"),

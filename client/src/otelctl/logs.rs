@@ -10,8 +10,9 @@ use clap::Args;
 use indicatif::ProgressBar;
 use oteld_api::data::{LogRecord, PARTIAL_WARNING_PREFIX};
 use oteld_client::{Client, ClientError, Language, QueryTime};
+use oteld_query::Limits;
 use oteld_query::promql::quoted;
-use oteld_query::{logql, regexp};
+use oteld_query::search::{self, Target};
 use serde_json::Value;
 
 use crate::analysis::trace_id_argument;
@@ -38,10 +39,12 @@ Prints the newest matching lines, the oldest of them first. With -o json, each i
 Examples:
   otelctl logs --service payment --level error -f
   otelctl logs exhausted pool --since 1d --limit 20000
+  otelctl logs -- user.id:42 -healthcheck
   otelctl logs --query '{service_name=\"payment\"} | json | status >= 500' --show status")]
 pub(crate) struct LogsArguments {
-    /// Select the lines that contain all these words, in any order, ignoring case.
-    words: Vec<String>,
+    /// Select the lines that satisfy all these terms: words, "phrases", key:value and comparisons such as 'key>5'. To
+    /// negate a term, start it with `-`, after `--`.
+    terms: Vec<String>,
     /// Select the lines of this service.
     #[arg(long)]
     service: Option<String>,
@@ -52,7 +55,7 @@ pub(crate) struct LogsArguments {
     #[arg(long, value_name = "ID", value_parser = trace_id_argument)]
     trace: Option<String>,
     /// Select the lines that pass this LogQL log query.
-    #[arg(long, conflicts_with = "service")]
+    #[arg(long)]
     query: Option<String>,
     /// Print this label after each line that has it. Repeatable.
     #[arg(long, value_name = "LABEL")]
@@ -73,23 +76,15 @@ pub(crate) struct LogsArguments {
 }
 
 impl LogsArguments {
-    fn to_logql(&self) -> String {
-        let selector = match (&self.query, &self.service) {
-            (Some(query), _) => query.clone(),
-            (None, Some(service)) => format!("{{service_name={}}}", quoted(service)),
-            (None, None) => r#"{service_name=~".+"}"#.to_owned(),
-        };
-        let words =
-            self.words.iter().map(|word| format!("|~ {}", quoted(&format!("(?i){}", regexp::escape(word)))));
-        let level = self.level.iter().map(|level| {
-            format!(
-                "| detected_level={}",
-                quoted(logql::standard_level(level).unwrap_or(&level.to_lowercase()))
-            )
-        });
-        let trace = self.trace.iter().map(|id| format!("| trace_id=\"{:0>32}\"", id.to_lowercase()));
-        // A line break ends a comment.
-        Vec::from_iter([selector].into_iter().chain(words).chain(level).chain(trace)).join("\n")
+    fn to_logql(&self) -> Result<String, ClientError> {
+        let trace = self.trace.as_ref().map(|id| format!("{id:0>32}"));
+        let options = [("service", &self.service), ("level", &self.level), ("trace", &trace)];
+        let options =
+            options.into_iter().filter_map(|(key, value)| Some(format!("{key}:{}", quoted(value.as_ref()?))));
+        let text = Vec::from_iter(options.chain(self.terms.iter().cloned())).join(" ");
+        let base = self.query.as_deref().unwrap_or_default();
+        let translation = search::translate(Target::Logs, &text, base, &Limits::default());
+        translation.map(|translation| translation.query).map_err(|error| ClientError::Invalid(error.message))
     }
 }
 
@@ -183,7 +178,7 @@ pub(crate) async fn run(
     arguments: &LogsArguments,
     output: Output,
 ) -> Result<ExitCode, ClientError> {
-    let query = arguments.to_logql();
+    let query = arguments.to_logql()?;
     let read = async |time, limit| read_page(client, &query, time, limit).await;
     let end = arguments.end.unwrap_or_else(now_unix_nano);
     let start = arguments.start.unwrap_or(end.saturating_sub(LINES_RANGE_NANOS));

@@ -20,6 +20,7 @@ pub(crate) enum TokenCommand {
 Scopes:
   write     send a tenant's telemetry, and fetch its sampling probabilities
   read      query a tenant's telemetry
+  edit      also save views, boards and alerts in the console
   sampling  only fetch a tenant's sampling probabilities
   monitor   read /metrics and the cluster status
   admin     everything, for all tenants

@@ -26,6 +26,7 @@ pub struct Patch {
     restored_tokens: MapPatch<u32, BTreeMap<TokenId, TokenId>>,
     policies: MapPatch<String, TenantPolicy>,
     rule_files: MapPatch<(String, String), Bytes>,
+    saved_items: MapPatch<(String, String), String>,
     metric_reads: MapPatch<String, BTreeMap<String, u64>>,
     options: MapPatch<String, String>,
     losses: ListPatch<Loss>,
@@ -47,6 +48,7 @@ pub fn patch(last: &ClusterState, state: &ClusterState) -> Patch {
         ),
         policies: MapPatch::new(&last.policies.by_tenant, take(&mut rest.policies.by_tenant)),
         rule_files: MapPatch::new(&last.rule_files, take(&mut rest.rule_files)),
+        saved_items: MapPatch::new(&last.saved_items, take(&mut rest.saved_items)),
         metric_reads: MapPatch::new(&last.metric_reads, take(&mut rest.metric_reads)),
         options: MapPatch::new(&last.options, take(&mut rest.options)),
         losses: ListPatch::new(&last.losses, take(&mut rest.losses)),
@@ -76,6 +78,7 @@ impl Patch {
         state.policies.tokens.restored = self.restored_tokens.apply(&last.policies.tokens.restored);
         state.policies.by_tenant = self.policies.apply(&last.policies.by_tenant);
         state.rule_files = self.rule_files.apply(&last.rule_files);
+        state.saved_items = self.saved_items.apply(&last.saved_items);
         state.metric_reads = self.metric_reads.apply(&last.metric_reads);
         state.options = self.options.apply(&last.options);
         state.losses = self.losses.apply(&last.losses);
@@ -203,6 +206,7 @@ mod tests {
         state.policies.by_tenant.entry(name.clone()).or_default().limits =
             Quota { active_series: Some(number), ..Quota::default() };
         state.rule_files.insert((name.clone(), name.clone()), vec![1; version.into()].into());
+        state.saved_items.insert((name.clone(), name.clone()), version.to_string());
         state.metric_reads.entry(name.clone()).or_default().insert(name.clone(), number);
         state.options.insert(name, version.to_string());
     }

@@ -14,6 +14,7 @@ mod recovery;
 mod retention;
 mod rules;
 mod sampling;
+mod saved;
 mod shards;
 mod tenants;
 mod tombstones;
@@ -35,6 +36,7 @@ pub use recovery::INDEXES_AHEAD;
 pub use retention::retention_setting;
 pub use rules::RuleFiles;
 pub use sampling::TenantSampling;
+pub use saved::SavedItems;
 pub use shards::REPLICATION_FACTOR;
 pub use types::{
     Limits, Loss, MetaMember, Move, MoveStep, Node, NodeState, Roles, Settings, ShardEntry, ShardLayout,
@@ -68,6 +70,8 @@ pub struct ClusterState {
     pub policies: Policies,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub rule_files: RuleFiles,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub saved_items: SavedItems,
     #[serde(skip_serializing_if = "Tombstones::is_initial")]
     pub tombstones: Tombstones,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
@@ -148,6 +152,9 @@ impl ClusterState {
                 self.policies.set(tenant, &expect, *policy, hash_key)
             }
             Command::SetRuleFiles { tenant, files } => self.set_rule_files(&tenant, files),
+            Command::SetSavedItem { tenant, name, expect, to } => {
+                self.set_saved_item((tenant, name), expect, to)
+            }
             Command::RestoreToken { origin, id, token } => self.policies.restore_token(origin, id, *token),
             Command::RestoreHashKey { expect, key } => self.policies.restore_hash_key(expect, key),
             Command::RestoreTailSampling { tenant, until } => self.restore_tail_sampling(tenant, until),

@@ -125,6 +125,8 @@ fn commands() -> Vec<Command> {
     commands.extend(policy_commands());
     let files = [("kept.yaml".into(), Some("groups".into())), ("deleted.yaml".into(), None)].into();
     commands.push(Command::SetRuleFiles { tenant: "shop".into(), files });
+    let to = Some("{}".into());
+    commands.push(Command::SetSavedItem { tenant: "shop".into(), name: "Checkout".into(), expect: None, to });
     commands.extend(restore_commands());
     commands
 }

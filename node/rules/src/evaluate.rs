@@ -30,6 +30,7 @@ pub struct Query {
     pub text: String,
     /// Unix milliseconds.
     pub time_ms: i64,
+    /// For TraceQL, the length of the time range.
     pub lookback_ms: i64,
 }
 
@@ -165,7 +166,13 @@ impl<B: Backend> Evaluator<B> {
     }
 
     async fn query(&self, rule: &Rule, tick: Tick) -> Result<Vector, QueryError> {
-        let query = Query { language: rule.language, ..promql(rule.expression.clone(), tick.query_ms) };
+        let lookback_ms = rule.range_ms.unwrap_or(LOOKBACK_MS);
+        let query = Query {
+            language: rule.language,
+            text: rule.expression.clone(),
+            time_ms: tick.query_ms,
+            lookback_ms,
+        };
         let result = self.backend.query(query).await?;
         if tick.limit > 0 && result.len() > tick.limit {
             let message = format!("exceeded limit of {} with {} series", tick.limit, result.len());

@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use oteld_query::duration::prometheus_duration_ms;
 use oteld_query::logql::{self, Direction, QueryParameters, QueryTime};
 use oteld_query::template::alert::AlertTemplate;
-use oteld_query::{Limits, QueryError, promql};
+use oteld_query::traceql::ast::MetricsQuery;
+use oteld_query::{Limits, QueryError, promql, traceql};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_saphyr::{Options, Spanned, UserMessageFormatter};
@@ -13,6 +14,7 @@ use serde_saphyr::{Options, Spanned, UserMessageFormatter};
 use crate::group::{Group, Language, Rule, RuleKind};
 
 const INTERVAL_MS_MIN: i64 = 1000;
+const TRACEQL_RANGE_MS: i64 = 300_000;
 
 /// A valid file.
 #[derive(Debug)]
@@ -138,6 +140,8 @@ struct RuleNode {
     record: Option<String>,
     alert: Option<String>,
     expr: Option<Text>,
+    /// Not part of Prometheus' format.
+    range: Option<Text>,
     r#for: Option<Text>,
     keep_firing_for: Option<Text>,
     labels: Pairs,
@@ -182,7 +186,8 @@ impl Validator {
     }
 
     fn rule(&mut self, node: &Spanned<RuleNode>, group: &GroupNode) -> Option<Rule> {
-        let RuleNode { record, alert, expr, r#for, keep_firing_for, labels, annotations } = &node.value;
+        let RuleNode { record, alert, expr, range, r#for, keep_firing_for, labels, annotations } =
+            &node.value;
         self.subject = format!("group {:?}", group.name.value);
         let (kind, name) = match [record, alert].map(|name| name.clone().filter(|name| !name.is_empty())) {
             [Some(name), None] => (RuleKind::Recording, name),
@@ -197,10 +202,12 @@ impl Validator {
             self.reject(node, "`expr` is missing");
             return None;
         };
+        let language = self.expression(expr);
         let rule = Rule {
             kind,
             name,
-            language: self.expression(expr),
+            language,
+            range_ms: self.range(range, language),
             expression: expr.value.trim().to_owned(),
             for_ms: self.duration(r#for).unwrap_or(0),
             keep_firing_for_ms: self.duration(keep_firing_for).unwrap_or(0),
@@ -231,6 +238,14 @@ impl Validator {
             );
         }
         parsed
+    }
+
+    fn range(&mut self, node: &Option<Text>, language: Language) -> Option<i64> {
+        let range_ms = self.duration(node);
+        if let Some(node) = node.as_ref().filter(|_| language != Language::TraceQl || range_ms == Some(0)) {
+            self.reject(node, "only a TraceQL rule can have a `range`, and it must be positive");
+        }
+        (language == Language::TraceQl).then(|| range_ms.unwrap_or(TRACEQL_RANGE_MS))
     }
 
     fn pairs(&mut self, what: &str, nodes: &Pairs, kind: RuleKind) -> BTreeMap<String, String> {
@@ -265,22 +280,29 @@ impl Validator {
                 language
             }
             (Err(_), Ok(_)) => Language::LogQl,
+            (Err(_), Err(_)) if resembles_traceql(text) => Language::TraceQl,
             (Err(_), Err(_)) if has_pipeline(text) => Language::LogQl,
             _ => Language::PromQl,
         });
         match (language, promql, logql) {
             (Language::PromQl, Err(error), _) => self.reject(node, &format!("invalid PromQL: {error}")),
             (Language::LogQl, _, Err(error)) => self.reject(node, &format!("invalid LogQL: {error}")),
+            (Language::TraceQl, ..) => {
+                if let Err(error) = check_traceql(text) {
+                    self.reject(node, &format!("invalid TraceQL: {error}"));
+                }
+            }
             _ => {}
         }
         language
     }
 }
 
-/// Returns whether all expressions are PromQL, and some are not also LogQL.
+/// Returns whether all expressions other than TraceQL are PromQL, and some are not also LogQL.
 fn is_prometheus_file(groups: &[GroupNode]) -> bool {
     let rules = groups.iter().flat_map(|group| group.rules.iter().flatten());
-    let mut expressions = rules.filter_map(|rule| rule.value.expr.as_ref());
+    let expressions = rules.filter_map(|rule| rule.value.expr.as_ref());
+    let mut expressions = expressions.filter(|node| check_traceql(&node.value).is_err());
     expressions.clone().all(|node| plan_promql(&node.value).is_ok())
         && expressions.any(|node| plan_logql(&node.value).is_err())
 }
@@ -303,6 +325,20 @@ fn plan_logql(text: &str) -> Result<logql::MetricPlan, QueryError> {
     }
 }
 
+fn check_traceql(text: &str) -> Result<(), QueryError> {
+    match traceql::parse_metrics(text, Limits::default().query_length_max)? {
+        MetricsQuery::Series { .. } => Ok(()),
+        MetricsQuery::Compare(_) => Err(QueryError::bad("a rule cannot use compare()")),
+    }
+}
+
+/// Returns whether an expression is TraceQL, or has a metrics function as a pipeline stage, which only TraceQL allows.
+fn resembles_traceql(text: &str) -> bool {
+    let mut stages = text.split('|').skip(1).filter_map(|stage| Some(stage.split_once('(')?.0.trim()));
+    check_traceql(text).is_ok()
+        || stages.any(|name| ["rate", "compare"].contains(&name) || name.ends_with("_over_time"))
+}
+
 /// Returns whether a `|` follows a selector. Only decides which parser's error is shown.
 fn has_pipeline(text: &str) -> bool {
     text.split('}').skip(1).any(|rest| rest.trim_start().starts_with('|'))
@@ -320,6 +356,9 @@ mod tests {
             ("  - alert: A\n    expr: sum(\n", 5, "invalid PromQL"),
             ("  - alert: A\n    expr: 'rate({a=\"b\"} | nope [1m])'\n", 5, "invalid LogQL"),
             ("  - alert: A\n    expr: '{a=\"b\"} |= \"x\"'\n", 5, "needs a metric query"),
+            ("  - alert: A\n    expr: '{ nope } | rate() > 1'\n", 5, "invalid TraceQL"),
+            ("  - alert: A\n    expr: '{} | compare({})'\n", 5, "cannot use compare()"),
+            ("  - alert: A\n    expr: up\n    range: 5m\n", 6, "only a TraceQL rule"),
             ("  - alert: A\n    expr: up\n    for: 5 minutes\n", 6, "invalid duration"),
             ("  - alert: A\n    expr: up\n    four: 5m\n", 6, "four"),
             ("  - alert: A\n    expr: up\n    expr: up\n", 6, "duplicate"),
@@ -377,11 +416,12 @@ mod tests {
 
     #[test]
     fn the_language_is_detected_unless_it_is_given() {
-        use Language::{LogQl, PromQl};
+        use Language::{LogQl, PromQl, TraceQl};
         for (expression, given, expected, warnings) in [
             ("rate(requests[1m])", None, PromQl, 0),
             ("rate({app=`a`}[1m])\n  - {alert: B, expr: up}", None, PromQl, 1),
             ("vector(1)", None, PromQl, 0),
+            ("({ status = error } | rate()) / ({} | rate()) > 0.1", None, TraceQl, 0),
             (r#"rate({__name__="requests"}[1m])"#, None, PromQl, 0),
             (r#"rate({app="a"} != "x" [1m])"#, None, LogQl, 0),
             (r#"rate({app="a"}[1m])"#, None, LogQl, 1),

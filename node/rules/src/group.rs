@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::str::FromStr;
 
+pub use oteld_api::rules::QueryLanguage as Language;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -27,6 +27,9 @@ pub struct Rule {
     pub name: String,
     pub language: Language,
     pub expression: String,
+    /// The time range of a TraceQL expression; `None` for the other languages, whose expressions state it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub range_ms: Option<i64>,
     pub for_ms: i64,
     pub keep_firing_for_ms: i64,
     /// Includes the labels of the group. In an alerting rule, the values are templates.
@@ -39,31 +42,6 @@ pub struct Rule {
 pub enum RuleKind {
     Alerting,
     Recording,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Language {
-    PromQl,
-    LogQl,
-}
-
-impl Language {
-    pub fn name(self) -> &'static str {
-        match self {
-            Language::PromQl => "promql",
-            Language::LogQl => "logql",
-        }
-    }
-}
-
-impl FromStr for Language {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        let found = [Language::PromQl, Language::LogQl].into_iter().find(|language| language.name() == text);
-        found.ok_or_else(|| format!("unknown language {text:?}: expected promql or logql"))
-    }
 }
 
 /// Identifies a rule within its group across reloads: by kind, name and labels, and its ordinal if those repeat. A rule

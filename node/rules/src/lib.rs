@@ -1,4 +1,4 @@
-//! Alerting and recording rules in Prometheus' file format, for PromQL and LogQL.
+//! Alerting and recording rules in Prometheus' file format, for PromQL, LogQL and TraceQL.
 //!
 //! [`parse`] validates a file and returns its [`Group`]s. A [`Schedule`] gives the evaluation times of a group. At each of
 //! them, an [`Evaluator`] computes the next [`GroupState`] from the previous one, so any front that has the state can

@@ -8,7 +8,7 @@ use axum::routing::post;
 use axum::{Json, Router};
 use bytes::Bytes;
 use oteld_api::admin::ChangeResponse;
-use oteld_api::rules::{CHANGE_RULES_PATH, ChangeRules};
+use oteld_api::rules::{CHANGE_RULES_PATH, CONSOLE_FILE_PREFIX, ChangeRules};
 use oteld_cluster::command::{Command, Rejected};
 use oteld_cluster::handle::ProposeError;
 use oteld_rules::Language;
@@ -48,7 +48,8 @@ impl Gatherer {
                 "tenant {tenant} has no rule file {name:?}; it has {names:?}"
             )));
         }
-        for name in stored.keys().filter(|name| prune || delete.contains(name)) {
+        let is_pruned = |name: &str| prune && !name.starts_with(CONSOLE_FILE_PREFIX);
+        for name in stored.keys().filter(|name| is_pruned(name) || delete.contains(name)) {
             files.entry((*name).clone()).or_insert(None);
         }
         for (name, content) in files.iter().filter(|_| !prune) {

@@ -5,6 +5,7 @@
 
 mod credentials;
 mod oidc;
+pub mod sign_in;
 mod principal;
 mod origin;
 mod routes;
@@ -61,8 +62,17 @@ impl Authenticator {
         Ok(authenticator)
     }
 
-    /// Reads the admin tokens again. After an error, the previous ones stay valid. Blocks.
+    /// Reads the admin tokens and the client secret again. After an error, the previous ones stay valid. Blocks.
     pub fn reload(&self) -> Result<(), ConfigError> {
+        self.reload_admin_tokens()?;
+        if let Some(oidc) = self.oidc.as_ref().filter(|oidc| !oidc.config.client_secret_file.is_empty()) {
+            let bytes = read_secret(&self.env, "oidc.client_secret_file", &oidc.config.client_secret_file)?;
+            *oidc.client_secret.write() = Some(Secret::from(&*String::from_utf8_lossy(&bytes)));
+        }
+        Ok(())
+    }
+
+    fn reload_admin_tokens(&self) -> Result<(), ConfigError> {
         const KEY: &str = "auth.admin_token_file";
         if self.config.admin_token_file.is_empty() {
             return Ok(());

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::error::Error;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -10,13 +11,14 @@ use jsonwebtoken::jwk::{Jwk, PublicKeyUse};
 use jsonwebtoken::{AlgorithmFamily, DecodingKey, Validation};
 use oteld_env::Env;
 use oteld_types::policy::{Scope, Secret};
-use reqwest::Client;
+use parking_lot::RwLock;
+use reqwest::{Client, Response};
 use serde::Deserialize;
 use serde_json::Value;
 use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 
-use super::{Denial, Principal};
+use super::{Denial, PENDING_TIMEOUT, Principal};
 use crate::config::{ConfigError, OidcConfig, is_secure_url};
 use crate::tenancy::parse_tenant;
 use crate::tls::{error_chain, http_client};
@@ -37,8 +39,11 @@ type FetchError = Box<dyn Error + Send + Sync>;
 
 /// The trusted provider.
 pub struct Oidc {
-    config: OidcConfig,
-    http: Client,
+    pub(super) config: OidcConfig,
+    pub(super) http: Client,
+    pub(super) client_secret: RwLock<Option<Secret>>,
+    /// The last discovery document that was fetched.
+    discovery: RwLock<Option<Arc<Value>>>,
     keys: watch::Sender<KeySet>,
     refresh_requested: Notify,
     fetches_started: AtomicU64,
@@ -56,8 +61,16 @@ struct KeySet {
 impl Oidc {
     pub(super) fn new(env: &Env, config: &OidcConfig) -> Result<Self, ConfigError> {
         let http = http_client(env, "oidc.ca_file", &config.ca_file, FETCH_TIMEOUT)?;
-        let (keys, refresh_requested, fetches_started) = Default::default();
-        Ok(Oidc { config: config.clone(), http, keys, refresh_requested, fetches_started })
+        let (client_secret, discovery, keys, refresh_requested, fetches_started) = Default::default();
+        Ok(Oidc {
+            config: config.clone(),
+            http,
+            client_secret,
+            discovery,
+            keys,
+            refresh_requested,
+            fetches_started,
+        })
     }
 
     /// Fetches the keys periodically and on request, until it is cancelled. While the provider is down, the last keys apply.
@@ -94,15 +107,30 @@ impl Oidc {
             .map(|error| format!("cannot fetch the signing keys of `oidc.issuer`: {error}"))
     }
 
+    /// Returns the provider's discovery document, or the reason why it is unavailable.
+    pub(super) async fn discovery(&self) -> Result<Arc<Value>, String> {
+        if self.discovery.read().is_none() {
+            _ = timeout(PENDING_TIMEOUT, self.refresh()).await;
+        }
+        let document = self.discovery.read().clone();
+        document.ok_or_else(|| "cannot reach the sign-in provider; the node's log has the cause".to_owned())
+    }
+
+    async fn discover(&self) -> Result<Arc<Value>, FetchError> {
+        let issuer = &self.config.issuer;
+        let url = format!("{}/.well-known/openid-configuration", issuer.trim_end_matches('/'));
+        let document = Arc::new(self.get(&url).await?);
+        if document["issuer"] != **issuer {
+            return Err(format!("the provider's issuer is {}", document["issuer"]).into());
+        }
+        *self.discovery.write() = Some(document.clone());
+        Ok(document)
+    }
+
     async fn fetch_keys(&self) -> Result<Vec<(Option<String>, DecodingKey)>, FetchError> {
-        let OidcConfig { issuer, jwks_url, .. } = &self.config;
+        let jwks_url = &self.config.jwks_url;
+        let provider = if self.config.needs_discovery() { self.discover().await? } else { Arc::default() };
         let set = if jwks_url.is_empty() {
-            let provider = self
-                .get(&format!("{}/.well-known/openid-configuration", issuer.trim_end_matches('/')))
-                .await?;
-            if provider["issuer"] != **issuer {
-                return Err(format!("the provider's issuer is {}", provider["issuer"]).into());
-            }
             let url = provider["jwks_uri"].as_str().filter(|url| is_secure_url(url));
             self.get(url.ok_or("the provider's `jwks_uri` is not an https:// URL")?).await?
         } else {
@@ -126,22 +154,17 @@ impl Oidc {
     }
 
     async fn get(&self, url: &str) -> Result<Value, FetchError> {
-        let mut response = self.http.get(url).send().await?;
-        let mut body = Vec::new();
+        let response = self.http.get(url).send().await?;
         if !response.status().is_success() {
             return Err(format!("{url} returned {}", response.status()).into());
         }
-        while let Some(chunk) = response.chunk().await? {
-            body.extend_from_slice(&chunk);
-            if body.len() > DOCUMENT_BYTES_MAX {
-                return Err(format!("{url} returned more than {DOCUMENT_BYTES_MAX} bytes").into());
-            }
-        }
-        Ok(serde_json::from_slice(&body)?)
+        read_json(response).await
     }
 
     pub(super) fn verify(&self, token: &Secret) -> Result<Principal, Denial> {
         let header = jsonwebtoken::decode_header(token.expose()).map_err(to_denial)?;
+        let audiences = [&self.config.audience, &self.config.client_id];
+        let audiences = Vec::from_iter(audiences.into_iter().filter(|audience| !audience.is_empty()));
         let mut verdict = Err(Denial::UnknownKey);
         for (_, key) in
             self.keys.borrow().keys.iter().filter(|(id, _)| header.kid.is_none() || *id == header.kid)
@@ -150,7 +173,7 @@ impl Oidc {
             let mut validation = Validation::new_for_family(key.family());
             validation.set_required_spec_claims(&["exp", "iss", "aud"]);
             validation.set_issuer(&[&self.config.issuer]);
-            validation.set_audience(&[&self.config.audience]);
+            validation.set_audience(&audiences);
             validation.validate_nbf = true;
             verdict = verdict.or_else(|_| {
                 jsonwebtoken::decode::<Value>(token.expose(), key, &validation).map_err(to_denial)
@@ -162,6 +185,17 @@ impl Oidc {
             verdict => verdict.map(|token| principal(&self.config, &token.claims)),
         }
     }
+}
+
+pub(super) async fn read_json(mut response: Response) -> Result<Value, FetchError> {
+    let mut body = Vec::new();
+    while let Some(chunk) = response.chunk().await? {
+        body.extend_from_slice(&chunk);
+        if body.len() > DOCUMENT_BYTES_MAX {
+            return Err(format!("{} returned more than {DOCUMENT_BYTES_MAX} bytes", response.url()).into());
+        }
+    }
+    Ok(serde_json::from_slice(&body)?)
 }
 
 fn principal(config: &OidcConfig, claims: &Value) -> Principal {
@@ -194,7 +228,7 @@ fn to_denial(error: jsonwebtoken::errors::Error) -> Denial {
         ErrorKind::ExpiredSignature => "it has expired",
         ErrorKind::ImmatureSignature => "it is not valid yet",
         ErrorKind::InvalidIssuer => "its `iss` is not `oidc.issuer`",
-        ErrorKind::InvalidAudience => "its `aud` does not include `oidc.audience`",
+        ErrorKind::InvalidAudience => "its `aud` does not include `oidc.audience` or `oidc.client_id`",
         ErrorKind::MissingRequiredClaim(_) => "it needs the claims `exp`, `iss` and `aud`",
         ErrorKind::InvalidSignature | ErrorKind::InvalidAlgorithm => WRONG_SIGNATURE,
         _ => "it is malformed, or its algorithm is not supported",

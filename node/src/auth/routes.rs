@@ -77,7 +77,7 @@ async fn check(State(guard): State<Arc<Guard>>, request: Request, next: Next) ->
     let request = Request::from_parts(head, body);
     let audit = &guard.auth.audit;
     match verdict {
-        Ok(()) if guard.scope == Some(Scope::Admin) => {
+        Ok(()) if matches!(guard.scope, Some(Scope::Admin | Scope::Edit)) => {
             Box::pin(audit.run_admin_request(record, request, next)).await
         }
         Ok(()) => next.run(request).await,
@@ -96,6 +96,9 @@ impl Guard {
             && (origin::is_cross_origin(&head.headers, &head.uri)
                 || !auth.is_enabled && origin::may_be_rebound(&head.headers))
         {
+            return Err(Denial::CrossOrigin);
+        }
+        if *scope == Some(Scope::Edit) && origin::is_cross_origin(&head.headers, &head.uri) {
             return Err(Denial::CrossOrigin);
         }
         if *scope == Some(Scope::Read) {

@@ -68,6 +68,12 @@ pub struct OidcConfig {
     pub scope_claim: String,
     /// The scopes of a JWT that names none.
     pub default_scopes: Vec<Scope>,
+    /// The client with which users sign in to the console. Its ID tokens are accepted too.
+    pub client_id: String,
+    /// A file with the secret of that client, unless it is a public one.
+    pub client_secret_file: String,
+    /// The scopes that a sign-in requests from the provider.
+    pub scopes: Vec<String>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -103,7 +109,17 @@ impl Default for OidcConfig {
             tenant_claim: "tenant".into(),
             scope_claim: "scope".into(),
             default_scopes: Vec::new(),
+            client_id: String::new(),
+            client_secret_file: String::new(),
+            scopes: vec!["openid".into(), "profile".into()],
         }
+    }
+}
+
+impl OidcConfig {
+    /// Returns whether the node reads the provider's discovery document.
+    pub fn needs_discovery(&self) -> bool {
+        self.jwks_url.is_empty() || !self.client_id.is_empty()
     }
 }
 
@@ -138,7 +154,8 @@ impl Config {
                 "its certificate",
             ),
             ("oidc.issuer", &oidc.issuer, has_oidc, "another `oidc` key"),
-            ("oidc.audience", &oidc.audience, has_oidc, "another `oidc` key"),
+            ("oidc.client_id", &oidc.client_id, !oidc.client_secret_file.is_empty(), "its secret"),
+            ("oidc.audience", &oidc.audience, has_oidc && oidc.client_id.is_empty(), "another `oidc` key"),
         ] {
             if is_needed && value.is_empty() {
                 return invalid(key, &format!("is required, because {cause} is set"));
@@ -160,16 +177,19 @@ impl Config {
                 return invalid(key, "cannot include `admin`");
             }
         }
-        let (key, url) = if oidc.jwks_url.is_empty() {
-            ("oidc.issuer", &oidc.issuer)
-        } else {
-            ("oidc.jwks_url", &oidc.jwks_url)
-        };
-        if has_oidc && !is_secure_url(url) {
-            return invalid(
-                key,
-                "must be an https:// URL, or an http:// URL on loopback, without credentials",
-            );
+        if !oidc.scopes.iter().any(|scope| scope == "openid") {
+            return invalid("oidc.scopes", "must include `openid`");
+        }
+        for (key, url, is_fetched) in [
+            ("oidc.issuer", &oidc.issuer, has_oidc && oidc.needs_discovery()),
+            ("oidc.jwks_url", &oidc.jwks_url, !oidc.jwks_url.is_empty()),
+        ] {
+            if is_fetched && !is_secure_url(url) {
+                return invalid(
+                    key,
+                    "must be an https:// URL, or an http:// URL on loopback, without credentials",
+                );
+            }
         }
         Ok(())
     }
@@ -195,6 +215,8 @@ mod tests {
             ("auth.anonymous_scopes=write", "auth.anonymous_scopes"),
             ("auth.admin_token_file=a auth.anonymous_scopes=admin", "auth.anonymous_scopes"),
             ("oidc.issuer=https://id.example", "oidc.audience"),
+            ("oidc.issuer=https://id.example oidc.client_secret_file=a", "oidc.client_id"),
+            ("oidc.issuer=https://id.example oidc.client_id=a oidc.scopes=email", "oidc.scopes"),
             ("oidc.issuer=http://id.example oidc.audience=a", "oidc.issuer"),
         ] {
             let flags = flags

@@ -1,5 +1,6 @@
 //! Connects rule evaluation to the query path and the write path.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use oteld_env::hold_until_work_ends;
@@ -7,6 +8,10 @@ use oteld_ingest::Occurrence;
 use oteld_ingest::decode::{DecodeContext, decode_remote_write};
 use oteld_query::logql::{self, Direction, QueryParameters, QueryResult, QueryTime};
 use oteld_query::promql::{Data, Labels, Plan, QueryOutput, Sample};
+use oteld_query::text::value_text;
+use oteld_query::traceql::metrics::Intervals;
+use oteld_query::traceql::series::Series;
+use oteld_query::traceql::{self, MetricsExecution};
 use oteld_query::{QueryError, QueryErrorKind};
 use oteld_rules::{Backend, Language, Query, RuleKey, Vector};
 use oteld_store::model::{RequestId, Tenant};
@@ -30,6 +35,7 @@ impl Backend for TenantBackend {
             match query.language {
                 Language::PromQl => self.promql(query).await,
                 Language::LogQl => self.logql(query).await,
+                Language::TraceQl => self.traceql(query).await,
             }
         };
         match QueryDeadline::after(timeout_ms).wait(hold_until_work_ends(permit, Box::pin(run))).await? {
@@ -91,6 +97,22 @@ impl TenantBackend {
         execute::logql::execute(read, &self.tenant, LeafOptions::default(), plan, to_vector).await
     }
 
+    async fn traceql(&self, Query { text, time_ms, lookback_ms, .. }: Query) -> Result<Vector, QueryError> {
+        let read = &self.ruler.data.read;
+        let length_max = read.limits.query_length_max;
+        let query = self.compute(move || traceql::parse_metrics(&text, length_max)).await?;
+        let [start, end] = [time_ms - lookback_ms, time_ms].map(|ms| ms.max(0) as u64 * 1_000_000);
+        let execution = MetricsExecution::new(query, Intervals::one(start..end), 0);
+        let found = execute::traceql::metrics(read, &self.tenant, execution).await?.require_complete()?;
+        let to_sample = |series: Series| {
+            let labels =
+                series.labels.iter().map(|(field, value)| (label_of(field), value_text(value).into_owned()));
+            let labels = BTreeMap::from_iter(labels.filter(|(_, value)| !value.is_empty()));
+            Some((Labels::from_iter(labels), Sample::Float(*series.samples.values().next()?)))
+        };
+        Ok(self.compute(move || found.value.series.into_iter().filter_map(to_sample).collect()).await)
+    }
+
     /// Stores a remote write request. Redaction does not apply: the labels come from stored data, and must not be hashed twice.
     async fn remote_write(&self, message: Vec<u8>) -> Result<(), QueryError> {
         let Ruler { env, receive, data, .. } = &*self.ruler;
@@ -119,6 +141,12 @@ impl TenantBackend {
             None => Ok(()),
         }
     }
+}
+
+/// Returns the label for a TraceQL field: `resource.service.name` becomes `service_name`, as in metrics and logs.
+fn label_of(field: &str) -> String {
+    let key = ["resource.", "span.", "."].into_iter().find_map(|scope| field.strip_prefix(scope));
+    logql::view::label_name(key.unwrap_or(field)).into()
 }
 
 fn wrong_type() -> QueryError {

@@ -168,6 +168,7 @@ fn rule_status(
         name: rule.name.clone(),
         query: rule.expression.clone(),
         language: rule.language.name().to_owned(),
+        range: rule.range_ms.map(seconds),
         labels: rule.labels.clone(),
         health: state.map_or("unknown", |_| if failure.is_some() { "err" } else { "ok" }).to_owned(),
         last_error: failure.map(str::to_owned),

@@ -25,6 +25,7 @@ use tokio_util::sync::CancellationToken;
 use self::catalog::Catalog;
 use self::metrics::Counters;
 use self::notify::Alertmanager;
+pub(crate) use self::notify::TENANT_LABEL;
 use self::states::StateTable;
 use crate::config::{Config, ConfigError, RulesConfig};
 use crate::derived::DataAccess;

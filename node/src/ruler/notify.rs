@@ -34,7 +34,7 @@ const SCAN_INTERVAL_MAX: Duration = Duration::from_secs(1);
 /// A firing alert expires after this many resend intervals, as in Prometheus.
 const VALIDITY_INTERVALS: i64 = 4;
 /// Keeps equal alerts of different tenants apart. The default tenant has no such label.
-const TENANT_LABEL: &str = "oteld_tenant";
+pub(crate) const TENANT_LABEL: &str = "oteld_tenant";
 
 pub(super) struct Alertmanager {
     /// The URL of the alerts endpoint, without credentials.
@@ -209,7 +209,11 @@ impl Ruler {
             "startsAt": timestamp(alert.fired_at_ms.unwrap_or(alert.active_at_ms)),
             "endsAt": timestamp(alert.resolved_at_ms.unwrap_or(expiry_ms)),
         });
-        let page = if rule.language == Language::PromQl { "metrics" } else { "logs" };
+        let page = match rule.language {
+            Language::PromQl => "metrics",
+            Language::LogQl => "logs",
+            Language::TraceQl => "traces",
+        };
         let parameters =
             [("q", &*rule.expression), ("tenant", tenant)].into_iter().filter(|(_, value)| !value.is_empty());
         // Parsing fails if no external URL is configured.

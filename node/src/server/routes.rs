@@ -8,7 +8,7 @@ use axum::{Json, Router};
 use oteld_api::admin::backup::RESTORE_PATH;
 use oteld_api::admin::deletion::{DELETIONS_PATH, PREVIEW_PATH};
 use oteld_api::admin::settings::RESTORE_SETTINGS_PATH;
-use oteld_api::data::OPENAPI_PATH;
+use oteld_api::data::{LISTENERS_PATH, Listeners, OPENAPI_PATH};
 use oteld_api::openapi;
 use oteld_api::usage::{CLUSTER_USAGE_PATH, SIZE_LIMIT_PATH};
 use oteld_types::policy::Scope;
@@ -18,7 +18,7 @@ use super::front::Front;
 use super::listener::{self, ListenerTls};
 use super::{Addresses, Node, StartError, health, not_found};
 use crate::admin::gather::Gatherer;
-use crate::auth::{Routes, tls_required};
+use crate::auth::{Routes, sign_in, tls_required};
 use crate::cluster_view::ClusterView;
 use crate::deletion::{self, Deletions};
 use crate::storage::service::NodeService;
@@ -27,7 +27,7 @@ use crate::write::receive::{
     cors, grpc_routes, http_router, import_router, loki_router, remote_write_router,
 };
 use crate::write::{remote_sampling, restore};
-use crate::{admin, console, usage};
+use crate::{admin, console, edit, usage};
 
 const NODE_LISTENER: &str = "listen.node";
 
@@ -59,6 +59,7 @@ impl Node {
                     .route(OPENAPI_PATH, get(async || Json(openapi::document()))),
             )
             .public(console::router().route("/", post(not_found::query_fallback)))
+            .public(sign_in::router(self.security.auth.clone(), view.clone()))
             .allow(Scope::Monitor, self.metrics.router());
         let with_admin = |routes: Routes| admin_routes(routes, front, &gatherer);
         let mut queries = if listen.admin.is_empty() {
@@ -66,8 +67,7 @@ impl Node {
         } else {
             // With the query APIs, one endpoint serves the whole console and `otelctl`, except imports.
             let admin = with_admin(common.clone());
-            let admin =
-                front.iter().fold(admin, |admin, front| admin.allow(Scope::Read, front.queries(&gatherer)));
+            let admin = front.iter().fold(admin, |admin, front| tenant_routes(admin, front, &gatherer));
             let admin = admin.finish(not_found::admin_fallback);
             bound.admin = self.serve("administration", "listen.admin", &listen.admin, admin).await?;
             common.public(Router::new().route("/api/v1/admin/{*path}", any(not_found::admin_elsewhere)))
@@ -88,8 +88,10 @@ impl Node {
             let http = empty.allow(Scope::Write, http_router(receive.clone())).cors(cors(&receive.origins));
             let http = with_senders(http).finish(not_found::otlp_fallback);
             bound.otlp_http = self.serve("OTLP/HTTP", "listen.otlp_http", &listen.otlp_http, http).await?;
+            let ports = Json(Listeners { otlp_http_port: bound.otlp_http.map(|address| address.port()) });
+            queries = queries.allow(Scope::Read, Router::new().route(LISTENERS_PATH, get(ports)));
             queries = queries.allow(Scope::Write, import_router(receive.clone()));
-            queries = with_senders(queries).allow(Scope::Read, front.queries(&gatherer));
+            queries = tenant_routes(with_senders(queries), front, &gatherer);
         }
         let queries = queries.finish(not_found::query_fallback);
         bound.query = self.serve("queries", "listen.query", &listen.query, queries).await?;
@@ -138,6 +140,13 @@ impl Node {
         }
         Ok(Some(local))
     }
+}
+
+/// Adds the APIs for the users of a tenant.
+fn tenant_routes(routes: Routes, front: &Front, gatherer: &Gatherer) -> Routes {
+    routes
+        .allow(Scope::Read, front.queries(gatherer).merge(edit::read_router(gatherer.clone())))
+        .allow(Scope::Edit, edit::router(gatherer.clone()))
 }
 
 /// Adds the admin API. Some of its routes read or write rows, and so need a front.

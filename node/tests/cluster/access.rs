@@ -30,17 +30,18 @@ fn permitted(path: &str) -> Option<&'static str> {
     let call = api.iter().find_map(|prefix| path.strip_prefix(prefix)).unwrap_or(path);
     let queries = "query query_range query_exemplars format_query label labels series metadata status rules alerts \
         alertmanagers tail detected_labels detected_field detected_fields index patterns drilldown-limits services \
-        operations traces dependencies metrics logs errors anomalies rollups export usage doctor read search echo v2 v3";
+        operations traces dependencies metrics logs errors anomalies rollups export saved usage doctor read search echo v2 v3";
     Some(match call {
         _ if is_in(
-            "/ui /ui/ /ui/{*path} /health /healthz /ready /readyz openapi.json admin/{*path} /grpc.health.v1.Health/{*rest}",
+            "/ui /ui/ /ui/{*path} /health /healthz /ready /readyz openapi.json sign-in admin/{*path} /grpc.health.v1.Health/{*rest}",
             call,
         ) =>
         {
             return None;
         }
         _ if call.ends_with("/-/healthy") || call.ends_with("/-/ready") => return None,
-        _ if call.ends_with("/federate") => "read admin",
+        "saved/{name}" | "alert-rules/{name}" => "edit admin",
+        _ if call.ends_with("/federate") => "read edit admin",
         _ if is_in(
             "/metrics admin/cluster/status admin/nodes admin/shards admin/storage admin/usage",
             call,
@@ -55,8 +56,10 @@ fn permitted(path: &str) -> Option<&'static str> {
         _ if is_in("push /api/prom/push /otlp/v1/logs", call) => "write admin",
         _ if call.starts_with("import/") => "write admin",
         _ if call.ends_with("/sampling") || call.ends_with("/GetSamplingStrategy") => "sampling write admin",
-        _ if is_in("/spans /mcp", call) || is_in(queries, call.split('/').next().unwrap()) => "read admin",
-        "/" | "/{*__private__axum_fallback}" => "write read sampling monitor admin",
+        _ if is_in("/spans /mcp", call) || is_in(queries, call.split('/').next().unwrap()) => {
+            "read edit admin"
+        }
+        "/" | "/{*__private__axum_fallback}" => "write read edit sampling monitor admin",
         _ => panic!("the access rule of {path} is not specified"),
     })
 }

@@ -1,7 +1,10 @@
 //! Tests JWT authentication against a provider that serves discovery and keys over HTTP.
 
-use axum::routing::get;
-use axum::{Json, Router};
+use std::collections::BTreeMap;
+
+use axum::http::HeaderMap;
+use axum::routing::{get, post};
+use axum::{Form, Json, Router};
 use jsonwebtoken::jwk::Jwk;
 use jsonwebtoken::{Algorithm, EncodingKey, Header};
 use serde_json::{Value, json};
@@ -83,4 +86,59 @@ async fn claims_are_checked_and_keys_follow_the_provider() {
     publish.send_replace(Value::Null);
     responds(query(&first, &valid), "503 Service").await;
     responds(query(&second, &valid), "200 OK").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn sign_in_returns_only_an_id_token_that_grants_access() {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let issuer = format!("http://{}", listener.local_addr().unwrap());
+    let key = Key::new("key");
+    let id_token = |audience: &str, scope: &str| {
+        let expiry = now() / 1_000_000_000 + 3600;
+        key.sign(&json!({ "iss": issuer, "aud": audience, "exp": expiry, "scope": scope, "tenant": "shop" }))
+    };
+    let tokens = BTreeMap::from([
+        ("valid", id_token("console", "oteld:edit")),
+        ("foreign", id_token("other", "oteld:edit")),
+        ("without-role", id_token("console", "")),
+    ]);
+    let exchange = async move |headers: HeaderMap, Form(form): Form<BTreeMap<String, String>>| {
+        // `console:a%2Bb`
+        let is_client = headers["authorization"] == "Basic Y29uc29sZTphJTJCYg==";
+        let token = tokens.get(&*form["code"]).filter(|_| is_client && form["code_verifier"] == "verifier");
+        Json(token.map_or_else(|| json!({ "error": "invalid_grant" }), |token| json!({ "id_token": token })))
+    };
+    let discovery = json!({
+        "issuer": issuer, "jwks_uri": format!("{issuer}/keys"),
+        "authorization_endpoint": format!("{issuer}/login"), "token_endpoint": format!("{issuer}/token"),
+    });
+    let routes = Router::new()
+        .route("/.well-known/openid-configuration", get(Json(discovery)))
+        .route("/keys", get(Json(key.key_set())))
+        .route("/token", post(exchange));
+    tokio::spawn(axum::serve(listener, routes).into_future());
+
+    let dir = TempDir::new().unwrap();
+    let secret = dir.path().join("secret");
+    std::fs::write(&secret, "a+b\n").unwrap();
+    let secret = format!("oidc.client_secret_file={}", secret.display());
+    let settings = [&format!("oidc.issuer={issuer}"), "oidc.client_id=console", &secret];
+    let (_process, front) = single_node(&dir.path().join("node"), &settings).await;
+    let url = format!("{}/api/v1/sign-in", front.query);
+    responds(front.http.get(&url), &format!("{issuer}/login")).await;
+    let sign_in = |code: &str| {
+        front
+            .http
+            .post(&url)
+            .json(&json!({ "code": code, "code_verifier": "verifier", "redirect_uri": "any" }))
+    };
+    responds(sign_in("wrong"), "the provider rejected the sign-in: invalid_grant").await;
+    responds(sign_in("foreign"), "`aud`").await;
+    responds(sign_in("without-role"), "has no role").await;
+    let session: Value = sign_in("valid").send().await.unwrap().json().await.unwrap();
+    let save = front
+        .http
+        .put(format!("{}/api/v1/saved/Logs", front.query))
+        .bearer_auth(session["id_token"].as_str().unwrap());
+    responds(save.json(&json!({ "document": { "kind": "view", "link": "logs" } })), "200 OK").await;
 }

@@ -28,9 +28,10 @@ async fn logs_are_paged_beyond_the_limit_and_followed() {
     };
     let newest = front.expect_ctl("logs placed order --since 1d -n 70", 0, &["truncated at the limit of 70"]);
     assert_eq!(numbers(&newest), Vec::from_iter(30..100));
+    assert_eq!(numbers(&front.expect_ctl("logs -n 3 -- service:shop order -9", 0, &[])), [86, 87, 88]);
     front.expect_ctl("logs --service cart", 0, &["No lines match"]);
     front.expect_ctl("logs 99 -o json", 0, &[r#""service":"shop""#, r#""body":"Order 99 placed""#]);
-    front.expect_ctl("logs --query vector(1)", 2, &["returns series"]);
+    front.expect_ctl("logs --query vector(1)", 2, &["needs a log query"]);
 
     let arguments = ["--endpoint", &front.query, "logs", "-f", "-n", "2"];
     let follower = Process::start_binary(&otelctl().unwrap(), &arguments, &dir.path().join("follow.log"));

@@ -15,6 +15,7 @@ pub const TRACES_PATH: &str = "/api/v1/traces";
 pub const TRACE_PATH: &str = "/api/v1/traces/{trace_id}";
 pub const LOGS_PATH: &str = "/api/v1/logs";
 pub const METRICS_PATH: &str = "/api/v1/metrics";
+pub const LISTENERS_PATH: &str = "/api/v1/status/listeners";
 pub const OPENAPI_PATH: &str = "/api/v1/openapi.json";
 
 /// In every query API, a warning starts with this text if the result may lack rows because shards were unavailable.
@@ -39,6 +40,12 @@ pub struct Health {
     /// Why the node is not ready.
     pub reason: Option<String>,
     pub version: String,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct Listeners {
+    /// The port on which this node accepts OTLP/HTTP, if any. A proxy or a container may publish another one.
+    pub otlp_http_port: Option<u16>,
 }
 
 /// The parameters of an endpoint that has none.

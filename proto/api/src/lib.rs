@@ -10,7 +10,10 @@ pub mod openapi;
 pub mod profile;
 pub mod rollups;
 pub mod rules;
+pub mod saved;
+pub mod search;
 pub mod services;
+pub mod sign_in;
 pub mod span_tree;
 pub mod usage;
 

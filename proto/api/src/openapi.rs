@@ -6,7 +6,7 @@ use serde_json::{Map, Value, json};
 
 use crate::admin::backup::{self, SEGMENT_TYPE};
 use crate::admin::{self, ChangeResponse, access, deletion, objects, sampling, settings};
-use crate::{analysis, data, doctor, export, services, usage};
+use crate::{analysis, data, doctor, export, rules, saved, search, services, sign_in, usage};
 
 const JSON: &str = "application/json";
 
@@ -20,6 +20,7 @@ pub fn document() -> Value {
         Builder { schemas: settings.into_generator(), paths: Map::new(), tag: "", has_tenant: false };
     add_data(&mut api);
     add_analysis(&mut api);
+    add_console(&mut api);
     add_cluster(&mut api);
     add_storage(&mut api);
     add_backup(&mut api);
@@ -47,6 +48,7 @@ fn add_data(api: &mut Builder) {
     use data::{LogParameters, MetricParameters, SpanParameters};
     api.tag = "node";
     api.get::<data::Health>(data::HEALTH_PATH, "Get the readiness of this node").also_with_status("503");
+    api.get::<data::Listeners>(data::LISTENERS_PATH, "Get the OTLP port of this node");
     api.get::<Value>(data::OPENAPI_PATH, "Get this document");
     (api.tag, api.has_tenant) = ("data", true);
     api.get::<data::Spans>(data::SPANS_PATH, "List the newest spans").query::<SpanParameters>();
@@ -80,6 +82,23 @@ fn add_analysis(api: &mut Builder) {
     api.get::<crate::rollups::Rollups>(crate::rollups::ROLLUPS_PATH, "Get the state of rollups");
     api.get::<usage::Usage>(usage::USAGE_PATH, "Get the largest services, metrics and log patterns")
         .query::<usage::UsageParameters>();
+}
+
+fn add_console(api: &mut Builder) {
+    (api.tag, api.has_tenant) = ("console", false);
+    api.get::<sign_in::SignInMethods>(sign_in::SIGN_IN_PATH, "List the ways to sign in");
+    api.post::<sign_in::SessionTokens>(sign_in::SIGN_IN_PATH, "Sign in with OpenID Connect")
+        .body::<sign_in::Grant>();
+    api.has_tenant = true;
+    api.get::<search::Translation>(search::TRANSLATE_PATH, "Translate a search")
+        .query::<search::SearchParameters>();
+    api.get::<saved::SavedItems>(saved::SAVED_PATH, "List saved views and boards");
+    let item = api.schemas.subschema_for::<saved::SavedItem>().into();
+    api.add("put", saved::SAVED_ITEM_PATH, "Save a view or board", item).body::<saved::SaveItem>();
+    api.without_content("delete", saved::SAVED_ITEM_PATH, "Delete a view or board")
+        .query::<saved::DeleteParameters>();
+    api.without_content("put", rules::ALERT_RULE_PATH, "Save an alerting rule").body::<rules::AlertRule>();
+    api.without_content("delete", rules::ALERT_RULE_PATH, "Delete an alerting rule");
 }
 
 fn add_cluster(api: &mut Builder) {
@@ -191,6 +210,13 @@ impl Builder {
         self.post::<ChangeResponse>(path, summary).body::<Body>();
     }
 
+    fn without_content(&mut self, method: &str, path: &str, summary: &str) -> Operation<'_> {
+        let operation = self.add(method, path, summary, Value::Null);
+        let error = operation.value["responses"]["default"].take();
+        operation.value["responses"] = json!({ "204": { "description": "Success" }, "default": error });
+        operation
+    }
+
     fn add(&mut self, method: &str, path: &str, summary: &str, response: Value) -> Operation<'_> {
         let names = path.split('/').filter_map(|part| part.strip_prefix('{')?.strip_suffix('}'));
         let mut parameters: Vec<Value> =
@@ -259,6 +285,9 @@ mod tests {
             include_str!("data.rs"),
             include_str!("doctor.rs"),
             include_str!("export.rs"),
+            include_str!("saved.rs"),
+            include_str!("search.rs"),
+            include_str!("sign_in.rs"),
             include_str!("usage.rs"),
         ];
         let constants = sources.iter().flat_map(|source| source.split("_PATH: &str = \"").skip(1));

@@ -2,11 +2,62 @@
 //! are RFC 3339.
 
 use std::collections::BTreeMap;
+use std::str::FromStr;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub const CHANGE_RULES_PATH: &str = "/api/v1/admin/rules";
+pub const ALERT_RULE_PATH: &str = "/api/v1/alert-rules/{name}";
+
+/// The start of the names of the files that hold an [`AlertRule`].
+pub const CONSOLE_FILE_PREFIX: &str = "console/";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum QueryLanguage {
+    PromQl,
+    LogQl,
+    TraceQl,
+}
+
+impl QueryLanguage {
+    pub fn name(self) -> &'static str {
+        match self {
+            QueryLanguage::PromQl => "promql",
+            QueryLanguage::LogQl => "logql",
+            QueryLanguage::TraceQl => "traceql",
+        }
+    }
+}
+
+impl FromStr for QueryLanguage {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let all = [QueryLanguage::PromQl, QueryLanguage::LogQl, QueryLanguage::TraceQl];
+        let found = all.into_iter().find(|language| language.name() == text);
+        found.ok_or_else(|| format!("unknown language {text:?}: expected promql, logql or traceql"))
+    }
+}
+
+/// An alerting rule that a user of the tenant creates. The fields are those of a rule file.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct AlertRule {
+    pub language: QueryLanguage,
+    pub expr: String,
+    pub r#for: Option<String>,
+    /// The time range of a TraceQL query; 5m by default.
+    pub range: Option<String>,
+    #[serde(default)]
+    pub labels: BTreeMap<String, String>,
+    #[serde(default)]
+    pub annotations: BTreeMap<String, String>,
+    /// Whether an existing rule of the same name may be replaced.
+    #[serde(default)]
+    pub replace: bool,
+}
 
 /// An atomic change of a tenant's rule files.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
@@ -16,12 +67,12 @@ pub struct ChangeRules {
     /// The YAML text of the files to create or replace, by name.
     #[serde(default)]
     pub load: BTreeMap<String, String>,
-    /// `promql` or `logql`. By default, the language of each expression is detected.
+    /// `promql`, `logql` or `traceql`. By default, the language of each expression is detected.
     pub language: Option<String>,
     /// The names of the files to delete.
     #[serde(default)]
     pub delete: Vec<String>,
-    /// Whether to delete all files that are not in `load`.
+    /// Whether to delete all files that are not in `load`, except those from the console.
     #[serde(default)]
     pub prune: bool,
 }
@@ -48,8 +99,11 @@ pub struct RuleStatus {
     pub kind: String,
     pub name: String,
     pub query: String,
-    /// `promql` or `logql`. Not part of Prometheus' API.
+    /// `promql`, `logql` or `traceql`. Not part of Prometheus' API.
     pub language: String,
+    /// The time range of a TraceQL query. Not part of Prometheus' API.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub range: Option<f64>,
     pub labels: BTreeMap<String, String>,
     /// `ok`, `err`, or `unknown` before the first evaluation.
     pub health: String,

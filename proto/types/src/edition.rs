@@ -6,7 +6,7 @@ use std::fmt;
 /// a stored or transmitted format. Releases keep it and use feature levels instead. Unmarked data has edition 0.
 ///
 /// Store files do not carry it. A change to them also increments their version in `node/store/src/format.rs`.
-pub const FORMAT_EDITION: u8 = 8;
+pub const FORMAT_EDITION: u8 = 9;
 
 /// The edition of data or of a node, if it differs from [`FORMAT_EDITION`]. Displays as a noun phrase.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

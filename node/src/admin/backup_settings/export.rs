@@ -39,6 +39,7 @@ pub(super) fn settings(state: &ClusterState) -> Vec<Setting> {
         sampling,
         policies: Policies { tokens, defaults, by_tenant, hash_key },
         rule_files,
+        saved_items,
         tombstones: Tombstones { list: tombstones, version: _ },
         options,
         // The topology, which the target of a restore has of its own. `retention_seconds` is read through its accessor.
@@ -84,6 +85,9 @@ pub(super) fn settings(state: &ClusterState) -> Vec<Setting> {
     for ((tenant, name), content) in rule_files {
         let content = STANDARD.encode(content);
         settings.push(Setting::RuleFile { tenant: tenant.clone(), name: name.clone(), content });
+    }
+    for ((tenant, name), document) in saved_items.clone() {
+        settings.push(Setting::SavedItem { tenant, name, document });
     }
     for (name, value) in options.iter().filter(|(name, _)| is_portable(name)) {
         settings.push(Setting::Named { name: name.clone(), value: value.clone() });

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use bytesize::ByteSize;
 use oteld_api::admin::backup::RetentionFloor;
 use oteld_api::admin::settings::{RestoreSettings, RestoreStep, RestoredSettings, Setting};
+use oteld_api::saved::Document;
 use oteld_cluster::command::{Command, Rejected};
 use oteld_cluster::retention::{floor_at, retention_text};
 use oteld_cluster::state::{ClusterState, Limits, retention_setting};
@@ -111,7 +112,7 @@ fn rank(setting: &Setting) -> u8 {
         Setting::Retention { .. } if setting.owner().is_some() => 3,
         Setting::Retention { tenant: Some(_), .. } => 4,
         Setting::Retention { tenant: None, .. } => 5,
-        Setting::SizeLimit { .. } | Setting::RuleFile { .. } => 6,
+        Setting::SizeLimit { .. } | Setting::RuleFile { .. } | Setting::SavedItem { .. } => 6,
         // Last, so that no sender can write before its redaction rules and limits apply.
         Setting::Tokens(_) => 7,
     }
@@ -165,6 +166,7 @@ impl Planner<'_> {
             Setting::SizeLimit { tenant, bytes_max } => Ok(self.size_limit(tenant, *bytes_max)),
             Setting::Tombstone(tombstone) => Ok(self.tombstone(tombstone)),
             Setting::RuleFile { tenant, name, content } => self.rule_file(tenant, name, content),
+            Setting::SavedItem { tenant, name, document } => self.saved_item(tenant, name, document),
             Setting::Named { name, value } => self.named(name, value),
             Setting::Tokens(tokens) => return self.tokens(tokens),
         };
@@ -437,6 +439,19 @@ impl Planner<'_> {
         let files = [(name.to_owned(), Some(content))].into();
         let command = Command::SetRuleFiles { tenant: tenant.to_owned(), files };
         Ok(Some(Change { command, value: None, objection: here.map(|_| DIFFERS.to_owned()) }))
+    }
+
+    fn saved_item(&self, tenant: &str, name: &str, json: &str) -> Decision {
+        let document: Document =
+            serde_json::from_str(json).map_err(|error| format!("it is corrupt: {error}"))?;
+        let to = Some(document.encode()?);
+        let expect = self.target.state.saved_items.get(&(tenant.to_owned(), name.to_owned())).cloned();
+        if expect == to {
+            return Ok(None);
+        }
+        let objection = expect.as_ref().map(|_| DIFFERS.to_owned());
+        let command = Command::SetSavedItem { tenant: tenant.to_owned(), name: name.to_owned(), expect, to };
+        Ok(Some(Change { command, value: None, objection }))
     }
 
     fn named(&self, name: &str, value: &str) -> Decision {

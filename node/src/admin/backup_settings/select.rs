@@ -55,7 +55,8 @@ fn inherit(default: &Setting, tenant: &str, target: &ClusterState) -> Option<Set
         | Setting::TailSampled { .. }
         | Setting::SizeLimit { .. }
         | Setting::Tombstone(_)
-        | Setting::RuleFile { .. } => None,
+        | Setting::RuleFile { .. }
+        | Setting::SavedItem { .. } => None,
     }
 }
 

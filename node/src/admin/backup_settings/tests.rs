@@ -55,6 +55,8 @@ impl Cluster {
         cluster.apply(Command::RestoreTailSampling { tenant: tenant(), until: Window::of(NOW - DAY_NANOS) });
         let files = [("a.yaml".to_owned(), Some(oteld_rules::encode(&[]).into()))].into();
         cluster.apply(Command::SetRuleFiles { tenant: tenant(), files });
+        let to = Some(r#"{"kind":"view","link":"logs"}"#.to_owned());
+        cluster.apply(Command::SetSavedItem { tenant: tenant(), name: "Logs".into(), expect: None, to });
         cluster.apply(Command::SetSetting { name: "future".into(), expect: None, to: Some("on".into()) });
         cluster
     }

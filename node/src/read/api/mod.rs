@@ -5,6 +5,7 @@ mod request;
 mod render;
 mod spans;
 mod logs;
+mod search;
 mod metrics;
 mod analyses;
 mod baseline;
@@ -17,6 +18,7 @@ use axum::Router;
 use axum::routing::get;
 use oteld_api::export::EXPORT_PATH;
 use oteld_api::rollups::ROLLUPS_PATH;
+use oteld_api::search::TRANSLATE_PATH;
 use oteld_api::services::STATISTICS_PATH;
 use oteld_api::usage::USAGE_PATH;
 use oteld_api::{analysis, data};
@@ -32,6 +34,7 @@ pub fn router() -> Router<ReadState> {
         .route(data::TRACES_PATH, get(spans::search))
         .route(data::TRACE_PATH, get(spans::of_trace))
         .route(data::LOGS_PATH, get(logs::search))
+        .route(TRANSLATE_PATH, get(search::translate))
         .route(data::METRICS_PATH, get(metrics::list_or_query))
         .route(analysis::SIMILAR_PATH, get(analyses::similar))
         .route(analysis::BREAKDOWN_PATH, get(analyses::breakdown))

@@ -71,6 +71,12 @@ pub enum Setting {
         name: String,
         content: String,
     },
+    /// A saved view or board. `document` is its JSON.
+    SavedItem {
+        tenant: String,
+        name: String,
+        document: String,
+    },
     /// Any other cluster-wide setting.
     Named {
         name: String,
@@ -98,6 +104,7 @@ impl Setting {
             | Setting::Retention { .. }
             | Setting::SizeLimit { .. }
             | Setting::RuleFile { .. }
+            | Setting::SavedItem { .. }
             | Setting::Named { .. } => false,
         }
     }
@@ -127,7 +134,8 @@ impl Setting {
             Setting::Sampling { tenant, .. }
             | Setting::TailSampled { tenant, .. }
             | Setting::SizeLimit { tenant, .. }
-            | Setting::RuleFile { tenant, .. } => Some(tenant),
+            | Setting::RuleFile { tenant, .. }
+            | Setting::SavedItem { tenant, .. } => Some(tenant),
             Setting::Tombstone(tombstone) => Some(&tombstone.deletion.tenant),
             Setting::HashKey(_) | Setting::Named { .. } | Setting::Tokens(_) => None,
         }
@@ -157,6 +165,7 @@ impl fmt::Display for Setting {
             Setting::Tombstone(of) if self.is_deletion_request() => write!(f, "deletion {}", of.id),
             Setting::Tombstone(of) => write!(f, "retention rule {}", of.id),
             Setting::RuleFile { name, .. } => write!(f, "the rule file {name}"),
+            Setting::SavedItem { name, .. } => write!(f, "the view or board {name:?}"),
         }?;
         match self.owner() {
             Some(tenant) => write!(f, " of tenant {tenant}"),

@@ -25,6 +25,8 @@ pub enum Scope {
     Write,
     /// Query a tenant's telemetry.
     Read,
+    /// Change a tenant's saved views, boards and alerts in the console. Includes `read`.
+    Edit,
     /// Fetch a tenant's remote sampling probabilities.
     Sampling,
     /// Read `/metrics` and the cluster status.
@@ -34,16 +36,19 @@ pub enum Scope {
 }
 
 impl Scope {
-    pub const ALL: [Scope; 5] = [Scope::Write, Scope::Read, Scope::Sampling, Scope::Monitor, Scope::Admin];
+    pub const ALL: [Scope; 6] =
+        [Scope::Write, Scope::Read, Scope::Edit, Scope::Sampling, Scope::Monitor, Scope::Admin];
 
     /// Returns whether this scope permits the requests of `other`.
     pub fn includes(self, other: Scope) -> bool {
-        self == other || self == Scope::Admin || (self, other) == (Scope::Write, Scope::Sampling)
+        self == other
+            || self == Scope::Admin
+            || matches!((self, other), (Scope::Write, Scope::Sampling) | (Scope::Edit, Scope::Read))
     }
 
     /// Returns whether each request of this scope concerns a single tenant.
     pub fn is_per_tenant(self) -> bool {
-        matches!(self, Scope::Write | Scope::Read | Scope::Sampling)
+        matches!(self, Scope::Write | Scope::Read | Scope::Edit | Scope::Sampling)
     }
 }
 

@@ -1,0 +1,59 @@
+//! The changes that the users of a tenant can make with the scope `edit`: saved views, boards and alerting rules
+//! (`docs/adr/0064-saved-views-and-console-alerts.md`).
+
+mod alert_rules;
+mod saved;
+
+use axum::Router;
+use axum::extract::{FromRequestParts, Path};
+use axum::routing::{get, put};
+use http::request::Parts;
+use oteld_api::rules::ALERT_RULE_PATH;
+use oteld_api::saved::{SAVED_ITEM_PATH, SAVED_PATH};
+
+use crate::admin::gather::Gatherer;
+use crate::admin::topology::AdminError;
+use crate::tenancy::RequestContext;
+
+const NAME_BYTES_MAX: usize = 100;
+
+/// Returns the routes for the scope `read`.
+pub(crate) fn read_router(gatherer: Gatherer) -> Router {
+    Router::new().route(SAVED_PATH, get(saved::list)).with_state(gatherer)
+}
+
+/// Returns the routes for the scope `edit`.
+pub(crate) fn router(gatherer: Gatherer) -> Router {
+    Router::new()
+        .route(SAVED_ITEM_PATH, put(saved::save).delete(saved::delete))
+        .route(ALERT_RULE_PATH, put(alert_rules::save).delete(alert_rules::delete))
+        .with_state(gatherer)
+}
+
+fn tenant_of(context: &RequestContext) -> Result<String, AdminError> {
+    context
+        .tenant()
+        .map(|tenant| tenant.0.to_string())
+        .map_err(|error| AdminError::Invalid(error.to_string()))
+}
+
+/// The item that a request changes.
+struct Item {
+    tenant: String,
+    name: String,
+}
+
+impl<S: Sync + Send> FromRequestParts<S> for Item {
+    type Rejection = AdminError;
+
+    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, AdminError> {
+        let path = Path::<String>::from_request_parts(parts, state).await;
+        let Path(name) = path.map_err(|rejection| AdminError::Invalid(rejection.body_text()))?;
+        if name.trim().is_empty() || name.len() > NAME_BYTES_MAX || name.contains(char::is_control) {
+            return Err(AdminError::Invalid(format!(
+                "a name must be one line of 1 to {NAME_BYTES_MAX} bytes"
+            )));
+        }
+        Ok(Item { tenant: tenant_of(RequestContext::of(&parts.extensions))?, name })
+    }
+}

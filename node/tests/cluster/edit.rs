@@ -1,0 +1,100 @@
+//! Tests the changes that users make in the console: saved boards and alerting rules.
+
+use reqwest::Method;
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use crate::ctl::single_node;
+use crate::harness::Cluster;
+use crate::process::until;
+use crate::send::{Front, now};
+use crate::senders::{SECOND, send, span};
+
+async fn call(front: &Front, method: Method, path: &str, body: Value) -> (u16, Value) {
+    let response = front
+        .http
+        .request(method, format!("{}/api/v1/{path}", front.query))
+        .json(&body)
+        .send()
+        .await
+        .unwrap();
+    (response.status().as_u16(), response.json().await.unwrap_or_default())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn boards_are_shared_by_fronts_and_concurrent_changes_conflict() {
+    let mut cluster = Cluster::start().await;
+    let [first, second] = [1, 2].map(|number| cluster.front(number));
+    let path = "saved/Shop%20%2F%20checkout";
+    let board = |version: &Value, query: &str| {
+        let panel = json!({ "title": "Rate", "language": "promql", "query": query, "display": "lines" });
+        json!({ "version": version, "document": { "kind": "board", "panels": [panel] } })
+    };
+    let (status, created) = call(first, Method::PUT, path, board(&Value::Null, "a")).await;
+    assert_eq!((status, &created["name"]), (200, &json!("Shop / checkout")));
+    assert_eq!(second.ask("/api/v1/saved", &[]).await.unwrap()["items"], json!([created]));
+    assert_eq!(call(second, Method::PUT, path, board(&Value::Null, "b")).await.0, 409);
+    let other_tenant =
+        first.http.get(format!("{}/api/v1/saved", first.query)).header("x-scope-orgid", "bank");
+    assert_eq!(other_tenant.send().await.unwrap().json::<Value>().await.unwrap()["items"], json!([]));
+
+    let version = &created["version"];
+    let (left, right) = tokio::join!(
+        call(first, Method::PUT, path, board(version, "b")),
+        call(second, Method::PUT, path, board(version, "c"))
+    );
+    let winner = match (left, right) {
+        ((200, winner), (409, _)) | ((409, _), (200, winner)) => winner,
+        outcomes => panic!("{outcomes:?}"),
+    };
+    let stale = format!("{path}?version={}", version.as_str().unwrap());
+    assert_eq!(call(first, Method::DELETE, &stale, Value::Null).await.0, 409);
+
+    // Without the meta group, the boards remain readable.
+    assert_eq!(first.ask("/api/v1/saved", &[]).await.unwrap()["items"], json!([winner]));
+    cluster.nodes_mut().filter(|node| !node.name().starts_with("front")).for_each(|node| node.kill());
+    let (status, listing) = call(cluster.front(1), Method::GET, "saved", Value::Null).await;
+    assert_eq!((status, &listing["items"]), (200, &json!([winner])));
+    assert!(listing["warnings"][0].as_str().unwrap().contains("may be outdated"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn traceql_rules_fire_and_pruning_keeps_the_alerts_of_users() {
+    let dir = TempDir::new().unwrap();
+    let (_process, front) = single_node(&dir.path().join("data"), &[]).await;
+    let failed =
+        |trace, age| span((trace, 1, 0), "GET", now() - age * SECOND, json!({ "status": { "code": 2 } }));
+    send(
+        &front,
+        "traces",
+        &[("service.name", "shop")],
+        json!([failed(1, 5), failed(2, 600), failed(3, 4000)]),
+    )
+    .await;
+    let expr = "{ status = error } | count_over_time() by (resource.service.name) > 0";
+    let mut rule = json!({ "language": "traceql", "expr": expr, "for": "1h" });
+    assert_eq!(call(&front, Method::PUT, "alert-rules/Failures", rule.clone()).await.0, 204);
+    assert_eq!(call(&front, Method::PUT, "alert-rules/Failures", rule.clone()).await.0, 409);
+    rule["expr"] = "{ status = error }".into();
+    let (status, error) = call(&front, Method::PUT, "alert-rules/Other", rule).await;
+    assert!(
+        status == 400 && error["error"].as_str().unwrap().starts_with("rule \"Other\": invalid TraceQL"),
+        "{error}"
+    );
+
+    let file = json!({ "groups": [{ "name": "g", "interval": "1s", "rules": [{ "alert": "A", "expr": expr, "range": "1h" }] }] });
+    let load = json!({ "tenant": "default", "load": { "a.yaml": file.to_string() }, "prune": true });
+    assert_eq!(call(&front, Method::POST, "admin/rules", load).await.1["message"], "a.yaml: created");
+    let alert = until("the alert fires", async || {
+        let alerts = front.ask("/api/v1/alerts", &[]).await?;
+        let firing =
+            alerts["data"]["alerts"].as_array().unwrap().iter().find(|alert| alert["state"] == "firing");
+        firing.cloned().ok_or_else(|| alerts.to_string())
+    })
+    .await;
+    assert_eq!(alert["labels"], json!({ "alertname": "A", "service_name": "shop" }));
+    assert_eq!(alert["value"].as_str().unwrap().parse(), Ok(2.0));
+
+    assert_eq!(call(&front, Method::DELETE, "alert-rules/a.yaml", Value::Null).await.0, 404);
+    assert_eq!(call(&front, Method::DELETE, "alert-rules/Failures", Value::Null).await.0, 204);
+}

@@ -1,0 +1,41 @@
+//! The translation of a search to a query (`docs/search.md`).
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+pub const TRANSLATE_PATH: &str = "/api/v1/search/translate";
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum SearchSignal {
+    Logs,
+    Spans,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct SearchParameters {
+    pub signal: SearchSignal,
+    /// The search, such as `timeout service:payment -level:info`.
+    #[serde(default)]
+    pub q: String,
+    /// A LogQL log query or a TraceQL search that the terms restrict.
+    #[serde(default)]
+    pub base: String,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct Translation {
+    /// LogQL for logs, and TraceQL for spans.
+    pub query: String,
+    /// If `query` finds nothing, the cause is the first condition whose query finds nothing.
+    pub conditions: Vec<Condition>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct Condition {
+    /// The base query, or terms as they were written.
+    pub text: String,
+    /// The query for this condition and all earlier ones.
+    pub query: String,
+}
