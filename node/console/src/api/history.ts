@@ -1,5 +1,6 @@
 // A service's request rate, errors, durations and versions over time.
 import { bucketGrid, rateGrid, type Matrix } from "../model/series";
+import { INTERVAL } from "../model/source";
 import { quote } from "../model/syntax";
 import { MINUTE, SECOND, type TimeRange } from "../model/time";
 import { buildTraceQuery } from "../model/traceql";
@@ -33,7 +34,7 @@ function fromStatistics(service: string, { start, end }: TimeRange): Query<Reque
   const grid = rateGrid(settled, Math.min(STEPS_MAX, Math.ceil((settled.end - start) / MINUTE)));
   const requests = `service=${quote(service)}, span_kind=~"SPAN_KIND_(SERVER|CONSUMER)"`;
   const rate = (metric: string, matchers: string) =>
-    `sum(rate(traces_spanmetrics_${metric}{${matchers}}[${grid.step}ms]))`;
+    `sum(rate(traces_spanmetrics_${metric}{${matchers}}[${INTERVAL}]))`;
   const durations = rate("duration_milliseconds", requests);
   const quantile = (p: number) => `label_replace(histogram_quantile(${p}, ${durations}) / 1000, "p", "${p}", "", "")`;
   return all(

@@ -3,10 +3,11 @@ import { withoutAnsiColors } from "../model/line";
 import { countBy } from "../model/logql";
 import { queryString } from "../model/params";
 import { align, bucketGrid, sum, type Grid, type Labels, type Matrix, type Series } from "../model/series";
+import { INTERVAL } from "../model/source";
 import { HOUR, SECOND, toNanos, type TimeRange } from "../model/time";
 import { tenant, token } from "../state/credentials";
 import { all, get, map, orElse, rangeParams, type Query } from "./http";
-import { instantQuery, rangeQuery, type NamedCount } from "./metrics";
+import { instantQuery, rangeQuery, withSearch, type NamedCount } from "./metrics";
 
 const API = "/loki/api/v1";
 
@@ -78,7 +79,7 @@ export function logMetrics(query: string, grid: Grid): Query<Matrix> {
 }
 
 export function logVolume(query: string, grid: Grid): Query<Matrix> {
-  return logMetrics(countBy(query, "detected_level", grid.step), grid);
+  return withSearch(logMetrics(countBy(query, "detected_level", INTERVAL), grid), query);
 }
 
 /** Counts the most frequent values of a field over the whole range. The empty value stands for lines without it. */

@@ -1,6 +1,7 @@
 // The Prometheus API, and the list of metrics.
 import { matcher, suggestQuery } from "../model/promql";
 import { align, type Grid, type Labels, type Matrix } from "../model/series";
+import { withInterval, type Source } from "../model/source";
 import { rfc3339, SECOND, type TimeRange } from "../model/time";
 import { all, get, map, rangeParams, type Query } from "./http";
 
@@ -54,9 +55,13 @@ export interface Cardinality {
   seriesCountByLabelValuePair: NamedCount[];
 }
 
-/** Evaluates a query on a grid. Loki's API has the same format. Native histograms appear as their counts. */
+/**
+ * Evaluates a query on a grid, whose step replaces `$__interval`. Loki's API has the same format.
+ * Native histograms appear as their counts.
+ */
 export function rangeQuery(query: string, grid: Grid, api = API): Query<Matrix> {
-  const params = { query, ...rangeParams(grid), step: grid.step / SECOND };
+  const source: Source = { language: api === API ? "promql" : "logql", query };
+  const params = { query: withInterval(query, grid.step), ...rangeParams(grid), step: grid.step / SECOND };
   const convert = ({ metric, values = [], histograms = [] }: ResultSeries) => {
     const samples = [...values, ...histograms.map(([seconds, { count }]): Sample => [seconds, count])];
     return {
@@ -70,9 +75,15 @@ export function rangeQuery(query: string, grid: Grid, api = API): Query<Matrix> 
   const request = get<{ data: { result: ResultSeries[] } }>(`${api}/query_range`, params);
   return map(request, ({ data }) => ({
     grid,
+    source,
     series: data.result.map(convert),
     hasNonFinite: data.result.some(({ values }) => values?.some(([, value]) => !Number.isFinite(Number(value)))),
   }));
+}
+
+/** Records that a chart counts the matches of a log or span search, which can then be pinned as a list. */
+export function withSearch(counts: Query<Matrix>, search: string): Query<Matrix> {
+  return map(counts, (matrix) => ({ ...matrix, source: matrix.source && { ...matrix.source, search } }));
 }
 
 export function instantQuery(query: string, time: number, api = API): Query<InstantValue[]> {

@@ -4,6 +4,7 @@ import { align, type Grid, type Labels, type Matrix } from "../model/series";
 import { SECOND, toMillis, type TimeRange } from "../model/time";
 import { isPlainSelection } from "../model/traceql";
 import { get, map, type Query } from "./http";
+import { withSearch } from "./metrics";
 
 export type Attributes = Record<string, unknown>;
 
@@ -144,6 +145,7 @@ export function traceMetrics(query: string, grid: Grid): Query<Matrix> {
   const params = { q: query, ...inSeconds({ start: grid.start - grid.step, end: grid.end }), step: grid.step / SECOND };
   return map(get<Body>("/tempo/api/metrics/query_range", params), ({ series }) => ({
     grid,
+    source: { language: "traceql", query },
     series: series.map(({ labels, samples }) => ({
       labels: toLabels(labels),
       values: align(
@@ -163,7 +165,7 @@ export function traceTotals(query: string, range: TimeRange): Query<{ labels: La
 }
 
 export function spanVolume(query: string, grid: Grid): Query<Matrix> {
-  return traceMetrics(`${query} | count_over_time() by (status)`, grid);
+  return withSearch(traceMetrics(`${query} | count_over_time() by (status)`, grid), query);
 }
 
 function tracePath(traceId: string): string {

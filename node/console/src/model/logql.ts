@@ -1,5 +1,6 @@
 // Builds LogQL queries from the filters that the user clicked.
 import type { Labels } from "./series";
+import { INTERVAL } from "./source";
 import { escapeRegex, quote } from "./syntax";
 
 export const ALL_LOGS = '{service_name=~".+"}';
@@ -85,8 +86,9 @@ function matcher({ field, operator, value }: Filter): string {
 }
 
 /** Counts lines by a field, including lines that a parser stage rejects. */
-export function countBy(query: string, field: string, intervalMs: number): string {
-  return `sum by (${field}) (count_over_time(${query}\n| drop __error__ [${intervalMs}ms]))`;
+export function countBy(query: string, field: string, interval: number | typeof INTERVAL): string {
+  const range = interval === INTERVAL ? interval : `${interval}ms`;
+  return `sum by (${field}) (count_over_time(${query}\n| drop __error__ [${range}]))`;
 }
 
 export function isMetricQuery(query: string): boolean {

@@ -1,4 +1,5 @@
 // Time series that share a grid of timestamps, as charts need them.
+import type { Source } from "./source";
 import { quote } from "./syntax";
 import { DAY, HOUR, MINUTE, SECOND, type TimeRange } from "./time";
 
@@ -20,6 +21,8 @@ export interface Matrix {
   series: Series[];
   /** Whether some gaps stand for NaN or infinite values. */
   hasNonFinite?: boolean;
+  /** Lets a chart offer to pin the query, and to create an alert from it. */
+  source?: Source;
 }
 
 const STEPS = [

@@ -1,5 +1,8 @@
 // Embeds untrusted text in PromQL, LogQL and TraceQL queries.
 
+/** The source of a regular expression that matches a string literal. */
+export const STRING_LITERAL = /"(?:[^"\\]|\\.)*"|`[^`]*`/.source;
+
 /** Returns a string literal. All three languages accept JSON's escapes. */
 export function quote(text: string): string {
   return JSON.stringify(text);
@@ -11,5 +14,5 @@ export function escapeRegex(text: string): string {
 
 /** Empties the string literals of a query, so that a search for an operator does not match inside them. */
 export function withoutStrings(query: string): string {
-  return query.replace(/"(?:[^"\\]|\\.)*"|`[^`]*`/g, '""');
+  return query.replace(new RegExp(STRING_LITERAL, "g"), '""');
 }

@@ -10,6 +10,7 @@ import { setRange } from "../../state/range";
 import { isDark } from "../../state/theme";
 import { Swatch } from "../display";
 import { useSize } from "../useSize";
+import { ChartActions } from "./ChartActions";
 import { draw, type Cursor } from "./draw";
 import { ExemplarMarkers } from "./ExemplarMarkers";
 
@@ -28,7 +29,7 @@ interface ChartProps {
   onSelect?(range: TimeRange): void;
 }
 
-export function Chart({ label, matrix: { grid, series }, height, exemplars, ...options }: ChartProps) {
+export function Chart({ label, matrix: { grid, series, source }, height, exemplars, ...options }: ChartProps) {
   const { bars = false, toPlots = plotsByLabels, format = formatNumber, onSelect = setRange } = options;
   const canvas = useRef<HTMLDivElement>(null);
   const { width } = useSize(canvas);
@@ -65,6 +66,7 @@ export function Chart({ label, matrix: { grid, series }, height, exemplars, ...o
           ))}
         </div>
       )}
+      {source && <ChartActions chart={{ label, source, bars }} />}
       <div class="legend">
         {all.map((plot) => (
           <button

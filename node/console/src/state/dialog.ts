@@ -1,0 +1,15 @@
+// The dialog that saves a view, pins a chart or creates an alert. The shell shows it, so that it outlives a chart that reloads.
+import { signal } from "@preact/signals";
+import type { Source } from "../model/source";
+
+export interface ChartSubject {
+  label: string;
+  source: Source;
+  bars: boolean;
+}
+
+export const dialog = signal<{ kind: "save" } | { kind: "pin" | "alert"; chart: ChartSubject } | undefined>(undefined);
+
+export function closeDialog() {
+  dialog.value = undefined;
+}
