@@ -53,6 +53,11 @@ export function get<Body>(path: string, params: Params = {}, headers: HeadersIni
   };
 }
 
+/** A result that needs no request. */
+export function constant<T>(data: T): Query<T> {
+  return { key: JSON.stringify([data]), run: async () => ({ data, warnings: [] }) };
+}
+
 export function map<A, B>(query: Query<A>, convert: (data: A) => B): Query<B> {
   return {
     key: query.key,

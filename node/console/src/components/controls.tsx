@@ -4,9 +4,24 @@ import { useEffect, useLayoutEffect, useState } from "preact/hooks";
 import { param, viewLink } from "../state/router";
 import { Icon, type IconName } from "./Icon";
 
-export function IconButton({ icon, label, onClick }: { icon: IconName; label: string; onClick(): void }) {
+interface IconButtonProps {
+  icon: IconName;
+  label: string;
+  /** Makes the button a toggle. */
+  isPressed?: boolean;
+  onClick(): void;
+}
+
+export function IconButton({ icon, label, isPressed, onClick }: IconButtonProps) {
   return (
-    <button type="button" class="icon-button" aria-label={label} title={label} onClick={onClick}>
+    <button
+      type="button"
+      class="icon-button"
+      aria-label={label}
+      aria-pressed={isPressed}
+      title={label}
+      onClick={onClick}
+    >
       <Icon name={icon} />
     </button>
   );

@@ -1,7 +1,7 @@
 // Builds LogQL queries from the filters that the user clicked.
 import type { Labels } from "./series";
 import { INTERVAL } from "./source";
-import { escapeRegex, quote } from "./syntax";
+import { escapeRegex, quote, quoteQuery } from "./syntax";
 
 export const ALL_LOGS = '{service_name=~".+"}';
 
@@ -68,6 +68,22 @@ export function buildLogQuery({ query, text, pattern, filters = [] }: LogSearch)
   ];
   // A line break ends any comment in the user's query.
   return stages.filter(Boolean).join("\n");
+}
+
+/** The line break before an added stage ends any comment in the user's query. */
+function withStage(query: string, stage: string): string {
+  return `${query}${query.includes("#") ? "\n" : " "}${stage}`;
+}
+
+export function withPattern(query: string, pattern: string): string {
+  // A pattern of one word can be the name of an event, whose stored line is empty.
+  const lines = /\s/.test(pattern) ? query : withStage(query, lineOrElse("event_name"));
+  return withStage(lines, `|> ${quote(pattern)}`);
+}
+
+/** Restricts a query to the traces that have a span that matches `spanQuery`. */
+export function inTraces(query: string, spanQuery: string): string {
+  return withStage(query, `| trace_id in traces(${quoteQuery(spanQuery)})`);
 }
 
 /** Selects the error logs of a service, each with the message by which the server groups it. */

@@ -52,15 +52,13 @@ test("a numeric status code matches integers and strings", () => {
   expect(query("UNAVAILABLE")).toBe('{ span.http.status_code = "UNAVAILABLE" }');
 });
 
-test("the search form narrows a typed query", () => {
-  const narrow = (query: string) => traceql.buildTraceQuery({ status: "error" }, query);
-  expect(narrow("{}")).toBe("{ status = error }");
-  expect(narrow('{ .a = "}||//" }')).toBe('{ .a = "}||//" && status = error }');
-  expect(narrow("{ .a || .b } | rate()")).toBe("{ (.a || .b) && status = error } | rate()");
-  for (const query of ["{ .a } >> { .b }", "{ .a } || { .b }", "({ } | rate()) * 2", "{ .a // b\n}"]) {
-    expect(traceql.canNarrow(query), query).toBe(false);
-    expect(narrow(query)).toBe(query);
-  }
+test("a semi-join keeps the meaning of a typed query", () => {
+  const join = (query: string) => traceql.inLogs(query, "L").replace("trace:id in logs(`L`)", "J");
+  expect(join("{}")).toBe("{ J }");
+  expect(join('{ .a = "}||//" }')).toBe('{ .a = "}||//" && J }');
+  expect(join("{ .a || .b } | rate()")).toBe("{ (.a || .b) && J } | rate()");
+  for (const query of ["{ .a } >> { .b }", "{ .a } // b"]) expect(join(query)).toBe(`${query}\n| { J }`);
+  expect(logql.inTraces('{a="b"} # c', "{ .a = `b` }")).toBe('{a="b"} # c\n| trace_id in traces("{ .a = `b` }")');
 });
 
 test("the fields of select() have the keys of the response", () => {

@@ -8,6 +8,11 @@ export function quote(text: string): string {
   return JSON.stringify(text);
 }
 
+/** Returns a LogQL or TraceQL string literal, without escapes if possible. */
+export function quoteQuery(query: string): string {
+  return query.includes("`") ? quote(query) : `\`${query}\``;
+}
+
 export function escapeRegex(text: string): string {
   return text.replace(/[\\^$.*+?()[\]{}|]/g, "\\$&");
 }

@@ -1,39 +1,37 @@
 // Builds and classifies TraceQL queries.
-import { escapeRegex, quote, withoutStrings } from "./syntax";
+import { escapeRegex, quote, quoteQuery, withoutStrings } from "./syntax";
+
+export const ALL_SPANS = "{ }";
 
 export type SpanSearch = {
   service?: string;
   operation?: string;
-  status?: string;
-  /** A minimum duration, such as `100ms`. */
-  slower?: string;
 };
 
 /** Splits a query that consists of one span filter and any pipeline stages or hints. */
-function splitFilter(query: string): { condition: string; rest: string } | undefined {
+export function splitFilter(query: string): { condition: string; rest: string } | undefined {
   // A comment could swallow the added conditions.
   if (/\/[/*]/.test(withoutStrings(query))) return undefined;
   const match = /^\s*\{((?:"(?:[^"\\]|\\.)*"|`[^`]*`|[^"`{}])*)\}(\s*(?:\|(?!\|).*|with\b.*)?)$/s.exec(query);
   return match ? { condition: match[1]?.trim() ?? "", rest: match[2] ?? "" } : undefined;
 }
 
-/** Returns whether `buildTraceQuery` can add conditions to a query. */
-export function canNarrow(query: string): boolean {
-  return splitFilter(query) !== undefined;
+/** Restricts a query to the traces that have a line that matches `logQuery`. */
+export function inLogs(query: string, logQuery: string): string {
+  const added = `trace:id in logs(${quoteQuery(logQuery)})`;
+  const parts = splitFilter(query);
+  // A line break ends any comment in the user's query.
+  if (!parts) return `${query}\n| { ${added} }`;
+  const own = withoutStrings(parts.condition).includes("||") ? `(${parts.condition})` : parts.condition;
+  return `{ ${own ? `${own} && ` : ""}${added} }${parts.rest}`;
 }
 
-/** Adds the conditions of a search to the span filter of `base`, if `canNarrow(base)`. */
-export function buildTraceQuery({ service, operation, status, slower }: SpanSearch, base = "{ }"): string {
-  const added = [
+export function buildTraceQuery({ service, operation }: SpanSearch): string {
+  const conditions = [
     service && `resource.service.name = ${quote(service)}`,
     operation && `name = ${quote(operation)}`,
-    status && (status === "error" ? "status = error" : "status != error"),
-    slower && `duration > ${slower}`,
-  ].filter(Boolean);
-  const parts = splitFilter(base);
-  if (!parts || added.length === 0) return base;
-  const own = withoutStrings(parts.condition).includes("||") ? `(${parts.condition})` : parts.condition;
-  return `{ ${[own, ...added].filter(Boolean).join(" && ")} }${parts.rest}`;
+  ];
+  return `{ ${conditions.filter(Boolean).join(" && ")} }`;
 }
 
 /** Selects the spans with an attribute value. Returns nothing for arrays and maps, which have no literals. */

@@ -2,7 +2,7 @@
 import { encodeFilter, equals } from "../model/logql";
 import type { Params } from "../model/params";
 import type { Labels } from "../model/series";
-import { peerQuery, type PeerKind, type SpanSearch } from "../model/traceql";
+import { buildTraceQuery, peerQuery, type PeerKind, type SpanSearch } from "../model/traceql";
 import { pageLink } from "./router";
 
 export function traceLink(traceId: string, spanId?: string): string {
@@ -10,7 +10,7 @@ export function traceLink(traceId: string, spanId?: string): string {
 }
 
 export function traceSearchLink(search: SpanSearch, params: Params = {}): string {
-  return pageLink("traces", { ...search, ...params });
+  return pageLink("traces", { q: buildTraceQuery(search), ...params });
 }
 
 export function logsLink(fields: Labels, params: Params = {}): string {

@@ -16,23 +16,25 @@ import { range } from "../../state/range";
 import { param, viewLink } from "../../state/router";
 import { useQuery } from "../../state/useQuery";
 import { Comparison } from "./Comparison";
-import { currentQuery, SearchForm } from "./SearchForm";
+import { SearchForm } from "./SearchForm";
 
 const TRACES_DEFAULT = 50;
 const TRACES_MAX = 500;
 
 export function TracesPage() {
-  const query = currentQuery();
   return (
     <Page title="Traces" actions={<TimeControls />}>
-      <SearchForm />
-      {isComparison(query) ? (
-        <Comparison query={query} />
-      ) : isMetricQuery(query) ? (
-        <Graph query={traceMetrics(query, rateGrid(range.value, 120))} />
-      ) : (
-        <Hits query={query} />
-      )}
+      <SearchForm>
+        {({ query }) =>
+          isComparison(query) ? (
+            <Comparison query={query} />
+          ) : isMetricQuery(query) ? (
+            <Graph query={traceMetrics(query, rateGrid(range.value, 120))} />
+          ) : (
+            <Hits query={query} />
+          )
+        }
+      </SearchForm>
     </Page>
   );
 }

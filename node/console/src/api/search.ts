@@ -1,0 +1,28 @@
+// Turns the parameters of a search into a query.
+import { assembleSearch, decodeSearch, EMPTY_SEARCH, SIGNALS, splitBase } from "../model/search";
+import type { Search, SearchParams, Signal, Translation } from "../model/search";
+import { all, constant, get, map, type Query } from "./http";
+
+/** Needs no request unless there are terms. */
+export function resolveSearch(signal: Signal, params: SearchParams): Query<Search> {
+  const parts = splitBase(signal, params.q);
+  if (!parts) return constant(assembleSearch(signal, { ...EMPTY_SEARCH, q: params.q }));
+
+  const terms: Query<Translation | undefined> = params.text.trim()
+    ? get("/api/v1/search/translate", { signal, q: params.text, base: parts.base })
+    : constant(undefined);
+  const source: Query<Search | undefined> = params.of
+    ? resolveSearch(SIGNALS[signal].other, decodeSearch(params.of))
+    : constant(undefined);
+  const search = map(all(terms, source), ([terms, source]) => assembleSearch(signal, params, terms, source?.query));
+  return { ...search, key: JSON.stringify([signal, params]) };
+}
+
+/** Resolves a search, and then runs the request that `build` makes from its query. */
+export function withSearch<T>(signal: Signal, params: SearchParams, build: (query: string) => Query<T>): Query<T> {
+  const search = resolveSearch(signal, params);
+  return {
+    key: `${search.key} ${build(SIGNALS[signal].all).key}`,
+    run: async (abort) => build((await search.run(abort)).data.query).run(abort),
+  };
+}
