@@ -1,5 +1,5 @@
 // Gives series their names and colours. The colours suit both themes.
-import { pickLabels, seriesName, stack, varyingLabels, type Labels, type Series } from "./series";
+import { pickLabels, stack, varyingLabels, type Labels, type Series } from "./series";
 
 export const BLUE = "#5b84ec";
 export const RED = "#e5545b";
@@ -38,19 +38,25 @@ export function levelColor(level: string): string {
   return LEVEL_COLORS.get(level) ?? GREY;
 }
 
-/** Names each series by the labels that distinguish it, or by the value alone if one label does. */
 export function plotsByLabels(series: Series[]): Plot[] {
-  const varying = varyingLabels(series.map(({ labels }) => labels));
-  const name = (labels: Labels) => {
-    if (varying.length === 0) return seriesName(labels);
-    const own = pickLabels(labels, varying);
-    return (varying.length === 1 && Object.values(own)[0]) || seriesName(own);
-  };
-  return series.map(({ labels, values }, index) => ({
-    name: name(labels),
-    color: paletteColor(index),
-    values,
-  }));
+  const names = shortNames(series.map(({ labels }) => labels));
+  return series.map(({ values }, index) => ({ name: names[index] ?? "", color: paletteColor(index), values }));
+}
+
+/** Names each label set by the labels that distinguish it, or by the value alone if one label does. */
+export function shortNames(sets: Labels[]): string[] {
+  const varying = varyingLabels(sets);
+  // `job` usually repeats `service_name`, and `service_instance_id` repeats `instance`.
+  const distinct = varying.filter(
+    (name, index) => !varying.slice(0, index).some((other) => sets.every((labels) => labels[other] === labels[name])),
+  );
+  return sets.map((labels) => {
+    const shown = distinct.length > 0 ? distinct : labels.__name__ ? ["__name__"] : Object.keys(labels);
+    if (shown.length === 0) return "value";
+    const { __name__: metric, ...own } = pickLabels(labels, shown);
+    const pairs = Object.entries(own).map(([name, value]) => (shown.length > 1 ? `${name}=${value}` : value));
+    return [metric, ...pairs].filter(Boolean).join(", ") || "(none)";
+  });
 }
 
 export function plotsByLevel(series: Series[]): Plot[] {

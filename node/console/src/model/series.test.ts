@@ -22,7 +22,9 @@ test("a gap does not interrupt a stack", () => {
 test("series are named by what distinguishes them", () => {
   const names = (...sets: Labels[]) =>
     plotsByLabels(sets.map((labels) => ({ labels, values: [] }))).map(({ name }) => name);
-  expect(names({ __name__: "up", job: "a" })).toEqual(['up{job="a"}']);
+  expect(names({ __name__: "up", job: "a" })).toEqual(["up"]);
   expect(names({ job: "a", pod: "1" }, { job: "a", pod: "2" })).toEqual(["1", "2"]);
-  expect(names({ job: "a", pod: "1" }, { job: "b" })).toEqual(['{job="a", pod="1"}', '{job="b"}']);
+  expect(names({ job: "a", pod: "1" }, { job: "b" })).toEqual(["job=a, pod=1", "job=b"]);
+  expect(names({ job: "a", service_name: "a" }, { job: "b", service_name: "b" }, {})).toEqual(["a", "b", "(none)"]);
+  expect([names({}), names({ job: "a" })]).toEqual([["value"], ["a"]]);
 });

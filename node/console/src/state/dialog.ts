@@ -6,6 +6,7 @@ export interface ChartSubject {
   label: string;
   source: Source;
   bars: boolean;
+  unit?: string;
 }
 
 export const dialog = signal<{ kind: "save" } | { kind: "pin" | "alert"; chart: ChartSubject } | undefined>(undefined);

@@ -2,10 +2,11 @@
 import { useLayoutEffect, useMemo, useRef, useState } from "preact/hooks";
 import type uPlot from "uplot";
 import type { Exemplar } from "../../api/metrics";
-import { formatCount, formatNumber, formatTime } from "../../model/format";
+import { formatCount, formatTime } from "../../model/format";
 import { plotsByLabels, type Plot } from "../../model/plots";
 import type { Matrix, Series } from "../../model/series";
 import type { TimeRange } from "../../model/time";
+import { formatUnit, tickSteps } from "../../model/units";
 import { setRange } from "../../state/range";
 import { isDark } from "../../state/theme";
 import { Swatch } from "../display";
@@ -23,14 +24,16 @@ interface ChartProps {
   height: number;
   /** Draws counts as stacked bars. */
   bars?: boolean;
+  /** See `model/units.ts`. */
+  unit?: string;
   exemplars?: Exemplar[];
   toPlots?(series: Series[]): Plot[];
-  format?(value: number): string;
   onSelect?(range: TimeRange): void;
 }
 
 export function Chart({ label, matrix: { grid, series, source }, height, exemplars, ...options }: ChartProps) {
-  const { bars = false, toPlots = plotsByLabels, format = formatNumber, onSelect = setRange } = options;
+  const { bars = false, toPlots = plotsByLabels, unit, onSelect = setRange } = options;
+  const format = (value: number) => formatUnit(value, unit);
   const canvas = useRef<HTMLDivElement>(null);
   const { width } = useSize(canvas);
   const [chart, setChart] = useState<uPlot>();
@@ -43,9 +46,9 @@ export function Chart({ label, matrix: { grid, series, source }, height, exempla
   useLayoutEffect(() => {
     if (!canvas.current || width === 0) return;
     const events = { onSelect, onReady: setChart, onCursor: setCursor };
-    const drawn = draw(canvas.current, { grid, plots, bars, width, height, format, ...events });
+    const drawn = draw(canvas.current, { grid, plots, bars, width, height, format, ticks: tickSteps(unit), ...events });
     return () => drawn.destroy();
-  }, [all, solo, width, height, isDark.value]);
+  }, [all, solo, width, height, unit, isDark.value]);
 
   return (
     <div class="chart">
@@ -66,7 +69,7 @@ export function Chart({ label, matrix: { grid, series, source }, height, exempla
           ))}
         </div>
       )}
-      {source && <ChartActions chart={{ label, source, bars }} />}
+      {source && <ChartActions chart={{ label, source, bars, unit }} />}
       <div class="legend">
         {all.map((plot) => (
           <button

@@ -11,20 +11,22 @@ import { Chart } from "./Chart";
 
 interface GraphProps {
   query: Query<Matrix>;
+  title?: string;
+  unit?: string;
   exemplars?: Exemplar[];
   actions?: ComponentChildren;
 }
 
-export function Graph({ query, exemplars, actions }: GraphProps) {
+export function Graph({ query, title = "Graph", unit, exemplars, actions }: GraphProps) {
   const result = useQuery(query);
   const note =
     result.data && `${formatCount(result.data.series.length)} series, step ${formatDuration(result.data.grid.step)}`;
   return (
-    <Panel title="Graph" note={note} actions={actions}>
+    <Panel title={title} note={note} actions={actions}>
       <Result of={result}>
         {(matrix) =>
           matrix.series.length > 0 ? (
-            <Chart label="Query result" matrix={matrix} height={320} exemplars={exemplars} />
+            <Chart label="Query result" matrix={matrix} height={320} unit={unit} exemplars={exemplars} />
           ) : (
             <EmptyRange title="No series match" />
           )

@@ -22,13 +22,15 @@ interface Drawing {
   width: number;
   height: number;
   format(value: number): string;
+  /** The permitted distances between the ticks of the value axis. */
+  ticks?: number[];
   onReady(chart: uPlot): void;
   onCursor(cursor: Cursor | undefined): void;
   onSelect(range: TimeRange): void;
 }
 
 export function draw(parent: HTMLElement, drawing: Drawing): uPlot {
-  const { grid, plots, bars, width, height, format } = drawing;
+  const { grid, plots, bars, width, height, format, ticks = bars ? COUNT_TICKS : undefined } = drawing;
   const { color, fontFamily } = getComputedStyle(parent);
   const axis = { stroke: color, font: `11px ${fontFamily}`, ticks: { show: false } };
   const rows = plots.map(({ values }) => values);
@@ -53,16 +55,21 @@ export function draw(parent: HTMLElement, drawing: Drawing): uPlot {
       { ...axis, size: 24, space: 80, grid: { show: false }, values: timeLabels },
       {
         ...axis,
-        size: 56,
+        size: (_, labels) => axisWidth(labels ?? []),
         space: Math.max(20, height / 8),
         grid: { stroke: GRID_COLOR, width: 1 },
-        values: (_, ticks) => ticks.map(format),
-        ...(bars && { incrs: COUNT_TICKS }),
+        values: (_, values) => values.map(format),
+        ...(ticks && { incrs: ticks }),
       },
     ],
     hooks: hooks(drawing),
   };
   return new uPlot(options, data, parent);
+}
+
+/** The minimum aligns the plots of most charts that are above each other. */
+function axisWidth(labels: string[]): number {
+  return Math.max(56, ...labels.map(({ length }) => 12 + 6.5 * length));
 }
 
 function hooks({ onReady, onCursor, onSelect }: Drawing): uPlot.Hooks.Arrays {

@@ -7,10 +7,10 @@ import { Chart } from "../../components/chart/Chart";
 import { Stats } from "../../components/display";
 import { Panel } from "../../components/layout";
 import { EmptyRange, Result } from "../../components/states";
-import { ABSENT, formatCount, formatDuration, formatRate } from "../../model/format";
+import { ABSENT, formatCount, formatDuration } from "../../model/format";
 import { AMBER, BLUE, RED, TEAL, type Plot } from "../../model/plots";
 import { timestamps, type Matrix, type Series } from "../../model/series";
-import { DAY, SECOND } from "../../model/time";
+import { DAY } from "../../model/time";
 import { range } from "../../state/range";
 import { viewLink } from "../../state/router";
 import { useQuery, type QueryState } from "../../state/useQuery";
@@ -102,7 +102,7 @@ function History({ service }: { service: string }) {
               matrix={duration}
               height={CHART_PIXELS}
               toPlots={plotsByQuantile}
-              format={(seconds) => formatDuration(seconds * SECOND)}
+              unit="seconds"
             />
           </Panel>
         </div>
@@ -133,7 +133,7 @@ function RateChart({ name, color, matrix }: { name: string; color: string; matri
       matrix={matrix}
       height={CHART_PIXELS}
       toPlots={() => [{ name, color, values }]}
-      format={formatRate}
+      unit="/s"
     />
   );
 }
