@@ -85,6 +85,18 @@ export function orElse<T>(first: Query<T>, isSufficient: (data: T) => boolean, f
   };
 }
 
+/** Runs a query that depends on the result of another. `key` identifies any other inputs of `next`. */
+export function andThen<A, B>(first: Query<A>, key: string, next: (data: A) => Query<B>): Query<B> {
+  return {
+    key: `${first.key} ${key}`,
+    async run(signal) {
+      const earlier = await first.run(signal);
+      const { data, warnings } = await next(earlier.data).run(signal);
+      return { data, warnings: [...new Set([...earlier.warnings, ...warnings])] };
+    },
+  };
+}
+
 /** Returns a query whose time range ends whenever it runs, for polling. */
 export function sliding<T>(durationMs: number, build: (range: TimeRange) => Query<T>): Query<T> {
   return {

@@ -1,8 +1,8 @@
 // Tempo's search API, and the JSON API for single traces (proto/api/src/data.rs, proto/api/src/analysis.rs).
 import { formatDuration } from "../model/format";
 import { align, type Grid, type Labels, type Matrix } from "../model/series";
+import { withStage } from "../model/spansets";
 import { SECOND, toMillis, type TimeRange } from "../model/time";
-import { isPlainSelection } from "../model/traceql";
 import { get, map, type Query } from "./http";
 import { withSearch } from "./metrics";
 
@@ -64,10 +64,20 @@ export interface TraceHit {
   /** Rounded down to whole milliseconds. */
   durationMs: number;
   matchCount: number;
-  /** Whether any of the matching spans in the response failed. */
+  /** Up to `SPANS_PER_HIT` of the matching spans. */
+  spans: SpanHit[];
+}
+
+export interface SpanHit {
+  traceId: string;
+  spanId: string;
+  service: string;
+  name: string;
+  start: number;
+  durationMs: number;
   hasFailed: boolean;
-  /** The fields of the matching spans in the response, by key without scope. */
-  spans: Labels[];
+  /** The fields that the query refers to, by key without scope. */
+  fields: Labels;
 }
 
 type AnyValue = { arrayValue?: { values?: AnyValue[] }; kvlistValue?: { values?: KeyValue[] } };
@@ -76,6 +86,7 @@ type KeyValue = { key: string; value: AnyValue };
 interface TempoSpan {
   spanID: string;
   name?: string;
+  startTimeUnixNano: string;
   durationNanos: string;
   attributes?: KeyValue[];
 }
@@ -86,11 +97,11 @@ interface TempoTrace {
   rootTraceName?: string;
   startTimeUnixNano: string;
   durationMs?: number;
-  spanSet?: { matched: number; spans: TempoSpan[] };
+  spanSets?: { matched: number; spans: TempoSpan[] }[];
 }
 
-/** The number of matching spans per trace that a search checks for failures. */
-const SPANS_PER_HIT = 30;
+/** The number of matching spans per trace that a search returns. */
+export const SPANS_PER_HIT = 100;
 
 function toText(value: AnyValue): string {
   if (value.arrayValue) return `[${(value.arrayValue.values ?? []).map(toText).join(", ")}]`;
@@ -102,30 +113,51 @@ function toLabels(pairs: KeyValue[] = []): Labels {
   return Object.fromEntries(pairs.map(({ key, value }) => [key, toText(value)]));
 }
 
-function spanFields({ spanID, name = "", durationNanos, attributes }: TempoSpan): Labels {
-  const duration = formatDuration(toMillis(BigInt(durationNanos)));
-  return { "span:id": spanID, name, duration, ...toLabels(attributes) };
+function toSpanHit(traceId: string, { spanID: spanId, name = "", ...span }: TempoSpan): SpanHit {
+  const durationMs = toMillis(BigInt(span.durationNanos));
+  const fields: Labels = {
+    "span:id": spanId,
+    name,
+    duration: formatDuration(durationMs),
+    ...toLabels(span.attributes),
+  };
+  return {
+    traceId,
+    spanId,
+    service: fields["service.name"] ?? "",
+    name,
+    start: toMillis(BigInt(span.startTimeUnixNano)),
+    durationMs,
+    hasFailed: fields.status === "error",
+    fields,
+  };
+}
+
+function toTraceHit({ traceID: traceId, spanSets = [], ...trace }: TempoTrace): TraceHit {
+  // A span can be in several span sets.
+  const spans = new Map(spanSets.flatMap((set) => set.spans).map((span) => [JSON.stringify(span), span]));
+  return {
+    traceId,
+    service: trace.rootServiceName ?? "",
+    operation: trace.rootTraceName ?? "",
+    start: toMillis(BigInt(trace.startTimeUnixNano)),
+    durationMs: trace.durationMs ?? 0,
+    matchCount: spanSets.reduce((count, set) => count + set.matched - set.spans.length, spans.size),
+    spans: [...spans.values()].map((span) => toSpanHit(traceId, span)),
+  };
 }
 
 function inSeconds({ start, end }: TimeRange) {
   return { start: Math.floor(start / SECOND), end: Math.ceil(end / SECOND) };
 }
 
+/** Finds the traces with the newest matching spans. */
 export function searchTraces(query: string, range: TimeRange, limit: number): Query<TraceHit[]> {
-  const q = isPlainSelection(query) ? `${query} | select(status)` : query;
-  const params = { q, ...inSeconds(range), limit, spss: SPANS_PER_HIT };
-  return map(get<{ traces: TempoTrace[] }>("/tempo/api/search", params), ({ traces }) =>
-    traces.map((trace) => ({
-      traceId: trace.traceID,
-      service: trace.rootServiceName ?? "",
-      operation: trace.rootTraceName ?? "",
-      start: toMillis(BigInt(trace.startTimeUnixNano)),
-      durationMs: trace.durationMs ?? 0,
-      matchCount: trace.spanSet?.matched ?? 0,
-      hasFailed: (trace.spanSet?.spans ?? []).some((span) => toLabels(span.attributes).status === "error"),
-      spans: (trace.spanSet?.spans ?? []).map(spanFields),
-    })),
-  );
+  const q = withStage(query, "select(status, resource.service.name)");
+  const { start, end } = inSeconds(range);
+  // A search includes the whole second of its end, which must be after its start.
+  const params = { q, start: Math.min(start, end - 2), end: end - 1, limit, spss: SPANS_PER_HIT };
+  return map(get<{ traces: TempoTrace[] }>("/tempo/api/search", params), ({ traces }) => traces.map(toTraceHit));
 }
 
 /** Lists the values of an attribute or intrinsic among the spans that match `query`. */
@@ -165,7 +197,7 @@ export function traceTotals(query: string, range: TimeRange): Query<{ labels: La
 }
 
 export function spanVolume(query: string, grid: Grid): Query<Matrix> {
-  return withSearch(traceMetrics(`${query} | count_over_time() by (status)`, grid), query);
+  return withSearch(traceMetrics(withStage(query, "count_over_time() by (status)"), grid), query);
 }
 
 function tracePath(traceId: string): string {

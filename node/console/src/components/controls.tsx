@@ -140,17 +140,24 @@ export function SearchBox({ label, value, onInput, onSubmit }: SearchBoxProps) {
   );
 }
 
-/** Returns the tab that the URL selects, or else the first. */
-export function currentTab<Key extends string>(tabs: Record<Key, unknown>): Key {
-  return (Object.hasOwn(tabs, param("tab")) ? param("tab") : Object.keys(tabs)[0]) as Key;
+/** Returns the tab that the URL's parameter `name` selects, or else the first. */
+export function currentTab<Key extends string>(tabs: Record<Key, unknown>, name = "tab"): Key {
+  return (Object.hasOwn(tabs, param(name)) ? param(name) : Object.keys(tabs)[0]) as Key;
 }
 
-export function Tabs({ tabs }: { tabs: Record<string, string> }) {
+interface TabsProps {
+  tabs: Record<string, string>;
+  /** The URL parameter. */
+  name?: string;
+  label?: string;
+}
+
+export function Tabs({ tabs, name = "tab", label = "Views" }: TabsProps) {
   return (
-    <nav class="tabs" aria-label="Views">
-      {Object.entries(tabs).map(([tab, label], index) => (
-        <a key={tab} href={viewLink({ tab: index > 0 ? tab : "" })} aria-current={tab === currentTab(tabs)}>
-          {label}
+    <nav class="tabs" aria-label={label}>
+      {Object.entries(tabs).map(([tab, text], index) => (
+        <a key={tab} href={viewLink({ [name]: index > 0 ? tab : "" })} aria-current={tab === currentTab(tabs, name)}>
+          {text}
         </a>
       ))}
     </nav>

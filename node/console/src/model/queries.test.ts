@@ -25,7 +25,6 @@ test("comments and strings do not affect the kind of a query", () => {
   expect(["", '# rate\n({a="b"})', 'rate({a="b"}[1m])'].map(logql.isMetricQuery)).toEqual([false, false, true]);
   const queries = ['{ name = "| rate()" } || { }', "{ } | count() > 1", "{ } | rate()"];
   expect(queries.map(traceql.isMetricQuery)).toEqual([false, false, true]);
-  expect(queries.map(traceql.isPlainSelection)).toEqual([true, false, false]);
 });
 
 test("unusual names are quoted", () => {

@@ -91,8 +91,3 @@ export function selectedFields(query: string): { field: string; key: string }[] 
       .replace(/\\(.)|"/g, "$1"),
   }));
 }
-
-/** Returns whether a query has neither pipeline stages nor hints, so that the console can append a stage. */
-export function isPlainSelection(query: string): boolean {
-  return !/\||\bwith\s*\(/.test(withoutStrings(query).replaceAll("||", ""));
-}

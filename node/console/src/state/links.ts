@@ -9,6 +9,11 @@ export function traceLink(traceId: string, spanId?: string): string {
   return pageLink(`traces/${encodeURIComponent(traceId)}`, { span: spanId });
 }
 
+/** Without `otherId`, the comparison is with a typical trace of the same operation. */
+export function traceComparisonLink(traceId: string, otherId?: string): string {
+  return pageLink(`traces/${encodeURIComponent(traceId)}`, { tab: "compare", with: otherId });
+}
+
 export function traceSearchLink(search: SpanSearch, params: Params = {}): string {
   return pageLink("traces", { q: buildTraceQuery(search), ...params });
 }

@@ -1,9 +1,9 @@
 // Draws lines or stacked bars with uPlot.
 import uPlot from "uplot";
-import { formatTimestamp } from "../../model/format";
 import type { Plot } from "../../model/plots";
 import { stack, timestamps, type Grid } from "../../model/series";
-import { DAY, MINUTE, type TimeRange } from "../../model/time";
+import type { TimeRange } from "../../model/time";
+import { timeLabels } from "./ticks";
 
 const GRID_COLOR = "#8b94a526";
 const DRAG_PIXELS_MIN = 5;
@@ -52,7 +52,7 @@ export function draw(parent: HTMLElement, drawing: Drawing): uPlot {
       y: { range: (_, min, max) => uPlot.rangeNum(Math.min(0, min), Math.max(0, max) || 1, 0.1, true) },
     },
     axes: [
-      { ...axis, size: 24, space: 80, grid: { show: false }, values: timeLabels },
+      { ...axis, size: 24, space: 80, grid: { show: false }, values: (_, ticks) => timeLabels(ticks) },
       {
         ...axis,
         size: (_, labels) => axisWidth(labels ?? []),
@@ -100,13 +100,4 @@ function lineSeries({ color, values }: Plot, isFilled: boolean): uPlot.Series {
     fill: isFilled ? `${color}1f` : undefined,
     points: { show: false, fill: color, filter: () => isolated },
   };
-}
-
-function timeLabels(_: uPlot, ticks: number[]): string[] {
-  const [first = 0, second = 0] = ticks;
-  return ticks.map((tick) => {
-    const [date = "", time = ""] = formatTimestamp(tick).split(" ");
-    if (second - first >= DAY || time === "00:00:00.000") return date;
-    return time.slice(0, second - first >= MINUTE ? "hh:mm".length : "hh:mm:ss".length);
-  });
 }

@@ -1,0 +1,58 @@
+// Arranges the series of TraceQL's `histogram_over_time()` as rows of cells.
+import { timestamps, type Grid, type Matrix } from "./series";
+
+/** The spans with a value that is greater than `above` and at most `upTo`. */
+export interface Bucket {
+  above: number;
+  upTo: number;
+  /** One count per timestamp of the grid. */
+  counts: number[];
+  failures: number[];
+}
+
+export interface Histogram {
+  grid: Grid;
+  /** Consecutive, in ascending order. The lowest starts at minus infinity if some values are not positive. */
+  buckets: Bucket[];
+}
+
+/** Adds up the series of each bucket, and multiplies the bounds by `unit`. */
+export function toHistogram({ grid, series }: Matrix, unit = 1): Histogram {
+  const bounds = series.map(({ labels }) => Number(labels.__bucket) * unit);
+  const positive = bounds.filter((bound) => bound > 0);
+  const lowest = Math.min(...positive);
+  const row = (bound: number) => (bound > 0 ? Math.round(Math.log2(bound / lowest)) : -1);
+  const bucket = (above: number, upTo: number): Bucket => {
+    const zeros = timestamps(grid).map(() => 0);
+    return { above, upTo, counts: zeros, failures: [...zeros] };
+  };
+  const length = positive.length > 0 ? row(Math.max(...positive)) + 1 : 0;
+  const buckets = Array.from({ length }, (_, index) => bucket(lowest * 2 ** (index - 1), lowest * 2 ** index));
+  const zero = bucket(-Infinity, buckets[0]?.above ?? 0);
+
+  for (const [index, { labels, values }] of series.entries()) {
+    const { counts, failures } = buckets[row(bounds[index] ?? 0)] ?? zero;
+    for (const [column, value] of values.entries()) {
+      counts[column] = (counts[column] ?? 0) + (value ?? 0);
+      if (labels.status === "error") failures[column] = (failures[column] ?? 0) + (value ?? 0);
+    }
+  }
+  return { grid, buckets: positive.length < bounds.length ? [zero, ...buckets] : buckets };
+}
+
+/** The usual share of slow spans. */
+const SLOW_SHARE = 0.05;
+
+/** Returns the bound between two buckets above which the share of spans is nearest to 5 %, if there is any. */
+export function slowThreshold({ buckets }: Histogram): number | undefined {
+  const totals = buckets.map(({ counts }) => counts.reduce((a, b) => a + b, 0));
+  const all = totals.reduce((a, b) => a + b, 0);
+  let slower = all;
+  let best: { bound: number; distance: number } | undefined;
+  for (const [index, { upTo }] of buckets.entries()) {
+    slower -= totals[index] ?? 0;
+    const distance = Math.abs(Math.log(slower / all / SLOW_SHARE));
+    if (slower > 0 && slower < all && distance <= (best?.distance ?? Infinity)) best = { bound: upTo, distance };
+  }
+  return best?.bound;
+}

@@ -1,0 +1,53 @@
+// Extends any TraceQL spanset query with conditions and pipeline stages.
+import { quote } from "./syntax";
+
+const STRING = /"(?:[^"\\]|\\.)*"|`[^`]*`/.source;
+const STRING_OR_COMMENT = new RegExp(`(${STRING})|//[^\\n]*|/\\*.*?\\*/`, "gs");
+const HINTS = new RegExp(`\\bwith\\s*\\((?:${STRING}|[^"\`()])*\\)$`);
+const ONE_FILTER = new RegExp(
+  `^\\{((?:${STRING}|[^"\`{}])*)\\}((?:\\s*\\|\\s*select\\s*\\((?:${STRING}|[^"\`()])*\\))*)$`,
+);
+
+/** Removes comments and hints, after which nothing can be appended. */
+function extensible(query: string): string {
+  const code = query.replace(STRING_OR_COMMENT, (_, text?: string) => text ?? " ");
+  return code.trim().replace(HINTS, "").trim();
+}
+
+export function withStage(query: string, stage: string): string {
+  return `${extensible(query)} | ${stage}`;
+}
+
+/** Keeps the spans that also satisfy `condition`. */
+export function withCondition(query: string, condition: string): string {
+  // A second filter would make the server assemble whole traces, which is several times slower.
+  const [, own, stages] = ONE_FILTER.exec(extensible(query)) ?? [];
+  if (own === undefined) return withStage(query, `{ ${condition} }`);
+  return `{ ${own.trim() ? `(${own.trim()}) && ` : ""}${condition} }${stages}`;
+}
+
+/** Returns the spanset query of a query that ends with an ungrouped `histogram_over_time(duration)`. */
+export function durationHistogramInput(query: string): string | undefined {
+  return /^(.*?)\s*\|\s*histogram_over_time\s*\(\s*(?:span:)?duration\s*\)$/s.exec(extensible(query))?.[1];
+}
+
+/** Returns the field of a query's `histogram_over_time()`. */
+export function histogramField(query: string): string | undefined {
+  const stages = extensible(query).matchAll(new RegExp(`${STRING}|\\|\\s*histogram_over_time\\s*\\(([^)]*)\\)`, "g"));
+  return [...stages].find(([, field]) => field)?.[1]?.trim();
+}
+
+/** Converts the name of a label in a metrics response, such as `span.my key`, to TraceQL. */
+export function fieldSyntax(label: string): string {
+  const [, scope, key] = /^(span|resource|instrumentation)\.(.*)$/s.exec(label) ?? [];
+  return key === undefined || /^[\w.]+$/.test(key) ? label : `${scope}.${quote(key)}`;
+}
+
+export function operationCondition(service: string, operation: string): string {
+  return `resource.service.name = ${quote(service)} && name = ${quote(operation)}`;
+}
+
+/** Returns a duration literal. */
+export function nanos(millis: number): string {
+  return `${Math.round(millis * 1e6)}ns`;
+}

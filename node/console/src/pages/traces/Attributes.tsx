@@ -1,0 +1,122 @@
+// Lists the attributes of all matching spans, with their most frequent values.
+import { useState } from "preact/hooks";
+import type { NamedCount } from "../../api/metrics";
+import { compareSpans, topSpanValues, VALUES_PER_ATTRIBUTE } from "../../api/spans";
+import { Ranking } from "../../components/display";
+import { Icon } from "../../components/Icon";
+import { Panel } from "../../components/layout";
+import { Result } from "../../components/states";
+import { shortName, unlistedCount, type Distribution, type ValueCounts } from "../../model/comparison";
+import { formatCount, plural } from "../../model/format";
+import { durationHistogramInput } from "../../model/spansets";
+import { chosenValues } from "../../model/terms";
+import { range } from "../../state/range";
+import { param } from "../../state/router";
+import { facetQuery } from "../../state/search";
+import { useQuery } from "../../state/useQuery";
+import { isRejected } from "./Results";
+import { searchKey } from "./terms";
+import { ValueFilters } from "./ValueFilters";
+
+const PINNED = ["resource.service.name", "status", "name"];
+const VALUES_MAX = 200;
+
+export function Attributes({ query }: { query: string }) {
+  const result = useQuery(compareSpans(query, range.value, "true"));
+  const [text, setText] = useState("");
+  if (result.data?.selection.spans === 0 || isRejected(result)) return null;
+  return (
+    <Panel title="Attributes" note={result.data && plural(result.data.selection.spans, "span")}>
+      <label class="field attribute-search">
+        <Icon name="search" />
+        <input
+          aria-label="Find an attribute"
+          placeholder="Find an attribute"
+          value={text}
+          onInput={(event) => setText(event.currentTarget.value)}
+        />
+      </label>
+      <Result of={result}>
+        {({ selection }) => (
+          <div class="side-list attribute-list">
+            {listed(selection, text).map(([name, counts]) => (
+              <Attribute key={name} name={name} counts={counts} />
+            ))}
+          </div>
+        )}
+      </Result>
+    </Panel>
+  );
+}
+
+/** Omits the intrinsics that are empty in every span. */
+function listed({ attributes }: Distribution, text: string): [string, ValueCounts][] {
+  const rank = (name: string) => (PINNED.includes(name) ? PINNED.indexOf(name) : PINNED.length);
+  return [...attributes]
+    .filter(([name, { total, values }]) => values.get("") !== total && name.toLowerCase().includes(text.toLowerCase()))
+    .sort(([a], [b]) => rank(a) - rank(b) || shortName(a).localeCompare(shortName(b)));
+}
+
+interface AttributeProps {
+  name: string;
+  counts: ValueCounts;
+}
+
+function Attribute(props: AttributeProps) {
+  const { name, counts } = props;
+  const [isOpen, setOpen] = useState(PINNED.slice(0, 2).includes(name));
+  return (
+    <div role="group" aria-label={shortName(name)}>
+      <button class="side-item" aria-expanded={isOpen} onClick={() => setOpen(!isOpen)}>
+        <Icon name={isOpen ? "down" : "right"} />
+        <span class="truncate" title={name}>
+          {shortName(name)}
+        </span>
+        <small class="actions" title="Spans with this attribute">
+          {formatCount(counts.total - (counts.values.get("") ?? 0))}
+        </small>
+      </button>
+      {isOpen && <Values {...props} />}
+    </div>
+  );
+}
+
+function Values({ name: attribute, counts }: AttributeProps) {
+  const [limit, setLimit] = useState(VALUES_PER_ATTRIBUTE);
+  const key = searchKey(attribute) ?? attribute;
+  // `counts` lacks the rarer values, and the alternatives to a value that the search has chosen.
+  const needsQuery = limit > VALUES_PER_ATTRIBUTE || chosenValues(param("text"), key).length > 0;
+  // The extra value reveals whether the list is complete.
+  const count = (query: string) =>
+    topSpanValues(durationHistogramInput(query) ?? query, attribute, range.value, limit + 1);
+  const result = useQuery(needsQuery ? facetQuery("spans", key, count) : undefined);
+
+  const label = ({ name }: NamedCount) => (
+    <>
+      <span class="truncate" title={name}>
+        {name || <span class="muted">(empty)</span>}
+      </span>
+      <span class="hover-actions">
+        <ValueFilters attribute={attribute} value={name} />
+      </span>
+    </>
+  );
+  const list = (items: NamedCount[], isTruncated: boolean) => (
+    <>
+      <Ranking items={items.toSorted((a, b) => b.value - a.value).slice(0, limit)} label={label} />
+      {isTruncated && (
+        <p class="footnote">
+          {items.length > 0 ? `The ${Math.min(items.length, limit)} most frequent` : "All values are rare"}
+          {limit < VALUES_MAX && (
+            <button class="button" onClick={() => setLimit(VALUES_MAX)}>
+              More values
+            </button>
+          )}
+        </p>
+      )}
+    </>
+  );
+  if (result.data || result.error) return <Result of={result}>{(items) => list(items, items.length > limit)}</Result>;
+  const known = [...counts.values].map(([name, value]) => ({ name, value }));
+  return <div aria-busy={result.isLoading}>{list(known, unlistedCount(counts) > 0)}</div>;
+}

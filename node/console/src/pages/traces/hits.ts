@@ -1,0 +1,31 @@
+// Turns the hits of a search into the rows of the span list and of the trace list.
+import type { SpanHit, TraceHit } from "../../api/traces";
+import type { TimeRange } from "../../model/time";
+
+export type Order = "newest" | "slowest";
+
+export interface TraceRow extends TraceHit {
+  /** The slowest matching span. */
+  slowest?: SpanHit;
+}
+
+/** Drops the spans that only overlap a time, because the heatmap and the comparison count a span at its start. */
+export function startingIn(hits: TraceHit[], { start, end }: TimeRange): TraceHit[] {
+  return hits
+    .map((hit) => ({ ...hit, spans: hit.spans.filter((span) => start <= span.start && span.start <= end) }))
+    .filter(({ spans }) => spans.length > 0);
+}
+
+export function spanRows(hits: TraceHit[], order: Order): SpanHit[] {
+  const key = order === "newest" ? "start" : "durationMs";
+  return hits.flatMap(({ spans }) => spans).sort((a, b) => b[key] - a[key]);
+}
+
+/** Keeps the first hit of each trace. */
+export function traceRows(hits: TraceHit[], order: Order): TraceRow[] {
+  const rows = hits
+    .filter((hit, index) => hits.findIndex(({ traceId }) => traceId === hit.traceId) === index)
+    .map((hit) => ({ ...hit, slowest: spanRows([hit], "slowest")[0] }));
+  const duration = ({ slowest }: TraceRow) => slowest?.durationMs ?? 0;
+  return order === "newest" ? rows : rows.sort((a, b) => duration(b) - duration(a));
+}
