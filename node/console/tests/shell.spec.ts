@@ -14,7 +14,7 @@ test("the keyboard reaches every page, the search and a line's fields", async ({
   await expect(page.locator("dialog")).toHaveCount(0);
   await page.keyboard.type("gd");
   await expect(page).toHaveTitle("Senders · oteld");
-  for (const title of ["Overview", "Traces", "Metrics", "Services", "Alerts", "Usage", "Cluster", "Logs"]) {
+  for (const title of ["Overview", "Traces", "Metrics", "Services", "Boards", "Alerts", "Usage", "Cluster", "Logs"]) {
     await page.keyboard.type(`g${title.charAt(0).toLowerCase()}`);
     await expect(page).toHaveTitle(`${title} · oteld`);
   }
@@ -81,7 +81,19 @@ test("no page is wider than a narrow window", async ({ page, open, send }) => {
   await send.logs([{ text: "long ".repeat(200) }]);
   await page.setViewportSize({ width: 400, height: 800 });
   const trace = `traces/${traceId(1)}`;
-  for (const view of ["", "logs", "traces", trace, "metrics", "services", "alerts", "senders", "usage", "cluster"]) {
+  for (const view of [
+    "",
+    "logs",
+    "traces",
+    trace,
+    "metrics",
+    "services",
+    "boards",
+    "alerts",
+    "senders",
+    "usage",
+    "cluster",
+  ]) {
     await open(view);
     await loaded(page);
     await expect(page.getByRole("main"), view).toHaveJSProperty("scrollWidth", 400);

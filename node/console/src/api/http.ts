@@ -1,13 +1,17 @@
 // Describes API requests as values, and gives the errors and partial results of all APIs one form.
+import { signal } from "@preact/signals";
 import { parseJson } from "../model/json";
 import { queryString, type Params } from "../model/params";
-import { endingAt, rfc3339, type TimeRange } from "../model/time";
-import { signInPrompt, signOut, tenant, token } from "../state/credentials";
+import { endingAt, rfc3339, SECOND, type TimeRange } from "../model/time";
+import { requireSignIn, session, storeSession, tenant, token, type ProviderTokens } from "../state/credentials";
 
 export const ADMIN_API = "/api/v1/admin";
 
 /** The cheapest endpoint that needs credentials. */
 export const PROBE_PATH = "/api/v1/status/buildinfo";
+
+const SIGN_IN_PATH = "/api/v1/sign-in";
+const RENEWAL_RETRY_DELAY = 10 * SECOND;
 
 export interface Query<T> {
   /** Equal for equal requests. */
@@ -43,7 +47,8 @@ export function get<Body>(path: string, params: Params = {}, headers: HeadersIni
       if (!response.ok) {
         const error = await readError(response);
         // A server can allow anonymous queries and still protect the admin API.
-        if (error.status === 401 && (token.value || !path.startsWith(ADMIN_API))) requireSignIn(error);
+        if (error.status === 401 && (token.value || !path.startsWith(ADMIN_API)))
+          requireSignIn(token.value ? error.message : undefined);
         throw error;
       }
       const data = parseJson(await response.text()) as Body & { warnings?: string[] };
@@ -56,6 +61,23 @@ export function get<Body>(path: string, params: Params = {}, headers: HeadersIni
 /** A result that needs no request. */
 export function constant<T>(data: T): Query<T> {
   return { key: JSON.stringify([data]), run: async () => ({ data, warnings: [] }) };
+}
+
+const writeCount = signal(0);
+
+export async function write(method: "PUT" | "DELETE", path: string, body?: object) {
+  const response = await authorizedFetch(path, { method, ...(body && jsonBody(body)) });
+  writeCount.value++;
+  if (!response.ok) throw await readError(response);
+}
+
+/** Returns a query that runs again after each write of this tab, even one that was rejected as a conflict. */
+export function afterWrites<T>(query: Query<T>): Query<T> {
+  return { ...query, key: `${query.key} ${writeCount.value}` };
+}
+
+function jsonBody(body: object): RequestInit {
+  return { body: JSON.stringify(body), headers: { "Content-Type": "application/json" } };
 }
 
 export function map<A, B>(query: Query<A>, convert: (data: A) => B): Query<B> {
@@ -109,7 +131,8 @@ export function rangeParams({ start, end }: TimeRange) {
   return { start: rfc3339(start), end: rfc3339(end) };
 }
 
-export function authorizedFetch(url: RequestInfo, init: RequestInit = {}): Promise<Response> {
+export async function authorizedFetch(url: RequestInfo, init: RequestInit = {}): Promise<Response> {
+  await keepSession();
   const headers = new Headers(init.headers);
   if (token.value) headers.set("Authorization", `Bearer ${token.value}`);
   if (tenant.value) headers.set("X-Scope-OrgID", tenant.value);
@@ -120,6 +143,50 @@ export function authorizedFetch(url: RequestInfo, init: RequestInit = {}): Promi
 export async function verifyToken(secret: string) {
   const response = await send(PROBE_PATH, { headers: { Authorization: `Bearer ${secret}` } });
   if (response.status === 401 || response.status === 503) throw await readError(response);
+}
+
+export interface Provider {
+  authorization_endpoint: string;
+  client_id: string;
+  scope: string;
+}
+
+export const identityProvider = map(get<{ oidc: Provider | null }>(SIGN_IN_PATH), ({ oidc }) => oidc);
+
+/** Exchanges an authorization code or a refresh token at the provider, through oteld. */
+export async function redeem(grant: Record<string, string>): Promise<ProviderTokens> {
+  const response = await send(SIGN_IN_PATH, { method: "POST", ...jsonBody(grant) });
+  if (!response.ok) throw await readError(response);
+  return response.json();
+}
+
+/** Shared by concurrent requests, because a refresh token may be valid only once. */
+let renewal: Promise<void> | undefined;
+
+/** Renews an ID token that will soon expire. It precedes each request, because a timer would miss a computer's sleep. */
+async function keepSession() {
+  if (!session.value || Date.now() < session.value.renewAt) return;
+  const { expiresAt } = session.value;
+  renewal ??= renewSession().finally(() => (renewal = undefined));
+  if (Date.now() >= expiresAt) await renewal;
+}
+
+async function renewSession() {
+  const current = session.value;
+  if (!current) return;
+  const { refreshToken, expiresAt } = current;
+  const outcome = refreshToken && (await redeem({ refresh_token: refreshToken }).catch((error: Error) => error));
+  // The user may have signed out meanwhile.
+  if (session.value !== current) return;
+  if (outcome && !(outcome instanceof Error)) {
+    storeSession({ ...outcome, refresh_token: outcome.refresh_token ?? refreshToken });
+  } else if (Date.now() >= expiresAt) {
+    requireSignIn(
+      `Your session has expired. Sign in again to return to this view.${outcome ? ` (${outcome.message})` : ""}`,
+    );
+  } else {
+    session.value = { ...current, renewAt: Math.min(expiresAt, Date.now() + RENEWAL_RETRY_DELAY) };
+  }
 }
 
 function send(url: RequestInfo, init: RequestInit): Promise<Response> {
@@ -133,9 +200,4 @@ async function readError(response: Response): Promise<ApiError> {
   const isJson = response.headers.get("Content-Type")?.includes("json");
   const body: { error?: string; message?: string } = isJson ? await response.json() : { error: await response.text() };
   return new ApiError(response.status, body.error?.trim() || body.message || `HTTP status ${response.status}`);
-}
-
-function requireSignIn(error: ApiError) {
-  signInPrompt.value ??= { isRequired: true, reason: token.value ? error.message : undefined };
-  signOut();
 }

@@ -1,4 +1,5 @@
 // The Loki API.
+import { base64url } from "../model/jwt";
 import { withoutAnsiColors } from "../model/line";
 import { countBy } from "../model/logql";
 import { queryString } from "../model/params";
@@ -7,7 +8,7 @@ import { INTERVAL } from "../model/source";
 import { HOUR, SECOND, toNanos, type TimeRange } from "../model/time";
 import { tenant, token } from "../state/credentials";
 import { all, get, map, orElse, rangeParams, type Query } from "./http";
-import { instantQuery, rangeQuery, withSearch, type NamedCount } from "./metrics";
+import { instantQuery, rangeQuery, recordSearch, type NamedCount } from "./metrics";
 
 const API = "/loki/api/v1";
 
@@ -79,7 +80,7 @@ export function logMetrics(query: string, grid: Grid): Query<Matrix> {
 }
 
 export function logVolume(query: string, grid: Grid): Query<Matrix> {
-  return withSearch(logMetrics(countBy(query, "detected_level", INTERVAL), grid), query);
+  return recordSearch(logMetrics(countBy(query, "detected_level", INTERVAL), grid), query);
 }
 
 /** Counts the most frequent values of a field over the whole range. The empty value stands for lines without it. */
@@ -132,9 +133,4 @@ export function tailLogs(query: string, limit: number, listener: TailListener): 
     socket.onclose = null;
     socket.close();
   };
-}
-
-function base64url(text: string): string {
-  const base64 = btoa(String.fromCharCode(...new TextEncoder().encode(text)));
-  return base64.replaceAll("+", "-").replaceAll("/", "_").replaceAll("=", "");
 }

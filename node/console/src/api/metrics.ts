@@ -82,7 +82,7 @@ export function rangeQuery(query: string, grid: Grid, api = API): Query<Matrix> 
 }
 
 /** Records that a chart counts the matches of a log or span search, which can then be pinned as a list. */
-export function withSearch(counts: Query<Matrix>, search: string): Query<Matrix> {
+export function recordSearch(counts: Query<Matrix>, search: string): Query<Matrix> {
   return map(counts, (matrix) => ({ ...matrix, source: matrix.source && { ...matrix.source, search } }));
 }
 

@@ -1,6 +1,7 @@
 // Alerting and recording rules, their alerts, and the Alertmanagers. Durations are in seconds.
 import type { Labels } from "../model/series";
-import { get, map } from "./http";
+import type { Language } from "../model/source";
+import { get, map, write } from "./http";
 
 const API = "/prometheus/api/v1";
 
@@ -17,7 +18,7 @@ export interface Alert {
 export interface Rule {
   name: string;
   query: string;
-  language: "promql" | "logql";
+  language: Language;
   labels: Labels;
   /** `unknown` before the first evaluation. */
   health: "ok" | "err" | "unknown";
@@ -28,7 +29,10 @@ export interface Rule {
   /** The rule's `for`. */
   duration?: number;
   keepFiringFor?: number;
+  annotations?: Labels;
   alerts?: Alert[];
+  /** The period over which a TraceQL rule aggregates. */
+  range?: number;
 }
 
 export interface Group {
@@ -52,3 +56,30 @@ export const hasAlertmanager = map(
   get<{ data: { activeAlertmanagers: unknown[] } }>(`${API}/alertmanagers`),
   ({ data }) => data.activeAlertmanagers.length > 0,
 );
+
+export interface RuleDefinition {
+  language: Language;
+  expr: string;
+  /** Like `range`, a duration such as `5m`. */
+  for?: string;
+  range?: string;
+  labels: Labels;
+  annotations: Labels;
+}
+
+/** Other rules come from files that an administrator loaded. */
+export function isEditable({ file }: Group): boolean {
+  return file.startsWith("console/");
+}
+
+function rulePath(name: string): string {
+  return `/api/v1/alert-rules/${encodeURIComponent(name)}`;
+}
+
+export function putRule(name: string, rule: RuleDefinition, replace: boolean): Promise<void> {
+  return write("PUT", rulePath(name), { ...rule, replace });
+}
+
+export function deleteRule(name: string): Promise<void> {
+  return write("DELETE", rulePath(name));
+}

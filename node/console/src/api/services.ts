@@ -1,7 +1,7 @@
 // Service statistics, error groups and anomalies (proto/api/src/services.rs, proto/api/src/analysis.rs).
 import { rfc3339, type TimeRange } from "../model/time";
-import { get, rangeParams, type Query } from "./http";
-import type { Call } from "./traces";
+import { all, get, map, rangeParams, type Query } from "./http";
+import { tagValues, type Call } from "./traces";
 
 export interface SpanStatistics {
   count: number;
@@ -101,6 +101,18 @@ export interface Anomalies {
 
 export function serviceStatistics(range: TimeRange, service?: string): Query<ServiceStatistics> {
   return get("/api/v1/services/stats", { ...rangeParams(range), service });
+}
+
+/** Lists the services that sent any signal. */
+export function serviceNames(range: TimeRange): Query<string[]> {
+  const labelValues = (api: string) =>
+    map(get<{ data?: string[] }>(`${api}/label/service_name/values`, rangeParams(range)), ({ data }) => data ?? []);
+  const lists = all(
+    tagValues("resource.service.name", range),
+    labelValues("/loki/api/v1"),
+    labelValues("/prometheus/api/v1"),
+  );
+  return map(lists, (names) => [...new Set(names.flat())].sort());
 }
 
 export function errorGroups(

@@ -4,7 +4,7 @@ import { align, type Grid, type Labels, type Matrix } from "../model/series";
 import { withStage } from "../model/spansets";
 import { SECOND, toMillis, type TimeRange } from "../model/time";
 import { get, map, type Query } from "./http";
-import { withSearch } from "./metrics";
+import { recordSearch } from "./metrics";
 
 export type Attributes = Record<string, unknown>;
 
@@ -197,7 +197,7 @@ export function traceTotals(query: string, range: TimeRange): Query<{ labels: La
 }
 
 export function spanVolume(query: string, grid: Grid): Query<Matrix> {
-  return withSearch(traceMetrics(withStage(query, "count_over_time() by (status)"), grid), query);
+  return recordSearch(traceMetrics(withStage(query, "count_over_time() by (status)"), grid), query);
 }
 
 function tracePath(traceId: string): string {

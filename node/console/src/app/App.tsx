@@ -2,9 +2,14 @@
 import { useErrorBoundary, useLayoutEffect, useRef } from "preact/hooks";
 import { Page } from "../components/layout";
 import { Empty } from "../components/states";
+import { NewAlertDialog } from "../pages/alerts/AlertDialog";
+import { PinDialog } from "../pages/boards/PinDialog";
+import { SaveDialog } from "../pages/boards/SaveDialog";
 import { TracePage } from "../pages/trace/TracePage";
-import { signInPrompt, tenant, token } from "../state/credentials";
+import { identity, signInPrompt, tenant } from "../state/credentials";
+import { closeDialog, dialog } from "../state/dialog";
 import { pageLink, path } from "../state/router";
+import { isRedeeming } from "./oidc";
 import { PAGES } from "./pages";
 import { Sidebar } from "./Sidebar";
 import { SignIn } from "./SignIn";
@@ -13,14 +18,16 @@ export function App() {
   const main = useRef<HTMLElement>(null);
   const focusPage = () => main.current?.focus();
   useLayoutEffect(() => {
+    closeDialog();
     focusPage();
     main.current?.scrollTo(0, 0);
   }, [path.value]);
 
+  if (isRedeeming.value) return <main class="sign-in">Signing in…</main>;
   if (signInPrompt.value) return <SignIn {...signInPrompt.value} />;
   // The keys discard all loaded data when the credentials or the page change.
   return (
-    <div class="app" key={`${tenant.value} ${token.value}`}>
+    <div class="app" key={`${tenant.value} ${identity.value}`}>
       <button class="button skip" onClick={focusPage}>
         Skip to the page
       </button>
@@ -28,8 +35,16 @@ export function App() {
       <main ref={main} tabIndex={-1}>
         <CurrentPage key={path.value} />
       </main>
+      <CurrentDialog />
     </div>
   );
+}
+
+function CurrentDialog() {
+  const current = dialog.value;
+  if (!current) return null;
+  if (current.kind === "save") return <SaveDialog />;
+  return current.kind === "pin" ? <PinDialog chart={current.chart} /> : <NewAlertDialog chart={current.chart} />;
 }
 
 function CurrentPage() {
@@ -48,7 +63,7 @@ function CurrentPage() {
 
 function DeadEnd({ title, reason }: { title: string; reason: string }) {
   return (
-    <Page title={title}>
+    <Page title={title} canSave={false}>
       <Empty title={reason}>
         <a href={pageLink("")} target="_self">
           Go to the overview

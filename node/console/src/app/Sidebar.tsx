@@ -7,7 +7,7 @@ import { Dialog } from "../components/layout";
 import { formatCount } from "../model/format";
 import { SECOND } from "../model/time";
 import { VERDICT_TONES } from "../pages/cluster/tones";
-import { signOut, tenant, token } from "../state/credentials";
+import { signOut, tenant, token, userName } from "../state/credentials";
 import { pageLink, path, setParams } from "../state/router";
 import { isDark, toggleTheme } from "../state/theme";
 import { useQuery } from "../state/useQuery";
@@ -43,6 +43,11 @@ export function Sidebar() {
         />
         <Command icon="theme" label={isDark.value ? "Light theme" : "Dark theme"} onClick={toggleTheme} />
         <Command icon="keyboard" label="Shortcuts" onClick={() => setDialog("shortcuts")} />
+        {userName.value && (
+          <p class="sidebar-label user truncate" title={`Signed in as ${userName.value}`}>
+            {userName.value}
+          </p>
+        )}
         {token.value && <Command icon="lock" label="Sign out" onClick={signOut} />}
       </div>
       {dialog === "tenant" && <TenantDialog onClose={close} />}

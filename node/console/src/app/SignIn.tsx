@@ -1,14 +1,18 @@
-// Asks for a token. The URL does not change, so the requested view follows.
+// Offers the identity provider, and asks for a token. The URL does not change, so the requested view follows.
 import { useLayoutEffect, useRef, useState } from "preact/hooks";
-import { verifyToken } from "../api/http";
+import { identityProvider, verifyToken, type Provider } from "../api/http";
 import { Notice } from "../components/states";
+import { SECOND } from "../model/time";
 import { signIn, signInPrompt } from "../state/credentials";
+import { useQuery } from "../state/useQuery";
+import { goToProvider } from "./oidc";
 
 export function SignIn({ isRequired, reason }: { isRequired: boolean; reason?: string }) {
   const input = useRef<HTMLInputElement>(null);
   const [secret, setSecret] = useState("");
   const [remember, setRemember] = useState(false);
   const [failure, setFailure] = useState(reason);
+  const provider = useQuery(identityProvider, 10 * SECOND);
   useLayoutEffect(() => input.current?.focus(), []);
 
   function submit(event: Event) {
@@ -27,6 +31,8 @@ export function SignIn({ isRequired, reason }: { isRequired: boolean; reason?: s
         </h1>
         {failure && <Notice tone="bad">{failure}</Notice>}
         {!isSecureContext && <Notice tone="warning">This connection is not encrypted, so it exposes the token.</Notice>}
+        {provider.error && <Notice tone="warning">Single sign-on is unavailable: {provider.error.message}</Notice>}
+        {provider.data && <SingleSignOn provider={provider.data} onFailure={setFailure} />}
         <label>
           Token
           <input
@@ -42,15 +48,33 @@ export function SignIn({ isRequired, reason }: { isRequired: boolean; reason?: s
           <input type="checkbox" checked={remember} onChange={() => setRemember(!remember)} />
           Stay signed in on this browser
         </label>
-        <button class="button primary">Sign in</button>
+        <button class={provider.data ? "button" : "button primary"}>Sign in</button>
         {!isRequired && (
           <button type="button" class="button" onClick={() => (signInPrompt.value = undefined)}>
             Cancel
           </button>
         )}
         <p class="muted">An administrator can create a token for all pages with:</p>
-        <code>otelctl token create --all-tenants --scope read,monitor</code>
+        <code>otelctl token create --all-tenants --scope edit,monitor</code>
       </form>
     </main>
+  );
+}
+
+function SingleSignOn({ provider, onFailure }: { provider: Provider; onFailure(reason: string): void }) {
+  const start = () => goToProvider(provider).catch((error: Error) => onFailure(error.message));
+  return (
+    <>
+      <button type="button" class="button primary" disabled={!isSecureContext} onClick={start}>
+        Continue with single sign-on
+      </button>
+      {!isSecureContext && (
+        <p class="muted">
+          Single sign-on needs HTTPS or localhost, because browsers disable its cryptography elsewhere. Ask an
+          administrator to enable TLS.
+        </p>
+      )}
+      <p class="separator muted">or</p>
+    </>
   );
 }

@@ -1,5 +1,6 @@
 // The pages in the navigation.
 import { AlertsPage } from "../pages/alerts/AlertsPage";
+import { BoardsPage } from "../pages/boards/BoardsPage";
 import { ClusterPage } from "../pages/cluster/ClusterPage";
 import { LogsPage } from "../pages/logs/LogsPage";
 import { MetricsPage } from "../pages/metrics/MetricsPage";
@@ -15,6 +16,7 @@ export const PAGES = [
   { path: "traces", title: "Traces", icon: "traces", shortcut: "t", Component: TracesPage },
   { path: "metrics", title: "Metrics", icon: "metrics", shortcut: "m", Component: MetricsPage },
   { path: "services", title: "Services", icon: "services", shortcut: "s", Component: ServicesPage },
+  { path: "boards", title: "Boards", icon: "pin", shortcut: "b", Component: BoardsPage },
   { path: "alerts", title: "Alerts", icon: "bell", shortcut: "a", Component: AlertsPage },
   { path: "senders", title: "Senders", icon: "senders", shortcut: "d", Component: SendersPage },
   { path: "usage", title: "Usage", icon: "usage", shortcut: "u", Component: UsagePage },

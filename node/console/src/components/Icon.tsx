@@ -21,6 +21,7 @@ const PATHS = {
   bookmark: "M4 2h8v12l-4-3-4 3z",
   edit: "m2.5 13.5.7-3.2L11 2.5 13.5 5l-7.8 7.8z",
   trash: "M2.5 4h11M6 4V2h4v2M4 4l.7 10h6.6L12 4",
+  download: "M8 2v8.5M4.5 7 8 10.5 11.5 7M2.5 13.5h11",
   left: "m10 4-4 4 4 4",
   terminal: "m2.5 4 4 4-4 4m6 0h5",
   check: "m3 8.5 3.5 3.5L13 4.5",

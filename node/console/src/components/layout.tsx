@@ -1,6 +1,7 @@
 // The frames of pages, panels and dialogs.
 import type { ComponentChildren } from "preact";
 import { useEffect, useLayoutEffect, useRef } from "preact/hooks";
+import { dialog as shellDialog } from "../state/dialog";
 import { IconButton } from "./controls";
 
 interface FrameProps {
@@ -11,9 +12,10 @@ interface FrameProps {
 
 interface PageProps extends FrameProps {
   parent?: { title: string; href: string };
+  canSave?: boolean;
 }
 
-export function Page({ title, parent, actions, children }: PageProps) {
+export function Page({ title, parent, actions, canSave = true, children }: PageProps) {
   useEffect(() => {
     document.title = `${title} · oteld`;
   }, [title]);
@@ -26,7 +28,12 @@ export function Page({ title, parent, actions, children }: PageProps) {
           </a>
         )}
         <h1 class="truncate">{title}</h1>
-        <div class="actions">{actions}</div>
+        <div class="actions">
+          {actions}
+          {canSave && (
+            <IconButton icon="bookmark" label="Save this view" onClick={() => (shellDialog.value = { kind: "save" })} />
+          )}
+        </div>
       </header>
       <div class="page-body">{children}</div>
     </>

@@ -3,7 +3,7 @@ import { signal } from "@preact/signals";
 import type { Source } from "../model/source";
 
 export interface ChartSubject {
-  label: string;
+  title: string;
   source: Source;
   bars: boolean;
   unit?: string;

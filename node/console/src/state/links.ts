@@ -2,6 +2,7 @@
 import { encodeFilter, equals } from "../model/logql";
 import type { Params } from "../model/params";
 import type { Labels } from "../model/series";
+import type { Source } from "../model/source";
 import { buildTraceQuery, peerQuery, type PeerKind, type SpanSearch } from "../model/traceql";
 import { pageLink } from "./router";
 
@@ -21,6 +22,11 @@ export function traceSearchLink(search: SpanSearch, params: Params = {}): string
 export function logsLink(fields: Labels, params: Params = {}): string {
   const filter = Object.entries(fields).map(([field, value]) => encodeFilter(equals(field, value)));
   return pageLink("logs", { filter, ...params });
+}
+
+/** Opens a query on the page of its language. */
+export function queryLink({ language, query }: Source): string {
+  return pageLink({ promql: "metrics", logql: "logs", traceql: "traces" }[language], { q: query });
 }
 
 export function serviceLink(service: string, params: Params = {}): string {

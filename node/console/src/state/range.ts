@@ -4,8 +4,10 @@ import type { Params } from "../model/params";
 import { encodeRange, endingAt, HOUR, parseRange, widen, type TimeRange } from "../model/time";
 import { now, param, setParams } from "./router";
 
+export const DEFAULT_RANGE = "1h";
+
 /** The `range` parameter, or its default if it is absent or invalid. */
-export const rangeText = computed(() => (parseRange(param("range"), now.value) ? param("range") : "1h"));
+export const rangeText = computed(() => (parseRange(param("range"), now.value) ? param("range") : DEFAULT_RANGE));
 
 export const range = computed(() => parseRange(rangeText.value, now.value) ?? endingAt(now.value, HOUR));
 

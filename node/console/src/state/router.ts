@@ -54,6 +54,12 @@ export function replaceParams(params: Params) {
   }
 }
 
+/** Same as `navigate`, and removes the current URL from the history. */
+export function replaceLocation(link: string) {
+  history.replaceState(null, "", link);
+  readLocation();
+}
+
 /** Submits a query, which runs again even if it has not changed. */
 export function submitParams(params: Params) {
   batch(() => {

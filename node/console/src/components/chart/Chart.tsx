@@ -14,6 +14,7 @@ import { useSize } from "../useSize";
 import { ChartActions } from "./ChartActions";
 import { draw, type Cursor } from "./draw";
 import { ExemplarMarkers } from "./ExemplarMarkers";
+import { Shading } from "./Shading";
 
 const SERIES_MAX = 100;
 const TOOLTIP_ROWS_MAX = 10;
@@ -27,11 +28,12 @@ interface ChartProps {
   /** See `model/units.ts`. */
   unit?: string;
   exemplars?: Exemplar[];
+  shaded?: TimeRange[];
   toPlots?(series: Series[]): Plot[];
   onSelect?(range: TimeRange): void;
 }
 
-export function Chart({ label, matrix: { grid, series, source }, height, exemplars, ...options }: ChartProps) {
+export function Chart({ label, matrix: { grid, series, source }, height, exemplars, shaded, ...options }: ChartProps) {
   const { bars = false, toPlots = plotsByLabels, unit, onSelect = setRange } = options;
   const format = (value: number) => formatUnit(value, unit);
   const canvas = useRef<HTMLDivElement>(null);
@@ -54,6 +56,7 @@ export function Chart({ label, matrix: { grid, series, source }, height, exempla
     <div class="chart">
       <div ref={canvas} class="chart-canvas" role="img" aria-label={label} style={{ height: `${height}px` }} />
       {chart && exemplars && <ExemplarMarkers chart={chart} exemplars={exemplars} />}
+      {chart && shaded && <Shading chart={chart} periods={shaded} />}
       {cursor && (
         <div
           class="chart-tooltip"
@@ -69,7 +72,7 @@ export function Chart({ label, matrix: { grid, series, source }, height, exempla
           ))}
         </div>
       )}
-      {source && <ChartActions chart={{ label, source, bars, unit }} />}
+      {source && <ChartActions label={label} source={source} bars={bars} unit={unit} />}
       <div class="legend">
         {all.map((plot) => (
           <button

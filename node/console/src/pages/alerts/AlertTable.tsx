@@ -7,6 +7,7 @@ import { encodeRange, MINUTE, SECOND } from "../../model/time";
 import { logsLink, serviceLink, traceSearchLink } from "../../state/links";
 import { age, GraphLink, Searchable, StateBadge, Title } from "./cells";
 import { serviceOf, type AlertRow } from "./rows";
+import { RuleActions } from "./RuleActions";
 
 /** The cause of an alert precedes its activation, because a rule evaluates a window of the past. */
 const LEAD_TIME = 5 * MINUTE;
@@ -28,7 +29,15 @@ const COLUMNS: Column<AlertRow>[] = [
     ),
     order: ({ alert }) => Number(alert.value.replace("Inf", "Infinity")) || 0,
   }),
-  { title: "Query", cell: ({ rule }) => <GraphLink rule={rule} /> },
+  {
+    title: "Query",
+    cell: (row) => (
+      <>
+        <GraphLink rule={row.rule} />
+        <RuleActions {...row} />
+      </>
+    ),
+  },
 ];
 
 export function AlertTable({ rows }: { rows: AlertRow[] }) {

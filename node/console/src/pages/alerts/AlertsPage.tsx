@@ -1,6 +1,6 @@
 // The active alerts, rules and rule groups of a tenant.
 import { useMemo } from "preact/hooks";
-import { all } from "../../api/http";
+import { afterWrites, all } from "../../api/http";
 import { hasAlertmanager, ruleGroups, type Group } from "../../api/rules";
 import { Chip, currentTab, SearchBox, Select, Tabs, type Option } from "../../components/controls";
 import { Stats } from "../../components/display";
@@ -11,9 +11,11 @@ import { SECOND } from "../../model/time";
 import { pageLink, param, paramList, replaceParams, setParams } from "../../state/router";
 import { useQuery } from "../../state/useQuery";
 import { AlertTable } from "./AlertTable";
+import { NoAlertmanager } from "./cells";
 import { GroupTable } from "./GroupTable";
 import { NoRules } from "./NoRules";
 import { alertRows, matches, ruleRows, STATES, type AlertRow, type Filter, type RuleRow } from "./rows";
+import { RuleDialogs } from "./RuleActions";
 import { RuleTable } from "./RuleTable";
 
 const POLL_INTERVAL = 10 * SECOND;
@@ -21,12 +23,13 @@ const TABS = { alerts: "Active alerts", rules: "Rules", groups: "Groups" };
 const STATE_OPTIONS: Option[] = [["", "any"], ...STATES.map((state): Option => [state, state])];
 
 export function AlertsPage() {
-  const result = useQuery(all(ruleGroups, hasAlertmanager), POLL_INTERVAL);
+  const result = useQuery(afterWrites(all(ruleGroups, hasAlertmanager)), POLL_INTERVAL);
   return (
     <Page title="Alerts" actions={result.data && <span class="muted">Updated automatically</span>}>
       <Result of={result}>
         {([groups, canNotify]) => (groups.length > 0 ? <Status groups={groups} canNotify={canNotify} /> : <NoRules />)}
       </Result>
+      <RuleDialogs />
     </Page>
   );
 }
@@ -53,12 +56,7 @@ function Status({ groups, canNotify }: { groups: Group[]; canNotify: boolean }) 
           </p>
         </Notice>
       )}
-      {!canNotify && rules.some(({ rule }) => rule.alerts) && (
-        <Notice tone="warning">
-          <strong>No Alertmanager is configured.</strong> To send notifications, set <code>rules.alertmanagers</code> on
-          the fronts, or pass <code>--alertmanager</code> to <code>oteld dev</code>.
-        </Notice>
-      )}
+      {!canNotify && rules.some(({ rule }) => rule.alerts) && <NoAlertmanager />}
       <Stats items={totals} />
       <Controls filter={filter} />
       <section class="panel" aria-label={TABS[currentTab(TABS)]}>

@@ -1,5 +1,6 @@
 // Shows a tenant without rules how to load the first one.
 import { CopyButton } from "../../components/controls";
+import { Icon } from "../../components/Icon";
 import { Panel } from "../../components/layout";
 import { Empty } from "../../components/states";
 import { tenant, token } from "../../state/credentials";
@@ -24,7 +25,8 @@ export function NoRules() {
   return (
     <div class="stack">
       <Empty title="This tenant has no rules">
-        oteld evaluates rule files in Prometheus' format, with PromQL or LogQL expressions.
+        Select <Icon name="bell" /> Create alert below any chart, or load a rule file in Prometheus' format, with
+        PromQL, LogQL or TraceQL expressions.
       </Empty>
       {Object.entries(steps).map(([title, text]) => (
         <Panel title={title} actions={<CopyButton text={text} label="Copy" />}>

@@ -1,16 +1,18 @@
 // The definition and health of each rule.
 import type { Rule } from "../../api/rules";
-import { numberColumn, Table, type Column } from "../../components/Table";
+import { numberColumn, secondary, Table, type Column } from "../../components/Table";
 import { formatDuration } from "../../model/format";
+import { LANGUAGES } from "../../model/source";
 import { SECOND } from "../../model/time";
 import { viewLink } from "../../state/router";
 import { GraphLink, Searchable, StateBadge, Title } from "./cells";
 import { groupKey, stateOf, type RuleRow } from "./rows";
+import { RuleActions } from "./RuleActions";
 
 const COLUMNS: Column<RuleRow>[] = [
   { title: "State", cell: ({ rule }) => <StateBadge state={stateOf(rule)} />, order: ({ rule }) => stateOf(rule) },
   { title: "Rule", kind: "wide", cell: ({ rule }) => <Definition rule={rule} />, order: ({ rule }) => rule.name },
-  {
+  secondary({
     title: "Group",
     cell: ({ group }) => (
       <a href={viewLink({ group: groupKey(group) })} title={group.file}>
@@ -18,14 +20,24 @@ const COLUMNS: Column<RuleRow>[] = [
       </a>
     ),
     order: ({ group }) => group.name,
-  },
-  numberColumn("Alerts", ({ rule }) => rule.alerts?.length),
-  numberColumn(
-    "Query time",
-    ({ rule }) => (rule.health === "unknown" ? null : rule.evaluationTime * SECOND),
-    formatDuration,
+  }),
+  secondary(numberColumn("Alerts", ({ rule }) => rule.alerts?.length)),
+  secondary(
+    numberColumn(
+      "Query time",
+      ({ rule }) => (rule.health === "unknown" ? null : rule.evaluationTime * SECOND),
+      formatDuration,
+    ),
   ),
-  { title: "Query", cell: ({ rule }) => <GraphLink rule={rule} /> },
+  {
+    title: "Query",
+    cell: (row) => (
+      <>
+        <GraphLink rule={row.rule} />
+        <RuleActions {...row} />
+      </>
+    ),
+  },
 ];
 
 export function RuleTable({ rows }: { rows: RuleRow[] }) {
@@ -34,7 +46,8 @@ export function RuleTable({ rows }: { rows: RuleRow[] }) {
 
 function Definition({ rule }: { rule: Rule }) {
   const notes = [
-    rule.language === "logql" ? "LogQL" : "PromQL",
+    LANGUAGES[rule.language],
+    rule.range && `over ${formatDuration(rule.range * SECOND)}`,
     rule.duration && `fires after ${formatDuration(rule.duration * SECOND)}`,
     rule.keepFiringFor && `keeps firing for ${formatDuration(rule.keepFiringFor * SECOND)}`,
   ];

@@ -1,10 +1,12 @@
-// The elements that the tables of alerts, rules and groups share.
+// The elements that the tables and dialogs of alerts share.
 import type { Rule } from "../../api/rules";
 import { Badge, type Tone } from "../../components/display";
+import { Notice } from "../../components/states";
 import { Highlight } from "../../components/text";
 import { formatAge, formatTime } from "../../model/format";
 import type { Labels } from "../../model/series";
-import { pageLink, param, paramList, viewLink } from "../../state/router";
+import { queryLink } from "../../state/links";
+import { param, paramList, viewLink } from "../../state/router";
 import { labelPairs, type State } from "./rows";
 
 const TONES: Partial<Record<State, Tone>> = { failing: "bad", firing: "bad", pending: "warning", inactive: "good" };
@@ -36,7 +38,7 @@ export function Title({ name, labels: { alertname: _, ...labels } }: { name: str
 
 export function GraphLink({ rule: { language, query } }: { rule: Rule }) {
   return (
-    <a href={pageLink(language === "logql" ? "logs" : "metrics", { q: query })} title={query}>
+    <a href={queryLink({ language, query })} title={query}>
       Graph
     </a>
   );
@@ -47,5 +49,14 @@ export function age(time: string) {
     <time dateTime={time} title={formatTime(time)}>
       {formatAge(Date.now() - Date.parse(time))}
     </time>
+  );
+}
+
+export function NoAlertmanager() {
+  return (
+    <Notice tone="warning">
+      <strong>No Alertmanager is configured.</strong> Alerts appear only in the console. To send notifications, set{" "}
+      <code>rules.alertmanagers</code> on the fronts, or pass <code>--alertmanager</code> to <code>oteld dev</code>.
+    </Notice>
   );
 }

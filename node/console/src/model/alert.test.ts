@@ -1,0 +1,45 @@
+// The expressions and the preview of alerts.
+import { expect, test } from "@playwright/test";
+import { buildExpression, firingPeriods, parseExpression, previewGrid, selectSeries, withRange } from "./alert";
+import { DAY, MINUTE } from "./time";
+
+test("an expression compares the whole query, and can be edited again", () => {
+  const condition = { operator: "<", threshold: 1e-7 } as const;
+  const expression = buildExpression({ language: "promql", query: "a or b # why" }, condition);
+  expect(expression).toBe("(a or b # why\n) < 0.0000001");
+  expect(parseExpression("promql", expression)).toEqual({ query: "a or b # why\n", ...condition });
+  expect(parseExpression("promql", "a or b > 5")).toBeUndefined();
+  expect(buildExpression({ language: "traceql", query: "{} | rate() with (exemplars=true)" }, condition)).toBe(
+    "{} | rate() < 0.0000001",
+  );
+});
+
+test("the window replaces ranges only if they are all equal", () => {
+  expect(withRange('a{b="[1m]"}[1m] / c[1m]', 5 * MINUTE)).toBe('a{b="[1m]"}[5m] / c[5m]');
+  expect(withRange("a[$__interval] / c[1d]", 5 * MINUTE)).toBe("a[5m] / c[1d]");
+});
+
+test("a TraceQL series is selected by a filter and its quantile", () => {
+  const query = "{ } | quantile_over_time(duration, 0.5, 0.99) by (span.code)";
+  expect(selectSeries({ language: "traceql", query }, { p: "0.99", "span.code": "500" })).toBe(
+    '{ } | { (span.code = 500 || span.code = "500") } | quantile_over_time(duration, 0.99) by (span.code)',
+  );
+});
+
+test("a series fires after the condition has held long enough, and a gap resets it", () => {
+  const values = [9, 9, 9, 5, 9, null, 9, 9];
+  const matrix = { grid: { start: 0, end: 7 * MINUTE, step: MINUTE }, series: [{ labels: {}, values }] };
+  const minutes = (hold: number) =>
+    firingPeriods(matrix, { operator: ">", threshold: 5 }, hold * MINUTE).map(
+      ({ start, end }) => `${start / MINUTE}-${end / MINUTE}`,
+    );
+  expect(minutes(0)).toEqual(["0-3", "4-5", "6-8"]);
+  expect(minutes(1)).toEqual(["1-3", "7-8"]);
+  expect(minutes(3)).toEqual([]);
+});
+
+test("a long preview has a coarser step, or in TraceQL a shorter period", () => {
+  const range = { start: 0, end: 30 * DAY };
+  expect(previewGrid("promql", range, 5 * MINUTE).step).toBe(30 * MINUTE);
+  expect(previewGrid("traceql", range, MINUTE)).toEqual({ start: 29 * DAY + MINUTE, end: 30 * DAY, step: MINUTE });
+});

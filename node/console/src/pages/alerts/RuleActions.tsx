@@ -1,0 +1,40 @@
+// Edits and deletes the rules that were created in the console.
+import { signal } from "@preact/signals";
+import { useEffect } from "preact/hooks";
+import { deleteRule, isEditable, type Rule } from "../../api/rules";
+import { IconButton } from "../../components/controls";
+import { FormDialog } from "../../components/forms";
+import { AlertDialog } from "./AlertDialog";
+import { draftFromRule } from "./draft";
+import type { RuleRow } from "./rows";
+
+/** Kept outside of the rows, whose order changes with the states of the rules. */
+const task = signal<{ kind: "edit" | "delete"; rule: Rule } | undefined>(undefined);
+const close = () => void (task.value = undefined);
+
+export function RuleActions({ group, rule }: RuleRow) {
+  if (!isEditable(group)) return null;
+  return (
+    <div class="icon-row">
+      {draftFromRule(rule) && (
+        <IconButton icon="edit" label={`Edit ${rule.name}`} onClick={() => (task.value = { kind: "edit", rule })} />
+      )}
+      <IconButton icon="trash" label={`Delete ${rule.name}`} onClick={() => (task.value = { kind: "delete", rule })} />
+    </div>
+  );
+}
+
+export function RuleDialogs() {
+  useEffect(() => close, []);
+  if (!task.value) return null;
+  const { kind, rule } = task.value;
+  const draft = draftFromRule(rule);
+  if (kind === "edit" && draft) return <AlertDialog initial={draft} isNew={false} onClose={close} />;
+  return (
+    <FormDialog title="Delete the alert" action="Delete" onSubmit={() => deleteRule(rule.name)} onClose={close}>
+      <p>
+        Delete <strong>{rule.name}</strong> for all users? This cannot be undone.
+      </p>
+    </FormDialog>
+  );
+}

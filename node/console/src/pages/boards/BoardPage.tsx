@@ -1,0 +1,125 @@
+// A board: its panels, with a shared time range and service.
+import { useLayoutEffect, useState } from "preact/hooks";
+import { changeBoard, isBoard, savedItems, type Saved } from "../../api/saved";
+import { serviceNames } from "../../api/services";
+import { IconButton, Select, Toggle, type Option } from "../../components/controls";
+import { FormDialog, RenameDialog, useWrite, WriteFailure } from "../../components/forms";
+import { Page } from "../../components/layout";
+import { Empty, Result } from "../../components/states";
+import { TimeControls } from "../../components/TimeControls";
+import { movePanel, removePanel, renamePanel, type Board, type PanelPosition } from "../../model/board";
+import { usesService } from "../../model/source";
+import { parseDuration } from "../../model/time";
+import { DEFAULT_RANGE, range, rangeText } from "../../state/range";
+import { pageLink, param, replaceParams, setParams } from "../../state/router";
+import { useQuery } from "../../state/useQuery";
+import { ItemActions } from "./ItemActions";
+import { PanelView } from "./PanelView";
+
+export function BoardPage({ name }: { name: string }) {
+  const result = useQuery(savedItems());
+  const item = result.data?.filter(isBoard).find((item) => item.name === name);
+  // The range belongs in the URL, from which the time controls and links take it.
+  const missingRange = param("range") ? undefined : item?.document.range;
+  useLayoutEffect(() => {
+    if (missingRange) replaceParams({ range: missingRange });
+  }, [missingRange]);
+
+  const parent = { title: "Boards", href: pageLink("boards") };
+  const notFound = (
+    <Empty title="This board does not exist">
+      It was renamed or deleted, or belongs to another tenant. <a href={parent.href}>Show all boards</a>
+    </Empty>
+  );
+  return (
+    <Page title={name} parent={parent} actions={<TimeControls />} canSave={false}>
+      <Result of={result}>{() => (item ? !missingRange && <Content item={item} /> : notFound)}</Result>
+    </Page>
+  );
+}
+
+function Content({ item }: { item: Saved<Board> }) {
+  const { name, document: board } = item;
+  const [isEditing, setEditing] = useState(false);
+  const [task, setTask] = useState<PanelPosition & { kind: "rename" | "remove" }>();
+  const { error, run } = useWrite();
+  const close = () => setTask(undefined);
+  const change = (apply: (board: Board) => Board) => changeBoard(name, apply);
+  const hasVariable = board.panels.some(({ query }) => usesService(query));
+  const isOtherRange = parseDuration(rangeText.value) && rangeText.value !== (board.range ?? DEFAULT_RANGE);
+
+  function controls(position: PanelPosition) {
+    const move = (offset: number) => run(() => change((current) => movePanel(current, position, offset)));
+    return (
+      <div class="icon-row">
+        {position.index > 0 && <IconButton icon="left" label="Move earlier" onClick={() => move(-1)} />}
+        {position.index < board.panels.length - 1 && (
+          <IconButton icon="right" label="Move later" onClick={() => move(1)} />
+        )}
+        <IconButton icon="edit" label="Rename the panel" onClick={() => setTask({ kind: "rename", ...position })} />
+        <IconButton icon="trash" label="Remove the panel" onClick={() => setTask({ kind: "remove", ...position })} />
+      </div>
+    );
+  }
+  // A panel keeps its key, and so its data, when it moves.
+  const contents = board.panels.map((panel) => JSON.stringify(panel));
+  const keys = contents.map((text, index) => text + contents.slice(0, index).filter((other) => other === text).length);
+  return (
+    <div class="stack">
+      <div class="row">
+        {hasVariable && <ServiceSelect />}
+        <div class="actions">
+          {isEditing && isOtherRange && (
+            <button class="button" onClick={() => run(() => change((old) => ({ ...old, range: rangeText.value })))}>
+              Open with the last {rangeText.value}
+            </button>
+          )}
+          <Toggle isOn={isEditing} onChange={setEditing}>
+            Edit
+          </Toggle>
+          <ItemActions item={item} onMoved={(board) => replaceParams({ board })} />
+        </div>
+      </div>
+      <WriteFailure error={error} />
+      {board.panels.length === 0 && <Empty title="This board has no panels">Pin any chart to add one.</Empty>}
+      <div class="board">
+        {board.panels.map((panel, index) => (
+          <PanelView
+            key={keys[index]}
+            panel={panel}
+            service={hasVariable ? param("service") : ""}
+            controls={isEditing ? controls({ panel, index }) : undefined}
+          />
+        ))}
+      </div>
+      {task?.kind === "rename" && (
+        <RenameDialog
+          title="Rename the panel"
+          name={task.panel.title}
+          onRename={(title) => change((current) => renamePanel(current, task, title))}
+          onClose={close}
+        />
+      )}
+      {task?.kind === "remove" && (
+        <FormDialog
+          title="Remove the panel"
+          action="Remove"
+          onSubmit={() => change((current) => removePanel(current, task))}
+          onClose={close}
+        >
+          <p>
+            Remove <strong>{task.panel.title}</strong> from this board for all users?
+          </p>
+        </FormDialog>
+      )}
+    </div>
+  );
+}
+
+function ServiceSelect() {
+  const names = useQuery(serviceNames(range.value)).data ?? [];
+  const options: Option[] = [["", "all"], ...names.map((name): Option => [name, name])];
+  return (
+    <Select label="Service" value={param("service")} options={options} onChange={(service) => setParams({ service })} />
+  );
+}

@@ -1,0 +1,144 @@
+// One panel of a board: a chart, or the newest matches of a search.
+import type { ComponentChildren } from "preact";
+import { map } from "../../api/http";
+import { searchLogs, type LogLine } from "../../api/logs";
+import { evaluate } from "../../api/sources";
+import { searchTraces, type SpanHit } from "../../api/traces";
+import { Chart } from "../../components/chart/Chart";
+import { Badge } from "../../components/display";
+import { Panel } from "../../components/layout";
+import { Empty, Result } from "../../components/states";
+import { secondary, Table, type Column } from "../../components/Table";
+import type { BoardPanel } from "../../model/board";
+import { formatDuration, formatTime } from "../../model/format";
+import { plotsByLabels, plotsByLevel, plotsByStatus } from "../../model/plots";
+import { bucketGrid, rateGrid, sampleGrid, type Grid, type Matrix } from "../../model/series";
+import { usesInterval, usesService, withInterval, withService } from "../../model/source";
+import { MINUTE, toMillis } from "../../model/time";
+import { queryLink, traceLink } from "../../state/links";
+import { range, rangeText } from "../../state/range";
+import { useQuery } from "../../state/useQuery";
+import { Level } from "../logs/Level";
+import { spanRows } from "../traces/hits";
+import { restoredLink } from "./links";
+
+const STEPS_MAX = 90;
+const ROWS_MAX = 20;
+const NO_DATA = <Empty title="No data in this time range" />;
+
+interface PanelViewProps {
+  panel: BoardPanel;
+  /** Empty for all services. */
+  service: string;
+  /** Replaces the link to the panel's page. */
+  controls?: ComponentChildren;
+}
+
+export function PanelView({ panel, service, controls }: PanelViewProps) {
+  const { title, language, display } = panel;
+  const query = withService(panel.query, service);
+  const grid = gridOf(panel);
+  const link = panel.link
+    ? restoredLink(panel.link, { range: rangeText.value })
+    : queryLink({ language, query: withInterval(query, grid.step) });
+  const notes = [
+    display === "bars" && `per ${formatDuration(grid.step)}`,
+    service && !usesService(panel.query) && "ignores the service",
+  ];
+  return (
+    <Panel title={title} note={notes.filter(Boolean).join(" · ")} actions={controls ?? <a href={link}>Open</a>}>
+      {display !== "list" ? (
+        <PanelChart panel={{ ...panel, query }} grid={grid} />
+      ) : language === "logql" ? (
+        <Lines title={title} query={query} />
+      ) : (
+        <Spans title={title} query={query} />
+      )}
+    </Panel>
+  );
+}
+
+function gridOf({ language, query, display }: BoardPanel): Grid {
+  const { start, end } = range.value;
+  if (display === "bars") return bucketGrid(range.value, STEPS_MAX);
+  if (language === "traceql") return rateGrid(range.value, STEPS_MAX);
+  // Metrics usually have a sample per minute, so a shorter interval would be empty.
+  if (language === "promql" && usesInterval(query))
+    return rateGrid(range.value, Math.min(STEPS_MAX, (end - start) / MINUTE));
+  return sampleGrid(range.value, STEPS_MAX);
+}
+
+function PanelChart({ panel: { title, language, query, display, unit }, grid }: { panel: BoardPanel; grid: Grid }) {
+  const result = useQuery(evaluate({ language, query }, grid));
+  const bars = display === "bars";
+  return (
+    <Result of={result}>
+      {(matrix) =>
+        matrix.series.length === 0 ? (
+          NO_DATA
+        ) : (
+          <Chart label={title} matrix={matrix} height={180} bars={bars} unit={unit} toPlots={plotsOf(matrix, bars)} />
+        )
+      }
+    </Result>
+  );
+}
+
+/** Gives the volume of logs and spans the colours that it has on their pages. */
+function plotsOf({ series, source }: Matrix, bars: boolean) {
+  const isOnlyBy = (name: string) => bars && series.every(({ labels }) => Object.keys(labels).join() === name);
+  if (isOnlyBy("detected_level")) return plotsByLevel;
+  return isOnlyBy("status") && source?.language === "traceql" ? plotsByStatus : plotsByLabels;
+}
+
+const LINE_COLUMNS: Column<LogLine>[] = [
+  { title: "Time", cell: ({ unixNano }) => <code class="muted">{formatTime(toMillis(unixNano))}</code> },
+  { title: "Level", cell: ({ fields }) => <Level level={fields.detected_level} /> },
+  secondary({ title: "Service", cell: ({ fields }) => fields.service_name }),
+  {
+    title: "Message",
+    kind: "wide",
+    cell: ({ text, fields: { trace_id: traceId, span_id: spanId } }) => (
+      <code class="one-line" title={text}>
+        {traceId ? <a href={traceLink(traceId, spanId)}>{text}</a> : text}
+      </code>
+    ),
+  },
+];
+
+const SPAN_COLUMNS: Column<SpanHit>[] = [
+  { title: "Start", cell: ({ start }) => <code class="muted">{formatTime(start)}</code> },
+  secondary({ title: "Service", cell: ({ service }) => service }),
+  {
+    title: "Span",
+    kind: "wide",
+    cell: ({ traceId, spanId, name, hasFailed }) => (
+      <span class="row">
+        <a href={traceLink(traceId, spanId)}>{name || spanId}</a>
+        {hasFailed && <Badge tone="bad">error</Badge>}
+      </span>
+    ),
+  },
+  { title: "Duration", kind: "number", cell: ({ durationMs }) => formatDuration(durationMs) },
+];
+
+function Lines({ title, query }: { title: string; query: string }) {
+  const result = useQuery(searchLogs(query, range.value, ROWS_MAX, "backward"));
+  return <Result of={result}>{(rows) => <List name={title} columns={LINE_COLUMNS} rows={rows} />}</Result>;
+}
+
+function Spans({ title, query }: { title: string; query: string }) {
+  const result = useQuery(
+    map(searchTraces(query, range.value, ROWS_MAX), (hits) => spanRows(hits, "newest").slice(0, ROWS_MAX)),
+  );
+  return <Result of={result}>{(rows) => <List name={title} columns={SPAN_COLUMNS} rows={rows} />}</Result>;
+}
+
+function List<Row>({ name, columns, rows }: { name: string; columns: Column<Row>[]; rows: Row[] }) {
+  return (
+    <>
+      <Table name={name} columns={columns} rows={rows} empty={NO_DATA} />
+      {rows.length === ROWS_MAX && <p class="footnote">Showing the newest {ROWS_MAX}</p>}
+    </>
+  );
+}

@@ -1,0 +1,170 @@
+// Saved views, boards and the alerts that are created from charts.
+import { readFileSync } from "node:fs";
+import type { Page } from "@playwright/test";
+import { MINUTE } from "../src/model/time";
+import { expect, test } from "./harness/fixtures";
+import { button, expectAccessible, heading, link, messages, panel, rows, select } from "./harness/page";
+import { CHECKOUT } from "./harness/telemetry";
+
+const LOGS = [
+  { service: "cart", text: "cart is empty" },
+  { service: "bank", text: "card declined", level: "ERROR" },
+];
+
+const dialog = (page: Page) => page.getByRole("dialog");
+const titles = (page: Page) => page.locator(".board h2");
+const chartPanel = (title: string) => ({ title, language: "promql", query: "vector(1)", display: "lines" });
+
+test("a saved view restores its search and range, and can be renamed and deleted", async ({ page, open, send }) => {
+  await send.logs(LOGS);
+  await open("logs", { text: "declined", range: "6h" });
+  await button(page, "Save this view").click();
+  await page.getByLabel("Name", { exact: true }).fill("declined / 100% ?");
+  await button(dialog(page), "Save").click();
+  await expect(dialog(page)).toContainText("Saved");
+
+  await open("boards");
+  await link(page, "declined / 100% ?").click();
+  await expect(messages(page)).toHaveText(["card declined"]);
+  await expect(button(page, "Last 6 hours")).toBeVisible();
+  await page.goBack();
+  await button(page, "Rename declined / 100% ?").click();
+  await dialog(page).getByLabel("Name").fill("cards");
+  await button(dialog(page), "Rename").click();
+  await expect(rows(page, "Saved views")).toHaveText([/^cards/]);
+  await expectAccessible(page);
+  await button(page, "Delete cards").click();
+  await button(dialog(page), "Delete").click();
+  await expect(page.getByText("No saved views yet")).toBeVisible();
+});
+
+test("pinned panels follow the board's service, and survive export and import", async ({ page, open, send }) => {
+  await send.logs(LOGS);
+  await send.gauge("queue", [{ value: 7 }]);
+  await open("logs", { text: "service:cart" });
+  await button(page, "Pin to board").click();
+  await page.getByLabel("Title").fill("Lines");
+  await select(dialog(page), "Show").selectOption("list");
+  await expectAccessible(page);
+  await button(dialog(page), "Pin").click();
+  await link(dialog(page), "My board").click();
+  await expect(rows(page, "Lines")).toHaveText([/cart is empty/]);
+
+  await open("metrics", { q: "queue" });
+  await button(page, "Pin to board").click();
+  await expect(select(dialog(page), "Board")).toHaveValue("My board");
+  await button(dialog(page), "Pin").click();
+  await link(dialog(page), "My board").click();
+  await expect(rows(page, "Lines")).toHaveCount(2);
+  await select(page, "Service").selectOption("bank");
+  await expect(rows(page, "Lines")).toHaveText([/card declined/]);
+  await expect(panel(page, "queue")).toContainText("ignores the service");
+  await button(page, "Edit").click();
+  await button(panel(page, "queue"), "Move earlier").click();
+  await expect(titles(page)).toHaveText(["queue", "Lines"]);
+  await expectAccessible(page);
+  await page.setViewportSize({ width: 390, height: 800 });
+  await expect(page.getByRole("main")).toHaveJSProperty("scrollWidth", 390);
+
+  const [download] = await Promise.all([page.waitForEvent("download"), button(page, "Export My board").click()]);
+  const exported = readFileSync(await download.path(), "utf8");
+  const upload = async (name: string, text: string) => {
+    await page.getByLabel("JSON file").setInputFiles({ name, mimeType: "application/json", buffer: Buffer.from(text) });
+    await button(dialog(page), "Import").click();
+  };
+  await open("boards");
+  await button(page, "Import").click();
+  await upload("Copy.json", exported.replace('"list"', '"table"'));
+  await expect(dialog(page)).toContainText('panels[1].display must be "lines" or "bars" or "list", but is "table"');
+  await upload("My board.json", exported);
+  await expect(dialog(page)).toContainText("is in use");
+  await upload("Copy.json", exported);
+  await expect(heading(page)).toHaveText("Copy");
+  await expect(titles(page)).toHaveText(["queue", "Lines"]);
+});
+
+test("a write never discards the change of another user", async ({ page, open, sharedNode, tenant }) => {
+  const api = `${sharedNode.url("query")}/api/v1/saved`;
+  const headers = { "X-Scope-OrgID": tenant };
+  async function pinAsOther(title: string) {
+    const [item] = (await (await page.request.get(api, { headers })).json()).items;
+    const document = { kind: "board", range: "6h", panels: [chartPanel(title), ...(item?.document.panels ?? [])] };
+    await expect(
+      await page.request.put(`${api}/Shared`, { headers, data: { version: item?.version ?? null, document } }),
+    ).toBeOK();
+  }
+  await expect(() => pinAsOther("first")).toPass();
+  await open("metrics", { q: "vector(2)" });
+  await button(page, "Pin to board").click();
+  await expect(select(dialog(page), "Board")).toHaveValue("Shared");
+  // The other user writes between this tab's read and its write.
+  await page.route("**/saved/Shared", (route) => pinAsOther("racing").then(() => route.continue()), { times: 1 });
+  await button(dialog(page), "Pin").click();
+  await link(dialog(page), "Shared").click();
+  await expect(titles(page)).toHaveText(["racing", "first", "vector(2)"]);
+  await expect(button(page, "Last 6 hours")).toBeVisible();
+
+  await button(page, "Edit").click();
+  await pinAsOther("unseen");
+  await button(panel(page, "first"), "Remove the panel").click();
+  await button(dialog(page), "Remove").click();
+  await expect(titles(page)).toHaveText(["unseen", "racing", "vector(2)"]);
+
+  await pinAsOther("late");
+  await button(page, "Delete Shared").click();
+  await button(dialog(page), "Delete").click();
+  await expect(dialog(page)).toContainText("Someone else has just changed");
+  await expect(dialog(page)).toContainText("4 panels");
+  await button(dialog(page), "Delete").click();
+  await expect(page.getByText("No boards yet")).toBeVisible();
+});
+
+test("an alert on one series of a chart has a preview, and can be edited", async ({ page, open, send }) => {
+  const errors = [-30, -30, -20, -10, -10].map((minute) => ({ at: minute * MINUTE, text: "failed", level: "ERROR" }));
+  await send.logs([...errors, { text: "fine" }, { text: "fine" }]);
+  await open("logs");
+  await button(page, "Create alert").click();
+  await dialog(page).getByLabel("Name").fill("Many errors");
+  await page.getByRole("spinbutton").fill("1");
+  await expect(panel(page, "Preview")).toContainText("Would have fired 3 times");
+  await select(dialog(page), "Series").selectOption({ label: "error" });
+  await expect(panel(page, "Preview")).toContainText("Would have fired 2 times, for 8 min");
+  await expect(page.locator(".chart-shading")).toHaveCount(2);
+  await expect(dialog(page)).toContainText("No Alertmanager is configured");
+  await expectAccessible(page);
+  await button(dialog(page), "Create").click();
+  await link(dialog(page), "Many errors").click();
+
+  // This preview runs the stored expression, which selects the series on the server.
+  await button(page, "Edit Many errors").click();
+  await expect(panel(page, "Preview")).toContainText("Would have fired 2 times, for 8 min");
+  await select(dialog(page), "For").selectOption({ label: "15 min" });
+  await expect(panel(page, "Preview")).toContainText("Would not have fired");
+  await button(dialog(page), "Save").click();
+  await expect(rows(page, "Rules")).toHaveText([/LogQL · fires after 15 min/]);
+  await button(page, "Delete Many errors").click();
+  await button(dialog(page), "Delete").click();
+  await expect(page.getByText("This tenant has no rules")).toBeVisible();
+});
+
+test("an alert from a service's chart fires in TraceQL, and links to the service", async ({ page, open, send }) => {
+  await send.trace(1, CHECKOUT);
+  await open("services", { service: "bank" });
+  await button(panel(page, "Duration"), "Create alert").click();
+  await dialog(page).getByLabel("Name").fill("Slow bank");
+  await select(dialog(page), "Over the last").selectOption({ label: "15 min" });
+  await select(dialog(page), "For").selectOption({ label: "any time" });
+  await page.getByRole("spinbutton").fill("400");
+  await select(dialog(page), "Unit").selectOption("ms");
+  await button(dialog(page), "Create").click();
+  await link(dialog(page), "Slow bank").click();
+  await expect(rows(page, "Rules")).toHaveText([/service_name=bank.*> 0\.4TraceQL · over 15 min/]);
+
+  await link(page, "Active alerts").click();
+  const alert = rows(page, "Alerts").first();
+  await expect(alert).toContainText(/firing.*The value is \d+.*ms, above 400 ms/);
+  await expect(link(alert, "Logs")).toHaveAttribute("href", /bank/);
+  await link(alert, "Graph").click();
+  await expect(heading(page)).toHaveText("Traces");
+  await expect(panel(page, "Graph")).toContainText("3 series");
+});
