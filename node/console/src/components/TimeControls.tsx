@@ -4,6 +4,7 @@ import { formatRange, formatTimestamp } from "../model/format";
 import { encodeRange, parseDuration, parseRange, type TimeRange } from "../model/time";
 import { range, rangeText, setRange } from "../state/range";
 import { refresh, viewLink } from "../state/router";
+import { REFRESH_INTERVALS, useAutoRefresh } from "../state/useAutoRefresh";
 import { CopyButton, IconButton } from "./controls";
 import { Icon } from "./Icon";
 
@@ -21,11 +22,13 @@ export function TimeControls() {
   const popover = useRef<HTMLDivElement>(null);
   const close = () => popover.current?.hidePopover();
   const fixedRange = encodeRange(range.value);
+  const interval = useAutoRefresh();
   return (
     <>
       <button class="button" popovertarget="time-range" title="Time range">
         <Icon name="clock" />
         {describe(rangeText.value, range.value)}
+        {interval && <span class="muted">every {REFRESH_INTERVALS[interval]}</span>}
         <Icon name="down" />
       </button>
       <div ref={popover} id="time-range" class="time-range" popover="auto">
@@ -36,13 +39,16 @@ export function TimeControls() {
             </a>
           ))}
         </div>
-        <CustomRange key={fixedRange} onApply={close} />
+        <div>
+          <CustomRange key={fixedRange} onApply={close} />
+          {parseDuration(rangeText.value) && <AutoRefresh interval={interval} onApply={close} />}
+        </div>
       </div>
       <IconButton icon="refresh" label="Refresh" onClick={refresh} />
       <CopyButton
         icon="link"
         label="Copy a link with fixed times"
-        text={location.origin + viewLink({ range: fixedRange })}
+        text={location.origin + viewLink({ range: fixedRange, refresh: "" })}
       />
     </>
   );
@@ -50,6 +56,21 @@ export function TimeControls() {
 
 function describe(text: string, selected: TimeRange): string {
   return PRESETS[text] ?? (parseDuration(text) ? `Last ${text}` : formatRange(selected));
+}
+
+function AutoRefresh({ interval, onApply }: { interval: string; onApply(): void }) {
+  return (
+    <nav class="auto-refresh" aria-label="Auto-refresh">
+      Auto-refresh
+      <div class="tabs">
+        {[["", "Off"], ...Object.entries(REFRESH_INTERVALS)].map(([choice, label]) => (
+          <a href={viewLink({ refresh: choice })} aria-current={choice === interval} onClick={onApply}>
+            {label}
+          </a>
+        ))}
+      </div>
+    </nav>
+  );
 }
 
 function CustomRange({ onApply }: { onApply(): void }) {

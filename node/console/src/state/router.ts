@@ -25,9 +25,11 @@ export function paramList(name: string): string[] {
   return url.value.searchParams.getAll(name);
 }
 
-/** Links to a page, keeping the tenant and the time range. */
+/** Links to a page, keeping the tenant, the time range and the refresh interval. */
 export function pageLink(page: string, params: Params = {}): string {
-  return BASE + page + queryString({ tenant: param("tenant"), range: param("range"), ...params });
+  return (
+    BASE + page + queryString({ tenant: param("tenant"), range: param("range"), refresh: param("refresh"), ...params })
+  );
 }
 
 /** Links to the current view with some parameters changed. */

@@ -13,6 +13,12 @@ export interface QueryState<T> {
 
 type Outcome<T> = Omit<QueryState<T>, "isLoading">;
 
+let runningCount = 0;
+
+export function isAnyQueryRunning(): boolean {
+  return runningCount > 0;
+}
+
 /** Runs the query when it changes, on refresh, and optionally `pollMs` after each response while the tab is visible. */
 export function useQuery<T>(query: Query<T> | undefined, pollMs?: number): QueryState<T> {
   const key = query && `${now.value} ${query.key}`;
@@ -26,7 +32,9 @@ export function useQuery<T>(query: Query<T> | undefined, pollMs?: number): Query
       timer = window.setTimeout(() => (document.hidden ? schedule() : run()), pollMs);
     };
     const run = async () => {
+      runningCount++;
       const outcome: Outcome<T> = await query.run(controller.signal).catch((error: Error) => ({ error, warnings: [] }));
+      runningCount--;
       if (controller.signal.aborted) return;
       setLatest({ key, outcome });
       // Repeating a denied request would only fill the audit log.
