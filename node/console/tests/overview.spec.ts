@@ -23,10 +23,11 @@ test("the overview shows each signal as it arrives", async ({ page, open, send }
 test("the copied curl snippet sends a line to the selected tenant", async ({ page, open, sharedNode, tenant }) => {
   await page.context().grantPermissions(["clipboard-read", "clipboard-write"]);
   await open("");
+  await expect(panel(page, "Send telemetry")).toContainText(sharedNode.url("otlp"));
   await button(page, "Copy the snippet").click();
   const clipboard = () => page.evaluate(() => navigator.clipboard.readText());
   await expect.poll(clipboard).toContain(tenant);
-  execSync((await clipboard()).replace("127.0.0.1:4318", sharedNode.address("otlp")), {
+  execSync(await clipboard(), {
     stdio: "pipe",
     env: { PATH: process.env.PATH },
   });

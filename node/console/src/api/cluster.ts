@@ -1,5 +1,5 @@
-// The read-only part of the admin API (proto/api/src/admin.rs).
-import { ADMIN_API, get } from "./http";
+// The read-only part of the admin API (proto/api/src/admin.rs), and the listeners of a node.
+import { ADMIN_API, get, map, type Query } from "./http";
 
 export type Verdict = "healthy" | "degraded" | "unavailable";
 export type NodeState = "joining" | "active" | "unreachable" | "draining" | "down" | "removed";
@@ -63,3 +63,8 @@ export const clusterStatus = get<ClusterStatus>(`${ADMIN_API}/cluster/status`);
 export const shardList = get<Shard[]>(`${ADMIN_API}/shards`);
 export const rebalanceStatus = get<Rebalance>(`${ADMIN_API}/rebalance`);
 export const storageUsage = get<StorageUsage[]>(`${ADMIN_API}/storage`);
+
+/** Returns the port on which the node that serves the console receives OTLP/HTTP, if it does. */
+export function otlpHttpPort(): Query<number | null> {
+  return map(get<{ otlp_http_port: number | null }>("/api/v1/status/listeners"), (body) => body.otlp_http_port);
+}

@@ -4,7 +4,7 @@ import { expect, test } from "@playwright/test";
 import { snippets } from "./snippets";
 
 test("every snippet has the endpoint, the tenant and a place for the token", () => {
-  for (const text of Object.values(snippets("https://example.com:8081", "shop", true))) {
+  for (const text of Object.values(snippets("https://example.com:4318", "shop", true))) {
     expect(text).toMatch(/https:\/\/example.com:4318.*WRITE_TOKEN.*shop/s);
   }
 });
@@ -23,6 +23,6 @@ test("the Collector's snippet has the extensions and exporters of the tested con
   const tested = readFileSync(new URL("../../../../../docker/collector/collector.yaml", import.meta.url), "utf8")
     .replace(/\$\{env:(\w+)[^}]*\}/g, (_, name: string) => variables[name] ?? "")
     .match(/^(extensions|exporters):\n( .*\n)+/gm);
-  const [, ...shown] = snippets("https://example.com:8081", "", true).collector.replaceAll('"', "").split("\n");
+  const [, ...shown] = snippets("https://example.com:4318", "", true).collector.replaceAll('"', "").split("\n");
   expect(`${shown.join("\n")}\n`).toBe(tested?.join(""));
 });

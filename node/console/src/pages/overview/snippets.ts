@@ -6,9 +6,8 @@ const LOG_RECORD = `{"resourceLogs":[{
   "resource":{"attributes":[{"key":"service.name","value":{"stringValue":"my-service"}}]},
   "scopeLogs":[{"logRecords":[{"severityText":"INFO","body":{"stringValue":"hello from curl"}}]}]}]}`;
 
-export function snippets(origin: string, tenant: string, needsToken: boolean): Record<keyof typeof SENDERS, string> {
-  const { protocol, hostname } = new URL(origin);
-  const otlp = `${protocol}//${hostname}:4318`;
+/** `otlp` is the address of OTLP/HTTP, without a path. */
+export function snippets(otlp: string, tenant: string, needsToken: boolean): Record<keyof typeof SENDERS, string> {
   // The tenant comes from the URL, and the snippet goes into a shell.
   const safeTenant = /^[\w.-]*$/.test(tenant) ? tenant : "TENANT";
   const headers: [name: string, value: string][] = [];
@@ -38,7 +37,7 @@ export function snippets(origin: string, tenant: string, needsToken: boolean): R
       "exporters:",
       "  otlp_http/oteld:",
       `    endpoint: ${otlp}`,
-      protocol === "https:" && "    tls:\n      ca_file: ca.crt",
+      otlp.startsWith("https:") && "    tls:\n      ca_file: ca.crt",
       headers.length > 0 && "    headers:",
       ...headers.map(([name, value]) => `      ${name}: "${value}"`),
       "    sending_queue:",
