@@ -1,7 +1,7 @@
 // The investigation of the incident in `oteld dev --demo`.
 import { expect, test } from "./harness/fixtures";
 import { Oteld } from "./harness/oteld";
-import { button, editor, expectAccessible, heading, link, loaded, messages, panel, rows, select } from "./harness/page";
+import { button, expectAccessible, heading, link, loaded, messages, panel, rows, select } from "./harness/page";
 
 let demo: Oteld;
 
@@ -60,7 +60,7 @@ test("a service shows its deployment, and its exemplars lead to traces", async (
   await expect(panel(page, "Versions").getByRole("button")).toHaveText(["1.4.2", "1.5.0"]);
   await link(page.getByRole("main"), "Metrics").click();
   await link(page, "http_server_request_duration_seconds").click();
-  await expect(editor(page)).toContainText('_bucket{service_name="payment"}');
+  await expect(page.getByRole("group", { name: "PromQL" })).toContainText('_bucket{service_name="payment"}');
   await expect(rows(page, "Exemplars")).toHaveCount(5);
   await expectAccessible(page);
 

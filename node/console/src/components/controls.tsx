@@ -150,13 +150,16 @@ interface TabsProps {
   /** The URL parameter. */
   name?: string;
   label?: string;
+  /** With `link`, for a page on which further parameters select the tab. */
+  current?: string;
+  link?(tab: string): string;
 }
 
-export function Tabs({ tabs, name = "tab", label = "Views" }: TabsProps) {
+export function Tabs({ tabs, name = "tab", label = "Views", current = currentTab(tabs, name), link }: TabsProps) {
   return (
     <nav class="tabs" aria-label={label}>
       {Object.entries(tabs).map(([tab, text], index) => (
-        <a key={tab} href={viewLink({ [name]: index > 0 ? tab : "" })} aria-current={tab === currentTab(tabs, name)}>
+        <a key={tab} href={link?.(tab) ?? viewLink({ [name]: index > 0 ? tab : "" })} aria-current={tab === current}>
           {text}
         </a>
       ))}

@@ -40,11 +40,25 @@ export function Page({ title, parent, actions, canSave = true, children }: PageP
   );
 }
 
-export function Panel({ title, note, actions, children }: FrameProps & { note?: ComponentChildren }) {
+interface PanelProps extends FrameProps {
+  note?: ComponentChildren;
+  /** Makes the title a link. */
+  href?: string;
+}
+
+export function Panel({ title, href, note, actions, children }: PanelProps) {
   return (
     <section class="panel" aria-label={title}>
       <header>
-        <h2 class="truncate">{title}</h2>
+        <h2 class="truncate">
+          {href ? (
+            <a href={href} title={title}>
+              {title}
+            </a>
+          ) : (
+            title
+          )}
+        </h2>
         {note && <span class="muted">{note}</span>}
         <div class="actions">{actions}</div>
       </header>

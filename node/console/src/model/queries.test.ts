@@ -33,15 +33,18 @@ test("unusual names are quoted", () => {
   expect(promql.pairSelector("a.b=c=d")).toBe('{"a.b"="c=d"}');
 });
 
-test("the suggested query suits the metric's type and series", () => {
-  const suggest = (type: string, ...series: string[]) => promql.suggestQuery({ name: "x", type }, new Set(series));
-  expect(suggest("gauge", "x")).toBe("x");
-  expect(suggest("counter", "x_total")).toBe("sum by (job) (rate(x_total[5m]))");
-  expect(suggest("histogram", "x_count", "x_bucket")).toBe(
-    "histogram_quantile(0.95, sum by (job, le) (rate(x_bucket[5m])))",
-  );
-  expect(suggest("histogram", "x_count", "x")).toBe("histogram_quantile(0.95, sum by (job) (rate(x[5m])))");
-  expect(suggest("gauge", "y")).toBeUndefined();
+test("the unit of a PromQL query is known only if no step can change it", () => {
+  const cases = {
+    'sum by (job) (memory_bytes{path="a/b"})': "bytes",
+    "topk(3, sum(rate(sent_bytes_total[5m] offset 1h)) by (job))": "bytes/s",
+    "histogram_quantile(0.95, sum by (le) (rate(wait_seconds_bucket[5m])))": "seconds",
+    "sum(rate(wait_seconds_count[5m]))": "/s",
+    "histogram_count(rate(wait_seconds[5m]))": "/s",
+    "memory_bytes / 1024": "",
+    "count(memory_bytes)": "",
+    "memory_bytes or wait_seconds": "",
+  };
+  for (const [query, unit] of Object.entries(cases)) expect(promql.queryUnit(query), query).toBe(unit);
 });
 
 test("a numeric status code matches integers and strings", () => {

@@ -28,6 +28,17 @@ export interface TestSpan extends Item {
   error?: string;
 }
 
+interface TestMetric {
+  name: string;
+  unit?: string;
+  kind: "gauge" | "sum" | "histogram" | "exponentialHistogram";
+  isMonotonic?: boolean;
+  resource?: Attributes;
+}
+
+/** `value` returns the fields of the data point at some seconds after the origin. */
+type TestSeries = [attributes: Attributes, value: (seconds: number) => object];
+
 export const traceId = (id: number) => id.toString(16).padStart(32, "0");
 export const spanId = (id: number) => id.toString(16).padStart(16, "0");
 
@@ -107,6 +118,25 @@ export class Sender {
     const resourceMetrics = byService(series, (items) => ({
       scopeMetrics: [{ metrics: [{ name, gauge: { dataPoints: items.flatMap(points) } }] }],
     }));
+    return this.node.post("otlp", "/v1/metrics", { resourceMetrics }, this.headers);
+  }
+
+  /** Sends a metric of any type at the same times as `gauge`. A sum or histogram starts at the origin. */
+  metric(
+    { name, unit, kind, isMonotonic = true, resource = { "service.name": "web" } }: TestMetric,
+    ...series: TestSeries[]
+  ) {
+    const points = ([attributes, value]: TestSeries) =>
+      Array.from({ length: 10 }, (_, minute) => ({
+        startTimeUnixNano: this.time(),
+        timeUnixNano: this.time(minute * MINUTE),
+        attributes: keyValues(attributes),
+        ...value(minute * 60),
+      }));
+    const metrics = [
+      { name, unit, [kind]: { dataPoints: series.flatMap(points), aggregationTemporality: 2, isMonotonic } },
+    ];
+    const resourceMetrics = [{ resource: { attributes: keyValues(resource) }, scopeMetrics: [{ metrics }] }];
     return this.node.post("otlp", "/v1/metrics", { resourceMetrics }, this.headers);
   }
 }

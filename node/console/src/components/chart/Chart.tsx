@@ -87,7 +87,7 @@ export function Chart({ label, matrix: { grid, series, source }, height, exempla
       </div>
       {series.length > SERIES_MAX && (
         <p class="footnote">
-          Showing {SERIES_MAX} of {formatCount(series.length)} series. Aggregate them, or use topk.
+          Showing {SERIES_MAX} of {formatCount(series.length)} series. Filter or aggregate them.
         </p>
       )}
     </div>

@@ -2,7 +2,8 @@
 import { useMemo } from "preact/hooks";
 import type uPlot from "uplot";
 import type { Exemplar } from "../../api/metrics";
-import { formatNumber, formatTime } from "../../model/format";
+import { formatTime } from "../../model/format";
+import { formatUnit } from "../../model/units";
 import { traceLink } from "../../state/links";
 
 /** Each square of this size shows at most one marker. */
@@ -12,12 +13,12 @@ export function ExemplarMarkers({ chart, exemplars }: { chart: uPlot; exemplars:
   const markers = useMemo(() => place(chart, exemplars), [chart, exemplars]);
   return (
     <div aria-hidden="true">
-      {markers.map(({ traceId, spanId, value, time, left, top }) => (
+      {markers.map(({ traceId, spanId, value, unit, time, left, top }) => (
         <a
           class="exemplar"
           tabIndex={-1}
           href={traceLink(traceId, spanId)}
-          title={`${formatNumber(value)} at ${formatTime(time)}: open the trace`}
+          title={`${formatUnit(value, unit)} at ${formatTime(time)}: open the trace`}
           style={{ left: `${left}px`, top: `${top}px` }}
         />
       ))}

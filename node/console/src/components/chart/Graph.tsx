@@ -3,30 +3,44 @@ import type { ComponentChildren } from "preact";
 import type { Query } from "../../api/http";
 import type { Exemplar } from "../../api/metrics";
 import { formatCount, formatDuration } from "../../model/format";
-import type { Matrix } from "../../model/series";
+import type { Plot } from "../../model/plots";
+import type { Matrix, Series } from "../../model/series";
 import { useQuery } from "../../state/useQuery";
 import { Panel } from "../layout";
 import { EmptyRange, Result } from "../states";
 import { Chart } from "./Chart";
 
-interface GraphProps {
+export interface GraphProps {
   query: Query<Matrix>;
   title?: string;
   unit?: string;
   exemplars?: Exemplar[];
   actions?: ComponentChildren;
+  toPlots?(series: Series[]): Plot[];
+  /** Renders more of the result below the chart. */
+  children?(matrix: Matrix): ComponentChildren;
 }
 
-export function Graph({ query, title = "Graph", unit, exemplars, actions }: GraphProps) {
+export function Graph({ query, title, unit, exemplars, actions, toPlots, children }: GraphProps) {
   const result = useQuery(query);
   const note =
     result.data && `${formatCount(result.data.series.length)} series, step ${formatDuration(result.data.grid.step)}`;
   return (
-    <Panel title={title} note={note} actions={actions}>
+    <Panel title={title ?? "Graph"} note={note} actions={actions}>
       <Result of={result}>
         {(matrix) =>
           matrix.series.length > 0 ? (
-            <Chart label="Query result" matrix={matrix} height={320} unit={unit} exemplars={exemplars} />
+            <>
+              <Chart
+                label={title ?? "Query result"}
+                matrix={matrix}
+                height={320}
+                unit={unit}
+                exemplars={exemplars}
+                toPlots={toPlots}
+              />
+              {children?.(matrix)}
+            </>
           ) : (
             <EmptyRange title="No series match" />
           )

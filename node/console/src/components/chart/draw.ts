@@ -69,7 +69,7 @@ export function draw(parent: HTMLElement, drawing: Drawing): uPlot {
 
 /** The minimum aligns the plots of most charts that are above each other. */
 function axisWidth(labels: string[]): number {
-  return Math.max(56, ...labels.map(({ length }) => 12 + 6.5 * length));
+  return Math.max(56, ...labels.map(({ length }) => 16 + 6.5 * length));
 }
 
 function hooks({ onReady, onCursor, onSelect }: Drawing): uPlot.Hooks.Arrays {

@@ -1,27 +1,34 @@
 // The graph of a PromQL query, with the exemplars that lead from it to traces.
-import { statusOf } from "../../api/http";
-import { findExemplars, rangeQuery, type Exemplar } from "../../api/metrics";
-import { Graph } from "../../components/chart/Graph";
+import { all, map, statusOf } from "../../api/http";
+import { findExemplars, type Exemplar } from "../../api/metrics";
+import { Graph, type GraphProps } from "../../components/chart/Graph";
 import { Toggle } from "../../components/controls";
 import { Panel } from "../../components/layout";
 import { Result } from "../../components/states";
-import { numberColumn, Table, type Column } from "../../components/Table";
-import { formatNumber, formatTime } from "../../model/format";
-import { pickLabels, sampleGrid, seriesName, varyingLabels } from "../../model/series";
+import { Table, type Column } from "../../components/Table";
+import { formatTime } from "../../model/format";
+import { shortNames } from "../../model/plots";
+import { formatUnit } from "../../model/units";
 import { traceLink } from "../../state/links";
 import { range } from "../../state/range";
 import { param, replaceParams } from "../../state/router";
 import { useQuery } from "../../state/useQuery";
 
-export function MetricGraph({ query }: { query: string }) {
+interface MetricGraphProps extends Omit<GraphProps, "exemplars" | "actions"> {
+  /** The PromQL whose exemplars appear. */
+  promql: string[];
+}
+
+export function MetricGraph({ promql, ...graph }: MetricGraphProps) {
   const showsExemplars = param("exemplars") !== "off";
-  const exemplars = useQuery(showsExemplars ? findExemplars(query, range.value) : undefined);
+  const lists = all(...promql.map((query) => findExemplars(query, range.value)));
+  const exemplars = useQuery(showsExemplars ? map(lists, (found) => found.flat()) : undefined);
   // The graph already reports an invalid query.
   const hasPanel = exemplars.error ? statusOf(exemplars.error) !== 400 : Boolean(exemplars.data?.length);
   return (
     <>
       <Graph
-        query={rangeQuery(query, sampleGrid(range.value, 250))}
+        {...graph}
         exemplars={exemplars.data}
         actions={
           <Toggle isOn={showsExemplars} onChange={(isOn) => replaceParams({ exemplars: isOn ? "" : "off" })}>
@@ -41,11 +48,12 @@ export function MetricGraph({ query }: { query: string }) {
 }
 
 function columns(exemplars: Exemplar[]): Column<Exemplar>[] {
-  const varying = varyingLabels([...new Set(exemplars.map(({ series }) => series))]);
-  const name = ({ series }: Exemplar) => seriesName(varying.length > 0 ? pickLabels(series, varying) : series);
+  const sets = [...new Set(exemplars.map(({ series }) => series))];
+  const names = new Map(shortNames(sets).map((name, index) => [sets[index], name]));
+  const name = ({ series }: Exemplar) => names.get(series);
   return [
     { title: "Time", cell: ({ time }) => formatTime(time), order: ({ time }) => time },
-    numberColumn("Value", ({ value }) => value, formatNumber),
+    { title: "Value", kind: "number", cell: ({ value, unit }) => formatUnit(value, unit), order: ({ value }) => value },
     {
       title: "Trace",
       cell: ({ traceId, spanId }) => (

@@ -1,57 +1,30 @@
-// Runs PromQL queries, and shows the cardinality of the metrics.
-import { instantQuery, type InstantValue } from "../../api/metrics";
-import { currentTab, Tabs } from "../../components/controls";
-import { QueryEditor } from "../../components/editor/QueryEditor";
-import { Page, Panel } from "../../components/layout";
-import { Empty, Result } from "../../components/states";
-import { Table, type Column } from "../../components/Table";
+// The metrics: an explorer, PromQL queries, and cardinality.
+import { Tabs } from "../../components/controls";
+import { Page } from "../../components/layout";
 import { TimeControls } from "../../components/TimeControls";
-import { formatTime } from "../../model/format";
-import { seriesName } from "../../model/series";
-import { range } from "../../state/range";
-import { param, submitParams } from "../../state/router";
-import { useQuery } from "../../state/useQuery";
+import { param, viewLink } from "../../state/router";
 import { Cardinality } from "./Cardinality";
-import { Catalog } from "./Catalog";
-import { MetricGraph } from "./MetricGraph";
+import { Explorer } from "./Explorer";
+import { QueryView } from "./QueryView";
 
-const TABS = { graph: "Graph", table: "Table", cardinality: "Cardinality" };
+const TABS = { explore: "Explore", query: "Query", cardinality: "Cardinality" };
 
 export function MetricsPage() {
-  const tab = currentTab(TABS);
-  const query = param("q");
+  const tab = selectedTab();
+  // The queries survive a visit to another tab.
+  const link = (to: string) => viewLink({ tab: to === "explore" && !param("q") ? "" : to });
   return (
     <Page title="Metrics" actions={<TimeControls />}>
-      <Tabs tabs={TABS} />
-      {tab === "cardinality" ? (
-        <Cardinality />
-      ) : (
-        <>
-          <QueryEditor
-            language="PromQL"
-            value={query}
-            hint="Type a metric or function, or select a metric below"
-            onRun={(q) => submitParams({ q })}
-          />
-          {query && (tab === "graph" ? <MetricGraph query={query} /> : <Values query={query} />)}
-          <Catalog />
-        </>
-      )}
+      <Tabs tabs={TABS} current={tab} link={link} />
+      {tab === "explore" && <Explorer />}
+      {tab === "query" && <QueryView />}
+      {tab === "cardinality" && <Cardinality />}
     </Page>
   );
 }
 
-const VALUE_COLUMNS: Column<InstantValue>[] = [
-  { title: "Series", kind: "wide", cell: ({ labels }) => <code>{seriesName(labels)}</code> },
-  { title: "Value", kind: "number", cell: ({ value }) => value, order: ({ value }) => Number(value) || 0 },
-];
-
-function Values({ query }: { query: string }) {
-  const result = useQuery(instantQuery(query, range.value.end));
-  const empty = <Empty title="No series match">The table shows only the end of the time range.</Empty>;
-  return (
-    <Panel title="Values" note={`At ${formatTime(range.value.end)}`}>
-      <Result of={result}>{(rows) => <Table name="Values" columns={VALUE_COLUMNS} rows={rows} empty={empty} />}</Result>
-    </Panel>
-  );
+/** A link that has only `q`, such as that of an alert, shows the query. */
+function selectedTab(): string {
+  if (Object.hasOwn(TABS, param("tab"))) return param("tab");
+  return param("q") || param("tab") === "table" ? "query" : "explore";
 }

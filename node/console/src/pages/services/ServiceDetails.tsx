@@ -22,6 +22,11 @@ import { buildTopology } from "./topology";
 const CHART_PIXELS = 160;
 
 export function ServiceDetails({ service, result }: { service: string; result: QueryState<ServiceStatistics> }) {
+  // These run concurrently with the statistics.
+  const history = useQuery(requestHistory(service, range.value));
+  // Counting the versions scans spans, so long ranges omit it.
+  const isShort = range.value.end - range.value.start <= DAY;
+  const versions = useQuery(isShort ? versionHistory(service, range.value) : undefined);
   return (
     <Result of={result}>
       {({ services, dependencies }) =>
@@ -30,8 +35,8 @@ export function ServiceDetails({ service, result }: { service: string; result: Q
         ) : (
           <div class="stack">
             <Totals requests={services[0].requests} />
-            <History service={service} />
-            <Versions service={service} />
+            <History result={history} />
+            <Versions result={versions} />
             <Panel
               title="Operations"
               note="The totals include all server and consumer operations, even long polls and streams."
@@ -84,8 +89,7 @@ function Latency({ percentile, millis }: { percentile: string; millis?: number }
   );
 }
 
-function History({ service }: { service: string }) {
-  const result = useQuery(requestHistory(service, range.value));
+function History({ result }: { result: QueryState<[Matrix, Matrix, Matrix]> }) {
   return (
     <Result of={result}>
       {([rate, errors, duration]) => (
@@ -111,11 +115,8 @@ function History({ service }: { service: string }) {
   );
 }
 
-/** Appears if several versions ran. It scans spans, so long ranges omit it. */
-function Versions({ service }: { service: string }) {
-  const result = useQuery(
-    range.value.end - range.value.start <= DAY ? versionHistory(service, range.value) : undefined,
-  );
+/** Appears if several versions ran. */
+function Versions({ result }: { result: QueryState<Matrix> }) {
   if (!result.data || result.data.series.length < 2) return null;
   return (
     <Panel title="Versions" note="Spans by service.version">

@@ -16,6 +16,7 @@ import { ErrorGroups } from "./ErrorGroups";
 import { PeerTable } from "./PeerTable";
 import { ServiceDetails } from "./ServiceDetails";
 import { ServiceMap } from "./ServiceMap";
+import { ServiceMetrics } from "./ServiceMetrics";
 import { ServiceTable } from "./ServiceTable";
 import { buildTopology } from "./topology";
 
@@ -92,6 +93,7 @@ function ServicePage({ service }: { service: string }) {
         </div>
       </div>
       {tab === "errors" ? <ErrorGroups service={service} /> : <ServiceDetails service={service} result={result} />}
+      {tab === "requests" && <ServiceMetrics service={service} />}
     </Page>
   );
 }

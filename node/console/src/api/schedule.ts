@@ -1,0 +1,51 @@
+// Runs queries in sequence, or a few at a time.
+import type { Query } from "./http";
+
+/** Browsers open six connections to a host over HTTP/1.1. The rest remain free for the user's next action. */
+const QUEUED_RUNNING_MAX = 4;
+
+const waiting: { rank: number; start(): void }[] = [];
+let runningCount = 0;
+
+/** Runs a query that depends on the result of `first`. `key` must describe everything else that it depends on. */
+export function chain<A, B>(first: Query<A>, key: string, next: (data: A) => Query<B>): Query<B> {
+  return {
+    key: `${first.key} ${key}`,
+    async run(signal) {
+      const { data, warnings } = await first.run(signal);
+      const result = await next(data).run(signal);
+      return { ...result, warnings: [...new Set([...warnings, ...result.warnings])] };
+    },
+  };
+}
+
+/**
+ * Makes a query wait until few other queued queries run. The lowest `rank` starts first.
+ * A query that is cancelled while it waits is never sent.
+ */
+export function queued<T>(query: Query<T>, rank: number): Query<T> {
+  return {
+    key: query.key,
+    async run(signal) {
+      await new Promise<void>((start) => {
+        waiting.push({ rank, start });
+        // The delay lets all components that render together compete by rank.
+        setTimeout(startWaiting);
+      });
+      try {
+        signal.throwIfAborted();
+        return await query.run(signal);
+      } finally {
+        runningCount--;
+        startWaiting();
+      }
+    },
+  };
+}
+
+function startWaiting() {
+  for (const { start } of waiting.sort((a, b) => a.rank - b.rank).splice(0, QUEUED_RUNNING_MAX - runningCount)) {
+    runningCount++;
+    start();
+  }
+}
