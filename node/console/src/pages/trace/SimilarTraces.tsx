@@ -6,6 +6,7 @@ import { Empty, Result } from "../../components/states";
 import { numberColumn, secondary, Table, type Column } from "../../components/Table";
 import { formatDuration, formatPercent, formatPreciseTime } from "../../model/format";
 import { traceLink } from "../../state/links";
+import { viewLink } from "../../state/router";
 import { useQuery } from "../../state/useQuery";
 
 const COLUMNS: Column<SimilarTrace>[] = [
@@ -21,12 +22,13 @@ const COLUMNS: Column<SimilarTrace>[] = [
     cell: (trace) => <a href={traceLink(trace.trace_id)}>{trace.operation || trace.trace_id}</a>,
   },
   secondary(numberColumn("Spans", (trace) => trace.spans)),
-  numberColumn("Failed spans", (trace) => trace.failed_spans),
+  secondary(numberColumn("Failed spans", (trace) => trace.failed_spans)),
   numberColumn("Duration", (trace) => trace.duration_ms, formatDuration),
   {
     ...numberColumn("Similarity", ({ similarity }) => similarity),
     cell: ({ similarity }) => <Meter share={similarity}>{formatPercent(similarity)}</Meter>,
   },
+  { title: "Differences", cell: (trace) => <a href={viewLink({ tab: "compare", with: trace.trace_id })}>Compare</a> },
 ];
 
 export function SimilarTraces({ traceId }: { traceId: string }) {

@@ -1,11 +1,14 @@
 // The status, logs, attributes and events of one span.
+import type { ComponentChildren } from "preact";
 import type { Attributes, DroppedCounts } from "../../api/traces";
 import { IconButton, LinkButton } from "../../components/controls";
 import { Properties } from "../../components/display";
 import { Panel } from "../../components/layout";
+import { StackTrace } from "../../components/StackTrace";
 import { Notice } from "../../components/states";
 import { formatDuration, plural } from "../../model/format";
 import type { Params } from "../../model/params";
+import { isStackTrace } from "../../model/stack";
 import { parseUnixNano, toMillis } from "../../model/time";
 import { attributeQuery } from "../../model/traceql";
 import { serviceLink, traceLink, traceSearchLink } from "../../state/links";
@@ -45,17 +48,19 @@ export function SpanDetails({ node, tree }: { node: SpanNode; tree: TraceTree })
         </div>
         {hasFailed(node) && <Notice tone="bad">{span.status_message || "The span failed."}</Notice>}
         {span.dropped && <Dropped {...span.dropped} />}
-        <h3>Logs</h3>
-        <TraceLogs ids={{ trace_id: span.trace_id, span_id: span.span_id }} range={tree.range} />
         <SearchableAttributes title="Attributes" scope="span" values={span.attributes} period={period} />
         {span.events.map(({ name, time, attributes }) => (
           <>
             <h3>
               Event: {name} <span class="muted">after {sinceStart(time)}</span>
             </h3>
-            <Properties values={attributes} />
+            <AttributeList values={attributes} />
           </>
         ))}
+        <h3>Logs</h3>
+        <div class="bounded" tabIndex={0}>
+          <TraceLogs ids={{ trace_id: span.trace_id, span_id: span.span_id }} range={tree.range} />
+        </div>
         {span.links.map(({ trace_id: traceId, span_id: spanId, attributes }) => (
           <>
             <h3>
@@ -99,7 +104,29 @@ function SearchableAttributes({ title, scope, values, period }: AttributesProps)
   return Object.keys(values).length === 0 ? null : (
     <>
       <h3>{title}</h3>
-      <Properties values={values} actions={searchButton} />
+      <AttributeList values={values} actions={searchButton} />
+    </>
+  );
+}
+
+interface AttributeListProps {
+  values: Attributes;
+  actions?(key: string, value: unknown): ComponentChildren;
+}
+
+/** Stack traces come last, so that they do not push the other attributes out of view. */
+function AttributeList({ values, actions }: AttributeListProps) {
+  const entries = Object.entries(values);
+  const stacks = entries.filter(([, value]) => typeof value === "string" && isStackTrace(value));
+  return (
+    <>
+      <Properties values={Object.fromEntries(entries.filter((entry) => !stacks.includes(entry)))} actions={actions} />
+      {stacks.map(([key, text]) => (
+        <div class="stack-attribute bounded" tabIndex={0}>
+          <code>{key}</code>
+          <StackTrace text={String(text)} />
+        </div>
+      ))}
     </>
   );
 }

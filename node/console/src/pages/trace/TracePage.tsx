@@ -1,4 +1,4 @@
-// One trace: its waterfall, its logs and similar traces.
+// One trace: its waterfall, its logs, similar traces, and its differences from another.
 import { map } from "../../api/http";
 import { traceSpans } from "../../api/traces";
 import { CopyButton, currentTab, Tabs } from "../../components/controls";
@@ -10,10 +10,11 @@ import { pageLink } from "../../state/router";
 import { useQuery } from "../../state/useQuery";
 import { SimilarTraces } from "./SimilarTraces";
 import { Timeline } from "./Timeline";
+import { TraceComparison } from "./TraceComparison";
 import { TraceLogs } from "./TraceLogs";
 import { buildTree, hasFailed, type TraceTree } from "./tree";
 
-const TABS = { waterfall: "Waterfall", logs: "Logs", similar: "Similar traces" };
+const TABS = { waterfall: "Waterfall", logs: "Logs", similar: "Similar traces", compare: "Compare" };
 
 export function TracePage({ traceId }: { traceId: string }) {
   const result = useQuery(map(traceSpans(traceId), buildTree));
@@ -62,6 +63,7 @@ function Trace({ traceId, tree }: { traceId: string; tree: TraceTree }) {
         </Panel>
       )}
       {tab === "similar" && <SimilarTraces traceId={traceId} />}
+      {tab === "compare" && <TraceComparison tree={tree} />}
     </div>
   );
 }

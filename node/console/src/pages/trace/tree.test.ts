@@ -1,6 +1,7 @@
 // Tests the span tree, especially with malformed traces.
 import { expect, test } from "@playwright/test";
 import type { Span } from "../../api/traces";
+import { alignTraces, selfTimeChange } from "./alignment";
 import { buildTree, failureOrigins, matchesText, visibleRows, type SpanNode } from "./tree";
 
 function span(id: string, parent: string | null = null, fields: Partial<Span> = {}): Span {
@@ -62,4 +63,18 @@ test("a propagated failure is not an origin", () => {
     span("c", "b"),
   ]);
   expect(outline(failureOrigins(nodes))).toBe(".b");
+});
+
+test("spans align by operation and occurrence, even if their order differs", () => {
+  const trace = (...names: string[]) =>
+    buildTree([span("root"), ...names.map((name, index) => span(`${name}${index}`, "root", { name }))]);
+  const rows = alignTraces(trace("a", "b", "b", "c"), trace("b", "x", "a", "c", "c"));
+  expect(rows.map(({ own, other }) => `${own?.key ?? ""}/${other?.key ?? ""}`).join(" ")).toBe(
+    "root/root a0/a2 b1/b0 /x1 b2/ c3/c3 /c4",
+  );
+});
+
+test("parallel children cover their parent's time once", () => {
+  const [own] = buildTree([span("root", null, { duration_ms: 10 }), span("a", "root"), span("b", "root")]).nodes;
+  expect(selfTimeChange({ own })).toBe(9);
 });

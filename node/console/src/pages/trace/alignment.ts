@@ -1,0 +1,116 @@
+// Aligns the spans of two traces by their service, name and position in the tree. Nothing here recurses.
+import type { Attributes } from "../../api/traces";
+import { formatValue } from "../../model/format";
+import type { SpanNode, TraceTree } from "./tree";
+
+/** A span of the trace, its counterpart in the other trace, or both. */
+export interface Pair {
+  own?: SpanNode;
+  other?: SpanNode;
+}
+
+export interface AlignedSpan extends Pair {
+  /** Either of the two. */
+  node: SpanNode;
+  changes: Change[];
+}
+
+/** A value is undefined if its span lacks the field. */
+export interface Change {
+  field: string;
+  own?: string;
+  other?: string;
+}
+
+/** Returns the pairs in depth-first order. */
+export function alignTraces(own: TraceTree, other: TraceTree): AlignedSpan[] {
+  const roots = ({ nodes }: TraceTree) => nodes.filter(({ parent }) => !parent);
+  const [ownRoots, otherRoots] = [roots(own), roots(other)];
+  // Single roots correspond even if their names differ, so that their descendants can.
+  const areSingle = ownRoots.length === 1 && otherRoots.length === 1;
+  const pending: Pair[] = areSingle ? [{ own: ownRoots[0], other: otherRoots[0] }] : pairSiblings(ownRoots, otherRoots);
+  pending.reverse();
+
+  const rows: AlignedSpan[] = [];
+  const reported = new Set<string>();
+  for (let pair = pending.pop(); pair; pair = pending.pop()) {
+    const node = pair.own ?? pair.other;
+    if (node) rows.push({ ...pair, node, changes: changesOf(pair, reported) });
+    for (const child of pairSiblings(pair.own?.children ?? [], pair.other?.children ?? []).reverse())
+      pending.push(child);
+  }
+  return rows;
+}
+
+/** Pairs the nth call of an operation with its nth call in the other trace. The order of calls may differ. */
+function pairSiblings(own: SpanNode[], other: SpanNode[]): Pair[] {
+  const operation = ({ span }: SpanNode) => JSON.stringify([span.service, span.name]);
+  const candidates = new Map<string, Pair[]>();
+  const pairs = own.map((node): Pair => ({ own: node }));
+  for (const pair of pairs.toReversed()) {
+    const key = pair.own ? operation(pair.own) : "";
+    if (!candidates.get(key)?.push(pair)) candidates.set(key, [pair]);
+  }
+
+  // A span without a counterpart follows the sibling that precedes it in its own trace.
+  const followers = new Map<Pair | undefined, Pair[]>();
+  let previous: Pair | undefined;
+  for (const node of other) {
+    const pair = candidates.get(operation(node))?.pop();
+    if (pair) {
+      pair.other = node;
+      previous = pair;
+    } else if (!followers.get(previous)?.push({ other: node })) followers.set(previous, [{ other: node }]);
+  }
+  return [...(followers.get(undefined) ?? []), ...pairs.flatMap((pair) => [pair, ...(followers.get(pair) ?? [])])];
+}
+
+/** Reports a change of an attribute once, because many spans repeat a user's id or their resource. */
+function changesOf({ own, other }: Pair, reported: Set<string>): Change[] {
+  if (!own || !other) return [];
+  const isNew = (scope: string) => (change: Change) => {
+    const key = JSON.stringify([scope, change]);
+    return !reported.has(key) && Boolean(reported.add(key));
+  };
+  const intrinsics = ({ span }: SpanNode) => ({
+    name: span.name,
+    status: span.status === "error" ? ["error", span.status_message].filter(Boolean).join(": ") : "ok",
+    events: [...new Set(span.events.map(({ name }) => name))].join(", ") || undefined,
+  });
+  return [
+    ...differingFields(intrinsics(own), intrinsics(other)),
+    ...differingFields(own.span.resource, other.span.resource).filter(isNew(own.span.service)),
+    ...differingFields(own.span.attributes, other.span.attributes).filter(isNew("")),
+  ];
+}
+
+function differingFields(own: Attributes, other: Attributes): Change[] {
+  const text = (values: Attributes, field: string) =>
+    Object.hasOwn(values, field) && values[field] !== undefined ? formatValue(values[field]) : undefined;
+  return Object.keys({ ...own, ...other })
+    .map((field) => ({ field, own: text(own, field), other: text(other, field) }))
+    .filter((change) => change.own !== change.other);
+}
+
+/** An absent span counts as zero. */
+export function durationChange({ own, other }: Pair): number {
+  return (own?.span.duration_ms ?? 0) - (other?.span.duration_ms ?? 0);
+}
+
+/** Returns the change of the time that no child covers. */
+export function selfTimeChange({ own, other }: Pair): number {
+  return (own ? selfTime(own) : 0) - (other ? selfTime(other) : 0);
+}
+
+function selfTime({ offsetMs, span, children }: SpanNode): number {
+  const end = offsetMs + span.duration_ms;
+  let covered = 0;
+  let reached = offsetMs;
+  // The children are sorted by start.
+  for (const child of children) {
+    const childEnd = Math.min(child.offsetMs + child.span.duration_ms, end);
+    covered += Math.max(0, childEnd - Math.max(child.offsetMs, reached));
+    reached = Math.max(reached, childEnd);
+  }
+  return span.duration_ms - covered;
+}
