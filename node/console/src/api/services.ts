@@ -40,6 +40,7 @@ export interface ServiceStatistics {
 }
 
 export interface ErrorGroup {
+  id: string;
   source: "log" | "span";
   service: string;
   exception_type: string | null;

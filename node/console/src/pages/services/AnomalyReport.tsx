@@ -21,7 +21,9 @@ import { param, setParams } from "../../state/router";
 import { useQuery } from "../../state/useQuery";
 import { EVIDENCE_TITLES, formatMeasure, likelyCause, loggedPart } from "./evidence";
 import { Examples } from "./Examples";
+import { SharedTraits, type Periods } from "./SharedTraits";
 import { OVERFLOW } from "./topology";
+import { affectedSpans } from "./traits";
 
 const WINDOWS: Option[] = [
   ["", "The last 15 minutes of the range"],
@@ -32,6 +34,9 @@ const BASELINES: Option[] = [
   ["1d", "A day earlier"],
   ["7d", "A week earlier"],
 ];
+
+/** The number of services, and of anomalies per service, whose spans are compared. Each comparison scans twice. */
+const EXPLAINED_MAX = 3;
 
 export function AnomalyReport() {
   const { start, end } = range.value;
@@ -53,11 +58,12 @@ export function AnomalyReport() {
         {(anomalies) => (
           <div class="stack">
             <Conclusion anomalies={anomalies} />
-            {anomalies.services.map((suspect) => (
+            {anomalies.services.map((suspect, index) => (
               <SuspectPanel
                 key={`${suspect.is_peer} ${suspect.service}`}
                 suspect={suspect}
                 isCause={suspect === likelyCause(anomalies)}
+                periods={index < EXPLAINED_MAX ? periodsOf(anomalies) : undefined}
               />
             ))}
             {anomalies.repeated_calls.length > 0 && (
@@ -91,8 +97,30 @@ function Conclusion({ anomalies }: { anomalies: Anomalies }) {
   );
 }
 
-function SuspectPanel({ suspect, isCause }: { suspect: Suspect; isCause: boolean }) {
+function periodsOf({ window, baseline }: Anomalies): Periods {
+  const parse = ({ start, end }: Period) => ({ start: Date.parse(start), end: Date.parse(end) });
+  return { window: parse(window), baseline: parse(baseline) };
+}
+
+interface SuspectPanelProps {
+  suspect: Suspect;
+  isCause: boolean;
+  /** If given, the panel says what the affected spans have in common. */
+  periods?: Periods;
+}
+
+function SuspectPanel({ suspect, isCause, periods }: SuspectPanelProps) {
   const { service, is_peer: isPeer, score, evidence } = suspect;
+  const explained = evidence.filter((row) => row.is_anomaly && affectedSpans(suspect, row)).slice(0, EXPLAINED_MAX);
+  function subject(row: Evidence) {
+    const spans = explained.includes(row) && affectedSpans(suspect, row);
+    return (
+      <>
+        <PatternText pattern={row.subject} />
+        {spans && periods && <SharedTraits key={`${row.kind} ${row.subject}`} {...spans} {...periods} />}
+      </>
+    );
+  }
   const columns: Column<Evidence>[] = [
     {
       title: "Change",
@@ -105,7 +133,7 @@ function SuspectPanel({ suspect, isCause }: { suspect: Suspect; isCause: boolean
         </div>
       ),
     },
-    { title: "Subject", kind: "wide", cell: ({ subject }) => <PatternText pattern={subject} /> },
+    { title: "Subject", kind: "wide", cell: subject },
     { title: "Expected", kind: "number", cell: ({ kind, expected }) => formatMeasure(kind, expected) },
     {
       title: "Observed",

@@ -9,9 +9,11 @@ import { PatternText } from "../../components/text";
 import { formatTime, plural } from "../../model/format";
 import { serviceLink } from "../../state/links";
 import { range } from "../../state/range";
-import { param, setParams, submitParams } from "../../state/router";
+import { param, setParams, submitParams, viewLink } from "../../state/router";
 import { useQuery } from "../../state/useQuery";
+import { ErrorDetails } from "./ErrorDetails";
 import { Examples } from "./Examples";
+import { findFaults, type Fault } from "./faults";
 
 const SOURCES: Option[] = [
   ["", "Spans and logs"],
@@ -19,31 +21,70 @@ const SOURCES: Option[] = [
   ["log", "Logs"],
 ];
 
-const COLUMNS: Column<ErrorGroup>[] = [
-  numberColumn("Count", ({ count }) => count),
+const COLUMNS: Column<Fault>[] = [
+  numberColumn("Count", ({ lead }) => lead.count),
   {
     title: "Service",
-    cell: ({ service }) => <a href={serviceLink(service)}>{service}</a>,
-    order: ({ service }) => service,
+    cell: ({ lead: { service } }) => <a href={serviceLink(service)}>{service}</a>,
+    order: ({ lead }) => lead.service,
   },
-  secondary({ title: "Source", cell: ({ source }) => <Badge>{source}</Badge> }),
+  secondary({ title: "Source", cell: ({ lead }) => <Badge>{lead.source}</Badge> }),
   {
     title: "Error",
     kind: "wide",
-    cell: (group) => <Description {...group} />,
+    cell: ({ lead, related }) => (
+      <>
+        <Description {...lead} />
+        {related.length > 0 && <Related key={lead.id} groups={related} />}
+      </>
+    ),
   },
-  secondary({ title: "First seen", cell: (group) => formatTime(group.first_seen), order: (group) => group.first_seen }),
-  secondary({ title: "Last seen", cell: (group) => formatTime(group.last_seen), order: (group) => group.last_seen }),
+  secondary({
+    title: "First seen",
+    cell: ({ lead }) => formatTime(lead.first_seen),
+    order: ({ lead }) => lead.first_seen,
+  }),
+  secondary({
+    title: "Last seen",
+    cell: ({ lead }) => formatTime(lead.last_seen),
+    order: ({ lead }) => lead.last_seen,
+  }),
   {
     title: "Examples",
-    cell: ({ service, source, pattern, example_trace_ids: [traceId] }) => (
-      <Examples traceId={traceId} logs={source === "log" && { service, pattern }} />
-    ),
+    cell: ({
+      lead: {
+        service,
+        source,
+        pattern,
+        example_trace_ids: [traceId],
+      },
+    }) => <Examples traceId={traceId} logs={source === "log" && { service, pattern }} />,
   },
 ];
 
+function Related({ groups }: { groups: ErrorGroup[] }) {
+  const services = [...new Set(groups.map(({ service }) => service))];
+  return (
+    <details class="related-errors">
+      <summary>
+        {plural(groups.length, "more group")} in the same traces: {services.join(", ")}
+      </summary>
+      <ul>
+        {groups.map((group) => (
+          <li>
+            <span class="muted">
+              {plural(group.count, group.source)} in {group.service}:
+            </span>{" "}
+            <Description {...group} />
+          </li>
+        ))}
+      </ul>
+    </details>
+  );
+}
+
 /** The exception message and the root cause are those of the group's latest error. */
-function Description({ exception_type: type, pattern, message, exception_message, root_cause }: ErrorGroup) {
+function Description({ id, exception_type: type, pattern, message, exception_message, root_cause }: ErrorGroup) {
   const detail = (label: string, text: string | null) =>
     text && (
       <div class="error-detail" title={text}>
@@ -52,10 +93,10 @@ function Description({ exception_type: type, pattern, message, exception_message
     );
   return (
     <>
-      <span title={message}>
+      <a href={viewLink({ group: id })} title={message}>
         {type && !pattern.startsWith(type) && <strong>{type}: </strong>}
-        <PatternText pattern={pattern} />
-      </span>
+        <PatternText pattern={pattern || "(no message)"} />
+      </a>
       {detail("Exception", exception_message)}
       {detail("Root cause", root_cause)}
     </>
@@ -65,6 +106,7 @@ function Description({ exception_type: type, pattern, message, exception_message
 export function ErrorGroups({ service = "" }: { service?: string }) {
   const result = useQuery(errorGroups(range.value, { service, source: param("source"), q: param("text") }));
   const { total = 0, total_groups: groupCount = 0, groups = [] } = result.data ?? {};
+  const opened = groups.find(({ id }) => id === param("group"));
   const filters = (
     <>
       <SearchBox label="Search errors" value={param("text")} onSubmit={(text) => submitParams({ text })} />
@@ -78,9 +120,12 @@ export function ErrorGroups({ service = "" }: { service?: string }) {
       actions={filters}
     >
       <Result of={result}>
-        {() => <Table name="Errors" columns={COLUMNS} rows={groups} empty={<Empty title="No errors match" />} />}
+        {() => (
+          <Table name="Errors" columns={COLUMNS} rows={findFaults(groups)} empty={<Empty title="No errors match" />} />
+        )}
       </Result>
       {groupCount > groups.length && <p class="footnote">Showing the {groups.length} most frequent groups.</p>}
+      {opened && <ErrorDetails group={opened} onClose={() => setParams({ group: "" })} />}
     </Panel>
   );
 }

@@ -51,5 +51,8 @@ export function OperationTable({ service }: { service: Service }) {
     secondary({ title: "Kind", cell: ({ kind }) => <span class="muted">{kind}</span>, order: ({ kind }) => kind }),
     ...statisticsColumns(service.operations, (operation) => operation),
   ];
-  return <Table name="Operations" columns={columns} rows={service.operations} />;
+  // Middleware runs for every route, and so would lead a list in the order of rates.
+  const rank = ({ kind }: Operation) => (kind === "server" || kind === "consumer" ? 0 : kind === "internal" ? 2 : 1);
+  const rows = service.operations.toSorted((a, b) => rank(a) - rank(b));
+  return <Table name="Operations" columns={columns} rows={rows} />;
 }
