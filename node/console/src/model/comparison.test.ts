@@ -1,3 +1,4 @@
+// Tests the ranking of attribute values.
 import { expect, test } from "@playwright/test";
 import { parseSides, rankDifferences } from "./comparison";
 

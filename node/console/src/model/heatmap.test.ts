@@ -1,3 +1,4 @@
+// Tests the buckets of a heatmap.
 import { expect, test } from "@playwright/test";
 import { slowThreshold, toHistogram } from "./heatmap";
 

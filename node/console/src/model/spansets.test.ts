@@ -1,3 +1,4 @@
+// Tests the extension of spanset queries.
 import { expect, test } from "@playwright/test";
 import { durationHistogramInput, fieldSyntax, histogramField, withCondition, withStage } from "./spansets";
 

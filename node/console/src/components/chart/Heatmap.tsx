@@ -1,6 +1,6 @@
 // A histogram over time. Dragging or tapping selects a region of its cells.
 import { useMemo, useRef, useState } from "preact/hooks";
-import { formatCount, formatTime, plural } from "../../model/format";
+import { formatCount, formatPercent, formatTime, plural } from "../../model/format";
 import type { Bucket, Histogram } from "../../model/heatmap";
 import { BLUE, RED } from "../../model/plots";
 import { timestamps } from "../../model/series";
@@ -10,6 +10,7 @@ import { useSize } from "../useSize";
 import { timeLabels, timeTicks } from "./ticks";
 
 const LABEL_PIXELS_MIN = { x: 80, y: 22 };
+const FAILED_SHARE_MIN = 0.2;
 
 /** An absent bound is unlimited. */
 export interface Region {
@@ -100,7 +101,7 @@ export function Heatmap({ label, histogram, height, format, selected, onSelect }
         <Swatch color={BLUE} /> stronger colour: more spans
         {buckets.some(({ failures }) => failures.some(Boolean)) && (
           <>
-            <Swatch color={RED} /> at least half failed
+            <Swatch color={RED} /> at least {formatPercent(FAILED_SHARE_MIN)} failed
           </>
         )}
       </p>
@@ -130,8 +131,8 @@ function regionBetween({ grid, buckets }: Histogram, a: Cell, b: Cell): Region {
 
 function Cells({ buckets, columns }: { buckets: Bucket[]; columns: number }) {
   const peak = Math.max(...buckets.map(({ counts }) => Math.max(...counts)));
-  // The logarithm keeps a few outliers visible next to millions of spans.
-  const opacity = (count: number) => 0.2 + (0.8 * Math.log(count)) / Math.log(Math.max(peak, 2));
+  // The minimum keeps a few outliers visible next to millions of spans.
+  const opacity = (count: number) => 0.2 + 0.8 * Math.sqrt(count / peak);
   return (
     <svg viewBox={`0 0 ${columns} ${buckets.length}`} preserveAspectRatio="none">
       {buckets.flatMap(({ counts, failures }, row) =>
@@ -143,7 +144,7 @@ function Cells({ buckets, columns }: { buckets: Bucket[]; columns: number }) {
                 y={buckets.length - 1 - row}
                 width={1}
                 height={1}
-                fill={2 * (failures[column] ?? 0) >= count ? RED : BLUE}
+                fill={(failures[column] ?? 0) >= FAILED_SHARE_MIN * count ? RED : BLUE}
                 opacity={opacity(count)}
               />
             ),

@@ -21,7 +21,8 @@ export function parseSelection(text: string): Selection | undefined {
   const match = /^(\d{1,18})?\.\.(\d{1,18})?(?:@(.+\/.+))?$/.exec(text);
   if (!match || text === "..") return undefined;
   const [above, upTo] = [match[1], match[2]].map((bound) => (bound ? Number(bound) / 1e6 : undefined));
-  return { above, upTo, time: parseRange(match[3] ?? "", 0) };
+  const time = parseRange(match[3] ?? "", 0);
+  return match[3] && !time ? undefined : { above, upTo, time };
 }
 
 /** Returns a TraceQL condition for all but the time. */
