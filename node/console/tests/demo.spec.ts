@@ -19,6 +19,7 @@ test("the cause of the incident is three clicks from the overview", async ({ pag
   await link(page, "Show the evidence").click();
   await expect(panel(page, "payment")).toContainText("Likely cause");
   await expect(panel(page, "payment")).toContainText("connection pool exhausted");
+  await expect(panel(page, "payment")).toContainText(/failed spans: all on version 1\.5\.0/);
   await expectAccessible(page);
 
   await link(rows(page, "Evidence for payment").filter({ hasText: "More failures" }).first(), "Trace").click();
@@ -27,6 +28,11 @@ test("the cause of the incident is three clicks from the overview", async ({ pag
   await link(page, "payment: acquire connection").click();
   await expect(panel(page, "Span")).toContainText("PoolTimeoutError");
   await expect(panel(page, "Span")).toContainText(/service.version\s*1\.5\.0/);
+});
+
+test("the errors of the incident are one row, which names the exception", async ({ page }) => {
+  await page.goto(demo.ui("services?tab=errors"));
+  await expect(rows(page, "Errors").first()).toContainText(/PoolTimeoutError.*6 more groups in the same traces/);
 });
 
 test("the map shows the databases, which lead to the traces that call them", async ({ page }) => {

@@ -196,6 +196,26 @@ test("error groups can be filtered, and lead to traces and logs", async ({ page,
   await expect(heading(page)).toHaveText("web: checkout");
 });
 
+test("an error group shows its trend and its latest stack trace", async ({ page, open, send }) => {
+  const attributes = { "exception.type": "KeyError", "exception.stacktrace": "KeyError: 7\n    at find (cart.js:3:1)" };
+  await send.trace(1, [{ id: 1, name: "get", at: 500, duration: 5, error: "no item (7)", attributes }]);
+  await send.logs([{ text: "lost cart 9", level: "ERROR", at: 500, attributes }]);
+  await open("services", { tab: "errors", range: encodeRange({ start: send.origin, end: send.origin + 10 * SECOND }) });
+  for (const name of ["no item", "lost cart"]) {
+    await page.getByRole("link", { name }).click();
+    await expect(page.getByRole("dialog")).toContainText("at find (cart.js:3:1)");
+    await expect(await hoverChart(page, 0.05)).toContainText(/(failed|error)\s*1/);
+    await button(page, "Close").click();
+  }
+});
+
+test("routes come before middleware", async ({ page, open, send }) => {
+  const middleware = (id: number) => ({ id, parent: 1, name: "middleware", duration: 1, otlp: { kind: 1 } });
+  await send.trace(1, [{ id: 1, name: "GET /cart", duration: 5 }, middleware(2), middleware(3)]);
+  await open("services", { service: "web" });
+  await expect(rows(page, "Operations")).toHaveText([/GET \/cart/, /middleware/]);
+});
+
 test("error groups show exceptions and root causes, and find logs without a body", async ({ page, open, send }) => {
   const stackTrace = [
     "com.shop.OrderException: cannot save the order",

@@ -26,7 +26,7 @@ test("traces are found by the form, by TraceQL and by id", async ({ page, open, 
   const hits = rows(page, "Traces");
   await expect(hits).toHaveText([/home/, /checkout\s*error/]);
   await expect(await hoverChart(page, 0.55)).toContainText(/ok\s*1\s*failed\s*0/);
-  await button(page, "Duration").click();
+  await link(page, "Slowest").click();
   await page.reload();
   await expect(hits).toHaveText([/checkout/, /home/]);
   await expectAccessible(page);
@@ -184,7 +184,7 @@ test("a missing trace and a missing parent are explained", async ({ page, open, 
 test("compare() ranks the values that distinguish the selection", async ({ page, open }) => {
   await open("traces", { q: "{ } | compare({ duration > 100ms })" });
   await expect(panel(page, "Comparison")).toContainText("3 spans in the selection, 2 in the baseline");
-  await expect(rows(page, "Comparison").first().getByRole("cell")).toHaveText(["status", "error", "100%", "0%"]);
+  await expect(rows(page, "Comparison").first().getByRole("cell")).toHaveText(["status error", "100%", "0%"]);
 });
 
 test("a choice keeps the typed query", async ({ page, open }) => {
@@ -198,7 +198,7 @@ test("a choice keeps the typed query", async ({ page, open }) => {
 
 test("the fields of select() become columns", async ({ page, open }) => {
   await open("traces", { q: "{ duration = 50ms || duration = 500ms } | select(span.cart.id, name)" });
-  await expect(button(page, "span.cart.id")).toBeVisible();
+  await expect(page.getByRole("columnheader", { name: "span.cart.id" })).toBeVisible();
   await expect(rows(page, "Traces").getByRole("cell")).toContainText(["9007199254740993", "read cart, authorize"]);
 });
 
