@@ -171,7 +171,9 @@ function SuspectPanel({ suspect, isCause, periods }: SuspectPanelProps) {
         </>
       }
     >
-      <Table name={`Evidence for ${service}`} columns={columns} rows={evidence} />
+      <div class="evidence">
+        <Table name={`Evidence for ${service}`} columns={columns} rows={evidence} />
+      </div>
       {isPeer && (
         <p class="footnote">
           It sends no spans, so its callers measured these values. A duration is that of the whole call, including the
@@ -183,7 +185,7 @@ function SuspectPanel({ suspect, isCause, periods }: SuspectPanelProps) {
 }
 
 const REPEATED_COLUMNS: Column<RepeatedCall>[] = [
-  { title: "Caller", cell: (call) => `${call.parent_service}: ${call.parent_operation}` },
+  { title: "Caller", isSecondary: true, cell: (call) => `${call.parent_service}: ${call.parent_operation}` },
   {
     title: "Call",
     kind: "wide",
