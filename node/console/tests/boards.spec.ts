@@ -153,7 +153,7 @@ test("an alert from a service's chart fires in TraceQL, and links to the service
   await button(panel(page, "Duration"), "Create alert").click();
   await dialog(page).getByLabel("Name").fill("Slow bank");
   await select(dialog(page), "Over the last").selectOption({ label: "15 min" });
-  await select(dialog(page), "For").selectOption({ label: "any time" });
+  await select(dialog(page), "For").selectOption({ label: "0 min" });
   await page.getByRole("spinbutton").fill("400");
   await select(dialog(page), "Unit").selectOption("ms");
   await button(dialog(page), "Create").click();

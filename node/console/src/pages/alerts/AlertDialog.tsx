@@ -192,6 +192,6 @@ interface DurationFieldProps {
 function DurationField({ label, minutes, value, onChange }: DurationFieldProps) {
   const [initial] = useState(value);
   const choices = [...new Set([initial, ...minutes.map((count) => count * MINUTE)])].sort((a, b) => a - b);
-  const options = choices.map((millis): Option => [`${millis}`, millis > 0 ? formatDuration(millis) : "any time"]);
+  const options = choices.map((millis): Option => [`${millis}`, millis > 0 ? formatDuration(millis) : "0 min"]);
   return <SelectField label={label} value={`${value}`} options={options} onChange={(text) => onChange(Number(text))} />;
 }
