@@ -41,7 +41,7 @@ test("a saved view restores its search and range, and can be renamed and deleted
 test("pinned panels follow the board's service, and survive export and import", async ({ page, open, send }) => {
   await send.logs(LOGS);
   await send.gauge("queue", [{ value: 7 }]);
-  await open("logs", { text: "service:cart" });
+  await open("logs", { q: '{service_name="cart"}' });
   await button(page, "Pin to board").click();
   await page.getByLabel("Title").fill("Lines");
   await select(dialog(page), "Show").selectOption("list");
@@ -59,7 +59,7 @@ test("pinned panels follow the board's service, and survive export and import", 
   await select(page, "Service").selectOption("bank");
   await expect(rows(page, "Lines")).toHaveText([/card declined/]);
   await expect(panel(page, "queue")).toContainText("ignores the service");
-  await button(page, "Edit").click();
+  await button(page, "Edit panels").click();
   await button(panel(page, "queue"), "Move earlier").click();
   await expect(titles(page)).toHaveText(["queue", "Lines"]);
   await expectAccessible(page);
@@ -104,7 +104,7 @@ test("a write never discards the change of another user", async ({ page, open, s
   await expect(titles(page)).toHaveText(["racing", "first", "vector(2)"]);
   await expect(button(page, "Last 6 hours")).toBeVisible();
 
-  await button(page, "Edit").click();
+  await button(page, "Edit panels").click();
   await pinAsOther("unseen");
   await button(panel(page, "first"), "Remove the panel").click();
   await button(dialog(page), "Remove").click();

@@ -54,7 +54,8 @@ export function shortNames(sets: Labels[]): string[] {
     const shown = distinct.length > 0 ? distinct : labels.__name__ ? ["__name__"] : Object.keys(labels);
     if (shown.length === 0) return "value";
     // TraceQL puts the quantile into this label.
-    if (shown.join() === "p" && /^0\.\d+$/.test(labels.p ?? "")) return `p${Number((Number(labels.p) * 100).toFixed(6))}`;
+    if (shown.join() === "p" && /^0\.\d+$/.test(labels.p ?? ""))
+      return `p${Number((Number(labels.p) * 100).toFixed(6))}`;
     const { __name__: metric, ...own } = pickLabels(labels, shown);
     const pairs = Object.entries(own).map(([name, value]) => (shown.length > 1 ? `${name}=${value}` : value));
     return [metric, ...pairs].filter(Boolean).join(", ") || "(none)";

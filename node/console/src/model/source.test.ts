@@ -28,5 +28,6 @@ test("the service variable selects one service or all, and cannot inject syntax"
   expect(query).toBe('{service_name="$service"} |= "cart"');
   expect(withService(query, '$&"}')).toBe('{service_name="$&\\"}"} |= "cart"');
   expect(withService(query, "")).toBe('{service_name=~".+"} |= "cart"');
+  expect(withServiceVariable(withService(query, ""))).toBe(query);
   expect(usesService('{a="b"} |= "$service" != "$service"')).toBe(false);
 });

@@ -46,20 +46,40 @@ export function usesInterval(query: string): boolean {
   return withInterval(query, SECOND) !== query;
 }
 
+interface Comparison {
+  operator?: string;
+  value?: string;
+}
+
+function serviceComparisons(query: string): Comparison[] {
+  return [...query.matchAll(SERVICE_COMPARISON)].flatMap(([, field, , operator, , literal = ""]) =>
+    field ? [{ operator, value: unquote(literal) }] : [],
+  );
+}
+
+function matchesAll({ operator, value }: Comparison): boolean {
+  return operator === "=~" && value === ".+";
+}
+
+/** Returns whether a query explicitly selects all services, as a log search without a service does. */
+export function selectsAllServices(query: string): boolean {
+  const comparisons = serviceComparisons(query);
+  return comparisons.length > 0 && comparisons.every(matchesAll);
+}
+
 /** Returns the service to which a query is restricted, if it names exactly one. */
 export function selectedService(query: string): string | undefined {
-  const comparisons = [...query.matchAll(SERVICE_COMPARISON)]
-    .flatMap(([, field, , operator, , literal = ""]) => (field ? [{ operator, value: unquote(literal) }] : []))
-    .filter(({ operator, value }) => operator !== "=~" || value !== ".+");
+  const comparisons = serviceComparisons(query).filter((comparison) => !matchesAll(comparison));
   const service = comparisons[0]?.value;
   const isUnique = comparisons.every(({ operator, value }) => operator === "=" && value === service);
   return (isUnique && service) || undefined;
 }
 
-/** Replaces the service that `selectedService` found by the variable. */
+/** Makes a query that selects one service, or all, select the variable instead. */
 export function withServiceVariable(query: string): string {
+  const replaced = selectsAllServices(query) ? "=~" : "=";
   return query.replace(SERVICE_COMPARISON, (match, field, before, operator, after) =>
-    operator === "=" ? field + before + operator + after + SERVICE : match,
+    operator === replaced ? `${field}${before}=${after}${SERVICE}` : match,
   );
 }
 

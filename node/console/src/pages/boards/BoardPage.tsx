@@ -75,7 +75,7 @@ function Content({ item }: { item: Saved<Board> }) {
             </button>
           )}
           <Toggle isOn={isEditing} onChange={setEditing}>
-            Edit
+            Edit panels
           </Toggle>
           <ItemActions item={item} onMoved={(board) => replaceParams({ board })} />
         </div>

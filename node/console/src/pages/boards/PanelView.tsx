@@ -77,7 +77,7 @@ function PanelChart({ panel: { title, language, query, display, unit }, grid }: 
         matrix.series.length === 0 ? (
           NO_DATA
         ) : (
-          <Chart label={title} matrix={matrix} height={180} bars={bars} unit={unit} toPlots={plotsOf(matrix, bars)} />
+          <Chart label={title} matrix={matrix} height={212} bars={bars} unit={unit} toPlots={plotsOf(matrix, bars)} />
         )
       }
     </Result>

@@ -4,7 +4,7 @@ import { changeBoard, isBoard, savedItems } from "../../api/saved";
 import type { Option } from "../../components/controls";
 import { FormDialog, SelectField, TextField } from "../../components/forms";
 import { addPanel, checkName, EMPTY_BOARD, type BoardPanel } from "../../model/board";
-import { selectedService, withServiceVariable } from "../../model/source";
+import { selectedService, selectsAllServices, withServiceVariable } from "../../model/source";
 import { parseDuration } from "../../model/time";
 import { closeDialog, type ChartSubject } from "../../state/dialog";
 import { rangeText } from "../../state/range";
@@ -21,24 +21,26 @@ export function PinDialog({ chart: { title: suggestedTitle, source, bars, unit }
   const boards = (saved.data ?? []).filter(isBoard).map(({ name }) => name);
   const [choice, setChoice] = useState<string>();
   const [newName, setNewName] = useState("My board");
-  const [title, setTitle] = useState(suggestedTitle);
+  const [typedTitle, setTitle] = useState<string>();
   const [content, setContent] = useState("chart");
   const [wantsVariable, setWantsVariable] = useState(true);
   const board = choice ?? (boards.includes(recentBoard) ? recentBoard : (boards[0] ?? ""));
   const search = content === "list" ? source.search : undefined;
   const query = search ?? source.query;
   const service = selectedService(query);
+  const scope = service ?? (selectsAllServices(query) ? "all services" : undefined);
+  const title = typedTitle ?? (search ? suggestedTitle.replace(" over time", "") : suggestedTitle);
 
   async function submit() {
     const name = board || checkName(newName);
-    const hasVariable = service && wantsVariable;
+    const hasVariable = scope && wantsVariable;
     const panel: BoardPanel = {
       title,
       language: source.language,
       query: hasVariable ? withServiceVariable(query) : query,
       display: search ? "list" : bars ? "bars" : "lines",
       unit: (!search && unit) || undefined,
-      // The current view shows one service, whatever the board selects later.
+      // The current view would not follow the board's service.
       link: hasVariable ? undefined : storedLink({ range: "" }),
     };
     const range = parseDuration(rangeText.value) ? rangeText.value : undefined;
@@ -73,10 +75,10 @@ export function PinDialog({ chart: { title: suggestedTitle, source, bars, unit }
       {!board && !(saved.isLoading && !saved.data) && (
         <TextField label="Name of the new board" value={newName} onChange={setNewName} />
       )}
-      {service && (
+      {scope && (
         <label class="checkbox">
           <input type="checkbox" checked={wantsVariable} onChange={() => setWantsVariable(!wantsVariable)} />
-          Follow the board’s service instead of always showing {service}
+          Follow the board’s service instead of always showing {scope}
         </label>
       )}
     </FormDialog>
