@@ -13,6 +13,7 @@ import {
   panel,
   rows,
   runQuery,
+  searchBox,
 } from "./harness/page";
 import { CHECKOUT, traceId } from "./harness/telemetry";
 
@@ -34,17 +35,21 @@ test("fields have counts, and a click includes or excludes a value", async ({ pa
   await expect(values("region")).toHaveText([/north\s*2/, /south\s*1/]);
   await button(page, "Include region north").click();
   await expect(messages(page)).toHaveText(["order 2 placed", "order 1 placed"]);
-  await button(page, 'Remove region = "north"').click();
+  await button(page, "Include region south").click();
+  await expect(searchBox(page)).toHaveValue("-service:cart region:north region:south");
   await expect(messages(page)).toHaveCount(3);
+  await button(page, "Include region north").click();
+  await expect(messages(page)).toHaveText(["Timeout (after 5s)"]);
   await page.goBack();
-  await expect(messages(page)).toHaveCount(2);
+  await expect(messages(page)).toHaveCount(3);
 });
 
 test("the URL restores the query, the search, the columns and the open line", async ({ page, open, send }) => {
   await send.trace(1, CHECKOUT);
   await open("logs");
+  await button(page, "Edit as LogQL").click();
   await runQuery(page, '{service_name="web"} | json # not JSON');
-  await page.getByRole("searchbox").fill("timeout (");
+  await searchBox(page).fill('"timeout ("');
   await button(page, "Run").click();
   await expect(messages(page)).toHaveCount(1);
   await messages(page).click();
@@ -52,7 +57,7 @@ test("the URL restores the query, the search, the columns and the open line", as
 
   await page.reload();
   await expect(editor(page)).toContainText("| json");
-  await expect(page.locator("mark")).toHaveText("Timeout (");
+  await expect(messages(page).locator("mark")).toHaveText("Timeout (");
   await expect(page.getByRole("cell", { name: "south", exact: true })).toBeVisible();
   await expect(panel(page, "Volume").getByRole("button")).toHaveText(["error"]);
   await expectAccessible(page);
@@ -74,7 +79,7 @@ test("the histogram counts lines by level, and dragging zooms", async ({ page, o
 });
 
 test("surrounding lines come from the same source, regardless of filters", async ({ page, open }) => {
-  await open("logs", { filter: "detected_level=error" });
+  await open("logs", { text: "level:error" });
   await messages(page).click();
   await link(page, "Surrounding lines").click();
   await page.reload();
@@ -92,7 +97,7 @@ test("surrounding lines come from the same source, regardless of filters", async
 
 test("surrounding lines centre on the chosen line among many with its timestamp", async ({ page, open, send }) => {
   await send.logs(Array.from({ length: 100 }, (_, index) => ({ text: `tie ${index}`, at: 50 })));
-  await open("logs", { text: "tie 60" });
+  await open("logs", { text: '"tie 60"' });
   await messages(page).click();
   await link(page, "Surrounding lines").click();
   await expect(page.locator("dialog [aria-current=true] pre")).toHaveText("tie 60");

@@ -1,7 +1,7 @@
 // Behaviour that all pages share: keyboard, themes, time ranges, loading and empty states, and narrow windows.
 import { DAY } from "../src/model/time";
 import { expect, test } from "./harness/fixtures";
-import { button, editor, expectAccessible, heading, link, loaded, messages, submit } from "./harness/page";
+import { button, editor, expectAccessible, heading, link, loaded, messages, searchBox, submit } from "./harness/page";
 import { CHECKOUT, traceId } from "./harness/telemetry";
 
 test("the keyboard reaches every page, the search and a line's fields", async ({ page, open, send }) => {
@@ -20,8 +20,9 @@ test("the keyboard reaches every page, the search and a line's fields", async ({
   }
   await page.keyboard.type("/got\n");
   await expect(messages(page)).toHaveCount(2);
-  await expect(editor(page)).toBeVisible();
   await page.keyboard.press("Tab");
+  await expect(button(page, "Clear the search")).toBeFocused();
+  await button(page, "Edit as LogQL").press("Enter");
   await expect(editor(page)).toBeFocused();
   await page.keyboard.press("Tab");
   await expect(button(page, "Run")).toBeFocused();
@@ -71,7 +72,7 @@ test("a slow query shows a placeholder, and the next query cancels it", async ({
   await Promise.all([page.waitForRequest(slowQuery), open("logs", { text: "slow" })]);
   await expect(page.getByRole("status", { name: "Loading" })).toBeVisible();
   const cancelled = page.waitForEvent("requestfailed", (request) => slowQuery.test(request.url()));
-  await submit(page.getByRole("searchbox"), "fast");
+  await submit(searchBox(page), "fast");
   await cancelled;
   await expect(messages(page)).toHaveText(["fast"]);
 });

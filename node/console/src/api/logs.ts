@@ -15,6 +15,8 @@ const API = "/loki/api/v1";
 /** The default of `query.entries_max`. A server may have a lower limit, so ask for this many only if necessary. */
 const ENTRIES_MAX = 5000;
 
+const SAMPLED_LINES = 1000;
+
 export interface LogLine {
   /** Unique within a result. */
   id: string;
@@ -90,6 +92,13 @@ export function topValues(query: string, field: string, { start, end }: TimeRang
       .map(({ labels, value }) => ({ name: labels[field] ?? "", value: Number(value) }))
       .sort((a, b) => b.value - a.value),
   );
+}
+
+/** Lists the fields of the newest lines. A field with a parser is in the text of the lines. */
+export function detectedFields(query: string, range: TimeRange): Query<{ name: string; parser?: string }[]> {
+  type Body = { fields?: { label: string; parsers: string[] | null }[] };
+  const request = get<Body>(`${API}/detected_fields`, { query, ...rangeParams(range), line_limit: SAMPLED_LINES });
+  return map(request, ({ fields = [] }) => fields.map(({ label, parsers }) => ({ name: label, parser: parsers?.[0] })));
 }
 
 export function logPatterns(query: string, range: TimeRange): Query<LogPattern[]> {

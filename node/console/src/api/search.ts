@@ -19,7 +19,7 @@ export function resolveSearch(signal: Signal, params: SearchParams): Query<Searc
 }
 
 /** Resolves a search, and then runs the request that `build` makes from its query. */
-export function withSearch<T>(signal: Signal, params: SearchParams, build: (query: string) => Query<T>): Query<T> {
+export function afterSearch<T>(signal: Signal, params: SearchParams, build: (query: string) => Query<T>): Query<T> {
   const search = resolveSearch(signal, params);
   return {
     key: `${search.key} ${build(SIGNALS[signal].all).key}`,

@@ -147,7 +147,7 @@ function toTraceHit({ traceID: traceId, spanSets = [], ...trace }: TempoTrace): 
   };
 }
 
-function inSeconds({ start, end }: TimeRange) {
+export function inSeconds({ start, end }: TimeRange) {
   return { start: Math.floor(start / SECOND), end: Math.ceil(end / SECOND) };
 }
 

@@ -36,11 +36,13 @@ export function LinkButton({ icon, href, children }: { icon: IconName; href: str
   );
 }
 
-/** An active filter. */
-export function Chip({ text, onRemove }: { text: string; onRemove(): void }) {
+/** An active filter. `href` leads to its origin. */
+export function Chip({ text, href, onRemove }: { text: string; href?: string; onRemove(): void }) {
   return (
     <span class="chip">
-      <code class="truncate">{text}</code>
+      <code class="truncate" title={text}>
+        {href ? <a href={href}>{text}</a> : text}
+      </code>
       <IconButton icon="close" label={`Remove ${text}`} onClick={onRemove} />
     </span>
   );

@@ -42,3 +42,20 @@ export function digest(text: string): string {
   const hash = new TextEncoder().encode(text).reduce((hash, byte) => Math.imul(hash ^ byte, 0x01000193), 0x811c9dc5);
   return (hash >>> 0).toString(16);
 }
+
+const EXCERPT_BEFORE = 20;
+const EXCERPT_AFTER = 60;
+
+/** For each word that `text` lacks, returns the first field that has it, as `name=value` with the value shortened. */
+export function matchingFields(text: string, fields: Record<string, string>, words: string[]): string[] {
+  const position = (value: string, word: string) => value.toLowerCase().indexOf(word.toLowerCase());
+  const excerpts = words.flatMap((word) => {
+    if (position(text, word) >= 0) return [];
+    const [name, value] = Object.entries(fields).find(([, value]) => position(value, word) >= 0) ?? [];
+    if (value === undefined) return [];
+    const start = Math.max(0, position(value, word) - EXCERPT_BEFORE);
+    const end = position(value, word) + word.length + EXCERPT_AFTER;
+    return [`${name}=${start > 0 ? "…" : ""}${value.slice(start, end)}${end < value.length ? "…" : ""}`];
+  });
+  return [...new Set(excerpts)];
+}

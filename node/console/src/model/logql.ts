@@ -1,7 +1,7 @@
-// Builds LogQL queries from the filters that the user clicked.
+// Builds LogQL queries for the parts of a search that the server does not translate.
 import type { Labels } from "./series";
 import { INTERVAL } from "./source";
-import { escapeRegex, quote, quoteQuery } from "./syntax";
+import { quote, quoteQuery } from "./syntax";
 
 export const ALL_LOGS = '{service_name=~".+"}';
 
@@ -16,63 +16,20 @@ const SOURCE_FIELDS = [
   "log_file_path",
 ];
 
-export interface Filter {
-  field: string;
-  operator: "=" | "!=";
-  value: string;
-}
-
-export interface LogSearch {
-  query?: string;
-  /** Matches anywhere in the line, ignoring case. */
-  text?: string;
-  pattern?: string;
-  filters?: Filter[];
-}
-
-export function equals(field: string, value: string): Filter {
-  return { field, operator: "=", value };
-}
-
-export function encodeFilter({ field, operator, value }: Filter): string {
-  return field + operator + value;
-}
-
-/** Skips malformed filters. */
-export function parseFilters(texts: string[]): Filter[] {
-  return texts.flatMap((text) => {
-    const [, field, negation, value = ""] = /^([\p{L}\p{N}_]+)(!?)=(.*)$/su.exec(text) ?? [];
-    return field ? [{ field, operator: negation ? "!=" : "=", value }] : [];
-  });
-}
-
-/** Adds a filter, and removes the filters that it contradicts or makes redundant. */
-export function addFilter(filters: Filter[], added: Filter): Filter[] {
-  const isReplaced = ({ field, value }: Filter) =>
-    field === added.field && (added.operator === "=" || value === added.value);
-  return [...filters.filter((filter) => !isReplaced(filter)), added];
-}
-
-export function buildLogQuery({ query, text, pattern, filters = [] }: LogSearch): string {
+/** Selects the lines that have all these values. */
+export function fieldQuery({ service_name: service, ...others }: Labels): string {
   // A stream selector skips other services without reading their lines.
-  const service = query
-    ? undefined
-    : filters.find(({ field, operator, value }) => field === "service_name" && operator === "=" && value);
-  const stages = [
-    query || (service ? `{${matcher(service)}}` : ALL_LOGS),
-    // A pattern of one word can be the name of an event, whose stored line is empty.
-    pattern && !/\s/.test(pattern) && lineOrElse("event_name"),
-    pattern && `|> ${quote(pattern)}`,
-    text && `|~ ${quote(`(?i)${escapeRegex(text)}`)}`,
-    ...filters.filter((filter) => filter !== service).map((filter) => `| ${matcher(filter)}`),
-  ];
-  // A line break ends any comment in the user's query.
-  return stages.filter(Boolean).join("\n");
+  const selector = service ? `{service_name=${quote(service)}}` : ALL_LOGS;
+  return [selector, ...Object.entries(others).map(([field, value]) => `${field}=${quote(value)}`)].join(" | ");
 }
 
 /** The line break before an added stage ends any comment in the user's query. */
 function withStage(query: string, stage: string): string {
   return `${query}${query.includes("#") ? "\n" : " "}${stage}`;
+}
+
+export function withText(query: string, text: string): string {
+  return withStage(query, `|= ${quote(text)}`);
 }
 
 export function withPattern(query: string, pattern: string): string {
@@ -97,10 +54,6 @@ function lineOrElse(...fields: string[]): string {
   return `| line_format "{{or __line__ ${fields.map((field) => `.${field}`).join(" ")}}}"`;
 }
 
-function matcher({ field, operator, value }: Filter): string {
-  return field + operator + quote(value);
-}
-
 /** Counts lines by a field, including lines that a parser stage rejects. */
 export function countBy(query: string, field: string, interval: number | typeof INTERVAL): string {
   const range = interval === INTERVAL ? interval : `${interval}ms`;
@@ -111,7 +64,13 @@ export function isMetricQuery(query: string): boolean {
   return /^[^{]/.test(query.replace(/^\s*#.*$/gm, "").replace(/^[\s(]+/, ""));
 }
 
-/** Returns the filters that select all lines from the same source as a line with these fields. */
-export function sourceFilters(fields: Labels): Filter[] {
-  return SOURCE_FIELDS.flatMap((field) => (fields[field] ? [equals(field, fields[field])] : []));
+/** Encodes the fields that identify the source of a line, as `field=value`. */
+export function encodeSource(fields: Labels): string[] {
+  return SOURCE_FIELDS.flatMap((field) => (fields[field] ? [`${field}=${fields[field]}`] : []));
+}
+
+/** Selects all lines from a source. Skips unknown fields, so that a link cannot carry query syntax. */
+export function sourceQuery(source: string[]): string {
+  const pairs = source.map((pair) => pair.split(/=(.*)/s, 2));
+  return fieldQuery(Object.fromEntries(pairs.filter(([field = "", value]) => value && SOURCE_FIELDS.includes(field))));
 }

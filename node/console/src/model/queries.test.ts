@@ -4,21 +4,9 @@ import * as logql from "./logql";
 import * as promql from "./promql";
 import * as traceql from "./traceql";
 
-test("filters round-trip, and a field cannot carry query syntax", () => {
-  const valid = ["a=b", "a!=", "a=x!=y\nz", "注文=1"];
-  expect(logql.parseFilters([...valid, "a", "a | b=c"]).map(logql.encodeFilter)).toEqual(valid);
-});
-
-test("exclusions accumulate, and an inclusion replaces them", () => {
-  const add = (...texts: string[]) => logql.parseFilters(texts).reduce(logql.addFilter, []).map(logql.encodeFilter);
-  expect(add("a=1", "a!=1", "a!=2")).toEqual(["a!=1", "a!=2"]);
-  expect(add("b=1", "a!=1", "a=2")).toEqual(["b=1", "a=2"]);
-});
-
-test("a service filter becomes the stream selector, unless the user wrote one", () => {
-  const filters = [logql.equals("service_name", "web")];
-  expect(logql.buildLogQuery({ filters, text: 'a."' })).toBe('{service_name="web"}\n|~ "(?i)a\\\\.\\""');
-  expect(logql.buildLogQuery({ filters, query: '{a="b"}' })).toBe('{a="b"}\n| service_name="web"');
+test("the source of a line becomes a query, and a field cannot carry query syntax", () => {
+  const source = logql.encodeSource({ host_name: 'a="b', service_name: "web", region: "north" });
+  expect(logql.sourceQuery([...source, "a | b=c", "host_name"])).toBe('{service_name="web"} | host_name="a=\\"b"');
 });
 
 test("comments and strings do not affect the kind of a query", () => {

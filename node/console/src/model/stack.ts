@@ -49,3 +49,17 @@ function frameLength(lines: string[], index: number): number {
 export function isStackTrace(text: string): boolean {
   return text.includes("\n") && parseStack(text).some((part) => "frames" in part);
 }
+
+/** Returns the stack traces among the strings of a JSON text, by key. Their escaped line breaks make them unreadable. */
+export function stackTracesInJson(text: string): [key: string, stack: string][] {
+  const found: [string, string][] = [];
+  try {
+    JSON.parse(text, (key, value: unknown) => {
+      if (typeof value === "string" && isStackTrace(value)) found.push([key, value]);
+      return value;
+    });
+  } catch {
+    // The text is not JSON.
+  }
+  return found;
+}

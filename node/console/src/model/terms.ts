@@ -19,22 +19,24 @@ export interface Token extends Term {
 }
 
 const KEY = String.raw`[\p{L}_][\p{L}\p{N}_./-]*`;
-const OPERATOR = String.raw`:(?!:|//)|[<>]=?`;
-const TERM = new RegExp(String.raw`(?=\S)(-(?=\S))?(?:(${KEY})(${OPERATOR}))?(?:"((?:[^"\\]|\\.?)*)"?|(\S*))`, "gsu");
+const OPERATOR = String.raw`:?[<>]=?(?=-?\d[\d.a-zµ]*(?!\S))|:(?![:\s]|//|$)`;
+const VALUE = String.raw`"((?:[^"\\]|\\.?)*)"?|(\S+)`;
+const TERM = new RegExp(String.raw`(-(?=[^\s-]))?(?:(${KEY})(${OPERATOR}))?(?:${VALUE})`, "gsu");
 
-/** Accepts any text, such as a quote that the user has not closed yet. */
+/** Follows node/query/src/search/terms.rs: anything without another meaning is a word, and a quote may be open. */
 export function tokenize(text: string): Token[] {
-  return [...text.matchAll(TERM)].map(
-    ({ 0: whole, 1: minus, 2: key, 3: operator, 4: quoted, 5: bare = "", index }) => ({
+  return [...text.matchAll(TERM)].map((match) => {
+    const [whole, minus, key, operator, quoted, bare = ""] = match;
+    return {
       key,
-      operator,
+      operator: operator?.replace(/^:(?=.)/, ""),
       value: quoted?.replace(/\\(["\\])/g, "$1") ?? bare,
       isNegated: minus !== undefined,
       isWildcard: key !== undefined && bare.includes("*"),
-      start: index,
-      end: index + whole.length,
-    }),
-  );
+      start: match.index,
+      end: match.index + whole.length,
+    };
+  });
 }
 
 export function formatTerm({ key, operator = ":", value, isNegated, isWildcard }: Term): string {
@@ -47,9 +49,13 @@ export function formatTerms(terms: Term[]): string {
   return terms.map(formatTerm).join(" ");
 }
 
+export function isKey(text: string): boolean {
+  return new RegExp(`^${KEY}$`, "u").test(text);
+}
+
 /** Returns whether the box can hold a term: keys have no quotes, and the box has one line. */
 export function isExpressible({ key, value }: Term): boolean {
-  return (key === undefined || new RegExp(`^${KEY}$`, "u").test(key)) && !/[\r\n]/.test(value);
+  return (key === undefined || isKey(key)) && !/[\r\n]/.test(value);
 }
 
 export function exists(key: string): Term {
@@ -79,10 +85,17 @@ export function hasTerm(text: string, term: Term): boolean {
   return tokenize(text).some((token) => isSameTerm(token, term));
 }
 
-/** Keeps the spelling of the remaining terms. */
+/** Keeps the spelling of the other terms, but closes an open quote, which would swallow an added term. */
 function removeIf(text: string, isRemoved: (token: Token) => boolean): string {
-  const kept = tokenize(text).filter((token) => !isRemoved(token));
-  return kept.map(({ start, end }) => text.slice(start, end)).join(" ");
+  const spell = (token: Token) => {
+    const written = text.slice(token.start, token.end);
+    const isOpen = tokenize(`${written} x`).length === 1;
+    return isOpen ? formatTerm(token) : written;
+  };
+  return tokenize(text)
+    .filter((token) => !isRemoved(token))
+    .map(spell)
+    .join(" ");
 }
 
 export function removeTerm(text: string, term: Term): string {
@@ -115,4 +128,11 @@ export function removeChoices(text: string, key: string): string {
 /** Returns the words and phrases that every result contains. */
 export function searchedWords(text: string): string[] {
   return tokenize(text).flatMap(({ key, value, isNegated }) => (key || isNegated || !value ? [] : [value]));
+}
+
+/** Returns the first word or value of `trace` that looks like a trace id. */
+export function pastedTraceId(text: string): string | undefined {
+  const isId = ({ key = "trace", value, isNegated }: Term) =>
+    !isNegated && /^trace([._]id)?$/.test(key) && /^[0-9a-f]{16,32}$/i.test(value);
+  return tokenize(text).find(isId)?.value.toLowerCase();
 }

@@ -67,10 +67,6 @@ export function peerQuery(name: string, kind?: PeerKind): string {
   return `{ kind != server && (${conditions.join(" || ")}) }`;
 }
 
-export function isTraceId(text: string): boolean {
-  return /^[0-9a-f]{16,32}$/i.test(text);
-}
-
 export function isMetricQuery(query: string): boolean {
   return /\|\s*(rate|\w+_over_time)\s*\(/.test(withoutStrings(query));
 }

@@ -1,9 +1,10 @@
 // Links between the signals.
-import { encodeFilter, equals } from "../model/logql";
+import { logTerm } from "../model/fields";
 import type { Params } from "../model/params";
 import type { Labels } from "../model/series";
 import type { Source } from "../model/source";
-import { buildTraceQuery, peerQuery, type PeerKind, type SpanSearch } from "../model/traceql";
+import { formatTerms } from "../model/terms";
+import { peerQuery, type PeerKind, type SpanSearch } from "../model/traceql";
 import { pageLink } from "./router";
 
 export function traceLink(traceId: string, spanId?: string): string {
@@ -15,13 +16,14 @@ export function traceComparisonLink(traceId: string, otherId?: string): string {
   return pageLink(`traces/${encodeURIComponent(traceId)}`, { tab: "compare", with: otherId });
 }
 
-export function traceSearchLink(search: SpanSearch, params: Params = {}): string {
-  return pageLink("traces", { q: buildTraceQuery(search), ...params });
+export function traceSearchLink({ service, operation }: SpanSearch, params: Params = {}): string {
+  const terms = Object.entries({ service, name: operation }).flatMap(([key, value]) => (value ? [{ key, value }] : []));
+  return pageLink("traces", { text: formatTerms(terms), ...params });
 }
 
 export function logsLink(fields: Labels, params: Params = {}): string {
-  const filter = Object.entries(fields).map(([field, value]) => encodeFilter(equals(field, value)));
-  return pageLink("logs", { filter, ...params });
+  const terms = Object.entries(fields).flatMap(([field, value]) => logTerm(field, value) ?? []);
+  return pageLink("logs", { text: formatTerms(terms), ...params });
 }
 
 /** Opens a query on the page of its language. */

@@ -1,6 +1,6 @@
 // The search of the Logs or Traces page, which lives in the URL.
 import type { Query } from "../api/http";
-import { withSearch } from "../api/search";
+import { afterSearch } from "../api/search";
 import type { SearchParams, Signal } from "../model/search";
 import { addTerm, removeChoices, searchedWords, toggleTerm, type Term } from "../model/terms";
 import { param, setParams } from "./router";
@@ -25,5 +25,5 @@ export function toggleSearchTerm(term: Term) {
 /** Lists the values of a key as if none were chosen, so that the user can add a second one. */
 export function facetQuery<T>(signal: Signal, key: string, build: (query: string) => Query<T>): Query<T> {
   const params = { ...currentSearch(), text: removeChoices(param("text"), key) };
-  return withSearch(signal, params, build);
+  return afterSearch(signal, params, build);
 }

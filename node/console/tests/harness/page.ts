@@ -11,6 +11,7 @@ export const select = (scope: Scope, name: string) => scope.getByRole("combobox"
 export const rows = (scope: Scope, name: string) => scope.getByRole("table", { name, exact: true }).locator("tbody tr");
 export const heading = (page: Page) => page.getByRole("heading", { level: 1 });
 export const editor = (page: Page) => page.getByRole("textbox", { name: "query" });
+export const searchBox = (page: Page) => page.getByRole("combobox", { name: /^Search the/ });
 export const messages = (page: Page) => page.locator(".log-message");
 
 export async function submit(input: Locator, text: string) {

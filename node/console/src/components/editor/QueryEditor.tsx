@@ -7,10 +7,12 @@ interface QueryEditorProps {
   language: Language;
   value: string;
   hint: string;
+  /** Focuses the editor once it has loaded. */
+  takesFocus?: boolean;
   onRun(query: string): void;
 }
 
-export function QueryEditor({ language, value, hint, onRun }: QueryEditorProps) {
+export function QueryEditor({ language, value, hint, takesFocus, onRun }: QueryEditorProps) {
   const host = useRef<HTMLDivElement>(null);
   const form = useRef<HTMLFormElement>(null);
   const [editor, setEditor] = useState<Editor>();
@@ -24,6 +26,9 @@ export function QueryEditor({ language, value, hint, onRun }: QueryEditorProps) 
     );
   }, []);
   useEffect(() => editor?.destroy, [editor]);
+  useEffect(() => {
+    if (takesFocus) editor?.focus();
+  }, [editor, takesFocus]);
   useLayoutEffect(() => {
     if (editor) editor.text = value;
   }, [editor, value]);

@@ -19,6 +19,7 @@ export type Language = "PromQL" | "LogQL" | "TraceQL";
 
 export interface Editor {
   text: string;
+  focus(): void;
   destroy(): void;
 }
 
@@ -106,6 +107,7 @@ export function createEditor(host: HTMLElement, { language, hint, fetchFn, onSub
       const insert = view.state.toText(text);
       view.dispatch({ changes: { from: 0, to: view.state.doc.length, insert }, selection: { anchor: insert.length } });
     },
+    focus: () => view.focus(),
     destroy: () => view.destroy(),
   };
 }

@@ -6,15 +6,17 @@ import { Ranking } from "../../components/display";
 import { Icon } from "../../components/Icon";
 import { Panel } from "../../components/layout";
 import { Result } from "../../components/states";
+import { logKey } from "../../model/fields";
 import { range } from "../../state/range";
+import { facetQuery } from "../../state/search";
 import { useQuery } from "../../state/useQuery";
-import { FilterButtons } from "./filters";
+import { FieldButtons } from "./FieldButtons";
 
 const PINNED = ["detected_level", "service_name"];
 const VALUES_DEFAULT = 10;
 const VALUES_MAX = 200;
 
-export function Fields({ query, lines }: { query: string; lines: LogLine[] }) {
+export function Fields({ lines }: { lines: LogLine[] }) {
   const names = useMemo(() => {
     const found = new Set(lines.flatMap(({ fields }) => Object.keys(fields)));
     return new Set([...PINNED, ...[...found].sort()]);
@@ -23,14 +25,14 @@ export function Fields({ query, lines }: { query: string; lines: LogLine[] }) {
     <Panel title="Fields">
       <div class="side-list">
         {[...names].map((name) => (
-          <Field key={name} name={name} query={query} />
+          <Field key={name} name={name} />
         ))}
       </div>
     </Panel>
   );
 }
 
-function Field({ name, query }: { name: string; query: string }) {
+function Field({ name }: { name: string }) {
   const [isOpen, setOpen] = useState(PINNED.includes(name));
   return (
     <div role="group" aria-label={name}>
@@ -40,22 +42,24 @@ function Field({ name, query }: { name: string; query: string }) {
           {name}
         </span>
       </button>
-      {isOpen && <FieldValues field={name} query={query} />}
+      {isOpen && <FieldValues field={name} />}
     </div>
   );
 }
 
-function FieldValues({ field, query }: { field: string; query: string }) {
+function FieldValues({ field }: { field: string }) {
   const [limit, setLimit] = useState(VALUES_DEFAULT);
   // The extra value reveals whether the list is complete.
-  const result = useQuery(topValues(query, field, range.value, limit + 1));
+  const result = useQuery(
+    facetQuery("logs", logKey(field) ?? "", (query) => topValues(query, field, range.value, limit + 1)),
+  );
   const label = ({ name }: NamedCount) => (
     <>
       <span class="truncate" title={name}>
         {name || <span class="muted">(absent)</span>}
       </span>
       <span class="hover-actions">
-        <FilterButtons field={field} value={name} />
+        <FieldButtons field={field} value={name} />
       </span>
     </>
   );

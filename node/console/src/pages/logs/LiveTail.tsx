@@ -5,10 +5,10 @@ import { Badge } from "../../components/display";
 import { Icon } from "../../components/Icon";
 import { Empty, Notice } from "../../components/states";
 import { plural } from "../../model/format";
-import { param } from "../../state/router";
+import { currentWords } from "../../state/search";
+import { currentColumns } from "./columns";
 import { LogTable } from "./LogTable";
 import { useTail } from "./useTail";
-import { currentColumns } from "./view";
 
 export function LiveTail({ query }: { query: string }) {
   const { tail, isOpen, failure } = useTail(query);
@@ -58,7 +58,13 @@ export function LiveTail({ query }: { query: string }) {
       )}
       <div ref={list} class="scroll live-tail">
         {lines.length > 0 ? (
-          <LogTable lines={lines} columns={currentColumns()} match={param("text")} openId={openId} onOpen={setOpenId} />
+          <LogTable
+            lines={lines}
+            columns={currentColumns()}
+            words={currentWords()}
+            openId={openId}
+            onOpen={setOpenId}
+          />
         ) : (
           <Empty title="Waiting for lines" />
         )}

@@ -2,17 +2,12 @@
 import { Fragment } from "preact";
 import { useLayoutEffect, useRef } from "preact/hooks";
 import type { LogLine } from "../../api/logs";
-import { CopyButton, IconButton, LinkButton } from "../../components/controls";
-import { Properties } from "../../components/display";
 import { Highlight } from "../../components/text";
 import { formatPreciseTime } from "../../model/format";
-import { guessParser, indentJson, splitAtTraceIds } from "../../model/line";
+import { matchingFields } from "../../model/line";
 import { toMillis } from "../../model/time";
-import { traceLink } from "../../state/links";
-import { FilterButtons } from "./filters";
 import { Level } from "./Level";
-import { surroundingLink } from "./SurroundingLines";
-import { parserLink, toggleColumn } from "./view";
+import { LineDetails } from "./LineDetails";
 
 /** More than fits in a row. It keeps huge lines out of the layout until they are expanded. */
 const PREVIEW_LENGTH_MAX = 500;
@@ -20,13 +15,14 @@ const PREVIEW_LENGTH_MAX = 500;
 interface LogTableProps {
   lines: LogLine[];
   columns: string[];
-  match: string;
+  /** Highlights these words. */
+  words: string[];
   /** The id of the expanded line, or the empty string. */
   openId: string;
   onOpen(id: string): void;
 }
 
-export function LogTable({ lines, columns, match, openId, onOpen }: LogTableProps) {
+export function LogTable({ lines, columns, words, openId, onOpen }: LogTableProps) {
   const table = useRef<HTMLTableElement>(null);
   // Reveals the line that a link names. A line that the user expands later is already in view.
   useLayoutEffect(() => {
@@ -66,13 +62,13 @@ export function LogTable({ lines, columns, match, openId, onOpen }: LogTableProp
                   <td class="muted">{line.fields[column]}</td>
                 ))}
                 <td class="log-message">
-                  <Highlight text={line.text.slice(0, PREVIEW_LENGTH_MAX)} match={match} />
+                  <Preview line={line} words={words} />
                 </td>
               </tr>
               {line.id === openId && (
                 <tr>
                   <td class="log-details" colSpan={columns.length + 3}>
-                    <LineDetails line={line} />
+                    <LineDetails line={line} words={words} />
                   </td>
                 </tr>
               )}
@@ -84,6 +80,21 @@ export function LogTable({ lines, columns, match, openId, onOpen }: LogTableProp
   );
 }
 
+/** The start of the text, and the fields that explain why the line matches. */
+function Preview({ line, words }: { line: LogLine; words: string[] }) {
+  return (
+    <>
+      <Highlight text={line.text.slice(0, PREVIEW_LENGTH_MAX)} match={words} />
+      {matchingFields(line.text, line.fields, words).map((field) => (
+        <span class="muted">
+          {" "}
+          <Highlight text={field} match={words} />
+        </span>
+      ))}
+    </>
+  );
+}
+
 function moveFocus(event: KeyboardEvent & { currentTarget: HTMLElement }) {
   const step = { ArrowUp: -1, ArrowDown: 1 }[event.key];
   const buttons = [...event.currentTarget.querySelectorAll<HTMLElement>(".log-row button")];
@@ -91,44 +102,4 @@ function moveFocus(event: KeyboardEvent & { currentTarget: HTMLElement }) {
   if (!step || index < 0) return;
   event.preventDefault();
   buttons[index + step]?.focus();
-}
-
-function LineDetails({ line }: { line: LogLine }) {
-  const { trace_id: traceId, span_id: spanId } = line.fields;
-  const parser = guessParser(line.text);
-  const parsedLink = parser && parserLink(parser);
-  const actions = (field: string, value: string) => (
-    <>
-      <FilterButtons field={field} value={value} />
-      {field !== "service_name" && (
-        <IconButton icon="column" label={`Toggle the column ${field}`} onClick={() => toggleColumn(field)} />
-      )}
-    </>
-  );
-  return (
-    <div class="stack">
-      <pre>
-        {splitAtTraceIds(indentJson(line.text)).map((part, index) =>
-          index % 2 ? <a href={traceLink(part.toLowerCase())}>{part}</a> : part,
-        )}
-      </pre>
-      <div class="row">
-        <LinkButton icon="logs" href={surroundingLink(line)}>
-          Surrounding lines
-        </LinkButton>
-        {traceId && (
-          <LinkButton icon="traces" href={traceLink(traceId, spanId)}>
-            Open the trace
-          </LinkButton>
-        )}
-        {parsedLink && (
-          <LinkButton icon="column" href={parsedLink}>
-            Extract {parser} fields
-          </LinkButton>
-        )}
-        <CopyButton label="Copy the line" text={line.text} />
-      </div>
-      <Properties values={line.fields} actions={actions} />
-    </div>
-  );
 }

@@ -1,73 +1,98 @@
-// Searches logs by LogQL, text and clicked filters.
+// Searches logs with the search box or with LogQL.
 import { logMetrics, logVolume, searchLogs, type LogLine } from "../../api/logs";
 import { Chart } from "../../components/chart/Chart";
 import { Graph } from "../../components/chart/Graph";
-import { currentTab, SearchBox, Tabs } from "../../components/controls";
-import { QueryEditor } from "../../components/editor/QueryEditor";
+import { currentTab, Tabs } from "../../components/controls";
 import { Page, Panel } from "../../components/layout";
-import { EmptyRange, Result } from "../../components/states";
+import { NoMatches } from "../../components/search/NoMatches";
+import { SearchView } from "../../components/search/SearchView";
+import { Empty, Result, Skeleton } from "../../components/states";
 import { TimeControls } from "../../components/TimeControls";
 import { formatCount, formatDuration } from "../../model/format";
-import { ALL_LOGS, isMetricQuery } from "../../model/logql";
+import { isMetricQuery } from "../../model/logql";
 import { plotsByLevel } from "../../model/plots";
+import type { Search } from "../../model/search";
 import { bucketGrid, sampleGrid } from "../../model/series";
 import { encodeRange, toMillis } from "../../model/time";
 import { range } from "../../state/range";
-import { param, replaceParams, submitParams, viewLink } from "../../state/router";
+import { param, replaceParams, viewLink } from "../../state/router";
+import { currentWords } from "../../state/search";
 import { useQuery } from "../../state/useQuery";
+import { currentColumns } from "./columns";
 import { Fields } from "./Fields";
-import { FilterChips } from "./filters";
 import { LiveTail } from "./LiveTail";
 import { LogTable } from "./LogTable";
 import { Patterns } from "./Patterns";
 import { SurroundingLines } from "./SurroundingLines";
-import { currentColumns, currentQuery } from "./view";
 
 const TABS = { lines: "Lines", patterns: "Patterns", live: "Live tail" };
 const LINES_DEFAULT = 200;
 const LINES_MAX = 1000;
 
 export function LogsPage() {
-  const isMetric = isMetricQuery(param("q"));
   return (
     <Page title="Logs" actions={<TimeControls />}>
-      <div class="row">
-        {!isMetric && (
-          <SearchBox label="Search the lines" value={param("text")} onSubmit={(text) => submitParams({ text })} />
-        )}
-        <QueryEditor language="LogQL" value={param("q")} hint={ALL_LOGS} onRun={(q) => submitParams({ q })} />
-      </div>
-      {isMetric ? <Graph query={logMetrics(param("q"), sampleGrid(range.value, 250))} /> : <Explorer />}
+      <SearchView signal="logs">
+        {(search) =>
+          isMetricQuery(search.query) ? (
+            <Graph query={logMetrics(search.query, sampleGrid(range.value, 250))} />
+          ) : (
+            <Explorer search={search} />
+          )
+        }
+      </SearchView>
       <SurroundingLines />
     </Page>
   );
 }
 
-function Explorer() {
-  const query = currentQuery();
+function Explorer({ search }: { search: Search }) {
+  const { query } = search;
   const tab = currentTab(TABS);
   const limit = param("more") ? LINES_MAX : LINES_DEFAULT;
   const result = useQuery(searchLogs(query, range.value, limit, "backward"));
-  const hasLines = Boolean(result.data?.length);
+  // The other panels load at the same time as the lines, and disappear if there are none.
+  const hasLines = !result.error && result.data?.length !== 0;
   return (
     <>
-      <div class="row">
-        <Tabs tabs={TABS} />
-        <FilterChips />
-      </div>
+      <Tabs tabs={TABS} />
       <div class="split">
-        {hasLines && <Fields query={query} lines={result.data ?? []} />}
+        {hasLines && <Fields lines={result.data ?? []} />}
         <div class="stack">
           {hasLines && tab !== "live" && <Histogram query={query} />}
           <section class="panel" aria-label={TABS[tab]}>
-            {tab === "lines" && <Result of={result}>{(lines) => <Lines lines={lines} limit={limit} />}</Result>}
-            {tab === "patterns" && <Patterns query={query} />}
+            {tab === "lines" && (
+              <Result of={result}>
+                {(lines) =>
+                  lines.length > 0 ? (
+                    <Lines lines={lines} limit={limit} />
+                  ) : result.isLoading ? (
+                    <Skeleton />
+                  ) : (
+                    <NoMatches search={search} />
+                  )
+                }
+              </Result>
+            )}
+            {tab === "patterns" && <Patterns search={search} />}
             {/* A browser hides why a WebSocket was refused, so the search reports errors for the tail. */}
-            {tab === "live" && <Result of={result}>{() => <LiveTail key={query} query={query} />}</Result>}
+            {tab === "live" && (
+              <Result of={result}>
+                {() => (search.params.of ? <NoTail /> : <LiveTail key={query} query={query} />)}
+              </Result>
+            )}
           </section>
         </div>
       </div>
     </>
+  );
+}
+
+function NoTail() {
+  return (
+    <Empty title="The live tail cannot be restricted to traces">
+      <a href={viewLink({ of: "" })}>Remove the restriction</a>
+    </Empty>
   );
 }
 
@@ -84,15 +109,14 @@ function Histogram({ query }: { query: string }) {
 }
 
 function Lines({ lines, limit }: { lines: LogLine[]; limit: number }) {
-  const oldest = lines.at(-1);
-  if (!oldest) return <EmptyRange title="No lines match" />;
-  const olderRange = encodeRange({ start: range.value.start, end: Math.floor(toMillis(oldest.unixNano)) + 1 }, 1);
+  const oldest = Math.floor(toMillis(lines.at(-1)?.unixNano ?? 0n));
+  const olderRange = encodeRange({ start: range.value.start, end: oldest + 1 }, 1);
   return (
     <>
       <LogTable
         lines={lines}
         columns={currentColumns()}
-        match={param("text")}
+        words={currentWords()}
         openId={param("line")}
         onOpen={(line) => replaceParams({ line })}
       />

@@ -1,10 +1,12 @@
 // Summarizes the matching lines as patterns.
 import { logPatterns, type LogPattern } from "../../api/logs";
 import { Sparkline } from "../../components/display";
-import { EmptyRange, Result } from "../../components/states";
+import { NoMatches } from "../../components/search/NoMatches";
+import { Result } from "../../components/states";
 import { numberColumn, secondary, Table, type Column } from "../../components/Table";
 import { PatternText } from "../../components/text";
 import { levelColor } from "../../model/plots";
+import type { Search } from "../../model/search";
 import { range } from "../../state/range";
 import { viewLink } from "../../state/router";
 import { useQuery } from "../../state/useQuery";
@@ -21,11 +23,11 @@ const COLUMNS: Column<LogPattern>[] = [
   },
 ];
 
-export function Patterns({ query }: { query: string }) {
-  const result = useQuery(logPatterns(query, range.value));
+export function Patterns({ search }: { search: Search }) {
+  const result = useQuery(logPatterns(search.query, range.value));
   return (
     <Result of={result}>
-      {(rows) => <Table name="Patterns" columns={COLUMNS} rows={rows} empty={<EmptyRange title="No lines match" />} />}
+      {(rows) => <Table name="Patterns" columns={COLUMNS} rows={rows} empty={<NoMatches search={search} />} />}
     </Result>
   );
 }

@@ -4,7 +4,7 @@ import { Select } from "../../components/controls";
 import { Dialog } from "../../components/layout";
 import { Empty, Result } from "../../components/states";
 import { digest } from "../../model/line";
-import { buildLogQuery, encodeFilter, parseFilters, sourceFilters } from "../../model/logql";
+import { encodeSource, sourceQuery } from "../../model/logql";
 import { param, paramList, replaceParams, viewLink } from "../../state/router";
 import { useQuery } from "../../state/useQuery";
 import { LogExcerpt } from "./LogExcerpt";
@@ -12,7 +12,7 @@ import { LogExcerpt } from "./LogExcerpt";
 const COUNTS = [20, 100, 500] as const;
 
 export function surroundingLink({ unixNano, text, fields }: LogLine): string {
-  return viewLink({ around: unixNano, digest: digest(text), source: sourceFilters(fields).map(encodeFilter) });
+  return viewLink({ around: unixNano, digest: digest(text), source: encodeSource(fields) });
 }
 
 export function SurroundingLines() {
@@ -21,7 +21,7 @@ export function SurroundingLines() {
 
 function SurroundingDialog({ anchor }: { anchor: bigint }) {
   const count = COUNTS.find((known) => known === Number(param("context"))) ?? COUNTS[0];
-  const query = buildLogQuery({ filters: parseFilters(paramList("source")) });
+  const query = sourceQuery(paramList("source"));
   const result = useQuery(surroundingLines(query, anchor, count));
   const select = (
     <Select

@@ -1,5 +1,6 @@
 // Links from a finding to the telemetry behind it.
 import { errorLogQuery } from "../../model/logql";
+import { formatTerm } from "../../model/terms";
 import { logsLink, traceLink } from "../../state/links";
 import { longestLiteral } from "./evidence";
 
@@ -8,11 +9,15 @@ interface ExamplesProps {
   logs?: false | { service: string; pattern: string };
 }
 
+const phrase = (value: string) => value && formatTerm({ value });
+
 export function Examples({ traceId, logs }: ExamplesProps) {
   return (
     <span class="examples">
       {traceId && <a href={traceLink(traceId)}>Trace</a>}
-      {logs && <a href={logsLink({}, { q: errorLogQuery(logs.service), text: longestLiteral(logs.pattern) })}>Logs</a>}
+      {logs && (
+        <a href={logsLink({}, { q: errorLogQuery(logs.service), text: phrase(longestLiteral(logs.pattern)) })}>Logs</a>
+      )}
     </span>
   );
 }

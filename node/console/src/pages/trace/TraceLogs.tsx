@@ -1,7 +1,7 @@
 // The log records that carry the id of a trace, or also of one of its spans.
 import { searchLogs } from "../../api/logs";
 import { Result } from "../../components/states";
-import { buildLogQuery, equals } from "../../model/logql";
+import { fieldQuery } from "../../model/logql";
 import type { Labels } from "../../model/series";
 import { encodeRange, MINUTE, widen, type TimeRange } from "../../model/time";
 import { logsLink } from "../../state/links";
@@ -15,9 +15,8 @@ const LINES_MAX = 200;
 const MARGIN = 5 * MINUTE;
 
 export function TraceLogs({ ids, range }: { ids: Labels; range: TimeRange }) {
-  const filters = Object.entries(ids).map(([field, id]) => equals(field, id));
   const searched = widen(range, MARGIN);
-  const result = useQuery(searchLogs(buildLogQuery({ filters }), searched, LINES_MAX, "forward"));
+  const result = useQuery(searchLogs(fieldQuery(ids), searched, LINES_MAX, "forward"));
   return (
     <Result of={result}>
       {(lines) =>
