@@ -25,7 +25,7 @@ import { TermInput } from "./TermInput";
 
 interface SearchViewProps {
   signal: Signal;
-  /** Further controls that edit the terms. */
+  /** Further controls below the box, unless a metric query replaces it. */
   controls?: ComponentChildren;
   /** Renders the results. */
   children(search: Search): ComponentChildren;

@@ -32,7 +32,7 @@ const LINES_MAX = 1000;
 export function LogsPage() {
   return (
     <Page title="Logs" actions={<TimeControls />}>
-      <SearchView signal="logs">
+      <SearchView signal="logs" controls={<Tabs tabs={TABS} />}>
         {(search) =>
           isMetricQuery(search.query) ? (
             <Graph query={logMetrics(search.query, sampleGrid(range.value, 250))} />
@@ -54,37 +54,34 @@ function Explorer({ search }: { search: Search }) {
   // The other panels load at the same time as the lines, and disappear if there are none.
   const hasLines = !result.error && result.data?.length !== 0;
   return (
-    <>
-      <Tabs tabs={TABS} />
-      <div class="split">
-        {hasLines && <Fields lines={result.data ?? []} />}
-        <div class="stack">
-          {hasLines && tab !== "live" && <Histogram query={query} />}
-          <section class="panel" aria-label={TABS[tab]}>
-            {tab === "lines" && (
-              <Result of={result}>
-                {(lines) =>
-                  lines.length > 0 ? (
-                    <Lines lines={lines} limit={limit} />
-                  ) : result.isLoading ? (
-                    <Skeleton />
-                  ) : (
-                    <NoMatches search={search} />
-                  )
-                }
-              </Result>
-            )}
-            {tab === "patterns" && <Patterns search={search} />}
-            {/* A browser hides why a WebSocket was refused, so the search reports errors for the tail. */}
-            {tab === "live" && (
-              <Result of={result}>
-                {() => (search.params.of ? <NoTail /> : <LiveTail key={query} query={query} />)}
-              </Result>
-            )}
-          </section>
-        </div>
+    <div class="split">
+      {hasLines && <Fields lines={result.data ?? []} />}
+      <div class="stack">
+        {hasLines && tab !== "live" && <Histogram query={query} />}
+        <section class="panel" aria-label={TABS[tab]}>
+          {tab === "lines" && (
+            <Result of={result}>
+              {(lines) =>
+                lines.length > 0 ? (
+                  <Lines lines={lines} limit={limit} />
+                ) : result.isLoading ? (
+                  <Skeleton />
+                ) : (
+                  <NoMatches search={search} />
+                )
+              }
+            </Result>
+          )}
+          {tab === "patterns" && <Patterns search={search} />}
+          {/* A browser hides why a WebSocket was refused, so the search reports errors for the tail. */}
+          {tab === "live" && (
+            <Result of={result}>
+              {() => (search.params.of ? <NoTail /> : <LiveTail key={query} query={query} />)}
+            </Result>
+          )}
+        </section>
       </div>
-    </>
+    </div>
   );
 }
 
