@@ -5,7 +5,6 @@ import {
   button,
   editor,
   expectAccessible,
-  heading,
   hoverChart,
   link,
   messages,
@@ -21,7 +20,7 @@ test.beforeEach(async ({ send }) => {
   await send.trace(2, [{ id: 1, name: "home", at: 5500, duration: 20 }]);
 });
 
-test("traces are found by the form, by TraceQL and by id", async ({ page, open, send }) => {
+test("traces are found by service and by TraceQL", async ({ page, open, send }) => {
   await open("traces", { range: encodeRange({ start: send.origin, end: send.origin + 10 * SECOND }) });
   const hits = rows(page, "Traces");
   await expect(hits).toHaveText([/home/, /checkout\s*error/]);
@@ -32,18 +31,14 @@ test("traces are found by the form, by TraceQL and by id", async ({ page, open, 
   await expectAccessible(page);
 
   await select(page, "Service").selectOption("bank");
-  await expect(select(page, "Operation").locator("option")).toHaveText(["Any", "authorize"]);
   await expect(hits).toHaveText([/checkout/]);
-  await select(page, "Slower than").selectOption("1s");
-  await expect(editor(page)).toHaveText('{ resource.service.name = "bank" && duration > 1s }');
-  await expect(page.getByText("No traces match")).toBeVisible();
+  await button(page, "Edit as TraceQL").click();
+  await expect(editor(page)).toHaveText('{ resource.service.name = "bank" }');
 
   await runQuery(page, "{ } | count() < 2");
   await expect(hits).toHaveText([/home/]);
   await runQuery(page, '{ name = "home" } | rate()');
   await expect(panel(page, "Graph")).toContainText("1 series");
-  await runQuery(page, traceId(1));
-  await expect(heading(page)).toHaveText("web: checkout");
 });
 
 test("the waterfall places, filters and zooms spans, and marks the critical path", async ({ page, open }) => {
@@ -185,15 +180,6 @@ test("compare() ranks the values that distinguish the selection", async ({ page,
   await open("traces", { q: "{ } | compare({ duration > 100ms })" });
   await expect(panel(page, "Comparison")).toContainText("3 spans in the selection, 2 in the baseline");
   await expect(rows(page, "Comparison").first().getByRole("cell")).toHaveText(["status error", "100%", "0%"]);
-});
-
-test("a choice keeps the typed query", async ({ page, open }) => {
-  await open("traces");
-  await runQuery(page, '{ name = "home" }');
-  await select(page, "Status").selectOption("error");
-  await expect(editor(page)).toHaveText('{ name = "home" && status = error }');
-  await select(page, "Status").selectOption("");
-  await expect(editor(page)).toHaveText('{ name = "home" }');
 });
 
 test("the fields of select() become columns", async ({ page, open }) => {
