@@ -1,7 +1,7 @@
 // Questions about all spans that match a search, answered with TraceQL metrics.
-import { parseSides, type Sides } from "../model/comparison";
+import { parseSides, type Distribution, type Sides } from "../model/comparison";
 import { toHistogram, type Histogram } from "../model/heatmap";
-import type { Grid } from "../model/series";
+import { bucketGrid, sum, type Grid } from "../model/series";
 import { fieldSyntax, nanos, operationCondition, withCondition, withStage } from "../model/spansets";
 import { quote } from "../model/syntax";
 import { HOUR, SECOND, toNanos, widen, type TimeRange } from "../model/time";
@@ -11,6 +11,9 @@ import { searchTraces, traceMetrics, traceTotals, type Span, type TraceHit } fro
 
 /** The number of values that `compareSpans` counts for each attribute and side. */
 export const VALUES_PER_ATTRIBUTE = 10;
+
+/** The number of spans after which `surveyAttributes` omits older intervals. */
+const SURVEYED_SPANS = 250_000;
 
 /** The number of slow spans among which `slowestHits` first looks for each result. */
 const CANDIDATES_PER_RESULT = 100;
@@ -26,6 +29,27 @@ export function compareSpans(query: string, range: TimeRange, condition: string,
   const window = during ? `, ${toNanos(during.start)}, ${toNanos(during.end)}` : "";
   const stage = `compare({ ${condition} }, ${VALUES_PER_ATTRIBUTE}${window})`;
   return map(traceTotals(withStage(query, stage), range), parseSides);
+}
+
+export interface AttributeSurvey extends Distribution {
+  /** Whether it covers only the newest spans. */
+  isPartial: boolean;
+}
+
+/** Counts the values of all attributes. That reads every column, so a large result is limited to its newest spans. */
+export function surveyAttributes(query: string, range: TimeRange): Query<AttributeSurvey> {
+  const volume = traceMetrics(withStage(query, "count_over_time()"), bucketGrid(range, 500));
+  return andThen(volume, `${range.start} ${range.end}`, ({ grid, series: [counts] }) => {
+    const values = counts?.values ?? [];
+    let newer = 0;
+    const first = values.findLastIndex((count) => (newer += count ?? 0) >= SURVEYED_SPANS);
+    const isPartial = newer < sum(values);
+    const start = isPartial ? grid.start + (first - 1) * grid.step : range.start;
+    return map(compareSpans(query, { start, end: range.end }, "true"), ({ selection }) => ({
+      ...selection,
+      isPartial,
+    }));
+  });
 }
 
 /** Counts the most frequent values of one attribute of `compareSpans`. */

@@ -1,7 +1,7 @@
 // Lists the attributes of all matching spans, with their most frequent values.
 import { useState } from "preact/hooks";
 import type { NamedCount } from "../../api/metrics";
-import { compareSpans, topSpanValues, VALUES_PER_ATTRIBUTE } from "../../api/spans";
+import { surveyAttributes, topSpanValues, VALUES_PER_ATTRIBUTE } from "../../api/spans";
 import { Ranking } from "../../components/display";
 import { Icon } from "../../components/Icon";
 import { Panel } from "../../components/layout";
@@ -22,11 +22,16 @@ const PINNED = ["resource.service.name", "status", "name"];
 const VALUES_MAX = 200;
 
 export function Attributes({ query }: { query: string }) {
-  const result = useQuery(compareSpans(query, range.value, "true"));
+  const result = useQuery(surveyAttributes(query, range.value));
   const [text, setText] = useState("");
-  if (result.data?.selection.spans === 0 || isRejected(result)) return null;
+  if (result.data?.spans === 0 || isRejected(result)) return null;
   return (
-    <Panel title="Attributes" note={result.data && plural(result.data.selection.spans, "span")}>
+    <Panel
+      title="Attributes"
+      note={
+        result.data && `${result.data.isPartial ? "Names from the newest " : ""}${plural(result.data.spans, "span")}`
+      }
+    >
       <label class="field attribute-search">
         <Icon name="search" />
         <input
@@ -37,10 +42,10 @@ export function Attributes({ query }: { query: string }) {
         />
       </label>
       <Result of={result}>
-        {({ selection }) => (
+        {(survey) => (
           <div class="side-list attribute-list">
-            {listed(selection, text).map(([name, counts]) => (
-              <Attribute key={name} name={name} counts={counts} />
+            {listed(survey, text).map(([name, counts]) => (
+              <Attribute key={name} name={name} counts={survey.isPartial ? undefined : counts} />
             ))}
           </div>
         )}
@@ -59,7 +64,8 @@ function listed({ attributes }: Distribution, text: string): [string, ValueCount
 
 interface AttributeProps {
   name: string;
-  counts: ValueCounts;
+  /** Absent unless they cover the whole range. */
+  counts?: ValueCounts;
 }
 
 function Attribute(props: AttributeProps) {
@@ -72,9 +78,11 @@ function Attribute(props: AttributeProps) {
         <span class="truncate" title={name}>
           {shortName(name)}
         </span>
-        <small class="actions" title="Spans with this attribute">
-          {formatCount(counts.total - (counts.values.get("") ?? 0))}
-        </small>
+        {counts && (
+          <small class="actions" title="Spans with this attribute">
+            {formatCount(counts.total - (counts.values.get("") ?? 0))}
+          </small>
+        )}
       </button>
       {isOpen && <Values {...props} />}
     </div>
@@ -85,7 +93,7 @@ function Values({ name: attribute, counts }: AttributeProps) {
   const [limit, setLimit] = useState(VALUES_PER_ATTRIBUTE);
   const key = searchKey(attribute) ?? attribute;
   // `counts` lacks the rarer values, and the alternatives to a value that the search has chosen.
-  const needsQuery = limit > VALUES_PER_ATTRIBUTE || chosenValues(param("text"), key).length > 0;
+  const needsQuery = !counts || limit > VALUES_PER_ATTRIBUTE || chosenValues(param("text"), key).length > 0;
   // The extra value reveals whether the list is complete.
   const count = (query: string) =>
     topSpanValues(durationHistogramInput(query) ?? query, attribute, range.value, limit + 1);
@@ -116,7 +124,8 @@ function Values({ name: attribute, counts }: AttributeProps) {
       )}
     </>
   );
-  if (result.data || result.error) return <Result of={result}>{(items) => list(items, items.length > limit)}</Result>;
+  if (!counts || result.data || result.error)
+    return <Result of={result}>{(items) => list(items, items.length > limit)}</Result>;
   const known = [...counts.values].map(([name, value]) => ({ name, value }));
   return <div aria-busy={result.isLoading}>{list(known, unlistedCount(counts) > 0)}</div>;
 }
