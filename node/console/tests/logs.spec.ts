@@ -59,7 +59,7 @@ test("the URL restores the query, the search, the columns and the open line", as
   await expect(editor(page)).toContainText("| json");
   await expect(messages(page).locator("mark")).toHaveText("Timeout (");
   await expect(page.getByRole("cell", { name: "south", exact: true })).toBeVisible();
-  await expect(panel(page, "Volume").getByRole("button")).toHaveText(["error"]);
+  await expect(panel(page, "Volume").getByRole("button", { name: /^(error|info)$/ })).toHaveText(["error"]);
   await expectAccessible(page);
   await link(page, "Open the trace").click();
   await expect(heading(page)).toHaveText("web: checkout");

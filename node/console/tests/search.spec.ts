@@ -144,6 +144,13 @@ test("one click leads from traces to their logs, and from logs to their traces",
   await expect(messages(page)).toHaveText(["page served"]);
 });
 
+test("the logs of selected spans follow the selection", async ({ page, open }) => {
+  await open("traces", { selection: "..30000000" });
+  await link(page, "Logs of these traces").click();
+  await expect(link(page, "in traces with a span that matches duration<=30ms")).toBeVisible();
+  await expect(messages(page)).toHaveText(["page served"]);
+});
+
 test("stack traces in the text, in JSON and in attributes are collapsed", async ({ page, open, send }) => {
   const stack = ["Boom", ...Array.from({ length: 10 }, (_, index) => `\tat a.B.f${index}(B.java:1)`)].join("\n");
   const service = "jobs";

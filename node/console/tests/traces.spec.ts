@@ -12,6 +12,7 @@ import {
   rows,
   select,
   runQuery,
+  searchBox,
 } from "./harness/page";
 import { CHECKOUT, spanId, traceId } from "./harness/telemetry";
 
@@ -84,7 +85,7 @@ test("a span shows its own logs, and the trace shows all", async ({ page, open, 
 test("a 64-bit attribute is exact, and finds its traces", async ({ page, open }) => {
   await open(`traces/${traceId(1)}`, { span: spanId(4) });
   await button(page, "Find traces with this cart.id").click();
-  await expect(editor(page)).toHaveText("{ span.cart.id = 9007199254740993 }");
+  await expect(searchBox(page)).toHaveValue("cart.id:9007199254740993");
   await expect(rows(page, "Traces")).toHaveText([/checkout/]);
 });
 

@@ -46,12 +46,15 @@ export function digest(text: string): string {
 const EXCERPT_BEFORE = 20;
 const EXCERPT_AFTER = 60;
 
-/** For each word that `text` lacks, returns the first field that has it, as `name=value` with the value shortened. */
+/** For each word that `text` lacks, returns the shortest field that has it, as `name=value` with the value shortened. */
 export function matchingFields(text: string, fields: Record<string, string>, words: string[]): string[] {
   const position = (value: string, word: string) => value.toLowerCase().indexOf(word.toLowerCase());
   const excerpts = words.flatMap((word) => {
     if (position(text, word) >= 0) return [];
-    const [name, value] = Object.entries(fields).find(([, value]) => position(value, word) >= 0) ?? [];
+    const [name, value] =
+      Object.entries(fields)
+        .filter(([, value]) => position(value, word) >= 0)
+        .sort(([, a], [, b]) => a.length - b.length)[0] ?? [];
     if (value === undefined) return [];
     const start = Math.max(0, position(value, word) - EXCERPT_BEFORE);
     const end = position(value, word) + word.length + EXCERPT_AFTER;

@@ -35,13 +35,6 @@ test("the unit of a PromQL query is known only if no step can change it", () => 
   for (const [query, unit] of Object.entries(cases)) expect(promql.queryUnit(query), query).toBe(unit);
 });
 
-test("a numeric status code matches integers and strings", () => {
-  const query = (value: unknown) => traceql.attributeQuery("span", "http.status_code", value);
-  for (const value of [500, "500"])
-    expect(query(value)).toBe('{ span.http.status_code = 500 || span.http.status_code = "500" }');
-  expect(query("UNAVAILABLE")).toBe('{ span.http.status_code = "UNAVAILABLE" }');
-});
-
 test("a semi-join keeps the meaning of a typed query", () => {
   const join = (query: string) => traceql.inLogs(query, "L").replace("trace:id in logs(`L`)", "J");
   expect(join("{}")).toBe("{ J }");

@@ -34,14 +34,9 @@ export function buildTraceQuery({ service, operation }: SpanSearch): string {
   return `{ ${conditions.filter(Boolean).join(" && ")} }`;
 }
 
-/** Selects the spans with an attribute value. Returns nothing for arrays and maps, which have no literals. */
-export function attributeQuery(scope: "span" | "resource", key: string, value: unknown): string | undefined {
-  if (typeof value === "object") return undefined;
-  const attribute = `${scope}.${/^[\w.]+$/.test(key) ? key : quote(key)}`;
-  // Some SDKs send status codes as strings, and TraceQL does not convert types.
-  if (key.endsWith("status_code") && /^(0|[1-9]\d{0,8})$/.test(`${value}`))
-    return `{ ${attribute} = ${value} || ${attribute} = "${value}" }`;
-  return `{ ${attribute} = ${typeof value === "string" ? quote(value) : value} }`;
+/** Selects the spans with an attribute value that the search box cannot hold. */
+export function attributeQuery(scope: "span" | "resource", key: string, value: unknown): string {
+  return `{ ${scope}.${/^[\w.]+$/.test(key) ? key : quote(key)} = ${typeof value === "string" ? quote(value) : value} }`;
 }
 
 export type PeerKind = "database" | "broker" | "host";

@@ -1,10 +1,11 @@
 // Links between the signals.
-import { logTerm } from "../model/fields";
+import { logTerm, spanKey } from "../model/fields";
 import type { Params } from "../model/params";
+import { encodeSearch, SIGNALS, type SearchParams, type Signal } from "../model/search";
 import type { Labels } from "../model/series";
 import type { Source } from "../model/source";
-import { formatTerms } from "../model/terms";
-import { peerQuery, type PeerKind, type SpanSearch } from "../model/traceql";
+import { formatTerms, isExpressible } from "../model/terms";
+import { attributeQuery, peerQuery, type PeerKind, type SpanSearch } from "../model/traceql";
 import { pageLink } from "./router";
 
 export function traceLink(traceId: string, spanId?: string): string {
@@ -21,6 +22,19 @@ export function traceSearchLink({ service, operation }: SpanSearch, params: Para
   return pageLink("traces", { text: formatTerms(terms), ...params });
 }
 
+/** Finds the spans with an attribute value. Returns nothing for arrays and maps, which have no literals. */
+export function attributeLink(
+  scope: "span" | "resource",
+  key: string,
+  value: unknown,
+  params: Params,
+): string | undefined {
+  if (typeof value === "object") return undefined;
+  const term = { key: spanKey(scope, key), value: String(value) };
+  const search = isExpressible(term) ? { text: formatTerms([term]) } : { q: attributeQuery(scope, key, value) };
+  return pageLink("traces", { ...search, ...params });
+}
+
 export function logsLink(fields: Labels, params: Params = {}): string {
   const terms = Object.entries(fields).flatMap(([field, value]) => logTerm(field, value) ?? []);
   return pageLink("logs", { text: formatTerms(terms), ...params });
@@ -29,6 +43,11 @@ export function logsLink(fields: Labels, params: Params = {}): string {
 /** Opens a query on the page of its language. */
 export function queryLink({ language, query }: Source): string {
   return pageLink({ promql: "metrics", logql: "logs", traceql: "traces" }[language], { q: query });
+}
+
+/** Leads from a search of spans to the logs of its traces, or from a search of logs to their traces. */
+export function otherSignalLink(signal: Signal, search: SearchParams, params: Params = {}): string {
+  return pageLink(SIGNALS[SIGNALS[signal].other].page, { of: encodeSearch(signal, search), ...params });
 }
 
 export function serviceLink(service: string, params: Params = {}): string {

@@ -2,18 +2,10 @@
 import type { ComponentChildren } from "preact";
 import { useLayoutEffect, useState } from "preact/hooks";
 import { resolveSearch } from "../../api/search";
-import {
-  decodeSearch,
-  describeJoin,
-  EMPTY_SEARCH,
-  encodeSearch,
-  isListing,
-  SIGNALS,
-  splitBase,
-} from "../../model/search";
+import { decodeSearch, describeJoin, EMPTY_SEARCH, isListing, SIGNALS, splitBase } from "../../model/search";
 import type { Search, SearchParams, Signal } from "../../model/search";
 import { pastedTraceId } from "../../model/terms";
-import { traceLink } from "../../state/links";
+import { otherSignalLink, traceLink } from "../../state/links";
 import { navigate, pageLink, setParams, submitParams } from "../../state/router";
 import { currentSearch } from "../../state/search";
 import { useQuery } from "../../state/useQuery";
@@ -27,11 +19,13 @@ interface SearchViewProps {
   signal: Signal;
   /** Further controls below the box, unless a metric query replaces it. */
   controls?: ComponentChildren;
+  /** Replaces the link to the other signal, if the page lists only a part of the matches. */
+  joinLink?: string;
   /** Renders the results. */
   children(search: Search): ComponentChildren;
 }
 
-export function SearchView({ signal, controls, children }: SearchViewProps) {
+export function SearchView({ signal, controls, joinLink, children }: SearchViewProps) {
   const params = currentSearch();
   const search = useQuery(resolveSearch(signal, params));
   const { language, all, other } = SIGNALS[signal];
@@ -86,10 +80,7 @@ export function SearchView({ signal, controls, children }: SearchViewProps) {
               )}
               {isListing(signal, params.q) && (
                 <div class="actions">
-                  <LinkButton
-                    icon={SIGNALS[other].page}
-                    href={pageLink(SIGNALS[other].page, { of: encodeSearch(signal, params) })}
-                  >
+                  <LinkButton icon={SIGNALS[other].page} href={joinLink ?? otherSignalLink(signal, params)}>
                     {signal === "logs" ? "Traces of these logs" : "Logs of these traces"}
                   </LinkButton>
                 </div>

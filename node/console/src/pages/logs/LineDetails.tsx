@@ -38,12 +38,6 @@ export function LineDetails({ line, words }: { line: LogLine; words: string[] })
   return (
     <div class="stack">
       <LineBody text={line.text} words={words} />
-      {[...stacks].map(([text, name]) => (
-        <section aria-label={name}>
-          <h3>{name}</h3>
-          <StackTrace text={text} words={words} />
-        </section>
-      ))}
       <div class="row">
         <LinkButton icon="logs" href={surroundingLink(line)}>
           Surrounding lines
@@ -60,6 +54,12 @@ export function LineDetails({ line, words }: { line: LogLine; words: string[] })
         )}
         <CopyButton label="Copy the line" text={line.text} />
       </div>
+      {[...stacks].map(([text, name]) => (
+        <section aria-label={name}>
+          <h3>{name}</h3>
+          <StackTrace text={text} words={words} />
+        </section>
+      ))}
       <Properties values={fields} actions={actions} />
     </div>
   );

@@ -2,7 +2,7 @@
 import { logPatterns, type LogPattern } from "../../api/logs";
 import { Sparkline } from "../../components/display";
 import { NoMatches } from "../../components/search/NoMatches";
-import { Result } from "../../components/states";
+import { Result, Skeleton } from "../../components/states";
 import { numberColumn, secondary, Table, type Column } from "../../components/Table";
 import { PatternText } from "../../components/text";
 import { levelColor } from "../../model/plots";
@@ -27,7 +27,14 @@ export function Patterns({ search }: { search: Search }) {
   const result = useQuery(logPatterns(search.query, range.value));
   return (
     <Result of={result}>
-      {(rows) => <Table name="Patterns" columns={COLUMNS} rows={rows} empty={<NoMatches search={search} />} />}
+      {(rows) => (
+        <Table
+          name="Patterns"
+          columns={COLUMNS}
+          rows={rows}
+          empty={result.isLoading ? <Skeleton /> : <NoMatches search={search} />}
+        />
+      )}
     </Result>
   );
 }

@@ -10,10 +10,9 @@ import { formatDuration, plural } from "../../model/format";
 import type { Params } from "../../model/params";
 import { isStackTrace } from "../../model/stack";
 import { parseUnixNano, toMillis } from "../../model/time";
-import { attributeQuery } from "../../model/traceql";
-import { serviceLink, traceLink, traceSearchLink } from "../../state/links";
+import { attributeLink, serviceLink, traceLink, traceSearchLink } from "../../state/links";
 import { covering } from "../../state/range";
-import { navigate, pageLink, replaceParams, viewLink } from "../../state/router";
+import { navigate, replaceParams, viewLink } from "../../state/router";
 import { TraceLogs } from "./TraceLogs";
 import { hasFailed, type SpanNode, type TraceTree } from "./tree";
 
@@ -90,16 +89,8 @@ interface AttributesProps {
 
 function SearchableAttributes({ title, scope, values, period }: AttributesProps) {
   function searchButton(key: string, value: unknown) {
-    const q = attributeQuery(scope, key, value);
-    return (
-      q && (
-        <IconButton
-          icon="search"
-          label={`Find traces with this ${key}`}
-          onClick={() => navigate(pageLink("traces", { q, ...period }))}
-        />
-      )
-    );
+    const link = attributeLink(scope, key, value, period);
+    return link && <IconButton icon="search" label={`Find traces with this ${key}`} onClick={() => navigate(link)} />;
   }
   return Object.keys(values).length === 0 ? null : (
     <>

@@ -5,7 +5,7 @@ import { slowestHits } from "../../api/spans";
 import { searchTraces, SPANS_PER_HIT } from "../../api/traces";
 import { currentTab, Tabs } from "../../components/controls";
 import { Panel } from "../../components/layout";
-import { Result } from "../../components/states";
+import { Result, Skeleton } from "../../components/states";
 import { Table } from "../../components/Table";
 import { plural } from "../../model/format";
 import type { TimeRange } from "../../model/time";
@@ -48,6 +48,8 @@ export function Results({ query, during, isSelection, empty }: ResultsProps) {
   const traces = unit === "trace" ? traceRows(hits, order).slice(0, limit) : [];
   const count = spans.length + traces.length;
   const omitsSpans = unit === "span" && hits.some(({ matchCount }) => matchCount > SPANS_PER_HIT);
+  // While the next search loads, the empty result is that of the previous one.
+  const explanation = result.isLoading ? <Skeleton /> : empty;
   const note = `${count === limit ? `The ${order} ` : ""}${plural(count, unit)}${isSelection ? " of the selection" : ""}`;
   return (
     <Panel
@@ -63,14 +65,20 @@ export function Results({ query, during, isSelection, empty }: ResultsProps) {
       <Result of={result}>
         {() =>
           unit === "span" ? (
-            <Table name="Spans" columns={spanColumns(spans, query)} rows={spans} pageSize={ROWS_MAX} empty={empty} />
+            <Table
+              name="Spans"
+              columns={spanColumns(spans, query)}
+              rows={spans}
+              pageSize={ROWS_MAX}
+              empty={explanation}
+            />
           ) : (
             <Table
               name="Traces"
               columns={traceColumns(traces, query, order === "newest" && !during)}
               rows={traces}
               pageSize={ROWS_MAX}
-              empty={empty}
+              empty={explanation}
             />
           )
         }

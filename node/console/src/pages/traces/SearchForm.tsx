@@ -5,10 +5,13 @@ import { Select, Toggle, type Option } from "../../components/controls";
 import { SearchView } from "../../components/search/SearchView";
 import type { Search } from "../../model/search";
 import { addTerm, chosenValues, hasTerm, removeChoices } from "../../model/terms";
+import { encodeRange } from "../../model/time";
+import { otherSignalLink } from "../../state/links";
 import { range } from "../../state/range";
 import { param, setParams } from "../../state/router";
-import { toggleSearchTerm } from "../../state/search";
+import { currentSearch, toggleSearchTerm } from "../../state/search";
 import { useQuery } from "../../state/useQuery";
+import { intersect, parseSelection, selectionTerms } from "./selection";
 
 const FAILED = { key: "status", value: "error" };
 
@@ -22,10 +25,19 @@ export function SearchForm({ children }: { children(search: Search): ComponentCh
     </>
   );
   return (
-    <SearchView signal="spans" controls={controls}>
+    <SearchView signal="spans" controls={controls} joinLink={selectionLogsLink()}>
       {children}
     </SearchView>
   );
+}
+
+/** With a selection, the page lists only the selected spans, so their logs must follow. */
+function selectionLogsLink(): string | undefined {
+  const selection = parseSelection(param("selection"));
+  const during = selection?.time && intersect(selection.time, range.value);
+  if (!selection || (selection.time && !during)) return undefined;
+  const text = selectionTerms(selection).reduce(addTerm, param("text"));
+  return otherSignalLink("spans", { ...currentSearch(), text }, during && { range: encodeRange(during) });
 }
 
 function ServiceChoice() {

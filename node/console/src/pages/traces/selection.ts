@@ -2,6 +2,7 @@
 import type { Region } from "../../components/chart/Heatmap";
 import { formatDuration, formatRange } from "../../model/format";
 import { nanos } from "../../model/spansets";
+import type { Term } from "../../model/terms";
 import { encodeRange, parseRange, type TimeRange } from "../../model/time";
 
 /** The bounds of the region are durations in milliseconds. */
@@ -33,6 +34,13 @@ export function selectionCondition({ isFailed, above, upTo }: Selection): string
     upTo !== undefined && `duration <= ${nanos(upTo)}`,
   ];
   return conditions.filter(Boolean).join(" && ") || "true";
+}
+
+/** Same as `selectionCondition`, as terms of the search box. */
+export function selectionTerms({ isFailed, above, upTo }: Selection): Term[] {
+  const bound = (operator: string, millis?: number) =>
+    millis === undefined ? [] : [{ key: "duration", operator, value: `${millis}ms` }];
+  return isFailed ? [{ key: "status", value: "error" }] : [...bound(">", above), ...bound("<=", upTo)];
 }
 
 export function describeSelection({ isFailed, above, upTo, time }: Selection): string {
