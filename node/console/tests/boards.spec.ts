@@ -41,7 +41,7 @@ test("a saved view restores its search and range, and can be renamed and deleted
 test("pinned panels follow the board's service, and survive export and import", async ({ page, open, send }) => {
   await send.logs(LOGS);
   await send.gauge("queue", [{ value: 7 }]);
-  await open("logs", { q: '{service_name="cart"}' });
+  await open("logs", { text: "service:cart" });
   await button(page, "Pin to board").click();
   await page.getByLabel("Title").fill("Lines");
   await select(dialog(page), "Show").selectOption("list");
