@@ -79,3 +79,12 @@ test("a service shows its deployment, and its exemplars lead to traces", async (
   await button(page, "Exemplars").click();
   await expect(page.locator(".exemplar")).toHaveCount(0);
 });
+
+test("a metric of the service is four clicks from an error log", async ({ page }) => {
+  await page.goto(demo.ui(`logs?${new URLSearchParams({ text: "service:payment level:error exhausted" })}`));
+  await messages(page).first().click();
+  await link(page, "Open the trace").click();
+  await link(panel(page, "Span"), "payment").click();
+  await link(page, "Requests waiting for a connection").click();
+  await expect(rows(page, "Series")).toHaveText([/[1-9]/]);
+});

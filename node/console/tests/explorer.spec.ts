@@ -91,7 +91,7 @@ test("the grid loads only the charts in view, four at a time, without marking th
   expect(held).toHaveLength(4);
 
   const queries: string[] = [];
-  page.on("request", (request) => queries.push(request.url()));
+  page.on("request", (request) => request.url().includes("query_range") && queries.push(request.url()));
   await page.unroute(/query_range/);
   await Promise.allSettled(held.map((route) => route.continue()));
   await loaded(page);
@@ -99,9 +99,7 @@ test("the grid loads only the charts in view, four at a time, without marking th
   expect(queries.join()).not.toContain("m49");
   await panel(page, "m49").scrollIntoViewIfNeeded();
   await expect(panel(page, "m49").getByRole("img")).toBeVisible();
-
-  await open("usage");
-  await expect(panel(page, "Unread metrics")).toContainText("of 40");
+  for (const url of queries) expect(url).toMatch(/usage=false/);
 });
 
 test("a service shows the metrics of the conventions that it and its host send", async ({ page, open, send }) => {
