@@ -63,7 +63,7 @@ test("evidence depends on the baseline, and leads to logs", async ({ page }) => 
 
 test("a service shows its deployment, and its exemplars lead to traces", async ({ page }) => {
   await page.goto(demo.ui("services?service=payment&range=30m"));
-  await expect(panel(page, "Versions").getByRole("button")).toHaveText(["1.4.2", "1.5.0"]);
+  await expect(panel(page, "Versions").locator(".legend button")).toHaveText(["1.4.2", "1.5.0"]);
   await link(page.getByRole("main"), "Metrics").click();
   await link(page, "http_server_request_duration_seconds").click();
   await expect(page.getByRole("group", { name: "PromQL" })).toContainText('_bucket{service_name="payment"}');
@@ -81,7 +81,7 @@ test("a service shows its deployment, and its exemplars lead to traces", async (
 });
 
 test("a metric of the service is four clicks from an error log", async ({ page }) => {
-  await page.goto(demo.ui(`logs?${new URLSearchParams({ text: "service:payment level:error exhausted" })}`));
+  await page.goto(demo.ui(`logs?${new URLSearchParams({ q: '{service_name="payment"} |= "pool exhausted"' })}`));
   await messages(page).first().click();
   await link(page, "Open the trace").click();
   await link(panel(page, "Span"), "payment").click();

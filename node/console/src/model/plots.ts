@@ -1,5 +1,5 @@
 // Gives series their names and colours. The colours suit both themes.
-import { pickLabels, stack, varyingLabels, type Labels, type Series } from "./series";
+import { pickLabels, seriesName, stack, varyingLabels, type Labels, type Series } from "./series";
 
 export const BLUE = "#5b84ec";
 export const RED = "#e5545b";
@@ -26,6 +26,8 @@ const LEVEL_COLORS = new Map(
 
 export interface Plot {
   name: string;
+  /** All labels of the series, if its name omits some. */
+  fullName?: string;
   color: string;
   values: Series["values"];
 }
@@ -40,7 +42,12 @@ export function levelColor(level: string): string {
 
 export function plotsByLabels(series: Series[]): Plot[] {
   const names = shortNames(series.map(({ labels }) => labels));
-  return series.map(({ values }, index) => ({ name: names[index] ?? "", color: paletteColor(index), values }));
+  return series.map(({ labels, values }, index) => ({
+    name: names[index] ?? "",
+    fullName: seriesName(labels),
+    color: paletteColor(index),
+    values,
+  }));
 }
 
 /** Names each label set by the labels that distinguish it, or by the value alone if one label does. */

@@ -76,7 +76,7 @@ export function Chart({ label, matrix: { grid, series, source }, height, exempla
       <div class="legend">
         {all.map((plot) => (
           <button
-            title="Show only this series"
+            title={`Show only ${plot.fullName ?? "this series"}`}
             aria-pressed={plot === solo}
             onClick={() => setSoloName(plot === solo ? undefined : plot.name)}
           >
