@@ -84,7 +84,7 @@ export function metricUnit(name: string, declared = ""): string {
   const [, metric = name, operations = ""] = name.split(":");
   const isRate = /(^|_)i?rate/.test(operations);
   // A point in time is not a duration, and a quotient has lost the unit of its metric.
-  if (/(timestamp|(start|boot|last_gc|^node)_time)_seconds$/.test(metric)) return "";
+  if (/(timestamp(_in)?|(start|boot|last_gc|^node)_time)_seconds$/.test(metric)) return "";
   if (/(^|_)ratio/.test(operations)) return "ratio";
   const [, suffix = "", perSecond] = NAME_SUFFIX.exec(metric) ?? [];
   const [numerator = "", denominator] = declared.split("/");

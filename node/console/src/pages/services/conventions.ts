@@ -51,8 +51,8 @@ export const SERVICE_CHARTS: Record<string, Charts> = {
       ["process_runtime_jvm_memory_usage_bytes", "sum", "type"],
     ],
     "JVM garbage collection duration": [
-      ["jvm_gc_duration_seconds", "p95", "jvm_gc_name"],
-      ["process_runtime_jvm_gc_duration_seconds", "p95", "gc"],
+      ["jvm_gc_duration_seconds", "mean", "jvm_gc_name"],
+      ["process_runtime_jvm_gc_duration_seconds", "mean", "gc"],
     ],
     "JVM threads": [
       ["jvm_thread_count", "sum", "jvm_thread_state"],
@@ -72,8 +72,8 @@ export const SERVICE_CHARTS: Record<string, Charts> = {
     "Event loop delay, p99": each(["nodejs_eventloop_delay_p99_seconds", "nodejs_eventloop_lag_p99_seconds"], "max"),
     "V8 heap": each(["v8js_memory_heap_used_bytes", "nodejs_heap_size_used_bytes"], "sum"),
     "V8 garbage collection duration": [
-      ["v8js_gc_duration_seconds", "p95", "v8js_gc_type"],
-      ["nodejs_gc_duration_seconds", "p95", "kind"],
+      ["v8js_gc_duration_seconds", "mean", "v8js_gc_type"],
+      ["nodejs_gc_duration_seconds", "mean", "kind"],
     ],
   },
   Python: {
