@@ -64,6 +64,8 @@ test("clicks choose the function, breakdown and filters, and lead to the editor"
   await select(page, "Value").selectOption("user");
   await button(page, "Include").click();
   await expect(page.getByText("The chart combines")).toBeHidden();
+  // The new result reorders the rows.
+  await loaded(page);
   await button(page, "Exclude cpu=0").click();
   await page.reload();
   await expect(rows(page, "Series")).toHaveText([/^1(75|7\d\.\d+)%/]);
