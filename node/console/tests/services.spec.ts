@@ -43,7 +43,7 @@ test("the map leads to a service, and its operations lead to traces", async ({ p
   await panel(page, "Service map").getByRole("link", { name: "billing" }).click();
   await expect(heading(page)).toHaveText("billing");
   await expect(page.locator(".map-node strong")).toHaveText(["bank", "billing", "web"]);
-  await expect(panel(page, "Duration").getByRole("button")).toHaveText(["p50", "p95", "p99"]);
+  await expect(panel(page, "Duration").getByRole("button", { name: /^p\d/ })).toHaveText(["p50", "p95", "p99"]);
   await expectAccessible(page);
   await link(page, "charge").click();
   await expect(rows(page, "Traces")).toHaveCount(2);

@@ -1,7 +1,18 @@
 // Behaviour that all pages share: keyboard, themes, time ranges, loading and empty states, and narrow windows.
 import { DAY } from "../src/model/time";
 import { expect, test } from "./harness/fixtures";
-import { button, editor, expectAccessible, heading, link, loaded, messages, searchBox, submit } from "./harness/page";
+import {
+  button,
+  editor,
+  expectAccessible,
+  heading,
+  link,
+  loaded,
+  messages,
+  panel,
+  searchBox,
+  submit,
+} from "./harness/page";
 import { CHECKOUT, traceId } from "./harness/telemetry";
 
 test("the keyboard reaches every page, the search and a line's fields", async ({ page, open, send }) => {
@@ -70,7 +81,7 @@ test("a slow query shows a placeholder, and the next query cancels it", async ({
   const slowQuery = /query_range.*slow/;
   await page.route(slowQuery, () => {});
   await Promise.all([page.waitForRequest(slowQuery), open("logs", { text: "slow" })]);
-  await expect(page.getByRole("status", { name: "Loading" })).toBeVisible();
+  await expect(panel(page, "Lines").getByRole("status", { name: "Loading" })).toBeVisible();
   const cancelled = page.waitForEvent("requestfailed", (request) => slowQuery.test(request.url()));
   await submit(searchBox(page), "fast");
   await cancelled;
