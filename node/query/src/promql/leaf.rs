@@ -490,5 +490,5 @@ fn matches_part(matchers: &Matchers, labels: &SeriesLabels<'_>) -> bool {
 }
 
 fn bucket_warning(family: &str) -> String {
-    format!("{family:?} is a native histogram and has no series {family}_bucket: query {family} itself")
+    format!("{family:?} has native histograms, which have no series {family}_bucket: query {family} itself")
 }
