@@ -10,9 +10,10 @@ use clap::Args;
 use indicatif::ProgressBar;
 use oteld_api::data::{LogRecord, PARTIAL_WARNING_PREFIX};
 use oteld_client::{Client, ClientError, Language, QueryTime};
-use oteld_query::Limits;
+use oteld_query::logql::ast::Query;
 use oteld_query::promql::quoted;
 use oteld_query::search::{self, Target};
+use oteld_query::{Limits, logql};
 use serde_json::Value;
 
 use crate::analysis::trace_id_argument;
@@ -81,10 +82,31 @@ impl LogsArguments {
         let options = [("service", &self.service), ("level", &self.level), ("trace", &trace)];
         let options =
             options.into_iter().filter_map(|(key, value)| Some(format!("{key}:{}", quoted(value.as_ref()?))));
-        let text = Vec::from_iter(options.chain(self.terms.iter().cloned())).join(" ");
+        let text =
+            Vec::from_iter(options.chain(self.terms.iter().map(|argument| as_term(argument)))).join(" ");
         let base = self.query.as_deref().unwrap_or_default();
+        if self.follow
+            && let Ok(Query::Logs(mut query)) = logql::parse(base, usize::MAX)
+            && !query.subqueries().is_empty()
+        {
+            let reason = "a semi-join cannot be followed, because spans arrive later than their logs";
+            return Err(ClientError::Invalid(reason.to_owned()));
+        }
         let translation = search::translate(Target::Logs, &text, base, &Limits::default());
         translation.map(|translation| translation.query).map_err(|error| ClientError::Invalid(error.message))
+    }
+}
+
+/// Restores the quotes that the shell has removed from a phrase or a value.
+fn as_term(argument: &str) -> String {
+    if argument.contains('"') || !argument.contains(' ') {
+        return argument.to_owned();
+    }
+    let is_key = |(key, value): &(&str, &str)| !key.contains(' ') && !value.starts_with(' ');
+    match (argument.split_once(':').filter(is_key), argument.strip_prefix('-')) {
+        (Some((key, value)), _) => format!("{key}:{}", quoted(value)),
+        (None, Some(phrase)) => format!("-{}", quoted(phrase)),
+        (None, None) => quoted(argument),
     }
 }
 
@@ -191,7 +213,7 @@ pub(crate) async fn run(
         warnings.extend(has_older.then(|| completeness::truncated(arguments.limit, "log lines")));
         if lines.is_empty() && !has_older {
             eprintln!(
-                "No lines match from {}. Widen the range with --since.",
+                "No lines match from {}. Widen the range with --since, or check the query: {query}",
                 time::format_range(start, end)
             );
         }
@@ -371,5 +393,12 @@ mod tests {
             .into();
         let expected = "1970-01-01T00:00:00.000Z -     cart  failed\n    \tat \\u{1b}[2J  user.id=7";
         assert_eq!(line.compact(&["user.id".to_owned(), "absent".to_owned()]), expected);
+    }
+
+    #[test]
+    fn an_argument_with_a_space_stays_one_term() {
+        let arguments = ["a b", "-a b", "-key:a b", "Error: a", "a \"b c\"", "key:*"];
+        let expected = ["\"a b\"", "-\"a b\"", "-key:\"a b\"", "\"Error: a\"", "a \"b c\"", "key:*"];
+        assert_eq!(arguments.map(as_term), expected);
     }
 }
