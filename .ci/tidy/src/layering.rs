@@ -129,7 +129,7 @@ const MAY_IMPORT: &[(&str, &[(&str, &str)])] = &[
             ),
             ("sampling", "error leaf test_store traceql analysis"),
             ("result_cache", "error limits leaf labels timeline versions test_store promql logql"),
-            ("search", "error limits duration regexp promql logql traceql"),
+            ("search", "error limits duration regexp text_search promql logql traceql"),
             ("semi_join", "error limits leaf subquery logql traceql"),
             ("selection", "error limits promql logql traceql"),
             ("deletion", "error limits leaf text test_store traceql selection"),

@@ -31,9 +31,14 @@ pub(crate) fn pattern(text: &str) -> String {
 }
 
 /// Parses an id of exactly `N` bytes. Zeros stand for a missing id.
-pub(crate) fn parse_id<const N: usize>(text: &str) -> Option<[u8; N]> {
+fn parse_id<const N: usize>(text: &str) -> Option<[u8; N]> {
     let mut id = [0; N];
     (hex::decode_to_slice(text, &mut id).is_ok() && id != [0; N]).then_some(id)
+}
+
+/// Parses a trace id of 128 bits, or of 64 bits as older tracers print it.
+pub(crate) fn parse_trace_id(text: &str) -> Option<[u8; 16]> {
+    parse_id(text).or_else(|| parse_id(text).map(|id| u128::from(u64::from_be_bytes(id)).to_be_bytes()))
 }
 
 impl TextSearch {
@@ -45,7 +50,7 @@ impl TextSearch {
             text: text.to_owned(),
             regex: regexp::anywhere(&pattern(text))?,
             number: text.parse().ok(),
-            trace_id: parse_id(text),
+            trace_id: parse_trace_id(text),
             span_id: parse_id(text),
         })
     }

@@ -7,6 +7,7 @@ use super::{Condition, separator, wildcard_regex};
 use crate::logql::ast::Query;
 use crate::logql::{self, view};
 use crate::promql::quoted;
+use crate::text_search::parse_trace_id;
 use crate::{QueryError, regexp};
 
 const SERVICE: &str = "service_name";
@@ -87,9 +88,11 @@ fn filter(Term { is_negated, key, test, .. }: &Term<'_>) -> String {
         Test::Contains(text) => format!("{}contains({})", either("", "!"), quoted(text)),
         Test::Equals(value) => {
             let lowercase = value.to_lowercase();
+            let trace_id = parse_trace_id(value).map(hex::encode);
             let value = match *key {
                 "level" => logql::standard_level(value).unwrap_or(&lowercase),
-                "trace" | "span" => &lowercase,
+                "trace" => trace_id.as_deref().unwrap_or(value),
+                "span" => &lowercase,
                 _ => value,
             };
             format!("{name}{}{}", either("=", "!="), quoted(value))

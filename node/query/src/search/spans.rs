@@ -64,7 +64,8 @@ fn condition(terms: &Condition<'_>) -> Result<String, QueryError> {
 /// Returns the fields of which any may satisfy a term.
 fn fields(Term { key, test, .. }: &Term<'_>) -> Vec<Field> {
     let attribute = |scope, key: &str| Field::Attribute { scope, key: key.to_owned() };
-    let is_among = |names: &[&str]| matches!(test, Test::Equals(value) if names.contains(&&**value));
+    let is_among =
+        |names: &[&str]| matches!(test, Test::Equals(value) if names.contains(&&*value.to_lowercase()));
     vec![match (canonical_key(key), key.split_once('.')) {
         ("service", _) => attribute(AttributeScope::Resource, "service.name"),
         ("name", _) => Field::Name,
@@ -90,9 +91,9 @@ fn field_tests(field: &Field, test: &Test<'_>) -> Vec<String> {
         Test::Contains(text) => vec![format!("contains({})", quoted(text))],
         Test::Equals(value) => {
             let literals = match field {
-                Field::Status | Field::Kind => vec![value.clone()],
+                Field::Status | Field::Kind => vec![value.to_lowercase()],
                 Field::Duration if is_duration(value) => vec![value.clone()],
-                Field::Attribute { .. } if is_number(value) || value == "true" || value == "false" => {
+                Field::Attribute { .. } if is_number_or_boolean(value) => {
                     vec![value.clone(), quoted(value)]
                 }
                 _ => vec![quoted(value)],
@@ -103,4 +104,10 @@ fn field_tests(field: &Field, test: &Test<'_>) -> Vec<String> {
         Test::Exists => vec![format!("{field} != nil")],
         Test::Compare(operator, operand) => vec![format!("{field} {operator} {operand}")],
     }
+}
+
+/// Returns whether a typed attribute would be printed as `text`. An id such as `007` is only a string.
+fn is_number_or_boolean(text: &str) -> bool {
+    let has_leading_zero = text.starts_with('0') && text != "0" && !text.starts_with("0.");
+    is_number(text) && !has_leading_zero || text == "true" || text == "false"
 }

@@ -36,7 +36,11 @@ pub(super) fn parse(text: &str) -> Result<Vec<Term<'_>>, QueryError> {
     let mut rest = text.trim_start();
     while !rest.is_empty() {
         let (term, after) = term(rest);
-        terms.extend((term.test != Test::Contains(String::new())).then_some(term));
+        if term.source == "OR" {
+            let advice = "repeat a key for several values, or put the word in double quotes";
+            return Err(QueryError::bad(format!("OR is not supported; {advice}")));
+        }
+        terms.extend((term.source != "AND" && term.test != Test::Contains(String::new())).then_some(term));
         rest = after.trim_start();
         if terms.len() > TERMS_MAX {
             let advice = "put a long message in double quotes";
@@ -56,7 +60,8 @@ fn term(text: &str) -> (Term<'_>, &str) {
         (None, Some(field)) => field,
         (None, None) => {
             let (word, rest) = first_word(body);
-            ("", Test::Contains(word.to_owned()), rest)
+            // A word matches any part of a text anyway.
+            ("", Test::Contains(word.trim_matches('*').to_owned()), rest)
         }
     };
     (Term { source: &text[..text.len() - rest.len()], is_negated: negated.is_some(), key, test }, rest)
@@ -77,9 +82,9 @@ fn field_test(text: &str) -> Option<(&str, Test<'_>, &str)> {
         OPERATORS.into_iter().find_map(|operator| Some((operator, value.strip_prefix(operator)?)));
     let test = match comparison.filter(|(_, operand)| is_number(operand) || is_duration(operand)) {
         Some((operator, operand)) => Test::Compare(operator, operand),
-        // Such as `List<String>`, `Error:`, `http://host` and `std::io`.
+        // Such as `List<String>`, `Error:`, `http://host`, `std::io` and `C:\temp`.
         None if after_colon.is_none() || value.is_empty() => return None,
-        None if value.starts_with("//") || value.starts_with(':') => return None,
+        None if value.starts_with("//") || value.starts_with([':', '\\']) => return None,
         None if value == "*" => Test::Exists,
         None if value.contains('*') => Test::Wildcard(value),
         None => Test::Equals(value.to_owned()),

@@ -1,4 +1,4 @@
-//! Tests the text of translations. `node/tests/api/` runs them on data.
+//! Tests the text of translations. `node/tests/cluster/search.rs` runs them on data.
 
 use proptest::prelude::*;
 
@@ -19,6 +19,10 @@ fn terms_become_logql() {
             r#" | detected_level="warn" | user_id="7" or user_id=~"(?s)8.*""#,
         ),
         (r#"-a:"x \"y\"" b:* -c:*"#, r#" | a!="x \"y\"" | b!="" | c="""#),
+        (
+            "*pool* AND trace:00000000000000AB",
+            r#" | contains("pool") | trace_id="000000000000000000000000000000ab""#,
+        ),
         ("took:>=1.5s", r#" | took >= 1.5s | __error__!="LabelFilterErr""#),
         ("-code>4", r#" | code="" or code <= 4 | drop __error__, __error_details__"#),
         ("a:1 parse:json", r#" | json | drop __error__, __error_details__ | a="1""#),
@@ -37,6 +41,12 @@ fn terms_become_traceql() {
         ("KeyError -retry", "", r#"{ contains("KeyError") && !contains("retry") }"#),
         ("service:a service:b", "", r#"{ (resource.service.name = "a" || resource.service.name = "b") }"#),
         ("status:error duration>1s", "{}", "{ status = error && duration > 1s }"),
+        ("status:ERROR id:007", "", r#"{ status = error && .id = "007" }"#),
+        (
+            "a OR b",
+            "",
+            "OR is not supported; repeat a key for several values, or put the word in double quotes",
+        ),
         ("-status:500", "", r#"{ !(.status = 500 || .status = "500") }"#),
         ("exception.type:E", "", r#"{ (.exception.type = "E" || event.exception.type = "E") }"#),
         ("span.a:*", "{ .b || .c }", "{ (.b || .c) && span.a != nil }"),
@@ -49,8 +59,18 @@ fn terms_become_traceql() {
 
 #[test]
 fn text_that_only_resembles_a_field_is_a_word() {
-    for word in ["http://host/a", "std::io", "Error:", "12:30", "List<String>", "a=b", "--flag", "-", "a->b"]
-    {
+    for word in [
+        "http://host/a",
+        "std::io",
+        "Error:",
+        r"C:\temp",
+        "12:30",
+        "List<String>",
+        "a=b",
+        "--flag",
+        "-",
+        "a->b",
+    ] {
         assert_eq!(query(Target::Spans, word, ""), format!("{{ contains({word:?}) }}"));
     }
 }

@@ -6,11 +6,12 @@ use oteld_store::model::Signal;
 use oteld_store::scan::{Deduplication, Flow, Order, ScanRequest};
 
 use super::super::ast::LogQuery;
-use super::super::pipeline::{BatchPlan, Demand, Frame, trace_id_of};
+use super::super::pipeline::{BatchPlan, Demand, Frame};
 use super::lines::LineSelection;
 use super::row_projection;
 use crate::subquery::NewestTraces;
 use crate::text::scalar_text;
+use crate::text_search::parse_trace_id;
 use crate::{LeafContext, QueryError, vectorized};
 
 const TRACE_ID: &str = "trace_id";
@@ -39,10 +40,10 @@ pub(crate) fn collect_traces(
         let mut frame = Frame::new(batch, selector, budget)?;
         frame.run(&plan)?;
         let ids: Vec<_> = if plan.is_complete {
-            frame.label(TRACE_ID)?.map(|id| trace_id_of(&scalar_text(id)))
+            frame.label(TRACE_ID)?.map(|id| parse_trace_id(&scalar_text(id)))
         } else {
             let id_of = |(row, view)| {
-                trace_id_of(pipeline.run(&row, view, projection.as_ref())?.labels.get(TRACE_ID)?)
+                parse_trace_id(pipeline.run(&row, view, projection.as_ref())?.labels.get(TRACE_ID)?)
             };
             frame.rows(projection.as_deref(), true)?.map(id_of).collect()
         };

@@ -21,6 +21,7 @@ use super::{
 };
 use crate::template::Template;
 use crate::text::scalar_text;
+use crate::text_search::parse_trace_id;
 use crate::vectorized::{Distinct, combine, text_vector};
 
 /// Collects the labels in use from a parser.
@@ -160,7 +161,7 @@ impl<'a> Frame<'a, '_> {
                 .map(|value| value.is_some() && range.matches(&scalar_text(value)) != *negative),
             CompiledFilter::InTraces { name, ids } => self
                 .label(name)?
-                .map(|value| filter::trace_id_of(&scalar_text(value)).is_some_and(|id| ids.contains(&id))),
+                .map(|value| parse_trace_id(&scalar_text(value)).is_some_and(|id| ids.contains(&id))),
             CompiledFilter::Compare { name, op, value } => {
                 let (conversion, operand) = filter::operand(value);
                 let results = self.label(name)?.map(|value| match value {

@@ -8,7 +8,7 @@ use crate::QueryError;
 use crate::byte_size;
 use crate::duration::duration_seconds;
 use crate::subquery::TraceIds;
-use crate::text_search::parse_id;
+use crate::text_search::parse_trace_id;
 
 /// The `__error__` value for a label that a comparison cannot parse.
 pub(super) const FILTER_ERROR: &str = "LabelFilterErr";
@@ -85,7 +85,7 @@ impl CompiledFilter {
                 labels.get(name).is_some_and(|value| range.matches(value) != *negative)
             }
             CompiledFilter::InTraces { name, ids } => {
-                labels.get(name).and_then(trace_id_of).is_some_and(|id| ids.contains(&id))
+                labels.get(name).and_then(parse_trace_id).is_some_and(|id| ids.contains(&id))
             }
             CompiledFilter::And(filters) => filters.iter().all(|filter| filter.matches(labels)),
             CompiledFilter::Or(filters) => filters.iter().any(|filter| filter.matches(labels)),
@@ -104,11 +104,6 @@ impl CompiledFilter {
             }
         }
     }
-}
-
-/// Parses a label as a trace id. Some tracers log ids of 64 bits.
-pub(in super::super) fn trace_id_of(text: &str) -> Option<[u8; 16]> {
-    parse_id(text).or_else(|| parse_id(text).map(|id| u128::from(u64::from_be_bytes(id)).to_be_bytes()))
 }
 
 /// Returns how a comparison with `value` parses labels, and the number to compare with.

@@ -31,7 +31,7 @@ use oteld_env::cancellation_point;
 use oteld_store::model::LogRow;
 
 pub(super) use batch_plan::{BatchPlan, Demand};
-pub(super) use filter::{compare, trace_id_of};
+pub(super) use filter::compare;
 pub(super) use frame::Frame;
 pub(super) use labels::{ERROR, ERROR_DETAILS, LabelSink, PARSER_ERROR, RowLabels};
 pub(super) use projection::{add_originals, referenced_labels};
