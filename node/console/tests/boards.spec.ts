@@ -43,6 +43,7 @@ test("pinned panels follow the board's service, and survive export and import", 
   await send.gauge("queue", [{ value: 7 }]);
   await open("logs", { text: "service:cart" });
   await button(page, "Pin to board").click();
+  await expect(page.getByLabel("Follow the board’s service")).not.toBeChecked();
   await page.getByLabel("Title").fill("Lines");
   await select(dialog(page), "Show").selectOption("list");
   await expectAccessible(page);

@@ -11,13 +11,15 @@ test("the overview shows each signal as it arrives", async ({ page, open, send }
     await expect(page.getByText(text)).toBeVisible();
   }
   await send.trace(1, CHECKOUT);
-  await send.logs([{ text: "one" }, { text: "two" }]);
+  await send.logs([{ text: "one" }, { service: "bank", text: "two", level: "ERROR" }]);
   await send.gauge("queue_depth", [{ value: 1 }]);
   await page.clock.fastForward("00:10");
   await expect(page.locator(".headline strong")).toHaveText(["4", "2", "1"]);
   await expect(rows(page, "Services")).toHaveCount(4);
   await expectAccessible(page);
   await expect(page.locator(".notice")).toHaveCount(0);
+  await rows(page, "Services").getByRole("link", { name: "1", exact: true }).click();
+  await expect(page.locator(".log-row")).toHaveText([/two/]);
 });
 
 test("the copied curl snippet sends a line to the selected tenant", async ({ page, open, sharedNode, tenant }) => {

@@ -57,7 +57,11 @@ test("an empty page offers a longer range, which other pages keep", async ({ pag
   await open("logs", { range: "nonsense" });
   await link(page, "Search the last 7 days").click();
   await expect(messages(page)).toHaveText(["old"]);
-  const empty = { Traces: "No traces match", Metrics: "No metrics match", Services: "No service sent spans" };
+  const empty = {
+    Traces: "No spans in this time range",
+    Metrics: "No metrics match",
+    Services: "No service sent spans",
+  };
   for (const [title, text] of Object.entries(empty)) {
     await link(page, title).click();
     await expect(page.getByText(text)).toBeVisible();

@@ -19,7 +19,7 @@ export interface Token extends Term {
 }
 
 const KEY = String.raw`[\p{L}_][\p{L}\p{N}_./-]*`;
-const OPERATOR = String.raw`:?[<>]=?(?=-?\d[\d.a-zµ]*(?!\S))|:(?![:\s]|//|$)`;
+const OPERATOR = String.raw`:?[<>]=?(?=-?\d[\d.a-zµ]*(?!\S))|:(?![:\\\s]|//|$)`;
 const VALUE = String.raw`"((?:[^"\\]|\\.?)*)"?|(\S+)`;
 const TERM = new RegExp(String.raw`(-(?=[^\s-]))?(?:(${KEY})(${OPERATOR}))?(?:${VALUE})`, "gsu");
 

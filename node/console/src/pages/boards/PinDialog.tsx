@@ -23,13 +23,15 @@ export function PinDialog({ chart: { title: suggestedTitle, source, bars, unit }
   const [newName, setNewName] = useState("My board");
   const [typedTitle, setTitle] = useState<string>();
   const [content, setContent] = useState("chart");
-  const [wantsVariable, setWantsVariable] = useState(true);
+  const [variableChoice, setWantsVariable] = useState<boolean>();
   const board = choice ?? (boards.includes(recentBoard) ? recentBoard : (boards[0] ?? ""));
   const search = content === "list" ? source.search : undefined;
   const query = search ?? source.query;
   const service = selectedService(query);
   const scope = service ?? (selectsAllServices(query) ? "all services" : undefined);
   const title = typedTitle ?? (search ? suggestedTitle.replace(" over time", "") : suggestedTitle);
+  // A title that names the service would be wrong for another one.
+  const wantsVariable = variableChoice ?? !(service && title.includes(service));
 
   async function submit() {
     const name = board || checkName(newName);

@@ -19,6 +19,9 @@ import { GRID_PARAMS } from "./view";
 
 const PAGE_SIZE = 120;
 
+/** The metrics that oteld writes for its own use come last. */
+const OWN_METRIC = /^(ALERTS(_FOR_STATE)?$|oteld_)/;
+
 export function Explorer() {
   const name = param("metric");
   const scope = serviceFilters(param("service"));
@@ -57,7 +60,9 @@ function ServiceSelect() {
 
 function MetricGrid({ metrics, scope }: { metrics: Metric[]; scope: Filter[] }) {
   const [limit, setLimit] = useState(PAGE_SIZE);
-  const matches = metrics.filter((metric) => matchesSearch(metric, param("find")));
+  const matches = metrics
+    .filter((metric) => matchesSearch(metric, param("find")))
+    .sort((a, b) => Number(OWN_METRIC.test(a.name)) - Number(OWN_METRIC.test(b.name)));
   if (matches.length === 0) return <EmptyRange title="No metrics match" />;
   return (
     <>

@@ -2,8 +2,10 @@
 import type { Operation, Service, SpanStatistics } from "../../api/services";
 import { Meter } from "../../components/display";
 import { numberColumn, secondary, Table, type Column } from "../../components/Table";
-import { formatDuration, formatPercent, formatRate } from "../../model/format";
+import { formatCount, formatDuration, formatPercent, formatRate } from "../../model/format";
+import { formatTerms } from "../../model/terms";
 import { traceSearchLink } from "../../state/links";
+import { pageLink } from "../../state/router";
 import { errorRatio, isFailing, type Outcomes } from "./health";
 
 function statisticsColumns<Row>(rows: Row[], of: (row: Row) => SpanStatistics): Column<Row>[] {
@@ -22,6 +24,12 @@ export function ErrorRatio({ of }: { of: Outcomes }) {
   return <span class={isFailing(of) ? "bad" : undefined}>{formatPercent(errorRatio(of))}</span>;
 }
 
+function ErrorLogs({ name, error_logs: count }: Service) {
+  const levels = ["error", "critical", "fatal"].map((value) => ({ key: "level", value }));
+  const href = pageLink("logs", { text: formatTerms([{ key: "service", value: name }, ...levels]) });
+  return count > 0 ? <a href={href}>{formatCount(count)}</a> : "0";
+}
+
 interface ServiceTableProps {
   services: Service[];
   link(service: string): string;
@@ -37,7 +45,7 @@ export function ServiceTable({ services, link, pageSize }: ServiceTableProps) {
       order: ({ name }) => name,
     },
     ...statisticsColumns(services, (service) => service.requests),
-    secondary(numberColumn("Error logs", (service) => service.error_logs)),
+    secondary({ ...numberColumn("Error logs", (service) => service.error_logs), cell: ErrorLogs }),
   ];
   return <Table name="Services" columns={columns} rows={services} pageSize={pageSize} />;
 }

@@ -95,8 +95,8 @@ function Summary({ own, other, rows }: { own: TraceTree; other: TraceTree; rows:
             ({formatChange(greatest.change)}).{" "}
           </>
         )}
-        {onlyOwn > 0 && `Only this trace has ${plural(onlyOwn, "span")}. `}
-        {onlyOther > 0 && `Only the other has ${plural(onlyOther, "span")}.`}
+        {onlyOwn > 0 && `Only in this trace: ${plural(onlyOwn, "span")}. `}
+        {onlyOther > 0 && `Only in the other: ${plural(onlyOther, "span")}.`}
         {onlyOwn + onlyOther === 0 && "Both have the same spans."}
       </p>
       <a class="button" href={traceComparisonLink(otherId, ownId)}>
