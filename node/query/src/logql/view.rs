@@ -320,7 +320,7 @@ fn flatten(name: &str, value: &AnyValue, push: &mut dyn FnMut(&str, String)) {
     }
 }
 
-/// Converts an attribute name to a label name: applies [`sanitized`] and prepends `key_` if it starts with a
+/// Converts an attribute name to a label name: applies `sanitized` and prepends `key_` if it starts with a
 /// digit.
 pub fn label_name(name: &str) -> Cow<'_, str> {
     let sanitized = sanitized(name);
