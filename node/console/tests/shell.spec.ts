@@ -54,8 +54,9 @@ test("the selected theme overrides the system's and persists", async ({ page, op
 
 test("an empty page offers a longer range, which other pages keep", async ({ page, open, send }) => {
   await send.logs([{ text: "old", at: -2 * DAY }]);
-  await open("logs", { range: "nonsense" });
+  await open("metrics", { range: "nonsense" });
   await link(page, "Search the last 7 days").click();
+  await link(page, "Logs").click();
   await expect(messages(page)).toHaveText(["old"]);
   const empty = {
     Traces: "No spans in this time range",
