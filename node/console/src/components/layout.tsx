@@ -50,14 +50,8 @@ export function Panel({ title, href, note, actions, children }: PanelProps) {
   return (
     <section class="panel" aria-label={title}>
       <header>
-        <h2 class="truncate">
-          {href ? (
-            <a href={href} title={title}>
-              {title}
-            </a>
-          ) : (
-            title
-          )}
+        <h2 class="truncate" title={title}>
+          {href ? <a href={href}>{title}</a> : title}
         </h2>
         {note && <span class="muted">{note}</span>}
         <div class="actions">{actions}</div>

@@ -1,6 +1,15 @@
 // The validation and the changes of boards.
 import { expect, test } from "@playwright/test";
-import { checkName, movePanel, parseBoard, removePanel, renamePanel, type Board, type BoardPanel } from "./board";
+import {
+  checkName,
+  movePanel,
+  parseBoard,
+  removePanel,
+  renamePanel,
+  type Board,
+  type BoardPanel,
+  shortenName,
+} from "./board";
 
 const panel = (title: string): BoardPanel => ({ title, language: "promql", query: "up", display: "lines" });
 const board = (...titles: string[]): Board => ({ kind: "board", panels: titles.map(panel) });
@@ -37,4 +46,10 @@ test("an import names the invalid field", () => {
 test("a name cannot be a relative path segment", () => {
   expect(checkName(" a/b ")).toBe("a/b");
   for (const name of [" ", ".", "..", "é".repeat(51)]) expect(() => checkName(name)).toThrow();
+});
+
+test("a long name loses whole words, and stays within its bytes", () => {
+  expect(shortenName("a\n  b")).toBe("a b");
+  expect(shortenName(`${"x".repeat(90)} http_route_name`)).toBe(`${"x".repeat(90)} …`);
+  expect(shortenName("語".repeat(40))).toBe(`${"語".repeat(32)}…`);
 });

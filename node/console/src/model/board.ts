@@ -2,7 +2,7 @@
 import { LANGUAGES, type Language } from "./source";
 import { parseDuration } from "./time";
 
-export const PANELS_MAX = 50;
+const PANELS_MAX = 50;
 const NAME_BYTES_MAX = 100;
 const DISPLAYS = ["lines", "bars", "list"] as const;
 
@@ -36,9 +36,22 @@ export const EMPTY_BOARD: Board = { kind: "board", panels: [] };
 export function checkName(text: string): string {
   const name = text.trim();
   if (/^\.{0,2}$/.test(name)) throw new Error("Enter a name that has a letter or a digit.");
-  if (new TextEncoder().encode(name).length > NAME_BYTES_MAX)
-    throw new Error(`Shorten the name to ${NAME_BYTES_MAX} bytes.`);
+  if (byteLength(name) > NAME_BYTES_MAX) throw new Error(`Shorten the name to ${NAME_BYTES_MAX} bytes.`);
   return name;
+}
+
+/** Makes a text fit a name, by omitting its last words. */
+export function shortenName(text: string): string {
+  const fits = (name: string) => byteLength(name) <= NAME_BYTES_MAX;
+  const whole = text.trim().replace(/\s+/g, " ");
+  if (fits(whole)) return whole;
+  const characters = [...whole].slice(0, NAME_BYTES_MAX);
+  while (!fits(`${characters.join("")}…`)) characters.pop();
+  return `${characters.join("").replace(/ \S*$/, " ")}…`;
+}
+
+function byteLength(text: string): number {
+  return new TextEncoder().encode(text).length;
 }
 
 export function addPanel(board: Board, panel: BoardPanel): Board {

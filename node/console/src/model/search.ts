@@ -73,6 +73,11 @@ export function isListing(signal: Signal, query: string): boolean {
   return !traceql.isMetricQuery(query) && !traceql.isComparison(query);
 }
 
+/** Describes all parts of a search. A restriction to traces comes first, so that a shortened text still has it. */
+export function describeSearch(signal: Signal, { text, q, pattern, of }: SearchParams): string {
+  return [of && describeJoin(signal, of), pattern && `pattern ${pattern}`, text, q].filter(Boolean).join("; ");
+}
+
 /** Describes the restriction by the parameter `of` of a search of `signal`. */
 export function describeJoin(signal: Signal, of: string): string {
   const source = decodeSearch(of);

@@ -1,12 +1,18 @@
 // The search of the Logs or Traces page, which lives in the URL.
 import type { Query } from "../api/http";
 import { afterSearch } from "../api/search";
-import type { SearchParams, Signal } from "../model/search";
+import { describeSearch, type SearchParams, type Signal } from "../model/search";
 import { addTerm, removeChoices, searchedWords, toggleTerm, type Term } from "../model/terms";
-import { param, setParams } from "./router";
+import { param, path, setParams } from "./router";
 
 export function currentSearch(): SearchParams {
   return { text: param("text"), q: param("q"), pattern: param("pattern"), of: param("of") };
+}
+
+/** Adds the search to a title. Other pages than Logs and Traces give its parameters other meanings. */
+export function withSearchDescription(title: string): string {
+  if (path.value !== "logs" && path.value !== "traces") return title;
+  return [title, describeSearch(path.value === "logs" ? "logs" : "spans", currentSearch())].filter(Boolean).join(": ");
 }
 
 /** The words to highlight in results. */

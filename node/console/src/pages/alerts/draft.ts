@@ -1,6 +1,7 @@
 // The contents of the alert form, and their conversion from charts and rules and back to a rule.
 import type { Rule, RuleDefinition } from "../../api/rules";
 import { buildExpression, commonRange, parseExpression, type Condition } from "../../model/alert";
+import { shortenName } from "../../model/board";
 import type { Labels } from "../../model/series";
 import { durationLiteral, selectedService, type Source } from "../../model/source";
 import { MINUTE, parseDuration, SECOND } from "../../model/time";
@@ -28,7 +29,7 @@ export interface Draft {
 export function draftFromChart({ title, source, unit = "" }: ChartSubject): Draft {
   const service = selectedService(source.query);
   return {
-    name: service && !title.includes(service) ? `${title} of ${service}` : title,
+    name: shortenName(service && !title.includes(service) ? `${title} of ${service}` : title),
     source,
     unit,
     operator: ">",

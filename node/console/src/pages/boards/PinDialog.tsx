@@ -3,7 +3,7 @@ import { useState } from "preact/hooks";
 import { changeBoard, isBoard, savedItems } from "../../api/saved";
 import type { Option } from "../../components/controls";
 import { FormDialog, SelectField, TextField } from "../../components/forms";
-import { addPanel, checkName, EMPTY_BOARD, type BoardPanel } from "../../model/board";
+import { addPanel, checkName, EMPTY_BOARD, shortenName, type BoardPanel } from "../../model/board";
 import { selectedService, selectsAllServices, withServiceVariable } from "../../model/source";
 import { parseDuration } from "../../model/time";
 import { closeDialog, type ChartSubject } from "../../state/dialog";
@@ -29,7 +29,7 @@ export function PinDialog({ chart: { title: suggestedTitle, source, bars, unit }
   const query = search ?? source.query;
   const service = selectedService(query);
   const scope = service ?? (selectsAllServices(query) ? "all services" : undefined);
-  const title = typedTitle ?? (search ? suggestedTitle.replace(" over time", "") : suggestedTitle);
+  const title = typedTitle ?? shortenName(search ? suggestedTitle.replace(" over time", "") : suggestedTitle);
   // A title that names the service would be wrong for another one.
   const wantsVariable = variableChoice ?? !(service && title.includes(service));
 

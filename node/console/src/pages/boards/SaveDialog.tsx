@@ -2,9 +2,10 @@
 import { useState } from "preact/hooks";
 import { isBoard, save, savedItems } from "../../api/saved";
 import { FormDialog, TextField } from "../../components/forms";
-import { checkName } from "../../model/board";
+import { checkName, shortenName } from "../../model/board";
 import { closeDialog } from "../../state/dialog";
-import { pageLink, param } from "../../state/router";
+import { pageLink, param, path } from "../../state/router";
+import { withSearchDescription } from "../../state/search";
 import { useQuery } from "../../state/useQuery";
 import { storedLink } from "./links";
 
@@ -37,6 +38,7 @@ export function SaveDialog() {
 }
 
 function suggestName(): string {
-  const page = document.querySelector("h1")?.textContent;
-  return [page, param("text") || param("q")].filter(Boolean).join(": ").replace(/\s+/g, " ").slice(0, 60);
+  const page = document.querySelector("h1")?.textContent ?? "";
+  const subject = path.value === "metrics" && (param("q") || param("metric"));
+  return shortenName(subject ? `${page}: ${subject}` : withSearchDescription(page));
 }
