@@ -100,7 +100,7 @@ test("two traces are compared from the results, or with a typical trace", async 
   for (const id of [1, 2]) await page.getByRole("checkbox", { name: traceId(id) }).check();
   await link(page, "Compare the two traces").click();
   const expected = [
-    /checkout\s*failed.*ok → error: cannot charge.*\+900 ms/,
+    /checkout\s*failed.*unset → error: cannot charge.*\+900 ms/,
     /charge\s*only in this trace/,
     /authorize\s*only in this trace/,
     /read cart.*cart.id 7 → 9007199254740993/,

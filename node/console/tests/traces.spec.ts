@@ -25,7 +25,7 @@ test("traces are found by service and by TraceQL", async ({ page, open, send }) 
   await open("traces", { range: encodeRange({ start: send.origin, end: send.origin + 10 * SECOND }) });
   const hits = rows(page, "Traces");
   await expect(hits).toHaveText([/home/, /checkout\s*error/]);
-  await expect(await hoverChart(page, 0.55)).toContainText(/ok\s*1\s*failed\s*0/);
+  await expect(await hoverChart(page, 0.55)).toContainText(/unset\s*1\s*error\s*0/);
   await link(page, "Slowest").click();
   await page.reload();
   await expect(hits).toHaveText([/checkout/, /home/]);

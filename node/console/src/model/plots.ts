@@ -1,5 +1,5 @@
 // Gives series their names and colours. The colours suit both themes.
-import { pickLabels, seriesName, stack, varyingLabels, type Labels, type Series } from "./series";
+import { pickLabels, seriesName, varyingLabels, type Labels, type Series } from "./series";
 
 export const BLUE = "#5b84ec";
 export const RED = "#e5545b";
@@ -76,13 +76,8 @@ export function plotsByLevel(series: Series[]): Plot[] {
     .sort((a, b) => ascending.indexOf(b.name) - ascending.indexOf(a.name));
 }
 
-/** Counts spans without a status as successful. */
 export function plotsByStatus(series: Series[]): Plot[] {
-  const merge = (name: string, color: string, members: Series[] = []) => {
-    const values = stack(members.map((member) => member.values)).at(-1);
-    return values ? [{ name, color, values }] : [];
-  };
-  const failed = series.filter(({ labels }) => labels.status === "error");
-  const others = series.filter(({ labels }) => labels.status !== "error");
-  return [...merge("failed", RED, failed), ...merge("ok", BLUE, others)];
+  return Object.entries({ error: RED, unset: BLUE, ok: TEAL }).flatMap(([name, color]) =>
+    series.filter(({ labels }) => labels.status === name).map(({ values }) => ({ name, color, values })),
+  );
 }

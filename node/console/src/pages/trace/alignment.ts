@@ -74,7 +74,7 @@ function changesOf({ own, other }: Pair, reported: Set<string>): Change[] {
   };
   const intrinsics = ({ span }: SpanNode) => ({
     name: span.name,
-    status: span.status === "error" ? ["error", span.status_message].filter(Boolean).join(": ") : "ok",
+    status: [span.status, span.status_message].filter(Boolean).join(": "),
     events: [...new Set(span.events.map(({ name }) => name))].join(", ") || undefined,
   });
   return [
