@@ -113,6 +113,8 @@ test.describe("with a shared node", () => {
     await expect(page.getByText("1 alert firing: QueueFull in payment")).toBeVisible();
     await link(page, "Show the alerts").click();
     await expect(link(page, "Alerts 1 firing")).toBeVisible();
+    await page.setViewportSize({ width: 390, height: 800 });
+    await expect(page.locator(".sidebar")).toHaveJSProperty("scrollWidth", 390);
     await link(rows(page, "Alerts"), "Logs").click();
     await expect(messages(page)).toHaveText(["queued"]);
     await page.goBack();

@@ -135,4 +135,8 @@ test("tables on a phone show errors, durations and messages without scrolling", 
     expect(await table.evaluate((element) => element.getBoundingClientRect().right), name).toBeLessThan(390);
   }
   expect(await messages(page).evaluate((cell) => cell.scrollWidth - cell.clientWidth)).toBe(0);
+  // A phone's browser leaves about this height to the page.
+  await page.setViewportSize({ width: 390, height: 660 });
+  await loaded(page);
+  await expect(messages(page)).toBeInViewport({ ratio: 1 });
 });

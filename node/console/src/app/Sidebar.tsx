@@ -58,7 +58,7 @@ export function Sidebar() {
 
 function Command({ icon, label, onClick }: { icon: IconName; label: string; onClick(): void }) {
   return (
-    <button title={label} onClick={onClick}>
+    <button title={label} data-icon={icon} onClick={onClick}>
       <Icon name={icon} />
       <span class="sidebar-label truncate">{label}</span>
     </button>

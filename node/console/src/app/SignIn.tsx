@@ -55,7 +55,9 @@ export function SignIn({ isRequired, reason }: { isRequired: boolean; reason?: s
           </button>
         )}
         <p class="muted">An administrator can create a token for all pages with:</p>
-        <code>otelctl token create --all-tenants --scope edit,monitor</code>
+        <code>
+          otelctl token create <span>--all-tenants</span> <span>--scope edit,monitor</span>
+        </code>
       </form>
     </main>
   );
