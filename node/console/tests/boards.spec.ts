@@ -3,7 +3,7 @@ import { readFileSync } from "node:fs";
 import type { Page } from "@playwright/test";
 import { MINUTE } from "../src/model/time";
 import { expect, test } from "./harness/fixtures";
-import { button, expectAccessible, heading, link, messages, panel, rows, select } from "./harness/page";
+import { button, expectAccessible, heading, link, messages, panel, rows, searchBox, select } from "./harness/page";
 import { CHECKOUT } from "./harness/telemetry";
 
 const LOGS = [
@@ -167,5 +167,29 @@ test("an alert from a service's chart fires in TraceQL, and links to the service
   await expect(link(alert, "Logs")).toHaveAttribute("href", /bank/);
   await link(alert, "Graph").click();
   await expect(heading(page)).toHaveText("Traces");
-  await expect(panel(page, "Graph")).toContainText("3 series");
+  await expect(panel(page, "Graph")).toContainText("3 series, step 15 min");
+});
+
+test("an alert from a semi-join is named after it, and links to it without a service", async ({ page, open, send }) => {
+  const at = Date.now() - send.origin - MINUTE;
+  await send.trace(1, [{ id: 1, name: "charge", at, duration: 5, error: "declined" }]);
+  await send.logs([
+    { text: "card declined", level: "ERROR", at, trace: 1 },
+    { text: "card expired", level: "ERROR", at },
+  ]);
+  await open("logs", { text: "card", of: "traces?text=status:error" });
+  await button(page, "Create alert").click();
+  const name = "Lines over time: in traces with a span that matches status:error; card";
+  await expect(dialog(page).getByLabel("Name")).toHaveValue(name);
+  await select(dialog(page), "For").selectOption({ label: "0 min" });
+  await page.getByRole("spinbutton").fill("0");
+  await button(dialog(page), "Create").click();
+  await link(dialog(page), name).click();
+  await link(page, "Active alerts").click();
+  await link(rows(page, "Alerts"), "Traces").click();
+  await expect(rows(page, "Traces")).toHaveText([/charge/]);
+  await page.goBack();
+  await link(rows(page, "Alerts"), "Logs").click();
+  await expect(messages(page)).toHaveText(["card declined"]);
+  await expect(searchBox(page)).toHaveValue("level:error");
 });

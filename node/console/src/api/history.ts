@@ -3,7 +3,6 @@ import { bucketGrid, rateGrid, type Matrix } from "../model/series";
 import { INTERVAL } from "../model/source";
 import { quote } from "../model/syntax";
 import { MINUTE, SECOND, type TimeRange } from "../model/time";
-import { buildTraceQuery } from "../model/traceql";
 import { now } from "../state/router";
 import { all, orElse, type Query } from "./http";
 import { rangeQuery } from "./metrics";
@@ -25,7 +24,7 @@ export function requestHistory(service: string, range: TimeRange): Query<Request
 
 /** Counts a service's spans by its version, which shows deployments. */
 export function versionHistory(service: string, range: TimeRange): Query<Matrix> {
-  const query = `${buildTraceQuery({ service })} | count_over_time() by (resource.service.version)`;
+  const query = `{ resource.service.name = ${quote(service)} } | count_over_time() by (resource.service.version)`;
   return traceMetrics(query, bucketGrid(range, STEPS_MAX));
 }
 

@@ -1,6 +1,14 @@
 // The expressions and the preview of alerts.
 import { expect, test } from "@playwright/test";
-import { buildExpression, firingPeriods, parseExpression, previewGrid, selectSeries, withRange } from "./alert";
+import {
+  buildExpression,
+  firingPeriods,
+  parseExpression,
+  previewGrid,
+  searchOf,
+  selectSeries,
+  withRange,
+} from "./alert";
 import { DAY, MINUTE } from "./time";
 
 test("an expression compares the whole query, and can be edited again", () => {
@@ -42,4 +50,15 @@ test("a long preview has a coarser step, or in TraceQL a shorter period", () => 
   const range = { start: 0, end: 30 * DAY };
   expect(previewGrid("promql", range, 5 * MINUTE).step).toBe(30 * MINUTE);
   expect(previewGrid("traceql", range, MINUTE)).toEqual({ start: 29 * DAY + MINUTE, end: 30 * DAY, step: MINUTE });
+});
+
+test("the search of an expression ends before its aggregation", () => {
+  const logs = (query: string) => searchOf({ language: "logql", query });
+  const joined = '{a="[b"} | trace_id in traces(`{ } | rate()`)';
+  expect(logs(`(sum by (a) (count_over_time(${joined}\n| drop __error__ [5m]))) > 1`)).toBe(joined);
+  expect(logs('max_over_time({a="b"} | json | unwrap took [1m]) > 1')).toBe('{a="b"} | json');
+  expect(logs('rate(({a="b"} |= "c")[1m]) > 1')).toBeUndefined();
+  expect(logs("vector(1)")).toBeUndefined();
+  expect(searchOf({ language: "traceql", query: '{ name = "| rate(" } | rate() > 1' })).toBe('{ name = "| rate(" }');
+  expect(searchOf({ language: "promql", query: 'rate({a="b"}[5m]) > 1' })).toBeUndefined();
 });

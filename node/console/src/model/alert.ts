@@ -1,8 +1,9 @@
 // Builds the expression of an alert from a chart's query, and predicts when it would have fired.
 import { rateGrid, timestamps, type Grid, type Labels, type Matrix } from "./series";
 import { durationLiteral, replaceSyntax, withInterval, type Language, type Source } from "./source";
-import { quote, withoutStrings } from "./syntax";
+import { quote, STRING_LITERAL, withoutStrings } from "./syntax";
 import { HOUR, MINUTE, type TimeRange } from "./time";
+import { METRIC_STAGE } from "./traceql";
 
 /** Of the rules that the console creates. */
 export const EVALUATION_INTERVAL = MINUTE;
@@ -44,6 +45,18 @@ export function parseExpression(language: Language, expression: string): (Condit
   return query && (operator === ">" || operator === "<") ? { query, operator, threshold: Number(number) } : undefined;
 }
 
+/** Returns the log or span search whose matches an expression aggregates; of several, the first. */
+export function searchOf({ language, query }: Source): string | undefined {
+  if (language === "promql") return undefined;
+  // Blanks keep the positions, and hide the syntax within strings.
+  const code = query.replace(new RegExp(STRING_LITERAL, "g"), (literal) => " ".repeat(literal.length));
+  const start = language === "logql" ? code.indexOf("{") : 0;
+  const end = code.search(language === "logql" ? /\|\s*(unwrap\b|drop __error__\s*\[)|\[/ : METRIC_STAGE);
+  const part = code.slice(start, end);
+  const isWhole = start >= 0 && end > start && part.split("(").length === part.split(")").length;
+  return isWhole ? query.slice(start, end).trim() : undefined;
+}
+
 /** Restricts a query to the series with these labels, of which an empty one is absent. Not all labels permit that. */
 export function selectSeries({ language, query }: Source, labels: Labels): string | undefined {
   const pairs = Object.entries(labels);
@@ -67,7 +80,7 @@ function selectSpanSeries(query: string, { p: quantile, ...fields }: Labels): st
     return isAmbiguous ? `(${field} = ${value} || ${field} = "${value}")` : `${field} = ${quote(value)}`;
   });
   const filter = conditions.length > 0 ? `| { ${conditions.join(" && ")} } ` : "";
-  const filtered = replaceSyntax(query, /\|\s*(?:rate|\w+_over_time)\s*\(/, (stage) => filter + stage);
+  const filtered = replaceSyntax(query, METRIC_STAGE, (stage) => filter + stage);
   const quantiles = /quantile_over_time\s*\([^,]+,[^)]*/;
   return quantile ? replaceSyntax(filtered, quantiles, (call) => `${call.split(",")[0]}, ${quantile}`) : filtered;
 }

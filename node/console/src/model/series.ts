@@ -38,7 +38,11 @@ function roundStep({ start, end }: TimeRange, stepsMax: number): number {
 
 /** Returns the ends of round intervals that together cover the range. */
 export function bucketGrid(range: TimeRange, stepsMax: number): Grid {
-  const step = roundStep(range, stepsMax);
+  return fixedGrid(range, roundStep(range, stepsMax));
+}
+
+/** Same as `bucketGrid`, with a given step. */
+export function fixedGrid(range: TimeRange, step: number): Grid {
   return { start: (Math.floor(range.start / step) + 1) * step, end: Math.ceil(range.end / step) * step, step };
 }
 

@@ -49,6 +49,11 @@ export function formatTerms(terms: Term[]): string {
   return terms.map(formatTerm).join(" ");
 }
 
+/** Formats `key:value` for each value that is not empty. */
+export function formatChoices(values: Record<string, string | undefined>): string {
+  return formatTerms(Object.entries(values).flatMap(([key, value]) => (value ? [{ key, value }] : [])));
+}
+
 export function isKey(text: string): boolean {
   return new RegExp(`^${KEY}$`, "u").test(text);
 }

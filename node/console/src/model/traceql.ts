@@ -3,10 +3,8 @@ import { escapeRegex, quote, quoteQuery, withoutStrings } from "./syntax";
 
 export const ALL_SPANS = "{ }";
 
-export type SpanSearch = {
-  service?: string;
-  operation?: string;
-};
+/** The start of the stage that turns spans into numbers. */
+export const METRIC_STAGE = /\|\s*(?:rate|\w+_over_time)\s*\(/;
 
 /** Splits a query that consists of one span filter and any pipeline stages or hints. */
 export function splitFilter(query: string): { condition: string; rest: string } | undefined {
@@ -24,14 +22,6 @@ export function inLogs(query: string, logQuery: string): string {
   if (!parts) return `${query}\n| { ${added} }`;
   const own = withoutStrings(parts.condition).includes("||") ? `(${parts.condition})` : parts.condition;
   return `{ ${own ? `${own} && ` : ""}${added} }${parts.rest}`;
-}
-
-export function buildTraceQuery({ service, operation }: SpanSearch): string {
-  const conditions = [
-    service && `resource.service.name = ${quote(service)}`,
-    operation && `name = ${quote(operation)}`,
-  ];
-  return `{ ${conditions.filter(Boolean).join(" && ")} }`;
 }
 
 /** Selects the spans with an attribute value that the search box cannot hold. */
@@ -63,7 +53,7 @@ export function peerQuery(name: string, kind?: PeerKind): string {
 }
 
 export function isMetricQuery(query: string): boolean {
-  return /\|\s*(rate|\w+_over_time)\s*\(/.test(withoutStrings(query));
+  return METRIC_STAGE.test(withoutStrings(query));
 }
 
 export function isComparison(query: string): boolean {

@@ -4,8 +4,8 @@ import type { Params } from "../model/params";
 import { encodeSearch, SIGNALS, type SearchParams, type Signal } from "../model/search";
 import type { Labels } from "../model/series";
 import type { Source } from "../model/source";
-import { formatTerms, isExpressible } from "../model/terms";
-import { attributeQuery, peerQuery, type PeerKind, type SpanSearch } from "../model/traceql";
+import { formatChoices, formatTerms, isExpressible } from "../model/terms";
+import { attributeQuery, peerQuery, type PeerKind } from "../model/traceql";
 import { pageLink } from "./router";
 
 export function traceLink(traceId: string, spanId?: string): string {
@@ -17,9 +17,11 @@ export function traceComparisonLink(traceId: string, otherId?: string): string {
   return pageLink(`traces/${encodeURIComponent(traceId)}`, { tab: "compare", with: otherId });
 }
 
-export function traceSearchLink({ service, operation }: SpanSearch, params: Params = {}): string {
-  const terms = Object.entries({ service, name: operation }).flatMap(([key, value]) => (value ? [{ key, value }] : []));
-  return pageLink("traces", { text: formatTerms(terms), ...params });
+export function traceSearchLink(
+  { service, operation }: { service: string; operation?: string },
+  params: Params = {},
+): string {
+  return pageLink("traces", { text: formatChoices({ service, name: operation }), ...params });
 }
 
 /** Finds the spans with an attribute value. Returns nothing for arrays and maps, which have no literals. */
@@ -41,8 +43,8 @@ export function logsLink(fields: Labels, params: Params = {}): string {
 }
 
 /** Opens a query on the page of its language. */
-export function queryLink({ language, query }: Source): string {
-  return pageLink({ promql: "metrics", logql: "logs", traceql: "traces" }[language], { q: query });
+export function queryLink({ language, query }: Source, params: Params = {}): string {
+  return pageLink({ promql: "metrics", logql: "logs", traceql: "traces" }[language], { q: query, ...params });
 }
 
 /** Leads from a search of spans to the logs of its traces, or from a search of logs to their traces. */

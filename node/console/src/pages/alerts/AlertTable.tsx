@@ -1,16 +1,12 @@
 // The pending and firing alerts.
-import type { Alert } from "../../api/rules";
 import { Empty } from "../../components/states";
 import { secondary, Table, type Column } from "../../components/Table";
 import { formatDuration, formatNumber, formatTime } from "../../model/format";
-import { encodeRange, MINUTE, SECOND } from "../../model/time";
-import { logsLink, serviceLink, traceSearchLink } from "../../state/links";
-import { age, GraphLink, Searchable, StateBadge, Title } from "./cells";
-import { serviceOf, type AlertRow } from "./rows";
-import { RuleActions } from "./RuleActions";
-
-/** The cause of an alert precedes its activation, because a rule evaluates a window of the past. */
-const LEAD_TIME = 5 * MINUTE;
+import { SECOND } from "../../model/time";
+import { age, Searchable, StateBadge, Title } from "./cells";
+import { alertLinks } from "./links";
+import type { AlertRow } from "./rows";
+import { QUERY_COLUMN } from "./RuleActions";
 
 const COLUMNS: Column<AlertRow>[] = [
   { title: "State", cell: ({ alert }) => <StateBadge state={alert.state} />, order: ({ alert }) => alert.state },
@@ -29,15 +25,7 @@ const COLUMNS: Column<AlertRow>[] = [
     ),
     order: ({ alert }) => Number(alert.value.replace("Inf", "Infinity")) || 0,
   }),
-  {
-    title: "Query",
-    cell: (row) => (
-      <>
-        <GraphLink rule={row.rule} />
-        <RuleActions {...row} />
-      </>
-    ),
-  },
+  QUERY_COLUMN,
 ];
 
 export function AlertTable({ rows }: { rows: AlertRow[] }) {
@@ -54,7 +42,7 @@ function activeFor({ alert, rule }: AlertRow) {
   );
 }
 
-function Description({ alert, rule }: AlertRow) {
+function Description({ alert, rule, group }: AlertRow) {
   const { summary, ...annotations } = alert.annotations;
   return (
     <>
@@ -73,22 +61,14 @@ function Description({ alert, rule }: AlertRow) {
         <p class="muted">Kept firing: the query has not returned it since {formatTime(alert.keepFiringSince)}.</p>
       )}
       {rule.lastError && <p class="bad">This alert may be outdated: {rule.lastError}</p>}
-      <ServiceLinks alert={alert} />
+      <Links alert={alert} rule={rule} group={group} />
     </>
   );
 }
 
-function ServiceLinks({ alert }: { alert: Alert }) {
-  const service = serviceOf(alert);
-  if (!service) return null;
-  const period = { range: encodeRange({ start: Date.parse(alert.activeAt) - LEAD_TIME, end: Date.now() }) };
-  return (
-    <div class="row">
-      <a href={logsLink({ service_name: service }, period)}>Logs</a>
-      <a href={traceSearchLink({ service }, period)}>Traces</a>
-      <a href={serviceLink(service, period)}>Service</a>
-    </div>
-  );
+function Links(row: AlertRow) {
+  const links = Object.entries(alertLinks(row)).flatMap(([text, href]) => (href ? [<a href={href}>{text}</a>] : []));
+  return links.length > 0 ? <div class="row">{links}</div> : null;
 }
 
 /** Templates copy telemetry into annotations. Only web addresses become links, and they show their whole target. */

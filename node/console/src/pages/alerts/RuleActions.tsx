@@ -1,9 +1,13 @@
-// Edits and deletes the rules that were created in the console.
+// Graphs a rule, and edits and deletes the rules that were created in the console.
 import { signal } from "@preact/signals";
 import { useEffect } from "preact/hooks";
 import { deleteRule, isEditable, type Rule } from "../../api/rules";
 import { IconButton } from "../../components/controls";
 import { FormDialog } from "../../components/forms";
+import type { Column } from "../../components/Table";
+import { durationLiteral } from "../../model/source";
+import { SECOND } from "../../model/time";
+import { queryLink } from "../../state/links";
 import { AlertDialog } from "./AlertDialog";
 import { draftFromRule } from "./draft";
 import type { RuleRow } from "./rows";
@@ -12,7 +16,27 @@ import type { RuleRow } from "./rows";
 const task = signal<{ kind: "edit" | "delete"; rule: Rule } | undefined>(undefined);
 const close = () => void (task.value = undefined);
 
-export function RuleActions({ group, rule }: RuleRow) {
+export const QUERY_COLUMN: Column<RuleRow> = {
+  title: "Query",
+  cell: (row) => (
+    <>
+      <GraphLink rule={row.rule} />
+      <RuleActions {...row} />
+    </>
+  ),
+};
+
+function GraphLink({ rule }: { rule: Rule }) {
+  // TraceQL aggregates over the step, so a threshold means the same only if the step is the rule's range.
+  const step = rule.range ? durationLiteral(rule.range * SECOND) : undefined;
+  return (
+    <a href={queryLink(rule, { step })} title={rule.query}>
+      Graph
+    </a>
+  );
+}
+
+function RuleActions({ group, rule }: RuleRow) {
   if (!isEditable(group)) return null;
   return (
     <div class="icon-row">

@@ -5,9 +5,9 @@ import { formatDuration } from "../../model/format";
 import { LANGUAGES } from "../../model/source";
 import { SECOND } from "../../model/time";
 import { viewLink } from "../../state/router";
-import { GraphLink, Searchable, StateBadge, Title } from "./cells";
+import { Searchable, StateBadge, Title } from "./cells";
 import { groupKey, stateOf, type RuleRow } from "./rows";
-import { RuleActions } from "./RuleActions";
+import { QUERY_COLUMN } from "./RuleActions";
 
 const COLUMNS: Column<RuleRow>[] = [
   { title: "State", cell: ({ rule }) => <StateBadge state={stateOf(rule)} />, order: ({ rule }) => stateOf(rule) },
@@ -29,15 +29,7 @@ const COLUMNS: Column<RuleRow>[] = [
       formatDuration,
     ),
   ),
-  {
-    title: "Query",
-    cell: (row) => (
-      <>
-        <GraphLink rule={row.rule} />
-        <RuleActions {...row} />
-      </>
-    ),
-  },
+  QUERY_COLUMN,
 ];
 
 export function RuleTable({ rows }: { rows: RuleRow[] }) {

@@ -1,11 +1,9 @@
 // The elements that the tables and dialogs of alerts share.
-import type { Rule } from "../../api/rules";
 import { Badge, type Tone } from "../../components/display";
 import { Notice } from "../../components/states";
 import { Highlight } from "../../components/text";
 import { formatAge, formatTime } from "../../model/format";
 import type { Labels } from "../../model/series";
-import { queryLink } from "../../state/links";
 import { param, paramList, viewLink } from "../../state/router";
 import { labelPairs, type State } from "./rows";
 
@@ -33,14 +31,6 @@ export function Title({ name, labels: { alertname: _, ...labels } }: { name: str
         </a>
       ))}
     </div>
-  );
-}
-
-export function GraphLink({ rule: { language, query } }: { rule: Rule }) {
-  return (
-    <a href={queryLink({ language, query })} title={query}>
-      Graph
-    </a>
   );
 }
 
