@@ -54,6 +54,8 @@ export function groupMetrics(seriesNames: string[], metadata: Metadata[]): Metri
 function typeOf(name: string, suffixes: string[], entry: Metadata | undefined): MetricType {
   if (entry?.type === "histogram" || suffixes.includes("_bucket")) return "histogram";
   if (entry?.type === "summary" || suffixes.includes("_count")) return "summary";
+  // .NET declares these current values as counters.
+  if (/^dotnet_thread_pool_(queue_length|thread_count)_total$/.test(name)) return "up-down counter";
   if (entry ? entry.type === "counter" : name.endsWith("_total")) return "counter";
   if (entry?.type === "info" || name.endsWith("_info")) return "info";
   return entry?.additive ? "up-down counter" : "gauge";

@@ -86,6 +86,8 @@ export function metricUnit(name: string, declared = ""): string {
   // A point in time is not a duration, and a quotient has lost the unit of its metric.
   if (/(timestamp(_in)?|(start|boot|last_gc|^node)_time)_seconds$/.test(metric)) return "";
   if (/(^|_)ratio/.test(operations)) return "ratio";
+  // The host metrics of Node.js lack their unit.
+  if (!declared && /^((process|system)_memory_usage|system_network_io_total)$/.test(name)) return "bytes";
   const [, suffix = "", perSecond] = NAME_SUFFIX.exec(metric) ?? [];
   const [numerator = "", denominator] = declared.split("/");
   if (denominator !== undefined && denominator !== "s") return "";

@@ -11,6 +11,8 @@ type Charts = Record<string, Variant[]>;
 const HTTP_SERVER = ["http_server_request_duration_seconds", "http_server_duration_milliseconds"];
 const HTTP_CLIENT = ["http_client_request_duration_seconds", "http_client_duration_milliseconds"];
 const STATUS = ["http_response_status_code", "http_status_code"];
+// The Java agent has only the summary of a statement.
+const OPERATION = ["db_system_name", "db_operation_name", "db_query_summary"];
 const PEER = ["server_address", "net_peer_name"];
 
 function each(metrics: string[], fn: FunctionName, ...by: string[]): Variant[] {
@@ -23,14 +25,13 @@ export const SERVICE_CHARTS: Record<string, Charts> = {
     // Flask's older instrumentation has the route in `http_target`.
     "Request duration": each(HTTP_SERVER, "p95", "http_route", "http_target"),
     "Active requests": [["http_server_active_requests", "sum"]],
+    "Open connections": [["kestrel_active_connections", "sum"]],
     "Outgoing requests": each(HTTP_CLIENT, "events", ...PEER, ...STATUS),
     "Outgoing request duration": each(HTTP_CLIENT, "p95", ...PEER),
   },
   Database: {
-    "Database operations": [["db_client_operation_duration_seconds", "events", "db_system_name", "db_operation_name"]],
-    "Database operation duration": [
-      ["db_client_operation_duration_seconds", "p95", "db_system_name", "db_operation_name"],
-    ],
+    "Database operations": [["db_client_operation_duration_seconds", "events", ...OPERATION]],
+    "Database operation duration": [["db_client_operation_duration_seconds", "p95", ...OPERATION]],
     Connections: [
       ["db_client_connection_count", "sum", "db_client_connection_state", "state"],
       ["db_client_connections_usage", "sum", "state"],
@@ -89,10 +90,14 @@ export const SERVICE_CHARTS: Record<string, Charts> = {
       ["dotnet_gc_collections_total", "rate", "dotnet_gc_heap_generation", "gc_heap_generation"],
       ["process_runtime_dotnet_gc_collections_count_total", "rate", "generation"],
     ],
-    ".NET thread pool queue": [
-      ["dotnet_thread_pool_queue_length", "sum"],
-      ["process_runtime_dotnet_thread_pool_queue_length", "sum"],
-    ],
+    ".NET thread pool queue": each(
+      [
+        "dotnet_thread_pool_queue_length",
+        "dotnet_thread_pool_queue_length_total",
+        "process_runtime_dotnet_thread_pool_queue_length",
+      ],
+      "sum",
+    ),
     ".NET exceptions": [
       ["dotnet_exceptions_total", "rate", "error_type"],
       ["process_runtime_dotnet_exceptions_count_total", "rate"],
@@ -109,12 +114,18 @@ export const SERVICE_CHARTS: Record<string, Charts> = {
       ],
       "rate",
       "cpu_mode",
+      "process_cpu_state",
       "state",
       "type",
     ),
     "Process memory": [
       ...each(
-        ["process_memory_usage_bytes", "dotnet_process_memory_working_set_bytes", "process_resident_memory_bytes"],
+        [
+          "process_memory_usage_bytes",
+          "process_memory_usage",
+          "dotnet_process_memory_working_set_bytes",
+          "process_resident_memory_bytes",
+        ],
         "sum",
       ),
       ["process_runtime_cpython_memory_bytes", "sum", "type"],
@@ -133,10 +144,16 @@ export const HOST_CHARTS: Charts = {
     ["system_cpu_time_seconds_total", "avg_rate", "cpu_mode", "state", "system_cpu_state"],
     ["system_cpu_utilization_ratio", "avg", "cpu_mode", "state", "system_cpu_state"],
   ],
-  "Host memory": [["system_memory_usage_bytes", "avg", "system_memory_state", "state"]],
+  "Host memory": each(["system_memory_usage_bytes", "system_memory_usage"], "avg", "system_memory_state", "state"),
   "Host load": [["system_cpu_load_average_1m", "max", "instance"]],
   "Host disk I/O": [["system_disk_io_bytes_total", "rate", "instance", "disk_io_direction", "direction"]],
-  "Host network": [["system_network_io_bytes_total", "rate", "instance", "network_io_direction", "direction"]],
+  "Host network": each(
+    ["system_network_io_bytes_total", "system_network_io_total"],
+    "rate",
+    "instance",
+    "network_io_direction",
+    "direction",
+  ),
 };
 
 export interface ConventionChart {
