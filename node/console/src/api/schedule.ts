@@ -1,4 +1,4 @@
-// Runs queries in sequence, or a few at a time.
+// Runs queries a few at a time.
 import type { Query } from "./http";
 
 /** Browsers open six connections to a host over HTTP/1.1. The rest remain free for the user's next action. */
@@ -6,18 +6,6 @@ const QUEUED_RUNNING_MAX = 4;
 
 const waiting: { rank: number; start(): void }[] = [];
 let runningCount = 0;
-
-/** Runs a query that depends on the result of `first`. `key` must describe everything else that it depends on. */
-export function chain<A, B>(first: Query<A>, key: string, next: (data: A) => Query<B>): Query<B> {
-  return {
-    key: `${first.key} ${key}`,
-    async run(signal) {
-      const { data, warnings } = await first.run(signal);
-      const result = await next(data).run(signal);
-      return { ...result, warnings: [...new Set([...warnings, ...result.warnings])] };
-    },
-  };
-}
 
 /**
  * Makes a query wait until few other queued queries run. The lowest `rank` starts first.

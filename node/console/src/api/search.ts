@@ -1,7 +1,7 @@
 // Turns the parameters of a search into a query.
 import { assembleSearch, decodeSearch, EMPTY_SEARCH, SIGNALS, splitBase } from "../model/search";
 import type { Search, SearchParams, Signal, Translation } from "../model/search";
-import { all, constant, get, map, type Query } from "./http";
+import { all, andThen, constant, get, map, type Query } from "./http";
 
 /** Needs no request unless there are terms. */
 export function resolveSearch(signal: Signal, params: SearchParams): Query<Search> {
@@ -20,9 +20,5 @@ export function resolveSearch(signal: Signal, params: SearchParams): Query<Searc
 
 /** Resolves a search, and then runs the request that `build` makes from its query. */
 export function afterSearch<T>(signal: Signal, params: SearchParams, build: (query: string) => Query<T>): Query<T> {
-  const search = resolveSearch(signal, params);
-  return {
-    key: `${search.key} ${build(SIGNALS[signal].all).key}`,
-    run: async (abort) => build((await search.run(abort)).data.query).run(abort),
-  };
+  return andThen(resolveSearch(signal, params), build(SIGNALS[signal].all).key, ({ query }) => build(query));
 }

@@ -1,6 +1,6 @@
 // Selects the time range, refreshes the page and copies a permanent link.
 import { useRef, useState } from "preact/hooks";
-import { formatRange, formatTimestamp } from "../model/format";
+import { formatDateTime, formatRange } from "../model/format";
 import { encodeRange, parseDuration, parseRange, type TimeRange } from "../model/time";
 import { range, rangeText, setRange } from "../state/range";
 import { refresh, viewLink } from "../state/router";
@@ -74,7 +74,7 @@ function AutoRefresh({ interval, onApply }: { interval: string; onApply(): void 
 }
 
 function CustomRange({ onApply }: { onApply(): void }) {
-  const inputValue = (time: number) => formatTimestamp(time).slice(0, -".000".length).replace(" ", "T");
+  const inputValue = (time: number) => formatDateTime(time).replace(" ", "T");
   const [start, setStart] = useState(inputValue(range.value.start));
   const [end, setEnd] = useState(inputValue(range.value.end));
   const selected = parseRange(`${start}/${end}`, Date.now());

@@ -88,7 +88,7 @@ const FAILURE_TITLES: Record<number, string> = {
   504: "The query timed out",
 };
 
-export function Failure({ error }: { error: Error }) {
+function Failure({ error }: { error: Error }) {
   const status = statusOf(error) ?? 500;
   const isDenied = isDenial(error);
   return (

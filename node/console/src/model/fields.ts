@@ -1,15 +1,15 @@
 // Relates the keys of search terms to the fields of logs and spans.
-import { quote } from "./syntax";
+import { attributeField } from "./syntax";
 import { exists, negate, type Term } from "./terms";
 
-export const LOG_ALIASES = new Map([
+const LOG_ALIASES = new Map([
   ["service", "service_name"],
   ["level", "detected_level"],
   ["trace", "trace_id"],
   ["span", "span_id"],
 ]);
 
-export const SPAN_ALIASES = new Map([
+const SPAN_ALIASES = new Map([
   ["service", "resource.service.name"],
   ["name", "name"],
   ["status", "status"],
@@ -45,7 +45,7 @@ export function logTerm(field: string, value: string): Term | undefined {
 /** Returns the TraceQL field of a key. */
 export function spanField(key: string): string {
   const [, scope = "", name = ""] = /^(?:(span|resource|event)\.)?(.*)$/.exec(key) ?? [];
-  return SPAN_ALIASES.get(key) ?? `${scope}.${/^[\w.]+$/.test(name) ? name : quote(name)}`;
+  return SPAN_ALIASES.get(key) ?? attributeField(scope, name);
 }
 
 /** Adds the scope of an attribute only if the key would otherwise mean something else. */

@@ -63,6 +63,11 @@ export function formatTimestamp(time: number | string): string {
   return local.toISOString().slice(0, -1).replace("T", " ");
 }
 
+/** Same as `formatTimestamp`, without milliseconds. */
+export function formatDateTime(time: number): string {
+  return formatTimestamp(time).slice(0, -".000".length);
+}
+
 /** Same as `formatTimestamp`, without the date if it is today's. */
 export function formatPreciseTime(time: number | string): string {
   return formatTimestamp(time).replace(formatTimestamp(Date.now()).slice(0, "YYYY-MM-DD ".length), "");
@@ -77,7 +82,7 @@ export function formatTime(time: number | string): string {
 export function formatRange({ start, end }: TimeRange): string {
   const times = [start, end];
   const isToday = times.every((time) => formatPreciseTime(time) !== formatTimestamp(time));
-  return times.map((time) => (isToday ? formatTime(time) : formatTimestamp(time).slice(0, -".000".length))).join(" – ");
+  return times.map((time) => (isToday ? formatTime(time) : formatDateTime(time))).join(" – ");
 }
 
 /** Formats an attribute value of any type. */

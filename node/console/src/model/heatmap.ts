@@ -1,5 +1,5 @@
 // Arranges the series of TraceQL's `histogram_over_time()` as rows of cells.
-import { timestamps, type Grid, type Matrix } from "./series";
+import { sum, timestamps, type Grid, type Matrix } from "./series";
 
 /** The spans with a value that is greater than `above` and at most `upTo`. */
 export interface Bucket {
@@ -45,8 +45,8 @@ const SLOW_SHARE = 0.05;
 
 /** Returns the bound between two buckets above which the share of spans is nearest to 5 %, if there is any. */
 export function slowThreshold({ buckets }: Histogram): number | undefined {
-  const totals = buckets.map(({ counts }) => counts.reduce((a, b) => a + b, 0));
-  const all = totals.reduce((a, b) => a + b, 0);
+  const totals = buckets.map(({ counts }) => sum(counts));
+  const all = sum(totals);
   let slower = all;
   let best: { bound: number; distance: number } | undefined;
   for (const [index, { upTo }] of buckets.entries()) {

@@ -1,7 +1,6 @@
 // Extends any TraceQL spanset query with conditions and pipeline stages.
-import { quote } from "./syntax";
+import { attributeField, quote, STRING_LITERAL as STRING } from "./syntax";
 
-const STRING = /"(?:[^"\\]|\\.)*"|`[^`]*`/.source;
 const STRING_OR_COMMENT = new RegExp(`(${STRING})|//[^\\n]*|/\\*.*?\\*/`, "gs");
 const HINTS = new RegExp(`\\bwith\\s*\\((?:${STRING}|[^"\`()])*\\)$`);
 const ONE_FILTER = new RegExp(
@@ -39,8 +38,8 @@ export function histogramField(query: string): string | undefined {
 
 /** Converts the name of a label in a metrics response, such as `span.my key`, to TraceQL. */
 export function fieldSyntax(label: string): string {
-  const [, scope, key] = /^(span|resource|instrumentation)\.(.*)$/s.exec(label) ?? [];
-  return key === undefined || /^[\w.]+$/.test(key) ? label : `${scope}.${quote(key)}`;
+  const [, scope, key = ""] = /^(span|resource|instrumentation)\.(.*)$/s.exec(label) ?? [];
+  return scope ? attributeField(scope, key) : label;
 }
 
 export function operationCondition(service: string, operation: string): string {

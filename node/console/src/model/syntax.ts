@@ -13,6 +13,11 @@ export function quoteQuery(query: string): string {
   return query.includes("`") ? quote(query) : `\`${query}\``;
 }
 
+/** Returns the TraceQL field of an attribute. The empty scope stands for any. */
+export function attributeField(scope: string, key: string): string {
+  return `${scope}.${/^[\w.]+$/.test(key) ? key : quote(key)}`;
+}
+
 export function escapeRegex(text: string): string {
   return text.replace(/[\\^$.*+?()[\]{}|]/g, "\\$&");
 }

@@ -1,5 +1,5 @@
 // Builds and classifies TraceQL queries.
-import { escapeRegex, quote, quoteQuery, withoutStrings } from "./syntax";
+import { attributeField, escapeRegex, quote, quoteQuery, withoutStrings } from "./syntax";
 
 export const ALL_SPANS = "{ }";
 
@@ -26,7 +26,7 @@ export function inLogs(query: string, logQuery: string): string {
 
 /** Selects the spans with an attribute value that the search box cannot hold. */
 export function attributeQuery(scope: "span" | "resource", key: string, value: unknown): string {
-  return `{ ${scope}.${/^[\w.]+$/.test(key) ? key : quote(key)} = ${typeof value === "string" ? quote(value) : value} }`;
+  return `{ ${attributeField(scope, key)} = ${typeof value === "string" ? quote(value) : value} }`;
 }
 
 export type PeerKind = "database" | "broker" | "host";

@@ -2,7 +2,7 @@
 import type { Query } from "../api/http";
 import { afterSearch } from "../api/search";
 import { describeSearch, type SearchParams, type Signal } from "../model/search";
-import { addTerm, removeChoices, searchedWords, toggleTerm, type Term } from "../model/terms";
+import { removeChoices, searchedWords, toggleTerm, type Term } from "../model/terms";
 import { param, path, setParams } from "./router";
 
 export function currentSearch(): SearchParams {
@@ -18,10 +18,6 @@ export function withSearchDescription(title: string): string {
 /** The words to highlight in results. */
 export function currentWords(): string[] {
   return searchedWords(param("text"));
-}
-
-export function addSearchTerms(...terms: Term[]) {
-  setParams({ text: terms.reduce(addTerm, param("text")) });
 }
 
 export function toggleSearchTerm(term: Term) {

@@ -2,7 +2,7 @@
 import { useState } from "preact/hooks";
 import { findCulprit, findOutside, findParser, type Culprit } from "../../api/diagnosis";
 import { parserTerm } from "../../model/fields";
-import { formatTimestamp } from "../../model/format";
+import { formatDateTime } from "../../model/format";
 import { SIGNALS, type Search } from "../../model/search";
 import { addTerm, formatTerm, removeChoices } from "../../model/terms";
 import { encodeRange, endingAt } from "../../model/time";
@@ -94,8 +94,7 @@ function OtherTimes({ search: { signal }, query }: { search: Search; query: stri
         ) : (
           <>
             <p>
-              The newest {time < range.value.end ? "earlier" : "later"} {kind} are from{" "}
-              {formatTimestamp(time).slice(0, -".000".length)}.
+              The newest {time < range.value.end ? "earlier" : "later"} {kind} are from {formatDateTime(time)}.
             </p>
             <LinkButton icon="clock" href={viewLink({ range: encodeRange(endingAt(time + length / 20, length)) })}>
               Go to that time

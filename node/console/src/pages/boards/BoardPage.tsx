@@ -2,16 +2,17 @@
 import { useLayoutEffect, useState } from "preact/hooks";
 import { changeBoard, isBoard, savedItems, type Saved } from "../../api/saved";
 import { serviceNames } from "../../api/services";
-import { IconButton, Select, Toggle, type Option } from "../../components/controls";
+import { IconButton, Toggle } from "../../components/controls";
 import { FormDialog, RenameDialog, useWrite, WriteFailure } from "../../components/forms";
 import { Page } from "../../components/layout";
+import { ServiceSelect } from "../../components/ServiceSelect";
 import { Empty, Result } from "../../components/states";
 import { TimeControls } from "../../components/TimeControls";
 import { movePanel, removePanel, renamePanel, type Board, type PanelPosition } from "../../model/board";
 import { usesService } from "../../model/source";
 import { parseDuration } from "../../model/time";
 import { DEFAULT_RANGE, range, rangeText } from "../../state/range";
-import { pageLink, param, replaceParams, setParams } from "../../state/router";
+import { pageLink, param, replaceParams } from "../../state/router";
 import { useQuery } from "../../state/useQuery";
 import { ItemActions } from "./ItemActions";
 import { PanelView } from "./PanelView";
@@ -67,7 +68,7 @@ function Content({ item }: { item: Saved<Board> }) {
   return (
     <div class="stack">
       <div class="row">
-        {hasVariable && <ServiceSelect />}
+        {hasVariable && <ServiceSelect names={serviceNames(range.value)} />}
         <div class="actions">
           {isEditing && isOtherRange && (
             <button class="button" onClick={() => run(() => change((old) => ({ ...old, range: rangeText.value })))}>
@@ -113,13 +114,5 @@ function Content({ item }: { item: Saved<Board> }) {
         </FormDialog>
       )}
     </div>
-  );
-}
-
-function ServiceSelect() {
-  const names = useQuery(serviceNames(range.value)).data ?? [];
-  const options: Option[] = [["", "all"], ...names.map((name): Option => [name, name])];
-  return (
-    <Select label="Service" value={param("service")} options={options} onChange={(service) => setParams({ service })} />
   );
 }

@@ -5,7 +5,6 @@ import { searchLogs, type LogLine } from "../../api/logs";
 import { evaluate } from "../../api/sources";
 import { searchTraces, type SpanHit } from "../../api/traces";
 import { Chart } from "../../components/chart/Chart";
-import { Badge } from "../../components/display";
 import { Panel } from "../../components/layout";
 import { Empty, Result } from "../../components/states";
 import { secondary, Table, type Column } from "../../components/Table";
@@ -19,6 +18,7 @@ import { queryLink, traceLink } from "../../state/links";
 import { range, rangeText } from "../../state/range";
 import { useQuery } from "../../state/useQuery";
 import { Level } from "../logs/Level";
+import { SPAN_NAME } from "../traces/columns";
 import { spanRows } from "../traces/hits";
 import { restoredLink } from "./links";
 
@@ -109,16 +109,7 @@ const LINE_COLUMNS: Column<LogLine>[] = [
 const SPAN_COLUMNS: Column<SpanHit>[] = [
   { title: "Start", cell: ({ start }) => <code class="muted">{formatTime(start)}</code> },
   secondary({ title: "Service", cell: ({ service }) => service }),
-  {
-    title: "Span",
-    kind: "wide",
-    cell: ({ traceId, spanId, name, hasFailed }) => (
-      <span class="row">
-        <a href={traceLink(traceId, spanId)}>{name || spanId}</a>
-        {hasFailed && <Badge tone="bad">error</Badge>}
-      </span>
-    ),
-  },
+  SPAN_NAME,
   { title: "Duration", kind: "number", cell: ({ durationMs }) => formatDuration(durationMs) },
 ];
 

@@ -1,16 +1,16 @@
 // Browses the metrics without PromQL: a grid of small charts, or the details of one metric.
 import { useState } from "preact/hooks";
-import { map } from "../../api/http";
+import { andThen, map } from "../../api/http";
 import { labelValues, listMetrics, metricLabels, previewQuery } from "../../api/metrics";
-import { chain } from "../../api/schedule";
-import { LinkButton, SearchBox, Select, type Option } from "../../components/controls";
+import { LinkButton, SearchBox } from "../../components/controls";
+import { ServiceSelect } from "../../components/ServiceSelect";
 import { EmptyRange, Result } from "../../components/states";
 import { formatCount, plural } from "../../model/format";
 import { matchesSearch, type Metric } from "../../model/metrics";
 import { serviceFilters, type Filter } from "../../model/promql";
 import type { Grid } from "../../model/series";
 import { range } from "../../state/range";
-import { param, replaceParams, setParams, viewLink } from "../../state/router";
+import { param, replaceParams, viewLink } from "../../state/router";
 import { useQuery } from "../../state/useQuery";
 import { MetricCard } from "./MetricCard";
 import { MetricDetails } from "./MetricDetails";
@@ -36,7 +36,7 @@ export function Explorer() {
         ) : (
           <SearchBox label="Filter metrics" value={param("find")} onInput={(find) => replaceParams({ find })} />
         )}
-        <ServiceSelect />
+        <ServiceSelect names={labelValues("service_name", [], range.value)} />
       </div>
       <Result of={result}>
         {(metrics) => {
@@ -47,14 +47,6 @@ export function Explorer() {
         }}
       </Result>
     </>
-  );
-}
-
-function ServiceSelect() {
-  const services = useQuery(labelValues("service_name", [], range.value)).data ?? [];
-  const options: Option[] = [["", "All"], ...services.map((service): Option => [service, service])];
-  return (
-    <Select label="Service" value={param("service")} options={options} onChange={(service) => setParams({ service })} />
   );
 }
 
@@ -90,7 +82,7 @@ function MetricGrid({ metrics, scope }: { metrics: Metric[]; scope: Filter[] }) 
 }
 
 function defaultChart(metric: Metric, filters: Filter[], grid: Grid) {
-  return chain(metricLabels(metric, filters, range.value), metric.type, (labels) => {
+  return andThen(metricLabels(metric, filters, range.value), metric.type, (labels) => {
     const selection = { metric, filters, fn: chooseFunction(metric), by: defaultBreakdown(metric, labels, filters) };
     return map(previewQuery(buildQuery(selection, grid.step), grid), (matrix) => ({ selection, matrix }));
   });

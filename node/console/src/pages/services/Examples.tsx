@@ -1,7 +1,8 @@
 // Links from a finding to the telemetry behind it.
 import { errorLogQuery } from "../../model/logql";
 import { formatTerm } from "../../model/terms";
-import { logsLink, traceLink } from "../../state/links";
+import { traceLink } from "../../state/links";
+import { pageLink } from "../../state/router";
 import { longestLiteral } from "./evidence";
 
 interface ExamplesProps {
@@ -16,7 +17,9 @@ export function Examples({ traceId, logs }: ExamplesProps) {
     <span class="examples">
       {traceId && <a href={traceLink(traceId)}>Trace</a>}
       {logs && (
-        <a href={logsLink({}, { q: errorLogQuery(logs.service), text: phrase(longestLiteral(logs.pattern)) })}>Logs</a>
+        <a href={pageLink("logs", { q: errorLogQuery(logs.service), text: phrase(longestLiteral(logs.pattern)) })}>
+          Logs
+        </a>
       )}
     </span>
   );

@@ -1,8 +1,9 @@
 // The search box of the Traces page, with shortcuts for its most common terms.
 import type { ComponentChildren } from "preact";
 import { tagValues } from "../../api/traces";
-import { Select, Toggle, type Option } from "../../components/controls";
+import { Toggle } from "../../components/controls";
 import { SearchView } from "../../components/search/SearchView";
+import { ServiceSelect } from "../../components/ServiceSelect";
 import type { Search } from "../../model/search";
 import { addTerm, chosenValues, hasTerm, removeChoices } from "../../model/terms";
 import { encodeRange } from "../../model/time";
@@ -10,7 +11,6 @@ import { otherSignalLink } from "../../state/links";
 import { range } from "../../state/range";
 import { param, setParams } from "../../state/router";
 import { currentSearch, toggleSearchTerm } from "../../state/search";
-import { useQuery } from "../../state/useQuery";
 import { intersect, parseSelection, selectionTerms } from "./selection";
 
 const FAILED = { key: "status", value: "error" };
@@ -41,17 +41,14 @@ function selectionLogsLink(): string | undefined {
 }
 
 function ServiceChoice() {
-  const { data: services = [] } = useQuery(tagValues("resource.service.name", range.value));
-  const options = ["", ...services].map((value): Option => [value, value || "Any"]);
   function choose(value: string) {
     const others = removeChoices(param("text"), "service");
     setParams({ text: value ? addTerm(others, { key: "service", value }) : others });
   }
   return (
-    <Select
-      label="Service"
+    <ServiceSelect
+      names={tagValues("resource.service.name", range.value)}
       value={chosenValues(param("text"), "service").join(", ")}
-      options={options}
       onChange={choose}
     />
   );

@@ -46,17 +46,19 @@ function Name({ href, text, hasFailed }: { href: string; text: string; hasFailed
   );
 }
 
+export const SPAN_NAME: Column<SpanHit> = {
+  title: "Span",
+  kind: "wide",
+  cell: ({ traceId, spanId, name, hasFailed }) => (
+    <Name href={traceLink(traceId, spanId)} text={name || spanId} hasFailed={hasFailed} />
+  ),
+};
+
 export function spanColumns(rows: SpanHit[], query: string): Column<SpanHit>[] {
   return [
     START,
     SERVICE,
-    {
-      title: "Span",
-      kind: "wide",
-      cell: ({ traceId, spanId, name, hasFailed }) => (
-        <Name href={traceLink(traceId, spanId)} text={name || spanId} hasFailed={hasFailed} />
-      ),
-    },
+    SPAN_NAME,
     ...selectedColumns(rows, query, (span) => [span]),
     durationColumn(rows, "0 ms"),
     secondary(PICK),
