@@ -17,6 +17,7 @@ use serde::Deserialize;
 use serde_json::Value;
 use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
+use tracing::warn;
 
 use super::{Denial, PENDING_TIMEOUT, Principal};
 use crate::config::{ConfigError, OidcConfig, is_secure_url};
@@ -129,11 +130,17 @@ impl Oidc {
 
     async fn fetch_keys(&self) -> Result<Vec<(Option<String>, DecodingKey)>, FetchError> {
         let jwks_url = &self.config.jwks_url;
-        let provider = if self.config.needs_discovery() { self.discover().await? } else { Arc::default() };
         let set = if jwks_url.is_empty() {
+            let provider = self.discover().await?;
             let url = provider["jwks_uri"].as_str().filter(|url| is_secure_url(url));
             self.get(url.ok_or("the provider's `jwks_uri` is not an https:// URL")?).await?
         } else {
+            // Only the sign-in needs the document, so its failure must not keep the keys from being refreshed.
+            if self.config.needs_discovery()
+                && let Err(error) = self.discover().await
+            {
+                warn!("cannot fetch the discovery document of `oidc.issuer`: {}", error_chain(&*error));
+            }
             self.get(jwks_url).await?
         };
         // Providers also publish encryption keys, and types that the library lacks. A published HMAC key is not secret.

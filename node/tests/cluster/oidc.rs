@@ -142,3 +142,26 @@ async fn sign_in_returns_only_an_id_token_that_grants_access() {
         .bearer_auth(session["id_token"].as_str().unwrap());
     responds(save.json(&json!({ "document": { "kind": "view", "link": "logs" } })), "200 OK").await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn configured_key_set_is_used_although_discovery_fails() {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let issuer = format!("http://{}", listener.local_addr().unwrap());
+    let key = Key::new("key");
+    tokio::spawn(axum::serve(listener, Router::new().route("/keys", get(Json(key.key_set())))).into_future());
+
+    let dir = TempDir::new().unwrap();
+    let settings =
+        [&format!("oidc.issuer={issuer}"), &format!("oidc.jwks_url={issuer}/keys"), "oidc.client_id=console"];
+    let (_process, front) = single_node(&dir.path().join("node"), &settings).await;
+    let expiry = now() / 1_000_000_000 + 3600;
+    let claims =
+        json!({ "iss": issuer, "aud": "console", "exp": expiry, "scope": "oteld:read", "tenant": "shop" });
+    responds(
+        front.http.get(format!("{}/api/v1/labels", front.query)).bearer_auth(key.sign(&claims)),
+        "200 OK",
+    )
+    .await;
+    responds(front.http.get(format!("{}/api/v1/sign-in", front.query)), "cannot reach the sign-in provider")
+        .await;
+}
