@@ -137,9 +137,7 @@ async fn read_page(
     let (Some("streams"), Value::Array(streams)) =
         (answer["data"]["resultType"].as_str(), &answer["data"]["result"])
     else {
-        return Err(ClientError::Invalid(
-            "this query returns series: run it with `otelctl query logql`".to_owned(),
-        ));
+        return Err(ClientError::Invalid("the server's response has no log streams".to_owned()));
     };
     let mut lines = Vec::new();
     for stream in streams {

@@ -33,10 +33,10 @@ pub(super) const EXTRACTED: &str = "_extracted";
 const EXTRACTED_MAX: usize = 4;
 
 /// The service name label, which every stream has.
-const SERVICE_NAME: &str = "service_name";
+pub(crate) const SERVICE_NAME: &str = "service_name";
 
 /// The label that holds a record's detected log level.
-pub(super) const LEVEL: &str = "detected_level";
+pub(crate) const LEVEL: &str = "detected_level";
 
 /// The value of [`SERVICE_NAME`] if the resource has no service name.
 const UNKNOWN_SERVICE: &str = "unknown_service";

@@ -5,13 +5,12 @@ use itertools::Itertools;
 use super::terms::{Term, Test};
 use super::{Condition, separator, wildcard_regex};
 use crate::logql::ast::Query;
+use crate::logql::view::{LEVEL, SERVICE_NAME};
 use crate::logql::{self, view};
 use crate::promql::quoted;
 use crate::text_search::parse_trace_id;
 use crate::{QueryError, regexp};
 
-const SERVICE: &str = "service_name";
-const LEVEL: &str = "detected_level";
 const DROP_ERRORS: &str = "| drop __error__, __error_details__";
 
 pub(super) fn query(
@@ -24,7 +23,7 @@ pub(super) fn query(
     let (in_selector, mut text) = match services {
         _ if !base.is_empty() => (None, base.to_owned()),
         Some((index, selector)) => (Some(index), selector),
-        None => (None, format!("{{{SERVICE}=~\".+\"}}")),
+        None => (None, format!("{{{SERVICE_NAME}=~\".+\"}}")),
     };
     let stages = conditions.iter().enumerate().filter(|(index, _)| Some(*index) != in_selector);
     let stages = stages.map(|(_, terms)| stage(terms)).join(" ");
@@ -40,7 +39,7 @@ pub(super) fn query(
 /// Returns the label that a key stands for.
 pub(super) fn label(key: &str) -> String {
     match key {
-        "service" => SERVICE.to_owned(),
+        "service" => SERVICE_NAME.to_owned(),
         "level" => LEVEL.to_owned(),
         "trace" | "span" => format!("{key}_id"),
         _ => view::label_name(key).into(),
@@ -58,14 +57,14 @@ pub(super) fn parser<'a>(term: &'a Term<'_>) -> Option<&'a str> {
 /// Returns the stream selector for a condition on the service name, if there is one.
 fn selector(terms: &Condition<'_>) -> Option<String> {
     let pattern = |term: &Term<'_>| match &term.test {
-        _ if term.is_negated || label(term.key) != SERVICE => None,
+        _ if term.is_negated || label(term.key) != SERVICE_NAME => None,
         Test::Equals(name) if !name.is_empty() => Some(regexp::escape(name)),
         _ => None,
     };
     let patterns: Vec<String> = terms.iter().map(pattern).collect::<Option<_>>()?;
     Some(match &terms[..] {
-        [Term { test: Test::Equals(name), .. }] => format!("{{{SERVICE}={}}}", quoted(name)),
-        _ => format!("{{{SERVICE}=~{}}}", quoted(&patterns.join("|"))),
+        [Term { test: Test::Equals(name), .. }] => format!("{{{SERVICE_NAME}={}}}", quoted(name)),
+        _ => format!("{{{SERVICE_NAME}=~{}}}", quoted(&patterns.join("|"))),
     })
 }
 

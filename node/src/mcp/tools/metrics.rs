@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use oteld_api::rules::QueryLanguage;
 use oteld_query::logql::ast::Query;
 use oteld_query::{logql, promql, traceql};
 use schemars::JsonSchema;
@@ -23,26 +24,12 @@ const STEPS: u64 = 60;
 const LISTED_SERIES_MAX: usize = 5;
 const LISTED_VALUES_MAX: usize = 150;
 
-#[derive(Clone, Copy, PartialEq, Deserialize, JsonSchema)]
-#[serde(rename_all = "lowercase")]
-enum Language {
-    Promql,
-    Logql,
-    Traceql,
-}
-
-impl Language {
-    fn name(self) -> &'static str {
-        ["promql", "logql", "traceql"][self as usize]
-    }
-}
-
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct QueryMetrics {
     query: String,
     /// Default: the language in which the query is valid.
-    language: Option<Language>,
+    language: Option<QueryLanguage>,
     /// The time between values, such as `1m`. Default: a 60th of the range.
     step: Option<String>,
 }
@@ -69,7 +56,7 @@ impl Tool for QueryMetrics {
         };
         let step = format!("{}s", (step_nanos / SECOND_NANOS).max(1));
         let detected = detect_language(call, self.query.clone()).await;
-        let language = self.language.or(detected).unwrap_or(Language::Promql);
+        let language = self.language.or(detected).unwrap_or(QueryLanguage::PromQl);
         let mut all = match fetch(call, language, &self.query, &step).await {
             Err(failure) if failure.is_invalid => {
                 let other = detected.filter(|other| *other != language);
@@ -80,21 +67,21 @@ impl Tool for QueryMetrics {
             outcome => outcome?,
         };
         all.retain(|series| !series.points.is_empty());
-        if language != Language::Traceql && shortest_window(&self.query) < step_nanos {
+        if language != QueryLanguage::TraceQl && shortest_window(&self.query) < step_nanos {
             call.warnings.insert(format!(
                 "each value covers only a part of its step of {step}, so short events can be missed: lower `step`, or \
                  use a range as long as the step, as in max_over_time(NAME[{step}])"
             ));
         }
         // TraceQL counts zero spans at each step.
-        let is_count = language == Language::Traceql
+        let is_count = language == QueryLanguage::TraceQl
             && ["rate", "count_over_time"].iter().any(|name| self.query.contains(name));
         if all.is_empty() || (is_count && all.iter().all(|series| series.peak().1 == 0.0)) {
             let signal = [Signal::Metrics, Signal::Logs, Signal::Traces][language as usize];
             empty::explain(call, signal, &self.query).await;
             return Ok(());
         }
-        if language == Language::Traceql && groups_before_function(&self.query) {
+        if language == QueryLanguage::TraceQl && groups_before_function(&self.query) {
             let advice = "`| by(...)` groups the spans of each trace: for a series per value, write `| rate() by (...)`";
             call.warnings.insert(advice.to_owned());
         }
@@ -119,7 +106,7 @@ impl Tool for QueryMetrics {
 
 async fn fetch(
     call: &mut Call,
-    language: Language,
+    language: QueryLanguage,
     query: &str,
     step: &str,
 ) -> Result<Vec<Series>, ApiFailure> {
@@ -136,8 +123,8 @@ async fn fetch(
     }
     let parameters = [("query", Some(query)), ("step", Some(step))];
     let path = match language {
-        Language::Promql => "/prometheus/api/v1/query_range",
-        Language::Logql => {
+        QueryLanguage::PromQl => "/prometheus/api/v1/query_range",
+        QueryLanguage::LogQl => {
             let text = query.to_owned();
             let length_max = call.limits().query_length_max;
             if let Ok(Query::Logs(_)) = call.blocking(move || logql::parse(&text, length_max)).await {
@@ -147,7 +134,7 @@ async fn fetch(
             }
             "/loki/api/v1/query_range"
         }
-        Language::Traceql => {
+        QueryLanguage::TraceQl => {
             let found: TempoMatrix = call.get("/tempo/api/metrics/query_range", &parameters).await?;
             return Ok(found.series.into_iter().map(Series::from).collect());
         }
@@ -202,16 +189,16 @@ fn labels(pairs: impl IntoIterator<Item = (String, String)>) -> String {
 }
 
 /// Returns a language in which `query` is valid. LogQL can also be valid PromQL, but then selects no metric by name.
-async fn detect_language(call: &Call, query: String) -> Option<Language> {
+async fn detect_language(call: &Call, query: String) -> Option<QueryLanguage> {
     let limits = call.limits().clone();
     let detect = move || {
         let length_max = limits.query_length_max;
         if matches!(logql::parse(&query, length_max), Ok(Query::Metric(_))) && !query.contains("__name__") {
-            Some(Language::Logql)
+            Some(QueryLanguage::LogQl)
         } else if promql::format_query(&query, &limits).is_ok() {
-            Some(Language::Promql)
+            Some(QueryLanguage::PromQl)
         } else {
-            traceql::parse_metrics(&query, length_max).is_ok().then_some(Language::Traceql)
+            traceql::parse_metrics(&query, length_max).is_ok().then_some(QueryLanguage::TraceQl)
         }
     };
     call.blocking(detect).await
