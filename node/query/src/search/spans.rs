@@ -22,7 +22,7 @@ pub(super) fn query(
     let filter = filter.join(" && ");
     let separator = separator(base);
     let inside = base.strip_prefix('{').and_then(|rest| rest.strip_suffix('}')).filter(|_| is_one_filter);
-    // One filter is evaluated on columns, whereas a pipeline needs whole traces.
+    // One filter is easier to read and to edit than a pipeline.
     let text = match inside.map(str::trim) {
         Some("") => format!("{{ {filter} }}"),
         Some(inside) => format!("{{ ({inside}{}) && {filter} }}", separator.trim_matches(' ')),

@@ -10,7 +10,7 @@ mod stages;
 mod types;
 mod unfinished;
 
-use super::ast::{Aggregation, Computed, Relation, Spanset, StructuralMode, Value};
+use super::ast::{Aggregation, Computed, Expr, Relation, Spanset, Stage, StructuralMode, Value};
 use super::lexer::{Position, Token, error_at, tokens};
 use crate::QueryError;
 
@@ -152,13 +152,22 @@ impl Parser {
     /// Parses a spanset expression and its pipeline stages, up to any metrics function. A pipeline that starts with a
     /// stage receives all spans.
     fn pipeline(&mut self) -> Result<Spanset, QueryError> {
-        let (of, mut stages) = if self.begins_stage() {
+        let (mut of, mut stages) = if self.begins_stage() {
             (Spanset::all(), vec![self.stage()?])
         } else {
             (self.spanset()?, Vec::new())
         };
         while self.upcoming().nth(1).and_then(metrics::function_name).is_none() && self.take("|") {
-            stages.push(self.stage()?);
+            match (&mut of, self.stage()?) {
+                // One filter is evaluated on columns, whereas a pipeline needs whole traces.
+                (Spanset::Filter(first), Stage::Filter(Spanset::Filter(next))) if stages.is_empty() => {
+                    match first {
+                        Expr::And(parts) => parts.push(next),
+                        _ => *first = Expr::And(vec![first.clone(), next]),
+                    }
+                }
+                (_, stage) => stages.push(stage),
+            }
         }
         Ok(if stages.is_empty() { of } else { Spanset::Pipeline { of: Box::new(of), stages } })
     }

@@ -34,7 +34,7 @@ pub(crate) const SEARCHES: &[&str] = &[
     "{} ~ {}",
     "{} !> {}",
     "{} &>> {}",
-    "{} | { span.n > 0 }",
+    "{} | ({ span.n > 0 } || { span.n < 0 })",
     "{} | by(span.text)",
     "{} | by(span.n > 99)",
     "{} | coalesce()",

@@ -164,8 +164,8 @@ fn stages_follow_filters() {
             "{.a} | select(.b, name)",
             vec![Stage::Select(vec![attribute(AttributeScope::Any, "b"), Field::Name])],
         ),
-        ("{.a} | {.b}", vec![Stage::Filter(filter("b"))]),
-        ("{.a} | ({.b})", vec![Stage::Filter(filter("b"))]),
+        ("{.a} | coalesce() | {.b}", vec![Stage::Coalesce, Stage::Filter(filter("b"))]),
+        ("{.a} | count() > 2 | ({.b})", vec![many.clone(), Stage::Filter(filter("b"))]),
         (
             "{.a} | (max(.b) - min(.b)) <= 1ms",
             vec![Stage::Having {
@@ -301,4 +301,14 @@ proptest! {
         let _ = parse_metrics(&text, LENGTH_MAX);
         let _ = parse_unfinished(&text, LENGTH_MAX);
     }
+}
+
+#[test]
+fn consecutive_filters_become_one() {
+    let tree = |text| super::parse(text, 100).unwrap();
+    assert_eq!(
+        tree("{.a} | {.b} | {.c || .d} | count() > 1"),
+        tree("{.a && .b && (.c || .d)} | count() > 1")
+    );
+    assert_ne!(tree("{.a} | count() > 1 | {.b}"), tree("{.a && .b} | count() > 1"));
 }
