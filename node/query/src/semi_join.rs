@@ -11,7 +11,10 @@ use crate::logql::ast::{LogQuery, Query};
 use crate::subquery::NewestTraces;
 pub use crate::subquery::{Subquery, TRACES_MAX};
 use crate::traceql::ast::Spanset;
-use crate::{LeafContext, Limits, QueryError, logql, traceql};
+use crate::{LeafContext, Limits, QueryError, QueryErrorKind, logql, traceql};
+
+/// Maximum number of subqueries in a request, including nested ones. Each needs a scan.
+const SUBQUERIES_MAX: usize = 4;
 
 /// A request for the traces with the newest rows that a query selects.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -41,7 +44,7 @@ impl TraceIdsRequest {
         let length_max = limits.query_length_max;
         let (function, query) = if signal == Signal::Logs {
             let query = logql::parse(text, length_max).and_then(|query| match query {
-                Query::Logs(query) => Ok(ParsedQuery::Logs(query)),
+                Query::Logs(query) => logql::validate_log_query(&query).map(|()| ParsedQuery::Logs(query)),
                 Query::Metric(_) => Err(QueryError::bad("expected a log query, not a metric query")),
             });
             ("logs", query)
@@ -51,6 +54,36 @@ impl TraceIdsRequest {
         let within = |error: QueryError| QueryError::new(error.kind, format!("in {function}(): {error}"));
         Ok(TraceIdsRequest { query: query.map_err(within)?, time_unix_nano })
     }
+}
+
+impl ParsedQuery {
+    /// Returns the subqueries, and the signal that they read.
+    pub(crate) fn subqueries(&mut self) -> (Vec<&mut Subquery>, Signal) {
+        match self {
+            ParsedQuery::Logs(query) => (query.subqueries(), Signal::Traces),
+            ParsedQuery::Spans(query) => (query.subqueries(), Signal::Logs),
+        }
+    }
+}
+
+/// Fails if a subquery of `query`, at any depth, is invalid, or if there are too many.
+pub fn check_spanset(mut query: Spanset, limits: &Limits) -> Result<(), QueryError> {
+    check(query.subqueries().into_iter().map(|logs| (Signal::Logs, logs.text.clone())).collect(), limits)
+}
+
+/// Parses the subqueries of one request, each with the signal that it reads, and the subqueries within them.
+pub(crate) fn check(mut pending: Vec<(Signal, String)>, limits: &Limits) -> Result<(), QueryError> {
+    for _ in 0..SUBQUERIES_MAX {
+        let Some((signal, text)) = pending.pop() else { break };
+        let mut query = TraceIdsRequest::new(signal, &text, 0..0, limits)?.query;
+        let (nested, signal) = query.subqueries();
+        pending.extend(nested.into_iter().map(|subquery| (signal, subquery.text.clone())));
+    }
+    if pending.is_empty() {
+        return Ok(());
+    }
+    let message = format!("the query has more than {SUBQUERIES_MAX} semi-joins");
+    Err(QueryError::new(QueryErrorKind::Limit, message))
 }
 
 pub(crate) fn leaf(

@@ -6,7 +6,7 @@ use oteld_query::duration::prometheus_duration_ms;
 use oteld_query::logql::{self, Direction, QueryParameters, QueryTime};
 use oteld_query::template::alert::AlertTemplate;
 use oteld_query::traceql::ast::MetricsQuery;
-use oteld_query::{Limits, QueryError, promql, traceql};
+use oteld_query::{LeafRequest, Limits, QueryError, promql, semi_join, traceql};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_saphyr::{Options, Spanned, UserMessageFormatter};
@@ -321,13 +321,21 @@ fn plan_logql(text: &str) -> Result<logql::MetricPlan, QueryError> {
         logql::Plan::Entries(_) => {
             Err(QueryError::bad("a rule needs a metric query, such as count_over_time(... [5m])"))
         }
-        logql::Plan::Metric(plan) => Ok(plan),
+        logql::Plan::Metric(plan) => {
+            if let Some(request) = plan.request() {
+                LeafRequest::from(request).check_subqueries(&Limits::default())?;
+            }
+            Ok(plan)
+        }
     }
 }
 
 fn check_traceql(text: &str) -> Result<(), QueryError> {
-    match traceql::parse_metrics(text, Limits::default().query_length_max)? {
-        MetricsQuery::Series { .. } => Ok(()),
+    let limits = Limits::default();
+    match traceql::parse_metrics(text, limits.query_length_max)? {
+        MetricsQuery::Series { aggregations, .. } => {
+            aggregations.into_iter().try_for_each(|function| semi_join::check_spanset(function.of, &limits))
+        }
         MetricsQuery::Compare(_) => Err(QueryError::bad("a rule cannot use compare()")),
     }
 }
@@ -335,8 +343,10 @@ fn check_traceql(text: &str) -> Result<(), QueryError> {
 /// Returns whether an expression is TraceQL, or has a metrics function as a pipeline stage, which only TraceQL allows.
 fn resembles_traceql(text: &str) -> bool {
     let mut stages = text.split('|').skip(1).filter_map(|stage| Some(stage.split_once('(')?.0.trim()));
+    let has_function = stages.any(|name| ["rate", "compare"].contains(&name) || name.ends_with("_over_time"));
+    // In LogQL, the stage can be within the string of a semi-join.
     check_traceql(text).is_ok()
-        || stages.any(|name| ["rate", "compare"].contains(&name) || name.ends_with("_over_time"))
+        || has_function && logql::parse(text, Limits::default().query_length_max).is_err()
 }
 
 /// Returns whether a `|` follows a selector. Only decides which parser's error is shown.
@@ -358,6 +368,12 @@ mod tests {
             ("  - alert: A\n    expr: '{a=\"b\"} |= \"x\"'\n", 5, "needs a metric query"),
             ("  - alert: A\n    expr: '{ nope } | rate() > 1'\n", 5, "invalid TraceQL"),
             ("  - alert: A\n    expr: '{} | compare({})'\n", 5, "cannot use compare()"),
+            ("  - alert: A\n    expr: '{ trace:id in logs(`{`) } | rate()'\n", 5, "in logs(): "),
+            (
+                "  - alert: A\n    expr: 'rate({a=\"b\"} | c in traces(`{} | rate()`) [1m])'\n",
+                5,
+                "in traces(): ",
+            ),
             ("  - alert: A\n    expr: up\n    range: 5m\n", 6, "only a TraceQL rule"),
             ("  - alert: A\n    expr: up\n    for: 5 minutes\n", 6, "invalid duration"),
             ("  - alert: A\n    expr: up\n    four: 5m\n", 6, "four"),

@@ -5,10 +5,10 @@ use std::ops::Range;
 use oteld_store::model::Signal;
 
 use super::LeafRequest;
-use crate::semi_join::{ParsedQuery, Subquery, TraceIdsRequest};
+use crate::semi_join::{self, Subquery, TraceIdsRequest};
 use crate::traceql::NamesOf;
 use crate::traceql::ast::Spanset;
-use crate::{logql, traceql};
+use crate::{Limits, QueryError, logql, traceql};
 
 /// A subquery, with the signal and the time range that it reads.
 type PendingSubquery<'a> = (&'a mut Subquery, Signal, Range<u64>);
@@ -37,12 +37,19 @@ impl LeafRequest {
                 of: NamesOf::Attributes { query: Some(query), .. } | NamesOf::Values { query, .. },
                 time_unix_nano,
             }) => in_traceql([query], time_unix_nano),
-            Self::TraceIds(TraceIdsRequest { query, time_unix_nano }) => match query {
-                ParsedQuery::Logs(query) => in_logql(query.subqueries(), time_unix_nano),
-                ParsedQuery::Spans(query) => in_traceql([query], time_unix_nano),
-            },
+            Self::TraceIds(TraceIdsRequest { query, time_unix_nano }) => {
+                let (subqueries, signal) = query.subqueries();
+                subqueries.into_iter().map(|subquery| (subquery, signal, time_unix_nano.clone())).collect()
+            }
             _ => Vec::new(),
         }
+    }
+
+    /// Fails if a subquery at any depth is invalid, or if there are too many.
+    pub fn check_subqueries(&mut self, limits: &Limits) -> Result<(), QueryError> {
+        let texts =
+            self.subqueries().into_iter().map(|(subquery, signal, _)| (signal, subquery.text.clone()));
+        semi_join::check(texts.collect(), limits)
     }
 }
 

@@ -26,6 +26,7 @@ pub use fields::{DetectedField, detect_fields};
 pub use leaf::{EntriesReply, SamplesReply, StreamVolume};
 pub use level::{LEVEL_CLASSIFIER, of_name as standard_level};
 pub use parse::{format_query, parse, parse_selector};
+pub(crate) use plan::validate_log_query;
 pub use plan::{MetricPlan, Plan, QueryParameters, QueryTime, plan};
 pub use request::{Direction, EntriesRequest, SamplesRequest, StreamsRequest, VolumesRequest};
 pub use series_labels::SeriesLabels;

@@ -152,7 +152,7 @@ pub(super) fn validate(query: Query) -> Result<(), QueryError> {
     }
 }
 
-fn validate_log_query(query: &LogQuery) -> Result<(), QueryError> {
+pub(crate) fn validate_log_query(query: &LogQuery) -> Result<(), QueryError> {
     let mut query = query.clone();
     query.subqueries().into_iter().for_each(|subquery| subquery.set_result([].into()));
     Pipeline::new(&query.stages).map(drop)

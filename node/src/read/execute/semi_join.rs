@@ -2,15 +2,12 @@
 
 use futures_util::future::BoxFuture;
 use oteld_query::semi_join::{self, TRACES_MAX, TraceIdsRequest};
-use oteld_query::{LeafRequest, QueryError, QueryErrorKind, Request};
+use oteld_query::{LeafRequest, QueryError, Request};
 use oteld_store::model::{Signal, Tenant};
 use tokio::time::Instant;
 
 use super::merge;
 use crate::read::leaf_client::{LeafOptions, LeafResponses, ReadState};
-
-/// Maximum number of subqueries in a request, including nested ones. Each needs a scan.
-const SUBQUERIES_MAX: usize = 4;
 
 /// Sends `request` to all shards, after its subqueries. All of them share the timeout.
 pub(super) async fn send(
@@ -22,7 +19,10 @@ pub(super) async fn send(
     if request.subqueries().is_empty() {
         return state.leaf_client.query(tenant, request, options).await;
     }
-    Execution { state, tenant, options, started: Instant::now(), subqueries: 0 }.run(request).await
+    let started = Instant::now();
+    let limits = state.limits.clone();
+    let check = move || request.check_subqueries(&limits).map(|()| request);
+    Execution { state, tenant, options, started }.run(state.env.tasks.blocking(check).await?).await
 }
 
 struct Execution<'a> {
@@ -30,20 +30,14 @@ struct Execution<'a> {
     tenant: &'a Tenant,
     options: LeafOptions,
     started: Instant,
-    subqueries: usize,
 }
 
 impl Execution<'_> {
-    fn run(&mut self, mut request: LeafRequest) -> BoxFuture<'_, Result<LeafResponses, QueryError>> {
+    fn run(&self, mut request: LeafRequest) -> BoxFuture<'_, Result<LeafResponses, QueryError>> {
         Box::pin(async move {
             let state = self.state;
             let mut parts = Vec::new();
             for (subquery, signal, time) in request.subqueries() {
-                self.subqueries += 1;
-                if self.subqueries > SUBQUERIES_MAX {
-                    let message = format!("the query has more than {SUBQUERIES_MAX} semi-joins");
-                    return Err(QueryError::new(QueryErrorKind::Limit, message));
-                }
                 let text = subquery.text.clone();
                 let limits = state.limits.clone();
                 let parse = move || TraceIdsRequest::new(signal, &text, time, &limits);
