@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use foldhash::HashMap;
+use foldhash::{HashMap, HashSet};
 use oteld_store::scan::Predicate;
 use serde::{Deserialize, Serialize};
 
@@ -16,14 +16,14 @@ pub const TRACES_MAX: usize = 100_000;
 /// With more ids than this, nearly every page has one of them.
 const PRUNING_TRACES_MAX: usize = 4096;
 
-pub(crate) type TraceIds = Arc<BTreeSet<[u8; 16]>>;
+pub(crate) type TraceIds = HashSet<[u8; 16]>;
 
 /// The argument of LogQL's `traces()` or of TraceQL's `logs()`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Subquery {
     pub text: String,
     /// `None` until the front has run the subquery.
-    ids: Option<TraceIds>,
+    ids: Option<Arc<BTreeSet<[u8; 16]>>>,
 }
 
 impl Subquery {
@@ -37,13 +37,18 @@ impl Subquery {
 
     /// Fails if the subquery has not run, because the caller has no time range for it.
     pub(crate) fn result(&self) -> Result<TraceIds, QueryError> {
-        self.ids.clone().ok_or_else(|| QueryError::not_supported("a semi-join in a deletion or an export"))
+        let ids = self.ids.as_ref().map(|ids| ids.iter().copied().collect());
+        ids.ok_or_else(|| QueryError::not_supported("a semi-join in a deletion or an export"))
     }
 }
 
 /// Returns a predicate that holds for the rows whose stored trace id is among `ids`.
 pub(crate) fn predicate<'a>(ids: &TraceIds) -> Predicate<'a> {
-    if ids.len() <= PRUNING_TRACES_MAX { Predicate::TraceIds((**ids).clone()) } else { Predicate::True }
+    if ids.len() <= PRUNING_TRACES_MAX {
+        Predicate::TraceIds(ids.iter().copied().collect())
+    } else {
+        Predicate::True
+    }
 }
 
 /// Collects the traces with the newest rows, in bounded memory.

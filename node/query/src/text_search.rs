@@ -32,8 +32,12 @@ pub(crate) fn pattern(text: &str) -> String {
 
 /// Parses an id of exactly `N` bytes. Zeros stand for a missing id.
 fn parse_id<const N: usize>(text: &str) -> Option<[u8; N]> {
-    let mut id = [0; N];
-    (hex::decode_to_slice(text, &mut id).is_ok() && id != [0; N]).then_some(id)
+    if text.len() != 2 * N || text.starts_with('+') {
+        return None;
+    }
+    // A semi-join parses the id of every line, and `hex` takes an unpredictable branch for each digit.
+    let number = u128::from_str_radix(text, 16).ok().filter(|number| *number != 0)?;
+    number.to_be_bytes().last_chunk().copied()
 }
 
 /// Parses a trace id of 128 bits, or of 64 bits as older tracers print it.
