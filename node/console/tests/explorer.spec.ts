@@ -68,7 +68,8 @@ test("clicks choose the function, breakdown and filters, and lead to the editor"
   await loaded(page);
   await button(page, "Exclude cpu=0").click();
   await page.reload();
-  await expect(rows(page, "Series")).toHaveText([/^1(75|7\d\.\d+)%/]);
+  // CPU 1. In the first seconds of a minute, the samples cover only four of the rate's five minutes.
+  await expect(rows(page, "Series")).toHaveText([/^1(60|75|7\d\.\d+)%/]);
   await expectAccessible(page);
 
   await link(page, "Edit the query").click();
