@@ -1,4 +1,4 @@
-// Runs queries a few at a time.
+// Decides when queries start.
 import type { Query } from "./http";
 
 /** Browsers open six connections to a host over HTTP/1.1. The rest remain free for the user's next action. */
@@ -36,4 +36,32 @@ function startWaiting() {
     runningCount++;
     start();
   }
+}
+
+const runningPrimaries = new Set<Promise<unknown>>();
+
+/** Marks the query for the main content of a page. */
+export function primary<T>(query: Query<T>): Query<T> {
+  return {
+    key: query.key,
+    run(signal) {
+      const result = query.run(signal).finally(() => runningPrimaries.delete(result));
+      runningPrimaries.add(result);
+      return result;
+    },
+  };
+}
+
+/** Makes a query wait for the primary ones, whose cores it would otherwise take for as long as it scans. */
+export function afterPrimary<T>(query: Query<T>): Query<T> {
+  return {
+    key: query.key,
+    async run(signal) {
+      // The delay lets all components that render together start their queries.
+      await new Promise((resolve) => setTimeout(resolve));
+      await Promise.allSettled(runningPrimaries);
+      signal.throwIfAborted();
+      return query.run(signal);
+    },
+  };
 }

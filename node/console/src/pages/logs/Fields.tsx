@@ -2,6 +2,7 @@
 import { useMemo, useState } from "preact/hooks";
 import { topValues, type LogLine } from "../../api/logs";
 import type { NamedCount } from "../../api/metrics";
+import { afterPrimary } from "../../api/schedule";
 import { Ranking } from "../../components/display";
 import { Icon } from "../../components/Icon";
 import { Panel } from "../../components/layout";
@@ -51,7 +52,7 @@ function FieldValues({ field }: { field: string }) {
   const [limit, setLimit] = useState(VALUES_DEFAULT);
   // The extra value reveals whether the list is complete.
   const result = useQuery(
-    facetQuery("logs", logKey(field) ?? "", (query) => topValues(query, field, range.value, limit + 1)),
+    afterPrimary(facetQuery("logs", logKey(field) ?? "", (query) => topValues(query, field, range.value, limit + 1))),
   );
   const label = ({ name }: NamedCount) => (
     <>

@@ -1,5 +1,6 @@
 // Searches logs with the search box or with LogQL.
 import { logMetrics, logVolume, searchLogs, type LogLine } from "../../api/logs";
+import { afterPrimary, primary } from "../../api/schedule";
 import { Chart } from "../../components/chart/Chart";
 import { Graph } from "../../components/chart/Graph";
 import { currentTab, Tabs } from "../../components/controls";
@@ -50,8 +51,8 @@ function Explorer({ search }: { search: Search }) {
   const { query } = search;
   const tab = currentTab(TABS);
   const limit = param("more") ? LINES_MAX : LINES_DEFAULT;
-  const result = useQuery(searchLogs(query, range.value, limit, "backward"));
-  // The other panels load at the same time as the lines, and disappear if there are none.
+  const schedule = tab === "patterns" ? afterPrimary : primary;
+  const result = useQuery(schedule(searchLogs(query, range.value, limit, "backward")));
   const hasLines = !result.error && result.data?.length !== 0;
   return (
     <div class="split">
@@ -95,7 +96,7 @@ function NoTail() {
 
 function Histogram({ query }: { query: string }) {
   const grid = bucketGrid(range.value, 120);
-  const result = useQuery(logVolume(query, grid));
+  const result = useQuery(afterPrimary(logVolume(query, grid)));
   return (
     <Panel title="Volume" note={`Lines per ${formatDuration(grid.step)}. Drag to zoom.`}>
       <Result of={result}>

@@ -1,5 +1,6 @@
 // Summarizes the matching lines as patterns.
 import { logPatterns, type LogPattern } from "../../api/logs";
+import { primary } from "../../api/schedule";
 import { Sparkline } from "../../components/display";
 import { NoMatches } from "../../components/search/NoMatches";
 import { Result, Skeleton } from "../../components/states";
@@ -24,7 +25,7 @@ const COLUMNS: Column<LogPattern>[] = [
 ];
 
 export function Patterns({ search }: { search: Search }) {
-  const result = useQuery(logPatterns(search.query, range.value));
+  const result = useQuery(primary(logPatterns(search.query, range.value)));
   return (
     <Result of={result}>
       {(rows) => (
