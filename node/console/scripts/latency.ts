@@ -17,30 +17,39 @@ const VIEWS: Record<string, string> = {
   logs: ".log-row",
   "logs?text=timeout": ".log-row",
   "logs?tab=patterns": rows("Patterns"),
-  [`logs?q=${encodeURIComponent('{service_name=~".+"} | trace_id in traces(`{ status = error }`)')}`]: ".log-row",
+  // Few generated lines belong to a stored trace, so the search reads all of them.
+  [`logs?q=${encodeURIComponent('{service_name=~".+"} | trace_id in traces(`{ status = error }`)')}`]:
+    ".log-row, .state",
   traces: `${rows("Spans")}, ${rows("Traces")}`,
   "traces?text=status:error": `${rows("Spans")}, ${rows("Traces")}`,
   metrics: CHART,
   services: rows("Services"),
   "services?tab=errors": rows("Errors"),
-  senders: ".result",
+  senders: '.result[aria-busy="false"]',
   usage: "table tbody tr",
 };
 
-/** Returns the milliseconds until the content appears, and the requests that the page makes until soon after. */
+/** Returns the milliseconds until the page sends its first request and until it shows the content, and its requests. */
 async function open(browser: Browser, view: string, content: string) {
   const page = await browser.newPage({ viewport: { width: 1440, height: 900 } });
   page.setDefaultTimeout(TIMEOUT);
   const requests = new Set<string>();
   page.on("request", (request) => request.resourceType() === "fetch" && requests.add(request.url()));
-  const started = performance.now();
+  // The page takes the time, because Playwright polls only twice a second. A timer after a frame runs after its painting.
+  await page.addInitScript(`new MutationObserver((_, observer) => {
+    if (!document.querySelector(${JSON.stringify(content)})) return;
+    observer.disconnect();
+    requestAnimationFrame(() => setTimeout(() => (document.body.dataset.contentMs = performance.now())));
+  }).observe(document, { subtree: true, childList: true, attributes: true })`);
   await page.goto(`${SERVER}/ui/${view}${view.includes("?") ? "&" : "?"}range=${RANGE}`, { waitUntil: "commit" });
-  await page.locator(content).first().waitFor();
-  const contentMs = performance.now() - started;
+  const contentMs = Number(await page.locator("[data-content-ms]").getAttribute("data-content-ms"));
+  const startupMs = await page.evaluate<number>(
+    'performance.getEntriesByType("resource").find((entry) => entry.initiatorType === "fetch").startTime',
+  );
   // The overview polls, and may never be idle.
   await page.waitForLoadState("networkidle", { timeout: IDLE_TIMEOUT }).catch(() => {});
   await page.close();
-  return { contentMs, requests };
+  return { startupMs, contentMs, requests };
 }
 
 /** Repeats each request alone, without the result cache. */
@@ -60,12 +69,14 @@ async function slowest(requests: Set<string>) {
 
 const browser = await chromium.launch(config.projects?.find(({ name }) => name === "browser")?.use?.launchOptions);
 const only = new RegExp(process.argv[2] ?? "");
-console.log("| view | first content, ms | slowest request, ms | ratio | that request |\n|---|---:|---:|---:|---|");
+console.log("| view | startup | first content | slowest request | ratio | without startup | that request |");
+console.log("|---|---:|---:|---:|---:|---:|---|");
 for (const [view, content] of Object.entries(VIEWS).filter(([view]) => only.test(view))) {
-  const { contentMs, requests } = await open(browser, view, content);
+  const { startupMs, contentMs, requests } = await open(browser, view, content);
   const { path, elapsedMs } = await slowest(requests);
   const name = decodeURIComponent(view).replaceAll("|", "\\|");
-  const figures = [contentMs.toFixed(0), elapsedMs.toFixed(0), (contentMs / elapsedMs).toFixed(2)];
+  const ratios = [contentMs, contentMs - startupMs].map((ms) => (ms / elapsedMs).toFixed(2));
+  const figures = [...[startupMs, contentMs, elapsedMs].map((ms) => `${ms.toFixed(0)} ms`), ...ratios];
   console.log(`| \`\`/ui/${name}\`\` | ${figures.join(" | ")} | \`${path}\` |`);
 }
 await browser.close();
