@@ -64,6 +64,9 @@ def check_installation(values):
         templates[workload["metadata"]["labels"]["app.kubernetes.io/component"]] = pod
     for item in get("services,poddisruptionbudgets", values):
         check_selector(item, templates)
+    for autoscaler in get("horizontalpodautoscalers", values):
+        resources = [metric["resource"]["name"] for metric in autoscaler["spec"]["metrics"]]
+        assert resources == ["cpu", "memory"], resources
 
 
 def check_configuration(pod, config):

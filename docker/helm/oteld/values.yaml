@@ -84,7 +84,9 @@ front:
     enabled: true
     minReplicas: 2
     maxReplicas: 6
+    # Shares of the requested resources. The one that needs more fronts decides. A memory target of 0 disables it.
     targetCPUUtilizationPercentage: 70
+    targetMemoryUtilizationPercentage: 70
   # How long a terminating front keeps serving, while proxies and load balancers stop routing to it.
   shutdownDelaySeconds: 10
   # The memory limit must be at least 256Mi.
