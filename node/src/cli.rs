@@ -30,7 +30,7 @@ const EXAMPLES: &str = "Examples:
   oteld run --config /etc/oteld/node-1.yaml  one node of a cluster
   OTELD_LISTEN_QUERY=0.0.0.0:8081 oteld run --config node-1.yaml --set node.zone=a
 
-OTELD_LOG sets the log filter, such as `info` or `oteld=debug,openraft=warn`.";
+RUST_LOG sets the log levels, such as `warn` or `oteld=debug,openraft=warn`.";
 
 /// Store OpenTelemetry metrics, logs and traces in a replicated cluster, and serve PromQL, LogQL, Jaeger and
 /// Tempo queries.

@@ -33,7 +33,7 @@ storage:
     priorityClassName: system-cluster-critical
     podLabels: {team: platform, app.kubernetes.io/name: must-not-break-the-selector}
     podAnnotations: {example.com/enabled: "true"}
-    extraEnv: [{name: OTELD_LOG, value: debug}]
+    extraEnv: [{name: RUST_LOG, value: debug}]
     extraVolumes: [{name: extra, secret: {secretName: extra}}]
     extraVolumeMounts: [{name: extra, mountPath: /etc/extra}]
 front:

@@ -10,7 +10,7 @@ use thiserror::Error;
 use super::{Config, parse_yaml};
 
 /// Variables that start with `OTELD_` and are not configuration.
-const OTHER_VARIABLES: &[&str] = &["OTELD_LOG", "OTELD_HEALTH_ENDPOINT", "OTELD_MUTANT"];
+const OTHER_VARIABLES: &[&str] = &["OTELD_HEALTH_ENDPOINT", "OTELD_MUTANT"];
 
 #[derive(Debug, Error)]
 pub enum ConfigError {

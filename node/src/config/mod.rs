@@ -275,6 +275,16 @@ pub struct TelemetryConfig {
     /// Interval between exports of the node's own metrics.
     #[serde(with = "units::duration")]
     pub interval: Duration,
+    pub log_format: LogFormat,
+}
+
+/// The format of the log on standard error.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum LogFormat {
+    Text,
+    /// One object per line.
+    Json,
 }
 
 /// Query limits. Separate from [`Limits`], whose serialized form is part of the protocol between nodes.
@@ -492,6 +502,7 @@ impl Default for TelemetryConfig {
             token_file: String::new(),
             tenant: String::new(),
             interval: Duration::from_secs(15),
+            log_format: LogFormat::Text,
         }
     }
 }

@@ -29,12 +29,13 @@ use tracing_subscriber::{Layer, Registry};
 use self::delivery::MonitoredExporter;
 use self::metrics::{Kind, Metric};
 pub(crate) use self::transport::Transport;
-use crate::config::Config;
+use crate::config::{Config, LogFormat};
 use crate::telemetry::metrics::MetricSource;
 
-/// Log filter applied unless `OTELD_LOG` is set. Silences openraft, which logs several errors per second for
+/// Log filter that `RUST_LOG` can override by target. Silences openraft, which logs several errors per second for
 /// an unreachable member; oteld reports such failures itself. rmcp logs every request.
-const QUIET: &str = "openraft=off,foyer=warn,rmcp=error";
+/// A quieter log level must not silence the audit log by accident.
+const TARGET_LEVELS: &str = "openraft=off,foyer=warn,rmcp=error,audit=info";
 
 /// Handle that keeps the OTLP exporters running. Stop it last at shutdown.
 pub struct Telemetry {
@@ -47,21 +48,19 @@ struct Exporters {
     tracers: SdkTracerProvider,
 }
 
-/// Starts logging to standard error, filtered by `OTELD_LOG` or else `default_level`. Also starts the OTLP
+/// Starts logging to standard error, at `default_level` unless `RUST_LOG` overrides it. Also starts the OTLP
 /// exporters if an endpoint is configured. Must be called inside the Tokio runtime.
 ///
 /// # Errors
-/// Fails if `OTELD_LOG` or the endpoint is invalid.
+/// Fails if `RUST_LOG` or the endpoint is invalid.
 pub fn start(env: &Env, config: &Config, service: &str, default_level: &str) -> Result<Telemetry, String> {
-    let wanted = std::env::var("OTELD_LOG").unwrap_or_else(|_| format!("{default_level},{QUIET}"));
-    let filter = wanted.parse::<Targets>().map_err(|error| format!("OTELD_LOG={wanted}: {error}"))?;
-    // A quieter log level must not silence the audit log by accident.
-    let filter =
-        if wanted.contains("audit=") { filter } else { filter.with_target("audit", tracing::Level::INFO) };
-    let to_stderr = tracing_subscriber::fmt::layer()
-        .with_writer(std::io::stderr)
-        .with_ansi(std::io::stderr().is_terminal())
-        .with_filter(filter);
+    let filter = log_filter(default_level, &std::env::var("RUST_LOG").unwrap_or_default())?;
+    let lines = tracing_subscriber::fmt::layer().with_writer(std::io::stderr);
+    let to_stderr = match config.telemetry.log_format {
+        LogFormat::Text => lines.with_ansi(std::io::stderr().is_terminal()).boxed(),
+        LogFormat::Json => lines.json().flatten_event(true).with_span_list(false).boxed(),
+    };
+    let to_stderr = to_stderr.with_filter(filter);
     if config.telemetry.endpoint.is_empty() {
         Registry::default().with(to_stderr).try_init().map_err(|error| error.to_string())?;
         return Ok(Telemetry { exporters: None });
@@ -81,6 +80,14 @@ pub fn start(env: &Env, config: &Config, service: &str, default_level: &str) -> 
     let registry = Registry::default().with(to_stderr).with(logs).with(spans);
     registry.try_init().map_err(|error| error.to_string())?;
     Ok(Telemetry { exporters: Some(exporters) })
+}
+
+/// Applies the directives of `RUST_LOG` on top of the defaults, so that a value meant for another program hides nothing.
+fn log_filter(default_level: &str, directives: &str) -> Result<Targets, String> {
+    let all = format!("{default_level},{TARGET_LEVELS},{directives}");
+    all.trim_end_matches(',').parse().map_err(|error| {
+        format!("invalid RUST_LOG={directives}: {error}; expected a value such as `debug` or `warn,oteld::moves=debug`")
+    })
 }
 
 impl Telemetry {
@@ -172,5 +179,30 @@ impl Exporters {
                 .with_resource(resource)
                 .build(),
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tracing::Level;
+
+    use super::*;
+
+    #[test]
+    fn log_directives_override_only_their_targets() {
+        for (directives, target, level, is_enabled) in [
+            ("", "oteld::moves", Level::INFO, true),
+            ("", "oteld::moves", Level::DEBUG, false),
+            ("shop=debug", "oteld::moves", Level::INFO, true),
+            ("warn", "oteld::moves", Level::INFO, false),
+            ("warn", "audit", Level::INFO, true),
+            ("audit=off", "audit", Level::WARN, false),
+            ("debug", "openraft", Level::ERROR, false),
+            ("openraft=warn", "openraft", Level::ERROR, true),
+        ] {
+            let filter = log_filter("info", directives).unwrap();
+            assert_eq!(filter.would_enable(target, &level), is_enabled, "{directives}: {target} at {level}");
+        }
+        assert!(log_filter("info", "oteld=loud").unwrap_err().contains("RUST_LOG=oteld=loud"));
     }
 }

@@ -67,7 +67,7 @@ impl Process {
         let output = OpenOptions::new().create(true).append(true).open(log).unwrap();
         let log_start = output.metadata().unwrap().len();
         let mut command = Command::new(binary);
-        command.args(arguments).stdin(Stdio::null());
+        command.args(arguments).stdin(Stdio::null()).env_remove("RUST_LOG");
         command.stdout(output.try_clone().unwrap()).stderr(output);
         for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("OTELD_"))
         {

@@ -6,6 +6,7 @@ use oteld_api::admin::{MetaRole, Verdict};
 
 use tempfile::TempDir;
 
+use crate::ctl::single_node;
 use crate::harness::Cluster;
 use crate::ports::free_ports;
 use crate::process::{Process, otelctl, until};
@@ -149,4 +150,20 @@ async fn bootstrap_status_names_missing_nodes() {
     assert!(status.reasons[0].contains("no response from storage-3 at"), "{:?}", status.reasons);
     cluster.storage[2].start();
     cluster.all_ready().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn json_log_has_one_object_per_line() {
+    let dir = TempDir::new().unwrap();
+    let (process, _) = single_node(&dir.path().join("node"), &["telemetry.log_format=json"]).await;
+    let output = process.output();
+    // The node may still be writing the last line.
+    let (lines, _) = output.rsplit_once('\n').unwrap();
+    for line in lines.lines() {
+        let event: serde_json::Value = serde_json::from_str(line).expect(line);
+        assert!(
+            ["timestamp", "level", "target", "message"].iter().all(|key| event[key].is_string()),
+            "{line}"
+        );
+    }
 }
