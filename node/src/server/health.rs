@@ -6,7 +6,7 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::routing::get;
 use axum::{Json, Router};
-use oteld_api::data::{HEALTH_PATH, Health};
+use oteld_api::data::{HEALTH_PATH, Health, Traffic};
 use oteld_env::Env;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::watch;
@@ -17,8 +17,11 @@ use tonic_health::ServingStatus;
 pub type Readiness = Result<(), String>;
 
 /// Returns the probe routes. `/healthz` always succeeds; `/readyz` and its JSON form `/health` return 503
-/// and a reason while the node is not ready.
-pub fn router(readiness: watch::Receiver<Readiness>) -> Router {
+/// and a reason while the node is not ready. `/health` includes the result of `traffic`.
+pub fn router(
+    readiness: watch::Receiver<Readiness>,
+    traffic: impl Fn() -> Option<Traffic> + Clone + Send + Sync + 'static,
+) -> Router {
     Router::new()
         .route("/healthz", get(|| async { "ok\n" }))
         .route("/readyz", get(ready))
@@ -29,18 +32,19 @@ pub fn router(readiness: watch::Receiver<Readiness>) -> Router {
         .route("/prometheus/-/healthy", get(|| async { "ok\n" }))
         .route("/-/ready", get(ready))
         .route("/prometheus/-/ready", get(ready))
-        .route(HEALTH_PATH, get(health))
+        .route(HEALTH_PATH, get(async move |State(readiness)| health(&readiness, traffic())))
         .with_state(readiness)
 }
 
-async fn health(State(readiness): State<watch::Receiver<Readiness>>) -> (StatusCode, Json<Health>) {
+fn health(readiness: &watch::Receiver<Readiness>, traffic: Option<Traffic>) -> (StatusCode, Json<Health>) {
     let reason = readiness.borrow().clone().err();
     let (code, status) = if reason.is_none() {
         (StatusCode::OK, "ok")
     } else {
         (StatusCode::SERVICE_UNAVAILABLE, "unavailable")
     };
-    (code, Json(Health { status: status.to_owned(), reason, version: env!("CARGO_PKG_VERSION").to_owned() }))
+    let version = env!("CARGO_PKG_VERSION").to_owned();
+    (code, Json(Health { status: status.to_owned(), reason, version, traffic }))
 }
 
 async fn ready(State(readiness): State<watch::Receiver<Readiness>>) -> (StatusCode, String) {

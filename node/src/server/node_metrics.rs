@@ -8,6 +8,7 @@ use std::time::Duration;
 use axum::Router;
 use axum::http::header::CONTENT_TYPE;
 use axum::routing::get;
+use oteld_api::data::Traffic;
 use oteld_env::Env;
 use oteld_env::machine::{ProcessUsage, process_usage};
 use oteld_query::result_cache::CacheUsage;
@@ -51,7 +52,7 @@ struct Inner {
     cluster: ClusterMetrics,
     /// The sockets that the node listens on.
     sockets: Mutex<Vec<Arc<Connections>>>,
-    /// Recent samples of the accepted-items counter, for the ingest rate.
+    /// Recent samples of the accepted-items counter, for the ingest rate. Never empty.
     accepted: Mutex<VecDeque<(Instant, u64)>>,
     /// Cached segment statistics and their expiry time.
     segment_stats: Mutex<Option<(Instant, SegmentStats)>>,
@@ -80,7 +81,8 @@ impl NodeMetrics {
         let env = env.clone();
         let config = config.clone();
         let cluster = ClusterMetrics::new(&config.node.name);
-        let (sockets, accepted, segment_stats) = Default::default();
+        let (sockets, segment_stats) = Default::default();
+        let accepted = Mutex::new([(Instant::now(), 0)].into());
         NodeMetrics(Arc::new(Inner {
             env,
             config,
@@ -116,6 +118,23 @@ impl NodeMetrics {
     pub(super) fn own_status(&self) -> OwnStatusSource {
         let inner = self.0.clone();
         OwnStatusSource::new(inner.config.node.name.clone(), move || inner.own_status())
+    }
+
+    /// Returns the totals for `/health`; `None` unless the node is a front.
+    pub(super) fn traffic(&self) -> Option<Traffic> {
+        let front = self.0.front.as_ref()?;
+        let mut traffic = Traffic::default();
+        for count in front.receive.metrics.snapshot() {
+            traffic.items += count.items_accepted;
+            traffic.rejected_items += count.items_rejected;
+            traffic.writes += count.requests;
+            traffic.failed_writes += count.refused + count.invalid + count.replication_failures;
+        }
+        for (_, result, count) in front.slow_log.response_counts() {
+            traffic.queries += count;
+            traffic.failed_queries += if result == "ok" { 0 } else { count };
+        }
+        Some(Traffic { items_per_second: self.0.rate(traffic.items), ..traffic })
     }
 
     /// The route `/metrics`, in the OpenMetrics text format.
@@ -263,8 +282,11 @@ impl Inner {
         while earlier.len() > 1 && now.duration_since(earlier[0].0) > RATE_SPAN {
             earlier.pop_front();
         }
-        let (since, before) = earlier.front().copied().unwrap_or((now, accepted));
-        earlier.push_back((now, accepted));
+        let (since, before) = earlier[0];
+        // Anyone can request `/health`, so the number of calls must not determine the number of samples.
+        if earlier.back().is_some_and(|(latest, _)| now.duration_since(*latest) >= RATE_SPAN / 100) {
+            earlier.push_back((now, accepted));
+        }
         let seconds = now.duration_since(since).as_secs_f64();
         if seconds > 0.0 { accepted.saturating_sub(before) as f64 / seconds } else { 0.0 }
     }

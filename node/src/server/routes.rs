@@ -53,9 +53,10 @@ impl Node {
         bound.node = self.serve("other nodes", NODE_LISTENER, &listen.node, between_nodes).await?;
 
         let empty = Routes::new(self.security.auth.clone(), view.clone());
+        let metrics = self.metrics.clone();
         let common = (empty.clone())
             .public(
-                health::router(self.readiness.clone())
+                health::router(self.readiness.clone(), move || metrics.traffic())
                     .route(OPENAPI_PATH, get(async || Json(openapi::document()))),
             )
             .public(console::router().route("/", post(not_found::query_fallback)))
@@ -118,7 +119,7 @@ impl Node {
         let audience = if key == NODE_LISTENER { Audience::Nodes } else { Audience::Clients };
         let tls = self.security.tls.clone().map(|tls| {
             // Container probes cannot present certificates.
-            let probes = || health::router(self.readiness.clone()).fallback(tls_required);
+            let probes = || health::router(self.readiness.clone(), || None).fallback(tls_required);
             let plaintext = if tls.is_required(audience) { probes() } else { router.clone() };
             ListenerTls { tls, audience, plaintext, audit: self.security.auth.audit.clone() }
         });

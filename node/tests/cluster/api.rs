@@ -1,8 +1,12 @@
 //! Tests oteld's own query API and its `otelctl` commands on a replicated cluster.
 
-use serde_json::{Value, json};
+use std::path::Path;
+use std::process::Command;
 
-use crate::ctl::has_otelctl;
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use crate::ctl::{has_otelctl, single_node};
 use crate::harness::Cluster;
 use crate::send::{Front, Way, logs, metrics, now, spans};
 
@@ -61,4 +65,36 @@ async fn scripts_and_otelctl_read_and_analyze_every_signal() {
         front.expect_ctl("diagnose", 0, &["9 traces", "10 error logs instead of 0"]);
         front.expect_ctl("diagnose 1", 0, &["CRITICAL PATH"]);
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn health_counts_writes_queries_and_their_failures() {
+    let dir = TempDir::new().unwrap();
+    let (_process, front) = single_node(&dir.path().join("node"), &[]).await;
+    let lines = (0..3).map(|number| (now(), format!("line {number}")));
+    front.store(&logs("shop", lines), Way::Grpc).await;
+    let malformed = front.http.post(format!("{}/v1/logs", front.otlp_http)).json(&[1]);
+    assert_eq!(malformed.send().await.unwrap().status(), 400);
+    get(&front, "/api/v1/logs").await;
+    front.ask("/api/v1/query", &[("query", "(")]).await.unwrap_err();
+
+    let traffic = &get(&front, "/health").await["traffic"];
+    let counts = ["items", "rejected_items", "writes", "failed_writes", "queries", "failed_queries"];
+    assert_eq!(counts.map(|name| traffic[name].as_u64().unwrap()), [3, 0, 2, 1, 2, 1], "{traffic}");
+    assert!(traffic["items_per_second"].as_f64().unwrap() > 0.0, "{traffic}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn rust_example_reads_back_all_three_signals() {
+    let example = Path::new(env!("CARGO_BIN_EXE_oteld")).with_file_name("examples/send_and_query");
+    if !example.exists() {
+        assert!(std::env::var_os("CI").is_none(), "the example is missing: cargo test --workspace builds it");
+        return;
+    }
+    let dir = TempDir::new().unwrap();
+    let (_process, front) = single_node(&dir.path().join("node"), &[]).await;
+    let endpoints = [("OTEL_EXPORTER_OTLP_ENDPOINT", &front.otlp_grpc), ("OTELD_ENDPOINT", &front.query)];
+    let output = Command::new(example).envs(endpoints).output().unwrap();
+    let expected = "span: \"place order\"\nlog record of that trace: \"order placed\"\norders: \"1\"\n";
+    assert_eq!(String::from_utf8_lossy(&output.stdout), expected, "{output:?}");
 }

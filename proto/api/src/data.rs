@@ -40,6 +40,25 @@ pub struct Health {
     /// Why the node is not ready.
     pub reason: Option<String>,
     pub version: String,
+    /// Only on a front, and not in plaintext if the listener requires TLS.
+    pub traffic: Option<Traffic>,
+}
+
+/// The requests to one front, for all tenants. Counts start with the process.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct Traffic {
+    /// Acknowledged items per second, over about 10 s, or since the previous status request if that was longer ago.
+    pub items_per_second: f64,
+    /// Acknowledged points, log records and spans.
+    pub items: u64,
+    /// Items that were rejected from otherwise successful writes.
+    pub rejected_items: u64,
+    pub writes: u64,
+    /// Writes that were invalid, exceeded a limit or did not reach a quorum.
+    pub failed_writes: u64,
+    pub queries: u64,
+    /// Queries with a status of 400 or more, including cancelled ones.
+    pub failed_queries: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
