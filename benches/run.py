@@ -23,6 +23,7 @@ from harness.server import BenchmarkError
 
 SUITES = (
     "ingest",
+    "protocols",
     "search",
     "metrics",
     "tiering",
@@ -36,6 +37,7 @@ SUITES = (
     "cluster",
     "soak",
     "aging",
+    "scale",
     "idle",
 )
 
