@@ -1,5 +1,6 @@
 // The metrics explorer, and the metrics on a service's page.
 import type { Route } from "@playwright/test";
+import { MINUTE, SECOND } from "../src/model/time";
 import { expect, test } from "./harness/fixtures";
 import { button, editor, expectAccessible, hoverChart, link, loaded, panel, rows, select } from "./harness/page";
 import type { Sender } from "./harness/telemetry";
@@ -67,9 +68,10 @@ test("clicks choose the function, breakdown and filters, and lead to the editor"
   // The new result reorders the rows.
   await loaded(page);
   await button(page, "Exclude cpu=0").click();
+  // Until then, the samples cover only four of the rate's five minutes.
+  await expect.poll(() => Date.now()).toBeGreaterThan(send.origin + 5 * MINUTE + SECOND);
   await page.reload();
-  // CPU 1. In the first seconds of a minute, the samples cover only four of the rate's five minutes.
-  await expect(rows(page, "Series")).toHaveText([/^1(60|75|7\d\.\d+)%/]);
+  await expect(rows(page, "Series")).toHaveText([/^1(75|7\d\.\d+)%/]);
   await expectAccessible(page);
 
   await link(page, "Edit the query").click();
