@@ -17,7 +17,7 @@ const DELIMITER: u8 = 1;
 /// A byte that makes its word a variable.
 const VARYING: u8 = 2;
 
-/// The class of each byte. A lookup is several times faster than comparisons, whose branches are unpredictable.
+/// The class of each byte. A lookup avoids comparisons, whose branches are unpredictable.
 const CLASSES: [u8; 256] = {
     let mut classes = [0; 256];
     let mut byte = 0;
