@@ -93,7 +93,7 @@ impl Engine {
             let Some(newest) = state.tombstones.requests().next_back().map(|of| of.id) else { return Ok(()) };
             let has_late_rows = state.tombstones.requests().any(|request| is_in_memtable(&state, request));
             state.are_late_rows_flushed &= has_late_rows;
-            (newest, state.erased, has_late_rows, state.erasure_checkpoint)
+            (newest, state.erased, has_late_rows, state.erasure_checkpoint.clone())
         };
         let is_new = newest > erased && last_flush.is_none_or(|(flushed, _)| flushed < newest);
         if is_new || has_late_rows && last_flush.is_none_or(|(_, at)| at.elapsed() >= FLUSH_INTERVAL) {
@@ -122,8 +122,9 @@ impl Engine {
         let through = pending.map(|request| request.id - 1).fold(newest, u64::min);
         let next_segment = self.next_segment.load(Ordering::Relaxed);
         let is_progress = state.tombstones.requests().any(|of| (state.erased + 1..=through).contains(&of.id));
-        state.erasure_checkpoint =
-            is_progress.then_some(ErasureCheckpoint { through, next_segment, wal_floor: state.wal_floor });
+        let checkpoint =
+            ErasureCheckpoint { through, next_segment, wal_floor: state.wal_floor, objects: Arc::default() };
+        state.erasure_checkpoint = is_progress.then_some(checkpoint);
     }
 
     /// Deletes the WAL files of a checkpoint. Once its other files and objects are gone too, clears the block cache, which no
@@ -132,9 +133,9 @@ impl Engine {
         self.release_wal_before(checkpoint.wal_floor).await?;
         let engine = self.clone();
         let clear = move || {
-            let objects = engine.home.objects.as_ref().filter(|_| engine.may_have_been_tiered(checkpoint));
+            let objects = engine.home.objects.as_ref().filter(|_| engine.may_have_been_tiered(&checkpoint));
             if engine.has_obsolete_files(checkpoint.next_segment)?
-                || objects.is_some() && engine.has_obsolete_objects()
+                || objects.is_some() && engine.has_obsolete_objects(&checkpoint)
             {
                 return Ok(false);
             }
@@ -145,7 +146,8 @@ impl Engine {
             return Ok(());
         }
         // A rewrite may have lowered the checkpoint meanwhile. It does so under the manifest's lock.
-        let through = |state: &State| state.erasure_checkpoint.map_or(0, |of| of.through).max(state.erased);
+        let through =
+            |state: &State| state.erasure_checkpoint.as_ref().map_or(0, |of| of.through).max(state.erased);
         let engine = self.clone();
         let change = move |manifest: &mut Manifest| {
             manifest.erased = through(&engine.state.lock());
@@ -158,7 +160,7 @@ impl Engine {
         self.commit(change, publish).await.map(drop)
     }
 
-    fn may_have_been_tiered(&self, checkpoint: ErasureCheckpoint) -> bool {
+    fn may_have_been_tiered(&self, checkpoint: &ErasureCheckpoint) -> bool {
         let (segments, tombstones, erased) = {
             let state = self.state.lock();
             (state.segments.clone(), state.tombstones.clone(), state.erased)
@@ -168,6 +170,12 @@ impl Engine {
             return false;
         };
         self.is_cold(first) || segments.0.iter().any(|of| of.is_tiered() && of.meta.info.window >= first)
+    }
+
+    /// Returns whether an object that was obsolete at the checkpoint may still exist. Blocking.
+    fn has_obsolete_objects(&self, checkpoint: &ErasureCheckpoint) -> bool {
+        self.obsolete_objects()
+            .is_none_or(|now| !checkpoint.objects.get_or_init(|| now.clone()).is_disjoint(&now))
     }
 
     /// Returns whether a segment file numbered below `next_segment` exists, but is not live. Blocking.

@@ -1,7 +1,7 @@
 //! The in-memory state of a store: its memtables, its live segments, and whether it accepts writes.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, OnceLock};
 
 use oteld_types::tombstone::Tombstones;
 use oteld_types::{LogPosition, LogPrefix, ReplicaId};
@@ -92,13 +92,15 @@ pub(crate) struct State {
 }
 
 /// A point in time at which no live segment had rows of some deletion requests. Only older files can still have them.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct ErasureCheckpoint {
     /// The greatest id of these requests.
     pub through: u64,
     /// The numbers of the first segment file and WAL file that are newer.
     pub next_segment: u64,
     pub wal_floor: u64,
+    /// The obsolete objects in the first listing after that time. Purges may never stop, so later ones must not be awaited.
+    pub objects: Arc<OnceLock<BTreeSet<String>>>,
 }
 
 /// Store statistics since startup.

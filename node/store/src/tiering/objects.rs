@@ -5,7 +5,7 @@
 //! Cold windows are stored in objects shared by all replicas. Segments that a replica receives during
 //! catch-up start out as private objects, in a per-replica folder that no other replica modifies.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -350,14 +350,13 @@ impl Engine {
         objects.map(|object| (object.name.clone(), object)).collect()
     }
 
-    /// Returns whether objects that this store has stopped using may still exist. Blocking.
-    pub(crate) fn has_obsolete_objects(&self) -> bool {
+    /// Returns the objects that this store has stopped using, and that may still exist; `None` if the object store has not
+    /// been listed since the last purge. Blocking.
+    pub(crate) fn obsolete_objects(&self) -> Option<BTreeSet<String>> {
         let last = self.object_verification.lock();
         let additions = self.state.lock().counters.object_additions();
-        last.next.is_none()
-            || last.additions != additions
-            || !last.superseded.is_empty()
-            || !self.home.object_trash.lock().is_empty()
+        (last.next.is_some() && last.additions == additions)
+            .then(|| last.superseded.keys().chain(&*self.home.object_trash.lock()).cloned().collect())
     }
 
     /// Deletes the objects that are scheduled for deletion.

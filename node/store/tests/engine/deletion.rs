@@ -261,3 +261,22 @@ async fn erasure_is_incomplete_while_the_original_object_exists() {
     tokio::time::sleep(Duration::from_mins(35)).await;
     assert!(store.erasure_status().remnants.is_empty() && bytes() < before);
 }
+
+#[tokio::test(start_paused = true)]
+async fn erasure_does_not_wait_for_the_objects_of_later_purges() {
+    let mut replicas = Replicas::new(7401, &[&[0, 1, 2]]).await;
+    replicas.fill(20).await;
+    tier(&replicas.stores[0]).await;
+    replicas.worlds[0].options.tiering.as_mut().unwrap().takeover_after = Duration::from_hours(1);
+    replicas.worlds[0].options.background = true;
+    replicas.restart(0).await;
+    let store = &replicas.stores[0];
+    store.start_tiering();
+    let mut tombstones = Tombstones::default();
+    for signal in [Signal::Logs, Signal::Traces] {
+        add(&mut tombstones, "default", signal, 1, ALL_TIME);
+        store.apply_tombstones(&tombstones).await.unwrap();
+        tokio::time::sleep(Duration::from_mins(40)).await;
+    }
+    assert_eq!(Vec::from_iter(store.erasure_status().remnants.into_keys()), [2]);
+}
