@@ -59,6 +59,8 @@ pub struct Limits {
     pub rows_scanned_max: u64,
     /// Maximum number of stored bytes that a query may read on each storage node.
     pub bytes_scanned_max: u64,
+    /// Age of the spans from which Jaeger's API lists services and operations, in milliseconds; 0 means any.
+    pub jaeger_lookback_ms: u64,
     /// Keys of the resource attributes that become labels of OTLP metrics.
     pub promoted_attributes: Vec<String>,
 }
@@ -79,6 +81,7 @@ impl Default for Limits {
             steps_max: 11_000,
             rows_scanned_max: 2_000_000_000,
             bytes_scanned_max: 64 << 30,
+            jaeger_lookback_ms: 3 * 86_400_000,
             promoted_attributes: DEFAULT_PROMOTED_ATTRIBUTES.map(String::from).into(),
         }
     }

@@ -320,6 +320,9 @@ pub struct QueryConfig {
     /// Maximum number of stored bytes that a query reads on one node.
     #[serde(with = "units::size")]
     pub bytes_scanned_max: u64,
+    /// Age of the spans from which Jaeger's API lists services and operations. 0 means any.
+    #[serde(with = "units::duration")]
+    pub jaeger_lookback: Duration,
     /// Resource attributes that become labels of OTLP metrics.
     pub promote_resource_attributes: Vec<String>,
 }
@@ -338,6 +341,7 @@ impl QueryConfig {
             steps_max: self.steps_max,
             rows_scanned_max: self.rows_scanned_max,
             bytes_scanned_max: self.bytes_scanned_max,
+            jaeger_lookback_ms: self.jaeger_lookback.as_millis() as u64,
             promoted_attributes: self.promote_resource_attributes.clone(),
             ..Limits::default()
         }
@@ -360,6 +364,7 @@ impl Default for QueryConfig {
             steps_max: limits.steps_max,
             rows_scanned_max: limits.rows_scanned_max,
             bytes_scanned_max: limits.bytes_scanned_max,
+            jaeger_lookback: Duration::from_millis(limits.jaeger_lookback_ms),
             promote_resource_attributes: limits.promoted_attributes,
         }
     }

@@ -4,6 +4,9 @@ use std::collections::BTreeMap;
 
 use oteld_api::admin::Verdict;
 
+use serde_json::json;
+
+use crate::ctl::single_node;
 use crate::harness::Cluster;
 use crate::send::{WAYS, Way, logs, metrics, now, post, spans};
 
@@ -56,4 +59,16 @@ async fn any_front_serves_all_three_signals() {
         Vec::<String>::new(),
         "a start without faults has nothing to complain of"
     );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn jaeger_lists_old_services_only_if_there_are_no_recent_ones() {
+    let dir = tempfile::tempdir().unwrap();
+    let (_process, front) = single_node(&dir.path().join("node"), &["query.jaeger_lookback=1d"]).await;
+    let list = async |path| front.ask(path, &[]).await.unwrap()["data"].clone();
+    front.store(&spans("old", 1, [(1, now() - 25 * 3_600_000_000_000)]), Way::Grpc).await;
+    assert_eq!(list("/jaeger/api/services").await, json!(["old"]));
+    front.store(&spans("new", 2, [(1, now() - 23 * 3_600_000_000_000)]), Way::Grpc).await;
+    assert_eq!(list("/jaeger/api/services").await, json!(["new"]));
+    assert_eq!(list("/jaeger/api/services/old/operations").await.as_array().unwrap().len(), 1);
 }

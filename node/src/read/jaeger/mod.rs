@@ -16,7 +16,7 @@ use axum::routing::get;
 use axum::{Json, Router};
 use http::{HeaderValue, header};
 use oteld_query::QueryError;
-use oteld_query::traceql::{Name, NamesOf, NamesRequest, SearchRequest};
+use oteld_query::traceql::{Name, NamesOf, NamesReply, NamesRequest, SearchRequest};
 use oteld_store::model::Tenant;
 use serde::Serialize;
 
@@ -107,12 +107,32 @@ async fn services(
     success(&found.value, found.value.len(), Vec::new(), &found)
 }
 
+/// Lists the names of the spans within `query.jaeger_lookback`, or if there are none, of all spans. The API has no time range
+/// for listings, and its clients request them whenever a search form opens.
+async fn recent_names(
+    state: &ReadState,
+    tenant: &Tenant,
+    of: NamesOf,
+) -> Result<QueryOutcome<NamesReply>, QueryError> {
+    let since = async |start| {
+        let request = NamesRequest { of: of.clone(), time_unix_nano: start..ALL_TIME.end };
+        execute::traceql::names(state, tenant, request, usize::MAX).await
+    };
+    let lookback_nanos = state.limits.jaeger_lookback_ms.saturating_mul(1_000_000);
+    if lookback_nanos > 0 {
+        let recent = since(state.env.clock.now_unix_nanos().saturating_sub(lookback_nanos)).await?;
+        if !recent.value.names.is_empty() {
+            return Ok(recent);
+        }
+    }
+    since(ALL_TIME.start).await
+}
+
 async fn service_names(
     state: &ReadState,
     context: &RequestContext,
 ) -> Result<QueryOutcome<BTreeSet<String>>, Failure> {
-    let request = NamesRequest { of: NamesOf::Services, time_unix_nano: ALL_TIME };
-    let found = execute::traceql::names(state, &context.tenant()?, request, usize::MAX).await?;
+    let found = recent_names(state, &context.tenant()?, NamesOf::Services).await?;
     let service = |name| match name {
         Name::Service(name) => Some(name),
         _ => None,
@@ -127,8 +147,7 @@ async fn operations_of(
     service: &str,
 ) -> Result<QueryOutcome<Vec<(String, u8)>>, Failure> {
     let of = NamesOf::Operations { service: service.to_owned() };
-    let request = NamesRequest { of, time_unix_nano: ALL_TIME };
-    let found = execute::traceql::names(state, &context.tenant()?, request, usize::MAX).await?;
+    let found = recent_names(state, &context.tenant()?, of).await?;
     let pair = |name| match name {
         Name::Operation { name, kind } => Some((name, kind)),
         _ => None,
