@@ -9,7 +9,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use oteld_types::policy::{HashKey, TenantPolicy, Token, TokenId, TokenOrigin};
-use oteld_types::sampling::{Policy, TailCounts, TailPolicy};
+use oteld_types::sampling::{Factors, Policy, TailCounts, TailPolicy};
 use oteld_types::tombstone::Deletion;
 use oteld_types::{
     ClusterId, Epoch, Incarnation, LogPrefix, MetaId, MoveId, NodeId, ReplicaId, Shard, Window,
@@ -93,8 +93,8 @@ pub enum Command {
 
     /// Compare-and-set of a tenant's sampling policy. Its head stage applies to the spans that start from `from_unix_nano`.
     SetSampling { tenant: String, expect: Box<Policy>, policy: Box<Policy>, from_unix_nano: u64 },
-    /// Sets the factor of adaptive sampling, if the tenant's latest change took effect at `expect_unix_nano`.
-    AdjustSampling { tenant: String, expect_unix_nano: u64, factor: f64, from_unix_nano: u64 },
+    /// Sets the factors of adaptive sampling, if the tenant's latest change took effect at `expect_unix_nano`.
+    AdjustSampling { tenant: String, expect_unix_nano: u64, factors: Factors, from_unix_nano: u64 },
     /// Deletes a tenant's unsampled spans of a time range. The traces that `policy` retains must have been copied.
     AdvanceTailSampling { tenant: String, policy: TailPolicy, time_unix_nano: Range<u64>, counts: TailCounts },
 

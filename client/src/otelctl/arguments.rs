@@ -133,6 +133,7 @@ Examples:
   otelctl sampling remote 0.01 --service shop --operation 'GET /health'
   otelctl sampling head 0.25
   otelctl sampling adaptive 500
+  otelctl sampling adaptive 50 --each-service --remote
   otelctl sampling off adaptive")]
     Sampling {
         #[command(subcommand)]

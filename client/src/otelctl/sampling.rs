@@ -1,12 +1,15 @@
 //! `otelctl sampling`. Each command edits one stage of a tenant's policy, and replaces the policy by compare-and-set.
 
+use std::collections::BTreeSet;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
 use oteld_api::admin::sampling::{ChangeSampling, SamplingStatus};
 use oteld_client::{Client, ClientError};
-use oteld_types::sampling::{AdaptivePolicy, AdaptiveStage, Policy, Rates, Rule, TailCounts, TailPolicy};
+use oteld_types::sampling::{
+    AdaptivePolicy, AdaptiveStage, Factors, Policy, Rates, Rule, TailCounts, TailPolicy,
+};
 
 use crate::arguments::Arguments;
 use crate::status_table::table;
@@ -24,14 +27,8 @@ pub(crate) enum SamplingCommand {
         #[arg(long)]
         partial_traces: bool,
     },
-    /// Lower the head or remote probabilities while the tenant exceeds a budget or nodes are overloaded.
-    Adaptive {
-        /// Store about this many traces per second, at most.
-        traces_per_second: u32,
-        /// Adjust the probabilities of SDKs instead of those of fronts.
-        #[arg(long)]
-        remote: bool,
-    },
+    /// Lower the head or remote probabilities while the tenant or a service exceeds a budget, or nodes are overloaded.
+    Adaptive(BudgetArguments),
     /// Permanently delete older traces, except failed ones, slow ones and a share of the rest.
     Tail {
         #[command(flatten)]
@@ -46,7 +43,7 @@ pub(crate) enum SamplingCommand {
         #[arg(long)]
         yes: bool,
     },
-    /// Turn a stage off, or remove one of its rules.
+    /// Turn a stage off, or remove one of its rules or budgets.
     Off {
         stage: Stage,
         #[command(flatten)]
@@ -73,6 +70,24 @@ pub(crate) struct RateArguments {
     probability: f64,
     #[command(flatten)]
     selector: RuleSelector,
+}
+
+#[derive(Args)]
+pub(crate) struct BudgetArguments {
+    /// Store about this many traces per second, at most.
+    traces_per_second: u32,
+    /// Set the budget of this service, instead of that of the tenant.
+    #[arg(long)]
+    service: Option<String>,
+    /// Set the budget of each service that has none of its own.
+    #[arg(long, conflicts_with = "service")]
+    each_service: bool,
+    /// Adjust the probabilities of SDKs instead of those of fronts, for all budgets.
+    #[arg(long)]
+    remote: bool,
+    /// Accept that fronts apply the budget of a service to single spans, and so can drop part of a trace.
+    #[arg(long)]
+    partial_traces: bool,
 }
 
 #[derive(Args)]
@@ -127,14 +142,9 @@ impl SamplingCommand {
                 rate.set_in(policy.head.get_or_insert(keep_all));
                 change.may_split_traces = *partial_traces;
             }
-            &SamplingCommand::Adaptive { traces_per_second, remote } => {
-                let (stage, rates) = if remote {
-                    (AdaptiveStage::Remote, &mut policy.remote)
-                } else {
-                    (AdaptiveStage::Head, &mut policy.head)
-                };
-                rates.get_or_insert(keep_all);
-                policy.adaptive = Some(AdaptivePolicy { stage, traces_per_second });
+            SamplingCommand::Adaptive(budget) => {
+                budget.set_in(policy);
+                change.may_split_traces = budget.partial_traces;
             }
             SamplingCommand::Tail { rate, after, slower_than, yes } => {
                 if policy.tail.is_none() && after.is_none() {
@@ -160,10 +170,11 @@ impl SamplingCommand {
             },
             SamplingCommand::Off { stage, selector, yes } => {
                 let rates = match stage {
+                    Stage::Adaptive => return selector.remove_budget(policy),
                     Stage::Remote => policy.remote.as_mut(),
                     Stage::Head => policy.head.as_mut(),
                     Stage::Tail => policy.tail.as_mut().map(|tail| &mut tail.others),
-                    Stage::Adaptive | Stage::All => None,
+                    Stage::All => None,
                 };
                 let removed = rates.and_then(|rates| Some(rates.rules.remove(selector.find(rates)?)));
                 removed.ok_or("the stage has no such rule; `otelctl sampling` lists the rules")?;
@@ -174,7 +185,33 @@ impl SamplingCommand {
     }
 }
 
+impl BudgetArguments {
+    fn set_in(&self, policy: &mut Policy) {
+        let (stage, rates) = if self.remote {
+            (AdaptiveStage::Remote, &mut policy.remote)
+        } else {
+            (AdaptiveStage::Head, &mut policy.head)
+        };
+        rates.get_or_insert(Rates::uniform(1.0));
+        let adaptive = policy.adaptive.get_or_insert(AdaptivePolicy::new(stage));
+        adaptive.stage = stage;
+        match &self.service {
+            Some(service) => _ = adaptive.services.insert(service.clone(), self.traces_per_second),
+            None if self.each_service => adaptive.each_service = Some(self.traces_per_second),
+            None => adaptive.traces_per_second = Some(self.traces_per_second),
+        }
+    }
+}
+
 impl RuleSelector {
+    /// Removes the budget of the service, and turns adaptive sampling off if that was its last one.
+    fn remove_budget(&self, policy: &mut Policy) -> Result<(), &'static str> {
+        let service = self.service.as_ref().filter(|_| self.operation.is_none());
+        let removed = service.and_then(|service| policy.adaptive.as_mut()?.services.remove(service));
+        policy.adaptive.take_if(|adaptive| *adaptive == AdaptivePolicy::new(adaptive.stage));
+        removed.map(drop).ok_or("there is no such budget; `otelctl sampling` lists the budgets")
+    }
+
     fn find(&self, rates: &Rates) -> Option<usize> {
         rates
             .rules
@@ -203,7 +240,7 @@ fn render(all: &[SamplingStatus]) -> String {
 }
 
 fn render_tenant(status: &SamplingStatus) -> String {
-    let SamplingStatus { tenant, policy, adaptive_factor, head_dropped_spans, .. } = status;
+    let SamplingStatus { tenant, policy, adaptive_factors, head_dropped_spans, .. } = status;
     let mut rows = table(&["STAGE", "SERVICE", "OPERATION", "PROBABILITY"], &[]);
     let others = policy.tail.as_ref().map(|tail| &tail.others);
     for (stage, rates) in
@@ -220,10 +257,7 @@ fn render_tenant(status: &SamplingStatus) -> String {
         }
     }
     let mut lines = vec![format!("tenant {tenant}\n{rows}")];
-    if let Some(AdaptivePolicy { stage, traces_per_second }) = policy.adaptive {
-        let stage = if stage == AdaptiveStage::Head { "head" } else { "remote" };
-        lines.push(format!("adaptive: {traces_per_second} traces/s; {stage} probabilities are multiplied by {adaptive_factor:.6}"));
-    }
+    lines.extend(policy.adaptive.as_ref().map(|adaptive| render_budgets(adaptive, adaptive_factors)));
     if policy.head.is_some() || *head_dropped_spans > 0 {
         lines.push(format!("head: dropped {head_dropped_spans} spans since the fronts started"));
     }
@@ -240,4 +274,20 @@ fn render_tenant(status: &SamplingStatus) -> String {
         ));
     }
     lines.join("\n")
+}
+
+fn render_budgets(adaptive: &AdaptivePolicy, factors: &Factors) -> String {
+    let mut rows = table(&["BUDGET OF", "TRACES/S", "FACTOR"], &[]);
+    let mut add = |subject: &str, budget: Option<u32>, factor: f64| {
+        if let Some(budget) = budget {
+            rows.add_row([subject, &budget.to_string(), &format!("{factor:.6}")]);
+        }
+    };
+    add("the tenant", adaptive.traces_per_second, factors.tenant);
+    for name in BTreeSet::from_iter(adaptive.services.keys().chain(factors.services.keys())) {
+        add(&format!("service {name}"), adaptive.budget_of(name), factors.of(name));
+    }
+    add("each other service", adaptive.each_service, factors.tenant);
+    let stage = if adaptive.stage == AdaptiveStage::Head { "head" } else { "remote" };
+    format!("adaptive: {stage} probabilities are multiplied by these factors\n{rows}")
 }

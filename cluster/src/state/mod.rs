@@ -140,8 +140,8 @@ impl ClusterState {
             Command::SetSampling { tenant, expect, policy, from_unix_nano } => {
                 self.set_sampling(tenant, &expect, *policy, from_unix_nano)
             }
-            Command::AdjustSampling { tenant, expect_unix_nano, factor, from_unix_nano } => {
-                self.adjust_sampling(&tenant, expect_unix_nano, factor, from_unix_nano)
+            Command::AdjustSampling { tenant, expect_unix_nano, factors, from_unix_nano } => {
+                self.adjust_sampling(&tenant, expect_unix_nano, factors, from_unix_nano)
             }
             Command::AdvanceTailSampling { tenant, policy, time_unix_nano, counts } => {
                 self.advance_tail_sampling(&tenant, &policy, time_unix_nano, counts)

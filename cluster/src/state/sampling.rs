@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use oteld_types::Window;
-use oteld_types::sampling::{AdaptiveStage, HeadSchedule, Policy, TailCounts, TailPolicy};
+use oteld_types::sampling::{AdaptiveStage, Factors, HeadSchedule, Policy, TailCounts, TailPolicy};
 use serde::{Deserialize, Serialize};
 
 use super::ClusterState;
@@ -17,9 +17,8 @@ use crate::retention::floor_at;
 pub struct TenantSampling {
     pub policy: Policy,
     pub head: HeadSchedule,
-    /// The factor by which adaptive sampling multiplies the probabilities of its stage; `None` means 1.
-    pub factor: Option<f64>,
-    /// The time in Unix nanoseconds at which the latest change of the policy or the factor took effect.
+    pub factors: Factors,
+    /// The time in Unix nanoseconds at which the latest change of the policy or the factors took effect.
     pub changed_unix_nano: u64,
     /// Spans that start before this time, in Unix nanoseconds, are only in the tenant's
     /// [`sampled_tenant`](oteld_types::internal_tenant::sampled_tenant). It is the start of a window, and never decreases.
@@ -28,11 +27,9 @@ pub struct TenantSampling {
 }
 
 impl TenantSampling {
-    /// Returns the current factor of a stage's probabilities.
-    pub fn factor_of(&self, stage: AdaptiveStage) -> f64 {
-        self.factor
-            .filter(|_| self.policy.adaptive.is_some_and(|adaptive| adaptive.stage == stage))
-            .unwrap_or(1.0)
+    /// Returns the current factors of a stage's probabilities; `None` unless the stage is adaptive.
+    pub fn factors_of(&self, stage: AdaptiveStage) -> Option<&Factors> {
+        self.policy.adaptive.as_ref().filter(|adaptive| adaptive.stage == stage).map(|_| &self.factors)
     }
 
     /// Returns the end of the last window that is old enough for tail sampling at a time; 0 if that stage is off.
@@ -42,7 +39,8 @@ impl TenantSampling {
 
     fn schedule(&mut self, from_unix_nano: u64) {
         self.head.set_rates(from_unix_nano, self.policy.head.clone());
-        self.head.set_factor(from_unix_nano, self.factor_of(AdaptiveStage::Head));
+        self.head
+            .set_factors(from_unix_nano, self.factors_of(AdaptiveStage::Head).cloned().unwrap_or_default());
         self.changed_unix_nano = from_unix_nano;
     }
 }
@@ -77,8 +75,11 @@ impl ClusterState {
             return Err(conflict(&tenant));
         }
         let sampling = self.sampling.entry(tenant).or_default();
-        if known.adaptive.map(|of| of.stage) != policy.adaptive.map(|of| of.stage) {
-            sampling.factor = None;
+        match &policy.adaptive {
+            Some(adaptive) if sampling.factors_of(adaptive.stage).is_some() => {
+                adaptive.remove_unbudgeted(&mut sampling.factors);
+            }
+            _ => sampling.factors = Factors::default(),
         }
         sampling.policy = policy;
         sampling.schedule(from_unix_nano);
@@ -89,20 +90,18 @@ impl ClusterState {
         &mut self,
         tenant: &str,
         expect_unix_nano: u64,
-        factor: f64,
+        factors: Factors,
         from_unix_nano: u64,
     ) -> Result<Applied, Rejected> {
-        if !(0.0..=1.0).contains(&factor) {
-            return Err(Rejected::Invalid(
-                "the sampling factor".to_owned(),
-                "it must be between 0 and 1".to_owned(),
-            ));
+        if !factors.is_valid() {
+            let reason = "there are too many, or one is not between 0 and 1".to_owned();
+            return Err(Rejected::Invalid("the sampling factors".to_owned(), reason));
         }
         let is_expected = |sampling: &&mut TenantSampling| {
             sampling.changed_unix_nano == expect_unix_nano && sampling.policy.adaptive.is_some()
         };
         let sampling = self.sampling.get_mut(tenant).filter(is_expected).ok_or_else(|| conflict(tenant))?;
-        sampling.factor = Some(factor);
+        sampling.factors = factors;
         sampling.schedule(from_unix_nano);
         Ok(Applied::Done)
     }
@@ -207,19 +206,27 @@ mod tests {
     fn an_adjustment_applies_once_and_ends_with_its_policy() {
         let mut state = ClusterState { cluster: Some(ClusterId(1)), ..ClusterState::default() };
         let fixed = Policy { head: Some(Rates::uniform(0.5)), ..Policy::default() };
-        let adaptive = Some(AdaptivePolicy { stage: AdaptiveStage::Head, traces_per_second: 5 });
-        set(&mut state, Policy { adaptive, ..fixed.clone() }, 10);
+        let budgets = |traces_per_second, each_service| {
+            let adaptive = AdaptivePolicy {
+                traces_per_second,
+                each_service,
+                ..AdaptivePolicy::new(AdaptiveStage::Head)
+            };
+            Policy { adaptive: Some(adaptive), ..fixed.clone() }
+        };
+        set(&mut state, budgets(Some(5), Some(1)), 10);
         let adjust = Command::AdjustSampling {
             tenant: "t".into(),
             expect_unix_nano: 10,
-            factor: 0.5,
+            factors: Factors { tenant: 0.5, services: [("a".to_owned(), 0.25)].into() },
             from_unix_nano: 20,
         };
         assert_eq!(apply(&mut state, adjust.clone()), Ok(Applied::Done));
         assert!(apply(&mut state, adjust).is_err());
+        set(&mut state, budgets(Some(5), None), 25);
         set(&mut state, fixed.clone(), 30);
-        set(&mut state, Policy { adaptive, ..fixed }, 40);
-        let thresholds = [10, 20, 30, 40].map(|time| state.sampling["t"].head.threshold(time, "a", "x"));
-        assert_eq!(thresholds, [0.5, 0.25, 0.5, 0.5].map(Threshold::of));
+        set(&mut state, budgets(Some(5), None), 40);
+        let thresholds = [10, 20, 25, 30, 40].map(|time| state.sampling["t"].head.threshold(time, "a", "x"));
+        assert_eq!(thresholds, [0.5, 0.125, 0.25, 0.5, 0.5].map(Threshold::of));
     }
 }

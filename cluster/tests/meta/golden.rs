@@ -16,7 +16,9 @@ use oteld_cluster::state::{ClusterState, FEATURE_LEVEL, Limits, NodeState, Roles
 use oteld_types::policy::{
     Grant, HashKey, Quota, RedactionRules, Scope, Secret, TenantPolicy, Token, TokenOrigin,
 };
-use oteld_types::sampling::{AdaptivePolicy, AdaptiveStage, Policy, Rates, Rule, TailCounts, TailPolicy};
+use oteld_types::sampling::{
+    AdaptivePolicy, AdaptiveStage, Factors, Policy, Rates, Rule, TailCounts, TailPolicy,
+};
 use oteld_types::{
     ClusterId, Epoch, Incarnation, LogPrefix, MetaId, MoveId, NodeId, ReplicaId, Shard, Signal, Window,
 };
@@ -145,7 +147,13 @@ fn sampling_commands() -> [Command; 3] {
     let rates = Rates { probability: 0.5, rules };
     let tenant = || "shop".to_owned();
     let tail = TailPolicy { after_seconds: 86_400, slower_than_ms: Some(500), others: rates.clone() };
-    let adaptive = Some(AdaptivePolicy { stage: AdaptiveStage::Head, traces_per_second: 10 });
+    let adaptive = Some(AdaptivePolicy {
+        stage: AdaptiveStage::Head,
+        traces_per_second: Some(10),
+        each_service: Some(3),
+        services: [("cart".to_owned(), 5)].into(),
+    });
+    let factors = Factors { tenant: 0.5, services: [("cart".to_owned(), 0.125)].into() };
     let policy =
         Policy { remote: Some(rates.clone()), head: Some(rates), adaptive, tail: Some(tail.clone()) };
     let counts = TailCounts { kept_traces: 1, dropped_traces: 2, kept_spans: 3, dropped_spans: 4 };
@@ -156,7 +164,7 @@ fn sampling_commands() -> [Command; 3] {
             policy: policy.into(),
             from_unix_nano: 10,
         },
-        Command::AdjustSampling { tenant: tenant(), expect_unix_nano: 10, factor: 0.125, from_unix_nano: 20 },
+        Command::AdjustSampling { tenant: tenant(), expect_unix_nano: 10, factors, from_unix_nano: 20 },
         Command::AdvanceTailSampling {
             tenant: tenant(),
             policy: tail,

@@ -19,7 +19,7 @@ pub(super) fn statuses(report: &ClusterReport) -> Vec<SamplingStatus> {
     let status = |(tenant, sampling): (&String, &TenantSampling)| SamplingStatus {
         tenant: tenant.clone(),
         policy: sampling.policy.clone(),
-        adaptive_factor: sampling.factor.unwrap_or(1.0),
+        adaptive_factors: sampling.factors.clone(),
         head_dropped_spans: report.own.values().filter_map(|own| own.head_dropped_spans.get(tenant)).sum(),
         tail_until_unix_nano: sampling.tail_until_unix_nano,
         tail: sampling.tail_counts,
@@ -45,15 +45,14 @@ impl Gatherer {
 }
 
 fn check_change(current: &Policy, change: &ChangeSampling) -> Result<(), &'static str> {
-    let splits_traces = |policy: &Policy| policy.head.as_ref().is_some_and(|rates| !rates.is_uniform());
     if change.expect.as_ref().is_some_and(|expect| expect != current) {
         Err("it differs from `expect`, because it was changed concurrently; retry")
     } else if change.policy.tail.is_some() && change.policy.tail != current.tail && !change.may_delete {
         Err("`tail` permanently deletes stored traces; pass --yes (`may_delete`) to confirm")
-    } else if splits_traces(&change.policy) && !splits_traces(current) && !change.may_split_traces {
+    } else if change.policy.splits_traces() && !current.splits_traces() && !change.may_split_traces {
         Err(
-            "`head.rules` apply to single spans, and can drop part of a trace. Rules of `remote` and `tail` keep traces \
-             whole; use those, or pass --partial-traces (`may_split_traces`)",
+            "`head.rules` and the head budgets of services apply to single spans, and can drop part of a trace. The \
+             stages `remote` and `tail` keep traces whole; use those, or pass --partial-traces (`may_split_traces`)",
         )
     } else {
         Ok(())

@@ -132,7 +132,8 @@ fn strategy(
     let service = select(rates)
         .ok_or_else(|| Status::invalid_argument("the parameter `service` must be given once"))?;
 
-    let factor = sampling.map_or(1.0, |of| of.factor_of(AdaptiveStage::Remote));
+    let factor =
+        sampling.and_then(|of| of.factors_of(AdaptiveStage::Remote)).map_or(1.0, |all| all.of(&service));
     let probability =
         |operation| Probability { sampling_rate: rates.probability_of(&service, operation) * factor };
     let operations = rates.rules.iter().filter(|rule| rule.service == service).filter_map(|rule| {

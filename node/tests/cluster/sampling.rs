@@ -164,6 +164,30 @@ async fn adaptive_sampling_lowers_the_served_probability_and_recovers() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_service_budget_lowers_only_the_probability_of_its_service() {
+    let cluster = start_cluster().await;
+    let adaptive = json!({ "stage": "remote", "each_service": 2, "services": { "cart": 1000 } });
+    cluster.set_sampling(json!({ "remote": { "probability": 0.5 }, "adaptive": adaptive })).await;
+    let served = async |service| {
+        let body = cluster.front(2).ask("/sampling", &[("service", service)]).await?;
+        body["probabilisticSampling"]["samplingRate"].as_f64().ok_or(body.to_string())
+    };
+    until("the probability of the shop falls", async || {
+        // Both start ten traces per second, ahead of time. The database has spans in those of the shop, but starts none.
+        let tenth = u128::from(now() / (SECOND / 10));
+        let start = |trace| trace as u64 % (1 << 40) * (SECOND / 10);
+        for (service, first) in [("shop", tenth), ("db", tenth), ("cart", tenth + (1 << 40))] {
+            cluster.front(1).store(&batch(service, first..first + 20, start), Way::Grpc).await;
+        }
+        let probability = served("shop").await?;
+        (probability < 0.25).then_some(()).ok_or(probability.to_string())
+    })
+    .await;
+    assert_eq!([served("cart").await, served("db").await], [Ok(0.5), Ok(0.5)]);
+    until("it recovers", async || (served("shop").await? == 0.5).then_some(()).ok_or(String::new())).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn tail_sampling_preserves_traces_and_statistics_despite_failures() {
     let mut cluster = start_cluster().await;
     let boundary = (now() / WINDOW - 6) * WINDOW;

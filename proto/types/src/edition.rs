@@ -5,8 +5,8 @@ use std::fmt;
 /// Marks data directories, backups and meta RPCs. Until the first release, increment it with every incompatible change to
 /// a stored or transmitted format. Releases keep it and use feature levels instead. Unmarked data has edition 0.
 ///
-/// Store files do not carry it. A change to them also increments their version in `node/store/src/format.rs`.
-pub const FORMAT_EDITION: u8 = 9;
+/// Store files do not carry it. They have the versions in `node/store/src/format.rs`.
+pub const FORMAT_EDITION: u8 = 10;
 
 /// The edition of data or of a node, if it differs from [`FORMAT_EDITION`]. Displays as a noun phrase.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

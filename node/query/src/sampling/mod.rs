@@ -4,15 +4,17 @@ mod scan;
 #[cfg(test)]
 mod tests;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
 use foldhash::HashSet;
 use oteld_store::model::{Shard, Signal, Tenant, Window, internal_tenant};
 use oteld_store::scan::{Deduplication, Flow, Predicate, ScanRequest, ScanScope};
-use oteld_types::sampling::{TailCounts, TailPolicy, TraceFacts};
+use oteld_types::sampling::{AdaptiveStage, TailCounts, TailPolicy, TraceFacts};
 use serde::{Deserialize, Serialize};
 
+use crate::analysis::admission::{AdmittedNames, OVERFLOW};
 use crate::analysis::trace::{BARE_SPANS, Operations, TimedSpan, scan_traces};
 use crate::leaf::Merge;
 use crate::{LeafContext, QueryError};
@@ -23,6 +25,8 @@ pub const MARGIN_NANOS: u64 = 15 * 60 * 1_000_000_000;
 
 /// Memory per trace id in a set or a reply, in bytes.
 const ID_BYTES: usize = 48;
+/// Memory per service in a count, without its name, in bytes.
+const SERVICE_BYTES: usize = 96;
 
 /// Returns the internal tenant that holds the spans of `owner` after tail sampling.
 pub fn sampled_tenant(owner: &Tenant) -> Tenant {
@@ -33,25 +37,54 @@ pub fn sampled_tenant(owner: &Tenant) -> Tenant {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct CountRequest {
     pub time_unix_nano: Range<u64>,
+    /// If set, a trace also counts for each service whose probabilities affect it in this stage: the service of its root for
+    /// remote sampling, and all of its services for head sampling.
+    pub by_service: Option<AdaptiveStage>,
 }
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct TraceCount(pub u64);
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct TraceCount {
+    pub traces: u64,
+    /// Omits the services beyond the limit of the service statistics.
+    pub services: BTreeMap<String, u64>,
+}
 
 impl Merge for TraceCount {
     fn merge(&mut self, other: Self) {
-        self.0 += other.0;
+        self.traces += other.traces;
+        other.services.into_iter().for_each(|(name, count)| *self.services.entry(name).or_default() += count);
     }
 }
 
 pub(crate) fn count(context: &LeafContext<'_>, request: &CountRequest) -> Result<TraceCount, QueryError> {
-    let time = &request.time_unix_nano;
-    let mut count = 0;
-    scan_traces(context, time.clone(), None, &mut Operations::anonymous(context.budget), &mut |trace| {
-        count += u64::from(time.contains(&trace.start()));
+    let CountRequest { time_unix_nano: time, by_service } = request;
+    let mut operations = match by_service {
+        Some(_) => Operations::limited(context.budget, AdmittedNames::default()),
+        None => Operations::anonymous(context.budget),
+    };
+    let mut reply = TraceCount::default();
+    let mut counts = BTreeMap::<u32, u64>::new();
+    scan_traces(context, time.clone(), None, &mut operations, &mut |trace| {
+        if time.contains(&trace.start()) {
+            reply.traces += 1;
+            let spans = match by_service {
+                Some(AdaptiveStage::Head) => &trace.spans[..],
+                Some(AdaptiveStage::Remote) => &trace.spans[trace.main_root()..][..1],
+                None => &[],
+            };
+            for service in BTreeSet::from_iter(spans.iter().map(|span| span.operation.service_number)) {
+                *counts.entry(service).or_default() += 1;
+            }
+        }
         Ok(())
     })?;
-    Ok(TraceCount(count))
+    for (number, count) in counts {
+        let (service, _) = operations.names(number);
+        context.budget.reserve(service.len() + SERVICE_BYTES)?;
+        reply.services.insert(service.to_owned(), count);
+    }
+    reply.services.remove(OVERFLOW);
+    Ok(reply)
 }
 
 /// A request for the traces of one window and shard that a policy retains. The earlier windows must have been sampled.

@@ -118,12 +118,12 @@ pub(super) fn limits_by_name(limits: Quota) -> BTreeMap<String, u64> {
 }
 
 fn sampling_settings(tenant: &str, sampling: &TenantSampling) -> Vec<Setting> {
-    // The target derives the schedule and the factor from the policy, and counts for itself.
+    // The target derives the schedule and the factors from the policy, and counts for itself.
     let TenantSampling {
         policy,
         tail_until_unix_nano,
         head: _,
-        factor: _,
+        factors: _,
         changed_unix_nano: _,
         tail_counts: _,
     } = sampling;

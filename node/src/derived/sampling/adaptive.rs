@@ -1,4 +1,4 @@
-//! Measures the rate of stored traces and the load of the nodes, and commits the factor that follows from them.
+//! Measures the rate of stored traces and the load of the nodes, and commits the factors that follow from them.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;
@@ -9,11 +9,11 @@ use oteld_cluster::command::Command;
 use oteld_cluster::state::TenantSampling;
 use oteld_query::QueryError;
 use oteld_query::analysis::statistics::checkpoints::SETTLE_NANOS;
-use oteld_query::sampling::CountRequest;
+use oteld_query::sampling::{CountRequest, TraceCount};
 use oteld_rpc::jobs::Job;
 use oteld_store::model::{Signal, Tenant};
 use oteld_types::NodeId;
-use oteld_types::sampling::{AdaptiveStage, Observation};
+use oteld_types::sampling::{AdaptiveStage, Factors, Observation};
 
 use super::SamplingTasks;
 use crate::admin::sampling::CHANGE_DELAY_NANOS;
@@ -62,8 +62,7 @@ impl PeriodicJob for AdaptiveSampling {
             let is_active = listing.as_ref().is_ok_and(|TenantListing { write_times, listed_unix_nano }| {
                 write_times.get(name).is_some_and(|written| written + idle_nanos > *listed_unix_nano)
             });
-            let is_reduced =
-                sampling.policy.adaptive.is_some_and(|adaptive| sampling.factor_of(adaptive.stage) < 1.0);
+            let is_reduced = sampling.factors != Factors::default();
             if (is_active || is_reduced) && share.has_tenant(name) {
                 outcome = outcome.and(self.0.adjust(&Tenant::new(name), sampling, is_overloaded).await);
             }
@@ -73,14 +72,14 @@ impl PeriodicJob for AdaptiveSampling {
 }
 
 impl SamplingTasks {
-    /// Does nothing until the current factor has been in effect long enough to measure its result.
+    /// Does nothing until the current factors have been in effect long enough to measure their result.
     async fn adjust(
         &self,
         tenant: &Tenant,
         sampling: &TenantSampling,
         is_overloaded: bool,
     ) -> Result<(), QueryError> {
-        let Some(adaptive) = sampling.policy.adaptive else { return Ok(()) };
+        let Some(adaptive) = &sampling.policy.adaptive else { return Ok(()) };
         let round_nanos = self.interval.as_nanos() as u64;
         let poll_nanos = if adaptive.stage == AdaptiveStage::Remote { POLL_ROUNDS * round_nanos } else { 0 };
         // The newest spans are still in the senders' batches.
@@ -90,14 +89,17 @@ impl SamplingTasks {
         if period < self.interval / 2 {
             return Ok(());
         }
-        let traces = self.data.query(tenant, CountRequest { time_unix_nano: start..end }).await?.0;
-        let current = sampling.factor_of(adaptive.stage);
-        let factor = adaptive.next_factor(current, Observation { traces, period, is_overloaded });
-        if factor != current {
+        let by_service = adaptive.has_service_budgets().then_some(adaptive.stage);
+        let request = CountRequest { time_unix_nano: start..end, by_service };
+        let TraceCount { traces, services } = self.data.query(tenant, request).await?;
+        let observed = Observation { traces, services, period, is_overloaded };
+        let factors = adaptive.next_factors(&sampling.factors, &observed);
+        if factors != sampling.factors {
             let tenant = tenant.0.to_string();
             let expect_unix_nano = sampling.changed_unix_nano;
             let from_unix_nano = self.data.now_unix_nanos() + CHANGE_DELAY_NANOS;
-            self.commit(Command::AdjustSampling { tenant, expect_unix_nano, factor, from_unix_nano }).await?;
+            self.commit(Command::AdjustSampling { tenant, expect_unix_nano, factors, from_unix_nano })
+                .await?;
         }
         Ok(())
     }

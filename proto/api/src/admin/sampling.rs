@@ -1,6 +1,6 @@
 //! The sampling policy endpoints. See `docs/sampling.md`.
 
-use oteld_types::sampling::{Policy, TailCounts};
+use oteld_types::sampling::{Factors, Policy, TailCounts};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -11,8 +11,7 @@ pub const SAMPLING_PATH: &str = "/api/v1/admin/sampling";
 pub struct SamplingStatus {
     pub tenant: String,
     pub policy: Policy,
-    /// The factor, up to 1, by which adaptive sampling currently multiplies the probabilities of its stage.
-    pub adaptive_factor: f64,
+    pub adaptive_factors: Factors,
     /// The spans that head sampling dropped on the reachable fronts, since each of them started.
     pub head_dropped_spans: u64,
     /// Spans that start before this time, in Unix nanoseconds, have been tail sampled; 0 if none have.
@@ -32,7 +31,7 @@ pub struct ChangeSampling {
     /// Confirms a new or changed tail policy, which permanently deletes stored traces.
     #[serde(default)]
     pub may_delete: bool,
-    /// Confirms head rules with different probabilities, which can drop part of a trace.
+    /// Confirms head rules with different probabilities, or head budgets of services, which can drop part of a trace.
     #[serde(default)]
     pub may_split_traces: bool,
 }

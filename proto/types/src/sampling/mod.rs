@@ -7,7 +7,7 @@ mod threshold;
 mod schedule;
 mod adaptive;
 
-pub use adaptive::Observation;
+pub use adaptive::{Factors, Observation};
 pub use policy::{AdaptivePolicy, AdaptiveStage, Policy, PolicyError, Rates, Rule, TailPolicy, TraceFacts};
 pub use schedule::{HeadSchedule, TailCounts};
 pub use threshold::{Threshold, TraceState};

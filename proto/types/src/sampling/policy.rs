@@ -1,6 +1,6 @@
 //! A tenant's sampling policy. These types are both the admin API's JSON and part of the cluster metadata.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use schemars::JsonSchema;
@@ -48,13 +48,19 @@ pub struct Rule {
     pub probability: f64,
 }
 
-/// Lowers all probabilities of one stage by a common factor while the tenant exceeds a budget or nodes are overloaded.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+/// Lowers the probabilities of one stage while the tenant or a service exceeds its budget, or nodes are overloaded. Budgets
+/// count the stored traces per second in the whole cluster, and are at least 1. There must be at least one.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct AdaptivePolicy {
     pub stage: AdaptiveStage,
-    /// The budget of stored traces for the whole cluster; at least 1.
-    pub traces_per_second: u32,
+    /// The budget of all services together.
+    pub traces_per_second: Option<u32>,
+    /// The budget of each service that is not in `services`.
+    pub each_service: Option<u32>,
+    /// Budgets by the exact `service.name`.
+    #[serde(default)]
+    pub services: BTreeMap<String, u32>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -114,9 +120,9 @@ impl Policy {
         {
             rates.map_or(Ok(()), |rates| rates.validate(path))?;
         }
-        if let Some(AdaptivePolicy { stage, traces_per_second }) = self.adaptive {
-            require(traces_per_second > 0, "adaptive.traces_per_second", "must be at least 1")?;
-            let rates = if stage == AdaptiveStage::Head { &self.head } else { &self.remote };
+        if let Some(adaptive) = &self.adaptive {
+            adaptive.validate()?;
+            let rates = if adaptive.stage == AdaptiveStage::Head { &self.head } else { &self.remote };
             require(
                 rates.is_some(),
                 "adaptive.stage",
@@ -125,6 +131,54 @@ impl Policy {
         }
         let after_seconds = self.tail.as_ref().map_or(u64::MAX, |tail| tail.after_seconds);
         require(after_seconds >= TAIL_AFTER_SECONDS_MIN, "tail.after_seconds", "must be at least 3600 (1h)")
+    }
+
+    /// Returns whether head sampling can give the spans of one trace different probabilities.
+    pub fn splits_traces(&self) -> bool {
+        let is_by_service = |adaptive: &AdaptivePolicy| {
+            adaptive.stage == AdaptiveStage::Head && adaptive.has_service_budgets()
+        };
+        self.head.as_ref().is_some_and(|rates| !rates.is_uniform())
+            || self.adaptive.as_ref().is_some_and(is_by_service)
+    }
+}
+
+fn check_name(name: &str, field: String) -> Result<(), PolicyError> {
+    require(
+        (1..=NAME_BYTES_MAX).contains(&name.len()),
+        field,
+        format!("must have 1 to {NAME_BYTES_MAX} bytes"),
+    )
+}
+
+impl AdaptivePolicy {
+    /// Creates a policy without budgets, which is not valid yet.
+    pub fn new(stage: AdaptiveStage) -> Self {
+        AdaptivePolicy { stage, traces_per_second: None, each_service: None, services: BTreeMap::new() }
+    }
+
+    pub fn has_service_budgets(&self) -> bool {
+        self.each_service.is_some() || !self.services.is_empty()
+    }
+
+    /// Returns the budget of a service. One whose name could not be in a rule has none.
+    pub fn budget_of(&self, service: &str) -> Option<u32> {
+        let each = self.each_service.filter(|_| service.len() <= NAME_BYTES_MAX);
+        self.services.get(service).copied().or(each)
+    }
+
+    fn validate(&self) -> Result<(), PolicyError> {
+        let check_budget = |budget, field: &str| require(budget != Some(0), field, "must be at least 1");
+        check_budget(self.traces_per_second, "adaptive.traces_per_second")?;
+        check_budget(self.each_service, "adaptive.each_service")?;
+        let too_many = format!("must have at most {RULES_MAX} services");
+        require(self.services.len() <= RULES_MAX, "adaptive.services", too_many)?;
+        for (service, budget) in &self.services {
+            check_name(service, "adaptive.services".to_owned())?;
+            check_budget(Some(*budget), &format!("adaptive.services.{service}"))?;
+        }
+        let has_budget = self.traces_per_second.is_some() || self.has_service_budgets();
+        require(has_budget, "adaptive", "needs `traces_per_second`, `each_service` or `services`")
     }
 }
 
@@ -149,14 +203,8 @@ impl Rates {
         for (index, Rule { service, operation, probability }) in self.rules.iter().enumerate() {
             let path = format!("{path}.rules[{index}]");
             check_probability(&path, *probability)?;
-            for (field, name) in [("service", Some(service)), ("operation", operation.as_ref())] {
-                let is_valid = name.is_none_or(|name| (1..=NAME_BYTES_MAX).contains(&name.len()));
-                require(
-                    is_valid,
-                    format!("{path}.{field}"),
-                    format!("must have 1 to {NAME_BYTES_MAX} bytes"),
-                )?;
-            }
+            check_name(service, format!("{path}.service"))?;
+            operation.as_ref().map_or(Ok(()), |name| check_name(name, format!("{path}.operation")))?;
             require(
                 keys.insert((service, operation)),
                 path,
@@ -176,7 +224,7 @@ impl Rates {
     }
 
     /// Returns whether every span has the same probability.
-    pub fn is_uniform(&self) -> bool {
+    fn is_uniform(&self) -> bool {
         self.rules.iter().all(|rule| rule.probability == self.probability)
     }
 
@@ -230,10 +278,16 @@ mod tests {
             }),
             ..Policy::default()
         };
-        let adaptive = |stage, traces_per_second| Policy {
-            adaptive: Some(AdaptivePolicy { stage, traces_per_second }),
+        let adaptive = |stage, budget| Policy {
+            adaptive: Some(AdaptivePolicy { traces_per_second: Some(budget), ..AdaptivePolicy::new(stage) }),
             ..head(vec![])
         };
+        let services = |budgets: &[(&str, u32)]| {
+            let services = budgets.iter().map(|(name, budget)| (name.to_string(), *budget)).collect();
+            let adaptive = AdaptivePolicy { services, ..AdaptivePolicy::new(AdaptiveStage::Head) };
+            Policy { adaptive: Some(adaptive), ..head(vec![]) }
+        };
+        assert!(services(&[("a", 1)]).splits_traces() && !adaptive(AdaptiveStage::Head, 1).splits_traces());
         assert_eq!(
             (tail(3600, 0.0).validate(), adaptive(AdaptiveStage::Head, 1).validate()),
             (Ok(()), Ok(()))
@@ -248,6 +302,9 @@ mod tests {
             (tail(3599, 0.5), "tail.after_seconds"),
             (adaptive(AdaptiveStage::Head, 0), "adaptive.traces_per_second"),
             (adaptive(AdaptiveStage::Remote, 1), "adaptive.stage"),
+            (services(&[("a", 0)]), "adaptive.services.a"),
+            (services(&[("", 1)]), "adaptive.services"),
+            (services(&[]), "adaptive"),
         ] {
             assert_eq!(policy.validate().map_err(|error| error.field), Err(field.to_owned()));
         }

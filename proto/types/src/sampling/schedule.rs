@@ -5,7 +5,7 @@ use std::ops::AddAssign;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::sampling::{Rates, Threshold};
+use crate::sampling::{Factors, Rates, Threshold};
 
 /// The number of versions that are remembered.
 const RATES_VERSIONS_MAX: usize = 8;
@@ -16,8 +16,7 @@ const FACTOR_VERSIONS_MAX: usize = 64;
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct HeadSchedule {
     rates: Timeline<Option<Rates>>,
-    /// The adaptive factor; `None` means 1.
-    factors: Timeline<Option<f64>>,
+    factors: Timeline<Factors>,
 }
 
 impl HeadSchedule {
@@ -26,9 +25,9 @@ impl HeadSchedule {
         self.rates.set(from_unix_nano, rates, RATES_VERSIONS_MAX);
     }
 
-    /// Sets the adaptive factor of the spans that start at or after `from_unix_nano`.
-    pub fn set_factor(&mut self, from_unix_nano: u64, factor: f64) {
-        self.factors.set(from_unix_nano, (factor < 1.0).then_some(factor), FACTOR_VERSIONS_MAX);
+    /// Sets the adaptive factors of the spans that start at or after `from_unix_nano`.
+    pub fn set_factors(&mut self, from_unix_nano: u64, factors: Factors) {
+        self.factors.set(from_unix_nano, factors, FACTOR_VERSIONS_MAX);
     }
 
     /// Returns true if head sampling has never been on.
@@ -39,7 +38,7 @@ impl HeadSchedule {
     /// Returns the threshold of a span.
     pub fn threshold(&self, start_unix_nano: u64, service: &str, name: &str) -> Threshold {
         let Some(Some(rates)) = self.rates.at(start_unix_nano) else { return Threshold::default() };
-        let factor = self.factors.at(start_unix_nano).copied().flatten().unwrap_or(1.0);
+        let factor = self.factors.at(start_unix_nano).map_or(1.0, |factors| factors.of(service));
         Threshold::of(rates.probability_of(service, Some(name)) * factor)
     }
 }
@@ -94,11 +93,12 @@ mod tests {
         schedule.set_rates(5, None);
         assert!(schedule.is_empty());
         schedule.set_rates(10, Some(Rates::uniform(0.5)));
-        schedule.set_factor(20, 0.5);
+        schedule.set_factors(20, Factors { tenant: 0.5, services: [("b".to_owned(), 0.25)].into() });
         schedule.set_rates(900, Some(Rates::uniform(0.0)));
         schedule.set_rates(30, None);
         let thresholds = [9, 10, 20, 30, 999].map(|time| schedule.threshold(time, "a", "x"));
         assert_eq!(thresholds, [1.0, 0.5, 0.25, 1.0, 1.0].map(Threshold::of));
+        assert_eq!(schedule.threshold(20, "b", "x"), Threshold::of(0.125));
     }
 
     #[test]
