@@ -9,6 +9,7 @@ mod storage_metrics;
 mod tenant_metrics;
 mod front;
 mod not_found;
+mod profiles;
 mod readiness;
 mod routes;
 mod security;

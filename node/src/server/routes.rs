@@ -16,7 +16,7 @@ use oteld_types::policy::Scope;
 use super::connections::{self, Connections};
 use super::front::Front;
 use super::listener::{self, ListenerTls};
-use super::{Addresses, Node, StartError, health, not_found};
+use super::{Addresses, Node, StartError, health, not_found, profiles};
 use crate::admin::gather::Gatherer;
 use crate::auth::{Routes, sign_in, tls_required};
 use crate::cluster_view::ClusterView;
@@ -62,7 +62,8 @@ impl Node {
             .public(console::router().route("/", post(not_found::query_fallback)))
             .public(sign_in::router(self.security.auth.clone(), view.clone()))
             .allow(Scope::Monitor, self.metrics.router());
-        let with_admin = |routes: Routes| admin_routes(routes, front, &gatherer);
+        let profiles = profiles::router(&self.env, &self.config.node.data_dir);
+        let with_admin = |routes| admin_routes(routes, front, &gatherer).allow(Scope::Admin, profiles);
         let mut queries = if listen.admin.is_empty() {
             with_admin(common)
         } else {

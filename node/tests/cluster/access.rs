@@ -49,7 +49,7 @@ fn permitted(path: &str) -> Option<&'static str> {
         {
             "monitor admin"
         }
-        _ if call.starts_with("admin/") || call == "delete" => "admin",
+        _ if call.starts_with("admin/") || call.starts_with("/debug/pprof") || call == "delete" => "admin",
         _ if is_in("write /v1/metrics /v1/logs /v1/traces", call) || call.ends_with("/Export") => {
             "write admin"
         }
@@ -139,7 +139,9 @@ async fn check_route(
         let request = |tenant: &str| {
             let parts =
                 Vec::from_iter(path.split('/').map(|part| if part.starts_with('{') { tenant } else { part }));
-            let request = http.request(method.clone(), format!("http://{address}{}", parts.join("/")));
+            // Otherwise a CPU profile would take 30 s.
+            let query = if path.starts_with("/debug") { "?seconds=0" } else { "" };
+            let request = http.request(method.clone(), format!("http://{address}{}{query}", parts.join("/")));
             let request =
                 if path.contains("{tenant}") { request } else { request.header("x-scope-orgid", tenant) };
             if is_grpc { request.header("content-type", "application/grpc") } else { request }

@@ -25,6 +25,7 @@ mod moves;
 mod objects;
 mod oidc;
 mod power;
+mod profiles;
 mod recovery;
 mod remote_read;
 mod restart;

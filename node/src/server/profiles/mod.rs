@@ -1,0 +1,188 @@
+//! CPU and heap profiles at `/debug/pprof`, in the format of `go tool pprof`.
+//!
+//! pprof-rs samples the CPU, and jemalloc samples allocations (`.cargo/config.toml`). Their own encoders would add a
+//! second protobuf library, or remove prost's recursion limit from the whole binary.
+
+mod encoding;
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use axum::Router;
+use axum::extract::{Query, State};
+use axum::routing::get;
+use http::StatusCode;
+use oteld_env::Env;
+use serde::Deserialize;
+use tikv_jemalloc_ctl::raw;
+use tokio::sync::Mutex;
+
+use self::encoding::{Stack, encode};
+
+/// Not a round number, so that samples do not coincide with periodic work.
+const SAMPLES_PER_SECOND: i32 = 99;
+const SECONDS_DEFAULT: u64 = 30;
+const SECONDS_MAX: u64 = 300;
+
+/// A signal handler cannot safely unwind the stack from within these libraries, so their samples are dropped.
+const UNSAFE_LIBRARIES: [&str; 4] = ["libc.", "libgcc", "libpthread", "vdso"];
+
+const INDEX: &str = "\
+/debug/pprof/profile?seconds=30    CPU time
+/debug/pprof/heap                  memory in use
+";
+
+/// Both profilers belong to the process, which can have several nodes.
+static CPU_PROFILER: Mutex<()> = Mutex::const_new(());
+static HEAP_PROFILER: Mutex<()> = Mutex::const_new(());
+
+type Failure = (StatusCode, String);
+
+struct Profiler {
+    env: Env,
+    data_dir: PathBuf,
+    /// The path of jemalloc's dumps, in the form that its safe interface needs.
+    dump_path: OnceLock<&'static str>,
+}
+
+#[derive(Deserialize)]
+struct Parameters {
+    seconds: Option<u64>,
+}
+
+pub(super) fn router(env: &Env, data_dir: &Path) -> Router {
+    Router::new()
+        .route("/debug/pprof", get(INDEX))
+        .route("/debug/pprof/", get(INDEX))
+        .route("/debug/pprof/profile", get(cpu))
+        .route("/debug/pprof/heap", get(heap))
+        .with_state(Arc::new(Profiler {
+            env: env.clone(),
+            data_dir: data_dir.to_owned(),
+            dump_path: OnceLock::new(),
+        }))
+}
+
+fn failed(error: impl std::fmt::Display) -> Failure {
+    (StatusCode::INTERNAL_SERVER_ERROR, format!("cannot record the profile: {error}\n"))
+}
+
+async fn cpu(
+    State(profiler): State<Arc<Profiler>>,
+    Query(parameters): Query<Parameters>,
+) -> Result<Vec<u8>, Failure> {
+    let seconds = parameters.seconds.unwrap_or(SECONDS_DEFAULT);
+    if !(1..=SECONDS_MAX).contains(&seconds) {
+        return Err((StatusCode::BAD_REQUEST, format!("`seconds` must be between 1 and {SECONDS_MAX}\n")));
+    }
+    let Ok(_exclusive) = CPU_PROFILER.try_lock() else {
+        return Err((
+            StatusCode::CONFLICT,
+            "a CPU profile is being recorded; retry when it ends\n".to_owned(),
+        ));
+    };
+    let tasks = profiler.env.tasks.clone();
+    let start = move || {
+        // pprof-rs needs a temporary file, and a container may have no other writable directory.
+        if tempfile::tempfile().is_err() {
+            _ = tempfile::env::override_temp_dir(&profiler.data_dir);
+        }
+        let builder = pprof::ProfilerGuardBuilder::default().frequency(SAMPLES_PER_SECOND);
+        builder.blocklist(&UNSAFE_LIBRARIES).build().map_err(failed)
+    };
+    // Dropping the guard stops the sampling, also if the client disconnects.
+    let guard = tasks.blocking(start).await?;
+    let duration = Duration::from_secs(seconds);
+    tokio::time::sleep(duration).await;
+    tasks.blocking(move || Ok(encode(("cpu", "nanoseconds"), duration, cpu_stacks(&guard)?))).await
+}
+
+fn cpu_stacks(guard: &pprof::ProfilerGuard<'_>) -> Result<Vec<Stack>, Failure> {
+    let stack = |(frames, samples): (pprof::Frames, isize)| Stack {
+        functions: frames.frames.iter().flatten().map(pprof::Symbol::name).collect(),
+        value: samples as i64 * 1_000_000_000 / i64::from(SAMPLES_PER_SECOND),
+    };
+    Ok(guard.report().build().map_err(failed)?.data.into_iter().map(stack).collect())
+}
+
+async fn heap(State(profiler): State<Arc<Profiler>>) -> Result<Vec<u8>, Failure> {
+    let exclusive = HEAP_PROFILER.lock().await;
+    let tasks = profiler.env.tasks.clone();
+    let record = move || {
+        let _exclusive = exclusive;
+        let dump = profiler.dump_heap().map_err(failed)?;
+        let sites = allocation_sites(&dump).ok_or_else(|| failed("jemalloc's dump has an unknown format"))?;
+        let stack = |(addresses, value): (Vec<usize>, i64)| {
+            let functions = addresses.into_iter().map(function_at).skip_while(|name| is_allocator(name));
+            Stack { functions: functions.collect(), value }
+        };
+        Ok(encode(("inuse_space", "bytes"), Duration::ZERO, sites.into_iter().map(stack).collect()))
+    };
+    tasks.blocking(record).await
+}
+
+impl Profiler {
+    #[allow(clippy::disallowed_methods, reason = "jemalloc writes to the real disk")]
+    fn dump_heap(&self) -> io::Result<String> {
+        let path = self.data_dir.join("heap-profile");
+        let terminated = self.dump_path.get_or_init(|| format!("{}\0", path.display()).leak());
+        raw::write_str(b"prof.dump\0", terminated.as_bytes()).map_err(|error| {
+            io::Error::other(format!("jemalloc's profiler is off, or cannot write: {error}"))
+        })?;
+        let dump = std::fs::read_to_string(&path);
+        std::fs::remove_file(&path).and(dump)
+    }
+}
+
+/// Returns the return addresses of each stack in a dump, and the estimated bytes that it allocated and has not freed.
+///
+/// Source: jemalloc(3), "HEAP PROFILE FORMAT".
+fn allocation_sites(dump: &str) -> Option<Vec<(Vec<usize>, i64)>> {
+    let mut lines = dump.lines();
+    let interval_bytes: f64 = lines.next()?.strip_prefix("heap_v2/")?.parse().ok()?;
+    let mut sites = Vec::new();
+    while let Some(stack) = lines.find_map(|line| line.strip_prefix("@ ")) {
+        let address = |word: &str| usize::from_str_radix(word.strip_prefix("0x")?, 16).ok();
+        let addresses = stack.split_whitespace().map(address).collect::<Option<_>>()?;
+        let mut totals = lines.next()?.trim_start().strip_prefix("t*: ")?.split([':', ' ']);
+        let objects: f64 = totals.next()?.parse().ok()?;
+        let bytes: f64 = totals.nth(1)?.parse().ok()?;
+        if objects > 0.0 {
+            // The larger an allocation, the likelier it is to be sampled.
+            let probability = 1.0 - (-bytes / objects / interval_bytes).exp();
+            sites.push((addresses, (bytes / probability) as i64));
+        }
+    }
+    Some(sites)
+}
+
+fn function_at(address: usize) -> String {
+    let mut name = None;
+    // With debug info, the last symbol is the function into which the others are inlined.
+    backtrace::resolve(address as *mut _, |symbol| name = symbol.name().map(|name| format!("{name:#}")));
+    name.unwrap_or_else(|| format!("{address:#x}"))
+}
+
+/// Returns whether a function belongs to jemalloc or to Rust's collections, and so says nothing about the purpose of memory.
+fn is_allocator(function: &str) -> bool {
+    let prefixes =
+        ["_rjem_", "prof_", "do_rallocx", "__rust", "tikv_jemalloc", "alloc::", "core::", "hashbrown::"];
+    prefixes.iter().any(|prefix| function.trim_start_matches('<').starts_with(prefix))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sampled_bytes_are_scaled_by_their_probability() {
+        let dump = "heap_v2/1000\n  t*: 3: 102000 [0: 0]\n  t0: 3: 102000 [0: 0]\n\
+                    @ 0x1a 0x2b\n  t*: 2: 2000 [0: 0]\n  t0: 2: 2000 [0: 0]\n\
+                    @ 0x3c\n  t*: 0: 0 [0: 0]\n\
+                    @ 0x4d\n  t*: 1: 100000 [0: 0]\n\nMAPPED_LIBRARIES:\n";
+        assert_eq!(allocation_sites(dump).unwrap(), [(vec![0x1a, 0x2b], 3163), (vec![0x4d], 100_000)]);
+        assert_eq!(allocation_sites("heap_v3/1000\n"), None);
+    }
+}

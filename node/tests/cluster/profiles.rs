@@ -1,0 +1,48 @@
+//! Tests the CPU and heap profiles of a real process.
+
+use std::io::Read;
+
+use flate2::read::GzDecoder;
+use prost::Message;
+use tempfile::TempDir;
+
+use crate::ctl::single_node;
+use crate::process::until;
+use crate::send::{Front, Way, logs, now};
+
+/// The string table of a pprof profile, which has the names of its functions.
+#[derive(Message)]
+struct Profile {
+    #[prost(string, repeated, tag = "6")]
+    strings: Vec<String>,
+}
+
+async fn expect_function(front: &Front, path: &str, function: &str) -> Result<(), String> {
+    let response = front.http.get(format!("{}/debug/pprof/{path}", front.query)).send().await.unwrap();
+    assert_eq!(response.status(), 200);
+    let mut bytes = Vec::new();
+    GzDecoder::new(&response.bytes().await.unwrap()[..]).read_to_end(&mut bytes).unwrap();
+    let Profile { strings } = Profile::decode(&bytes[..]).unwrap();
+    strings.iter().any(|name| name.starts_with(function)).then_some(()).ok_or(strings.join("\n"))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn profiles_name_the_functions_that_use_time_and_memory() {
+    let dir = TempDir::new().unwrap();
+    let (_process, front) = single_node(&dir.path().join("node"), &[]).await;
+    let write = async || {
+        let time = now();
+        let lines =
+            (0..20_000).map(|number| (time + number, format!("{:100x}", (time + number).wrapping_pow(3))));
+        front.store(&logs("shop", lines), Way::Grpc).await;
+    };
+    until("ingest is in a CPU profile", async || {
+        tokio::join!(expect_function(&front, "profile?seconds=2", "oteld_ingest::"), write()).0
+    })
+    .await;
+    until("the memtable is in a heap profile", async || {
+        write().await;
+        expect_function(&front, "heap", "oteld_store::").await
+    })
+    .await;
+}
