@@ -15,9 +15,9 @@ pub(crate) struct Format<const N: usize> {
 
 // A change to an encoding that batches and segments share increments the versions of both.
 pub(crate) const BATCH: Format<4> = Format { name: "batch", magic: *b"OTBA", version: 1 };
-pub(crate) const SEGMENT: Format<4> = Format { name: "segment", magic: *b"OTSG", version: 2 };
+pub(crate) const SEGMENT: Format<4> = Format { name: "segment", magic: *b"OTSG", version: 1 };
 pub(crate) const WAL: Format<8> = Format { name: "WAL", magic: *b"OTELDWAL", version: 1 };
-pub(crate) const MANIFEST: Format<8> = Format { name: "manifest", magic: *b"OTELDMAN", version: 2 };
+pub(crate) const MANIFEST: Format<8> = Format { name: "manifest", magic: *b"OTELDMAN", version: 1 };
 
 impl<const N: usize> Format<N> {
     /// Checks a magic number and version whose checksum the caller has verified.

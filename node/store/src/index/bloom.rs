@@ -36,7 +36,7 @@ impl FilterShape {
     }
 
     /// Yields the positions of a key's bits within its partition.
-    fn bits(self, mut hash: u64) -> impl Iterator<Item = usize> {
+    pub(super) fn bits(self, mut hash: u64) -> impl Iterator<Item = usize> {
         (0..self.probes).map(move |_| {
             hash = hash.wrapping_mul(0x9e37_79b9_7f4a_7c15);
             (((hash >> 32) * u64::from(self.width) * 8) >> 32) as usize

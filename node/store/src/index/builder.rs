@@ -68,6 +68,8 @@ pub(crate) struct IndexBuilder {
     filters: [Vec<Vec<u8>>; FILTER_KINDS],
     pub dictionaries: DictionariesBuilder,
     pub text: TextIndexBuilder,
+    /// The hashes of the trace ids of all pages of spans.
+    pub traces: Vec<u64>,
     /// The keys of the current page.
     values: HashSet<u64>,
     ngrams: Option<[NgramSet; 2]>,
@@ -119,7 +121,9 @@ impl IndexBuilder {
         let mut ids = Vec::new();
         let mut rows = spans.span_and_parent_ids.iter().zip(spans.kinds);
         for trace in spans.trace_ids.chunk_by(|a, b| a == b) {
-            self.values.insert(trace_id_hash(&trace[0]));
+            let hash = trace_id_hash(&trace[0]);
+            self.values.insert(hash);
+            self.traces.push(hash);
             ids.clear();
             ids.extend(
                 rows.by_ref().take(trace.len()).map(|([id, _], kind)| (u64::from_le_bytes(*id), *kind)),

@@ -1,7 +1,8 @@
 //! Skip indexes of log and trace segments, which let a scan prune pages without reading them (ADR 18).
 //!
 //! Each page has a [`PageSummary`] with zone maps in the segment's directory, and up to three Bloom filters.
-//! Log segments also have a [`text`] index, and trace segments dictionaries that answer name and value listings.
+//! Log segments also have a [`text`] index, and trace segments a [`TraceFilter`] and dictionaries that answer name and
+//! value listings.
 //! An index can report false positives but never false negatives.
 
 pub(crate) mod bloom;
@@ -10,12 +11,14 @@ pub(crate) mod dictionaries;
 mod ngrams;
 mod summary;
 pub(crate) mod text;
+mod trace_filter;
 
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::model::Stream;
 pub(crate) use builder::{IndexBuilder, LogColumns, SpanColumns};
 pub(crate) use summary::{KeySummary, PageSummary, ZoneMap, decode_summaries, encode_summaries};
+pub(crate) use trace_filter::TraceFilter;
 
 /// The Bloom filters of a page, in storage order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -40,7 +43,7 @@ pub(crate) fn value_hasher(key: &str) -> impl Fn(&str) -> u64 + use<> {
     move |value| xxh3_64_with_seed(value.as_bytes(), seed)
 }
 
-/// Hashes a trace id for [`FilterKind::Values`].
+/// Hashes a trace id for [`FilterKind::Values`] and the [`TraceFilter`].
 pub(crate) fn trace_id_hash(id: &[u8; 16]) -> u64 {
     xxh3_64(id)
 }

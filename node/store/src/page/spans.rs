@@ -13,7 +13,7 @@ use crate::column::{Column, FormatError, Selection, Table, TableWriter, bytes, i
 use crate::entities::collect;
 use crate::model::{Span, SpanEvent, SpanLink, SpanRow, Stream};
 
-pub(super) const TRACE_ID: Column = Column::first(2);
+pub(crate) const TRACE_ID: Column = Column::first(2);
 pub(super) const SPAN_ID: Column = Column::first(3);
 pub(super) const PARENT_SPAN_ID: Column = Column::first(4);
 pub(super) const TRACE_STATE: Column = Column::first(5);

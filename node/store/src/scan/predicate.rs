@@ -92,6 +92,15 @@ impl<'a> Predicate<'a> {
         }
     }
 
+    /// Returns a set that has the trace id of every row, if the predicate names one.
+    pub(super) fn trace_ids(&self) -> Option<&BTreeSet<[u8; 16]>> {
+        match self {
+            Predicate::TraceIds(ids) => Some(ids),
+            Predicate::And(parts) => parts.iter().find_map(Predicate::trace_ids),
+            _ => None,
+        }
+    }
+
     /// Returns the simplified disjunction of `parts`.
     pub fn any(parts: impl IntoIterator<Item = Self>) -> Self {
         let mut parts: Vec<_> = parts.into_iter().collect();

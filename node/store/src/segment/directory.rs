@@ -11,7 +11,7 @@ use crate::column::{
 };
 use crate::entities::collect;
 use crate::format::SEGMENT;
-use crate::index::{PageSummary, decode_summaries, encode_summaries};
+use crate::index::{PageSummary, TraceFilter, decode_summaries, encode_summaries};
 use crate::model::{Shard, Signal, Tenant, Window};
 
 pub(super) const HEADER_LEN: u64 = 8;
@@ -71,8 +71,8 @@ impl Section {
     }
 }
 
-/// Describes the layout of a segment file: header, pages, skip indexes, definitions, request ids, directory and footer, in
-/// that order and without gaps.
+/// Describes the layout of a segment file: header, pages, skip indexes, definitions, request ids, trace filter,
+/// directory and footer, in that order and without gaps.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Directory {
     pub(super) signal: Signal,
@@ -84,6 +84,7 @@ pub(super) struct Directory {
     pub(super) compressed: Option<u64>,
     pub(super) ids: Section,
     pub(super) id_count: u64,
+    pub(super) trace_filter: TraceFilter,
     pub(super) groups: Vec<Group>,
     pub(super) pages: Vec<PageInfo>,
     /// Row count of each series or stream.
@@ -122,6 +123,10 @@ impl Directory {
         put_varint(&mut out, self.pages.len() as u64);
         table::write(&mut out, Effort::Smallest, |table| encode_pages(table, self.signal, &self.pages));
         self.indexes.encode(&mut out, self.signal);
+        if self.signal == Signal::Traces {
+            put_varint(&mut out, self.trace_filter.blocks.into());
+            put_varint(&mut out, self.trace_filter.width.into());
+        }
         out
     }
 
@@ -136,6 +141,8 @@ impl Directory {
         let (mut groups, entry_rows) = decode_groups(&mut reader)?;
         let mut pages = decode_pages(&mut reader, signal)?;
         let indexes = IndexSections::decode(&mut reader, signal, &pages)?;
+        let trace_filter =
+            if signal == Signal::Traces { decode_trace_filter(&mut reader)? } else { TraceFilter::default() };
         reader.finish()?;
         for (number, group) in groups.iter_mut().enumerate() {
             let of_group =
@@ -163,11 +170,18 @@ impl Directory {
             compressed,
             ids,
             id_count,
+            trace_filter,
             groups,
             pages,
             entry_rows,
         })
     }
+}
+
+fn decode_trace_filter(reader: &mut Reader<'_>) -> Result<TraceFilter, FormatError> {
+    let blocks = reader.varint()?.try_into().map_err(|_| reader.invalid())?;
+    let width = reader.varint()?.try_into().map_err(|_| reader.invalid())?;
+    Ok(TraceFilter { blocks, width })
 }
 
 fn encode_groups(table: &mut TableWriter<'_>, groups: &[Group], name_rows: &[u32]) {
@@ -404,6 +418,7 @@ mod tests {
                 compressed: is_compressed.then_some(9),
                 ids: Section::default(),
                 id_count: 0,
+                trace_filter: TraceFilter { blocks: is_traces.into(), width: is_traces.into() },
                 groups: vec![group],
                 pages: vec![page],
                 entry_rows: vec![1, 2],

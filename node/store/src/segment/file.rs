@@ -17,6 +17,7 @@ use super::series_index::StoredSeries;
 use super::{AppliedId, Group, PageInfo, SegmentError, SegmentInfo, TenantShare, ids, writer};
 use crate::column::{FormatError, compression};
 use crate::format::SEGMENT;
+use crate::index::TraceFilter;
 use crate::model::{RequestId, Shard, Signal, Tenant};
 use crate::page::{ColumnRole, column_name};
 
@@ -106,12 +107,8 @@ impl SegmentFile {
             return Err(corrupt(FormatError::Magic { what: "a segment" }));
         }
         // Sections must be contiguous, so that a checksum covers every byte.
-        let definitions = directory.definitions;
-        let ids = directory.ids;
-        let end = directory
-            .definitions_offset()
-            .checked_add(definitions.len)
-            .and_then(|at| at.checked_add(ids.len));
+        let lengths = [directory.definitions.len, directory.ids.len, directory.trace_filter.bytes()];
+        let end = lengths.into_iter().try_fold(directory.definitions_offset(), u64::checked_add);
         if end != Some(directory_start) {
             return Err(corrupt(FormatError::Invalid { what: "section lengths" }));
         }
@@ -243,6 +240,13 @@ impl SegmentFile {
         read_section(&*self.file()?, self.path(), start, self.directory.ids, "applied ids")
     }
 
+    /// Returns the file offset and the dimensions of the trace filter; `None` if the segment has no spans.
+    pub(super) fn trace_filter(&self) -> Option<(u64, TraceFilter)> {
+        let Directory { definitions, ids, trace_filter, .. } = self.directory;
+        let offset = self.directory.definitions_offset() + definitions.len + ids.len;
+        (!trace_filter.is_absent()).then_some((offset, trace_filter))
+    }
+
     /// Returns the segment's (shard, tenant) groups, in row order.
     pub fn groups(&self) -> &[Group] {
         &self.directory.groups
@@ -318,8 +322,9 @@ impl SegmentFile {
         let in_columns: u64 = columns.values().sum();
         let in_pages: u64 = self.pages().iter().map(|page| page.bytes).sum();
         let named = if self.info.signal == Signal::Metrics { "series" } else { "streams" };
-        let Directory { indexes, definitions, ids, .. } = &self.directory;
-        let rest = self.info.bytes - in_pages - indexes.len() - definitions.len - ids.len;
+        let Directory { indexes, definitions, ids, trace_filter, .. } = &self.directory;
+        let rest =
+            self.info.bytes - in_pages - indexes.len() - definitions.len - ids.len - trace_filter.bytes();
         let mut shares: Vec<(String, u64)> = Vec::new();
         for (id, bytes) in columns {
             let name = column_name(self.info.signal, id);
@@ -336,6 +341,7 @@ impl SegmentFile {
                 indexes.len(),
             ),
             ("request ids".to_owned(), ids.len),
+            ("trace filter".to_owned(), trace_filter.bytes()),
             ("page directory".to_owned(), rest),
         ]);
         shares.retain(|(_, bytes)| *bytes > 0);
@@ -377,7 +383,7 @@ impl SegmentFile {
         Ok(bytes)
     }
 
-    /// Writes the header and segment index (request ids, directory, footer) to `path`, as the local file of a
+    /// Writes the header and segment index (request ids, trace filter, directory, footer) to `path`, as the local file of a
     /// tiered segment. Returns the offset of the index within the segment.
     pub(crate) fn write_index(&self, disk: &dyn Disk, path: &Path) -> std::io::Result<u64> {
         let from = self.file().map_err(std::io::Error::other)?;

@@ -1,7 +1,7 @@
 //! Segment locations: a local file, or an object in the object store plus a local index file.
 //!
-//! The segment index consists of the request ids, the directory and the footer. Because it stays on local
-//! disk, appends, retention and page pruning do not access the object store, and queries fetch only the
+//! The segment index consists of the request ids, the trace filter, the directory and the footer. Because it stays
+//! on local disk, appends, retention and page pruning do not access the object store, and queries fetch only the
 //! columns that they need.
 
 use std::collections::BTreeSet;
@@ -26,7 +26,7 @@ pub(crate) struct TieredSegment {
     pub object: Object,
     /// The number in the name of the local file that holds this tiered segment's index.
     pub file: u64,
-    /// Byte offset of the segment index (request ids, directory, footer) within the segment.
+    /// Byte offset of the segment index within the segment.
     pub end_start: u64,
     /// If replicas share the segment's object, the shards that this replica reads from it; `None` if the
     /// object belongs to this replica alone.

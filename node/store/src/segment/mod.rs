@@ -42,7 +42,7 @@ use thiserror::Error;
 use crate::column::FormatError;
 use crate::column::canonical::RowRef;
 use crate::format::IncompatibleFormat;
-use crate::index::PageSummary;
+use crate::index::{PageSummary, TraceFilter};
 use crate::model::{LogRow, MetricRow, RequestId, Rows, Shard, Signal, SpanRow, Tenant, Window};
 pub(crate) use directory::FOOTER_LEN;
 pub use faults::ObjectFault;
@@ -220,6 +220,9 @@ pub(crate) struct SegmentSummary {
     pub tenants: Option<Vec<TenantShare>>,
     /// File size with all pages decompressed; 0 if not compressed.
     pub uncompressed_bytes: u64,
+    /// The file offset and the dimensions of the trace filter; `None` if the segment has no spans.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub trace_filter: Option<(u64, TraceFilter)>,
 }
 
 /// Row count and stored size of one tenant's data in a segment.
@@ -242,6 +245,7 @@ impl SegmentSummary {
             shard_bytes: file.shard_bytes(),
             tenants: Some(file.tenant_shares()).filter(|tenants| tenants.len() <= SUMMARY_TENANTS_MAX),
             uncompressed_bytes: file.uncompressed_bytes(),
+            trace_filter: file.trace_filter(),
         }
     }
 }

@@ -419,6 +419,26 @@ impl OpenSegment {
         Ok(filter)
     }
 
+    /// Returns false if the trace filter proves that the segment has none of the traces with these sorted
+    /// [hashes](crate::index::trace_id_hash). Blocks on local I/O.
+    pub(crate) fn may_have_traces(&self, hashes: &[u64]) -> Result<bool, SegmentError> {
+        let Some((offset, filter)) = self.meta.summary.trace_filter else { return Ok(true) };
+        let test = || {
+            let file = self.location.open().map_err(SegmentError::io("open", self.path()))?;
+            for hashes in hashes.chunk_by(|a, b| filter.block_of(*a) == filter.block_of(*b)) {
+                let Range { start, end } = filter.block_of(hashes[0]);
+                let mut block = vec![0; (end - start) as usize];
+                file.read_exact_at(offset + start, &mut block)
+                    .map_err(SegmentError::io("read", self.path()))?;
+                if filter.may_contain_any(&block, hashes).map_err(SegmentError::corrupt(self.path()))? {
+                    return Ok(true);
+                }
+            }
+            Ok(false)
+        };
+        self.check_loss(test())
+    }
+
     /// Verifies the file checksum, like [`SegmentFile::verify`], and records any data loss.
     pub(crate) fn verify(&self) -> Result<(), SegmentError> {
         self.check_loss(self.directory()?.verify())

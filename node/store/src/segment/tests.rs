@@ -315,13 +315,20 @@ fn any_flipped_byte_is_detected() {
                 Err(_) => true,
                 Ok(segment) => {
                     let pages = (0..segment.pages().len()).any(|page| segment.page(page).is_err());
-                    segment.verify().is_err()
-                        && (pages || segment.ids().is_err() || has_corrupt_postings(&segment))
+                    let indexes = has_corrupt_postings(&segment) || has_corrupt_trace_filter(&segment);
+                    segment.verify().is_err() && (pages || indexes || segment.ids().is_err())
                 }
             };
             assert!(found, "byte {at} of {} of {signal:?}", good.len());
         }
     }
+}
+
+/// The filter must have one block.
+fn has_corrupt_trace_filter(segment: &Segment) -> bool {
+    segment.trace_filter().is_some_and(|(offset, filter)| {
+        filter.may_contain_any(&segment.read_file(offset, filter.bytes()).unwrap(), &[]).is_err()
+    })
 }
 
 fn has_corrupt_postings(segment: &Segment) -> bool {

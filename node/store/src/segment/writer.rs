@@ -23,7 +23,7 @@ use super::{
 use crate::column::compression::ColumnCompressor;
 use crate::column::{Effort, table};
 use crate::entities::{Entities, Owner, StreamSet};
-use crate::index::{IndexBuilder, PageSummary};
+use crate::index::{IndexBuilder, PageSummary, TraceFilter};
 use crate::model::{RecordClassifier, Shard, Signal, Stream, Tenant, Window};
 use crate::page::{self, PointColumns, RecordRef, RecordRuns};
 use crate::series::{Dictionary, Remapping, SeriesView};
@@ -485,6 +485,8 @@ impl SegmentWriter {
         let encoded_ids = ids::encode(ids);
         self.output.write(&definitions)?;
         self.output.write(&encoded_ids)?;
+        let (trace_filter, encoded_filter) = TraceFilter::build(self.index.traces);
+        self.output.write(&encoded_filter)?;
         let directory = Directory {
             signal: self.signal,
             window: self.window,
@@ -493,6 +495,7 @@ impl SegmentWriter {
             compressed: unpacked_bytes,
             ids: Section::of(&encoded_ids),
             id_count: ids.len() as u64,
+            trace_filter,
             groups: self.groups,
             pages: self.pages,
             entry_rows: self.entry_rows,

@@ -179,7 +179,10 @@ async fn pages_without_a_value_are_pruned() {
             times(&store, signal, &predicate, &budget).unwrap();
             let counts = [Counter::PagesRead, Counter::PagesPruned, Counter::SegmentsPruned]
                 .map(|counter| budget.profile().count(counter));
-            assert_eq!(counts, [read, 3 - read, u64::from(read == 0)], "{signal:?}: {predicate}");
+            // The trace filter prunes a segment before its pages are known.
+            let pages =
+                if signal == Signal::Traces && matches!(predicate, Predicate::TraceIds(_)) { 0 } else { 3 };
+            assert_eq!(counts, [read, pages - read, u64::from(read == 0)], "{signal:?}: {predicate}");
         }
     }
 }
@@ -265,7 +268,7 @@ async fn the_pages_of_a_pruned_tiered_segment_are_not_fetched() {
         let mut cases = vec![
             (equals("status", "999"), 0),
             (equals("session", "absent"), total / 1000),
-            (Predicate::TraceIds([[0x77; 16]].into()), total / 1000),
+            (Predicate::TraceIds([[0x77; 16]].into()), if signal == Signal::Logs { total / 1000 } else { 0 }),
             (Predicate::all([Predicate::stream("all", |_| true), equals("session", "absent")]), total / 10),
             (Predicate::stream("none", |_| false), total / 10),
         ];
@@ -278,6 +281,24 @@ async fn the_pages_of_a_pruned_tiered_segment_are_not_fetched() {
             fetch(&equals("session", Row::of_request(&request)[0].attributes().get_str("session").unwrap()));
         assert!(rows > 0 && bytes > total / 1000);
     }
+}
+
+#[tokio::test]
+async fn a_lookup_of_an_absent_trace_loads_no_directory() {
+    let mut world = dataset::world(2);
+    let (store, _) = filled(&mut world, Signal::Traces, Bodies::Templated).await;
+    store.close().await;
+    let store = world.open().await;
+    // Only the trace filter can answer from now on.
+    let (path, _) = index_range(&world);
+    let mut bytes = world.disk.read(&path).unwrap();
+    let in_directory = bytes.len() - 50;
+    bytes[in_directory] ^= 1;
+    world.disk.replace(&path, &bytes).unwrap();
+
+    let scan = |predicate| times(&store, Signal::Traces, &predicate, &ScanBudget::unlimited());
+    assert!(scan(Predicate::TraceIds([[0x77; 16], [0x78; 16]].into())).unwrap().is_empty());
+    scan(Predicate::True).unwrap_err();
 }
 
 #[tokio::test]

@@ -118,6 +118,9 @@ impl<'a> BatchScan<'a> {
         let mut queue = Queue::default();
         queue.push_chunks(order, 0, sources.parts.iter().map(|parts| (ScanChunk::Parts(parts), None)));
         for (segment, position) in sources.segments.iter().zip(1..) {
+            if !self.may_match(segment)? {
+                continue;
+            }
             let info = &segment.meta.info;
             let times = (info.min_time_unix_nano, info.max_time_unix_nano);
             queue.push(rank(order, times, position), Task::Prune(segment));
@@ -149,6 +152,16 @@ impl<'a> BatchScan<'a> {
             }
         }
         Ok(ControlFlow::Continue(()))
+    }
+
+    fn may_match(&self, segment: &OpenSegment) -> Result<bool, ScanError> {
+        cancellation_point();
+        let profile = self.sources.budget.profile();
+        let _timer = profile.time(Phase::Prune);
+        let may_match = self.pruning.may_match(segment).map_err(in_segment(segment))?;
+        profile.add(Counter::Segments, (!may_match).into());
+        profile.add(Counter::SegmentsPruned, (!may_match).into());
+        Ok(may_match)
     }
 
     /// Prunes `head`, a tiered segment with the rank `first`, and the next ones in the queue: `count` at most.

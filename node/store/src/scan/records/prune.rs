@@ -14,14 +14,18 @@ use crate::segment::open::OpenSegment;
 use crate::segment::skip_index::IndexReader;
 use crate::segment::{PageInfo, SegmentError, SegmentFile};
 
-/// Maximum number of trace ids that are looked up in filters. With more, nearly every page has a positive.
-const TRACE_IDS_MAX: usize = 512;
+/// Maximum number of trace ids that are looked up in the filters of pages, and of segments. With more, most have a false
+/// positive.
+const PAGE_TRACE_IDS_MAX: usize = 512;
+const SEGMENT_TRACE_IDS_MAX: usize = 4096;
 
 /// A predicate, prepared for the segments of a scan.
 pub(super) struct Pruning<'a> {
     predicate: &'a Predicate<'a>,
     /// `None` if no index can tell anything about the bodies.
     bodies: Option<IndexQuery>,
+    /// The sorted hashes of the trace ids; `None` if any trace may match.
+    traces: Option<Vec<u64>>,
 }
 
 /// The pages of a segment that may satisfy a predicate.
@@ -40,7 +44,15 @@ impl<'a> Pruning<'a> {
         let is_useful = |query: &IndexQuery| {
             query.possible != RowQuery::Constant(true) || query.certain != RowQuery::Constant(false)
         };
-        Pruning { predicate, bodies: bodies.filter(is_useful) }
+        let ids = predicate.trace_ids().filter(|ids| ids.len() <= SEGMENT_TRACE_IDS_MAX);
+        let mut traces = ids.map(|ids| Vec::from_iter(ids.iter().map(trace_id_hash)));
+        traces.iter_mut().for_each(|hashes| hashes.sort_unstable());
+        Pruning { predicate, bodies: bodies.filter(is_useful), traces }
+    }
+
+    /// Returns false if the whole segment can be pruned without loading its directory.
+    pub(super) fn may_match(&self, segment: &OpenSegment) -> Result<bool, SegmentError> {
+        self.traces.as_ref().map_or(Ok(true), |hashes| segment.may_have_traces(hashes))
     }
 
     /// Prunes `pages`, which are ascending indices into the segment's pages.
@@ -236,7 +248,7 @@ impl Pruner<'_> {
             Signal::Traces => directory.pages()[page].ids.clone(),
             _ => 0..=u128::MAX,
         };
-        if ids.len() > TRACE_IDS_MAX {
+        if ids.len() > PAGE_TRACE_IDS_MAX {
             return try_retain(pages, |page| {
                 Ok(ids
                     .range(range(page).start().to_be_bytes()..=range(page).end().to_be_bytes())

@@ -1,7 +1,8 @@
 //! Copies (shard, tenant) groups between segments without decoding their rows (ADR 44).
 //!
 //! Pages, zone maps and Bloom filters stay as they are. Only what depends on a group's position in its segment is
-//! rebuilt: the column of series or stream references, the dictionaries, the text index and the series index.
+//! rebuilt: the column of series or stream references, the dictionaries, the trace filter, the text index and the series
+//! index.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -12,12 +13,12 @@ use oteld_env::{Disk, DiskFile};
 use thiserror::Error;
 
 use super::{FILTERED_BYTES_MIN, SegmentWriter};
-use crate::column::{FormatError, Reader, Selection, compression, integers, table};
-use crate::index::PageFilters;
+use crate::column::{Column, FormatError, Reader, Selection, compression, gather, integers, table};
 use crate::index::dictionaries::StoredDictionaries;
 use crate::index::text::PagePostings;
+use crate::index::{PageFilters, trace_id_hash};
 use crate::model::{Shard, Signal};
-use crate::page::REFERENCE;
+use crate::page::{REFERENCE, SPAN_TRACE_ID};
 use crate::segment::directory::Section;
 use crate::segment::{AppliedId, Group, PageInfo, Segment, SegmentError, SegmentInfo};
 use crate::series::Remapping;
@@ -124,9 +125,14 @@ impl SegmentWriter {
         for index in group.pages.clone() {
             let mut bytes = segment.read_stored_page(&*source.file, index).map_err(CopyError::Read)?;
             let mut page = segment.pages()[index].clone();
+            let corrupt = |error| CopyError::Read(SegmentError::corrupt(segment.path())(error));
+            if self.signal == Signal::Traces {
+                self.index
+                    .traces
+                    .extend(trace_ids(&page, &bytes).map_err(corrupt)?.iter().map(trace_id_hash));
+            }
             if first_entry != group.entries.start {
-                let renumbered = self.renumber(&mut page, &bytes, &group.entries, first_entry);
-                bytes = renumbered.map_err(SegmentError::corrupt(segment.path())).map_err(CopyError::Read)?;
+                bytes = self.renumber(&mut page, &bytes, &group.entries, first_entry).map_err(corrupt)?;
             }
             self.index
                 .add_filters(source.filters.remove(&index).expect("the source was opened for the group"));
@@ -172,17 +178,8 @@ impl SegmentWriter {
         first_entry: usize,
     ) -> Result<Vec<u8>, FormatError> {
         let invalid = || FormatError::Invalid { what: "references" };
-        let slice = |range: Range<u64>| {
-            &stored[(range.start - page.offset) as usize..(range.end - page.offset) as usize]
-        };
-        let mut columns: Vec<_> =
-            page.column_ranges().map(|(range, column)| (column.id, Cow::Borrowed(slice(range)))).collect();
-        let place = columns.iter().position(|(id, _)| *id == REFERENCE.id()).ok_or_else(invalid)?;
-
-        let old = match page.columns[place].uncompressed_bytes {
-            0 => columns[place].1.clone(),
-            len => compression::decompress_column(&columns[place].1, len)?.into(),
-        };
+        let mut columns = stored_columns(page, stored);
+        let (place, old) = read_column(page, &columns, REFERENCE)?;
         let rows = Selection::all(page.rows as usize);
         let references = integers::decode_indices(&mut Reader::new(&old, "references"), &rows, entries.end)?;
         if references.iter().any(|entry| *entry < entries.start) {
@@ -198,4 +195,34 @@ impl SegmentWriter {
         Section { len: page.bytes, checksum: page.checksum } = Section::of(&bytes);
         Ok(bytes)
     }
+}
+
+/// The id and the stored bytes of each column of a page.
+type StoredColumns<'a> = Vec<(u32, Cow<'a, [u8]>)>;
+
+fn stored_columns<'a>(page: &PageInfo, stored: &'a [u8]) -> StoredColumns<'a> {
+    let slice =
+        |range: Range<u64>| &stored[(range.start - page.offset) as usize..(range.end - page.offset) as usize];
+    page.column_ranges().map(|(range, column)| (column.id, slice(range).into())).collect()
+}
+
+/// Returns the position and the decompressed bytes of a required column.
+fn read_column<'a>(
+    page: &PageInfo,
+    columns: &StoredColumns<'a>,
+    column: Column,
+) -> Result<(usize, Cow<'a, [u8]>), FormatError> {
+    let place = columns.iter().position(|(id, _)| *id == column.id());
+    let place = place.ok_or(FormatError::Invalid { what: "page columns" })?;
+    let bytes = match page.columns[place].uncompressed_bytes {
+        0 => columns[place].1.clone(),
+        len => compression::decompress_column(&columns[place].1, len)?.into(),
+    };
+    Ok((place, bytes))
+}
+
+/// Returns every trace id of a stored page of spans at least once.
+fn trace_ids(page: &PageInfo, stored: &[u8]) -> Result<Vec<[u8; 16]>, FormatError> {
+    let (_, column) = read_column(page, &stored_columns(page, stored), SPAN_TRACE_ID)?;
+    gather::id_entries(&mut Reader::new(&column, "trace ids"), page.rows as usize)
 }
