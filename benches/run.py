@@ -35,7 +35,6 @@ SUITES = (
     "tuning",
     "membership",
     "cluster",
-    "soak",
     "aging",
     "scale",
     "idle",

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::checker::CheckStats;
 use crate::history::event::{End, Event, FaultEnded, Outcome, Sample, Start};
 use crate::history::evidence::{
-    LEADER_HIT, REPLAYED_ROWS, ROWS_RESTORED, SHARDS_COMPARED, SHARDS_NOT_COMPARED, evidence_of,
+    LEADER_HIT, REPLAYED_ROWS, ROWS_RESTORED, SHARDS_COMPARED, SHARDS_NOT_COMPARED, TIERINGS, evidence_of,
 };
 use crate::nemesis::fault::FaultKind;
 use crate::workload::item::Signal;
@@ -222,6 +222,14 @@ impl Tally {
         lines.push(line("overload", false, self.slowed, "requests rejected with a retry delay"));
         lines.push(line("clean end", true, u64::from(self.end.is_some()), "the history has its last line"));
         self.struck_lines(start, proof, &mut lines);
+        for trend in &proof.trends {
+            let how = format!("{} at the end, and {} at half time", trend.resource, grouped(trend.before));
+            lines.push(line(&trend.node, false, trend.after, &how));
+        }
+        let how = "segments that were moved to the object store";
+        lines.extend(
+            (!start.steady_nodes.is_empty()).then(|| line("tiering", true, self.happened(TIERINGS), how)),
+        );
         lines
     }
 

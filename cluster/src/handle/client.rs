@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use oteld_env::Net;
+use oteld_env::{Net, PeerTls};
 use oteld_rpc::meta::{ProposeRequest, ReadRequest};
 use tonic::Status;
 
@@ -51,7 +51,12 @@ pub struct MetaClient {
 
 impl MetaClient {
     pub fn new(net: Net) -> Self {
-        MetaClient { channels: Channels::new(net, None, &[]) }
+        MetaClient::with_tls(net, None)
+    }
+
+    /// Same as [`MetaClient::new`], for a cluster that may require a node's certificate.
+    pub fn with_tls(net: Net, tls: Option<PeerTls>) -> Self {
+        MetaClient { channels: Channels::new(net, tls, &[]) }
     }
 
     /// Proposes a command to the member at `address` (`host:port`), without retry or timeout. If the caller

@@ -20,6 +20,7 @@ pub mod p6_history;
 mod p7_moves;
 mod p8_input;
 mod p9_overload;
+mod growth;
 mod p10_leaderless;
 
 use std::collections::BTreeMap;
@@ -32,6 +33,7 @@ use self::echoes::Echoes;
 use self::epochs::Epochs;
 use self::faults::Faults;
 use self::gaps::Gaps;
+use self::growth::{Growth, Trend};
 use self::p1_durable::DurabilityChecker;
 use self::p2_phantoms::Phantoms;
 use self::p3_exact::CountChecker;
@@ -176,6 +178,7 @@ pub struct Checkers {
     registers: P6,
     moves: Moves,
     overload: Overload,
+    growth: Growth,
     leaderless: Leaderless,
     now_us: u64,
     whole: bool,
@@ -192,6 +195,7 @@ pub(crate) struct CheckStats {
     pub(crate) compared: u64,
     pub(crate) without_leader: WithoutLeader,
     pub(crate) long_reads: u64,
+    pub(crate) trends: Vec<Trend>,
     /// One message for each metadata register on which the linearizability search gave up, including the
     /// reason.
     pub(crate) undecided: Vec<String>,
@@ -218,6 +222,7 @@ impl Checkers {
             registers: P6::default(),
             moves: Moves::default(),
             overload: Overload::default(),
+            growth: Growth::default(),
             leaderless: Leaderless::default(),
             now_us: 0,
             whole: false,
@@ -229,6 +234,7 @@ impl Checkers {
         self.scene.faults.event(event);
         self.leaderless.event(event);
         self.healed.event(event, &self.scene);
+        self.growth.event(event, &self.scene);
         if let Event::Sample(sample) = event {
             let mut sets = sample.shards.values().flat_map(|shard| shard.new.iter().chain([&shard.set]));
             self.scene.has_peers |= sets.any(|set| set.len() > 1);
@@ -334,6 +340,7 @@ impl Checkers {
         self.overload.finish(&mut found);
         let without_leader = self.leaderless.finish(&scene, &mut found);
         let proof = CheckStats {
+            trends: self.growth.finish(&scene, &mut found),
             lost: lost.items,
             uncovered: lost.uncovered,
             visibility: std::mem::take(&mut scene.ledger.visibility),

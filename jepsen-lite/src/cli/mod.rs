@@ -15,6 +15,7 @@ use clap::{Args, Parser, Subcommand};
 
 const EXAMPLES: &str = "Examples:
   jepsen-lite run --driver local --nodes 5 --rf 3 --time 10m --faults kill,power,partition
+  jepsen-lite soak                          two hours with all features, and a fault every three minutes
   jepsen-lite sim --seeds 0..100            simulate 100 clusters under faults
   jepsen-lite replay --seed 7 --trace 2> seed-7.trace
   jepsen-lite check DIR --report run.html   check a saved history
@@ -38,6 +39,8 @@ struct Cli {
 enum Cmd {
     /// Inject faults into a real cluster of processes or containers under load
     Run(run::RunOptions),
+    /// Run five nodes with all features for hours, and check that nothing is lost or leaks
+    Soak(run::SoakOptions),
     /// Execute a program that is killed when the run ends
     #[command(name = jepsen_lite::local::process::GUARD, hide = true)]
     Guard(guard::GuardOptions),
@@ -63,7 +66,8 @@ pub(crate) fn main() -> ExitCode {
         }
     };
     let outcome = match cli.command {
-        Cmd::Run(options) => run::run(options),
+        Cmd::Run(options) => run::run(&options),
+        Cmd::Soak(options) => run::soak(&options),
         Cmd::Guard(options) => guard::guard(&options),
         Cmd::Sim(options) => sim::sim(&options),
         Cmd::Replay(options) => replay::replay(&options),

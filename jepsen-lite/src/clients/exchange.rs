@@ -12,6 +12,8 @@ use hyper_util::rt::TokioIo;
 use oteld_env::Env;
 use tokio::time::timeout;
 
+use super::Access;
+
 /// Maximum number of idle connections per address.
 const IDLE_MAX: usize = 16;
 
@@ -25,6 +27,7 @@ type Sender = SendRequest<Full<Bytes>>;
 #[derive(Clone)]
 pub struct Pool {
     env: Env,
+    access: Access,
     idle: Rc<RefCell<BTreeMap<String, Vec<Sender>>>>,
 }
 
@@ -62,8 +65,8 @@ pub(super) async fn time_out(wait: Duration) -> RequestError {
 }
 
 impl Pool {
-    pub fn new(env: Env) -> Self {
-        Pool { env, idle: Rc::default() }
+    pub fn new(env: Env, access: Access) -> Self {
+        Pool { env, access, idle: Rc::default() }
     }
 
     /// Sends a request to `address` (`host:port`) and reads the full response.
@@ -90,7 +93,7 @@ impl Pool {
         is_lost: &dyn Fn() -> bool,
     ) -> Result<HttpResponse, RequestError> {
         let mut sender = self.connection(address).await?;
-        let request = request.header("host", address).body(Full::new(body));
+        let request = self.access.authorize(request).header("host", address).body(Full::new(body));
         let request = request.map_err(|error| RequestError::NotSent(error.to_string()))?;
         let exchange = async {
             let response = sender.send_request(request).await.map_err(|error| error.to_string())?;
@@ -124,7 +127,7 @@ impl Pool {
             }
         }
         let connect = async {
-            let connection = self.env.net.connect(address).await.map_err(|error| error.to_string())?;
+            let connection = self.access.connect(self.env.net, address, "http/1.1").await?;
             let shaken = hyper::client::conn::http1::handshake(TokioIo::new(connection)).await;
             let (sender, driver) = shaken.map_err(|error| error.to_string())?;
             // Ends when the sender is dropped or the server closes.

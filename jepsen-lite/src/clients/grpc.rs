@@ -14,6 +14,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use oteld_env::Env;
 use tokio::time::timeout;
 
+use super::Access;
 use super::exchange::{CONNECT_TIMEOUT, HttpResponse, RequestError, time_out};
 use crate::workload::item::Signal;
 
@@ -26,6 +27,7 @@ type Sender = SendRequest<Full<Bytes>>;
 #[derive(Clone)]
 pub(super) struct GrpcClient {
     env: Env,
+    access: Access,
     connections: Rc<RefCell<BTreeMap<String, Sender>>>,
 }
 
@@ -39,8 +41,8 @@ fn method(signal: Signal) -> &'static str {
 }
 
 impl GrpcClient {
-    pub(super) fn new(env: Env) -> Self {
-        GrpcClient { env, connections: Rc::default() }
+    pub(super) fn new(env: Env, access: Access) -> Self {
+        GrpcClient { env, access, connections: Rc::default() }
     }
 
     /// Sends an OTLP export to `address` (`host:port`). The gRPC status is mapped to its OTLP/HTTP
@@ -68,7 +70,7 @@ impl GrpcClient {
         for (name, value) in metadata {
             request = request.header(*name, value);
         }
-        let request = request.body(Full::new(framed.freeze()));
+        let request = self.access.authorize(request).body(Full::new(framed.freeze()));
         let request = request.map_err(|error| RequestError::NotSent(error.to_string()))?;
         let call = async {
             let response = sender.send_request(request).await.map_err(|error| error.to_string())?;
@@ -92,7 +94,7 @@ impl GrpcClient {
             return Ok(sender.clone());
         }
         let connect = async {
-            let connection = self.env.net.connect(address).await.map_err(|error| error.to_string())?;
+            let connection = self.access.connect(self.env.net, address, "h2").await?;
             let io = TokioIo::new(connection);
             let shaken = hyper::client::conn::http2::handshake(TokioExecutor::new(), io).await;
             let (sender, driver) = shaken.map_err(|error| error.to_string())?;

@@ -10,6 +10,7 @@ use oteld_cluster::state::ClusterState;
 use oteld_env::Env;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::Access;
 use crate::history::event::{Event, MetaCall, MetaOp, MetaOutcome};
 use crate::timeline::Timeline;
 
@@ -33,13 +34,14 @@ const PAUSE_MS: std::ops::Range<u64> = 20..180;
 pub async fn session(
     number: u32,
     env: Env,
+    access: Access,
     timeline: Timeline,
     members: Vec<String>,
     record: impl Fn(Event),
     stop: impl Fn() -> bool,
 ) {
     assert!(!members.is_empty(), "a session needs at least one meta group member");
-    let client = MetaClient::new(env.net);
+    let client = access.meta_client(env.net);
     let at = number as usize % members.len();
     let known = [None; REGISTERS as usize];
     let mut session = Session { number, env, timeline, members, client, at, known, written: 0 };

@@ -1,6 +1,7 @@
 //! Workload clients: writers, readers, metadata sessions, shard moves and invalid-input probes. They run as
 //! tasks on one thread, against simulated clusters, processes or containers.
 
+mod access;
 pub mod exchange;
 mod grpc;
 mod lost_responses;
@@ -27,6 +28,7 @@ use oteld_env::Env;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+pub use self::access::Access;
 use self::exchange::Pool;
 use self::grpc::GrpcClient;
 pub use self::lost_responses::LostResponses;
@@ -64,6 +66,17 @@ pub struct Targets {
     pub meta: Vec<String>,
     /// One front of each empty cluster into which the workloads for derived data restore a backup.
     pub empty_clusters: Vec<Front>,
+    pub access: Access,
+}
+
+/// The workloads for rollups, service statistics, tail sampling, rules and deletions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DerivedData {
+    Off,
+    /// Workloads of a fixed size, which need the simulation's clock and short intervals.
+    Simulated,
+    /// Workloads that keep the jobs of a real cluster busy for this long.
+    Continuous(Duration),
 }
 
 /// Workload parameters: client counts, rates and timeouts.
@@ -100,8 +113,7 @@ pub struct Plan {
     pub burst_every: usize,
     /// Expected retention floor throughout the run, in Unix nanoseconds. 0 if retention is unlimited.
     pub floor_unix_nano: u64,
-    /// Whether to check rollups, service statistics, tail sampling and rules. Needs the simulation's clock and short intervals.
-    pub derives: bool,
+    pub derived_data: DerivedData,
     /// Maximum request size configured on the front nodes (`ingest.request_bytes_max`).
     pub request_bytes_max: u64,
     /// Timeout for one write attempt, after which the client retries.
@@ -171,7 +183,7 @@ struct Shared {
 /// # Errors
 /// Fails after `wait` with the last readiness error.
 pub async fn until_ready(env: &Env, targets: &Targets, wait: Duration) -> Result<(), String> {
-    let pool = Pool::new(env.clone());
+    let pool = Pool::new(env.clone(), targets.access.clone());
     let deadline = Instant::now() + wait;
     let mut said = String::from("nothing");
     loop {
@@ -198,8 +210,8 @@ pub async fn until_ready(env: &Env, targets: &Targets, wait: Duration) -> Result
 /// compares replicas and checks the cluster status. Returns the liveness failures. Must run on a `LocalSet`.
 pub async fn run(env: Env, run: Run, plan: Plan, targets: Targets, driver: Driver) -> Vec<String> {
     let Driver { timeline, recorder, phase, inspect, lost_responses } = driver;
-    let pool = Pool::new(env.clone());
-    let calls = GrpcClient::new(env.clone());
+    let pool = Pool::new(env.clone(), targets.access.clone());
+    let calls = GrpcClient::new(env.clone(), targets.access.clone());
     let ends = RefCell::default();
     let acknowledged = RefCell::default();
     let shared = Rc::new(Shared {
@@ -236,7 +248,16 @@ pub async fn run(env: Env, run: Run, plan: Plan, targets: Targets, driver: Drive
             let stop = || shared.phase() != Phase::Work;
             let env = shared.env.clone();
             let members = shared.targets.meta.clone();
-            meta::session(session, env, shared.timeline, members, record, stop).await;
+            meta::session(
+                session,
+                env,
+                shared.targets.access.clone(),
+                shared.timeline,
+                members,
+                record,
+                stop,
+            )
+            .await;
         })
     }));
     running.push(tokio::task::spawn_local(mover::mover(shared.clone())));
@@ -247,7 +268,11 @@ pub async fn run(env: Env, run: Run, plan: Plan, targets: Targets, driver: Drive
     if shared.plan.floor_unix_nano > 0 {
         running.push(tokio::task::spawn_local(aged::aged(shared.clone())));
     }
-    let mut failures = if shared.plan.derives { derived::run(&shared).await } else { Vec::new() };
+    let mut failures = match shared.plan.derived_data {
+        DerivedData::Off => Vec::new(),
+        DerivedData::Simulated => derived::run(&shared).await,
+        DerivedData::Continuous(time) => derived::continuous::run(&shared, time).await,
+    };
     for task in running {
         if let Err(error) = task.await {
             failures.push(format!("a client task failed: {error}"));

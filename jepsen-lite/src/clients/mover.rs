@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use oteld_cluster::command::Command;
-use oteld_cluster::handle::client::{MetaClient, MetaResponse};
+use oteld_cluster::handle::client::MetaResponse;
 use oteld_cluster::plan::place_new;
 use oteld_cluster::shard_map::Member;
 use oteld_cluster::state::{ClusterState, ShardEntry};
@@ -25,7 +25,7 @@ type Store = (NodeId, ReplicaId);
 /// Proposes random shard moves until fault injection ends. Rejected proposals are ignored; they mean that the
 /// shard is already moving.
 pub(super) async fn mover(shared: Rc<Shared>) {
-    let client = MetaClient::new(shared.env.net);
+    let client = shared.targets.access.meta_client(shared.env.net);
     while shared.phase() == Phase::Work {
         let delay = Duration::from_millis(shared.env.random.in_range(shared.plan.move_pause_ms.clone()));
         shared.sleep_in_work(delay).await;
@@ -43,7 +43,7 @@ pub(super) async fn mover(shared: Rc<Shared>) {
 /// Changes the cluster's shard count, effective from the second two-hour time window that the run writes to.
 /// Called before the workload starts; retries until the change is in effect.
 pub(super) async fn change_shard_count(shared: &Shared) {
-    let client = MetaClient::new(shared.env.net);
+    let client = shared.targets.access.meta_client(shared.env.net);
     let from = Window(Window::of(shared.run.start_unix_nano).0 + 1);
     loop {
         for member in &shared.targets.meta {

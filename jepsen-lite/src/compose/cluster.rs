@@ -15,7 +15,9 @@ use super::container::{Attachment, Container};
 use super::container_control::ContainerControl;
 use super::docker::{self, words};
 use super::plan::Plan;
+use crate::clients::Access;
 use crate::driver::{self, Addresses, RunContext, RunningNode, requests};
+use crate::history::event::Usage;
 use crate::local::process::resident_bytes;
 
 /// Timeout for starting all containers, and separately for all nodes to become ready.
@@ -139,7 +141,8 @@ impl Cluster {
     async fn check_meta(&self) -> Result<(), String> {
         let topology = &self.plan.topology;
         let query = &self.nodes[&topology.fronts[0]].addresses.query;
-        let status: ClusterStatus = requests::get_json(query, CLUSTER_STATUS_PATH, START_WAIT).await?;
+        let status: ClusterStatus =
+            requests::get_json(&Access::default(), query, CLUSTER_STATUS_PATH, START_WAIT).await?;
         let members: Vec<&String> = status.meta.members.iter().map(|member| &member.node).collect();
         let mut named: Vec<&String> = topology.meta.iter().collect();
         named.sort();
@@ -200,6 +203,7 @@ impl driver::Cluster for Cluster {
             node: name.clone(),
             boot: node.boot,
             resident_bytes: node.resident_bytes(),
+            usage: Usage::default(),
             query: node.addresses.query.clone(),
         });
         running.collect()

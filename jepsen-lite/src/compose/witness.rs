@@ -7,6 +7,7 @@ use oteld_api::admin::{CLUSTER_STATUS_PATH, ClusterStatus, NodeState};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
+use crate::clients::Access;
 use crate::driver::requests;
 
 /// Timeout for a cluster status request. Allows for the time the front node spends waiting for unreachable
@@ -41,7 +42,8 @@ impl Witness {
     pub(super) fn start_request(&mut self, query: String) {
         let asked = Instant::now();
         self.asking = Some(tokio::task::spawn_local(async move {
-            let status: ClusterStatus = requests::get_json(&query, CLUSTER_STATUS_PATH, WAIT).await.ok()?;
+            let status: ClusterStatus =
+                requests::get_json(&Access::default(), &query, CLUSTER_STATUS_PATH, WAIT).await.ok()?;
             Some(Observation { asked, silent: silent(&status) })
         }));
     }

@@ -16,8 +16,8 @@ pub use self::run::{Progress, RunResult, Settings, Stage, Work};
 
 use self::nemesis::NodeControl;
 use self::sample::ClusterView;
-use crate::clients::LostResponses;
-use crate::history::event::{Died, Event};
+use crate::clients::{Access, LostResponses};
+use crate::history::event::{Died, Event, Usage};
 use crate::history::recorder::Recorder;
 use crate::timeline::Timeline;
 
@@ -63,6 +63,7 @@ pub(crate) struct RunningNode {
     pub(crate) boot: u32,
     /// Resident memory in bytes, or 0 if unknown.
     pub(crate) resident_bytes: u64,
+    pub(crate) usage: Usage,
     pub(crate) query: String,
 }
 
@@ -96,6 +97,11 @@ pub(crate) trait Cluster: Sized + 'static {
 
     /// Returns each node's listen addresses, by node name.
     fn addresses(&self) -> BTreeMap<String, Addresses>;
+
+    /// Returns the credentials of an administrator.
+    fn access(&self) -> Access {
+        Access::default()
+    }
 
     /// The nodes that run at the moment.
     fn running(&self) -> Vec<RunningNode>;

@@ -9,14 +9,20 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::clients::Access;
 use crate::clients::exchange::Pool;
 
 /// Sends a GET request and returns the status and body. Requires a single-threaded runtime.
 ///
 /// # Errors
 /// Fails if no response arrives within `wait`.
-pub(crate) async fn get(address: &str, path: &str, wait: Duration) -> Result<(u16, Bytes), String> {
-    let pool = Pool::new(Env::real());
+pub(crate) async fn get(
+    access: &Access,
+    address: &str,
+    path: &str,
+    wait: Duration,
+) -> Result<(u16, Bytes), String> {
+    let pool = Pool::new(Env::real(), access.clone());
     let exchange = pool.exchange(address, Request::get(path), Bytes::new(), wait);
     match timeout(wait, exchange).await {
         Ok(Ok(answer)) => Ok((answer.status, answer.body)),
@@ -25,21 +31,22 @@ pub(crate) async fn get(address: &str, path: &str, wait: Duration) -> Result<(u1
     }
 }
 
-/// Sends `body` as JSON in a POST request.
+/// Sends `body` as JSON in a POST request, and returns the body of the response.
 ///
 /// # Errors
 /// Fails unless a 200 response arrives within `wait`.
 pub(crate) async fn post_json(
+    access: &Access,
     address: &str,
     path: &str,
     body: &impl Serialize,
     wait: Duration,
-) -> Result<(), String> {
+) -> Result<Bytes, String> {
     let body = serde_json::to_vec(body).map_err(|error| error.to_string())?;
     let request = Request::post(path).header("content-type", "application/json");
-    let pool = Pool::new(Env::real());
+    let pool = Pool::new(Env::real(), access.clone());
     match timeout(wait, pool.exchange(address, request, body.into(), wait)).await {
-        Ok(Ok(answer)) if answer.status == 200 => Ok(()),
+        Ok(Ok(answer)) if answer.status == 200 => Ok(answer.body),
         Ok(Ok(answer)) => {
             Err(format!("{address}{path}: {} {}", answer.status, String::from_utf8_lossy(&answer.body)))
         }
@@ -53,17 +60,18 @@ pub(crate) async fn post_json(
 /// # Errors
 /// Fails unless a valid 200 response arrives within `wait`.
 pub(crate) async fn get_json<T: DeserializeOwned>(
+    access: &Access,
     address: &str,
     path: &str,
     wait: Duration,
 ) -> Result<T, String> {
-    match get(address, path, wait).await? {
+    match get(access, address, path, wait).await? {
         (200, body) => serde_json::from_slice(&body).map_err(|error| format!("{address}{path}: {error}")),
         (status, body) => Err(format!("{address}{path}: {status} {}", String::from_utf8_lossy(&body))),
     }
 }
 
-/// Polls a node's `/readyz` until it succeeds. `ended` reports whether and how the node exited.
+/// Polls a node's `/readyz` until it succeeds, which needs no credentials. `ended` reports whether and how the node exited.
 ///
 /// # Errors
 /// Fails if the node exits or is not ready by `deadline`.
@@ -73,7 +81,7 @@ pub(crate) async fn until_ready(
     mut ended: impl AsyncFnMut() -> Result<Option<String>, String>,
 ) -> Result<(), String> {
     loop {
-        let says = match get(query, "/readyz", Duration::from_secs(2)).await {
+        let says = match get(&Access::default(), query, "/readyz", Duration::from_secs(2)).await {
             Ok((200, _)) => return Ok(()),
             Ok((_, body)) => String::from_utf8_lossy(&body).trim().to_owned(),
             Err(error) => error,

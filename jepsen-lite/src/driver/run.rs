@@ -15,7 +15,7 @@ use tokio::time::{Instant, MissedTickBehavior, sleep_until};
 use super::nemesis::{Nemesis, NodeControl};
 use super::sample::{self, ClusterView};
 use super::{Addresses, Cluster, RunContext};
-use crate::clients::LostResponses;
+use crate::clients::{Access, LostResponses};
 use crate::history::event::{End, Event, Moment, Start};
 use crate::history::file::HistoryWriter;
 use crate::history::recorder::{Live, Recorder};
@@ -43,6 +43,7 @@ pub struct Work {
     /// Node addresses by name.
     pub nodes: BTreeMap<String, Addresses>,
     pub fronts: Vec<String>,
+    pub access: Access,
     /// Becomes true when faults are over.
     pub healing: watch::Receiver<bool>,
     pub lost_responses: LostResponses,
@@ -105,6 +106,7 @@ pub(crate) async fn run<C: Cluster>(
         recorder: recorder.clone(),
         nodes: cluster.addresses(),
         fronts,
+        access: cluster.access(),
         healing,
         lost_responses: lost_responses.clone(),
     };

@@ -10,6 +10,7 @@ use tokio::task::JoinSet;
 use tokio::time::MissedTickBehavior;
 
 use super::{Cluster, RunningNode, requests};
+use crate::clients::Access;
 use crate::history::event::{Event, Sample, ShardSample};
 use crate::history::evidence;
 use crate::history::recorder::Recorder;
@@ -26,7 +27,8 @@ const WAIT: Duration = Duration::from_millis(2_500);
 const CLUSTER_ROUNDS: usize = 4;
 
 /// The `/metrics` counters to record, with their names in the history.
-const COUNTERS: [(&str, &str); 6] = [
+const COUNTERS: [(&str, &str); 7] = [
+    ("oteld_store_segments_tiered_total", evidence::TIERINGS),
     ("oteld_store_flushes_total", evidence::FLUSHES),
     ("oteld_store_compactions_total", evidence::COMPACTIONS),
     ("oteld_store_segments_installed_total", evidence::SEGMENTS_INSTALLED),
@@ -81,10 +83,10 @@ pub(super) async fn run(
         ticks.tick().await;
         let mut asked = JoinSet::new();
         for (index, running) in cluster.borrow().running().into_iter().enumerate() {
-            let RunningNode { node, boot, resident_bytes, query } = running;
-            let sample = Sample { node, boot, resident_bytes, ..Sample::default() };
+            let RunningNode { node, boot, resident_bytes, usage, query } = running;
+            let sample = Sample { node, boot, resident_bytes, usage, ..Sample::default() };
             let of_cluster = (round + index) % CLUSTER_ROUNDS == 0;
-            asked.spawn_local(ask(sample, query, of_cluster));
+            asked.spawn_local(ask(cluster.borrow().access(), sample, query, of_cluster));
         }
         while let Some(answered) = asked.join_next().await {
             let Ok((mut sample, status)) = answered else { continue };
@@ -99,8 +101,13 @@ pub(super) async fn run(
     }
 }
 
-async fn ask(mut sample: Sample, query: String, of_cluster: bool) -> (Sample, Option<ClusterStatus>) {
-    if let Ok((200, body)) = requests::get(&query, "/metrics", WAIT).await {
+async fn ask(
+    access: Access,
+    mut sample: Sample,
+    query: String,
+    of_cluster: bool,
+) -> (Sample, Option<ClusterStatus>) {
+    if let Ok((200, body)) = requests::get(&access, &query, "/metrics", WAIT).await {
         let text = String::from_utf8_lossy(&body);
         sample.counters = counters(&text);
         sample.request_bytes = gauge(&text, "oteld_admit_memory_bytes");
@@ -109,10 +116,10 @@ async fn ask(mut sample: Sample, query: String, of_cluster: bool) -> (Sample, Op
     if !of_cluster {
         return (sample, None);
     }
-    if let Ok(shards) = requests::get_json::<Vec<ShardStatus>>(&query, SHARDS_PATH, WAIT).await {
+    if let Ok(shards) = requests::get_json::<Vec<ShardStatus>>(&access, &query, SHARDS_PATH, WAIT).await {
         sample.shards = shards.into_iter().map(|shard| (shard.shard, of_shard(shard))).collect();
     }
-    let status = requests::get_json::<ClusterStatus>(&query, CLUSTER_STATUS_PATH, WAIT).await.ok();
+    let status = requests::get_json::<ClusterStatus>(&access, &query, CLUSTER_STATUS_PATH, WAIT).await.ok();
     if let Some(status) = &status {
         sample.seen_by.clone_from(&status.meta.seen_by);
         sample.leader.clone_from(&status.meta.leader);

@@ -86,6 +86,9 @@ pub struct Start {
     /// Resident memory limit per node in bytes, or 0 to disable the check.
     #[serde(default)]
     pub resident_bytes_max: u64,
+    /// The nodes that no fault stops, and whose resources must not grow.
+    #[serde(default)]
+    pub steady_nodes: Vec<String>,
 }
 
 /// The outcome of a write, as far as its client knows.
@@ -354,6 +357,8 @@ pub struct Sample {
     pub term: u64,
     #[serde(default)]
     pub resident_bytes: u64,
+    #[serde(default)]
+    pub usage: Usage,
     /// Memory held by in-flight requests, as reported by the front node. 0 on other nodes.
     #[serde(default)]
     pub request_bytes: u64,
@@ -362,6 +367,15 @@ pub struct Sample {
     /// Counters that are monotonic within one process lifetime, such as flushes and compactions.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub counters: BTreeMap<String, u64>,
+}
+
+/// The resources of a local process, other than memory. All are 0 if they are unknown.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Usage {
+    pub open_files: u64,
+    pub threads: u64,
+    /// The size of the node's copy of the cluster metadata, and of its Raft log and snapshot.
+    pub metadata_bytes: u64,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -18,11 +18,15 @@ use super::mesh::Mesh;
 use super::node::Node;
 use super::process::Launch;
 use super::process_control::ProcessControl;
+use crate::clients::Access;
 use crate::driver::{self, Addresses, RunContext, RunningNode, loopback, requests};
 use crate::nemesis::topology::Topology;
 
 /// Timeout for all processes to become ready, generous enough for a busy machine.
 const START_WAIT: Duration = Duration::from_secs(120);
+
+/// A configuration key and its value.
+pub type Setting = (&'static str, String);
 
 /// Options of a cluster of processes.
 #[derive(Clone, Debug)]
@@ -41,12 +45,19 @@ pub struct Options {
     /// Whether to start nodes through the [`super::process::GUARD`] wrapper, which ensures that they are
     /// killed when the harness exits.
     pub guarded: bool,
+    /// Further settings of all nodes, which override those of the driver.
+    pub settings: Vec<Setting>,
+    /// The credentials that these settings require.
+    pub access: Access,
+    /// Whether the run ends with a backup and a restore.
+    pub checks_restore: bool,
 }
 
 /// A cluster of local processes. Dropping it kills them all.
 pub struct Cluster {
     pub nodes: BTreeMap<String, Node>,
     pub mesh: Mesh,
+    pub(super) access: Access,
     sockets: PathBuf,
 }
 
@@ -103,7 +114,7 @@ impl Cluster {
             let is_storage = options.topology.storage.contains(name);
             nodes.insert(name.clone(), Node::new(name, own, control, data, is_storage, launch));
         }
-        Ok(Cluster { nodes, mesh, sockets })
+        Ok(Cluster { nodes, mesh, access: options.access.clone(), sockets })
     }
 
     /// Waits until every node reports ready.
@@ -143,11 +154,16 @@ impl driver::Cluster for Cluster {
         self.nodes.iter().map(|(name, node)| (name.clone(), node.addresses.clone())).collect()
     }
 
+    fn access(&self) -> Access {
+        self.access.clone()
+    }
+
     fn running(&self) -> Vec<RunningNode> {
         let running = |node: &Node| RunningNode {
             node: node.name.clone(),
             boot: node.boot,
             resident_bytes: node.resident_bytes(),
+            usage: node.usage(),
             query: node.addresses.query.clone(),
         };
         self.nodes.values().filter(|node| node.runs()).map(running).collect()
@@ -190,7 +206,10 @@ fn arguments(
         ("meta.replication_factor", options.replication_factor.to_string()),
         ("meta.shards", options.shards.to_string()),
     ];
-    let all = driver::settings(options.items_per_second).into_iter().chain(own_settings);
+    let all = driver::settings(options.items_per_second)
+        .into_iter()
+        .chain(own_settings)
+        .chain(options.settings.clone());
     let mut arguments = vec!["run".to_owned(), "--faults".to_owned(), faults.display().to_string()];
     for (key, value) in all {
         arguments.extend(["--set".to_owned(), format!("{key}={value}")]);
@@ -215,6 +234,9 @@ mod tests {
             power_loss: true,
             guarded: false,
             items_per_second: 500,
+            settings: Vec::new(),
+            access: Access::default(),
+            checks_restore: true,
         };
         let cluster = Cluster::prepare(&options).unwrap();
         let mut addresses: Vec<&String> = (cluster.nodes.values())

@@ -11,6 +11,7 @@ use rustix::process::Signal;
 
 use super::process::{Launch, Process, resident_bytes};
 use crate::driver::Addresses;
+use crate::history::event::Usage;
 
 /// Number of log lines included in a startup error.
 const TAIL_LINES: usize = 20;
@@ -138,6 +139,18 @@ impl Node {
 
     pub fn resident_bytes(&self) -> u64 {
         self.pid().map_or(0, resident_bytes)
+    }
+
+    pub fn usage(&self) -> Usage {
+        let entries = |name| {
+            let listing = self.pid().and_then(|pid| std::fs::read_dir(format!("/proc/{pid}/{name}")).ok());
+            listing.map_or(0, |listing| listing.count() as u64)
+        };
+        let mut files = Vec::new();
+        // The node may remove files meanwhile.
+        _ = list(&self.data.join("meta"), &mut files);
+        let sizes = files.iter().filter_map(|file| Some(file.metadata().ok()?.len()));
+        Usage { open_files: entries("fd"), threads: entries("task"), metadata_bytes: sizes.sum() }
     }
 
     /// Everything that the running process printed so far.

@@ -167,13 +167,18 @@ impl ProcessControl {
     async fn change_node(&self, name: &str, change: NodeChange) -> Result<(), String> {
         let path = format!("{NODES_PATH}/{name}");
         let body = ChangeNode { change };
-        self.request_any(async |address| post_json(address, &path, &body, ADMIN_WAIT).await).await
+        let access = self.cluster.borrow().access.clone();
+        self.request_any(async |address| post_json(&access, address, &path, &body, ADMIN_WAIT).await)
+            .await
+            .map(drop)
     }
 
     /// Counts the shards assigned to a node, using the target replica set for moving shards.
     async fn shards_of(&self, name: &str) -> Result<u32, String> {
-        let shards: Vec<ShardStatus> =
-            self.request_any(async |address| get_json(address, SHARDS_PATH, ADMIN_WAIT).await).await?;
+        let access = self.cluster.borrow().access.clone();
+        let shards: Vec<ShardStatus> = self
+            .request_any(async |address| get_json(&access, address, SHARDS_PATH, ADMIN_WAIT).await)
+            .await?;
         let keeps = |shard: &&ShardStatus| {
             shard.new.as_ref().unwrap_or(&shard.replicas).iter().any(|replica| replica.node == name)
         };
@@ -186,10 +191,13 @@ impl ProcessControl {
             return Ok(());
         };
         if stopped_at.elapsed() >= Duration::from_millis(SLOW_STOPPED_MS) {
+            let was_stopped = self.cluster.borrow_mut().node(node)?.is_stopped();
+            let paused_ms = if was_stopped { stopped_at.elapsed().as_millis() as u64 } else { 0 };
             self.cluster.borrow_mut().node(node)?.resume()?;
             tokio::time::sleep(Duration::from_millis(SLOW_RUNNING_MS)).await;
             self.cluster.borrow_mut().node(node)?.pause()?;
             active.mark.stopped_at = Some(Instant::now());
+            active.count(evidence::PAUSED_MS, paused_ms);
         }
         Ok(())
     }
@@ -382,7 +390,8 @@ impl NodeControl for ProcessControl {
                     let mut cluster = self.cluster.borrow_mut();
                     let node = cluster.node(&name)?;
                     if node.is_stopped() {
-                        active.count(evidence::PAUSED_MS, active.since.elapsed().as_millis() as u64);
+                        let since = active.mark.stopped_at.unwrap_or(active.since);
+                        active.count(evidence::PAUSED_MS, since.elapsed().as_millis() as u64);
                     }
                     node.resume()?;
                 }

@@ -9,6 +9,7 @@ use tokio::time::{Instant, sleep};
 
 use super::cluster::{Cluster, Options};
 use super::process::{Launch, Process};
+use crate::clients::Access;
 use crate::driver::Cluster as _;
 use crate::driver::requests::get_json;
 use crate::nemesis::topology::Topology;
@@ -90,7 +91,7 @@ async fn digest(address: &str) -> Result<Digest, String> {
     let path = format!("{COMPARE_PATH}?before_unix_nano={}", u64::MAX);
     let deadline = Instant::now() + STEP_WAIT;
     loop {
-        let compared = get_json::<Vec<ShardComparison>>(address, &path, STEP_WAIT).await;
+        let compared = get_json::<Vec<ShardComparison>>(&Access::default(), address, &path, STEP_WAIT).await;
         match compared.and_then(|shards| shards.iter().try_fold(Digest::default(), add_shard)) {
             Ok(digest) => return Ok(digest),
             Err(error) if Instant::now() >= deadline => {

@@ -23,6 +23,8 @@ pub const HEAL_MS: u64 = 180_000;
 /// time to verify that reads and writes work without a metadata leader (P10).
 const FIRST_LEADERLESS_MS: u64 = 9_000;
 
+const SPARSE_INTERVAL_MS: u64 = 180_000;
+
 /// A scheduled fault with its start time and duration.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ScheduledFault {
@@ -161,6 +163,39 @@ pub fn schedule(
     plan.faults
 }
 
+/// Generates one fault every [`SPARSE_INTERVAL_MS`] until `to_ms`, or more often if that is needed to use each of `kinds`. They
+/// take turns. `steady_nodes` are affected only by network faults. The cluster must have three replicas.
+pub fn sparse_schedule(
+    seed: u64,
+    topology: &Topology,
+    kinds: &[FaultKind],
+    steady_nodes: &[String],
+    to_ms: u64,
+) -> Vec<ScheduledFault> {
+    let random = &Random::from_seed(seed);
+    let busy = &steady_nodes.iter().cloned().collect();
+    let chooser = Chooser {
+        random,
+        topology,
+        cuts: Cuts::Links,
+        busy,
+        may_wipe: true,
+        may_flip: false,
+        may_miss: false,
+    };
+    let interval_ms = SPARSE_INTERVAL_MS.min(to_ms / (kinds.len() as u64 + 1));
+    let faults = kinds.iter().cycle().zip(1..to_ms / interval_ms).filter_map(|(kind, turn)| {
+        let lasts_ms = random.in_range(interval_ms / 18..interval_ms / 4);
+        Some(ScheduledFault {
+            id: turn as u32 - 1,
+            at_ms: turn * interval_ms,
+            lasts_ms,
+            fault: chooser.fault(*kind)?,
+        })
+    });
+    faults.collect()
+}
+
 struct Plan<'a> {
     random: Random,
     topology: &'a Topology,
@@ -278,6 +313,20 @@ mod tests {
 
     fn of(seed: u64, to_ms: u64) -> Vec<ScheduledFault> {
         schedule(seed, &Topology::new(5, 3, 2), Cuts::Links, &FaultKind::ALL, 5_000, to_ms, 3)
+    }
+
+    #[test]
+    fn a_sparse_schedule_has_every_kind_and_stops_no_steady_node() {
+        let steady = ["storage-1".to_owned()];
+        for (seed, to_ms) in (0..50).zip([60_000, 7_200_000].into_iter().cycle()) {
+            let faults = sparse_schedule(seed, &Topology::new(5, 3, 2), &POSSIBLE, &steady, to_ms);
+            assert_eq!(BTreeSet::from_iter(faults.iter().map(|timed| timed.fault.kind())), POSSIBLE.into());
+            assert!(faults.is_sorted_by(|a, b| a.end_ms() < b.at_ms && b.end_ms() < to_ms));
+            for ScheduledFault { fault, .. } in faults {
+                let is_network = matches!(fault.kind(), FaultKind::Partition | FaultKind::Link);
+                assert!(is_network || !fault.nodes().contains(&steady[0]), "{fault}");
+            }
+        }
     }
 
     #[test]

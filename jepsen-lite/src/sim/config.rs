@@ -8,6 +8,7 @@ use oteld::config::{
 };
 
 use super::world::{DATA_DIR, REQUEST_BYTES_MAX, Shape};
+use crate::clients::DerivedData;
 use crate::nemesis::topology::Topology;
 
 /// Memory budget for in-flight requests on a simulated front node. Small enough for the workload's overload
@@ -19,7 +20,8 @@ pub(super) fn config(name: &str, shape: &Shape) -> Config {
     let has = |names: &[String]| names.iter().any(|other| other == name);
     let roles = [(has(fronts), Role::Front), (has(storage), Role::Storage), (has(meta), Role::Meta)];
     let listen = |port: u16| if has(fronts) { format!("0.0.0.0:{port}") } else { String::new() };
-    let interval = |default| if shape.plan.derives { Duration::from_secs(1) } else { default };
+    let interval =
+        |default| if shape.plan.derived_data == DerivedData::Off { default } else { Duration::from_secs(1) };
     Config {
         node: NodeConfig {
             name: name.into(),

@@ -219,6 +219,7 @@ fn recorder(options: &SimOptions, shape: &Shape) -> Result<Recorder, String> {
         mutant: options.mutant.clone(),
         recover_us_max: RECOVERY_TIMEOUT.as_micros() as u64,
         resident_bytes_max: 0,
+        steady_nodes: Vec::new(),
     };
     let file = match &options.dir {
         Some(dir) => {

@@ -102,7 +102,7 @@ fn messages_per_request(nodes: u32, writers: u32, spans: u64) -> f64 {
         until_ready(&env, &targets, TIMEOUT).await?;
         sleep(Duration::from_secs(3)).await;
         let (idle, idle_time) = counter.measure(sleep(Duration::from_secs(6))).await;
-        let pool = Pool::new(env);
+        let pool = Pool::new(env, targets.access.clone());
         let mut writes = JoinSet::new();
         for writer in 0..writers {
             writes.spawn_local(write(pool.clone(), writer, spans));

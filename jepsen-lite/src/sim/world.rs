@@ -20,7 +20,7 @@ use oteld_types::Window;
 use tokio::sync::watch;
 
 use super::config::config;
-use crate::clients::{Front, LostResponses, NodeAddress, Plan, Targets};
+use crate::clients::{Access, DerivedData, Front, LostResponses, NodeAddress, Plan, Targets};
 use crate::history::event::{Sample, ShardSample};
 use crate::nemesis::fault::Link;
 use crate::nemesis::topology::Topology;
@@ -166,7 +166,7 @@ fn plan() -> Plan {
         probes: true,
         burst_every: 8,
         floor_unix_nano: 0,
-        derives: false,
+        derived_data: DerivedData::Off,
         request_bytes_max: REQUEST_BYTES_MAX,
         write_timeout: Duration::from_secs(4),
         read_timeout: Duration::from_secs(10),
@@ -230,6 +230,7 @@ impl World {
             nodes: topology.all().into_iter().map(node).collect(),
             meta: topology.meta.iter().map(|name| format!("{name}:7070")).collect(),
             empty_clusters: shape.restore_targets().map(|(name, _)| front(&name)).collect(),
+            access: Access::default(),
         }
     }
 

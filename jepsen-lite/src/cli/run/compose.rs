@@ -6,13 +6,13 @@ use jepsen_lite::compose::{Options, Plan, possible};
 use jepsen_lite::nemesis::partition::Cuts;
 
 use super::options::RunOptions;
-use super::{RunSetup, Target, kinds};
+use super::{Prepared, Target, kinds};
 
 /// Reads the Compose files and plans the run.
 ///
 /// # Errors
 /// Fails if the options are invalid or a prerequisite is missing.
-pub(super) fn prepare(options: &RunOptions) -> Result<RunSetup, String> {
+pub(super) fn prepare(options: &RunOptions) -> Result<Prepared, String> {
     let given = &options.compose;
     let files = match given.compose_file.as_slice() {
         [] => vec![PathBuf::from("cluster.yml")],
@@ -36,7 +36,7 @@ pub(super) fn prepare(options: &RunOptions) -> Result<RunSetup, String> {
         shards: options.shards,
         items_per_second: options.rate,
     })?;
-    Ok(RunSetup {
+    Ok(Prepared {
         driver: "compose",
         tested: plan.tested.clone(),
         command,

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use jepsen_lite::clients::Access;
 use jepsen_lite::local::cluster;
 use jepsen_lite::local::restore::otelctl_beside;
 use jepsen_lite::nemesis::fault::FaultKind;
@@ -11,13 +12,13 @@ use jepsen_lite::nemesis::schedule::possible;
 use jepsen_lite::nemesis::topology::Topology;
 
 use super::options::RunOptions;
-use super::{RunSetup, Target, kinds};
+use super::{Prepared, Target, kinds};
 
-/// Locates the oteld binary and plans the run.
+/// Locates the oteld binary and plans a run whose files go to `dir`.
 ///
 /// # Errors
 /// Fails if the options are invalid or the binary is unusable.
-pub(super) fn prepare(options: &RunOptions) -> Result<RunSetup, String> {
+pub(super) fn prepare(options: &RunOptions, dir: &Path) -> Result<Prepared, String> {
     let local = &options.local;
     let nodes = local.nodes.unwrap_or(5);
     let meta = local.meta.unwrap_or(3);
@@ -25,50 +26,42 @@ pub(super) fn prepare(options: &RunOptions) -> Result<RunSetup, String> {
     let shards = options.shards.unwrap_or(32);
     let topology = Topology::new(nodes, meta, fronts);
     let kinds = kinds(&options.faults, &topology, options.rf, possible)?;
-    let oteld = oteld(local.oteld.as_deref())?;
-    let otelctl = otelctl_beside(&oteld);
-    otelctl.canonicalize().map_err(|error| {
-        format!(
-            "cannot find {}, which a run needs for its final backup: {error}. Build it with `cargo build --release`",
-            otelctl.display()
-        )
-    })?;
-    let given = local.oteld.as_ref().map(|path| format!(" --oteld {}", path.display()));
+    let (oteld, tested) = find_oteld(local.oteld.as_deref())?;
     let command = format!(
         "jepsen-lite run --driver local --nodes {nodes} --meta {meta} --fronts {fronts} --shards {shards}{}",
-        given.unwrap_or_default()
+        oteld_argument(local.oteld.as_deref())
     );
-    Ok(RunSetup {
-        driver: "local",
-        tested: version(&oteld)?,
-        command,
-        cuts: Cuts::Links,
-        target: Target::Local { oteld, shards, power_loss: kinds.contains(&FaultKind::Power) },
-        kinds,
-        topology,
-    })
-}
-
-/// Options of the cluster for a run whose files go to `dir`.
-pub(super) fn cluster(
-    options: &RunOptions,
-    topology: Topology,
-    dir: &Path,
-    oteld: PathBuf,
-    shards: u32,
-    power_loss: bool,
-) -> cluster::Options {
-    cluster::Options {
+    let cluster = cluster::Options {
         dir: dir.to_owned(),
         oteld,
-        topology,
+        topology: topology.clone(),
         replication_factor: options.rf,
         shards,
         seed: options.seed,
-        power_loss,
+        power_loss: kinds.contains(&FaultKind::Power),
         guarded: true,
         items_per_second: options.rate,
-    }
+        settings: Vec::new(),
+        access: Access::default(),
+        checks_restore: true,
+    };
+    let target = Target::Local(cluster);
+    Ok(Prepared { driver: "local", tested, command, cuts: Cuts::Links, target, kinds, topology })
+}
+
+/// Returns the absolute path of the oteld binary, and a description of it. Fails unless `otelctl` is next to it.
+pub(super) fn find_oteld(given: Option<&Path>) -> Result<(PathBuf, String), String> {
+    let oteld = oteld(given)?;
+    let otelctl = otelctl_beside(&oteld);
+    otelctl.canonicalize().map_err(|error| {
+        format!("cannot find {}: {error}. Build it with `cargo build --release`", otelctl.display())
+    })?;
+    version(&oteld).map(|tested| (oteld, tested))
+}
+
+/// Returns the part of a command line that selects the same binary.
+pub(super) fn oteld_argument(given: Option<&Path>) -> String {
+    given.map(|path| format!(" --oteld {}", path.display())).unwrap_or_default()
 }
 
 fn oteld(given: Option<&Path>) -> Result<PathBuf, String> {

@@ -1,25 +1,29 @@
-//! `jepsen-lite run`: injects faults into a real cluster under load, and prints progress and the verdict.
+//! `jepsen-lite run` and `soak`: inject faults into a real cluster under load, and print progress and the verdict.
 
 mod options;
 mod local;
 mod compose;
+mod soak;
 mod work;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::time::Duration;
 
+use jepsen_lite::clients::Plan;
 use jepsen_lite::driver::{RunResult, Settings, Work};
 use jepsen_lite::history::event::{FORMAT, Start};
 use jepsen_lite::nemesis::fault::FaultKind;
 use jepsen_lite::nemesis::partition::Cuts;
-use jepsen_lite::nemesis::schedule::schedule;
+use jepsen_lite::nemesis::schedule::{ScheduledFault, schedule};
 use jepsen_lite::nemesis::topology::Topology;
 use jepsen_lite::report;
 use jepsen_lite::workload::item::Run;
 use oteld_env::Env;
 
 pub(crate) use self::options::RunOptions;
+pub(crate) use self::soak::{SoakOptions, soak};
 
 use self::options::Driver;
 use self::work::{RECOVER_MAX, plan, work_with};
@@ -31,8 +35,8 @@ const FIRST_FAULT_MS: u64 = 3_000;
 /// Resident memory limit per node: twice its combined request, memtable and query budgets.
 const RESIDENT_BYTES_MAX: u64 = 1 << 30;
 
-/// A cluster that a driver is ready to start.
-struct RunSetup {
+/// A cluster that a driver is ready to start, and the faults that it can inject.
+struct Prepared {
     driver: &'static str,
     /// Description of the version under test.
     tested: String,
@@ -44,8 +48,28 @@ struct RunSetup {
     target: Target,
 }
 
+/// Everything that defines a run.
+struct RunSetup {
+    driver: &'static str,
+    tested: String,
+    /// The command line that reproduces the run.
+    command: String,
+    topology: Topology,
+    replication_factor: u32,
+    seed: u64,
+    time: Duration,
+    kinds: Vec<FaultKind>,
+    schedule: Vec<ScheduledFault>,
+    /// The nodes whose resources must not grow.
+    steady_nodes: Vec<String>,
+    plan: Plan,
+    /// An existing directory for the output.
+    dir: PathBuf,
+    target: Target,
+}
+
 enum Target {
-    Local { oteld: PathBuf, shards: u32, power_loss: bool },
+    Local(jepsen_lite::local::cluster::Options),
     Compose(jepsen_lite::compose::Plan),
 }
 
@@ -53,17 +77,40 @@ enum Target {
 ///
 /// # Errors
 /// Fails if the options are invalid or the run cannot produce a verdict.
-pub(crate) fn run(options: RunOptions) -> Result<ExitCode, String> {
+pub(crate) fn run(options: &RunOptions) -> Result<ExitCode, String> {
     options.check()?;
-    let prepared = match options.driver {
-        Driver::Local => local::prepare(&options)?,
-        Driver::Compose => compose::prepare(&options)?,
+    let &RunOptions { rf, time, rate, seed, .. } = options;
+    let dir = dir_path(options.dir.as_deref(), seed)?;
+    let Prepared { driver, tested, command, topology, kinds, cuts, target } = match options.driver {
+        Driver::Local => local::prepare(options, &dir)?,
+        Driver::Compose => compose::prepare(options)?,
     };
-    let RunSetup { tested, topology, kinds, cuts, .. } = &prepared;
-    let dir = dir(&options)?;
-    let time_ms = options.time.as_millis() as u64;
-    let schedule = schedule(options.seed, topology, *cuts, kinds, FIRST_FAULT_MS, time_ms, options.rf);
-    let start = start(&options, &prepared);
+    create_dir(&dir)?;
+    let faults = Vec::from_iter(kinds.iter().map(|kind| kind.name())).join(",");
+    let seconds = time.as_secs();
+    conduct(RunSetup {
+        driver,
+        tested,
+        command: format!(
+            "{command} --rf {rf} --time {seconds}s --faults {faults} --rate {rate} --seed {seed}"
+        ),
+        schedule: schedule(seed, &topology, cuts, &kinds, FIRST_FAULT_MS, time.as_millis() as u64, rf),
+        topology,
+        replication_factor: rf,
+        seed,
+        time,
+        kinds,
+        steady_nodes: Vec::new(),
+        plan: plan(rate),
+        dir,
+        target,
+    })
+}
+
+fn conduct(setup: RunSetup) -> Result<ExitCode, String> {
+    let RunSetup { tested, topology, schedule, .. } = &setup;
+    let dir = setup.dir.clone();
+    let command = setup.command.clone();
     let listed: Vec<String> = schedule.iter().map(|timed| format!("{timed}\n")).collect();
     let told = "fault schedule, in seconds since the cluster was ready";
     write(&dir.join("schedule.txt"), &format!("{told}\n{}", listed.concat()))?;
@@ -75,8 +122,7 @@ pub(crate) fn run(options: RunOptions) -> Result<ExitCode, String> {
         schedule.len(),
         dir.display()
     );
-    let settings = Settings { start: start.clone(), time: options.time, schedule, dir: dir.clone() };
-    let worked = execute(&options, prepared, settings)?;
+    let worked = execute(setup)?;
     for note in &worked.notes {
         println!("deviation from the fault schedule: {note}");
     }
@@ -93,26 +139,24 @@ pub(crate) fn run(options: RunOptions) -> Result<ExitCode, String> {
         Ok(()) => println!("report:  {}", page.display()),
         Err(error) => println!("cannot create the report: {error}"),
     }
-    println!("rerun:   {}", start.command);
+    println!("rerun:   {command}");
     Ok(ExitCode::from(worked.verdict.result.status()))
 }
 
-fn execute(options: &RunOptions, prepared: RunSetup, settings: Settings) -> Result<RunResult, String> {
-    let RunSetup { topology, target, .. } = prepared;
-    let dir = settings.dir.clone();
-    let start = &settings.start;
+fn execute(setup: RunSetup) -> Result<RunResult, String> {
+    let start = start(&setup);
+    let RunSetup { topology, time, schedule, plan, dir, target, .. } = setup;
     let run = Run { seed: start.seed, start_unix_nano: start.start_unix_nano };
-    let members = topology.meta.clone();
-    let plan = plan(options.rate);
-    let mut line = Line::new(options.time);
+    let settings = Settings { start, time, schedule, dir: dir.clone() };
+    let members = topology.meta;
+    let mut line = Line::new(time);
     // The thread that starts processes must outlive them: this one does.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| format!("cannot start the runtime: {error}"))?;
     let clients = async move |work: Work| work_with(work, &members, run, plan).await;
     let tasks = tokio::task::LocalSet::new();
     let worked = match target {
-        Target::Local { oteld, shards, power_loss } => {
-            let cluster = local::cluster(options, topology, &dir, oteld, shards, power_loss);
+        Target::Local(cluster) => {
             let worked = jepsen_lite::local::run(&cluster, settings, clients, |progress| line.show(progress));
             tasks.block_on(&runtime, worked)
         }
@@ -150,30 +194,21 @@ fn kinds(
     Ok(asked.into_iter().collect())
 }
 
-/// Creates the run's directory and returns its absolute path. Fails if it is not empty.
-fn dir(options: &RunOptions) -> Result<PathBuf, String> {
-    let dir = match &options.dir {
-        Some(dir) => dir.clone(),
-        None => PathBuf::from(format!("jepsen-lite-{}-{}", options.seed, std::process::id())),
-    };
-    let failed = |error: std::io::Error| format!("cannot use {} for the run: {error}", dir.display());
-    make(&dir).map_err(failed)?;
-    let dir = dir.canonicalize().map_err(failed)?;
-    let is_empty = entries(&dir).map_err(failed)? == 0;
-    is_empty
-        .then_some(())
-        .ok_or_else(|| format!("{} is not empty: a run needs a new directory", dir.display()))?;
-    Ok(dir)
+/// Returns the absolute path of the run's directory.
+fn dir_path(given: Option<&Path>, seed: u64) -> Result<PathBuf, String> {
+    let default = PathBuf::from(format!("jepsen-lite-{seed}-{}", std::process::id()));
+    let dir = given.unwrap_or(&default);
+    std::path::absolute(dir).map_err(|error| format!("cannot use {} for the run: {error}", dir.display()))
 }
 
+/// Creates the run's directory. Fails if it is not empty.
 #[allow(clippy::disallowed_methods, reason = "harness files, not node data")]
-fn make(dir: &Path) -> std::io::Result<()> {
-    std::fs::create_dir_all(dir)
-}
-
-#[allow(clippy::disallowed_methods, reason = "harness files, not node data")]
-fn entries(dir: &Path) -> std::io::Result<usize> {
-    Ok(std::fs::read_dir(dir)?.count())
+fn create_dir(dir: &Path) -> Result<(), String> {
+    let entries = std::fs::create_dir_all(dir).and_then(|()| std::fs::read_dir(dir));
+    if entries.map_err(|error| format!("cannot use {} for the run: {error}", dir.display()))?.count() > 0 {
+        return Err(format!("{} is not empty: a run needs a new directory", dir.display()));
+    }
+    Ok(())
 }
 
 #[allow(clippy::disallowed_methods, reason = "harness files, not node data")]
@@ -181,17 +216,8 @@ fn write(path: &Path, text: &str) -> Result<(), String> {
     std::fs::write(path, text).map_err(|error| format!("cannot write {}: {error}", path.display()))
 }
 
-fn start(options: &RunOptions, prepared: &RunSetup) -> Start {
-    let RunSetup { driver, tested, command, topology, kinds, .. } = prepared;
-    let names: Vec<&str> = kinds.iter().map(|kind| kind.name()).collect();
-    let command = format!(
-        "{command} --rf {} --time {}s --faults {} --rate {} --seed {}",
-        options.rf,
-        options.time.as_secs(),
-        names.join(","),
-        options.rate,
-        options.seed,
-    );
+fn start(setup: &RunSetup) -> Start {
+    let RunSetup { driver, tested, command, topology, kinds, .. } = setup;
     // Round to whole seconds to keep item timestamps readable.
     let start_unix_nano = Env::real().clock.now_unix_nanos() / 1_000_000_000 * 1_000_000_000;
     let roles = [("storage", &topology.storage), ("meta", &topology.meta), ("front", &topology.fronts)];
@@ -199,17 +225,18 @@ fn start(options: &RunOptions, prepared: &RunSetup) -> Start {
         roles.into_iter().map(|(role, names)| (role.to_owned(), names.clone())).collect();
     Start {
         format: FORMAT,
-        seed: options.seed,
+        seed: setup.seed,
         start_unix_nano,
         driver: (*driver).to_owned(),
-        command,
+        command: command.clone(),
         tested: tested.clone(),
         nodes,
-        replication_factor: options.rf,
+        replication_factor: setup.replication_factor,
         faults: kinds.clone(),
         mutant: None,
         recover_us_max: RECOVER_MAX.as_micros() as u64,
         resident_bytes_max: RESIDENT_BYTES_MAX,
+        steady_nodes: setup.steady_nodes.clone(),
     }
 }
 

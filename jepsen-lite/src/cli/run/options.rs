@@ -126,7 +126,7 @@ impl RunOptions {
 }
 
 /// Parses a duration such as `90s`, `10m` or `2h`.
-fn time(text: &str) -> Result<Duration, String> {
+pub(super) fn time(text: &str) -> Result<Duration, String> {
     match humantime::parse_duration(text).ok().map(|duration| duration.as_secs()) {
         Some(seconds @ 10..=864_000) => Ok(Duration::from_secs(seconds)),
         Some(seconds) => Err(format!("run duration {seconds} s is not between 10 s and 10 days")),
@@ -135,7 +135,7 @@ fn time(text: &str) -> Result<Duration, String> {
 }
 
 /// Parses a rate such as `500` or `20k`.
-fn rate(text: &str) -> Result<u64, String> {
+pub(super) fn rate(text: &str) -> Result<u64, String> {
     let items = match text.strip_suffix('k') {
         Some(thousands) => thousands.parse::<u64>().ok().and_then(|thousands| thousands.checked_mul(1_000)),
         None => text.parse().ok(),

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use jepsen_lite::clients::{self, Driver, Front, NodeAddress, Phase, Plan, Targets};
+use jepsen_lite::clients::{self, DerivedData, Driver, Front, NodeAddress, Phase, Plan, Targets};
 use jepsen_lite::driver::{Addresses, REQUEST_BYTES_MAX, Work};
 use jepsen_lite::workload::item::Run;
 use oteld_env::{Env, Random};
@@ -26,6 +26,7 @@ pub(super) async fn work_with(work: Work, members: &[String], run: Run, plan: Pl
         nodes: nodes.collect(),
         meta: members.iter().map(|name| work.nodes[name].node.clone()).collect(),
         empty_clusters: Vec::new(),
+        access: work.access.clone(),
     };
     let env = Env { random: Random::from_seed(run.seed), ..Env::real() };
     let (phases, phase) = watch::channel(Phase::Work);
@@ -67,7 +68,7 @@ pub(super) fn plan(rate: u64) -> Plan {
         probes: true,
         burst_every: 24,
         floor_unix_nano: 0,
-        derives: false,
+        derived_data: DerivedData::Off,
         request_bytes_max: REQUEST_BYTES_MAX,
         write_timeout: Duration::from_secs(5),
         read_timeout: Duration::from_secs(20),

@@ -2,7 +2,7 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
-use std::ops::RangeInclusive;
+use std::ops::{Range, RangeInclusive};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -18,6 +18,9 @@ use crate::history::evidence;
 
 /// Lists all spans of a tenant.
 pub(super) const SPANS_PATH: &str = "/spans?start=5d&limit=1000";
+
+/// The number of series of one pod.
+pub(super) const POD_SERIES: u64 = 20;
 
 pub(super) const PAUSE: Duration = Duration::from_millis(300);
 /// Bounds a write or a wait. It is longer than the faults and the recovery together.
@@ -45,6 +48,13 @@ impl Count {
     pub(super) fn promql(what: &'static str, query: &str, time_unix_nano: u64) -> Self {
         let path = format!("/prometheus/api/v1/query?query={query}&time={}", time_unix_nano / 1_000_000_000);
         Count { what, path, of: first_sample }
+    }
+
+    /// Replaces the parameters of a count of spans or statistics with a range of Unix nanoseconds.
+    pub(super) fn within(self, Range { start, end }: Range<u64>) -> Self {
+        let (route, parameters) = self.path.split_once('?').unwrap_or((&self.path, ""));
+        let limit = if parameters.contains("limit=") { "&limit=10000" } else { "" };
+        Count { path: format!("{route}?start={start}&end={end}{limit}"), ..self }
     }
 
     pub(super) fn of_statistics() -> Self {
@@ -112,8 +122,12 @@ fn span(&Span { id, start_unix_nano, has_failed }: &Span) -> Value {
     })
 }
 
+fn attribute(key: &str, value: &str) -> Value {
+    json!({ "key": key, "value": { "stringValue": value } })
+}
+
 fn resource(service: &str) -> Value {
-    json!({ "attributes": [{ "key": "service.name", "value": { "stringValue": service } }] })
+    json!({ "attributes": [attribute("service.name", service)] })
 }
 
 /// The client of one tenant in one cluster.
@@ -142,6 +156,22 @@ impl Client<'_> {
             |service: u64| json!({ "resource": resource(&service.to_string()), "scopeMetrics": scopes });
         let body = json!({ "resourceMetrics": Vec::from_iter((0..SERVICES).map(of_service)) });
         self.write("/v1/metrics", body, (0..SERVICES).map(|service| time_unix_nano + service)).await
+    }
+
+    /// Writes one point for each of the [`POD_SERIES`] of `pods`. They are not recorded in [`Writes`].
+    pub(super) async fn write_pods(&self, pods: Range<u64>, time_unix_nano: u64) -> Result<(), String> {
+        let point = |route: u64| {
+            let attributes = [attribute("route", &format!("/{route}"))];
+            json!({ "timeUnixNano": time_unix_nano.to_string(), "asInt": "1", "attributes": attributes })
+        };
+        let points = Vec::from_iter((0..POD_SERIES).map(point));
+        let scopes = json!([{ "metrics": [{ "name": "requests", "gauge": { "dataPoints": points } }] }]);
+        let of_pod = |pod: u64| {
+            let attributes =
+                [attribute("service.name", "shop"), attribute("k8s.pod.name", &format!("shop-{pod}"))];
+            json!({ "resource": { "attributes": attributes }, "scopeMetrics": scopes })
+        };
+        self.post("/v1/metrics", json!({ "resourceMetrics": Vec::from_iter(pods.map(of_pod)) }), false).await
     }
 
     pub(super) async fn write_spans(&self, spans: &[Span]) -> Result<(), String> {

@@ -38,9 +38,14 @@ pub(super) async fn run(client: Client<'_>) -> Result<(), String> {
             let earlier = spans(random.in_range(0..rounds));
             client.write_spans(&earlier[random.in_range(0..ROUND_SPANS) as usize..]).await?;
         }
-        check(client, rounds).await;
+        check(client, SPANS_PATH, rounds * ROUND_SPANS / 2).await;
     }
+    until_erased(client).await?;
+    check(client, SPANS_PATH, rounds * ROUND_SPANS / 2).await;
+    Ok(())
+}
 
+pub(super) async fn until_erased(client: Client<'_>) -> Result<(), String> {
     let pending = |body: &Value| {
         let is_pending =
             |of: &&Value| of["pending_nodes"] != json!([]) || of["unreachable_nodes"] != json!([]);
@@ -48,16 +53,14 @@ pub(super) async fn run(client: Client<'_>) -> Result<(), String> {
     };
     let pending =
         Count { what: "deletions that are not erased", path: DELETIONS_PATH.to_owned(), of: pending };
-    Client { catch_up_max: client.catch_up_max + ERASURE_MAX, ..client }.until(&pending, 0).await?;
-    check(client, rounds).await;
-    Ok(())
+    Client { catch_up_max: client.catch_up_max + ERASURE_MAX, ..client }.until(&pending, 0).await
 }
 
-async fn check(client: Client<'_>, rounds: u64) {
-    let Some(body) = client.read(SPANS_PATH).await else { return };
+/// Checks that `path` lists `expected` spans, and no failed one.
+pub(super) async fn check(client: Client<'_>, path: &str, expected: u64) {
+    let Some(body) = client.read(path).await else { return };
     let [all, deleted] =
         [Count::of_spans(), Count::of_failed_spans()].map(|count| (count.of)(&body).unwrap_or(0));
-    let expected = rounds * ROUND_SPANS / 2;
     if deleted > 0 {
         client.record_violation("D2", &format!("has {deleted} spans that were deleted"));
     } else if all != expected {

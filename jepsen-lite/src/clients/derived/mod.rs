@@ -4,6 +4,7 @@
 //! value of every query, and any response without a warning must have it.
 
 mod client;
+pub(super) mod continuous;
 mod deletion;
 mod rules;
 mod restored;
@@ -50,7 +51,7 @@ pub(super) async fn run(shared: &Shared) -> Vec<String> {
         statistics(client(STATISTICS)),
         tail_sampling(client(SAMPLING)),
         deletion::run(client(DELETION)),
-        rules::run(client(RULES)),
+        rules::run(client(RULES), TODAY..TODAY + 60 * MINUTE),
         restored::run(client(RULES))
     );
     <[Result<(), String>; 6]>::from(outcomes).into_iter().filter_map(Result::err).collect()

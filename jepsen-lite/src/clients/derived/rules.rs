@@ -1,5 +1,6 @@
 //! The workload for rules: a recording rule and two alerts on the number of points of all shards, which never changes.
 
+use std::ops::Range;
 use std::time::{Duration, SystemTime};
 
 use oteld_api::rules::{CHANGE_RULES_PATH, GroupStatus};
@@ -7,7 +8,7 @@ use oteld_types::Window;
 use serde_json::{Value, json};
 
 use super::client::{Client, Count, first_sample};
-use super::{MINUTE, SERVICES, TODAY};
+use super::{MINUTE, SERVICES};
 use crate::history::evidence;
 
 const RULES_PATH: &str = "/api/v1/rules";
@@ -16,9 +17,10 @@ const POINTS: &str = "sum(count_over_time(load[1d]))";
 const PENDING: Duration = Duration::from_secs(3);
 
 /// Evaluates the rules every second. Each recorded sample must have all points, `AllPoints` must fire and never resolve,
-/// and `MissingPoints`, which is true only of a partial result, must never fire.
-pub(super) async fn run(client: Client<'_>) -> Result<(), String> {
-    client.write_points(TODAY - Window::NANOS).await?;
+/// and `MissingPoints`, which is true only of a partial result, must never fire. The run is within `time_unix_nano`.
+pub(super) async fn run(client: Client<'_>, time_unix_nano: Range<u64>) -> Result<(), String> {
+    let Range { start, end } = time_unix_nano;
+    client.write_points(start - Window::NANOS).await?;
     let pending = format!("{}s", PENDING.as_secs());
     let rules = json!([
         { "record": "points", "expr": POINTS },
@@ -40,11 +42,11 @@ pub(super) async fn run(client: Client<'_>) -> Result<(), String> {
     until_evaluated(client).await?;
 
     // The stored series also show the evaluations that no request saw.
-    let end = TODAY + 60 * MINUTE;
-    let least = Count::promql("points in the least sample of a rule", "min_over_time(points%5B2h%5D)", end);
-    client.until(&least, SERVICES).await?;
-    let query = "sum(count_over_time(ALERTS%7Balertname=%22MissingPoints%22%7D%5B2h%5D))";
-    client.until(&Count::promql("samples of a false alert", query, end), 0).await
+    let range = format!("%5B{}m%5D", (end - start) / MINUTE + 60);
+    let least = format!("min_over_time(points{range})");
+    client.until(&Count::promql("points in the least sample of a rule", &least, end), SERVICES).await?;
+    let query = format!("sum(count_over_time(ALERTS%7Balertname=%22MissingPoints%22%7D{range}))");
+    client.until(&Count::promql("samples of a false alert", &query, end), 0).await
 }
 
 /// Checks the state that a front reports. `fired` is the time of the earliest evaluation in which `AllPoints` was seen

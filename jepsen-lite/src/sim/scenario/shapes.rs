@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::clients::Plan;
+use crate::clients::{DerivedData, Plan};
 use crate::nemesis::topology::Topology;
 use crate::sim::world::Shape;
 
@@ -159,7 +159,7 @@ pub(super) fn derives() -> Shape {
     let shape = Shape { may_shrink_bounds: false, ..Shape::of(Topology::new(4, 3, 2), 3) };
     Shape {
         plan: Plan {
-            derives: true,
+            derived_data: DerivedData::Simulated,
             writers: 2,
             items_per_second: 120,
             readers: 1,

@@ -105,6 +105,7 @@ pub(crate) fn clean(seed: u64) -> History {
         faults: FaultKind::ALL.into_iter().filter(|kind| *kind != FaultKind::Store).collect(),
         recover_us_max: 2 * S,
         resident_bytes_max: 1 << 30,
+        steady_nodes: Vec::new(),
         ..Start::default()
     };
     let mut history = History { start, events };

@@ -4,6 +4,7 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
+use jepsen_lite::clients::Access;
 use jepsen_lite::clients::meta::session;
 use jepsen_lite::history::event::{Event, MetaOutcome};
 use jepsen_lite::timeline::Timeline;
@@ -128,7 +129,15 @@ fn metadata_is_linearizable_across_leader_change() {
             let record = move |event| sink.record(event);
             let stop = move || *stop.borrow();
             let members = world.addresses.clone();
-            tokio::task::spawn_local(session(number, Env::real(), timeline, members, record, stop))
+            tokio::task::spawn_local(session(
+                number,
+                Env::real(),
+                Access::default(),
+                timeline,
+                members,
+                record,
+                stop,
+            ))
         };
         let sessions: Vec<_> = (0..SESSIONS).map(start).collect();
         sink.wait_for_more().await;

@@ -6,6 +6,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use jepsen_lite::clients::Access;
 use jepsen_lite::clients::meta::session;
 use jepsen_lite::history::event::{Event, MetaOutcome};
 use jepsen_lite::timeline::Timeline;
@@ -134,7 +135,7 @@ fn simulate(seed: u64) -> Vec<Event> {
             let sink = sink.clone();
             let record = move |event| sink.borrow_mut().push(event);
             let stop = move || timeline.now_us() > WORK.as_micros() as u64;
-            tokio::task::spawn_local(session(number, env, timeline, members, record, stop))
+            tokio::task::spawn_local(session(number, env, Access::default(), timeline, members, record, stop))
         };
         let sessions: Vec<_> = (0..SESSIONS).map(start).collect();
         for session in sessions {

@@ -1,0 +1,138 @@
+//! `jepsen-lite soak`: a long run with all features enabled and occasional faults.
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use clap::Args;
+use jepsen_lite::clients::{DerivedData, Plan};
+use jepsen_lite::local::{cluster, secrets};
+use jepsen_lite::nemesis::fault::FaultKind;
+use jepsen_lite::nemesis::schedule::sparse_schedule;
+use jepsen_lite::nemesis::topology::Topology;
+
+use super::options::{rate, time};
+use super::{RunSetup, Target, conduct, create_dir, dir_path, local, work};
+
+const ABOUT: &str = "Five nodes run with TLS, tokens, tiering, rollups, tail sampling, rules, deletions and changing series.
+The run fails if a guarantee is violated. If it lasts an hour or more, it also fails if memory, open files, threads or
+metadata grow by over 10 % during its second half.
+
+Exit status: 0 valid (all guarantees held), 1 invalid (a guarantee was violated), 2 unknown (inconclusive).";
+
+/// The rules of the workload look back one day, to a point that is written at the start.
+const TIME_MAX: Duration = Duration::from_hours(20);
+
+const REPLICATION_FACTOR: u32 = 3;
+
+/// A wrong clock would change the results of the rules.
+const FAULTS: [FaultKind; 10] = {
+    use FaultKind::{Disk, Drain, Kill, Link, Partition, Pause, Power, Responses, Slow, Wipe};
+    [Kill, Partition, Power, Disk, Pause, Drain, Link, Wipe, Slow, Responses]
+};
+
+/// Jobs run often, and caches are small enough to fill within half an hour.
+const SETTINGS: [(&str, &str); 14] = [
+    ("statistics.interval", "15s"),
+    ("rollups.interval", "15s"),
+    ("sampling.interval", "5s"),
+    ("storage.full_compaction_after", "30s"),
+    ("object_store.tier_after", "1d"),
+    ("object_store.upload_takeover_after", "2m"),
+    ("object_store.scrub_interval", "10m"),
+    ("object_store.cache_bytes_max", "64MiB"),
+    ("object_store.cache_memory_bytes_max", "4MiB"),
+    ("ingest.series_cache_bytes_max", "1MiB"),
+    ("storage.definition_cache_bytes_max", "4MiB"),
+    ("storage.segment_cache_bytes_max", "16MiB"),
+    ("query.cache_bytes_max", "4MiB"),
+    ("query.slow_threshold", "10s"),
+];
+
+#[derive(Args)]
+#[command(after_help = ABOUT)]
+pub(crate) struct SoakOptions {
+    /// Run the workload for this long, at most 20h
+    #[arg(long, default_value = "2h", value_parser = time)]
+    time: Duration,
+    /// Write this many verifiable items per second in total, such as 500 or 20k
+    #[arg(long, default_value = "1k", value_parser = rate)]
+    rate: u64,
+    /// Seed the fault schedule and the workload
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+    /// Write the history, logs and node data to this new or empty directory [default: jepsen-lite-SEED-PID]
+    #[arg(long)]
+    dir: Option<PathBuf>,
+    /// Test this oteld binary [default: next to jepsen-lite]
+    #[arg(long)]
+    oteld: Option<PathBuf>,
+}
+
+/// Runs the soak test and prints the verdict.
+///
+/// # Errors
+/// Fails if the options are invalid or the run cannot produce a verdict.
+pub(crate) fn soak(options: &SoakOptions) -> Result<ExitCode, String> {
+    let &SoakOptions { time, rate, seed, .. } = options;
+    if time > TIME_MAX {
+        return Err("--time must be at most 20h".to_owned());
+    }
+    let (oteld, tested) = local::find_oteld(options.oteld.as_deref())?;
+    let dir = dir_path(options.dir.as_deref(), seed)?;
+    create_dir(&dir)?;
+    let (mut settings, access) = secrets::create(&oteld, &dir.join("secrets"))?;
+    settings.extend(SETTINGS.map(|(key, value)| (key, value.to_owned())));
+    settings.push(("object_store.url", format!("file://{}", dir.join("bucket").display())));
+
+    // One member of the meta group and one other node are never stopped, so that their leaks accumulate.
+    let nodes = Vec::from_iter((1..=5).map(|number| format!("node-{number}")));
+    let steady_nodes = nodes[2..4].to_vec();
+    let topology = Topology { meta: nodes[..3].to_vec(), storage: nodes.clone(), fronts: nodes };
+    let cluster = cluster::Options {
+        dir: dir.clone(),
+        oteld,
+        topology: topology.clone(),
+        replication_factor: REPLICATION_FACTOR,
+        shards: 16,
+        items_per_second: rate,
+        seed,
+        power_loss: true,
+        guarded: true,
+        settings,
+        access,
+        // The background jobs of both clusters would keep adding rows.
+        checks_restore: false,
+    };
+    let command = format!("jepsen-lite soak --time {}s --rate {rate} --seed {seed}", time.as_secs());
+    conduct(RunSetup {
+        driver: "local",
+        tested,
+        command: command + &local::oteld_argument(options.oteld.as_deref()),
+        schedule: sparse_schedule(seed, &topology, &FAULTS, &steady_nodes, time.as_millis() as u64),
+        kinds: FAULTS.into(),
+        topology,
+        steady_nodes,
+        replication_factor: REPLICATION_FACTOR,
+        seed,
+        time,
+        dir,
+        plan: plan(rate, time),
+        target: Target::Local(cluster),
+    })
+}
+
+fn plan(rate: u64, time: Duration) -> Plan {
+    Plan {
+        items_per_request: 1..(rate / 5).clamp(8, 4_000),
+        readers: 2,
+        read_pause_ms: 1_000..4_000,
+        meta_sessions: 1,
+        move_pause_ms: 30_000..120_000,
+        moving_max: 2,
+        // Bursts would dominate the resident memory.
+        burst_every: 0,
+        derived_data: DerivedData::Continuous(time),
+        ..work::plan(rate)
+    }
+}
