@@ -197,7 +197,7 @@ mod tests {
             r#"{"format": 1, "cluster": {}, "files": []}"#.to_owned(),
         ] {
             let error = Backup::decode(foreign.as_bytes()).unwrap_err();
-            assert!(error.contains("another development build"), "{error}");
+            assert!(error.contains("an incompatible build"), "{error}");
         }
     }
 

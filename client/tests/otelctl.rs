@@ -266,10 +266,7 @@ async fn a_server_of_another_format_edition_is_not_backed_up() {
     let dir = tempfile::tempdir().expect("a directory");
     let output = otelctl(&endpoint, &["backup", dir.path().to_str().expect("plain")]).await;
     assert_eq!(output.status.code(), Some(2));
-    assert!(
-        text(&output.stderr).contains("another development build of oteld (format edition 0"),
-        "{output:?}"
-    );
+    assert!(text(&output.stderr).contains("an incompatible build of oteld (format edition 0"), "{output:?}");
 }
 
 #[tokio::test]

@@ -19,7 +19,7 @@ use crate::command::Rejected;
 #[derive(Debug, Error)]
 pub enum Incompatibility {
     #[error(
-        "{} was written by {edition}, and data is not migrated before the first release; run the build that wrote it, \
+        "{} was written by {edition}, and cannot be migrated; run the build that wrote it, \
          or start a new cluster with empty data directories",
         path.display()
     )]
@@ -38,7 +38,7 @@ struct SavedLevel {
 /// readers recover from that. Does blocking I/O.
 ///
 /// # Errors
-/// If another development build wrote the directory, or the cluster's feature level is too high for this node.
+/// If an incompatible build wrote the directory, or the cluster's feature level is too high for this node.
 pub fn check_compatibility(
     disk: &dyn Disk,
     dir: &Path,

@@ -208,10 +208,11 @@ fn a_repeated_command_does_not_restore_a_revoked_token() {
 }
 
 #[test]
-#[ignore = "overwrites the files of the current feature level"]
+#[ignore = "writes the files of a new feature level"]
 fn write_golden_files() {
     let version = folder().join(FEATURE_LEVEL.to_string());
-    fs::create_dir_all(&version).unwrap();
+    fs::create_dir(&version)
+        .expect("the files of a release must not change; delete those of an unreleased level");
     fs::write(version.join("commands"), rmp_serde::to_vec_named(&commands()).unwrap()).unwrap();
     fs::write(version.join("state"), apply_all(commands()).encode()).unwrap();
 }

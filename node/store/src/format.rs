@@ -44,7 +44,7 @@ impl<const N: usize> Format<N> {
 /// The data is intact, but another build of oteld wrote it in a format that this build does not read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[error(
-    "the data was written by another development build of oteld ({name} format {}; this build reads only version \
+    "the data was written by an incompatible build of oteld ({name} format {}; this build reads only version \
      {supported}) and cannot be migrated: use the build that wrote it",
     describe(self.found)
 )]

@@ -16,6 +16,7 @@ mod edit;
 mod explain;
 mod export;
 mod faults;
+mod golden;
 mod import;
 mod completeness;
 mod limits;

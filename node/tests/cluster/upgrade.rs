@@ -164,6 +164,6 @@ async fn foreign_data_directory_is_rejected_unchanged() {
         let meta = node.data_dir().join("meta");
         fs::create_dir_all(&meta).unwrap();
         fs::write(meta.join(file), &content).unwrap();
-        assert_refuses_to_start(node, "written by another development build").await;
+        assert_refuses_to_start(node, "written by an incompatible build").await;
     }
 }

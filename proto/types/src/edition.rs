@@ -2,8 +2,8 @@
 
 use std::fmt;
 
-/// Marks data directories, backups and meta RPCs. Until the first release, increment it with every incompatible change to
-/// a stored or transmitted format. Releases keep it and use feature levels instead. Unmarked data has edition 0.
+/// Marks data directories, backups and meta RPCs. All releases have this edition, and change formats by feature
+/// levels. Development builds before the first release had lower ones. Unmarked data has edition 0.
 ///
 /// Store files do not carry it. They have the versions in `node/store/src/format.rs`.
 pub const FORMAT_EDITION: u8 = 10;
@@ -15,7 +15,7 @@ pub struct ForeignEdition(pub u8);
 impl fmt::Display for ForeignEdition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let ForeignEdition(edition) = self;
-        write!(f, "another development build of oteld (format edition {edition}, expected {FORMAT_EDITION})")
+        write!(f, "an incompatible build of oteld (format edition {edition}, expected {FORMAT_EDITION})")
     }
 }
 

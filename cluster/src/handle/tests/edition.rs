@@ -21,7 +21,7 @@ fn foreign_node_cannot_register() {
         let mut client = oteld_rpc::meta::meta_client::MetaClient::new(endpoint.connect().await.unwrap());
         let packed = rmp_serde::to_vec_named(&register).unwrap().into();
         let status = client.propose(ProposeRequest { packed, cluster: Bytes::new() }).await.unwrap_err();
-        assert!(status.message().contains("another development build"), "{status}");
+        assert!(status.message().contains("an incompatible build"), "{status}");
         assert!(node.handle.read().await.unwrap().node_by_name("foreign").is_none());
     });
 }
@@ -39,7 +39,7 @@ fn foreign_metadata_is_not_decoded() {
         MetaClient::new(oteld_env::Net::Tcp).read(&address).await
     });
     assert!(
-        matches!(&response, MetaResponse::Unknown(why) if why.contains("another development build")),
+        matches!(&response, MetaResponse::Unknown(why) if why.contains("an incompatible build")),
         "{response:?}"
     );
 }

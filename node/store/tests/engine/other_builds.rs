@@ -70,10 +70,7 @@ fn patch(world: &World, path: &Path, (kind, offset, value): Patch) {
 
 fn assert_names_cause_and_remedy(error: &dyn Display) {
     let text = error.to_string();
-    assert!(
-        text.contains("another development build") && text.contains("use the build that wrote it"),
-        "{text}"
-    );
+    assert!(text.contains("an incompatible build") && text.contains("use the build that wrote it"), "{text}");
     assert!(!text.contains("corrupt"), "{text}");
 }
 

@@ -1,8 +1,8 @@
 //! Golden tests: the store must read a checked-in data directory and its batches, and recognize their requests as
 //! duplicates.
 //!
-//! After a format change, increment the version in `node/store/src/format.rs` and replace the files with
-//! `cargo test -p oteld-store --test engine write_golden_files -- --ignored`.
+//! After a format change, `cargo test -p oteld-store --test engine write_golden_files -- --ignored` adds the next directory.
+//! If the last one has not been released, delete it first.
 
 #![allow(clippy::disallowed_methods, reason = "copies files of the repository")]
 
@@ -35,7 +35,7 @@ const SHARDS: u32 = 2;
 const START: u64 = 235_000 * Window::NANOS;
 
 fn folder() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/1")
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden")
 }
 
 fn copy(from: &Path, to: &Path) {
@@ -114,7 +114,9 @@ fn batch_file(signal: Signal, number: usize) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn golden_files_are_read() {
-    check_files(&folder()).await;
+    for version in 1..=fs::read_dir(folder()).unwrap().count() {
+        check_files(&folder().join(version.to_string())).await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -150,12 +152,10 @@ async fn check_files(dir: &Path) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "replaces the golden files"]
+#[ignore = "writes the files of a new version"]
 async fn write_golden_files() {
-    if folder().exists() {
-        fs::remove_dir_all(folder()).unwrap();
-    }
-    write_files(&folder()).await;
+    let version = fs::read_dir(folder()).unwrap().count() + 1;
+    write_files(&folder().join(version.to_string())).await;
 }
 
 /// Writes a golden directory with two batches per signal, one flushed to a segment and one only in the WAL, and
