@@ -42,7 +42,7 @@ impl Engine {
             Ok::<_, StoreError>(united.into_segments())
         };
         let united = self.env.tasks.blocking(unite).await?;
-        self.replace_by_shared(removed, united, 0).await
+        self.replace_by_shared(removed, united, 0, 0).await
     }
 
     fn coalesce_candidates(&self) -> Vec<Vec<Arc<OpenSegment>>> {

@@ -242,9 +242,7 @@ impl Engine {
                 "replaced shared objects by copies without expired or deleted rows"
             );
         }
-        self.replace_by_shared(removed, outputs, moved).await?;
-        self.state.lock().counters.purges += purged;
-        Ok(())
+        self.replace_by_shared(removed, outputs, moved, purged).await
     }
 
     /// Replaces the `removed` segments with `outputs`, whose rows are in the object store.
@@ -253,10 +251,13 @@ impl Engine {
         removed: BTreeSet<u64>,
         outputs: Vec<Arc<OpenSegment>>,
         moved: u64,
+        purged: u64,
     ) -> Result<(), StoreError> {
         let added = outputs.iter().map(|segment| segment.meta.clone()).collect();
         let committed = self.commit_segments(removed, added, outputs.clone(), move |state| {
             state.counters.tierings += moved;
+            // Erasure must not see the new segments together with a listing that seems current.
+            state.counters.purges += purged;
         });
         let committed = committed.await;
         // After any failure other than a full disk, the manifest may reference the objects, so leave them to
