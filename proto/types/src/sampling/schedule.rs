@@ -11,6 +11,10 @@ use crate::sampling::{Factors, Rates, Threshold};
 const RATES_VERSIONS_MAX: usize = 8;
 const FACTOR_VERSIONS_MAX: usize = 64;
 
+/// Fewer versions are remembered if their factors of services take more than this, in bytes, but at least two. Senders choose
+/// the names, and every change is sent to all nodes.
+const SERVICE_FACTORS_BYTES_MAX: usize = 16 << 10;
+
 /// The head sampling probabilities by event time. A span is sampled with those of its start time, so a retry gets the
 /// same decision even if they have changed since.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -28,6 +32,13 @@ impl HeadSchedule {
     /// Sets the adaptive factors of the spans that start at or after `from_unix_nano`.
     pub fn set_factors(&mut self, from_unix_nano: u64, factors: Factors) {
         self.factors.set(from_unix_nano, factors, FACTOR_VERSIONS_MAX);
+        let bytes = |Timeline(versions): &Timeline<Factors>| -> usize {
+            let names = versions.iter().flat_map(|(_, factors)| factors.services.keys());
+            names.map(|name| name.len() + size_of::<f64>()).sum()
+        };
+        while self.factors.0.len() > 2 && bytes(&self.factors) > SERVICE_FACTORS_BYTES_MAX {
+            self.factors.forget_oldest();
+        }
     }
 
     /// Returns true if head sampling has never been on.
@@ -59,9 +70,14 @@ impl<T: Default + PartialEq> Timeline<T> {
             self.0.push((from_unix_nano, value));
         }
         if self.0.len() > versions_max {
-            let (from, _) = self.0.remove(0);
-            self.0[0].0 = from;
+            self.forget_oldest();
         }
+    }
+
+    /// Extends the second version back to the start of the first.
+    fn forget_oldest(&mut self) {
+        let (from, _) = self.0.remove(0);
+        self.0[0].0 = from;
     }
 }
 
@@ -99,6 +115,19 @@ mod tests {
         let thresholds = [9, 10, 20, 30, 999].map(|time| schedule.threshold(time, "a", "x"));
         assert_eq!(thresholds, [1.0, 0.5, 0.25, 1.0, 1.0].map(Threshold::of));
         assert_eq!(schedule.threshold(20, "b", "x"), Threshold::of(0.125));
+    }
+
+    #[test]
+    fn large_factors_shorten_the_timeline() {
+        for (name_bytes, versions) in [(2, FACTOR_VERSIONS_MAX), (192, 8), (2000, 2)] {
+            let mut schedule = HeadSchedule::default();
+            for time in 1..100 {
+                let services =
+                    (0..10).map(|name| (format!("{name:name_bytes$}"), 1.0 / time as f64)).collect();
+                schedule.set_factors(time, Factors { tenant: 1.0, services });
+            }
+            assert_eq!(schedule.factors.0.len(), versions);
+        }
     }
 
     #[test]
