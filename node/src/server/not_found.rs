@@ -23,6 +23,7 @@ const QUERY_PATHS: &str = "This is oteld's query port. It serves:\n\
     \n  /loki/api/v1/push        Loki push\
     \n  /sampling?service=NAME   Jaeger remote sampling\
     \n  /api/v1/admin/...        admin API, used by otelctl\
+    \n  /debug/pprof             CPU and heap profiles\
     \n  /health  /healthz  /readyz  /metrics\
     \n\nThe query APIs and remote write are on nodes with the front role. OTLP goes to ports 4317 (gRPC) and 4318 (HTTP).\n";
 

@@ -72,7 +72,12 @@ impl Node {
             let admin = front.iter().fold(admin, |admin, front| tenant_routes(admin, front, &gatherer));
             let admin = admin.finish(not_found::admin_fallback);
             bound.admin = self.serve("administration", "listen.admin", &listen.admin, admin).await?;
-            common.public(Router::new().route("/api/v1/admin/{*path}", any(not_found::admin_elsewhere)))
+            let elsewhere = || any(not_found::admin_elsewhere);
+            common.public(
+                Router::new()
+                    .route("/api/v1/admin/{*path}", elsewhere())
+                    .route("/debug/{*path}", elsewhere()),
+            )
         };
         if let Some(front @ Front { receive, .. }) = front {
             let with_senders = |routes: Routes| {

@@ -33,7 +33,7 @@ fn permitted(path: &str) -> Option<&'static str> {
         operations traces dependencies metrics logs errors anomalies rollups export saved usage doctor read search echo v2 v3";
     Some(match call {
         _ if is_in(
-            "/ui /ui/ /ui/{*path} /health /healthz /ready /readyz openapi.json sign-in admin/{*path} /grpc.health.v1.Health/{*rest}",
+            "/ui /ui/ /ui/{*path} /health /healthz /ready /readyz openapi.json sign-in admin/{*path} /debug/{*path} /grpc.health.v1.Health/{*rest}",
             call,
         ) =>
         {

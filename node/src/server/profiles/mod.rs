@@ -15,6 +15,7 @@ use axum::extract::{Query, State};
 use axum::routing::get;
 use http::StatusCode;
 use oteld_env::Env;
+use oteld_env::machine::{memory_bytes, process_usage};
 use serde::Deserialize;
 use tikv_jemalloc_ctl::raw;
 use tokio::sync::Mutex;
@@ -28,6 +29,9 @@ const SECONDS_MAX: u64 = 300;
 
 /// A signal handler cannot safely unwind the stack from within these libraries, so their samples are dropped.
 const UNSAFE_LIBRARIES: [&str; 4] = ["libc.", "libgcc", "libpthread", "vdso"];
+
+/// pprof-rs keeps a table of 66 MiB from the first profile on, and has a second one at the end of each.
+const CPU_PROFILER_BYTES: u64 = 160 << 20;
 
 const INDEX: &str = "\
 /debug/pprof/profile?seconds=30    CPU time
@@ -85,6 +89,11 @@ async fn cpu(
     };
     let tasks = profiler.env.tasks.clone();
     let start = move || {
+        let resident_bytes = process_usage().map_or(0, |usage| usage.resident_bytes);
+        if resident_bytes + CPU_PROFILER_BYTES > memory_bytes() {
+            let reason = format!("a CPU profile needs {} MiB of free memory\n", CPU_PROFILER_BYTES >> 20);
+            return Err((StatusCode::SERVICE_UNAVAILABLE, reason));
+        }
         // pprof-rs needs a temporary file, and a container may have no other writable directory.
         if tempfile::tempfile().is_err() {
             _ = tempfile::env::override_temp_dir(&profiler.data_dir);
