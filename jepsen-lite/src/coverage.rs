@@ -223,7 +223,11 @@ impl Tally {
         lines.push(line("clean end", true, u64::from(self.end.is_some()), "the history has its last line"));
         self.struck_lines(start, proof, &mut lines);
         for trend in &proof.trends {
-            let how = format!("{} at the end, and {} at half time", trend.resource, grouped(trend.before));
+            let how = format!(
+                "{} in the last quarter, and {} in the one before",
+                trend.resource,
+                grouped(trend.before)
+            );
             lines.push(line(&trend.node, false, trend.after, &how));
         }
         let how = "segments that were moved to the object store";

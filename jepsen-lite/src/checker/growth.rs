@@ -1,6 +1,7 @@
 //! Checks the part of guarantee P9 that concerns long runs: under constant load, a node's resources do not grow.
 //!
-//! Compares the medians of the first and the last quarter of the second half of the run. Caches fill during the first half.
+//! Compares the medians of the third and the fourth quarter of the run, which in two hours have the same kinds of faults.
+//! Caches fill during the first half.
 //! A restart would hide a leak, so only the nodes that no fault stops are checked.
 
 use std::collections::BTreeMap;
@@ -27,7 +28,7 @@ const RESOURCES: [Resource; 4] = [
     Resource { name: "KiB of metadata", of: |sample| sample.usage.metadata_bytes >> 10, noise: 1024 },
 ];
 
-/// The medians of one resource of a node at the start and at the end of the second half; 0 without samples.
+/// The medians of one resource of a node in the third and the fourth quarter.
 #[derive(Clone, Debug)]
 pub(crate) struct Trend {
     pub(crate) node: String,
@@ -56,11 +57,20 @@ impl Growth {
         }
     }
 
-    pub(crate) fn finish(self, scene: &CheckContext, found: &mut Violations) -> Vec<Trend> {
+    pub(crate) fn finish(
+        self,
+        scene: &CheckContext,
+        found: &mut Violations,
+        undecided: &mut Vec<String>,
+    ) -> Vec<Trend> {
         let mut trends = Vec::new();
         for node in &scene.start.steady_nodes {
             for (index, resource) in RESOURCES.iter().enumerate() {
-                let [before, after] = [4, 7].map(|eighth| self.median(node, index, eighth));
+                let [Some(before), Some(after)] = [2, 3].map(|quarter| self.median(node, index, quarter))
+                else {
+                    undecided.push(format!("the resources of {node} were not sampled in the second half"));
+                    break;
+                };
                 let allowed = resource.noise.max(before * GROWTH_PERCENT_MAX / 100);
                 if self.end_us >= JUDGED_RUN_US_MIN && after > before + allowed {
                     let what = format!(
@@ -75,13 +85,13 @@ impl Growth {
         trends
     }
 
-    /// Returns the median of a resource in one eighth of the workload, counted from 0.
-    fn median(&self, node: &str, resource: usize, eighth: u64) -> u64 {
-        let times = self.end_us * eighth / 8..self.end_us * (eighth + 1) / 8;
+    /// Returns the median of a resource in one quarter of the workload, counted from 0.
+    fn median(&self, node: &str, resource: usize, quarter: u64) -> Option<u64> {
+        let times = self.end_us * quarter / 4..self.end_us * (quarter + 1) / 4;
         let samples = self.samples.get(node).into_iter().flatten().filter(|(at_us, _)| times.contains(at_us));
         let mut values = Vec::from_iter(samples.map(|(_, values)| values[resource]));
         values.sort_unstable();
-        values.get(values.len() / 2).copied().unwrap_or_default()
+        values.get(values.len() / 2).copied()
     }
 }
 
@@ -110,7 +120,7 @@ mod tests {
         let leak = |minute| 100 + minute;
         assert_eq!(
             violations(120, "a", leak),
-            ["the open files of a grew from 167 to 212 in the second half"]
+            ["the open files of a grew from 175 to 205 in the second half"]
         );
         let warm_up = |minute: u64| 100 + minute.min(60);
         let spikes = |minute| if minute > 115 { 900 } else { 100 };

@@ -196,8 +196,7 @@ pub(crate) struct CheckStats {
     pub(crate) without_leader: WithoutLeader,
     pub(crate) long_reads: u64,
     pub(crate) trends: Vec<Trend>,
-    /// One message for each metadata register on which the linearizability search gave up, including the
-    /// reason.
+    /// One message for each inconclusive check, such as a metadata register on which the linearizability search gave up.
     pub(crate) undecided: Vec<String>,
 }
 
@@ -339,15 +338,16 @@ impl Checkers {
         self.moves.finish(&scene, &mut found);
         self.overload.finish(&mut found);
         let without_leader = self.leaderless.finish(&scene, &mut found);
+        let mut undecided = registers.undecided;
         let proof = CheckStats {
-            trends: self.growth.finish(&scene, &mut found),
+            trends: self.growth.finish(&scene, &mut found, &mut undecided),
             lost: lost.items,
             uncovered: lost.uncovered,
             visibility: std::mem::take(&mut scene.ledger.visibility),
             compared,
             without_leader,
             long_reads: scene.ledger.long_reads,
-            undecided: registers.undecided,
+            undecided,
         };
         (found.finish(), proof)
     }

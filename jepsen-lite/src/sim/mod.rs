@@ -249,7 +249,7 @@ fn add_clients(
     world.sim.client("clients", async move {
         let no_disk = SimDisk::new(Random::from_seed(seed), 0);
         let env = env_of(seed, "clients", 0, no_disk, Clock::simulated(), WorkQueue::default());
-        let run = Run { seed, start_unix_nano: START_UNIX_NANO };
+        let run = Run { seed, start_unix_nano: START_UNIX_NANO, step_ms: 1 };
         let formed = clients::until_ready(&env, &targets, Duration::from_millis(FORMED_MS)).await;
         let failures = match formed {
             Ok(()) => {

@@ -66,7 +66,7 @@ impl Visit for Segment {
 
 /// Sends requests of `spans` spans to the front, one after the other.
 async fn write(pool: Pool, writer: u32, spans: u64) {
-    let run = Run { seed: 1, start_unix_nano: SIMULATION_EPOCH_NANOS };
+    let run = Run { seed: 1, start_unix_nano: SIMULATION_EPOCH_NANOS, step_ms: 1 };
     for request in 0..REQUESTS_PER_WRITER {
         // This offset selects protobuf over HTTP.
         let first = 2 + request * spans.next_multiple_of(5);

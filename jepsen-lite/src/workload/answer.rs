@@ -305,7 +305,7 @@ mod tests {
 
     use super::*;
 
-    const RUN: Run = Run { seed: 7, start_unix_nano: 1_767_225_600_000_000_000 };
+    const RUN: Run = Run { seed: 7, start_unix_nano: 1_767_225_600_000_000_000, step_ms: 1 };
 
     /// Parses a response in which a writer's first gauge point has `value`.
     fn shown(value: i64) -> Read {

@@ -9,9 +9,6 @@ pub const SERVICE: &str = "jepsen";
 /// Number of series or streams (slots) per writer. Item `n` goes to slot `n % SLOTS`.
 pub const SLOTS: u64 = 8;
 
-/// Nanoseconds between consecutive items of a series. PromQL has millisecond resolution.
-pub const STEP_NANOS: u64 = 1_000_000;
-
 /// Gap between the sequence numbers of consecutive spans of one trace. The gap spreads each trace over
 /// several write requests.
 pub const TRACE_STRIDE: u64 = 64;
@@ -95,6 +92,8 @@ impl Item {
 pub struct Run {
     pub seed: u64,
     pub start_unix_nano: u64,
+    /// The time between consecutive items of a series, at least 1. PromQL has millisecond resolution.
+    pub step_ms: u64,
 }
 
 /// Tag mixed into hashes so that an item, a trace and a duplicated log record with the same number hash
@@ -107,9 +106,13 @@ enum HashDomain {
 }
 
 impl Run {
+    pub fn step_nanos(self) -> u64 {
+        self.step_ms * 1_000_000
+    }
+
     /// Returns the timestamp of the item with this sequence number, in Unix nanoseconds.
     pub fn time_unix_nano(self, sequence: u64) -> u64 {
-        self.start_unix_nano + sequence / SLOTS * STEP_NANOS
+        self.start_unix_nano + sequence / SLOTS * self.step_nanos()
     }
 
     /// Returns the `service.instance.id` of a writer's series or stream number `slot`. All tenants use the
@@ -132,8 +135,8 @@ impl Run {
     /// no item has that timestamp.
     pub fn item_at(self, writer: u32, slot: u64, time_unix_nano: u64) -> Option<Item> {
         let since = time_unix_nano.checked_sub(self.start_unix_nano)?;
-        let item = Item { writer, sequence: since / STEP_NANOS * SLOTS + slot };
-        (since % STEP_NANOS == 0).then_some(item)
+        let item = Item { writer, sequence: since / self.step_nanos() * SLOTS + slot };
+        (since % self.step_nanos() == 0).then_some(item)
     }
 
     /// Returns the item's pseudo-random gauge value or histogram observation. It fits in 32 bits, so an `f64`
@@ -240,7 +243,7 @@ pub(crate) fn hex(bytes: &[u8]) -> String {
 mod tests {
     use super::*;
 
-    const RUN: Run = Run { seed: 7, start_unix_nano: 1_767_225_600_000_000_000 };
+    const RUN: Run = Run { seed: 7, start_unix_nano: 1_767_225_600_000_000_000, step_ms: 1 };
 
     #[test]
     fn genuine_items_are_recognized_and_forged_ones_rejected() {

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use super::item::{Item, Run, SERVICE, SLOTS, STEP_NANOS, Signal, TENANT_WRITERS, hex};
+use super::item::{Item, Run, SERVICE, SLOTS, Signal, TENANT_WRITERS, hex};
 use crate::history::event::{CountOf, Scope};
 
 /// Query result limit, higher than any result of the workload.
@@ -97,7 +97,7 @@ impl Run {
     /// `scope`. Range selectors include their end, so the evaluation time is the last item's timestamp.
     fn range(self, scope: &Scope) -> (String, String) {
         let time = self.window(scope);
-        let last_ms = (time.end - STEP_NANOS) / 1_000_000;
+        let last_ms = (time.end - self.step_nanos()) / 1_000_000;
         let range = format!("[{}ms]", (time.end - time.start) / 1_000_000);
         (range, format!("{}.{:03}", last_ms / 1000, last_ms % 1000))
     }

@@ -63,6 +63,8 @@ struct RunSetup {
     /// The nodes whose resources must not grow.
     steady_nodes: Vec<String>,
     plan: Plan,
+    /// See [`Run::step_ms`].
+    step_ms: u64,
     /// An existing directory for the output.
     dir: PathBuf,
     target: Target,
@@ -102,6 +104,7 @@ pub(crate) fn run(options: &RunOptions) -> Result<ExitCode, String> {
         kinds,
         steady_nodes: Vec::new(),
         plan: plan(rate),
+        step_ms: 1,
         dir,
         target,
     })
@@ -145,8 +148,8 @@ fn conduct(setup: RunSetup) -> Result<ExitCode, String> {
 
 fn execute(setup: RunSetup) -> Result<RunResult, String> {
     let start = start(&setup);
-    let RunSetup { topology, time, schedule, plan, dir, target, .. } = setup;
-    let run = Run { seed: start.seed, start_unix_nano: start.start_unix_nano };
+    let RunSetup { topology, time, schedule, plan, step_ms, dir, target, .. } = setup;
+    let run = Run { seed: start.seed, start_unix_nano: start.start_unix_nano, step_ms };
     let settings = Settings { start, time, schedule, dir: dir.clone() };
     let members = topology.meta;
     let mut line = Line::new(time);

@@ -10,6 +10,7 @@ use jepsen_lite::local::{cluster, secrets};
 use jepsen_lite::nemesis::fault::FaultKind;
 use jepsen_lite::nemesis::schedule::sparse_schedule;
 use jepsen_lite::nemesis::topology::Topology;
+use jepsen_lite::workload::item::{SLOTS, Signal};
 
 use super::options::{rate, time};
 use super::{RunSetup, Target, conduct, create_dir, dir_path, local, work};
@@ -104,6 +105,9 @@ pub(crate) fn soak(options: &SoakOptions) -> Result<ExitCode, String> {
         // The background jobs of both clusters would keep adding rows.
         checks_restore: false,
     };
+    let plan = plan(rate, time);
+    // Event time follows the clock. Otherwise all spans would be late for one minute, whose statistics would cost ever more.
+    let series = u64::from(plan.writers) * Signal::ALL.len() as u64 * SLOTS;
     let command = format!("jepsen-lite soak --time {}s --rate {rate} --seed {seed}", time.as_secs());
     conduct(RunSetup {
         driver: "local",
@@ -117,7 +121,8 @@ pub(crate) fn soak(options: &SoakOptions) -> Result<ExitCode, String> {
         seed,
         time,
         dir,
-        plan: plan(rate, time),
+        plan,
+        step_ms: (series * 1000 / rate).max(1),
         target: Target::Local(cluster),
     })
 }

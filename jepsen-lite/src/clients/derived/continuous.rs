@@ -10,6 +10,7 @@ use std::time::Duration;
 use oteld_api::admin::deletion::DELETIONS_PATH;
 use oteld_api::admin::sampling::SAMPLING_PATH;
 use oteld_api::admin::{COMPARE_PATH, RETENTION_PATH};
+use oteld_api::rules::CHANGE_RULES_PATH;
 use oteld_types::Window;
 use serde_json::json;
 
@@ -47,23 +48,31 @@ pub(in crate::clients) async fn run(shared: &Shared, time: Duration) -> Vec<Stri
         rollups(Replay::new(client(ROLLUPS), time, ROUND)),
         tail_sampling(Replay::new(client(SAMPLING), time, ROUND)),
         deletions(Replay::new(client(DELETION), time, DELETION_ROUND)),
-        rules::run(client(RULES), start..start + time.as_nanos() as u64 + HOUR),
+        evaluate_rules(client(RULES), start..start + time.as_nanos() as u64 + HOUR),
     );
     <[Result<(), String>; 5]>::from(outcomes).into_iter().filter_map(Result::err).collect()
+}
+
+/// Removes the rules in the end, because replicas that keep receiving samples could not be compared.
+async fn evaluate_rules(client: Client<'_>, time_unix_nano: Range<u64>) -> Result<(), String> {
+    rules::run(client, time_unix_nano).await?;
+    client.change(CHANGE_RULES_PATH, json!({ "tenant": client.tenant, "prune": true })).await
 }
 
 /// Replaces a quarter of the series with every scrape.
 async fn churn(client: Client<'_>) -> Result<(), String> {
     let mut first = 0;
-    while client.shared.phase() == Phase::Work {
+    loop {
         let time = client.shared.env.clock.now_unix_nanos() / SECOND * SECOND;
         client.write_pods(first..first + PODS, time).await?;
         client.shared.sleep_in_work(SCRAPE_INTERVAL).await;
         let points = Count::promql("points of a scrape", "sum(count_over_time(requests%5B1s%5D))", time);
+        if client.shared.phase() != Phase::Work {
+            return client.until(&points, PODS * POD_SERIES).await;
+        }
         client.check(&points, PODS * POD_SERIES).await;
         first += NEW_PODS;
     }
-    Ok(())
 }
 
 async fn rollups(mut replay: Replay<'_>) -> Result<(), String> {
