@@ -39,7 +39,8 @@ const SETTINGS: [(&str, &str); 14] = [
     ("sampling.interval", "5s"),
     ("storage.full_compaction_after", "30s"),
     ("object_store.tier_after", "1d"),
-    ("object_store.upload_takeover_after", "2m"),
+    // Erasure can take five times this long.
+    ("object_store.upload_takeover_after", "45s"),
     ("object_store.scrub_interval", "10m"),
     ("object_store.cache_bytes_max", "64MiB"),
     ("object_store.cache_memory_bytes_max", "4MiB"),
