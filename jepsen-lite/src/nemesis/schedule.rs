@@ -163,7 +163,7 @@ pub fn schedule(
     plan.faults
 }
 
-/// Generates one fault every [`SPARSE_INTERVAL_MS`] until `to_ms`, or more often if that is needed to use each of `kinds`. They
+/// Generates one fault every three minutes until `to_ms`, or more often if that is needed to use each of `kinds`. They
 /// take turns. `steady_nodes` are affected only by network faults. The cluster must have three replicas.
 pub fn sparse_schedule(
     seed: u64,
