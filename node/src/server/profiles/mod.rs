@@ -30,8 +30,9 @@ const SECONDS_MAX: u64 = 300;
 /// A signal handler cannot safely unwind the stack from within these libraries, so their samples are dropped.
 const UNSAFE_LIBRARIES: [&str; 4] = ["libc.", "libgcc", "libpthread", "vdso"];
 
-/// pprof-rs keeps a table of 66 MiB from the first profile on, and has a second one at the end of each.
-const CPU_PROFILER_BYTES: u64 = 160 << 20;
+/// pprof-rs keeps a table of 66 MiB from the first profile on, and has a second one at the end of each. The symbols add
+/// to that.
+const CPU_PROFILER_BYTES: u64 = 256 << 20;
 
 const INDEX: &str = "\
 /debug/pprof/profile?seconds=30    CPU time
