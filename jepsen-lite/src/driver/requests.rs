@@ -22,12 +22,31 @@ pub(crate) async fn get(
     path: &str,
     wait: Duration,
 ) -> Result<(u16, Bytes), String> {
+    send(access, address, path, Request::get(path), Bytes::new(), wait).await
+}
+
+async fn send(
+    access: &Access,
+    address: &str,
+    path: &str,
+    request: http::request::Builder,
+    body: Bytes,
+    wait: Duration,
+) -> Result<(u16, Bytes), String> {
     let pool = Pool::new(Env::real(), access.clone());
-    let exchange = pool.exchange(address, Request::get(path), Bytes::new(), wait);
-    match timeout(wait, exchange).await {
+    match timeout(wait, pool.exchange(address, request, body, wait)).await {
         Ok(Ok(answer)) => Ok((answer.status, answer.body)),
         Ok(Err(error)) => Err(format!("{address}{path}: {}", error.reason())),
         Err(_) => Err(format!("{address}{path}: request timed out after {} ms", wait.as_millis())),
+    }
+}
+
+/// Returns the body of a response if its status is 200.
+fn success(address: &str, path: &str, (status, body): (u16, Bytes)) -> Result<Bytes, String> {
+    if status == 200 {
+        Ok(body)
+    } else {
+        Err(format!("{address}{path}: {status} {}", String::from_utf8_lossy(&body)))
     }
 }
 
@@ -44,15 +63,7 @@ pub(crate) async fn post_json(
 ) -> Result<Bytes, String> {
     let body = serde_json::to_vec(body).map_err(|error| error.to_string())?;
     let request = Request::post(path).header("content-type", "application/json");
-    let pool = Pool::new(Env::real(), access.clone());
-    match timeout(wait, pool.exchange(address, request, body.into(), wait)).await {
-        Ok(Ok(answer)) if answer.status == 200 => Ok(answer.body),
-        Ok(Ok(answer)) => {
-            Err(format!("{address}{path}: {} {}", answer.status, String::from_utf8_lossy(&answer.body)))
-        }
-        Ok(Err(error)) => Err(format!("{address}{path}: {}", error.reason())),
-        Err(_) => Err(format!("{address}{path}: request timed out after {} ms", wait.as_millis())),
-    }
+    success(address, path, send(access, address, path, request, body.into(), wait).await?)
 }
 
 /// Sends a GET request and parses the JSON response.
@@ -65,10 +76,8 @@ pub(crate) async fn get_json<T: DeserializeOwned>(
     path: &str,
     wait: Duration,
 ) -> Result<T, String> {
-    match get(access, address, path, wait).await? {
-        (200, body) => serde_json::from_slice(&body).map_err(|error| format!("{address}{path}: {error}")),
-        (status, body) => Err(format!("{address}{path}: {status} {}", String::from_utf8_lossy(&body))),
-    }
+    let body = success(address, path, get(access, address, path, wait).await?)?;
+    serde_json::from_slice(&body).map_err(|error| format!("{address}{path}: {error}"))
 }
 
 /// Polls a node's `/readyz` until it succeeds, which needs no credentials. `ended` reports whether and how the node exited.
