@@ -3,7 +3,6 @@
 use std::path::PathBuf;
 
 use jepsen_lite::compose::{Options, Plan, possible};
-use jepsen_lite::nemesis::partition::Cuts;
 
 use super::options::RunOptions;
 use super::{Prepared, Target, kinds};
@@ -37,10 +36,8 @@ pub(super) fn prepare(options: &RunOptions) -> Result<Prepared, String> {
         items_per_second: options.rate,
     })?;
     Ok(Prepared {
-        driver: "compose",
         tested: plan.tested.clone(),
         command,
-        cuts: Cuts::Nodes,
         kinds: kinds(&options.faults, &plan.topology, options.rf, possible)?,
         topology: plan.topology.clone(),
         target: Target::Compose(plan),

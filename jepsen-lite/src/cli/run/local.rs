@@ -7,7 +7,6 @@ use jepsen_lite::clients::Access;
 use jepsen_lite::local::cluster;
 use jepsen_lite::local::restore::otelctl_beside;
 use jepsen_lite::nemesis::fault::FaultKind;
-use jepsen_lite::nemesis::partition::Cuts;
 use jepsen_lite::nemesis::schedule::possible;
 use jepsen_lite::nemesis::topology::Topology;
 
@@ -46,7 +45,7 @@ pub(super) fn prepare(options: &RunOptions, dir: &Path) -> Result<Prepared, Stri
         checks_restore: true,
     };
     let target = Target::Local(cluster);
-    Ok(Prepared { driver: "local", tested, command, cuts: Cuts::Links, target, kinds, topology })
+    Ok(Prepared { tested, command, target, kinds, topology })
 }
 
 /// Returns the absolute path of the oteld binary, and a description of it. Fails unless `otelctl` is next to it.

@@ -37,28 +37,21 @@ const RESIDENT_BYTES_MAX: u64 = 1 << 30;
 
 /// A cluster that a driver is ready to start, and the faults that it can inject.
 struct Prepared {
-    driver: &'static str,
     /// Description of the version under test.
     tested: String,
-    /// Driver-specific part of the command line that reproduces the run.
+    /// The command line that reproduces the run.
     command: String,
     topology: Topology,
     kinds: Vec<FaultKind>,
-    cuts: Cuts,
     target: Target,
 }
 
 /// Everything that defines a run.
 struct RunSetup {
-    driver: &'static str,
-    tested: String,
-    /// The command line that reproduces the run.
-    command: String,
-    topology: Topology,
+    cluster: Prepared,
     replication_factor: u32,
     seed: u64,
     time: Duration,
-    kinds: Vec<FaultKind>,
     schedule: Vec<ScheduledFault>,
     /// The nodes whose resources must not grow.
     steady_nodes: Vec<String>,
@@ -67,12 +60,27 @@ struct RunSetup {
     step_ms: u64,
     /// An existing directory for the output.
     dir: PathBuf,
-    target: Target,
 }
 
 enum Target {
     Local(jepsen_lite::local::cluster::Options),
     Compose(jepsen_lite::compose::Plan),
+}
+
+impl Target {
+    fn driver(&self) -> &'static str {
+        match self {
+            Target::Local(_) => "local",
+            Target::Compose(_) => "compose",
+        }
+    }
+
+    fn cuts(&self) -> Cuts {
+        match self {
+            Target::Local(_) => Cuts::Links,
+            Target::Compose(_) => Cuts::Nodes,
+        }
+    }
 }
 
 /// Runs the test and prints the verdict.
@@ -83,37 +91,32 @@ pub(crate) fn run(options: &RunOptions) -> Result<ExitCode, String> {
     options.check()?;
     let &RunOptions { rf, time, rate, seed, .. } = options;
     let dir = dir_path(options.dir.as_deref(), seed)?;
-    let Prepared { driver, tested, command, topology, kinds, cuts, target } = match options.driver {
+    let mut cluster = match options.driver {
         Driver::Local => local::prepare(options, &dir)?,
         Driver::Compose => compose::prepare(options)?,
     };
     create_dir(&dir)?;
+    let Prepared { command, topology, kinds, target, .. } = &mut cluster;
     let faults = Vec::from_iter(kinds.iter().map(|kind| kind.name())).join(",");
     let seconds = time.as_secs();
+    *command += &format!(" --rf {rf} --time {seconds}s --faults {faults} --rate {rate} --seed {seed}");
     conduct(RunSetup {
-        driver,
-        tested,
-        command: format!(
-            "{command} --rf {rf} --time {seconds}s --faults {faults} --rate {rate} --seed {seed}"
-        ),
-        schedule: schedule(seed, &topology, cuts, &kinds, FIRST_FAULT_MS, time.as_millis() as u64, rf),
-        topology,
+        schedule: schedule(seed, topology, target.cuts(), kinds, FIRST_FAULT_MS, time.as_millis() as u64, rf),
+        cluster,
         replication_factor: rf,
         seed,
         time,
-        kinds,
         steady_nodes: Vec::new(),
         plan: plan(rate),
         step_ms: 1,
         dir,
-        target,
     })
 }
 
 fn conduct(setup: RunSetup) -> Result<ExitCode, String> {
-    let RunSetup { tested, topology, schedule, .. } = &setup;
+    let RunSetup { cluster: Prepared { tested, topology, .. }, schedule, .. } = &setup;
     let dir = setup.dir.clone();
-    let command = setup.command.clone();
+    let command = setup.cluster.command.clone();
     let listed: Vec<String> = schedule.iter().map(|timed| format!("{timed}\n")).collect();
     let told = "fault schedule, in seconds since the cluster was ready";
     write(&dir.join("schedule.txt"), &format!("{told}\n{}", listed.concat()))?;
@@ -148,17 +151,17 @@ fn conduct(setup: RunSetup) -> Result<ExitCode, String> {
 
 fn execute(setup: RunSetup) -> Result<RunResult, String> {
     let start = start(&setup);
-    let RunSetup { topology, time, schedule, plan, step_ms, dir, target, .. } = setup;
+    let RunSetup { cluster, time, schedule, plan, step_ms, dir, .. } = setup;
     let run = Run { seed: start.seed, start_unix_nano: start.start_unix_nano, step_ms };
     let settings = Settings { start, time, schedule, dir: dir.clone() };
-    let members = topology.meta;
+    let members = cluster.topology.meta;
     let mut line = Line::new(time);
     // The thread that starts processes must outlive them: this one does.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| format!("cannot start the runtime: {error}"))?;
     let clients = async move |work: Work| work_with(work, &members, run, plan).await;
     let tasks = tokio::task::LocalSet::new();
-    let worked = match target {
+    let worked = match cluster.target {
         Target::Local(cluster) => {
             let worked = jepsen_lite::local::run(&cluster, settings, clients, |progress| line.show(progress));
             tasks.block_on(&runtime, worked)
@@ -220,7 +223,7 @@ fn write(path: &Path, text: &str) -> Result<(), String> {
 }
 
 fn start(setup: &RunSetup) -> Start {
-    let RunSetup { driver, tested, command, topology, kinds, .. } = setup;
+    let Prepared { tested, command, topology, kinds, target } = &setup.cluster;
     // Round to whole seconds to keep item timestamps readable.
     let start_unix_nano = Env::real().clock.now_unix_nanos() / 1_000_000_000 * 1_000_000_000;
     let roles = [("storage", &topology.storage), ("meta", &topology.meta), ("front", &topology.fronts)];
@@ -230,7 +233,7 @@ fn start(setup: &RunSetup) -> Start {
         format: FORMAT,
         seed: setup.seed,
         start_unix_nano,
-        driver: (*driver).to_owned(),
+        driver: target.driver().to_owned(),
         command: command.clone(),
         tested: tested.clone(),
         nodes,

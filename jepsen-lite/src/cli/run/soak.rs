@@ -13,7 +13,7 @@ use jepsen_lite::nemesis::topology::Topology;
 use jepsen_lite::workload::item::{SLOTS, Signal};
 
 use super::options::{rate, time};
-use super::{RunSetup, Target, conduct, create_dir, dir_path, local, work};
+use super::{Prepared, RunSetup, Target, conduct, create_dir, dir_path, local, work};
 
 const ABOUT: &str = "Five nodes run with TLS, tokens, tiering, rollups, tail sampling, rules, deletions and changing series.
 The run fails if a guarantee is violated. If it lasts an hour or more, it also fails if memory, open files, threads or
@@ -111,12 +111,14 @@ pub(crate) fn soak(options: &SoakOptions) -> Result<ExitCode, String> {
     let series = u64::from(plan.writers) * Signal::ALL.len() as u64 * SLOTS;
     let command = format!("jepsen-lite soak --time {}s --rate {rate} --seed {seed}", time.as_secs());
     conduct(RunSetup {
-        driver: "local",
-        tested,
-        command: command + &local::oteld_argument(options.oteld.as_deref()),
         schedule: sparse_schedule(seed, &topology, &FAULTS, &steady_nodes, time.as_millis() as u64),
-        kinds: FAULTS.into(),
-        topology,
+        cluster: Prepared {
+            tested,
+            command: command + &local::oteld_argument(options.oteld.as_deref()),
+            topology,
+            kinds: FAULTS.into(),
+            target: Target::Local(cluster),
+        },
         steady_nodes,
         replication_factor: REPLICATION_FACTOR,
         seed,
@@ -124,7 +126,6 @@ pub(crate) fn soak(options: &SoakOptions) -> Result<ExitCode, String> {
         dir,
         plan,
         step_ms: (series * 1000 / rate).max(1),
-        target: Target::Local(cluster),
     })
 }
 

@@ -16,8 +16,8 @@ use crate::clients::{Front, Phase, Shared};
 use crate::history::event::{Breach, Event};
 use crate::history::evidence;
 
-/// Lists all spans of a tenant.
-pub(super) const SPANS_PATH: &str = "/spans?start=5d&limit=1000";
+/// The query parameters that select all event times of a workload.
+pub(super) const ALL_TIMES: &str = "start=5d";
 
 /// The number of series of one pod.
 pub(super) const POD_SERIES: u64 = 20;
@@ -50,15 +50,8 @@ impl Count {
         Count { what, path, of: first_sample }
     }
 
-    /// Replaces the parameters of a count of spans or statistics with a range of Unix nanoseconds.
-    pub(super) fn within(self, Range { start, end }: Range<u64>) -> Self {
-        let (route, parameters) = self.path.split_once('?').unwrap_or((&self.path, ""));
-        let limit = if parameters.contains("limit=") { "&limit=10000" } else { "" };
-        Count { path: format!("{route}?start={start}&end={end}{limit}"), ..self }
-    }
-
-    pub(super) fn of_statistics() -> Self {
-        let path = "/api/v1/services/stats?start=5d".to_owned();
+    pub(super) fn of_statistics(times: &str) -> Self {
+        let path = format!("/api/v1/services/stats?{times}");
         Count {
             what: "spans in the service statistics",
             path,
@@ -85,17 +78,22 @@ impl Count {
         Count { what: "days with rollups", path, of: |body| body["resolutions"][0]["days"].as_u64() }
     }
 
-    pub(super) fn of_spans() -> Self {
-        let path = SPANS_PATH.to_owned();
+    pub(super) fn of_spans(times: &str) -> Self {
+        let path = spans_path(times);
         Count { what: "spans", path, of: |body| Some(body["spans"].as_array()?.len() as u64) }
     }
 
-    pub(super) fn of_failed_spans() -> Self {
+    pub(super) fn of_failed_spans(times: &str) -> Self {
         let of = |body: &Value| {
             Some(body["spans"].as_array()?.iter().filter(|span| span["name"] == "failed").count() as u64)
         };
-        Count { what: "failed spans", path: SPANS_PATH.to_owned(), of }
+        Count { what: "failed spans", path: spans_path(times), of }
     }
+}
+
+/// Returns the path that lists the spans of a tenant. `times` has query parameters, like [`ALL_TIMES`].
+pub(super) fn spans_path(times: &str) -> String {
+    format!("/spans?{times}&limit=10000")
 }
 
 /// Returns the first value of an instant vector.

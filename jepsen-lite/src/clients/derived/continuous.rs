@@ -106,11 +106,11 @@ async fn tail_sampling(mut replay: Replay<'_>) -> Result<(), String> {
         client
             .change(SAMPLING_PATH, json!({ "tenant": client.tenant, "policy": policy, "may_delete": true }))
             .await?;
-        client.check(&Count::of_failed_spans().within(replay.retained()), replay.spans() / 4).await;
-        client.check(&Count::of_statistics().within(replay.retained()), replay.spans()).await;
+        client.check(&Count::of_failed_spans(&replay.retained_query()), replay.spans() / 4).await;
+        client.check(&Count::of_statistics(&replay.retained_query()), replay.spans()).await;
     }
-    client.until(&Count::of_spans().within(replay.retained()), replay.spans() / 4).await?;
-    client.until(&Count::of_statistics().within(replay.retained()), replay.spans()).await
+    client.until(&Count::of_spans(&replay.retained_query()), replay.spans() / 4).await?;
+    client.until(&Count::of_statistics(&replay.retained_query()), replay.spans()).await
 }
 
 /// Deletes the failed spans of each window.
@@ -126,11 +126,10 @@ async fn deletions(mut replay: Replay<'_>) -> Result<(), String> {
             "end_unix_nano": window.end_unix_nano(),
         });
         client.change(DELETIONS_PATH, request).await?;
-        deletion::check(client, &Count::of_spans().within(replay.retained()).path, replay.spans() / 4 * 3)
-            .await;
+        deletion::check(client, &replay.retained_query(), replay.spans() / 4 * 3).await;
     }
     deletion::until_erased(client).await?;
-    client.until(&Count::of_spans().within(replay.retained()), replay.spans() / 4 * 3).await
+    client.until(&Count::of_spans(&replay.retained_query()), replay.spans() / 4 * 3).await
 }
 
 /// The progress of one tenant through the windows of the past.
@@ -167,6 +166,12 @@ impl<'a> Replay<'a> {
     fn retained(&self) -> Range<u64> {
         let start = |round| Window(self.first.0 + round).start_unix_nano();
         start(self.rounds.saturating_sub(RETAINED_WINDOWS))..start(self.rounds)
+    }
+
+    /// Returns the query parameters that select those windows.
+    fn retained_query(&self) -> String {
+        let Range { start, end } = self.retained();
+        format!("start={start}&end={end}")
     }
 
     /// Returns the number of spans that were written to those windows.

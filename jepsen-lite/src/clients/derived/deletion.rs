@@ -6,7 +6,7 @@ use oteld_api::admin::deletion::DELETIONS_PATH;
 use oteld_types::Window;
 use serde_json::{Value, json};
 
-use super::client::{Client, Count, SPANS_PATH, Span};
+use super::client::{ALL_TIMES, Client, Count, Span, spans_path};
 use super::{MINUTE, TODAY};
 
 /// The number of spans per round. Every other one has failed, and is deleted.
@@ -38,10 +38,10 @@ pub(super) async fn run(client: Client<'_>) -> Result<(), String> {
             let earlier = spans(random.in_range(0..rounds));
             client.write_spans(&earlier[random.in_range(0..ROUND_SPANS) as usize..]).await?;
         }
-        check(client, SPANS_PATH, rounds * ROUND_SPANS / 2).await;
+        check(client, ALL_TIMES, rounds * ROUND_SPANS / 2).await;
     }
     until_erased(client).await?;
-    check(client, SPANS_PATH, rounds * ROUND_SPANS / 2).await;
+    check(client, ALL_TIMES, rounds * ROUND_SPANS / 2).await;
     Ok(())
 }
 
@@ -56,11 +56,11 @@ pub(super) async fn until_erased(client: Client<'_>) -> Result<(), String> {
     Client { catch_up_max: client.catch_up_max + ERASURE_MAX, ..client }.until(&pending, 0).await
 }
 
-/// Checks that `path` lists `expected` spans, and no failed one.
-pub(super) async fn check(client: Client<'_>, path: &str, expected: u64) {
-    let Some(body) = client.read(path).await else { return };
+/// Checks that the query parameters `times` select `expected` spans, and no failed one.
+pub(super) async fn check(client: Client<'_>, times: &str, expected: u64) {
+    let Some(body) = client.read(&spans_path(times)).await else { return };
     let [all, deleted] =
-        [Count::of_spans(), Count::of_failed_spans()].map(|count| (count.of)(&body).unwrap_or(0));
+        [Count::of_spans(times), Count::of_failed_spans(times)].map(|count| (count.of)(&body).unwrap_or(0));
     if deleted > 0 {
         client.record_violation("D2", &format!("has {deleted} spans that were deleted"));
     } else if all != expected {

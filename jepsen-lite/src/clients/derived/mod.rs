@@ -17,7 +17,7 @@ use oteld_env::clock::SIMULATION_EPOCH_NANOS;
 use oteld_types::Window;
 use serde_json::json;
 
-use self::client::{Client, Count, Span};
+use self::client::{ALL_TIMES, Client, Count, Span};
 use super::Shared;
 
 /// The start of the simulation, which is midnight.
@@ -89,7 +89,7 @@ async fn statistics(client: Client<'_>) -> Result<(), String> {
         spans += 1;
         let start = TODAY - 2 * Window::NANOS + client.shared.env.random.in_range(0..4) * MINUTE - 2 * MINUTE;
         client.write_spans(&[Span { id: spans, start_unix_nano: start, has_failed: false }]).await?;
-        client.check(&Count::of_statistics(), spans).await;
+        client.check(&Count::of_statistics(ALL_TIMES), spans).await;
     }
     client.until(&Count::of_stored_statistics(), spans).await
 }
@@ -111,13 +111,13 @@ async fn tail_sampling(client: Client<'_>) -> Result<(), String> {
 }
 
 async fn check_sampling(client: Client<'_>) {
-    client.check(&Count::of_failed_spans(), SAMPLED_WINDOWS).await;
-    client.check(&Count::of_statistics(), SAMPLED_SPANS).await;
+    client.check(&Count::of_failed_spans(ALL_TIMES), SAMPLED_WINDOWS).await;
+    client.check(&Count::of_statistics(ALL_TIMES), SAMPLED_SPANS).await;
 }
 
 async fn until_sampled(client: Client<'_>) -> Result<(), String> {
-    client.until(&Count::of_spans(), SAMPLED_WINDOWS).await?;
-    client.until(&Count::of_failed_spans(), SAMPLED_WINDOWS).await?;
-    client.until(&Count::of_statistics(), SAMPLED_SPANS).await?;
+    client.until(&Count::of_spans(ALL_TIMES), SAMPLED_WINDOWS).await?;
+    client.until(&Count::of_failed_spans(ALL_TIMES), SAMPLED_WINDOWS).await?;
+    client.until(&Count::of_statistics(ALL_TIMES), SAMPLED_SPANS).await?;
     client.until(&Count::of_stored_statistics(), SAMPLED_SPANS).await
 }

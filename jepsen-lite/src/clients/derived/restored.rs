@@ -11,7 +11,7 @@ use oteld_types::internal_tenant::owner_of;
 use serde_json::Value;
 use tokio::time::sleep;
 
-use super::client::{Client, Count, PAUSE, SPANS_PATH};
+use super::client::{ALL_TIMES, Client, Count, PAUSE, spans_path};
 use super::{
     ROLLUPS, RULES, SAMPLING, SETTLED_END, SETTLED_WINDOWS, STATISTICS, TODAY, check_sampling, rules,
     until_sampled,
@@ -105,12 +105,12 @@ async fn rollups(client: Client<'_>, bounds: &RowBounds) -> Result<(), String> {
 }
 
 async fn statistics(client: Client<'_>, bounds: &RowBounds) -> Result<(), String> {
-    let spans = bounds.count_rows(client, SPANS_PATH, span_rows).await?;
+    let spans = bounds.count_rows(client, &spans_path(ALL_TIMES), span_rows).await?;
     // A later snapshot can have the counts of spans that an earlier one lacks, and stored counts never decrease.
     let counted = spans..=bounds.rows_max(client).max(spans);
-    watch(client, &Count::of_statistics(), &counted).await;
+    watch(client, &Count::of_statistics(ALL_TIMES), &counted).await;
     client.until_within(&Count::of_stored_statistics(), &counted).await?;
-    client.until_within(&Count::of_statistics(), &counted).await?;
+    client.until_within(&Count::of_statistics(ALL_TIMES), &counted).await?;
 
     // These bounds could hide a loss, but the settled windows have received nothing since their spans.
     if bounds.required.contains(&(client.tenant, SETTLED_WINDOWS)) {
