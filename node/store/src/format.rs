@@ -23,7 +23,7 @@ impl<const N: usize> Format<N> {
     /// Checks a magic number and version whose checksum the caller has verified.
     pub(crate) fn check(&self, magic: &[u8], version: u8) -> Result<(), IncompatibleFormat> {
         if magic != self.magic {
-            return Err(IncompatibleFormat { name: self.name, found: None, supported: self.version });
+            return Err(self.incompatible(Difference::Magic));
         }
         self.check_version(version)
     }
@@ -31,30 +31,35 @@ impl<const N: usize> Format<N> {
     /// Same as [`Format::check`], for a version alone.
     pub(crate) fn check_version(&self, version: u8) -> Result<(), IncompatibleFormat> {
         if version != self.version {
-            return Err(IncompatibleFormat {
-                name: self.name,
-                found: Some(version),
-                supported: self.version,
-            });
+            return Err(self.incompatible(Difference::Version(version)));
         }
         Ok(())
+    }
+
+    pub(crate) fn incompatible(&self, found: Difference) -> IncompatibleFormat {
+        IncompatibleFormat { name: self.name, found, supported: self.version }
     }
 }
 
 /// The data is intact, but another build of oteld wrote it in a format that this build does not read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[error(
-    "the data was written by an incompatible build of oteld ({name} format {}; this build reads only version \
-     {supported}) and cannot be migrated: use the build that wrote it",
-    describe(self.found)
+    "the data was written by an incompatible build of oteld ({name} format {found}; this build reads only version \
+     {supported}) and cannot be migrated: use the build that wrote it"
 )]
 pub struct IncompatibleFormat {
     name: &'static str,
-    /// The version of the data; `None` if its magic number differs.
-    found: Option<u8>,
+    found: Difference,
     supported: u8,
 }
 
-fn describe(version: Option<u8>) -> String {
-    version.map_or_else(|| "with another magic number".to_owned(), |version| format!("version {version}"))
+/// How intact data differs from a [`Format`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
+pub(crate) enum Difference {
+    #[error("with another magic number")]
+    Magic,
+    #[error("version {0}")]
+    Version(u8),
+    #[error("with unknown fields or values")]
+    Content,
 }

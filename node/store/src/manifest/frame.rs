@@ -4,7 +4,7 @@ use bytes::{Buf, BufMut};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::Manifest;
-use crate::format::{BATCH, IncompatibleFormat, MANIFEST, SEGMENT, WAL};
+use crate::format::{BATCH, Difference, IncompatibleFormat, MANIFEST, SEGMENT, WAL};
 
 /// Size of the header: magic, four versions, reserved bytes, sequence number and payload length.
 const HEADER_BYTES: usize = 8 + 4 + 4 + 8 + 8;
@@ -48,7 +48,9 @@ pub(crate) fn decode(seq: u64, bytes: &[u8]) -> Result<Manifest, FrameError> {
     if header.get_u64_le() != seq || header.get_u64_le() != payload.len() as u64 {
         return Err(corrupt("the manifest header does not match the file name or length"));
     }
-    rmp_serde::from_slice(payload).map_err(|error| FrameError::Corrupt(error.to_string()))
+    // The checksum is valid, so these are the bytes that some build wrote. Corruption would quarantine the store.
+    rmp_serde::from_slice(payload)
+        .map_err(|_| FrameError::Incompatible(MANIFEST.incompatible(Difference::Content)))
 }
 
 /// The header has the versions of all formats, so that a build rejects the directory before it modifies any file.

@@ -99,10 +99,12 @@ async fn directory_of_another_build_is_rejected_unchanged() {
 }
 
 #[tokio::test]
-async fn any_other_magic_or_version_is_rejected() {
+async fn any_other_magic_version_or_content_is_rejected() {
     let older = VERSIONS.map(|(kind, offset)| -> Patch { (kind, offset, &[0]) });
     let newer = VERSIONS.map(|(kind, offset)| -> Patch { (kind, offset, &[u8::MAX]) });
-    for change in MAGICS.into_iter().chain(older).chain(newer) {
+    // A letter in the name of the first field, which is required.
+    let content: Patch = (MANIFEST, 37, b"_");
+    for change in MAGICS.into_iter().chain(older).chain(newer).chain([content]) {
         let world = crashed().await;
         // Superseded manifests of this build may be deleted.
         let mut manifests = paths(&world, MANIFEST);
