@@ -143,3 +143,31 @@ impl Decoder<'_> {
         Ok(record)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A record that is resent across an upgrade must keep its id.
+    #[test]
+    fn content_ids_are_pinned() {
+        let record = LogRecord {
+            time_unix_nano: 1_700_000_000_000_000_001,
+            observed_time_unix_nano: 1_700_000_000_000_000_002,
+            severity_number: 9,
+            severity_text: "INFO".into(),
+            event_name: "order".into(),
+            body: "placed".into(),
+            attributes: [("user", "7"), (UID_ATTRIBUTE, "a")].into_iter().collect(),
+            dropped_attributes_count: 1,
+            flags: 1,
+            trace_id: [3; 16],
+            span_id: [4; 8],
+            arrival_unix_nano: 5,
+        };
+        assert_eq!(
+            format!("{:032x}", content_id(StreamId(6), &record).0),
+            "5c336f0975427f34636f6e74656e7402"
+        );
+    }
+}

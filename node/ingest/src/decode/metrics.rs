@@ -326,4 +326,20 @@ mod tests {
             }
         }
     }
+
+    /// A delta that is resent across an upgrade must keep its time, or it counts twice.
+    #[test]
+    fn the_offsets_of_deltas_are_pinned() {
+        let offset = |value| {
+            let point = Point {
+                time_unix_nano: NANOS_PER_SECOND,
+                start_time_unix_nano: 1,
+                flags: 0,
+                value,
+                exemplars: Vec::new(),
+            };
+            distinct_time(&point) - NANOS_PER_SECOND
+        };
+        assert_eq!([PointValue::Int(2), PointValue::Double(0.5)].map(offset), [611_565, 298_276]);
+    }
 }

@@ -488,6 +488,41 @@ mod tests {
     }
 
     #[test]
+    fn series_ids_are_pinned() {
+        let values = [
+            AnyValue::Empty,
+            "text".into(),
+            true.into(),
+            AnyValue::Int(-2),
+            0.5.into(),
+            AnyValue::Bytes(vec![1, 2].into()),
+            AnyValue::Array(vec![false.into()]),
+            AnyValue::KeyValues([("b", "2"), ("a", "1")].into_iter().collect()),
+        ];
+        let attributes: Attributes =
+            ["h", "g", "f", "e", "d", "c", "b", "a"].into_iter().zip(values).collect();
+        let resource =
+            Resource { attributes: [("service.name", "cart")].into_iter().collect(), ..Resource::default() };
+        let scope = Scope { name: "http".into(), version: "1".into(), ..Scope::default() };
+        let metric = Metric {
+            name: "requests".into(),
+            unit: "1".into(),
+            description: "not hashed".into(),
+            kind: MetricKind::Sum { monotonic: true, temporality: Temporality::Cumulative },
+            metadata: Attributes::default(),
+        };
+        let id = series_id(&Tenant::new("shop"), &resource, &scope, &metric, &attributes);
+        assert_eq!(id, SeriesId(0xb17c_9155_7b49_b3eb_97cb_f83d_8b01_a4df));
+    }
+
+    #[test]
+    fn ids_of_idempotency_keys_are_pinned() {
+        let request = request_id_of_key(&Tenant::new("shop"), Signal::Logs, "key");
+        assert_eq!(request, RequestId(0x165a_f35e_0be3_ffd9_b292_16e9_9689_de83));
+        assert_eq!(records_id_of(request, 7), RequestId(0x4a35_b865_4a58_150c_ec1b_271b_8bec_b123));
+    }
+
+    #[test]
     fn event_time_selects_the_shard_layout() {
         let split = |first, shards| Split { version: 1, first: Shard(first), shards };
         let first = split(0, 64);

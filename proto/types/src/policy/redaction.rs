@@ -227,4 +227,10 @@ mod tests {
             prop_assert_eq!(redactor.mask(text.as_bytes()).unwrap_or(text.into()), expected.into_bytes());
         }
     }
+
+    #[test]
+    fn hashed_values_are_pinned() {
+        let redactor = Redactor::new(&RedactionRules::default(), HashKey([1; 16]), "shop").unwrap();
+        assert_eq!(redactor.hash(b"value"), "b11905be9f5f981dce50fb99dda33ba1");
+    }
 }

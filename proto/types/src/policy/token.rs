@@ -282,4 +282,11 @@ mod tests {
             prop_assert_eq!(tokens.verify(Some(7), &text.as_str().into(), 0).is_ok(), text == secret.expose());
         }
     }
+
+    #[test]
+    fn the_hash_of_a_secret_is_pinned() {
+        let TokenHash(hash) = Secret::from("secret").hash();
+        let expected = "5fbf08af2b116ab8f7f3c14b8ec01a46ce23d290e2ebc7a752d0982d54c054f2";
+        assert_eq!(blake3::Hash::from(hash).to_hex().as_str(), expected);
+    }
 }

@@ -268,3 +268,21 @@ fn exemplar_point(exemplar: Exemplar) -> Point {
         exemplar.time_unix_nano.saturating_add(xxh3_64_with_seed(&content, seed) % NANOS_PER_MILLI);
     Point { exemplars: vec![exemplar], ..empty_point(time_unix_nano) }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// An exemplar that is resent across an upgrade must keep its time.
+    #[test]
+    fn the_offsets_of_exemplars_are_pinned() {
+        let exemplar = Exemplar {
+            time_unix_nano: 0,
+            value: PointValue::Double(0.5),
+            trace_id: [3; 16],
+            span_id: [4; 8],
+            filtered_attributes: [("user", "7")].into_iter().collect(),
+        };
+        assert_eq!(exemplar_point(exemplar).time_unix_nano, 421_516);
+    }
+}
