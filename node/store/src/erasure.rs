@@ -17,7 +17,7 @@ use crate::engine::{Engine, segments_dir};
 use crate::error::StoreError;
 use crate::manifest::Manifest;
 use crate::model::{Tenant, Window};
-use crate::segment::open::file_number;
+use crate::segment::paths::file_number;
 use crate::tiering::objects::failed;
 
 /// Rows that arrive after their deletion are flushed at most this often, in case many more follow.

@@ -27,7 +27,7 @@ use crate::options::StoreOptions;
 use crate::scan::WriteTimes;
 use crate::segment::location::objects_folder;
 use crate::segment::open::{OpenSegment, SegmentContext};
-use crate::segment::open::{file_number, is_received, local_path};
+use crate::segment::paths::{file_number, is_received, local_path};
 use crate::segment::set::SegmentSet;
 use crate::segment::{SegmentError, SegmentFile, SegmentMeta, is_missing_or_truncated};
 use crate::wal::definitions::DefinitionLocation;

@@ -13,7 +13,8 @@ use crate::error::{StoreError, write_error};
 use crate::manifest::Manifest;
 use crate::model::Signal;
 use crate::segment::SegmentMeta;
-use crate::segment::open::{OpenSegment, PendingSegments, empty_trash};
+use crate::segment::open::OpenSegment;
+use crate::segment::trash::{PendingSegments, empty_trash};
 use crate::wal::file;
 
 /// Every install starts a WAL file, and only a flush releases it. With more unflushed files than this, even an empty

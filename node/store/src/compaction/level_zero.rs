@@ -17,7 +17,9 @@ use crate::memtable::{HeadFilter, MemPart, Memtable, PinnedBucket};
 use crate::model::{RequestId, Shard, Signal, Tenant, Window};
 use crate::page::PointProjection;
 use crate::page::RecordRef;
-use crate::segment::open::{OpenSegment, PartialFileGuard, PendingSegments, segment_path};
+use crate::segment::open::OpenSegment;
+use crate::segment::paths::segment_path;
+use crate::segment::trash::{PartialFileGuard, PendingSegments};
 use crate::segment::{AppliedId, RowKey, SegmentMeta, SegmentWriter};
 
 /// Maximum encoded bytes of log records or spans that a flush decodes and sorts at once. A lower limit uses less memory

@@ -14,7 +14,9 @@ use crate::manifest::dropped_shards::DroppedShards;
 use crate::manifest::floors::{Floors, floor_of};
 use crate::model::{RequestId, Rows, Shard, Signal, Tenant};
 use crate::page::RecordRef;
-use crate::segment::open::{LoadedSegment, OpenSegment, PartialFileGuard, segment_path};
+use crate::segment::open::{LoadedSegment, OpenSegment};
+use crate::segment::paths::segment_path;
+use crate::segment::trash::PartialFileGuard;
 use crate::segment::{
     AppliedId, ObjectFault, RowKey, SegmentError, SegmentMeta, SegmentRow, SegmentWriter, SeriesChunk,
 };

@@ -26,8 +26,9 @@ use crate::error::{StoreError, panicked};
 use crate::manifest::dropped_shards::DroppedShards;
 use crate::model::Signal;
 use crate::segment::SegmentMeta;
-use crate::segment::open::{LoadedSegment, OpenSegment, PendingSegments, empty_trash};
+use crate::segment::open::{LoadedSegment, OpenSegment};
 use crate::segment::set::SegmentSet;
+use crate::segment::trash::{PendingSegments, empty_trash};
 use merge::{ShardSelection, Target};
 use pick::{Candidate, SizeClasses};
 

@@ -11,7 +11,7 @@ use crate::engine::state::{FrozenMemtable, State};
 use crate::error::{AppendError, StoreError};
 use crate::manifest::log_gaps::InstallOrigin;
 use crate::memtable::PartId;
-use crate::segment::open::PendingSegments;
+use crate::segment::trash::PendingSegments;
 use crate::wal::record::CursorAdvance;
 
 /// A command for the group commit task, which runs them in order.

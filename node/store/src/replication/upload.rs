@@ -18,7 +18,9 @@ use crate::manifest::dropped_shards::DroppedBefore;
 use crate::manifest::log_gaps::{InstallOrigin, UploadId};
 use crate::memtable::PartId;
 use crate::model::Shard;
-use crate::segment::open::{OpenSegment, PendingSegments, segment_path};
+use crate::segment::open::OpenSegment;
+use crate::segment::paths::segment_path;
+use crate::segment::trash::PendingSegments;
 use crate::segment::{AppliedId, SegmentError, SegmentFile, SegmentMeta};
 use crate::store::Store;
 

@@ -17,6 +17,7 @@ mod key;
 pub(crate) mod open;
 pub(crate) mod location;
 mod output;
+pub(crate) mod paths;
 mod reader;
 mod request_filter;
 mod row_ends;
@@ -28,6 +29,7 @@ pub(crate) mod skip_index;
 mod interner;
 pub(crate) mod staging;
 pub(crate) mod trace_id_cache;
+pub(crate) mod trash;
 mod writer;
 
 use std::collections::BTreeSet;

@@ -25,10 +25,8 @@ use crate::segment::file::read_section;
 use crate::segment::location::SegmentLocation;
 use crate::segment::request_filter::RequestFilter;
 use crate::segment::staging::StagingArea;
+use crate::segment::trash::Trash;
 use crate::segment::{AppliedId, Segment, SegmentError, SegmentFile, SegmentMeta, SegmentSummary};
-
-/// Unreferenced files, to be deleted by the next maintenance pass.
-pub(crate) type Trash = Arc<Mutex<BTreeSet<PathBuf>>>;
 
 /// Watch channel that reports the store's first detected loss of fsynced data (PROTOCOL, LOSS).
 pub(crate) type Loss = Arc<watch::Sender<Option<String>>>;
@@ -36,44 +34,6 @@ pub(crate) type Loss = Arc<watch::Sender<Option<String>>>;
 /// Records a data loss unless one is already recorded. Returns true if this is the first.
 pub(crate) fn record_loss(loss: &Loss, what: impl FnOnce() -> String) -> bool {
     loss.send_if_modified(|lost| lost.is_none() && lost.replace(what()).is_none())
-}
-
-/// Path of segment `id`.
-pub(crate) fn segment_path(dir: &Path, id: u64) -> PathBuf {
-    dir.join(format!("{id:020}.seg"))
-}
-
-/// Returns the path of the local index file of a tiered segment.
-pub(crate) fn index_path(dir: &Path, file: u64) -> PathBuf {
-    dir.join(format!("{file:020}.end"))
-}
-
-/// Returns the path of a segment's local file: the segment itself, or its index file if tiered.
-pub(crate) fn local_path(dir: &Path, meta: &SegmentMeta) -> PathBuf {
-    meta.tiered.as_ref().map_or_else(|| segment_path(dir, meta.id), |tiered| index_path(dir, tiered.file))
-}
-
-/// Parses the file number from the name of a segment or index file; `None` for other files.
-pub(crate) fn file_number(path: &Path) -> Option<u64> {
-    let (name, extension) = path.file_name()?.to_str()?.rsplit_once('.')?;
-    let digits = match extension {
-        "seg" | "end" => name,
-        STAGED => name.rsplit('-').next()?,
-        _ => return None,
-    };
-    if digits.len() == 20 { digits.parse().ok() } else { None }
-}
-
-/// File extension of a segment that was fully received from a peer but is not installed yet.
-pub(crate) const RECEIVED: &str = "received";
-/// Extension of the local index file of a peer's segment that awaits installation in the object store.
-pub(crate) const STAGED: &str = "shelved";
-/// File extension of a segment that is still being downloaded from a peer.
-pub(crate) const PARTIAL: &str = "part";
-
-/// Returns whether `path` is a segment that was fully received from a peer and awaits installation.
-pub(crate) fn is_received(path: &Path) -> bool {
-    path.extension().is_some_and(|extension| extension == RECEIVED)
 }
 
 /// State shared by all segments of a store: storage backends, metadata cache and deletion queues.
@@ -548,74 +508,6 @@ impl Drop for OpenSegment {
             let is_needed = self.meta.is_shared() && !self.has_expired.load(Ordering::Acquire);
             let tiered = self.meta.tiered.take().filter(|_| !is_needed);
             tiered.map(|tiered| self.context.object_trash.lock().insert(tiered.object.name));
-        }
-    }
-}
-
-/// Guard that schedules a partially written file for deletion if dropped before `finish`, even on panic.
-#[derive(Debug)]
-pub(crate) struct PartialFileGuard<'a> {
-    trash: &'a Trash,
-    path: &'a Path,
-    is_finished: bool,
-}
-
-impl<'a> PartialFileGuard<'a> {
-    pub(crate) fn new(trash: &'a Trash, path: &'a Path) -> Self {
-        PartialFileGuard { trash, path, is_finished: false }
-    }
-
-    pub(crate) fn finish(mut self) {
-        self.is_finished = true;
-    }
-}
-
-impl Drop for PartialFileGuard<'_> {
-    fn drop(&mut self) {
-        if !self.is_finished {
-            self.trash.lock().insert(self.path.to_owned());
-        }
-    }
-}
-
-/// Guard for fully written segments that are not in the manifest yet. Dropping it, because the writer failed
-/// or was cancelled, schedules them for deletion.
-#[derive(Debug, Default)]
-pub(crate) struct PendingSegments(Vec<Arc<OpenSegment>>);
-
-impl PendingSegments {
-    pub(crate) fn push(&mut self, segment: Arc<OpenSegment>) {
-        self.0.push(segment);
-    }
-
-    pub(crate) fn as_slice(&self) -> &[Arc<OpenSegment>] {
-        &self.0
-    }
-
-    /// Disarms the guard and returns the segments, which the caller is about to commit to the manifest.
-    pub(crate) fn into_segments(mut self) -> Vec<Arc<OpenSegment>> {
-        std::mem::take(&mut self.0)
-    }
-}
-
-impl Drop for PendingSegments {
-    fn drop(&mut self) {
-        self.0.iter().for_each(|segment| segment.retire());
-    }
-}
-
-/// Deletes the files in `trash`. A file that cannot be deleted stays queued for the next attempt.
-pub(crate) fn empty_trash(disk: &dyn Disk, trash: &Trash) {
-    let files: Vec<PathBuf> = trash.lock().iter().cloned().collect();
-    for file in files {
-        match disk.remove_file(&file) {
-            Ok(()) => {
-                trash.lock().remove(&file);
-            }
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                trash.lock().remove(&file);
-            }
-            Err(error) => tracing::warn!(%error, path = %file.display(), "cannot delete a segment file"),
         }
     }
 }

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use oteld_env::{Disk, Object};
 use parking_lot::Mutex;
 
-use super::open::{STAGED, file_number};
+use super::paths::{STAGED, file_number};
 use super::{SegmentInfo, TieredSegment};
 use crate::model::{Signal, Window};
 

@@ -11,7 +11,9 @@ use crate::engine::{Engine, segments_dir};
 use crate::error::StoreError;
 use crate::manifest::dropped_shards::DroppedShards;
 use crate::segment::SegmentMeta;
-use crate::segment::open::{OpenSegment, PartialFileGuard, PendingSegments, index_path};
+use crate::segment::open::OpenSegment;
+use crate::segment::paths::index_path;
+use crate::segment::trash::{PartialFileGuard, PendingSegments};
 use crate::tiering::objects::failed;
 
 /// Maximum number of coalesced segments per manifest commit.

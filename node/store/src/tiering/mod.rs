@@ -43,7 +43,8 @@ use crate::engine::Engine;
 use crate::error::{StoreError, panicked};
 use crate::manifest::dropped_shards::{DroppedBefore, DroppedShards};
 use crate::model::{Shard, Signal, Window};
-use crate::segment::open::{OpenSegment, PendingSegments};
+use crate::segment::open::OpenSegment;
+use crate::segment::trash::PendingSegments;
 use purge::PurgeState;
 use reconcile::{Progress, TieringPass};
 

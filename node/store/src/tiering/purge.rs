@@ -23,7 +23,9 @@ use crate::manifest::dropped_shards::DroppedShards;
 use crate::manifest::floors::Floors;
 use crate::model::{Shard, Tenant};
 use crate::segment::location::{Lineage, SegmentLocation, shared_folder};
-use crate::segment::open::{OpenSegment, PartialFileGuard, PendingSegments, index_path};
+use crate::segment::open::OpenSegment;
+use crate::segment::paths::index_path;
+use crate::segment::trash::{PartialFileGuard, PendingSegments};
 use crate::segment::{SegmentError, SegmentFile, SegmentMeta, SegmentSummary, TieredSegment};
 
 /// Progress of purging, carried from one tiering pass to the next.

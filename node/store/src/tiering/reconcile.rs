@@ -16,7 +16,9 @@ use crate::manifest::dropped_shards::DroppedShards;
 use crate::manifest::floors::Floors;
 use crate::model::{RequestId, Shard};
 use crate::segment::location::{SegmentLocation, shared_folder};
-use crate::segment::open::{OpenSegment, PartialFileGuard, PendingSegments, SegmentContext, index_path};
+use crate::segment::open::{OpenSegment, SegmentContext};
+use crate::segment::paths::index_path;
+use crate::segment::trash::{PartialFileGuard, PendingSegments};
 use crate::segment::{AppliedId, SegmentError, SegmentFile, SegmentMeta, SegmentSummary, TieredSegment};
 use crate::tiering::objects::{LIST_OBJECTS, failed, skip_unreadable, write};
 

@@ -34,9 +34,10 @@ use crate::manifest::dropped_shards::{DroppedBefore, DroppedShards};
 use crate::manifest::floors::Floors;
 use crate::manifest::log_gaps::{InstallOrigin, Source};
 use crate::model::Shard;
-use crate::segment::open::{OpenSegment, PendingSegments, SegmentContext};
-use crate::segment::open::{empty_trash, local_path};
+use crate::segment::open::{OpenSegment, SegmentContext};
+use crate::segment::paths::local_path;
 use crate::segment::staging::{StagedSegment, content_name};
+use crate::segment::trash::{PendingSegments, empty_trash};
 use crate::segment::{SegmentInfo, SegmentMeta};
 
 impl Engine {

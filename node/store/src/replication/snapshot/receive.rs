@@ -10,7 +10,7 @@ use oteld_env::{Disk, DiskFile};
 use crate::engine::{Engine, segments_dir};
 use crate::error::StoreError;
 use crate::model::{Signal, Window};
-use crate::segment::open::{PARTIAL, RECEIVED, is_received};
+use crate::segment::paths::{PARTIAL, RECEIVED, is_received};
 use crate::segment::staging::{content_name, content_name_prefix};
 use crate::segment::{Segment, SegmentError, SegmentInfo};
 

@@ -17,8 +17,9 @@ use crate::compaction::CancelOnDrop;
 use crate::engine::{Engine, segments_dir};
 use crate::error::StoreError;
 use crate::segment::location::{SegmentLocation, shared_folder};
-use crate::segment::open::{OpenSegment, PartialFileGuard, SegmentContext};
+use crate::segment::open::{OpenSegment, SegmentContext};
 use crate::segment::staging::{StagedSegment, content_name};
+use crate::segment::trash::PartialFileGuard;
 use crate::segment::{SegmentFile, SegmentInfo, SegmentMeta, TieredSegment};
 use crate::tiering::objects::{LIST_OBJECTS, UploadedSegment, failed, size_in, skip_unreadable};
 
