@@ -12,7 +12,7 @@ use super::super::writers::Writer;
 use super::downsample::OMITTED_MIN;
 use super::{Access, OmittedSamples};
 
-const VERSION: u8 = 2;
+const VERSION: u8 = 1;
 
 /// The tag that ends the series of one lane.
 const NEXT_LANE: u8 = 6;
