@@ -1,8 +1,8 @@
 //! Commands that change the cluster metadata, applied by
 //! [`ClusterState::apply`](crate::state::ClusterState::apply).
 //!
-//! Commands are stored in the Raft log, so their serialized names are a persistent format: fields may be
-//! added with a default, but never renamed or redefined. A new command needs a [`Feature`](crate::state::Feature).
+//! Commands are stored in the Raft log, so their serialized names are a persistent format: a field is never renamed or
+//! redefined, and a new one is omitted while it has its default. A new command needs a [`Feature`](crate::state::Feature).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;

@@ -203,3 +203,29 @@ impl RaftStateMachine<Types> for StateMachine {
         Ok(self.snapshot.lock().as_ref().map(readable))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    /// openraft defines most fields of a snapshot file, and an update of it must not rename them.
+    #[test]
+    fn the_fields_of_a_snapshot_are_pinned() {
+        let log_id = |index| json!({ "leader_id": { "term": 2, "node_id": 1 }, "index": index });
+        let member =
+            json!({ "name": "node-1", "address": "10.0.0.1:7070", "incarnation": format!("{:032x}", 7) });
+        let membership = json!({ "configs": [[1]], "nodes": { "1": member } });
+        let fields = json!({
+            "meta": {
+                "last_log_id": log_id(1000),
+                "last_membership": { "log_id": log_id(3), "membership": membership },
+                "snapshot_id": "T2-N1-1000",
+            },
+            "state": [128],
+        });
+        let snapshot: StoredSnapshot = serde_json::from_value(fields.clone()).expect("the fields are known");
+        assert_eq!(json!(snapshot), fields);
+    }
+}

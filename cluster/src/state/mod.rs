@@ -1,8 +1,8 @@
 //! The cluster metadata, a deterministic state machine changed only by [`ClusterState::apply`]. `types`
 //! defines its data types; each other module applies one group of commands.
 //!
-//! The state is serialized as MessagePack with named fields, so fields can be added with a default. It
-//! contains no hash maps, so equal states serialize to equal bytes.
+//! The state is serialized as MessagePack with named fields. A new field is omitted while it has its default, so that the
+//! previous release can decode the state. It contains no hash maps, so equal states serialize to equal bytes.
 
 mod features;
 mod layouts;

@@ -1,5 +1,5 @@
 //! Golden files of the Raft commands and the metadata, one directory per feature level. Every later release must decode
-//! them and compute the same state from the same commands.
+//! them, encode them to the same bytes, and compute the same state from the same commands.
 //!
 //! After a change to the metadata format, write the directory of the current, unreleased level with
 //! `cargo test -p oteld-cluster --test meta write_golden_files -- --ignored`.
@@ -19,6 +19,7 @@ use oteld_types::policy::{
 use oteld_types::sampling::{
     AdaptivePolicy, AdaptiveStage, Factors, Policy, Rates, Rule, TailCounts, TailPolicy,
 };
+use oteld_types::tombstone::Deletion;
 use oteld_types::{
     ClusterId, Epoch, Incarnation, LogPrefix, MetaId, MoveId, NodeId, ReplicaId, Shard, Signal, Window,
 };
@@ -45,12 +46,23 @@ fn apply_all(commands: Vec<Command>) -> ClusterState {
 }
 
 #[test]
-fn logs_and_states_of_every_version_are_read() {
+fn every_version_is_read_and_written_unchanged() {
     let versions = versions();
     assert!(!versions.is_empty());
     for version in versions {
-        let commands = rmp_serde::from_slice(&fs::read(version.join("commands")).unwrap()).unwrap();
-        let state = ClusterState::decode(&fs::read(version.join("state")).unwrap()).unwrap();
+        let [commands_file, state_file] =
+            ["commands", "state"].map(|name| fs::read(version.join(name)).unwrap());
+        let commands: Vec<Command> = rmp_serde::from_slice(&commands_file).unwrap();
+        let state = ClusterState::decode(&state_file).unwrap();
+
+        // During an upgrade, the older release reads what this build writes, and its policies reject unknown fields.
+        let advice = "a new field must be omitted while it has its default";
+        assert!(
+            rmp_serde::to_vec_named(&commands).unwrap() == commands_file,
+            "{}: {advice}",
+            version.display()
+        );
+        assert!(state.encode() == state_file, "{}: {advice}", version.display());
         assert_eq!(apply_all(commands), state, "{}", version.display());
     }
 }
@@ -130,7 +142,29 @@ fn commands() -> Vec<Command> {
     let to = Some("{}".into());
     commands.push(Command::SetSavedItem { tenant: "shop".into(), name: "Checkout".into(), expect: None, to });
     commands.extend(restore_commands());
+    commands.extend(deletion_commands());
+    commands.push(Command::RaiseFeatureLevel { to: FEATURE_LEVEL });
     commands
+}
+
+fn deletion_commands() -> [Command; 4] {
+    let add = |signal, query: &str, end, keep_seconds| {
+        let deletion = Deletion {
+            tenant: "store".into(),
+            signal,
+            query: query.into(),
+            promoted_attributes: vec!["service.name".into()],
+            time_unix_nano: 0..end,
+            keep_seconds,
+        };
+        Command::AddTombstone { deletion: deletion.into(), created_unix_nano: 30 }
+    };
+    [
+        add(Signal::Logs, "{service_name=\"cart\"}", u64::MAX, Some(3600)),
+        Command::EndRetentionRule { id: 1 },
+        add(Signal::Traces, "{ status = ok }", u64::MAX, Some(3600)),
+        add(Signal::Metrics, "up", 1_790_000_000_000_000_000, None),
+    ]
 }
 
 fn restore_commands() -> [Command; 3] {
