@@ -113,6 +113,40 @@ impl Load {
         .await;
     }
 
+    /// Waits until every front answers listings, aggregations and searches of the first items, completely.
+    pub(crate) async fn answers(&self, when: &str) {
+        let start = (self.start / MILLI / 1000).to_string();
+        let end = (now() / MILLI / 1000).to_string();
+        let first_lines =
+            "sum by (service_name) (count_over_time({service_name=~\".+\"} |~ \"^item 0$\" [1h]))";
+        let queries = [
+            (
+                "/prometheus/api/v1/query",
+                vec![("query", "sum by (job) (rate(load_item[1h]))")],
+                "/data/result",
+            ),
+            ("/prometheus/api/v1/series", vec![("match[]", "load_item")], "/data"),
+            ("/loki/api/v1/query", vec![("query", first_lines)], "/data/result"),
+            ("/loki/api/v1/label/service_name/values", vec![], "/data"),
+            (
+                "/tempo/api/search",
+                vec![("q", "{ name = \"span 1\" }"), ("start", &start), ("end", &end)],
+                "/traces",
+            ),
+            ("/jaeger/api/services", vec![], "/data"),
+        ];
+        for front in &self.fronts {
+            for (path, parameters, pointer) in &queries {
+                until(&format!("{path} has one result per writer {when}"), async || {
+                    let body = front.ask(path, parameters).await?;
+                    let results = body.pointer(pointer).and_then(|results| results.as_array()).map(Vec::len);
+                    (results == Some(WRITERS as usize)).then_some(()).ok_or(body.to_string())
+                })
+                .await;
+            }
+        }
+    }
+
     /// Stops the writers and asserts that queries to `front` return exactly the written items.
     pub(crate) async fn finish(self, front: &Front) {
         self.stop().await.compare(front).await;

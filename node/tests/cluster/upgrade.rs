@@ -42,7 +42,7 @@ fn named<'a>(cluster: &'a mut Cluster, name: &str) -> &'a mut Node {
     cluster.nodes_mut().find(|node| node.name() == name).unwrap()
 }
 
-/// Restarts a node with `version`, and waits until the cluster is healthy and has acknowledged more writes.
+/// Restarts a node with `version`, and waits until the cluster is healthy and serves writes and queries.
 async fn restart(cluster: &mut Cluster, load: &Load, name: &str, version: Version) {
     let node = named(cluster, name);
     node.stop().await;
@@ -50,7 +50,9 @@ async fn restart(cluster: &mut Cluster, load: &Load, name: &str, version: Versio
     node.start();
     node.ready(&client()).await;
     cluster.verdict(Verdict::Healthy).await;
-    load.acknowledges(BETWEEN, &format!("after the restart of {name}")).await;
+    let when = format!("after the restart of {name}");
+    load.acknowledges(BETWEEN, &when).await;
+    load.answers(&when).await;
 }
 
 /// Proposes the command of the next feature level to the meta leader.
