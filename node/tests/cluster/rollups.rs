@@ -7,7 +7,7 @@ use tempfile::TempDir;
 
 use crate::ctl::{has_otelctl, single_node};
 use crate::harness::Cluster;
-use crate::process::until;
+use crate::process::{PATIENCE, until, until_within};
 use crate::send::{Front, Way, metrics, now};
 
 const MINUTE: u64 = 60_000_000_000;
@@ -29,7 +29,8 @@ impl Cluster {
     /// first hours of a day, the statistics of recent spans keep adding points to yesterday.
     pub(crate) async fn until_rollups_are_built(&self, days: u64) {
         let yesterday = json!([Day::of(Window::of(now() - DAY)).to_string()]);
-        until("the rollups are built", async || {
+        // Background work has a low CPU priority, so it waits for the other tests.
+        until_within(5 * PATIENCE, "the rollups are built", async || {
             self.equal_replicas().await;
             let body = self.front(1).ask("/api/v1/rollups", &[]).await?;
             let is_built = |tier: &Value| {
