@@ -1,6 +1,6 @@
 """Builds trace queries in three languages: TraceQL or Jaeger's API, VictoriaTraces' LogsQL and ClickHouse's SQL.
 
-VictoriaTraces has no TraceQL, so it gets Jaeger requests or LogsQL.
+The tested VictoriaTraces has no TraceQL, so it gets Jaeger requests or LogsQL.
 """
 
 import dataclasses

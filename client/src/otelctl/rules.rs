@@ -53,7 +53,7 @@ pub(crate) struct Sources {
     /// YAML files or directories. The cluster identifies a file by its base name, or by its path within the directory.
     #[arg(required = true)]
     files: Vec<PathBuf>,
-    /// Parse all expressions as `promql` or `logql` (default: detect the language of each).
+    /// Parse all expressions as `promql`, `logql` or `traceql` (default: detect the language of each).
     #[arg(long)]
     language: Option<Language>,
 }
