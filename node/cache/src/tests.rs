@@ -178,3 +178,19 @@ async fn later_blocks_do_not_bring_erased_bytes_back() {
     let has_erased_bytes = |file: &PathBuf| fs::read(file).unwrap().chunks(4).any(|bytes| bytes == [0xe5; 4]);
     assert!(!files(dir.path()).iter().any(has_erased_bytes));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_restart_does_not_bring_erased_blocks_back() {
+    let dir = tempfile::tempdir().unwrap();
+    let cache = filled(&options(dir.path()), 4).await;
+    cache.erase().await.unwrap();
+    // This rewrites foyer's index with the erased entries (`findings/foyer-clear-is-undone-by-restart.sh`).
+    cache.insert(vec![(100, block(100))]).await;
+    cache.blocks.close().await.unwrap();
+    drop(cache);
+    let cache = filled(&options(dir.path()), 0).await;
+    for key in 0..4 {
+        assert_eq!(lookup(&cache, key).await, None, "block {key}");
+    }
+    assert_eq!(lookup(&cache, 100).await, Some(CacheTier::Disk));
+}

@@ -34,8 +34,11 @@ use crate::telemetry::metrics::MetricSource;
 
 /// Log filter that `RUST_LOG` can override by target. Silences openraft, which logs several errors per second for
 /// an unreachable member; oteld reports such failures itself. rmcp logs every request.
+/// After a restart, foyer's block engine warns about each erased block that is read, which is only a cache miss
+/// (`findings/foyer-clear-is-undone-by-restart.sh`).
 /// A quieter log level must not silence the audit log by accident.
-const TARGET_LEVELS: &str = "openraft=off,foyer=warn,rmcp=error,audit=info";
+const TARGET_LEVELS: &str =
+    "openraft=off,foyer=warn,foyer_storage::engine::block::engine=error,rmcp=error,audit=info";
 
 /// Handle that keeps the OTLP exporters running. Stop it last at shutdown.
 pub struct Telemetry {
