@@ -32,7 +32,7 @@ const FAULTS: [FaultKind; 10] = {
     [Kill, Partition, Power, Disk, Pause, Drain, Link, Wipe, Slow, Responses]
 };
 
-/// Jobs run often, and caches are small enough to fill within half an hour.
+/// Jobs run often, and caches are small enough to fill within an hour.
 const SETTINGS: [(&str, &str); 14] = [
     ("statistics.interval", "15s"),
     ("rollups.interval", "15s"),
@@ -43,10 +43,10 @@ const SETTINGS: [(&str, &str); 14] = [
     ("object_store.upload_takeover_after", "45s"),
     ("object_store.scrub_interval", "10m"),
     ("object_store.cache_bytes_max", "64MiB"),
-    ("object_store.cache_memory_bytes_max", "4MiB"),
+    ("object_store.cache_memory_bytes_max", "1MiB"),
     ("ingest.series_cache_bytes_max", "1MiB"),
     ("storage.definition_cache_bytes_max", "4MiB"),
-    ("storage.segment_cache_bytes_max", "16MiB"),
+    ("storage.segment_cache_bytes_max", "4MiB"),
     ("query.cache_bytes_max", "4MiB"),
     ("query.slow_threshold", "10s"),
 ];
