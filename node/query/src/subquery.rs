@@ -2,11 +2,11 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use foldhash::{HashMap, HashSet};
 use oteld_store::scan::Predicate;
-use serde::{Deserialize, Serialize, Serializer};
+use serde::{Deserialize, Serialize};
 
 use crate::QueryError;
 
@@ -19,32 +19,38 @@ const PRUNING_TRACES_MAX: usize = 4096;
 pub(crate) type TraceIds = Arc<HashSet<[u8; 16]>>;
 
 /// The argument of LogQL's `traces()` or of TraceQL's `logs()`.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Subquery {
     pub text: String,
     /// `None` until the front has run the subquery.
-    #[serde(serialize_with = "serialize_sorted")]
-    ids: Option<TraceIds>,
+    ids: Option<Arc<BTreeSet<[u8; 16]>>>,
+    /// The same ids, for the filters of all partitions of a leaf.
+    #[serde(skip)]
+    hashed: Arc<OnceLock<TraceIds>>,
+}
+
+impl PartialEq for Subquery {
+    fn eq(&self, other: &Self) -> bool {
+        (&self.text, &self.ids) == (&other.text, &other.ids)
+    }
 }
 
 impl Subquery {
     pub(crate) fn new(text: String) -> Self {
-        Subquery { text, ids: None }
+        Subquery { text, ids: None, hashed: Arc::default() }
     }
 
-    pub fn set_result(&mut self, ids: impl IntoIterator<Item = [u8; 16]>) {
-        self.ids = Some(Arc::new(ids.into_iter().collect()));
+    pub fn set_result(&mut self, ids: BTreeSet<[u8; 16]>) {
+        self.ids = Some(Arc::new(ids));
+        self.hashed = Arc::default();
     }
 
     /// Fails if the subquery has not run, because the caller has no time range for it.
     pub(crate) fn result(&self) -> Result<TraceIds, QueryError> {
-        self.ids.clone().ok_or_else(|| QueryError::not_supported("a semi-join in a deletion or an export"))
+        let unsupported = || QueryError::not_supported("a semi-join in a deletion or an export");
+        let ids = self.ids.as_ref().ok_or_else(unsupported)?;
+        Ok(self.hashed.get_or_init(|| Arc::new(ids.iter().copied().collect())).clone())
     }
-}
-
-/// Keeps the order of the hash set out of messages and cache keys.
-fn serialize_sorted<S: Serializer>(ids: &Option<TraceIds>, serializer: S) -> Result<S::Ok, S::Error> {
-    ids.as_ref().map(|ids| BTreeSet::from_iter(ids.iter())).serialize(serializer)
 }
 
 /// Returns a predicate that holds for the rows whose stored trace id is among `ids`.

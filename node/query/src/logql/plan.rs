@@ -154,13 +154,13 @@ pub(super) fn validate(query: Query) -> Result<(), QueryError> {
 
 pub(crate) fn validate_log_query(query: &LogQuery) -> Result<(), QueryError> {
     let mut query = query.clone();
-    query.subqueries().into_iter().for_each(|subquery| subquery.set_result([]));
+    query.subqueries().into_iter().for_each(|subquery| subquery.set_result([].into()));
     Pipeline::new(&query.stages).map(drop)
 }
 
 fn validate_range(range: &RangeAggregation) -> Result<(), QueryError> {
     let mut range = range.clone();
-    range.subqueries().into_iter().for_each(|subquery| subquery.set_result([]));
+    range.subqueries().into_iter().for_each(|subquery| subquery.set_result([].into()));
     Pipeline::new(&range.query.stages)?;
     CompiledUnwrap::of_range(&range).map(drop)
 }
