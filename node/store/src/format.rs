@@ -42,7 +42,7 @@ impl<const N: usize> Format<N> {
 }
 
 /// The data is intact, but another build of oteld wrote it in a format that this build does not read.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
+#[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error(
     "the data was written by an incompatible build of oteld ({name} format {found}; this build reads only version \
      {supported}) and cannot be migrated: use the build that wrote it"
@@ -54,12 +54,13 @@ pub struct IncompatibleFormat {
 }
 
 /// How intact data differs from a [`Format`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
+#[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub(crate) enum Difference {
     #[error("with another magic number")]
     Magic,
     #[error("version {0}")]
     Version(u8),
-    #[error("with unknown fields or values")]
-    Content,
+    /// Contains the decoder's error.
+    #[error("with other fields or values: {0}")]
+    Content(Box<str>),
 }

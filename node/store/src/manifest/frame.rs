@@ -49,8 +49,9 @@ pub(crate) fn decode(seq: u64, bytes: &[u8]) -> Result<Manifest, FrameError> {
         return Err(corrupt("the manifest header does not match the file name or length"));
     }
     // The checksum is valid, so these are the bytes that some build wrote. Corruption would quarantine the store.
-    rmp_serde::from_slice(payload)
-        .map_err(|_| FrameError::Incompatible(MANIFEST.incompatible(Difference::Content)))
+    rmp_serde::from_slice(payload).map_err(|error| {
+        FrameError::Incompatible(MANIFEST.incompatible(Difference::Content(error.to_string().into())))
+    })
 }
 
 /// The header has the versions of all formats, so that a build rejects the directory before it modifies any file.
@@ -113,6 +114,17 @@ mod tests {
             assert!(matches!(decode(6, &corrupt), Err(FrameError::Corrupt(_))), "byte {at}");
             assert!(decode(6, &bytes[..at]).is_err(), "length {at}");
         }
+    }
+
+    #[test]
+    fn an_intact_manifest_that_cannot_be_decoded_names_the_field() {
+        let mut bytes = encode(6, &manifest());
+        let name = bytes.windows(5).position(|window| window == b"boots").unwrap();
+        bytes[name] = b'r';
+        bytes.truncate(bytes.len() - CHECKSUM_BYTES);
+        bytes.put_u64_le(xxh3_64(&bytes));
+        let Err(FrameError::Incompatible(error)) = decode(6, &bytes) else { panic!("not incompatible") };
+        assert!(error.to_string().contains("`boots`"), "{error}");
     }
 
     #[test]
