@@ -123,8 +123,17 @@ async fn install(store: &Store, segment: &Segment, data: &[u8]) -> Result<(), Bo
     incoming.finish()?;
     let shards = info.shards.iter().copied().collect();
     let tenants = vec![Tenant::default()];
-    let offer =
-        SegmentOffer { id: 1, level: 0, info, tenants, dropped: Vec::new(), object: None, is_lost: false, may_have_duplicates: false };
+    let offer = SegmentOffer {
+        id: 1,
+        level: 0,
+        info,
+        tenants,
+        dropped: Vec::new(),
+        object: None,
+        is_lost: false,
+        may_have_duplicates: false,
+        may_have_deleted_rows: false,
+    };
     let source = Source { replica: store.replica(), held: store.published(), shards: BTreeMap::new() };
     store.install_received(vec![offer], &shards, &store.dropped_before(&shards), source).await?;
     Ok(())
