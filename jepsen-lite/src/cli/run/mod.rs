@@ -39,7 +39,7 @@ const RESIDENT_BYTES_MAX: u64 = 1 << 30;
 struct Prepared {
     /// Description of the version under test.
     tested: String,
-    /// The command line that reproduces the run.
+    /// The start of a command line that selects this cluster.
     command: String,
     topology: Topology,
     kinds: Vec<FaultKind>,
@@ -49,6 +49,8 @@ struct Prepared {
 /// Everything that defines a run.
 struct RunSetup {
     cluster: Prepared,
+    /// The options that complete [`Prepared::command`].
+    arguments: String,
     replication_factor: u32,
     seed: u64,
     time: Duration,
@@ -60,6 +62,13 @@ struct RunSetup {
     step_ms: u64,
     /// An existing directory for the output.
     dir: PathBuf,
+}
+
+impl RunSetup {
+    /// Returns the command line that reproduces the run.
+    fn command(&self) -> String {
+        format!("{} {}", self.cluster.command, self.arguments)
+    }
 }
 
 enum Target {
@@ -91,18 +100,18 @@ pub(crate) fn run(options: &RunOptions) -> Result<ExitCode, String> {
     options.check()?;
     let &RunOptions { rf, time, rate, seed, .. } = options;
     let dir = dir_path(options.dir.as_deref(), seed)?;
-    let mut cluster = match options.driver {
+    let cluster = match options.driver {
         Driver::Local => local::prepare(options, &dir)?,
         Driver::Compose => compose::prepare(options)?,
     };
     create_dir(&dir)?;
-    let Prepared { command, topology, kinds, target, .. } = &mut cluster;
+    let Prepared { topology, kinds, target, .. } = &cluster;
     let faults = Vec::from_iter(kinds.iter().map(|kind| kind.name())).join(",");
     let seconds = time.as_secs();
-    *command += &format!(" --rf {rf} --time {seconds}s --faults {faults} --rate {rate} --seed {seed}");
     conduct(RunSetup {
         schedule: schedule(seed, topology, target.cuts(), kinds, FIRST_FAULT_MS, time.as_millis() as u64, rf),
         cluster,
+        arguments: format!("--rf {rf} --time {seconds}s --faults {faults} --rate {rate} --seed {seed}"),
         replication_factor: rf,
         seed,
         time,
@@ -116,7 +125,7 @@ pub(crate) fn run(options: &RunOptions) -> Result<ExitCode, String> {
 fn conduct(setup: RunSetup) -> Result<ExitCode, String> {
     let RunSetup { cluster: Prepared { tested, topology, .. }, schedule, .. } = &setup;
     let dir = setup.dir.clone();
-    let command = setup.cluster.command.clone();
+    let command = setup.command();
     let listed: Vec<String> = schedule.iter().map(|timed| format!("{timed}\n")).collect();
     let told = "fault schedule, in seconds since the cluster was ready";
     write(&dir.join("schedule.txt"), &format!("{told}\n{}", listed.concat()))?;
@@ -162,8 +171,8 @@ fn execute(setup: RunSetup) -> Result<RunResult, String> {
     let clients = async move |work: Work| work_with(work, &members, run, plan).await;
     let tasks = tokio::task::LocalSet::new();
     let worked = match cluster.target {
-        Target::Local(cluster) => {
-            let worked = jepsen_lite::local::run(&cluster, settings, clients, |progress| line.show(progress));
+        Target::Local(options) => {
+            let worked = jepsen_lite::local::run(&options, settings, clients, |progress| line.show(progress));
             tasks.block_on(&runtime, worked)
         }
         Target::Compose(plan) => {
@@ -223,7 +232,7 @@ fn write(path: &Path, text: &str) -> Result<(), String> {
 }
 
 fn start(setup: &RunSetup) -> Start {
-    let Prepared { tested, command, topology, kinds, target } = &setup.cluster;
+    let Prepared { tested, topology, kinds, target, .. } = &setup.cluster;
     // Round to whole seconds to keep item timestamps readable.
     let start_unix_nano = Env::real().clock.now_unix_nanos() / 1_000_000_000 * 1_000_000_000;
     let roles = [("storage", &topology.storage), ("meta", &topology.meta), ("front", &topology.fronts)];
@@ -234,7 +243,7 @@ fn start(setup: &RunSetup) -> Start {
         seed: setup.seed,
         start_unix_nano,
         driver: target.driver().to_owned(),
-        command: command.clone(),
+        command: setup.command(),
         tested: tested.clone(),
         nodes,
         replication_factor: setup.replication_factor,

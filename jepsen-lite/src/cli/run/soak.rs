@@ -109,16 +109,16 @@ pub(crate) fn soak(options: &SoakOptions) -> Result<ExitCode, String> {
     let plan = plan(rate, time);
     // Event time follows the clock. Otherwise all spans would be late for one minute, whose statistics would cost ever more.
     let series = u64::from(plan.writers) * Signal::ALL.len() as u64 * SLOTS;
-    let command = format!("jepsen-lite soak --time {}s --rate {rate} --seed {seed}", time.as_secs());
     conduct(RunSetup {
         schedule: sparse_schedule(seed, &topology, &FAULTS, &steady_nodes, time.as_millis() as u64),
         cluster: Prepared {
             tested,
-            command: command + &local::oteld_argument(options.oteld.as_deref()),
+            command: format!("jepsen-lite soak{}", local::oteld_argument(options.oteld.as_deref())),
             topology,
             kinds: FAULTS.into(),
             target: Target::Local(cluster),
         },
+        arguments: format!("--time {}s --rate {rate} --seed {seed}", time.as_secs()),
         steady_nodes,
         replication_factor: REPLICATION_FACTOR,
         seed,
