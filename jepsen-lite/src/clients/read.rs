@@ -147,7 +147,12 @@ async fn search(
     let path = shared.run.search(signal, &scope);
     let mut read = Read { session, signal, scope, ..Read::default() };
     let body = send_query(shared, &path, "application/json", &mut read, &[200]).await?.1;
-    of_search(shared.run, &body, &mut read).map_err(|error| error.0)?;
+    // This thread also runs the proxies between the nodes. Decoding megabytes here would stall the whole cluster.
+    let run = shared.run;
+    let decode = move || of_search(run, &body, &mut read).map(|()| read);
+    let mut read = shared.env.tasks.blocking(decode).await.map_err(|error| error.0)?;
+    // The history is in completion order, and other events were recorded meanwhile.
+    read.completed_us = shared.timeline.now_us();
     read.last = last;
     let partial = read.partial;
     shared.recorder.record(Event::Read(read));
