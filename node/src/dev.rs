@@ -10,7 +10,7 @@ use oteld_cluster::state::{ClusterState, Roles};
 use oteld_env::objects::check_url;
 use oteld_env::{Env, machine};
 use thiserror::Error;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::timeout;
 
 use crate::config::{
     Config, ConfigError, ListenConfig, MetaConfig, NodeConfig, ObjectStoreConfig, RetentionConfig, Role,
@@ -137,14 +137,11 @@ pub async fn run(env: Env, options: DevOptions, mut signals: Signals) -> Result<
         let node = Node::start(env.clone(), config).await;
         nodes.push(node.map_err(|error| not_started(name, error))?);
     }
-    nodes.iter().for_each(|node| telemetry.observe(node.name(), &node.metrics(), node.stages()));
-    let deadline = Instant::now() + STARTUP_TIMEOUT;
-    for node in &nodes {
-        tokio::select! {
-            ready = timeout_at(deadline, node.ready()) => ready.map_err(|_| not_formed(&options, &nodes))?,
-            () = signals.next() => return Ok(()),
-        }
+    tokio::select! {
+        formed = timeout(STARTUP_TIMEOUT, form(&mut nodes)) => formed.map_err(|_| not_formed(&options, &nodes))?,
+        () = signals.next() => return Ok(()),
     }
+    nodes.iter().for_each(|node| telemetry.observe(node.name(), &node.metrics(), node.stages()));
     let outcome = tokio::select! {
         outcome = serve(&env, &options, front, &nodes) => outcome,
         () = signals.next() => Ok(()),
@@ -158,6 +155,18 @@ pub async fn run(env: Env, options: DevOptions, mut signals: Signals) -> Result<
     }
     futures_util::future::join_all(nodes.into_iter().map(Node::stop)).await;
     outcome
+}
+
+/// Waits until all nodes are ready, and stops those that an operator removed during an earlier run.
+async fn form(nodes: &mut Vec<Node>) {
+    let mut index = 0;
+    while let Some(node) = nodes.get(index) {
+        tokio::select! {
+            biased;
+            () = node.removed() => nodes.remove(index).stop().await,
+            () = node.ready() => index += 1,
+        }
+    }
 }
 
 /// Prints the banner, and runs the demo if it is enabled. Returns only after an error.

@@ -21,7 +21,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use oteld_cluster::handle::{
-    DirectoryError, Incompatibility, MetaHandle, MetaLog, MetaOptions, MyNode, Status, check_compatibility,
+    DirectoryError, Incompatibility, MetaHandle, MetaLog, MetaOptions, MyNode, Registration, Status,
+    check_compatibility,
 };
 use oteld_cluster::membership::Founder;
 use oteld_cluster::state::{ClusterState, Roles, Settings};
@@ -235,6 +236,13 @@ impl Node {
         let mut readiness = self.readiness.clone();
         // An error means that the sender was dropped because the node is stopping.
         let _ = readiness.wait_for(Result::is_ok).await;
+    }
+
+    /// Waits until the node learns that it was removed from the cluster. It then never becomes ready.
+    pub async fn removed(&self) {
+        if self.meta.registration().wait_for(|now| *now == Registration::Removed).await.is_err() {
+            std::future::pending().await
+        }
     }
 
     /// True when the store has lost synced data.

@@ -15,7 +15,7 @@ pub(crate) struct Ports {
     pub(crate) query: u16,
     pub(crate) grpc: u16,
     pub(crate) http: u16,
-    /// The first of four consecutive inter-node ports, for three storage nodes and the front.
+    /// The first of five consecutive inter-node ports, for up to four storage nodes and the front.
     node: u16,
 }
 
@@ -23,7 +23,7 @@ impl Ports {
     pub(crate) fn free() -> Ports {
         let [query, grpc, http] = free_ports();
         loop {
-            let row: [u16; 4] = free_ports();
+            let row: [u16; 5] = free_ports();
             if row.windows(2).all(|pair| pair[1] == pair[0] + 1) {
                 return Ports { query, grpc, http, node: row[0] };
             }
@@ -145,6 +145,26 @@ async fn dev_cluster_starts_stops_and_keeps_its_data() {
     assert_eq!(rows, 3.0, "its own metrics of before");
     let output = terminate(process).await;
     assert_eq!(complaints(&output), Vec::<String>::new(), "nothing to complain of");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn dev_cluster_restarts_without_a_removed_node() {
+    let dir = TempDir::new().unwrap();
+    let data = dir.path().join("data");
+    let ports = Ports::free();
+    let front = ports.front();
+    let arguments = ports.arguments(&data);
+    let arguments = Vec::from_iter(arguments.iter().map(String::as_str).chain(["--nodes=4"]));
+    let process = until_ready(Process::start(&arguments, &dir.path().join("first.log"))).await;
+    let time = now();
+    front.store(&logs("shop", [(time, "hello".to_owned())]), Way::Grpc).await;
+    front.expect_ctl("node drain node-1", 0, &[]);
+    front.expect_ctl("node remove node-1", 0, &[]);
+    terminate(process).await;
+
+    let process = ports.start(&data, &dir.path().join("second.log")).await;
+    assert_eq!(front.lines("shop", time..time + 1).await.unwrap().len(), 1);
+    assert!(terminate(process).await.contains("oteld is ready: 3 storage nodes"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
