@@ -257,6 +257,18 @@ async fn empty_and_missing_backup_targets_are_reported() {
 }
 
 #[tokio::test]
+async fn a_url_is_not_mistaken_for_a_directory() {
+    for (arguments, advice) in [
+        (&["export", "logs", "s3://bucket/logs"][..], "export to a local directory"),
+        (&["backup", "s3:/bucket/backups"], "az://BUCKET/PREFIX"),
+        (&["backup", "file:/backups"], "az://BUCKET/PREFIX"),
+    ] {
+        let output = otelctl("http://127.0.0.1:9", arguments).await;
+        assert!(output.status.code() == Some(2) && text(&output.stderr).contains(advice), "{output:?}");
+    }
+}
+
+#[tokio::test]
 async fn a_server_of_another_format_edition_is_not_backed_up() {
     let sources = json!({
         "cluster_id": "feedfacefeedfacefeedfacefeedface", "unix_nano": 1, "split_version": 1, "layouts": [],

@@ -1,5 +1,6 @@
 //! Command-line arguments and help text of `otelctl`.
 
+use std::path::Path;
 use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
@@ -443,6 +444,13 @@ pub(crate) struct RebalanceArguments {
 pub(crate) fn parse_signal(text: &str) -> Result<Signal, String> {
     let signal = Signal::ALL.into_iter().find(|signal| signal.name() == text);
     signal.ok_or_else(|| "expected metrics, logs or traces".to_owned())
+}
+
+/// Returns the directory that a path or a `file://` URL names, or `None` for another URL, even if it lacks a slash.
+pub(crate) fn local_directory(text: &str) -> Option<&Path> {
+    let is_scheme = |start: &str| start.chars().all(|c| c.is_ascii_alphanumeric() || "+-".contains(c));
+    let is_url = text.split_once(":/").is_some_and(|(start, _)| is_scheme(start));
+    text.strip_prefix("file://").or((!is_url).then_some(text)).map(Path::new)
 }
 
 /// Returns the name of a signal's rows, in the plural.

@@ -1,7 +1,6 @@
 //! File access to a backup location: a directory or a bucket.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -18,6 +17,7 @@ use reqwest::Url;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::BackupError;
+use crate::arguments::local_directory;
 
 /// A directory or bucket that holds backups. File names use `/` as the separator.
 #[derive(Clone, Debug)]
@@ -46,10 +46,9 @@ impl Target {
     #[allow(clippy::disallowed_methods, reason = "a command line tool uses the real file system")]
     pub(super) fn open(text: &str, create: bool) -> Result<Target, BackupError> {
         let cannot = |error: &dyn std::fmt::Display| BackupError(format!("cannot open {text}: {error}"));
-        let directory = text.strip_prefix("file://").or(Some(text).filter(|text| !text.contains("://")));
-        let store: Arc<dyn ObjectStore> = if let Some(dir) = directory.map(PathBuf::from) {
+        let store: Arc<dyn ObjectStore> = if let Some(dir) = local_directory(text) {
             if create {
-                std::fs::create_dir_all(&dir).map_err(|error| cannot(&error))?;
+                std::fs::create_dir_all(dir).map_err(|error| cannot(&error))?;
             } else if !dir.is_dir() {
                 return Err(cannot(&"there is no such directory"));
             }
@@ -57,15 +56,11 @@ impl Target {
             Arc::new(store.with_fsync(true))
         } else {
             let url = Url::parse(text).map_err(|error| cannot(&error))?;
-            let (prefix, endpoint) = match url.scheme() {
-                "s3" => ("AWS_", "AWS_ENDPOINT_URL"),
-                "gs" => ("GOOGLE_", "GOOGLE_BASE_URL"),
-                "az" => ("AZURE_", "AZURE_STORAGE_ENDPOINT"),
-                _ => {
-                    return Err(cannot(
-                        &"unsupported scheme; expected a directory, or s3://, gs:// or az://BUCKET/PREFIX",
-                    ));
-                }
+            let (prefix, endpoint) = match (url.scheme(), url.has_host()) {
+                ("s3", true) => ("AWS_", "AWS_ENDPOINT_URL"),
+                ("gs", true) => ("GOOGLE_", "GOOGLE_BASE_URL"),
+                ("az", true) => ("AZURE_", "AZURE_STORAGE_ENDPOINT"),
+                _ => return Err(cannot(&"expected a directory, or s3://, gs:// or az://BUCKET/PREFIX")),
             };
             // Skip system certificates for plain HTTP endpoints: minimal containers have none.
             let is_plain = std::env::var(endpoint).is_ok_and(|url| url.starts_with("http://"));

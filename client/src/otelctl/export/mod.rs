@@ -26,7 +26,7 @@ use serde::{Deserialize, Serialize};
 
 use self::directory::{Directory, Progress, Selection};
 use self::part::Part;
-use crate::arguments::{Arguments, now_unix_nano, parse_signal, parse_time, row_unit};
+use crate::arguments::{Arguments, local_directory, now_unix_nano, parse_signal, parse_time, row_unit};
 use crate::completeness::EXIT_PARTIAL;
 use crate::retry::with_retries;
 use crate::{print, time};
@@ -36,6 +36,7 @@ pub(crate) struct ExportOptions {
     #[arg(value_parser = parse_signal, value_name = "metrics|logs|traces")]
     signal: Signal,
     /// Write to this directory, or with `-`, write JSON lines to standard output.
+    #[arg(value_parser = parse_directory)]
     directory: PathBuf,
     /// Export only the rows of this PromQL selector, LogQL log query or TraceQL span filter.
     query: Option<String>,
@@ -57,6 +58,12 @@ pub(crate) struct ExportOptions {
     /// Retry a page for this long if the cluster is unavailable.
     #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = time::parse_duration)]
     retry_for: Duration,
+}
+
+fn parse_directory(text: &str) -> Result<PathBuf, &'static str> {
+    local_directory(text)
+        .map(PathBuf::from)
+        .ok_or("export to a local directory, and upload its files afterwards")
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
