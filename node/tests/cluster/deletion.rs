@@ -158,13 +158,14 @@ async fn secret_leaves_all_queries_disks_and_backups_and_never_returns() {
     cluster.equal_replicas().await;
     assert!(cluster.files_with("deletion 1: logs of tenant default").contains("front"), "it is audited");
 
-    // Another cluster learns the deletions from the newer backup.
+    // Another cluster learns the deletions from the newest backup, the only one that has their queries.
+    front.expect_ctl(&format!("backup {}", target.display()), 1, &["pass --backup-key-file"]);
     front.expect_ctl(&format!("backup {backups}"), 0, &[]);
     let (_node, other) = single_node(&dir.path().join("other"), &[]).await;
     other.expect_ctl(
         &format!("restore {} --backup {older}", target.display()),
         2,
-        &["deletion 1", "--backup-key-file"],
+        &["deletion 1", "pass the --backup-key-file"],
     );
     other.expect_ctl(&format!("restore {backups} --backup {older}"), 0, &["restored deletion 1"]);
     assert_eq!(other.log_count(LINES).await, Ok(180.0));

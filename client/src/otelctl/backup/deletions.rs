@@ -10,6 +10,9 @@ use oteld_client::manifest::Backup;
 use super::catalog::Catalog;
 use super::encryption::BackupKeys;
 
+const NOT_STORED: &str = "the backups lack its query, because they were taken without --backup-key-file";
+const ENCRYPTED: &str = "its query is encrypted; pass the --backup-key-file of the newest backup";
+
 /// Returns the deletion requests of `tenant`, or of all, and a description of each that cannot be read.
 pub(super) fn requests(
     catalog: &Catalog,
@@ -25,15 +28,14 @@ pub(super) fn requests(
         for setting in settings.into_iter().filter(|of| of.is_deletion_request() && is_selected(of.owner())) {
             found.insert(setting.to_string(), Ok(setting));
         }
-        let cause = match other.settings.encrypted {
-            Some(_) => "its query is encrypted; pass the --backup-key-file of the newest backup",
-            None => "the backups lack its query, because they were taken without --backup-key-file",
-        };
         let secrets = other.settings.secrets.iter();
         for secret in secrets
             .filter(|of| Setting::names_deletion_request(&of.name) && is_selected(of.tenant.as_deref()))
         {
-            found.entry(secret.name.clone()).or_insert(Err(cause));
+            let request = found.entry(secret.name.clone()).or_insert(Err(NOT_STORED));
+            if request.is_err() && other.settings.encrypted.is_some() {
+                *request = Err(ENCRYPTED);
+            }
         }
     }
     let unreadable = found.iter().filter_map(|(name, setting)| {

@@ -71,7 +71,7 @@ pub(super) async fn restore(
         dropped.extend(expiry::cut_rollups(backup, tenant, end));
     }
     if !dropped.is_empty() && !options.partial {
-        return Err(refusal(&dropped));
+        return Err(refusal(&dropped, options));
     }
     dropped.extend(expired.by_age.into_iter().chain(missing));
     dropped.iter().for_each(|what| eprintln!("warning: not restoring {what}"));
@@ -132,10 +132,12 @@ pub(super) async fn restore(
     Ok(problems)
 }
 
-fn refusal(dropped: &[String]) -> BackupError {
+fn refusal(dropped: &[String], options: &RestoreArguments) -> BackupError {
+    let alternative =
+        if options.no_settings { "" } else { ", or --no-settings to restore only rows and deletions" };
     BackupError(format!(
         "nothing was restored, because the restore would drop:\n  {}\n\
-         Pass --partial to restore the rest, or --no-settings to restore only rows and deletions",
+         Pass --partial to restore the rest{alternative}",
         dropped.join("\n  ")
     ))
 }
