@@ -114,7 +114,7 @@ def comparison(title, name, reference, large):
     """Returns a table row. A value is a number, or the description of a failure."""
     values = (reference, large)
     cells = [value if isinstance(value, str) else number(value, 0 if value >= 100 else 1) for value in values]
-    is_comparable = reference and not any(isinstance(value, str) for value in values)
+    is_comparable = not any(isinstance(value, str) for value in values) and round(reference, 1) > 0
     ratio = number(large / reference, 2) if is_comparable else "–"
     return {title: name, "reference": cells[0], "large": cells[1], "ratio": ratio}
 
