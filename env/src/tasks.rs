@@ -16,12 +16,16 @@ use tokio::time::sleep;
 
 use crate::{Cancellation, Random};
 
+/// How long an idle thread of a blocking pool waits for work. tokio wakes its idle threads in turn, so with its default
+/// of 10 s, a trickle of work keeps all threads of the largest burst alive, each with its stack and allocator cache.
+pub const THREAD_KEEP_ALIVE: Duration = Duration::from_millis(100);
+
 /// Dedicated thread pool for WAL and manifest writes. Query scans can fill tokio's blocking pool, so sharing
 /// it would delay write acknowledgements. The thread limit only matters if one process runs many storage
 /// engines.
 static WRITERS: LazyLock<tokio::runtime::Runtime> = LazyLock::new(|| {
     let mut writers = tokio::runtime::Builder::new_current_thread();
-    writers.max_blocking_threads(64).thread_name("oteld-write").thread_keep_alive(Duration::from_secs(60));
+    writers.max_blocking_threads(64).thread_name("oteld-write").thread_keep_alive(THREAD_KEEP_ALIVE);
     writers.build().expect("building a runtime without I/O drivers cannot fail")
 });
 
@@ -36,7 +40,8 @@ fn nice_pool(name: &str, nice: i32) -> tokio::runtime::Runtime {
     if cfg!(target_os = "linux") {
         pool.on_thread_start(move || _ = rustix::process::setpriority_process(None, nice));
     }
-    pool.thread_name(name).build().expect("building a runtime without I/O drivers cannot fail")
+    pool.thread_name(name).thread_keep_alive(THREAD_KEEP_ALIVE);
+    pool.build().expect("building a runtime without I/O drivers cannot fail")
 }
 
 tokio::task_local! {

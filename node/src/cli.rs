@@ -10,6 +10,7 @@ use clap::{Args, Parser, Subcommand};
 use oteld_env::mutant::{self, Mutant};
 use oteld_env::objects::OpenBlockCache;
 use oteld_env::open_files::raise_open_files_max;
+use oteld_env::tasks::THREAD_KEEP_ALIVE;
 use oteld_env::{Backoff, Env, ObjectStores, machine};
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{error, info};
@@ -110,7 +111,8 @@ pub fn main(open_cache: OpenBlockCache) -> ExitCode {
     }
     raise_open_files_max();
     machine::without_huge_pages();
-    let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
+    let mut builder = tokio::runtime::Builder::new_multi_thread();
+    let runtime = match builder.thread_keep_alive(THREAD_KEEP_ALIVE).enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => return fail(&format!("cannot start the runtime: {error}")),
     };

@@ -24,11 +24,12 @@ use xxhash_rust::xxh3::Xxh3;
 use super::connect::{MountMarker, connect, parse};
 use super::reader::{CachedReader, truncated};
 use super::{BlockCacheOptions, Object, ObjectReads, Objects, OpenBlockCache, ReadPart};
+use crate::tasks::THREAD_KEEP_ALIVE;
 
 /// Dedicated runtime for object store and cache I/O, so that blocking callers cannot starve it.
 static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| {
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
-    runtime.worker_threads(1).thread_name("oteld-objects").enable_all();
+    runtime.worker_threads(1).thread_name("oteld-objects").thread_keep_alive(THREAD_KEEP_ALIVE).enable_all();
     runtime.build().expect("a process can have one more thread")
 });
 
