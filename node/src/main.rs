@@ -3,7 +3,8 @@
 use tikv_jemalloc_ctl::{Access, AsName};
 
 /// The C library's allocator keeps what flushes and merges free, in each thread's arena: a store under load had six times
-/// as much resident after some minutes, and grew on. This one gives it back, also while nothing happens.
+/// as much resident after some minutes, and grew on. This one gives it back, also while nothing happens. It
+/// replaces `malloc` too, so it serves zstd and the TLS library, and heap profiles include them.
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 

@@ -23,6 +23,11 @@ async fn expect_function(front: &Front, path: &str, function: &str) -> Result<()
     let mut bytes = Vec::new();
     GzDecoder::new(&response.bytes().await.unwrap()[..]).read_to_end(&mut bytes).unwrap();
     let Profile { strings } = Profile::decode(&bytes[..]).unwrap();
+    if path == "heap" {
+        let is_allocator =
+            |name: &&String| name.starts_with("_rjem_") || ["malloc", "calloc"].contains(&name.as_str());
+        assert_eq!(strings.iter().find(is_allocator), None, "memory is attributed to the allocator's caller");
+    }
     strings.iter().any(|name| name.starts_with(function)).then_some(()).ok_or(strings.join("\n"))
 }
 

@@ -177,9 +177,12 @@ fn function_at(address: usize) -> String {
 
 /// Returns whether a function belongs to jemalloc or to Rust's collections, and so says nothing about the purpose of memory.
 fn is_allocator(function: &str) -> bool {
+    let entry_points =
+        ["malloc", "mallocx", "calloc", "realloc", "rallocx", "posix_memalign", "aligned_alloc"];
     let prefixes =
         ["_rjem_", "prof_", "do_rallocx", "__rust", "tikv_jemalloc", "alloc::", "core::", "hashbrown::"];
-    prefixes.iter().any(|prefix| function.trim_start_matches('<').starts_with(prefix))
+    entry_points.contains(&function)
+        || prefixes.iter().any(|prefix| function.trim_start_matches('<').starts_with(prefix))
 }
 
 #[cfg(test)]
