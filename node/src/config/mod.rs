@@ -183,7 +183,8 @@ pub struct StorageConfig {
     /// Limit on the tracked memory of all queries on a storage node. The query that exceeds it fails.
     #[serde(with = "units::size")]
     pub query_memory_bytes_max: u64,
-    /// Capacity of the cache of segment metadata (page directories, series and stream dictionaries).
+    /// Capacity of the cache of segment metadata (page directories, series and stream dictionaries). Background jobs
+    /// keep summaries of segments in up to half as much again, but at most 20 MiB.
     #[serde(with = "units::size")]
     pub segment_cache_bytes_max: u64,
     /// Capacity of the cache of the resources, scopes and series that fronts reference by hash. It needs about 64

@@ -64,12 +64,13 @@ pub struct LeafResult {
 
 impl Leaf {
     pub fn new(env: Env, barrier: ReadBarrier) -> Self {
+        let caches = Arc::new(LeafCaches::new(barrier.store.options().segment_cache_bytes_max as u64 / 2));
         let cores = env.tasks.parallelism();
         let permits = SCANS_PER_CORE.map(|scans| ScanPermits {
             scans: Arc::new(Semaphore::new(cores * scans)),
             idle_cores: Arc::new(Semaphore::new(cores - 1)),
         });
-        Leaf { env, barrier, caches: Arc::default(), permits }
+        Leaf { env, barrier, caches, permits }
     }
 
     /// Executes this storage node's share of a query. The result covers all acknowledged writes unless the

@@ -299,8 +299,12 @@ impl LeafReply {
     }
 }
 
+/// Holds the fingerprints of about a month of one tenant's segments, the counts of 4,000 windows, and the row counts of
+/// several years. More would only keep the entries of replaced segments for longer.
+const SUMMARY_BYTES_MAX: u64 = 20 << 20;
+
 /// Data that the queries of one store derive from its rows and keep for later queries.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct LeafCaches {
     trace_vectors: analysis::VectorCache,
     fingerprints: fingerprints::FingerprintCache,
@@ -308,7 +312,25 @@ pub struct LeafCaches {
     row_counts: rollup::RowCountCache,
 }
 
+impl Default for LeafCaches {
+    fn default() -> Self {
+        LeafCaches::new(SUMMARY_BYTES_MAX)
+    }
+}
+
 impl LeafCaches {
+    /// Creates empty caches. The summaries of segments that background jobs read take at most `bytes_max` bytes, and
+    /// never more than 20 MiB. The query memory limit bounds the trace vectors.
+    pub fn new(bytes_max: u64) -> Self {
+        let fifth = bytes_max.min(SUMMARY_BYTES_MAX) / 5;
+        LeafCaches {
+            trace_vectors: analysis::VectorCache::default(),
+            fingerprints: fingerprints::FingerprintCache::new(2 * fifth),
+            stored_counts: counts::CountCache::new(2 * fifth),
+            row_counts: rollup::RowCountCache::new(fifth),
+        }
+    }
+
     /// Executes a request on this node's rows. Blocking and CPU-heavy: do not call it on an async runtime thread.
     pub fn execute(&self, context: &LeafContext<'_>, request: &LeafRequest) -> Result<LeafReply, QueryError> {
         if request.reads_sampled_spans()

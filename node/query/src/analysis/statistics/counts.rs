@@ -20,8 +20,6 @@ use crate::own_series::OwnSeries;
 use crate::versions::hash_of_sources;
 use crate::{LeafContext, QueryError};
 
-/// About 4,000 windows.
-const CACHE_BYTES: u64 = 8 << 20;
 /// Memory per minute in a map, in bytes.
 const MINUTE_BYTES: usize = 3 * size_of::<(Minute, u64)>();
 
@@ -77,9 +75,9 @@ impl Merge for Counts {
 #[derive(Debug)]
 pub(crate) struct CountCache(ByteCache<(Signal, u64), Vec<(Minute, u64)>>);
 
-impl Default for CountCache {
-    fn default() -> Self {
-        CountCache(ByteCache::new(CACHE_BYTES))
+impl CountCache {
+    pub(crate) fn new(bytes_max: u64) -> Self {
+        CountCache(ByteCache::new(bytes_max))
     }
 }
 

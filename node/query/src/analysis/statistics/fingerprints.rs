@@ -21,8 +21,6 @@ use super::{Minute, influencing, reach};
 use crate::leaf::Merge;
 use crate::{LeafContext, QueryError};
 
-/// About a month of segments, for one tenant.
-const CACHE_BYTES: u64 = 8 << 20;
 /// Memory per minute in a map, in bytes.
 const MINUTE_BYTES: usize = 3 * size_of::<(Minute, Fingerprint)>();
 
@@ -80,9 +78,9 @@ impl Merge for Fingerprints {
 #[derive(Debug)]
 pub(crate) struct FingerprintCache(ByteCache<u64, Vec<(Minute, Fingerprint)>>);
 
-impl Default for FingerprintCache {
-    fn default() -> Self {
-        FingerprintCache(ByteCache::new(CACHE_BYTES))
+impl FingerprintCache {
+    pub(crate) fn new(bytes_max: u64) -> Self {
+        FingerprintCache(ByteCache::new(bytes_max))
     }
 }
 

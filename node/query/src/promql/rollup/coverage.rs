@@ -35,8 +35,6 @@ const BLOCKS_OFFSET_NANOS: u64 = Day::WINDOWS;
 /// The offset of the point that holds the digest of the tombstones. It is absent if the day never had any.
 const DELETIONS_OFFSET_NANOS: u64 = BLOCKS_OFFSET_NANOS + 1;
 
-/// Enough for the segments of several years.
-const CACHE_BYTES: u64 = 4 << 20;
 /// Memory per entry of a [`Coverage`], in bytes.
 const ENTRY_BYTES: usize = 96;
 
@@ -306,13 +304,11 @@ pub(super) fn loss_warning(days: &BTreeSet<Day>) -> Option<String> {
 #[derive(Debug)]
 pub(crate) struct RowCountCache(ByteCache<u64, u64>);
 
-impl Default for RowCountCache {
-    fn default() -> Self {
-        RowCountCache(ByteCache::new(CACHE_BYTES))
-    }
-}
-
 impl RowCountCache {
+    pub(crate) fn new(bytes_max: u64) -> Self {
+        RowCountCache(ByteCache::new(bytes_max))
+    }
+
     /// Returns the number of rows that a segment has for the tenant and shards of `scope`; `None` for a memtable bucket.
     fn of_source(
         &self,

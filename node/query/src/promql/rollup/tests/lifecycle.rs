@@ -69,7 +69,7 @@ impl Cluster {
         let days = FIRST_DAY..Day(FIRST_DAY.0 + 9);
         let request = CoverageRequest { days, resolutions: self.policy.resolutions().collect() };
         with_context(&self.store.store.pin(), |context| {
-            coverage(context, &request, &RowCountCache::default())
+            coverage(context, &request, &RowCountCache::new(1 << 20))
         })
         .unwrap()
     }
