@@ -156,13 +156,12 @@ impl Gatherer {
         &self,
         change: RebalanceChange,
     ) -> Result<ChangeResponse, AdminError> {
-        let state = self.meta.state();
         let to = match change {
             RebalanceChange::Start => Rebalance::Running,
             RebalanceChange::Pause => Rebalance::Paused,
             RebalanceChange::Cancel => Rebalance::Cancelled,
         };
-        self.commit(to.set(&state)).await?;
+        self.set_rebalance(to).await?;
         let message = match change {
             RebalanceChange::Start => "rebalancing started".to_owned(),
             RebalanceChange::Pause => "rebalancing paused; running moves will finish".to_owned(),
@@ -180,6 +179,19 @@ impl Gatherer {
             }
         };
         Ok(ChangeResponse { message })
+    }
+
+    /// Sets the rebalancing state, whatever it is now. The leader also starts and ends rebalancing, so it may change
+    /// at any time.
+    async fn set_rebalance(&self, to: Rebalance) -> Result<(), AdminError> {
+        loop {
+            let command = to.set(&*self.latest_state().await?);
+            match self.meta.propose(command).await {
+                Ok(_) => return self.latest_state().await.map(drop),
+                Err(ProposeError::Rejected(Rejected::Differs { .. })) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
     }
 }
 

@@ -27,6 +27,20 @@ async fn removed_meta_member_name_can_be_reused() {
         .await;
 }
 
+/// A balanced cluster ends each rebalance at once, so the leader's changes race with those of the operators too.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn concurrent_changes_of_the_rebalancing_state_all_succeed() {
+    let cluster = Cluster::start().await;
+    cluster.verdict(Verdict::Healthy).await;
+    let repeat = async |change: &str| {
+        for _ in 0..20 {
+            let (code, said) = cluster.change("rebalance", json!({ "change": change })).await;
+            assert_eq!(code, 200, "{said}");
+        }
+    };
+    tokio::join!(repeat("start"), repeat("pause"), repeat("cancel"));
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stalled_drain_leaves_every_shard_fully_replicated() {
     let mut cluster = Cluster::start().await;
