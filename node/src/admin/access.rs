@@ -11,8 +11,8 @@ use oteld_api::admin::access::{
     ChangeTenant, CreateToken, NewToken, REVOKE_PATH, TENANTS_PATH, TOKENS_PATH, TenantList, TenantStatus,
     TokenStatus,
 };
-use oteld_cluster::command::{Command, Rejected};
-use oteld_cluster::handle::ProposeError;
+use oteld_cluster::command::Command;
+use oteld_cluster::state::ClusterState;
 use oteld_types::policy::{Grant, HashKey, Token, TokenId};
 
 use super::gather::Gatherer;
@@ -45,22 +45,13 @@ async fn create_token(
         lifetime_seconds.map(|seconds| created_unix_seconds + u64::from(seconds.get()));
     let grant = Grant { name, tenant, scopes, created_unix_seconds, expires_unix_seconds };
     grant.validate().map_err(AdminError::Invalid)?;
-    let (id, token) = loop {
-        let state = gatherer.latest_state().await?;
+    let add_token = |state: &ClusterState| {
         let random = [(); 2].map(|()| gatherer.env.random.next_u128());
         let (id, secret) = state.policies.tokens.next(state.cluster.unwrap_or_default().0, random);
         let token = Box::new(Token { hash: secret.hash(), grant: grant.clone() });
-        match gatherer.meta.propose(Command::AddToken { id, token }).await {
-            // A concurrent request got this id.
-            Err(ProposeError::Rejected(Rejected::Differs { .. })) => {}
-            Err(ProposeError::Rejected(Rejected::Invalid(_, reason))) => {
-                return Err(AdminError::Conflict(reason));
-            }
-            outcome => break outcome.map(|_| (id, secret))?,
-        }
+        Ok((Command::AddToken { id, token }, (id, secret)))
     };
-    // The token exists, so a failure to update this node's copy must not withhold it.
-    _ = gatherer.meta.read().await;
+    let (id, token) = gatherer.update(add_token).await?;
     let warnings = Vec::from_iter(gatherer.unauthenticated_nodes().await);
     let response = NewToken { token, status: TokenStatus { id, grant }, warnings };
     Ok((Extension(AuditDetail(format!("created token {id}"))), Json(response)))

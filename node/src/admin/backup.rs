@@ -70,11 +70,13 @@ impl Gatherer {
 
     /// Records the start time of a complete backup in the cluster metadata, for monitoring.
     pub(super) async fn record_backup(&self, unix_nano: u64) -> Result<(), AdminError> {
-        let state = self.meta.state();
         let seconds = unix_nano / 1_000_000_000;
-        let name = LAST_BACKUP_SETTING.to_owned();
-        let expect = state.options.get(LAST_BACKUP_SETTING).cloned();
-        self.commit(Command::SetSetting { name, expect, to: Some(seconds.to_string()) }).await
+        self.update(|state| {
+            let name = LAST_BACKUP_SETTING.to_owned();
+            let expect = state.options.get(LAST_BACKUP_SETTING).cloned();
+            Ok((Command::SetSetting { name, expect, to: Some(seconds.to_string()) }, ()))
+        })
+        .await
     }
 
     pub(super) async fn take_snapshot(&self, requested: TakeSnapshot) -> Result<StoreSnapshot, AdminError> {

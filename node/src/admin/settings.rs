@@ -30,8 +30,7 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(15);
 
 impl Gatherer {
     pub(super) async fn change_replicas(&self, change: ChangeReplicas) -> Result<ChangeResponse, AdminError> {
-        let command = replicas_command(&self.meta.state(), change)?;
-        self.commit(command).await?;
+        self.update(|state| Ok((replicas_command(state, change)?, ()))).await?;
         let message = match change.replicas {
             1 => "replication factor set to 1: losing a disk will lose its data".to_owned(),
             replicas => format!("replication factor set to {replicas}"),
@@ -66,8 +65,7 @@ impl Gatherer {
         &self,
         change: ChangeRetention,
     ) -> Result<ChangeResponse, AdminError> {
-        let (command, mut message) = retention_command(&self.meta.state(), &change)?;
-        self.commit(command).await?;
+        let mut message = self.update(|state| retention_command(state, &change)).await?;
         if let Some(warning) = rollups::check_raw_retention(&self.meta.state(), change.tenant.as_deref()) {
             message = format!("{message}. Warning: {warning}");
         }

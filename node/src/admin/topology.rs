@@ -64,8 +64,30 @@ impl Gatherer {
     /// next status request to this node then sees the change.
     pub(crate) async fn commit(&self, command: Command) -> Result<(), AdminError> {
         self.meta.propose(command).await?;
-        self.meta.read().await.map_err(|error| AdminError::Unavailable(error.to_string()))?;
-        Ok(())
+        self.latest_state().await.map(drop)
+    }
+
+    /// Commits the compare-and-set command that `build` derives from the latest metadata, and returns the value that
+    /// `build` returned with it. Builds the command again if a concurrent change made its comparison fail.
+    pub(super) async fn update<T>(
+        &self,
+        build: impl Fn(&ClusterState) -> Result<(Command, T), AdminError>,
+    ) -> Result<T, AdminError> {
+        loop {
+            let (command, value) = build(&*self.latest_state().await?)?;
+            match self.meta.propose(command).await {
+                Ok(_) => {
+                    // The change is committed, so a failure to refresh this node's copy must not withhold `value`.
+                    _ = self.latest_state().await;
+                    return Ok(value);
+                }
+                Err(ProposeError::Rejected(Rejected::Differs { .. })) => {}
+                Err(ProposeError::Rejected(Rejected::Invalid(_, reason))) => {
+                    return Err(AdminError::Conflict(reason));
+                }
+                Err(error) => return Err(error.into()),
+            }
+        }
     }
 
     pub(super) async fn change_node(
@@ -97,7 +119,7 @@ impl Gatherer {
     /// other data. Fails if any of them has a majority of its replicas again.
     pub(super) async fn accept_loss(&self, shards: &[u32]) -> Result<ChangeResponse, AdminError> {
         let gathered = self.gather().await;
-        let state = self.meta.read().await.map_err(|error| AdminError::Unavailable(error.to_string()))?;
+        let state = self.latest_state().await?;
         let lost = lost_shards(&state);
         // A store that was declared dead may have returned before the leader noticed.
         let is_there = |member: &&Member| {
@@ -138,7 +160,7 @@ impl Gatherer {
             let id = MoveId(self.env.random.next_u128());
             let committed = self.commit(lost.accept(id, describe_loss(&self.meta.state(), &lost))).await;
             let Err(AdminError::Conflict(_)) = &committed else { return committed };
-            let state = self.meta.read().await.map_err(|error| AdminError::Unavailable(error.to_string()))?;
+            let state = self.latest_state().await?;
             let now = lost_shards(&state).into_iter().find(|now| now.shard == lost.shard);
             tries += 1;
             let Some(now) = now else {
@@ -161,7 +183,7 @@ impl Gatherer {
             RebalanceChange::Pause => Rebalance::Paused,
             RebalanceChange::Cancel => Rebalance::Cancelled,
         };
-        self.set_rebalance(to).await?;
+        self.update(|state| Ok((to.set(state), ()))).await?;
         let message = match change {
             RebalanceChange::Start => "rebalancing started".to_owned(),
             RebalanceChange::Pause => "rebalancing paused; running moves will finish".to_owned(),
@@ -179,19 +201,6 @@ impl Gatherer {
             }
         };
         Ok(ChangeResponse { message })
-    }
-
-    /// Sets the rebalancing state, whatever it is now. The leader also starts and ends rebalancing, so it may change
-    /// at any time.
-    async fn set_rebalance(&self, to: Rebalance) -> Result<(), AdminError> {
-        loop {
-            let command = to.set(&*self.latest_state().await?);
-            match self.meta.propose(command).await {
-                Ok(_) => return self.latest_state().await.map(drop),
-                Err(ProposeError::Rejected(Rejected::Differs { .. })) => {}
-                Err(error) => return Err(error.into()),
-            }
-        }
     }
 }
 

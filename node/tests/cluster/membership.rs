@@ -41,6 +41,21 @@ async fn concurrent_changes_of_the_rebalancing_state_all_succeed() {
     tokio::join!(repeat("start"), repeat("pause"), repeat("cancel"));
 }
 
+/// The retention periods of a tenant are one value in the metadata.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn concurrent_changes_of_retention_all_succeed() {
+    let cluster = Cluster::start().await;
+    cluster.verdict(Verdict::Healthy).await;
+    let repeat = async |signal: &str| {
+        for years in 1..=10 {
+            let change = json!({ "signal": signal, "tenant": "shop", "keep": format!("{years}y"), "may_delete": true });
+            let (code, said) = cluster.change("retention", change).await;
+            assert_eq!(code, 200, "{said}");
+        }
+    };
+    tokio::join!(repeat("metrics"), repeat("logs"), repeat("traces"));
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stalled_drain_leaves_every_shard_fully_replicated() {
     let mut cluster = Cluster::start().await;
