@@ -106,7 +106,7 @@ pub enum DevError {
          an empty directory"
     )]
     TooFewNodes { data_dir: String, found: u32, asked: u32 },
-    #[error("cannot read the data directory {data_dir}: {error}")]
+    #[error("cannot use the data directory {data_dir}: {error}; --data-dir sets the directory")]
     DataDir { data_dir: String, error: std::io::Error },
     #[error("{name}: {error}")]
     Node { name: String, error: StartError },
@@ -128,6 +128,11 @@ pub async fn run(env: Env, options: DevOptions, mut signals: Signals) -> Result<
     // The nodes share one process, so divide the memory among them.
     let memory = machine::memory_bytes() / configs.len().max(1) as u64;
     configs.iter_mut().for_each(|config| drop(config.share_memory(memory)));
+    // The directories record the number of nodes, so a failed start must not leave only some of them.
+    for dir in configs.iter().map(|config| &config.node.data_dir) {
+        let created = env.disk.create_dir_all(dir);
+        created.map_err(|error| DevError::DataDir { data_dir: dir.display().to_string(), error })?;
+    }
     let front = configs.last().expect("there is always a front").clone();
     let telemetry = telemetry::start(&env, &front, "oteld-dev", "warn").map_err(DevError::Telemetry)?;
     let mut nodes = Vec::new();

@@ -50,17 +50,17 @@ pub async fn open(env: &Env, config: &Config) -> Result<Store, OpenError> {
     let tiering = open_objects(env, data_dir, objects, config.min_free_bytes).await?;
     loop {
         let disk = env.disk.clone();
-        let data_dir = data_dir.to_owned();
+        let dir = data_dir.to_owned();
         let find = move || {
-            disk.create_dir_all(&data_dir)?;
-            quarantine::find(&*disk, &data_dir)
+            disk.create_dir_all(&dir)?;
+            quarantine::find(&*disk, &dir)
         };
         let dirs = env.tasks.blocking(find).await;
         let io = |what: &str| {
             let what = what.to_owned();
             move |source| OpenError::Io { what, source }
         };
-        let StoreDirs { current, lost } = dirs.map_err(io("cannot locate the store directory"))?;
+        let StoreDirs { current, lost } = dirs.map_err(io(&format!("cannot use {}", data_dir.display())))?;
         let options = StoreOptions {
             dir: current.clone(),
             memtable_bytes_max: config.memtable_bytes_max,

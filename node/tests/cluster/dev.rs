@@ -148,6 +148,21 @@ async fn dev_cluster_starts_stops_and_keeps_its_data() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn failed_first_start_does_not_shrink_the_dev_cluster() {
+    let dir = TempDir::new().unwrap();
+    let data = dir.path().join("data");
+    let ports = Ports::free();
+    let taken = std::net::TcpListener::bind(("127.0.0.1", ports.node)).unwrap();
+    let mut process = ports.begin(&data, &dir.path().join("first.log"));
+    let status = until("oteld dev ends", async || process.ended().ok_or_else(|| process.output())).await;
+    assert!(!status.success() && process.output().contains("--node-port"), "{}", process.output());
+    drop(taken);
+
+    let output = terminate(ports.start(&data, &dir.path().join("second.log")).await).await;
+    assert!(output.contains("oteld is ready: 3 storage nodes (3 replicas per shard)"), "{output}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn dev_cluster_restarts_without_a_removed_node() {
     let dir = TempDir::new().unwrap();
     let data = dir.path().join("data");
