@@ -22,7 +22,12 @@ ALL_JSON = Term(
 )
 
 STATUS = attribute("http.response.status_code", "Int64")
-DURATION = attribute("duration_ms", "Float64")
+# JSON text has no decimal point in a whole double, so ClickHouse stores it in the integer subcolumn of its key.
+DURATION = Term(
+    "duration_ms",
+    "duration_ms",
+    "ifNull(LogAttributes.duration_ms.:Float64, toFloat64(LogAttributes.duration_ms.:Int64))",
+)
 SIZE = attribute("http.response.body.size", "Int64")
 ROUTE = attribute("http.route")
 TENANT = attribute("tenant.id")

@@ -27,11 +27,9 @@ ITEM_TYPES = {
 
 def to_json(attributes, json_type="JSON"):
     """Returns SQL that converts attributes to a JSON type. otelgen writes no empty string and no double of zero."""
-    # Without a decimal point, ClickHouse would store a whole double in the integer subcolumn of its key.
-    double = "toString(pair.value.double_value) || if(pair.value.double_value % 1 = 0, '.0', '')"
     value = f"""multiIf(
         pair.value.string_value != '', toJSONString(pair.value.string_value),
-        pair.value.double_value != 0, {double},
+        pair.value.double_value != 0, toString(pair.value.double_value),
         toString(pair.value.int_value)
     )"""
     members = f"""arrayMap(pair -> concat('"', pair.key, '":', {value}), {attributes})"""
