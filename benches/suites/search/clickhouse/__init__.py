@@ -6,6 +6,7 @@ merges them.
 """
 
 import itertools
+import json
 import pathlib
 import shutil
 import urllib.error
@@ -68,5 +69,7 @@ class ClickHouse(Session):
         shutil.rmtree(converter.directory)
 
     def stored_mib(self):
-        """Counts the parts, including their indexes."""
-        return {"stored, MiB": self.size_mib("store/**/*")}
+        """Counts the active parts, including their indexes. The inputs of a merge stay on disk for minutes."""
+        with self:
+            row = self.get("/", {"query": "SELECT sum(bytes_on_disk) / 1048576 AS mib FROM system.parts WHERE active"})
+        return {"stored, MiB": json.loads(row)["mib"]}
