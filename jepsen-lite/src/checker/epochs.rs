@@ -1,11 +1,14 @@
 //! The part of P6 checked from node samples: a shard's epoch never decreases on a node, each epoch has one
-//! replica set, Raft terms never decrease, and each term has one leader.
+//! replica set, Raft terms never decrease, and the leaders of a term follow each other in one order.
 //!
 //! Changes between samples are not observed. A node's metadata copy may lag and may be older after a restart,
 //! so epochs are compared only within one process lifetime. A member persists its term before voting, so
 //! terms are compared across boots. Partitioned members can be in different terms and a node queries any
 //! member it can reach, so terms are tracked per pair of querying node and responding member. Modeled on
-//! Raft's election safety and etcd's revision checks.
+//! etcd's revision checks.
+//!
+//! Unlike standard Raft, openraft orders leaders by term and then by node id. A candidate with a greater id can
+//! therefore replace a leader within its term, after which the earlier leader cannot commit.
 
 use std::collections::BTreeMap;
 
@@ -20,6 +23,8 @@ struct Node {
     epochs: BTreeMap<u32, (u64, u64)>,
     /// Last observed Raft term and observation time, by metadata Raft member.
     terms: BTreeMap<String, (u64, u64)>,
+    /// The leaders in the order of their observation, by metadata Raft member and term.
+    leaders: BTreeMap<(String, u64), Vec<String>>,
 }
 
 /// A value, with the node and time at which it was first observed.
@@ -34,7 +39,8 @@ pub(crate) struct Epochs {
     nodes: BTreeMap<String, Node>,
     /// First observed replica set, by shard and epoch.
     sets: BTreeMap<(u32, u64), Observation<Vec<String>>>,
-    leaders: BTreeMap<u64, Observation<String>>,
+    /// The first member that changed from one leader to another, by term, earlier leader and later leader.
+    successions: BTreeMap<(u64, String, String), Observation<String>>,
 }
 
 impl Epochs {
@@ -59,6 +65,7 @@ impl Epochs {
             one_set(&mut self.sets, (*shard, now.epoch), &now.set, sample, found);
         }
         self.term(sample, found);
+        self.leader(sample, found);
     }
 
     fn term(&mut self, sample: &Sample, found: &mut Violations) {
@@ -78,23 +85,34 @@ impl Epochs {
             );
             found.add(Guarantee::P6, at_us, what, None);
         }
+    }
 
-        // Election safety: all observers must agree on the leader of a term.
-        let Some(leader) = &sample.leader else { return };
-        let node = sample.node.clone();
-        let first =
-            self.leaders.entry(term).or_insert_with(|| Observation { what: leader.clone(), node, at_us });
-        if first.what != *leader {
-            let what = format!(
-                "term {term} of the meta group is led by {} for {} at {}, and by {leader} for {} at {}",
-                first.what,
-                first.node,
-                seconds(first.at_us),
-                sample.node,
-                seconds(at_us)
-            );
-            found.add(Guarantee::P6, at_us, what, None);
+    /// Checks that all members see the leaders of a term in the same order.
+    fn leader(&mut self, sample: &Sample, found: &mut Violations) {
+        let (Some(member), Some(leader)) = (&sample.seen_by, &sample.leader) else { return };
+        let Sample { term, at_us, .. } = *sample;
+        let node = self.nodes.entry(sample.node.clone()).or_default();
+        let seen = node.leaders.entry((member.clone(), term)).or_default();
+        if seen.last() == Some(leader) {
+            return;
         }
+        for earlier in seen.iter().filter(|earlier| *earlier != leader) {
+            if let Some(reverse) = self.successions.get(&(term, leader.clone(), earlier.clone())) {
+                let what = format!(
+                    "in term {term} of the meta group, {earlier} followed {leader} as the leader of {} at {}, as reported \
+                     by {}, and {leader} followed {earlier} as the leader of {member} at {}, as reported by {}",
+                    reverse.what,
+                    seconds(reverse.at_us),
+                    reverse.node,
+                    seconds(at_us),
+                    sample.node,
+                );
+                found.add(Guarantee::P6, at_us, what, None);
+            }
+            let observation = Observation { what: member.clone(), node: sample.node.clone(), at_us };
+            self.successions.entry((term, earlier.clone(), leader.clone())).or_insert(observation);
+        }
+        seen.push(leader.clone());
     }
 }
 

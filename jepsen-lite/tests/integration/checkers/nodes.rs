@@ -33,6 +33,20 @@ fn members_may_be_in_different_terms() {
 }
 
 #[test]
+fn leaders_of_a_term_follow_each_other_in_one_order() {
+    let mut history = clean(1);
+    for sample in history.samples().filter(|sample| sample.at_us >= 58 * S) {
+        sample.leader = Some("meta-4".into());
+    }
+    assert_eq!(history.broken(), [], "{}", history.verdict());
+    for sample in history.samples().filter(|sample| sample.node == "front-1" && sample.term == 3) {
+        sample.seen_by = Some("meta-1".into());
+        sample.leader = Some(if sample.at_us >= 58 * S { "meta-3" } else { "meta-4" }.into());
+    }
+    assert_eq!(history.broken(), [P6], "{}", history.verdict());
+}
+
+#[test]
 fn restarted_front_may_serve_stale_metadata() {
     let mut history = clean(1);
     let sample = history.samples().filter(|sample| sample.node == "front-1").last().unwrap();
