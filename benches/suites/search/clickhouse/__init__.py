@@ -6,7 +6,6 @@ merges them.
 """
 
 import itertools
-import json
 import pathlib
 import shutil
 import urllib.error
@@ -71,5 +70,5 @@ class ClickHouse(Session):
     def stored_mib(self):
         """Counts the active parts, including their indexes. The inputs of a merge stay on disk for minutes."""
         with self:
-            row = self.get("/", {"query": "SELECT sum(bytes_on_disk) / 1048576 AS mib FROM system.parts WHERE active"})
-        return {"stored, MiB": json.loads(row)["mib"]}
+            row = self.json("/", query="SELECT sum(bytes_on_disk) / 1048576 AS mib FROM system.parts WHERE active")
+        return {"stored, MiB": row["mib"]}
