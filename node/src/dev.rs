@@ -128,6 +128,7 @@ pub async fn run(env: Env, options: DevOptions, mut signals: Signals) -> Result<
     // The nodes share one process, so divide the memory among them.
     let memory = machine::memory_bytes() / configs.len().max(1) as u64;
     configs.iter_mut().for_each(|config| drop(config.share_memory(memory)));
+    configs.iter().try_for_each(Config::check)?;
     // The directories record the number of nodes, so a failed start must not leave only some of them.
     for dir in configs.iter().map(|config| &config.node.data_dir) {
         let created = env.disk.create_dir_all(dir);
@@ -137,7 +138,6 @@ pub async fn run(env: Env, options: DevOptions, mut signals: Signals) -> Result<
     let telemetry = telemetry::start(&env, &front, "oteld-dev", "warn").map_err(DevError::Telemetry)?;
     let mut nodes = Vec::new();
     for config in configs {
-        config.check()?;
         let name = config.node.name.clone();
         let node = Node::start(env.clone(), config).await;
         nodes.push(node.map_err(|error| not_started(name, error))?);

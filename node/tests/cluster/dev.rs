@@ -163,6 +163,18 @@ async fn failed_first_start_does_not_shrink_the_dev_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn invalid_option_leaves_no_dev_directories() {
+    let dir = TempDir::new().unwrap();
+    let data = dir.path().join("data");
+    let arguments = Ports::free().arguments(&data);
+    let arguments = Vec::from_iter(arguments.iter().map(String::as_str).chain(["--retention=soon"]));
+    let mut process = Process::start(&arguments, &dir.path().join("log"));
+    let status = until("oteld dev ends", async || process.ended().ok_or_else(|| process.output())).await;
+    assert!(!status.success() && process.output().contains("retention"), "{}", process.output());
+    assert!(!data.exists());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn dev_cluster_restarts_without_a_removed_node() {
     let dir = TempDir::new().unwrap();
     let data = dir.path().join("data");
