@@ -166,7 +166,9 @@ pub fn traceql(text: &str) {
         let mut execution = traceql::MetricsExecution::new(query, intervals, 3);
         while let Some(request) = execution.request() {
             match request {
-                MetricsRound::Series(request) => execution.receive_series(vec![request.execute(context)?]),
+                MetricsRound::Series(request) => {
+                    execution.receive_series(&[request.execute(context)?], &LIMITS, context.budget)?;
+                }
                 MetricsRound::Compare(request) => execution.receive_counts(vec![request.execute(context)?]),
             }
         }

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use oteld_env::cancellation_point;
 use oteld_store::model::AnyValue;
-use oteld_store::scan::ScanBudget;
+use oteld_store::scan::{Flow, ScanBudget};
 use serde::{Deserialize, Serialize};
 
 use super::ast::{Comparison, Field};
@@ -103,7 +103,7 @@ pub(crate) fn leaf(context: &LeafContext<'_>, request: &CompareRequest) -> Resul
     let needs_whole = pass.selection.needs_whole();
     let inspected =
         span_scan::scan(context, time, pass.filter, SpanProjection::ALL, needs_whole, &mut |spans| {
-            pass.add(spans)
+            pass.add(spans).map(|()| Flow::Continue)
         })?;
     let mut tallies = BTreeMap::new();
     for (subset, counter) in pass.counters {

@@ -1,12 +1,16 @@
 //! Drives a TraceQL metrics query on the front: issues its storage node requests one at a time, and builds the result.
 
+use std::vec;
+
 use oteld_store::scan::ScanBudget;
 
-use super::ast::{Aggregation, MetricsFunction, MetricsQuery, SeriesExpr};
+use super::ast::{Aggregation, MetricsFunction, MetricsQuery, SeriesExpr, SeriesStage};
 use super::compare::{CompareReply, CompareRequest};
 use super::metrics::{Intervals, MetricsReply, MetricsRequest};
-use super::series::{NAME_LABEL, Series, SeriesBuilder};
+use super::series::{NAME_LABEL, Series, check_totals};
+use super::series_builder::SeriesBuilder;
 use super::series_operators::{combine, filter, limit_exemplars};
+use super::slices::{MemoryUse, Slices};
 use crate::{Limits, QueryError};
 
 /// Upper bound on the exemplars of a result, regardless of the request.
@@ -43,13 +47,7 @@ pub struct MetricsResult {
 
 #[derive(Debug)]
 enum State {
-    Series {
-        aggregations: Vec<Aggregation>,
-        expression: SeriesExpr,
-        exemplars_max: usize,
-        /// The replies for each aggregation.
-        replies: Vec<Vec<MetricsReply>>,
-    },
+    Series(SeriesState),
     Compare {
         request: Option<Box<CompareRequest>>,
         /// The tallies that need no further pass.
@@ -57,13 +55,36 @@ enum State {
     },
 }
 
+#[derive(Debug)]
+struct SeriesState {
+    aggregations: Vec<Aggregation>,
+    expression: SeriesExpr,
+    exemplars_max: usize,
+    /// One for each operand of the expression that is an aggregation, from left to right, with that aggregation's index.
+    builders: Vec<(usize, SeriesBuilder)>,
+    /// The index of the aggregation that is being requested, and its progress.
+    current: usize,
+    slices: Slices,
+    has_spans: bool,
+}
+
 impl MetricsExecution {
     /// `exemplars_max` applies unless the query has the hint `exemplars`.
     pub fn new(query: MetricsQuery, intervals: Intervals, exemplars_max: usize) -> Self {
         let state = match query {
             MetricsQuery::Series { aggregations, expression, exemplars_max: hint } => {
-                let exemplars_max = hint.unwrap_or(exemplars_max).min(EXEMPLARS_MAX);
-                State::Series { aggregations, expression, exemplars_max, replies: Vec::new() }
+                let builder = |(index, stage): (usize, _)| {
+                    (index, SeriesBuilder::new(aggregations[index].clone(), stage, intervals))
+                };
+                State::Series(SeriesState {
+                    builders: operands(&expression, None).into_iter().map(builder).collect(),
+                    aggregations,
+                    expression,
+                    exemplars_max: hint.unwrap_or(exemplars_max).min(EXEMPLARS_MAX),
+                    current: 0,
+                    slices: Slices::new(intervals),
+                    has_spans: false,
+                })
             }
             MetricsQuery::Compare(comparison) => State::Compare {
                 request: Some(Box::new(CompareRequest::first(comparison, intervals))),
@@ -76,36 +97,47 @@ impl MetricsExecution {
     /// Returns the next request; `None` if all replies have been received.
     pub fn request(&self) -> Option<MetricsRound> {
         match &self.state {
-            State::Series { aggregations, expression, exemplars_max, replies } => {
-                let Aggregation { of, function, field, by } = aggregations.get(replies.len())?.clone();
-                Some(MetricsRound::Series(Box::new(MetricsRequest {
-                    query: of,
-                    of: field,
-                    with_histogram: matches!(
-                        function,
-                        MetricsFunction::Quantiles(_) | MetricsFunction::Histogram
-                    ),
-                    by,
-                    intervals: self.intervals,
-                    with_exemplars: *exemplars_max > 0,
-                    is_intermediate: is_ranked(expression, aggregations, replies.len()),
-                })))
-            }
+            State::Series(state) => state.request().map(Box::new).map(MetricsRound::Series),
             State::Compare { request, .. } => request.clone().map(MetricsRound::Compare),
         }
     }
 
-    /// Takes the replies to a [`MetricsRound::Series`], which must stay charged until the query ends.
+    /// Adds the replies to a [`MetricsRound::Series`] to the result, which stays charged until `budget` is dropped.
+    ///
+    /// # Errors
+    /// Fails if a reply is malformed, or if the series, sample or memory limit is exceeded.
     ///
     /// # Panics
     /// If the query made no such request.
-    pub fn receive_series(&mut self, received: Vec<MetricsReply>) {
-        let State::Series { replies, .. } = &mut self.state else { panic!("no series were requested") };
-        self.inspected_traces += received.iter().map(|reply| reply.inspected_traces).sum::<u64>();
-        replies.push(received);
+    pub fn receive_series(
+        &mut self,
+        replies: &[MetricsReply],
+        limits: &Limits,
+        budget: &ScanBudget,
+    ) -> Result<(), QueryError> {
+        let State::Series(state) = &mut self.state else { panic!("no series were requested") };
+        self.inspected_traces += replies.iter().map(|reply| reply.inspected_traces).sum::<u64>();
+        let memory_use = replies.iter().map(|reply| reply.memory_use).max().unwrap_or_default();
+        if memory_use != MemoryUse::Excessive {
+            state.has_spans |= replies.iter().any(MetricsReply::has_spans);
+            for (_, builder) in state.builders.iter_mut().filter(|(index, _)| *index == state.current) {
+                builder.add(replies, state.slices.current(), limits, budget)?;
+            }
+        } else if !state.request().is_some_and(|request| request.is_divisible) {
+            return Err(QueryError::wrong_reply());
+        }
+        state.slices.advance(memory_use);
+        if state.slices.is_done() {
+            state.current += 1;
+            state.slices = Slices::new(self.intervals);
+        }
+        Ok(())
     }
 
-    /// Same as [`Self::receive_series`], for a [`MetricsRound::Compare`].
+    /// Takes the replies to a [`MetricsRound::Compare`], which must stay charged until the query ends.
+    ///
+    /// # Panics
+    /// If the query made no such request.
     pub fn receive_counts(&mut self, received: Vec<CompareReply>) {
         let State::Compare { request, counts } = &mut self.state else { panic!("no counts were requested") };
         self.inspected_traces += received.iter().map(|reply| reply.inspected_traces).sum::<u64>();
@@ -118,67 +150,77 @@ impl MetricsExecution {
     /// # Panics
     /// If a request remains.
     pub fn finish(self, limits: &Limits, budget: &ScanBudget) -> Result<MetricsResult, QueryError> {
-        let intervals = self.intervals;
-        let has_spans = match &self.state {
-            State::Series { replies, .. } => replies.iter().flatten().any(MetricsReply::has_spans),
-            State::Compare { counts, .. } => counts.has_spans(),
-        };
-        let series = match self.state {
-            State::Series { aggregations, expression, exemplars_max, replies } => {
-                let mut all =
-                    Evaluator { aggregations, replies, intervals, limits, budget }.evaluate(&expression)?;
+        assert!(self.request().is_none(), "no request remains");
+        let MetricsExecution { intervals, state, inspected_traces } = self;
+        let (has_spans, series) = match state {
+            State::Series(SeriesState { expression, exemplars_max, builders, has_spans, .. }) => {
+                let mut evaluator = Evaluator { builders: builders.into_iter(), intervals, limits, budget };
+                let mut all = evaluator.evaluate(&expression)?;
                 all.retain(|one| !one.samples.is_empty());
+                check_totals(all.len(), all.iter().map(|one| one.samples.len()).sum(), limits)?;
                 limit_exemplars(&mut all, exemplars_max);
-                all
+                (has_spans, all)
             }
-            State::Compare { request, counts } => {
-                assert!(request.is_none(), "no request remains");
-                counts.into_series(intervals, limits, budget)?
+            State::Compare { counts, .. } => {
+                (counts.has_spans(), counts.into_series(intervals, limits, budget)?)
             }
         };
-        Ok(MetricsResult { series, has_spans, inspected_traces: self.inspected_traces })
+        Ok(MetricsResult { series, has_spans, inspected_traces })
     }
 }
 
-/// If `expression` starts by ranking the series of one aggregation, returns its index and the parameters of the ranking.
-fn leading_ranking(expression: &SeriesExpr, aggregations: &[Aggregation]) -> Option<(usize, (usize, f64))> {
-    let SeriesExpr::Pipeline { of, stages } = expression else { return None };
-    let SeriesExpr::Aggregation(index) = **of else { return None };
-    Some((index, aggregations[index].ranking_by(stages.first()?)?))
+impl SeriesState {
+    fn request(&self) -> Option<MetricsRequest> {
+        let Aggregation { mut of, function, field, by } = self.aggregations.get(self.current)?.clone();
+        let builders = self.builders.iter().filter(|(index, _)| *index == self.current);
+        let mut builders = builders.map(|(_, builder)| builder);
+        let intervals = self.slices.current();
+        Some(MetricsRequest {
+            is_intermediate: builders.clone().any(SeriesBuilder::is_ranked),
+            // A subquery has the time range of its request.
+            is_divisible: intervals.count > 1
+                && of.subqueries().is_empty()
+                && builders.all(SeriesBuilder::accepts_slices),
+            query: of,
+            of: field,
+            with_histogram: matches!(function, MetricsFunction::Quantiles(_) | MetricsFunction::Histogram),
+            by,
+            intervals,
+            with_exemplars: self.exemplars_max > 0,
+        })
+    }
 }
 
-/// Returns whether the aggregation with the given index has a [`leading_ranking`] anywhere in `expression`.
-fn is_ranked(expression: &SeriesExpr, aggregations: &[Aggregation], index: usize) -> bool {
-    let is_in = |operand| is_ranked(operand, aggregations, index);
+/// Lists the aggregations in `expression` from left to right, each with the stage that directly follows it, if any.
+/// `stage` follows `expression` itself.
+fn operands<'a>(
+    expression: &'a SeriesExpr,
+    stage: Option<&'a SeriesStage>,
+) -> Vec<(usize, Option<&'a SeriesStage>)> {
     match expression {
-        SeriesExpr::Aggregation(_) | SeriesExpr::Scalar(_) => false,
-        SeriesExpr::Arithmetic { left, right, .. } => is_in(left) || is_in(right),
-        SeriesExpr::Pipeline { of, .. } => {
-            leading_ranking(expression, aggregations).is_some_and(|(ranked, _)| ranked == index) || is_in(of)
-        }
+        SeriesExpr::Aggregation(index) => vec![(*index, stage)],
+        SeriesExpr::Scalar(_) => Vec::new(),
+        SeriesExpr::Arithmetic { left, right, .. } => [operands(left, None), operands(right, None)].concat(),
+        SeriesExpr::Pipeline { of, stages } => operands(of, stages.first()),
     }
 }
 
 struct Evaluator<'a> {
-    aggregations: Vec<Aggregation>,
-    replies: Vec<Vec<MetricsReply>>,
+    /// The builders of the operands that have not been evaluated yet.
+    builders: vec::IntoIter<(usize, SeriesBuilder)>,
     intervals: Intervals,
     limits: &'a Limits,
     budget: &'a ScanBudget,
 }
 
 impl Evaluator<'_> {
-    fn evaluate(&self, expression: &SeriesExpr) -> Result<Vec<Series>, QueryError> {
+    fn evaluate(&mut self, expression: &SeriesExpr) -> Result<Vec<Series>, QueryError> {
         let Evaluator { intervals, limits, budget, .. } = *self;
-        let builder = |index: usize| SeriesBuilder {
-            query: &self.aggregations[index],
-            replies: &self.replies[index],
-            intervals,
-            limits,
-            budget,
-        };
         match expression {
-            SeriesExpr::Aggregation(index) => builder(*index).all(),
+            SeriesExpr::Aggregation(_) => {
+                let (_, builder) = self.builders.next().expect("each operand has a builder");
+                builder.finish(limits, budget)
+            }
             SeriesExpr::Scalar(value) => {
                 let samples = (0..intervals.count).map(|index| (intervals.end_unix_nano(index), *value));
                 let constant =
@@ -190,10 +232,7 @@ impl Evaluator<'_> {
                 combine(*op, self.evaluate(left)?, self.evaluate(right)?, budget)
             }
             SeriesExpr::Pipeline { of, stages } => {
-                let (mut all, stages) = match leading_ranking(expression, &self.aggregations) {
-                    Some((index, ranking)) => (builder(index).ranked(ranking)?, &stages[1..]),
-                    None => (self.evaluate(of)?, &stages[..]),
-                };
+                let mut all = self.evaluate(of)?;
                 stages.iter().try_for_each(|stage| filter(&mut all, stage, budget))?;
                 Ok(all)
             }

@@ -3,9 +3,9 @@
 //! A span is counted in the interval in which it starts. Storage nodes compute counts, sums and histograms,
 //! from which the front node builds the requested series.
 
-use std::ops::Range;
+use std::ops::{Not, Range};
 
-use oteld_store::scan::{MemoryReservation, retain_by_mask};
+use oteld_store::scan::{Flow, MemoryReservation, retain_by_mask};
 use serde::{Deserialize, Serialize};
 
 use super::ast::{Field, Spanset};
@@ -15,6 +15,7 @@ use super::filter::Filter;
 use super::group_key;
 use super::names::ValueKind;
 use super::projection::SpanProjection;
+use super::slices::MemoryUse;
 use super::span_scan::{self, Spans};
 pub use super::summary::{Exemplar, Histogram, Summary};
 use crate::vectorized::partials::{self, Cell, MergedGroup, Partials, PartialsWriter};
@@ -89,6 +90,9 @@ pub struct MetricsRequest {
     pub with_exemplars: bool,
     /// Whether the front ranks the series. The series limit then applies only to its result, and memory limits bound the groups.
     pub is_intermediate: bool,
+    /// Whether the front can repeat the request with fewer intervals. The node then stops if it needs much memory.
+    #[serde(default, skip_serializing_if = "Not::not")]
+    pub is_divisible: bool,
 }
 
 /// The grouping key of a series: one value per `by` field, or `None` if the spans lack that field.
@@ -105,6 +109,8 @@ pub struct MetricsReply {
     /// The number of traces evaluated as a whole; 0 if the query needs only spans.
     pub inspected_traces: u64,
     pub inspected_spans: u64,
+    #[serde(default, skip_serializing_if = "MemoryUse::is_moderate")]
+    pub(super) memory_use: MemoryUse,
 }
 
 /// Computes the partial aggregates of a metrics query from this storage node's traces.
@@ -124,13 +130,22 @@ pub(crate) fn leaf(context: &LeafContext<'_>, request: &MetricsRequest) -> Resul
     budget.profile().describe(|| format!("filter spans | aggregate by ({})", by.join(", ")));
     let projection = SpanProjection::of(&request.query, fields());
     let needs_whole = fields().any(Field::is_trace_level);
+    // Which spans of a trace are read depends on the time range, so slices could change the result.
+    let may_stop = request.is_divisible && !needs_whole && !filter.needs_whole();
+    let use_max = if may_stop { MemoryUse::Excessive } else { MemoryUse::Moderate };
+    let mut memory_use = MemoryUse::Low;
     let inspected = span_scan::scan(context, time, &filter, projection, needs_whole, &mut |spans| {
-        aggregator.add(spans, &filter, &buckets)
+        aggregator.add(spans, &filter, &buckets)?;
+        memory_use = MemoryUse::of(budget.peak_memory_bytes(), context.limits).min(use_max);
+        Ok(if memory_use == MemoryUse::Excessive { Flow::Stop } else { Flow::Continue })
     })?;
+    let aggregates =
+        if memory_use == MemoryUse::Excessive { MetricsReply::default() } else { aggregator.finish()? };
     Ok(MetricsReply {
         inspected_traces: inspected.traces,
         inspected_spans: inspected.spans,
-        ..aggregator.finish()?
+        memory_use,
+        ..aggregates
     })
 }
 

@@ -1,17 +1,16 @@
-//! Builds the result series of a TraceQL metrics query from the storage nodes' aggregates.
+//! The result series of a TraceQL metrics query, and how the aggregates of one group become series.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use oteld_store::model::AnyValue;
 use oteld_store::scan::ScanBudget;
 
-use super::ast::{Aggregation, Field, MetricsFunction, SeriesStage};
+use super::ast::{Aggregation, Field, MetricsFunction};
 use super::display::duration_text;
 use super::item::NIL;
-use super::metrics::{self, Exemplar, Group, Intervals, MetricsReply, Summary, check_limit};
+use super::metrics::{Exemplar, Intervals, Summary, check_limit};
 use super::names::ValueKind;
 use crate::footprint::{btree_bytes, grow};
-use crate::vectorized::{RankedSample, Ranking};
 use crate::{Limits, QueryError, QueryErrorKind};
 
 /// Maximum number of samples in a response, which is also buffered as text.
@@ -42,9 +41,11 @@ impl Series {
     }
 }
 
+/// The memory size of a sample. A map that is collected from an iterator has full nodes.
+pub(super) const SAMPLE_BYTES: usize = size_of::<(u64, f64)>();
+
 fn series_bytes(label_bytes: usize, samples: usize) -> usize {
-    // A map that is collected from an iterator has full nodes.
-    2 * size_of::<Series>() + label_bytes + btree_bytes::<u64, f64>(1) + samples * size_of::<(u64, f64)>()
+    2 * size_of::<Series>() + label_bytes + btree_bytes::<u64, f64>(1) + samples * SAMPLE_BYTES
 }
 
 /// Fails if `count` series with a sample in every interval exceed a limit.
@@ -52,7 +53,8 @@ pub(super) fn check_size(count: usize, intervals: Intervals, limits: &Limits) ->
     check_totals(count, count.saturating_mul(intervals.count as usize), limits)
 }
 
-fn check_totals(count: usize, samples: usize, limits: &Limits) -> Result<(), QueryError> {
+/// Fails if `count` series with `samples` samples in total exceed a limit.
+pub(super) fn check_totals(count: usize, samples: usize, limits: &Limits) -> Result<(), QueryError> {
     check_limit("samples", samples, limits.samples_max)?;
     if samples > SAMPLES_MAX {
         let message = format!(
@@ -61,123 +63,6 @@ fn check_totals(count: usize, samples: usize, limits: &Limits) -> Result<(), Que
         return Err(QueryError::new(QueryErrorKind::Limit, message));
     }
     check_limit("series", count, limits.series_max)
-}
-
-/// Builds the series of a metrics function from the replies of all storage nodes.
-#[derive(Clone, Copy)]
-pub(super) struct SeriesBuilder<'a> {
-    pub(super) query: &'a Aggregation,
-    pub(super) replies: &'a [MetricsReply],
-    pub(super) intervals: Intervals,
-    pub(super) limits: &'a Limits,
-    pub(super) budget: &'a ScanBudget,
-}
-
-impl Aggregation {
-    /// Returns the `k` of a stage that ranks the series of this function as they are merged, and the sign of their ranks.
-    pub(super) fn ranking_by(&self, stage: &SeriesStage) -> Option<(usize, f64)> {
-        let has_several_series = match &self.function {
-            MetricsFunction::Quantiles(quantiles) => quantiles.len() != 1,
-            function => *function == MetricsFunction::Histogram,
-        };
-        match stage {
-            _ if has_several_series || self.by.is_empty() => None,
-            SeriesStage::Top(k) => Some((*k, -1.0)),
-            SeriesStage::Bottom(k) => Some((*k, 1.0)),
-            SeriesStage::Having { .. } => None,
-        }
-    }
-
-    /// Returns whether the function has the value 0 in an interval without spans.
-    fn is_count(&self) -> bool {
-        matches!(self.function, MetricsFunction::Rate | MetricsFunction::Count | MetricsFunction::Histogram)
-    }
-}
-
-impl SeriesBuilder<'_> {
-    /// Returns all series. Fails if the series, sample or memory limit is exceeded. The result stays charged until the
-    /// budget is dropped.
-    pub(super) fn all(self) -> Result<Vec<Series>, QueryError> {
-        let mut all = Vec::new();
-        let mut add = |group: Group, by_interval: &[(u32, Summary)]| {
-            let aggregates = self.aggregates(&group, by_interval);
-            let count = aggregates.series_count(self.query);
-            // Check the limits again: leaves omit empty intervals, but count series are filled with zeros.
-            check_size(all.len() + count, self.intervals, self.limits)?;
-            self.budget.reserve(text_bytes(&group) + count * aggregates.series_bytes(self.query))?;
-            let mut series = aggregates.series(self.query);
-            aggregates.attach_exemplars(self.query, &mut series, self.budget)?;
-            all.extend(series);
-            Ok(())
-        };
-        metrics::merge(self.replies, self.intervals, |merged| add(merged.group()?, merged.by_interval))?;
-        // An ungrouped count of no spans is 0, so an error ratio is defined when there are no errors.
-        if !self.replies.iter().any(MetricsReply::has_spans)
-            && self.query.by.is_empty()
-            && self.query.field.is_none()
-        {
-            add(Group::new(), &[])?;
-        }
-        Ok(all)
-    }
-
-    /// Same as [`Self::all`] followed by the stage of [`Aggregation::ranking_by`], without holding the other series.
-    pub(super) fn ranked(self, (k, sign): (usize, f64)) -> Result<Vec<Series>, QueryError> {
-        let mut ranking = Ranking::new(k, self.budget);
-        let sample = |step, value: f64| RankedSample { step, value, rank: sign * value };
-        // The intervals in which a count of zero could still rank.
-        let mut open = Vec::from_iter((0..self.intervals.count).filter(|_| self.query.is_count()));
-        metrics::merge(self.replies, self.intervals, |merged| {
-            let aggregates = self.aggregates(&[], merged.by_interval);
-            open.retain(|index| ranking.admits(0, sample(*index, 0.0)));
-            let zeros = open.iter().filter(|index| aggregates.summary(**index).is_none());
-            let values = merged.by_interval.iter();
-            let values = values.map(|(index, summary)| sample(*index, aggregates.value(self.query, summary)));
-            ranking.add(0, zeros.map(|index| sample(*index, 0.0)).chain(values), || {
-                let group = merged.group()?;
-                let histograms: usize = merged.by_interval.iter().map(|(_, one)| one.buckets.bytes()).sum();
-                let bytes = text_bytes(&group)
-                    + size_of_val(&group[..])
-                    + size_of_val(merged.by_interval)
-                    + histograms;
-                Ok::<_, QueryError>(((group, merged.by_interval.to_vec()), bytes))
-            })
-        })?;
-
-        let mut all = Vec::new();
-        let mut samples = 0;
-        ranking.try_for_each(|(group, by_interval), values| {
-            samples += values.len();
-            check_totals(all.len() + 1, samples, self.limits)?;
-            let aggregates = self.aggregates(&group, &by_interval);
-            let values =
-                values.into_iter().map(|(index, value)| (self.intervals.end_unix_nano(index), value));
-            let mut series = [Series::new(aggregates.series_labels(self.query), values.collect())];
-            self.budget.reserve(series[0].bytes())?;
-            aggregates.attach_exemplars(self.query, &mut series, self.budget)?;
-            all.extend(series);
-            Ok::<_, QueryError>(())
-        })?;
-        Ok(all)
-    }
-
-    fn aggregates<'g>(
-        self,
-        group: &[Option<(ValueKind, String)>],
-        by_interval: &'g [(u32, Summary)],
-    ) -> GroupAggregates<'g> {
-        let unit = if self.query.field.as_ref().is_some_and(Field::is_duration) { 1e9 } else { 1.0 };
-        GroupAggregates {
-            labels: labels(&self.query.by, group),
-            by_interval,
-            intervals: self.intervals,
-            unit,
-        }
-    }
-}
-
-fn text_bytes(group: &Group) -> usize {
-    group.iter().flatten().map(|(_, text)| text.len()).sum()
 }
 
 fn labels(by: &[Field], group: &[Option<(ValueKind, String)>]) -> Vec<(String, AnyValue)> {
@@ -197,7 +82,8 @@ pub(super) fn any_value((kind, text): &(ValueKind, String)) -> AnyValue {
 }
 
 /// The per-interval aggregates of one group, from which its series are built.
-struct GroupAggregates<'a> {
+pub(super) struct GroupAggregates<'a> {
+    query: &'a Aggregation,
     labels: Vec<(String, AnyValue)>,
     by_interval: &'a [(u32, Summary)],
     intervals: Intervals,
@@ -205,60 +91,57 @@ struct GroupAggregates<'a> {
     unit: f64,
 }
 
-impl GroupAggregates<'_> {
-    fn series_count(&self, query: &Aggregation) -> usize {
-        match &query.function {
-            MetricsFunction::Quantiles(quantiles) => quantiles.len(),
-            MetricsFunction::Histogram => self.powers().len(),
-            _ => 1,
+impl<'a> GroupAggregates<'a> {
+    /// The indexes in `by_interval` refer to `intervals`.
+    pub(super) fn new(
+        query: &'a Aggregation,
+        group: &[Option<(ValueKind, String)>],
+        by_interval: &'a [(u32, Summary)],
+        intervals: Intervals,
+    ) -> Self {
+        let unit = if query.field.as_ref().is_some_and(Field::is_duration) { 1e9 } else { 1.0 };
+        GroupAggregates { query, labels: labels(&query.by, group), by_interval, intervals, unit }
+    }
+
+    /// Returns an ascending number for each series of the group: the position of its quantile, the exponent of its
+    /// histogram bucket, or 0 for the only one.
+    pub(super) fn ordinals(&self) -> Vec<i32> {
+        match &self.query.function {
+            MetricsFunction::Quantiles(quantiles) => (0..).take(quantiles.len()).collect(),
+            MetricsFunction::Histogram => {
+                let powers = self.by_interval.iter().flat_map(|(_, summary)| summary.powers());
+                BTreeSet::from_iter(powers).into_iter().collect()
+            }
+            _ => vec![0],
         }
     }
 
     /// Estimates the memory size of each series of the group. The series share their label values.
-    fn series_bytes(&self, query: &Aggregation) -> usize {
-        let samples = if query.is_count() { self.intervals.count as usize } else { self.by_interval.len() };
+    pub(super) fn series_bytes(&self) -> usize {
         let labels: usize = self.labels.iter().map(|label| size_of_val(label) + label.0.len()).sum();
-        series_bytes(labels, samples)
+        series_bytes(labels, self.by_interval.len())
     }
 
-    fn powers(&self) -> BTreeSet<i32> {
-        self.by_interval.iter().flat_map(|(_, summary)| summary.powers()).collect()
-    }
-
-    fn summary(&self, index: u32) -> Option<&Summary> {
-        let position = self.by_interval.binary_search_by_key(&index, |(index, _)| *index).ok()?;
-        Some(&self.by_interval[position].1)
-    }
-
-    /// Builds the group's series: one per quantile or histogram bucket, otherwise a single series.
-    fn series(&self, query: &Aggregation) -> Vec<Series> {
-        match &query.function {
+    /// Builds the series with one of the [`Self::ordinals`]. It has a sample in each interval that has spans.
+    pub(super) fn series(&self, ordinal: i32) -> Series {
+        match &self.query.function {
             MetricsFunction::Quantiles(quantiles) => {
-                let series = |quantile: &f64| {
-                    let samples = self.values(|summary| summary.quantile(*quantile) / self.unit);
-                    Series::new(self.labels_with("p", AnyValue::Double(*quantile)), samples)
-                };
-                quantiles.iter().map(series).collect()
+                let quantile = quantiles[ordinal as usize];
+                let samples = self.values(|summary| summary.quantile(quantile) / self.unit);
+                Series::new(self.labels_with("p", AnyValue::Double(quantile)), samples)
             }
             MetricsFunction::Histogram => {
-                let series = |power: i32| {
-                    let labels =
-                        self.labels_with("__bucket", AnyValue::Double(f64::from(power).exp2() / self.unit));
-                    Series::new(labels, self.counts(|summary| summary.count_of_power(power) as f64))
-                };
-                self.powers().into_iter().map(series).collect()
+                let bound = AnyValue::Double(f64::from(ordinal).exp2() / self.unit);
+                let samples = self.values(|summary| summary.count_of_power(ordinal) as f64);
+                Series::new(self.labels_with("__bucket", bound), samples)
             }
-            _ => {
-                let value = |summary: &Summary| self.value(query, summary);
-                let samples = if query.is_count() { self.counts(value) } else { self.values(value) };
-                vec![Series::new(self.series_labels(query), samples)]
-            }
+            _ => Series::new(self.series_labels(), self.values(|summary| self.value(summary))),
         }
     }
 
     /// Returns a sample of a function that has one series per group.
-    fn value(&self, query: &Aggregation, summary: &Summary) -> f64 {
-        match &query.function {
+    pub(super) fn value(&self, summary: &Summary) -> f64 {
+        match &self.query.function {
             MetricsFunction::Rate => summary.count as f64 / (self.intervals.step_nanos as f64 / 1e9),
             MetricsFunction::Count | MetricsFunction::Histogram => summary.count as f64,
             MetricsFunction::Min => summary.min / self.unit,
@@ -270,8 +153,8 @@ impl GroupAggregates<'_> {
     }
 
     /// Returns the labels of that series.
-    fn series_labels(&self, query: &Aggregation) -> Vec<(String, AnyValue)> {
-        let name = match &query.function {
+    pub(super) fn series_labels(&self) -> Vec<(String, AnyValue)> {
+        let name = match &self.query.function {
             MetricsFunction::Rate => "rate",
             MetricsFunction::Count | MetricsFunction::Histogram => "count_over_time",
             MetricsFunction::Min => "min_over_time",
@@ -283,7 +166,7 @@ impl GroupAggregates<'_> {
             }
         };
         // As in Tempo, every series has a label.
-        match query.by.first() {
+        match self.query.by.first() {
             None => self.labels_with(NAME_LABEL, name.into()),
             Some(field) if self.labels.is_empty() => self.labels_with(&field.to_string(), NIL.into()),
             Some(_) => self.labels.clone(),
@@ -291,9 +174,8 @@ impl GroupAggregates<'_> {
     }
 
     /// Adds each interval's exemplar, which has its greatest value, to the series of the highest quantile or bucket.
-    fn attach_exemplars(
+    pub(super) fn attach_exemplars(
         &self,
-        query: &Aggregation,
         series: &mut [Series],
         budget: &ScanBudget,
     ) -> Result<(), QueryError> {
@@ -301,13 +183,13 @@ impl GroupAggregates<'_> {
             let Some(exemplar) = summary.exemplar else { continue };
             let time = self.intervals.end_unix_nano(*index);
             let mut samples = series.iter_mut().filter_map(|one| Some((*one.samples.get(&time)?, one)));
-            let highest = match query.function {
+            let highest = match self.query.function {
                 MetricsFunction::Histogram => samples.rfind(|(count, _)| *count > 0.0),
                 _ => samples.max_by(|a, b| a.0.total_cmp(&b.0)),
             };
             let Some((sample, one)) = highest else { continue };
             // A span that is only counted has no value, so it is drawn on the graph.
-            let value = if query.field.is_some() { exemplar.value / self.unit } else { sample };
+            let value = if self.query.field.is_some() { exemplar.value / self.unit } else { sample };
             grow(&mut one.exemplars, 1, budget)?;
             one.exemplars.push((time, Exemplar { value, ..exemplar }));
         }
@@ -316,12 +198,6 @@ impl GroupAggregates<'_> {
 
     fn labels_with(&self, name: &str, value: AnyValue) -> Vec<(String, AnyValue)> {
         self.labels.iter().cloned().chain([(name.to_owned(), value)]).collect()
-    }
-
-    /// Computes a sample for every interval, with zero for intervals without spans.
-    fn counts(&self, count: impl Fn(&Summary) -> f64) -> BTreeMap<u64, f64> {
-        let of = |index: u32| self.summary(index).map_or(0.0, &count);
-        (0..self.intervals.count).map(|index| (self.intervals.end_unix_nano(index), of(index))).collect()
     }
 
     /// Computes a sample for each interval that has spans.

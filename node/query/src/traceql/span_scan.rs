@@ -40,7 +40,7 @@ pub(super) fn scan(
     filter: &Filter,
     projection: SpanProjection,
     needs_whole: bool,
-    visit: &mut dyn FnMut(Spans<'_, '_>) -> Result<(), BatchError>,
+    visit: &mut dyn FnMut(Spans<'_, '_>) -> Result<Flow, BatchError>,
 ) -> Result<ScanCounts, QueryError> {
     let mut inspected = ScanCounts::default();
     let profile = context.budget.profile();
@@ -51,7 +51,7 @@ pub(super) fn scan(
             let mut selected = filter.select(facts);
             selected.retain(|index| fragment.starts.contains(&facts.spans[*index].span.start_time_unix_nano));
             match visit(Spans::Trace(facts, &selected)) {
-                Ok(()) => Ok(Flow::Continue),
+                Ok(flow) => Ok(flow),
                 Err(BatchError::Scan(error)) => Err(error.into()),
                 Err(BatchError::Query(error)) => Err(error),
             }
@@ -70,8 +70,7 @@ pub(super) fn scan(
         batch.retain(&filter.candidates(&batch, profile)?);
         drop(timer);
         let _timer = profile.time(Phase::Aggregate);
-        visit(Spans::Batch(&batch))?;
-        Ok(Flow::Continue)
+        visit(Spans::Batch(&batch))
     })?;
     Ok(inspected)
 }
@@ -87,7 +86,8 @@ pub(crate) fn collect_traces(
     let mut memory = context.budget.reservation();
     scan(context, time_unix_nano.clone(), &filter, filter.projection.clone(), false, &mut |spans| {
         spans.trace_ids()?.into_iter().zip(spans.times()?).for_each(|(id, time)| traces.add(id, time));
-        Ok(memory.resize(traces.memory_bytes())?)
+        memory.resize(traces.memory_bytes())?;
+        Ok(Flow::Continue)
     })?;
     Ok(())
 }

@@ -16,6 +16,7 @@ use super::metrics::Intervals;
 use super::trace::{TraceFacts, service_name};
 use super::*;
 use crate::test_store::{SHARDS, START, TestStore, attributes, expand, padding, pick, stream};
+use crate::{LeafContext, Limits, QueryError};
 
 const SECOND: u64 = 1_000_000_000;
 const KEYS: &[&str] = &["a", "a", "n", "c"];
@@ -308,20 +309,33 @@ async fn a_trace_in_two_shards_counts_once() {
     assert_eq!(search::merge(replies, limit).traces.len(), limit);
 }
 
-fn run_metrics(store: &TestStore, text: &str, intervals: Intervals) -> Vec<series::Series> {
+/// Returns the series, and the number of requests that they took.
+fn run_metrics(
+    store: &TestStore,
+    text: &str,
+    intervals: Intervals,
+    limits: &Limits,
+) -> Result<(Vec<series::Series>, usize), QueryError> {
     let budget = ScanBudget::unlimited();
-    let mut execution = MetricsExecution::new(parse_metrics(text, 9999).expect(text), intervals, 0);
+    let mut execution = MetricsExecution::new(parse_metrics(text, 9999).expect(text), intervals, 1000);
+    let mut requests = 0;
     while let Some(request) = execution.request() {
+        requests += 1;
         match request {
-            MetricsRound::Series(request) => execution.receive_series(
-                store.on_leaves(&budget, |context| metrics::leaf(context, &request).unwrap()),
-            ),
+            MetricsRound::Series(request) => {
+                let leaf = |context: &LeafContext<'_>| {
+                    let budget = &ScanBudget::unlimited();
+                    metrics::leaf(&LeafContext { limits, budget, ..context.clone() }, &request)
+                };
+                let replies = store.on_leaves::<_, Result<Vec<_>, _>>(&budget, leaf)?;
+                execution.receive_series(&replies, limits, &budget)?;
+            }
             MetricsRound::Compare(request) => execution.receive_counts(
                 store.on_leaves(&budget, |context| compare::leaf(context, &request).unwrap()),
             ),
         }
     }
-    execution.finish(&crate::Limits::default(), &budget).unwrap().series
+    Ok((execution.finish(limits, &budget)?.series, requests))
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -360,7 +374,7 @@ async fn comparisons_equal_the_model() {
         expected
             .retain(|(_, time), _| (0..intervals.count).any(|index| intervals.end_unix_nano(index) == *time));
         let text = format!("{query} | compare({selection}, 30, {start}, {end})");
-        let all = run_metrics(&store, &text, intervals);
+        let (all, _) = run_metrics(&store, &text, intervals, &Limits::default()).unwrap();
         let found = all.iter().filter(|one| fields.contains(&&*one.labels[1].0)).flat_map(|one| {
             one.samples.iter().map(|(time, count)| ((format!("{:?}", one.labels), *time), *count))
         });
@@ -389,7 +403,8 @@ async fn a_frequent_value_among_unique_ones_is_counted_exactly() {
     };
     let store = TestStore::empty().await;
     store.append(RequestId(1), [(Shard(0), Rows::Traces((1..=9000).map(row).collect()))]).await;
-    let all = run_metrics(&store, "{} | compare({ false }, 1)", Intervals::one(START..START + SECOND));
+    let intervals = Intervals::one(START..START + SECOND);
+    let (all, _) = run_metrics(&store, "{} | compare({ false }, 1)", intervals, &Limits::default()).unwrap();
     let found = all.iter().filter(|one| one.labels[1].0 == "name").map(|one| {
         let [side, value] = [0, 1].map(|label| crate::text::value_text(&one.labels[label].1));
         format!("{side} {value} {}", one.samples[&(START + SECOND)])
@@ -404,26 +419,10 @@ async fn a_frequent_value_among_unique_ones_is_counted_exactly() {
 async fn ranking_while_merging_equals_ranking_the_series() {
     let (_, store) = dataset(&Random::from_seed(5)).await;
     let intervals = Intervals::aligned(START..START + 100 * SECOND, 7 * SECOND, 100).unwrap();
-    let budget = ScanBudget::unlimited();
-    let run_with = |text: &str, intervals, limits: &crate::Limits| {
-        let mut execution = MetricsExecution::new(parse_metrics(text, 9999).expect(text), intervals, 1000);
-        while let Some(MetricsRound::Series(request)) = execution.request() {
-            let leaf = |context: &crate::LeafContext<'_>| {
-                metrics::leaf(
-                    &crate::LeafContext {
-                        limits,
-                        tenant: context.tenant.clone(),
-                        shards: context.shards.clone(),
-                        ..*context
-                    },
-                    &request,
-                )
-            };
-            execution.receive_series(store.on_leaves::<_, Result<_, _>>(&budget, leaf)?);
-        }
-        execution.finish(limits, &budget).map(|result| result.series)
+    let run_with = |text: &str, intervals, limits: &Limits| {
+        run_metrics(&store, text, intervals, limits).map(|(series, _)| series)
     };
-    let limits = crate::Limits::default();
+    let limits = Limits::default();
     let run = |text: &str, limits| run_with(text, intervals, limits);
     for function in
         ["rate()", "count_over_time()", "avg_over_time(duration)", "quantile_over_time(duration, 0.9)"]
@@ -436,9 +435,38 @@ async fn ranking_while_merging_equals_ranking_the_series() {
         }
     }
 
-    let limits = crate::Limits { series_max: 1, ..crate::Limits::default() };
+    let limits = Limits { series_max: 1, ..Limits::default() };
     let count =
         |text| run_with(text, Intervals::one(START..START + 100 * SECOND), &limits).map(|all| all.len());
     assert!(count("{} | rate() by (name, span.a)").is_err());
     assert_eq!(count("{} | rate() by (name, span.a) | topk(1)").unwrap(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn slices_do_not_change_the_series() {
+    const METRICS: &[(&str, &str)] = &[
+        (
+            "function",
+            "rate(); count_over_time(); count_over_time(); max_over_time(duration); histogram_over_time(duration);
+            quantile_over_time(duration, 0.9); quantile_over_time(duration, 0.9, 0.5)",
+        ),
+        ("by", "; by (name); by ($attribute); by (name, $attribute)"),
+        ("stage", "; | topk(1); | topk(3); | topk(20); | bottomk(2); < 2; | topk(9) | bottomk(1)"),
+        ("series", "$set | $function $by $stage; {} | $function $by $stage"),
+        ("metrics", "$series; $series; $series; ($series) + ($series); ({} | rate() by (name) $stage) / ({} | rate() by (name))"),
+    ];
+    let random = &Random::from_seed(8);
+    let (_, store) = dataset(random).await;
+    let mut sliced = 0;
+    for _ in 0..200 {
+        let text = expand(random, &[GRAMMAR, METRICS].concat(), "$metrics");
+        let intervals =
+            Intervals::aligned(random_time(random), pick(random, &[3, 10]) * SECOND, 100).unwrap();
+        let (expected, whole) = run_metrics(&store, &text, intervals, &Limits::default()).unwrap();
+        let limits = Limits { memory_bytes_max: 1 << random.in_range(12..18), ..Limits::default() };
+        let (found, requests) = run_metrics(&store, &text, intervals, &limits).unwrap();
+        assert_eq!(found, expected, "{text}");
+        sliced += usize::from(requests > whole);
+    }
+    assert!(sliced > 50, "only {sliced} queries were sliced");
 }

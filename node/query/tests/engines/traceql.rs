@@ -425,7 +425,7 @@ fn span_metrics_are_merged_across_leaves() {
         let Some(MetricsRound::Series(request)) = execution.request() else { unreachable!() };
         let budget = ScanBudget::unlimited();
         let part = |shard| run_leaf_with(&rows, &*request, &budget, &[shard]).unwrap();
-        execution.receive_series(vec![part(0), part(1)]);
+        execution.receive_series(&[part(0), part(1)], &Limits::default(), &budget).unwrap();
         let found = execution.finish(&Limits::default(), &budget);
         let numbers = |one: series::Series| {
             let label = one.labels.first().map(|(_, value)| value_text(value).into_owned());

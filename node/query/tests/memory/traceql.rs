@@ -16,7 +16,7 @@ use oteld_store::model::*;
 use oteld_store::scan::ScanBudget;
 
 use crate::coverage::assert_covers;
-use crate::harness::{Harness, Outcome, SECOND, START};
+use crate::harness::{BUDGET_BYTES, Harness, Outcome, SECOND, START};
 
 const TIME: Range<u64> = START..START + 1000 * SECOND;
 
@@ -166,7 +166,7 @@ pub(crate) fn run_metrics(harness: &mut Harness, text: &str) -> Outcome {
         };
         outcome = match execution.request().unwrap() {
             MetricsRound::Series(request) => harness.run(text, Some(*request), |replies, budget| {
-                execution.receive_series(replies);
+                execution.receive_series(&replies, &limits, budget)?;
                 proceed(execution, budget)
             }),
             MetricsRound::Compare(request) => harness.run(text, Some(request), |replies, budget| {
@@ -249,4 +249,14 @@ async fn zero_filled_series_are_charged() {
     assert_eq!(run_metrics(&mut harness, RATIO), Outcome::Success);
     let mut harness = Harness::new(spans(1900, 1, 1)).await;
     assert_eq!(run_metrics(&mut harness, "{} | rate() by (span.n)"), Outcome::FrontLimit);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_aggregation_that_exceeds_the_budget_fits_in_slices() {
+    let query = "{} | quantile_over_time(duration, 0.9) by (span.text) | topk(1)";
+    let mut harness = Harness::new(spans(100_000, 8, 8)).await;
+    assert_eq!(run_metrics(&mut harness, query), Outcome::LeafLimit);
+    // The leaf derives the size of a slice from this limit.
+    harness.limits.memory_bytes_max = BUDGET_BYTES;
+    assert_eq!(run_metrics(&mut harness, query), Outcome::Success);
 }

@@ -3,12 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
+use oteld_query::QueryError;
 use oteld_query::traceql::{
     DependenciesReply, DependenciesRequest, MetricsExecution, MetricsResult, MetricsRound, NamesReply,
     NamesRequest, SearchReply, SearchRequest, TracesRequest, by_id, dependencies, names, search,
 };
-use oteld_query::{QueryError, Request};
 use oteld_store::model::{SpanRow, Tenant};
+use oteld_store::scan::ScanBudget;
 use tokio::time::Instant;
 
 use super::{merge, run};
@@ -71,60 +72,63 @@ pub(crate) async fn dependencies(
 pub(crate) async fn metrics(
     state: &ReadState,
     tenant: &Tenant,
-    mut execution: MetricsExecution,
+    execution: MetricsExecution,
 ) -> Result<QueryOutcome<MetricsResult>, QueryError> {
-    let mut incomplete = BTreeSet::new();
-    let mut rows_scanned = 0;
-    let mut bytes_scanned = 0;
+    let budget = state.leaf_client.budget(tenant);
+    let mut running =
+        QueryOutcome { value: execution, incomplete: Vec::new(), rows_scanned: 0, bytes_scanned: 0, budget };
+    // A comparison keeps parts of its replies.
     let mut reply_budgets = Vec::new();
     let started = Instant::now();
-    while let Some(request) = execution.request() {
+    while let Some(request) = running.value.request() {
         // The requests share the query's timeout.
         let timeout_ms = Some(state.limits.timeout_ms.saturating_sub(started.elapsed().as_millis() as u64));
         let options = LeafOptions { timeout_ms, ..LeafOptions::default() };
-        let found = match request {
+        running = match request {
             MetricsRound::Series(request) => {
-                round(state, tenant, *request, options, execution, MetricsExecution::receive_series).await?
+                let found = run(state, tenant, *request, options).await?;
+                let limits = state.limits.clone();
+                receive(state, running, found, move |execution, replies, budget| {
+                    execution.receive_series(&replies, &limits, budget)
+                })
+                .await?
             }
             MetricsRound::Compare(request) => {
-                round(state, tenant, request, options, execution, MetricsExecution::receive_counts).await?
+                let found = run(state, tenant, request, options).await?;
+                reply_budgets.push(found.budget.clone());
+                receive(state, running, found, |execution, replies, _| {
+                    execution.receive_counts(replies);
+                    Ok(())
+                })
+                .await?
             }
         };
-        execution = found.value;
-        incomplete.extend(found.incomplete);
-        rows_scanned += found.rows_scanned;
-        bytes_scanned += found.bytes_scanned;
-        reply_budgets.push(found.budget);
     }
+    running.incomplete.sort();
+    running.incomplete.dedup();
     let limits = state.limits.clone();
-    let budget = state.leaf_client.budget(tenant);
+    let budget = running.budget.clone();
     let finish = move || {
-        let value = execution.finish(&limits, &budget)?;
+        let result = running.try_map(|execution| execution.finish(&limits, &budget));
         drop(reply_budgets);
-        Ok(QueryOutcome {
-            value,
-            incomplete: Vec::from_iter(incomplete),
-            rows_scanned,
-            bytes_scanned,
-            budget,
-        })
+        result
     };
     state.env.tasks.blocking(finish).await
 }
 
-/// Runs one request of a metrics query, and passes the replies to `receive` on the blocking pool.
-async fn round<R: Request>(
+/// Adds the outcome of one request to a metrics query. `add` runs on the blocking pool, with the budget of the query.
+async fn receive<R: Send + 'static>(
     state: &ReadState,
-    tenant: &Tenant,
-    request: R,
-    options: LeafOptions,
-    mut execution: MetricsExecution,
-    receive: fn(&mut MetricsExecution, Vec<R::Reply>),
+    mut running: QueryOutcome<MetricsExecution>,
+    found: QueryOutcome<R>,
+    add: impl FnOnce(&mut MetricsExecution, R, &ScanBudget) -> Result<(), QueryError> + Send + 'static,
 ) -> Result<QueryOutcome<MetricsExecution>, QueryError> {
-    let found = run(state, tenant, request, options).await?;
-    let advance = move |replies| {
-        receive(&mut execution, replies);
-        execution
+    let work = move || {
+        let found = found.try_map(|replies| add(&mut running.value, replies, &running.budget))?;
+        running.incomplete.extend(found.incomplete);
+        running.rows_scanned += found.rows_scanned;
+        running.bytes_scanned += found.bytes_scanned;
+        Ok(running)
     };
-    Ok(merge(state, move || found.map(advance)).await)
+    merge(state, work).await
 }

@@ -1,0 +1,114 @@
+//! Splits the intervals of a metrics query into slices whose aggregates fit in the storage nodes' memory (ADR 68).
+//!
+//! The first slice has all intervals, so most queries need one request.
+
+use serde::{Deserialize, Serialize};
+
+use super::metrics::Intervals;
+use crate::Limits;
+
+/// A slice may use this fraction of the query memory.
+const MEMORY_DIVISOR: u64 = 4;
+
+/// A slice that needs too much memory is retried with this fraction of its intervals.
+const RETRY_DIVISOR: u32 = 8;
+
+/// How much memory a storage node needed, relative to what a slice may use.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) enum MemoryUse {
+    /// Twice as many intervals would probably fit.
+    Low,
+    /// Also stands for a node that does not report its use.
+    #[default]
+    Moderate,
+    /// The node stopped, and its reply has no aggregates.
+    Excessive,
+}
+
+impl MemoryUse {
+    pub(super) fn of(bytes: u64, limits: &Limits) -> Self {
+        let tenant_bytes_max = limits.tenant_memory_bytes_max.unwrap_or(u64::MAX);
+        let bytes_max = limits.memory_bytes_max.min(tenant_bytes_max) / MEMORY_DIVISOR;
+        if bytes > bytes_max {
+            MemoryUse::Excessive
+        } else if bytes > bytes_max / 4 {
+            MemoryUse::Moderate
+        } else {
+            MemoryUse::Low
+        }
+    }
+
+    pub(super) fn is_moderate(&self) -> bool {
+        *self == MemoryUse::Moderate
+    }
+}
+
+/// The progress of one aggregation through the intervals.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Slices {
+    all: Intervals,
+    /// The number of intervals that are complete.
+    done: u32,
+    len_max: u32,
+}
+
+impl Slices {
+    pub(super) fn new(all: Intervals) -> Self {
+        Slices { all, done: 0, len_max: all.count }
+    }
+
+    pub(super) fn is_done(&self) -> bool {
+        self.done == self.all.count
+    }
+
+    /// Returns the intervals to request next.
+    pub(super) fn current(&self) -> Intervals {
+        let Intervals { start_unix_nano, step_nanos, count } = self.all;
+        Intervals {
+            start_unix_nano: start_unix_nano.saturating_add(step_nanos.saturating_mul(self.done.into())),
+            step_nanos,
+            count: self.len_max.min(count - self.done),
+        }
+    }
+
+    /// Moves to the next slice, or shortens the current one. `used` is the maximum of all storage nodes.
+    pub(super) fn advance(&mut self, used: MemoryUse) {
+        let len = self.current().count;
+        match used {
+            MemoryUse::Excessive => self.len_max = len.div_ceil(RETRY_DIVISOR),
+            MemoryUse::Moderate => self.done += len,
+            MemoryUse::Low => {
+                self.done += len;
+                self.len_max = len.saturating_mul(2);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn slices_shrink_after_an_overflow_and_grow_while_there_is_room() {
+        use MemoryUse::*;
+        let mut slices = Slices::new(Intervals { start_unix_nano: 1000, step_nanos: 10, count: 100 });
+        let rounds = [
+            (1000, 100, Excessive),
+            (1000, 13, Moderate),
+            (1130, 13, Excessive),
+            (1130, 2, Low),
+            (1150, 4, Low),
+            (1190, 8, Low),
+            (1270, 16, Low),
+            (1430, 32, Low),
+            (1750, 25, Moderate),
+        ];
+        for (start_unix_nano, count, used) in rounds {
+            assert!(!slices.is_done());
+            assert_eq!(slices.current(), Intervals { start_unix_nano, step_nanos: 10, count });
+            slices.advance(used);
+        }
+        assert!(slices.is_done());
+    }
+}
