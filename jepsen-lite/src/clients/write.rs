@@ -28,6 +28,10 @@ const IN_FLIGHT_MAX: usize = 8;
 const BACKOFF_FIRST: Duration = Duration::from_millis(200);
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
 
+/// Fronts assume that clients wait at least this long. A log request without a key that is retried after a shorter
+/// timeout can look like a separate request, and be stored twice (PROTOCOL, F4).
+const LOG_TIMEOUT_MIN: Duration = Duration::from_secs(3);
+
 /// One in this many requests is delayed and sent out of order.
 const HOLD_ONE_IN: u64 = 16;
 const RESEND_ONE_IN: u64 = 10;
@@ -160,9 +164,7 @@ async fn start(shared: &Rc<Shared>, in_flight: &Arc<Semaphore>, block: Block) {
 async fn follow(shared: &Shared, block: &Block, front: usize) {
     let earlier = shared.exchange_acknowledged(block);
     let block = earlier.as_ref().filter(|_| shared.one_in(2)).unwrap_or(block);
-    // Without an idempotency key, log records resent after an acknowledgement count as new.
-    let counts_once = block.signal != Signal::Logs || block.idempotency_key().is_some();
-    if counts_once && shared.one_in(RESEND_ONE_IN) {
+    if is_idempotent(block) && shared.one_in(RESEND_ONE_IN) {
         // Mimics a client that crashed before recording the response.
         let invoked_us = shared.timeline.now_us();
         match attempt(shared, block, shared.run.request(block), front).await {
@@ -189,6 +191,12 @@ async fn follow(shared: &Shared, block: &Block, front: usize) {
     }
 }
 
+/// Returns false for log records without an idempotency key, which count as new if they are resent after an
+/// acknowledgement.
+fn is_idempotent(block: &Block) -> bool {
+    block.signal != Signal::Logs || block.idempotency_key().is_some()
+}
+
 fn begun(block: &Block, invoked_us: u64) -> Write {
     Write {
         signal: block.signal,
@@ -208,6 +216,7 @@ async fn send(shared: &Shared, block: &Block, deadline: Instant) -> Write {
     let mut front = shared.env.random.in_range(0..shared.targets.fronts.len() as u64) as usize;
     let mut write = begun(block, shared.timeline.now_us());
     let mut backoff = BACKOFF_FIRST;
+    let may_retry_in_doubt = is_idempotent(block) || shared.plan.write_timeout >= LOG_TIMEOUT_MIN;
     loop {
         write.attempts += 1;
         write.front = (front % shared.targets.fronts.len()) as u32;
@@ -225,6 +234,9 @@ async fn send(shared: &Shared, block: &Block, deadline: Instant) -> Write {
                 front += usize::from(!is_discarded || shared.one_in(2));
                 write.ambiguous += u32::from(ambiguous);
                 write.why = Some(why);
+                if ambiguous && !may_retry_in_doubt {
+                    break;
+                }
                 let jitter = Duration::from_millis(shared.env.random.in_range(0..backoff.as_millis() as u64));
                 after.unwrap_or(backoff / 2 + jitter)
             }
