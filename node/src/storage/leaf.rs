@@ -134,9 +134,10 @@ impl Leaf {
         let parts = self.partition(&pin, &shards, partitioning, cores.len() + 1);
         // Scans keep their permits until they have stopped, also if the request is dropped.
         let shared = Arc::new((tenant, query, limits, (place, cores), Cancellation::default()));
+        let partitions = parts.len();
         let works = parts.into_iter().map(|(pin, shards)| {
             let shared = shared.clone();
-            let budget = budget.clone();
+            let budget = budget.with_partitions(partitions);
             let caches = self.caches.clone();
             self.env.tasks.blocking_timed(move || {
                 let (tenant, query, limits, _, on_failure) = &*shared;

@@ -35,6 +35,10 @@ impl<'a> CellHistograms<'a> {
         }
     }
 
+    pub(super) fn memory_bytes(&self) -> usize {
+        self.memory.bytes() + self.buffer_memory.bytes()
+    }
+
     /// Adds each value to its cell, which must be below `cell_count`.
     pub(super) fn add(&mut self, cells: &[u32], values: &[f64], cell_count: usize) -> Result<(), ScanError> {
         let new = cell_count - self.histograms.len();

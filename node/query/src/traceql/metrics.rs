@@ -136,7 +136,7 @@ pub(crate) fn leaf(context: &LeafContext<'_>, request: &MetricsRequest) -> Resul
     let mut memory_use = MemoryUse::Low;
     let inspected = span_scan::scan(context, time, &filter, projection, needs_whole, &mut |spans| {
         aggregator.add(spans, &filter, &buckets)?;
-        memory_use = MemoryUse::of(budget.peak_memory_bytes(), context.limits).min(use_max);
+        memory_use = MemoryUse::of(aggregator.memory_bytes(), context).min(use_max);
         Ok(if memory_use == MemoryUse::Excessive { Flow::Stop } else { Flow::Continue })
     })?;
     let aggregates =
@@ -195,6 +195,14 @@ impl Aggregator<'_> {
             check_limit("series", self.groups.len(), self.context.limits.series_max)?;
         }
         Ok(check_limit("samples", self.grid.len(), self.context.limits.samples_max)?)
+    }
+
+    /// Excludes the memory of the scan, much of which a shorter time range would not save.
+    fn memory_bytes(&self) -> usize {
+        self.groups.memory_bytes()
+            + self.grid.memory_bytes()
+            + self.histograms.memory_bytes()
+            + self.memory.bytes()
     }
 
     /// Keeps the greatest exemplar of each cell. `cells` and `values` have an element per span that `mask` selects.

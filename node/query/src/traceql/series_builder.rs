@@ -153,7 +153,12 @@ impl SeriesBuilder {
     }
 
     /// Adds a series, or appends its samples to those of earlier slices.
-    fn append(&mut self, key: (Group, i32), series: Series, budget: &ScanBudget) -> Result<(), QueryError> {
+    fn append(
+        &mut self,
+        key: (Group, i32),
+        mut series: Series,
+        budget: &ScanBudget,
+    ) -> Result<(), QueryError> {
         self.sample_count += series.samples.len();
         match self.series.entry(key) {
             Entry::Vacant(vacant) => {
@@ -161,10 +166,10 @@ impl SeriesBuilder {
                 vacant.insert(series);
             }
             Entry::Occupied(earlier) => {
-                // Insertion in key order leaves the nodes half full.
-                budget.reserve(2 * SAMPLE_BYTES * series.samples.len())?;
+                budget.reserve(SAMPLE_BYTES * series.samples.len())?;
                 let earlier = earlier.into_mut();
-                earlier.samples.extend(series.samples);
+                // Unlike insertion, this leaves the nodes full.
+                earlier.samples.append(&mut series.samples);
                 earlier.exemplars.extend(series.exemplars);
             }
         }

@@ -5,13 +5,16 @@
 use serde::{Deserialize, Serialize};
 
 use super::metrics::Intervals;
-use crate::Limits;
+use crate::LeafContext;
 
-/// A slice may use this fraction of the query memory.
-const MEMORY_DIVISOR: u64 = 4;
+/// The aggregates of a slice may take this percentage of the query memory.
+const MEMORY_PERCENT_MAX: u64 = 25;
 
-/// A slice that needs too much memory is retried with this fraction of its intervals.
-const RETRY_DIVISOR: u32 = 8;
+/// Below this percentage, the next slice is twice as long.
+const MEMORY_PERCENT_LOW: u64 = 6;
+
+/// A slice that needs too much memory is split into this many.
+const SPLIT_COUNT: u32 = 8;
 
 /// How much memory a storage node needed, relative to what a slice may use.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -26,15 +29,13 @@ pub(super) enum MemoryUse {
 }
 
 impl MemoryUse {
-    pub(super) fn of(bytes: u64, limits: &Limits) -> Self {
-        let tenant_bytes_max = limits.tenant_memory_bytes_max.unwrap_or(u64::MAX);
-        let bytes_max = limits.memory_bytes_max.min(tenant_bytes_max) / MEMORY_DIVISOR;
-        if bytes > bytes_max {
-            MemoryUse::Excessive
-        } else if bytes > bytes_max / 4 {
-            MemoryUse::Moderate
-        } else {
-            MemoryUse::Low
+    /// Classifies the size of one partition's aggregates. They must fit in the front's memory too.
+    pub(super) fn of(bytes: usize, context: &LeafContext<'_>) -> Self {
+        let available = context.budget.partition_memory_bytes().min(context.limits.memory_bytes_max);
+        match 100 * bytes as u64 / available.max(1) {
+            MEMORY_PERCENT_MAX.. => MemoryUse::Excessive,
+            MEMORY_PERCENT_LOW.. => MemoryUse::Moderate,
+            _ => MemoryUse::Low,
         }
     }
 
@@ -75,7 +76,7 @@ impl Slices {
     pub(super) fn advance(&mut self, used: MemoryUse) {
         let len = self.current().count;
         match used {
-            MemoryUse::Excessive => self.len_max = len.div_ceil(RETRY_DIVISOR),
+            MemoryUse::Excessive => self.len_max = len.div_ceil(SPLIT_COUNT),
             MemoryUse::Moderate => self.done += len,
             MemoryUse::Low => {
                 self.done += len;

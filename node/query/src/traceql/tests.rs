@@ -324,7 +324,9 @@ fn run_metrics(
         match request {
             MetricsRound::Series(request) => {
                 let leaf = |context: &LeafContext<'_>| {
+                    // Stands for the memory of a scan, which must not count towards that of a slice.
                     let budget = &ScanBudget::unlimited();
+                    budget.reserve(limits.memory_bytes_max as usize)?;
                     metrics::leaf(&LeafContext { limits, budget, ..context.clone() }, &request)
                 };
                 let replies = store.on_leaves::<_, Result<Vec<_>, _>>(&budget, leaf)?;
@@ -463,6 +465,7 @@ async fn slices_do_not_change_the_series() {
         let intervals =
             Intervals::aligned(random_time(random), pick(random, &[3, 10]) * SECOND, 100).unwrap();
         let (expected, whole) = run_metrics(&store, &text, intervals, &Limits::default()).unwrap();
+        assert!(whole <= 2, "{text} has at most two aggregations, but took {whole} requests");
         let limits = Limits { memory_bytes_max: 1 << random.in_range(12..18), ..Limits::default() };
         let (found, requests) = run_metrics(&store, &text, intervals, &limits).unwrap();
         assert_eq!(found, expected, "{text}");

@@ -105,6 +105,10 @@ impl<'a> Grid<'a> {
         self.cells.len()
     }
 
+    pub(crate) fn memory_bytes(&self) -> usize {
+        self.memory.bytes()
+    }
+
     /// Adds rows with the given values, or only counts them. Returns the cell of each row.
     pub(crate) fn add(
         &mut self,

@@ -132,6 +132,10 @@ impl<'a> Groups<'a> {
         self.offsets.len() - 1
     }
 
+    pub(crate) fn memory_bytes(&self) -> usize {
+        self.memory.bytes()
+    }
+
     #[inline]
     pub(crate) fn key(&self, id: u32) -> &[u8] {
         &self.keys[self.offsets[id as usize]..self.offsets[id as usize + 1]]

@@ -19,7 +19,7 @@ pub(crate) const START: u64 = 235_000 * Window::NANOS;
 pub(crate) const SECOND: u64 = 1_000_000_000;
 
 /// The memory limit of each phase, and its name in error messages.
-pub(crate) const BUDGET_BYTES: u64 = 8 << 20;
+const BUDGET_BYTES: u64 = 8 << 20;
 const SETTING: &str = "test.memory_bytes_max";
 
 /// A phase may allocate this multiple of its peak charge, counted up to [`BUDGET_BYTES`], plus its allowance.

@@ -16,7 +16,7 @@ use oteld_store::model::*;
 use oteld_store::scan::ScanBudget;
 
 use crate::coverage::assert_covers;
-use crate::harness::{BUDGET_BYTES, Harness, Outcome, SECOND, START};
+use crate::harness::{Harness, Outcome, SECOND, START};
 
 const TIME: Range<u64> = START..START + 1000 * SECOND;
 
@@ -253,10 +253,12 @@ async fn zero_filled_series_are_charged() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_aggregation_that_exceeds_the_budget_fits_in_slices() {
-    let query = "{} | quantile_over_time(duration, 0.9) by (span.text) | topk(1)";
     let mut harness = Harness::new(spans(100_000, 8, 8)).await;
-    assert_eq!(run_metrics(&mut harness, query), Outcome::LeafLimit);
-    // The leaf derives the size of a slice from this limit.
-    harness.limits.memory_bytes_max = BUDGET_BYTES;
-    assert_eq!(run_metrics(&mut harness, query), Outcome::Success);
+    let function = "quantile_over_time(duration, 0.9) by (span.text) | topk(1)";
+    assert_eq!(run_metrics(&mut harness, &format!("{{}} | {function}")), Outcome::Success);
+    // A query of whole traces is not sliced.
+    assert_eq!(
+        run_metrics(&mut harness, &format!("{{ traceDuration > 0s }} | {function}")),
+        Outcome::LeafLimit
+    );
 }

@@ -90,6 +90,8 @@ pub struct ScanBudget {
     rows_max: u64,
     bytes_max: u64,
     series_max: u64,
+    /// The number of partitions of the query that run in parallel.
+    partitions: u64,
     used: Arc<Usage>,
 }
 
@@ -181,7 +183,7 @@ impl ScanBudget {
     pub fn with_memory(rows_max: u64, bytes_max: u64, memory: Arc<QueryMemory>) -> Self {
         let (rows, bytes, held, peak, profile) = Default::default();
         let used = Arc::new(Usage { rows, bytes, memory, held, peak, profile });
-        ScanBudget { rows_max, bytes_max, series_max: u64::MAX, used }
+        ScanBudget { rows_max, bytes_max, series_max: u64::MAX, partitions: 1, used }
     }
 
     /// A budget without limits.
@@ -204,6 +206,17 @@ impl ScanBudget {
     #[must_use]
     pub fn with_series_max(&self, series_max: usize) -> Self {
         ScanBudget { series_max: series_max as u64, used: self.used.clone(), ..*self }
+    }
+
+    /// Returns a budget that shares this one's usage counters, for each of `count` partitions that run in parallel.
+    #[must_use]
+    pub fn with_partitions(&self, count: usize) -> Self {
+        ScanBudget { partitions: count.max(1) as u64, used: self.used.clone(), ..*self }
+    }
+
+    /// Returns one partition's part of the memory pool's capacity, in bytes. It is not enforced.
+    pub fn partition_memory_bytes(&self) -> u64 {
+        self.used.memory.bytes_max / self.partitions
     }
 
     /// Charges `rows` and `bytes` before a block is decoded. Fails if a limit is exceeded. A cancellation point.
