@@ -8,7 +8,7 @@ use oteld_api::admin::{CLUSTER_STATUS_PATH, COMPARE_PATH, ClusterStatus, ShardCo
 use tempfile::TempDir;
 
 use crate::ports::free_ports;
-use crate::process::{Process, oteld, until};
+use crate::process::{PATIENCE, Process, oteld, until};
 use crate::send::Front;
 
 pub(crate) const STORAGE_NODES: usize = 3;
@@ -252,7 +252,8 @@ impl Cluster {
     /// Posts `body` to front 1's admin API and returns the HTTP status and response body.
     pub(crate) async fn change(&self, path: &str, body: serde_json::Value) -> (u16, String) {
         let url = format!("{}/api/v1/admin/{path}", self.front(1).query);
-        let answer = self.http.post(url).json(&body).send().await.unwrap();
+        // Some changes commit one command per shard.
+        let answer = self.http.post(url).timeout(5 * PATIENCE).json(&body).send().await.unwrap();
         (answer.status().as_u16(), answer.text().await.unwrap())
     }
 

@@ -8,7 +8,7 @@ use tempfile::TempDir;
 
 use crate::ctl::{has_otelctl, single_node};
 use crate::harness::Cluster;
-use crate::process::until;
+use crate::process::{PATIENCE, until, until_within};
 use crate::send::{Export, Front, Way, now, spans};
 
 const SECOND: u64 = 1_000_000_000;
@@ -72,7 +72,8 @@ impl Front {
     }
 
     async fn sampling_until(&self, what: &str, condition: impl Fn(&Value) -> bool) -> Value {
-        until(what, async || {
+        // Tail sampling takes several requests per shard and window, one after another.
+        until_within(5 * PATIENCE, what, async || {
             let status = self.ask("/api/v1/admin/sampling", &[]).await?[0].take();
             if condition(&status) { Ok(status) } else { Err(status.to_string()) }
         })
