@@ -87,6 +87,10 @@ async fn change_limit(
             "a size limit must be positive; omit it to remove the limit".to_owned(),
         ));
     }
+    if bytes_max.is_some() {
+        // The cluster time decides which windows a limit may delete, and a new cluster has none yet.
+        limits.gatherer.await_cluster_time().await;
+    }
     let state = limits.gatherer.latest_state().await?;
     let mut effect = SizeLimitEffect::default();
     // A limit can be removed while shards are unavailable.

@@ -2,6 +2,7 @@
 //! side effects. The metadata Raft leader carries out a committed change, even if the client disconnects.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use oteld_api::admin::{
     ChangeResponse, LostShard, MetaRole, NodeChange, PlannedMove, RebalanceChange, RebalanceState,
@@ -17,6 +18,7 @@ use oteld_cluster::shard_map::Member;
 use oteld_cluster::state::{ClusterState, Node, NodeState, ShardEntry};
 use oteld_types::{MoveId, NodeId, Shard};
 use thiserror::Error;
+use tokio::time::timeout;
 
 use super::gather::Gatherer;
 use super::verdict::ClusterReport;
@@ -24,6 +26,9 @@ use super::verdict::ClusterReport;
 /// Maximum attempts to commit `otelctl shards accept-loss` for a shard whose configuration changes
 /// concurrently.
 const ACCEPT_TRIES: u32 = 5;
+
+/// Time allowed for the meta leader to advance the cluster time, and with it the retention floors.
+const CLUSTER_TIME_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Error of an admin request; the variant determines the HTTP status.
 #[derive(Debug, Error, PartialEq, Eq)]
@@ -58,6 +63,15 @@ impl Gatherer {
     /// Reads the metadata through the leader.
     pub(crate) async fn latest_state(&self) -> Result<std::sync::Arc<ClusterState>, AdminError> {
         self.meta.read().await.map_err(|error| AdminError::Unavailable(error.to_string()))
+    }
+
+    /// Waits until the cluster time and the retention floors are up to date, unless retention is paused.
+    pub(crate) async fn await_cluster_time(&self) {
+        let now_unix_nano = self.env.clock.now_unix_nanos();
+        let is_current =
+            |state: &ClusterState| state.time_unix_nano >= now_unix_nano || !state.is_time_due(now_unix_nano);
+        let mut states = self.meta.watch();
+        _ = timeout(CLUSTER_TIME_TIMEOUT, states.wait_for(|state| is_current(state))).await;
     }
 
     /// Commits a metadata command and waits until this node's copy of the metadata reflects it. The client's

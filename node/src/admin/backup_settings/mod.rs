@@ -6,8 +6,6 @@ mod plan;
 #[cfg(test)]
 mod tests;
 
-use std::time::Duration;
-
 use axum::extract::rejection::JsonRejection;
 use axum::extract::{DefaultBodyLimit, State};
 use axum::routing::post;
@@ -18,10 +16,8 @@ use oteld_api::admin::settings::{
 };
 use oteld_cluster::command::{Applied, Command};
 use oteld_cluster::handle::ProposeError;
-use oteld_cluster::state::ClusterState;
 use oteld_types::Signal;
 use oteld_types::policy::HashKey;
-use tokio::time::timeout;
 
 use super::gather::Gatherer;
 use super::topology::AdminError;
@@ -31,9 +27,6 @@ use plan::{Plan, StoredRows, Target};
 
 /// Maximum size of a restore request. It exceeds that of the most tokens and rule files that a cluster can have.
 const REQUEST_BYTES_MAX: usize = 64 << 20;
-
-/// Time allowed for the meta leader to advance the cluster time, and with it the retention floors.
-const CLUSTER_TIME_TIMEOUT: Duration = Duration::from_secs(15);
 
 pub(super) fn export_router() -> Router<Gatherer> {
     // POST, so that the audit log records who obtained the secrets.
@@ -87,15 +80,6 @@ impl Gatherer {
             new_hash_key: HashKey(self.env.random.next_u128().to_le_bytes()),
         };
         self.env.tasks.blocking(move || plan::plan(target, &request)).await
-    }
-
-    /// Waits until the cluster time and the retention floors are up to date, unless retention is paused.
-    async fn await_cluster_time(&self) {
-        let now_unix_nano = self.env.clock.now_unix_nanos();
-        let is_current =
-            |state: &ClusterState| state.time_unix_nano >= now_unix_nano || !state.is_time_due(now_unix_nano);
-        let mut states = self.meta.watch();
-        _ = timeout(CLUSTER_TIME_TIMEOUT, states.wait_for(|state| is_current(state))).await;
     }
 
     /// Commits commands as one Raft log entry. Fails if any of them is rejected.

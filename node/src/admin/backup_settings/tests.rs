@@ -2,7 +2,7 @@
 
 use oteld_api::admin::backup::RetentionFloor;
 use oteld_api::admin::settings::Setting;
-use oteld_cluster::state::{Limits, Settings};
+use oteld_cluster::state::{ClusterState, Limits, Settings};
 use oteld_types::policy::{
     Grant, Quota, RedactionRules, Scope, Secret, TenantPolicy, Token, TokenError, TokenId,
 };

@@ -27,8 +27,10 @@ pub(super) async fn usage(ApiRequest(context, parameters): ApiRequest<UsageParam
     let request = BreakdownRequest { replicas: state.leaf_client.replication_factor(), now_unix_nano };
     let QueryOutcome { value, incomplete: mut warnings, budget, .. } =
         run_merged(&state, &tenant, request).await?;
-    let (reads_since_unix_nano, keys) =
+    let (since_unix_nano, keys) =
         state.leaf_client.metric_reads().map(|reads| reads.recent(&tenant)).unwrap_or_default();
+    // A new cluster records its creation time a moment after it starts to serve.
+    let reads_since_unix_nano = if since_unix_nano == 0 { now_unix_nano } else { since_unix_nano };
     let finish = move || -> Result<_, QueryError> {
         let mut consumers = value.into_consumers(&keys, &budget)?;
         separate_patterns(&mut consumers.patterns, limit);
