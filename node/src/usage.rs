@@ -99,12 +99,12 @@ async fn change_limit(
         effect = effect_of(&sizes.0.remove(&tenant).unwrap_or_default(), bytes_max, &state);
     }
     if is_confirmed {
-        let expect = state.limits(&tenant);
-        let changed = Limits { bytes_max, ..expect.clone() };
-        limits
-            .gatherer
-            .commit(Command::SetLimits { tenant: tenant.clone(), expect, limits: changed })
-            .await?;
+        let set_limit = |state: &ClusterState| {
+            let expect = state.limits(&tenant);
+            let changed = Limits { bytes_max, ..expect.clone() };
+            Ok((Command::SetLimits { tenant: tenant.clone(), expect, limits: changed }, ()))
+        };
+        limits.gatherer.update(set_limit).await?;
         if let Some((bytes_max, before_unix_nano)) = bytes_max.zip(effect.before_unix_nano) {
             let before = Window::of(before_unix_nano);
             limits

@@ -83,7 +83,7 @@ impl Gatherer {
 
     /// Commits the compare-and-set command that `build` derives from the latest metadata, and returns the value that
     /// `build` returned with it. Builds the command again if a concurrent change made its comparison fail.
-    pub(super) async fn update<T>(
+    pub(crate) async fn update<T>(
         &self,
         build: impl Fn(&ClusterState) -> Result<(Command, T), AdminError>,
     ) -> Result<T, AdminError> {

@@ -41,7 +41,7 @@ async fn concurrent_changes_of_the_rebalancing_state_all_succeed() {
     tokio::join!(repeat("start"), repeat("pause"), repeat("cancel"));
 }
 
-/// The retention periods of a tenant are one value in the metadata.
+/// The retention periods and the size limit of a tenant are one value in the metadata.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn concurrent_changes_of_retention_all_succeed() {
     let cluster = Cluster::start().await;
@@ -53,7 +53,14 @@ async fn concurrent_changes_of_retention_all_succeed() {
             assert_eq!(code, 200, "{said}");
         }
     };
-    tokio::join!(repeat("metrics"), repeat("logs"), repeat("traces"));
+    let limit_size = async {
+        for gibibytes in 1..=10_u64 {
+            let change = json!({ "tenant": "shop", "bytes_max": gibibytes << 30, "is_confirmed": true });
+            let (code, said) = cluster.change("retention/size", change).await;
+            assert_eq!(code, 200, "{said}");
+        }
+    };
+    tokio::join!(repeat("metrics"), repeat("logs"), repeat("traces"), limit_size);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
