@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::TryStreamExt;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, try_join_all};
 use object_store::buffered::BufWriter;
 use object_store::path::Path;
 use object_store::{Error, ObjectStore, ObjectStoreExt, PutMode};
@@ -128,16 +128,20 @@ impl Bucket {
         (until > Instant::now()).then_some(cause)
     }
 
-    /// Downloads a byte range, or fails immediately during an outage.
-    fn fetch(&self, name: &str, range: Range<u64>) -> BoxFuture<'static, io::Result<Bytes>> {
+    /// Downloads sorted byte ranges, or fails immediately during an outage.
+    fn fetch(&self, name: &str, ranges: Vec<Range<u64>>) -> BoxFuture<'static, io::Result<Vec<Bytes>>> {
         match self.current_outage() {
             Some(cause) => Box::pin(ready(Err(io::Error::other(cause)))),
-            None => Box::pin(self.get(name, range)),
+            None => Box::pin(self.get(name, ranges)),
         }
     }
 
-    /// Downloads a byte range and records whether the object store is reachable.
-    fn get(&self, name: &str, part: Range<u64>) -> impl Future<Output = io::Result<Bytes>> + use<> {
+    /// Downloads sorted byte ranges and records whether the object store is reachable.
+    fn get(
+        &self,
+        name: &str,
+        ranges: Vec<Range<u64>>,
+    ) -> impl Future<Output = io::Result<Vec<Bytes>>> + use<> {
         let store = self.store.clone();
         let path = Path::from(name);
         let outage = self.outage.clone();
@@ -147,14 +151,21 @@ impl Bucket {
         let what = format!("cannot read {name} in {}", self.url);
         async move {
             let read = async {
-                let error = match store.get_range(&path, part.clone()).await {
+                // For a directory, `get_ranges` opens the file and switches threads only once. For a bucket, it would
+                // also download gaps of up to a megabyte.
+                let responses = if mark.is_some() {
+                    store.get_ranges(&path, &ranges).await
+                } else {
+                    try_join_all(ranges.iter().map(|range| store.get_range(&path, range.clone()))).await
+                };
+                let error = match responses {
                     Ok(bytes) => return Ok(bytes),
                     Err(error @ Error::Generic { .. }) => error,
                     Err(error) => return Err(failed(error)),
                 };
                 // Stores report a range beyond the end of a truncated object like any other failure.
                 match store.head(&path).await {
-                    Ok(found) if found.size < part.end => {
+                    Ok(found) if ranges.iter().any(|range| found.size < range.end) => {
                         let text = format!("{what}: it is truncated to {} bytes", found.size);
                         Err(io::Error::new(io::ErrorKind::UnexpectedEof, text))
                     }
@@ -272,14 +283,17 @@ impl Objects for Bucket {
 
     fn read_exact_at(&self, object: &Object, offset: u64, into: &mut [u8]) -> io::Result<()> {
         match &self.reader {
-            Some(reader) => wait(reader.read(object, offset, into, &|range| self.fetch(&object.name, range))),
+            Some(reader) => {
+                wait(reader.read(object, offset, into, &|ranges| self.fetch(&object.name, ranges)))
+            }
             None => self.read_uncached(object, offset, into),
         }
     }
 
     fn read_uncached(&self, object: &Object, offset: u64, into: &mut [u8]) -> io::Result<()> {
         if !into.is_empty() {
-            let bytes = wait(self.fetch(&object.name, offset..offset + into.len() as u64))?;
+            let range = offset..offset + into.len() as u64;
+            let bytes = wait(self.fetch(&object.name, vec![range]))?.pop().unwrap_or_default();
             into.copy_from_slice(bytes.get(..into.len()).ok_or_else(|| truncated(object))?);
         }
         Ok(())
@@ -291,7 +305,7 @@ impl Objects for Bucket {
 
     fn prefetch(&self, object: &Object, ranges: &[Range<u64>]) {
         if let Some(reader) = &self.reader {
-            wait(reader.prefetch(object, ranges, &|range| self.fetch(&object.name, range)));
+            wait(reader.prefetch(object, ranges, &|ranges| self.fetch(&object.name, ranges)));
         }
     }
 
@@ -410,6 +424,9 @@ mod tests {
         put_filled(&bucket, &intact, 1).unwrap();
         std::fs::write(dir.path().join("bucket/empty"), "").unwrap();
         let error = bucket.read_uncached(&empty, 50, &mut [0; 8]).unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::UnexpectedEof, "{error}");
+        std::fs::write(dir.path().join("bucket/short"), [0; 54]).unwrap();
+        let error = wait(bucket.fetch("short", vec![0..8, 50..58])).unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::UnexpectedEof, "{error}");
         bucket.read_uncached(&intact, 50, &mut [0; 8]).unwrap();
         assert_eq!(bucket.errors(), 0);

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
-use futures_util::future::{BoxFuture, Shared, try_join_all};
+use futures_util::future::{BoxFuture, Shared};
 use parking_lot::Mutex;
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
@@ -32,8 +32,8 @@ const DOWNLOAD_REQUESTS_MAX: usize = 32;
 const IN_FLIGHT_BYTES_MAX: u64 = 24 << 20;
 const IN_FLIGHT_REQUESTS_MAX: usize = 128;
 
-/// Callback that downloads a byte range of an object. It must enforce its own timeout.
-pub(super) type Fetch<'a> = &'a dyn Fn(Range<u64>) -> BoxFuture<'static, io::Result<Bytes>>;
+/// Callback that downloads sorted byte ranges of an object. It must enforce its own timeout.
+pub(super) type Fetch<'a> = &'a dyn Fn(Vec<Range<u64>>) -> BoxFuture<'static, io::Result<Vec<Bytes>>>;
 
 /// Concurrent requests for ranges of one object, shared by all readers that need one of them. The responses are
 /// cached together, so that a block is not rewritten for each.
@@ -181,7 +181,7 @@ impl CachedReader {
         }
         let ranges = std::mem::take(&mut lookup.missing);
         let number = in_flight.last_key_value().map_or(0, |(last, _)| last + 1);
-        let requests = try_join_all(ranges.iter().cloned().map(fetch));
+        let requests = fetch(ranges.clone());
         let task = {
             let registration = Registration { reader: self.clone(), number };
             let object = object.clone();

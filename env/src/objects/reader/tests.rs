@@ -60,19 +60,21 @@ impl Fixture {
         Fixture { reader, object, requests: Mutex::default() }
     }
 
-    fn fetch(&self, range: Range<u64>) -> BoxFuture<'static, io::Result<Bytes>> {
-        self.requests.lock().push(range.clone());
-        ready(Ok(CONTENT.slice(range.start as usize..range.end as usize))).boxed()
+    fn fetch(&self, ranges: Vec<Range<u64>>) -> BoxFuture<'static, io::Result<Vec<Bytes>>> {
+        let responses =
+            ranges.iter().map(|range| CONTENT.slice(range.start as usize..range.end as usize)).collect();
+        self.requests.lock().extend(ranges);
+        ready(Ok(responses)).boxed()
     }
 
     async fn prefetch(&self, ranges: &[Range<u64>]) {
-        self.reader.prefetch(&self.object, ranges, &|range| self.fetch(range)).await;
+        self.reader.prefetch(&self.object, ranges, &|ranges| self.fetch(ranges)).await;
     }
 
     /// Reads a range and checks its content.
     async fn read(&self, range: Range<u64>) {
         let mut into = vec![0; (range.end - range.start) as usize];
-        self.reader.read(&self.object, range.start, &mut into, &|range| self.fetch(range)).await.unwrap();
+        self.reader.read(&self.object, range.start, &mut into, &|ranges| self.fetch(ranges)).await.unwrap();
         assert!(into == CONTENT[range.start as usize..range.end as usize], "{range:?}");
     }
 
@@ -133,7 +135,7 @@ async fn an_invalidated_block_is_fetched_again() {
 async fn failed_and_truncated_responses_are_not_cached() {
     let fixture = Fixture::new();
     let missing: Fetch<'_> = &|_| ready(Err(io::ErrorKind::NotFound.into())).boxed();
-    let short: Fetch<'_> = &|_| ready(Ok(CONTENT.slice(..3))).boxed();
+    let short: Fetch<'_> = &|_| ready(Ok(vec![CONTENT.slice(..3)])).boxed();
     for (fetch, kind) in [(missing, io::ErrorKind::NotFound), (short, io::ErrorKind::UnexpectedEof)] {
         let read = fixture.reader.read(&fixture.object, 0, &mut [0; 4], fetch).await;
         assert_eq!(read.unwrap_err().kind(), kind);
