@@ -31,8 +31,8 @@ pub(super) enum MemoryUse {
 impl MemoryUse {
     /// Classifies the size of one partition's aggregates. They must fit in the front's memory too.
     pub(super) fn of(bytes: usize, context: &LeafContext<'_>) -> Self {
-        let available = context.budget.partition_memory_bytes().min(context.limits.memory_bytes_max);
-        match 100 * bytes as u64 / available.max(1) {
+        let available = (context.budget.memory_bytes_max() as u64).min(context.limits.memory_bytes_max);
+        match 100 * (bytes * context.budget.partitions()) as u64 / available.max(1) {
             MEMORY_PERCENT_MAX.. => MemoryUse::Excessive,
             MEMORY_PERCENT_LOW.. => MemoryUse::Moderate,
             _ => MemoryUse::Low,

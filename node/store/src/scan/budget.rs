@@ -91,7 +91,7 @@ pub struct ScanBudget {
     bytes_max: u64,
     series_max: u64,
     /// The number of partitions of the query that run in parallel.
-    partitions: u64,
+    partitions: usize,
     used: Arc<Usage>,
 }
 
@@ -211,12 +211,12 @@ impl ScanBudget {
     /// Returns a budget that shares this one's usage counters, for each of `count` partitions that run in parallel.
     #[must_use]
     pub fn with_partitions(&self, count: usize) -> Self {
-        ScanBudget { partitions: count.max(1) as u64, used: self.used.clone(), ..*self }
+        ScanBudget { partitions: count.max(1), used: self.used.clone(), ..*self }
     }
 
-    /// Returns one partition's part of the memory pool's capacity, in bytes. It is not enforced.
-    pub fn partition_memory_bytes(&self) -> u64 {
-        self.used.memory.bytes_max / self.partitions
+    /// Returns the number of partitions of the query that run in parallel, and share its memory.
+    pub fn partitions(&self) -> usize {
+        self.partitions
     }
 
     /// Charges `rows` and `bytes` before a block is decoded. Fails if a limit is exceeded. A cancellation point.
