@@ -238,7 +238,7 @@ fn series_input<'a>(
     pages: Range<usize>,
 ) -> Result<MergeInput<'a>, StoreError> {
     let failed = |error| segment_read_error(segment.open, &error);
-    let file = segment.file().map_err(failed)?;
+    let file = segment.open.file().map_err(failed)?;
     let mut series = segment.series_reader();
     let dictionary = series.dictionary();
     let chunks = pages.map(move |page| {

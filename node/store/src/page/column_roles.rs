@@ -24,12 +24,6 @@ pub(crate) enum ColumnRole {
 
 impl ColumnRole {
     pub(crate) const SPAN_TRACE_ID: &[ColumnRole] = &[ColumnRole::field(spans::TRACE_ID)];
-    /// The identity of a span (ADR 6).
-    pub(crate) const SPAN_KEY: &[ColumnRole] = &[
-        ColumnRole::field(spans::TRACE_ID),
-        ColumnRole::field(spans::SPAN_ID),
-        ColumnRole::field(spans::KIND),
-    ];
 
     const fn field(column: Column) -> Self {
         ColumnRole::Field(column.id())

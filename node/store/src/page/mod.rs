@@ -46,7 +46,7 @@ pub(crate) use record_chunk::{RecordChunk, RecordRef, RecordRuns};
 pub(crate) use record_classes::append_record_classes;
 pub(crate) use samples::{Cell, Samples, ValueColumn};
 pub use samples::{PointProjection, ValueRef};
-pub(crate) use spans::TRACE_ID as SPAN_TRACE_ID;
+pub(crate) use spans::{KEY_COLUMNS as SPAN_KEY_COLUMNS, TRACE_ID as SPAN_TRACE_ID};
 
 /// Column with the dictionary index of each row's series or stream.
 pub(crate) const REFERENCE: Column = Column::first(1);

@@ -13,6 +13,9 @@ use crate::column::{Column, FormatError, Selection, Table, TableWriter, bytes, i
 use crate::entities::collect;
 use crate::model::{Span, SpanEvent, SpanLink, SpanRow, Stream};
 
+/// The identity of a span (ADR 6).
+pub(crate) const KEY_COLUMNS: [Column; 3] = [TRACE_ID, SPAN_ID, KIND];
+
 pub(crate) const TRACE_ID: Column = Column::first(2);
 pub(super) const SPAN_ID: Column = Column::first(3);
 pub(super) const PARENT_SPAN_ID: Column = Column::first(4);

@@ -10,7 +10,7 @@ use oteld_env::DiskFile;
 use super::directory::Section;
 use super::open::OpenSegment;
 use super::{PageColumn, PageInfo, SegmentError};
-use crate::column::{ColumnSource, FormatError, compression, table};
+use crate::column::{Column, ColumnSource, FormatError, compression, table};
 use crate::page::ColumnRole;
 
 /// The columns of one segment page. Each is read and its checksum verified on first access.
@@ -25,18 +25,66 @@ pub(super) struct FileColumns<'a> {
 
 #[derive(Debug)]
 struct FileColumn {
-    offset: u64,
-    section: Section,
-    uncompressed_bytes: u64,
+    stored: StoredColumn,
     bytes: OnceCell<Vec<u8>>,
     /// Set only in a tiered segment.
     is_used: Cell<bool>,
+}
+
+/// The position and checksum of a column, with which it can be read without the segment's metadata.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct StoredColumn {
+    offset: u64,
+    section: Section,
+    /// 0 if the column is not compressed.
+    uncompressed_bytes: u64,
+}
+
+impl StoredColumn {
+    fn new(offset: u64, column: &PageColumn) -> Self {
+        let section = Section { len: column.bytes, checksum: column.checksum };
+        StoredColumn { offset, section, uncompressed_bytes: column.uncompressed_bytes }
+    }
+
+    /// Returns the byte range of the column in its file.
+    pub(crate) fn range(&self) -> Range<u64> {
+        self.offset..self.offset + self.section.len
+    }
+
+    /// Returns the size of the column after decompression.
+    pub(crate) fn encoded_bytes(&self) -> u64 {
+        self.uncompressed_bytes.max(self.section.len)
+    }
+
+    /// Reads, verifies and decompresses the column. `file` must come from [`OpenSegment::file`].
+    pub(crate) fn read(&self, segment: &OpenSegment, file: &dyn DiskFile) -> Result<Vec<u8>, FormatError> {
+        let bytes = segment.read_section(file, self.offset, self.section, "column").map_err(|error| {
+            // For a tiered segment the error names the local index file, which is not at fault.
+            FormatError::ReadFailed(match (&error, error.object_fault()) {
+                _ if !segment.is_tiered() => error.to_string(),
+                (_, Some(fault)) => format!("the object is {fault}"),
+                (SegmentError::Io { source, .. }, None) => source.to_string(),
+                (SegmentError::Incompatible { source, .. }, None) => source.to_string(),
+                (SegmentError::Corrupt { source, .. }, None) => source.to_string(),
+            })
+        })?;
+        match self.uncompressed_bytes {
+            0 => Ok(bytes),
+            len => compression::decompress_column(&bytes, len),
+        }
+    }
 }
 
 impl PageInfo {
     /// Returns the byte range of the page in its file.
     pub(crate) fn range(&self) -> Range<u64> {
         self.offset..self.offset + self.bytes
+    }
+
+    /// Locates a column; `None` if the page lacks it.
+    pub(crate) fn column(&self, column: Column) -> Option<StoredColumn> {
+        let (range, found) = self.column_ranges().find(|(_, other)| other.id == column.id())?;
+        Some(StoredColumn::new(range.start, found))
     }
 
     /// Yields the columns with their byte ranges in the file.
@@ -57,10 +105,8 @@ impl<'a> FileColumns<'a> {
     fn columns(&self) -> &(Vec<u32>, Vec<FileColumn>) {
         self.columns.get_or_init(|| {
             let column = |(range, column): (Range<u64>, &PageColumn)| {
-                let PageColumn { id, bytes: len, checksum, uncompressed_bytes } = *column;
                 let (bytes, is_used) = Default::default();
-                let section = Section { len, checksum };
-                (id, FileColumn { offset: range.start, section, uncompressed_bytes, bytes, is_used })
+                (column.id, FileColumn { stored: StoredColumn::new(range.start, column), bytes, is_used })
             };
             self.page.column_ranges().map(column).unzip()
         })
@@ -83,7 +129,7 @@ impl ColumnSource for FileColumns<'_> {
                 .iter()
                 .zip(columns)
                 .filter(|(id, column)| is_needed(**id) && !column.is_used.replace(true));
-            let ranges = needed.map(|(_, column)| column.offset..column.offset + column.section.len);
+            let ranges = needed.map(|(_, column)| column.stored.range());
             self.segment.prefetch(&ranges.collect::<Vec<_>>());
         }
     }
@@ -107,20 +153,7 @@ impl ColumnSource for FileColumns<'_> {
             }
             column.is_used.set(true);
         }
-        let read = self.segment.read_section(&*self.file, column.offset, column.section, "column");
-        let mut bytes = read.map_err(|error| {
-            // For a tiered segment the error names the local index file, which is not at fault.
-            FormatError::ReadFailed(match (&error, error.object_fault()) {
-                _ if !self.segment.is_tiered() => error.to_string(),
-                (_, Some(fault)) => format!("the object is {fault}"),
-                (SegmentError::Io { source, .. }, None) => source.to_string(),
-                (SegmentError::Incompatible { source, .. }, None) => source.to_string(),
-                (SegmentError::Corrupt { source, .. }, None) => source.to_string(),
-            })
-        })?;
-        if column.uncompressed_bytes > 0 {
-            bytes = compression::decompress_column(&bytes, column.uncompressed_bytes)?;
-        }
+        let bytes = column.stored.read(self.segment, &*self.file)?;
         Ok(column.bytes.get_or_init(|| bytes))
     }
 }

@@ -46,6 +46,7 @@ use crate::column::canonical::RowRef;
 use crate::format::IncompatibleFormat;
 use crate::index::{PageSummary, TraceFilter};
 use crate::model::{LogRow, MetricRow, RequestId, Rows, Shard, Signal, SpanRow, Tenant, Window};
+pub(crate) use columns::StoredColumn;
 pub(crate) use directory::FOOTER_LEN;
 pub use faults::ObjectFault;
 pub use file::SegmentFile;

@@ -136,12 +136,7 @@ impl LoadedSegment<'_> {
         self.open.check_loss(self.segment.page(index))
     }
 
-    /// Opens the segment file, like [`SegmentFile::file`], and records any data loss.
-    pub(crate) fn file(&self) -> Result<Arc<dyn DiskFile>, SegmentError> {
-        self.open.check_loss(self.segment.file()).map(Arc::from)
-    }
-
-    /// Opens a page whose columns are read on demand. `file` must come from [`LoadedSegment::file`].
+    /// Opens a page whose columns are read on demand. `file` must come from [`OpenSegment::file`].
     ///
     /// # Panics
     /// If `index` is out of range.
@@ -322,6 +317,11 @@ impl OpenSegment {
         let mut tenants = self.tenants()?.into_iter().chain((self.meta.info.rows == 0).then(Tenant::default));
         *kept_for = tenants.find(|tenant| floor_of(tenant) < end);
         Ok(kept_for.is_none())
+    }
+
+    /// Opens the segment file, like [`SegmentFile::file`], and records any data loss.
+    pub(crate) fn file(&self) -> Result<Arc<dyn DiskFile>, SegmentError> {
+        self.check_loss(self.location.open().map_err(SegmentError::io("open", self.path()))).map(Arc::from)
     }
 
     /// Reads a section of the file and verifies its checksum.

@@ -353,7 +353,7 @@ fn read_lazily(fixture: &Fixture) -> (Result<Vec<SegmentRow>, FormatError>, Opti
     let loss = home.loss.clone();
     let segment = OpenSegment::new(meta, "segment".into(), home);
     let segment = segment.read().unwrap();
-    let file = segment.file().unwrap();
+    let file = segment.open.file().unwrap();
     let page = segment.open_page(&file, 0).unwrap();
     assert!(matches!(page.columns, PageColumns::Lazy(_)));
     let rows = read_rows(&fixture.open().unwrap(), page);

@@ -15,7 +15,7 @@ use oteld_store::scan::{
 use crate::dataset::{self, Bodies};
 use crate::reads;
 use crate::recorder::Recorder;
-use crate::world::{Request, START};
+use crate::world::{Request, START, World};
 
 const WINDOWS: u64 = 4;
 const WINDOW_ROWS: usize = 3000;
@@ -76,7 +76,10 @@ fn scope(shards: impl Iterator<Item = u32>) -> ScanScope {
 impl ColdStore {
     /// Fills a store, and restarts it to empty its caches. Metrics always have three shards.
     async fn new(signal: Signal, shards: u32) -> Self {
-        let mut world = dataset::world(1);
+        Self::in_world(dataset::world(1), signal, shards).await
+    }
+
+    async fn in_world(mut world: World, signal: Signal, shards: u32) -> Self {
         let recorder = Recorder::attach(&mut world);
         let store = world.open().await;
         for window in 0..WINDOWS {
@@ -185,6 +188,19 @@ async fn a_full_scan_takes_only_its_columns_of_large_pages() {
             cold.assert_at_most(share_max, 12);
         }
     }
+}
+
+#[tokio::test]
+async fn span_deduplication_does_not_reload_metadata_for_each_shard() {
+    let mut world = dataset::world(1);
+    world.options.segment_cache_bytes_max = 0;
+    let cold = ColdStore::in_world(world, Signal::Traces, SHARDS).await;
+    let rows = cold.scan(&scope(0..SHARDS), &Predicate::True, |_| Ok(()));
+    assert_eq!(rows, WINDOWS as usize * WINDOW_ROWS);
+    // One read per page is for its trace ids. Each load of a stream dictionary is another.
+    let pages = WINDOWS * u64::from(SHARDS);
+    let reads = cold.recorder.take().reads;
+    assert!((pages..pages + pages / 4).contains(&reads), "{reads} reads of {pages} pages");
 }
 
 #[tokio::test]

@@ -170,7 +170,7 @@ async fn a_limit_selects_the_same_records_with_and_without_retries() {
 }
 
 /// Generates `count` spans. Some are copies, other versions or siblings of `earlier` spans.
-fn spans(random: &Random, count: usize, earlier: &[SpanRow]) -> Vec<SpanRow> {
+pub(crate) fn spans(random: &Random, count: usize, earlier: &[SpanRow]) -> Vec<SpanRow> {
     let mut rows = Vec::new();
     let has_unique_ids = random.in_range(0..3) > 0;
     for row in Row::of_request(&dataset::request(random, Signal::Traces, count, Bodies::Mixed)) {
@@ -323,6 +323,47 @@ async fn trace_assembly_requires_a_candidate_before_the_cutoff() {
         })
         .unwrap();
     assert_eq!(sorted(traces), (2100..3000).step_by(3).flat_map(|trace| [trace; 2]).collect::<Vec<_>>());
+}
+
+/// The comparison divides this shard twice: by its number of trace ids, and each slice by its number of spans.
+#[tokio::test]
+async fn duplicate_spans_are_found_in_every_slice_of_a_large_shard() {
+    const TRACES: usize = 80_000;
+    const DUPLICATE_ONE_IN: usize = 50;
+    let mut world = dataset::world(1);
+    world.options.memtable_bytes_max = 1 << 30;
+    let store = world.open().await;
+    let stream = spans(&world.random, 1, &[]).remove(0).stream;
+    let trace_ids = Vec::from_iter((0..TRACES).map(|_| world.random.next_u128().to_be_bytes()));
+    for (window, span_id, step) in
+        [(0, 1, 1), (0, 2, 1), (0, 3, 1), (0, 4, 1), (1, 5, 1), (2, 1, DUPLICATE_ONE_IN)]
+    {
+        let start_time_unix_nano = START + window * Window::NANOS;
+        let row = |trace_id| {
+            let span = Span { trace_id, span_id: [span_id; 8], start_time_unix_nano, ..Span::default() };
+            SpanRow { stream: stream.clone(), span }
+        };
+        for ids in trace_ids.chunks(TRACES / 4) {
+            let parts =
+                [(Shard(0), Rows::Traces(ids.iter().copied().step_by(step).map(row).collect()))].into();
+            let id = RequestId(world.random.next_u128());
+            let request = Request { signal: Signal::Traces, id, tenant: Tenant::default(), parts };
+            store.append(&Batch::encode(request.signal, request.part_rows(|_| true)), &[0]).await.unwrap();
+        }
+    }
+    store.flush().await.unwrap();
+
+    let scope = scope();
+    let request = ScanRequest::new(Signal::Traces, &scope, &Predicate::True);
+    let budget = ScanBudget::with_memory(u64::MAX, u64::MAX, Arc::new(QueryMemory::new("test", 64 << 20)));
+    let mut by_window = [0; 3];
+    let scanned = store.pin().scan(&request, &budget, &mut |batch| {
+        batch.times()?.iter().for_each(|time| by_window[((time - START) / Window::NANOS) as usize] += 1);
+        Ok(Flow::Continue)
+    });
+    scanned.unwrap();
+    let duplicates = TRACES / DUPLICATE_ONE_IN;
+    assert_eq!(by_window, [4 * TRACES - duplicates, TRACES, duplicates]);
 }
 
 /// Returns the entries that `row` contributes to `listing`.

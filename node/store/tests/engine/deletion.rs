@@ -8,7 +8,7 @@ use std::time::Duration;
 use oteld_env::{Disk, Objects};
 use oteld_store::Store;
 use oteld_store::model::tombstone::{Deletion, Tombstone, Tombstones};
-use oteld_store::model::{Rows, Series, Shard, Signal, Tenant, Window};
+use oteld_store::model::{RequestId, Rows, Series, Shard, Signal, Span, SpanRow, Tenant, Window};
 use oteld_store::scan::{
     Deduplication, Flow, MatchSink, Predicate, Scan, ScanBudget, ScanError, ScanRequest, ScanScope,
 };
@@ -16,6 +16,7 @@ use oteld_store::scan::{
 use crate::shared_objects::Replicas;
 use crate::tiering::tier;
 use crate::world::{Request, SHARDS, START, World};
+use crate::{deduplication, reads};
 
 const ALL_TIME: Range<u64> = 0..START + 9 * Window::NANOS;
 
@@ -127,6 +128,29 @@ async fn scans_match_the_model_in_any_order_of_writes_deletions_and_maintenance(
         world.check(&store.pin());
         assert_eq!(store.digests(shards(), u64::MAX).await.unwrap(), before, "seed {seed}");
     }
+}
+
+#[tokio::test]
+async fn a_resent_span_is_deduplicated_if_its_batch_has_deleted_spans() {
+    let mut world = crate::dataset::world(1);
+    let store = world.open().await;
+    let stream = deduplication::spans(&world.random, 1, &[]).remove(0).stream;
+    let part = |shard, trace: u128| {
+        let span = Span { trace_id: trace.to_be_bytes(), start_time_unix_nano: START, ..Span::default() };
+        (Shard(shard), Rows::Traces(vec![SpanRow { stream: stream.clone(), span }]))
+    };
+    let request =
+        |id, parts| Request { signal: Signal::Traces, id: RequestId(id), tenant: Tenant::default(), parts };
+    world.append(&store, &request(1, vec![part(1, 3)])).await;
+    store.flush().await.unwrap();
+    world.append(&store, &request(2, vec![part(0, 2), part(1, 3)])).await;
+    let mut tombstones = Tombstones::default();
+    add(&mut tombstones, "default", Signal::Traces, 2, ALL_TIME);
+    store.apply_tombstones(&tombstones).await.unwrap();
+
+    let scope = reads::scope();
+    let scan = ScanRequest::new(Signal::Traces, &scope, &Predicate::True);
+    assert_eq!(reads::spans(&store.pin(), &scan, &ScanBudget::unlimited()).len(), 1);
 }
 
 #[tokio::test]

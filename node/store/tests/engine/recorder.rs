@@ -18,6 +18,8 @@ use crate::world::World;
 #[derive(Debug, Default)]
 pub(crate) struct Downloads {
     pub(crate) bytes: u64,
+    /// The number of reads, including those that a cache would serve.
+    pub(crate) reads: u64,
     /// The number of round trips that the thread has waited for.
     pub(crate) round_trips: u8,
     /// For each byte of each object, the round trip in which it arrives; 0 if it has not been requested.
@@ -80,6 +82,7 @@ impl Objects for Recorder {
 
     fn read_exact_at(&self, object: &Object, offset: u64, into: &mut [u8]) -> io::Result<()> {
         let mut downloads = self.downloads.lock();
+        downloads.reads += 1;
         let arrival = downloads.request(object, slice::from_ref(&(offset..offset + into.len() as u64)));
         downloads.round_trips = downloads.round_trips.max(arrival);
         self.objects.read_exact_at(object, offset, into)

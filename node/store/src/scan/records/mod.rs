@@ -6,6 +6,7 @@ mod text_search;
 pub(super) mod batches;
 mod dedup;
 mod dedup_content;
+mod span_keys;
 mod trace_comparison;
 mod span_set;
 pub(super) mod split_traces;

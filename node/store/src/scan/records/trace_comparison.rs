@@ -8,39 +8,36 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use foldhash::{HashMap, HashSet};
-use oteld_env::bound;
+use oteld_env::{bound, cancellation_point};
 
-use crate::column::FormatError;
+use super::span_keys::{self, KeyPage, SpanKey};
 use crate::model::Shard;
-use crate::page::ColumnRole;
-use crate::scan::snapshot::{PagePrefetcher, PageRef, ScanChunk, Sources, in_segment, prefetch_columns};
-use crate::scan::{ColumnBatch, Deduplication, MemoryReservation, ScanError};
+use crate::scan::snapshot::{Sources, in_segment, prefetch_ranges};
+use crate::scan::{Deduplication, MemoryReservation, ScanBudget, ScanError};
 use crate::segment::trace_id_cache::ComparisonKey;
 
-/// A shard is compared in slices of the trace id space, and a page is read for each slice that it overlaps. A slice has a span
-/// for this many bytes of the query's memory limit, within the given bounds.
-const MEMORY_BYTES_PER_ROW: usize = 512;
-const SLICE_ROWS: RangeInclusive<usize> = 1 << 18..=1 << 21;
+/// A shard is compared in slices of the trace id space, and a page is read for each slice that it overlaps. A slice has one
+/// span or trace id for this many bytes of the memory limit.
+const MEMORY_BYTES_PER_KEY: usize = 512;
+const SLICE_SPANS: RangeInclusive<usize> = 1 << 18..=1 << 21;
+const SPANS_PER_TRACE_TYPICAL: usize = 8;
 
-/// The identity of a span (ADR 6): trace id, span id and kind.
-type SpanKey = (u128, u64, u8);
+fn slice_spans_max(budget: &ScanBudget) -> usize {
+    (budget.memory_bytes_max() / MEMORY_BYTES_PER_KEY).clamp(*SLICE_SPANS.start(), *SLICE_SPANS.end())
+}
 
-struct Page<'a> {
-    page: PageRef<'a>,
-    trace_ids: RangeInclusive<u128>,
-    has_unique_spans: bool,
+/// Unlike spans, all trace ids of a slice are held in memory, by every partition of the query at once.
+fn slice_traces_max(budget: &ScanBudget) -> usize {
+    let spans_max = slice_spans_max(budget);
+    let partition_bytes = budget.memory_bytes_max() / budget.partitions();
+    (partition_bytes / MEMORY_BYTES_PER_KEY).clamp(spans_max / SPANS_PER_TRACE_TYPICAL, spans_max)
 }
 
 /// The spans of one shard.
 #[derive(Default)]
 struct ShardSpans<'a> {
-    pages: Vec<Page<'a>>,
+    pages: Vec<KeyPage<'a>>,
     in_memory: Vec<SpanKey>,
-}
-
-fn span_keys(batch: &ColumnBatch<'_>) -> Result<impl Iterator<Item = SpanKey> + use<>, FormatError> {
-    let ids = batch.trace_ids()?.into_iter().zip(batch.span_ids()?).zip(batch.kinds()?);
-    Ok(ids.map(|((trace, span), kind)| (u128::from_be_bytes(trace), u64::from_le_bytes(span), kind)))
 }
 
 /// Returns the traces with duplicate spans and, for [`Deduplication::WholeTraces`], all that are not within one page.
@@ -83,30 +80,32 @@ fn prefetch_trace_ids(
     });
     let mut reached = shards.len();
     let pages = compared.inspect(|(index, _)| reached = *index).flat_map(|(_, shard)| &shard.pages);
-    let pages = pages.map(|page| &page.page).filter(|page| page.segment.is_tiered());
-    prefetch_columns(sources, pages, &ColumnRole::SPAN_TRACE_ID.iter().cloned().collect());
+    prefetch_ranges(sources, pages.map(KeyPage::trace_id_ranges));
     reached
 }
 
 /// Returns whether the directories prove that no trace is in two of `pages`.
-fn are_disjoint<'p, 'a: 'p>(pages: impl Iterator<Item = &'p Page<'a>> + Clone) -> bool {
+fn are_disjoint<'p, 'a: 'p>(pages: impl Iterator<Item = &'p KeyPage<'a>> + Clone) -> bool {
     if pages.clone().map(|page| page.page.segment.meta.id).is_sorted_by(|a, b| a == b) {
         // Within a segment, a trace continues only from the end of one page to the start of a later one.
         let mut ends = HashSet::default();
-        return pages
-            .into_iter()
-            .all(|Page { trace_ids, .. }| !ends.contains(trace_ids.start()) && ends.insert(trace_ids.end()));
+        return pages.into_iter().all(|KeyPage { trace_ids, .. }| {
+            !ends.contains(trace_ids.start()) && ends.insert(trace_ids.end())
+        });
     }
     pages.is_sorted_by(|a, b| a.trace_ids.end() < b.trace_ids.start())
 }
 
-fn comparison_key(pages: &[Page<'_>], deduplication: Deduplication) -> ComparisonKey {
-    ComparisonKey::new(deduplication as u64, pages.iter().map(|Page { page, .. }| (page.segment, page.index)))
+fn comparison_key(pages: &[KeyPage<'_>], deduplication: Deduplication) -> ComparisonKey {
+    ComparisonKey::new(
+        deduplication as u64,
+        pages.iter().map(|KeyPage { page, .. }| (page.segment, page.index)),
+    )
 }
 
 fn among_pages<'a>(
     sources: &Sources<'a>,
-    pages: &[Page<'a>],
+    pages: &[KeyPage<'a>],
     deduplication: Deduplication,
 ) -> Result<Arc<Vec<u128>>, ScanError> {
     let key = comparison_key(pages, deduplication);
@@ -115,13 +114,9 @@ fn among_pages<'a>(
     }
     let mut split = HashSet::default();
     let mut memory = sources.budget.reservation();
-    let rows = sources.budget.memory_bytes_max() / MEMORY_BYTES_PER_ROW;
-    for trace_ids in slices(pages, rows.clamp(*SLICE_ROWS.start(), *SLICE_ROWS.end())) {
-        let overlaps = |page: &&Page<'_>| {
-            page.trace_ids.start() <= trace_ids.end() && page.trace_ids.end() >= trace_ids.start()
-        };
-        let pages = pages.iter().filter(overlaps).collect();
-        Slice { sources, trace_ids, pages }.add_split_traces(deduplication, &mut split)?;
+    let all = Slice { sources, trace_ids: 0..=u128::MAX, pages: pages.iter().collect() };
+    for slice in all.divide(slice_traces_max(sources.budget), KeyPage::trace_count) {
+        slice.add_split_traces(deduplication, &mut split)?;
         memory.resize(split.capacity() * 2 * size_of::<u128>())?;
     }
     let split = Arc::new(Vec::from_iter(split));
@@ -140,17 +135,16 @@ fn add_duplicates_in_memory(
     let mut spans = HashSet::with_capacity_and_hasher(shard.in_memory.len(), Default::default());
     split.extend(shard.in_memory.iter().filter(|key| !spans.insert(**key)).map(|key| key.0));
     let traces: HashSet<u128> = shard.in_memory.iter().map(|key| key.0).collect();
-    let is_in_memory = |id| traces.contains(&u128::from_be_bytes(id));
-    let mut prefetcher = PagePrefetcher::expecting(ColumnRole::SPAN_TRACE_ID);
-    for (index, Page { page, .. }) in shard.pages.iter().enumerate() {
-        let upcoming = shard.pages[index + 1..].iter().map(|page| &page.page);
-        prefetcher.with_batch(sources, &ScanChunk::Page(page.clone()), upcoming, |mut batch| {
-            batch.retain_traces(is_in_memory)?;
-            if !batch.is_empty() {
-                split.extend(span_keys(&batch)?.filter(|key| spans.contains(key)).map(|key| key.0));
-            }
-            Ok(())
-        })?;
+    let is_in_memory = |id| traces.contains(&id);
+    let mut suspects = Vec::new();
+    for page in span_keys::with_trace_ids(sources, &Vec::from_iter(&shard.pages)) {
+        if page.read_trace_ids(sources)?.into_iter().any(is_in_memory) {
+            suspects.push(page);
+        }
+    }
+    for page in span_keys::with_keys(sources, &suspects) {
+        let keys = page.read_keys(sources, is_in_memory)?;
+        split.extend(keys.into_iter().filter(|key| spans.contains(key)).map(|key| key.0));
     }
     Ok(())
 }
@@ -161,20 +155,19 @@ fn by_shard<'a>(
 ) -> Result<BTreeMap<Shard, ShardSpans<'a>>, ScanError> {
     let mut shards: BTreeMap<Shard, ShardSpans<'a>> = BTreeMap::new();
     for segment in &sources.segments {
+        cancellation_point();
         let directory = segment.directory().map_err(in_segment(segment))?;
         let pages = sources.pages_in_scope(segment, &directory);
-        memory.add(pages.len() * size_of::<Page<'_>>())?;
+        memory.add(pages.len() * size_of::<KeyPage<'_>>())?;
         for index in pages {
             let info = &directory.pages()[index];
-            let trace_ids = info.ids.clone();
-            let has_unique_spans = info.summary.has_unique_spans;
-            let page = Page { page: PageRef::new(segment, index, info), trace_ids, has_unique_spans };
+            let page = KeyPage::new(segment, index, info);
             shards.entry(directory.groups()[info.group].shard).or_default().pages.push(page);
         }
     }
     for parts in &sources.parts {
         memory.add(parts.row_count() as usize * size_of::<SpanKey>())?;
-        let mut keys = sources.with_batch(&ScanChunk::Parts(parts), |batch| Ok(span_keys(&batch)?))?;
+        let mut keys = span_keys::of_parts(parts)?.into_iter();
         for part in parts.headers() {
             shards.entry(part.shard).or_default().in_memory.extend(keys.by_ref().take(part.rows.len()));
         }
@@ -182,32 +175,40 @@ fn by_shard<'a>(
     Ok(shards)
 }
 
-/// Divides the trace id space into ranges of about `rows` spans, assuming uniform ids within a page.
-fn slices(pages: &[Page<'_>], rows: usize) -> Vec<RangeInclusive<u128>> {
-    const ROWS_PER_SAMPLE: usize = 256;
-    let mut samples = Vec::new();
-    for Page { page, trace_ids, .. } in pages {
-        let count = u128::from(page.rows.div_ceil(ROWS_PER_SAMPLE as u64));
-        let step = (trace_ids.end() - trace_ids.start()) / (count + 1);
-        samples.extend((1..=count).map(|sample| trace_ids.start() + step * sample));
-    }
-    samples.sort_unstable();
-    let ends = samples.into_iter().step_by(bound("trace slice", rows / ROWS_PER_SAMPLE)).skip(1);
-    let ends: BTreeSet<u128> = ends.chain([u128::MAX]).collect();
-    let mut start = 0;
-    ends.into_iter().map(|end| std::mem::replace(&mut start, end.saturating_add(1))..=end).collect()
-}
-
 /// The pages of one shard within a range of trace ids.
 struct Slice<'s, 'a> {
     sources: &'s Sources<'a>,
     trace_ids: RangeInclusive<u128>,
-    pages: Vec<&'s Page<'a>>,
+    pages: Vec<&'s KeyPage<'a>>,
 }
 
-impl Slice<'_, '_> {
+impl<'a> Slice<'_, 'a> {
+    /// Divides the slice into parts of about `keys_max` keys, assuming uniform trace ids within a page.
+    fn divide(&self, keys_max: usize, key_count: impl Fn(&KeyPage<'a>) -> u64) -> impl Iterator<Item = Self> {
+        const KEYS_PER_SAMPLE: usize = 64;
+        let mut samples = Vec::new();
+        for page in &self.pages {
+            let count = u128::from(key_count(page).div_ceil(KEYS_PER_SAMPLE as u64));
+            let step = (page.trace_ids.end() - page.trace_ids.start()) / (count + 1);
+            let of_page = (1..=count).map(|sample| page.trace_ids.start() + step * sample);
+            samples.extend(of_page.filter(|id| self.trace_ids.contains(id)));
+        }
+        samples.sort_unstable();
+
+        let ends = samples.into_iter().step_by(bound("trace slice", keys_max / KEYS_PER_SAMPLE)).skip(1);
+        let ends: BTreeSet<u128> = ends.chain([*self.trace_ids.end()]).collect();
+        let mut next_start = *self.trace_ids.start();
+        ends.into_iter().map(move |end| {
+            let start = std::mem::replace(&mut next_start, end.saturating_add(1));
+            let overlaps =
+                |page: &&KeyPage<'_>| *page.trace_ids.start() <= end && *page.trace_ids.end() >= start;
+            let pages = self.pages.iter().copied().filter(overlaps).collect();
+            Slice { sources: self.sources, trace_ids: start..=end, pages }
+        })
+    }
+
     fn add_split_traces(
-        &self,
+        mut self,
         deduplication: Deduplication,
         split: &mut HashSet<u128>,
     ) -> Result<(), ScanError> {
@@ -217,22 +218,21 @@ impl Slice<'_, '_> {
             split.extend(&shared);
             has_shared.fill(false);
         }
-        let mut seen: HashSet<SpanKey> = HashSet::default();
-        let suspects = self.pages.iter().zip(has_shared);
-        let suspects = suspects.filter(|(page, has_shared)| *has_shared || !page.has_unique_spans);
-        let suspects: Vec<_> = suspects.map(|(page, _)| *page).collect();
-        let mut prefetcher = PagePrefetcher::expecting(ColumnRole::SPAN_KEY);
-        for (index, page) in suspects.iter().enumerate() {
-            prefetcher.advance(self.sources, suspects[index..].iter().map(|page| &page.page));
-            let keys = self.sources.with_batch(&ScanChunk::Page(page.page.clone()), |mut batch| {
-                let is_suspect = |id| {
-                    if page.has_unique_spans { shared.contains(&id) } else { self.trace_ids.contains(&id) }
-                };
-                batch.retain(&batch.test_traces(|id| is_suspect(u128::from_be_bytes(id)))?);
-                Ok(span_keys(&batch)?)
-            })?;
-            split.extend(keys.filter(|key| !seen.insert(*key)).map(|key| key.0));
-            memory.resize((seen.capacity() + shared.capacity()) * size_of::<SpanKey>())?;
+
+        // Few pages can have duplicates, but a trace has many spans, so they may need smaller slices.
+        let mut has_shared = has_shared.into_iter();
+        self.pages.retain(|page| has_shared.next() == Some(true) || !page.has_unique_spans);
+        for Slice { sources, trace_ids, pages } in
+            self.divide(slice_spans_max(self.sources.budget), |page| page.page.rows)
+        {
+            let mut seen: HashSet<SpanKey> = HashSet::default();
+            for page in span_keys::with_keys(sources, &pages) {
+                let is_suspect =
+                    |id| trace_ids.contains(&id) && (!page.has_unique_spans || shared.contains(&id));
+                let keys = page.read_keys(sources, is_suspect)?;
+                split.extend(keys.into_iter().filter(|key| !seen.insert(*key)).map(|key| key.0));
+                memory.resize((seen.capacity() + shared.capacity()) * size_of::<SpanKey>())?;
+            }
         }
         Ok(())
     }
@@ -250,16 +250,14 @@ impl Slice<'_, '_> {
         // The first page with each id. A fingerprint collision only makes a trace a false positive.
         let fingerprint = |id: u128| (id >> 64) as u64 ^ id as u64;
         let mut owners: HashMap<u64, usize> = HashMap::default();
-        let mut prefetcher = PagePrefetcher::expecting(ColumnRole::SPAN_TRACE_ID);
-        for (index, page) in self.pages.iter().enumerate() {
-            prefetcher.advance(self.sources, self.pages[index..].iter().map(|page| &page.page));
-            let ids = self
-                .sources
-                .with_batch(&ScanChunk::Page(page.page.clone()), |batch| Ok(batch.page_trace_ids()?))?;
+        for (index, page) in span_keys::with_trace_ids(self.sources, &self.pages).enumerate() {
+            let ids = page.read_trace_ids(self.sources)?;
             if index == 0 {
-                owners.reserve((ids.len() * self.pages.len()).min(SLICE_ROWS.start() / 8));
+                owners.reserve(
+                    (ids.len() * self.pages.len()).min(SLICE_SPANS.start() / SPANS_PER_TRACE_TYPICAL),
+                );
             }
-            for id in ids.into_iter().map(u128::from_be_bytes).filter(|id| self.trace_ids.contains(id)) {
+            for id in ids.into_iter().filter(|id| self.trace_ids.contains(id)) {
                 let other = *owners.entry(fingerprint(id)).or_insert(index);
                 if other != index {
                     shared.insert(id);

@@ -10,7 +10,7 @@ mod prefetch;
 
 pub(super) use overlaps::Overlaps;
 pub use pin::Pin;
-pub(super) use prefetch::{PagePrefetcher, prefetch_columns};
+pub(super) use prefetch::{PagePrefetcher, prefetch_ranges};
 pub(super) use sources::{PageRef, ScanChunk, Sources, in_segment};
 pub(super) use times::Times;
 pub(crate) use write_times::WriteTimes;

@@ -115,37 +115,54 @@ impl PagePrefetcher {
     }
 }
 
-/// Prefetches some columns of tiered `pages`, and the dictionaries of their segments. Stops at [`WINDOW_BYTES_MAX`], and
-/// returns the number of pages covered.
-pub(crate) fn prefetch_columns<'p, 'a: 'p>(
+/// Same as [`prefetch_ranges`], for the columns with one of `roles`, and for the dictionaries of their segments.
+fn prefetch_columns<'p, 'a: 'p>(
     sources: &Sources<'_>,
     pages: impl Iterator<Item = &'p PageRef<'a>>,
     roles: &BTreeSet<ColumnRole>,
+) -> usize {
+    let mut segments = BTreeSet::new();
+    let with_ranges = pages.map(|page| {
+        // The actual read reports errors.
+        let Ok(directory) = page.segment.directory() else { return (page, Vec::new()) };
+        let mut ranges = directory.column_ranges(page.index, roles);
+        if segments.insert(page.segment.meta.id) && !page.segment.has_dictionary() {
+            ranges.push(directory.dictionary_range());
+        }
+        (page, ranges)
+    });
+    prefetch_ranges(sources, with_ranges)
+}
+
+/// Prefetches the byte ranges that each of `pages` needs, if it is tiered. Stops when the window is full, and returns the
+/// number of pages covered.
+pub(crate) fn prefetch_ranges<'p, 'a: 'p>(
+    sources: &Sources<'_>,
+    mut pages: impl Iterator<Item = (&'p PageRef<'a>, Vec<Range<u64>>)>,
 ) -> usize {
     // The ranges of a segment are passed on together, so that neighbours share a request.
     let mut segments: Vec<(&OpenSegment, Vec<Range<u64>>)> = Vec::new();
     let mut bytes = 0;
     let mut count = 0;
-    for page in pages {
-        if bytes >= WINDOW_BYTES_MAX {
-            break;
-        }
+    let mut tiered_count = 0;
+    while bytes < WINDOW_BYTES_MAX
+        && tiered_count < WINDOW_PAGES_MAX
+        && let Some((page, mut ranges)) = pages.next()
+    {
         count += 1;
-        // The actual read reports errors.
-        let Ok(directory) = page.segment.directory() else { continue };
-        let mut ranges = directory.column_ranges(page.index, roles);
-        let info = &directory.pages()[page.index];
-        if !ranges.is_empty() && info.bytes <= SMALL_PAGE_BYTES && sources.is_mostly_read(page.segment) {
-            ranges.clear();
-            ranges.push(info.range());
+        if !page.segment.is_tiered() {
+            continue;
         }
-        let known = segments.iter().rposition(|(segment, _)| segment.meta.id == page.segment.meta.id);
-        if known.is_none() && !page.segment.has_dictionary() {
-            ranges.push(directory.dictionary_range());
+        tiered_count += 1;
+        if page.bytes() <= SMALL_PAGE_BYTES
+            && sources.is_mostly_read(page.segment)
+            && ranges.extract_if(.., |range| page.range.contains(&range.start)).count() > 0
+        {
+            ranges.push(page.range.clone());
         }
         bytes += ranges.iter().map(|range| range.end - range.start).sum::<u64>();
-        match known {
-            Some(index) => segments[index].1.extend(ranges),
+        match segments.iter_mut().rfind(|(segment, _)| segment.meta.id == page.segment.meta.id) {
+            Some((_, earlier)) => earlier.extend(ranges),
             None => segments.push((page.segment, ranges)),
         }
     }

@@ -3,7 +3,7 @@
 use std::cell::{OnceCell, RefCell};
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::RangeInclusive;
+use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, UNIX_EPOCH};
@@ -51,16 +51,26 @@ pub(crate) struct PageRef<'a> {
     pub(crate) index: usize,
     pub(crate) time_unix_nano: RangeInclusive<u64>,
     pub(crate) rows: u64,
-    bytes: u64,
+    /// The byte range of the page in its file.
+    pub(super) range: Range<u64>,
     loaded: OnceCell<LoadedSegment<'a>>,
 }
 
 impl<'a> PageRef<'a> {
     pub(crate) fn new(segment: &'a OpenSegment, index: usize, page: &PageInfo) -> Self {
         let time_unix_nano = page.time_unix_nano.clone();
-        let rows = page.rows;
-        let bytes = page.bytes;
-        PageRef { segment, index, time_unix_nano, rows, bytes, loaded: OnceCell::new() }
+        PageRef {
+            segment,
+            index,
+            time_unix_nano,
+            rows: page.rows,
+            range: page.range(),
+            loaded: OnceCell::new(),
+        }
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        self.range.end - self.range.start
     }
 }
 
@@ -331,7 +341,7 @@ impl<'a> Sources<'a> {
     pub(crate) fn charge(&self, chunk: &ScanChunk<'_>) -> Result<(), ScanError> {
         let (counter, rows, bytes) = match chunk {
             ScanChunk::Parts(parts) => (Counter::MemtableBatches, parts.row_count(), parts.byte_count()),
-            ScanChunk::Page(page) => (Counter::PagesRead, page.rows, page.bytes),
+            ScanChunk::Page(page) => (Counter::PagesRead, page.rows, page.bytes()),
         };
         if let ScanChunk::Parts(_) = chunk {
             self.rows_read.fetch_add(rows, Ordering::Relaxed);
@@ -377,18 +387,18 @@ impl<'a> Sources<'a> {
             ScanChunk::Parts(parts) => parts.batch.open(&parts.parts).map_err(chunk.corrupt()),
             ScanChunk::Page(page) => {
                 let segment = self.load_segment(page)?;
-                let id = segment.open.meta.id;
-                let mut file = self.file.borrow_mut();
-                let file = match &mut *file {
-                    Some((opened, file)) if *opened == id => file,
-                    file => {
-                        let opened = segment.file().map_err(in_segment(segment.open))?;
-                        &mut file.insert((id, opened)).1
-                    }
-                };
-                segment.open_page(file, page.index).map_err(in_segment(segment.open))
+                segment.open_page(&self.file(page.segment)?, page.index).map_err(in_segment(page.segment))
             }
         }
+    }
+
+    /// Returns the open file of `segment`.
+    pub(crate) fn file(&self, segment: &OpenSegment) -> Result<Arc<dyn DiskFile>, ScanError> {
+        let id = segment.meta.id;
+        Ok(match &mut *self.file.borrow_mut() {
+            Some((opened, file)) if *opened == id => file.clone(),
+            other => other.insert((id, segment.file().map_err(in_segment(segment))?)).1.clone(),
+        })
     }
 
     /// Returns the segment that contains `page`, loading its series or stream dictionary if needed.
