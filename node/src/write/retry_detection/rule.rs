@@ -73,6 +73,15 @@ impl Attempt {
     }
 }
 
+/// Returns the indexes of the latest two attempts that are too close for one to retry the other. They show that
+/// separate requests have the same body.
+pub(super) fn overlapping_pair(attempts: &[Attempt]) -> Option<[usize; 2]> {
+    attempts.iter().enumerate().rev().find_map(|(later, one)| {
+        let earlier = attempts[..later].iter().rposition(|other| one.overlaps(other, RETRY_BACKOFF_MIN))?;
+        Some([earlier, later])
+    })
+}
+
 /// Classifies the request that arrived at `began` against the `others` that use one request id. Returns `None` if
 /// none of them matters. `repeats` is true if separate requests with this body are known or expected.
 pub(super) fn classify(began: Instant, others: &[Attempt], repeats: bool) -> Option<Classification> {
@@ -80,10 +89,8 @@ pub(super) fn classify(began: Instant, others: &[Attempt], repeats: bool) -> Opt
     // Some clients retry once without a backoff, so such a request may share the id. It may also be a separate request,
     // though, so the real retry must not be matched to it later.
     let repeats = repeats
-        || others.iter().enumerate().any(|(index, one)| {
-            one.overlaps(&own, Duration::ZERO)
-                || others[..index].iter().any(|other| one.overlaps(other, RETRY_BACKOFF_MIN))
-        });
+        || others.iter().any(|other| other.overlaps(&own, Duration::ZERO))
+        || overlapping_pair(others).is_some();
     let classify = |other: &Attempt| {
         let is_in_doubt = other.state == State::Lost
             || other.state != State::Delivered && began >= other.began + CLIENT_TIMEOUT_MIN

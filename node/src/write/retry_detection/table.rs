@@ -9,7 +9,7 @@ use oteld_store::model::RequestId;
 use tokio::time::Instant;
 
 use super::client::ConnectionRequest;
-use super::rule::Attempt;
+use super::rule::{Attempt, overlapping_pair};
 
 /// How long attempts stay in the table, and the maximum number of attempts in it.
 const ATTEMPT_TTL: Duration = Duration::from_secs(600);
@@ -39,6 +39,27 @@ struct Entry {
     /// Whether another front has claimed the id since this attempt last checked.
     is_contested: bool,
     client: Option<ConnectionRequest>,
+}
+
+impl Entry {
+    fn attempt(&self) -> Attempt {
+        let state = match (self.state, &self.client) {
+            (State::Unconfirmed, Some(client)) => client.delivery(self.began),
+            (state, _) => state,
+        };
+        Attempt { state, ended: self.ended, ..Attempt::in_flight(self.began) }
+    }
+}
+
+/// Returns the index of the oldest entry that is not needed to show that the body repeats. Without that evidence, a
+/// separate request would be dropped as a presumed retry.
+fn oldest_dispensable(entries: &[Entry]) -> usize {
+    let attempts: Vec<Attempt> = entries.iter().map(Entry::attempt).collect();
+    match overlapping_pair(&attempts) {
+        Some([0, 1]) => 2,
+        Some([0, _]) => 1,
+        _ => 0,
+    }
 }
 
 #[derive(Debug, Default)]
@@ -72,7 +93,7 @@ impl Table {
         }
         let entries = self.attempts.entry(id).or_insert_with(|| Vec::with_capacity(1));
         if entries.len() == ATTEMPTS_PER_ID_MAX {
-            entries.remove(0);
+            entries.remove(oldest_dispensable(entries));
         }
         let state = State::InFlight;
         entries.push(Entry { number: key.number, began, ended: None, state, is_contested: false, client });
@@ -82,14 +103,10 @@ impl Table {
     /// Returns the attempts that use `id`, other than `except`.
     pub(super) fn attempts(&self, id: RequestId, except: Option<Key>) -> Vec<Attempt> {
         let entries = self.attempts.get(&id).into_iter().flatten();
-        let attempt = |entry: &Entry| {
-            let state = match (entry.state, &entry.client) {
-                (State::Unconfirmed, Some(client)) => client.delivery(entry.began),
-                (state, _) => state,
-            };
-            Attempt { state, ended: entry.ended, ..Attempt::in_flight(entry.began) }
-        };
-        entries.filter(|entry| except.is_none_or(|key| key.number != entry.number)).map(attempt).collect()
+        entries
+            .filter(|entry| except.is_none_or(|key| key.number != entry.number))
+            .map(Entry::attempt)
+            .collect()
     }
 
     /// Returns the latest random id given to a request with `body`. If there is one, the body repeats.

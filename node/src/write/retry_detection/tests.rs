@@ -220,6 +220,23 @@ proptest! {
     }
 }
 
+/// The second request arrives just after the first has failed, and shares its id. Only these two attempts show that
+/// there are two requests, however many more fail during an outage.
+#[tokio::test(start_paused = true)]
+async fn identical_requests_stay_distinct_through_many_failures() {
+    for (before, after) in [(0, 0), (0, 40), (15, 40), (40, 40)] {
+        let front = RetryDetector::new(Random::from_seed(1), None);
+        for pause_ms in [vec![1_000; before], vec![10, 1_000], vec![1_000; after]].concat() {
+            begin(&front, true, None).choose_id().await;
+            tokio::time::advance(Duration::from_millis(pause_ms)).await;
+        }
+        let first = acknowledged(begin(&front, true, None)).await;
+        tokio::time::advance(CLIENT_TIMEOUT_MIN).await;
+        let second = acknowledged(begin(&front, true, None)).await;
+        assert_ne!(first, second, "{before} failures before the second request, {after} after it");
+    }
+}
+
 /// Bounds the error rate of retry detection across several front nodes, using fixed seeds. Detection is not
 /// exact (PROTOCOL, F4 in detail).
 #[test]
