@@ -8,6 +8,8 @@ directory. A billion spans need about 40 GB. An interrupted load continues in th
 The queries are those of the search suite. Fails if a query fails.
 """
 
+import collections
+import concurrent.futures
 import contextlib
 import dataclasses
 import itertools
@@ -20,7 +22,7 @@ import time
 from harness.command import add_query_options, builds, positive
 from harness.load import DAY_SECONDS, Dataset, open_dataset
 from harness.measure import measure_all, rounds
-from harness.oteld import EARLY_COMPACTION, FULL_COMPACTION_SECONDS, Oteld
+from harness.oteld import Oteld
 from harness.report import number, print_rows
 from harness.server import fail_if_any
 from suites.search import ITEMS_PER_REQUEST, trace_queries
@@ -29,6 +31,10 @@ REFERENCE_ITEMS = 10_000_000
 # The seconds that the queries of each period cover, at most.
 PERIODS = {"hour": 3600, "day": DAY_SECONDS, "all": sys.maxsize}
 REQUESTS_PER_CHECKPOINT = 500
+CONNECTIONS = 3
+# The default of an hour would delay tiering. If the load takes longer than this to fill a memtable, windows are
+# compacted while they still fill, which inflates the ingest CPU.
+FULL_COMPACTION_SECONDS = 45
 PEAK_RSS = "peak RSS during the load, MiB"
 OPEN_FILES = "open files during the load"
 
@@ -39,10 +45,24 @@ class Node(Oteld):
         self.dataset = dataset
         self.bucket = self.directory / "bucket"
         self.settings += [
-            EARLY_COMPACTION,
+            f"storage.full_compaction_after={FULL_COMPACTION_SECONDS}s",
             f"object_store.url=file://{self.bucket}",
             f"query.timeout={options.timeout}s",
         ]
+
+    def send_all(self, requests):
+        """Sends requests concurrently. For each one, in order, yields the seconds since the previous one completed."""
+        in_flight = collections.deque()
+        with concurrent.futures.ThreadPoolExecutor(CONNECTIONS) as pool:
+            sent = (pool.submit(self.send, "traces", body) for body in requests)
+            in_flight.extend(itertools.islice(sent, CONNECTIONS))
+            previous = time.monotonic()
+            while in_flight:
+                in_flight.popleft().result()
+                in_flight.extend(itertools.islice(sent, 1))
+                now = time.monotonic()
+                yield now - previous
+                previous = now
 
     def load(self):
         """Sends the requests that earlier runs have not sent, and returns the cost of all runs."""
@@ -62,15 +82,13 @@ class Node(Oteld):
             print(f"{self.label}: {spans:,} spans, {cost['cpu']:.0f} CPU s, {cost[PEAK_RSS]:.0f} MiB", file=sys.stderr)
 
         with self, contextlib.closing(self.dataset.requests(self.options, "traces")) as requests:
-            for body in itertools.islice(requests, earlier["requests"], None):
-                begun = time.monotonic()
-                self.send("traces", body)
-                cost["seconds"] += time.monotonic() - begun
+            for seconds in self.send_all(itertools.islice(requests, earlier["requests"], None)):
+                cost["seconds"] += seconds
                 cost["requests"] += 1
                 if cost["requests"] % REQUESTS_PER_CHECKPOINT == 0:
                     checkpoint()
             self.flush()
-            self.settle(2 * FULL_COMPACTION_SECONDS)
+            self.settle(FULL_COMPACTION_SECONDS + 15)
             cost["is_done"] = True
             checkpoint()
         return cost
@@ -87,7 +105,7 @@ class Node(Oteld):
         figures = {
             "spans, millions": items / 1e6,
             "hours": self.dataset.seconds / 3600,
-            "spans per second, one connection": items / cost["seconds"],
+            "spans per second": items / cost["seconds"],
             "ingest CPU, µs per span": cost["cpu"] / items * 1e6,
             PEAK_RSS: cost[PEAK_RSS],
             OPEN_FILES: cost[OPEN_FILES],
