@@ -88,7 +88,9 @@ class Node(Oteld):
                 if cost["requests"] % REQUESTS_PER_CHECKPOINT == 0:
                     checkpoint()
             self.flush()
-            self.settle(FULL_COMPACTION_SECONDS + 15)
+            # A longer idle period may never come: background jobs work through their backlog in short rounds.
+            time.sleep(FULL_COMPACTION_SECONDS)
+            self.settle(15)
             cost["is_done"] = True
             checkpoint()
         return cost
