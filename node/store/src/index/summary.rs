@@ -6,6 +6,7 @@ use std::sync::Arc;
 use super::FILTER_KINDS;
 use super::bloom::{FilterShape, PROBES_MAX};
 use crate::column::{Column, FormatError, Selection, Table, TableWriter, bytes, integers};
+use crate::model::weight;
 
 /// Column with `n + 1` for a page that lists `n` attribute keys, or 0 if its keys are not listed.
 const KEY_COUNT: Column = Column::first(13);
@@ -111,6 +112,14 @@ impl PageSummary {
     pub(crate) fn attributes(&self, of_events: bool) -> Option<impl Iterator<Item = &KeySummary>> {
         let keys = self.keys.as_ref()?;
         Some(keys.iter().filter(move |key| key.is_event == of_events))
+    }
+
+    /// Estimates the size of the summary's allocations in bytes.
+    pub(crate) fn heap_bytes(&self) -> usize {
+        let key = |key: &KeySummary| size_of::<KeySummary>() + weight::share(&key.key, 0);
+        self.keys.iter().flatten().map(key).sum::<usize>()
+            + size_of_val(&*self.body_bytes)
+            + size_of_val(&*self.services)
     }
 
     fn fields(&self) -> [i64; PAGE_FIELDS.len()] {

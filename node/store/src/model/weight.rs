@@ -1,6 +1,10 @@
 //! Estimates the in-memory size of values, counting the fields that a client can make large.
 
-use super::{AnyValue, Attributes, Exemplar, LogRecord, PointValue, Series, Span, SpanEvent, SpanLink};
+use std::sync::Arc;
+
+use super::{
+    AnyValue, Attributes, Exemplar, LogRecord, PointValue, Series, Span, SpanEvent, SpanLink, Stream,
+};
 
 /// The size of a log record or span, of a span's event or link, and of an attribute, without their strings and values.
 pub(crate) const RECORD_BYTES: usize = 128;
@@ -16,6 +20,29 @@ pub(crate) fn of_point(value: &PointValue, exemplars: &[Exemplar]) -> usize {
 /// Estimates the size of a series that shares its strings, resource, scope and metric.
 pub fn of_series(series: &Series) -> usize {
     64 + size_of::<Series>() + size_of_val(&*series.attributes.0)
+}
+
+/// Estimates the size of a stream, with its share of its resource and scope.
+pub(crate) fn of_stream(stream: &Stream) -> usize {
+    let Stream { resource, scope, .. } = stream;
+    let in_resource = share_of_attributes(&resource.attributes) + share(&resource.schema_url, 0);
+    let texts = [&scope.name, &scope.version, &scope.schema_url].map(|text| share(text, 0));
+    let in_scope = share_of_attributes(&scope.attributes) + texts.iter().sum::<usize>();
+    size_of::<Stream>() + share(resource, in_resource) + share(scope, in_scope)
+}
+
+/// Divides the size of an `Arc`'s allocation, plus the `heap_bytes` that its value owns, among its current owners.
+pub(crate) fn share<T: ?Sized>(shared: &Arc<T>, heap_bytes: usize) -> usize {
+    const COUNTER_BYTES: usize = 2 * size_of::<usize>();
+    (COUNTER_BYTES + size_of_val(&**shared) + heap_bytes).div_ceil(Arc::strong_count(shared))
+}
+
+fn share_of_attributes(attributes: &Attributes) -> usize {
+    let heap_bytes = attributes.0.iter().map(|(key, value)| match value {
+        AnyValue::String(text) => share(key, 0) + share(text, 0),
+        other => share(key, 0) + of_value(other),
+    });
+    attributes.0.capacity() * size_of::<(Arc<str>, AnyValue)>() + heap_bytes.sum::<usize>()
 }
 
 pub(crate) fn of_record(record: &LogRecord) -> usize {

@@ -75,6 +75,8 @@ pub(super) fn decode(bytes: &[u8], stream_count: usize) -> Result<SegmentDiction
     let scopes = entities::decode_scopes(&mut reader, scope_count)?;
     let mut streams = entities::decode_streams(&mut reader, stream_count, &resources, &scopes)?;
     reader.finish()?;
+    // The interner divides their sizes among their remaining owners.
+    drop((resources, scopes));
     interner::intern_streams(&mut streams);
     Ok(SegmentDictionary::Streams(streams))
 }

@@ -337,9 +337,7 @@ fn decode_columns(table: &mut Table<'_>, pages: usize) -> Result<Vec<Vec<PageCol
         let checksum = checksums.next()?;
         Some(PageColumn { id, bytes, checksum, uncompressed_bytes: unpacked.next()? })
     };
-    let of_page = |count| (0..count).map(|_| column()).collect::<Option<Vec<_>>>();
-    let columns: Option<Vec<_>> = counts.into_iter().map(of_page).collect();
-    columns.ok_or_else(|| table.invalid())
+    counts.into_iter().map(|count| collect(table.invalid(), count, &mut column)).collect()
 }
 
 /// The fixed-size footer of a segment file, which locates the directory.

@@ -359,14 +359,8 @@ impl SegmentFile {
 
     /// Estimates the memory usage of the loaded directory in bytes.
     pub(super) fn memory_bytes(&self) -> usize {
-        let keys = |page: &PageInfo| page.summary.keys.as_ref().map_or(0, |keys| keys.len() * 48);
-        let page = |page: &PageInfo| {
-            size_of::<PageInfo>()
-                + size_of_val(&*page.columns)
-                + keys(page)
-                + size_of_val(&*page.summary.body_bytes)
-                + size_of_val(&*page.summary.services)
-        };
+        let page =
+            |page: &PageInfo| size_of::<PageInfo>() + size_of_val(&*page.columns) + page.summary.heap_bytes();
         let group = |group: &Group| size_of::<Group>() + group.tenant.0.len();
         size_of::<SegmentFile>()
             + self.pages().iter().map(page).sum::<usize>()

@@ -7,14 +7,17 @@ use std::sync::{Arc, LazyLock, Weak};
 
 use parking_lot::Mutex;
 
-use crate::model::{Stream, StreamId};
+use crate::model::{Stream, StreamId, weight};
 
 /// Process-wide interner for the streams of all loaded segments.
-static STREAMS: LazyLock<Interner<StreamId, Stream>> =
-    LazyLock::new(|| Interner::new(|stream| stream.id, |_| size_of::<Stream>() + ENTRY_BYTES));
+static STREAMS: LazyLock<Interner<StreamId, Stream>> = LazyLock::new(stream_interner);
 
 /// Estimated memory overhead per interned item, in bytes.
 const ENTRY_BYTES: usize = 64;
+
+fn stream_interner() -> Interner<StreamId, Stream> {
+    Interner::new(|stream| stream.id, |stream| weight::of_stream(stream) + ENTRY_BYTES)
+}
 
 /// Interns each stream, replacing it with an existing equal instance if there is one.
 pub(super) fn intern_streams(streams: &mut [Arc<Stream>]) {
@@ -64,6 +67,7 @@ impl<I: Eq + Hash, T: PartialEq> Interner<I, T> {
     fn intern(&self, items: &mut [Arc<T>]) {
         self.bytes.fetch_add(size_of_val(items), Ordering::Relaxed);
         let mut known = self.table.lock();
+        let mut added = Vec::new();
         for item in items {
             let id = (self.id)(item);
             match known.items.get(&id).and_then(|(held, _)| held.upgrade()) {
@@ -71,12 +75,16 @@ impl<I: Eq + Hash, T: PartialEq> Interner<I, T> {
                 Some(held) if held == *item => *item = held,
                 Some(_) => {}
                 None => {
-                    let weight = (self.weight)(item);
-                    self.bytes.fetch_add(weight, Ordering::Relaxed);
-                    let before = known.items.insert(id, (Arc::downgrade(item), weight));
-                    self.subtract_weight(before);
+                    self.subtract_weight(known.items.insert(id, (Arc::downgrade(item), 0)));
+                    added.push(&*item);
                 }
             }
+        }
+        // Items are weighed last, because the replaced ones shared allocations with them.
+        for item in added {
+            let weight = (self.weight)(item);
+            self.bytes.fetch_add(weight, Ordering::Relaxed);
+            known.items.insert((self.id)(item), (Arc::downgrade(item), weight));
         }
         // Sweep items that a query kept alive after their segment was evicted.
         if known.items.len() >= known.sweep_at {
@@ -132,6 +140,8 @@ impl<I: Eq + Hash, T: PartialEq> Interner<I, T> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::model::{AnyValue, Attributes, Resource, Scope};
+    use crate::segment::tests::memory::assert_estimate;
 
     type Item = (u32, String);
 
@@ -158,6 +168,37 @@ mod tests {
         assert!(Arc::ptr_eq(&new[0], &intern(&shared, 1, "c")[0]));
         (0..5_000).for_each(|id| drop(intern(&shared, id, "gone")));
         assert!(shared.table.lock().items.len() <= 1025);
+    }
+
+    /// Returns the dictionary of a segment in which each of 500 pods has a stream per scope in every shard.
+    fn streams_of_pods(scopes: u128, shards: usize) -> Vec<Arc<Stream>> {
+        let keys: Vec<Arc<str>> = (0..20).map(|key| format!("k8s.pod.label.{key}").into()).collect();
+        let scope = Arc::new(Scope::default());
+        let mut streams = Vec::new();
+        for pod in 0..500 {
+            let value = || AnyValue::String(format!("checkout-{pod:015}").into());
+            let attributes = Attributes(keys.iter().map(|key| (key.clone(), value())).collect());
+            let resource = Arc::new(Resource { attributes, ..Resource::default() });
+            for id in (0..scopes).map(|index| StreamId(pod * scopes + index)) {
+                let stream = Stream { id, resource: resource.clone(), scope: scope.clone() };
+                streams.extend(std::iter::repeat_n(stream, shards).map(Arc::new));
+            }
+        }
+        streams.shrink_to_fit();
+        streams
+    }
+
+    #[test]
+    fn the_size_of_streams_includes_each_resource_once() {
+        for (scopes, shards) in [(1, 1), (1, 16), (6, 1), (6, 16)] {
+            let interner = stream_interner();
+            let load = || {
+                let mut streams = streams_of_pods(scopes, shards);
+                interner.intern(&mut streams);
+                streams
+            };
+            assert_estimate(load, |_| interner.bytes.load(Ordering::Relaxed));
+        }
     }
 
     #[test]

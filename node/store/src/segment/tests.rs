@@ -27,6 +27,7 @@ use disk::OneFile;
 
 mod chunks;
 mod disk;
+pub(super) mod memory;
 
 const WINDOW: Window = Window(250_000);
 
