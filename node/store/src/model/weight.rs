@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use super::{
-    AnyValue, Attributes, Exemplar, LogRecord, PointValue, Series, Span, SpanEvent, SpanLink, Stream,
+    AnyValue, Attributes, Exemplar, LogRecord, Metric, PointValue, Resource, Scope, Series, Span, SpanEvent,
+    SpanLink, Stream,
 };
 
 /// The size of a log record or span, of a span's event or link, and of an attribute, without their strings and values.
@@ -24,11 +25,7 @@ pub fn of_series(series: &Series) -> usize {
 
 /// Estimates the size of a stream, with its share of its resource and scope.
 pub(crate) fn of_stream(stream: &Stream) -> usize {
-    let Stream { resource, scope, .. } = stream;
-    let in_resource = share_of_attributes(&resource.attributes) + share(&resource.schema_url, 0);
-    let texts = [&scope.name, &scope.version, &scope.schema_url].map(|text| share(text, 0));
-    let in_scope = share_of_attributes(&scope.attributes) + texts.iter().sum::<usize>();
-    size_of::<Stream>() + share(resource, in_resource) + share(scope, in_scope)
+    size_of::<Stream>() + share_of_resource(&stream.resource) + share_of_scope(&stream.scope)
 }
 
 /// Divides the size of an `Arc`'s allocation, plus the `heap_bytes` that its value owns, among its current owners.
@@ -37,11 +34,29 @@ pub(crate) fn share<T: ?Sized>(shared: &Arc<T>, heap_bytes: usize) -> usize {
     (COUNTER_BYTES + size_of_val(&**shared) + heap_bytes).div_ceil(Arc::strong_count(shared))
 }
 
+pub(crate) fn share_of_resource(resource: &Arc<Resource>) -> usize {
+    share(resource, share(&resource.schema_url, 0) + share_of_attributes(&resource.attributes))
+}
+
+pub(crate) fn share_of_scope(scope: &Arc<Scope>) -> usize {
+    let texts = share(&scope.name, 0) + share(&scope.version, 0) + share(&scope.schema_url, 0);
+    share(scope, texts + share_of_attributes(&scope.attributes))
+}
+
+pub(crate) fn share_of_metric(metric: &Arc<Metric>) -> usize {
+    let texts = share(&metric.name, 0) + share(&metric.unit, 0) + share(&metric.description, 0);
+    share(metric, texts + share_of_attributes(&metric.metadata))
+}
+
+pub(crate) fn share_of_value(value: &AnyValue) -> usize {
+    match value {
+        AnyValue::String(text) => share(text, 0),
+        other => of_value(other),
+    }
+}
+
 fn share_of_attributes(attributes: &Attributes) -> usize {
-    let heap_bytes = attributes.0.iter().map(|(key, value)| match value {
-        AnyValue::String(text) => share(key, 0) + share(text, 0),
-        other => share(key, 0) + of_value(other),
-    });
+    let heap_bytes = attributes.0.iter().map(|(key, value)| share(key, 0) + share_of_value(value));
     attributes.0.capacity() * size_of::<(Arc<str>, AnyValue)>() + heap_bytes.sum::<usize>()
 }
 

@@ -9,9 +9,6 @@ use crate::entities;
 use crate::model::identity::resource_sort_hash;
 use crate::model::{AnyValue, Attributes, Metric, Resource, Scope, Series, weight};
 
-/// Estimated memory per dictionary element besides its text, in bytes.
-const ELEMENT_BYTES: usize = 96;
-
 /// The values that series reference by index.
 #[derive(Debug, Default)]
 pub(crate) struct Dictionary {
@@ -75,18 +72,18 @@ impl Dictionary {
         self.sort_hashes.extend(new.iter().map(|resource| resource_sort_hash(resource)));
     }
 
-    /// Estimates the memory usage in bytes.
+    /// Estimates the memory usage of a freshly decoded dictionary in bytes. Values that have since been cloned count
+    /// only in part.
     pub(crate) fn memory_bytes(&self) -> usize {
-        let of_attributes = |attributes: &Attributes| {
-            weight::of_attributes(attributes) + ELEMENT_BYTES * (1 + attributes.len())
-        };
-        let resources = self.resources.iter().map(|resource| of_attributes(&resource.attributes));
-        let scopes = self.scopes.iter().map(|scope| of_attributes(&scope.attributes) + scope.name.len());
-        let metrics = (self.metrics.iter())
-            .map(|metric| of_attributes(&metric.metadata) + metric.name.len() + metric.description.len());
-        let keys = self.keys.iter().map(|key| ELEMENT_BYTES + key.name.len());
-        let terms = self.terms.iter().map(|term| ELEMENT_BYTES + term.value.memory_bytes());
-        resources.chain(scopes).chain(metrics).chain(keys).chain(terms).sum()
+        fn of_list<T>(list: &Vec<T>, heap_bytes: impl Fn(&T) -> usize) -> usize {
+            list.capacity() * size_of::<T>() + list.iter().map(heap_bytes).sum::<usize>()
+        }
+        of_list(&self.resources, weight::share_of_resource)
+            + of_list(&self.scopes, weight::share_of_scope)
+            + of_list(&self.metrics, weight::share_of_metric)
+            + of_list(&self.keys, |key| weight::share(&key.name, 0) + size_of_val(&*key.terms))
+            + of_list(&self.terms, |term| weight::share_of_value(&term.value))
+            + size_of_val(&*self.sort_hashes)
     }
 
     /// Appends the dictionary. Terms are stored by key, so decoding renumbers them.
@@ -135,6 +132,7 @@ impl Dictionary {
             let terms = (first..dictionary.terms.len() as u32).collect();
             dictionary.keys.push(Key { name, type_code, is_repeated: repeated[index] == 1, terms });
         }
+        dictionary.terms.shrink_to_fit();
         Ok(dictionary)
     }
 }

@@ -122,6 +122,7 @@ impl TextDictionary {
         let list_of_term = gather::all_indices(&mut reader, separators(&text) - 1, list_count)?;
 
         let mut offsets = vec![0_u64];
+        offsets.reserve_exact(list_count);
         for len in integers::decode_as::<u32>(&mut reader, &Selection::all(list_count))? {
             offsets.push(offsets[offsets.len() - 1] + u64::from(len));
         }
@@ -180,6 +181,7 @@ impl TextDictionary {
             + size_of_val(&*self.list_of_term)
             + size_of_val(&*self.offsets)
             + size_of_val(&*self.chunks)
+            + self.unindexed.len()
     }
 
     /// Divides the index among `pages`. `postings` has all lists, and `starts` comes from [`super::page_starts`].

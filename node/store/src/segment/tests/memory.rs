@@ -1,6 +1,8 @@
 //! Compares the sizes that the segment cache counts with the bytes that are allocated.
 
 use super::*;
+use crate::model::AnyValue;
+use crate::series::SeriesList;
 
 /// Asserts that `estimate` is within 15 % of the memory that the result of `load` retains.
 #[track_caller]
@@ -23,5 +25,31 @@ fn the_size_of_a_directory_matches_its_allocations() {
             let load = || Arc::new(SegmentFile::open(fixture.disk.clone(), Path::new("segment")).unwrap());
             assert_estimate(load, |file| file.memory_bytes());
         }
+    }
+}
+
+#[test]
+fn the_size_of_a_series_dictionary_matches_its_allocations() {
+    let sample = Sample { tenant: Tenant::default(), time_unix_nano: 1..2, request: RequestId(1) };
+    let Rows::Metrics(rows) = sample.rows(&Random::from_seed(1), Signal::Metrics, 1) else { unreachable!() };
+    // Label `k` has the same value for 2^k consecutive numbers.
+    let labels = |count: u32, number: u32| {
+        let value = |key: u32| AnyValue::String(format!("checkout-{:015}", number >> key).into());
+        Attributes((0..count).map(|key| (format!("label.{key:02}").into(), value(key))).collect())
+    };
+    for (resource_labels, point_labels) in [(1, 0), (20, 0), (0, 3), (20, 3)] {
+        let mut table = SeriesTable::default();
+        for number in 0..1_100 {
+            let resource = Resource { attributes: labels(resource_labels, number), ..Resource::default() };
+            let attributes = labels(point_labels, number);
+            table.push(&Series {
+                resource: Arc::new(resource),
+                attributes,
+                ..Series::clone(&rows[0].series)
+            });
+        }
+        let encoded = table.into_list().encode();
+        let load = || SeriesList::decode(&encoded).unwrap().dictionary;
+        assert_estimate(load, |dictionary| dictionary.memory_bytes());
     }
 }
