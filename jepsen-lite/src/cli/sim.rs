@@ -35,7 +35,7 @@ pub(crate) struct SimOptions {
     /// Spend at most this many runs on shrinking the fault schedule of the first failing seed
     #[arg(long, default_value_t = 40)]
     shrink: usize,
-    /// Print the result of every seed
+    /// Print the result of every seed [default: only without a terminal]
     #[arg(long)]
     verbose: bool,
 }
@@ -65,7 +65,7 @@ pub(crate) fn sim(options: &SimOptions) -> Result<ExitCode, String> {
         totals.add(&line);
         bar.inc(1);
         bar.set_message(format!("{} failed", totals.broken.len()));
-        if options.verbose || !line.holds() {
+        if options.verbose || bar.is_hidden() || !line.holds() {
             bar.suspend(|| show(&line));
         }
         true
