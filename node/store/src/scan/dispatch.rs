@@ -18,6 +18,7 @@ use super::{
     ScanMetadata, ScanRequest, ScanScope, SelectSeries, SeriesListing, SeriesSamples, StorageUsage, series,
 };
 use crate::model::{AnyValue, Series, Signal, SpanRow, Stream, Tenant};
+use crate::segment::trace_id_cache::TraceWindows;
 
 impl Scan for Pin {
     fn series(
@@ -91,7 +92,8 @@ impl Scan for Pin {
         visit: &mut dyn FnMut(Vec<SpanRow>) -> ControlFlow<()>,
     ) -> Result<(), ScanError> {
         let ids: Vec<[u8; 16]> = trace_ids.iter().copied().collect();
-        read_traces(&self.sources(Signal::Traces, scope, budget), &ids, projection, &mut |traces| {
+        let sources = self.sources(Signal::Traces, scope, budget);
+        read_traces(&sources, &ids, &|_| TraceWindows::ALL, projection, &mut |traces| {
             Ok(if traces.into_iter().try_for_each(&mut *visit).is_break() {
                 Flow::Stop
             } else {

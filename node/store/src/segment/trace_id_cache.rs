@@ -7,9 +7,38 @@ use xxhash_rust::xxh3::Xxh3;
 
 use super::open::OpenSegment;
 use crate::cache::ByteCache;
+use crate::model::Window;
 
 /// Capacity of the cache in bytes.
 const BYTES_MAX: usize = 16 << 20;
+
+/// The windows whose segments may have spans of a trace: one, two adjacent ones, or all.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct TraceWindows {
+    first: Window,
+    last: Window,
+}
+
+impl TraceWindows {
+    pub(crate) const ALL: Self = TraceWindows { first: Window(0), last: Window(u64::MAX) };
+
+    pub(crate) fn of(segment: &OpenSegment) -> Self {
+        TraceWindows { first: segment.meta.info.window, last: segment.meta.info.window }
+    }
+
+    /// Long traces get [`Self::ALL`], so that they sort together and do not widen the reads of the others.
+    pub(crate) fn add(&mut self, other: Self) {
+        let (first, last) = (self.first.min(other.first), self.last.max(other.last));
+        *self = if last.0 - first.0 <= 1 { TraceWindows { first, last } } else { Self::ALL };
+    }
+
+    pub(crate) fn contains(self, segment: &OpenSegment) -> bool {
+        (self.first..=self.last).contains(&segment.meta.info.window)
+    }
+}
+
+/// Trace ids, each with its windows.
+pub(crate) type TraceList = Vec<(u128, TraceWindows)>;
 
 /// Identifies a comparison and its pages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -32,7 +61,7 @@ impl ComparisonKey {
 
 /// The cached comparisons of one store.
 #[derive(Debug)]
-pub(crate) struct TraceIdCache(ByteCache<ComparisonKey, Vec<u128>>);
+pub(crate) struct TraceIdCache(ByteCache<ComparisonKey, TraceList>);
 
 impl Default for TraceIdCache {
     fn default() -> Self {
@@ -41,13 +70,13 @@ impl Default for TraceIdCache {
 }
 
 impl TraceIdCache {
-    pub(crate) fn get(&self, key: ComparisonKey) -> Option<Arc<Vec<u128>>> {
+    pub(crate) fn get(&self, key: ComparisonKey) -> Option<Arc<TraceList>> {
         self.0.get(&key)
     }
 
     /// Does nothing if `ids` would take more than a sixteenth of the cache.
-    pub(crate) fn insert(&self, key: ComparisonKey, ids: Arc<Vec<u128>>) {
-        let bytes = ids.capacity() * size_of::<u128>();
+    pub(crate) fn insert(&self, key: ComparisonKey, ids: Arc<TraceList>) {
+        let bytes = ids.capacity() * size_of::<(u128, TraceWindows)>();
         if bytes <= BYTES_MAX / 16 {
             self.0.insert(key, ids, bytes);
         }
@@ -61,14 +90,14 @@ mod tests {
     #[test]
     fn the_cache_stays_within_its_limit() {
         let cache = TraceIdCache::default();
-        let ids = Arc::new(vec![7; 50_000]);
+        let ids = Arc::new(vec![(7, TraceWindows::ALL); 25_000]);
         for key in (0..100).map(ComparisonKey) {
             cache.insert(key, ids.clone());
             assert!(cache.get(key).is_some());
             let cached = (0..100).filter_map(|key| cache.get(ComparisonKey(key)));
             assert!(cached.count() * size_of_val(&ids[..]) <= BYTES_MAX);
         }
-        cache.insert(ComparisonKey(100), vec![7; 100_000].into());
+        cache.insert(ComparisonKey(100), vec![(7, TraceWindows::ALL); 50_000].into());
         assert!(cache.get(ComparisonKey(100)).is_none());
     }
 }

@@ -36,6 +36,7 @@ mod snapshots;
 mod tasks;
 mod shared_objects;
 mod tiering;
+mod trace_assembly;
 mod object_faults;
 mod purging;
 mod backup_exports;

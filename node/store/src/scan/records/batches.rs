@@ -69,12 +69,13 @@ pub(crate) fn scan(
     request: &ScanRequest<'_>,
     visit: BatchVisitor<'_>,
 ) -> Result<(), ScanError> {
-    scan_with(sources, request, PagePrefetcher::default(), visit)
+    scan_with(sources, &sources.segments, request, PagePrefetcher::default(), visit)
 }
 
-/// Same as [`scan`], for a caller that knows which columns to prefetch.
+/// Same as [`scan`], for a caller that knows which of the segments to read, and which columns to prefetch.
 pub(super) fn scan_with(
     sources: &Sources<'_>,
+    segments: &[&OpenSegment],
     request: &ScanRequest<'_>,
     prefetcher: PagePrefetcher,
     visit: BatchVisitor<'_>,
@@ -84,7 +85,7 @@ pub(super) fn scan_with(
     let memory = sources.budget.reservation();
     let mut scan =
         BatchScan { sources, request, pruning, memory, rank_max: u64::MAX, logs: None, split_traces: None };
-    if scan.run(prefetcher, visit)?.is_break() {
+    if scan.run(segments, prefetcher, visit)?.is_break() {
         return Ok(());
     }
     scan.split_traces.map_or(Ok(()), |split| split.assemble(scan.rank_max, visit))
@@ -106,6 +107,7 @@ struct BatchScan<'a> {
 impl<'a> BatchScan<'a> {
     fn run(
         &mut self,
+        segments: &[&'a OpenSegment],
         mut prefetcher: PagePrefetcher,
         visit: BatchVisitor<'_>,
     ) -> Result<ControlFlow<()>, ScanError> {
@@ -117,7 +119,7 @@ impl<'a> BatchScan<'a> {
         // order, memtables come first and segments follow in storage order.
         let mut queue = Queue::default();
         queue.push_chunks(order, 0, sources.parts.iter().map(|parts| (ScanChunk::Parts(parts), None)));
-        for (segment, position) in sources.segments.iter().zip(1..) {
+        for (segment, position) in segments.iter().zip(1..) {
             if !self.may_match(segment)? {
                 continue;
             }
@@ -294,6 +296,6 @@ impl<'a> BatchScan<'a> {
             Some(split) => split,
             unset => unset.insert(SplitTraces::find(sources, self.request)?),
         };
-        split.exclude(batch)
+        split.exclude(chunk, batch)
     }
 }

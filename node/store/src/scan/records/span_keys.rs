@@ -14,6 +14,7 @@ use crate::page::SPAN_KEY_COLUMNS;
 use crate::scan::snapshot::{PageRef, ScanChunk, Sources, prefetch_ranges};
 use crate::scan::{ColumnBatch, ScanError};
 use crate::segment::open::OpenSegment;
+use crate::segment::trace_id_cache::TraceWindows;
 use crate::segment::{PageInfo, StoredColumn};
 
 /// The identity of a span (ADR 6): trace id, span id and kind.
@@ -36,6 +37,10 @@ impl<'a> KeyPage<'a> {
             has_unique_spans: info.summary.has_unique_spans,
             columns: SPAN_KEY_COLUMNS.map(|column| info.column(column)),
         }
+    }
+
+    pub(super) fn windows(&self) -> TraceWindows {
+        TraceWindows::of(self.page.segment)
     }
 
     /// Estimates the number of traces from the size of their ids. Ids that compress well make it at most 8 times too low.

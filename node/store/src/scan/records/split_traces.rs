@@ -1,11 +1,13 @@
 //! Withholds the traces that a scan cannot deliver page by page, and assembles them from all their pages at the end.
 
+use std::collections::BTreeSet;
+
 use foldhash::{HashMap, HashSet};
 use oteld_env::bound;
 
 use super::batches;
 use super::span_set::SpanSet;
-use super::trace_comparison::find_split_traces;
+use super::trace_comparison::{TraceMap, find_split_traces, merge};
 use crate::model::{Rows, Signal, SpanRow};
 use crate::page::ColumnRole;
 use crate::scan::snapshot::{PagePrefetcher, ScanChunk, Sources};
@@ -13,6 +15,7 @@ use crate::scan::{
     BatchVisitor, ColumnBatch, Counter, Deduplication, Flow, MemoryReservation, Order, Phase, Predicate,
     Projection, ScanError, ScanRequest,
 };
+use crate::segment::trace_id_cache::TraceWindows;
 
 /// Maximum number of traces, and their size in bytes, that are assembled at once.
 const ASSEMBLED_TRACES_MAX: usize = 4096;
@@ -21,11 +24,14 @@ const ASSEMBLED_BYTES_MAX: usize = 16 << 20;
 /// An ordered scan first assembles this many traces, and then four times as many per round, until the cutoff.
 const FIRST_ROUND_TRACES: usize = 128;
 
+/// Returns the windows to read for a trace id.
+type WindowsOf<'a> = &'a dyn Fn(&[u8; 16]) -> TraceWindows;
+
 /// The traces with duplicate spans and, for [`Deduplication::WholeTraces`], all that are not within one page.
 pub(super) struct SplitTraces<'a> {
     sources: &'a Sources<'a>,
     request: &'a ScanRequest<'a>,
-    ids: HashSet<u128>,
+    ids: TraceMap,
     /// The traces of which the scan has met a candidate span, with the least [`Order::rank`] of such a span.
     reached: HashMap<u128, u64>,
     _ids_memory: MemoryReservation<'a>,
@@ -40,14 +46,22 @@ impl<'a> SplitTraces<'a> {
         Ok(SplitTraces { sources, request, ids, reached: HashMap::default(), _ids_memory, reached_memory })
     }
 
-    /// Deselects the spans of these traces.
-    pub(super) fn exclude(&mut self, batch: &mut ColumnBatch<'_>) -> Result<(), ScanError> {
-        let is_split = |id| self.ids.contains(&u128::from_be_bytes(id));
+    /// Deselects the spans of these traces in `batch`, the rows of `chunk`.
+    pub(super) fn exclude(
+        &mut self,
+        chunk: &ScanChunk<'_>,
+        batch: &mut ColumnBatch<'_>,
+    ) -> Result<(), ScanError> {
+        let is_split = |id| self.ids.contains_key(&u128::from_be_bytes(id));
         if self.ids.is_empty() || !batch.page_trace_ids()?.into_iter().any(is_split) {
             return Ok(());
         }
         let mut mask = batch.test_traces(is_split)?;
         let mut split = batch.subset(&mask);
+        // A trace that is split in one shard can have further spans in another.
+        if let Some(windows) = chunk.page().map(|page| TraceWindows::of(page.segment)) {
+            merge(&mut self.ids, split.trace_ids()?.into_iter().map(|id| (u128::from_be_bytes(id), windows)));
+        }
         if let Some(candidates) = self.request.candidates {
             split.retain(&candidates(&split)?);
         }
@@ -64,7 +78,10 @@ impl<'a> SplitTraces<'a> {
     /// Visits the deduplicated spans of these traces, a bounded number of whole traces at a time. Omits the traces
     /// that rank after `rank_max` or a later cutoff.
     pub(super) fn assemble(self, mut rank_max: u64, visit: BatchVisitor<'_>) -> Result<(), ScanError> {
-        let ScanRequest { order, projection, .. } = *self.request;
+        let ScanRequest { order, projection, deduplication, .. } = *self.request;
+        // Traces with duplicates would be read again in full.
+        let projection = if deduplication == Deduplication::Rows { Projection::ALL } else { projection };
+        let windows_of = &|id: &[u8; 16]| self.ids[&u128::from_be_bytes(*id)];
         let mut pending: Vec<(u64, u128)> = self.reached.into_iter().map(|(id, rank)| (rank, id)).collect();
         pending.sort_unstable();
         let mut count =
@@ -75,8 +92,9 @@ impl<'a> SplitTraces<'a> {
             let (round, later) =
                 rest.split_at(rest.partition_point(|(rank, _)| *rank <= rank_max).min(count));
             (rest, count) = (later, count.saturating_mul(4));
-            let ids = in_storage_order(self.sources, round.iter().map(|(_, id)| id.to_be_bytes()).collect())?;
-            read_traces(self.sources, &ids, &projection, &mut |traces| {
+            let ids = round.iter().map(|(_, id)| id.to_be_bytes()).collect();
+            let ids = in_storage_order(self.sources, ids, windows_of)?;
+            read_traces(self.sources, &ids, windows_of, &projection, &mut |traces| {
                 flow =
                     ColumnBatch::of_rows(Rows::Traces(traces.into_iter().flatten().collect()), &mut *visit)?;
                 rank_max = rank_max.min(flow.rank_max(order));
@@ -87,11 +105,12 @@ impl<'a> SplitTraces<'a> {
     }
 }
 
-/// Orders trace ids for reading: traces that arrived together share memtable batches, and traces with neighbouring ids
-/// share pages.
+/// Orders trace ids for reading: traces that arrived together share memtable batches, and traces of one window with
+/// neighbouring ids share pages.
 fn in_storage_order(
     sources: &Sources<'_>,
     mut unordered: HashSet<[u8; 16]>,
+    windows_of: WindowsOf<'_>,
 ) -> Result<Vec<[u8; 16]>, ScanError> {
     let mut ids = Vec::with_capacity(unordered.len());
     for parts in &sources.parts {
@@ -100,7 +119,7 @@ fn in_storage_order(
     }
     let in_memory = ids.len();
     ids.extend(unordered);
-    ids[in_memory..].sort_unstable();
+    ids[in_memory..].sort_unstable_by_key(|id| (windows_of(id), *id));
     Ok(ids)
 }
 
@@ -108,6 +127,7 @@ fn in_storage_order(
 pub(crate) fn read_traces(
     sources: &Sources<'_>,
     mut ids: &[[u8; 16]],
+    windows_of: WindowsOf<'_>,
     projection: &Projection<'_>,
     visit: &mut dyn FnMut(Vec<Vec<SpanRow>>) -> Result<Flow, ScanError>,
 ) -> Result<(), ScanError> {
@@ -115,11 +135,11 @@ pub(crate) fn read_traces(
     while !ids.is_empty() {
         let mut now = &ids[..count.min(ids.len())];
         let mut memory = sources.budget.reservation();
-        let mut spans = gather(sources, &mut now, projection, &mut memory)?;
+        let mut spans = gather(sources, &mut now, windows_of, projection, &mut memory)?;
         // Only complete rows can decide between two versions of a span.
         if spans.has_duplicates && (projection.attributes.is_some() || !projection.events) {
             drop(spans);
-            spans = gather(sources, &mut now, &Projection::ALL, &mut memory)?;
+            spans = gather(sources, &mut now, windows_of, &Projection::ALL, &mut memory)?;
         }
         (ids, count) = (&ids[now.len()..], (now.len() + now.len() / 4 + 1).min(ASSEMBLED_TRACES_MAX));
         if spans.bytes > 0 && visit(spans.into_traces())? == Flow::Stop {
@@ -133,6 +153,7 @@ pub(crate) fn read_traces(
 fn gather(
     sources: &Sources<'_>,
     ids: &mut &[[u8; 16]],
+    windows_of: WindowsOf<'_>,
     projection: &Projection<'_>,
     memory: &mut MemoryReservation<'_>,
 ) -> Result<SpanSet, ScanError> {
@@ -145,11 +166,14 @@ fn gather(
         deduplication: Deduplication::Off,
         ..ScanRequest::new(Signal::Traces, sources.scope, predicate)
     };
+    let windows: BTreeSet<_> = ids.iter().map(windows_of).collect();
+    let mut segments = sources.segments.clone();
+    segments.retain(|segment| windows.iter().any(|windows| windows.contains(segment)));
     // Few pages are left after pruning that lack the traces, so testing their ids first would only add a round trip.
     let is_whole = projection.attributes.is_none() && projection.events;
     let prefetcher =
         PagePrefetcher::expecting(if is_whole { &[ColumnRole::All] } else { ColumnRole::SPAN_TRACE_ID });
-    batches::scan_with(sources, &request, prefetcher, &mut |mut batch| {
+    batches::scan_with(sources, &segments, &request, prefetcher, &mut |mut batch| {
         let _timer = profile.time(Phase::Materialize);
         batch.retain_traces(|id| wanted.contains(&id))?;
         if batch.is_empty() {

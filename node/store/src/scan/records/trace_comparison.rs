@@ -14,7 +14,7 @@ use super::span_keys::{self, KeyPage, SpanKey};
 use crate::model::Shard;
 use crate::scan::snapshot::{Sources, in_segment, prefetch_ranges};
 use crate::scan::{Deduplication, MemoryReservation, ScanBudget, ScanError};
-use crate::segment::trace_id_cache::ComparisonKey;
+use crate::segment::trace_id_cache::{ComparisonKey, TraceList, TraceWindows};
 
 /// A shard is compared in slices of the trace id space, and a page is read for each slice that it overlaps. A slice has one
 /// span or trace id for this many bytes of the memory limit.
@@ -33,6 +33,22 @@ fn slice_traces_max(budget: &ScanBudget) -> usize {
     (partition_bytes / MEMORY_BYTES_PER_KEY).clamp(spans_max / SPANS_PER_TRACE_TYPICAL, spans_max)
 }
 
+/// The windows of traces, by trace id.
+pub(super) type TraceMap = HashMap<u128, TraceWindows>;
+const ENTRY_BYTES: usize = size_of::<(u128, TraceWindows)>();
+
+/// Inserts traces, or adds to the windows of those that are present.
+pub(super) fn merge(traces: &mut TraceMap, others: impl IntoIterator<Item = (u128, TraceWindows)>) {
+    for (id, windows) in others {
+        traces.entry(id).or_insert(windows).add(windows);
+    }
+}
+
+/// The pages of a trace that is in a memtable are not tracked.
+fn in_all_windows(key: &SpanKey) -> (u128, TraceWindows) {
+    (key.0, TraceWindows::ALL)
+}
+
 /// The spans of one shard.
 #[derive(Default)]
 struct ShardSpans<'a> {
@@ -46,8 +62,8 @@ pub(super) fn find_split_traces(
     sources: &Sources<'_>,
     deduplication: Deduplication,
     result_memory: &mut MemoryReservation<'_>,
-) -> Result<HashSet<u128>, ScanError> {
-    let mut split = HashSet::default();
+) -> Result<TraceMap, ScanError> {
+    let mut split = TraceMap::default();
     let mut memory = sources.budget.reservation();
     let shards: Vec<_> = by_shard(sources, &mut memory)?.into_values().collect();
     let has_tiered = sources.segments.iter().any(|segment| segment.is_tiered());
@@ -56,13 +72,13 @@ pub(super) fn find_split_traces(
         if index >= prefetched {
             prefetched = index + prefetch_trace_ids(sources, &shards[index..], deduplication);
         }
-        split.extend(&*among_pages(sources, &shard.pages, deduplication)?);
+        merge(&mut split, among_pages(sources, &shard.pages, deduplication)?.iter().copied());
         if deduplication == Deduplication::WholeTraces {
-            split.extend(shard.in_memory.iter().map(|key| key.0));
+            split.extend(shard.in_memory.iter().map(in_all_windows));
         } else if !shard.in_memory.is_empty() {
             add_duplicates_in_memory(sources, shard, &mut split)?;
         }
-        result_memory.resize(split.capacity() * 3 * size_of::<u128>() / 2)?;
+        result_memory.resize(split.capacity() * 3 * ENTRY_BYTES / 2)?;
     }
     Ok(split)
 }
@@ -107,17 +123,17 @@ fn among_pages<'a>(
     sources: &Sources<'a>,
     pages: &[KeyPage<'a>],
     deduplication: Deduplication,
-) -> Result<Arc<Vec<u128>>, ScanError> {
+) -> Result<Arc<TraceList>, ScanError> {
     let key = comparison_key(pages, deduplication);
     if let Some(split) = sources.trace_id_cache.get(key) {
         return Ok(split);
     }
-    let mut split = HashSet::default();
+    let mut split = TraceMap::default();
     let mut memory = sources.budget.reservation();
     let all = Slice { sources, trace_ids: 0..=u128::MAX, pages: pages.iter().collect() };
     for slice in all.divide(slice_traces_max(sources.budget), KeyPage::trace_count) {
         slice.add_split_traces(deduplication, &mut split)?;
-        memory.resize(split.capacity() * 2 * size_of::<u128>())?;
+        memory.resize(split.capacity() * 2 * ENTRY_BYTES)?;
     }
     let split = Arc::new(Vec::from_iter(split));
     sources.trace_id_cache.insert(key, split.clone());
@@ -128,12 +144,12 @@ fn among_pages<'a>(
 fn add_duplicates_in_memory(
     sources: &Sources<'_>,
     shard: &ShardSpans<'_>,
-    split: &mut HashSet<u128>,
+    split: &mut TraceMap,
 ) -> Result<(), ScanError> {
     let mut memory = sources.budget.reservation();
     memory.add(shard.in_memory.len() * 2 * size_of::<SpanKey>())?;
     let mut spans = HashSet::with_capacity_and_hasher(shard.in_memory.len(), Default::default());
-    split.extend(shard.in_memory.iter().filter(|key| !spans.insert(**key)).map(|key| key.0));
+    split.extend(shard.in_memory.iter().filter(|key| !spans.insert(**key)).map(in_all_windows));
     let traces: HashSet<u128> = shard.in_memory.iter().map(|key| key.0).collect();
     let is_in_memory = |id| traces.contains(&id);
     let mut suspects = Vec::new();
@@ -144,7 +160,7 @@ fn add_duplicates_in_memory(
     }
     for page in span_keys::with_keys(sources, &suspects) {
         let keys = page.read_keys(sources, is_in_memory)?;
-        split.extend(keys.into_iter().filter(|key| spans.contains(key)).map(|key| key.0));
+        split.extend(keys.iter().filter(|key| spans.contains(*key)).map(in_all_windows));
     }
     Ok(())
 }
@@ -210,7 +226,7 @@ impl<'a> Slice<'_, 'a> {
     fn add_split_traces(
         mut self,
         deduplication: Deduplication,
-        split: &mut HashSet<u128>,
+        split: &mut TraceMap,
     ) -> Result<(), ScanError> {
         let mut memory = self.sources.budget.reservation();
         let (shared, mut has_shared) = self.shared_traces(&mut memory)?;
@@ -228,9 +244,11 @@ impl<'a> Slice<'_, 'a> {
             let mut seen: HashSet<SpanKey> = HashSet::default();
             for page in span_keys::with_keys(sources, &pages) {
                 let is_suspect =
-                    |id| trace_ids.contains(&id) && (!page.has_unique_spans || shared.contains(&id));
+                    |id| trace_ids.contains(&id) && (!page.has_unique_spans || shared.contains_key(&id));
                 let keys = page.read_keys(sources, is_suspect)?;
-                split.extend(keys.into_iter().filter(|key| !seen.insert(*key)).map(|key| key.0));
+                for (id, ..) in keys.into_iter().filter(|key| !seen.insert(*key)) {
+                    split.insert(id, shared.get(&id).copied().unwrap_or(page.windows()));
+                }
                 memory.resize((seen.capacity() + shared.capacity()) * size_of::<SpanKey>())?;
             }
         }
@@ -238,11 +256,8 @@ impl<'a> Slice<'_, 'a> {
     }
 
     /// Returns the traces that are in several pages, and whether each page has such a trace.
-    fn shared_traces(
-        &self,
-        memory: &mut MemoryReservation<'_>,
-    ) -> Result<(HashSet<u128>, Vec<bool>), ScanError> {
-        let mut shared = HashSet::default();
+    fn shared_traces(&self, memory: &mut MemoryReservation<'_>) -> Result<(TraceMap, Vec<bool>), ScanError> {
+        let mut shared = TraceMap::default();
         let mut has_shared = vec![false; self.pages.len()];
         if are_disjoint(self.pages.iter().copied()) {
             return Ok((shared, has_shared));
@@ -260,11 +275,11 @@ impl<'a> Slice<'_, 'a> {
             for id in ids.into_iter().filter(|id| self.trace_ids.contains(id)) {
                 let other = *owners.entry(fingerprint(id)).or_insert(index);
                 if other != index {
-                    shared.insert(id);
+                    merge(&mut shared, [(id, page.windows()), (id, self.pages[other].windows())]);
                     (has_shared[index], has_shared[other]) = (true, true);
                 }
             }
-            memory.resize((owners.capacity() + shared.capacity()) * size_of::<(u128, usize)>())?;
+            memory.resize((owners.capacity() + shared.capacity()) * ENTRY_BYTES)?;
         }
         Ok((shared, has_shared))
     }
