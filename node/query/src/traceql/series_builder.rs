@@ -93,8 +93,11 @@ impl SeriesBuilder {
             for (ordinal, series) in ordinals.into_iter().zip(all) {
                 self.append((group.clone(), ordinal), series, budget)?;
             }
-            // Leaves omit empty intervals, so they cannot check the size of the result.
-            check_size(self.series.len(), self.intervals, limits)
+            if self.query.is_count() {
+                // Leaves omit empty intervals, so they cannot check the size of the result.
+                return check_size(self.series.len(), self.intervals, limits);
+            }
+            check_totals(self.series.len(), self.sample_count, limits)
         })
     }
 

@@ -445,6 +445,25 @@ async fn ranking_while_merging_equals_ranking_the_series() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn only_returned_samples_count_towards_the_limit() {
+    let (_, store) = dataset(&Random::from_seed(5)).await;
+    let intervals = Intervals::aligned(START..START + 1000 * SECOND, SECOND, 2000).unwrap();
+    for function in [
+        "rate()",
+        "histogram_over_time(duration)",
+        "max_over_time(duration)",
+        "quantile_over_time(duration, 0.9, 0.5)",
+    ] {
+        let text = format!("{{}} | {function} by (name)");
+        let run =
+            |samples_max| run_metrics(&store, &text, intervals, &Limits { samples_max, ..Limits::default() });
+        let samples: usize = run(usize::MAX).unwrap().0.iter().map(|series| series.samples.len()).sum();
+        assert!(run(samples).is_ok(), "{text}");
+        assert!(run(samples - 1).is_err(), "{text}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn slices_do_not_change_the_series() {
     const METRICS: &[(&str, &str)] = &[
         (
