@@ -7,38 +7,40 @@ use xxhash_rust::xxh3::Xxh3;
 
 use super::open::OpenSegment;
 use crate::cache::ByteCache;
-use crate::model::Window;
 
 /// Capacity of the cache in bytes.
 const BYTES_MAX: usize = 16 << 20;
 
-/// The windows whose segments may have spans of a trace: one, two adjacent ones, or all.
+/// The windows whose segments may have spans of a trace: none, one, two adjacent ones, or all.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct TraceWindows {
-    first: Window,
-    last: Window,
+    first: u32,
+    last: u32,
 }
 
 impl TraceWindows {
-    pub(crate) const ALL: Self = TraceWindows { first: Window(0), last: Window(u64::MAX) };
+    pub(crate) const ALL: Self = TraceWindows { first: 0, last: u32::MAX };
+    pub(crate) const NONE: Self = TraceWindows { first: u32::MAX, last: 0 };
 
     pub(crate) fn of(segment: &OpenSegment) -> Self {
-        TraceWindows { first: segment.meta.info.window, last: segment.meta.info.window }
+        // The window of any timestamp is below 2^22.
+        let window = segment.meta.info.window.0 as u32;
+        TraceWindows { first: window, last: window }
     }
 
-    /// Long traces get [`Self::ALL`], so that they sort together and do not widen the reads of the others.
+    /// Adds windows. Long traces get [`Self::ALL`], so that they can be read together.
     pub(crate) fn add(&mut self, other: Self) {
         let (first, last) = (self.first.min(other.first), self.last.max(other.last));
-        *self = if last.0 - first.0 <= 1 { TraceWindows { first, last } } else { Self::ALL };
+        *self = if last.saturating_sub(first) <= 1 { TraceWindows { first, last } } else { Self::ALL };
     }
 
     pub(crate) fn contains(self, segment: &OpenSegment) -> bool {
-        (self.first..=self.last).contains(&segment.meta.info.window)
+        (self.first..=self.last).contains(&Self::of(segment).first)
     }
 }
 
-/// Trace ids, each with its windows.
-pub(crate) type TraceList = Vec<(u128, TraceWindows)>;
+/// A trace id, and the windows of the trace.
+pub(crate) type TraceLocation = ([u8; 16], TraceWindows);
 
 /// Identifies a comparison and its pages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -61,7 +63,7 @@ impl ComparisonKey {
 
 /// The cached comparisons of one store.
 #[derive(Debug)]
-pub(crate) struct TraceIdCache(ByteCache<ComparisonKey, TraceList>);
+pub(crate) struct TraceIdCache(ByteCache<ComparisonKey, Vec<TraceLocation>>);
 
 impl Default for TraceIdCache {
     fn default() -> Self {
@@ -70,13 +72,13 @@ impl Default for TraceIdCache {
 }
 
 impl TraceIdCache {
-    pub(crate) fn get(&self, key: ComparisonKey) -> Option<Arc<TraceList>> {
+    pub(crate) fn get(&self, key: ComparisonKey) -> Option<Arc<Vec<TraceLocation>>> {
         self.0.get(&key)
     }
 
     /// Does nothing if `ids` would take more than a sixteenth of the cache.
-    pub(crate) fn insert(&self, key: ComparisonKey, ids: Arc<TraceList>) {
-        let bytes = ids.capacity() * size_of::<(u128, TraceWindows)>();
+    pub(crate) fn insert(&self, key: ComparisonKey, ids: Arc<Vec<TraceLocation>>) {
+        let bytes = ids.capacity() * size_of::<TraceLocation>();
         if bytes <= BYTES_MAX / 16 {
             self.0.insert(key, ids, bytes);
         }
@@ -90,14 +92,14 @@ mod tests {
     #[test]
     fn the_cache_stays_within_its_limit() {
         let cache = TraceIdCache::default();
-        let ids = Arc::new(vec![(7, TraceWindows::ALL); 25_000]);
+        let ids = Arc::new(vec![([7; 16], TraceWindows::ALL); 25_000]);
         for key in (0..100).map(ComparisonKey) {
             cache.insert(key, ids.clone());
             assert!(cache.get(key).is_some());
             let cached = (0..100).filter_map(|key| cache.get(ComparisonKey(key)));
             assert!(cached.count() * size_of_val(&ids[..]) <= BYTES_MAX);
         }
-        cache.insert(ComparisonKey(100), vec![(7, TraceWindows::ALL); 50_000].into());
+        cache.insert(ComparisonKey(100), vec![([7; 16], TraceWindows::ALL); 50_000].into());
         assert!(cache.get(ComparisonKey(100)).is_none());
     }
 }

@@ -1,8 +1,9 @@
 //! Tests of split and resent traces in scans of many windows.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use oteld_env::Random;
 use oteld_store::Store;
 use oteld_store::model::{RequestId, Rows, Shard, Signal, Span, SpanRow, Tenant, Window};
 use oteld_store::scan::{Counter, Deduplication, Predicate, QueryMemory, ScanBudget, ScanRequest};
@@ -25,7 +26,7 @@ fn span(trace: u128, span: u64, window: u64) -> Span {
 }
 
 async fn append(world: &mut World, store: &Store, shard: Shard, all: &[Span]) {
-    let stream = spans(&world.random, 1, &[]).remove(0).stream;
+    let stream = spans(&Random::from_seed(1), 1, &[]).remove(0).stream;
     let mut by_time = BTreeMap::<_, Vec<_>>::new();
     for span in all.iter().cloned() {
         by_time.entry(span.start_time_unix_nano).or_default().push(SpanRow { stream: stream.clone(), span });
@@ -37,14 +38,14 @@ async fn append(world: &mut World, store: &Store, shard: Shard, all: &[Span]) {
     }
 }
 
-/// Asserts that a scan with little memory returns each of `sent` once. Returns how many times it visited a segment.
+/// Asserts that a scan with little memory returns the last version of each of `sent`. Returns its segment visits.
 fn check(store: &Store, predicate: &Predicate<'_>, deduplication: Deduplication, sent: &[Span]) -> u64 {
-    let key = |span: &Span| (span.trace_id, span.span_id);
+    let key = |span: &Span| ((span.trace_id, span.span_id), span.start_time_unix_nano);
     let scope = scope();
     let request = ScanRequest { deduplication, ..ScanRequest::new(Signal::Traces, &scope, predicate) };
     let budget = ScanBudget::with_memory(u64::MAX, u64::MAX, Arc::new(QueryMemory::new("test", 1 << 20)));
     let found = sorted(reads::spans(&store.pin(), &request, &budget).iter().map(|row| key(&row.span)));
-    assert!(found.into_iter().eq(BTreeSet::from_iter(sent.iter().map(key))), "{deduplication:?}");
+    assert!(found.into_iter().eq(BTreeMap::from_iter(sorted(sent.iter().map(key)))), "{deduplication:?}");
     budget.profile().count(Counter::Segments)
 }
 
@@ -81,8 +82,10 @@ async fn assembly_reads_the_windows_that_the_scan_pruned() {
         let store = world.open().await;
         let mut sent = [1, 2, 3].map(|id| span(1, id, world.random.in_range(0..4)));
         sent[0].status_code = ERROR;
-        for spans in [&sent[..], &sent[..1]] {
-            append(&mut world, &store, Shard(0), spans).await;
+        append(&mut world, &store, Shard(0), &sent).await;
+        store.flush().await.unwrap();
+        append(&mut world, &store, Shard(0), &sent[..1]).await;
+        if seed % 2 == 0 {
             store.flush().await.unwrap();
         }
         for mode in MODES {
@@ -101,10 +104,13 @@ async fn each_round_of_assembly_visits_only_the_windows_of_its_traces() {
         let trace = world.random.next_u128();
         sent.extend((1..=4).map(|id| span(trace, id, index % WINDOWS)));
     }
-    for _ in 0..2 {
-        append(&mut world, &store, Shard(0), &sent).await;
-        store.flush().await.unwrap();
-    }
+    append(&mut world, &store, Shard(0), &sent).await;
+    store.flush().await.unwrap();
+    append(&mut world, &store, Shard(0), &sent).await;
+    let visits = check(&store, &Predicate::True, Deduplication::Rows, &sent);
+    assert!(visits < 5 * WINDOWS, "{visits} visits with the copies in the memtable");
+
+    store.flush().await.unwrap();
     let segments = 2 * WINDOWS;
     for mode in MODES {
         let visits = check(&store, &Predicate::True, mode, &sent);

@@ -52,7 +52,7 @@ impl<'a> SplitTraces<'a> {
         chunk: &ScanChunk<'_>,
         batch: &mut ColumnBatch<'_>,
     ) -> Result<(), ScanError> {
-        let is_split = |id| self.ids.contains_key(&u128::from_be_bytes(id));
+        let is_split = |id: [u8; 16]| self.ids.contains_key(&id);
         if self.ids.is_empty() || !batch.page_trace_ids()?.into_iter().any(is_split) {
             return Ok(());
         }
@@ -60,7 +60,7 @@ impl<'a> SplitTraces<'a> {
         let mut split = batch.subset(&mask);
         // A trace that is split in one shard can have further spans in another.
         if let Some(windows) = chunk.page().map(|page| TraceWindows::of(page.segment)) {
-            merge(&mut self.ids, split.trace_ids()?.into_iter().map(|id| (u128::from_be_bytes(id), windows)));
+            merge(&mut self.ids, split.trace_ids()?.into_iter().map(|id| (id, windows)));
         }
         if let Some(candidates) = self.request.candidates {
             split.retain(&candidates(&split)?);
@@ -79,9 +79,9 @@ impl<'a> SplitTraces<'a> {
     /// that rank after `rank_max` or a later cutoff.
     pub(super) fn assemble(self, mut rank_max: u64, visit: BatchVisitor<'_>) -> Result<(), ScanError> {
         let ScanRequest { order, projection, deduplication, .. } = *self.request;
-        // Traces with duplicates would be read again in full.
+        // With `Rows`, every trace here has duplicates, and so needs complete rows.
         let projection = if deduplication == Deduplication::Rows { Projection::ALL } else { projection };
-        let windows_of = &|id: &[u8; 16]| self.ids[&u128::from_be_bytes(*id)];
+        let windows_of = &|id: &[u8; 16]| self.ids[id];
         let mut pending: Vec<(u64, u128)> = self.reached.into_iter().map(|(id, rank)| (rank, id)).collect();
         pending.sort_unstable();
         let mut count =
@@ -105,8 +105,8 @@ impl<'a> SplitTraces<'a> {
     }
 }
 
-/// Orders trace ids for reading: traces that arrived together share memtable batches, and traces of one window with
-/// neighbouring ids share pages.
+/// Orders trace ids for reading: by their windows, within which traces that arrived together share memtable batches,
+/// and traces with neighbouring ids share pages.
 fn in_storage_order(
     sources: &Sources<'_>,
     mut unordered: HashSet<[u8; 16]>,
@@ -119,7 +119,8 @@ fn in_storage_order(
     }
     let in_memory = ids.len();
     ids.extend(unordered);
-    ids[in_memory..].sort_unstable_by_key(|id| (windows_of(id), *id));
+    ids[in_memory..].sort_unstable();
+    ids.sort_by_cached_key(windows_of);
     Ok(ids)
 }
 
@@ -133,7 +134,10 @@ pub(crate) fn read_traces(
 ) -> Result<(), ScanError> {
     let mut count = bound("assembled traces", ASSEMBLED_TRACES_MAX);
     while !ids.is_empty() {
-        let mut now = &ids[..count.min(ids.len())];
+        // One trace that needs all segments must not make the others search them too.
+        let needs_all = |id| windows_of(id) == TraceWindows::ALL;
+        let planned = ids.iter().take(count).take_while(|id| needs_all(*id) == needs_all(&ids[0])).count();
+        let mut now = &ids[..planned];
         let mut memory = sources.budget.reservation();
         let mut spans = gather(sources, &mut now, windows_of, projection, &mut memory)?;
         // Only complete rows can decide between two versions of a span.
@@ -141,7 +145,8 @@ pub(crate) fn read_traces(
             drop(spans);
             spans = gather(sources, &mut now, windows_of, &Projection::ALL, &mut memory)?;
         }
-        (ids, count) = (&ids[now.len()..], (now.len() + now.len() / 4 + 1).min(ASSEMBLED_TRACES_MAX));
+        let fitting = if now.len() < planned { now.len() } else { count };
+        (ids, count) = (&ids[now.len()..], (fitting + fitting / 4 + 1).min(ASSEMBLED_TRACES_MAX));
         if spans.bytes > 0 && visit(spans.into_traces())? == Flow::Stop {
             break;
         }

@@ -14,7 +14,7 @@ use super::span_keys::{self, KeyPage, SpanKey};
 use crate::model::Shard;
 use crate::scan::snapshot::{Sources, in_segment, prefetch_ranges};
 use crate::scan::{Deduplication, MemoryReservation, ScanBudget, ScanError};
-use crate::segment::trace_id_cache::{ComparisonKey, TraceList, TraceWindows};
+use crate::segment::trace_id_cache::{ComparisonKey, TraceLocation, TraceWindows};
 
 /// A shard is compared in slices of the trace id space, and a page is read for each slice that it overlaps. A slice has one
 /// span or trace id for this many bytes of the memory limit.
@@ -34,19 +34,13 @@ fn slice_traces_max(budget: &ScanBudget) -> usize {
 }
 
 /// The windows of traces, by trace id.
-pub(super) type TraceMap = HashMap<u128, TraceWindows>;
-const ENTRY_BYTES: usize = size_of::<(u128, TraceWindows)>();
+pub(super) type TraceMap = HashMap<[u8; 16], TraceWindows>;
 
 /// Inserts traces, or adds to the windows of those that are present.
-pub(super) fn merge(traces: &mut TraceMap, others: impl IntoIterator<Item = (u128, TraceWindows)>) {
+pub(super) fn merge(traces: &mut TraceMap, others: impl IntoIterator<Item = TraceLocation>) {
     for (id, windows) in others {
         traces.entry(id).or_insert(windows).add(windows);
     }
-}
-
-/// The pages of a trace that is in a memtable are not tracked.
-fn in_all_windows(key: &SpanKey) -> (u128, TraceWindows) {
-    (key.0, TraceWindows::ALL)
 }
 
 /// The spans of one shard.
@@ -74,11 +68,12 @@ pub(super) fn find_split_traces(
         }
         merge(&mut split, among_pages(sources, &shard.pages, deduplication)?.iter().copied());
         if deduplication == Deduplication::WholeTraces {
-            split.extend(shard.in_memory.iter().map(in_all_windows));
+            // Finding their windows would read the trace ids of all pages in every scan.
+            split.extend(shard.in_memory.iter().map(|key| (key.0.to_be_bytes(), TraceWindows::ALL)));
         } else if !shard.in_memory.is_empty() {
             add_duplicates_in_memory(sources, shard, &mut split)?;
         }
-        result_memory.resize(split.capacity() * 3 * ENTRY_BYTES / 2)?;
+        result_memory.resize(split.capacity() * 3 * size_of::<TraceLocation>() / 2)?;
     }
     Ok(split)
 }
@@ -123,7 +118,7 @@ fn among_pages<'a>(
     sources: &Sources<'a>,
     pages: &[KeyPage<'a>],
     deduplication: Deduplication,
-) -> Result<Arc<TraceList>, ScanError> {
+) -> Result<Arc<Vec<TraceLocation>>, ScanError> {
     let key = comparison_key(pages, deduplication);
     if let Some(split) = sources.trace_id_cache.get(key) {
         return Ok(split);
@@ -133,7 +128,7 @@ fn among_pages<'a>(
     let all = Slice { sources, trace_ids: 0..=u128::MAX, pages: pages.iter().collect() };
     for slice in all.divide(slice_traces_max(sources.budget), KeyPage::trace_count) {
         slice.add_split_traces(deduplication, &mut split)?;
-        memory.resize(split.capacity() * 2 * ENTRY_BYTES)?;
+        memory.resize(split.capacity() * 2 * size_of::<TraceLocation>())?;
     }
     let split = Arc::new(Vec::from_iter(split));
     sources.trace_id_cache.insert(key, split.clone());
@@ -149,18 +144,25 @@ fn add_duplicates_in_memory(
     let mut memory = sources.budget.reservation();
     memory.add(shard.in_memory.len() * 2 * size_of::<SpanKey>())?;
     let mut spans = HashSet::with_capacity_and_hasher(shard.in_memory.len(), Default::default());
-    split.extend(shard.in_memory.iter().filter(|key| !spans.insert(**key)).map(in_all_windows));
-    let traces: HashSet<u128> = shard.in_memory.iter().map(|key| key.0).collect();
-    let is_in_memory = |id| traces.contains(&id);
+    let repeated = Vec::from_iter(shard.in_memory.iter().filter(|key| !spans.insert(**key)));
+    let mut traces: HashMap<u128, _> =
+        shard.in_memory.iter().map(|key| (key.0, TraceWindows::NONE)).collect();
     let mut suspects = Vec::new();
     for page in span_keys::with_trace_ids(sources, &Vec::from_iter(&shard.pages)) {
-        if page.read_trace_ids(sources)?.into_iter().any(is_in_memory) {
-            suspects.push(page);
+        let mut is_suspect = false;
+        for id in page.read_trace_ids(sources)? {
+            if let Some(windows) = traces.get_mut(&id) {
+                windows.add(page.windows());
+                is_suspect = true;
+            }
         }
+        suspects.extend(is_suspect.then_some(page));
     }
+    let locate = |key: &SpanKey| (key.0.to_be_bytes(), traces[&key.0]);
+    merge(split, repeated.into_iter().map(locate));
     for page in span_keys::with_keys(sources, &suspects) {
-        let keys = page.read_keys(sources, is_in_memory)?;
-        split.extend(keys.iter().filter(|key| spans.contains(*key)).map(in_all_windows));
+        let keys = page.read_keys(sources, |id| traces.contains_key(&id))?;
+        merge(split, keys.iter().filter(|key| spans.contains(*key)).map(locate));
     }
     Ok(())
 }
@@ -243,10 +245,12 @@ impl<'a> Slice<'_, 'a> {
         {
             let mut seen: HashSet<SpanKey> = HashSet::default();
             for page in span_keys::with_keys(sources, &pages) {
-                let is_suspect =
-                    |id| trace_ids.contains(&id) && (!page.has_unique_spans || shared.contains_key(&id));
+                let is_suspect = |id| {
+                    trace_ids.contains(&id)
+                        && (!page.has_unique_spans || shared.contains_key(&u128::to_be_bytes(id)))
+                };
                 let keys = page.read_keys(sources, is_suspect)?;
-                for (id, ..) in keys.into_iter().filter(|key| !seen.insert(*key)) {
+                for id in keys.into_iter().filter(|key| !seen.insert(*key)).map(|key| key.0.to_be_bytes()) {
                     split.insert(id, shared.get(&id).copied().unwrap_or(page.windows()));
                 }
                 memory.resize((seen.capacity() + shared.capacity()) * size_of::<SpanKey>())?;
@@ -275,11 +279,14 @@ impl<'a> Slice<'_, 'a> {
             for id in ids.into_iter().filter(|id| self.trace_ids.contains(id)) {
                 let other = *owners.entry(fingerprint(id)).or_insert(index);
                 if other != index {
-                    merge(&mut shared, [(id, page.windows()), (id, self.pages[other].windows())]);
+                    merge(
+                        &mut shared,
+                        [page, self.pages[other]].map(|page| (id.to_be_bytes(), page.windows())),
+                    );
                     (has_shared[index], has_shared[other]) = (true, true);
                 }
             }
-            memory.resize((owners.capacity() + shared.capacity()) * ENTRY_BYTES)?;
+            memory.resize((owners.capacity() + shared.capacity()) * size_of::<(u128, usize)>())?;
         }
         Ok((shared, has_shared))
     }
