@@ -30,7 +30,8 @@ impl TraceWindows {
 
     /// Adds windows. Long traces get [`Self::ALL`], so that they can be read together.
     pub(crate) fn add(&mut self, other: Self) {
-        let (first, last) = (self.first.min(other.first), self.last.max(other.last));
+        let first = self.first.min(other.first);
+        let last = self.last.max(other.last);
         *self = if last.saturating_sub(first) <= 1 { TraceWindows { first, last } } else { Self::ALL };
     }
 
