@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::ptr;
+use std::sync::Arc;
 
 use foldhash::HashSet;
 
@@ -98,7 +99,7 @@ impl IndexBuilder {
             .map(|run| bodies.by_ref().take(run.len()).map(len).sum::<Option<u32>>());
         let summary = PageSummary {
             body_bytes: body_bytes.collect::<Option<_>>().unwrap_or_default(),
-            keys: Some(self.add_attributes(logs.attributes, None)),
+            keys: Some(self.add_attributes(logs.attributes, None).into_iter().map(Arc::new).collect()),
             levels: ZoneMap::of(logs.severity_numbers.iter().map(|number| *number as f64)),
             ..PageSummary::default()
         };
@@ -134,7 +135,7 @@ impl IndexBuilder {
         let duration =
             |(start, duration): (&u64, &u64)| start.wrapping_add(*duration).saturating_sub(*start) as f64;
         let summary = PageSummary {
-            keys: Some(keys),
+            keys: Some(keys.into_iter().map(Arc::new).collect()),
             levels: ZoneMap::of(spans.status_codes.iter().map(|code| *code as f64)),
             durations: ZoneMap::of(spans.starts_unix_nano.iter().zip(spans.durations_nano).map(duration)),
             has_unique_spans,

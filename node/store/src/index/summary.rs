@@ -35,7 +35,7 @@ const SERVICE: Column = Column::first(30);
 const EVENT_FLAG: i64 = 1 << 8;
 
 /// Bounds of the numbers in a column, rounded outwards. The extremes of `i64` stand for infinities.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct ZoneMap {
     min: i64,
     max: i64,
@@ -74,7 +74,7 @@ impl ZoneMap {
 }
 
 /// An attribute column of a page.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct KeySummary {
     pub key: Arc<str>,
     /// Whether the attribute belongs to span events rather than to the rows.
@@ -87,8 +87,8 @@ pub(crate) struct KeySummary {
 /// The statistics of a log or trace page. The default excludes nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct PageSummary {
-    /// The attribute columns; `None` if the page has too many.
-    pub keys: Option<Vec<KeySummary>>,
+    /// The attribute columns; `None` if the page has too many. The pages of a decoded directory share equal entries.
+    pub keys: Option<Vec<Arc<KeySummary>>>,
     /// Severity numbers of log records, or status codes of spans.
     pub levels: ZoneMap,
     /// Span durations in nanoseconds.
@@ -111,12 +111,12 @@ impl PageSummary {
     /// Returns the columns of row attributes or of event attributes; `None` if they are not listed.
     pub(crate) fn attributes(&self, of_events: bool) -> Option<impl Iterator<Item = &KeySummary>> {
         let keys = self.keys.as_ref()?;
-        Some(keys.iter().filter(move |key| key.is_event == of_events))
+        Some(keys.iter().map(Arc::as_ref).filter(move |key| key.is_event == of_events))
     }
 
     /// Estimates the size of the summary's allocations in bytes.
     pub(crate) fn heap_bytes(&self) -> usize {
-        let key = |key: &KeySummary| size_of::<KeySummary>() + weight::share(&key.key, 0);
+        let key = |key: &Arc<KeySummary>| size_of_val(key) + weight::share(key, weight::share(&key.key, 0));
         self.keys.iter().flatten().map(key).sum::<usize>()
             + size_of_val(&*self.body_bytes)
             + size_of_val(&*self.services)
@@ -204,7 +204,7 @@ pub(crate) fn decode_summaries(table: &mut Table<'_>, pages: usize) -> Result<Ve
     let counts: Vec<u32> = table.read(KEY_COUNT, &Selection::all(pages), integers::decode_as)?;
     let total = counts.iter().map(|count| count.saturating_sub(1) as usize).sum();
     let names = table.read_required(KEY, &Selection::all(total), bytes::decode_strings)?;
-    let mut keys =
+    let keys =
         names.into_iter().zip(read_fields(table, KEY_FIELDS, total)?).map(|(key, [types, min, max])| {
             KeySummary {
                 key,
@@ -213,6 +213,7 @@ pub(crate) fn decode_summaries(table: &mut Table<'_>, pages: usize) -> Result<Ve
                 numbers: ZoneMap { min, max },
             }
         });
+    let mut keys = share_equal(keys);
     let (size_counts, all) = table.counts(BODY_BYTES_COUNT, BODY_BYTES, &Selection::all(pages))?;
     let mut sizes = table.read(BODY_BYTES, &all, integers::decode_as)?.into_iter();
     let (service_counts, all) = table.counts(SERVICE_COUNT, SERVICE, &Selection::all(pages))?;
@@ -226,6 +227,18 @@ pub(crate) fn decode_summaries(table: &mut Table<'_>, pages: usize) -> Result<Ve
         summary.keys = counts[page].checked_sub(1).map(|count| keys.by_ref().take(count as usize).collect());
     }
     Ok(summaries)
+}
+
+/// Allocates each distinct key once. Only the bounds of numbers differ between most pages.
+fn share_equal(keys: impl Iterator<Item = KeySummary>) -> impl Iterator<Item = Arc<KeySummary>> {
+    let mut distinct = foldhash::HashSet::<Arc<KeySummary>>::default();
+    keys.map(move |key| {
+        distinct.get(&key).cloned().unwrap_or_else(|| {
+            let key = Arc::new(key);
+            distinct.insert(key.clone());
+            key
+        })
+    })
 }
 
 fn read_fields<const N: usize>(

@@ -41,7 +41,7 @@ pub(crate) struct StoredColumn {
 }
 
 impl StoredColumn {
-    fn new(offset: u64, column: &PageColumn) -> Self {
+    fn new(offset: u64, column: PageColumn) -> Self {
         let section = Section { len: column.bytes, checksum: column.checksum };
         StoredColumn { offset, section, uncompressed_bytes: column.uncompressed_bytes }
     }
@@ -88,8 +88,8 @@ impl PageInfo {
     }
 
     /// Yields the columns with their byte ranges in the file.
-    pub(super) fn column_ranges(&self) -> impl Iterator<Item = (Range<u64>, &PageColumn)> {
-        let mut end = self.range().end - self.columns.iter().map(|column| column.bytes).sum::<u64>();
+    pub(super) fn column_ranges(&self) -> impl Iterator<Item = (Range<u64>, PageColumn)> {
+        let mut end = self.range().end - self.columns.stored_bytes();
         self.columns.iter().map(move |column| {
             end += column.bytes;
             (end - column.bytes..end, column)
@@ -104,7 +104,7 @@ impl<'a> FileColumns<'a> {
 
     fn columns(&self) -> &(Vec<u32>, Vec<FileColumn>) {
         self.columns.get_or_init(|| {
-            let column = |(range, column): (Range<u64>, &PageColumn)| {
+            let column = |(range, column): (Range<u64>, PageColumn)| {
                 let (bytes, is_used) = Default::default();
                 (column.id, FileColumn { stored: StoredColumn::new(range.start, column), bytes, is_used })
             };
@@ -163,7 +163,7 @@ pub(super) fn decompress_page(page: Vec<u8>, info: &PageInfo) -> Result<Vec<u8>,
     if info.columns.iter().all(|column| column.uncompressed_bytes == 0) {
         return Ok(page);
     }
-    let column = |((id, place), info): ((u32, Range<usize>), &PageColumn)| {
+    let column = |((id, place), info): ((u32, Range<usize>), PageColumn)| {
         let stored = page.get(place).ok_or(FormatError::Truncated { what: "page" })?;
         let bytes: Cow<'_, [u8]> = match info.uncompressed_bytes {
             0 => stored.into(),
@@ -171,7 +171,7 @@ pub(super) fn decompress_page(page: Vec<u8>, info: &PageInfo) -> Result<Vec<u8>,
         };
         Ok((id, bytes))
     };
-    let columns = table::column_ranges(&page)?.into_iter().zip(&info.columns).map(column);
+    let columns = table::column_ranges(&page)?.into_iter().zip(info.columns.iter()).map(column);
     let mut out = Vec::new();
     table::write_encoded(&mut out, &columns.collect::<Result<Vec<_>, _>>()?);
     Ok(out)

@@ -5,7 +5,7 @@ use std::ops::Range;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::skip_index::IndexSections;
-use super::{Group, PAGE_ROWS_MAX, PageColumn, PageInfo};
+use super::{ColumnList, Group, PAGE_ROWS_MAX, PageColumn, PageInfo};
 use crate::column::{
     Effort, FormatError, Reader, Selection, Table, TableWriter, bytes, integers, put_varint, table,
 };
@@ -257,10 +257,10 @@ fn encode_pages(table: &mut TableWriter<'_>, signal: Signal, pages: &[PageInfo])
         times(page::LAST_END, |page| page.last_end_unix_nano);
     }
     table.column(page::COLUMNS, |out, effort| {
-        integers::encode(out, effort, pages.iter().map(|page| page.columns.len() as i64));
+        integers::encode(out, effort, pages.iter().map(|page| page.columns.iter().len() as i64));
     });
-    let mut columns = |column, number: fn(&PageColumn) -> u64| {
-        let numbers = pages.iter().flat_map(|page| &page.columns).map(number);
+    let mut columns = |column, number: fn(PageColumn) -> u64| {
+        let numbers = pages.iter().flat_map(|page| page.columns.iter()).map(number);
         table.column(column, |out, effort| integers::encode_u64(out, effort, numbers));
     };
     columns(page::COLUMN_ID, |column| u64::from(column.id));
@@ -299,11 +299,10 @@ fn decode_pages(reader: &mut Reader<'_>, signal: Signal) -> Result<Vec<PageInfo>
         let ids = u128::from_be_bytes(first_ids.next()?)..=u128::from_be_bytes(last_ids.next()?);
         let columns = columns.next()?;
         let rows = rows.next()?;
-        let in_columns = columns.iter().try_fold(0_u64, |sum, column| sum.checked_add(column.bytes));
         if ids.is_empty()
             || columns.is_empty()
             || time_unix_nano.is_empty()
-            || in_columns.is_none_or(|sum| sum > bytes)
+            || columns.stored_bytes() > bytes
             || rows > PAGE_ROWS_MAX as u64
         {
             return None;
@@ -325,7 +324,7 @@ fn decode_pages(reader: &mut Reader<'_>, signal: Signal) -> Result<Vec<PageInfo>
 }
 
 /// Decodes the column metadata of each page.
-fn decode_columns(table: &mut Table<'_>, pages: usize) -> Result<Vec<Vec<PageColumn>>, FormatError> {
+fn decode_columns(table: &mut Table<'_>, pages: usize) -> Result<Vec<ColumnList>, FormatError> {
     let (counts, of_pages) = table.counts(page::COLUMNS, page::COLUMN_ID, &Selection::all(pages))?;
     let mut ids = table.read(page::COLUMN_ID, &of_pages, integers::decode_as)?.into_iter();
     let mut lengths = table.read(page::COLUMN_BYTES, &of_pages, integers::decode_u64)?.into_iter();
@@ -337,7 +336,10 @@ fn decode_columns(table: &mut Table<'_>, pages: usize) -> Result<Vec<Vec<PageCol
         let checksum = checksums.next()?;
         Some(PageColumn { id, bytes, checksum, uncompressed_bytes: unpacked.next()? })
     };
-    counts.into_iter().map(|count| collect(table.invalid(), count, &mut column)).collect()
+    counts
+        .into_iter()
+        .map(|count| Ok(ColumnList::new(&collect(table.invalid(), count, &mut column)?)))
+        .collect()
 }
 
 /// The fixed-size footer of a segment file, which locates the directory.
@@ -392,7 +394,7 @@ mod tests {
             let _ = Directory::decode(&bytes);
             let column = PageColumn { id: 1, bytes: 90, checksum: 7, uncompressed_bytes: u64::from(is_compressed) * 200 };
             let key = |key: &str| {
-                KeySummary { key: key.into(), is_event: false, types: u8::MAX, numbers: Default::default() }
+                KeySummary { key: key.into(), is_event: false, types: u8::MAX, numbers: Default::default() }.into()
             };
             let page = PageInfo {
                 group: 0,
@@ -404,7 +406,7 @@ mod tests {
                 last_end_unix_nano: if is_traces { 9 } else { 4 },
                 offset: HEADER_LEN,
                 checksum: 9,
-                columns: vec![column],
+                columns: ColumnList::new(&[column]),
                 summary: PageSummary { keys: Some(vec![key("a"), key("b")]), ..PageSummary::default() },
             };
             let group = Group { shard: Shard(1), tenant: Tenant::default(), rows: 3, pages: 0..1, entries: 0..2 };

@@ -316,7 +316,7 @@ impl SegmentFile {
     /// Breaks down the file size into (label, bytes) pairs, one per column and metadata section.
     pub fn size_breakdown(&self) -> Vec<(String, u64)> {
         let mut columns: BTreeMap<u32, u64> = BTreeMap::new();
-        for column in self.pages().iter().flat_map(|page| &page.columns) {
+        for column in self.pages().iter().flat_map(|page| page.columns.iter()) {
             *columns.entry(column.id).or_default() += column.bytes;
         }
         let in_columns: u64 = columns.values().sum();
@@ -360,7 +360,7 @@ impl SegmentFile {
     /// Estimates the memory usage of the loaded directory in bytes.
     pub(super) fn memory_bytes(&self) -> usize {
         let page =
-            |page: &PageInfo| size_of::<PageInfo>() + size_of_val(&*page.columns) + page.summary.heap_bytes();
+            |page: &PageInfo| size_of::<PageInfo>() + page.columns.heap_bytes() + page.summary.heap_bytes();
         let group = |group: &Group| size_of::<Group>() + group.tenant.0.len();
         size_of::<SegmentFile>()
             + self.pages().iter().map(page).sum::<usize>()

@@ -6,6 +6,7 @@
 //! before use.
 
 pub(crate) mod cache;
+mod column_list;
 mod columns;
 mod definitions;
 pub(crate) mod deleted;
@@ -46,6 +47,7 @@ use crate::column::canonical::RowRef;
 use crate::format::IncompatibleFormat;
 use crate::index::{PageSummary, TraceFilter};
 use crate::model::{LogRow, MetricRow, RequestId, Rows, Shard, Signal, SpanRow, Tenant, Window};
+use column_list::{ColumnList, PageColumn};
 pub(crate) use columns::StoredColumn;
 pub(crate) use directory::FOOTER_LEN;
 pub use faults::ObjectFault;
@@ -284,18 +286,8 @@ pub struct PageInfo {
     offset: u64,
     checksum: u64,
     /// Metadata for reading the page's columns individually.
-    columns: Vec<PageColumn>,
+    columns: ColumnList,
     pub(crate) summary: PageSummary,
-}
-
-/// Id, size and checksum of a page column. Columns are stored contiguously, up to the end of the page.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct PageColumn {
-    id: u32,
-    bytes: u64,
-    checksum: u64,
-    /// Size of the column after decompression; 0 if it is not compressed.
-    uncompressed_bytes: u64,
 }
 
 impl PageInfo {

@@ -17,8 +17,8 @@ use super::output::Output;
 use super::series_writer::SeriesWriter;
 use super::skip_index::IndexSections;
 use super::{
-    AppliedId, Group, PAGE_BYTES_MAX, PAGE_ROWS_MAX, PageColumn, PageInfo, RowKey, SegmentError, SegmentInfo,
-    SeriesChunk, definitions, ids,
+    AppliedId, ColumnList, Group, PAGE_BYTES_MAX, PAGE_ROWS_MAX, PageColumn, PageInfo, RowKey, SegmentError,
+    SegmentInfo, SeriesChunk, definitions, ids,
 };
 use crate::column::compression::ColumnCompressor;
 use crate::column::{Effort, table};
@@ -373,7 +373,7 @@ impl SegmentWriter {
             last_end_unix_nano: page.last_end,
             offset: self.output.position(),
             checksum: section.checksum,
-            columns,
+            columns: ColumnList::new(&columns),
             summary,
         });
         self.output.write(&bytes)

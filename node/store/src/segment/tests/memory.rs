@@ -29,6 +29,17 @@ fn the_size_of_a_directory_matches_its_allocations() {
 }
 
 #[test]
+fn the_pages_of_a_directory_share_equal_keys() {
+    let fixture = Fixture::new();
+    fixture.write(Signal::Traces, &rows_of(1, Signal::Traces, &[5; 64]), &[]);
+    let file = SegmentFile::open(fixture.disk.clone(), Path::new("segment")).unwrap();
+    let keys = || file.pages().iter().flat_map(|page| page.summary.keys.iter().flatten());
+    let distinct = foldhash::HashSet::from_iter(keys()).len();
+    assert!(distinct < keys().count());
+    assert_eq!(foldhash::HashSet::from_iter(keys().map(Arc::as_ptr)).len(), distinct);
+}
+
+#[test]
 fn the_size_of_a_series_dictionary_matches_its_allocations() {
     let sample = Sample { tenant: Tenant::default(), time_unix_nano: 1..2, request: RequestId(1) };
     let Rows::Metrics(rows) = sample.rows(&Random::from_seed(1), Signal::Metrics, 1) else { unreachable!() };

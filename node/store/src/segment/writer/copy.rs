@@ -20,7 +20,7 @@ use crate::index::{PageFilters, trace_id_hash};
 use crate::model::{Shard, Signal};
 use crate::page::{REFERENCE, SPAN_TRACE_ID};
 use crate::segment::directory::Section;
-use crate::segment::{AppliedId, Group, PageInfo, Segment, SegmentError, SegmentInfo};
+use crate::segment::{AppliedId, ColumnList, Group, PageInfo, Segment, SegmentError, SegmentInfo};
 use crate::series::Remapping;
 
 /// An error in copying a group, by the file that caused it.
@@ -188,7 +188,9 @@ impl SegmentWriter {
         let mut new = Vec::new();
         let shifted = references.iter().map(|entry| (entry - entries.start + first_entry) as i64);
         integers::encode(&mut new, self.effort(), shifted);
-        (columns[place].1, page.columns[place]) = self.store_column(REFERENCE.id(), &new);
+        let mut infos = Vec::from_iter(page.columns.iter());
+        (columns[place].1, infos[place]) = self.store_column(REFERENCE.id(), &new);
+        page.columns = ColumnList::new(&infos);
 
         let mut bytes = Vec::with_capacity(stored.len() + new.len());
         table::write_encoded(&mut bytes, &columns);
@@ -212,9 +214,9 @@ fn read_column<'a>(
     columns: &StoredColumns<'a>,
     column: Column,
 ) -> Result<(usize, Cow<'a, [u8]>), FormatError> {
-    let place = columns.iter().position(|(id, _)| *id == column.id());
-    let place = place.ok_or(FormatError::Invalid { what: "page columns" })?;
-    let bytes = match page.columns[place].uncompressed_bytes {
+    let found = page.columns.iter().enumerate().find(|(_, info)| info.id == column.id());
+    let (place, info) = found.ok_or(FormatError::Invalid { what: "page columns" })?;
+    let bytes = match info.uncompressed_bytes {
         0 => columns[place].1.clone(),
         len => compression::decompress_column(&columns[place].1, len)?.into(),
     };
