@@ -91,9 +91,9 @@ impl Scan for Pin {
         projection: &Projection<'_>,
         visit: &mut dyn FnMut(Vec<SpanRow>) -> ControlFlow<()>,
     ) -> Result<(), ScanError> {
-        let ids: Vec<[u8; 16]> = trace_ids.iter().copied().collect();
+        let locations = Vec::from_iter(trace_ids.iter().map(|id| (*id, TraceWindows::ALL)));
         let sources = self.sources(Signal::Traces, scope, budget);
-        read_traces(&sources, &ids, &|_| TraceWindows::ALL, projection, &mut |traces| {
+        read_traces(&sources, &locations, projection, &mut |traces| {
             Ok(if traces.into_iter().try_for_each(&mut *visit).is_break() {
                 Flow::Stop
             } else {

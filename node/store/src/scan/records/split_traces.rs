@@ -13,9 +13,9 @@ use crate::page::ColumnRole;
 use crate::scan::snapshot::{PagePrefetcher, ScanChunk, Sources};
 use crate::scan::{
     BatchVisitor, ColumnBatch, Counter, Deduplication, Flow, MemoryReservation, Order, Phase, Predicate,
-    Projection, ScanError, ScanRequest,
+    Projection, ScanError, ScanRequest, retain_by_mask,
 };
-use crate::segment::trace_id_cache::TraceWindows;
+use crate::segment::trace_id_cache::{TraceLocation, TraceWindows};
 
 /// Maximum number of traces, and their size in bytes, that are assembled at once.
 const ASSEMBLED_TRACES_MAX: usize = 4096;
@@ -24,16 +24,13 @@ const ASSEMBLED_BYTES_MAX: usize = 16 << 20;
 /// An ordered scan first assembles this many traces, and then four times as many per round, until the cutoff.
 const FIRST_ROUND_TRACES: usize = 128;
 
-/// Returns the windows to read for a trace id.
-type WindowsOf<'a> = &'a dyn Fn(&[u8; 16]) -> TraceWindows;
-
 /// The traces with duplicate spans and, for [`Deduplication::WholeTraces`], all that are not within one page.
 pub(super) struct SplitTraces<'a> {
     sources: &'a Sources<'a>,
     request: &'a ScanRequest<'a>,
     ids: TraceMap,
     /// The traces of which the scan has met a candidate span, with the least [`Order::rank`] of such a span.
-    reached: HashMap<u128, u64>,
+    reached: HashMap<[u8; 16], u64>,
     _ids_memory: MemoryReservation<'a>,
     reached_memory: MemoryReservation<'a>,
 }
@@ -58,21 +55,24 @@ impl<'a> SplitTraces<'a> {
         }
         let mut mask = batch.test_traces(is_split)?;
         let mut split = batch.subset(&mask);
+        let mut ids = split.trace_ids()?;
         // A trace that is split in one shard can have further spans in another.
         if let Some(windows) = chunk.page().map(|page| TraceWindows::of(page.segment)) {
-            merge(&mut self.ids, split.trace_ids()?.into_iter().map(|id| (id, windows)));
+            merge(&mut self.ids, ids.iter().map(|id| (*id, windows)));
         }
         if let Some(candidates) = self.request.candidates {
-            split.retain(&candidates(&split)?);
+            let is_candidate = candidates(&split)?;
+            split.retain(&is_candidate);
+            retain_by_mask(&mut ids, &is_candidate);
         }
-        for (id, time) in split.trace_ids()?.into_iter().zip(split.times()?) {
-            let rank = self.reached.entry(u128::from_be_bytes(id)).or_insert(u64::MAX);
+        for (id, time) in ids.into_iter().zip(split.times()?) {
+            let rank = self.reached.entry(id).or_insert(u64::MAX);
             *rank = self.request.order.rank(*time).min(*rank);
         }
         mask.iter_mut().for_each(|is_split| *is_split = !*is_split);
         batch.retain(&mask);
-        // `assemble` copies the entries.
-        self.reached_memory.resize(self.reached.capacity() * 2 * size_of::<(u128, u64)>())
+        // `assemble` replaces the map with three collections that have entries of the same size.
+        self.reached_memory.resize(self.reached.capacity() * 3 * size_of::<TraceLocation>())
     }
 
     /// Visits the deduplicated spans of these traces, a bounded number of whole traces at a time. Omits the traces
@@ -81,8 +81,7 @@ impl<'a> SplitTraces<'a> {
         let ScanRequest { order, projection, deduplication, .. } = *self.request;
         // With `Rows`, every trace here has duplicates, and so needs complete rows.
         let projection = if deduplication == Deduplication::Rows { Projection::ALL } else { projection };
-        let windows_of = &|id: &[u8; 16]| self.ids[id];
-        let mut pending: Vec<(u64, u128)> = self.reached.into_iter().map(|(id, rank)| (rank, id)).collect();
+        let mut pending = Vec::from_iter(self.reached.into_iter().map(|(id, rank)| (rank, id)));
         pending.sort_unstable();
         let mut count =
             if order == Order::Any { usize::MAX } else { bound("first round", FIRST_ROUND_TRACES) };
@@ -92,61 +91,63 @@ impl<'a> SplitTraces<'a> {
             let (round, later) =
                 rest.split_at(rest.partition_point(|(rank, _)| *rank <= rank_max).min(count));
             (rest, count) = (later, count.saturating_mul(4));
-            let ids = round.iter().map(|(_, id)| id.to_be_bytes()).collect();
-            let ids = in_storage_order(self.sources, ids, windows_of)?;
-            read_traces(self.sources, &ids, windows_of, &projection, &mut |traces| {
-                flow =
-                    ColumnBatch::of_rows(Rows::Traces(traces.into_iter().flatten().collect()), &mut *visit)?;
-                rank_max = rank_max.min(flow.rank_max(order));
-                Ok(flow)
-            })?;
+            let locations = round.iter().map(|(_, id)| (*id, self.ids[id])).collect();
+            read_traces(
+                self.sources,
+                &in_storage_order(self.sources, locations)?,
+                &projection,
+                &mut |traces| {
+                    flow = ColumnBatch::of_rows(
+                        Rows::Traces(traces.into_iter().flatten().collect()),
+                        &mut *visit,
+                    )?;
+                    rank_max = rank_max.min(flow.rank_max(order));
+                    Ok(flow)
+                },
+            )?;
         }
         Ok(())
     }
 }
 
-/// Orders trace ids for reading: by their windows, within which traces that arrived together share memtable batches,
+/// Orders traces for reading: by their windows, within which traces that arrived together share memtable batches,
 /// and traces with neighbouring ids share pages.
-fn in_storage_order(
-    sources: &Sources<'_>,
-    mut unordered: HashSet<[u8; 16]>,
-    windows_of: WindowsOf<'_>,
-) -> Result<Vec<[u8; 16]>, ScanError> {
-    let mut ids = Vec::with_capacity(unordered.len());
+fn in_storage_order(sources: &Sources<'_>, mut unordered: TraceMap) -> Result<Vec<TraceLocation>, ScanError> {
+    let mut ordered = Vec::with_capacity(unordered.len());
     for parts in &sources.parts {
         let of_batch = sources.with_batch(&ScanChunk::Parts(parts), |batch| Ok(batch.page_trace_ids()?))?;
-        ids.extend(of_batch.into_iter().filter(|id| unordered.remove(id)));
+        ordered.extend(of_batch.iter().filter_map(|id| unordered.remove_entry(id)));
     }
-    let in_memory = ids.len();
-    ids.extend(unordered);
-    ids[in_memory..].sort_unstable();
-    ids.sort_by_cached_key(windows_of);
-    Ok(ids)
+    let in_memory = ordered.len();
+    ordered.extend(unordered);
+    ordered[in_memory..].sort_unstable();
+    ordered.sort_by_key(|(_, windows)| *windows);
+    Ok(ordered)
 }
 
-/// Visits the traces `ids`, a bounded number of consecutive ones at a time, each time sorted by id.
+/// Visits `traces`, a bounded number of consecutive ones at a time, each time sorted by id.
 pub(crate) fn read_traces(
     sources: &Sources<'_>,
-    mut ids: &[[u8; 16]],
-    windows_of: WindowsOf<'_>,
+    mut traces: &[TraceLocation],
     projection: &Projection<'_>,
     visit: &mut dyn FnMut(Vec<Vec<SpanRow>>) -> Result<Flow, ScanError>,
 ) -> Result<(), ScanError> {
     let mut count = bound("assembled traces", ASSEMBLED_TRACES_MAX);
-    while !ids.is_empty() {
+    while let Some(first) = traces.first() {
         // One trace that needs all segments must not make the others search them too.
-        let needs_all = |id| windows_of(id) == TraceWindows::ALL;
-        let planned = ids.iter().take(count).take_while(|id| needs_all(*id) == needs_all(&ids[0])).count();
-        let mut now = &ids[..planned];
+        let needs_all = |(_, windows): &TraceLocation| *windows == TraceWindows::ALL;
+        let planned =
+            traces.iter().take(count).take_while(|trace| needs_all(trace) == needs_all(first)).count();
+        let mut now = &traces[..planned];
         let mut memory = sources.budget.reservation();
-        let mut spans = gather(sources, &mut now, windows_of, projection, &mut memory)?;
+        let mut spans = gather(sources, &mut now, projection, &mut memory)?;
         // Only complete rows can decide between two versions of a span.
         if spans.has_duplicates && (projection.attributes.is_some() || !projection.events) {
             drop(spans);
-            spans = gather(sources, &mut now, windows_of, &Projection::ALL, &mut memory)?;
+            spans = gather(sources, &mut now, &Projection::ALL, &mut memory)?;
         }
         let fitting = if now.len() < planned { now.len() } else { count };
-        (ids, count) = (&ids[now.len()..], (fitting + fitting / 4 + 1).min(ASSEMBLED_TRACES_MAX));
+        (traces, count) = (&traces[now.len()..], (fitting + fitting / 4 + 1).min(ASSEMBLED_TRACES_MAX));
         if spans.bytes > 0 && visit(spans.into_traces())? == Flow::Stop {
             break;
         }
@@ -154,24 +155,22 @@ pub(crate) fn read_traces(
     Ok(())
 }
 
-/// Reads the spans of the traces `ids`. If they are too large, shortens `ids` to those that it returns.
+/// Reads the spans of `traces`. If they are too large, shortens `traces` to those that it returns.
 fn gather(
     sources: &Sources<'_>,
-    ids: &mut &[[u8; 16]],
-    windows_of: WindowsOf<'_>,
+    traces: &mut &[TraceLocation],
     projection: &Projection<'_>,
     memory: &mut MemoryReservation<'_>,
 ) -> Result<SpanSet, ScanError> {
     let profile = sources.budget.profile();
     let mut spans = SpanSet::default();
     let bytes_max = ASSEMBLED_BYTES_MAX.min(sources.budget.memory_bytes_max() / 8);
-    let predicate = &Predicate::TraceIds(ids.iter().copied().collect());
-    let mut wanted: HashSet<[u8; 16]> = ids.iter().copied().collect();
+    let (mut wanted, windows): (HashSet<_>, BTreeSet<_>) = traces.iter().copied().unzip();
+    let predicate = &Predicate::TraceIds(wanted.iter().copied().collect());
     let request = ScanRequest {
         deduplication: Deduplication::Off,
         ..ScanRequest::new(Signal::Traces, sources.scope, predicate)
     };
-    let windows: BTreeSet<_> = ids.iter().map(windows_of).collect();
     let mut segments = sources.segments.clone();
     segments.retain(|segment| windows.iter().any(|windows| windows.contains(segment)));
     // Few pages are left after pruning that lack the traces, so testing their ids first would only add a round trip.
@@ -186,8 +185,8 @@ fn gather(
         }
         profile.add(Counter::RowsMaterialized, batch.len() as u64);
         batch.spans(projection)?.into_iter().for_each(|row| spans.add(row));
-        while spans.bytes > bytes_max && ids.len() > 1 {
-            let postponed = ids.split_off_last().expect("there are several ids");
+        while spans.bytes > bytes_max && traces.len() > 1 {
+            let (postponed, _) = traces.split_off_last().expect("there are several traces");
             wanted.remove(postponed);
             spans.remove(postponed);
         }

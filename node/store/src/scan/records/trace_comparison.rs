@@ -145,8 +145,12 @@ fn add_duplicates_in_memory(
     memory.add(shard.in_memory.len() * 2 * size_of::<SpanKey>())?;
     let mut spans = HashSet::with_capacity_and_hasher(shard.in_memory.len(), Default::default());
     let repeated = Vec::from_iter(shard.in_memory.iter().filter(|key| !spans.insert(**key)));
-    let mut traces: HashMap<u128, _> =
-        shard.in_memory.iter().map(|key| (key.0, TraceWindows::NONE)).collect();
+    // `collect` would allocate for every span, instead of every trace.
+    let mut traces = HashMap::default();
+    for (id, ..) in &shard.in_memory {
+        traces.insert(*id, TraceWindows::NONE);
+    }
+    memory.add(traces.capacity() * size_of::<(u128, TraceWindows)>())?;
     let mut suspects = Vec::new();
     for page in span_keys::with_trace_ids(sources, &Vec::from_iter(&shard.pages)) {
         let mut is_suspect = false;
