@@ -6,10 +6,13 @@ use std::sync::Arc;
 
 use oteld_env::{Objects, Random};
 use oteld_store::Store;
-use oteld_store::model::{Rows, Series, Shard, Signal, Tenant, Window};
+use oteld_store::model::{
+    ExponentialBuckets, ExponentialHistogram, MetricRow, Point, PointValue, Rows, Series, SeriesId, Shard,
+    Signal, Tenant, Window,
+};
 use oteld_store::scan::{
-    ColumnBatch, Flow, KeyPattern, Order, PointProjection, Predicate, Projection, Scan, ScanBudget,
-    ScanError, ScanRequest, ScanScope, SeriesSamples, TopLogs, ValueTest,
+    ColumnBatch, Flow, KeyPattern, Order, PointProjection, Predicate, Projection, QueryMemory, Scan,
+    ScanBudget, ScanError, ScanRequest, ScanScope, SeriesSamples, TopLogs, ValueTest,
 };
 
 use crate::dataset::{self, Bodies};
@@ -20,6 +23,7 @@ use crate::world::{Request, START, World};
 const WINDOWS: u64 = 4;
 const WINDOW_ROWS: usize = 3000;
 const SHARDS: u32 = 32;
+const SERIES_POINTS: u64 = 100;
 
 /// A trace with one row in the second window and one in the third.
 const TRACE_ID: [u8; 16] = [0x80; 16];
@@ -220,6 +224,60 @@ async fn a_node_fetches_only_the_pages_of_its_shards() {
         .samples(&scope(0..1), &budget, PointProjection::Values, &mut select, &mut visit)
         .unwrap();
     cold.assert_at_most(0.7, 1);
+}
+
+/// Returns a request with one series in each shard. The histograms from shard `first_large` on take 2 kB each.
+fn histograms(random: &Random, first_large: u32) -> Request {
+    let sample = Request::sample(random, Signal::Metrics, 1, START..START + 1);
+    let (_, Rows::Metrics(rows)) = &sample.parts[0] else { unreachable!() };
+    let part = |shard: u32| {
+        let series = Arc::new(Series { id: SeriesId(shard.into()), ..Series::clone(&rows[0].series) });
+        let bucket_counts = vec![1; if shard < first_large { 1 } else { 250 }];
+        let positive = ExponentialBuckets { offset: 0, bucket_counts };
+        let value = PointValue::ExponentialHistogram(Box::new(ExponentialHistogram {
+            positive,
+            ..Default::default()
+        }));
+        let row = |index| MetricRow {
+            series: series.clone(),
+            point: Point { time_unix_nano: START + index, value: value.clone(), ..rows[0].point.clone() },
+        };
+        (Shard(shard), Rows::Metrics((0..SERIES_POINTS).map(row).collect()))
+    };
+    Request { tenant: Tenant::default(), parts: (0..SHARDS).map(part).collect(), ..sample }
+}
+
+#[tokio::test]
+async fn large_histograms_are_scanned_within_the_memory_limit() {
+    // With the smaller limit, some passes are complete before the scan meets a large point.
+    for (first_large, memory_bytes) in [(0, 2 << 20), (0, 600 << 10), (24, 600 << 10)] {
+        let check = |store: &Store| {
+            let memory = Arc::new(QueryMemory::new("test", memory_bytes));
+            let budget = ScanBudget::with_memory(u64::MAX, u64::MAX, memory);
+            let mut found = Vec::new();
+            let mut visit = |samples: SeriesSamples<'_>| {
+                found.push((samples.series.id.0 as u32, samples.rows().len() as u64));
+                ControlFlow::Continue(())
+            };
+            let scope = scope(0..SHARDS);
+            store
+                .pin()
+                .samples(&scope, &budget, PointProjection::Values, &mut |_: &Series| true, &mut visit)
+                .unwrap();
+            found.sort_unstable();
+            assert_eq!(found, Vec::from_iter((0..SHARDS).map(|shard| (shard, SERIES_POINTS))));
+        };
+        let mut world = dataset::world(1);
+        Recorder::attach(&mut world);
+        let store = world.open().await;
+        world.append(&store, &histograms(&world.random, first_large)).await;
+        check(&store);
+        store.flush().await.unwrap();
+        check(&store);
+        store.set_cluster_id(7).await.unwrap();
+        crate::tiering::tier(&store).await;
+        check(&store);
+    }
 }
 
 #[tokio::test]

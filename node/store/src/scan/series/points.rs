@@ -26,6 +26,8 @@ const UNSELECTED: u32 = u32::MAX;
 
 /// Shards share a pass up to this many points.
 const PASS_POINTS: usize = 1 << 20;
+/// They also share it only up to this many bytes of points. A histogram can be a hundred times as large as a number.
+const PASS_BYTES: usize = 48 << 20;
 /// Scans of local data use smaller passes, whose points stay in the CPU cache. Each pass opens every source,
 /// so it gets at least `SOURCE_POINTS` per source.
 const SMALL_PASS_POINTS: u64 = 1 << 13;
@@ -82,7 +84,11 @@ pub(crate) fn scan(
         source.count_pages(sources, &selected);
         only_pass.take_if(|_| total > shared_points_max);
         if let Some(pass) = &mut only_pass {
-            pass.read(&source, deleted.as_deref(), &selected, select)?;
+            pass.divisible_points = (shard_points.len() > 1).then_some(total);
+            if let Err(error) = pass.read(&source, deleted.as_deref(), &selected, select) {
+                shared_points_max = error.into_fitting_points()?;
+                only_pass = None;
+            }
         }
         selections.push((selected, deleted));
     }
@@ -94,21 +100,19 @@ pub(crate) fn scan(
     // The single pass was too large or inexact. Partition by shard and series id, so that each pass sees all
     // sources of its series and can deduplicate them.
     let mut series_count = 0;
-    for (shards, ids) in plan_passes(&shard_points, shared_points_max, SHARD_FACTOR * points_max) {
-        let mut projection = projection;
-        let pass = loop {
-            let mut pass = Pass::new(sources, projection, ids.clone(), series_count);
-            for (index, (selected, deleted)) in selections.iter().enumerate() {
-                let start = selected.partition_point(|(shard, _)| shard < shards.start());
-                let selected = &selected[start..selected.partition_point(|(shard, _)| shard <= shards.end())];
-                if !selected.is_empty() {
-                    pass.read(&sources.metric_source(index)?, deleted.as_deref(), selected, select)?;
-                }
-            }
-            match pass.if_exact() {
-                Some(pass) => break pass,
-                // Conflicting histograms are resolved by their full values, so repeat the pass with them.
-                None => projection = PointProjection::Values,
+    let mut passes = plan_passes(&shard_points, shared_points_max, SHARD_FACTOR * points_max).into_iter();
+    while let Some((shards, ids)) = passes.next() {
+        let mut pass = Pass::new(sources, projection, ids, series_count);
+        if shards.start() != shards.end() {
+            pass.divisible_points = Some(shard_points.range(shards.clone()).map(|(_, points)| points).sum());
+        }
+        let pass = match pass.read_shards(&shards, &selections, select) {
+            Ok(pass) => pass,
+            Err(error) => {
+                shard_points = shard_points.split_off(shards.start());
+                passes = plan_passes(&shard_points, error.into_fitting_points()?, SHARD_FACTOR * points_max)
+                    .into_iter();
+                continue;
             }
         };
         series_count += pass.points.series_count();
@@ -200,6 +204,34 @@ impl MetricSource<'_> {
     }
 }
 
+/// The selected series of one source, and its deleted points.
+type SourceSelection = (Vec<ShardEntries>, Option<Arc<DeletionVector>>);
+
+/// The reason why a pass is incomplete.
+enum PassError {
+    /// Its points would take too much memory. `fitting_points` is less than the number that was planned.
+    Oversized {
+        fitting_points: u64,
+    },
+    Scan(ScanError),
+}
+
+impl From<ScanError> for PassError {
+    fn from(error: ScanError) -> Self {
+        PassError::Scan(error)
+    }
+}
+
+impl PassError {
+    /// Returns the size for the remaining passes, or the error that ends the scan.
+    fn into_fitting_points(self) -> Result<u64, ScanError> {
+        match self {
+            PassError::Oversized { fitting_points } => Ok(fitting_points),
+            PassError::Scan(error) => Err(error),
+        }
+    }
+}
+
 /// The series and points of one pass. The *slot* of a series is its index in `series`.
 struct Pass<'a> {
     sources: &'a Sources<'a>,
@@ -207,6 +239,11 @@ struct Pass<'a> {
     ids: RangeInclusive<u128>,
     /// The number of series with points in earlier passes.
     earlier_series: usize,
+    /// The planned number of points, if they are in several shards.
+    divisible_points: Option<u64>,
+    /// The number and the memory size of the points that have been read.
+    point_count: u64,
+    point_bytes: u64,
     series: Vec<Arc<Series>>,
     /// [`UNSELECTED`] for a series that was tested and does not match.
     slots: HashMap<SeriesId, u32>,
@@ -223,7 +260,19 @@ impl<'a> Pass<'a> {
     ) -> Self {
         let (series, slots, points) = Default::default();
         let memory = sources.budget.reservation();
-        Pass { sources, projection, ids, earlier_series, series, slots, points, memory }
+        Pass {
+            sources,
+            projection,
+            ids,
+            earlier_series,
+            divisible_points: None,
+            point_count: 0,
+            point_bytes: 0,
+            series,
+            slots,
+            points,
+            memory,
+        }
     }
 
     /// Returns `None` if the projection lacks fields that deduplication needs.
@@ -232,13 +281,37 @@ impl<'a> Pass<'a> {
             .then_some(self)
     }
 
+    /// Reads the selected series of `shards` from all sources.
+    fn read_shards(
+        mut self,
+        shards: &RangeInclusive<Shard>,
+        selections: &[SourceSelection],
+        select: &mut dyn SelectSeries,
+    ) -> Result<Self, PassError> {
+        let Pass { sources, earlier_series, divisible_points, .. } = self;
+        for (index, (selected, deleted)) in selections.iter().enumerate() {
+            let start = selected.partition_point(|(shard, _)| shard < shards.start());
+            let selected = &selected[start..selected.partition_point(|(shard, _)| shard <= shards.end())];
+            if !selected.is_empty() {
+                self.read(&sources.metric_source(index)?, deleted.as_deref(), selected, select)?;
+            }
+        }
+        let ids = self.ids.clone();
+        if let Some(exact) = self.if_exact() {
+            return Ok(exact);
+        }
+        // Conflicting histograms are resolved by their full values, so repeat the pass with them.
+        Pass { divisible_points, ..Pass::new(sources, PointProjection::Values, ids, earlier_series) }
+            .read_shards(shards, selections, select)
+    }
+
     fn read(
         &mut self,
         source: &MetricSource<'_>,
         deleted: Option<&DeletionVector>,
         selected: &[ShardEntries],
         select: &mut dyn SelectSeries,
-    ) -> Result<(), ScanError> {
+    ) -> Result<(), PassError> {
         let mut index = source.index();
         let dictionary = index.dictionary();
         let sources = self.sources;
@@ -308,10 +381,26 @@ impl<'a> Pass<'a> {
         &mut self,
         ends: impl IntoIterator<Item = (u32, usize)>,
         samples: Samples,
-    ) -> Result<(), ScanError> {
+    ) -> Result<(), PassError> {
+        self.point_count += samples.len() as u64;
         let bytes = self.points.add(ends, samples);
+        self.point_bytes += bytes as u64;
         self.sources.budget.check_series_limit(self.earlier_series + self.points.series_count())?;
-        self.memory.add(bytes)
+        self.check_size()?;
+        Ok(self.memory.add(bytes)?)
+    }
+
+    /// Extrapolates the size of the pass once it has an eighth of its limit, so that abandoning it loses little work.
+    fn check_size(&self) -> Result<(), PassError> {
+        let Some(planned) = self.divisible_points else { return Ok(()) };
+        let budget = self.sources.budget;
+        let bytes_max =
+            bound("pass bytes", PASS_BYTES).min(budget.memory_bytes_max() / budget.partitions() / 4) as u64;
+        if self.point_bytes <= bytes_max / 8 || self.point_bytes * planned <= bytes_max * self.point_count {
+            return Ok(());
+        }
+        // The margin keeps slightly larger points from ending the next pass too.
+        Err(PassError::Oversized { fitting_points: bytes_max * self.point_count / self.point_bytes * 3 / 4 })
     }
 
     /// `slots` pairs entries with their slots.
@@ -320,7 +409,7 @@ impl<'a> Pass<'a> {
         head: &Head,
         filter: &HeadFilter,
         mut slots: &[(u32, u32)],
-    ) -> Result<(), ScanError> {
+    ) -> Result<(), PassError> {
         let filter = HeadFilter { projection: self.projection, ..filter.clone() };
         let points_max =
             bound("head chunk", HEAD_CHUNK_POINTS).min(self.sources.budget.memory_bytes_max() / 8192);
@@ -344,7 +433,7 @@ impl<'a> Pass<'a> {
         segment: &LoadedSegment<'_>,
         slots: &[(u32, u32)],
         mut prefetch: impl FnMut(usize),
-    ) -> Result<(), ScanError> {
+    ) -> Result<(), PassError> {
         let rows = |(entry, slot): &(u32, u32)| {
             let rows = segment.rows_of(*entry);
             (rows.start as usize..rows.end as usize, *slot)
