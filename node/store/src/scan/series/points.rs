@@ -26,7 +26,7 @@ const UNSELECTED: u32 = u32::MAX;
 
 /// Shards share a pass up to this many points.
 const PASS_POINTS: usize = 1 << 20;
-/// They also share it only up to this many bytes of points. A histogram can be a hundred times as large as a number.
+/// Shards share a pass up to this many bytes of points. A histogram can be a hundred times as large as a number.
 const PASS_BYTES: usize = 48 << 20;
 /// Scans of local data use smaller passes, whose points stay in the CPU cache. Each pass opens every source,
 /// so it gets at least `SOURCE_POINTS` per source.
@@ -84,9 +84,11 @@ pub(crate) fn scan(
         source.count_pages(sources, &selected);
         only_pass.take_if(|_| total > shared_points_max);
         if let Some(pass) = &mut only_pass {
-            pass.divisible_points = (shard_points.len() > 1).then_some(total);
+            // The remaining sources are probably like the earlier ones.
+            let expected = total * sources.metric_source_count() as u64 / (index as u64 + 1);
+            pass.divisible_points = (shard_points.len() > 1).then_some(expected);
             if let Err(error) = pass.read(&source, deleted.as_deref(), &selected, select) {
-                shared_points_max = error.into_fitting_points()?;
+                shared_points_max = shared_points_max.min(error.into_fitting_points()?);
                 only_pass = None;
             }
         }
@@ -396,7 +398,9 @@ impl<'a> Pass<'a> {
         let budget = self.sources.budget;
         let bytes_max =
             bound("pass bytes", PASS_BYTES).min(budget.memory_bytes_max() / budget.partitions() / 4) as u64;
-        if self.point_bytes <= bytes_max / 8 || self.point_bytes * planned <= bytes_max * self.point_count {
+        if self.point_bytes <= bytes_max / 8
+            || self.point_bytes.saturating_mul(planned) <= bytes_max * self.point_count
+        {
             return Ok(());
         }
         // The margin keeps slightly larger points from ending the next pass too.
