@@ -92,19 +92,13 @@ impl<'a> SplitTraces<'a> {
                 rest.split_at(rest.partition_point(|(rank, _)| *rank <= rank_max).min(count));
             (rest, count) = (later, count.saturating_mul(4));
             let locations = round.iter().map(|(_, id)| (*id, self.ids[id])).collect();
-            read_traces(
-                self.sources,
-                &in_storage_order(self.sources, locations)?,
-                &projection,
-                &mut |traces| {
-                    flow = ColumnBatch::of_rows(
-                        Rows::Traces(traces.into_iter().flatten().collect()),
-                        &mut *visit,
-                    )?;
-                    rank_max = rank_max.min(flow.rank_max(order));
-                    Ok(flow)
-                },
-            )?;
+            let ordered = in_storage_order(self.sources, locations)?;
+            read_traces(self.sources, &ordered, &projection, &mut |traces| {
+                flow =
+                    ColumnBatch::of_rows(Rows::Traces(traces.into_iter().flatten().collect()), &mut *visit)?;
+                rank_max = rank_max.min(flow.rank_max(order));
+                Ok(flow)
+            })?;
         }
         Ok(())
     }
@@ -166,7 +160,7 @@ fn gather(
     let mut spans = SpanSet::default();
     let bytes_max = ASSEMBLED_BYTES_MAX.min(sources.budget.memory_bytes_max() / 8);
     let (mut wanted, windows): (HashSet<_>, BTreeSet<_>) = traces.iter().copied().unzip();
-    let predicate = &Predicate::TraceIds(wanted.iter().copied().collect());
+    let predicate = &Predicate::TraceIds(traces.iter().map(|(id, _)| *id).collect());
     let request = ScanRequest {
         deduplication: Deduplication::Off,
         ..ScanRequest::new(Signal::Traces, sources.scope, predicate)

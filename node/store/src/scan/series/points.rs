@@ -102,7 +102,9 @@ pub(crate) fn scan(
     // The single pass was too large or inexact. Partition by shard and series id, so that each pass sees all
     // sources of its series and can deduplicate them.
     let mut series_count = 0;
-    let mut passes = plan_passes(&shard_points, shared_points_max, SHARD_FACTOR * points_max).into_iter();
+    let plan =
+        |shards: &_, shared_max| plan_passes(shards, shared_max, SHARD_FACTOR * points_max).into_iter();
+    let mut passes = plan(&shard_points, shared_points_max);
     while let Some((shards, ids)) = passes.next() {
         let mut pass = Pass::new(sources, projection, ids, series_count);
         if shards.start() != shards.end() {
@@ -112,8 +114,7 @@ pub(crate) fn scan(
             Ok(pass) => pass,
             Err(error) => {
                 shard_points = shard_points.split_off(shards.start());
-                passes = plan_passes(&shard_points, error.into_fitting_points()?, SHARD_FACTOR * points_max)
-                    .into_iter();
+                passes = plan(&shard_points, error.into_fitting_points()?);
                 continue;
             }
         };
