@@ -201,6 +201,9 @@ impl SeriesBuilder {
                 series.samples = times.map(sample).collect();
             }
         }
+        // The list is allocated before the map is freed.
+        let mut list_memory = budget.reservation();
+        list_memory.add(self.series.len() * size_of::<Series>())?;
         Ok(self.series.into_values().collect())
     }
 }
