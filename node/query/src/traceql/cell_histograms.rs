@@ -35,8 +35,12 @@ impl<'a> CellHistograms<'a> {
         }
     }
 
-    pub(super) fn memory_bytes(&self) -> usize {
-        self.memory.bytes() + self.buffer_memory.bytes()
+    pub(super) fn histogram_bytes(&self) -> usize {
+        self.memory.bytes()
+    }
+
+    pub(super) fn buffer_bytes(&self) -> usize {
+        self.buffer_memory.bytes()
     }
 
     /// Adds each value to its cell, which must be below `cell_count`.

@@ -5,6 +5,7 @@
 
 use std::ops::{Not, Range};
 
+use foldhash::HashSet;
 use oteld_store::scan::{Flow, MemoryReservation, retain_by_mask};
 use serde::{Deserialize, Serialize};
 
@@ -15,7 +16,7 @@ use super::filter::Filter;
 use super::group_key;
 use super::names::ValueKind;
 use super::projection::SpanProjection;
-use super::slices::MemoryUse;
+use super::slices::{AggregateSize, MemoryUse};
 use super::span_scan::{self, Spans};
 pub use super::summary::{Exemplar, Histogram, Summary};
 use crate::vectorized::partials::{self, Cell, MergedGroup, Partials, PartialsWriter};
@@ -119,12 +120,16 @@ pub(crate) fn leaf(context: &LeafContext<'_>, request: &MetricsRequest) -> Resul
     let budget = context.budget;
     let time = request.intervals.time_unix_nano();
     let buckets = request.intervals.buckets();
-    let groups = Groups::new(budget);
-    let grid = Grid::new(buckets.len(), budget);
-    let histograms = CellHistograms::new(budget);
-    let exemplars = Vec::new();
-    let mut aggregator =
-        Aggregator { context, request, groups, grid, histograms, exemplars, memory: budget.reservation() };
+    let mut aggregator = Aggregator {
+        context,
+        request,
+        groups: Groups::new(budget),
+        grid: Grid::new(buckets.len(), budget),
+        filled_buckets: HashSet::default(),
+        histograms: CellHistograms::new(budget),
+        exemplars: Vec::new(),
+        memory: budget.reservation(),
+    };
     let fields = || request.by.iter().chain(&request.of);
     let by: Vec<String> = request.by.iter().map(Field::to_string).collect();
     budget.profile().describe(|| format!("filter spans | aggregate by ({})", by.join(", ")));
@@ -136,7 +141,7 @@ pub(crate) fn leaf(context: &LeafContext<'_>, request: &MetricsRequest) -> Resul
     let mut memory_use = MemoryUse::Low;
     let inspected = span_scan::scan(context, time, &filter, projection, needs_whole, &mut |spans| {
         aggregator.add(spans, &filter, &buckets)?;
-        memory_use = MemoryUse::of(aggregator.memory_bytes(), context).min(use_max);
+        memory_use = MemoryUse::of(aggregator.size(), context).min(use_max);
         Ok(if memory_use == MemoryUse::Excessive { Flow::Stop } else { Flow::Continue })
     })?;
     let aggregates =
@@ -154,6 +159,8 @@ struct Aggregator<'a> {
     request: &'a MetricsRequest,
     groups: Groups<'a>,
     grid: Grid<'a>,
+    /// The time buckets that have a cell.
+    filled_buckets: HashSet<u32>,
     /// Empty unless requested.
     histograms: CellHistograms<'a>,
     /// The exemplar of each cell, if requested.
@@ -184,7 +191,10 @@ impl Aggregator<'_> {
             columns.iter_mut().for_each(|column| column.vector.retain(&mask));
         }
         let groups = self.group(buckets.len(), &columns)?;
+        let first_new_cell = self.grid.len() as u32;
         let cells = self.grid.add(groups, Ids::PerRow(buckets), values.as_deref())?.into_vec();
+        self.filled_buckets
+            .extend((first_new_cell..self.grid.len() as u32).map(|cell| self.grid.get(cell).0));
         if self.request.with_exemplars {
             self.add_exemplars(spans, &mask, &cells, values.as_deref())?;
         }
@@ -198,11 +208,12 @@ impl Aggregator<'_> {
     }
 
     /// Excludes the memory of the scan, much of which a shorter time range would not save.
-    fn memory_bytes(&self) -> usize {
-        self.groups.memory_bytes()
-            + self.grid.memory_bytes()
-            + self.histograms.memory_bytes()
-            + self.memory.bytes()
+    fn size(&self) -> AggregateSize {
+        AggregateSize {
+            cell_bytes: self.grid.memory_bytes() + self.histograms.histogram_bytes() + self.memory.bytes(),
+            other_bytes: self.groups.memory_bytes() + self.histograms.buffer_bytes(),
+            filled_fraction: self.filled_buckets.len() as f64 / f64::from(self.request.intervals.count),
+        }
     }
 
     /// Keeps the greatest exemplar of each cell. `cells` and `values` have an element per span that `mask` selects.

@@ -10,11 +10,22 @@ use crate::LeafContext;
 /// The aggregates of a slice may take this percentage of the query memory.
 const MEMORY_PERCENT_MAX: u64 = 25;
 
-/// Below this percentage, the next slice is twice as long.
+/// Below this percentage, the next slice is twice as long, and no slice is stopped.
 const MEMORY_PERCENT_LOW: u64 = 6;
 
 /// A slice that needs too much memory is split into this many.
 const SPLIT_COUNT: u32 = 8;
+
+/// The size of one partition's aggregates during a scan.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct AggregateSize {
+    /// The part that grows with the number of intervals.
+    pub cell_bytes: usize,
+    /// Groups and buffers.
+    pub other_bytes: usize,
+    /// The fraction of the intervals that have a cell so far.
+    pub filled_fraction: f64,
+}
 
 /// How much memory a storage node needed, relative to what a slice may use.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -30,9 +41,18 @@ pub(super) enum MemoryUse {
 
 impl MemoryUse {
     /// Classifies the size of one partition's aggregates. They must fit in the front's memory too.
-    pub(super) fn of(bytes: usize, context: &LeafContext<'_>) -> Self {
+    pub(super) fn of(size: AggregateSize, context: &LeafContext<'_>) -> Self {
         let available = (context.budget.memory_bytes_max() as u64).min(context.limits.memory_bytes_max);
-        match 100 * (bytes * context.budget.partitions()) as u64 / available.max(1) {
+        Self::within(size, available / context.budget.partitions() as u64)
+    }
+
+    fn within(size: AggregateSize, available_bytes: u64) -> Self {
+        let percent = |bytes: usize| 100 * bytes as u64 / available_bytes.max(1);
+        // A scan proceeds in time order, so its first intervals predict the others. Stopping early wastes less work.
+        let will_exceed = percent(size.cell_bytes) >= MEMORY_PERCENT_LOW
+            && percent(size.cell_bytes) as f64 >= MEMORY_PERCENT_MAX as f64 * size.filled_fraction;
+        match percent(size.cell_bytes + size.other_bytes) {
+            _ if will_exceed => MemoryUse::Excessive,
             MEMORY_PERCENT_MAX.. => MemoryUse::Excessive,
             MEMORY_PERCENT_LOW.. => MemoryUse::Moderate,
             _ => MemoryUse::Low,
@@ -89,6 +109,23 @@ impl Slices {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_scan_stops_once_its_first_intervals_predict_an_overflow() {
+        use MemoryUse::*;
+        let table = [
+            (5, 0, 0.01, Low),
+            (5, 19, 0.01, Moderate),
+            (5, 20, 1.0, Excessive),
+            (6, 0, 0.2, Excessive),
+            (6, 0, 0.3, Moderate),
+            (24, 0, 1.0, Moderate),
+        ];
+        for (cell_bytes, other_bytes, filled_fraction, expected) in table {
+            let size = AggregateSize { cell_bytes, other_bytes, filled_fraction };
+            assert_eq!(MemoryUse::within(size, 100), expected, "{size:?}");
+        }
+    }
 
     #[test]
     fn slices_shrink_after_an_overflow_and_grow_while_there_is_room() {
