@@ -24,7 +24,7 @@ from harness.load import DAY_SECONDS, Dataset, open_dataset
 from harness.measure import measure_all, rounds
 from harness.oteld import Oteld
 from harness.report import number, print_rows
-from harness.server import fail_if_any
+from harness.server import BenchmarkError, fail_if_any
 from suites.search import ITEMS_PER_REQUEST, trace_queries
 
 REFERENCE_ITEMS = 10_000_000
@@ -34,7 +34,11 @@ REQUESTS_PER_CHECKPOINT = 500
 CONNECTIONS = 3
 # The default of an hour would delay tiering. If the load takes longer than this to fill a memtable, windows are
 # compacted while they still fill, which inflates the ingest CPU.
-FULL_COMPACTION_SECONDS = 45
+SEND_SETTINGS = ["storage.full_compaction_after=3m"]
+# With their defaults, the background jobs would take hours to catch up with a month of spans.
+CATCH_UP_SETTINGS = ["storage.full_compaction_after=15s", "statistics.interval=5s"]
+CATCH_UP_QUIET_SECONDS = 30
+CATCH_UP_SECONDS_MAX = 3 * 3600
 PEAK_RSS = "peak RSS during the load, MiB"
 OPEN_FILES = "open files during the load"
 
@@ -44,11 +48,10 @@ class Node(Oteld):
         super().__init__(label, options, binary=binary)
         self.dataset = dataset
         self.bucket = self.directory / "bucket"
-        self.settings += [
-            f"storage.full_compaction_after={FULL_COMPACTION_SECONDS}s",
-            f"object_store.url=file://{self.bucket}",
-            f"query.timeout={options.timeout}s",
-        ]
+        self.settings += [f"object_store.url=file://{self.bucket}", f"query.timeout={options.timeout}s"]
+        self.cost_file = self.directory / "load.json"
+        self.cost = {"requests": 0, "cpu": 0, "seconds": 0, PEAK_RSS: 0, OPEN_FILES: 0, "stage": "send"}
+        self.cost |= json.loads(self.cost_file.read_text()) if self.cost_file.exists() else {}
 
     def send_all(self, requests):
         """Sends requests concurrently. For each one, in order, yields the seconds since the previous one completed."""
@@ -64,36 +67,54 @@ class Node(Oteld):
                 yield now - previous
                 previous = now
 
-    def load(self):
-        """Sends the requests that earlier runs have not sent, and returns the cost of all runs."""
-        file = self.directory / "load.json"
-        earlier = {"requests": 0, "cpu": 0, "seconds": 0, PEAK_RSS: 0, OPEN_FILES: 0, "is_done": False}
-        earlier |= json.loads(file.read_text()) if file.exists() else {}
-        if earlier["is_done"]:
-            return earlier
-        cost = dict(earlier)
+    @contextlib.contextmanager
+    def loading(self, settings):
+        """Runs the node with further settings. Yields a function that saves the cost of the load so far."""
+        cost = self.cost
+        earlier_cpu = cost["cpu"]
 
         def checkpoint():
-            cost["cpu"] = earlier["cpu"] + self.cpu_seconds()
+            cost["cpu"] = earlier_cpu + self.cpu_seconds()
             cost[PEAK_RSS] = max(cost[PEAK_RSS], self.peak_mib())
             cost[OPEN_FILES] = max(cost[OPEN_FILES], self.resources()["open files"])
-            file.write_text(json.dumps(cost))
+            self.cost_file.write_text(json.dumps(cost))
             spans = cost["requests"] * ITEMS_PER_REQUEST
             print(f"{self.label}: {spans:,} spans, {cost['cpu']:.0f} CPU s, {cost[PEAK_RSS]:.0f} MiB", file=sys.stderr)
 
-        with self, contextlib.closing(self.dataset.requests(self.options, "traces")) as requests:
-            for seconds in self.send_all(itertools.islice(requests, earlier["requests"], None)):
-                cost["seconds"] += seconds
-                cost["requests"] += 1
-                if cost["requests"] % REQUESTS_PER_CHECKPOINT == 0:
-                    checkpoint()
-            self.flush()
-            # A longer idle period may never come: background jobs work through their backlog in short rounds.
-            time.sleep(FULL_COMPACTION_SECONDS)
-            self.settle(15)
-            cost["is_done"] = True
+        usual = self.settings
+        self.settings = usual + settings
+        with self:
+            self.settings = usual
+            yield checkpoint
             checkpoint()
-        return cost
+
+    def send_remaining(self):
+        """Sends the requests that earlier runs have not sent."""
+        generator = contextlib.closing(self.dataset.requests(self.options, "traces"))
+        with self.loading(SEND_SETTINGS) as checkpoint, generator as requests:
+            for seconds in self.send_all(itertools.islice(requests, self.cost["requests"], None)):
+                self.cost["seconds"] += seconds
+                self.cost["requests"] += 1
+                if self.cost["requests"] % REQUESTS_PER_CHECKPOINT == 0:
+                    checkpoint()
+            self.cost["stage"] = "catch up"
+
+    def catch_up(self):
+        """Waits until the spans, and then their service statistics, are flushed, compacted and tiered."""
+        with self.loading(CATCH_UP_SETTINGS) as checkpoint:
+            for _ in range(2):
+                self.flush()
+                if not self.wait_until_idle(CATCH_UP_QUIET_SECONDS, CATCH_UP_SECONDS_MAX):
+                    raise BenchmarkError(f"cannot measure {self.label}: its background work does not end")
+                checkpoint()
+            self.cost["stage"] = "done"
+
+    def load(self):
+        """Continues the load where the previous run left it."""
+        if self.cost["stage"] == "send":
+            self.send_remaining()
+        if self.cost["stage"] == "catch up":
+            self.catch_up()
 
     def queries(self, period):
         dataset = dataclasses.replace(self.dataset, seconds=min(self.dataset.seconds, PERIODS[period]))
@@ -101,7 +122,7 @@ class Node(Oteld):
 
     def measure(self, periods):
         """Returns the node's figures, and the results of the queries by period and name."""
-        cost = self.load()
+        cost = self.cost
         items = self.dataset.items
         tiered_bytes = sum(path.stat().st_size for path in self.bucket.rglob("*") if path.is_file())
         figures = {
