@@ -20,8 +20,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use foyer::{
-    BlockEngineConfig, DeviceBuilder, FsDeviceBuilder, HybridCache, HybridCachePolicy, PsyncIoEngineConfig,
-    S3FifoConfig, Source,
+    BlockEngineConfig, DeviceBuilder, FsDeviceBuilder, HybridCache, HybridCachePolicy, LruConfig,
+    PsyncIoEngineConfig, Source,
 };
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -98,8 +98,8 @@ impl TieredCache {
             .with_policy(HybridCachePolicy::WriteOnInsertion)
             .with_flush_on_close(false)
             .memory(options.memory_bytes_max as usize)
-            // S3-FIFO is scan-resistant: one large query does not evict the blocks that dashboards reread.
-            .with_eviction_config(S3FifoConfig::default())
+            // A policy that favours blocks with hits would evict prefetched ones before they are read (ADR 69).
+            .with_eviction_config(LruConfig::default())
             .with_weighter(|_: &BlockKey, block: &PaddedBlock| block.0.len())
             .storage()
             .with_io_engine_config(PsyncIoEngineConfig::new());

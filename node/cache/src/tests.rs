@@ -64,6 +64,19 @@ async fn burst_spills_to_disk_and_survives_restart() {
     }
 }
 
+#[tokio::test]
+async fn prefetched_blocks_stay_in_memory_until_a_long_scan_reads_them() {
+    const WINDOW_BLOCKS: u128 = 128;
+    let dir = tempfile::tempdir().unwrap();
+    let memory_bytes_max = 4 * WINDOW_BLOCKS as u64 * block(0).len() as u64;
+    let options = BlockCacheOptions { memory_bytes_max, disk_bytes_max: 0, ..options(dir.path()) };
+    let cache = filled(&options, WINDOW_BLOCKS).await;
+    for key in 0..10 * WINDOW_BLOCKS {
+        assert_eq!(lookup(&cache, key).await, Some(CacheTier::Memory), "block {key}");
+        cache.insert(vec![(key + WINDOW_BLOCKS, block(key + WINDOW_BLOCKS))]).await;
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn the_smallest_disk_tier_evicts_its_oldest_blocks() {
     let dir = tempfile::tempdir().unwrap();

@@ -67,8 +67,8 @@ mod tests {
         assert_eq!(config.share_memory(64 << 30), (32 << 30, Vec::new()));
         assert_eq!(config, Config::default());
         config.object_store.url = "s3://bucket".into();
-        let (all, lowered) = config.share_memory(3 << 30);
-        assert!(all == 3 << 29 && lowered.len() == 9, "{lowered:?}");
+        let (all, lowered) = config.share_memory(3 << 29);
+        assert!(all == 3 << 28 && lowered.len() == 9, "{lowered:?}");
         assert!(total_bytes(&config) <= all / 32 * 31);
     }
 

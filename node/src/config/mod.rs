@@ -183,8 +183,8 @@ pub struct StorageConfig {
     /// Limit on the tracked memory of all queries on a storage node. The query that exceeds it fails.
     #[serde(with = "units::size")]
     pub query_memory_bytes_max: u64,
-    /// Capacity of the cache of segment metadata (page directories, series and stream dictionaries). Background jobs
-    /// keep summaries of segments in up to half as much again, but at most 20 MiB.
+    /// Capacity of the cache of segment metadata (page directories, series and stream dictionaries). Tiered spans take
+    /// at most half of it. Background jobs keep summaries of segments in up to half as much again, but at most 20 MiB.
     #[serde(with = "units::size")]
     pub segment_cache_bytes_max: u64,
     /// Capacity of the cache of the resources, scopes and series that fronts reference by hash. It needs about 64
@@ -470,7 +470,7 @@ impl Default for ObjectStoreConfig {
             tier_after: Duration::from_hours(48),
             upload_takeover_after: Duration::from_hours(1),
             cache_bytes_max: 4 << 30,
-            cache_memory_bytes_max: 256 << 20,
+            cache_memory_bytes_max: 64 << 20,
             scrub_bytes_per_second: 1 << 20,
             scrub_interval: Duration::from_hours(7 * 24),
         }

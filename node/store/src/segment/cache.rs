@@ -1,5 +1,8 @@
 //! A size-bounded cache of segment metadata: page directories, and series, stream and text dictionaries. With long
 //! retention, keeping the metadata of every segment would use too much memory.
+//!
+//! Tiered segments of spans take at most half of the capacity, so that a query of a month leaves room for the others
+//! (ADR 69).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,7 +13,7 @@ use parking_lot::Mutex;
 use super::file::SegmentFile;
 use super::{Segment, interner};
 use crate::index::text::TextDictionary;
-use crate::model::Window;
+use crate::model::{Signal, Window};
 
 /// Size-bounded cache of the segment metadata of one store.
 #[derive(Debug)]
@@ -36,6 +39,7 @@ struct Entry {
     text: Option<Arc<TextDictionary>>,
     bytes: usize,
     window: Window,
+    has_tiered_spans: bool,
     /// Value of the cache's insertion counter when this entry was last accessed.
     accessed_at: u64,
 }
@@ -78,12 +82,12 @@ impl SegmentCache {
         if self.file(key).is_some() {
             return;
         }
-        self.insert(key, file.info().window, file.memory_bytes(), CachedMetadata::File(file.clone()));
+        self.insert(key, file, file.memory_bytes(), CachedMetadata::File(file.clone()));
     }
 
     pub(super) fn insert_segment(&self, key: u64, segment: &Arc<Segment>) {
         let bytes = segment.segment_file().memory_bytes() + segment.memory_bytes();
-        self.insert(key, segment.info().window, bytes, CachedMetadata::Segment(segment.clone()));
+        self.insert(key, segment, bytes, CachedMetadata::Segment(segment.clone()));
     }
 
     pub(super) fn text_dictionary(&self, key: u64) -> Option<Arc<TextDictionary>> {
@@ -101,12 +105,14 @@ impl SegmentCache {
         self.trim();
     }
 
-    fn insert(&self, key: u64, window: Window, bytes: usize, metadata: CachedMetadata) {
+    fn insert(&self, key: u64, file: &SegmentFile, bytes: usize, metadata: CachedMetadata) {
+        let window = file.info().window;
+        let has_tiered_spans = file.info().signal == Signal::Traces && file.location.is_tiered();
         let mut held = self.state.lock();
         held.insertions += 1;
         let text = held.segments.get(&key).and_then(|entry| entry.text.clone());
         let bytes = bytes + text.as_deref().map_or(0, TextDictionary::memory_bytes);
-        let entry = Entry { metadata, text, bytes, window, accessed_at: held.insertions };
+        let entry = Entry { metadata, text, bytes, window, has_tiered_spans, accessed_at: held.insertions };
         held.bytes += bytes;
         let replaced = held.segments.insert(key, entry);
         held.bytes -= replaced.as_ref().map_or(0, |replaced| replaced.bytes);
@@ -125,6 +131,9 @@ impl SegmentCache {
 
     fn evict_next(&self) -> Option<Entry> {
         let mut held = self.state.lock();
+        if let Some(key) = held.tiered_span_candidate(self.bytes_max / 2) {
+            return held.remove(key);
+        }
         let is_over_capacity = || held.bytes + interner::memory_bytes() > self.bytes_max;
         // Part of the usage may be interned streams that only finished queries referenced.
         if !is_over_capacity() || interner::sweep_if_due() && !is_over_capacity() {
@@ -159,6 +168,15 @@ impl CacheState {
         Some(entry)
     }
 
+    /// Picks the least recently used tiered segment of spans, if those take more than `bytes_max` together.
+    fn tiered_span_candidate(&self, bytes_max: usize) -> Option<u64> {
+        let entries = || self.segments.iter().filter(|(_, entry)| entry.has_tiered_spans);
+        if self.bytes <= bytes_max || entries().map(|(_, entry)| entry.bytes).sum::<usize>() <= bytes_max {
+            return None;
+        }
+        entries().min_by_key(|(_, entry)| entry.accessed_at).map(|(key, _)| *key)
+    }
+
     /// Picks the entry to evict: idle entries first, then the one with the oldest time window. An entry is
     /// idle if it was not accessed during the last N insertions, where N is the entry count. Unlike plain
     /// LRU, this keeps a long-range query from evicting the recent data that dashboards use.
@@ -184,6 +202,7 @@ mod tests {
                 text: None,
                 bytes: 1,
                 window: Window(id),
+                has_tiered_spans: false,
                 accessed_at: held.insertions,
             };
             held.segments.insert(id, entry);
@@ -200,5 +219,31 @@ mod tests {
             [1, 6, 7].iter().for_each(|id| drop(held.get(*id)));
         }
         assert_eq!(held.eviction_candidate(), Some(5), "not accessed recently");
+    }
+
+    #[test]
+    fn a_scan_of_tiered_spans_evicts_only_its_own_earlier_segments() {
+        // Large enough to dwarf the streams that other tests intern.
+        const ENTRY_BYTES: usize = 1 << 30;
+        let cache = SegmentCache::new(6 * ENTRY_BYTES);
+        let metadata = CachedMetadata::File(super::super::tests::any_file());
+        // Two local segments, and then tiered ones from the newest to the oldest.
+        for key in 0..20 {
+            let mut held = cache.state.lock();
+            held.insertions += 1;
+            held.bytes += ENTRY_BYTES;
+            let entry = Entry {
+                metadata: metadata.clone(),
+                text: None,
+                bytes: ENTRY_BYTES,
+                window: Window(20 - key),
+                has_tiered_spans: key >= 2,
+                accessed_at: held.insertions,
+            };
+            held.segments.insert(key, entry);
+            drop(held);
+            cache.trim();
+        }
+        assert_eq!(Vec::from_iter((0..20).filter(|key| cache.file(*key).is_some())), [0, 1, 17, 18, 19]);
     }
 }

@@ -133,6 +133,10 @@ impl SegmentLocation {
         &self.path
     }
 
+    pub(super) fn is_tiered(&self) -> bool {
+        self.tiered.is_some()
+    }
+
     /// Prefetches byte ranges from the object store. Does nothing for a local segment.
     pub(super) fn prefetch(&self, ranges: &[Range<u64>]) {
         if let Some((objects, tiered)) = self.tiered.as_ref().filter(|_| !ranges.is_empty()) {
