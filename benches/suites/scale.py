@@ -90,9 +90,9 @@ class Node(Oteld):
 
     def send_remaining(self):
         """Sends the requests that earlier runs have not sent."""
-        generator = contextlib.closing(self.dataset.requests(self.options, "traces"))
+        generator = contextlib.closing(self.dataset.requests(self.options, "traces", skip=self.cost["requests"]))
         with self.loading(SEND_SETTINGS) as checkpoint, generator as requests:
-            for seconds in self.send_all(itertools.islice(requests, self.cost["requests"], None)):
+            for seconds in self.send_all(requests):
                 self.cost["seconds"] += seconds
                 self.cost["requests"] += 1
                 if self.cost["requests"] % REQUESTS_PER_CHECKPOINT == 0:

@@ -34,6 +34,9 @@ struct Arguments {
     /// Derive all values from this number.
     #[arg(long, default_value_t = 1)]
     seed: u64,
+    /// Omit this many requests at the start, to continue an interrupted load.
+    #[arg(long, default_value_t = 0)]
+    skip: usize,
     /// Take log records from the files in this directory, one service per file.
     #[arg(long)]
     logs_dir: Option<PathBuf>,
@@ -73,8 +76,8 @@ fn run(arguments: &Arguments) -> Result<(), String> {
         output.flush()
     };
     match arguments.signal {
-        Signal::Logs => dataset.logs().try_for_each(write),
-        Signal::Traces => dataset.traces().try_for_each(write),
+        Signal::Logs => dataset.logs().skip(arguments.skip).try_for_each(write),
+        Signal::Traces => dataset.traces_after(arguments.skip).try_for_each(write),
     }
     .map_err(|error| format!("cannot write to standard output: {error}"))
 }

@@ -50,23 +50,32 @@ impl Dataset {
     /// Returns encoded `ExportLogsServiceRequest` messages, roughly in time order.
     pub fn logs(&self) -> impl Iterator<Item = Vec<u8>> {
         let mut lines_read = vec![0; self.files.len()];
-        self.requests(1, move |index, batch| logs::add(self, index, &mut lines_read, batch))
+        self.requests(0, 1, move |index, batch| logs::add(self, index, &mut lines_read, batch))
     }
 
     /// Returns encoded `ExportTraceServiceRequest` messages, roughly in time order.
     pub fn traces(&self) -> impl Iterator<Item = Vec<u8>> {
-        self.requests(SPANS_PER_TRACE, |index, batch| traces::add(self, index, batch))
+        self.traces_after(0)
+    }
+
+    /// Same as [`Self::traces`] without the first `skipped` requests, most of which are not generated.
+    pub fn traces_after(&self, skipped: usize) -> impl Iterator<Item = Vec<u8>> {
+        // A request also has the spans that the previous one held back.
+        let first_request = skipped.saturating_sub(1);
+        self.requests(first_request, SPANS_PER_TRACE, |index, batch| traces::add(self, index, batch))
+            .skip(skipped - first_request)
     }
 
     fn requests(
         &self,
+        first_request: usize,
         items_per_call: u64,
         mut add: impl FnMut(u64, &mut Batch),
     ) -> impl Iterator<Item = Vec<u8>> {
         let calls = self.items / items_per_call;
         let step = ITEMS_PER_REQUEST / items_per_call;
         let mut batch = Batch::new(&self.files);
-        (0..calls).step_by(step as usize).map(move |first| {
+        (0..calls).step_by(step as usize).skip(first_request).map(move |first| {
             (first..calls.min(first + step)).for_each(|index| add(index, &mut batch));
             // Services export at different times, so the spans of most traces arrive in several requests.
             let is_due = |service: usize| first + step >= calls || service as u64 % 2 == first / step % 2;
@@ -162,6 +171,14 @@ mod tests {
         let other = dataset(2, 80);
         assert!(first.logs().eq(same.logs()) && first.traces().eq(same.traces()));
         assert!(first.logs().ne(other.logs()) && first.traces().ne(other.traces()));
+    }
+
+    #[test]
+    fn skipping_requests_does_not_change_the_others() {
+        let dataset = dataset(1, 4 * ITEMS_PER_REQUEST + 80);
+        for skipped in 0..7 {
+            assert!(dataset.traces_after(skipped).eq(dataset.traces().skip(skipped)), "{skipped}");
+        }
     }
 
     #[test]
