@@ -35,10 +35,10 @@ class Dataset:
     def start(self):
         return self.end - self.seconds
 
-    def requests(self, options, signal, skip=None):
+    def requests(self, options, signal, skip=0):
         """Yields the encoded OTLP requests, except for the first `skip`."""
         real_percent = None if self.real_percent == DEFAULT_REAL_PERCENT else self.real_percent
-        arguments = flags(**vars(self) | {"real_percent": real_percent, "skip": skip})
+        arguments = flags(**vars(self) | {"real_percent": real_percent, "skip": skip or None})
         with subprocess.Popen([options.bin / "otelgen", signal, *arguments], stdout=subprocess.PIPE) as process:
             fcntl.fcntl(process.stdout, fcntl.F_SETPIPE_SZ, 1 << 20)
             try:
