@@ -202,10 +202,10 @@ class Server:
                 busy = time.monotonic()
         return True
 
-    def settle(self, quiet_seconds):
+    def settle(self, quiet_seconds, seconds_max=SETTLE_SECONDS_MAX):
         """Waits for the end of background work, such as compactions."""
-        if not self.wait_until_idle(quiet_seconds, SETTLE_SECONDS_MAX):
-            raise BenchmarkError(f"cannot measure {self.label}: it is still busy after {SETTLE_SECONDS_MAX} s")
+        if not self.wait_until_idle(quiet_seconds, seconds_max):
+            raise BenchmarkError(f"cannot measure {self.label}: it is still busy after {seconds_max} s")
 
     def resources(self):
         """Returns the current resource usage of the first process."""

@@ -24,7 +24,7 @@ from harness.load import DAY_SECONDS, Dataset, open_dataset
 from harness.measure import measure_all, rounds
 from harness.oteld import Oteld
 from harness.report import number, print_rows
-from harness.server import BenchmarkError, fail_if_any
+from harness.server import fail_if_any
 from suites.search import ITEMS_PER_REQUEST, trace_queries
 
 REFERENCE_ITEMS = 10_000_000
@@ -104,8 +104,7 @@ class Node(Oteld):
         with self.loading(CATCH_UP_SETTINGS) as checkpoint:
             for _ in range(2):
                 self.flush()
-                if not self.wait_until_idle(CATCH_UP_QUIET_SECONDS, CATCH_UP_SECONDS_MAX):
-                    raise BenchmarkError(f"cannot measure {self.label}: its background work does not end")
+                self.settle(CATCH_UP_QUIET_SECONDS, CATCH_UP_SECONDS_MAX)
                 checkpoint()
             self.cost["stage"] = "done"
 
