@@ -10,7 +10,7 @@ use super::metrics::{Intervals, MetricsReply, MetricsRequest};
 use super::series::{NAME_LABEL, Series, check_totals};
 use super::series_builder::SeriesBuilder;
 use super::series_operators::{combine, filter, limit_exemplars};
-use super::slices::{MemoryUse, Slices};
+use super::slices::Slices;
 use crate::{Limits, QueryError};
 
 /// Upper bound on the exemplars of a result, regardless of the request.
@@ -118,7 +118,7 @@ impl MetricsExecution {
         let State::Series(state) = &mut self.state else { panic!("no series were requested") };
         self.inspected_traces += replies.iter().map(|reply| reply.inspected_traces).sum::<u64>();
         let memory_use = replies.iter().map(|reply| reply.memory_use).max().unwrap_or_default();
-        if memory_use != MemoryUse::Excessive {
+        if !memory_use.is_excessive() {
             state.has_spans |= replies.iter().any(MetricsReply::has_spans);
             for (_, builder) in state.builders.iter_mut().filter(|(index, _)| *index == state.current) {
                 builder.add(replies, state.slices.current(), limits, budget)?;

@@ -137,15 +137,16 @@ pub(crate) fn leaf(context: &LeafContext<'_>, request: &MetricsRequest) -> Resul
     let needs_whole = fields().any(Field::is_trace_level);
     // Which spans of a trace are read depends on the time range, so slices could change the result.
     let may_stop = request.is_divisible && !needs_whole && !filter.needs_whole();
-    let use_max = if may_stop { MemoryUse::Excessive } else { MemoryUse::Moderate };
     let mut memory_use = MemoryUse::Low;
     let inspected = span_scan::scan(context, time, &filter, projection, needs_whole, &mut |spans| {
         aggregator.add(spans, &filter, &buckets)?;
-        memory_use = MemoryUse::of(aggregator.size(), context).min(use_max);
-        Ok(if memory_use == MemoryUse::Excessive { Flow::Stop } else { Flow::Continue })
+        memory_use = MemoryUse::of(aggregator.size(), context);
+        if !may_stop {
+            memory_use = memory_use.min(MemoryUse::Moderate);
+        }
+        Ok(if memory_use.is_excessive() { Flow::Stop } else { Flow::Continue })
     })?;
-    let aggregates =
-        if memory_use == MemoryUse::Excessive { MetricsReply::default() } else { aggregator.finish()? };
+    let aggregates = if memory_use.is_excessive() { MetricsReply::default() } else { aggregator.finish()? };
     Ok(MetricsReply {
         inspected_traces: inspected.traces,
         inspected_spans: inspected.spans,

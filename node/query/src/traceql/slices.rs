@@ -10,11 +10,11 @@ use crate::LeafContext;
 /// The aggregates of a slice may take this percentage of the query memory.
 const MEMORY_PERCENT_MAX: u64 = 25;
 
-/// Below this percentage, the next slice is twice as long, and no slice is stopped.
+/// Below this percentage, the next slice is twice as long, and no slice is stopped. A split aims at it.
 const MEMORY_PERCENT_LOW: u64 = 6;
 
-/// A slice that needs too much memory is split into this many.
-const SPLIT_COUNT: u32 = 8;
+/// A slice that needs too much memory is split into at least this many, because its size is only partly known.
+const SPLIT_COUNT_MIN: u32 = 8;
 
 /// The size of one partition's aggregates during a scan.
 #[derive(Clone, Copy, Debug)]
@@ -36,7 +36,10 @@ pub(super) enum MemoryUse {
     #[default]
     Moderate,
     /// The node stopped, and its reply has no aggregates.
-    Excessive,
+    Excessive {
+        /// The number of slices into which the node would split this one.
+        split_count: u32,
+    },
 }
 
 impl MemoryUse {
@@ -49,11 +52,13 @@ impl MemoryUse {
     fn within(size: AggregateSize, available_bytes: u64) -> Self {
         let percent = |bytes: usize| 100 * bytes as u64 / available_bytes.max(1);
         // A scan proceeds in time order, so its first intervals predict the others. Stopping early wastes less work.
-        let will_exceed = percent(size.cell_bytes) >= MEMORY_PERCENT_LOW
-            && percent(size.cell_bytes) as f64 >= MEMORY_PERCENT_MAX as f64 * size.filled_fraction;
-        match percent(size.cell_bytes + size.other_bytes) {
-            _ if will_exceed => MemoryUse::Excessive,
-            MEMORY_PERCENT_MAX.. => MemoryUse::Excessive,
+        let predicted = match percent(size.cell_bytes) {
+            ..MEMORY_PERCENT_LOW => 0,
+            so_far => (so_far as f64 / size.filled_fraction) as u64,
+        };
+        let split_count = u32::try_from(predicted / MEMORY_PERCENT_LOW).unwrap_or(u32::MAX);
+        match percent(size.cell_bytes + size.other_bytes).max(predicted) {
+            MEMORY_PERCENT_MAX.. => MemoryUse::Excessive { split_count },
             MEMORY_PERCENT_LOW.. => MemoryUse::Moderate,
             _ => MemoryUse::Low,
         }
@@ -61,6 +66,10 @@ impl MemoryUse {
 
     pub(super) fn is_moderate(&self) -> bool {
         *self == MemoryUse::Moderate
+    }
+
+    pub(super) fn is_excessive(&self) -> bool {
+        matches!(self, MemoryUse::Excessive { .. })
     }
 }
 
@@ -96,7 +105,9 @@ impl Slices {
     pub(super) fn advance(&mut self, used: MemoryUse) {
         let len = self.current().count;
         match used {
-            MemoryUse::Excessive => self.len_max = len.div_ceil(SPLIT_COUNT),
+            MemoryUse::Excessive { split_count } => {
+                self.len_max = len.div_ceil(split_count.max(SPLIT_COUNT_MIN))
+            }
             MemoryUse::Moderate => self.done += len,
             MemoryUse::Low => {
                 self.done += len;
@@ -116,8 +127,9 @@ mod tests {
         let table = [
             (5, 0, 0.01, Low),
             (5, 19, 0.01, Moderate),
-            (5, 20, 1.0, Excessive),
-            (6, 0, 0.2, Excessive),
+            (5, 20, 1.0, Excessive { split_count: 0 }),
+            (6, 0, 0.125, Excessive { split_count: 8 }),
+            (6, 0, 0.2, Excessive { split_count: 5 }),
             (6, 0, 0.3, Moderate),
             (24, 0, 1.0, Moderate),
         ];
@@ -132,9 +144,9 @@ mod tests {
         use MemoryUse::*;
         let mut slices = Slices::new(Intervals { start_unix_nano: 1000, step_nanos: 10, count: 100 });
         let rounds = [
-            (1000, 100, Excessive),
+            (1000, 100, Excessive { split_count: 8 }),
             (1000, 13, Moderate),
-            (1130, 13, Excessive),
+            (1130, 13, Excessive { split_count: 0 }),
             (1130, 2, Low),
             (1150, 4, Low),
             (1190, 8, Low),
@@ -148,5 +160,29 @@ mod tests {
             slices.advance(used);
         }
         assert!(slices.is_done());
+    }
+
+    #[test]
+    fn the_memory_of_a_sliced_query_does_not_depend_on_its_range() {
+        const AVAILABLE_BYTES: u64 = 1000;
+        // Each interval takes one byte, so all of these ranges overflow.
+        for count in (300..11_000).step_by(100) {
+            let mut slices = Slices::new(Intervals { start_unix_nano: 0, step_nanos: 1, count });
+            let mut overflows = 0;
+            while !slices.is_done() {
+                let len = slices.current().count;
+                let use_after = |filled: u32| {
+                    let filled_fraction = f64::from(filled) / f64::from(len);
+                    let size = AggregateSize { cell_bytes: filled as usize, other_bytes: 0, filled_fraction };
+                    MemoryUse::within(size, AVAILABLE_BYTES)
+                };
+                let filled = (1..len).find(|filled| use_after(*filled).is_excessive()).unwrap_or(len);
+                let percent = 100 * u64::from(filled) / AVAILABLE_BYTES;
+                assert!(percent <= 2 * MEMORY_PERCENT_LOW, "{percent} % for {count} intervals");
+                overflows += u32::from(use_after(filled).is_excessive());
+                slices.advance(use_after(filled));
+            }
+            assert_eq!(overflows, 1, "{count} intervals");
+        }
     }
 }
