@@ -6,13 +6,14 @@ use std::sync::Arc;
 use oteld_env::Random;
 use oteld_store::Store;
 use oteld_store::model::{RequestId, Rows, Shard, Signal, Span, SpanRow, Tenant, Window};
-use oteld_store::scan::{Counter, Deduplication, Predicate, QueryMemory, ScanBudget, ScanRequest};
+use oteld_store::scan::{Counter, Deduplication, Predicate, QueryMemory, ScanBudget, ScanRequest, ScanScope};
 
 use crate::dataset;
 use crate::deduplication::spans;
 use crate::reads::{self, scope, sorted};
 use crate::world::{Request, START, World};
 
+const SHARDS: u32 = 64;
 const MODES: [Deduplication; 2] = [Deduplication::Rows, Deduplication::WholeTraces];
 
 fn span(trace: u128, span: u64, window: u64) -> Span {
@@ -41,7 +42,7 @@ async fn append(world: &mut World, store: &Store, shard: Shard, all: &[Span]) {
 /// Asserts that a scan with little memory returns the last version of each of `sent`. Returns its segment visits.
 fn check(store: &Store, predicate: &Predicate<'_>, deduplication: Deduplication, sent: &[Span]) -> u64 {
     let key = |span: &Span| ((span.trace_id, span.span_id), span.start_time_unix_nano);
-    let scope = scope();
+    let scope = ScanScope { shards: Arc::new((0..SHARDS).map(Shard).collect()), ..scope() };
     let request = ScanRequest { deduplication, ..ScanRequest::new(Signal::Traces, &scope, predicate) };
     let budget = ScanBudget::with_memory(u64::MAX, u64::MAX, Arc::new(QueryMemory::new("test", 1 << 20)));
     let found = sorted(reads::spans(&store.pin(), &request, &budget).iter().map(|row| key(&row.span)));
@@ -91,6 +92,31 @@ async fn assembly_reads_the_windows_that_the_scan_pruned() {
         for mode in MODES {
             check(&store, &Predicate::Level(ERROR..=ERROR), mode, &sent);
         }
+    }
+}
+
+#[tokio::test]
+async fn deduplication_does_not_hold_the_pages_of_all_shards() {
+    // A list of 6,400 pages would exceed the memory limit of `check`.
+    const WINDOWS: u64 = 100;
+    let mut world = dataset::world(1);
+    let store = world.open().await;
+    let mut sent = Vec::new();
+    let mut resent = Vec::new();
+    for shard in (0..SHARDS).map(Shard) {
+        let mut new = Vec::from_iter((0..WINDOWS).map(|window| span(world.random.next_u128(), 1, window)));
+        // Each shard has a duplicate in a segment, and one in the memtable.
+        new[1].trace_id = new[0].trace_id;
+        resent.push((shard, [new[2].clone()]));
+        append(&mut world, &store, shard, &new).await;
+        sent.extend(new);
+    }
+    store.flush().await.unwrap();
+    for (shard, spans) in resent {
+        append(&mut world, &store, shard, &spans).await;
+    }
+    for mode in MODES {
+        check(&store, &Predicate::True, mode, &sent);
     }
 }
 

@@ -22,6 +22,15 @@ const MEMORY_BYTES_PER_KEY: usize = 512;
 const SLICE_SPANS: RangeInclusive<usize> = 1 << 18..=1 << 21;
 const SPANS_PER_TRACE_TYPICAL: usize = 8;
 
+/// The page lists of a pass take at most this percentage of the memory limit, unless the pass has only one shard. Each
+/// pass reads all page directories.
+const PASS_MEMORY_PERCENT_MAX: usize = 3;
+
+fn pass_pages_max(budget: &ScanBudget) -> usize {
+    let bytes = budget.memory_bytes_max() / budget.partitions() / 100 * PASS_MEMORY_PERCENT_MAX;
+    bound("pages per pass", bytes / size_of::<KeyPage<'_>>())
+}
+
 fn slice_spans_max(budget: &ScanBudget) -> usize {
     (budget.memory_bytes_max() / MEMORY_BYTES_PER_KEY).clamp(*SLICE_SPANS.start(), *SLICE_SPANS.end())
 }
@@ -59,21 +68,25 @@ pub(super) fn find_split_traces(
 ) -> Result<TraceMap, ScanError> {
     let mut split = TraceMap::default();
     let mut memory = sources.budget.reservation();
-    let shards: Vec<_> = by_shard(sources, &mut memory)?.into_values().collect();
+    let mut pending = list_shards(sources, &mut memory)?;
     let has_tiered = sources.segments.iter().any(|segment| segment.is_tiered());
-    let mut prefetched = if has_tiered { 0 } else { shards.len() };
-    for (index, shard) in shards.iter().enumerate() {
-        if index >= prefetched {
-            prefetched = index + prefetch_trace_ids(sources, &shards[index..], deduplication);
+    while !pending.is_empty() {
+        let mut pass_memory = sources.budget.reservation();
+        let shards = next_pass(sources, &mut pending, &mut pass_memory)?;
+        let mut prefetched = if has_tiered { 0 } else { shards.len() };
+        for (index, shard) in shards.iter().enumerate() {
+            if index >= prefetched {
+                prefetched = index + prefetch_trace_ids(sources, &shards[index..], deduplication);
+            }
+            merge(&mut split, among_pages(sources, &shard.pages, deduplication)?.iter().copied());
+            if deduplication == Deduplication::WholeTraces {
+                // Finding their windows would read the trace ids of all pages in every scan.
+                split.extend(shard.in_memory.iter().map(|key| (key.0.to_be_bytes(), TraceWindows::ALL)));
+            } else if !shard.in_memory.is_empty() {
+                add_duplicates_in_memory(sources, shard, &mut split)?;
+            }
+            result_memory.resize(split.capacity() * 3 * size_of::<TraceLocation>() / 2)?;
         }
-        merge(&mut split, among_pages(sources, &shard.pages, deduplication)?.iter().copied());
-        if deduplication == Deduplication::WholeTraces {
-            // Finding their windows would read the trace ids of all pages in every scan.
-            split.extend(shard.in_memory.iter().map(|key| (key.0.to_be_bytes(), TraceWindows::ALL)));
-        } else if !shard.in_memory.is_empty() {
-            add_duplicates_in_memory(sources, shard, &mut split)?;
-        }
-        result_memory.resize(split.capacity() * 3 * size_of::<TraceLocation>() / 2)?;
     }
     Ok(split)
 }
@@ -171,22 +184,12 @@ fn add_duplicates_in_memory(
     Ok(())
 }
 
-fn by_shard<'a>(
+/// Returns the shards in scope with their spans in memtables, but without their pages.
+fn list_shards<'a>(
     sources: &Sources<'a>,
     memory: &mut MemoryReservation<'_>,
 ) -> Result<BTreeMap<Shard, ShardSpans<'a>>, ScanError> {
-    let mut shards: BTreeMap<Shard, ShardSpans<'a>> = BTreeMap::new();
-    for segment in &sources.segments {
-        cancellation_point();
-        let directory = segment.directory().map_err(in_segment(segment))?;
-        let pages = sources.pages_in_scope(segment, &directory);
-        memory.add(pages.len() * size_of::<KeyPage<'_>>())?;
-        for index in pages {
-            let info = &directory.pages()[index];
-            let page = KeyPage::new(segment, index, info);
-            shards.entry(directory.groups()[info.group].shard).or_default().pages.push(page);
-        }
-    }
+    let mut shards = BTreeMap::from_iter(sources.scope.shards.iter().map(|id| (*id, ShardSpans::default())));
     for parts in &sources.parts {
         memory.add(parts.row_count() as usize * size_of::<SpanKey>())?;
         let mut keys = span_keys::of_parts(parts)?.into_iter();
@@ -195,6 +198,35 @@ fn by_shard<'a>(
         }
     }
     Ok(shards)
+}
+
+/// Removes as many shards from `pending` as fit in a pass, at least one. Returns those that have spans, with their pages.
+fn next_pass<'a>(
+    sources: &Sources<'a>,
+    pending: &mut BTreeMap<Shard, ShardSpans<'a>>,
+    memory: &mut MemoryReservation<'_>,
+) -> Result<Vec<ShardSpans<'a>>, ScanError> {
+    let pages_max = pass_pages_max(sources.budget);
+    let mut shards = std::mem::take(pending);
+    let mut page_count = 0;
+    for segment in &sources.segments {
+        cancellation_point();
+        let directory = segment.directory().map_err(in_segment(segment))?;
+        for index in sources.pages_in_scope(segment, &directory) {
+            let info = &directory.pages()[index];
+            if let Some(shard) = shards.get_mut(&directory.groups()[info.group].shard) {
+                shard.pages.push(KeyPage::new(segment, index, info));
+                page_count += 1;
+            }
+        }
+        while page_count > pages_max && shards.len() > 1 {
+            let (id, mut postponed) = shards.pop_last().expect("there are several shards");
+            page_count -= std::mem::take(&mut postponed.pages).len();
+            pending.insert(id, postponed);
+        }
+        memory.resize(page_count * size_of::<KeyPage<'_>>())?;
+    }
+    Ok(shards.into_values().filter(|shard| !shard.pages.is_empty() || !shard.in_memory.is_empty()).collect())
 }
 
 /// The pages of one shard within a range of trace ids.
