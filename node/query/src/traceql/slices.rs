@@ -7,11 +7,11 @@ use serde::{Deserialize, Serialize};
 use super::metrics::Intervals;
 use crate::LeafContext;
 
-/// The aggregates of a slice may take this percentage of the query memory.
-const MEMORY_PERCENT_MAX: u64 = 25;
+/// The aggregates of a slice may take this percentage of the query memory. Their reply takes further memory.
+const MEMORY_PERCENT_MAX: u64 = 12;
 
 /// Below this percentage, the next slice is twice as long, and no slice is stopped. A split aims at it.
-const MEMORY_PERCENT_LOW: u64 = 6;
+const MEMORY_PERCENT_LOW: u64 = 3;
 
 /// A slice that needs too much memory is split into at least this many, because its size is only partly known.
 const SPLIT_COUNT_MIN: u32 = 8;
@@ -37,7 +37,7 @@ pub(super) enum MemoryUse {
     Moderate,
     /// The node stopped, and its reply has no aggregates.
     Excessive {
-        /// The number of slices into which the node would split this one.
+        /// The number of slices into which the node would split this one, or 0 if it has no prediction.
         split_count: u32,
     },
 }
@@ -125,13 +125,13 @@ mod tests {
     fn a_scan_stops_once_its_first_intervals_predict_an_overflow() {
         use MemoryUse::*;
         let table = [
-            (5, 0, 0.01, Low),
-            (5, 19, 0.01, Moderate),
-            (5, 20, 1.0, Excessive { split_count: 0 }),
-            (6, 0, 0.125, Excessive { split_count: 8 }),
-            (6, 0, 0.2, Excessive { split_count: 5 }),
-            (6, 0, 0.3, Moderate),
-            (24, 0, 1.0, Moderate),
+            (2, 0, 0.01, Low),
+            (2, 9, 0.01, Moderate),
+            (2, 10, 1.0, Excessive { split_count: 0 }),
+            (3, 0, 0.125, Excessive { split_count: 8 }),
+            (3, 0, 0.2, Excessive { split_count: 5 }),
+            (3, 0, 0.3, Moderate),
+            (11, 0, 1.0, Moderate),
         ];
         for (cell_bytes, other_bytes, filled_fraction, expected) in table {
             let size = AggregateSize { cell_bytes, other_bytes, filled_fraction };
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn the_memory_of_a_sliced_query_does_not_depend_on_its_range() {
+    fn uniform_intervals_overflow_once_and_then_fit_in_small_slices() {
         const AVAILABLE_BYTES: u64 = 1000;
         // Each interval takes one byte, so all of these ranges overflow.
         for count in (300..11_000).step_by(100) {
