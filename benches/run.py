@@ -37,6 +37,7 @@ SUITES = (
     "cluster",
     "aging",
     "scale",
+    "steady",
     "idle",
 )
 
