@@ -25,7 +25,8 @@ def send_at_rate(node, options):
     begun = time.time()
     dataset = Dataset(items=options.rate * options.seconds, end=int(begun) + options.seconds, seconds=options.seconds)
     for count, body in enumerate(dataset.requests(options, "traces"), start=1):
-        time.sleep(max(0, begun + count * ITEMS_PER_REQUEST / options.rate - time.time()))
+        due = begun + min(count * ITEMS_PER_REQUEST, dataset.items) / options.rate
+        time.sleep(max(0, due - time.time()))
         node.send("traces", body)
     lag = time.time() - dataset.end
     if lag > LAG_SECONDS_MAX:
