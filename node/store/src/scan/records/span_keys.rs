@@ -1,7 +1,8 @@
 //! Reads the identities of spans without the metadata of their segment.
 //!
 //! Deduplication proceeds shard by shard, and each shard has pages in every segment. The metadata of a long time range
-//! does not fit in the segment cache, so it would be loaded again for each shard.
+//! does not fit in the segment cache, so it would be loaded again for each shard. With [`KeyPage`]s it is loaded once per
+//! pass, which has as many shards as the memory limit allows.
 
 use std::ops::{Range, RangeInclusive};
 

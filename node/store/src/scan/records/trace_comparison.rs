@@ -69,26 +69,38 @@ pub(super) fn find_split_traces(
     let mut split = TraceMap::default();
     let mut memory = sources.budget.reservation();
     let mut pending = list_shards(sources, &mut memory)?;
-    let has_tiered = sources.segments.iter().any(|segment| segment.is_tiered());
     while !pending.is_empty() {
         let mut pass_memory = sources.budget.reservation();
         let shards = next_pass(sources, &mut pending, &mut pass_memory)?;
-        let mut prefetched = if has_tiered { 0 } else { shards.len() };
-        for (index, shard) in shards.iter().enumerate() {
-            if index >= prefetched {
-                prefetched = index + prefetch_trace_ids(sources, &shards[index..], deduplication);
-            }
-            merge(&mut split, among_pages(sources, &shard.pages, deduplication)?.iter().copied());
-            if deduplication == Deduplication::WholeTraces {
-                // Finding their windows would read the trace ids of all pages in every scan.
-                split.extend(shard.in_memory.iter().map(|key| (key.0.to_be_bytes(), TraceWindows::ALL)));
-            } else if !shard.in_memory.is_empty() {
-                add_duplicates_in_memory(sources, shard, &mut split)?;
-            }
-            result_memory.resize(split.capacity() * 3 * size_of::<TraceLocation>() / 2)?;
-        }
+        compare_shards(sources, &shards, deduplication, &mut split, result_memory)?;
     }
     Ok(split)
+}
+
+/// Adds the split traces of one pass to `split`, and sets `memory` to its size.
+fn compare_shards<'a>(
+    sources: &Sources<'a>,
+    shards: &[ShardSpans<'a>],
+    deduplication: Deduplication,
+    split: &mut TraceMap,
+    memory: &mut MemoryReservation<'_>,
+) -> Result<(), ScanError> {
+    let has_tiered = sources.segments.iter().any(|segment| segment.is_tiered());
+    let mut prefetched = if has_tiered { 0 } else { shards.len() };
+    for (index, shard) in shards.iter().enumerate() {
+        if index >= prefetched {
+            prefetched = index + prefetch_trace_ids(sources, &shards[index..], deduplication);
+        }
+        merge(split, among_pages(sources, &shard.pages, deduplication)?.iter().copied());
+        if deduplication == Deduplication::WholeTraces {
+            // Finding their windows would read the trace ids of all pages in every scan.
+            split.extend(shard.in_memory.iter().map(|key| (key.0.to_be_bytes(), TraceWindows::ALL)));
+        } else if !shard.in_memory.is_empty() {
+            add_duplicates_in_memory(sources, shard, split)?;
+        }
+        memory.resize(split.capacity() * 3 * size_of::<TraceLocation>() / 2)?;
+    }
+    Ok(())
 }
 
 /// Prefetches the trace ids to compare in the first of `shards`, which would otherwise each wait for their own round
