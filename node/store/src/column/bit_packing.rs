@@ -9,21 +9,30 @@ pub(super) fn packed_len(len: usize, width: u32) -> usize {
 /// Appends at most one block of values.
 #[inline]
 pub(super) fn put_bits(out: &mut Vec<u8>, values: impl Iterator<Item = u64>, width: u32) {
-    // Every value stores a whole word, whose unfinished bytes the next value overwrites.
+    // Whole words are stored, and the next store overwrites their unused bytes.
     let mut packed = [0; (BLOCK + 1) * WORD];
-    let mut pending = 0_u128;
-    let mut filled = 0;
     let mut len = 0;
-    for value in values {
-        pending |= u128::from(value) << filled;
-        filled += width;
-        packed[len..len + WORD].copy_from_slice(&(pending as u64).to_le_bytes());
-        len += filled as usize / 8;
-        pending >>= filled & !7;
-        filled &= 7;
+    let mut store = |word: u64, bits: u32| {
+        packed[len..len + WORD].copy_from_slice(&word.to_le_bytes());
+        len += bits.div_ceil(8) as usize;
+    };
+    if width.is_multiple_of(8) {
+        values.for_each(|value| store(value, width));
+    } else {
+        let mut pending = 0;
+        let mut filled = 0;
+        for value in values {
+            pending |= value << filled;
+            filled += width;
+            if filled >= u64::BITS {
+                store(pending, u64::BITS);
+                filled -= u64::BITS;
+                pending = value >> (width - filled);
+            }
+        }
+        store(pending, filled);
     }
-    packed[len] = pending as u8;
-    out.extend_from_slice(&packed[..len + usize::from(filled > 0)]);
+    out.extend_from_slice(&packed[..len]);
 }
 
 /// Size in bytes of the unaligned load that extracts one bit-packed value.

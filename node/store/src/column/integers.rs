@@ -53,24 +53,26 @@ pub(crate) fn encode_unordered(out: &mut Vec<u8>, effort: Effort, values: &[i64]
     if min == max {
         return encode_block(out, effort, values);
     }
-    let plan = Plan::of(effort, values.iter().copied(), min, bits(max.wrapping_sub(min) as u64));
+    let plan = Plan::of(effort, values, min, bits(max.wrapping_sub(min) as u64));
     out.push(if plan.exceptions > 0 { PACKED_EXCEPTIONS } else { PACKED });
     plan.put(out, values, min);
 }
 
 fn each_block(values: impl IntoIterator<Item = i64>, mut visit: impl FnMut(&[i64])) {
     let mut block = [0; BLOCK];
-    let mut len = 0;
-    for value in values {
-        block[len] = value;
-        len += 1;
-        if len == BLOCK {
-            visit(&block);
-            len = 0;
+    let mut values = values.into_iter();
+    loop {
+        let mut len = 0;
+        for (slot, value) in block.iter_mut().zip(&mut values) {
+            *slot = value;
+            len += 1;
         }
-    }
-    if len > 0 {
-        visit(&block[..len]);
+        if len > 0 {
+            visit(&block[..len]);
+        }
+        if len < BLOCK {
+            return;
+        }
     }
 }
 
@@ -242,7 +244,7 @@ fn encode_varied(out: &mut Vec<u8>, effort: Effort, values: &[i64], (min, max): 
     }
 
     // Estimate frame-of-reference packing of both the values and their deltas, and write only the smaller.
-    let plain = Plan::of(effort, values.iter().copied(), min, widest);
+    let plain = Plan::of(effort, values, min, widest);
     let mut deltas = [0; BLOCK];
     let deltas = &mut deltas[..values.len() - 1];
     for (delta, pair) in deltas.iter_mut().zip(values.windows(2)) {
@@ -250,7 +252,7 @@ fn encode_varied(out: &mut Vec<u8>, effort: Effort, values: &[i64], (min, max): 
     }
     let (min_delta, max_delta) = range(deltas);
     let widest_delta = bits(max_delta.wrapping_sub(min_delta) as u64);
-    let mut delta = Plan::of(effort, deltas.iter().copied(), min_delta, widest_delta);
+    let mut delta = Plan::of(effort, deltas, min_delta, widest_delta);
     let mut base = min_delta;
 
     // Timestamps jump back at series boundaries. A base above these deltas turns them into exceptions.
@@ -259,7 +261,7 @@ fn encode_varied(out: &mut Vec<u8>, effort: Effort, values: &[i64], (min, max): 
     ordered.copy_from_slice(deltas);
     let above = *ordered.select_nth_unstable(deltas.len() / 16).1;
     if above > min_delta {
-        let plan = Plan::of(effort, deltas.iter().copied(), above, u64::BITS);
+        let plan = Plan::of(effort, deltas, above, u64::BITS);
         if plan.bytes < delta.bytes {
             (delta, base) = (plan, above);
         }
@@ -367,6 +369,10 @@ pub(super) fn skip_block(reader: &mut Reader<'_>, len: usize) -> Result<(), Form
 
 fn range(values: &[i64]) -> (i64, i64) {
     let first = values.first().copied().unwrap_or_default();
+    // Most blocks are constant, and this test is much cheaper than a minimum and a maximum.
+    if values.last() == Some(&first) && values.iter().fold(0, |bits, value| bits | value ^ first) == 0 {
+        return (first, first);
+    }
     values.iter().fold((first, first), |(min, max), value| (min.min(*value), max.max(*value)))
 }
 
@@ -384,24 +390,32 @@ struct Plan {
 impl Plan {
     /// Finds the bit width that minimizes the encoded size. `widest` is the width of the largest offset from
     /// `base`.
-    fn of(effort: Effort, values: impl ExactSizeIterator<Item = i64>, base: i64, widest: u32) -> Self {
+    fn of(effort: Effort, values: &[i64], base: i64, widest: u32) -> Self {
         let len = values.len();
         // zstd only finds repetitions in byte-aligned values.
         let step = if effort == Effort::Compressed { 8 } else { 1 };
         let widest = widest.next_multiple_of(step);
-        let mut of_width = [0_usize; 65];
-        for value in values {
-            of_width[bits(value.wrapping_sub(base) as u64) as usize] += 1;
+        // Consecutive values increment different counters, so that they do not wait for each other.
+        let mut of_width = [[0_u8; 4]; 65];
+        let width_of = |value: &i64| bits(value.wrapping_sub(base) as u64) as usize;
+        let (groups, rest) = values.as_chunks::<4>();
+        for group in groups {
+            group.iter().enumerate().for_each(|(lane, value)| of_width[width_of(value)][lane] += 1);
         }
+        rest.iter().for_each(|value| of_width[width_of(value)][0] += 1);
+
         let mut best = Plan { width: widest, exceptions: 0, bytes: packed_len(len, widest) };
         let mut exceptions = 0;
         for width in (0..widest).rev() {
-            exceptions += of_width[width as usize + 1];
-            if !width.is_multiple_of(step) {
+            exceptions += usize::from(of_width[width as usize + 1].iter().sum::<u8>());
+            if step > 1 && !width.is_multiple_of(8) {
                 continue;
             }
-            let each = 1 + ((widest - width) as usize).div_ceil(7);
-            let bytes = packed_len(len, width) + 1 + exceptions * each;
+            let exception_bytes = 1 + exceptions * (1 + ((widest - width) as usize).div_ceil(7));
+            if exception_bytes >= best.bytes {
+                break;
+            }
+            let bytes = packed_len(len, width) + exception_bytes;
             if bytes < best.bytes {
                 best = Plan { width, exceptions, bytes };
             }
