@@ -183,7 +183,9 @@ fn write_segment(
     let id = engine.new_segment_id();
     let path = segment_path(&segments_dir(&engine.options), id);
     let unfinished = PartialFileGuard::new(&engine.home.trash, &path);
-    let mut output = Output { engine, path: &path, signal, window, floors, writer: None };
+    let batch_bytes = groups.values().flatten().map(MemPart::byte_count).sum();
+    let is_final = engine.is_final_flush(signal, window, batch_bytes);
+    let mut output = Output { engine, path: &path, signal, window, floors, is_final, writer: None };
     match signal {
         Signal::Metrics => output.write_points(groups, heads)?,
         Signal::Logs | Signal::Traces => output.write_rows(groups)?,
@@ -204,6 +206,8 @@ struct Output<'a> {
     signal: Signal,
     window: Window,
     floors: &'a Floors,
+    /// Whether the segment is expected to last, and therefore worth compressing.
+    is_final: bool,
     writer: Option<SegmentWriter>,
 }
 
@@ -214,7 +218,10 @@ impl Output<'_> {
             unopened => {
                 let disk = &*self.engine.env.disk;
                 let created = SegmentWriter::create(disk, self.path, self.signal, self.window);
-                let created = created.map_err(|error| write_error(&error))?;
+                let mut created = created.map_err(|error| write_error(&error))?;
+                if self.is_final {
+                    created.enable_compression();
+                }
                 unopened.insert(created.with_classifier(self.engine.options.record_classifier))
             }
         })

@@ -24,7 +24,7 @@ use tokio::time::Instant;
 use crate::engine::Engine;
 use crate::error::{StoreError, panicked};
 use crate::manifest::dropped_shards::DroppedShards;
-use crate::model::Signal;
+use crate::model::{Signal, Window};
 use crate::segment::SegmentMeta;
 use crate::segment::open::{LoadedSegment, OpenSegment};
 use crate::segment::set::SegmentSet;
@@ -221,6 +221,18 @@ impl Engine {
         let bytes: u64 = inputs.iter().map(|segment| candidate(segment).bytes).sum();
         self.is_idle(inputs)
             || self.size_classes(&inputs[0]).is_some_and(|classes| bytes >= classes.complete_bytes)
+    }
+
+    /// Same as [`Engine::is_final_merge`], for a flush of `batch_bytes` into a window (ADR 70). Batches of log records
+    /// shrink too much to form a complete segment, and a small window should still end up as one segment.
+    fn is_final_flush(&self, signal: Signal, window: Window, batch_bytes: u64) -> bool {
+        let SizeClasses { complete_bytes, .. } = SizeClasses::new(self.options.compact_bytes_max);
+        if signal != Signal::Traces || batch_bytes < complete_bytes {
+            return false;
+        }
+        let segments = self.state.lock().segments.clone();
+        let of_window = segments.0.iter().filter(|segment| segment.key() == (signal, window));
+        of_window.map(|segment| candidate(segment).bytes).sum::<u64>() >= complete_bytes
     }
 
     /// Returns true if a time window's segments have received no new rows for `full_compaction_after`.

@@ -1,4 +1,4 @@
-//! Tests which large segments of logs are merged when their window is idle.
+//! Tests which large segments of logs and spans are rewritten when their window is idle.
 
 use std::time::Duration;
 
@@ -45,4 +45,25 @@ async fn complete_segments_are_merged_only_after_a_catch_up() {
     store.compact().await.unwrap();
     assert_eq!(store.status().segments, 1);
     lagging.check(&store.pin());
+}
+
+#[tokio::test]
+async fn large_flushes_of_spans_into_a_large_window_are_not_rewritten() {
+    for (signal, rewritten) in [(Signal::Traces, 2), (Signal::Logs, 4)] {
+        let [mut probe, mut world] = [40, 48].map(world);
+        let [a, b, c, small] =
+            [400, 400, 400, 1].map(|rows| Request::sample(&probe.random, signal, rows, START..START + 1000));
+        // A segment is complete at a quarter of the size of a large flush.
+        world.options.compact_bytes_max = flushed(&mut probe, &[&[&a]]).await.status().segment_bytes;
+        world.options.full_compaction_after = Duration::ZERO;
+
+        // The first flush finds an empty window, and the last one is small.
+        let store = flushed(&mut world, &[&[&a], &[&b], &[&c], &[&small]]).await;
+        world.check(&store.pin());
+        store.compact().await.unwrap();
+        assert_eq!((store.status().segments, store.status().compactions), (4, rewritten), "{signal:?}");
+        store.close().await;
+        let store = world.open().await;
+        world.check(&store.pin());
+    }
 }
