@@ -189,7 +189,7 @@ impl Layout {
         decode: impl FnMut(usize, &Selection) -> Result<Vec<AnyValue>, FormatError>,
     ) -> Result<Vec<Attributes>, FormatError> {
         let mut rows = Vec::with_capacity(selection.len());
-        self.each_row(selection, projection, decode, |columns, values| {
+        self.each_row(selection, projection, decode, |_, columns, values| {
             let mut pairs = Vec::with_capacity(columns.len());
             for column in columns {
                 pairs.push((self.columns[*column as usize].key.clone(), values[*column as usize].next()?));
@@ -200,18 +200,18 @@ impl Layout {
         Ok(rows)
     }
 
-    /// Decodes columns like [`Layout::materialize`], and calls `visit` with the columns of each selected row's
-    /// attributes. `visit` takes the next value from each of these columns, and returns `None` if one has too few.
+    /// Decodes columns like [`Layout::materialize`], and calls `visit` with the shape and the columns of each
+    /// selected row. `visit` takes the next value from each of these columns, and returns `None` if one has too few.
     pub(super) fn each_row<T>(
         &self,
         selection: &Selection,
         projection: &dyn Fn(&str) -> bool,
         mut decode: impl FnMut(usize, &Selection) -> Result<Vec<T>, FormatError>,
-        mut visit: impl FnMut(&[u32], &mut [std::vec::IntoIter<T>]) -> Option<()>,
+        mut visit: impl FnMut(u32, &[u32], &mut [std::vec::IntoIter<T>]) -> Option<()>,
     ) -> Result<(), FormatError> {
         let invalid = FormatError::Invalid { what: "attributes" };
         if self.columns.is_empty() {
-            return (0..selection.len()).try_for_each(|_| visit(&[], &mut [])).ok_or(invalid);
+            return (0..selection.len()).try_for_each(|_| visit(0, &[], &mut [])).ok_or(invalid);
         }
         let is_projected: Vec<bool> = self.columns.iter().map(|column| projection(&column.key)).collect();
         let mut decoded = Vec::with_capacity(self.columns.len());
@@ -231,7 +231,7 @@ impl Layout {
                 paths[start..].reverse();
                 (start, paths.len())
             });
-            visit(&paths[start..end], &mut decoded)
+            visit(*shape, &paths[start..end], &mut decoded)
         });
         visited.ok_or(invalid)
     }

@@ -1,8 +1,10 @@
 //! Builds the prefix tree of attribute key sequences during encoding.
 
+use std::cell::OnceCell;
+
 use foldhash::{HashMap, HashMapExt};
 
-use crate::column::{Effort, Scalar, bytes, integers, put_varint, values};
+use crate::column::{Effort, RecentRows, Scalar, bytes, integers, put_varint, values};
 use crate::model::Attributes;
 
 /// Builder of an attribute table: the key prefix tree, value columns and rows added so far.
@@ -14,8 +16,6 @@ pub(crate) struct Shapes<'a> {
     rows: Vec<u32>,
     column_of: HashMap<(&'a str, u8), u32>,
     node_of: HashMap<(u32, u32), u32>,
-    /// The node of the attributes that the current row has so far.
-    current: u32,
 }
 
 /// All attribute values with the same key and type, in row order.
@@ -24,6 +24,29 @@ pub(crate) struct Column<'a> {
     pub(crate) key: &'a str,
     pub(crate) code: u8,
     pub(crate) values: Vec<Scalar<'a>>,
+    /// The position of each distinct value, if encoding the table has found them.
+    distinct: OnceCell<Vec<u32>>,
+}
+
+impl<'a> Column<'a> {
+    /// Returns every value at least once. Few are repeated once the table has been encoded.
+    pub(crate) fn distinct_values(&self) -> Vec<Scalar<'a>> {
+        if let Some(positions) = self.distinct.get() {
+            return positions.iter().map(|position| self.values[*position as usize]).collect();
+        }
+        let mut recent = RecentRows::new();
+        let is_new = |(row, value): &(usize, Scalar<'a>)| {
+            let key = match *value {
+                Scalar::Int(number) => number as u64,
+                Scalar::Bool(bit) => bit.into(),
+                Scalar::Text(_) | Scalar::Double(_) | Scalar::Other(_) => return true,
+            };
+            recent.replace(key, *row).is_none_or(|other| self.values[other] != *value)
+        };
+        let mut distinct = Vec::with_capacity(self.values.len());
+        distinct.extend(self.values.iter().copied().enumerate().filter(is_new).map(|(_, value)| value));
+        distinct
+    }
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -42,7 +65,6 @@ impl Default for Shapes<'_> {
             rows: Vec::new(),
             column_of: HashMap::new(),
             node_of: HashMap::new(),
-            current: 0,
         }
     }
 }
@@ -51,48 +73,40 @@ impl<'a> FromIterator<&'a Attributes> for Shapes<'a> {
     fn from_iter<I: IntoIterator<Item = &'a Attributes>>(rows: I) -> Self {
         let mut shapes = Shapes::default();
         for row in rows {
+            let mut shape = Shapes::EMPTY;
             for (key, value) in row.iter() {
                 let value = Scalar::from(value);
-                let column = shapes.predict(key, value.type_code());
-                let column = column.unwrap_or_else(|| shapes.column(key, value.type_code()));
-                shapes.push(column, value);
+                let column = shapes.extend_shape(&mut shape, key, value.type_code());
+                shapes.columns[column].values.push(value);
             }
-            shapes.end_row();
+            shapes.push_row(shape);
         }
         shapes
     }
 }
 
 impl<'a> Shapes<'a> {
-    /// Returns the index of the column for a key and type code, creating it if needed.
-    pub(super) fn column(&mut self, key: &'a str, code: u8) -> u32 {
-        *self.column_of.entry((key, code)).or_insert_with(|| {
-            self.columns.push(Column { key, code, values: Vec::new() });
+    /// The shape of a row without attributes.
+    pub(super) const EMPTY: u32 = 0;
+
+    /// Appends a key and type code to `shape`. Returns the index of their column, which is created if needed.
+    #[inline]
+    pub(super) fn extend_shape(&mut self, shape: &mut u32, key: &'a str, code: u8) -> usize {
+        let next = self.nodes[*shape as usize].next;
+        let is_predicted = next != 0 && {
+            let column = &self.columns[self.nodes[next as usize].column as usize];
+            column.code == code && (std::ptr::eq(column.key, key) || column.key == key)
+        };
+        *shape = if is_predicted { next } else { self.child(*shape, key, code) };
+        self.nodes[*shape as usize].column as usize
+    }
+
+    /// Returns the child of `parent` for a key and type code, creating it if needed.
+    fn child(&mut self, parent: u32, key: &'a str, code: u8) -> u32 {
+        let column = *self.column_of.entry((key, code)).or_insert_with(|| {
+            self.columns.push(Column { key, code, values: Vec::new(), distinct: OnceCell::new() });
             self.columns.len() as u32 - 1
-        })
-    }
-
-    /// Returns the column that most recently followed the current row's keys, if it has this key and type code.
-    #[inline]
-    fn predict(&self, key: &str, code: u8) -> Option<u32> {
-        let next = Some(self.nodes[self.current as usize].next).filter(|next| *next != 0)?;
-        let index = self.nodes[next as usize].column;
-        let column = &self.columns[index as usize];
-        (column.code == code && (std::ptr::eq(column.key, key) || column.key == key)).then_some(index)
-    }
-
-    /// Appends an attribute to the current row.
-    #[inline]
-    pub(super) fn push(&mut self, column: u32, value: Scalar<'a>) {
-        self.columns[column as usize].values.push(value);
-        let next = self.nodes[self.current as usize].next;
-        let is_predicted = next != 0 && self.nodes[next as usize].column == column;
-        self.current = if is_predicted { next } else { self.child(column) };
-    }
-
-    /// Returns the child of the current node for `column`, creating it if needed.
-    fn child(&mut self, column: u32) -> u32 {
-        let parent = self.current;
+        });
         let node = *self.node_of.entry((parent, column)).or_insert_with(|| {
             self.nodes.push(Node { parent, column, next: 0 });
             self.nodes.len() as u32 - 1
@@ -101,9 +115,10 @@ impl<'a> Shapes<'a> {
         node
     }
 
+    /// Appends a row. The caller appends its values to the columns of its shape.
     #[inline]
-    pub(super) fn end_row(&mut self) {
-        self.rows.push(std::mem::take(&mut self.current));
+    pub(super) fn push_row(&mut self, shape: u32) {
+        self.rows.push(shape);
     }
 
     /// Appends the attribute table to `out`.
@@ -124,7 +139,9 @@ impl<'a> Shapes<'a> {
         integers::encode(out, effort, nodes.iter().map(|node| i64::from(node.column)));
         integers::encode(out, effort, self.rows.iter().map(|node| i64::from(*node)));
         for column in &self.columns {
-            values::encode(out, effort, &column.values);
+            if let Some(positions) = values::encode(out, effort, &column.values) {
+                column.distinct.get_or_init(|| positions);
+            }
         }
     }
 }

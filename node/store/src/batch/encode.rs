@@ -32,9 +32,9 @@ pub(super) fn encode(signal: Signal, mut parts: Vec<PartRows<SeriesRef>>) -> Bat
     };
     let headers = parts.iter().map(header).collect();
     let mut body = Vec::new();
-    let parts = parts.into_iter().map(|part| part.rows);
+    let parts = Vec::from_iter(parts.into_iter().map(|part| part.rows));
     let (cached, embedded) = match signal {
-        Signal::Metrics => encode_points(&mut body, &parts.collect::<Vec<_>>()),
+        Signal::Metrics => encode_points(&mut body, &parts),
         Signal::Logs | Signal::Traces => (Vec::new(), encode_records(&mut body, signal, parts)),
     };
     let reference = |definition: &Arc<Definition>, is_embedded: bool| Reference {
@@ -98,15 +98,12 @@ fn encode_points(
 }
 
 /// Appends the streams and the page of log records or spans. Returns the definitions that they use.
-fn encode_records(
-    body: &mut Vec<u8>,
-    signal: Signal,
-    parts: impl Iterator<Item = Rows<SeriesRef>>,
-) -> Vec<Arc<Definition>> {
+fn encode_records(body: &mut Vec<u8>, signal: Signal, parts: Vec<Rows<SeriesRef>>) -> Vec<Arc<Definition>> {
+    let row_count = parts.iter().map(Rows::len).sum();
     let mut entities = Entities::default();
     let mut streams = StreamSet::default();
-    let mut references = Vec::new();
-    let mut all = Rows::new(signal);
+    let mut references = Vec::with_capacity(row_count);
+    let mut all = Rows::with_capacity(signal, row_count);
     for rows in parts {
         let rows = rows.materialize().expect("only points reference cached series");
         match &rows {

@@ -9,13 +9,11 @@
 //! `templates` module.
 
 use std::ops::Range;
-use std::ptr;
 use std::sync::Arc;
 
-use xxhash_rust::xxh3::xxh3_64;
-
+use super::dictionary::Dictionary;
 use super::templates::{self, Templates};
-use super::{Effort, FormatError, Reader, RecentRows, Selection, compression, gather, integers, put_varint};
+use super::{Effort, FormatError, Reader, Selection, compression, gather, integers, put_varint};
 
 const DICTIONARY: u8 = 1;
 const LZ4: u8 = 2;
@@ -34,10 +32,15 @@ const COMPRESS_MIN: usize = 64;
 
 /// Encodes `values` as a byte string column and appends it to `out`.
 pub fn encode(out: &mut Vec<u8>, effort: Effort, values: &[&[u8]]) {
+    encode_distinct(out, effort, values);
+}
+
+/// Same as [`encode`]. If the column gets a dictionary, returns the first row of each distinct value.
+pub(super) fn encode_distinct(out: &mut Vec<u8>, effort: Effort, values: &[&[u8]]) -> Option<Vec<u32>> {
     let has_templates =
         matches!(effort, Effort::Smallest | Effort::Compressed) && values.len() >= TEMPLATES_MIN;
     let without = if has_templates { put_by_templates } else { put_without_dictionary };
-    put_by_dictionary(out, effort, values, without);
+    put_by_dictionary(out, effort, values, without)
 }
 
 /// Same as [`encode`], but never uses template encoding.
@@ -50,14 +53,18 @@ fn put_by_dictionary(
     effort: Effort,
     values: &[&[u8]],
     put_without: fn(&mut Vec<u8>, Effort, &[&[u8]]),
-) {
+) -> Option<Vec<u32>> {
     if values.is_empty() {
-        return;
+        return None;
     }
-    let Some(dictionary) = Dictionary::of(values, effort) else { return put_without(out, effort, values) };
+    let Some(dictionary) = Dictionary::of(values, effort) else {
+        put_without(out, effort, values);
+        return None;
+    };
     let entries: Vec<&[u8]> = dictionary.entries.iter().map(|row| values[*row as usize]).collect();
     put_strings(out, effort, DICTIONARY, &entries);
     integers::encode(out, effort, dictionary.indices.iter().map(|index| i64::from(*index)));
+    Some(dictionary.entries)
 }
 
 fn put_without_dictionary(out: &mut Vec<u8>, effort: Effort, values: &[&[u8]]) {
@@ -116,79 +123,6 @@ fn put_strings(out: &mut Vec<u8>, effort: Effort, flags: u8, values: &[&[u8]]) {
             out.extend_from_slice(&compressed);
         }
         None => values.iter().for_each(|value| out.extend_from_slice(value)),
-    }
-}
-
-/// The distinct values of a column. Built with an open-addressing hash table and abandoned early if too many
-/// values are distinct.
-struct Dictionary {
-    /// For each dictionary entry, the row in which it first occurs.
-    entries: Vec<u32>,
-    /// For each row, the index of its dictionary entry.
-    indices: Vec<u32>,
-}
-
-impl Dictionary {
-    /// Builds the dictionary; `None` if more than half of the values are distinct.
-    fn of(values: &[&[u8]], effort: Effort) -> Option<Self> {
-        const FREE: u32 = u32::MAX;
-        let mut table = vec![FREE; 64];
-        let mut entries: Vec<u32> = Vec::new();
-        let mut hashes: Vec<u64> = Vec::new();
-        let mut indices = Vec::with_capacity(values.len());
-        let mut recent = RecentRows::new();
-        for (row, value) in values.iter().enumerate() {
-            // Rows often borrow the same slice, and comparing addresses avoids hashing it again.
-            let same =
-                recent.replace(value.as_ptr() as u64, row).filter(|other| ptr::eq(values[*other], *value));
-            if let Some(other) = same {
-                indices.push(indices[other]);
-                continue;
-            }
-
-            // Open addressing with linear probing. An entry is the first row that has its value.
-            let hash = xxh3_64(value);
-            let mut slot = hash as usize & (table.len() - 1);
-            loop {
-                match table[slot] {
-                    FREE => {
-                        table[slot] = entries.len() as u32;
-                        indices.push(entries.len() as u32);
-                        entries.push(row as u32);
-                        hashes.push(hash);
-                        break;
-                    }
-                    entry
-                        if hashes[entry as usize] == hash
-                            && values[entries[entry as usize] as usize] == *value =>
-                    {
-                        indices.push(entry);
-                        break;
-                    }
-                    _ => slot = (slot + 1) & (table.len() - 1),
-                }
-            }
-
-            // Segments try for longer: a few hundred distinct values look unique at first, and queries are much
-            // faster on dictionary codes.
-            let entries_max = if effort == Effort::Fast { row / 2 + 16 } else { row - row / 8 + 32 };
-            if entries.len() > entries_max.min(values.len() / 2) {
-                return None;
-            }
-
-            // A load factor of at most one half keeps probes short and guarantees a free slot.
-            if entries.len() * 2 > table.len() {
-                table = vec![FREE; table.len() * 2];
-                for (entry, hash) in hashes.iter().enumerate() {
-                    let mut slot = *hash as usize & (table.len() - 1);
-                    while table[slot] != FREE {
-                        slot = (slot + 1) & (table.len() - 1);
-                    }
-                    table[slot] = entry as u32;
-                }
-            }
-        }
-        Some(Dictionary { entries, indices })
     }
 }
 
@@ -267,15 +201,15 @@ impl<'a, 's> StringColumn<'a, 's> {
                     end += len;
                 }
                 let mut made: Vec<Option<T>> = vec![None; self.lengths.len()];
-                let value = |entry: &usize| match &mut made[*entry] {
-                    Some(value) => Ok(value.clone()),
-                    made => {
-                        let start = starts[*entry];
-                        let value = make(&self.bytes[start..start + self.lengths[*entry]])?;
-                        Ok(made.insert(value).clone())
-                    }
-                };
-                entries.iter().map(value).collect()
+                let mut values = Vec::with_capacity(entries.len());
+                for &entry in entries {
+                    let value = match &mut made[entry] {
+                        Some(value) => value,
+                        made => made.insert(make(&self.bytes[starts[entry]..][..self.lengths[entry]])?),
+                    };
+                    values.push(value.clone());
+                }
+                Ok(values)
             }
         }
     }

@@ -7,6 +7,30 @@ use crate::model::AnyValue;
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Cell(u64);
 
+/// The position of a row or value in one of several chunks.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ChunkPosition {
+    pub(crate) chunk: u32,
+    pub(crate) index: u32,
+}
+
+/// Converts the values at `positions`, given a column and the heap of each chunk.
+///
+/// Sorted rows alternate between chunks that do not fit in the CPU's caches. This loop has no unpredictable branch, so
+/// the cache misses of many rows overlap.
+#[inline]
+pub(crate) fn interleave<'a, T: Copy, U>(
+    columns: &[(&[T], &'a ValueHeap)],
+    positions: &[ChunkPosition],
+    convert: impl Fn(&'a ValueHeap, T) -> U,
+) -> Vec<U> {
+    let value = |position: &ChunkPosition| {
+        let (values, heap) = columns[position.chunk as usize];
+        convert(heap, values[position.index as usize])
+    };
+    positions.iter().map(value).collect()
+}
+
 /// The strings and nested values that [`Cell`]s reference. Rows with the same dictionary entry share its bytes.
 #[derive(Debug)]
 pub(crate) struct ValueHeap {

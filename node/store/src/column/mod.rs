@@ -5,6 +5,7 @@
 //! decoder's allocations (see [`Reader::check_count`]).
 
 mod bit_packing;
+mod dictionary;
 mod error;
 pub(crate) mod compression;
 pub(crate) mod gather;
@@ -26,7 +27,7 @@ pub mod table;
 pub mod values;
 
 pub use error::FormatError;
-pub(crate) use heap::{Cell, ValueHeap};
+pub(crate) use heap::{Cell, ChunkPosition, ValueHeap, interleave};
 pub use reader::Reader;
 pub(crate) use scalar::RecentRows;
 pub use scalar::Scalar;

@@ -35,9 +35,9 @@ pub fn type_code(value: &AnyValue) -> u8 {
     }
 }
 
-/// Appends a column of values that all have one type.
-pub fn encode(out: &mut Vec<u8>, effort: Effort, values: &[Scalar<'_>]) {
-    let Some(first) = values.first() else { return };
+/// Appends a column of values that all have one type. If it gets a dictionary, returns the first row of each distinct value.
+pub fn encode(out: &mut Vec<u8>, effort: Effort, values: &[Scalar<'_>]) -> Option<Vec<u32>> {
+    let first = values.first()?;
     let number = |value: &Scalar<'_>| match value {
         Scalar::Bool(value) => i64::from(*value),
         Scalar::Int(value) => *value,
@@ -60,7 +60,7 @@ pub fn encode(out: &mut Vec<u8>, effort: Effort, values: &[Scalar<'_>]) {
                     _ => unreachable!("all values of a typed column have its type"),
                 })
                 .collect();
-            byte_column::encode(out, effort, &slices);
+            return byte_column::encode_distinct(out, effort, &slices);
         }
         Scalar::Other(_) => {
             let mut nested = Vec::new();
@@ -76,6 +76,7 @@ pub fn encode(out: &mut Vec<u8>, effort: Effort, values: &[Scalar<'_>]) {
             byte_column::encode_plain(out, effort, &slices);
         }
     }
+    None
 }
 
 /// Reads the selected values of a column of the type `code`.
@@ -123,7 +124,9 @@ pub fn encode_mixed(out: &mut Vec<u8>, effort: Effort, values: &[Scalar<'_>]) {
     integers::encode(out, effort, values.iter().map(|value| i64::from(value.type_code())));
     let mut by_type: [Vec<Scalar<'_>>; TYPES as usize] = Default::default();
     values.iter().for_each(|value| by_type[usize::from(value.type_code())].push(*value));
-    by_type.iter().for_each(|values| encode(out, effort, values));
+    for values in &by_type {
+        encode(out, effort, values);
+    }
 }
 
 /// If all `count` values of a mixed-type column are strings, advances `reader` to them and returns true.

@@ -49,7 +49,7 @@ pub(crate) struct EntitySet<T> {
     /// Keeps the keys of `by_pointer` alive, so that their addresses cannot be reused.
     held: Vec<Arc<T>>,
     /// The most recent lookup, cached because consecutive rows usually reference the same item.
-    last: Option<(Arc<T>, u32)>,
+    last: Option<(*const T, u32)>,
 }
 
 impl<T> Default for EntitySet<T> {
@@ -68,12 +68,12 @@ impl<T> Default for EntitySet<T> {
 impl<T> EntitySet<T> {
     fn index(&mut self, item: &Arc<T>, encode: impl FnOnce(&T, &mut Vec<u8>)) -> u32 {
         if let Some((last, index)) = &self.last
-            && Arc::ptr_eq(last, item)
+            && *last == Arc::as_ptr(item)
         {
             return *index;
         }
         let index = self.find(item, encode);
-        self.last = Some((item.clone(), index));
+        self.last = Some((Arc::as_ptr(item), index));
         index
     }
 
@@ -101,18 +101,18 @@ pub(crate) struct StreamSet {
     by_pointer: HashMap<*const Stream, u32>,
     by_content: HashMap<(StreamId, Owner), u32>,
     held: Vec<Arc<Stream>>,
-    last: Option<(Arc<Stream>, u32)>,
+    last: Option<(*const Stream, u32)>,
 }
 
 impl StreamSet {
     pub(crate) fn index(&mut self, stream: &Arc<Stream>, entities: &mut Entities) -> u32 {
         if let Some((last, index)) = &self.last
-            && Arc::ptr_eq(last, stream)
+            && *last == Arc::as_ptr(stream)
         {
             return *index;
         }
         let index = self.find(stream, entities);
-        self.last = Some((stream.clone(), index));
+        self.last = Some((Arc::as_ptr(stream), index));
         index
     }
 

@@ -1,7 +1,6 @@
 //! Builds the skip indexes of a segment, one page at a time, within a fixed share of its size.
 
 use std::collections::BTreeSet;
-use std::ptr;
 use std::sync::Arc;
 
 use foldhash::HashSet;
@@ -14,7 +13,7 @@ use super::{
     FILTER_KINDS, KeySummary, PageFilters, PageSummary, ZoneMap, service_hash, trace_id_hash, value_hasher,
 };
 use crate::attributes::Shapes;
-use crate::column::{RecentRows, Scalar, canonical};
+use crate::column::{Scalar, canonical};
 use crate::model::Stream;
 
 /// Maximum number of attribute columns listed for a page. More usually means that keys are generated.
@@ -168,26 +167,12 @@ impl IndexBuilder {
     /// into the dictionaries.
     fn add_attributes(&mut self, attributes: &Shapes<'_>, group: Option<u32>) -> Vec<KeySummary> {
         let mut keys = Vec::with_capacity(attributes.columns.len());
-        let mut distinct = Vec::new();
         for column in &attributes.columns {
             let hash = value_hasher(column.key);
-            let mut recent = RecentRows::new();
-            distinct.clear();
-            // Deduplication is best effort: it only saves work below, and a repeated value is harmless.
-            for (row, value) in column.values.iter().copied().enumerate() {
-                let mut earlier = |key| recent.replace(key, row).map(|other| column.values[other]);
-                let is_new = match value {
-                    Scalar::Text(text) => {
-                        !matches!(earlier(text.as_ptr() as u64), Some(Scalar::Text(other)) if ptr::eq(other, text))
-                            && self.values.insert(hash(text))
-                    }
-                    Scalar::Int(number) => earlier(number as u64) != Some(value),
-                    Scalar::Bool(bit) => earlier(bit.into()) != Some(value),
-                    Scalar::Double(_) | Scalar::Other(_) => true,
-                };
-                if is_new {
-                    distinct.push(value);
-                }
+            let distinct = column.distinct_values();
+            for value in &distinct {
+                let Scalar::Text(text) = value else { break };
+                self.values.insert(hash(text));
             }
 
             // A column has a single type, so the first non-numeric value ends the iteration.

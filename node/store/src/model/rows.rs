@@ -82,10 +82,14 @@ pub enum Rows<S = Arc<Series>> {
 impl<S> Rows<S> {
     /// An empty list for rows of a signal.
     pub fn new(signal: Signal) -> Self {
+        Rows::with_capacity(signal, 0)
+    }
+
+    pub(crate) fn with_capacity(signal: Signal, capacity: usize) -> Self {
         match signal {
-            Signal::Metrics => Rows::Metrics(Vec::new()),
-            Signal::Logs => Rows::Logs(Vec::new()),
-            Signal::Traces => Rows::Traces(Vec::new()),
+            Signal::Metrics => Rows::Metrics(Vec::with_capacity(capacity)),
+            Signal::Logs => Rows::Logs(Vec::with_capacity(capacity)),
+            Signal::Traces => Rows::Traces(Vec::with_capacity(capacity)),
         }
     }
 
@@ -170,7 +174,7 @@ impl<S> Rows<S> {
 }
 
 fn extend<R>(rows: &mut Vec<R>, others: Vec<R>) {
-    if rows.is_empty() {
+    if rows.is_empty() && rows.capacity() <= others.len() {
         *rows = others;
     } else {
         rows.extend(others);

@@ -1,17 +1,16 @@
-//! The decoded columns of a [`RecordChunk`](super::RecordChunk), and how ranges of them are gathered into new pages.
+//! The decoded columns of a [`RecordChunk`](super::RecordChunk), and how their rows are gathered into new pages.
 
 use std::collections::VecDeque;
 use std::ops::Range;
-
-use foldhash::HashMap;
 
 use super::record_chunk::{FieldType, Schema};
 use super::record_columns::{RecordColumns, Values};
 use super::spans::{self, SpanId};
 use super::{attribute_columns, bodies, logs};
-use crate::attributes::{AttributeCells, Shapes};
+use crate::attributes::AttributeCells;
 use crate::column::{
-    Cell, Column, FormatError, Reader, Selection, Table, ValueHeap, bytes, integers, values,
+    Cell, ChunkPosition, Column, FormatError, Reader, Selection, Table, ValueHeap, bytes, integers,
+    interleave, values,
 };
 use crate::model::weight;
 
@@ -202,30 +201,38 @@ impl ChunkColumn {
     }
 }
 
-/// Concatenates `runs`, whose tables have `schema`.
-pub(super) fn gather<'a>(schema: Schema, runs: &[Run<'a>]) -> RecordColumns<'a> {
-    let len = runs.iter().map(|run| run.rows.len()).sum();
+/// A table, and the heap of its chunk.
+pub(super) type Source<'a> = (&'a ChunkTable, &'a ValueHeap);
+
+/// Collects `rows` of `sources`, whose tables have `schema`.
+pub(super) fn gather<'a>(
+    schema: Schema,
+    sources: &[Source<'a>],
+    rows: &[ChunkPosition],
+) -> RecordColumns<'a> {
     let columns = schema.iter().enumerate();
     RecordColumns {
-        len,
+        len: rows.len(),
         columns: columns
-            .map(|(index, (column, of))| (*column, gather_column(index, *of, runs, len)))
+            .map(|(index, (column, of))| (*column, gather_column(index, *of, sources, rows)))
             .collect(),
     }
 }
 
-fn gather_column<'a>(index: usize, field_type: FieldType, runs: &[Run<'a>], len: usize) -> Values<'a> {
-    // Maps the runs' values of one variant, which the schema guarantees.
+fn gather_column<'a>(
+    index: usize,
+    field_type: FieldType,
+    sources: &[Source<'a>],
+    rows: &[ChunkPosition],
+) -> Values<'a> {
+    // Maps the rows' values of one variant, which the schema guarantees.
     macro_rules! concat {
         ($variant:ident, $map:expr) => {{
-            let mut gathered = Vec::with_capacity(len);
-            for run in runs {
-                let ChunkColumn::$variant(values) = &run.table.columns[index] else {
-                    unreachable!("same schema")
-                };
-                gathered.extend(values[run.rows.clone()].iter().map(|value| $map(run.heap, *value)));
-            }
-            Values::$variant(gathered)
+            let columns = sources.iter().map(|(table, heap)| match &table.columns[index] {
+                ChunkColumn::$variant(values) => (&values[..], *heap),
+                _ => unreachable!("same schema"),
+            });
+            Values::$variant(interleave(&Vec::from_iter(columns), rows, $map))
         }};
     }
     match field_type {
@@ -246,24 +253,37 @@ fn gather_column<'a>(index: usize, field_type: FieldType, runs: &[Run<'a>], len:
         FieldType::Text => concat!(Texts, ValueHeap::text),
         FieldType::Body => concat!(Bodies, |heap: &'a ValueHeap, (code, cell)| heap.get(code, cell)),
         FieldType::Attributes => {
-            let mut shapes = Shapes::default();
-            let mut mappings = HashMap::<*const ChunkTable, _>::default();
-            for run in runs {
-                let ChunkColumn::Attributes(cells) = &run.table.columns[index] else {
-                    unreachable!("same schema")
-                };
-                cells.copy_to(
-                    run.heap,
-                    run.rows.clone(),
-                    &mut shapes,
-                    mappings.entry(run.table).or_default(),
-                );
-            }
-            Values::Attributes(shapes)
+            let columns = sources.iter().map(|(table, heap)| match &table.columns[index] {
+                ChunkColumn::Attributes(cells) => (cells, *heap),
+                _ => unreachable!("same schema"),
+            });
+            Values::Attributes(AttributeCells::gather(&Vec::from_iter(columns), rows))
         }
-        FieldType::ListItems(schema) => {
-            let items = |run: &Run<'a>| run.table.columns[index].items(run.heap, run.rows.clone());
-            Values::Table(gather(schema, &runs.iter().filter_map(items).collect::<Vec<_>>()))
+        FieldType::ListItems(schema) => Values::Table(gather_items(index, schema, sources, rows)),
+    }
+}
+
+/// Collects the items that `rows` have in the list column `index`.
+fn gather_items<'a>(
+    index: usize,
+    schema: Schema,
+    sources: &[Source<'a>],
+    rows: &[ChunkPosition],
+) -> RecordColumns<'a> {
+    // For each source that has items: its position in `item_sources`, and the first item of each row.
+    let mut lists = Vec::with_capacity(sources.len());
+    let mut item_sources = Vec::new();
+    for (table, heap) in sources {
+        let ChunkColumn::List { starts, items } = &table.columns[index] else { unreachable!("same schema") };
+        lists.push(items.is_some().then_some((item_sources.len() as u32, &starts[..])));
+        item_sources.extend(items.as_ref().map(|items| (items, *heap)));
+    }
+    let mut items = Vec::new();
+    for row in rows {
+        let Some((chunk, starts)) = lists[row.chunk as usize] else { continue };
+        for item in starts[row.index as usize]..starts[row.index as usize + 1] {
+            items.push(ChunkPosition { chunk, index: item as u32 });
         }
     }
+    gather(schema, &item_sources, &items)
 }

@@ -42,7 +42,7 @@ pub(crate) use column_roles::ColumnRole;
 pub use histograms::{HistogramRef, HistogramRun};
 pub(crate) use metrics::{PointFilter, SlotRanges, encode_points};
 pub(crate) use point_columns::{PointColumns, PointRef};
-pub(crate) use record_chunk::{RecordChunk, RecordRef, RecordRuns};
+pub(crate) use record_chunk::{PageRecords, RecordChunk, RecordRef};
 pub(crate) use record_classes::append_record_classes;
 pub(crate) use samples::{Cell, Samples, ValueColumn};
 pub use samples::{PointProjection, ValueRef};

@@ -4,10 +4,12 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use foldhash::HashMap;
+
 use super::chunk_table::{self, ChunkColumn, ChunkTable, Run};
 use super::record_columns::RecordColumns;
 use super::{OpenPage, PageColumns, Projection, REFERENCE, logs, spans};
-use crate::column::{Column, Effort, FormatError, Selection, ValueHeap, integers};
+use crate::column::{ChunkPosition, Column, Effort, FormatError, Selection, ValueHeap, integers};
 use crate::model::{Rows, Signal, Span, Stream, weight};
 
 /// The columns of a table in the order in which they are written.
@@ -169,8 +171,9 @@ impl RecordRef {
 
     /// Returns the row as a list with one element. This is slow.
     pub(crate) fn materialize(&self) -> Rows {
-        let columns =
-            chunk_table::gather(schema_of(self.signal()), &[self.chunk.run(self.row..self.row + 1)]);
+        let mut records = PageRecords::default();
+        records.push(self.clone());
+        let columns = records.gather(self.signal());
         let encode = |out: &mut Vec<u8>| columns.encode(out, Effort::Fast, &[0]);
         let page = single_row_page(self.signal(), self.stream(), encode);
         page.read(&page.rows, &Projection::ALL).expect("the page was just encoded")
@@ -229,26 +232,26 @@ fn single_row_page(signal: Signal, stream: &Arc<Stream>, encode: impl FnOnce(&mu
     }
 }
 
-/// The rows of a page that is being built, as ranges of chunks.
+/// The rows of a page that is being built.
 #[derive(Debug, Default)]
-pub(crate) struct RecordRuns(Vec<(Rc<RecordChunk>, Range<usize>)>);
+pub(crate) struct PageRecords {
+    chunks: Vec<Rc<RecordChunk>>,
+    index_of: HashMap<*const RecordChunk, u32>,
+    rows: Vec<ChunkPosition>,
+}
 
-impl RecordRuns {
+impl PageRecords {
     pub(crate) fn push(&mut self, RecordRef { chunk, row }: RecordRef) {
-        match self.0.last_mut() {
-            Some((last, rows)) if Rc::ptr_eq(last, &chunk) && rows.end == row => rows.end += 1,
-            _ => self.0.push((chunk, row..row + 1)),
-        }
+        let chunk = *self.index_of.entry(Rc::as_ptr(&chunk)).or_insert_with(|| {
+            self.chunks.push(chunk);
+            self.chunks.len() as u32 - 1
+        });
+        self.rows.push(ChunkPosition { chunk, index: row as u32 });
     }
 
-    /// Returns the stream of each row.
-    pub(crate) fn streams(&self) -> Vec<&Stream> {
-        self.0.iter().flat_map(|(chunk, rows)| &chunk.streams[rows.clone()]).map(|stream| &**stream).collect()
-    }
-
-    /// Concatenates the rows, which must belong to `signal`.
+    /// Returns the columns of the rows, which must belong to `signal`.
     pub(crate) fn gather(&self, signal: Signal) -> RecordColumns<'_> {
-        let runs: Vec<Run<'_>> = self.0.iter().map(|(chunk, rows)| chunk.run(rows.clone())).collect();
-        chunk_table::gather(schema_of(signal), &runs)
+        let sources = Vec::from_iter(self.chunks.iter().map(|chunk| (&chunk.table, &chunk.heap)));
+        chunk_table::gather(schema_of(signal), &sources, &self.rows)
     }
 }

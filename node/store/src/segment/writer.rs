@@ -25,7 +25,7 @@ use crate::column::{Effort, table};
 use crate::entities::{Entities, Owner, StreamSet};
 use crate::index::{IndexBuilder, PageSummary, TraceFilter};
 use crate::model::{RecordClassifier, Shard, Signal, Stream, Tenant, Window};
-use crate::page::{self, PointColumns, RecordRef, RecordRuns};
+use crate::page::{self, PageRecords, PointColumns, RecordRef};
 use crate::series::{Dictionary, Remapping, SeriesView};
 
 /// A segment with fewer bytes of pages than this gets no filters and no text index: it is cheap to scan, and their checksums would be
@@ -72,7 +72,7 @@ pub struct SegmentWriter {
 #[derive(Debug)]
 struct OpenPage {
     /// Only one of these has rows.
-    records: RecordRuns,
+    records: PageRecords,
     points: PointColumns,
     references: Vec<u32>,
     weight: usize,
@@ -357,7 +357,7 @@ impl SegmentWriter {
                 let mut bytes = Vec::new();
                 page::encode_points(&mut bytes, self.effort(), page.points.iter(), &page.references);
                 let columns = table::column_ranges(&bytes).expect("a page that was just written");
-                let (bytes, columns) = self.store_columns(&bytes, columns);
+                let (bytes, columns) = store_columns(self.compressor.as_mut(), &bytes, columns);
                 (bytes, columns, PageSummary::default())
             }
             Signal::Logs | Signal::Traces => self.encode_records(&page),
@@ -382,7 +382,8 @@ impl SegmentWriter {
     /// Returns the stored form of a page of log records or spans, its columns and its summary.
     fn encode_records(&mut self, page: &OpenPage) -> (Vec<u8>, Vec<PageColumn>, PageSummary) {
         let records = page.records.gather(self.signal);
-        let streams = page.records.streams();
+        let stream_of = |entry: &u32| &*self.group_streams.items[*entry as usize - self.streams.len()].0;
+        let streams = Vec::from_iter(page.references.iter().map(stream_of));
         let logs = (self.signal == Signal::Logs).then(|| records.of_logs(&streams));
         let mut bytes = Vec::new();
         records.encode(&mut bytes, self.effort(), &page.references);
@@ -393,7 +394,7 @@ impl SegmentWriter {
         if let Some((classifier, logs)) = self.classifier.zip(logs.as_ref()) {
             page::append_record_classes(classifier, logs, &mut bytes, &mut columns);
         }
-        let (bytes, columns) = self.store_columns(&bytes, columns);
+        let (bytes, columns) = store_columns(self.compressor.as_mut(), &bytes, columns);
         let summary = match logs {
             Some(logs) => self.index.add_logs(&logs, bytes.len()),
             None => {
@@ -401,34 +402,6 @@ impl SegmentWriter {
             }
         };
         (bytes, columns, summary)
-    }
-
-    /// Builds the stored form of `page` from `columns`, compressing those that benefit from it. Returns it with its
-    /// column metadata.
-    fn store_columns(
-        &mut self,
-        page: &[u8],
-        columns: Vec<(u32, Range<usize>)>,
-    ) -> (Vec<u8>, Vec<PageColumn>) {
-        let mut infos = Vec::with_capacity(columns.len());
-        let mut store = |(id, range): (u32, Range<usize>)| {
-            let (bytes, info) = self.store_column(id, &page[range]);
-            infos.push(info);
-            (id, bytes)
-        };
-        let columns: Vec<_> = columns.into_iter().map(&mut store).collect();
-        let mut out = Vec::with_capacity(page.len() + 8 * columns.len());
-        table::write_encoded(&mut out, &columns);
-        (out, infos)
-    }
-
-    /// Returns the stored form of a column, and its directory entry.
-    fn store_column<'a>(&mut self, id: u32, plain: &'a [u8]) -> (Cow<'a, [u8]>, PageColumn) {
-        let compressed = self.compressor.as_mut().and_then(|compressor| compressor.compress(plain));
-        let uncompressed_bytes = if compressed.is_some() { plain.len() as u64 } else { 0 };
-        let bytes = compressed.map_or(Cow::Borrowed(plain), Cow::Owned);
-        let Section { len, checksum } = Section::of(&bytes);
-        (bytes, PageColumn { id, bytes: len, checksum, uncompressed_bytes })
     }
 
     fn write_indexes(&mut self) -> Result<IndexSections, SegmentError> {
@@ -507,6 +480,38 @@ impl SegmentWriter {
         self.output.write(&footer.encode())?;
         Ok(info(&directory, self.output.finish()?, file_checksum))
     }
+}
+
+/// Builds the stored form of `page` from `columns`, compressing those that benefit from it. Returns it with its
+/// column metadata.
+fn store_columns(
+    mut compressor: Option<&mut ColumnCompressor>,
+    page: &[u8],
+    columns: Vec<(u32, Range<usize>)>,
+) -> (Vec<u8>, Vec<PageColumn>) {
+    let mut infos = Vec::with_capacity(columns.len());
+    let mut store = |(id, range): (u32, Range<usize>)| {
+        let (bytes, info) = store_column(compressor.as_deref_mut(), id, &page[range]);
+        infos.push(info);
+        (id, bytes)
+    };
+    let columns: Vec<_> = columns.into_iter().map(&mut store).collect();
+    let mut out = Vec::with_capacity(page.len() + 8 * columns.len());
+    table::write_encoded(&mut out, &columns);
+    (out, infos)
+}
+
+/// Returns the stored form of a column, and its directory entry.
+fn store_column<'a>(
+    compressor: Option<&mut ColumnCompressor>,
+    id: u32,
+    plain: &'a [u8],
+) -> (Cow<'a, [u8]>, PageColumn) {
+    let compressed = compressor.and_then(|compressor| compressor.compress(plain));
+    let uncompressed_bytes = if compressed.is_some() { plain.len() as u64 } else { 0 };
+    let bytes = compressed.map_or(Cow::Borrowed(plain), Cow::Owned);
+    let Section { len, checksum } = Section::of(&bytes);
+    (bytes, PageColumn { id, bytes: len, checksum, uncompressed_bytes })
 }
 
 /// Derives the [`SegmentInfo`] from a segment's directory, file size and checksum.

@@ -139,7 +139,9 @@ pub(in super::super) fn encode(table: &mut TableWriter<'_>, bodies: &[Scalar<'_>
     for (field, column) in columns.iter().take_while(|column| !column.is_empty()).enumerate() {
         let column = numbers::typed(column);
         codes.push(i64::from(column[0].type_code()));
-        table.column(field_column(field), |out, effort| values::encode(out, effort, &column));
+        table.column(field_column(field), |out, effort| {
+            values::encode(out, effort, &column);
+        });
     }
     table.column(LAYOUT, |out, effort| {
         put_varint(out, chosen.len() as u64);

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::model::Stream;
-use crate::page::RecordRuns;
+use crate::page::PageRecords;
 
 /// An encoded page with one stream per row.
 struct EncodedPage {
@@ -70,7 +70,7 @@ proptest! {
         }
         prop_assert_eq!(records.len(), rows.len());
         let mut expected = Vec::new();
-        let mut runs = RecordRuns::default();
+        let mut page = PageRecords::default();
         for (start, len) in picks {
             for (row, (record_key, record)) in rows.iter().zip(&records).skip(start.index(rows.len())).take(len) {
                 prop_assert_eq!((*record_key, record.weight()), (RowKey::of(row), weight(row)));
@@ -78,12 +78,12 @@ proptest! {
                 prop_assert_eq!(record.last_time_unix_nano(), materialized.last_time_unix_nano(0));
                 prop_assert_eq!(bits(&SegmentRow::all(materialized)[0]), bits(row));
                 expected.push(row.clone());
-                runs.push(record.clone());
+                page.push(record.clone());
             }
         }
         let mut bytes = Vec::new();
         let references = (0..expected.len() as u32).collect::<Vec<_>>();
-        runs.gather(signal).encode(&mut bytes, effort, &references);
+        page.gather(signal).encode(&mut bytes, effort, &references);
         prop_assert!(bytes == EncodedPage::of(signal, effort, &expected).bytes);
     }
 

@@ -12,7 +12,7 @@ use std::path::Path;
 use oteld_env::{Disk, DiskFile};
 use thiserror::Error;
 
-use super::{FILTERED_BYTES_MIN, SegmentWriter};
+use super::{FILTERED_BYTES_MIN, SegmentWriter, store_column};
 use crate::column::{Column, FormatError, Reader, Selection, compression, gather, integers, table};
 use crate::index::dictionaries::StoredDictionaries;
 use crate::index::text::PagePostings;
@@ -189,7 +189,7 @@ impl SegmentWriter {
         let shifted = references.iter().map(|entry| (entry - entries.start + first_entry) as i64);
         integers::encode(&mut new, self.effort(), shifted);
         let mut infos = Vec::from_iter(page.columns.iter());
-        (columns[place].1, infos[place]) = self.store_column(REFERENCE.id(), &new);
+        (columns[place].1, infos[place]) = store_column(self.compressor.as_mut(), REFERENCE.id(), &new);
         page.columns = ColumnList::new(&infos);
 
         let mut bytes = Vec::with_capacity(stored.len() + new.len());
