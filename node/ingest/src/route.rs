@@ -9,7 +9,7 @@ use oteld_store::batch::SeriesRef;
 use oteld_store::model::identity::SeriesRouter;
 use oteld_store::model::{RequestId, Rows, Shard, Split, Splits, Tenant};
 
-/// Groups a request's rows by shard, preserving their order within each shard.
+/// Groups a request's rows by shard. Points and log records keep their order, and spans are sorted by trace and start.
 pub fn route(
     tenant: &Tenant,
     request: RequestId,
@@ -33,9 +33,15 @@ pub fn route(
             groups.into_iter().map(|(shard, rows)| (shard, Rows::Logs(rows))).collect()
         }
         Rows::Traces(rows) => {
-            let groups = group(rows, |row| {
+            let mut groups = group(rows, |row| {
                 splits.at(row.span.start_time_unix_nano).shard_of_trace(tenant, &row.span.trace_id)
             });
+            // Requests are ordered by resource. A flush reads whole traces, and is faster if their spans are adjacent.
+            for rows in groups.values_mut() {
+                rows.sort_by_cached_key(|row| {
+                    (u128::from_be_bytes(row.span.trace_id), row.span.start_time_unix_nano)
+                });
+            }
             groups.into_iter().map(|(shard, rows)| (shard, Rows::Traces(rows))).collect()
         }
     }
