@@ -89,8 +89,18 @@ impl<'a> Decoder<'a> {
         attributes: &mut Attributes,
         reader: Reader<'_>,
     ) -> Result<(), DecodeError> {
+        if let Some(attribute) = self.attribute_cache.get(reader.remaining()) {
+            self.ticket.charge(size_of_val(attribute))?;
+            attributes.0.push(attribute.clone());
+            return Ok(());
+        }
+        let position = attributes.len();
         let attribute = self.entry(reader)?;
-        self.push_attribute(attributes, attribute)
+        self.push_attribute(attributes, attribute)?;
+        if let Some(redacted) = attributes.0.get(position) {
+            self.attribute_cache.insert(reader.remaining(), redacted);
+        }
+        Ok(())
     }
 
     #[inline]

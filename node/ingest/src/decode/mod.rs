@@ -24,6 +24,7 @@ mod json;
 
 mod wire;
 
+mod attribute_cache;
 mod attributes;
 mod logs;
 mod loki;
@@ -48,6 +49,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::Occurrence;
 use crate::Rejection;
 use crate::admit::{AdmitError, Ticket};
+use attribute_cache::AttributeCache;
 pub use json::JsonError;
 use json::TranscodedRequest;
 pub use loki::{PushFormat, PushTimes, decode_loki_push};
@@ -133,6 +135,7 @@ struct Decoder<'a> {
     occurrence: Occurrence,
     redactor: Option<&'a Redactor>,
     strings: Strings,
+    attribute_cache: AttributeCache,
     series: SeriesLookup<'a>,
     /// The key of the series that is being decoded.
     series_key: SeriesKey,
@@ -156,6 +159,7 @@ impl<'a> Decoder<'a> {
             occurrence,
             redactor,
             strings,
+            attribute_cache: AttributeCache::default(),
             series,
             series_key,
             attributes,
@@ -168,6 +172,11 @@ impl<'a> Decoder<'a> {
     fn otlp(mut self, signal: Signal, message: &[u8]) -> Result<DecodedRequest, DecodeError> {
         let reader = Reader::new(message);
         self.reject_if_unknown(&unknown::otlp_request(signal), reader)?;
+        // The series cache already saves decoding the attributes of points.
+        if signal != Signal::Metrics {
+            self.attribute_cache = AttributeCache::for_request(message.len());
+            self.ticket.charge(self.attribute_cache.memory_bytes())?;
+        }
         let rows = match signal {
             Signal::Metrics => Rows::Metrics(metrics::decode(&mut self, reader)?),
             Signal::Logs => Rows::Logs(logs::decode(&mut self, reader)?),

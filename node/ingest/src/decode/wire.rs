@@ -68,6 +68,12 @@ impl<'a> Reader<'a> {
         Reader { message, position: 0, end: message.len(), depth_left: DEPTH_MAX }
     }
 
+    /// Returns the unread bytes of this message.
+    #[inline]
+    pub(super) fn remaining(&self) -> &'a [u8] {
+        &self.message[self.position..self.end]
+    }
+
     #[cold]
     fn error<T>(&self, kind: WireErrorKind) -> Result<T, WireError> {
         Err(WireError { kind, offset: self.position })
@@ -105,9 +111,11 @@ impl<'a> Reader<'a> {
         self.long_varint()
     }
 
+    /// Not inlined, so that [`Reader::raw_varint`] is small enough to be.
+    #[inline(never)]
     fn long_varint(&mut self) -> Result<u64, WireError> {
         let mut value = 0;
-        for (n, byte) in self.message[self.position..self.end].iter().take(10).enumerate() {
+        for (n, byte) in self.remaining().iter().take(10).enumerate() {
             if n == 9 && *byte > 1 {
                 return self.error(WireErrorKind::Varint);
             }
