@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::breakdown::REPETITIONS_MIN;
 use super::peers::PeerKind;
-use super::trace::{MARGIN_NANOS, Operation, Operations, Trace, scan_traces};
+use super::trace::{MARGIN_NANOS, Operation, Operations, Trace, TraceSelection, scan_traces};
 use crate::leaf::Merge;
 use crate::{LeafContext, QueryError, QueryErrorKind};
 
@@ -168,7 +168,7 @@ pub(crate) fn leaf(
     scan_traces(
         context,
         time.start..time.end.saturating_add(MARGIN_NANOS),
-        None,
+        TraceSelection::All,
         &mut operations,
         &mut |trace| {
             if time.contains(&trace.start()) {

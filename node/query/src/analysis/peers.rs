@@ -3,11 +3,9 @@
 //! The attributes are those of OpenTelemetry's semantic conventions, current and former. Their precedence follows that of
 //! Tempo's service graph for databases.
 
-use std::borrow::Cow;
+use oteld_store::scan::{ColumnBatch, FormatError, Scalar, ScanError, Vector};
 
-use oteld_store::scan::{ColumnBatch, FormatError, Scalar, Vector};
-
-use super::trace::{KIND_CLIENT, KIND_CONSUMER, KIND_PRODUCER};
+use super::trace::{KIND_CLIENT, KIND_CONSUMER, KIND_PRODUCER, OperationId};
 use crate::text::scalar_text;
 
 /// The service under which peers are numbered and limited, as if they were its span names.
@@ -41,6 +39,8 @@ pub(super) struct PeerColumn {
     names: Vector,
     /// Null unless the span has no other name for its peer.
     urls: Vector,
+    /// The ids that have been requested, by the code of their name.
+    ids: Vec<Option<OperationId>>,
 }
 
 impl PeerColumn {
@@ -74,14 +74,22 @@ impl PeerColumn {
             _ if is_broker[row] || *span_kind == KIND_PRODUCER => Some(PeerKind::Broker),
             _ => Some(PeerKind::Host),
         };
-        Ok(PeerColumn { kinds: span_kinds.iter().enumerate().map(kind).collect(), names, urls })
+        let ids = vec![None; names.code_count()];
+        Ok(PeerColumn { kinds: span_kinds.iter().enumerate().map(kind).collect(), names, urls, ids })
     }
 
-    /// Returns the name of the peer of a span.
-    pub(super) fn name(&self, row: usize) -> Cow<'_, str> {
-        match (self.names.get(row), self.urls.get(row)) {
-            (None, Some(Scalar::Text(url))) => host(url).into(),
-            (name, _) => scalar_text(name),
+    /// Returns the id of the peer of a span. `intern` must always return the same id for a name.
+    pub(super) fn id(
+        &mut self,
+        row: usize,
+        intern: impl FnOnce(&str) -> Result<OperationId, ScanError>,
+    ) -> Result<OperationId, ScanError> {
+        if let Some(Scalar::Text(url)) = self.urls.get(row) {
+            return intern(host(url));
+        }
+        match &mut self.ids[self.names.codes()[row] as usize] {
+            Some(id) => Ok(*id),
+            unknown => Ok(*unknown.insert(intern(&scalar_text(self.names.get(row)))?)),
         }
     }
 }

@@ -9,7 +9,7 @@ use oteld_store::scan::ScanBudget;
 use serde::{Deserialize, Serialize};
 
 use super::VectorCache;
-use super::trace::{BARE_SPANS, Operations, Trace, TraceOverview, scan_traces, with_margin};
+use super::trace::{BARE_SPANS, Operations, Trace, TraceOverview, TraceSelection, scan_traces, with_margin};
 use super::vector::TraceVector;
 use crate::leaf::Merge;
 use crate::{LeafContext, QueryError};
@@ -110,7 +110,7 @@ pub(crate) fn leaf(
             scan_traces(
                 context,
                 with_margin(time),
-                None,
+                TraceSelection::All,
                 &mut Operations::new(context.budget),
                 &mut |trace| {
                     ranking

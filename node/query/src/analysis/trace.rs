@@ -6,8 +6,8 @@ use std::ops::Range;
 use foldhash::{HashMap, HashSet};
 use oteld_store::model::{Signal, Span, SpanRow};
 use oteld_store::scan::{
-    ColumnBatch, Deduplication, Field, Flow, MemoryReservation, Phase, Predicate, Projection, Scalar,
-    ScanBudget, ScanError, ScanRequest,
+    ColumnBatch, Deduplication, Field, Flow, MemoryReservation, Phase, Predicate, Projection, RowTest,
+    Scalar, ScanBudget, ScanError, ScanRequest,
 };
 use oteld_types::sampling::TraceState;
 use serde::{Deserialize, Serialize};
@@ -27,7 +27,7 @@ pub(super) const MARGIN_NANOS: u64 = 60_000_000_000;
 /// Memory for analyzing one span, in bytes.
 const SPAN_BYTES: usize = 320;
 /// Additional memory per span for finding the peers, in bytes.
-const PEER_BYTES: usize = 96;
+const PEER_BYTES: usize = 128;
 
 /// Values of OTLP's `SpanKind`.
 pub(super) const KIND_SERVER: u8 = 2;
@@ -258,14 +258,14 @@ impl Trace {
     /// Sets the peers of the spans, which are the rows of `column` from `first_row` on.
     fn find_peers(
         &mut self,
-        column: &PeerColumn,
+        column: &mut PeerColumn,
         first_row: usize,
         operations: &mut Operations<'_>,
     ) -> Result<(), ScanError> {
-        let kinds = &column.kinds[first_row..];
         let has_callee = self.find_callers();
         self.peers.clear();
         for (index, span) in self.spans.iter().enumerate() {
+            let kinds = &column.kinds[first_row..];
             // A driver's spans within the span of a query or a send are parts of the same call.
             let is_nested = self.parents[index].is_some_and(|parent| {
                 kinds[parent].is_some_and(|kind| kind != PeerKind::Host)
@@ -278,7 +278,7 @@ impl Trace {
                 PeerKind::Database | PeerKind::Broker => !is_nested,
             });
             let peer = kind.map(|kind| {
-                operations.intern_peer(&column.name(first_row + index)).map(|id| Peer { kind, id })
+                column.id(first_row + index, |name| operations.intern_peer(name)).map(|id| Peer { kind, id })
             });
             self.peers.push(peer.transpose()?);
         }
@@ -390,12 +390,20 @@ pub(super) fn with_margin(time: &Range<u64>) -> Range<u64> {
     time.start.saturating_sub(MARGIN_NANOS)..time.end.saturating_add(MARGIN_NANOS)
 }
 
-/// Visits the traces with a span that overlaps `time_unix_nano`, each with only such spans. If `only` is set, other
-/// traces may be omitted.
+/// The traces that the caller of a scan needs. The scan may omit the others.
+#[derive(Clone, Copy)]
+pub(crate) enum TraceSelection<'a> {
+    All,
+    Ids(&'a HashSet<[u8; 16]>),
+    /// The traces with a span that starts in this range of Unix nanoseconds.
+    SpanStarts(&'a Range<u64>),
+}
+
+/// Visits the selected traces with a span that overlaps `time_unix_nano`, each with only such spans.
 pub(crate) fn scan_traces(
     context: &LeafContext<'_>,
     time_unix_nano: Range<u64>,
-    only: Option<&HashSet<[u8; 16]>>,
+    selection: TraceSelection<'_>,
     operations: &mut Operations<'_>,
     visit: &mut dyn FnMut(&Trace) -> Result<(), QueryError>,
 ) -> Result<(), QueryError> {
@@ -403,25 +411,40 @@ pub(crate) fn scan_traces(
     let has_peers = operations.peers.is_some();
     let is_read = |key: &str| has_peers && is_peer_attribute(key);
     let span_bytes = SPAN_BYTES + if has_peers { PEER_BYTES } else { 0 };
+    let starts = if let TraceSelection::SpanStarts(starts) = selection { Some(starts) } else { None };
+    let is_candidate = starts.map(|starts| {
+        move |batch: &ColumnBatch<'_>| {
+            Ok(Vec::from_iter(batch.times()?.iter().map(|time| starts.contains(time))))
+        }
+    });
     let request = ScanRequest {
         projection: Projection { attributes: Some(&is_read), ..BARE_SPANS },
         deduplication: Deduplication::WholeTraces,
-        traces: only,
+        traces: if let TraceSelection::Ids(ids) = selection { Some(ids) } else { None },
+        candidates: is_candidate.as_ref().map(|test| test as RowTest<'_>),
         ..ScanRequest::new(Signal::Traces, &scope, &Predicate::True)
     };
     let streams = StreamFields::default();
     let mut trace = Trace::default();
     let mut memory = context.budget.reservation();
-    vectorized::scan(context, &request, &mut |batch| {
+    vectorized::scan(context, &request, &mut |mut batch| {
         let _timer = context.budget.profile().time(Phase::Aggregate);
+        if let Some(is_candidate) = request.candidates {
+            let mut mask = is_candidate(&batch)?;
+            if !mask.contains(&true) {
+                return Ok(Flow::Continue);
+            }
+            extend_to_traces(&mut mask, &batch.trace_ids()?);
+            batch.retain(&mask);
+        }
         memory.resize(memory.bytes().max(batch.len() * span_bytes))?;
         let ids = batch.trace_ids()?;
         let spans = read_spans(&batch, &ids, &streams, operations)?;
-        let peers = has_peers.then(|| PeerColumn::read(&batch, &batch.kinds()?)).transpose()?;
+        let mut peers = has_peers.then(|| PeerColumn::read(&batch, &batch.kinds()?)).transpose()?;
         let mut first_row = 0;
         for of_trace in ids.chunk_by(|a, b| a == b) {
             trace.reset(of_trace[0], &spans[first_row..][..of_trace.len()]);
-            if let Some(column) = &peers {
+            if let Some(column) = &mut peers {
                 trace.find_peers(column, first_row, operations)?;
             }
             first_row += of_trace.len();
@@ -429,6 +452,15 @@ pub(crate) fn scan_traces(
         }
         Ok(Flow::Continue)
     })
+}
+
+/// Selects all spans of each trace of which `mask` selects any. The spans of a trace must be adjacent.
+fn extend_to_traces(mut mask: &mut [bool], trace_ids: &[[u8; 16]]) {
+    for trace in trace_ids.chunk_by(|a, b| a == b) {
+        let (of_trace, rest) = mask.split_at_mut(trace.len());
+        of_trace.fill(of_trace.contains(&true));
+        mask = rest;
+    }
 }
 
 fn read_spans(

@@ -10,7 +10,7 @@ use indexmap::IndexMap;
 use oteld_store::model::{Shard, Signal, Tenant};
 use oteld_store::scan::{Deduplication, Flow, Predicate, ScanCheckpoint, ScanRequest};
 
-use super::trace::{BARE_SPANS, Operations, scan_traces, with_margin};
+use super::trace::{BARE_SPANS, Operations, TraceSelection, scan_traces, with_margin};
 use super::vector::TraceVector;
 use crate::{LeafContext, QueryError};
 
@@ -158,7 +158,7 @@ impl VectorIndex {
             }
             let time = with_margin(&(first..last));
             let operations = &mut Operations::new(budget);
-            scan_traces(context, time, Some(&changed), operations, &mut |trace| {
+            scan_traces(context, time, TraceSelection::Ids(&changed), operations, &mut |trace| {
                 // An older snapshot, or a shorter time range, can have fewer spans of a trace.
                 let spans = trace.spans.len();
                 if changed.contains(&trace.id)

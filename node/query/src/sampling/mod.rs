@@ -15,7 +15,7 @@ use oteld_types::sampling::{AdaptiveStage, TailCounts, TailPolicy, TraceFacts};
 use serde::{Deserialize, Serialize};
 
 use crate::analysis::admission::{AdmittedNames, OVERFLOW};
-use crate::analysis::trace::{BARE_SPANS, Operations, TimedSpan, scan_traces};
+use crate::analysis::trace::{BARE_SPANS, Operations, TimedSpan, TraceSelection, scan_traces};
 use crate::leaf::Merge;
 use crate::{LeafContext, QueryError};
 pub(crate) use scan::SampledScan;
@@ -64,7 +64,7 @@ pub(crate) fn count(context: &LeafContext<'_>, request: &CountRequest) -> Result
     };
     let mut reply = TraceCount::default();
     let mut counts = BTreeMap::<u32, u64>::new();
-    scan_traces(context, time.clone(), None, &mut operations, &mut |trace| {
+    scan_traces(context, time.clone(), TraceSelection::All, &mut operations, &mut |trace| {
         if time.contains(&trace.start()) {
             reply.traces += 1;
             let spans = match by_service {
@@ -144,7 +144,7 @@ pub(crate) fn select(
     let mut operations = Operations::new(context.budget);
     let mut candidates = Vec::new();
     let mut memory = context.budget.reservation();
-    scan_traces(context, start..end + MARGIN_NANOS, None, &mut operations, &mut |trace| {
+    scan_traces(context, start..end + MARGIN_NANOS, TraceSelection::All, &mut operations, &mut |trace| {
         let spans_in_window =
             trace.spans.iter().filter(|span| (start..end).contains(&span.start)).count() as u32;
         let root = &trace.spans[trace.main_root()];

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::super::admission::{AdmittedNames, OVERFLOW, escape, hashes};
 use super::super::errors::error_logs;
-use super::super::trace::{Operations, Trace, scan_traces};
+use super::super::trace::{Operations, Trace, TraceSelection, scan_traces};
 use super::calls::{Connection, EXTERNAL_CLIENT, NumberedEdge, incoming, outgoing};
 use super::{Aggregates, DELAY_NANOS, Distribution, Key, Measure, Minute, SKEW_NANOS};
 use crate::logql::leaf::scan_lines;
@@ -150,9 +150,13 @@ fn aggregate_spans(context: &LeafContext<'_>, request: &ComputeRequest) -> Resul
     let mut collector =
         SpanCollector { distributions: HashMap::default(), bytes: 0, memory: budget.reservation() };
     for time in request.ranges() {
-        scan_traces(context, with_parents(&time), None, &mut operations, &mut |trace| {
-            Ok(collector.add(trace, |start| request.minute_of(&time, start))?)
-        })?;
+        scan_traces(
+            context,
+            with_parents(&time),
+            TraceSelection::SpanStarts(&time),
+            &mut operations,
+            &mut |trace| Ok(collector.add(trace, |start| request.minute_of(&time, start))?),
+        )?;
     }
     // Sorted, so that sums do not depend on the order of the hash table.
     let sorted = collector.distributions.into_iter().sorted_unstable_by_key(|(key, _)| *key);

@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use super::super::admission::{AdmittedNames, OVERFLOW, escape, hashes};
 use super::super::errors::error_logs;
 use super::super::peers::PEERS;
-use super::super::trace::{Operations, scan_traces};
+use super::super::trace::{Operations, TraceSelection, scan_traces};
 use super::calls::{VIRTUAL_CLIENT, VIRTUAL_CONNECTION, VIRTUAL_SERVER};
 use super::compute::{ComputeRequest, with_parents};
 use super::series::{SCOPE, metric_names};
@@ -217,7 +217,7 @@ pub(crate) fn first_names(
     for time in request.ranges() {
         if request.signal == Signal::Traces {
             let operations = &mut Operations::anonymous(context.budget).with_peers();
-            scan_traces(context, with_parents(&time), None, operations, &mut |trace| {
+            scan_traces(context, with_parents(&time), TraceSelection::All, operations, &mut |trace| {
                 for (index, span) in trace.spans.iter().enumerate() {
                     // A span of another minute can only be the client of a call.
                     let name = request.minute_of(&time, span.start).map(|_| span.operation.hash);

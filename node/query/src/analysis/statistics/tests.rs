@@ -121,6 +121,14 @@ async fn duplicated_and_split_traces_count_once() {
         *known = (known.0 + all, known.1 + failed);
     }
     assert_eq!((spans, calls), model(&rows));
+
+    // A single minute omits most traces, but must find the parents in its neighbours.
+    let pin = store.store.pin();
+    let mut singly = Aggregates::default();
+    for minute in all_minutes() {
+        singly.merge(compute(&pin, Signal::Traces, [minute].into(), true));
+    }
+    assert_eq!(singly, compute(&pin, Signal::Traces, all_minutes(), true));
 }
 
 #[tokio::test(flavor = "multi_thread")]
