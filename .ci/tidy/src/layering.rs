@@ -4,10 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use crate::fail_with;
-use crate::tree::{TIDY, members, read, root, rust_files};
+use crate::tree::{TIDY, WORKSPACE_HACK, members, read, root, rust_files};
 
 /// The top-level folders that may contain crates.
-const CRATE_FOLDERS: &[&str] = &["node", "client", "proto", "cluster", "jepsen-lite", "benches", "env", TIDY];
+const CRATE_FOLDERS: &[&str] =
+    &["node", "client", "proto", "cluster", "jepsen-lite", "benches", "env", TIDY, WORKSPACE_HACK];
 
 /// The workspace crates that each crate may depend on.
 const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
@@ -16,6 +17,7 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
     ("proto/rpc", &[]),
     ("env", &[]),
     (TIDY, &[]),
+    (WORKSPACE_HACK, &["env"]),
     ("cluster", &["proto/types", "proto/rpc", "env"]),
     ("node/cache", &["env"]),
     ("node/store", &["proto/types", "env"]),
@@ -241,6 +243,7 @@ fn crate_dependencies_follow_the_layering() {
         };
         for dependency in dependencies(&member) {
             if let Some(other) = member_of(&dependency)
+                && other != WORKSPACE_HACK
                 && !allowed.contains(&other.as_str())
             {
                 findings.push(format!("{member} depends on {dependency}"));
@@ -297,7 +300,7 @@ fn module_imports_follow_the_layering() {
 #[test]
 fn network_consensus_and_otlp_stay_in_their_crates() {
     let mut findings = Vec::new();
-    for member in members() {
+    for member in members().into_iter().filter(|member| member != WORKSPACE_HACK) {
         let dependencies = dependencies(&member);
         for (name, allowed, why) in ONLY_IN {
             if dependencies.contains(*name) && !allowed.contains(&member.as_str()) {

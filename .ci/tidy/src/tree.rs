@@ -6,6 +6,9 @@ use std::path::{Path, PathBuf};
 /// This crate, whose sources quote what they forbid.
 pub(crate) const TIDY: &str = ".ci/tidy";
 
+/// The crate that depends on everything, to unify features.
+pub(crate) const WORKSPACE_HACK: &str = ".cargo/workspace-hack";
+
 pub(crate) fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
         .ancestors()
