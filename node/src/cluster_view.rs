@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use oteld_cluster::shard_map::{ShardConfig, ShardMap};
 use oteld_cluster::state::{ClusterState, ShardLayout};
+use oteld_columnar::model::{Split, Splits};
 use oteld_env::Env;
 use oteld_rpc::node::Refusal;
-use oteld_store::model::{Split, Splits};
 use oteld_types::{ClusterId, NodeId, ReplicaId, Shard, Window};
 use parking_lot::RwLock;
 use tokio::sync::watch;

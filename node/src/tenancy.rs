@@ -5,7 +5,7 @@ use std::sync::Arc;
 use axum::Router;
 use axum::extract::Request;
 use http::{Extensions, HeaderMap};
-use oteld_store::model::Tenant;
+use oteld_columnar::model::Tenant;
 use thiserror::Error;
 use tower::util::MapRequestLayer;
 

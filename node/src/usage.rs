@@ -18,10 +18,10 @@ use oteld_cluster::command::{Applied, Command};
 use oteld_cluster::handle::ProposeError;
 use oteld_cluster::retention::size_floor;
 use oteld_cluster::state::{ClusterState, Limits};
+use oteld_columnar::model::{Tenant, Window};
 use oteld_query::usage::{TenantSizesRequest, WindowSizes, WindowSizesRequest};
 use oteld_query::{QueryError, QueryErrorKind};
 use oteld_rpc::jobs::Job;
-use oteld_store::model::{Tenant, Window};
 use tracing::info;
 
 use crate::admin::access::check_tenant;

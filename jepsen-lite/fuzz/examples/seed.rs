@@ -13,8 +13,8 @@ use oteld_client::manifest::Backup;
 use oteld_fuzz::{dataset, query, store};
 use oteld_query::promql::rollup::{BuildRequest, Day};
 use oteld_query::{LeafReply, LeafRequest, Limits, logql, promql, traceql};
-use oteld_store::model::{AnyValue, Resolution, Rows, Shard, Signal, Tenant, Window};
-use oteld_store::scan::RowSet;
+use oteld_columnar::model::{AnyValue, Resolution, Rows, Shard, Signal, Tenant, Window};
+use oteld_columnar::scan::RowSet;
 
 type AddSeed<'a> = &'a mut dyn FnMut(&str, &[u8]);
 

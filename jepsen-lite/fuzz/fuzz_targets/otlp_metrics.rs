@@ -1,6 +1,6 @@
 //! Fuzzes OTLP protobuf metrics.
 #![no_main]
 
-use oteld_store::model::Signal;
+use oteld_columnar::model::Signal;
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| oteld_fuzz::ingest::protobuf(Signal::Metrics, data));

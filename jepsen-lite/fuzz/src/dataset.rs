@@ -4,9 +4,9 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use oteld_env::Random;
-use oteld_store::batch::{Batch, PartRows};
-use oteld_store::model::sample::Sample;
-use oteld_store::model::*;
+use oteld_columnar::batch::{Batch, PartRows};
+use oteld_columnar::model::sample::Sample;
+use oteld_columnar::model::*;
 
 pub const MINUTE_NANOS: u64 = 60_000_000_000;
 /// The window of the store's golden files.

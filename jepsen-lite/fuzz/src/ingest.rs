@@ -8,9 +8,9 @@ use oteld_ingest::decode::{
 };
 use oteld_ingest::decompress::Encoding;
 use oteld_ingest::route::route;
-use oteld_store::batch::{Batch, PartRows, SeriesCache};
-use oteld_store::canonical::row_bytes;
-use oteld_store::model::{RequestId, Rows, Shard, Signal, Split, Splits, Tenant};
+use oteld_columnar::batch::{Batch, PartRows, SeriesCache};
+use oteld_columnar::column::canonical::row_bytes;
+use oteld_columnar::model::{RequestId, Rows, Shard, Signal, Split, Splits, Tenant};
 
 /// Decompresses `data` in every encoding, and checks the size limit and that all memory is released.
 pub fn decompress(data: &[u8]) {

@@ -11,12 +11,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use oteld_cluster::shard_map::{Member, ShardConfig};
+use oteld_columnar::batch::PartHeader;
+use oteld_columnar::model::identity::{request_id_of, request_id_of_key};
+use oteld_columnar::model::{Signal, Tenant, Window};
+use oteld_columnar::scan::{RowSet, ScanBudget, ScanMetadata};
 use oteld_query::deletion::PreviewRequest;
 use oteld_query::{LeafContext, Limits, Request};
-use oteld_store::batch::PartHeader;
-use oteld_store::model::identity::{request_id_of, request_id_of_key};
-use oteld_store::model::{Signal, Tenant, Window};
-use oteld_store::scan::{RowSet, ScanBudget, ScanMetadata};
 use oteld_store::{DroppedBefore, Store, TailEntry, TailError};
 use oteld_types::tombstone::{Deletion, Tombstone};
 use oteld_types::{LogPosition, LogPrefix, ReplicaId, Shard};

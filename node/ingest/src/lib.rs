@@ -6,7 +6,7 @@ pub mod decompress;
 pub mod decode;
 pub mod route;
 
-use oteld_store::model::RequestId;
+use oteld_columnar::model::RequestId;
 
 /// Identity of one logical request, shared by all its retries: the request id, and the arrival time assigned
 /// to log records without a timestamp.

@@ -5,9 +5,9 @@
 
 use std::collections::BTreeMap;
 
-use oteld_store::batch::SeriesRef;
-use oteld_store::model::identity::SeriesRouter;
-use oteld_store::model::{RequestId, Rows, Shard, Split, Splits, Tenant};
+use oteld_columnar::batch::SeriesRef;
+use oteld_columnar::model::identity::SeriesRouter;
+use oteld_columnar::model::{RequestId, Rows, Shard, Split, Splits, Tenant};
 
 /// Groups a request's rows by shard. Points and log records keep their order, and spans are sorted by trace and start.
 pub fn route(

@@ -5,14 +5,15 @@
 
 use std::sync::Arc;
 
+use oteld_columnar::batch::{Batch, PartRows};
+use oteld_columnar::model::identity::{series_id, stream_id};
+use oteld_columnar::model::*;
+use oteld_columnar::scan::ScanBudget;
 use oteld_env::Env;
 use oteld_query::logql::{self, QueryParameters, QueryTime};
 use oteld_query::traceql::{self, SearchRequest};
 use oteld_query::{LeafContext, LeafRequest, Limits, promql};
-use oteld_store::batch::{Batch, PartRows};
-use oteld_store::model::identity::{series_id, stream_id};
-use oteld_store::model::*;
-use oteld_store::scan::{Pin, ScanBudget};
+use oteld_store::scan::Pin;
 use oteld_store::{Store, StoreOptions};
 
 const START: u64 = 235_000 * Window::NANOS;

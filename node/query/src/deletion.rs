@@ -5,9 +5,9 @@
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
-use oteld_store::model::Signal;
-use oteld_store::model::tombstone::Deletion;
-use oteld_store::scan::{
+use oteld_columnar::model::Signal;
+use oteld_columnar::model::tombstone::Deletion;
+use oteld_columnar::scan::{
     BatchVisitor, ColumnBatch, Deduplication, Flow, MatchSink, PointProjection, Predicate, Projection, Scan,
     ScanBudget, ScanError, ScanRequest, ScanScope,
 };
@@ -64,7 +64,7 @@ pub fn is_unrestricted(deletion: &Deletion, limits: &Limits) -> Result<bool, Que
     }
 }
 
-/// The store's [`DeletionMatcher`](oteld_store::scan::DeletionMatcher).
+/// The store's [`DeletionMatcher`](oteld_columnar::scan::DeletionMatcher).
 ///
 /// # Errors
 /// If rows cannot be read, or the query is invalid.

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use oteld_store::scan::ScanError;
+use oteld_columnar::scan::ScanError;
 use serde::{Deserialize, Serialize};
 
 /// Category of a query error. Each API maps it to its own HTTP status and error type.

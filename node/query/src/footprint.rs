@@ -1,7 +1,7 @@
 //! Estimates the heap size of collections, for charging them to a query's memory budget.
 //! `tests/memory` compares the charges with the real allocations.
 
-use oteld_store::scan::{MemoryReservation, ScanBudget, ScanError};
+use oteld_columnar::scan::{MemoryReservation, ScanBudget, ScanError};
 
 /// Estimates the size of the nodes of a `BTreeMap<K, V>` with `len` entries. A node has room for 11 entries,
 /// and insertion in key order leaves it about half full.

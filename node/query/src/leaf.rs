@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 
-use oteld_store::model::{Shard, Tenant};
-use oteld_store::scan::{Scan, ScanBudget, ScanScope};
+use oteld_columnar::model::{Shard, Tenant};
+use oteld_columnar::scan::{Scan, ScanBudget, ScanScope};
 
 use crate::Limits;
 

@@ -12,8 +12,8 @@
 //!
 //! use oteld_query::logql::{self, Direction, QueryParameters, QueryResult, QueryTime};
 //! use oteld_query::{LeafContext, Limits, Request};
-//! use oteld_store::model::*;
-//! use oteld_store::scan::{RowSet, ScanBudget};
+//! use oteld_columnar::model::*;
+//! use oteld_columnar::scan::{RowSet, ScanBudget};
 //!
 //! let tenant = Tenant::default();
 //! let shard = Shard(0);

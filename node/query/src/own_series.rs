@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use oteld_store::model::identity::series_id;
-use oteld_store::model::{Attributes, Metric, MetricKind, Resource, Scope, Series, Tenant};
-use oteld_store::scan::SelectSeries;
+use oteld_columnar::model::identity::series_id;
+use oteld_columnar::model::{Attributes, Metric, MetricKind, Resource, Scope, Series, Tenant};
+use oteld_columnar::scan::SelectSeries;
 
 /// The name, description and kind of a metric.
 pub(crate) type Definition = (&'static str, &'static str, MetricKind);

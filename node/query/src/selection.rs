@@ -1,6 +1,6 @@
 //! Queries that select stored rows one by one, in the language of their signal. Deletions and exports use them.
 
-use oteld_store::model::Signal;
+use oteld_columnar::model::Signal;
 
 use crate::logql::selection::RecordSelection;
 use crate::promql::selection::SeriesSelection;

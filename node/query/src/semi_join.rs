@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use oteld_store::model::Signal;
+use oteld_columnar::model::Signal;
 use serde::{Deserialize, Serialize};
 
 use crate::logql::ast::{LogQuery, Query};

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 
 use foldhash::{HashMap, HashSet};
-use oteld_store::scan::Predicate;
+use oteld_columnar::scan::Predicate;
 use serde::{Deserialize, Serialize};
 
 use crate::QueryError;

@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use oteld_env::{Env, Random};
-use oteld_store::batch::{Batch, PartRows};
-use oteld_store::model::identity::stream_id;
-use oteld_store::model::{
+use oteld_columnar::batch::{Batch, PartRows};
+use oteld_columnar::model::identity::stream_id;
+use oteld_columnar::model::{
     AnyValue, Attributes, RecordClassifier, RequestId, Resource, Rows, Scope, Shard, Stream, Tenant, Window,
 };
-use oteld_store::scan::ScanBudget;
+use oteld_columnar::scan::ScanBudget;
+use oteld_env::{Env, Random};
 use oteld_store::{Store, StoreOptions};
 
 use crate::{LeafContext, Limits};

@@ -2,8 +2,9 @@
 
 use std::borrow::Cow;
 
-pub use oteld_store::model::value_text;
-use oteld_store::scan::Scalar;
+use oteld_columnar::scan::Scalar;
+
+pub use oteld_columnar::model::value_text;
 
 /// Same as [`value_text`], for a value of a vector. Null is the empty string.
 #[inline(always)]

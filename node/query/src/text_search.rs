@@ -5,9 +5,9 @@
 
 use std::collections::BTreeSet;
 
+use oteld_columnar::model::{AnyValue, Attributes, LogRow, SpanRow, Stream};
+use oteld_columnar::scan::{ColumnBatch, Field, FormatError, Scalar};
 use oteld_env::cancellation_point;
-use oteld_store::model::{AnyValue, Attributes, LogRow, SpanRow, Stream};
-use oteld_store::scan::{ColumnBatch, Field, FormatError, Scalar};
 
 use crate::QueryError;
 use crate::regexp::{self, Regex};

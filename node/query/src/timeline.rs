@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use oteld_store::model::Signal;
+use oteld_columnar::model::Signal;
 use serde::{Deserialize, Serialize};
 
 /// The times at which a query is evaluated, in milliseconds since the Unix epoch.

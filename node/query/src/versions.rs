@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use oteld_store::model::Signal;
-use oteld_store::model::internal_tenant::owner_of;
-use oteld_store::scan::{ScanError, ScanScope, SourceVersion};
+use oteld_columnar::model::Signal;
+use oteld_columnar::model::internal_tenant::owner_of;
+use oteld_columnar::scan::{ScanError, ScanScope, SourceVersion};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -94,8 +94,8 @@ pub(crate) fn tenants(
 
 #[cfg(test)]
 mod tests {
-    use oteld_store::model::{MetricKind, MetricRow, Point, PointValue, RequestId, Rows, Shard, Tenant};
-    use oteld_store::scan::ScanBudget;
+    use oteld_columnar::model::{MetricKind, MetricRow, Point, PointValue, RequestId, Rows, Shard, Tenant};
+    use oteld_columnar::scan::ScanBudget;
 
     use super::*;
     use crate::own_series::own_series;

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use oteld_api::admin::{ReplicaDigest, ShardComparison};
 use oteld_cluster::shard_map::{Member, ShardConfig};
+use oteld_columnar::model::Shard;
 use oteld_rpc::node::DigestsRequest;
-use oteld_store::model::Shard;
 use oteld_types::{ClusterId, ReplicaId};
 use tokio::time::timeout;
 

@@ -121,7 +121,7 @@ fn days_until_grown(growths: &[Growth], bytes: f64) -> Option<f64> {
 
 #[cfg(test)]
 mod tests {
-    use oteld_store::model::Tenant;
+    use oteld_columnar::model::Tenant;
 
     use super::*;
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use oteld_store::model::Tenant;
+use oteld_columnar::model::Tenant;
 use oteld_types::policy::{Grant, Scope, TokenId};
 
 use super::Denial;

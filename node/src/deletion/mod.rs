@@ -11,9 +11,9 @@ use oteld_api::admin::deletion::{DeleteRows, DeletionExample, DeletionPreview, D
 use oteld_cluster::command::Command;
 use oteld_cluster::retention::parse_retention;
 use oteld_cluster::state::ClusterState;
+use oteld_columnar::model::Tenant;
 use oteld_query::deletion::{PreviewRequest, is_unrestricted};
 use oteld_query::{QueryError, QueryErrorKind};
-use oteld_store::model::Tenant;
 use oteld_types::Signal;
 use oteld_types::rollup::Resolution;
 use oteld_types::tombstone::{DAY_NANOS, Deletion, Tombstone};

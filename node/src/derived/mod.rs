@@ -12,10 +12,10 @@ use std::mem::take;
 use std::sync::Arc;
 use std::time::Duration;
 
+use oteld_columnar::batch::SeriesRef;
+use oteld_columnar::model::{RequestId, Rows, Signal, Splits, Tenant};
 use oteld_query::versions::TenantsRequest;
 use oteld_query::{Merge, QueryError, QueryErrorKind, Request};
-use oteld_store::batch::SeriesRef;
-use oteld_store::model::{RequestId, Rows, Signal, Splits, Tenant};
 
 use self::schedule::TenantListing;
 use crate::cluster_view::ClusterView;

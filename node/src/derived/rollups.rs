@@ -9,11 +9,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use oteld_columnar::model::{Resolution, Rows, Shard, Signal, Tenant, Window};
 use oteld_query::Merge;
 use oteld_query::promql::rollup::{BuildRequest, CoverageRequest, Day, DayState, NewBlocks, rollup_tenant};
 use oteld_query::{QueryError, QueryErrorKind};
 use oteld_rpc::jobs::Job;
-use oteld_store::model::{Resolution, Rows, Shard, Signal, Tenant, Window};
 use tokio::time::Instant;
 use tracing::info;
 

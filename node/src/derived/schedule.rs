@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use oteld_columnar::model::Tenant;
 use oteld_query::analysis::statistics::checkpoints::SETTLE_NANOS;
-use oteld_store::model::Tenant;
 use tokio::time::Instant;
 
 /// The tenants that have rows of a signal.

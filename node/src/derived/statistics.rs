@@ -10,6 +10,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use oteld_columnar::model::{MetricRow, Rows, Signal, Tenant, Window};
+use oteld_columnar::scan::SourceVersion;
 use oteld_query::analysis::admission::OVERFLOW;
 use oteld_query::analysis::statistics::checkpoints::{
     Checkpoint, Checkpoints, CheckpointsRequest, SETTLE_NANOS, due_times,
@@ -22,8 +24,6 @@ use oteld_query::analysis::statistics::{Aggregates, Minute};
 use oteld_query::versions::{SourceVersions, VersionsRequest};
 use oteld_query::{QueryError, QueryErrorKind};
 use oteld_rpc::jobs::Job;
-use oteld_store::model::{MetricRow, Rows, Signal, Tenant, Window};
-use oteld_store::scan::SourceVersion;
 use tokio::time::Instant;
 use tracing::warn;
 

@@ -5,8 +5,8 @@ use std::cell::RefCell;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use oteld_columnar::batch::Batch;
 use oteld_rpc::node::{Compressed, LeafReply};
-use oteld_store::batch::Batch;
 use zstd::bulk::{Compressor, Decompressor};
 
 use super::connections::MESSAGE_BYTES_MAX;
@@ -96,10 +96,10 @@ pub fn decompress_reply(mut message: LeafReply) -> Result<LeafReply, String> {
 
 #[cfg(test)]
 mod tests {
+    use oteld_columnar::batch::PartRows;
+    use oteld_columnar::model::sample::Sample;
+    use oteld_columnar::model::{RequestId, Shard, Signal, Tenant};
     use oteld_env::Random;
-    use oteld_store::batch::PartRows;
-    use oteld_store::model::sample::Sample;
-    use oteld_store::model::{RequestId, Shard, Signal, Tenant};
 
     use super::*;
 

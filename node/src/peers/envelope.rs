@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use oteld_cluster::shard_map::ShardConfig;
+use oteld_columnar::model::RequestId;
 use oteld_rpc::node::refusal::Reason;
 use oteld_rpc::node::{Envelope, Refusal, ShardEpoch};
-use oteld_store::model::RequestId;
 use oteld_types::{ClusterId, ReplicaId, Shard};
 
 /// Builds the header of an RPC between nodes. `from` is `None` if the caller is not a storage replica, such

@@ -1,8 +1,8 @@
 //! Converts the ids of applied requests and of uploads to and from protobuf.
 
+use oteld_columnar::model::{Shard, Signal, Window};
 use oteld_rpc::node::{AppliedId as WireId, UploadId as WireUploadId};
 use oteld_store::UploadId;
-use oteld_store::model::{Shard, Signal, Window};
 use oteld_store::segment::AppliedId;
 
 use crate::peers::envelope::{request_id_bytes, request_id_of};

@@ -62,7 +62,7 @@ impl Classifier {
 
 #[cfg(test)]
 mod tests {
-    use oteld_store::model::Tenant;
+    use oteld_columnar::model::Tenant;
     use tokio::time::advance;
 
     use super::*;

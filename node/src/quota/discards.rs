@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use oteld_api::admin::access::{DiscardCount, DiscardExample};
-use oteld_store::model::{Signal, Tenant};
+use oteld_columnar::model::{Signal, Tenant};
 use tokio::time::Instant;
 
 use super::{IDLE_TIMEOUT, OTHER_TENANTS, Tenants};

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use oteld_store::model::Tenant;
+use oteld_columnar::model::Tenant;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use oteld_api::admin::access::TenantUsage;
 use oteld_cluster::state::ClusterState;
-use oteld_store::model::Tenant;
+use oteld_columnar::model::Tenant;
 use oteld_types::policy::{HashKey, Quota, RedactionRules, Redactor};
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use oteld_columnar::model::Tenant;
 use oteld_env::{Priority, hold_until_work_ends};
-use oteld_store::model::Tenant;
 use tokio::time::{Instant, timeout};
 
 use super::{Tenants, Throttled};

@@ -5,8 +5,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use oteld_store::batch::SeriesRef;
-use oteld_store::model::{MetricRow, Tenant};
+use oteld_columnar::batch::SeriesRef;
+use oteld_columnar::model::{MetricRow, Tenant};
 use oteld_types::policy::{Quota, Redactor};
 use parking_lot::Mutex;
 use thiserror::Error;

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use http::header;
+use oteld_columnar::scan::{ScanBudget, ScanError};
 use oteld_env::cancellation_point;
 use oteld_query::footprint::grow;
 use oteld_query::{QueryError, QueryErrorKind};
-use oteld_store::scan::{ScanBudget, ScanError};
 use serde::{Serialize, Serializer};
 
 /// Serializes `value`, charging the buffer as it grows. The returned bytes own `budget`, so a slow client's
@@ -80,7 +80,7 @@ impl AsRef<[u8]> for Buffer {
 
 #[cfg(test)]
 mod tests {
-    use oteld_store::scan::QueryMemory;
+    use oteld_columnar::scan::QueryMemory;
 
     use super::*;
 

@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use oteld_api::data::PARTIAL_WARNING_PREFIX;
+use oteld_columnar::model::Tenant;
+use oteld_columnar::scan::ScanBudget;
 use oteld_env::Env;
 use oteld_query::promql::rollup::RollupPolicy;
 use oteld_query::result_cache::ResultCache;
 use oteld_query::{LeafReply, LeafRequest, Limits, QueryError, QueryErrorKind};
-use oteld_store::model::Tenant;
-use oteld_store::scan::ScanBudget;
 use tokio::time::{Instant, timeout_at};
 
 use crate::read::metric_reads::MetricReads;

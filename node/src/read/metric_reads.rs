@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use oteld_cluster::command::Command;
 use oteld_cluster::handle::MetaHandle;
+use oteld_columnar::model::Tenant;
 use oteld_query::usage::UNNAMED_READ;
-use oteld_store::model::Tenant;
 use parking_lot::Mutex;
 use tracing::debug;
 

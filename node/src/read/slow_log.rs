@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use axum::extract::{Query, Request};
 use http::Uri;
-use oteld_store::model::Tenant;
+use oteld_columnar::model::Tenant;
 use tokio::time::Instant;
 use tracing::warn;
 

@@ -7,8 +7,8 @@ use opentelemetry_proto::tonic::common::v1::{
 };
 use opentelemetry_proto::tonic::resource::v1::Resource;
 use opentelemetry_proto::tonic::trace::v1::{ResourceSpans, ScopeSpans, Span, Status, span};
+use oteld_columnar::model::{self, SpanRow, StreamId};
 use oteld_env::cancellation_point;
-use oteld_store::model::{self, SpanRow, StreamId};
 use prost::Message;
 
 /// Tempo's `tempopb.Trace` message: the spans of one trace.

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use oteld_columnar::model::{RequestId, Tenant};
 use oteld_env::hold_until_work_ends;
 use oteld_ingest::Occurrence;
 use oteld_ingest::decode::{DecodeContext, decode_remote_write};
@@ -14,7 +15,6 @@ use oteld_query::traceql::series::Series;
 use oteld_query::traceql::{self, MetricsExecution};
 use oteld_query::{QueryError, QueryErrorKind};
 use oteld_rules::{Backend, Language, Query, RuleKey, Vector};
-use oteld_store::model::{RequestId, Tenant};
 
 use super::{Ruler, samples};
 use crate::read::execute;

@@ -7,10 +7,10 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use oteld_columnar::model::Tenant;
 use oteld_env::{Backoff, Env};
 use oteld_query::promql::Labels;
 use oteld_rules::{Alert, Group, Language, Rule};
-use oteld_store::model::Tenant;
 use oteld_types::policy::Secret;
 use reqwest::{Client, StatusCode, Url};
 use serde_json::{Value, json};

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use oteld_columnar::model::Tenant;
 use oteld_rules::{Evaluator, Group, GroupState, Schedule, incomplete_metrics};
-use oteld_store::model::Tenant;
 use tokio::sync::watch;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;

@@ -69,11 +69,11 @@ fn nested(field: u32, out: &mut Vec<u8>, fill: impl FnOnce(&mut Vec<u8>)) {
 
 #[cfg(test)]
 mod tests {
+    use oteld_columnar::batch::SeriesCache;
+    use oteld_columnar::model::{PointValue, RequestId, Rows, Tenant};
     use oteld_ingest::Occurrence;
     use oteld_ingest::admit::Admission;
     use oteld_ingest::decode::{DecodeContext, decode_remote_write};
-    use oteld_store::batch::SeriesCache;
-    use oteld_store::model::{PointValue, RequestId, Rows, Tenant};
 
     use super::*;
 

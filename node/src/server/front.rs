@@ -4,10 +4,11 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 
 use axum::Router;
+use oteld_columnar::batch::SeriesCache;
+use oteld_columnar::scan::QueryMemory;
 use oteld_env::Env;
+use oteld_ingest::admit::{Admission, AdmitOptions};
 use oteld_query::result_cache::ResultCache;
-use oteld_store::batch::SeriesCache;
-use oteld_store::scan::QueryMemory;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -38,7 +39,6 @@ use crate::write::replicate::Replicator;
 use crate::write::restore::Restore;
 use crate::write::retry_detection::{KnownFronts, RetryDetector};
 use crate::{doctor, mcp};
-use oteld_ingest::admit::{Admission, AdmitOptions};
 
 /// The ingest, query and restore components of a node with the front role.
 pub(super) struct Front {

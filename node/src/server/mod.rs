@@ -377,7 +377,7 @@ fn meta_options(config: &Config, log: MetaLog) -> MetaOptions {
         replication_factor: meta.replication_factor,
         shards: meta.shards,
         expected_storage_nodes: meta.founding_storage_nodes(),
-        split_version: oteld_store::model::identity::SPLIT_VERSION,
+        split_version: oteld_columnar::model::identity::SPLIT_VERSION,
         retention_seconds: config.retention.seconds(),
     };
     let replace_after = config.meta.replace_after;

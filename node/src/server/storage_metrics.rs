@@ -1,8 +1,8 @@
 //! The metrics of a node with the storage role.
 
+use oteld_columnar::model::{Signal, Tenant};
 use oteld_env::Env;
 use oteld_store::Store;
-use oteld_store::model::{Signal, Tenant};
 
 use crate::config::Config;
 use crate::storage::service::StorageParts;

@@ -1,7 +1,7 @@
 //! The usage and limits of each tenant on a front.
 
 use oteld_api::admin::access::{DiscardCount, TenantUsage};
-use oteld_store::model::{Signal, Tenant};
+use oteld_columnar::model::{Signal, Tenant};
 
 use crate::quota::{DiscardReason, Tenants};
 use crate::telemetry::metrics::Metric;

@@ -4,11 +4,11 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use oteld_columnar::batch::Batch;
 use oteld_env::{Stage, Stages};
 use oteld_rpc::node::part_reply::Outcome;
 use oteld_rpc::node::refusal::Reason;
 use oteld_rpc::node::{AppendReply, AppendRequest, PartReply, Refusal};
-use oteld_store::batch::Batch;
 use oteld_store::{AppendError, AppendOutcome, Store};
 use oteld_types::Epoch;
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use oteld_cluster::shard_map::{Member, ShardConfig};
-use oteld_store::model::Shard;
+use oteld_columnar::model::Shard;
 use oteld_store::{Store, StoreError};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};

@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use oteld_cluster::shard_map::{Check, Member, ShardConfig, check_config, check_epoch};
+use oteld_columnar::model::Shard;
 use oteld_env::{Priority, Tasks};
 use oteld_rpc::node::refusal::Reason;
 use oteld_rpc::node::{Envelope, Refusal, ShardEpoch};
-use oteld_store::model::Shard;
 use oteld_store::{FenceEntry, Store, StoreError};
 use oteld_types::{ClusterId, Epoch, ReplicaId};
 use parking_lot::{Mutex, RwLock};

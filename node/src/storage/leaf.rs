@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
+use oteld_columnar::model::{Shard, Tenant, Window};
+use oteld_columnar::scan::ScanBudget;
 use oteld_env::{Cancellation, Env, Priority, Stage};
 use oteld_query::{LeafCaches, LeafContext, Limits, Partitioning, QueryError, QueryErrorKind};
 use oteld_rpc::node::refusal::Reason;
 use oteld_rpc::node::{LeafRequest, Refusal};
 use oteld_store::Pin;
-use oteld_store::model::{Shard, Tenant, Window};
-use oteld_store::scan::ScanBudget;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::{Stream, stream};
 use oteld_api::profile::{Counters, LeafProfile, StageTime};
-use oteld_store::scan::{Counter, Phase, ScanBudget};
+use oteld_columnar::scan::{Counter, Phase, ScanBudget};
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 

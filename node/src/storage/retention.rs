@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use oteld_cluster::state::ClusterState;
-use oteld_store::model::{Signal, Tenant};
-use oteld_store::scan::ScanMetadata;
+use oteld_columnar::model::{Signal, Tenant};
+use oteld_columnar::scan::ScanMetadata;
 use oteld_store::{Floors, Store, StoreError};
 use tokio::sync::watch;
 use tracing::warn;

@@ -8,6 +8,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
+use oteld_columnar::batch::Batch;
+use oteld_columnar::model::{Shard, Signal, Window};
 use oteld_env::{Env, bound};
 use oteld_rpc::node::node_server::{Node, NodeServer};
 use oteld_rpc::node::refusal::Reason;
@@ -21,8 +23,6 @@ use oteld_rpc::node::{
     StatusReply, StatusRequest, TailReply, TailRequest, UploadReply, UploadRequest, WriteBackReply,
     WriteBackRequest,
 };
-use oteld_store::batch::Batch;
-use oteld_store::model::{Shard, Signal, Window};
 use oteld_store::{Store, TailError};
 use oteld_types::{LogPrefix, ReplicaId};
 use tokio::sync::{Semaphore, mpsc};

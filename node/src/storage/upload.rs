@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use oteld_columnar::model::Shard;
 use oteld_env::Env;
 use oteld_rpc::node::refusal::Reason;
 use oteld_rpc::node::{Envelope, Refusal, UploadRequest};
-use oteld_store::model::Shard;
 use oteld_store::{SegmentUpload, Store, UploadId};
 use oteld_types::Epoch;
 use tokio::time::timeout;

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use oteld_columnar::model::{RequestId, Rows, SpanRow, Tenant};
 use oteld_query::traceql::trace::service_name;
-use oteld_store::model::{RequestId, Rows, SpanRow, Tenant};
 use oteld_types::sampling::{HeadSchedule, Threshold};
 use parking_lot::Mutex;
 use xxhash_rust::xxh3::Xxh3Default;
@@ -81,7 +81,7 @@ fn sample(schedule: &HeadSchedule, id: RequestId, rows: &mut Vec<SpanRow>) -> Re
 
 #[cfg(test)]
 mod tests {
-    use oteld_store::model::{Span, Stream, StreamId};
+    use oteld_columnar::model::{Span, Stream, StreamId};
     use oteld_types::sampling::Rates;
 
     use super::*;

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use oteld_columnar::batch::SeriesRef;
+use oteld_columnar::model::{RequestId, Rows, Shard, Signal, Split, Tenant, Window};
 use oteld_ingest::decode::WrittenCounts;
-use oteld_store::batch::SeriesRef;
-use oteld_store::model::{RequestId, Rows, Shard, Signal, Split, Tenant, Window};
 use thiserror::Error;
 
 use crate::quota::{Discard, DiscardReason};

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use oteld_columnar::model::{Tenant, Window};
 use oteld_types::tombstone::Tombstone;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -16,7 +17,6 @@ use crate::engine::state::{ErasureCheckpoint, State};
 use crate::engine::{Engine, segments_dir};
 use crate::error::StoreError;
 use crate::manifest::Manifest;
-use crate::model::{Tenant, Window};
 use crate::segment::paths::file_number;
 use crate::tiering::objects::failed;
 

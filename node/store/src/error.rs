@@ -3,10 +3,10 @@
 use std::io;
 use std::path::Path;
 
+use oteld_columnar::format::IncompatibleFormat;
 use oteld_types::{LogPosition, LogPrefix};
 use thiserror::Error;
 
-use crate::format::IncompatibleFormat;
 use crate::segment::SegmentError;
 
 /// An error opening a data directory.

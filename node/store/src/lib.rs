@@ -1,7 +1,7 @@
 //! The storage engine of a single node. It has no networking.
 //!
-//! From the bottom up: the data model and encodings ([`model`] to [`batch`]), on-disk structures (`wal`,
-//! [`segment`], `manifest`), the [`scan`] of a snapshot, the shared engine state, and the operations on it: write,
+//! It builds on the data model and encodings of [`oteld_columnar`]. From the bottom up: on-disk structures (`wal`,
+//! [`segment`], `manifest`), the scan of a snapshot ([`Pin`]), the shared engine state, and the operations on it: write,
 //! compaction and replication.
 //!
 //! # Example
@@ -9,9 +9,10 @@
 //! ```
 //! use std::sync::Arc;
 //!
-//! use oteld_store::batch::{Batch, PartRows};
-//! use oteld_store::scan::{Order, ScanBudget, ScanScope, read_logs};
-//! use oteld_store::{Store, StoreOptions, model::*};
+//! use oteld_columnar::batch::{Batch, PartRows};
+//! use oteld_columnar::scan::{Order, ScanBudget, ScanScope, read_logs};
+//! use oteld_store::{Store, StoreOptions};
+//! use oteld_columnar::model::*;
 //!
 //! # #[tokio::main(flavor = "current_thread")]
 //! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -40,24 +41,13 @@
 //! # }
 //! ```
 
-pub mod model;
-mod cache;
-mod format;
-pub mod column;
-pub mod attributes;
-mod entities;
-mod series;
-mod index;
-mod page;
-pub mod batch;
-
 mod wal;
 pub mod segment;
 mod manifest;
 
 pub mod error;
 mod memtable;
-pub mod scan;
+mod scan;
 
 pub mod options;
 mod engine;
@@ -72,15 +62,12 @@ mod maintenance;
 pub mod objects;
 pub mod replication;
 
-pub use cache::ByteCache;
-pub use column::canonical;
 pub use compaction::digest::ShardDigest;
 pub use engine::log_index::{TailEntry, TailPage};
 pub use engine::status::StoreStatus;
 pub use engine::usage::SegmentUsage;
 pub use erasure::{ErasureStatus, Remnants};
 pub use error::{AppendError, OpenError, StoreError, TailError};
-pub use format::IncompatibleFormat;
 pub use manifest::FenceEntry;
 pub use manifest::cursor::Cursor;
 pub use manifest::dropped_shards::DroppedBefore;
@@ -96,9 +83,3 @@ pub use store::Store;
 pub use tiering::orphans::ReplicaObjects;
 pub use tiering::repair::ObjectReference;
 pub use write::append::AppendOutcome;
-
-/// Compares a computed checksum with a stored one. Builds for fuzzing accept any checksum, so that mutated input
-/// reaches the decoders.
-fn checksum_matches<T: PartialEq>(computed: T, stored: T) -> bool {
-    cfg!(fuzzing) || computed == stored
-}

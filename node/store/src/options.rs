@@ -4,10 +4,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use oteld_columnar::model::RecordClassifier;
+use oteld_columnar::scan::DeletionMatcher;
 use oteld_env::Objects;
-
-use crate::model::RecordClassifier;
-use crate::scan::DeletionMatcher;
 
 /// The directory, the limits and the thresholds of a store.
 #[derive(Clone, Debug)]

@@ -6,12 +6,12 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+use oteld_columnar::batch::definition_cache::DefinitionCache;
+use oteld_columnar::batch::{Batch, Definition, FormatError};
 use oteld_env::{Disk, Env};
 use oteld_types::{Boot, LogPosition, ReplicaId};
 use tokio::sync::watch;
 
-use crate::batch::definition_cache::DefinitionCache;
-use crate::batch::{Batch, Definition, FormatError};
 use crate::engine::log_index::{IndexEntry, LogIndex};
 use crate::engine::quarantine;
 use crate::engine::read_back::read_back;
@@ -351,7 +351,7 @@ struct Rebuild {
     now_unix_nano: u64,
     memtable: Memtable,
     log: LogIndex,
-    cursors: BTreeMap<ReplicaId, BTreeMap<crate::model::Shard, Cursor>>,
+    cursors: BTreeMap<ReplicaId, BTreeMap<oteld_columnar::model::Shard, Cursor>>,
     /// The manifest's summaries of flushed WAL files, keyed by file number.
     flushed: BTreeMap<u64, FileSummary>,
     definitions: DefinitionCache,

@@ -4,6 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
+use oteld_columnar::batch::Batch;
+use oteld_columnar::model::{RequestId, Shard, Signal, Tenant, Window};
+use oteld_columnar::scan::QueryMemory;
 use oteld_env::Env;
 use oteld_types::tombstone::Tombstones;
 use oteld_types::{Boot, LogPosition, LogPrefix, ReplicaId};
@@ -11,7 +14,6 @@ use parking_lot::Mutex;
 use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::task::JoinHandle;
 
-use crate::batch::Batch;
 use crate::engine::Engine;
 use crate::engine::queue::{Command, queue, queue_units_max};
 use crate::engine::request_ids::Origin;
@@ -23,11 +25,9 @@ use crate::error::{AppendError, OpenError, StoreError};
 use crate::maintenance;
 use crate::manifest::floors::Floors;
 use crate::manifest::{FenceEntry, Manifest};
-use crate::model::{RequestId, Shard, Signal, Tenant, Window};
 use crate::options::StoreOptions;
 use crate::recovery::{self, RecoveredStore};
 use crate::scan::Pin;
-use crate::scan::QueryMemory;
 use crate::write::append::AppendOutcome;
 use crate::write::group_commit;
 

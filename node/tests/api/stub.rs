@@ -9,11 +9,11 @@ use bytes::Bytes;
 use http::{HeaderMap, Request, StatusCode};
 use http_body_util::BodyExt;
 use oteld::read::leaf_client::{LeafClient, LeafOptions, LeafResponses, ReadState};
+use oteld_columnar::model::{Shard, Tenant};
+use oteld_columnar::scan::{QueryMemory, RowSet, ScanBudget};
 use oteld_env::Env;
 use oteld_query::result_cache::ResultCache;
 use oteld_query::{LeafContext, LeafReply, LeafRequest, Limits, QueryError, leaf};
-use oteld_store::model::{Shard, Tenant};
-use oteld_store::scan::{QueryMemory, RowSet, ScanBudget};
 use serde_json::Value as Json;
 use tower::ServiceExt;
 

@@ -1,7 +1,7 @@
 //! Tests rollups on a replicated cluster.
 
+use oteld_columnar::model::Window;
 use oteld_query::promql::rollup::Day;
-use oteld_store::model::Window;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use foldhash::fast::RandomState;
 use hashbrown::HashTable;
-use oteld_store::model::AnyValue;
+use oteld_columnar::model::AnyValue;
 
 /// Maximum size of a cached `KeyValue` message. It is too short to reach the nesting limit, so it is valid in any item.
 const ENCODED_BYTES_MAX: usize = 160;

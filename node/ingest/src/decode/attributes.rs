@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use oteld_store::model::identity::{ResourceIds, ScopeIds};
-use oteld_store::model::{AnyValue, Attributes, Resource, Scope, Signal, Stream};
+use oteld_columnar::model::identity::{ResourceIds, ScopeIds};
+use oteld_columnar::model::{AnyValue, Attributes, Resource, Scope, Signal, Stream};
 
 use super::wire::Reader;
 use super::{ARC_BYTES, DecodeError, Decoder, SERVICE_ATTRIBUTE, unknown};

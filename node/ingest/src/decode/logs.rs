@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use oteld_store::canonical::value_bytes;
-use oteld_store::model::{AnyValue, LogRecord, LogRow, RequestId, Signal, Stream, StreamId};
+use oteld_columnar::column::canonical::value_bytes;
+use oteld_columnar::model::{AnyValue, LogRecord, LogRow, RequestId, Signal, Stream, StreamId};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::attributes::id;

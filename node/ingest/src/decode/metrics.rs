@@ -4,10 +4,10 @@ use std::collections::HashMap;
 use std::ops::Range;
 use std::sync::Arc;
 
-use oteld_store::batch::{CacheMiss, SeriesRef};
-use oteld_store::canonical::origin_bytes;
-use oteld_store::model::identity::{SeriesIds, kind_code};
-use oteld_store::model::{
+use oteld_columnar::batch::{CacheMiss, SeriesRef};
+use oteld_columnar::column::canonical::origin_bytes;
+use oteld_columnar::model::identity::{SeriesIds, kind_code};
+use oteld_columnar::model::{
     Attributes, Metric, MetricKind, MetricRow, Point, PointValue, Series, Signal, Temporality,
 };
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};

@@ -40,8 +40,8 @@ mod unknown;
 
 use std::sync::Arc;
 
-use oteld_store::batch::{SeriesCache, SeriesLookup, SeriesRef};
-use oteld_store::model::{Attributes, Rows, Signal, Tenant};
+use oteld_columnar::batch::{SeriesCache, SeriesLookup, SeriesRef};
+use oteld_columnar::model::{Attributes, Rows, Signal, Tenant};
 use oteld_types::policy::Redactor;
 use thiserror::Error;
 use xxhash_rust::xxh3::xxh3_64;

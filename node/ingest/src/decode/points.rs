@@ -1,7 +1,7 @@
 //! Data points of the five kinds and their exemplars (opentelemetry/proto/metrics/v1).
 
-use oteld_store::model::remote_write::FLAG_HA_REPLICA;
-use oteld_store::model::{
+use oteld_columnar::model::remote_write::FLAG_HA_REPLICA;
+use oteld_columnar::model::{
     Attributes, Exemplar, ExponentialBuckets, ExponentialHistogram, Histogram, Point, PointValue, Quantile,
     Summary,
 };

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use oteld_store::model::{AnyValue, Attributes};
+use oteld_columnar::model::{AnyValue, Attributes};
 use oteld_types::policy::{KeyAction, MASK};
 
 use super::{ARC_BYTES, DecodeError, Decoder};

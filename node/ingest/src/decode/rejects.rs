@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use oteld_store::model::Signal;
+use oteld_columnar::model::Signal;
 
 use crate::Rejection;
 

@@ -1,6 +1,6 @@
 //! Names the service of logs and spans that have none. The name is stored, so that all query APIs agree on it.
 
-use oteld_store::model::{AnyValue, Attributes, value_text};
+use oteld_columnar::model::{AnyValue, Attributes, value_text};
 
 use super::{DecodeError, Decoder};
 

@@ -1,6 +1,6 @@
 //! Spans (opentelemetry/proto/trace/v1).
 
-use oteld_store::model::{Signal, Span, SpanEvent, SpanLink, SpanRow};
+use oteld_columnar::model::{Signal, Span, SpanEvent, SpanLink, SpanRow};
 
 use super::attributes::id;
 use super::rejects::Reason;

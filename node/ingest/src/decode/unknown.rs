@@ -5,7 +5,7 @@
 
 use std::borrow::Cow;
 
-use oteld_store::model::Signal;
+use oteld_columnar::model::Signal;
 
 use super::rejects::Reason;
 use super::wire::{Reader, WireType};

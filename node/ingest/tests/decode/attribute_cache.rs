@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
+use oteld_columnar::batch::SeriesCache;
+use oteld_columnar::model::{AnyValue, RequestId, Rows, Signal, SpanRow, Tenant};
 use oteld_env::Random;
 use oteld_ingest::Occurrence;
 use oteld_ingest::admit::{Admission, AdmitOptions};
 use oteld_ingest::decode::{DecodeContext, decode_protobuf};
-use oteld_store::batch::SeriesCache;
-use oteld_store::model::{AnyValue, RequestId, Rows, Signal, SpanRow, Tenant};
 use oteld_types::policy::{HashKey, RedactionRules, Redactor};
 use prost::encoding;
 

@@ -4,11 +4,11 @@
 
 use std::collections::BTreeSet;
 
+use oteld_columnar::batch::SeriesCache;
+use oteld_columnar::model::{Attributes, LogRow, RequestId, Rows, Tenant, value_text};
 use oteld_ingest::Occurrence;
 use oteld_ingest::admit::{Admission, AdmitOptions};
 use oteld_ingest::decode::{DecodeContext, DecodeError, PushFormat, decode_loki_push};
-use oteld_store::batch::SeriesCache;
-use oteld_store::model::{Attributes, LogRow, RequestId, Rows, Tenant, value_text};
 use oteld_types::policy::{HashKey, RedactionRules, Redactor};
 use serde_json::json;
 

@@ -2,12 +2,12 @@
 
 #![allow(clippy::unwrap_used, reason = "a test may")]
 
+use oteld_columnar::batch::{Batch, PartRows, SeriesCache, SeriesRef};
+use oteld_columnar::model::{RequestId, Rows, Shard, Signal, Split, Splits, Tenant};
 use oteld_ingest::Occurrence;
 use oteld_ingest::admit::{Admission, AdmitOptions};
 use oteld_ingest::decode::{DecodeContext, RemoteWriteOptions, decode_protobuf, decode_remote_write};
 use oteld_ingest::route::route;
-use oteld_store::batch::{Batch, PartRows, SeriesCache, SeriesRef};
-use oteld_store::model::{RequestId, Rows, Shard, Signal, Split, Splits, Tenant};
 use oteld_types::policy::{HashKey, RedactionRules, Redactor};
 
 const MINUTE: u64 = 60_000_000_000;

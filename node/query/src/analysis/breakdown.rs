@@ -2,8 +2,8 @@
 
 use std::cmp::Reverse;
 
-use oteld_store::model::SpanRow;
-use oteld_store::scan::ScanBudget;
+use oteld_columnar::model::SpanRow;
+use oteld_columnar::scan::ScanBudget;
 
 use super::trace::{Operation, Operations, Trace, TraceOverview};
 use crate::QueryError;

@@ -8,8 +8,8 @@ use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 
 use foldhash::HashSet;
-use oteld_store::model::{LogRow, Resource, Scope, Series, Signal, Span, SpanRow, Stream};
-use oteld_store::scan::{
+use oteld_columnar::model::{LogRow, Resource, Scope, Series, Signal, Span, SpanRow, Stream};
+use oteld_columnar::scan::{
     ColumnBatch, Deduplication, Flow, Order, PointProjection, Predicate, Projection, ScanError, ScanRequest,
     SeriesSamples,
 };

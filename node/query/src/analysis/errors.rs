@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::ops::Range;
 
-use oteld_store::model::{Signal, Span};
-use oteld_store::scan::{
+use oteld_columnar::model::{Signal, Span};
+use oteld_columnar::scan::{
     ColumnBatch, Field, Flow, FormatError, MemoryReservation, Predicate, Projection, Scalar, ScanBudget,
     ScanError, ScanRequest,
 };

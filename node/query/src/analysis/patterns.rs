@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use foldhash::HashMap;
+use oteld_columnar::scan::{Field, ScanBudget};
 use oteld_env::cancellation_point;
-use oteld_store::scan::{Field, ScanBudget};
 use serde::{Deserialize, Serialize};
 
 use super::drain::Drain;

@@ -3,7 +3,7 @@
 //! The attributes are those of OpenTelemetry's semantic conventions, current and former. Their precedence follows that of
 //! Tempo's service graph for databases.
 
-use oteld_store::scan::{ColumnBatch, FormatError, Scalar, ScanError, Vector};
+use oteld_columnar::scan::{ColumnBatch, FormatError, Scalar, ScanError, Vector};
 
 use super::trace::{KIND_CLIENT, KIND_CONSUMER, KIND_PRODUCER, OperationId};
 use crate::text::scalar_text;

@@ -4,8 +4,8 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::ops::{ControlFlow, Range};
 
-use oteld_store::model::SpanRow;
-use oteld_store::scan::ScanBudget;
+use oteld_columnar::model::SpanRow;
+use oteld_columnar::scan::ScanBudget;
 use serde::{Deserialize, Serialize};
 
 use super::VectorCache;

@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use oteld_env::Random;
-use oteld_store::batch::{Batch, PartRows};
-use oteld_store::model::identity::stream_id;
-use oteld_store::model::{
+use oteld_columnar::batch::{Batch, PartRows};
+use oteld_columnar::model::identity::stream_id;
+use oteld_columnar::model::{
     LogRecord, LogRow, RequestId, Resource, Rows, Scope, Shard, Signal, Span, SpanEvent, SpanRow, Stream,
     Tenant,
 };
-use oteld_store::scan::{QueryMemory, RowSet, Scan, ScanBudget};
+use oteld_columnar::scan::{QueryMemory, RowSet, Scan, ScanBudget};
+use oteld_env::Random;
 use proptest::prelude::*;
 
 use super::breakdown::Breakdown;

@@ -4,8 +4,8 @@ use std::fmt;
 use std::ops::Range;
 
 use foldhash::{HashMap, HashSet};
-use oteld_store::model::{Signal, Span, SpanRow};
-use oteld_store::scan::{
+use oteld_columnar::model::{Signal, Span, SpanRow};
+use oteld_columnar::scan::{
     ColumnBatch, Deduplication, Field, Flow, MemoryReservation, Phase, Predicate, Projection, RowTest,
     Scalar, ScanBudget, ScanError, ScanRequest,
 };

@@ -7,8 +7,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use foldhash::HashSet;
 use indexmap::IndexMap;
-use oteld_store::model::{Shard, Signal, Tenant};
-use oteld_store::scan::{Deduplication, Flow, Predicate, ScanCheckpoint, ScanRequest};
+use oteld_columnar::model::{Shard, Signal, Tenant};
+use oteld_columnar::scan::{Deduplication, Flow, Predicate, ScanCheckpoint, ScanRequest};
 
 use super::trace::{BARE_SPANS, Operations, TraceSelection, scan_traces, with_margin};
 use super::vector::TraceVector;

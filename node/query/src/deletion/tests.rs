@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
+use oteld_columnar::model::tombstone::{Tombstone, TombstoneVersion, Tombstones};
+use oteld_columnar::model::{LogRecord, LogRow, RequestId, Rows, Shard, Span, SpanRow};
 use oteld_env::Random;
-use oteld_store::model::tombstone::{Tombstone, TombstoneVersion, Tombstones};
-use oteld_store::model::{LogRecord, LogRow, RequestId, Rows, Shard, Span, SpanRow};
 
 use super::*;
 use crate::test_store::{SHARDS, START, TestStore, attributes, padding, pick, stream};

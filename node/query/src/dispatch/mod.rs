@@ -155,7 +155,7 @@ pub enum Partitioning {
     /// Each partition would repeat most of the work, as in a lookup or an unfiltered search.
     None,
     ByShard,
-    /// See [`Pin::log_partition`](oteld_store::Pin::log_partition).
+    /// See `Pin::log_partition` in the store.
     ByLogPage,
 }
 

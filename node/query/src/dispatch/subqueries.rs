@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use oteld_store::model::Signal;
+use oteld_columnar::model::Signal;
 
 use super::LeafRequest;
 use crate::semi_join::{self, Subquery, TraceIdsRequest};

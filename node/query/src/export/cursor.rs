@@ -3,7 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use oteld_store::model::{Shard, Window};
+use oteld_columnar::model::{Shard, Window};
 use serde::{Deserialize, Serialize};
 
 /// The first position that an export has not read. The default is its beginning.

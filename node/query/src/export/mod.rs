@@ -12,10 +12,10 @@ use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use oteld_store::batch::{Batch, PartRows};
-use oteld_store::model::tombstone::intersection;
-use oteld_store::model::{RequestId, Rows, Signal, Window};
-use oteld_store::scan::ScanBudget;
+use oteld_columnar::batch::{Batch, PartRows};
+use oteld_columnar::model::tombstone::intersection;
+use oteld_columnar::model::{RequestId, Rows, Signal, Window};
+use oteld_columnar::scan::ScanBudget;
 use serde::{Deserialize, Serialize};
 
 use crate::leaf::Merge;

@@ -8,9 +8,9 @@
 
 use std::ops::{ControlFlow, Range, RangeInclusive};
 
-use oteld_store::model::remote_write::FLAG_HA_REPLICA;
-use oteld_store::model::{LogRow, MetricRow, Rows, Series, Signal, weight};
-use oteld_store::scan::{
+use oteld_columnar::model::remote_write::FLAG_HA_REPLICA;
+use oteld_columnar::model::{LogRow, MetricRow, Rows, Series, Signal, weight};
+use oteld_columnar::scan::{
     Deduplication, Flow, MemoryReservation, Order, PointProjection, Predicate, Projection, ScanError,
     ScanRequest, SeriesSamples, select_ha_replicas,
 };

@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use oteld_env::Random;
-use oteld_store::model::identity::{series_id, stream_id};
-use oteld_store::model::remote_write::untyped_metric;
-use oteld_store::model::{
+use oteld_columnar::model::identity::{series_id, stream_id};
+use oteld_columnar::model::remote_write::untyped_metric;
+use oteld_columnar::model::{
     LogRecord, LogRow, MetricRow, Point, PointValue, Resource, Scope, Series, Shard, Span, SpanRow, Stream,
     Tenant,
 };
+use oteld_env::Random;
 
 use super::*;
 use crate::test_store::{START, TestStore, pick};

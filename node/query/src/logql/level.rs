@@ -5,7 +5,7 @@
 
 use std::borrow::Cow;
 
-use oteld_store::model::{LogLine, LogRecord, RecordClassifier};
+use oteld_columnar::model::{LogLine, LogRecord, RecordClassifier};
 
 use super::pipeline::json_scanner::{self, Scanner};
 use super::pipeline::logfmt;

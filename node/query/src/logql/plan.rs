@@ -1,7 +1,7 @@
 //! Plans a LogQL query: turns its text and time range into a storage node request.
 
-use oteld_store::model::Signal;
-use oteld_store::scan::ScanBudget;
+use oteld_columnar::model::Signal;
+use oteld_columnar::scan::ScanBudget;
 
 use super::ast::{
     Grouping, LogQuery, MatchOp, Matcher, MetricExpr, Query, RangeAggregation, RangeOp, VectorOp,

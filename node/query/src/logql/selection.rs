@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use oteld_store::model::{LogRecord, LogRow, RequestId, Stream, StreamId};
-use oteld_store::scan::{BatchVisitor, ScanRequest};
+use oteld_columnar::model::{LogRecord, LogRow, RequestId, Stream, StreamId};
+use oteld_columnar::scan::{BatchVisitor, ScanRequest};
 
 use super::ast::{LabelFilter, LogQuery, MatchOp, Matcher, Query, Stage};
 use super::leaf::LineSelection;

@@ -5,8 +5,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use foldhash::HashMap;
-use oteld_store::model::Stream;
-use oteld_store::scan::{ColumnBatch, MemoryReservation, Predicate, ScanBudget, ScanError};
+use oteld_columnar::model::Stream;
+use oteld_columnar::scan::{ColumnBatch, MemoryReservation, Predicate, ScanBudget, ScanError};
 
 use super::ast::Matcher;
 use super::matcher::CompiledSelector;

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use oteld_store::model::identity::stream_id;
-use oteld_store::model::{
+use oteld_columnar::model::identity::stream_id;
+use oteld_columnar::model::{
     AnyValue, Attributes, LogRecord, LogRow, RequestId, Resource, Rows, Scope, Shard, Stream, Tenant,
 };
-use oteld_store::scan::{RowSet, ScanBudget};
+use oteld_columnar::scan::{RowSet, ScanBudget};
 use proptest::prelude::*;
 
 use super::*;

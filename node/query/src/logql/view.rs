@@ -10,7 +10,7 @@ use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use oteld_store::model::{AnyValue, Attributes, LogRecord, LogRow, Scope, Stream, StreamId};
+use oteld_columnar::model::{AnyValue, Attributes, LogRecord, LogRow, Scope, Stream, StreamId};
 
 use super::level;
 use crate::footprint::btree_bytes;
@@ -348,7 +348,7 @@ pub(super) fn line(body: &AnyValue) -> Cow<'_, str> {
 
 #[cfg(test)]
 mod tests {
-    use oteld_store::model::{RequestId, StreamId};
+    use oteld_columnar::model::{RequestId, StreamId};
 
     use super::*;
 

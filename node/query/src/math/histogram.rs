@@ -3,7 +3,7 @@
 use std::sync::LazyLock;
 
 use bytes::Bytes;
-use oteld_store::column::{FormatError, Reader, put_varint};
+use oteld_columnar::column::{FormatError, Reader, put_varint};
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 

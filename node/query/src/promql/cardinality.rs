@@ -6,9 +6,9 @@ use std::collections::{BTreeMap, BinaryHeap};
 use std::sync::Arc;
 
 use foldhash::HashMap;
-use oteld_store::model::remote_write::Auxiliary;
-use oteld_store::model::{Metric, Series};
-use oteld_store::scan::{ScanBudget, SelectSeries, SeriesPredicate};
+use oteld_columnar::model::remote_write::Auxiliary;
+use oteld_columnar::model::{Metric, Series};
+use oteld_columnar::scan::{ScanBudget, SelectSeries, SeriesPredicate};
 use serde::{Deserialize, Serialize};
 
 use super::index_selector::IndexSelector;

@@ -1,7 +1,7 @@
 //! Describes PromQL leaf requests for the physical plan in a query profile.
 
 use chrono::{DateTime, SecondsFormat};
-use oteld_store::scan::Profile;
+use oteld_columnar::scan::Profile;
 
 use super::{CatalogWhat, Matcher, Selector};
 

@@ -6,7 +6,7 @@
 //! A batch limits the number of raw series, so memory is bounded even if every series is a duplicate, as after
 //! a change of the shard count.
 
-use oteld_store::scan::ScanBudget;
+use oteld_columnar::scan::ScanBudget;
 
 use super::evaluate::{Aggregator, Annotations, Evaluator, QueryOutput};
 use super::leaf::check_limit;

@@ -5,8 +5,8 @@ use std::cell::LazyCell;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
-use oteld_store::model::{Exemplar, PointValue};
-use oteld_store::scan::{PointProjection, SelectSeries, SeriesSamples, ValueRef};
+use oteld_columnar::model::{Exemplar, PointValue};
+use oteld_columnar::scan::{PointProjection, SelectSeries, SeriesSamples, ValueRef};
 use serde::{Deserialize, Serialize};
 
 use super::index_selector::{ExemplarSelector, IndexSelector, auxiliary_labels, matches_as_written};

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use foldhash::{HashMap, HashMapExt};
-use oteld_store::model::{Metric, MetricKind};
-use oteld_store::scan::PointProjection;
+use oteld_columnar::model::{Metric, MetricKind};
+use oteld_columnar::scan::PointProjection;
 
 use super::labels::{LabelPredicate, Labels, METRIC_NAME, Matchers};
 use super::samples::Names;
@@ -105,7 +105,7 @@ impl Family {
 
 #[cfg(test)]
 mod tests {
-    use oteld_store::model::Temporality;
+    use oteld_columnar::model::Temporality;
     use proptest::prelude::*;
     use proptest::sample::select;
 

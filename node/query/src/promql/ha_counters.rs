@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use oteld_store::model::remote_write::{FLAG_HA_REPLICA, HaReplica};
-use oteld_store::scan::{SeriesSamples, ValueRef};
+use oteld_columnar::model::remote_write::{FLAG_HA_REPLICA, HaReplica};
+use oteld_columnar::scan::{SeriesSamples, ValueRef};
 
 use super::samples::is_marker;
 

@@ -10,8 +10,8 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
+use oteld_columnar::scan::MemoryReservation;
 use oteld_env::cancellation_point;
-use oteld_store::scan::MemoryReservation;
 
 use super::LeafSeries;
 use super::labels::{Labels, label_bytes};

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use foldhash::HashMap;
-use oteld_store::model::remote_write::{Auxiliary, NAME_KEY};
-use oteld_store::model::{Metric, MetricKind, Resource, Scope, Series};
-use oteld_store::scan::{SelectSeries, SeriesLabel, SeriesPredicate};
+use oteld_columnar::model::remote_write::{Auxiliary, NAME_KEY};
+use oteld_columnar::model::{Metric, MetricKind, Resource, Scope, Series};
+use oteld_columnar::scan::{SelectSeries, SeriesLabel, SeriesPredicate};
 
 use super::families::Families;
 use super::labels::{LabelPredicate, Labels, METRIC_NAME, Matchers};

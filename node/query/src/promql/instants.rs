@@ -2,8 +2,8 @@
 
 use std::ops::Range;
 
-use oteld_store::model::metric::FLAG_NO_RECORDED_VALUE;
-use oteld_store::scan::SeriesSamples;
+use oteld_columnar::model::metric::FLAG_NO_RECORDED_VALUE;
+use oteld_columnar::scan::SeriesSamples;
 
 use super::Windows;
 use super::writers::is_cumulative;

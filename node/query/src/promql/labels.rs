@@ -1,6 +1,6 @@
 //! The matchers that select label sets.
 
-use oteld_store::model::Metric;
+use oteld_columnar::model::Metric;
 use serde::{Deserialize, Serialize};
 
 use super::translate::{is_untyped_prometheus, normalize_name};

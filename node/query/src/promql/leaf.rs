@@ -7,8 +7,8 @@ use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 
 use foldhash::HashMap;
-use oteld_store::model::{Metric, Resource, Scope, Series, Signal, Window};
-use oteld_store::scan::{
+use oteld_columnar::model::{Metric, Resource, Scope, Series, Signal, Window};
+use oteld_columnar::scan::{
     PointProjection, ScanBudget, ScanScope, SelectSeries, SeriesPredicate, SeriesSamples, select_ha_replicas,
 };
 

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use oteld_store::model::remote_write::{Auxiliary, HELP_KEY, TYPE_KEY, UNIT_KEY};
-use oteld_store::model::{Metric, MetricKind, Resource, Series};
-use oteld_store::scan::{
+use oteld_columnar::model::remote_write::{Auxiliary, HELP_KEY, TYPE_KEY, UNIT_KEY};
+use oteld_columnar::model::{Metric, MetricKind, Resource, Series};
+use oteld_columnar::scan::{
     LabelSource, PointProjection, ScanError, ScanScope, SelectSeries, SeriesLabel, SeriesListing,
 };
 

@@ -13,8 +13,8 @@ use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use oteld_columnar::scan::MemoryReservation;
 use oteld_env::cancellation_point;
-use oteld_store::scan::MemoryReservation;
 
 use super::labels::{Labels, Matchers};
 use super::leaf::check_limit;
@@ -342,7 +342,7 @@ mod tests {
     }
 
     fn merged(parts: Vec<LeafSeries>) -> Vec<(i64, f64)> {
-        let budget = oteld_store::scan::ScanBudget::unlimited();
+        let budget = oteld_columnar::scan::ScanBudget::unlimited();
         let series = merge_series(Labels::default(), parts, &mut budget.reservation()).unwrap();
         series.times.into_iter().zip(series.values).collect()
     }

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use foldhash::HashSet;
-use oteld_store::model::remote_write::{HELP_KEY, NAME_KEY, TYPE_KEY, UNIT_KEY};
-use oteld_store::model::{Attributes, Metric, MetricKind};
-use oteld_store::scan::ScanBudget;
+use oteld_columnar::model::remote_write::{HELP_KEY, NAME_KEY, TYPE_KEY, UNIT_KEY};
+use oteld_columnar::model::{Attributes, Metric, MetricKind};
+use oteld_columnar::scan::ScanBudget;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::CatalogWhat;

@@ -10,8 +10,8 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
+use oteld_columnar::model::{ExponentialBuckets, ExponentialHistogram, ResetHint, SparseHistogram};
 use oteld_env::cancellation_point;
-use oteld_store::model::{ExponentialBuckets, ExponentialHistogram, ResetHint, SparseHistogram};
 use serde::{Deserialize, Serialize};
 
 use super::number::format_short;

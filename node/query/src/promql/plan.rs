@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-use oteld_store::model::Signal;
+use oteld_columnar::model::Signal;
 
 use super::ast::{Kind, Node, Range, Shift};
 use super::labels::Matcher;

@@ -12,7 +12,7 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use oteld_store::model::{AnyValue, Resource, Scope, Series};
+use oteld_columnar::model::{AnyValue, Resource, Scope, Series};
 
 use super::labels::{Labels, METRIC_NAME};
 use super::translate::{

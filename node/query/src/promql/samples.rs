@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use oteld_store::model::metric::FLAG_NO_RECORDED_VALUE;
-use oteld_store::model::{Metric, MetricKind, SparseHistogram, Temporality};
-use oteld_store::scan::{HistogramRun, MemoryReservation, SeriesSamples, ValueRef};
+use oteld_columnar::model::metric::FLAG_NO_RECORDED_VALUE;
+use oteld_columnar::model::{Metric, MetricKind, SparseHistogram, Temporality};
+use oteld_columnar::scan::{HistogramRun, MemoryReservation, SeriesSamples, ValueRef};
 
 use super::instants::{Instant, Instants, millis};
 use super::labels::{Labels, METRIC_NAME, Matchers};

@@ -1,7 +1,7 @@
 //! Selects the stored series of a deletion or an export.
 
-use oteld_store::model::{MetricKind, Series};
-use oteld_store::scan::{ScanError, SelectSeries};
+use oteld_columnar::model::{MetricKind, Series};
+use oteld_columnar::scan::{ScanError, SelectSeries};
 
 use super::index_selector::{ExemplarSelector, IndexSelector};
 use super::labels::Matchers;

@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use foldhash::fast::FixedState;
 use foldhash::{HashMap, HashMapExt};
-use oteld_store::model::{AnyValue, Resource, Series};
-use oteld_store::scan::SeriesPredicate;
+use oteld_columnar::model::{AnyValue, Resource, Series};
+use oteld_columnar::scan::SeriesPredicate;
 
 use super::index_selector::each_predicate;
 use super::labels::{LabelView, Labels, METRIC_NAME, Matchers};
@@ -274,7 +274,7 @@ pub(crate) fn stream_of(series: &Series) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use oteld_store::model::{Attributes, Metric, MetricKind, Scope, SeriesId};
+    use oteld_columnar::model::{Attributes, Metric, MetricKind, Scope, SeriesId};
     use proptest::prelude::*;
     use proptest::sample::{select, subsequence};
 

@@ -5,8 +5,8 @@
 //! requests raw samples for the hashes that occur more than once.
 
 use bytes::Bytes;
-use oteld_store::model::{Series, SeriesId};
-use oteld_store::scan::ScanBudget;
+use oteld_columnar::model::{Series, SeriesId};
+use oteld_columnar::scan::ScanBudget;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::ops::ControlFlow;
 
-use oteld_store::scan::{PointProjection, ScanScope};
+use oteld_columnar::scan::{PointProjection, ScanScope};
 
 use super::index_selector::ResourceSelector;
 use super::labels::{Labels, METRIC_NAME, Matchers};

@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use oteld_env::Random;
-use oteld_store::model::identity::series_id;
-use oteld_store::model::{
+use oteld_columnar::model::identity::series_id;
+use oteld_columnar::model::{
     Attributes, Exemplar, Histogram, Metric, MetricKind, MetricRow, Point, PointValue, Quantile, Resource,
     Rows, Scope, Series, Shard, Summary, Temporality, Tenant,
 };
-use oteld_store::scan::ScanBudget;
+use oteld_columnar::scan::ScanBudget;
+use oteld_env::Random;
 
 use super::instants::millis;
 use super::labels::Matchers;

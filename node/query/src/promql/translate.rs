@@ -11,7 +11,7 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-use oteld_store::model::{AnyValue, Metric, MetricKind, Resource, Scope};
+use oteld_columnar::model::{AnyValue, Metric, MetricKind, Resource, Scope};
 
 use super::labels::{Labels, METRIC_NAME};
 use super::promotion::{Naming, Promotion};
@@ -307,7 +307,7 @@ pub(super) fn attribute_labels<'a>(
 
 #[cfg(test)]
 mod tests {
-    use oteld_store::model::{Attributes, Temporality};
+    use oteld_columnar::model::{Attributes, Temporality};
 
     use super::*;
 

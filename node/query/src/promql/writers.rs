@@ -8,8 +8,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use foldhash::HashMap;
-use oteld_store::model::{MetricKind, Series};
-use oteld_store::scan::{SamplesCopy, ScanBudget, SeriesSamples};
+use oteld_columnar::model::{MetricKind, Series};
+use oteld_columnar::scan::{SamplesCopy, ScanBudget, SeriesSamples};
 use serde::{Deserialize, Serialize};
 
 use super::instants::millis;

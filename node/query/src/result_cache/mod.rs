@@ -14,9 +14,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use itertools::{EitherOrBoth, Itertools};
-use oteld_store::ByteCache;
-use oteld_store::model::{Signal, Tenant, Window};
-use oteld_store::scan::{HA_REACH_NANOS_MAX, ScanBudget, SourceVersion};
+use oteld_columnar::ByteCache;
+use oteld_columnar::model::{Signal, Tenant, Window};
+use oteld_columnar::scan::{HA_REACH_NANOS_MAX, ScanBudget, SourceVersion};
 
 use crate::QueryError;
 use crate::timeline::{RangeQuery, Timeline};

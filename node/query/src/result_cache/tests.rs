@@ -2,13 +2,13 @@
 
 use std::ops::Range;
 
-use oteld_env::Random;
-use oteld_store::Floors;
-use oteld_store::model::identity::{series_id, stream_id};
-use oteld_store::model::{
+use oteld_columnar::model::identity::{series_id, stream_id};
+use oteld_columnar::model::{
     LogRecord, LogRow, Metric, MetricKind, MetricRow, Point, PointValue, RequestId, Resource, Rows, Scope,
     Series, Shard, Stream, Temporality,
 };
+use oteld_env::Random;
+use oteld_store::Floors;
 
 use super::*;
 use crate::logql::{self, Direction, QueryParameters, QueryResult, QueryTime};

@@ -9,8 +9,8 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use foldhash::HashSet;
-use oteld_store::model::{Shard, Signal, Tenant, Window, internal_tenant};
-use oteld_store::scan::{Deduplication, Flow, Predicate, ScanRequest, ScanScope};
+use oteld_columnar::model::{Shard, Signal, Tenant, Window, internal_tenant};
+use oteld_columnar::scan::{Deduplication, Flow, Predicate, ScanRequest, ScanScope};
 use oteld_types::sampling::{AdaptiveStage, TailCounts, TailPolicy, TraceFacts};
 use serde::{Deserialize, Serialize};
 

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use oteld_store::model::tombstone::Tombstones;
-use oteld_store::model::{AnyValue, Series, Signal, SpanRow, Stream, Tenant};
-use oteld_store::scan::{
+use oteld_columnar::model::tombstone::Tombstones;
+use oteld_columnar::model::{AnyValue, Series, Signal, SpanRow, Stream, Tenant};
+use oteld_columnar::scan::{
     BatchVisitor, Flow, Listing, Order, PointProjection, Predicate, Projection, Scan, ScanBudget,
     ScanCheckpoint, ScanError, ScanMetadata, ScanRequest, ScanScope, SelectSeries, SeriesSamples,
     SourceVisitor,

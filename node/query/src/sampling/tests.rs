@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use oteld_columnar::model::{RequestId, Rows, Span, SpanRow};
+use oteld_columnar::scan::ScanBudget;
 use oteld_env::Random;
 use oteld_store::Floors;
-use oteld_store::model::{RequestId, Rows, Span, SpanRow};
-use oteld_store::scan::ScanBudget;
 use oteld_types::sampling::{Rates, Rule};
 
 use super::*;

@@ -5,8 +5,8 @@
 use std::cell::Cell;
 use std::ops::Range;
 
+use oteld_columnar::scan::{self, ColumnBatch, Counter, FormatError, Profile, Projection};
 use oteld_env::cancellation_point;
-use oteld_store::scan::{self, ColumnBatch, Counter, FormatError, Profile, Projection};
 
 use super::ast::{Aggregate, AttributeScope, Computed, Field, Op, StructuralMode};
 use super::columns::{Column, may_have};

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
-use oteld_store::model::{Resource, Scope, Span, SpanRow, Stream, StreamId};
+use oteld_columnar::model::{Resource, Scope, Span, SpanRow, Stream, StreamId};
 use serde::{Deserialize, Serialize};
 
 use super::projection::SpanProjection;

@@ -4,8 +4,8 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use foldhash::HashMap;
-use oteld_store::model::Signal;
-use oteld_store::scan::{Deduplication, Flow, Order, Phase, Predicate, ScanRequest, ScanScope};
+use oteld_columnar::model::Signal;
+use oteld_columnar::scan::{Deduplication, Flow, Order, Phase, Predicate, ScanRequest, ScanScope};
 
 use super::filter::Filter;
 use crate::vectorized;

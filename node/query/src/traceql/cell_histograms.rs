@@ -3,8 +3,8 @@
 //! Consecutive spans belong to different cells, whose histograms together exceed the CPU's cache. Values are therefore
 //! buffered, and then added one cell at a time.
 
+use oteld_columnar::scan::{MemoryReservation, ScanBudget, ScanError};
 use oteld_env::cancellation_point;
-use oteld_store::scan::{MemoryReservation, ScanBudget, ScanError};
 
 use super::summary::Histogram;
 use crate::footprint::reserve;

@@ -2,8 +2,8 @@
 
 use std::ops::{ControlFlow, Range};
 
-use oteld_store::model::{AnyValue, SpanRow};
-use oteld_store::scan::{self, ColumnBatch, FormatError, Scalar, Vector};
+use oteld_columnar::model::{AnyValue, SpanRow};
+use oteld_columnar::scan::{self, ColumnBatch, FormatError, Scalar, Vector};
 
 use super::ast::{AttributeScope, Field};
 use super::fields::{Parts, Subject, value_items};

@@ -6,9 +6,9 @@
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
+use oteld_columnar::model::AnyValue;
+use oteld_columnar::scan::{Flow, ScanBudget};
 use oteld_env::cancellation_point;
-use oteld_store::model::AnyValue;
-use oteld_store::scan::{Flow, ScanBudget};
 use serde::{Deserialize, Serialize};
 
 use super::ast::{Comparison, Field};

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use foldhash::HashMap;
-use oteld_store::model::Signal;
-use oteld_store::scan::{Deduplication, Flow, Phase, Predicate, Projection, ScanRequest};
+use oteld_columnar::model::Signal;
+use oteld_columnar::scan::{Deduplication, Flow, Phase, Predicate, Projection, ScanRequest};
 use serde::{Deserialize, Serialize};
 
 use super::columns::trace_rows;

@@ -2,7 +2,7 @@
 
 use std::vec;
 
-use oteld_store::scan::ScanBudget;
+use oteld_columnar::scan::ScanBudget;
 
 use super::ast::{Aggregation, MetricsFunction, MetricsQuery, SeriesExpr, SeriesStage};
 use super::compare::{CompareReply, CompareRequest};

@@ -2,7 +2,7 @@
 
 use std::ops::ControlFlow;
 
-use oteld_store::model::{AnyValue, SpanEvent, SpanLink, SpanRow};
+use oteld_columnar::model::{AnyValue, SpanEvent, SpanLink, SpanRow};
 
 use super::ast::{AttributeScope, Computed, Field, SpanValue};
 use super::item::{Item, arithmetic};

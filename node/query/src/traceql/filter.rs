@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
+use oteld_columnar::model::{Attributes, SpanRow};
 use oteld_env::cancellation_point;
-use oteld_store::model::{Attributes, SpanRow};
 
 use super::ast::{Computed, Expr, Field, Op, Relation, SpanValue, Spanset, StructuralMode, Value};
 use super::fields::{Parts, Subject};

@@ -6,7 +6,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use oteld_store::scan::{MemoryReservation, ScanBudget, ScanError};
+use oteld_columnar::scan::{MemoryReservation, ScanBudget, ScanError};
 use serde::{Deserialize, Serialize};
 
 use super::columns::Column;
@@ -226,7 +226,7 @@ impl Tally {
 
 #[cfg(test)]
 mod tests {
-    use oteld_store::scan::Vector;
+    use oteld_columnar::scan::Vector;
     use proptest::prelude::*;
 
     use super::super::ast::Field;

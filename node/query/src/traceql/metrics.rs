@@ -6,7 +6,7 @@
 use std::ops::{Not, Range};
 
 use foldhash::HashSet;
-use oteld_store::scan::{Flow, MemoryReservation, retain_by_mask};
+use oteld_columnar::scan::{Flow, MemoryReservation, retain_by_mask};
 use serde::{Deserialize, Serialize};
 
 use super::ast::{Field, Spanset};

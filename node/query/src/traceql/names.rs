@@ -9,8 +9,8 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 
-use oteld_store::model::{AnyValue, Attributes, Resource, Signal, Span, SpanRow, Stream, StreamId};
-use oteld_store::scan::{
+use oteld_columnar::model::{AnyValue, Attributes, Resource, Signal, Span, SpanRow, Stream, StreamId};
+use oteld_columnar::scan::{
     self, ColumnBatch, Deduplication, Flow, FormatError, Listing, MemoryReservation, Order, Phase, Predicate,
     Scalar, ScanRequest, ScanScope,
 };

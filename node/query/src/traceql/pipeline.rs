@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
+use oteld_columnar::model::AnyValue;
 use oteld_env::cancellation_point;
-use oteld_store::model::AnyValue;
 
 use super::ast::{
     self, Aggregate, AggregateFunction, Computed, Op, SetValue, SpanValue, kind_name, status_name,

@@ -2,8 +2,8 @@
 
 use std::ops::RangeInclusive;
 
-use oteld_store::model::Attributes;
-use oteld_store::scan::{KeyPattern, Predicate, ValueTest};
+use oteld_columnar::model::Attributes;
+use oteld_columnar::scan::{KeyPattern, Predicate, ValueTest};
 
 use super::ast::{AttributeScope, Computed, Field, Op, Value};
 use super::fields::value_items;

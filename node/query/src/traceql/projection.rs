@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use oteld_store::model::SpanRow;
-use oteld_store::scan::{ColumnBatch, Flow, FormatError, Projection, ScanRequest};
+use oteld_columnar::model::SpanRow;
+use oteld_columnar::scan::{ColumnBatch, Flow, FormatError, Projection, ScanRequest};
 
 use super::ast::{AttributeScope, Expr, Field, Spanset};
 use crate::vectorized::{self, BatchError};

@@ -5,8 +5,8 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{ControlFlow, Range};
 
-use oteld_store::model::{AnyValue, Span};
-use oteld_store::scan::{Flow, MemoryReservation};
+use oteld_columnar::model::{AnyValue, Span};
+use oteld_columnar::scan::{Flow, MemoryReservation};
 use serde::{Deserialize, Serialize};
 
 use super::ast::{Field, Spanset};

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use oteld_store::model::{Resource, Signal, Span, SpanRow, Stream, StreamId};
-use oteld_store::scan::{BatchVisitor, Deduplication, Predicate, ScanRequest, ScanScope};
+use oteld_columnar::model::{Resource, Signal, Span, SpanRow, Stream, StreamId};
+use oteld_columnar::scan::{BatchVisitor, Deduplication, Predicate, ScanRequest, ScanScope};
 
 use super::filter::Filter;
 use crate::{LeafContext, Limits, QueryError};

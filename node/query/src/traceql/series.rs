@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use oteld_store::model::AnyValue;
-use oteld_store::scan::ScanBudget;
+use oteld_columnar::model::AnyValue;
+use oteld_columnar::scan::ScanBudget;
 
 use super::ast::{Aggregation, Field, MetricsFunction};
 use super::display::duration_text;

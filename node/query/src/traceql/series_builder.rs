@@ -5,8 +5,8 @@
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
+use oteld_columnar::scan::ScanBudget;
 use oteld_env::cancellation_point;
-use oteld_store::scan::ScanBudget;
 
 use super::ast::{Aggregation, MetricsFunction, SeriesStage};
 use super::metrics::{self, Group, Intervals, MetricsReply};

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use oteld_columnar::scan::ScanBudget;
 use oteld_env::cancellation_point;
-use oteld_store::scan::ScanBudget;
 
 use super::ast::{ArithmeticOp, SeriesStage};
 use super::item::{Item, NIL, arithmetic};

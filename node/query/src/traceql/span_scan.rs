@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use oteld_store::model::{Signal, SpanRow, Stream};
-use oteld_store::scan::{ColumnBatch, Flow, FormatError, Phase, Profile, ScanRequest, StreamColumn};
+use oteld_columnar::model::{Signal, SpanRow, Stream};
+use oteld_columnar::scan::{ColumnBatch, Flow, FormatError, Phase, Profile, ScanRequest, StreamColumn};
 
 use super::ast::{AttributeScope, Field, Spanset};
 use super::columns::Column;

@@ -5,8 +5,8 @@ use std::cell::RefCell;
 use std::sync::Arc;
 
 use foldhash::HashMap;
-use oteld_store::model::{AnyValue, Stream, StreamId};
-use oteld_store::scan::{ColumnBatch, FormatError, Vector};
+use oteld_columnar::model::{AnyValue, Stream, StreamId};
+use oteld_columnar::scan::{ColumnBatch, FormatError, Vector};
 
 use super::ast::Field;
 use super::filter::has_tag;

@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::ops::Range;
 
+use oteld_columnar::model::{RequestId, Rows, Shard, Span, SpanEvent, SpanLink, SpanRow};
+use oteld_columnar::scan::{Counter, ScanBudget};
 use oteld_env::Random;
-use oteld_store::model::{RequestId, Rows, Shard, Span, SpanEvent, SpanLink, SpanRow};
-use oteld_store::scan::{Counter, ScanBudget};
 
 use super::ast::{Expr, Field, Spanset};
 use super::fields::{Parts, Subject};

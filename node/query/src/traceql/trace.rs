@@ -3,7 +3,7 @@
 use std::cell::OnceCell;
 use std::ops::Range;
 
-use oteld_store::model::{Resource, SpanRow};
+use oteld_columnar::model::{Resource, SpanRow};
 
 use super::tree::Tree;
 pub use super::tree::distinct_ids;

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use oteld_columnar::model::SpanRow;
 use oteld_env::cancellation_point;
-use oteld_store::model::SpanRow;
 
 use super::ast::{Relation, StructuralMode};
 use super::trace::service_name;
@@ -287,7 +287,7 @@ fn positions(parents: &[Option<usize>], order: &[usize]) -> Vec<TreePosition> {
 mod tests {
     use std::sync::Arc;
 
-    use oteld_store::model::{Resource, Scope, Span, Stream, StreamId};
+    use oteld_columnar::model::{Resource, Scope, Span, Stream, StreamId};
 
     use super::*;
 

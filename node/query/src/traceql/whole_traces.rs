@@ -4,9 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{ControlFlow, Range, RangeInclusive};
 
 use foldhash::HashSet;
+use oteld_columnar::model::{Signal, SpanRow};
+use oteld_columnar::scan::{
+    ColumnBatch, Counter, Deduplication, Flow, FormatError, Order, Phase, ScanRequest,
+};
 use oteld_env::cancellation_point;
-use oteld_store::model::{Signal, SpanRow};
-use oteld_store::scan::{ColumnBatch, Counter, Deduplication, Flow, FormatError, Order, Phase, ScanRequest};
 
 use super::candidates;
 use super::columns::{per_row, trace_rows, trace_times};

@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use oteld_store::model::internal_tenant::sampled_tenant;
-use oteld_store::model::{LogRow, Metric, Scope, Signal, Tenant};
-use oteld_store::scan::{ScanBudget, ScanError, ScanScope, UsageItem};
+use oteld_columnar::model::internal_tenant::sampled_tenant;
+use oteld_columnar::model::{LogRow, Metric, Scope, Signal, Tenant};
+use oteld_columnar::scan::{ScanBudget, ScanError, ScanScope, UsageItem};
 use serde::{Deserialize, Serialize};
 
 use super::{Size, last_day_start, reads};

@@ -11,8 +11,8 @@ mod tests;
 
 use std::ops::AddAssign;
 
-use oteld_store::model::Window;
-use oteld_store::model::tombstone::DAY_NANOS;
+use oteld_columnar::model::Window;
+use oteld_columnar::model::tombstone::DAY_NANOS;
 use serde::{Deserialize, Serialize};
 
 pub use breakdown::{Breakdown, BreakdownRequest, Consumer, Consumers};

@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use oteld_store::model::internal_tenant::{owner_of, owner_of_sampled};
-use oteld_store::model::{Resolution, Window};
-use oteld_store::scan::{GroupSize, ScanError};
+use oteld_columnar::model::internal_tenant::{owner_of, owner_of_sampled};
+use oteld_columnar::model::{Resolution, Window};
+use oteld_columnar::scan::{GroupSize, ScanError};
 use serde::{Deserialize, Serialize};
 
 use super::{Size, last_day_start};

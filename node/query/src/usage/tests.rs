@@ -3,14 +3,14 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use oteld_env::Random;
-use oteld_store::model::identity::{series_id, stream_id};
-use oteld_store::model::tombstone::{Deletion, Tombstone, TombstoneVersion, Tombstones};
-use oteld_store::model::{
+use oteld_columnar::model::identity::{series_id, stream_id};
+use oteld_columnar::model::tombstone::{Deletion, Tombstone, TombstoneVersion, Tombstones};
+use oteld_columnar::model::{
     LogRecord, LogRow, Metric, MetricKind, MetricRow, Point, PointValue, RequestId, Resource, Rows, Series,
     Shard, Signal, Span, SpanRow, Stream, Tenant,
 };
-use oteld_store::scan::ScanBudget;
+use oteld_columnar::scan::ScanBudget;
+use oteld_env::Random;
 
 use super::*;
 use crate::promql::{LOOKBACK_MS, Plan};

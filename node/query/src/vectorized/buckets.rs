@@ -1,6 +1,6 @@
 //! Maps event times to the time buckets of an aggregation.
 
-use oteld_store::scan::{ColumnBatch, FormatError};
+use oteld_columnar::scan::{ColumnBatch, FormatError};
 
 use super::Ids;
 

@@ -4,8 +4,8 @@ use std::hint::black_box;
 use std::ops::BitXor;
 
 use foldhash::HashMap;
+use oteld_columnar::scan::{MemoryReservation, ScanBudget, ScanError};
 use oteld_env::cancellation_point;
-use oteld_store::scan::{MemoryReservation, ScanBudget, ScanError};
 
 use super::{Groups, Ids};
 

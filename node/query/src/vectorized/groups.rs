@@ -5,8 +5,8 @@ use std::hash::BuildHasher;
 use std::hint::black_box;
 
 use foldhash::HashMap;
+use oteld_columnar::scan::{MemoryReservation, ScanBudget, ScanError, Vector};
 use oteld_env::cancellation_point;
-use oteld_store::scan::{MemoryReservation, ScanBudget, ScanError, Vector};
 
 use super::Ids;
 use crate::footprint::reserve;

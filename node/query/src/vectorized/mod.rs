@@ -10,7 +10,9 @@ mod groups;
 pub(crate) mod partials;
 mod ranking;
 
-use oteld_store::scan::{ColumnBatch, Flow, FormatError, ScanError, ScanRequest, TextVectorBuilder, Vector};
+use oteld_columnar::scan::{
+    ColumnBatch, Flow, FormatError, ScanError, ScanRequest, TextVectorBuilder, Vector,
+};
 
 use crate::{LeafContext, QueryError};
 pub(crate) use buckets::TimeBuckets;

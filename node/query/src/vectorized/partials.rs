@@ -9,9 +9,9 @@ use std::collections::BinaryHeap;
 use std::collections::binary_heap::PeekMut;
 
 use bytes::Bytes;
+use oteld_columnar::column::{Reader, put_varint};
+use oteld_columnar::scan::{FormatError, ScanBudget, ScanError};
 use oteld_env::cancellation_point;
-use oteld_store::column::{Reader, put_varint};
-use oteld_store::scan::{FormatError, ScanBudget, ScanError};
 use serde::{Deserialize, Serialize};
 
 use super::Statistics;

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BinaryHeap};
 use std::rc::Rc;
 
 use foldhash::HashMap;
+use oteld_columnar::scan::{MemoryReservation, ScanBudget, ScanError};
 use oteld_env::cancellation_point;
-use oteld_store::scan::{MemoryReservation, ScanBudget, ScanError};
 
 /// A value of a series, with the rank that orders it: lower ranks come first, by [`f64::total_cmp`].
 #[derive(Clone, Copy)]

@@ -6,15 +6,15 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use oteld_columnar::batch::{Batch, PartRows};
+use oteld_columnar::model::sample::Sample;
+use oteld_columnar::model::{RequestId, Rows, Shard, Signal, Tenant, Window};
+use oteld_columnar::scan::{RowSet, Scan, ScanBudget};
 use oteld_env::{Env, Random};
 use oteld_query::logql::{self, QueryParameters, QueryTime};
 use oteld_query::traceql::metrics::Intervals;
 use oteld_query::traceql::{self, MetricsRequest, SearchRequest};
 use oteld_query::{LeafContext, Limits, QueryError, Request, promql};
-use oteld_store::batch::{Batch, PartRows};
-use oteld_store::model::sample::Sample;
-use oteld_store::model::{RequestId, Rows, Shard, Signal, Tenant, Window};
-use oteld_store::scan::{RowSet, Scan, ScanBudget};
 use oteld_store::{Store, StoreOptions};
 
 const START: u64 = 235_000 * Window::NANOS;

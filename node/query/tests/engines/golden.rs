@@ -12,10 +12,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use oteld_columnar::model::{Shard, Tenant};
+use oteld_columnar::scan::{RowSet, ScanBudget};
 use oteld_query::traceql::{NamesOf, NamesRequest, SearchRequest, TracesRequest};
 use oteld_query::{LeafContext, LeafRequest, Limits, logql, promql, traceql};
-use oteld_store::model::{Shard, Tenant};
-use oteld_store::scan::{RowSet, ScanBudget};
 
 fn folder() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden")

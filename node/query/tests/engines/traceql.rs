@@ -6,8 +6,11 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 
-use proptest::prelude::*;
-
+use oteld_columnar::model::identity::stream_id;
+use oteld_columnar::model::{
+    AnyValue, Attributes, Resource, Rows, Scope, Shard, Span, SpanEvent, SpanRow, Stream, Tenant,
+};
+use oteld_columnar::scan::{RowSet, ScanBudget};
 use oteld_query::text::value_text;
 use oteld_query::traceql::ast::{AttributeScope, Spanset};
 use oteld_query::traceql::metrics::Intervals;
@@ -17,11 +20,7 @@ use oteld_query::traceql::{
     TracesRequest, ValueKind, by_id, dependencies, names, search, series,
 };
 use oteld_query::{LeafContext, Limits, QueryError, QueryErrorKind, Request};
-use oteld_store::model::{
-    AnyValue, Attributes, Resource, Rows, Scope, Shard, Span, SpanEvent, SpanRow, Stream, Tenant,
-    identity::stream_id,
-};
-use oteld_store::scan::{RowSet, ScanBudget};
+use proptest::prelude::*;
 
 const SECOND: u64 = 1_000_000_000;
 const EVER: Range<u64> = 0..u64::MAX;

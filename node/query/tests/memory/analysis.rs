@@ -2,6 +2,8 @@
 
 use std::ops::Range;
 
+use oteld_columnar::model::{Rows, Shard, Signal, SpanLink, Window};
+use oteld_columnar::scan::ScanBudget;
 use oteld_query::analysis::admission::AdmittedNames;
 use oteld_query::analysis::doctor::DoctorRequest;
 use oteld_query::analysis::errors::ErrorsRequest;
@@ -17,8 +19,6 @@ use oteld_query::export::{Cursor, ExportRequest, Page};
 use oteld_query::sampling::SelectRequest;
 use oteld_query::usage::BreakdownRequest;
 use oteld_query::{Limits, Merge, QueryError, Request};
-use oteld_store::model::{Rows, Shard, Signal, SpanLink, Window};
-use oteld_store::scan::ScanBudget;
 use oteld_types::sampling::{Rates, TailPolicy};
 
 use crate::harness::{Harness, Outcome, SECOND, START};

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use oteld_store::model::{Rows, Temporality};
+use oteld_columnar::model::{Rows, Temporality};
 
 use crate::harness::{Harness, Outcome};
 use crate::logql::{ALL, STAGES, json, logs};

@@ -6,13 +6,13 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use oteld_columnar::batch::{Batch, PartRows};
+use oteld_columnar::model::{RequestId, Rows, Shard, Tenant, Window};
+use oteld_columnar::scan::{QueryMemory, ScanBudget};
 use oteld_env::Env;
 use oteld_env::cancellation::run_until;
 use oteld_env::tasks::thread_cpu_time;
 use oteld_query::{LeafContext, LeafReply, LeafRequest, Limits, QueryError, QueryErrorKind, Request};
-use oteld_store::batch::{Batch, PartRows};
-use oteld_store::model::{RequestId, Rows, Shard, Tenant, Window};
-use oteld_store::scan::{QueryMemory, ScanBudget};
 use oteld_store::{Store, StoreOptions};
 
 pub(crate) const START: u64 = 235_000 * Window::NANOS;

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
+use oteld_columnar::model::identity::stream_id;
+use oteld_columnar::model::*;
 use oteld_query::Limits;
 use oteld_query::logql::{self, QueryParameters, QueryTime};
-use oteld_store::model::identity::stream_id;
-use oteld_store::model::*;
 
 use crate::coverage::assert_covers;
 use crate::harness::{Harness, Outcome, SECOND, START};

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use oteld_columnar::model::identity::series_id;
+use oteld_columnar::model::*;
 use oteld_query::promql::{self, CatalogWhat, Execution, Plan, Timeline};
 use oteld_query::{Limits, Merge};
-use oteld_store::model::identity::series_id;
-use oteld_store::model::*;
 
 use crate::harness::{Harness, Outcome, SECOND, START};
 

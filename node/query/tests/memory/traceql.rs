@@ -3,6 +3,9 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use oteld_columnar::model::identity::stream_id;
+use oteld_columnar::model::*;
+use oteld_columnar::scan::ScanBudget;
 use oteld_query::semi_join::{self, TraceIdsRequest};
 use oteld_query::traceql::ast::{AttributeScope, Field, Spanset};
 use oteld_query::traceql::metrics::Intervals;
@@ -11,9 +14,6 @@ use oteld_query::traceql::{
     TracesRequest, by_id, dependencies, names, search,
 };
 use oteld_query::{LeafRequest, Limits};
-use oteld_store::model::identity::stream_id;
-use oteld_store::model::*;
-use oteld_store::scan::ScanBudget;
 
 use crate::coverage::assert_covers;
 use crate::harness::{Harness, Outcome, SECOND, START};

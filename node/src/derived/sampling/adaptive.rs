@@ -7,11 +7,11 @@ use std::time::Duration;
 use async_trait::async_trait;
 use oteld_cluster::command::Command;
 use oteld_cluster::state::TenantSampling;
+use oteld_columnar::model::{Signal, Tenant};
 use oteld_query::QueryError;
 use oteld_query::analysis::statistics::checkpoints::SETTLE_NANOS;
 use oteld_query::sampling::{CountRequest, TraceCount};
 use oteld_rpc::jobs::Job;
-use oteld_store::model::{Signal, Tenant};
 use oteld_types::NodeId;
 use oteld_types::sampling::{AdaptiveStage, Factors, Observation};
 

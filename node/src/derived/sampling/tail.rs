@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use oteld_cluster::command::Command;
+use oteld_columnar::model::{Rows, Shard, Signal, SpanRow, Tenant, Window};
 use oteld_query::analysis::statistics::fingerprints::FingerprintsRequest;
 use oteld_query::sampling::{MARGIN_NANOS, SelectRequest, sampled_tenant};
 use oteld_query::versions::VersionsRequest;
 use oteld_query::{QueryError, QueryErrorKind};
 use oteld_rpc::jobs::Job;
-use oteld_store::model::{Rows, Shard, Signal, SpanRow, Tenant, Window};
 use oteld_types::sampling::{TailCounts, TailPolicy};
 use tokio::time::Instant;
 use tracing::info;

@@ -4,13 +4,13 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+use oteld_columnar::model::Signal;
 use oteld_query::QueryError;
 use oteld_query::analysis::baseline::{History, LAST_HOUR, MissingSlice};
 use oteld_query::analysis::diagnosis::Observation;
 use oteld_query::analysis::errors::{ErrorSource, ErrorsRequest};
 use oteld_query::analysis::operations::OperationsRequest;
 use oteld_query::versions::{SourceVersions, VersionsRequest};
-use oteld_store::model::Signal;
 use tokio::time::Instant;
 
 use super::analyses::group_errors;

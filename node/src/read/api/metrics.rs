@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use axum::response::Response;
 use oteld_api::data::{Metric, MetricParameters, Metrics, Point, Series};
+use oteld_columnar::scan::ScanBudget;
 use oteld_query::QueryError;
 use oteld_query::promql::{
     Catalog, CatalogRequest, CatalogWhat, Data, LOOKBACK_MS, MatrixSeries, MetadataEntry, Plan, QueryOutput,
     Timeline, merge_catalogs,
 };
-use oteld_store::scan::ScanBudget;
 
 use super::render::{respond, timestamp};
 use super::request::{ApiRequest, ApiResult, Context, duration_nanos, invalid};

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use axum::response::Response;
 use chrono::{DateTime, SecondsFormat};
 use http::{HeaderValue, header};
+use oteld_columnar::model::{AnyValue, Attributes};
+use oteld_columnar::scan::ScanBudget;
 use oteld_query::QueryError;
 use oteld_query::text::value_text;
-use oteld_store::model::{AnyValue, Attributes};
-use oteld_store::scan::ScanBudget;
 use serde::Serialize;
 use serde_json::{Map, Number, Value};
 

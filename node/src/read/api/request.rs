@@ -9,8 +9,8 @@ use axum::response::{IntoResponse, Response};
 use http::request::Parts;
 use oteld_api::admin::ErrorBody;
 use oteld_api::data::Time;
+use oteld_columnar::model::Tenant;
 use oteld_query::QueryError;
-use oteld_store::model::Tenant;
 use serde::de::DeserializeOwned;
 
 use crate::read::leaf_client::ReadState;

@@ -2,8 +2,8 @@
 
 use oteld_api::data::NoParameters;
 use oteld_api::rollups::{RollupStatus, Rollups};
+use oteld_columnar::model::Resolution;
 use oteld_query::promql::rollup::{Coverage, CoverageRequest, Day, DayState, RollupPolicy, RollupTier};
-use oteld_store::model::Resolution;
 
 use super::render::respond;
 use super::request::{ApiRequest, ApiResult};

@@ -5,6 +5,8 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use oteld_api::services::{self as api, ServiceParameters};
+use oteld_columnar::model::{Resolution, Signal, Window};
+use oteld_columnar::scan::ScanBudget;
 use oteld_query::QueryError;
 use oteld_query::analysis::admission::{AdmittedNames, OVERFLOW};
 use oteld_query::analysis::statistics::checkpoints::{CheckpointsRequest, due_times, inner_windows};
@@ -17,8 +19,6 @@ use oteld_query::analysis::statistics::{Aggregates, Minute, influencing};
 use oteld_query::promql::rollup::{CoverageRequest, Day, RollupPolicy};
 use oteld_query::versions::VersionsRequest;
 use oteld_query::{Merge, Request};
-use oteld_store::model::{Resolution, Signal, Window};
-use oteld_store::scan::ScanBudget;
 
 use super::render::{respond, timestamp};
 use super::request::{ApiRequest, ApiResult, Context};

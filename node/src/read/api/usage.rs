@@ -2,11 +2,11 @@
 
 use bytesize::ByteSize;
 use oteld_api::usage::{Usage, UsageList, UsageParameters, UsageRow};
+use oteld_columnar::model::Tenant;
 use oteld_env::cancellation_point;
 use oteld_query::QueryError;
 use oteld_query::promql::quoted;
 use oteld_query::usage::{BreakdownRequest, Consumer};
-use oteld_store::model::Tenant;
 
 use super::render::respond;
 use super::request::{ApiRequest, ApiResult, Context};

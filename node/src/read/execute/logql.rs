@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use oteld_columnar::model::Tenant;
 use oteld_env::Stage;
 use oteld_query::QueryError;
 use oteld_query::logql::{self, Plan, QueryParameters, QueryResult};
 use oteld_query::result_cache::Evaluation;
-use oteld_store::model::Tenant;
 
 use super::{merge, result_cache, run, run_optional};
 use crate::read::leaf_client::{LeafOptions, QueryOutcome, ReadState};

@@ -11,9 +11,9 @@ pub(crate) mod statistics;
 pub(super) mod result_cache;
 mod semi_join;
 
+use oteld_columnar::model::Tenant;
 use oteld_env::Stage;
 use oteld_query::{Merge, QueryError, Request};
-use oteld_store::model::Tenant;
 
 use crate::read::leaf_client::{LeafOptions, QueryOutcome, ReadState};
 use crate::read::profile::time_stage;

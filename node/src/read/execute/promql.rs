@@ -5,6 +5,8 @@ use std::ops::{ControlFlow, RangeInclusive};
 use std::sync::Arc;
 
 use oteld_api::data::PARTIAL_WARNING_PREFIX;
+use oteld_columnar::model::Tenant;
+use oteld_columnar::scan::ScanBudget;
 use oteld_env::Stage;
 use oteld_query::promql::rollup::Coverage;
 use oteld_query::promql::{
@@ -13,8 +15,6 @@ use oteld_query::promql::{
 use oteld_query::result_cache::{Evaluation, Lookup};
 use oteld_query::usage::read_keys;
 use oteld_query::{Merge, QueryError};
-use oteld_store::model::Tenant;
-use oteld_store::scan::ScanBudget;
 
 use super::{merge, result_cache, run, run_optional};
 use crate::read::leaf_client::{LeafOptions, QueryOutcome, ReadState};

@@ -1,9 +1,9 @@
 //! Looks up range queries in the front's result cache.
 
+use oteld_columnar::model::Tenant;
 use oteld_query::QueryError;
 use oteld_query::result_cache::Lookup;
 use oteld_query::timeline::RangeQuery;
-use oteld_store::model::Tenant;
 
 use super::run_merged;
 use crate::read::leaf_client::{LeafOptions, ReadState};

@@ -1,9 +1,9 @@
 //! Runs the subqueries of semi-joins, and then the leaf request that contains them.
 
 use futures_util::future::BoxFuture;
+use oteld_columnar::model::{Signal, Tenant};
 use oteld_query::semi_join::{self, TRACES_MAX, TraceIdsRequest};
 use oteld_query::{LeafRequest, QueryError, Request};
-use oteld_store::model::{Signal, Tenant};
 use tokio::time::Instant;
 
 use super::merge;

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use oteld_columnar::model::Tenant;
 use oteld_query::analysis::statistics::Aggregates;
 use oteld_query::analysis::statistics::compute::ComputeRequest;
 use oteld_query::analysis::statistics::links::{LinkedCallsRequest, LinksRequest};
 use oteld_query::{Merge, QueryError};
-use oteld_store::model::Tenant;
 
 use super::run_merged;
 use crate::read::leaf_client::{QueryOutcome, ReadState};

@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
+use oteld_columnar::model::{SpanRow, Tenant};
+use oteld_columnar::scan::ScanBudget;
 use oteld_query::QueryError;
 use oteld_query::traceql::{
     DependenciesReply, DependenciesRequest, MetricsExecution, MetricsResult, MetricsRound, NamesReply,
     NamesRequest, SearchReply, SearchRequest, TracesRequest, by_id, dependencies, names, search,
 };
-use oteld_store::model::{SpanRow, Tenant};
-use oteld_store::scan::ScanBudget;
 use tokio::time::Instant;
 
 use super::{merge, run};

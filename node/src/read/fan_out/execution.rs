@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use oteld_cluster::shard_map::{Member, ShardMap};
+use oteld_columnar::model::Tenant;
 use oteld_query::{LeafRequest, QueryError, QueryErrorKind};
 use oteld_rpc::node::refusal::Reason;
 use oteld_rpc::node::{LeafRequest as WireRequest, ShardEpoch};
-use oteld_store::model::Tenant;
 use oteld_types::{ReplicaId, Shard};
 
 use super::FanOut;

@@ -16,12 +16,12 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use oteld_api::data::PARTIAL_WARNING_PREFIX;
+use oteld_columnar::model::{Resolution, Shard, Signal, Tenant};
+use oteld_columnar::scan::{QueryMemory, ScanBudget};
 use oteld_env::{Env, Priority, Stage, Stages, Tasks};
 use oteld_query::promql::rollup::{RollupPolicy, RollupTier};
 use oteld_query::{LeafRequest, Limits, QueryError, QueryErrorKind};
 use oteld_rpc::node::LeafRequest as WireRequest;
-use oteld_store::model::{Resolution, Shard, Signal, Tenant};
-use oteld_store::scan::{QueryMemory, ScanBudget};
 
 use self::execution::Execution;
 use self::small_queries::{Parallelism, Shape, SmallQueries};

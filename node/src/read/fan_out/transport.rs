@@ -8,10 +8,10 @@ use bytes::BytesMut;
 use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
 use oteld_cluster::shard_map::Member;
+use oteld_columnar::scan::{MemoryReservation, ScanBudget};
 use oteld_env::Tasks;
 use oteld_query::{LeafReply, QueryError};
 use oteld_rpc::node::{LeafReply as WireReply, LeafRequest as WireRequest, Refusal};
-use oteld_store::scan::{MemoryReservation, ScanBudget};
 
 use super::small_queries::ScanCost;
 use crate::cluster_view::ClusterView;

@@ -15,9 +15,9 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
 use http::{HeaderValue, header};
+use oteld_columnar::model::Tenant;
 use oteld_query::QueryError;
 use oteld_query::traceql::{Name, NamesOf, NamesReply, NamesRequest, SearchRequest};
-use oteld_store::model::Tenant;
 use serde::Serialize;
 
 use self::params::{

@@ -7,12 +7,12 @@ use axum::extract::{Extension, Path, RawQuery, State};
 use axum::response::Response;
 use chrono::{DateTime, SecondsFormat};
 use http::StatusCode;
+use oteld_columnar::scan::ScanBudget;
 use oteld_query::analysis::statistics::Minute;
 use oteld_query::analysis::statistics::series::{SPAN_CALLS, SPAN_DURATION};
 use oteld_query::promql::{Data, LOOKBACK_MS, MatrixSeries, Plan, QueryOutput, Timeline};
 use oteld_query::traceql::ast::KIND_NAMES;
 use oteld_query::{QueryError, regexp};
-use oteld_store::scan::ScanBudget;
 use serde_json::{Value, json};
 
 use super::{JaegerError, success};

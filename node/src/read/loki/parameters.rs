@@ -5,10 +5,10 @@ use std::ops::Range;
 use axum::Form;
 use axum::extract::{FromRequest, Query, Request};
 use http::{Method, header};
+use oteld_columnar::model::Tenant;
 use oteld_env::Tasks;
 use oteld_query::QueryError;
 use oteld_query::logql::{Direction, Matcher, parse_selector};
-use oteld_store::model::Tenant;
 
 use super::error::LokiError;
 use super::time::{parse_step, parse_time};

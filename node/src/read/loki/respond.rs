@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use axum::response::{IntoResponse, Response};
 use http::{HeaderValue, StatusCode, header};
+use oteld_columnar::scan::ScanBudget;
 use oteld_query::logql::{Entry, Labels, LogStream, QueryResult, group_streams};
-use oteld_store::scan::ScanBudget;
 use serde::ser::{Serialize, SerializeTuple, Serializer};
 use serde_json::{Value, json};
 

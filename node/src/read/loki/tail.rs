@@ -18,8 +18,8 @@ use axum::extract::ws::{CloseFrame, Message, WebSocket, WebSocketUpgrade, close_
 use axum::response::Response;
 use axum::routing::{MethodRouter, get};
 use http::{HeaderMap, StatusCode, Uri};
+use oteld_columnar::model::RequestId;
 use oteld_query::logql::{self, Direction, Entry, Labels, Plan, QueryParameters, QueryResult, QueryTime};
-use oteld_store::model::RequestId;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout, timeout_at};
 

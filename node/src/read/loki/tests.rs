@@ -7,12 +7,12 @@ use async_trait::async_trait;
 use axum::body::Body;
 use http::{Request, StatusCode, header};
 use http_body_util::BodyExt;
+use oteld_columnar::model::identity::stream_id;
+use oteld_columnar::model::{LogRecord, LogRow, RequestId, Resource, Rows, Scope, Shard, Stream, Tenant};
+use oteld_columnar::scan::{RowSet, ScanBudget};
 use oteld_env::Env;
 use oteld_query::result_cache::ResultCache;
 use oteld_query::{LeafContext, LeafReply, LeafRequest, Limits, QueryErrorKind};
-use oteld_store::model::identity::stream_id;
-use oteld_store::model::{LogRecord, LogRow, RequestId, Resource, Rows, Scope, Shard, Stream, Tenant};
-use oteld_store::scan::{RowSet, ScanBudget};
 use serde_json::{Value, json};
 use tower::ServiceExt;
 

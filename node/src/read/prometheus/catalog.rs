@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use axum::extract::{Path, State};
+use oteld_columnar::scan::ScanBudget;
 use oteld_query::QueryError;
 use oteld_query::promql::{Catalog, CatalogRequest, CatalogWhat, is_quick_to_plan, merge_catalogs};
-use oteld_store::scan::ScanBudget;
 
 use super::error::ApiError;
 use super::params::{Params, parse_selectors, unescape_label_name};

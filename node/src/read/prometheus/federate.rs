@@ -6,11 +6,11 @@ use std::fmt::Write;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use http::header::CONTENT_TYPE;
+use oteld_columnar::scan::ScanBudget;
 use oteld_env::cancellation_point;
 use oteld_query::QueryError;
 use oteld_query::promql::number::format_float;
 use oteld_query::promql::{LOOKBACK_MS, Labels, MatrixSeries, is_stale};
-use oteld_store::scan::ScanBudget;
 
 use super::error::ApiError;
 use super::params::{Params, parse_selectors};

@@ -5,10 +5,10 @@ use axum::Form;
 use axum::extract::{FromRequest, Query, Request};
 use chrono::DateTime;
 use http::{Method, header};
+use oteld_columnar::model::Tenant;
 use oteld_query::duration::prometheus_duration_ms;
 use oteld_query::promql::{Matcher, parse_selector};
 use oteld_query::{Limits, QueryError};
-use oteld_store::model::Tenant;
 
 use super::error::ApiError;
 use crate::read::execute::result_cache::is_bypassed;

@@ -9,11 +9,11 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use http::Extensions;
 use http::header::{CONTENT_ENCODING, CONTENT_TYPE};
+use oteld_columnar::model::ResetHint;
+use oteld_columnar::scan::ScanBudget;
 use oteld_env::cancellation_point;
 use oteld_query::QueryError;
 use oteld_query::promql::{MatchOp, Matcher, MatrixSeries, NativeHistogram};
-use oteld_store::model::ResetHint;
-use oteld_store::scan::ScanBudget;
 use prost::{Message, encoding};
 
 use super::error::ApiError;

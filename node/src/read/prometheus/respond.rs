@@ -9,11 +9,11 @@ use axum::body::Body;
 use axum::response::{IntoResponse, Response};
 use futures_util::{StreamExt, stream};
 use http::header;
+use oteld_columnar::scan::ScanBudget;
 use oteld_env::cancellation_point;
 use oteld_query::QueryError;
 use oteld_query::promql::number::push_sample;
 use oteld_query::promql::{Data, ExemplarSeries, Labels, MatrixSeries, NativeHistogram, QueryOutput, Sample};
-use oteld_store::scan::ScanBudget;
 
 use super::error::ApiError;
 

@@ -4,12 +4,12 @@
 
 use std::ops::Range;
 
+use oteld_columnar::model::AnyValue;
 use oteld_query::duration::parse_duration;
 use oteld_query::traceql::metrics::{Exemplar, Intervals};
 use oteld_query::traceql::series::Series;
 use oteld_query::traceql::{self, MetricsExecution, MetricsResult};
 use oteld_query::{Limits, QueryError};
-use oteld_store::model::AnyValue;
 use serde::{Serialize, Serializer};
 
 use super::search::{SearchMetrics, attributes, search_metrics};

@@ -16,9 +16,9 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
 use http::{HeaderMap, StatusCode, header};
+use oteld_columnar::scan::ScanBudget;
 use oteld_query::traceql::{NamesReply, NamesRequest};
 use oteld_query::{Limits, QueryError};
-use oteld_store::scan::ScanBudget;
 use prost::Message;
 use serde_json::json;
 

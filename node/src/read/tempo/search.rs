@@ -4,11 +4,11 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use oteld_columnar::model::AnyValue;
 use oteld_query::traceql::ast::{AttributeScope, Expr, Field, Op, STATUS_NAMES, Spanset, Value};
 use oteld_query::traceql::search::SPANS_PER_TRACE_MAX;
 use oteld_query::traceql::{self, SearchReply, SearchRequest, SpanSummary, TraceSummary};
 use oteld_query::{Limits, QueryError};
-use oteld_store::model::AnyValue;
 use serde::Serialize;
 use serde_json::Value as Json;
 

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use oteld_store::model::Shard;
+use oteld_columnar::model::Shard;
 
 /// Maps each shard to the epoch at which this store became its replica.
 pub type Memberships = BTreeMap<Shard, u64>;

@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::StreamExt;
+use oteld_columnar::batch::Batch;
+use oteld_columnar::model::{RequestId, Shard, Signal, Window};
 use oteld_env::bound;
 use oteld_rpc::node::node_client::NodeClient;
 use oteld_rpc::node::refusal::Reason;
@@ -13,8 +15,6 @@ use oteld_rpc::node::{
     Compressed, Envelope, FetchReply, FetchRequest, LogPosition as WirePosition, Refusal, ShardSince,
     TailEntries, TailEntry as WireEntry, TailInstall as WireInstall, TailReply, TailRequest,
 };
-use oteld_store::batch::Batch;
-use oteld_store::model::{RequestId, Shard, Signal, Window};
 use oteld_store::{InstallOrigin, Source, Store, StoreError, TailEntry, TailInstall, TailPage, UploadId};
 use oteld_types::{LogPosition, LogPrefix, ReplicaId};
 use prost::Message;

@@ -7,10 +7,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use oteld_cluster::shard_map::{ShardConfig, majority};
+use oteld_columnar::model::Shard;
 use oteld_env::{Backoff, Env};
 use oteld_rpc::node::Refusal;
 use oteld_store::Store;
-use oteld_store::model::Shard;
 use oteld_types::{LogPrefix, NodeId, ReplicaId};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;

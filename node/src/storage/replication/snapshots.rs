@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::Stream;
+use oteld_columnar::model::{Shard, Signal, Tenant, Window};
 use oteld_env::{Env, Priority, bound};
 use oteld_rpc::node::refusal::Reason;
 use oteld_rpc::node::{
     HeldLog as WireHeldLog, Refusal, SnapshotCutReply, SnapshotFileReply, SnapshotIdsReply, SnapshotReply,
     SnapshotSegment,
 };
-use oteld_store::model::{Shard, Signal, Tenant, Window};
 use oteld_store::segment::{AppliedId, SegmentInfo};
 use oteld_store::{HeldLog, SegmentOffer, Snapshot, Store, StoreError};
 use oteld_types::ReplicaId;
@@ -410,11 +410,11 @@ mod tests {
     use std::iter;
 
     use futures_util::StreamExt;
+    use oteld_columnar::batch::{Batch, PartRows};
+    use oteld_columnar::model::RequestId;
+    use oteld_columnar::model::sample::Sample;
     use oteld_env::{Clock, Net, ObjectStores, Random, SimDisk, Tasks, WorkQueue};
     use oteld_store::StoreOptions;
-    use oteld_store::batch::{Batch, PartRows};
-    use oteld_store::model::RequestId;
-    use oteld_store::model::sample::Sample;
 
     use super::*;
 

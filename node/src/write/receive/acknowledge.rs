@@ -6,9 +6,9 @@ use axum::response::{IntoResponse, Response};
 use http::StatusCode;
 use http::header::USER_AGENT;
 use http::request::Parts;
+use oteld_columnar::batch::SeriesRef;
+use oteld_columnar::model::{MetricRow, Rows, Signal};
 use oteld_query::traceql::trace::service_name;
-use oteld_store::batch::SeriesRef;
-use oteld_store::model::{MetricRow, Rows, Signal};
 
 use super::ReceiveState;
 use super::failure::Failure;

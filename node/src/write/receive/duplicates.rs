@@ -5,7 +5,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use oteld_store::model::{LogRow, Rows, SpanRow};
+use oteld_columnar::model::{LogRow, Rows, SpanRow};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// The number of slots, of 8 bytes each. An item replaces the one in its slot.

@@ -19,7 +19,7 @@ use http::request::Parts;
 use http::{HeaderMap, HeaderValue, StatusCode};
 use http_body_util::StreamBody;
 use hyper::body::Frame;
-use oteld_store::model::Signal;
+use oteld_columnar::model::Signal;
 use prost::Message;
 use tokio::time::timeout;
 use tonic::{Code, Status};

@@ -10,7 +10,7 @@ use axum::routing::post;
 use http::header::{CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, EXPECT, RETRY_AFTER};
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, StatusCode};
-use oteld_store::model::Signal;
+use oteld_columnar::model::Signal;
 use prost::Message;
 use serde_json::json;
 use tonic::Code;

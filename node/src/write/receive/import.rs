@@ -9,7 +9,7 @@ use axum::extract::{Request, State};
 use axum::routing::post;
 use http::HeaderMap;
 use oteld_api::import::{BLOCK_RECORDS, IMPORT_PATH, RECORD_OFFSET_HEADER};
-use oteld_store::model::{LogRow, RequestId, Signal, value_text};
+use oteld_columnar::model::{LogRow, RequestId, Signal, value_text};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::failure::Failure;

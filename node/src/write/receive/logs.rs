@@ -9,10 +9,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use oteld_columnar::model::{Rows, Window};
 use oteld_ingest::Occurrence;
 use oteld_ingest::admit::Ticket;
 use oteld_ingest::decode::PushTimes;
-use oteld_store::model::{Rows, Window};
 use tokio::time::Instant;
 
 use super::failure::Failure;

@@ -8,9 +8,9 @@ use axum::routing::post;
 use http::header::{ACCEPT, CONTENT_ENCODING, CONTENT_TYPE, ORIGIN, USER_AGENT};
 use http::request::Parts;
 use http::{HeaderMap, StatusCode};
+use oteld_columnar::model::{RequestId, Rows, Signal};
 use oteld_ingest::admit::Ticket;
 use oteld_ingest::decode::{DecodeContext, DecodeError, DecodedRequest, PushFormat, decode_loki_push};
-use oteld_store::model::{RequestId, Rows, Signal};
 
 use super::acknowledge::acknowledge;
 use super::body::Encoding;

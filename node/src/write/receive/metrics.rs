@@ -1,6 +1,6 @@
 //! Counters of the receivers, by signal and protocol.
 
-use oteld_store::model::Signal;
+use oteld_columnar::model::Signal;
 use prometheus_client::metrics::counter::Counter;
 
 use crate::quota::{Discard, DiscardReason};

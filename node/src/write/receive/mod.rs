@@ -25,11 +25,14 @@ use std::time::Duration;
 use ::http::HeaderMap;
 use ::http::request::Parts;
 use bytes::Bytes;
+use oteld_columnar::batch::SeriesCache;
+use oteld_columnar::model::identity::{records_id_of, request_id_of, request_id_of_key};
+use oteld_columnar::model::{RequestId, Rows, Signal, Tenant};
 use oteld_env::{Clock, Random, Stage, Stages, Tasks};
+use oteld_ingest::admit::{Admission, Ticket};
+use oteld_ingest::decode::{self, DecodeContext, RemoteWriteOptions, WrittenCounts};
+use oteld_ingest::{Occurrence, Rejection};
 use oteld_query::sampling::sampled_tenant;
-use oteld_store::batch::SeriesCache;
-use oteld_store::model::identity::{records_id_of, request_id_of, request_id_of_key};
-use oteld_store::model::{RequestId, Rows, Signal, Tenant};
 use xxhash_rust::xxh3::xxh3_64;
 
 use self::acknowledge::{service_at, service_of_point};
@@ -51,9 +54,6 @@ use crate::tenancy::RequestContext;
 use crate::write::head_sampling::HeadSampler;
 use crate::write::request::{Ingest, IngestOutcome, WriteError, WriteOutcome, WriteRequest};
 use crate::write::retry_detection::{ConnectionRequest, RetryDetector};
-use oteld_ingest::admit::{Admission, Ticket};
-use oteld_ingest::decode::{self, DecodeContext, RemoteWriteOptions, WrittenCounts};
-use oteld_ingest::{Occurrence, Rejection};
 
 /// HTTP header and gRPC metadata key for a client-chosen request id. Identical bodies with different keys are
 /// separate requests; reusing a key with a different body is a conflict.

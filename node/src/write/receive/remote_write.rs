@@ -7,8 +7,8 @@ use axum::routing::post;
 use http::StatusCode;
 use http::header::{CONTENT_ENCODING, CONTENT_TYPE};
 use http::request::Parts;
+use oteld_columnar::model::Signal;
 use oteld_ingest::decode::{RemoteWriteVersion, WrittenCounts};
-use oteld_store::model::Signal;
 
 use super::acknowledge::acknowledge;
 use super::body::Encoding;

@@ -8,9 +8,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use oteld_columnar::batch::SeriesRef;
+use oteld_columnar::model::{RequestId, Rows, Window};
 use oteld_env::Clock;
-use oteld_store::batch::SeriesRef;
-use oteld_store::model::{RequestId, Rows, Window};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::acknowledge::service_at;
@@ -162,9 +162,9 @@ fn remove<S>(rows: &mut Rows<S>, places: &[usize]) {
 
 #[cfg(test)]
 mod tests {
+    use oteld_columnar::model::sample::Sample;
+    use oteld_columnar::model::{Signal, Tenant};
     use oteld_env::Random;
-    use oteld_store::model::sample::Sample;
-    use oteld_store::model::{Signal, Tenant};
 
     use super::*;
 

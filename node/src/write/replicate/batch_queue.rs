@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use oteld_columnar::model::Signal;
 use oteld_env::{Env, bound};
-use oteld_store::model::Signal;
 use oteld_types::ReplicaId;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use oteld_cluster::shard_map::{Member, ShardConfig};
+use oteld_columnar::model::{LogRow, Rows, Shard, Window};
 use oteld_rpc::node::FindLogsRequest;
-use oteld_store::model::{LogRow, Rows, Shard, Window};
 use tokio::time::{Instant, timeout_at};
 
 use crate::cluster_view::ClusterView;

@@ -14,9 +14,10 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use oteld_cluster::shard_map::{Member, ShardConfig};
+use oteld_columnar::batch::{PartRows, SeriesCache, SeriesRef};
+use oteld_columnar::model::{Signal, Tenant, Window};
 use oteld_env::{Env, Stage};
-use oteld_store::batch::{PartRows, SeriesCache, SeriesRef};
-use oteld_store::model::{Signal, Tenant, Window};
+use oteld_ingest::route::{route, route_restored};
 use oteld_types::{NodeId, ReplicaId};
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -26,7 +27,6 @@ use crate::cluster_view::ClusterView;
 use crate::peers::connections::Peers;
 use crate::storage::service::StorageParts;
 use batch_queue::BatchQueues;
-use oteld_ingest::route::{route, route_restored};
 use replica_client::ReplicaClient;
 
 /// Writes each request to a quorum of its shards' replicas. This is the last step of a front node's write

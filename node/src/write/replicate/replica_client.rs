@@ -6,10 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use oteld_columnar::batch::Batch;
 use oteld_env::Env;
 use oteld_rpc::node::refusal::Reason;
 use oteld_rpc::node::{AppendReply, AppendRequest, Envelope};
-use oteld_store::batch::Batch;
 use parking_lot::Mutex;
 use thiserror::Error;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};

@@ -1,9 +1,9 @@
 //! Tests of how writes are grouped, and of those that fail before reaching a replica.
 
 use oteld_cluster::state::{ClusterState, ShardEntry};
+use oteld_columnar::model::RequestId;
+use oteld_columnar::model::sample::Sample;
 use oteld_env::Random;
-use oteld_store::model::RequestId;
-use oteld_store::model::sample::Sample;
 use oteld_types::{Epoch, Shard};
 use tokio::sync::watch;
 

@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use http::StatusCode;
 use oteld_api::admin::backup::RestoreParameters;
-use oteld_store::model::{RequestId, Shard, Split, Tenant};
+use oteld_columnar::model::{RequestId, Shard, Split, Tenant};
 use oteld_store::segment::{PageInfo, Segment};
 use oteld_types::internal_tenant::{find_floor, owner_of};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};

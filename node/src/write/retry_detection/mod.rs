@@ -19,9 +19,9 @@ mod tests;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use oteld_columnar::model::RequestId;
 use oteld_env::Random;
 use oteld_rpc::node::{ClaimReply, ClaimRequest};
-use oteld_store::model::RequestId;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 

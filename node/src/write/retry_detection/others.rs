@@ -5,9 +5,9 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::future::join_all;
+use oteld_columnar::model::RequestId;
 use oteld_rpc::node::log_attempt::State;
 use oteld_rpc::node::{ClaimReply, ClaimRequest, LogAttempt};
-use oteld_store::model::RequestId;
 use tokio::time::{Instant, timeout};
 
 use super::Arrival;

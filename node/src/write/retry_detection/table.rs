@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::time::Duration;
 
+use oteld_columnar::model::RequestId;
 use oteld_rpc::node::log_attempt::State;
-use oteld_store::model::RequestId;
 use tokio::time::Instant;
 
 use super::client::ConnectionRequest;

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use oteld_columnar::scan::ScanError;
 use oteld_types::tombstone::TombstoneVersion;
 use tokio::time::Instant;
 
 use crate::engine::Engine;
 use crate::error::StoreError;
 use crate::manifest::Manifest;
-use crate::scan::ScanError;
 use crate::segment::deleted::DeletionVector;
 use crate::segment::open::OpenSegment;
 

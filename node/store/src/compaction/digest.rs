@@ -4,14 +4,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use oteld_columnar::column::canonical::value_bytes;
+use oteld_columnar::model::{Shard, Tenant};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};
 
 use super::merge::{ShardSelection, each_row, read_all};
-use crate::column::canonical::value_bytes;
 use crate::engine::Engine;
 use crate::error::StoreError;
 use crate::manifest::floors::Floors;
-use crate::model::{Shard, Tenant};
 use crate::segment::RowKey;
 use crate::segment::open::OpenSegment;
 

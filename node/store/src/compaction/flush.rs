@@ -5,13 +5,14 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use oteld_columnar::model::Signal;
+
 use super::level_zero::{FlushError, write_segments};
 use crate::engine::quarantine::Quarantine;
 use crate::engine::state::{FrozenMemtable, State};
 use crate::engine::{Engine, segments_dir, wal_dir};
 use crate::error::{StoreError, write_error};
 use crate::manifest::Manifest;
-use crate::model::Signal;
 use crate::segment::SegmentMeta;
 use crate::segment::open::OpenSegment;
 use crate::segment::trash::{PendingSegments, empty_trash};

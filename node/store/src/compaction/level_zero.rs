@@ -4,19 +4,18 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::Path;
 use std::sync::Arc;
 
+use oteld_columnar::batch::Batch;
+use oteld_columnar::model::{RequestId, Shard, Signal, Tenant, Window};
+use oteld_columnar::page::{PointProjection, RecordRef};
 use oteld_env::bound;
 
 use super::record_merge::sort_and_deduplicate;
 use super::series_merge::{MergeInput, SeriesMerge};
-use crate::batch::Batch;
 use crate::engine::quarantine::{Quarantine, UndecodableBatch, decode, decode_with};
 use crate::engine::{Engine, segments_dir};
 use crate::error::{StoreError, write_error};
 use crate::manifest::floors::{Floors, floor_of};
 use crate::memtable::{HeadFilter, MemPart, Memtable, PinnedBucket};
-use crate::model::{RequestId, Shard, Signal, Tenant, Window};
-use crate::page::PointProjection;
-use crate::page::RecordRef;
 use crate::segment::open::OpenSegment;
 use crate::segment::paths::segment_path;
 use crate::segment::trash::{PartialFileGuard, PendingSegments};

@@ -5,6 +5,10 @@ use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
+use oteld_columnar::model::{RequestId, Rows, Shard, Signal, Tenant};
+use oteld_columnar::page::RecordRef;
+use oteld_columnar::series::Dictionary;
+
 use super::page_copy::CopyPlan;
 use super::record_merge::{self, MergeRow};
 use super::series_merge::{MergeInput, SeriesMerge};
@@ -12,15 +16,12 @@ use crate::engine::{Engine, segments_dir};
 use crate::error::{StoreError, write_error};
 use crate::manifest::dropped_shards::DroppedShards;
 use crate::manifest::floors::{Floors, floor_of};
-use crate::model::{RequestId, Rows, Shard, Signal, Tenant};
-use crate::page::RecordRef;
 use crate::segment::open::{LoadedSegment, OpenSegment};
 use crate::segment::paths::segment_path;
 use crate::segment::trash::PartialFileGuard;
 use crate::segment::{
     AppliedId, ObjectFault, RowKey, SegmentError, SegmentMeta, SegmentRow, SegmentWriter, SeriesChunk,
 };
-use crate::series::Dictionary;
 
 /// Describes the output segment of a merge.
 #[derive(Clone, Copy, Debug)]

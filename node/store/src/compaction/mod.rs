@@ -19,12 +19,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use oteld_columnar::model::{Signal, Window};
 use tokio::time::Instant;
 
 use crate::engine::Engine;
 use crate::error::{StoreError, panicked};
 use crate::manifest::dropped_shards::DroppedShards;
-use crate::model::{Signal, Window};
 use crate::segment::SegmentMeta;
 use crate::segment::open::{LoadedSegment, OpenSegment};
 use crate::segment::set::SegmentSet;

@@ -5,10 +5,11 @@ use std::collections::BinaryHeap;
 use std::collections::binary_heap::PeekMut;
 use std::ops::Range;
 
+use oteld_columnar::column::canonical::{dedup_rows, supersedes};
+use oteld_columnar::page::RecordRef;
+
 use super::merge::segment_read_error;
-use crate::column::canonical::{dedup_rows, supersedes};
 use crate::error::StoreError;
-use crate::page::RecordRef;
 use crate::segment::open::LoadedSegment;
 use crate::segment::{RowKey, SegmentError, SegmentRow};
 

@@ -4,10 +4,11 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use oteld_columnar::model::{Signal, Tenant};
+
 use crate::engine::{Engine, ExpiredTenants};
 use crate::error::StoreError;
 use crate::manifest::floors::{Floors, floor_of};
-use crate::model::{Signal, Tenant};
 use crate::segment::SegmentError;
 use crate::segment::open::OpenSegment;
 

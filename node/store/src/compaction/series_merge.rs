@@ -1,14 +1,14 @@
 //! Merges points series by series. Series stay dictionary-encoded, and points are moved as ranges of columns.
 
+use oteld_columnar::column::FormatError;
+use oteld_columnar::column::canonical::{dedup_rows, point_supersedes};
+use oteld_columnar::model::{Point, SeriesId};
+use oteld_columnar::series::{Dictionary, DictionaryBuilder, Remapping, SeriesColumns};
 use oteld_env::bound;
 
-use crate::column::FormatError;
-use crate::column::canonical::{dedup_rows, point_supersedes};
 use crate::error::StoreError;
 use crate::memtable::{Head, HeadFilter};
-use crate::model::{Point, SeriesId};
 use crate::segment::{RowKey, SeriesChunk};
-use crate::series::{Dictionary, DictionaryBuilder, Remapping, SeriesColumns};
 
 /// Number of points that a merge reads from a head at once.
 const HEAD_CHUNK_POINTS: usize = 1 << 16;

@@ -4,16 +4,16 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
+use oteld_columnar::batch::Batch;
+use oteld_columnar::model::{RequestId, Shard, Signal, Window};
 use oteld_env::bound;
 use oteld_types::{LogPosition, LogPrefix};
 
-use crate::batch::Batch;
 use crate::engine::read_back::LoadedEntries;
 use crate::error::TailError;
 use crate::manifest::FileSummary;
 use crate::manifest::log_gaps::{InstallRecord, LogGaps, TailInstall};
 use crate::memtable::{MemPart, PartId};
-use crate::model::{RequestId, Shard, Signal, Window};
 use crate::wal::writer::WalFile;
 
 /// Maximum number of log entries scanned per call, which bounds the lock hold time when few entries match.

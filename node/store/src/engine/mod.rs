@@ -15,6 +15,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
+use oteld_columnar::batch::definition_cache::DefinitionCache;
+use oteld_columnar::model::Tenant;
 use oteld_env::{Env, is_indeterminate};
 use oteld_types::tombstone::TombstoneVersion;
 use oteld_types::{Boot, LogPosition, ReplicaId};
@@ -24,14 +26,12 @@ use tokio::time::Instant;
 
 use self::queue::Command;
 use self::state::{State, WriteState};
-use crate::batch::definition_cache::DefinitionCache;
 use crate::engine::state::FrozenMemtable;
 use crate::error::lost_text;
 use crate::error::{AppendError, StoreError};
 use crate::manifest::Manifest;
 use crate::manifest::floors::Floors;
 use crate::manifest::log::ManifestLog;
-use crate::model::Tenant;
 use crate::options::StoreOptions;
 use crate::scan::Pin;
 use crate::segment::open::{SegmentContext, record_loss};

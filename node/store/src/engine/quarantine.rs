@@ -8,15 +8,15 @@ use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 
+use oteld_columnar::batch::Batch;
+use oteld_columnar::column::FormatError;
+use oteld_columnar::model::Rows;
 use oteld_env::Disk;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::batch::Batch;
-use crate::column::FormatError;
 use crate::engine::Engine;
 use crate::error::StoreError;
 use crate::memtable::{MemPart, Memtable};
-use crate::model::Rows;
 use crate::options::StoreOptions;
 
 /// File extension of quarantined batches.
@@ -117,11 +117,11 @@ pub(crate) fn count(disk: &dyn Disk, options: &StoreOptions) -> io::Result<u64> 
 mod tests {
     use std::sync::Arc;
 
+    use oteld_columnar::batch::{Batch, Definition, PartRows};
+    use oteld_columnar::model::sample::Sample;
+    use oteld_columnar::model::{RequestId, Shard, Signal, Tenant, Window};
     use oteld_env::{Clock, Env, Net, ObjectStores, Random, SimDisk, Tasks};
 
-    use crate::batch::{Batch, Definition, PartRows};
-    use crate::model::sample::Sample;
-    use crate::model::{RequestId, Shard, Signal, Tenant, Window};
     use crate::{AppendOutcome, Store, StoreOptions};
 
     fn batch(random: &Random, number: u128) -> Batch {

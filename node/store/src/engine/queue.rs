@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
+use oteld_columnar::batch::Batch;
 use oteld_types::LogPosition;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedMutexGuard, OwnedSemaphorePermit, mpsc, oneshot, watch};
 
-use crate::batch::Batch;
 use crate::engine::state::{FrozenMemtable, State};
 use crate::error::{AppendError, StoreError};
 use crate::manifest::log_gaps::InstallOrigin;

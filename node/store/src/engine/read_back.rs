@@ -5,12 +5,12 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::BytesMut;
+use oteld_columnar::batch::Batch;
 use oteld_env::{Disk, is_resource_exhausted};
 
 use super::Engine;
 use super::log_index::{IndexEntry, UnloadedFile};
 use super::state::State;
-use crate::batch::Batch;
 use crate::error::StoreError;
 use crate::manifest::FileSummary;
 use crate::wal::WalEnd;

@@ -8,10 +8,10 @@
 
 use std::collections::{HashMap, HashSet};
 
+use oteld_columnar::model::{AppliedBodies, RequestId, Shard, Signal, Window};
 use tokio::sync::watch;
 
 use crate::memtable::PartId;
-use crate::model::{AppliedBodies, RequestId, Shard, Signal, Window};
 
 /// Maximum number of cached request id lookups in segments.
 const CACHED_LOOKUPS_MAX: usize = 64 << 10;

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 
+use oteld_columnar::model::Shard;
 use oteld_types::tombstone::Tombstones;
 use oteld_types::{LogPosition, LogPrefix, ReplicaId};
 use parking_lot::Mutex;
@@ -15,7 +16,6 @@ use crate::manifest::cursor::Cursor;
 use crate::manifest::dropped_shards::DroppedShards;
 use crate::manifest::floors::Floors;
 use crate::memtable::{Memtable, PartId};
-use crate::model::Shard;
 use crate::scan::WriteTimes;
 use crate::segment::open::OpenSegment;
 use crate::segment::set::SegmentSet;

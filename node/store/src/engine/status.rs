@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use oteld_columnar::model::{Signal, Window};
 use oteld_types::LogPosition;
 use serde::Serialize;
 
 use crate::engine::state::State;
-use crate::model::{Signal, Window};
 use crate::segment::cache::SegmentCache;
 
 /// A point-in-time report of a store's sizes, counters and health.

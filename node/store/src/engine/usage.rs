@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use oteld_columnar::model::{Signal, Tenant};
 use oteld_types::tombstone::DAY_NANOS;
 use serde::{Deserialize, Serialize};
 
 use crate::engine::Engine;
-use crate::model::{Signal, Tenant};
 
 /// Upper bounds of the age buckets for storage usage, in days.
 const AGES: [u64; 3] = [1, 7, 30];

@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use oteld_columnar::model::Shard;
 use serde::{Deserialize, Serialize};
 
 use crate::error::StoreError;
-use crate::model::Shard;
 use crate::segment::open::OpenSegment;
 use crate::segment::{AppliedId, SegmentMeta};
 

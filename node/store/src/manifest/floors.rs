@@ -3,10 +3,9 @@
 
 use std::collections::BTreeMap;
 
+use oteld_columnar::model::{Signal, Tenant, Window};
 use oteld_types::internal_tenant::find_floor;
 use serde::{Deserialize, Serialize};
-
-use crate::model::{Signal, Tenant, Window};
 
 /// Retention floors per signal and tenant, in Unix nanoseconds of event time. A missing floor is 0.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

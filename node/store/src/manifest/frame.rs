@@ -1,10 +1,10 @@
 //! The manifest file format: header, serialized fields and checksum.
 
 use bytes::{Buf, BufMut};
+use oteld_columnar::format::{BATCH, Difference, IncompatibleFormat, MANIFEST, SEGMENT, WAL};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::Manifest;
-use crate::format::{BATCH, Difference, IncompatibleFormat, MANIFEST, SEGMENT, WAL};
 
 /// Size of the header: magic, four versions, reserved bytes, sequence number and payload length.
 const HEADER_BYTES: usize = 8 + 4 + 4 + 8 + 8;
@@ -40,7 +40,7 @@ pub(crate) fn decode(seq: u64, bytes: &[u8]) -> Result<Manifest, FrameError> {
     }
     let (framed, mut checksum) = bytes.split_at(bytes.len() - CHECKSUM_BYTES);
     let (mut header, payload) = framed.split_at(HEADER_BYTES);
-    if !crate::checksum_matches(xxh3_64(framed), checksum.get_u64_le()) {
+    if !oteld_columnar::format::checksum_matches(xxh3_64(framed), checksum.get_u64_le()) {
         return Err(corrupt("checksum mismatch"));
     }
     check_formats(header).map_err(FrameError::Incompatible)?;
@@ -66,6 +66,7 @@ fn check_formats(header: &[u8]) -> Result<(), IncompatibleFormat> {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
+    use oteld_columnar::model::{Shard, Signal, Tenant};
     use oteld_types::{LogPosition, LogPrefix, ReplicaId};
 
     use super::*;
@@ -73,7 +74,6 @@ mod tests {
     use crate::manifest::floors::Floors;
     use crate::manifest::log_gaps::{InstallOrigin, InstallRecord, LogGaps, Source};
     use crate::manifest::{BootRecord, FenceEntry};
-    use crate::model::{Shard, Signal, Tenant};
 
     fn floors() -> Floors {
         let own = [(Signal::Logs, [(Tenant::default(), 9)].into())].into();

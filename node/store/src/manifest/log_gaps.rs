@@ -35,10 +35,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use oteld_columnar::model::{Shard, Signal, Window};
 use oteld_types::{LogPosition, LogPrefix, ReplicaId};
 use serde::{Deserialize, Serialize};
 
-use crate::model::{Shard, Signal, Window};
 use crate::segment::AppliedId;
 
 /// The origin of an installed snapshot: the replica that sent it, that replica's log position, and the

@@ -12,6 +12,7 @@ pub(crate) mod log_gaps;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use oteld_columnar::model::Shard;
 use oteld_types::tombstone::Tombstones;
 use oteld_types::{Boot, ReplicaId};
 use serde::{Deserialize, Serialize};
@@ -20,7 +21,6 @@ use crate::manifest::cursor::Cursor;
 use crate::manifest::dropped_shards::DroppedShards;
 use crate::manifest::floors::Floors;
 use crate::manifest::log_gaps::LogGaps;
-use crate::model::Shard;
 use crate::segment::{ObjectFault, SegmentMeta};
 use crate::wal::WalEnd;
 

@@ -4,13 +4,12 @@
 use std::sync::Arc;
 
 use indexmap::IndexMap;
-
-use crate::column::{FormatError, Reader, put_signed, put_varint};
-use crate::model::{
+use oteld_columnar::column::{FormatError, Reader, put_signed, put_varint};
+use oteld_columnar::model::{
     ExponentialBuckets, ExponentialHistogram, Histogram, PointValue, Quantile, ResetHint, SparseHistogram,
     Summary,
 };
-use crate::page::{Cell, PointProjection, ValueColumn};
+use oteld_columnar::page::{Cell, PointProjection, ValueColumn};
 
 const HISTOGRAM: u8 = 0;
 const EXPONENTIAL_HISTOGRAM: u8 = 1;
@@ -285,12 +284,12 @@ fn read_counts(reader: &mut Reader<'_>, counts: &mut Vec<u64>) -> Result<(), For
 
 #[cfg(test)]
 mod tests {
+    use oteld_columnar::column::canonical::row_bytes;
+    use oteld_columnar::model::sample::Sample;
+    use oteld_columnar::model::{RequestId, Rows, Signal, Tenant};
     use oteld_env::Random;
 
     use super::*;
-    use crate::column::canonical::row_bytes;
-    use crate::model::sample::Sample;
-    use crate::model::{RequestId, Rows, Signal, Tenant};
 
     proptest::proptest! {
         #[test]

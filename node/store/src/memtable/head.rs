@@ -9,13 +9,13 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use foldhash::HashMap;
+use oteld_columnar::batch::{Batch, FormatError};
+use oteld_columnar::model::{PointValue, Shard, Tenant};
+use oteld_columnar::page::{Cell, PointColumns, PointProjection, PointRef, Samples};
+use oteld_columnar::series::{SeriesList, SeriesTable};
 
 use super::MemPart;
 use super::distributions::Distributions;
-use crate::batch::{Batch, FormatError};
-use crate::model::{PointValue, Shard, Tenant};
-use crate::page::{Cell, PointColumns, PointProjection, PointRef, Samples};
-use crate::series::{SeriesList, SeriesTable};
 
 /// Estimated memory of the head per point, and per byte of a series list, in bytes.
 pub(super) const POINT_BYTES: u64 = 20;

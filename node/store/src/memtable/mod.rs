@@ -9,11 +9,11 @@ use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use oteld_columnar::batch::{Batch, PartHeader};
+use oteld_columnar::model::{AppliedBodies, RequestId, Shard, Signal, Tenant, Window};
 use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::batch::{Batch, PartHeader};
-use crate::model::{AppliedBodies, RequestId, Shard, Signal, Tenant, Window};
 pub(crate) use head::{Head, HeadFilter};
 
 /// Identifies a request part (a request's rows for one shard), to detect duplicates.
@@ -404,11 +404,11 @@ impl Memtable {
 
 #[cfg(test)]
 mod tests {
+    use oteld_columnar::batch::PartRows;
+    use oteld_columnar::model::sample::Sample;
     use oteld_env::Random;
 
     use super::*;
-    use crate::batch::PartRows;
-    use crate::model::sample::Sample;
 
     #[test]
     fn parts_added_out_of_order_are_selected_in_ascending_runs() {

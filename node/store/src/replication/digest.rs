@@ -3,12 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use oteld_columnar::model::Shard;
+
 use crate::compaction::CancelOnDrop;
 use crate::compaction::digest::{ShardDigest, add_window};
 use crate::compaction::merge::ShardSelection;
 use crate::engine::Engine;
 use crate::error::StoreError;
-use crate::model::Shard;
 use crate::segment::open::OpenSegment;
 
 impl Engine {

@@ -21,12 +21,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use oteld_columnar::model::Shard;
 use tokio::sync::MutexGuard;
 
 use crate::engine::Engine;
 use crate::error::StoreError;
 use crate::memtable::Memtable;
-use crate::model::Shard;
 
 /// A guard for dropping shards. Blocks flushes and compactions until it is consumed or dropped.
 #[derive(Debug)]

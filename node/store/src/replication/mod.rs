@@ -10,18 +10,17 @@ pub(crate) mod upload;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use oteld_columnar::model::{Shard, Signal, Window};
 use oteld_types::{LogPosition, LogPrefix, ReplicaId};
 
 use crate::compaction::digest::ShardDigest;
+use crate::error::StoreError;
 use crate::manifest::dropped_shards::DroppedBefore;
+use crate::manifest::log_gaps::Source;
 use crate::replication::drop_shards::ShardDrop;
 use crate::replication::snapshot::{HeldIds, IncomingSegment, SegmentOffer, Snapshot};
 use crate::segment::SegmentInfo;
 use crate::store::Store;
-
-use crate::error::StoreError;
-use crate::manifest::log_gaps::Source;
-use crate::model::{Shard, Signal, Window};
 
 impl Store {
     /// Takes a snapshot for a peer that is too far behind to tail the log (PROTOCOL, T2). Flushes if

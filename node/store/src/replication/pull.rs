@@ -5,10 +5,11 @@ use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
+use oteld_columnar::batch::Batch;
+use oteld_columnar::model::{RequestId, Shard, Signal, Window};
 use oteld_env::Disk;
 use oteld_types::{LogPosition, LogPrefix, ReplicaId};
 
-use crate::batch::Batch;
 use crate::engine::Engine;
 use crate::engine::log_index::{LogLocation, PageError, TailEntry, TailPage};
 use crate::engine::queue::Command;
@@ -18,7 +19,6 @@ use crate::error::{StoreError, TailError};
 use crate::manifest::cursor::Cursor;
 use crate::manifest::log_gaps::{InstallRecord, TailInstall};
 use crate::memtable::PartId;
-use crate::model::{RequestId, Shard, Signal, Window};
 use crate::segment::is_missing_or_truncated;
 use crate::store::Store;
 use crate::wal::record::CursorAdvance;

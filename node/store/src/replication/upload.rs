@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use oteld_columnar::model::Shard;
 use oteld_env::DiskFile;
 
 use super::snapshot::receive::io;
@@ -17,7 +18,6 @@ use crate::error::StoreError;
 use crate::manifest::dropped_shards::DroppedBefore;
 use crate::manifest::log_gaps::{InstallOrigin, UploadId};
 use crate::memtable::PartId;
-use crate::model::Shard;
 use crate::segment::open::OpenSegment;
 use crate::segment::paths::segment_path;
 use crate::segment::trash::PendingSegments;

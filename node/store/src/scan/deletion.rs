@@ -8,34 +8,20 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+use oteld_columnar::model::{Shard, Signal, Tenant};
+use oteld_columnar::scan::{ColumnBatch, MatchSink, ScanBudget, ScanError, ScanScope, SelectSeries};
 use oteld_env::cancellation_point;
-use oteld_types::tombstone::{Deletion, Tombstone, intersection};
+use oteld_types::tombstone::{Tombstone, intersection};
 
 use super::series::listing::matching_entries;
 use super::snapshot::Pin;
-use super::{ColumnBatch, Scan, ScanBudget, ScanError, ScanScope, SelectSeries};
 use crate::memtable::PinnedBucket;
-use crate::model::{Shard, Signal, Tenant};
 use crate::segment::deleted::DeletionVector;
 use crate::segment::open::OpenSegment;
 use crate::segment::set::SegmentSet;
 
 /// A query that waits for another one's evaluation can be cancelled at this interval.
 const LOCK_POLL: Duration = Duration::from_millis(10);
-
-/// Passes the rows of `scope` that the query of a deletion selects to the sink. The store knows no query language, so its
-/// user provides this function. It must scan without deduplication.
-pub type DeletionMatcher =
-    fn(&Deletion, &dyn Scan, &ScanScope, &ScanBudget, &mut dyn MatchSink) -> Result<(), ScanError>;
-
-/// Receives the rows that a deletion selects.
-pub trait MatchSink {
-    /// Receives log records or spans. Spans may start before the scope.
-    fn add_records(&mut self, batch: &ColumnBatch<'_>) -> Result<(), ScanError>;
-
-    /// Receives the selector of the series.
-    fn add_series(&mut self, select: &mut dyn SelectSeries) -> Result<(), ScanError>;
-}
 
 /// Adds the matches of one tombstone and tenant to a vector.
 struct VectorSink<'a> {

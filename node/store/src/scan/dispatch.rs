@@ -5,19 +5,22 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use foldhash::HashMap;
+use oteld_columnar::model::{AnyValue, Series, Signal, SpanRow, Stream, Tenant};
+use oteld_columnar::scan::{
+    BatchVisitor, Flow, Listing, PointProjection, Predicate, Projection, Scan, ScanBudget, ScanCheckpoint,
+    ScanError, ScanMetadata, ScanRequest, ScanScope, SelectSeries, SeriesListing, SeriesSamples,
+    SourceVisitor, StorageUsage,
+};
 use oteld_types::tombstone::Tombstones;
 
 use super::records::batches;
-use super::records::incremental::{ScanCheckpoint, scan_since};
+use super::records::incremental::scan_since;
 use super::records::listing::span_dictionary;
 use super::records::split_traces::read_traces;
+use super::series;
 use super::snapshot::{Pin, in_segment};
-use super::versions::{SourceVisitor, each_source};
-use super::{
-    BatchVisitor, Flow, Listing, PointProjection, Predicate, Projection, Scan, ScanBudget, ScanError,
-    ScanMetadata, ScanRequest, ScanScope, SelectSeries, SeriesListing, SeriesSamples, StorageUsage, series,
-};
-use crate::model::{AnyValue, Series, Signal, SpanRow, Stream, Tenant};
+use super::usage::PinUsage;
+use super::versions::each_source;
 use crate::segment::trace_id_cache::TraceWindows;
 
 impl Scan for Pin {
@@ -163,8 +166,8 @@ impl ScanMetadata for Pin {
         Ok(tenants.into_iter().collect())
     }
 
-    fn storage_usage(&self, replicas: u32) -> Option<StorageUsage<'_>> {
-        Some(StorageUsage { pin: self, replicas })
+    fn storage_usage(&self, replicas: u32) -> Option<Box<dyn StorageUsage + '_>> {
+        Some(Box::new(PinUsage { pin: self, replicas }))
     }
 
     fn segment_counts(&self, signal: Signal, scope: &ScanScope) -> (usize, usize) {

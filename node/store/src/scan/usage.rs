@@ -4,16 +4,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use oteld_columnar::entities::Owner;
+use oteld_columnar::model::{LogRecord, Shard, Signal, weight};
+use oteld_columnar::page::ColumnRole;
+use oteld_columnar::scan::{
+    ColumnBatch, GroupSize, Projection, ScanBudget, ScanError, ScanScope, StorageUsage, UsageItem,
+    UsageVisitor,
+};
 use oteld_env::cancellation_point;
 
 use super::series::selection::read_error;
 use super::snapshot::{PagePrefetcher, PageRef, Pin, ScanChunk, Sources, in_segment};
-use super::{ColumnBatch, Projection, ScanBudget, ScanError, ScanScope};
-use crate::entities::Owner;
-use crate::model::{
-    LogRecord, LogRow, Metric, Resource, Scope, Shard, Signal, SpanRow, Tenant, Window, weight,
-};
-use crate::page::ColumnRole;
 use crate::segment::open::OpenSegment;
 use crate::segment::{Group, Segment, SegmentError, SeriesReader};
 
@@ -27,40 +28,14 @@ const DISTRIBUTION_WEIGHT: u64 = 8;
 
 /// The stored sizes of a snapshot.
 #[derive(Clone, Copy)]
-pub struct StorageUsage<'a> {
+pub(super) struct PinUsage<'a> {
     pub(super) pin: &'a Pin,
     pub(super) replicas: u32,
 }
 
-/// The size of the rows that one segment has for a tenant and a shard.
-#[derive(Clone, Copy, Debug)]
-pub struct GroupSize<'a> {
-    pub tenant: &'a Tenant,
-    pub window: Window,
-    pub bytes: f64,
-    /// If other segments may have the same rows, the last time at which rows were added, in Unix nanoseconds.
-    pub duplicated_unix_nano: Option<u64>,
-}
-
-/// Something that occupies bytes. Points count twice: for their resource, and for their metric.
-#[derive(Clone, Copy, Debug)]
-pub enum UsageItem<'a> {
-    MetricResource(&'a Resource),
-    Metric(&'a Scope, &'a Metric),
-    Log(&'a LogRow),
-    Span(&'a SpanRow),
-}
-
-/// Receives an item, and the bytes that it stands for.
-pub type UsageVisitor<'a> = &'a mut dyn FnMut(UsageItem<'_>, f64) -> Result<(), ScanError>;
-
-impl StorageUsage<'_> {
-    /// Visits the sizes of all tenants in `shards`, without expired windows. Blocking.
-    ///
-    /// # Errors
-    /// If a segment's directory cannot be read, or `visit` fails.
-    pub fn each_group(
-        self,
+impl StorageUsage for PinUsage<'_> {
+    fn each_group(
+        &self,
         shards: &BTreeSet<Shard>,
         visit: &mut dyn FnMut(GroupSize<'_>) -> Result<(), ScanError>,
     ) -> Result<(), ScanError> {
@@ -86,13 +61,8 @@ impl StorageUsage<'_> {
         Ok(())
     }
 
-    /// Divides the bytes of the windows that start in `scope` among a bounded sample of their items. Deleted rows are not
-    /// visited. Blocking.
-    ///
-    /// # Errors
-    /// If a segment cannot be read, a limit is reached, or `visit` fails.
-    pub fn sample(
-        self,
+    fn sample(
+        &self,
         signal: Signal,
         scope: &ScanScope,
         budget: &ScanBudget,
@@ -120,7 +90,9 @@ impl StorageUsage<'_> {
             visit_records(sources, segments, visit)
         }
     }
+}
 
+impl PinUsage<'_> {
     /// Returns the bytes on all disks and in the object store for each byte of a segment's pages. Indexes are thus divided
     /// like the pages.
     fn bytes_per_page_byte(self, segment: &OpenSegment) -> f64 {

@@ -1,36 +1,20 @@
-//! Versions of the sources of a scan. A caller compares them to find out whether data that it derived from rows is
-//! still valid, without reading any row.
+//! Computes the versions of a snapshot's segments and memtable buckets.
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
+use oteld_columnar::model::internal_tenant::owner_of;
+use oteld_columnar::model::{Shard, Signal, Tenant};
+use oteld_columnar::scan::{ScanBudget, ScanError, ScanScope, SourceVersion, SourceVisitor};
 use oteld_env::cancellation_point;
-use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{Xxh3Default, xxh3_64_with_seed};
 
+use super::Pin;
 use super::snapshot::in_segment;
-use super::{Pin, Scan, ScanBudget, ScanError, ScanScope};
-use crate::model::internal_tenant::owner_of;
-use crate::model::{Shard, Signal, Tenant};
 use crate::segment::set::SegmentSet;
 
-/// Identifies the rows that a segment or memtable bucket has for one tenant and set of shards.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct SourceVersion {
-    /// Bounds of the event times, in Unix nanoseconds. A memtable bucket can have wider bounds than its rows.
-    pub first_unix_nano: u64,
-    pub last_unix_nano: u64,
-    /// Sources with equal hashes have the same visible rows, on any node. Flushes and compactions change it.
-    pub hash: u64,
-    /// No row was added after this time of the storage node's clock. Compactions preserve it.
-    pub modified_unix_nano: u64,
-}
-
-/// Receives the version of a source, and a snapshot of only that source.
-pub type SourceVisitor<'a> = &'a mut dyn FnMut(SourceVersion, &dyn Scan) -> Result<(), ScanError>;
-
-/// Implements [`ScanMetadata::each_source`](super::ScanMetadata::each_source).
+/// Implements [`ScanMetadata::each_source`](oteld_columnar::scan::ScanMetadata::each_source).
 pub(super) fn each_source(
     pin: &Pin,
     signal: Signal,

@@ -8,12 +8,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use oteld_columnar::index::text::TextDictionary;
+use oteld_columnar::model::{Signal, Window};
 use parking_lot::Mutex;
 
 use super::file::SegmentFile;
 use super::{Segment, interner};
-use crate::index::text::TextDictionary;
-use crate::model::{Signal, Window};
 
 /// Size-bounded cache of the segment metadata of one store.
 #[derive(Debug)]

@@ -3,7 +3,7 @@
 //! A billion spans have millions of columns. Their entries are the largest part of the segment cache, and a scan needs
 //! those of only one page at a time.
 
-use crate::column::{FormatError, Reader, put_varint};
+use oteld_columnar::column::{FormatError, Reader, put_varint};
 
 /// Id, size and checksum of a page column. Columns are stored contiguously, up to the end of the page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -5,13 +5,13 @@ use std::cell::{Cell, OnceCell};
 use std::ops::Range;
 use std::sync::Arc;
 
+use oteld_columnar::column::{Column, ColumnSource, FormatError, compression, table};
+use oteld_columnar::page::ColumnRole;
 use oteld_env::DiskFile;
 
 use super::directory::Section;
 use super::open::OpenSegment;
 use super::{PageColumn, PageInfo, SegmentError};
-use crate::column::{Column, ColumnSource, FormatError, compression, table};
-use crate::page::ColumnRole;
 
 /// The columns of one segment page. Each is read and its checksum verified on first access.
 #[derive(Debug)]

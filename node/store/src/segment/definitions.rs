@@ -5,11 +5,12 @@
 
 use std::sync::Arc;
 
+use oteld_columnar::column::{Effort, FormatError, Reader, put_varint};
+use oteld_columnar::entities::{self, Entities, Owner};
+use oteld_columnar::model::Stream;
+
 use super::series_index::StoredSeries;
 use super::{Group, interner};
-use crate::column::{Effort, FormatError, Reader, put_varint};
-use crate::entities::{self, Entities, Owner};
-use crate::model::Stream;
 
 /// The series or streams that a segment's rows reference by index, ordered by (shard, tenant).
 #[derive(Debug)]

@@ -2,17 +2,17 @@
 
 use std::ops::Range;
 
+use oteld_columnar::column::{
+    Effort, FormatError, Reader, Selection, Table, TableWriter, bytes, integers, put_varint, table,
+};
+use oteld_columnar::entities::collect;
+use oteld_columnar::format::SEGMENT;
+use oteld_columnar::index::{PageSummary, TraceFilter, decode_summaries, encode_summaries};
+use oteld_columnar::model::{Shard, Signal, Tenant, Window};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::skip_index::IndexSections;
 use super::{ColumnList, Group, PAGE_ROWS_MAX, PageColumn, PageInfo};
-use crate::column::{
-    Effort, FormatError, Reader, Selection, Table, TableWriter, bytes, integers, put_varint, table,
-};
-use crate::entities::collect;
-use crate::format::SEGMENT;
-use crate::index::{PageSummary, TraceFilter, decode_summaries, encode_summaries};
-use crate::model::{Shard, Signal, Tenant, Window};
 
 pub(super) const HEADER_LEN: u64 = 8;
 pub(crate) const FOOTER_LEN: u64 = 40;
@@ -25,7 +25,7 @@ pub(super) fn header(signal: Signal) -> [u8; HEADER_LEN as usize] {
 
 /// Column ids of the directory's group table, which has one row per (shard, tenant).
 mod group {
-    use crate::column::Column;
+    use oteld_columnar::column::Column;
 
     pub(super) const SHARD: Column = Column::first(1);
     pub(super) const TENANT: Column = Column::first(2);
@@ -37,7 +37,7 @@ mod group {
 
 /// Column ids of the directory's page table: lengths, checksums and zone maps.
 mod page {
-    use crate::column::Column;
+    use oteld_columnar::column::Column;
 
     pub(super) const ROWS: Column = Column::first(1);
     pub(super) const BYTES: Column = Column::first(2);
@@ -368,7 +368,10 @@ impl Footer {
         let file_checksum = reader.u64()?;
         let [version, ..]: [u8; 4] = reader.array()?;
         let magic: [u8; 4] = reader.array()?;
-        if !crate::checksum_matches(xxh3_64(&bytes[..FOOTER_LEN as usize - 8]), reader.u64()?) {
+        if !oteld_columnar::format::checksum_matches(
+            xxh3_64(&bytes[..FOOTER_LEN as usize - 8]),
+            reader.u64()?,
+        ) {
             return Err(FormatError::Checksum { what: "footer" });
         }
         SEGMENT.check(&magic, version).map_err(FormatError::Incompatible)?;
@@ -378,10 +381,10 @@ impl Footer {
 
 #[cfg(test)]
 mod tests {
+    use oteld_columnar::index::KeySummary;
     use proptest::prelude::*;
 
     use super::*;
-    use crate::index::KeySummary;
 
     proptest! {
         #[test]

@@ -6,6 +6,11 @@ use std::path::Path;
 use std::slice;
 use std::sync::Arc;
 
+use oteld_columnar::column::{FormatError, compression};
+use oteld_columnar::format::SEGMENT;
+use oteld_columnar::index::TraceFilter;
+use oteld_columnar::model::{RequestId, Shard, Signal, Tenant};
+use oteld_columnar::page::{ColumnRole, column_name};
 use oteld_env::{Disk, DiskFile};
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
@@ -15,11 +20,6 @@ use super::location::SegmentLocation;
 use super::row_ends::RowEnds;
 use super::series_index::StoredSeries;
 use super::{AppliedId, Group, PageInfo, SegmentError, SegmentInfo, TenantShare, ids, writer};
-use crate::column::{FormatError, compression};
-use crate::format::SEGMENT;
-use crate::index::TraceFilter;
-use crate::model::{RequestId, Shard, Signal, Tenant};
-use crate::page::{ColumnRole, column_name};
 
 /// Chunk size in bytes for copying or verifying a file.
 const CHUNK_BYTES: u64 = 1 << 20;
@@ -408,7 +408,7 @@ impl SegmentFile {
             hash.update(&piece);
             at += piece.len() as u64;
         }
-        if crate::checksum_matches(hash.digest(), self.info.checksum) {
+        if oteld_columnar::format::checksum_matches(hash.digest(), self.info.checksum) {
             Ok(())
         } else {
             // Otherwise the cache would outlive a repair of the object.
@@ -426,9 +426,9 @@ pub(super) fn read_section(
     section: Section,
     what: &'static str,
 ) -> Result<Vec<u8>, SegmentError> {
-    let mut bytes = crate::column::zeroed_buffer(section.len as usize);
+    let mut bytes = oteld_columnar::column::zeroed_buffer(section.len as usize);
     file.read_exact_at(offset, &mut bytes).map_err(SegmentError::io("read", path))?;
-    let is_right = |bytes: &[u8]| crate::checksum_matches(xxh3_64(bytes), section.checksum);
+    let is_right = |bytes: &[u8]| oteld_columnar::format::checksum_matches(xxh3_64(bytes), section.checksum);
     if !is_right(&bytes) && file.invalidate_cached(offset, section.len) {
         file.read_exact_at(offset, &mut bytes).map_err(SegmentError::io("read", path))?;
     }

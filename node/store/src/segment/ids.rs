@@ -1,12 +1,13 @@
 //! The segment section that lists applied write requests for deduplicating retries, sorted by request id and
 //! body digest.
 
-use super::AppliedId;
-use crate::column::{
+use oteld_columnar::column::{
     Column, Effort, FormatError, Reader, Selection, Table, bytes, integers, put_varint, table,
 };
-use crate::entities::collect;
-use crate::model::{RequestId, Shard};
+use oteld_columnar::entities::collect;
+use oteld_columnar::model::{RequestId, Shard};
+
+use super::AppliedId;
 
 /// Request id: 16 bytes, big-endian.
 const REQUEST: Column = Column::first(1);

@@ -5,9 +5,8 @@ use std::hash::Hash;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, LazyLock, Weak};
 
+use oteld_columnar::model::{Stream, StreamId, weight};
 use parking_lot::Mutex;
-
-use crate::model::{Stream, StreamId, weight};
 
 /// Process-wide interner for the streams of all loaded segments.
 static STREAMS: LazyLock<Interner<StreamId, Stream>> = LazyLock::new(stream_interner);
@@ -139,8 +138,9 @@ impl<I: Eq + Hash, T: PartialEq> Interner<I, T> {
 
 #[cfg(test)]
 mod tests {
+    use oteld_columnar::model::{AnyValue, Attributes, Resource, Scope};
+
     use super::*;
-    use crate::model::{AnyValue, Attributes, Resource, Scope};
     use crate::segment::tests::memory::assert_estimate;
 
     type Item = (u32, String);

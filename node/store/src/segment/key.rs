@@ -1,12 +1,11 @@
 //! The key by which rows are sorted within a shard and tenant.
 
+use oteld_columnar::column::canonical::RowRef;
+use oteld_columnar::model::identity::resource_sort_hash;
+use oteld_columnar::model::{Metric, SeriesId};
+use oteld_columnar::page::{RecordChunk, RecordRef};
+use oteld_columnar::series::{Dictionary, SeriesView};
 use xxhash_rust::xxh3::xxh3_64;
-
-use crate::column::canonical::RowRef;
-use crate::model::identity::resource_sort_hash;
-use crate::model::{Metric, SeriesId};
-use crate::page::{RecordChunk, RecordRef};
-use crate::series::{Dictionary, SeriesView};
 
 /// The sort key of a row: (prefix, series id, time) for points, (stream id, effective time, request,
 /// ordinal) for log records, and (trace id, start, span id, kind) for spans.
@@ -85,8 +84,9 @@ impl RowKey {
 mod tests {
     use std::sync::Arc;
 
+    use oteld_columnar::model::{Attributes, MetricKind, Resource};
+
     use super::*;
-    use crate::model::{Attributes, MetricKind, Resource};
 
     fn prefix_of(name: &str, attributes: [(&str, String); 2]) -> u64 {
         let unit = Arc::default();

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::slice;
 use std::sync::Arc;
 
+use oteld_columnar::model::{Shard, Signal, Window};
 use oteld_env::{Disk, DiskFile, Object, Objects};
 use oteld_types::ReplicaId;
 use serde::{Deserialize, Serialize};
@@ -18,7 +19,6 @@ use thiserror::Error;
 
 use super::ObjectFault;
 use super::directory::HEADER_LEN;
-use crate::model::{Shard, Signal, Window};
 
 /// Locates the object and the local index file of a segment that was tiered to the object store.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -38,15 +38,15 @@ use std::io;
 use std::ops::{Range, RangeInclusive};
 use std::path::{Path, PathBuf};
 
+use oteld_columnar::column::FormatError;
+use oteld_columnar::column::canonical::RowRef;
+use oteld_columnar::format::IncompatibleFormat;
+use oteld_columnar::index::{PageSummary, TraceFilter};
+use oteld_columnar::model::{LogRow, MetricRow, RequestId, Rows, Shard, Signal, SpanRow, Tenant, Window};
 use oteld_types::tombstone::TombstoneVersion;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use crate::column::FormatError;
-use crate::column::canonical::RowRef;
-use crate::format::IncompatibleFormat;
-use crate::index::{PageSummary, TraceFilter};
-use crate::model::{LogRow, MetricRow, RequestId, Rows, Shard, Signal, SpanRow, Tenant, Window};
 use column_list::{ColumnList, PageColumn};
 pub(crate) use columns::StoredColumn;
 pub(crate) use directory::FOOTER_LEN;

@@ -7,15 +7,15 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
+use oteld_columnar::index::text::TextDictionary;
+use oteld_columnar::model::{RequestId, Rows, Shard, Signal, Tenant, Window};
+use oteld_columnar::page::{OpenPage, PageColumns};
 use oteld_env::{Disk, DiskFile, Object, Objects};
 use oteld_types::tombstone::{Tombstone, TombstoneVersion, Tombstones, intersection};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::index::text::TextDictionary;
-use crate::model::{RequestId, Rows, Shard, Signal, Tenant, Window};
-use crate::page::{OpenPage, PageColumns};
 use crate::segment::cache::SegmentCache;
 use crate::segment::columns::FileColumns;
 use crate::segment::deleted::{DeletionVector, Evaluation};
@@ -380,7 +380,7 @@ impl OpenSegment {
     }
 
     /// Returns false if the trace filter proves that the segment has none of the traces with these sorted
-    /// [hashes](crate::index::trace_id_hash). Blocks on local I/O.
+    /// [hashes](oteld_columnar::index::trace_id_hash). Blocks on local I/O.
     pub(crate) fn may_have_traces(&self, hashes: &[u64]) -> Result<bool, SegmentError> {
         let Some((offset, filter)) = self.meta.summary.trace_filter else { return Ok(true) };
         let test = || {

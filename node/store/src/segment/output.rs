@@ -3,11 +3,11 @@
 use std::fmt;
 use std::path::{Path, PathBuf};
 
+use oteld_columnar::column::FormatError;
 use oteld_env::{Disk, DiskFile};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::SegmentError;
-use crate::column::FormatError;
 
 /// Size of the write buffer in bytes.
 const BUFFER_BYTES: usize = 1 << 20;

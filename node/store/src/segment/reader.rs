@@ -5,6 +5,9 @@ use std::ops::{Deref, Range};
 use std::path::Path;
 use std::sync::Arc;
 
+use oteld_columnar::column::{FormatError, Selection, integers};
+use oteld_columnar::model::{Rows, Shard, Signal, Stream, Tenant};
+use oteld_columnar::page::{OpenPage, PageColumns, Projection, RecordRef};
 use oteld_env::{Disk, DiskFile};
 
 use super::definitions::SegmentDictionary;
@@ -13,9 +16,6 @@ use super::directory::Section;
 use super::file::{SegmentFile, read_section};
 use super::series_index::SeriesReader;
 use super::{RowKey, SegmentError, columns};
-use crate::column::{FormatError, Selection, integers};
-use crate::model::{Rows, Shard, Signal, Stream, Tenant};
-use crate::page::{OpenPage, PageColumns, Projection, RecordRef};
 
 /// A segment file together with the dictionary of series or streams that its rows reference.
 #[derive(Debug)]

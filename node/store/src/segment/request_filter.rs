@@ -3,9 +3,8 @@
 use std::hash::{BuildHasher, RandomState};
 use std::sync::LazyLock;
 
+use oteld_columnar::model::RequestId;
 use xorf::{BinaryFuse32, Filter};
-
-use crate::model::RequestId;
 
 /// Tests whether a segment may contain a request id. A false positive costs a read of all request ids from
 /// the file, so the rate is kept at 2^-32.

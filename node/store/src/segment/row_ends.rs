@@ -85,10 +85,10 @@ impl RowEnds {
 
 #[cfg(test)]
 mod tests {
+    use oteld_columnar::model::{Shard, Tenant};
     use proptest::prelude::*;
 
     use super::*;
-    use crate::model::{Shard, Tenant};
 
     proptest! {
         #[test]

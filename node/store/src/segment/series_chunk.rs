@@ -3,15 +3,15 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use oteld_columnar::column::retain_by_mask;
+use oteld_columnar::model::MetricRow;
+use oteld_columnar::page::PointColumns;
+use oteld_columnar::series::{Dictionary, SeriesColumns};
 use oteld_env::DiskFile;
 
 use super::deleted::DeletionVector;
 use super::series_index::SeriesReader;
 use super::{Segment, SegmentError};
-use crate::column::retain_by_mask;
-use crate::model::MetricRow;
-use crate::page::PointColumns;
-use crate::series::{Dictionary, SeriesColumns};
 
 /// Runs of points, each of one series. A series can have several runs.
 #[derive(Debug, Default)]

@@ -4,17 +4,17 @@ use std::borrow::Cow;
 use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 
+use oteld_columnar::column::{FormatError, Reader, Selection, integers};
+use oteld_columnar::series::{
+    Dictionary, LabelIndex, LabelIndexCache, PostingKey, SeriesColumns, SeriesLabel, SeriesTable, SeriesView,
+    decode_postings, find_in_postings,
+};
 use oteld_env::DiskFile;
 use roaring::RoaringBitmap;
 
 use super::directory::Section;
 use super::file::read_section;
 use super::{SegmentError, SegmentFile};
-use crate::column::{FormatError, Reader, Selection, integers};
-use crate::series::{
-    Dictionary, LabelIndex, LabelIndexCache, PostingKey, SeriesColumns, SeriesLabel, SeriesTable, SeriesView,
-    decode_postings, find_in_postings,
-};
 
 /// The resident part of a segment's series index: the dictionary, and the locations of everything else.
 #[derive(Debug)]

@@ -2,13 +2,13 @@
 
 use std::ops::RangeInclusive;
 
+use oteld_columnar::column::{Effort, integers, put_varint};
+use oteld_columnar::series::{
+    Dictionary, DictionaryBuilder, Postings, Remapping, SeriesColumns, SeriesView, encode_postings,
+};
 use oteld_env::bound;
 
 use super::directory::Section;
-use crate::column::{Effort, integers, put_varint};
-use crate::series::{
-    Dictionary, DictionaryBuilder, Postings, Remapping, SeriesColumns, SeriesView, encode_postings,
-};
 
 /// Number of series per block. A lookup of one series decodes its whole block.
 const BLOCK_SERIES: usize = 256;
@@ -69,7 +69,7 @@ impl SeriesWriter {
 
     /// Returns the series index (blocks, then posting lists) and the definitions section that describes it.
     pub(super) fn finish(mut self, effort: Effort) -> (Vec<u8>, Vec<u8>) {
-        if self.block.len() > 0 {
+        if !self.block.is_empty() {
             self.finish_block();
         }
         let dictionary = self.builder.dictionary();

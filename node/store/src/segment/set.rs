@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use oteld_columnar::model::{Signal, Window};
+
 use super::open::OpenSegment;
-use crate::model::{Signal, Window};
 
 /// An immutable snapshot of a store's segments, sorted by signal, window and id.
 #[derive(Clone, Debug, Default)]

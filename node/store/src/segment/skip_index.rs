@@ -6,18 +6,18 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use foldhash::HashMap;
+use oteld_columnar::column::{FormatError, Reader, put_varint};
+use oteld_columnar::index::bloom::{STRIPES, stripe_of};
+use oteld_columnar::index::dictionaries::{self, Listing, StoredDictionaries};
+use oteld_columnar::index::text::{PagePostings, TextDictionary, page_starts};
+use oteld_columnar::index::{FILTER_KINDS, FilterKind, PageFilters};
+use oteld_columnar::model::Signal;
 use oteld_env::DiskFile;
 
 use super::directory::Section;
 use super::file::read_section;
 use super::open::OpenSegment;
 use super::{PageInfo, SegmentError, SegmentFile};
-use crate::column::{FormatError, Reader, put_varint};
-use crate::index::bloom::{STRIPES, stripe_of};
-use crate::index::dictionaries::{self, Listing, StoredDictionaries};
-use crate::index::text::{PagePostings, TextDictionary, page_starts};
-use crate::index::{FILTER_KINDS, FilterKind, PageFilters};
-use crate::model::Signal;
 
 /// Maximum size of the stripes that one reader keeps in memory, in bytes.
 const CACHED_BYTES_MAX: usize = 2 << 20;

@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use oteld_columnar::model::{Signal, Window};
 use oteld_env::{Disk, Object};
 use parking_lot::Mutex;
 
 use super::paths::{STAGED, file_number};
 use super::{SegmentInfo, TieredSegment};
-use crate::model::{Signal, Window};
 
 /// Segments copied from peer replicas that are in the object store but not yet in the manifest, keyed by
 /// [`content_name`].

@@ -3,10 +3,10 @@
 
 use std::sync::Arc;
 
+use oteld_columnar::ByteCache;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::open::OpenSegment;
-use crate::cache::ByteCache;
 
 /// Capacity of the cache in bytes.
 const BYTES_MAX: usize = 16 << 20;

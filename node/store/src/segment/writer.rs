@@ -9,6 +9,13 @@ use std::ops::{Range, RangeInclusive};
 use std::path::Path;
 use std::sync::Arc;
 
+use oteld_columnar::column::compression::ColumnCompressor;
+use oteld_columnar::column::{Effort, table};
+use oteld_columnar::entities::{Entities, Owner, StreamSet};
+use oteld_columnar::index::{IndexBuilder, PageSummary, TraceFilter};
+use oteld_columnar::model::{RecordClassifier, Shard, Signal, Stream, Tenant, Window};
+use oteld_columnar::page::{self, PageRecords, PointColumns, RecordRef};
+use oteld_columnar::series::{Dictionary, Remapping, SeriesView};
 use oteld_env::{Disk, bound};
 
 use self::trace_block::TraceBlock;
@@ -20,13 +27,6 @@ use super::{
     AppliedId, ColumnList, Group, PAGE_BYTES_MAX, PAGE_ROWS_MAX, PageColumn, PageInfo, RowKey, SegmentError,
     SegmentInfo, SeriesChunk, definitions, ids,
 };
-use crate::column::compression::ColumnCompressor;
-use crate::column::{Effort, table};
-use crate::entities::{Entities, Owner, StreamSet};
-use crate::index::{IndexBuilder, PageSummary, TraceFilter};
-use crate::model::{RecordClassifier, Shard, Signal, Stream, Tenant, Window};
-use crate::page::{self, PageRecords, PointColumns, RecordRef};
-use crate::series::{Dictionary, Remapping, SeriesView};
 
 /// A segment with fewer bytes of pages than this gets no filters and no text index: it is cheap to scan, and their checksums would be
 /// a significant part of its size.
@@ -143,7 +143,7 @@ impl SegmentWriter {
     /// Enables zstd compression, and the clustering of traces. That is slower, so it is meant for long-lived segments.
     pub(crate) fn enable_compression(&mut self) {
         self.compressor = Some(match self.signal {
-            Signal::Metrics => ColumnCompressor::new(),
+            Signal::Metrics => ColumnCompressor::default(),
             Signal::Logs | Signal::Traces => ColumnCompressor::with_long_matches(),
         });
     }

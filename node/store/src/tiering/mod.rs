@@ -34,6 +34,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use oteld_columnar::model::{Shard, Signal, Window};
 use oteld_env::{Objects, bound};
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
@@ -42,7 +43,6 @@ use crate::compaction::CancelOnDrop;
 use crate::engine::Engine;
 use crate::error::{StoreError, panicked};
 use crate::manifest::dropped_shards::{DroppedBefore, DroppedShards};
-use crate::model::{Shard, Signal, Window};
 use crate::segment::open::OpenSegment;
 use crate::segment::trash::PendingSegments;
 use purge::PurgeState;

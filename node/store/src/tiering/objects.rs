@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use oteld_columnar::model::{Tenant, Window};
 use oteld_env::{Object, Objects};
 use tokio::time::Instant;
 
@@ -20,7 +21,6 @@ use crate::compaction::{CancelFlag, CancelOnDrop};
 use crate::engine::Engine;
 use crate::error::StoreError;
 use crate::manifest::floors::floor_of;
-use crate::model::{Tenant, Window};
 use crate::segment::location::{Lineage, SegmentLocation, objects_folder, shared_folder, window_of};
 use crate::segment::open::{OpenSegment, record_loss};
 use crate::segment::{ObjectFault, SegmentError, SegmentFile, is_missing_or_truncated};

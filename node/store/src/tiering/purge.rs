@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use oteld_columnar::model::{Shard, Tenant};
 use oteld_env::{Object, Objects, bound};
 use oteld_types::tombstone::{TombstoneVersion, Tombstones};
 use tokio::time::Instant;
@@ -21,7 +22,6 @@ use crate::engine::{Engine, segments_dir};
 use crate::error::StoreError;
 use crate::manifest::dropped_shards::DroppedShards;
 use crate::manifest::floors::Floors;
-use crate::model::{Shard, Tenant};
 use crate::segment::location::{Lineage, SegmentLocation, shared_folder};
 use crate::segment::open::OpenSegment;
 use crate::segment::paths::index_path;

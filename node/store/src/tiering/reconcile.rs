@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use oteld_columnar::model::{RequestId, Shard};
 use oteld_env::{Object, Objects};
 
 use super::shards_of;
@@ -14,7 +15,6 @@ use crate::engine::{Engine, segments_dir};
 use crate::error::StoreError;
 use crate::manifest::dropped_shards::DroppedShards;
 use crate::manifest::floors::Floors;
-use crate::model::{RequestId, Shard};
 use crate::segment::location::{SegmentLocation, shared_folder};
 use crate::segment::open::{OpenSegment, SegmentContext};
 use crate::segment::paths::index_path;

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use oteld_columnar::model::{Shard, Signal, Window};
 use oteld_env::Object;
 use serde::{Deserialize, Serialize};
 
@@ -10,7 +11,6 @@ use super::objects::{LIST_OBJECTS, failed};
 use super::shards_of;
 use crate::engine::Engine;
 use crate::error::StoreError;
-use crate::model::{Shard, Signal, Window};
 use crate::segment::ObjectFault;
 use crate::segment::open::OpenSegment;
 

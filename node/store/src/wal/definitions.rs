@@ -4,11 +4,11 @@
 use std::collections::HashMap;
 use std::io;
 
+use oteld_columnar::batch::{Definition, Kind};
 use oteld_env::DiskFile;
 use parking_lot::Mutex;
 
 use super::record::Record;
-use crate::batch::{Definition, Kind};
 
 /// The location of a series or stream definition's bytes in a WAL file.
 #[derive(Clone, Copy, Debug)]

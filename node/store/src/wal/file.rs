@@ -92,7 +92,7 @@ pub(crate) fn read_group(
     let mut payload = std::mem::take(spare);
     payload.resize(header.payload_len as usize, 0);
     file.read_exact_at(offset + HEADER_BYTES as u64, &mut payload)?;
-    if !crate::checksum_matches(xxh3_64(&payload), header.payload_checksum)
+    if !oteld_columnar::format::checksum_matches(xxh3_64(&payload), header.payload_checksum)
         && !oteld_env::mutant("torn-tail-taken-as-valid")
     {
         return Ok(None);

@@ -3,10 +3,9 @@
 use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes};
+use oteld_columnar::batch::{Definition, Kind};
+use oteld_columnar::model::Shard;
 use oteld_types::{LogPrefix, ReplicaId};
-
-use crate::batch::{Definition, Kind};
-use crate::model::Shard;
 
 const KIND_PARTS: u8 = 1;
 const KIND_CURSOR: u8 = 2;

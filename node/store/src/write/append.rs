@@ -5,9 +5,10 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
+use oteld_columnar::batch::{Batch, FormatError};
+use oteld_columnar::model::{AppliedBodies, RequestId, Signal, Window};
 use tokio::sync::{oneshot, watch};
 
-use crate::batch::{Batch, FormatError};
 use crate::engine::Engine;
 use crate::engine::queue::{Command, QueuedAppend, Reservation, queue_units_max};
 use crate::engine::request_ids::{AbsentRequests, Check, Origin, RequestKey};
@@ -15,7 +16,6 @@ use crate::error::{AppendError, StoreError};
 use crate::manifest::dropped_shards::DroppedShards;
 use crate::manifest::floors::floor_of;
 use crate::memtable::MemPart;
-use crate::model::{AppliedBodies, RequestId, Signal, Window};
 use crate::segment::SegmentError;
 use crate::segment::open::OpenSegment;
 

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use oteld_columnar::batch::Batch;
+use oteld_columnar::column::canonical::row_bytes;
+use oteld_columnar::model::{Rows, Shard, Signal, Window};
 use oteld_env::Disk;
 use oteld_env::disk::{Fault, On};
-use oteld_store::batch::Batch;
-use oteld_store::canonical::row_bytes;
-use oteld_store::model::{Rows, Shard, Signal, Window};
 use oteld_store::{AppendError, AppendOutcome, TailError};
 use oteld_types::{LogPosition, LogPrefix, ReplicaId};
 

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use oteld_columnar::model::{RequestId, Shard, Signal, Tenant, Window};
 use oteld_env::Disk;
 use oteld_store::Store;
-use oteld_store::model::{RequestId, Shard, Signal, Tenant, Window};
 use oteld_store::segment::Segment;
 
 use crate::shared_objects::Replicas;

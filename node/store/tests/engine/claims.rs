@@ -5,8 +5,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use oteld_columnar::model::{Shard, Window};
 use oteld_env::Random;
-use oteld_store::model::{Shard, Window};
 use oteld_store::{DroppedBefore, InstallOrigin, Snapshot, Store, TailError, TailInstall};
 use oteld_types::LogPrefix;
 

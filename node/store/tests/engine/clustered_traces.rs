@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use oteld_env::Random;
-use oteld_store::Store;
-use oteld_store::model::{
+use oteld_columnar::model::{
     RequestId, Resource, Rows, Shard, Signal, Span, SpanRow, Stream, Tenant, Window, identity,
 };
-use oteld_store::scan::{Counter, Order, Predicate, Projection, ScanBudget};
+use oteld_columnar::scan::{Counter, Order, Predicate, Projection, ScanBudget};
+use oteld_env::Random;
+use oteld_store::Store;
 
 use crate::reads::{self, scope};
 use crate::recorder::Recorder;

@@ -4,16 +4,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use oteld_env::{Objects, Random};
-use oteld_store::Store;
-use oteld_store::model::{
+use oteld_columnar::model::{
     ExponentialBuckets, ExponentialHistogram, MetricRow, Point, PointValue, Rows, Series, SeriesId, Shard,
     Signal, Tenant, Window,
 };
-use oteld_store::scan::{
+use oteld_columnar::scan::{
     ColumnBatch, Flow, KeyPattern, Order, PointProjection, Predicate, Projection, QueryMemory, Scan,
     ScanBudget, ScanError, ScanRequest, ScanScope, SeriesSamples, TopLogs, ValueTest,
 };
+use oteld_env::{Objects, Random};
+use oteld_store::Store;
 
 use crate::dataset::{self, Bodies};
 use crate::reads;

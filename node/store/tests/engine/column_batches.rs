@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use memchr::memmem::Finder;
-use oteld_env::Random;
-use oteld_store::batch::Batch;
-use oteld_store::canonical::attributes_bytes;
-use oteld_store::model::{AnyValue, Attributes, LogRecord, Shard, Signal, Span};
-use oteld_store::scan::{
+use oteld_columnar::batch::Batch;
+use oteld_columnar::column::canonical::attributes_bytes;
+use oteld_columnar::model::{AnyValue, Attributes, LogRecord, Shard, Signal, Span};
+use oteld_columnar::scan::{
     ColumnBatch, Deduplication, Field, Flow, Predicate, Projection, Scalar, Scan, ScanBudget, ScanRequest,
     ScanScope, TextFilter, Vector,
 };
+use oteld_env::Random;
 
 use crate::dataset::{self, Bodies, Row, bits, pick, substring};
 use crate::reads;

@@ -3,9 +3,9 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use oteld_columnar::model::{Shard, Signal, Tenant};
+use oteld_columnar::scan::{Order, ScanBudget, ScanError, ScanScope, read_logs};
 use oteld_env::Disk;
-use oteld_store::model::{Shard, Signal, Tenant};
-use oteld_store::scan::{Order, ScanBudget, ScanError, ScanScope, read_logs};
 use oteld_store::{OpenError, Store, StoreError, TailError};
 use oteld_types::{LogPosition, LogPrefix};
 

@@ -1,9 +1,9 @@
 //! Generates log records and spans that are regular enough for templates, split attributes and skip indexes.
 
+use oteld_columnar::column::canonical::{attributes_bytes, row_bytes};
+use oteld_columnar::model::{AnyValue, Attributes, LogRow, Rows, Signal, SpanRow, Stream, Tenant, Window};
+use oteld_columnar::scan::{ColumnBatch, Projection};
 use oteld_env::Random;
-use oteld_store::canonical::{attributes_bytes, row_bytes};
-use oteld_store::model::{AnyValue, Attributes, LogRow, Rows, Signal, SpanRow, Stream, Tenant, Window};
-use oteld_store::scan::{ColumnBatch, Projection};
 
 use crate::world::{Request, START, World};
 

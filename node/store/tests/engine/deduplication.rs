@@ -4,17 +4,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use oteld_env::Random;
-use oteld_store::Store;
-use oteld_store::batch::Batch;
-use oteld_store::canonical::{row_bytes, value_bytes};
-use oteld_store::model::{
+use oteld_columnar::batch::Batch;
+use oteld_columnar::column::canonical::{row_bytes, value_bytes};
+use oteld_columnar::model::{
     AnyValue, Attributes, LogRow, RequestId, Rows, Shard, Signal, Span, SpanRow, Tenant, Window,
 };
-use oteld_store::scan::{
+use oteld_columnar::scan::{
     Counter, Deduplication, Flow, Listing, Order, Predicate, Projection, QueryMemory, Scan, ScanBudget,
     ScanMetadata, ScanRequest, ScanScope, read_logs,
 };
+use oteld_env::Random;
+use oteld_store::Store;
 use oteld_store::segment::PAGE_ROWS_MAX;
 
 use crate::dataset::{self, Bodies, Row, bits, pick};

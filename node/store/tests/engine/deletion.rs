@@ -5,13 +5,13 @@ use std::ops::Range;
 use std::path::Path;
 use std::time::Duration;
 
-use oteld_env::{Disk, Objects};
-use oteld_store::Store;
-use oteld_store::model::tombstone::{Deletion, Tombstone, Tombstones};
-use oteld_store::model::{RequestId, Rows, Series, Shard, Signal, Span, SpanRow, Tenant, Window};
-use oteld_store::scan::{
+use oteld_columnar::model::tombstone::{Deletion, Tombstone, Tombstones};
+use oteld_columnar::model::{RequestId, Rows, Series, Shard, Signal, Span, SpanRow, Tenant, Window};
+use oteld_columnar::scan::{
     Deduplication, Flow, MatchSink, Predicate, Scan, ScanBudget, ScanError, ScanRequest, ScanScope,
 };
+use oteld_env::{Disk, Objects};
+use oteld_store::Store;
 
 use crate::shared_objects::Replicas;
 use crate::tiering::tier;

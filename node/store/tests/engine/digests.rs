@@ -1,6 +1,6 @@
 //! Tests of the shard digests used to compare replicas.
 
-use oteld_store::model::{Shard, Signal, Window};
+use oteld_columnar::model::{Shard, Signal, Window};
 
 use crate::snapshots::{all, catch_up, filled, pull, world};
 use crate::world::{Request, SHARDS, START};

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use oteld_columnar::batch::Batch;
+use oteld_columnar::model::{Signal, Tenant, Window};
 use oteld_env::disk::{Fault, On};
-use oteld_store::batch::Batch;
-use oteld_store::model::{Signal, Tenant, Window};
 use oteld_store::{AppendOutcome, Pin, Store};
 
 use crate::world::{Request, START, World, raise_floor};

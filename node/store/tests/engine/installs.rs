@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use oteld_store::model::Shard;
+use oteld_columnar::model::Shard;
 
 use crate::snapshots::{all, catch_up, filled, pull, world};
 use crate::world::World;

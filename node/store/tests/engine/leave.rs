@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use oteld_columnar::model::{Shard, Signal, Window};
 use oteld_store::AppendOutcome;
-use oteld_store::model::{Shard, Signal, Window};
 use oteld_types::{LogPrefix, ReplicaId};
 
 use crate::snapshots::{all, catch_up, filled, pull, world};

@@ -3,8 +3,8 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use oteld_columnar::model::Signal;
 use oteld_env::{Disk, Env};
-use oteld_store::model::Signal;
 use oteld_store::{AppendError, Store, StoreError};
 
 use crate::gate::GatedDisk;

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use oteld_columnar::model::{Signal, Window};
 use oteld_env::{Object, Objects, Random, SimObjects};
-use oteld_store::model::{Signal, Window};
 use oteld_store::{AppendOutcome, ObjectFault, Store};
 use tokio::time::{Instant, sleep};
 

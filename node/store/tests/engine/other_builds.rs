@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
 
+use oteld_columnar::batch::{Batch, FormatError};
 use oteld_env::Disk;
 use oteld_store::OpenError;
-use oteld_store::batch::{Batch, FormatError};
 use oteld_store::segment::{Segment, SegmentError};
 use xxhash_rust::xxh3::xxh3_64;
 

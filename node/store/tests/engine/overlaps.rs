@@ -5,8 +5,8 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use oteld_columnar::model::{Shard, Signal};
 use oteld_env::{Env, Tasks, WorkQueue};
-use oteld_store::model::{Shard, Signal};
 use oteld_store::{Store, StoreError};
 use tokio::time::{sleep, timeout};
 

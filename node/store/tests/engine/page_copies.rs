@@ -2,9 +2,9 @@
 
 use std::path::Path;
 
+use oteld_columnar::model::{Rows, Shard, Signal, SpanRow};
 use oteld_env::{Disk, Random};
 use oteld_store::Store;
-use oteld_store::model::{Rows, Shard, Signal, SpanRow};
 use oteld_store::segment::{SegmentFile, SegmentInfo};
 
 use crate::dataset::{self, Bodies};

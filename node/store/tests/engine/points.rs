@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use oteld_columnar::model::{Shard, Window};
 use oteld_env::disk::POINTS;
 use oteld_env::{Env, FaultyDisk};
-use oteld_store::model::{Shard, Window};
 use oteld_store::{FenceEntry, OpenError, Store, StoreError};
 use oteld_types::ReplicaId;
 

@@ -3,13 +3,13 @@
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use oteld_env::{Disk, Random};
-use oteld_store::Store;
-use oteld_store::model::{AnyValue, Rows, Signal, value_text};
-use oteld_store::scan::{
+use oteld_columnar::model::{AnyValue, Rows, Signal, value_text};
+use oteld_columnar::scan::{
     BodyFilter, Counter, Deduplication, Flow, KeyPattern, Listing, Predicate, Scan, ScanBudget, ScanError,
     ScanMetadata, ScanRequest, ValueTest,
 };
+use oteld_env::{Disk, Random};
+use oteld_store::Store;
 use oteld_store::segment::SegmentFile;
 
 use crate::dataset::{self, Bodies, Row, pick, substring};

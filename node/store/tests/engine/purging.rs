@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use oteld_columnar::model::{Signal, Tenant, Window};
 use oteld_env::Objects;
 use oteld_store::Store;
-use oteld_store::model::{Signal, Tenant, Window};
 use tokio::time::sleep;
 
 use crate::shared_objects::Replicas;

@@ -4,8 +4,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use oteld_columnar::model::{Signal, Window};
 use oteld_env::{Disk, Env, Tasks};
-use oteld_store::model::{Signal, Window};
 use oteld_store::{OpenError, Store};
 
 use crate::gate::{GatedDisk, Stop};

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use oteld_store::model::{Shard, Signal, Span, SpanRow, Tenant};
-use oteld_store::scan::{
+use oteld_columnar::model::{Shard, Signal, Span, SpanRow, Tenant};
+use oteld_columnar::scan::{
     Deduplication, Flow, Order, Predicate, Projection, Scan, ScanBudget, ScanError, ScanRequest, ScanScope,
 };
 

@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use oteld_store::Store;
-use oteld_store::model::{Rows, Series, Signal, Tenant, Window};
-use oteld_store::scan::{
+use oteld_columnar::model::{Rows, Series, Signal, Tenant, Window};
+use oteld_columnar::scan::{
     Counter, Deduplication, Flow, Order, PointProjection, Predicate, Projection, QueryMemory, Scan,
     ScanBudget, ScanError, ScanRequest, ScanScope, SeriesSamples, read_logs,
 };
+use oteld_store::Store;
 
 use crate::reads::{self, scope};
 use crate::world::{Request, START, World};

@@ -5,18 +5,18 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
-use oteld_env::Random;
-use oteld_store::Store;
-use oteld_store::batch::Batch;
-use oteld_store::model::identity::series_id;
-use oteld_store::model::{
+use oteld_columnar::batch::Batch;
+use oteld_columnar::model::identity::series_id;
+use oteld_columnar::model::{
     AnyValue, Attributes, Histogram, Metric, MetricKind, MetricRow, Point, PointValue, RequestId, Resource,
     Rows, Series, SeriesId, Shard, Signal, Temporality, Tenant, Window, value_text,
 };
-use oteld_store::scan::{
+use oteld_columnar::scan::{
     Counter, PointProjection, QueryMemory, RowSet, Scan, ScanBudget, ScanScope, SelectSeries, SeriesLabel,
     SeriesListing, SeriesPredicate, SeriesSamples,
 };
+use oteld_env::Random;
+use oteld_store::Store;
 
 use crate::world::{Request, SHARDS, START, World, split};
 

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use oteld_columnar::model::{Shard, Signal, Window};
 use oteld_env::{Object, Objects, SimObjects};
-use oteld_store::model::{Shard, Signal, Window};
 use oteld_store::{AppendOutcome, Store, Tiering};
 use tokio::time::{Instant, sleep};
 

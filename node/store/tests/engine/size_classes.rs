@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use oteld_columnar::model::Signal;
 use oteld_store::Store;
-use oteld_store::model::Signal;
 
 use crate::snapshots::{all, catch_up, world};
 use crate::world::{Request, START, World};

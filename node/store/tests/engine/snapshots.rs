@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use oteld_columnar::model::{Shard, Signal, Window};
 use oteld_env::disk::{Fault, On};
-use oteld_store::model::{Shard, Signal, Window};
 use oteld_store::{
     InstallOrigin, OpenError, SegmentOffer, Snapshot, Source, Store, StoreError, TailError, TailInstall,
     TailPage,
@@ -352,13 +352,13 @@ async fn rows_below_receiver_floor_are_not_copied() {
     let floor = START + Window::NANOS / 2;
     for tenant in ["default", "other"] {
         for signal in Signal::ALL {
-            raise_floor(&store, &oteld_store::model::Tenant::new(tenant), signal, floor).await;
+            raise_floor(&store, &oteld_columnar::model::Tenant::new(tenant), signal, floor).await;
         }
     }
     catch_up(&peer, &store, &all()).await.unwrap();
-    let above = |rows: &oteld_store::model::Rows| {
-        let mut kept = oteld_store::model::Rows::new(rows.signal());
-        use oteld_store::model::Rows;
+    let above = |rows: &oteld_columnar::model::Rows| {
+        let mut kept = oteld_columnar::model::Rows::new(rows.signal());
+        use oteld_columnar::model::Rows;
         match (rows, &mut kept) {
             (Rows::Metrics(rows), Rows::Metrics(kept)) => {
                 kept.extend(rows.iter().filter(|row| row.point.time_unix_nano >= floor).cloned());
@@ -388,7 +388,7 @@ async fn rows_below_receiver_floor_are_not_copied() {
     for tenant in ["default", "other"] {
         for signal in Signal::ALL {
             let end = START + 100 * Window::NANOS;
-            raise_floor(&store, &oteld_store::model::Tenant::new(tenant), signal, end).await;
+            raise_floor(&store, &oteld_columnar::model::Tenant::new(tenant), signal, end).await;
         }
     }
     store.compact().await.unwrap();

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use oteld_columnar::model::{Shard, Signal, Window};
 use oteld_env::{Env, Random};
-use oteld_store::model::{Shard, Signal, Window};
 use oteld_store::{AppendError, AppendOutcome, Store, StoreOptions};
 use oteld_types::{LogPosition, LogPrefix};
 

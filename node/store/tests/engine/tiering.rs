@@ -5,9 +5,9 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
+use oteld_columnar::model::{Series, Shard, Signal, Tenant, Window};
+use oteld_columnar::scan::{PointProjection, Scan, ScanBudget, ScanScope};
 use oteld_env::{Disk, Object, Objects, Random, SimObjects};
-use oteld_store::model::{Series, Shard, Signal, Tenant, Window};
-use oteld_store::scan::{PointProjection, Scan, ScanBudget, ScanScope};
 use oteld_store::{AppendOutcome, Floors, ObjectFault, OpenError, Pin, Store, Tiering};
 
 use crate::snapshots::{all, catch_up, catch_up_by, copy};

@@ -3,10 +3,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use oteld_columnar::model::{RequestId, Rows, Shard, Signal, Span, SpanRow, Tenant, Window};
+use oteld_columnar::scan::{
+    Counter, Deduplication, Predicate, QueryMemory, ScanBudget, ScanRequest, ScanScope,
+};
 use oteld_env::Random;
 use oteld_store::Store;
-use oteld_store::model::{RequestId, Rows, Shard, Signal, Span, SpanRow, Tenant, Window};
-use oteld_store::scan::{Counter, Deduplication, Predicate, QueryMemory, ScanBudget, ScanRequest, ScanScope};
 
 use crate::dataset;
 use crate::deduplication::spans;

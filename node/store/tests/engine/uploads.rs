@@ -5,8 +5,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use oteld_columnar::model::{Shard, Signal, Window};
 use oteld_env::{Disk, Random};
-use oteld_store::model::{Shard, Signal, Window};
 use oteld_store::segment::{AppliedId, Segment};
 use oteld_store::{Store, StoreError, UploadId};
 

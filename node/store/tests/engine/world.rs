@@ -6,17 +6,17 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use memchr::memmem::Finder;
-use oteld_env::{Clock, Env, Net, ObjectStores, Random, SimDisk, Tasks};
-use oteld_store::batch::{Batch, PartRows};
-use oteld_store::canonical::{row_bytes, value_bytes};
-use oteld_store::model::sample::Sample;
-use oteld_store::model::{
+use oteld_columnar::batch::{Batch, PartRows};
+use oteld_columnar::column::canonical::{row_bytes, value_bytes};
+use oteld_columnar::model::sample::Sample;
+use oteld_columnar::model::{
     AnyValue, LogRow, MetricRow, RequestId, Rows, Series, Shard, Signal, SpanRow, Stream, Tenant, Window,
 };
-use oteld_store::scan::{
+use oteld_columnar::scan::{
     Deduplication, Flow, KeyPattern, Order, PointProjection, Predicate, Projection, RowSet, Scan, ScanBudget,
     ScanRequest, ScanScope, TextFilter, TopLogs, ValueTest,
 };
+use oteld_env::{Clock, Env, Net, ObjectStores, Random, SimDisk, Tasks};
 use oteld_store::{AppendError, AppendOutcome, Floors, OpenError, Store, StoreOptions, TailEntry, TailError};
 use oteld_types::LogPrefix;
 

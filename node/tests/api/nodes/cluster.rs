@@ -14,9 +14,9 @@ use oteld_api::admin::{
 };
 use oteld_cluster::command::{Applied, Command, Rejected};
 use oteld_cluster::handle::client::{MetaClient, MetaResponse};
+use oteld_columnar::model::{LogRow, Shard, Tenant};
+use oteld_columnar::scan::{Order, ScanBudget, ScanScope, read_logs};
 use oteld_env::{Clock, Env};
-use oteld_store::model::{LogRow, Shard, Tenant};
-use oteld_store::scan::{Order, ScanBudget, ScanScope, read_logs};
 use oteld_store::{Store, StoreOptions};
 use oteld_types::{NodeId, ReplicaId};
 use serde_json::json;

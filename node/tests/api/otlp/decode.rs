@@ -1,9 +1,9 @@
 //! Differential tests of the protobuf decoder against prost, on valid and invalid input.
 
+use oteld_columnar::batch::{PartRows, SeriesCache};
+use oteld_columnar::model::{AnyValue, Rows, Shard, Signal, Tenant};
 use oteld_ingest::admit::{Admission, AdmitError, AdmitOptions};
 use oteld_ingest::decode::{DecodeContext, DecodeError, DecodedRequest, decode_protobuf};
-use oteld_store::batch::{PartRows, SeriesCache};
-use oteld_store::model::{AnyValue, Rows, Shard, Signal, Tenant};
 use proptest::prelude::*;
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint};

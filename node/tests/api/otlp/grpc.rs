@@ -9,7 +9,7 @@ use opentelemetry_proto::tonic::collector::metrics::v1::*;
 use opentelemetry_proto::tonic::collector::trace::v1::trace_service_client::TraceServiceClient;
 use opentelemetry_proto::tonic::collector::trace::v1::*;
 use oteld::write::WriteError;
-use oteld_store::model::{Signal, Tenant};
+use oteld_columnar::model::{Signal, Tenant};
 use prost::Message;
 use tonic::codec::CompressionEncoding;
 use tonic::{Code, Request};
@@ -72,7 +72,7 @@ async fn metadata_names_the_tenant_and_the_request() {
     client.export(request).await.unwrap();
     let tenant = Tenant::new("team-a");
     let written = server.only();
-    let id = oteld_store::model::identity::request_id_of_key(&tenant, Signal::Traces, "k");
+    let id = oteld_columnar::model::identity::request_id_of_key(&tenant, Signal::Traces, "k");
     assert_eq!((written.tenant, written.id), (tenant, id));
     let mut request = Request::new(ExportTraceServiceRequest::default());
     request.metadata_mut().insert("x-scope-orgid", "a/b".parse().unwrap());

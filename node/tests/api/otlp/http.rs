@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use oteld::write::receive::Protocol;
 use oteld::write::{WriteError, WriteRequest};
+use oteld_columnar::model::identity::{request_id_of, request_id_of_key};
+use oteld_columnar::model::{Rows, Signal, Tenant};
 use oteld_ingest::admit::AdmitOptions;
-use oteld_store::model::identity::{request_id_of, request_id_of_key};
-use oteld_store::model::{Rows, Signal, Tenant};
 use prost::Message;
 use tonic_types::pb;
 use xxhash_rust::xxh3::xxh3_64;

@@ -4,9 +4,9 @@ use opentelemetry_proto::tonic::collector::logs::v1::ExportLogsServiceRequest;
 use opentelemetry_proto::tonic::collector::metrics::v1::ExportMetricsServiceRequest;
 use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceRequest;
 use oteld::write::receive::Protocol;
+use oteld_columnar::model::{AnyValue, PointValue, Rows, Signal};
 use oteld_ingest::admit::{Admission, AdmitOptions};
 use oteld_ingest::decode::{DecodeError, DecodedRequest, decode_json, decode_protobuf};
-use oteld_store::model::{AnyValue, PointValue, Rows, Signal};
 use proptest::prelude::*;
 use prost::Message;
 use serde_json::json;
@@ -30,7 +30,7 @@ fn decode_wire(signal: Signal, message: &[u8]) -> DecodedRequest {
 }
 
 /// Decodes one JSON log record by wrapping it in a request.
-fn log_record(record: &str) -> oteld_store::model::LogRecord {
+fn log_record(record: &str) -> oteld_columnar::model::LogRecord {
     let text = format!(r#"{{"resourceLogs":[{{"scopeLogs":[{{"logRecords":[{record}]}}]}}]}}"#);
     let Rows::Logs(mut rows) = decode(Signal::Logs, &text).unwrap().rows else { panic!("not logs") };
     assert_eq!(rows.len(), 1, "{text}");

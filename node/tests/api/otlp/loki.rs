@@ -7,7 +7,7 @@ use http::Request;
 use oteld::tenancy::with_context;
 use oteld::write::WriteError;
 use oteld::write::receive::loki_router;
-use oteld_store::model::Rows;
+use oteld_columnar::model::Rows;
 use tower::ServiceExt;
 
 use crate::otlp::server::{Server, gzip};

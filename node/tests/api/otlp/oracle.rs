@@ -10,11 +10,11 @@ use opentelemetry_proto::tonic::logs::v1::LogRecord as ProtoLog;
 use opentelemetry_proto::tonic::metrics::v1::{self as metrics, metric::Data};
 use opentelemetry_proto::tonic::resource::v1::Resource as ProtoResource;
 use opentelemetry_proto::tonic::trace::v1::Span as ProtoSpan;
+use oteld_columnar::batch::{SeriesCache, SeriesRef};
+use oteld_columnar::model::identity::{series_id, stream_id};
+use oteld_columnar::model::*;
 use oteld_ingest::Occurrence;
 use oteld_ingest::decode::DecodeContext;
-use oteld_store::batch::{SeriesCache, SeriesRef};
-use oteld_store::model::identity::{series_id, stream_id};
-use oteld_store::model::*;
 use prost::Message;
 
 /// Calls `decode` for the default tenant, with a disabled series cache.

@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use oteld_store::model::{PointValue, Rows, Tenant};
+use oteld_columnar::model::{PointValue, Rows, Tenant};
 use serde_json::Value;
 
 use crate::otlp::server::Server;
@@ -71,7 +71,7 @@ async fn python_sdk_exports_are_ingested() {
                     }
                 }
                 Rows::Logs(rows) => {
-                    let resource = |row: &oteld_store::model::LogRow| row.stream.resource.clone();
+                    let resource = |row: &oteld_columnar::model::LogRow| row.stream.resource.clone();
                     let ours = rows
                         .iter()
                         .filter(|row| resource(row).attributes.get_str("service.name") == Some(service));

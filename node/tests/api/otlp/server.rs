@@ -10,9 +10,9 @@ use oteld::write::receive::{
     ReceiveOptions, ReceiveState, cors, grpc_routes, http_router, loki_router, remote_write_router,
 };
 use oteld::write::{Ingest, WriteError, WriteOutcome, WriteRequest};
+use oteld_columnar::model::{Rows, Signal, Tenant};
 use oteld_env::Tasks;
 use oteld_ingest::admit::{Admission, AdmitOptions};
-use oteld_store::model::{Rows, Signal, Tenant};
 use parking_lot::Mutex;
 
 use crate::otlp::oracle::without_fingerprints;

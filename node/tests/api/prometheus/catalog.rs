@@ -1,8 +1,8 @@
 //! Tests the label, series, metadata and build information endpoints.
 
 use http::StatusCode;
+use oteld_columnar::model::{Histogram, MetricKind, Point, PointValue, Temporality};
 use oteld_env::Env;
-use oteld_store::model::{Histogram, MetricKind, Point, PointValue, Temporality};
 use serde_json::{Value, json};
 
 use crate::prometheus::fixture::{COUNTER, START, point};

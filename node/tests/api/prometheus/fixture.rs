@@ -5,8 +5,8 @@ use std::sync::Arc;
 use axum::body::Body;
 use http::{Request, StatusCode};
 use oteld::read::prometheus;
-use oteld_store::model::identity::series_id;
-use oteld_store::model::*;
+use oteld_columnar::model::identity::series_id;
+use oteld_columnar::model::*;
 
 use crate::stub::StubCluster;
 

@@ -2,8 +2,8 @@
 
 use axum::body::Body;
 use http::{Request, StatusCode};
+use oteld_columnar::model::{Exemplar, MetricKind, Point, PointValue};
 use oteld_query::{QueryError, QueryErrorKind};
-use oteld_store::model::{Exemplar, MetricKind, Point, PointValue};
 
 use crate::prometheus::fixture::{COUNTER, START, point};
 use crate::stub::{Health, StubCluster};

@@ -5,7 +5,7 @@ use std::ops::Range;
 use axum::body::Body;
 use http::Request;
 use oteld_api::analysis::{Anomalies, Errors, EvidenceKind};
-use oteld_store::model::{AnyValue, LogRecord, LogRow, RequestId, Rows, Shard, Span, SpanRow, Tenant};
+use oteld_columnar::model::{AnyValue, LogRecord, LogRow, RequestId, Rows, Shard, Span, SpanRow, Tenant};
 use serde::de::DeserializeOwned;
 
 use crate::stub::StubCluster;

@@ -7,11 +7,11 @@ use axum::body::Body;
 use bytes::Bytes;
 use http::Request;
 use oteld::read::leaf_client::ReadState;
-use oteld_store::model::{
+use oteld_columnar::model::identity::stream_id;
+use oteld_columnar::model::{
     AnyValue, Resource, Rows, Scope, Shard, Span, SpanEvent, SpanLink, SpanRow, Stream, Tenant,
-    identity::stream_id,
 };
-use oteld_store::scan::RowSet;
+use oteld_columnar::scan::RowSet;
 
 use crate::stub::{Health, Reply, StubCluster};
 

@@ -13,7 +13,7 @@ use std::fmt;
 
 use base64::Engine;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
-use oteld_store::model::Signal;
+use oteld_columnar::model::Signal;
 use thiserror::Error;
 
 use self::lexer::{Lexer, ParseError, Token};

@@ -12,8 +12,10 @@ use std::borrow::Cow;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use oteld_store::model::identity::stream_id;
-use oteld_store::model::{AnyValue, Attributes, LogRecord, LogRow, RequestId, Resource, Rows, Scope, Stream};
+use oteld_columnar::model::identity::stream_id;
+use oteld_columnar::model::{
+    AnyValue, Attributes, LogRecord, LogRow, RequestId, Resource, Rows, Scope, Stream,
+};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::rejects::Reason;

@@ -1,8 +1,8 @@
 //! Decodes and validates native histograms, which both versions encode alike. Buckets stay sparse, so memory is
 //! proportional to the message, whatever its spans declare.
 
-use oteld_store::model::metric::FLAG_NO_RECORDED_VALUE;
-use oteld_store::model::{Point, PointValue, ResetHint, SparseBuckets, SparseHistogram};
+use oteld_columnar::model::metric::FLAG_NO_RECORDED_VALUE;
+use oteld_columnar::model::{Point, PointValue, ResetHint, SparseBuckets, SparseHistogram};
 
 use super::{DecodeError, Decoder, Reader, STALE_MARKER, empty_point, unix_nanos};
 use crate::decode::rejects::Reason;

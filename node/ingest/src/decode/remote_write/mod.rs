@@ -2,7 +2,7 @@
 //!
 //! `job` and `instance` identify the resource, as in OpenTelemetry's "Prometheus and OpenMetrics Compatibility"; other
 //! labels become point attributes. Every series becomes a gauge of type `unknown`, so its id depends only on its labels.
-//! [`oteld_store::model::remote_write`] defines the representation of exemplars, metadata and HA replicas.
+//! [`oteld_columnar::model::remote_write`] defines the representation of exemplars, metadata and HA replicas.
 
 mod v1;
 mod v2;
@@ -13,8 +13,8 @@ mod series;
 
 use std::sync::Arc;
 
-use oteld_store::model::metric::FLAG_NO_RECORDED_VALUE;
-use oteld_store::model::{Point, PointValue, Rows};
+use oteld_columnar::model::metric::FLAG_NO_RECORDED_VALUE;
+use oteld_columnar::model::{Point, PointValue, Rows};
 use oteld_types::policy::Redactor;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::mem::take;
 
-use oteld_store::batch::SeriesRef;
-use oteld_store::canonical::attributes_bytes;
-use oteld_store::model::metric::FLAG_NO_RECORDED_VALUE;
-use oteld_store::model::remote_write::{Auxiliary, HaReplica, NAME_KEY};
-use oteld_store::model::{Attributes, Exemplar, MetricRow, Point, PointValue};
+use oteld_columnar::batch::SeriesRef;
+use oteld_columnar::column::canonical::attributes_bytes;
+use oteld_columnar::model::metric::FLAG_NO_RECORDED_VALUE;
+use oteld_columnar::model::remote_write::{Auxiliary, HaReplica, NAME_KEY};
+use oteld_columnar::model::{Attributes, Exemplar, MetricRow, Point, PointValue};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::series::{Lookup, SeriesFactory, SeriesParts, service_of_job};

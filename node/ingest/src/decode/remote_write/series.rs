@@ -5,10 +5,12 @@ use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 use std::sync::Arc;
 
-use oteld_store::batch::{CacheMiss, SeriesRef};
-use oteld_store::model::identity::ResourceIds;
-use oteld_store::model::remote_write::{Auxiliary, HELP_KEY, NAME_KEY, TYPE_KEY, UNIT_KEY, untyped_metric};
-use oteld_store::model::{AnyValue, Attributes, Metric, Resource, Scope, Series};
+use oteld_columnar::batch::{CacheMiss, SeriesRef};
+use oteld_columnar::model::identity::ResourceIds;
+use oteld_columnar::model::remote_write::{
+    Auxiliary, HELP_KEY, NAME_KEY, TYPE_KEY, UNIT_KEY, untyped_metric,
+};
+use oteld_columnar::model::{AnyValue, Attributes, Metric, Resource, Scope, Series};
 
 use super::{DecodeError, Decoder, Label, Metadata};
 use crate::decode::ARC_BYTES;

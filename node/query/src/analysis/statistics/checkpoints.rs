@@ -7,10 +7,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{ControlFlow, Range};
 
+use oteld_columnar::model::tombstone::{Deletion, Tombstone, intersection};
+use oteld_columnar::model::{MetricKind, MetricRow, Point, PointValue, Signal, Tenant, Window};
+use oteld_columnar::scan::{PointProjection, SelectSeries, SourceVersion, ValueRef};
 use oteld_env::cancellation_point;
-use oteld_store::model::tombstone::{Deletion, Tombstone, intersection};
-use oteld_store::model::{MetricKind, MetricRow, Point, PointValue, Signal, Tenant, Window};
-use oteld_store::scan::{PointProjection, SelectSeries, SourceVersion, ValueRef};
 use serde::{Deserialize, Serialize};
 
 use super::counts::{Counts, CountsRequest};

@@ -6,8 +6,8 @@ use std::ops::Range;
 
 use foldhash::HashMap;
 use itertools::Itertools;
-use oteld_store::model::Signal;
-use oteld_store::scan::{MemoryReservation, ScanError};
+use oteld_columnar::model::Signal;
+use oteld_columnar::scan::{MemoryReservation, ScanError};
 use serde::{Deserialize, Serialize};
 
 use super::super::admission::{AdmittedNames, OVERFLOW, escape, hashes};

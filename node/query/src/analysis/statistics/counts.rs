@@ -8,9 +8,9 @@ use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 
 use itertools::Itertools;
-use oteld_store::ByteCache;
-use oteld_store::model::{Signal, Window};
-use oteld_store::scan::{PointProjection, ScanError, ScanScope, ValueRef};
+use oteld_columnar::ByteCache;
+use oteld_columnar::model::{Signal, Window};
+use oteld_columnar::scan::{PointProjection, ScanError, ScanScope, ValueRef};
 use serde::{Deserialize, Serialize};
 
 use super::series::{SCOPE, metric_names};

@@ -1,6 +1,6 @@
 //! A mergeable histogram of durations, with the buckets of an OpenTelemetry exponential histogram of milliseconds.
 
-use oteld_store::model::{ExponentialBuckets, ExponentialHistogram, Histogram};
+use oteld_columnar::model::{ExponentialBuckets, ExponentialHistogram, Histogram};
 use serde::{Deserialize, Serialize};
 
 use crate::math;

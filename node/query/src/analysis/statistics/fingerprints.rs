@@ -9,9 +9,9 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use foldhash::HashMap;
-use oteld_store::ByteCache;
-use oteld_store::model::Signal;
-use oteld_store::scan::{
+use oteld_columnar::ByteCache;
+use oteld_columnar::model::Signal;
+use oteld_columnar::scan::{
     ColumnBatch, Deduplication, Flow, Predicate, Projection, Scan, ScanError, ScanRequest,
 };
 use serde::{Deserialize, Serialize};

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use oteld_columnar::model::{Rows, Shard, Signal, Span, SpanLink, SpanRow, Tenant};
+use oteld_columnar::scan::Scan;
 use oteld_env::Random;
-use oteld_store::model::{Rows, Shard, Signal, Span, SpanLink, SpanRow, Tenant};
-use oteld_store::scan::Scan;
 use proptest::prelude::*;
 
 use super::super::admission::{AdmittedNames, OVERFLOW, SERVICE_NAMES_MAX};

@@ -7,8 +7,8 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use foldhash::{HashMap, HashSet};
-use oteld_store::model::{Signal, Span, SpanLink, SpanRow};
-use oteld_store::scan::{ColumnBatch, Field, Flow, Predicate, Projection, Scalar, ScanError, ScanRequest};
+use oteld_columnar::model::{Signal, Span, SpanLink, SpanRow};
+use oteld_columnar::scan::{ColumnBatch, Field, Flow, Predicate, Projection, Scalar, ScanError, ScanRequest};
 use oteld_types::sampling::TraceState;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;

@@ -22,7 +22,7 @@ mod graph_tests;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use oteld_store::model::Window;
+use oteld_columnar::model::Window;
 use serde::{Deserialize, Serialize};
 
 use crate::leaf::Merge;

@@ -10,8 +10,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use itertools::Itertools;
-use oteld_store::model::{Metric, Series, Signal, Window};
-use oteld_store::scan::{MemoryReservation, ScanError, SelectSeries};
+use oteld_columnar::model::{Metric, Series, Signal, Window};
+use oteld_columnar::scan::{MemoryReservation, ScanError, SelectSeries};
 use serde::{Deserialize, Serialize};
 
 use super::super::admission::{AdmittedNames, OVERFLOW, escape, hashes};

@@ -7,10 +7,10 @@
 use std::collections::BTreeSet;
 use std::ops::{ControlFlow, Range};
 
-use oteld_store::model::{
+use oteld_columnar::model::{
     MetricKind, MetricRow, Point, PointValue, Resolution, Series, Signal, Temporality, Tenant,
 };
-use oteld_store::scan::{PointProjection, SeriesSamples, ValueRef};
+use oteld_columnar::scan::{PointProjection, SeriesSamples, ValueRef};
 use serde::{Deserialize, Serialize};
 
 use super::compute::check_series_limit;

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use oteld_columnar::model::{RequestId, Rows, Shard, Signal, Span, SpanRow, Tenant};
+use oteld_columnar::scan::{RowSet, Scan, ScanBudget, SourceVersion};
 use oteld_env::Random;
 use oteld_store::Floors;
-use oteld_store::model::{RequestId, Rows, Shard, Signal, Span, SpanRow, Tenant};
-use oteld_store::scan::{RowSet, Scan, ScanBudget, SourceVersion};
 use proptest::prelude::*;
 
 use super::super::admission::{AdmittedNames, OVERFLOW, SERVICE_NAMES_MAX, SERVICES_MAX};

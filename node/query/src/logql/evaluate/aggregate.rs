@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
+use oteld_columnar::scan::{MemoryReservation, ScanBudget};
 use oteld_env::cancellation_point;
-use oteld_store::scan::{MemoryReservation, ScanBudget};
 
 use super::super::ast::{Grouping, VectorOp};
 use super::super::series_labels::SeriesLabels;

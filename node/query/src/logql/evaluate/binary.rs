@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use oteld_columnar::scan::MemoryReservation;
 use oteld_env::cancellation_point;
-use oteld_store::scan::MemoryReservation;
 
 use super::super::ast::{BinaryOp, Group, Matching};
 use super::super::pipeline::compare;

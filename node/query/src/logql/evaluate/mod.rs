@@ -8,9 +8,9 @@ mod windows;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use oteld_columnar::model::RequestId;
+use oteld_columnar::scan::{MemoryReservation, ScanBudget};
 use oteld_env::cancellation_point;
-use oteld_store::model::RequestId;
-use oteld_store::scan::{MemoryReservation, ScanBudget};
 
 use self::aggregate::Aggregator;
 use super::ast::VectorOp;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use oteld_store::scan::MemoryReservation;
+use oteld_columnar::scan::MemoryReservation;
 
 use super::super::ast::LabelReplace;
 use super::super::matcher;

@@ -1,7 +1,7 @@
 //! Merges the storage nodes' partial aggregates into the final values of range aggregations.
 
+use oteld_columnar::scan::ScanBudget;
 use oteld_env::cancellation_point;
-use oteld_store::scan::ScanBudget;
 
 use super::super::ast::{RangeAggregation, RangeOp};
 use super::super::leaf::{self, PackedValues, RangePartials};

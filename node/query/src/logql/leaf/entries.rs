@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use oteld_columnar::model::{LogRow, RequestId, Signal};
+use oteld_columnar::scan::{Deduplication, Order, Phase, Predicate, ScanBudget, ScanRequest, TopLogs};
 use oteld_env::cancellation_point;
-use oteld_store::model::{LogRow, RequestId, Signal};
-use oteld_store::scan::{Deduplication, Order, Phase, Predicate, ScanBudget, ScanRequest, TopLogs};
 use serde::{Deserialize, Serialize};
 
 use super::super::pipeline::{Pipeline, PipelineOutput};

@@ -2,8 +2,8 @@
 
 use std::ops::Range;
 
-use oteld_store::model::Signal;
-use oteld_store::scan::{ColumnBatch, Flow, Phase, Predicate, ScanBudget, ScanRequest, Vector};
+use oteld_columnar::model::Signal;
+use oteld_columnar::scan::{ColumnBatch, Flow, Phase, Predicate, ScanBudget, ScanRequest, Vector};
 
 use super::super::ast::LogQuery;
 use super::super::pipeline::{BatchPlan, Demand, Frame, Pipeline};

@@ -4,9 +4,9 @@
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
+use oteld_columnar::model::Signal;
+use oteld_columnar::scan::{Flow, Phase, ScanRequest};
 use oteld_env::cancellation_point;
-use oteld_store::model::Signal;
-use oteld_store::scan::{Flow, Phase, ScanRequest};
 
 use super::super::ast::{Grouping, RangeAggregation, RangeOp, Stage};
 use super::super::pipeline::{

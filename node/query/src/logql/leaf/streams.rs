@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use oteld_store::model::Signal;
-use oteld_store::scan::{Flow, FormatError, Phase, ScanRequest};
+use oteld_columnar::model::Signal;
+use oteld_columnar::scan::{Flow, FormatError, Phase, ScanRequest};
 use serde::{Deserialize, Serialize};
 
 use super::super::matcher::CompiledSelector;

@@ -6,8 +6,8 @@
 use std::ops::Range;
 
 use bytes::Bytes;
+use oteld_columnar::scan::{ColumnBatch, MemoryReservation, ScanError};
 use oteld_env::cancellation_point;
-use oteld_store::scan::{ColumnBatch, MemoryReservation, ScanError};
 use serde::{Deserialize, Serialize};
 
 use super::super::ast::{RangeAggregation, RangeOp};

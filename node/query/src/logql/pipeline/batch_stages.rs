@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use oteld_columnar::scan::{LineFormat, Scalar, ScanError, TextVectorBuilder, Vector};
 use oteld_env::cancellation_point;
-use oteld_store::scan::{LineFormat, Scalar, ScanError, TextVectorBuilder, Vector};
 
 use super::super::ast::Conversion;
 use super::super::view::may_become;

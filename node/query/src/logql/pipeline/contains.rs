@@ -1,7 +1,7 @@
 //! The stage `contains()`. It tests the stored record, so its position in a pipeline does not matter.
 
-use oteld_store::model::LogRow;
-use oteld_store::scan::{BodyFilter, ColumnBatch, Field, FormatError, Projection};
+use oteld_columnar::model::LogRow;
+use oteld_columnar::scan::{BodyFilter, ColumnBatch, Field, FormatError, Projection};
 
 use super::super::ast::{LineFilter, LineOp};
 use super::line_filter::CompiledLine;

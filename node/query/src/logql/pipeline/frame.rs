@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use oteld_store::model::LogRow;
-use oteld_store::scan::{
+use oteld_columnar::model::LogRow;
+use oteld_columnar::scan::{
     ColumnBatch, Counter, Field, FormatError, MemoryReservation, Projection, Scalar, ScanBudget, ScanError,
     Vector, retain_by_mask,
 };

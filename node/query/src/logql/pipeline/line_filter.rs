@@ -1,8 +1,8 @@
 //! Line filters, and the literals by which they search the text index and skip lines.
 
 use memchr::memmem::Finder;
+use oteld_columnar::scan::{BodyFilter, ColumnBatch, FormatError, TextFilter};
 use oteld_env::cancellation_point;
-use oteld_store::scan::{BodyFilter, ColumnBatch, FormatError, TextFilter};
 use regex_syntax::hir::{Hir, HirKind};
 
 use super::super::ast::{LineFilter, LineOp};

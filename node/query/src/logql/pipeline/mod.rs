@@ -27,26 +27,25 @@ use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
+use oteld_columnar::model::LogRow;
 use oteld_env::cancellation_point;
-use oteld_store::model::LogRow;
-
-pub(super) use batch_plan::{BatchPlan, Demand};
-pub(super) use filter::compare;
-pub(super) use frame::Frame;
-pub(super) use labels::{ERROR, ERROR_DETAILS, LabelSink, PARSER_ERROR, RowLabels};
-pub(super) use projection::{add_originals, referenced_labels};
-pub(super) use unwrap::CompiledUnwrap;
 
 use super::ast::{LabelPick, LabelSource, RangeAggregation, Stage};
 use super::matcher::{self, CompiledMatcher};
 use super::view::{self, StreamView};
 use crate::QueryError;
 use crate::template::Template;
+pub(super) use batch_plan::{BatchPlan, Demand};
 use contains::CompiledContains;
 use filter::CompiledFilter;
+pub(super) use filter::compare;
+pub(super) use frame::Frame;
+pub(super) use labels::{ERROR, ERROR_DETAILS, LabelSink, PARSER_ERROR, RowLabels};
 use line_filter::CompiledLine;
 use parser::Parser;
 use pattern::Pattern;
+pub(super) use projection::{add_originals, referenced_labels};
+pub(super) use unwrap::CompiledUnwrap;
 
 /// The `__error__` value for a failed template. The line or label is left unchanged.
 const TEMPLATE_ERROR: &str = "TemplateFormatErr";

@@ -1,6 +1,6 @@
 //! Predicate pushdown: derives the predicate by which a scan prunes pages from the filters of a pipeline.
 
-use oteld_store::scan::{KeyPattern, Predicate, ValueTest};
+use oteld_columnar::scan::{KeyPattern, Predicate, ValueTest};
 
 use super::super::ast::{CompareOp, Quantity};
 use super::super::level;

@@ -1,6 +1,6 @@
 //! Translates a regular expression into the substrings that the text index can search for.
 
-use oteld_store::scan::BodyFilter;
+use oteld_columnar::scan::BodyFilter;
 use regex_syntax::hir::{Class, Hir, HirKind};
 
 /// Maximum number of strings into which an expression is expanded.

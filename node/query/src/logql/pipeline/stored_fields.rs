@@ -5,8 +5,8 @@
 use std::collections::BTreeSet;
 use std::fmt::Write;
 
+use oteld_columnar::scan::{BodyFields, FormatError, LineFormat, Scalar, Skeleton, Vector};
 use oteld_env::cancellation_point;
-use oteld_store::scan::{BodyFields, FormatError, LineFormat, Scalar, Skeleton, Vector};
 
 use super::batch_stages::VectorSink;
 use super::json_scanner::unescape;

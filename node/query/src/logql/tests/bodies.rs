@@ -1,8 +1,8 @@
 //! Tests of large pages, whose line filters use the text index and whose structured lines are stored as fields.
 
+use oteld_columnar::model::value_text;
+use oteld_columnar::scan::Counter;
 use oteld_env::Random;
-use oteld_store::model::value_text;
-use oteld_store::scan::Counter;
 
 use super::differential::{check_metric_query, execute};
 use super::*;

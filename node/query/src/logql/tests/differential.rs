@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
+use oteld_columnar::scan::Counter;
 use oteld_env::Random;
-use oteld_store::scan::Counter;
 
 use super::super::ast::{LogQuery, RangeAggregation, RangeOp};
 use super::super::matcher::CompiledSelector;

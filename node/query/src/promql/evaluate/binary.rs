@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use oteld_columnar::scan::MemoryReservation;
 use oteld_env::cancellation_point;
-use oteld_store::scan::MemoryReservation;
 
 use super::super::ast::{Matching, Operator};
 use super::super::identity::{STREAM_LABEL, is_lane};

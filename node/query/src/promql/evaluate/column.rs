@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use oteld_store::scan::MemoryReservation;
+use oteld_columnar::scan::MemoryReservation;
 use serde::{Deserialize, Serialize};
 
 use super::{Histograms, Labels, NativeHistogram, Sample};

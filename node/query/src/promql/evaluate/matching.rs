@@ -4,8 +4,8 @@ use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 
 use itertools::Itertools;
+use oteld_columnar::scan::MemoryReservation;
 use oteld_env::cancellation_point;
-use oteld_store::scan::MemoryReservation;
 
 use super::super::ast::{Matching, Operator, Side};
 use super::super::labels::Labels;

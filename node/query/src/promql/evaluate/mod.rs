@@ -31,8 +31,8 @@ mod trim;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
+use oteld_columnar::scan::{MemoryReservation, ScanBudget};
 use oteld_env::cancellation_point;
-use oteld_store::scan::{MemoryReservation, ScanBudget};
 
 use super::ast::{AbsentOf, Node};
 use super::labels::{Labels, label_bytes};

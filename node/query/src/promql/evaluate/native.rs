@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use oteld_columnar::scan::MemoryReservation;
 use oteld_env::cancellation_point;
-use oteld_store::scan::MemoryReservation;
 
 use super::super::native::{NativeBucket, NativeHistogram};
 use super::{Column, Finding, Findings, Histograms, sum::Sum};

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use oteld_columnar::scan::MemoryReservation;
 use oteld_env::cancellation_point;
-use oteld_store::scan::MemoryReservation;
 
 use super::super::ast::{Extension, Node, Range, RangeFunction, Shift};
 use super::super::labels::METRIC_NAME;

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::iter::repeat;
 
 use foldhash::HashMap;
+use oteld_columnar::scan::{MemoryReservation, ScanBudget};
 use oteld_env::cancellation_point;
-use oteld_store::scan::{MemoryReservation, ScanBudget};
 use serde::{Deserialize, Serialize};
 
 use super::super::ast::{Aggregation, Grouping};

@@ -1,7 +1,7 @@
 //! Evaluates the input of a pushed-down aggregation for one series at a time, reusing its buffers.
 
+use oteld_columnar::scan::{MemoryReservation, ScanBudget};
 use oteld_env::cancellation_point;
-use oteld_store::scan::{MemoryReservation, ScanBudget};
 use serde::{Deserialize, Serialize};
 
 use super::super::LeafSeries;

@@ -2,8 +2,10 @@
 
 use std::sync::Arc;
 
-use oteld_store::column::{Effort, FormatError, Reader, Selection, floats, integers, put_signed, put_varint};
-use oteld_store::model::{Resolution, SparseHistogram};
+use oteld_columnar::column::{
+    Effort, FormatError, Reader, Selection, floats, integers, put_signed, put_varint,
+};
+use oteld_columnar::model::{Resolution, SparseHistogram};
 
 use super::super::LeafSeries;
 use super::super::native::{Buckets, NativeHistogram};

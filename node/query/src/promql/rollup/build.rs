@@ -6,11 +6,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use foldhash::HashMap;
-use oteld_store::model::{
+use oteld_columnar::model::{
     Attributes, Metric, MetricRow, Resolution, Resource, Scope, Series, SeriesId, Shard, Signal, Tenant,
     Window, weight,
 };
-use oteld_store::scan::{
+use oteld_columnar::scan::{
     PointProjection, SamplesCopy, ScanScope, SelectSeries, SeriesSamples, select_ha_replicas,
 };
 use serde::{Deserialize, Serialize};

@@ -14,11 +14,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 
-use oteld_store::ByteCache;
-use oteld_store::model::{
+use oteld_columnar::ByteCache;
+use oteld_columnar::model::{
     MetricKind, MetricRow, Point, PointValue, Resolution, Series, Signal, Tenant, Window,
 };
-use oteld_store::scan::{PointProjection, Scan, ScanError, ScanScope, SourceVersion, ValueRef};
+use oteld_columnar::scan::{PointProjection, Scan, ScanError, ScanScope, SourceVersion, ValueRef};
 use serde::{Deserialize, Serialize};
 
 use super::{Day, NewBlocks, rollup_tenant, time_unix_nano};

@@ -7,9 +7,9 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use oteld_store::model::identity::series_id;
-use oteld_store::model::{AnyValue, Attributes, Exemplar, Point, PointValue, Series, Tenant, Window};
-use oteld_store::scan::SeriesSamples;
+use oteld_columnar::model::identity::series_id;
+use oteld_columnar::model::{AnyValue, Attributes, Exemplar, Point, PointValue, Series, Tenant, Window};
+use oteld_columnar::scan::SeriesSamples;
 use serde::{Deserialize, Serialize};
 
 const BLOCK_ATTRIBUTE: &str = "block";

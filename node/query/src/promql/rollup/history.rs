@@ -5,8 +5,8 @@ use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use oteld_store::model::{Resolution, Series, SeriesId, Shard, Window, weight};
-use oteld_store::scan::{
+use oteld_columnar::model::{Resolution, Series, SeriesId, Shard, Window, weight};
+use oteld_columnar::scan::{
     FormatError, MemoryReservation, PointProjection, ScanBudget, ScanError, ScanScope, SelectSeries,
     SeriesSamples,
 };

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use oteld_store::model::{Metric, Resolution, Scope, Series, Signal, Window};
-use oteld_store::scan::{FormatError, ScanScope, SelectSeries, SeriesPredicate, SeriesSamples};
+use oteld_columnar::model::{Metric, Resolution, Scope, Series, Signal, Window};
+use oteld_columnar::scan::{FormatError, ScanScope, SelectSeries, SeriesPredicate, SeriesSamples};
 
 use super::super::samples::Part;
 use super::block::BlockReader;

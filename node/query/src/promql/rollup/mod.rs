@@ -27,8 +27,8 @@ use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
 use chrono::DateTime;
-use oteld_store::model::{Resolution, Tenant, Window};
-use oteld_store::scan::HA_REACH_NANOS_MAX;
+use oteld_columnar::model::{Resolution, Tenant, Window};
+use oteld_columnar::scan::HA_REACH_NANOS_MAX;
 use serde::{Deserialize, Serialize};
 
 use super::ast::RangeFunction;

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use oteld_store::model::{Resolution, Window};
+use oteld_columnar::model::{Resolution, Window};
 
 use super::super::leaf::event_times;
 use super::super::plan::Plan;

@@ -3,7 +3,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use oteld_store::scan::MemoryReservation;
+use oteld_columnar::scan::MemoryReservation;
 
 use super::super::native::NativeHistogram;
 use super::super::{LeafSeries, Selector, Windows, is_stale};

@@ -1,7 +1,7 @@
 //! Tests of promoted resource attributes, of remote-written series, and of the consistency of matchers.
 
+use oteld_columnar::model::PointValue;
 use oteld_query::promql::Data;
-use oteld_store::model::PointValue;
 use proptest::prelude::*;
 use proptest::sample::select;
 

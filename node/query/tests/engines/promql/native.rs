@@ -1,7 +1,7 @@
 //! Tests of exponential histograms queried as native histograms. Expected values are Prometheus' results for
 //! the same samples.
 
-use oteld_store::model::*;
+use oteld_columnar::model::*;
 
 use super::world::{GAUGE, World};
 

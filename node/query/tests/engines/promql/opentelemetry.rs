@@ -1,6 +1,6 @@
 //! Tests of the translation from OpenTelemetry metrics to Prometheus series.
 
-use oteld_store::model::*;
+use oteld_columnar::model::*;
 
 use super::world::{COUNTER, DELTA, GAUGE, START, World};
 

@@ -1,7 +1,7 @@
 //! Tests of the samples that PromQL selectors return.
 
+use oteld_columnar::model::PointValue;
 use oteld_query::QueryErrorKind;
-use oteld_store::model::PointValue;
 
 use super::world::{COUNTER, GAUGE, World};
 

@@ -1,8 +1,8 @@
 //! Properties of all queries: each step of a range query equals an instant query, and no query overflows the
 //! stack.
 
+use oteld_columnar::model::PointValue;
 use oteld_query::promql::{Data, Sample};
-use oteld_store::model::PointValue;
 use proptest::prelude::*;
 
 use super::world::{COUNTER, GAUGE, START, World};

@@ -1,11 +1,11 @@
 //! Tests that pushed-down aggregations equal evaluation on the front, and hold only their results.
 
+use oteld_columnar::model::*;
+use oteld_columnar::scan::ScanBudget;
 use oteld_query::QueryErrorKind;
 use oteld_query::promql::{
     Data, Execution, LOOKBACK_MS, NativeHistogram, Plan, QueryOutput, SamplesRequest, Timeline,
 };
-use oteld_store::model::*;
-use oteld_store::scan::ScanBudget;
 use proptest::prelude::*;
 use proptest::sample::select;
 

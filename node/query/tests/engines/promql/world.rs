@@ -3,15 +3,15 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use oteld_columnar::model::identity::series_id;
+use oteld_columnar::model::metric::FLAG_NO_RECORDED_VALUE;
+use oteld_columnar::model::*;
+use oteld_columnar::scan::{RowSet, ScanBudget};
 use oteld_query::promql::number::format_sample;
 use oteld_query::promql::{
     Data, Execution, LOOKBACK_MS, NativeHistogram, Plan, QueryOutput, Sample, Timeline,
 };
 use oteld_query::{LeafContext, LeafReply, LeafRequest, Limits, QueryError, Request, leaf};
-use oteld_store::model::identity::series_id;
-use oteld_store::model::metric::FLAG_NO_RECORDED_VALUE;
-use oteld_store::model::*;
-use oteld_store::scan::{RowSet, ScanBudget};
 
 /// The origin of test timestamps, in Unix seconds.
 pub(crate) const START: i64 = 1_700_000_000;

@@ -1,7 +1,7 @@
 //! Tests of series that several processes write, against a model that counts their events.
 
-use oteld_store::model::remote_write::HaReplica;
-use oteld_store::model::*;
+use oteld_columnar::model::remote_write::HaReplica;
+use oteld_columnar::model::*;
 use proptest::prelude::*;
 
 use super::world::{COUNTER, GAUGE, World};

@@ -13,12 +13,12 @@ use oteld_api::export::{
     CURSOR_HEADER, Encoding, ExportParameters, JSON_LINES_TYPE, OMITTED_HEADER, PROGRESS_HEADER,
     PROTOBUF_TYPE, ROWS_HEADER,
 };
+use oteld_columnar::model::{Rows, Signal};
+use oteld_columnar::scan::ScanBudget;
 use oteld_env::cancellation_point;
 use oteld_query::QueryError;
 use oteld_query::export::{Cursor, ExportRequest, Page};
 use oteld_query::footprint::grow;
-use oteld_store::model::{Rows, Signal};
-use oteld_store::scan::ScanBudget;
 use prost::Message;
 
 use super::request::{ApiRequest, ApiResult, invalid, ordered};

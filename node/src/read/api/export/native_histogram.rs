@@ -1,6 +1,6 @@
 //! Converts Prometheus' native histograms to OTLP's exponential and explicit-bucket histograms.
 
-use oteld_store::model::{
+use oteld_columnar::model::{
     ExponentialBuckets, ExponentialHistogram, Histogram, Point, PointValue, ResetHint, SparseBuckets,
     SparseHistogram,
 };

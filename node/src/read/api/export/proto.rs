@@ -12,7 +12,7 @@ use opentelemetry_proto::tonic::metrics::v1::{
     HistogramDataPoint, Metric, MetricsData, NumberDataPoint, ResourceMetrics, ScopeMetrics, Sum, Summary,
     SummaryDataPoint, exemplar, number_data_point,
 };
-use oteld_store::model::{self, LogRow, MetricKind, MetricRow, PointValue, Temporality, weight};
+use oteld_columnar::model::{self, LogRow, MetricKind, MetricRow, PointValue, Temporality, weight};
 
 use super::native_histogram;
 use crate::read::trace_proto::{any_value, key_values, optional_id, otlp_resource, otlp_scope};

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet, btree_map};
 
 use bytes::Bytes;
+use oteld_columnar::model::{Shard, Signal, Window};
 use oteld_rpc::node::SnapshotIdsRequest;
-use oteld_store::model::{Shard, Signal, Window};
 use oteld_store::segment::{AppliedId, SegmentInfo};
 use oteld_store::{HeldIds, SegmentOffer};
 use tokio::time::{Instant, sleep_until};

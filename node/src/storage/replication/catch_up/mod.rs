@@ -12,10 +12,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use oteld_cluster::shard_map::ShardConfig;
+use oteld_columnar::model::Shard;
 use oteld_env::Env;
 use oteld_rpc::node::node_client::NodeClient;
 use oteld_rpc::node::{SnapshotReleaseRequest, SnapshotReply, SnapshotRequest, SnapshotSegment};
-use oteld_store::model::Shard;
 use oteld_store::{HeldLog, SegmentOffer, Source, StoreError};
 use oteld_types::LogPrefix;
 use tokio::time::{Instant, timeout};

@@ -5,10 +5,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use oteld_columnar::model::Shard;
 use oteld_env::bound;
 use oteld_rpc::node::{SnapshotCutReply, SnapshotCutRequest, SnapshotFileReply, SnapshotFileRequest};
 use oteld_store::SegmentOffer;
-use oteld_store::model::Shard;
 use tokio::time::Instant;
 use tonic::Streaming;
 use tracing::{info, warn};

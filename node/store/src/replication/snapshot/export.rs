@@ -8,13 +8,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::slice;
 use std::sync::Arc;
 
+use oteld_columnar::model::{Shard, Signal, Window};
+
 use super::{SegmentOffer, Snapshot};
 use crate::compaction::merge::{self, ShardSelection, Target, segment_read_error};
 use crate::compaction::retention::split_tenants;
 use crate::engine::Engine;
 use crate::error::StoreError;
 use crate::manifest::floors::Floors;
-use crate::model::{Shard, Signal, Window};
 use crate::segment::open::OpenSegment;
 
 type SegmentsByWindow = BTreeMap<(Signal, Window), Vec<Arc<OpenSegment>>>;

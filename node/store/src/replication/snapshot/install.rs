@@ -19,6 +19,7 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use oteld_columnar::model::Shard;
 use oteld_types::LogPosition;
 use parking_lot::MutexGuard;
 use tokio::sync::oneshot;
@@ -33,7 +34,6 @@ use crate::error::StoreError;
 use crate::manifest::dropped_shards::{DroppedBefore, DroppedShards};
 use crate::manifest::floors::Floors;
 use crate::manifest::log_gaps::{InstallOrigin, Source};
-use crate::model::Shard;
 use crate::segment::open::{OpenSegment, SegmentContext};
 use crate::segment::paths::local_path;
 use crate::segment::staging::{StagedSegment, content_name};

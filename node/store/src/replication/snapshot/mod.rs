@@ -13,6 +13,7 @@ mod staging;
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 
+use oteld_columnar::model::{RequestId, Shard, Signal, Tenant, Window};
 use oteld_types::tombstone::Tombstones;
 use oteld_types::{LogPosition, LogPrefix, ReplicaId};
 use parking_lot::Mutex;
@@ -27,10 +28,8 @@ use crate::manifest::dropped_shards::DroppedShards;
 use crate::manifest::floors::{Floors, floor_of};
 use crate::manifest::log_gaps::Source;
 use crate::memtable::{Memtable, PartId};
-use crate::model::{RequestId, Shard, Signal, Tenant, Window};
 use crate::segment::open::OpenSegment;
 use crate::segment::{AppliedId, SegmentInfo};
-
 pub use receive::IncomingSegment;
 
 /// Describes a snapshot segment that a peer can copy.

@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use oteld_columnar::model::{Signal, Window};
 use oteld_env::{Disk, DiskFile};
 
 use crate::engine::{Engine, segments_dir};
 use crate::error::StoreError;
-use crate::model::{Signal, Window};
 use crate::segment::paths::{PARTIAL, RECEIVED, is_received};
 use crate::segment::staging::{content_name, content_name_prefix};
 use crate::segment::{Segment, SegmentError, SegmentInfo};

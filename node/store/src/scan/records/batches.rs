@@ -3,18 +3,18 @@
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
+use oteld_columnar::model::Signal;
+use oteld_columnar::page::BodyMatches;
+use oteld_columnar::scan::{
+    BatchVisitor, ColumnBatch, Counter, Deduplication, Flow, MemoryReservation, Order, Phase, ScanError,
+    ScanRequest,
+};
 use oteld_env::cancellation_point;
 
 use super::dedup::LogDeduplicator;
 use super::prune::{Candidates, Pruning};
 use super::split_traces::SplitTraces;
-use crate::model::Signal;
-use crate::page::BodyMatches;
 use crate::scan::snapshot::{PagePrefetcher, PageRef, ScanChunk, Sources, in_segment};
-use crate::scan::{
-    BatchVisitor, ColumnBatch, Counter, Deduplication, Flow, MemoryReservation, Order, Phase, ScanError,
-    ScanRequest,
-};
 use crate::segment::open::OpenSegment;
 
 /// Tiered segments are pruned in groups, so that they share round trips to the object store. The first group of an

@@ -10,11 +10,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use foldhash::{HashMap, HashSet};
+use oteld_columnar::model::{RequestId, Window};
+use oteld_columnar::scan::{ColumnBatch, MemoryReservation, Order, Phase, ScanError};
 
 use super::dedup_content::ContentDeduplicator;
-use crate::model::{RequestId, Window};
 use crate::scan::snapshot::{Overlaps, PagePrefetcher, PageRef, ScanChunk, Sources, in_segment};
-use crate::scan::{ColumnBatch, MemoryReservation, Order, Phase, ScanError};
 use crate::segment::open::OpenSegment;
 
 /// Deselects the log records that a scan has already delivered.

@@ -7,10 +7,10 @@
 use std::collections::BTreeMap;
 
 use foldhash::{HashMap, HashSet};
+use oteld_columnar::model::{StreamId, Window};
+use oteld_columnar::scan::{ColumnBatch, MemoryReservation, Order, ScanError};
 
-use crate::model::{StreamId, Window};
 use crate::scan::snapshot::{Overlaps, PageRef, ScanChunk, Sources, in_segment};
-use crate::scan::{ColumnBatch, MemoryReservation, Order, ScanError};
 use crate::segment::open::OpenSegment;
 
 /// Deselects the records with content ids that a scan has already delivered.

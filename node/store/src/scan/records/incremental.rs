@@ -1,26 +1,17 @@
 //! Incremental scans, with which a caller keeps data that it derives from rows up to date.
 
-use std::collections::BTreeSet;
+use std::any::Any;
 use std::ops::RangeInclusive;
 use std::sync::{Arc, Weak};
 
+use oteld_columnar::scan::{BatchVisitor, ScanBudget, ScanCheckpoint, ScanError, ScanRequest, ScanScope};
+
 use super::batches;
-use crate::memtable::Bucket;
-use crate::scan::{BatchVisitor, Pin, ScanBudget, ScanError, ScanRequest, ScanScope};
+use crate::scan::Pin;
 use crate::segment::open::OpenSegment;
 use crate::segment::set::SegmentSet;
 
-/// The segments and memtable batches that earlier incremental scans have read. It is valid for one store, signal, tenant
-/// and set of shards, and keeps no data alive.
-#[derive(Clone, Debug, Default)]
-pub struct ScanCheckpoint {
-    /// Ids and checksums.
-    segments: BTreeSet<(u64, u64)>,
-    /// Memtable buckets, each with the number of its request parts that were read.
-    buckets: Vec<(Weak<Bucket>, usize)>,
-}
-
-/// Implements [`Scan::scan_since`](crate::scan::Scan::scan_since).
+/// Implements [`Scan::scan_since`](oteld_columnar::scan::Scan::scan_since).
 pub(crate) fn scan_since(
     pin: &Pin,
     checkpoint: &ScanCheckpoint,
@@ -50,7 +41,7 @@ pub(crate) fn scan_since(
     // the bucket without retaining its rows after a flush.
     let mut parts = Vec::new();
     for pinned in pin.buckets.iter().filter(|pinned| pinned.signal == signal) {
-        let bucket = Arc::downgrade(&pinned.bucket);
+        let bucket = Arc::downgrade(&pinned.bucket) as Weak<dyn Any + Send + Sync>;
         let mut read =
             checkpoint.buckets.iter().find(|(other, _)| other.ptr_eq(&bucket)).map_or(0, |of| of.1);
         if read < pinned.len && pinned.bucket.times(&scope.tenant).is_some_and(overlaps) {

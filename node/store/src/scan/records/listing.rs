@@ -1,18 +1,18 @@
 //! Answers name and value listings from the dictionaries of trace segments.
 
 use foldhash::HashSet;
+use oteld_columnar::column::{Reader, canonical};
+use oteld_columnar::model::AnyValue;
+use oteld_columnar::scan::{Counter, ListedSegments, Listing, Phase, Predicate, ScanError};
 use oteld_env::cancellation_point;
 
-use crate::column::{Reader, canonical};
-use crate::model::AnyValue;
 use crate::scan::snapshot::{Sources, in_segment};
-use crate::scan::{Counter, ListedSegments, Listing, Phase, Predicate, ScanError};
 use crate::segment::skip_index::IndexReader;
 
 /// No further dictionaries are read once this many entries are known.
 const ENTRIES_MAX: usize = 1 << 16;
 
-/// Implements [`ScanMetadata::span_dictionary`](crate::scan::ScanMetadata::span_dictionary).
+/// Implements [`ScanMetadata::span_dictionary`](oteld_columnar::scan::ScanMetadata::span_dictionary).
 pub(crate) fn span_dictionary(
     sources: &Sources<'_>,
     listing: &Listing,

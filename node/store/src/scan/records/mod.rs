@@ -12,4 +12,3 @@ mod span_set;
 pub(super) mod split_traces;
 pub(super) mod incremental;
 pub(super) mod listing;
-pub(super) mod top_logs;

@@ -3,13 +3,14 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use oteld_columnar::column::values::{BOOL, DOUBLE, INT, TEXT};
+use oteld_columnar::index::text::{IndexQuery, RowQuery};
+use oteld_columnar::index::{FilterKind, KeySummary, service_hash, trace_id_hash, value_hasher};
+use oteld_columnar::model::{Signal, Stream};
+use oteld_columnar::page::BodyMatches;
+use oteld_columnar::scan::{BodyFilter, KeyPattern, Predicate, ValueTest};
+
 use super::text_search::TextSearch;
-use crate::column::values::{BOOL, DOUBLE, INT, TEXT};
-use crate::index::text::{IndexQuery, RowQuery};
-use crate::index::{FilterKind, KeySummary, service_hash, trace_id_hash, value_hasher};
-use crate::model::{Signal, Stream};
-use crate::page::BodyMatches;
-use crate::scan::{BodyFilter, KeyPattern, Predicate, ValueTest};
 use crate::segment::open::OpenSegment;
 use crate::segment::skip_index::IndexReader;
 use crate::segment::{PageInfo, SegmentError, SegmentFile};

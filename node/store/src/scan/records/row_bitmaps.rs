@@ -3,7 +3,8 @@
 use std::ops::Range;
 use std::rc::Rc;
 
-use crate::index::text::{PAGE_ALIGNMENT, page_starts};
+use oteld_columnar::index::text::{PAGE_ALIGNMENT, page_starts};
+
 use crate::segment::SegmentFile;
 
 /// One bit per row of a page, and zeros beyond its rows.

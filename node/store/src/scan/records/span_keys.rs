@@ -6,14 +6,14 @@
 
 use std::ops::{Range, RangeInclusive};
 
+use oteld_columnar::column::gather::{self, Positions};
+use oteld_columnar::column::{FormatError, Reader};
+use oteld_columnar::page::SPAN_KEY_COLUMNS;
+use oteld_columnar::scan::{ColumnBatch, ScanError};
 use oteld_env::cancellation_point;
 
-use crate::column::gather::{self, Positions};
-use crate::column::{FormatError, Reader};
 use crate::memtable::MemParts;
-use crate::page::SPAN_KEY_COLUMNS;
 use crate::scan::snapshot::{PageRef, ScanChunk, Sources, prefetch_ranges};
-use crate::scan::{ColumnBatch, ScanError};
 use crate::segment::open::OpenSegment;
 use crate::segment::trace_id_cache::TraceWindows;
 use crate::segment::{PageInfo, StoredColumn};

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
-use crate::column::canonical::supersedes;
-use crate::model::SpanRow;
+use oteld_columnar::column::canonical::supersedes;
+use oteld_columnar::model::SpanRow;
 
 /// Deduplicated spans, grouped by trace id.
 #[derive(Default)]

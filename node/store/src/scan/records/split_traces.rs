@@ -3,18 +3,18 @@
 use std::collections::BTreeSet;
 
 use foldhash::{HashMap, HashSet};
+use oteld_columnar::model::{Rows, Signal, SpanRow};
+use oteld_columnar::page::ColumnRole;
+use oteld_columnar::scan::{
+    BatchVisitor, ColumnBatch, Counter, Deduplication, Flow, MemoryReservation, Order, Phase, Predicate,
+    Projection, ScanError, ScanRequest, retain_by_mask,
+};
 use oteld_env::bound;
 
 use super::batches;
 use super::span_set::SpanSet;
 use super::trace_comparison::{TraceMap, find_split_traces, merge};
-use crate::model::{Rows, Signal, SpanRow};
-use crate::page::ColumnRole;
 use crate::scan::snapshot::{PagePrefetcher, ScanChunk, Sources};
-use crate::scan::{
-    BatchVisitor, ColumnBatch, Counter, Deduplication, Flow, MemoryReservation, Order, Phase, Predicate,
-    Projection, ScanError, ScanRequest, retain_by_mask,
-};
 use crate::segment::trace_id_cache::{TraceLocation, TraceWindows};
 
 /// Maximum number of traces, and their size in bytes, that are assembled at once.

@@ -5,12 +5,12 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use oteld_columnar::column::postings::for_each_run;
+use oteld_columnar::index::text::{IndexQuery, RowQuery, SPLIT_LIST, TermPattern, TextDictionary};
+use oteld_columnar::page::BodyMatches;
 use oteld_env::cancellation_point;
 
 use super::row_bitmaps::{RowBitmaps, SegmentBitmap};
-use crate::column::postings::for_each_run;
-use crate::index::text::{IndexQuery, RowQuery, SPLIT_LIST, TermPattern, TextDictionary};
-use crate::page::BodyMatches;
 use crate::segment::skip_index::IndexReader;
 use crate::segment::{SegmentError, SegmentFile};
 

@@ -8,12 +8,12 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use foldhash::{HashMap, HashSet};
+use oteld_columnar::model::Shard;
+use oteld_columnar::scan::{Deduplication, MemoryReservation, ScanBudget, ScanError};
 use oteld_env::{bound, cancellation_point};
 
 use super::span_keys::{self, KeyPage, SpanKey};
-use crate::model::Shard;
 use crate::scan::snapshot::{Sources, in_segment, prefetch_ranges};
-use crate::scan::{Deduplication, MemoryReservation, ScanBudget, ScanError};
 use crate::segment::trace_id_cache::{ComparisonKey, TraceLocation, TraceWindows};
 
 /// A shard is compared in slices of the trace id space, and a page is read for each slice that it overlaps. A slice has one

@@ -5,82 +5,29 @@
 //! has it, matches the selector and has a point in scope. Once a few witnesses are found, further segments add nothing.
 
 use std::collections::hash_map::Entry;
-use std::ops::{ControlFlow, Range};
+use std::ops::Range;
 use std::sync::Arc;
 
 use foldhash::{HashMap, HashSet};
+use oteld_columnar::model::{Resource, Series, SeriesId, value_text, weight};
+use oteld_columnar::page::OpenPage;
+use oteld_columnar::scan::SeriesListing;
+use oteld_columnar::scan::{ScanError, SelectSeries};
+use oteld_columnar::series::{Dictionary, LabelEntry, PostingKey, ResourceShape, SeriesView};
 use oteld_env::cancellation_point;
 use roaring::RoaringBitmap;
 
-use super::selection::{MetricSource, SelectSeries, SeriesIndex};
+use super::selection::{MetricSource, SeriesIndex};
 use crate::memtable::HeadFilter;
-use crate::model::{Metric, Resource, Series, SeriesId, value_text, weight};
-use crate::page::OpenPage;
-use crate::scan::ScanError;
 use crate::scan::snapshot::Sources;
 use crate::segment::deleted::DeletionVector;
 use crate::segment::open::LoadedSegment;
-use crate::series::{
-    Dictionary, LabelEntry, LabelSource, PostingKey, ResourceShape, SeriesLabel, SeriesView,
-};
 
 /// If at most one in so many series of a source is a candidate, reading all candidates is cheaper than searching the
 /// posting lists for them.
 const SPARSE_CANDIDATES: usize = 16;
 
-/// Builds a set of names or values from series. The `needs_*` methods return true if a series with that feature could
-/// add to the set. Once they return false, they must not return true for the same argument.
-pub trait SeriesListing {
-    fn needs_metric(&self, _metric: &Metric) -> bool {
-        false
-    }
-
-    /// Tests an attribute key with a non-empty value.
-    fn needs_key(&self, _key: &str) -> bool {
-        false
-    }
-
-    /// Tests all resources that have the same attribute keys as `example`, and empty values for the same keys.
-    fn needs_resources_like(&self, _example: &Resource) -> bool {
-        false
-    }
-
-    /// Returns the label whose values [`SeriesListing::needs_value`] tests.
-    fn label(&self) -> Option<&dyn SeriesLabel> {
-        None
-    }
-
-    fn needs_value(&self, _value: &str) -> bool {
-        false
-    }
-
-    /// Refines the need for a shape of resources or for a value: returns false if this resource cannot satisfy it.
-    fn needs_resource(&self, _resource: &Resource) -> bool {
-        true
-    }
-
-    /// Receives a matching series with a point in scope, possibly more than once.
-    fn add(&mut self, series: &Series) -> ControlFlow<()>;
-
-    /// Receives a matching metric with a point in scope, which saves reading its series. Returns `None` if the selector
-    /// or the result depends on more than the metric.
-    fn add_metric(&mut self, _metric: &Metric) -> Option<ControlFlow<()>> {
-        None
-    }
-
-    /// Returns whether all series of `metrics` match, and have the value that `source` provides if the label has no
-    /// other source. The scan then passes values to [`SeriesListing::add_value`], which saves reading their series.
-    fn accepts_values_of(&self, _source: LabelSource<'_>, _metrics: &[Arc<Metric>]) -> bool {
-        false
-    }
-
-    /// Receives a value of a series with a point in scope.
-    fn add_value(&mut self, _value: &str) -> ControlFlow<()> {
-        unreachable!("a listing that accepts values must implement this")
-    }
-}
-
-/// Implements [`Scan::series`](crate::scan::Scan::series).
+/// Implements [`Scan::series`](oteld_columnar::scan::Scan::series).
 pub(crate) fn all_series(
     sources: &Sources<'_>,
     select: &mut dyn SelectSeries,
@@ -140,7 +87,7 @@ pub(crate) fn matching_entries(
     Ok(found)
 }
 
-/// Implements [`Scan::list_series`](crate::scan::Scan::list_series).
+/// Implements [`Scan::list_series`](oteld_columnar::scan::Scan::list_series).
 pub(crate) fn list(
     sources: &Sources<'_>,
     select: &mut dyn SelectSeries,

@@ -3,6 +3,4 @@
 pub(super) mod selection;
 pub(super) mod listing;
 pub(super) mod points;
-pub(super) mod samples;
-pub(super) mod samples_copy;
-pub(super) mod ha_selection;
+mod sample_set;

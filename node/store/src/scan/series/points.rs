@@ -7,19 +7,19 @@ use std::ops::{ControlFlow, Range, RangeInclusive};
 use std::sync::Arc;
 
 use foldhash::HashMap;
+use oteld_columnar::model::{Series, SeriesId, Shard, weight};
+use oteld_columnar::page::{ColumnRole, PointFilter, PointProjection, Samples, SlotRanges};
+use oteld_columnar::scan::{Counter, MemoryReservation, ScanError, SelectSeries, SeriesSamples};
+use oteld_columnar::series::{Dictionary, SeriesView};
 use oteld_env::bound;
 use oteld_env::cancellation_point;
 
-use super::samples::{SampleSet, SeriesSamples};
-use super::selection::{MetricSource, SelectSeries, ShardEntries};
+use super::sample_set::SampleSet;
+use super::selection::{MetricSource, ShardEntries};
 use crate::memtable::{Head, HeadFilter};
-use crate::model::{Series, SeriesId, Shard, weight};
-use crate::page::{ColumnRole, PointFilter, PointProjection, Samples, SlotRanges};
 use crate::scan::snapshot::{PagePrefetcher, PageRef, Sources};
-use crate::scan::{Counter, MemoryReservation, ScanError};
 use crate::segment::deleted::DeletionVector;
 use crate::segment::open::LoadedSegment;
-use crate::series::{Dictionary, SeriesView};
 
 /// Marks a series that the scan does not select, in place of its index in the scan result.
 const UNSELECTED: u32 = u32::MAX;
@@ -40,7 +40,7 @@ const SERIES_POINTS: u64 = 4;
 /// the head's batches again.
 const HEAD_CHUNK_POINTS: usize = 1 << 17;
 
-/// Implements [`Scan::samples`](crate::scan::Scan::samples).
+/// Implements [`Scan::samples`](oteld_columnar::scan::Scan::samples).
 pub(crate) fn scan(
     sources: &Sources<'_>,
     projection: PointProjection,

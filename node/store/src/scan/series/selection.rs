@@ -4,59 +4,25 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
+use oteld_columnar::model::Shard;
+use oteld_columnar::page::PointProjection;
+use oteld_columnar::scan::{Counter, Phase, ScanError};
+use oteld_columnar::scan::{SelectSeries, SeriesPredicate};
+use oteld_columnar::series::{Dictionary, LabelEntry, PostingKey, SeriesView};
 use oteld_env::cancellation_point;
 use oteld_types::tombstone::intersection;
 use parking_lot::RwLockReadGuard;
 use roaring::{MultiOps, RoaringBitmap};
 
 use crate::memtable::{Head, HeadFilter};
-use crate::model::{Metric, Resource, Scope, Series, Shard};
-use crate::page::PointProjection;
 use crate::scan::snapshot::{Sources, in_segment};
-use crate::scan::{Counter, Phase, ScanError};
 use crate::segment::deleted::DeletionVector;
 use crate::segment::open::{LoadedSegment, OpenSegment};
 use crate::segment::{SegmentError, SeriesReader};
-use crate::series::{Dictionary, LabelEntry, PostingKey, SeriesLabel, SeriesView};
 
 /// A predicate is not looked up if its posting lists have more than this many entries per remaining candidate. Reading
 /// and testing the candidates is then cheaper.
 const POSTINGS_PER_CANDIDATE_MAX: u64 = 256;
-
-/// Selects the series to scan. Implemented for any `FnMut(&Series) -> bool`.
-pub trait SelectSeries {
-    /// Returns false if no series of the metric can match, which lets the scan skip all of them.
-    fn matches_metric(&mut self, _: &Arc<Metric>) -> bool {
-        true
-    }
-
-    /// Returns false if no series of the scope can match. [`SelectSeries::matches`] must agree.
-    fn matches_scope(&mut self, _: &Scope) -> bool {
-        true
-    }
-
-    /// Visits predicates that every matching series satisfies. The scan looks them up in its inverted indexes.
-    fn each_predicate(&mut self, _visit: &mut dyn FnMut(SeriesPredicate<'_>)) {}
-
-    fn matches(&mut self, series: &Series) -> bool;
-}
-
-/// A necessary condition on a series. A series whose label is joined from several attributes is always a candidate.
-#[derive(Clone, Copy)]
-pub enum SeriesPredicate<'a> {
-    /// A label has this non-empty value.
-    Equal(&'a dyn SeriesLabel, &'a str),
-    /// A label has a non-empty value that passes a test.
-    Matches(&'a dyn SeriesLabel, &'a dyn Fn(&str) -> bool),
-    /// The resource passes a test.
-    Resource(&'a dyn Fn(&Resource) -> bool),
-}
-
-impl<F: FnMut(&Series) -> bool> SelectSeries for F {
-    fn matches(&mut self, series: &Series) -> bool {
-        self(series)
-    }
-}
 
 /// A head or a segment, opened for a scan of metrics.
 pub(super) enum MetricSource<'a> {

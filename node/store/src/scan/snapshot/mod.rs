@@ -3,7 +3,6 @@
 
 mod write_times;
 mod pin;
-mod times;
 mod overlaps;
 mod sources;
 mod prefetch;
@@ -12,5 +11,4 @@ pub(super) use overlaps::Overlaps;
 pub use pin::Pin;
 pub(super) use prefetch::{PagePrefetcher, prefetch_ranges};
 pub(super) use sources::{PageRef, ScanChunk, Sources, in_segment};
-pub(super) use times::Times;
 pub(crate) use write_times::WriteTimes;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
-use crate::model::Shard;
+use oteld_columnar::model::Shard;
 
 /// Sorted, disjoint time ranges that more than one segment or memtable covers, and that may contain
 /// duplicates.

@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
+use oteld_columnar::model::{Shard, Signal, Tenant};
+use oteld_columnar::scan::DeletionMatcher;
 use oteld_types::LogPosition;
 use oteld_types::tombstone::Tombstones;
 
@@ -11,8 +13,6 @@ use super::WriteTimes;
 use crate::manifest::dropped_shards::DroppedShards;
 use crate::manifest::floors::{Floors, floor_of};
 use crate::memtable::PinnedBucket;
-use crate::model::{Shard, Signal, Tenant};
-use crate::scan::DeletionMatcher;
 use crate::segment::open::OpenSegment;
 use crate::segment::set::SegmentSet;
 use crate::segment::trace_id_cache::TraceIdCache;

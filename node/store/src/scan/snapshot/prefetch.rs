@@ -7,11 +7,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::iter::once;
 use std::ops::Range;
 
+use oteld_columnar::page::{ColumnBatch, ColumnRole};
+use oteld_columnar::scan::ScanError;
 use oteld_env::cancellation_point;
 
 use super::{PageRef, ScanChunk, Sources};
-use crate::page::{ColumnBatch, ColumnRole};
-use crate::scan::ScanError;
 use crate::segment::open::OpenSegment;
 
 /// The prefetch window starts small, because early predictions are poor and a scan may stop soon.

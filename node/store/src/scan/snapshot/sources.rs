@@ -9,6 +9,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, UNIX_EPOCH};
 
 use foldhash::HashMap;
+use oteld_columnar::column::FormatError;
+use oteld_columnar::model::{Shard, Signal, Stream, StreamId, Window};
+use oteld_columnar::page::OpenPage;
+use oteld_columnar::scan::{ColumnBatch, Counter, ScanBudget, ScanError, ScanScope, Times};
 use oteld_env::DiskFile;
 use oteld_env::cancellation_point;
 
@@ -16,12 +20,7 @@ use super::overlaps::Overlaps;
 use super::pin::LogPartition;
 use super::pin::Pin;
 use super::prefetch::PagePrefetcher;
-use super::times::Times;
-use crate::column::FormatError;
 use crate::memtable::{MemParts, PinnedBucket};
-use crate::model::{Shard, Signal, Stream, StreamId, Window};
-use crate::page::OpenPage;
-use crate::scan::{ColumnBatch, Counter, ScanBudget, ScanError, ScanScope};
 use crate::segment::deleted::DeletionVector;
 use crate::segment::open::{LoadedSegment, OpenSegment};
 use crate::segment::trace_id_cache::TraceIdCache;

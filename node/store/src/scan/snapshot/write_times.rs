@@ -6,9 +6,9 @@
 use std::sync::Arc;
 
 use foldhash::HashMap;
+use oteld_columnar::model::{Signal, Tenant};
 
 use crate::memtable::Memtable;
-use crate::model::{Signal, Tenant};
 use crate::segment::open::OpenSegment;
 
 /// With more entries, all of them are replaced by their latest time.

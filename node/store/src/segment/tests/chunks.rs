@@ -1,8 +1,9 @@
 //! Tests that copying records as columns is equivalent to decoding and encoding rows.
 
+use oteld_columnar::model::Stream;
+use oteld_columnar::page::PageRecords;
+
 use super::*;
-use crate::model::Stream;
-use crate::page::PageRecords;
 
 /// An encoded page with one stream per row.
 struct EncodedPage {

@@ -1,8 +1,9 @@
 //! Compares the sizes that the segment cache counts with the bytes that are allocated.
 
+use oteld_columnar::model::AnyValue;
+use oteld_columnar::series::SeriesList;
+
 use super::*;
-use crate::model::AnyValue;
-use crate::series::SeriesList;
 
 /// Asserts that `estimate` is within 15 % of the memory that the result of `load` retains.
 #[track_caller]

@@ -9,19 +9,19 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::Path;
 
+use oteld_columnar::column::{Column, FormatError, Reader, Selection, compression, gather, integers, table};
+use oteld_columnar::index::dictionaries::StoredDictionaries;
+use oteld_columnar::index::text::PagePostings;
+use oteld_columnar::index::{PageFilters, trace_id_hash};
+use oteld_columnar::model::{Shard, Signal};
+use oteld_columnar::page::{REFERENCE, SPAN_TRACE_ID};
+use oteld_columnar::series::Remapping;
 use oteld_env::{Disk, DiskFile};
 use thiserror::Error;
 
 use super::{FILTERED_BYTES_MIN, SegmentWriter, store_column};
-use crate::column::{Column, FormatError, Reader, Selection, compression, gather, integers, table};
-use crate::index::dictionaries::StoredDictionaries;
-use crate::index::text::PagePostings;
-use crate::index::{PageFilters, trace_id_hash};
-use crate::model::{Shard, Signal};
-use crate::page::{REFERENCE, SPAN_TRACE_ID};
 use crate::segment::directory::Section;
 use crate::segment::{AppliedId, ColumnList, Group, PageInfo, Segment, SegmentError, SegmentInfo};
-use crate::series::Remapping;
 
 /// An error in copying a group, by the file that caused it.
 #[derive(Debug, Error)]

@@ -6,10 +6,10 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use foldhash::HashMap;
+use oteld_columnar::index::service_hash;
+use oteld_columnar::page::RecordRef;
 use oteld_env::bound;
 
-use crate::index::service_hash;
-use crate::page::RecordRef;
 use crate::segment::{PAGE_BYTES_MAX, PAGE_ROWS_MAX, RowKey};
 
 /// The size of a block. A merge that writes or reads one holds all of its rows in memory.

@@ -6,17 +6,17 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use oteld_env::Random;
-use oteld_store::Store;
-use oteld_store::batch::{Batch, PartRows};
-use oteld_store::model::{
+use oteld_columnar::batch::{Batch, PartRows};
+use oteld_columnar::model::{
     AnyValue, Attributes, LogRecord, LogRow, RecordClassifier, RequestId, Rows, Shard, Signal, Span,
     SpanEvent, SpanRow, Stream, Tenant, Window, identity,
 };
-use oteld_store::scan::{
+use oteld_columnar::scan::{
     ColumnBatch, Deduplication, Flow, FormatError, KeyPattern, Listing, Predicate, Scalar, Scan, ScanBudget,
     ScanRequest, ScanScope, ValueTest,
 };
+use oteld_env::Random;
+use oteld_store::Store;
 
 use crate::pruning::body_contains;
 

@@ -16,18 +16,18 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use oteld_env::{Env, Random};
-use oteld_store::batch::{Batch, PartRows};
-use oteld_store::canonical::row_bytes;
-use oteld_store::model::sample::Sample;
-use oteld_store::model::{
+use oteld_columnar::batch::{Batch, PartRows};
+use oteld_columnar::column::canonical::row_bytes;
+use oteld_columnar::model::sample::Sample;
+use oteld_columnar::model::{
     AnyValue, MetricRow, PointValue, RequestId, ResetHint, Rows, Series, Shard, Signal, SparseHistogram,
     Tenant, Window,
 };
-use oteld_store::scan::{
+use oteld_columnar::scan::{
     Deduplication, Flow, Order, PointProjection, Predicate, Projection, Scan, ScanBudget, ScanRequest,
     ScanScope, read_logs,
 };
+use oteld_env::{Env, Random};
 use oteld_store::{AppendOutcome, FenceEntry, Store, StoreOptions};
 
 const SHARDS: u32 = 2;

@@ -2,11 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use oteld_columnar::batch::{PartRows, SeriesCache};
+use oteld_columnar::model::{
+    MetricRow, PointValue, RequestId, ResetHint, Rows, Shard, SparseHistogram, Tenant,
+};
 use oteld_ingest::Occurrence;
 use oteld_ingest::admit::{Admission, AdmitOptions};
 use oteld_ingest::decode::{DecodeContext, RemoteWriteOptions, RemoteWriteVersion, decode_remote_write};
-use oteld_store::batch::{PartRows, SeriesCache};
-use oteld_store::model::{MetricRow, PointValue, RequestId, ResetHint, Rows, Shard, SparseHistogram, Tenant};
 use oteld_types::policy::{HashKey, RedactionRules, Redactor};
 use proptest::prelude::*;
 use prost::Message;

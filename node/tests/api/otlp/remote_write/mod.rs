@@ -6,11 +6,11 @@ mod queries;
 
 use oteld::write::WriteError;
 use oteld::write::receive::Protocol;
+use oteld_columnar::model::{PointValue, Rows};
 use oteld_ingest::admit::AdmitOptions;
 use oteld_query::Limits;
 use oteld_query::promql::promotion::Promotion;
 use oteld_query::promql::translate::family_name;
-use oteld_store::model::{PointValue, Rows};
 use prost::Message;
 
 use self::messages::*;

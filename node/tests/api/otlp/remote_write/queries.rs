@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
+use oteld_columnar::model::{Rows, Shard, Tenant};
+use oteld_columnar::scan::{RowSet, ScanBudget};
 use oteld_ingest::decode::RemoteWriteVersion;
 use oteld_query::promql::{
     self, Cardinality, CardinalityRequest, Catalog, CatalogRequest, CatalogWhat, Data, Execution,
     ExemplarsRequest, LOOKBACK_MS, Plan, merge_catalogs, merge_exemplars, parse_selector,
 };
 use oteld_query::{LeafContext, Limits, Merge, Request};
-use oteld_store::model::{Rows, Shard, Tenant};
-use oteld_store::scan::{RowSet, ScanBudget};
 
 use super::decode::Front;
 use super::messages::{STALE, VERSIONS, WriteRequest, exemplar, request, series};

@@ -4,11 +4,11 @@ mod lifecycle;
 
 use std::collections::BTreeMap;
 
+use oteld_columnar::model::metric::FLAG_NO_RECORDED_VALUE;
+use oteld_columnar::model::remote_write::HaReplica;
+use oteld_columnar::model::*;
+use oteld_columnar::scan::{RowSet, Scan, ScanBudget};
 use oteld_env::Random;
-use oteld_store::model::metric::FLAG_NO_RECORDED_VALUE;
-use oteld_store::model::remote_write::HaReplica;
-use oteld_store::model::*;
-use oteld_store::scan::{RowSet, Scan, ScanBudget};
 use proptest::prelude::*;
 
 use super::super::leaf::leaf;

@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use oteld_columnar::model::{SparseBuckets, SparseHistogram};
 use oteld_query::Limits;
 use oteld_query::promql::{Data, LOOKBACK_MS, Labels, MatrixSeries, Plan, Sample, Timeline};
-use oteld_store::model::{SparseBuckets, SparseHistogram};
 use regex::Regex;
 
 use super::Result;

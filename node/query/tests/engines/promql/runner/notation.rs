@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
+use oteld_columnar::model::{ResetHint, SparseBuckets, SparseHistogram};
 use oteld_query::Limits;
 use oteld_query::duration::prometheus_duration_ms;
 use oteld_query::promql::{Labels, STALE, parse_selector};
-use oteld_store::model::{ResetHint, SparseBuckets, SparseHistogram};
 use regex::Regex;
 
 use super::Result;

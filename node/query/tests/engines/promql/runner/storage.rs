@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use oteld_columnar::model::identity::series_id;
+use oteld_columnar::model::metric::FLAG_NO_RECORDED_VALUE;
+use oteld_columnar::model::*;
+use oteld_columnar::scan::{RowSet, ScanBudget};
 use oteld_query::promql::labels::METRIC_NAME;
 use oteld_query::promql::{Execution, Labels, Plan, QueryOutput, SamplesRequest, is_stale};
 use oteld_query::{LeafContext, Limits, QueryError, Request};
-use oteld_store::model::identity::series_id;
-use oteld_store::model::metric::FLAG_NO_RECORDED_VALUE;
-use oteld_store::model::*;
-use oteld_store::scan::{RowSet, ScanBudget};
 
 use super::Result;
 use super::notation::{self, Value};

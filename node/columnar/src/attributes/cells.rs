@@ -1,0 +1,120 @@
+//! Decoded attributes that can be copied into a new table in any row order.
+
+use std::ops::Range;
+
+use foldhash::HashMap;
+
+use super::{AttributeColumn, Layout, Shapes};
+use crate::column::{Cell, ChunkPosition, FormatError, Selection, ValueHeap, interleave};
+use crate::model::weight;
+
+/// The attributes of consecutive rows. Their values are in a [`ValueHeap`].
+#[derive(Debug)]
+pub(crate) struct AttributeCells {
+    columns: Vec<AttributeColumn>,
+    rows: Vec<Row>,
+    /// The column and the value of each attribute.
+    column_of: Vec<u32>,
+    cells: Vec<Cell>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Row {
+    /// Rows with the same shape have the same sequence of columns.
+    shape: u32,
+    start: u32,
+    end: u32,
+}
+
+impl Row {
+    fn attributes(self) -> Range<usize> {
+        self.start as usize..self.end as usize
+    }
+}
+
+impl AttributeCells {
+    /// Reads the selected rows. `decode` is called with each column's index and type code, and the values to read.
+    pub fn read(
+        layout: Layout,
+        selection: &Selection,
+        mut decode: impl FnMut(usize, u8, &Selection) -> Result<Vec<Cell>, FormatError>,
+    ) -> Result<Self, FormatError> {
+        let mut rows = Vec::with_capacity(selection.len());
+        let mut column_of = Vec::new();
+        let mut cells = Vec::new();
+        let decode = |column: usize, values: &Selection| decode(column, layout.columns[column].code, values);
+        layout.each_row(selection, &|_| true, decode, |shape, columns, values| {
+            if rows.is_empty() {
+                let count = values.iter().map(ExactSizeIterator::len).sum();
+                column_of.reserve_exact(count);
+                cells.reserve_exact(count);
+            }
+            let start = cells.len() as u32;
+            let mut is_complete = true;
+            column_of.extend_from_slice(columns);
+            cells.extend(columns.iter().map(|column| {
+                let cell = values[*column as usize].next();
+                is_complete &= cell.is_some();
+                cell.unwrap_or_default()
+            }));
+            rows.push(Row { shape, start, end: cells.len().try_into().ok()? });
+            is_complete.then_some(())
+        })?;
+        Ok(AttributeCells { columns: layout.columns, rows, column_of, cells })
+    }
+
+    #[inline]
+    fn of_row(&self, row: usize) -> impl Iterator<Item = (usize, Cell)> {
+        let range = self.rows[row].attributes();
+        self.column_of[range.clone()]
+            .iter()
+            .zip(&self.cells[range])
+            .map(|(column, cell)| (*column as usize, *cell))
+    }
+
+    /// Same as [`weight::of_attributes`].
+    #[inline]
+    pub fn weight(&self, heap: &ValueHeap, row: usize) -> usize {
+        let value = |(column, cell): (usize, Cell)| heap.memory_bytes(self.columns[column].code, cell);
+        self.of_row(row).map(|attribute| weight::ATTRIBUTE_BYTES + value(attribute)).sum()
+    }
+
+    /// Yields the key, type code and value of each attribute of a row.
+    pub fn pairs(&self, row: usize) -> impl Iterator<Item = (&str, (u8, Cell))> {
+        self.of_row(row).map(|(column, cell)| (&*self.columns[column].key, (self.columns[column].code, cell)))
+    }
+
+    /// Builds the table of `rows`, given the attributes and the heap of each chunk.
+    pub fn gather<'a>(chunks: &[(&'a AttributeCells, &'a ValueHeap)], rows: &[ChunkPosition]) -> Shapes<'a> {
+        let mut table = Shapes::default();
+
+        // Each shape of a chunk is translated once: into a shape of the table, and a range of `paths` with its columns.
+        let mut shapes = HashMap::default();
+        let mut paths = Vec::new();
+        let mut cells_of_column: Vec<Vec<ChunkPosition>> = Vec::new();
+        let all_rows = Vec::from_iter(chunks.iter().map(|(chunk, heap)| (&chunk.rows[..], *heap)));
+        for (row, &ChunkPosition { chunk, index }) in
+            interleave(&all_rows, rows, |_, row| row).iter().zip(rows)
+        {
+            let (shape, path) = shapes.entry((chunk, row.shape)).or_insert_with(|| {
+                let mut shape = Shapes::EMPTY;
+                let start = paths.len();
+                let pairs = chunks[chunk as usize].0.pairs(index as usize);
+                paths.extend(pairs.map(|(key, (code, _))| table.extend_shape(&mut shape, key, code)));
+                cells_of_column.resize(table.columns.len(), Vec::new());
+                (shape, start..paths.len())
+            });
+            table.push_row(*shape);
+            for (column, index) in paths[path.clone()].iter().zip(row.start..) {
+                cells_of_column[*column].push(ChunkPosition { chunk, index });
+            }
+        }
+
+        let all_cells = Vec::from_iter(chunks.iter().map(|(chunk, heap)| (&chunk.cells[..], *heap)));
+        for (column, cells) in table.columns.iter_mut().zip(cells_of_column) {
+            let code = column.code;
+            column.values = interleave(&all_cells, &cells, |heap, cell| heap.get(code, cell));
+        }
+        table
+    }
+}

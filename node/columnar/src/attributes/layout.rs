@@ -1,0 +1,259 @@
+//! The layout of an attribute table: its columns, and the shape of each row. It precedes the values.
+
+use std::sync::Arc;
+
+use crate::column::gather::{self, Positions, SparsePositions, all_indices};
+use crate::column::{FormatError, Reader, Selection, Vector, bytes, is_constant, values};
+use crate::model::{AnyValue, Attributes};
+
+/// The key and type of an attribute column.
+#[derive(Clone, Debug)]
+pub struct AttributeColumn {
+    pub key: Arc<str>,
+    pub code: u8,
+}
+
+impl AttributeColumn {
+    /// Returns whether the column's values are key-value lists.
+    pub fn is_map(&self) -> bool {
+        self.code == values::MAP
+    }
+
+    pub fn is_numeric(&self) -> bool {
+        self.code == values::INT || self.code == values::DOUBLE
+    }
+}
+
+/// A decoded attribute table without its values.
+#[derive(Debug, Default)]
+pub(crate) struct Layout {
+    pub columns: Vec<AttributeColumn>,
+    /// The parent and the column of each non-root node of the prefix tree. Node `n` is at index `n - 1`.
+    nodes: Vec<(u32, u32)>,
+    /// The node of each row; empty if there are no columns.
+    shapes: Vec<u32>,
+}
+
+impl Layout {
+    /// Reads the layout of a table of `rows` rows.
+    pub fn read(reader: &mut Reader<'_>, rows: usize) -> Result<Self, FormatError> {
+        let columns = if rows == 0 { 0 } else { reader.count()? };
+        if columns == 0 {
+            return Ok(Layout::default());
+        }
+        let keys = bytes::decode_strings(reader, &Selection::all(columns))?;
+        let codes = all_indices(reader, columns, usize::from(values::TYPES))?;
+        let nodes = reader.count()?;
+        let parents = all_indices(reader, nodes, nodes + 1)?;
+        if parents.iter().zip(0..).any(|(parent, index)| *parent > index) {
+            return Err(reader.invalid());
+        }
+        Ok(Layout {
+            nodes: parents.into_iter().zip(all_indices(reader, nodes, columns)?).collect(),
+            shapes: all_indices(reader, rows, nodes + 1)?,
+            columns: keys
+                .into_iter()
+                .zip(codes)
+                .map(|(key, code)| AttributeColumn { key, code: code as u8 })
+                .collect(),
+        })
+    }
+
+    /// Same as [`Layout::read`], and checks that the rest of `reader` can hold all values.
+    pub(crate) fn read_before_values(reader: &mut Reader<'_>, rows: usize) -> Result<Self, FormatError> {
+        let layout = Layout::read(reader, rows)?;
+        reader.check_count(layout.value_counts().iter().fold(0, |sum, count| sum.saturating_add(*count)))?;
+        Ok(layout)
+    }
+
+    /// Returns the number of values in each column.
+    fn value_counts(&self) -> Vec<u64> {
+        let mut counts = vec![0; self.columns.len()];
+        self.count_values(&self.shapes, &mut counts);
+        counts
+    }
+
+    /// Adds to `counts` the number of values that rows with the given `shapes` have in each column.
+    fn count_values(&self, shapes: &[u32], counts: &mut [u64]) {
+        if shapes.len() * 8 < self.nodes.len() {
+            return shapes.iter().flat_map(|shape| self.path(*shape)).for_each(|column| counts[column] += 1);
+        }
+        let mut through = vec![0_u64; self.nodes.len() + 1];
+        match shapes.first().filter(|_| is_constant(shapes)) {
+            Some(shape) => through[*shape as usize] = shapes.len() as u64,
+            None => shapes.iter().for_each(|shape| through[*shape as usize] += 1),
+        }
+        for (index, (parent, column)) in self.nodes.iter().enumerate().rev() {
+            let count = through[index + 1];
+            through[*parent as usize] += count;
+            counts[*column as usize] = counts[*column as usize].saturating_add(count);
+        }
+    }
+
+    /// Yields the columns of a shape, last attribute first.
+    fn path(&self, mut node: u32) -> impl Iterator<Item = usize> {
+        std::iter::from_fn(move || {
+            let (parent, column) = self.nodes[node.checked_sub(1)? as usize];
+            node = parent;
+            Some(column as usize)
+        })
+    }
+
+    /// Computes a value for each node from its parent's value and its column.
+    fn fold_nodes<T: Copy>(&self, root: T, step: impl Fn(T, usize) -> T) -> Vec<T> {
+        let mut results = Vec::with_capacity(self.nodes.len() + 1);
+        results.push(root);
+        for (parent, column) in &self.nodes {
+            results.push(step(results[*parent as usize], *column as usize));
+        }
+        results
+    }
+
+    /// Given the bytes that follow the layout, returns the offset at which each column's values end.
+    pub(crate) fn value_ends(&self, mut reader: Reader<'_>) -> Result<Vec<usize>, FormatError> {
+        let len = reader.remaining();
+        let end = |(column, count): (&AttributeColumn, u64)| {
+            let count = reader.check_count(count)?;
+            values::skip(&mut reader, column.code, count)?;
+            Ok(len - reader.remaining())
+        };
+        self.columns.iter().zip(self.value_counts()).map(end).collect()
+    }
+
+    /// Returns the keys that occur in the chosen rows, once per type.
+    pub(crate) fn keys_of(&self, at: Positions<'_>) -> Vec<&str> {
+        let mut counts = vec![0; self.columns.len()];
+        if !self.columns.is_empty() {
+            self.count_values(&at.take(self.shapes.clone()), &mut counts);
+        }
+        self.columns
+            .iter()
+            .zip(counts)
+            .filter(|(_, count)| *count > 0)
+            .map(|(column, _)| &*column.key)
+            .collect()
+    }
+
+    /// Returns whether some row has `key` more than once.
+    pub(crate) fn repeats(&self, key: &str) -> bool {
+        let counts =
+            self.fold_nodes(0_u32, |count, column| count + u32::from(&*self.columns[column].key == key));
+        counts.iter().any(|count| *count > 1)
+    }
+
+    /// Returns each chosen row's first value of `key`. `open` returns the values of the column at an index.
+    pub fn vector<'a>(
+        &self,
+        key: &str,
+        at: Positions<'_>,
+        open: impl Fn(usize) -> Result<Reader<'a>, FormatError>,
+    ) -> Result<Vector, FormatError> {
+        let has_key = |column: &usize| &*self.columns[*column].key == key;
+        let repeats = self.repeats(key);
+        let is_uniform = is_constant(&self.shapes);
+        let mut result = Vector::nulls(at.rows.len());
+        for column in (0..self.columns.len()).filter(has_key) {
+            let reader = &mut open(column)?;
+            let code = self.columns[column].code;
+            let counts = self.fold_nodes(0, |count, other| count + u32::from(other == column));
+            let lengths = self.shapes.iter().map(|shape| counts[*shape as usize]);
+            let mut vector = if is_uniform && lengths.clone().next() == Some(1) {
+                gather::vector(reader, code, at)?
+            } else {
+                let sparse = if repeats {
+                    SparsePositions::new(at, lengths)
+                } else {
+                    SparsePositions::of_optional(at, &self.shapes, |shape| counts[*shape as usize] > 0)
+                };
+                gather::vector(reader, code, sparse.positions())?.scatter(&sparse.is_present)
+            };
+            if repeats {
+                // A value of another type may come first.
+                let firsts = self.fold_nodes(None, |first, other| first.or(Some(other).filter(has_key)));
+                let is_first = |row: &u32| firsts[self.shapes[*row as usize] as usize] == Some(column);
+                let mask: Vec<bool> = at.rows.iter().map(is_first).collect();
+                vector.retain(&mask);
+                vector = vector.scatter(&mask);
+            }
+            result = result.coalesce(vector);
+        }
+        Ok(result)
+    }
+
+    /// Builds the attributes of the selected rows, restricted to the keys in `projection`. `decode` is called
+    /// for each column in order, with the values to read from it.
+    pub fn materialize(
+        &self,
+        selection: &Selection,
+        projection: &dyn Fn(&str) -> bool,
+        decode: impl FnMut(usize, &Selection) -> Result<Vec<AnyValue>, FormatError>,
+    ) -> Result<Vec<Attributes>, FormatError> {
+        let mut rows = Vec::with_capacity(selection.len());
+        self.each_row(selection, projection, decode, |_, columns, values| {
+            let mut pairs = Vec::with_capacity(columns.len());
+            for column in columns {
+                pairs.push((self.columns[*column as usize].key.clone(), values[*column as usize].next()?));
+            }
+            rows.push(Attributes(pairs));
+            Some(())
+        })?;
+        Ok(rows)
+    }
+
+    /// Decodes columns like [`Layout::materialize`], and calls `visit` with the shape and the columns of each
+    /// selected row. `visit` takes the next value from each of these columns, and returns `None` if one has too few.
+    pub(super) fn each_row<T>(
+        &self,
+        selection: &Selection,
+        projection: &dyn Fn(&str) -> bool,
+        mut decode: impl FnMut(usize, &Selection) -> Result<Vec<T>, FormatError>,
+        mut visit: impl FnMut(u32, &[u32], &mut [std::vec::IntoIter<T>]) -> Option<()>,
+    ) -> Result<(), FormatError> {
+        let invalid = FormatError::Invalid { what: "attributes" };
+        if self.columns.is_empty() {
+            return (0..selection.len()).try_for_each(|_| visit(0, &[], &mut [])).ok_or(invalid);
+        }
+        let is_projected: Vec<bool> = self.columns.iter().map(|column| projection(&column.key)).collect();
+        let mut decoded = Vec::with_capacity(self.columns.len());
+        for (column, values) in self.selected_values(selection, &is_projected).iter().enumerate() {
+            decoded.push(decode(column, values)?.into_iter());
+        }
+        // The columns of each shape that has occurred, as a range of `paths`.
+        let mut paths = Vec::new();
+        let mut path_of = vec![None; self.nodes.len() + 1];
+        let mut shapes = selection.ranges().iter().flat_map(|range| &self.shapes[range.clone()]);
+        let visited = shapes.try_for_each(|shape| {
+            let (start, end) = *path_of[*shape as usize].get_or_insert_with(|| {
+                let start = paths.len();
+                paths.extend(
+                    self.path(*shape).filter(|column| is_projected[*column]).map(|column| column as u32),
+                );
+                paths[start..].reverse();
+                (start, paths.len())
+            });
+            visit(*shape, &paths[start..end], &mut decoded)
+        });
+        visited.ok_or(invalid)
+    }
+
+    /// Translates a selection of rows into one selection of values per column.
+    fn selected_values(&self, selection: &Selection, is_projected: &[bool]) -> Vec<Selection> {
+        let mut counts = vec![0_u64; self.columns.len()];
+        let mut starts = Vec::new();
+        let mut ranges = vec![Vec::new(); self.columns.len()];
+        let mut row = 0;
+        for range in selection.ranges() {
+            self.count_values(&self.shapes[row..range.start], &mut counts);
+            starts.clone_from(&counts);
+            self.count_values(&self.shapes[range.clone()], &mut counts);
+            for column in
+                (0..counts.len()).filter(|column| is_projected[*column] && counts[*column] > starts[*column])
+            {
+                ranges[column].push(starts[column] as usize..counts[column] as usize);
+            }
+            row = range.end;
+        }
+        self.count_values(&self.shapes[row..], &mut counts);
+        counts.into_iter().zip(ranges).map(|(count, ranges)| Selection::of(count as usize, ranges)).collect()
+    }
+}

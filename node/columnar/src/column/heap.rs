@@ -1,0 +1,120 @@
+//! Stores decoded values without one allocation per value.
+
+use super::{FormatError, Reader, Scalar, Selection, bytes, canonical, floats, integers, values};
+use crate::model::AnyValue;
+
+/// A value in a [`ValueHeap`], without its type: a number, the position of a string, or the index of another value.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Cell(u64);
+
+/// The position of a row or value in one of several chunks.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ChunkPosition {
+    pub chunk: u32,
+    pub index: u32,
+}
+
+/// Converts the values at `positions`, given a column and the heap of each chunk.
+///
+/// Sorted rows alternate between chunks that do not fit in the CPU's caches. This loop has no unpredictable branch, so
+/// the cache misses of many rows overlap.
+#[inline]
+pub(crate) fn interleave<'a, T: Copy, U>(
+    columns: &[(&[T], &'a ValueHeap)],
+    positions: &[ChunkPosition],
+    convert: impl Fn(&'a ValueHeap, T) -> U,
+) -> Vec<U> {
+    let value = |position: &ChunkPosition| {
+        let (values, heap) = columns[position.chunk as usize];
+        convert(heap, values[position.index as usize])
+    };
+    positions.iter().map(value).collect()
+}
+
+/// The strings and nested values that [`Cell`]s reference. Rows with the same dictionary entry share its bytes.
+#[derive(Debug)]
+pub(crate) struct ValueHeap {
+    text: String,
+    /// The first is the empty value, so that the default cell is valid for it.
+    others: Vec<AnyValue>,
+}
+
+impl ValueHeap {
+    /// Creates a heap with room for `text_bytes` of strings.
+    pub fn with_capacity(text_bytes: usize) -> Self {
+        ValueHeap { text: String::with_capacity(text_bytes), others: vec![AnyValue::Empty] }
+    }
+
+    /// Decodes the selected values of a column with the type `code`. Rejects the same input as [`values::decode`].
+    pub fn decode(
+        &mut self,
+        reader: &mut Reader<'_>,
+        code: u8,
+        selection: &Selection,
+    ) -> Result<Vec<Cell>, FormatError> {
+        Ok(match code {
+            values::TEXT => bytes::decode_with(reader, selection, |bytes| self.push_text(bytes))?,
+            values::BOOL => integers::decode_indices(reader, selection, 2)?
+                .into_iter()
+                .map(|bit| Cell(bit as u64))
+                .collect(),
+            values::INT => integers::decode_u64(reader, selection)?.into_iter().map(Cell).collect(),
+            values::DOUBLE => {
+                floats::decode(reader, selection)?.into_iter().map(|value| Cell(value.to_bits())).collect()
+            }
+            code => {
+                let start = self.others.len();
+                self.others.extend(values::decode(reader, code, selection)?);
+                (start as u64..self.others.len() as u64).map(Cell).collect()
+            }
+        })
+    }
+
+    #[inline]
+    fn push_text(&mut self, bytes: &[u8]) -> Result<Cell, FormatError> {
+        let text = std::str::from_utf8(bytes).map_err(|_| FormatError::Invalid { what: "UTF-8" })?;
+        let start = self.text.len();
+        u32::try_from(start + text.len()).map_err(|_| FormatError::Invalid { what: "page size" })?;
+        self.text.push_str(text);
+        Ok(Cell((start as u64) << 32 | text.len() as u64))
+    }
+
+    /// Returns the value of a cell that was decoded with the type `code`.
+    #[inline]
+    pub fn get(&self, code: u8, cell: Cell) -> Scalar<'_> {
+        match code {
+            values::TEXT => Scalar::Text(self.text(cell)),
+            values::BOOL => Scalar::Bool(cell.0 != 0),
+            values::INT => Scalar::Int(cell.0 as i64),
+            values::DOUBLE => Scalar::Double(f64::from_bits(cell.0)),
+            _ => Scalar::Other(&self.others[cell.0 as usize]),
+        }
+    }
+
+    #[inline]
+    pub fn text(&self, cell: Cell) -> &str {
+        let start = (cell.0 >> 32) as usize;
+        &self.text[start..start + cell.0 as u32 as usize]
+    }
+
+    /// Returns whether `cell` has the same bits as a cell of another heap with the same type `code`.
+    pub fn is_identical(&self, code: u8, cell: Cell, (heap, other): (&ValueHeap, Cell)) -> bool {
+        match (self.get(code, cell), heap.get(code, other)) {
+            (Scalar::Text(text), Scalar::Text(other)) => text == other,
+            (Scalar::Other(value), Scalar::Other(other)) => {
+                let mut bytes = Vec::new();
+                let mut others = Vec::new();
+                canonical::put_value(&mut bytes, value);
+                canonical::put_value(&mut others, other);
+                bytes == others
+            }
+            _ => cell.0 == other.0,
+        }
+    }
+
+    /// Same as [`Scalar::memory_bytes`], but does not access strings.
+    #[inline]
+    pub fn memory_bytes(&self, code: u8, cell: Cell) -> usize {
+        if code == values::TEXT { cell.0 as u32 as usize } else { self.get(code, cell).memory_bytes() }
+    }
+}

@@ -1,0 +1,511 @@
+//! Column batches: the unit in which a scan delivers log records and spans.
+
+use std::borrow::Cow;
+use std::cell::OnceCell;
+use std::ops::RangeInclusive;
+use std::rc::Rc;
+use std::sync::{Arc, LazyLock};
+
+use foldhash::HashMap;
+
+use super::attribute_columns::AttributeColumns;
+use super::record_classes::CLASSES;
+use super::{OpenPage, PageColumns, Projection, REFERENCE, logs, metrics, spans};
+use crate::attributes::AttributeColumn;
+use crate::column::gather::{self, Positions, SparsePositions};
+use crate::column::{Column, Effort, FormatError, Selection, Vector, retain_by_mask, values};
+use crate::model::{LogRow, RecordClassifier, RequestId, Rows, Signal, SpanRow, Stream};
+
+/// The selection vector of a whole page, and the stream indices of a page with one stream.
+static ALL_ROWS: LazyLock<Vec<u32>> = LazyLock::new(|| (0..ZEROS.len() as u32).collect());
+static ZEROS: [u32; 4096] = [0; _];
+
+/// A string or integer field of log records or spans.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Field {
+    SeverityNumber,
+    SeverityText,
+    /// The event name of a log record.
+    EventName,
+    SpanName,
+    Kind,
+    StatusCode,
+    StatusMessage,
+    TraceState,
+    EventCount,
+    LinkCount,
+}
+
+impl Field {
+    /// Returns the field's signal, column and type code.
+    fn column(self) -> (Signal, Column, u8) {
+        match self {
+            Field::SeverityNumber => (Signal::Logs, logs::SEVERITY_NUMBER, values::INT),
+            Field::SeverityText => (Signal::Logs, logs::SEVERITY_TEXT, values::TEXT),
+            Field::EventName => (Signal::Logs, logs::EVENT_NAME, values::TEXT),
+            Field::SpanName => (Signal::Traces, spans::NAME, values::TEXT),
+            Field::Kind => (Signal::Traces, spans::KIND, values::INT),
+            Field::StatusCode => (Signal::Traces, spans::STATUS_CODE, values::INT),
+            Field::StatusMessage => (Signal::Traces, spans::STATUS_MESSAGE, values::TEXT),
+            Field::TraceState => (Signal::Traces, spans::TRACE_STATE, values::TEXT),
+            Field::EventCount => (Signal::Traces, spans::EVENT_COUNT, values::INT),
+            Field::LinkCount => (Signal::Traces, spans::LINK_COUNT, values::INT),
+        }
+    }
+}
+
+/// The stream of each row of a batch.
+#[derive(Clone, Debug)]
+pub struct StreamColumn<'a> {
+    /// The streams that the rows reference, and possibly others.
+    pub streams: Vec<&'a Arc<Stream>>,
+    /// For each row, an index into `streams`.
+    pub indices: Cow<'static, [u32]>,
+}
+
+/// Rows of one segment page or memtable batch, with a selection vector.
+///
+/// A column is read and decoded only when it is requested, and only for the rows that are still selected. All
+/// accessors return one element per selected row, and fail if the column cannot be read or is corrupt.
+pub struct ColumnBatch<'a> {
+    page: &'a OpenPage<'a>,
+    attributes: &'a OnceCell<AttributeColumns>,
+    pub(super) rows: Cow<'static, [u32]>,
+    /// One bit per row of the page whose body the text index has not decided; `None` for all.
+    pub(super) unverified: Option<Rc<[u64]>>,
+    /// Identifies the stored page or batch within its segment or the memtables; `None` for reassembled rows.
+    pub chunk: Option<usize>,
+    times: OnceCell<Vec<u64>>,
+    streams: OnceCell<StreamColumn<'a>>,
+}
+
+/// Like the unstable `OnceCell::get_or_try_init`.
+fn cached<T>(cell: &OnceCell<T>, init: impl FnOnce() -> Result<T, FormatError>) -> Result<&T, FormatError> {
+    match cell.get() {
+        Some(value) => Ok(value),
+        None => init().map(|value| cell.get_or_init(|| value)),
+    }
+}
+
+impl<'a> ColumnBatch<'a> {
+    /// Calls `visit` with the visible rows of `page`.
+    pub fn of_page<T, E: From<FormatError>>(
+        page: OpenPage<'_>,
+        visit: impl FnOnce(ColumnBatch<'_>) -> Result<T, E>,
+    ) -> Result<T, E> {
+        let page = &page;
+        let rows = match ALL_ROWS.get(..page.rows.len()).filter(|_| page.rows.is_all()) {
+            Some(rows) => rows.into(),
+            None => {
+                page.rows.ranges().iter().flat_map(|range| range.start as u32..range.end as u32).collect()
+            }
+        };
+        visit(ColumnBatch {
+            page,
+            attributes: &OnceCell::new(),
+            rows,
+            unverified: None,
+            chunk: None,
+            times: OnceCell::new(),
+            streams: OnceCell::new(),
+        })
+    }
+
+    /// Encodes log records or spans and calls `visit` with them.
+    pub fn of_rows<T, E: From<FormatError>>(
+        rows: Rows,
+        visit: impl FnOnce(ColumnBatch<'_>) -> Result<T, E>,
+    ) -> Result<T, E> {
+        let mut streams = Vec::new();
+        let mut indices = HashMap::default();
+        let mut index = |stream: &Arc<Stream>| {
+            *indices.entry(Arc::as_ptr(stream)).or_insert_with(|| {
+                streams.push(stream.clone());
+                streams.len() as u32 - 1
+            })
+        };
+        let references: Vec<u32> = match &rows {
+            Rows::Logs(rows) => rows.iter().map(|row| index(&row.stream)).collect(),
+            Rows::Traces(rows) => rows.iter().map(|row| index(&row.stream)).collect(),
+            Rows::Metrics(_) => unreachable!("metrics are scanned by series"),
+        };
+        let mut bytes = Vec::new();
+        let signal = rows.signal();
+        super::encode(&mut bytes, Effort::Fast, &rows, &references);
+        drop(rows);
+        let columns = PageColumns::Loaded(bytes.into());
+        let streams = &streams;
+        let rows = Selection::all(references.len());
+        ColumnBatch::of_page(
+            OpenPage { columns, signal, summary: None, times: None, streams, runs: None, rows },
+            visit,
+        )
+    }
+
+    /// The number of selected rows.
+    pub fn len(&self) -> usize {
+        self.rows.len()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.rows.is_empty()
+    }
+
+    /// Keeps the selected rows at which `mask` is true.
+    ///
+    /// # Panics
+    /// If `mask` does not have one element per selected row.
+    pub fn retain(&mut self, mask: &[bool]) {
+        assert_eq!(mask.len(), self.len(), "a mask has one element per row");
+        if mask.iter().fold(true, |all, is_kept| all & is_kept) {
+            return;
+        }
+        retain_by_mask(self.rows.to_mut(), mask);
+        self.times.get_mut().into_iter().for_each(|times| retain_by_mask(times, mask));
+        self.streams.get_mut().into_iter().for_each(|streams| retain_by_mask(streams.indices.to_mut(), mask));
+    }
+
+    /// Keeps the rows of the streams at which `mask` is true. `mask` is parallel to [`StreamColumn::streams`].
+    pub fn retain_streams(&mut self, mask: &[bool]) -> Result<(), FormatError> {
+        let indices = &self.streams()?.indices;
+        if self.page.runs.is_none() || self.times.get().is_some() {
+            self.retain(&indices.iter().map(|index| mask[*index as usize]).collect::<Vec<_>>());
+            return Ok(());
+        }
+        // The indices of a page with runs are sorted.
+        let start = |stream: u32| indices.partition_point(|index| *index < stream);
+        let runs: Vec<_> =
+            (0..).zip(mask).filter(|run| *run.1).map(|(at, _)| start(at)..start(at + 1)).collect();
+        let take =
+            |values: &[u32]| runs.iter().map(|run| &values[run.clone()]).collect::<Vec<_>>().concat().into();
+        self.rows = take(&self.rows);
+        self.streams.get_mut().into_iter().for_each(|streams| streams.indices = take(&streams.indices));
+        Ok(())
+    }
+
+    /// Returns a batch of the selected rows at which `mask` is true.
+    #[must_use]
+    pub fn subset(&self, mask: &[bool]) -> ColumnBatch<'a> {
+        let mut subset = ColumnBatch {
+            rows: self.rows.clone(),
+            unverified: self.unverified.clone(),
+            times: OnceCell::new(),
+            streams: self.streams.clone(),
+            ..*self
+        };
+        subset.retain(mask);
+        subset
+    }
+
+    /// Returns the stored page or batch, and the positions of the selected rows in it.
+    pub fn origin(&self) -> Option<(usize, &[u32])> {
+        Some((self.chunk?, &self.rows))
+    }
+
+    /// Keeps the selected rows whose positions satisfy `test`.
+    pub fn retain_positions(&mut self, test: impl Fn(usize) -> bool) {
+        self.retain(&Vec::from_iter(self.rows.iter().map(|row| test(*row as usize))));
+    }
+
+    pub(super) fn positions(&self) -> Positions<'_> {
+        Positions { count: self.page.rows.count(), rows: &self.rows }
+    }
+
+    fn integers(&self, column: Column) -> Result<Vec<i64>, FormatError> {
+        match if self.is_empty() { None } else { self.page.column(column)? } {
+            Some(mut reader) => gather::integers(&mut reader, self.positions()),
+            None => Ok(vec![0; self.len()]),
+        }
+    }
+
+    fn ids<const N: usize>(&self, column: Column, at: Positions<'_>) -> Result<Vec<[u8; N]>, FormatError> {
+        match if at.rows.is_empty() { None } else { self.page.column(column)? } {
+            Some(mut reader) => gather::ids(&mut reader, at),
+            None => Ok(vec![[0; N]; at.rows.len()]),
+        }
+    }
+
+    /// Returns bounds of the event times without reading a column; `None` if they are not recorded.
+    pub fn time_bounds(&self) -> Option<RangeInclusive<u64>> {
+        self.page.times.clone()
+    }
+
+    /// Returns the event times in Unix nanoseconds: a span's start, or a record's time or else observed time.
+    pub fn times(&self) -> Result<&[u64], FormatError> {
+        let times = cached(&self.times, || {
+            let mut times = self.integers(match self.page.signal {
+                Signal::Metrics => metrics::TIME,
+                Signal::Logs => logs::TIME,
+                Signal::Traces => spans::START_TIME,
+            })?;
+            if self.page.signal == Signal::Logs && times.contains(&0) {
+                let pairs = times.iter_mut().zip(self.integers(logs::OBSERVED_TIME)?);
+                pairs.filter(|(time, _)| **time == 0).for_each(|(time, observed)| *time = observed);
+            }
+            Ok(times.into_iter().map(|time| time as u64).collect())
+        });
+        times.map(Vec::as_slice)
+    }
+
+    /// Returns span durations in nanoseconds, or 0 for a span that ends before it starts.
+    pub fn durations(&self) -> Result<Vec<u64>, FormatError> {
+        let mut durations: Vec<u64> =
+            self.integers(spans::DURATION)?.into_iter().map(|nanos| nanos as u64).collect();
+        let longest = durations.iter().fold(0, |bits, nanos| bits | nanos);
+        if self.time_bounds().is_none_or(|times| times.end().checked_add(longest).is_none()) {
+            for (nanos, start) in durations.iter_mut().zip(self.times()?) {
+                *nanos = start.wrapping_add(*nanos).saturating_sub(*start);
+            }
+        }
+        Ok(durations)
+    }
+
+    /// Returns the index of each row's stream in the page's dictionary.
+    pub fn references(&self) -> Result<Vec<u32>, FormatError> {
+        if self.is_empty() {
+            return Ok(Vec::new());
+        }
+        let mut reader = self.page.column(REFERENCE)?.ok_or(FormatError::Invalid { what: "references" })?;
+        gather::indices(&mut reader, self.positions(), self.page.streams.len())
+    }
+
+    /// Returns the dictionary that [`ColumnBatch::references`] refers to.
+    pub fn page_streams(&self) -> &'a [Arc<Stream>] {
+        self.page.streams
+    }
+
+    /// Returns the stream (resource and scope) of each row.
+    pub fn streams(&self) -> Result<&StreamColumn<'a>, FormatError> {
+        let invalid = FormatError::Invalid { what: "stream reference" };
+        let all = self.page.streams;
+        cached(&self.streams, || {
+            if let (Some([(stream, _)]), Some(zeros)) = (self.page.runs.as_deref(), ZEROS.get(..self.len())) {
+                return Ok(StreamColumn {
+                    streams: vec![all.get(*stream).ok_or(invalid)?],
+                    indices: zeros.into(),
+                });
+            }
+            let mut streams = Vec::new();
+            if let Some(runs) = &self.page.runs {
+                let mut indices = Vec::with_capacity(self.len());
+                let mut end = 0;
+                for (stream, rows) in runs {
+                    end += rows;
+                    indices
+                        .resize(self.rows.partition_point(|row| (*row as usize) < end), streams.len() as u32);
+                    streams.push(all.get(*stream).ok_or_else(|| invalid.clone())?);
+                }
+                return if indices.len() == self.len() {
+                    Ok(StreamColumn { streams, indices: indices.into() })
+                } else {
+                    Err(invalid)
+                };
+            }
+            let mut indices = self.references()?;
+            let (min, max) =
+                indices.iter().fold((u32::MAX, 0), |(min, max), index| (min.min(*index), max.max(*index)));
+            if min <= max && (max - min) as usize * 16 < indices.len() {
+                indices.iter_mut().for_each(|index| *index -= min);
+                streams.extend(&all[min as usize..=max as usize]);
+                return Ok(StreamColumn { streams, indices: indices.into() });
+            }
+            let mut renumbered = vec![u32::MAX; (max + 1).saturating_sub(min) as usize];
+            for index in &mut indices {
+                let new = &mut renumbered[(*index - min) as usize];
+                if *new == u32::MAX {
+                    *new = streams.len() as u32;
+                    streams.push(&all[*index as usize]);
+                }
+                *index = *new;
+            }
+            Ok(StreamColumn { streams, indices: indices.into() })
+        })
+    }
+
+    /// Returns the values of a field, or nulls if it belongs to the other signal.
+    pub fn field(&self, field: Field) -> Result<Vector, FormatError> {
+        let (signal, column, code) = field.column();
+        match if signal == self.page.signal { self.page.column(column)? } else { None } {
+            Some(mut reader) => gather::vector(&mut reader, code, self.positions()),
+            None => Ok(Vector::nulls(self.len())),
+        }
+    }
+
+    /// Returns the trace ids; zeros for log records without one.
+    pub fn trace_ids(&self) -> Result<Vec<[u8; 16]>, FormatError> {
+        self.ids(
+            if self.page.signal == Signal::Logs { logs::TRACE_ID } else { spans::TRACE_ID },
+            self.positions(),
+        )
+    }
+
+    /// Returns the span ids; zeros for log records without one.
+    pub fn span_ids(&self) -> Result<Vec<[u8; 8]>, FormatError> {
+        self.ids(
+            if self.page.signal == Signal::Logs { logs::SPAN_ID } else { spans::SPAN_ID },
+            self.positions(),
+        )
+    }
+
+    /// Returns the trace ids of all spans in the page, selected or not. An id may be repeated.
+    pub fn page_trace_ids(&self) -> Result<Vec<[u8; 16]>, FormatError> {
+        let reader = self.page.column(spans::TRACE_ID)?;
+        reader.map_or(Ok(Vec::new()), |mut reader| gather::id_entries(&mut reader, self.page.rows.count()))
+    }
+
+    /// Returns whether the trace id of each span satisfies `matches`.
+    pub fn test_traces(&self, matches: impl Fn([u8; 16]) -> bool) -> Result<Vec<bool>, FormatError> {
+        let mut reader =
+            self.page.column(spans::TRACE_ID)?.ok_or(FormatError::Invalid { what: "trace ids" })?;
+        gather::test_ids(&mut reader, self.positions(), matches)
+    }
+
+    /// Deselects the spans whose trace id does not satisfy `matches`. Cheap if no trace of the page does.
+    pub fn retain_traces(&mut self, matches: impl Fn([u8; 16]) -> bool) -> Result<(), FormatError> {
+        let has_match = self.page_trace_ids()?.into_iter().any(&matches);
+        self.retain(&if has_match { self.test_traces(matches)? } else { vec![false; self.len()] });
+        Ok(())
+    }
+
+    pub fn page(&self) -> &'a OpenPage<'a> {
+        self.page
+    }
+
+    /// Returns a function that tells whether any column of the page has been accessed.
+    pub fn access_probe(&self) -> impl Fn() -> bool + use<'a> {
+        let page = self.page;
+        move || if let PageColumns::Lazy(source) = &page.columns { source.is_accessed() } else { true }
+    }
+
+    /// Returns the kinds of spans, as OTLP's `SpanKind`.
+    pub fn kinds(&self) -> Result<Vec<u8>, FormatError> {
+        Ok(self.integers(spans::KIND)?.into_iter().map(|kind| kind as u8).collect())
+    }
+
+    /// Returns the parent ids of spans; zeros for roots.
+    pub fn parent_ids(&self) -> Result<Vec<[u8; 8]>, FormatError> {
+        self.page.table(|table| Ok(spans::decode_ids(table, &self.positions().selection())?.1))
+    }
+
+    /// Returns whether each span has no parent id.
+    pub fn are_roots(&self) -> Result<Vec<bool>, FormatError> {
+        let Some(mut reader) = self.page.column(spans::PARENT_DISTANCE)? else {
+            return Ok(self.parent_ids()?.into_iter().map(|id| id == [0; 8]).collect());
+        };
+        let distances = gather::all_integers(&mut reader, self.page.rows.count())?;
+        let orphans = SparsePositions::of_optional(self.positions(), &distances, |distance| *distance == 0);
+        let parents = self.ids::<8>(spans::PARENT_SPAN_ID, orphans.positions())?;
+        let mut are_roots = orphans.is_present;
+        if parents.iter().any(|id| *id != [0; 8]) {
+            are_roots
+                .iter_mut()
+                .filter(|is_orphan| **is_orphan)
+                .zip(parents)
+                .for_each(|(is_root, id)| *is_root = id == [0; 8]);
+        }
+        Ok(are_roots)
+    }
+
+    /// Returns the request ids of all log records in the page, selected or not. An id may be repeated.
+    pub fn page_requests(&self) -> Result<Vec<RequestId>, FormatError> {
+        let Some(mut reader) = self.page.column(logs::REQUEST)? else { return Ok(vec![RequestId(0)]) };
+        let ids = gather::id_entries(&mut reader, self.page.rows.count())?;
+        Ok(ids.into_iter().map(|id| RequestId(u128::from_be_bytes(id))).collect())
+    }
+
+    /// Returns the deduplication keys of log records: request id and position in the request.
+    pub fn record_keys(&self) -> Result<impl Iterator<Item = (RequestId, u32)> + use<>, FormatError> {
+        let requests = self.ids(logs::REQUEST, self.positions())?.into_iter();
+        let ordinals = self.integers(logs::ORDINAL)?.into_iter().map(|ordinal| ordinal as u32);
+        Ok(requests.map(|id| RequestId(u128::from_be_bytes(id))).zip(ordinals))
+    }
+
+    /// Returns the length of each log body in bytes; `None` if the page does not record it.
+    pub fn body_lengths(&self) -> Result<Option<Vec<i64>>, FormatError> {
+        self.page
+            .column(logs::BODY_LENGTH)?
+            .map(|mut reader| gather::integers(&mut reader, self.positions()))
+            .transpose()
+    }
+
+    /// Returns the class of each log record; `None` unless the page has classes from this version of `classifier`.
+    pub fn record_classes(&self, classifier: RecordClassifier) -> Result<Option<Vector>, FormatError> {
+        let reader = if self.page.signal == Signal::Logs { self.page.column(CLASSES)? } else { None };
+        let Some(mut reader) = reader else { return Ok(None) };
+        let is_current = reader.varint()? == u64::from(classifier.version);
+        is_current.then(|| gather::vector(&mut reader, values::INT, self.positions())).transpose()
+    }
+
+    /// Returns the record count and body bytes of each of [`ColumnBatch::streams`] without reading a column; `None`
+    /// if the page does not record them or a stream is partly selected.
+    pub fn stream_volumes(&self) -> Option<Vec<(u64, u64)>> {
+        let runs = self.page.runs.as_ref()?;
+        let bytes = &self.page.summary?.body_bytes;
+        let mut end = 0;
+        let mut rest = &self.rows[..];
+        let volumes = runs.iter().zip(bytes).map(|((_, rows), bytes)| {
+            end += rows;
+            match rest.split_off(..rest.partition_point(|row| (*row as usize) < end))?.len() {
+                0 => Some((0, 0)),
+                selected => (selected == *rows).then_some((*rows as u64, u64::from(*bytes))),
+            }
+        });
+        if runs.len() == bytes.len() { volumes.collect() } else { None }
+    }
+
+    fn attributes(&self) -> Result<&'a AttributeColumns, FormatError> {
+        cached(self.attributes, || AttributeColumns::open(self.page))
+    }
+
+    fn may_have(&self, of_events: bool, matches: impl Fn(&str) -> bool) -> bool {
+        let keys = self.page.summary.and_then(|summary| summary.attributes(of_events));
+        keys.is_none_or(|mut keys| keys.any(|key| matches(&key.key)))
+    }
+
+    /// Returns false if no span event in the page has the attribute `key`.
+    pub fn may_have_event_attribute(&self, key: &str) -> bool {
+        self.may_have(true, |other| other == key)
+    }
+
+    /// Returns the page's attribute columns whose key satisfies `matches`.
+    pub fn attribute_columns(
+        &self,
+        matches: impl Fn(&str) -> bool,
+    ) -> Result<Vec<&'a AttributeColumn>, FormatError> {
+        if !self.may_have(false, &matches) {
+            return Ok(Vec::new());
+        }
+        Ok(self.attributes()?.layout.columns.iter().filter(|column| matches(&column.key)).collect())
+    }
+
+    /// Returns the attribute keys that occur in the selected rows. A key may be repeated.
+    pub fn attribute_keys(&self) -> Result<Vec<&'a str>, FormatError> {
+        Ok(self.attributes()?.layout.keys_of(self.positions()))
+    }
+
+    /// Returns whether some row of the page has the attribute `key` more than once.
+    pub fn repeats_attribute(&self, key: &str) -> Result<bool, FormatError> {
+        Ok(self.may_have(false, |other| other == key) && self.attributes()?.layout.repeats(key))
+    }
+
+    /// Returns each row's first value of the attribute `key`.
+    pub fn attribute(&self, key: &str) -> Result<Vector, FormatError> {
+        if self.is_empty() || !self.may_have(false, |other| other == key) {
+            return Ok(Vector::nulls(self.len()));
+        }
+        let columns = self.attributes()?;
+        columns.layout.vector(key, self.positions(), |index| columns.values(self.page, index))
+    }
+
+    /// Materializes the selected log records; none if the batch holds spans.
+    pub fn logs(&self, projection: &Projection<'_>) -> Result<Vec<LogRow>, FormatError> {
+        let rows = self.page.read(&self.positions().selection(), projection)?;
+        Ok(if let Rows::Logs(rows) = rows { rows } else { Vec::new() })
+    }
+
+    /// Materializes the selected spans; none if the batch holds log records.
+    pub fn spans(&self, projection: &Projection<'_>) -> Result<Vec<SpanRow>, FormatError> {
+        let rows = self.page.read(&self.positions().selection(), projection)?;
+        Ok(if let Rows::Traces(rows) = rows { rows } else { Vec::new() })
+    }
+}

@@ -1,0 +1,257 @@
+//! Log records and spans as flushes and compactions move them: decoded into columns, but not materialized as rows.
+
+use std::ops::Range;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use foldhash::HashMap;
+
+use super::chunk_table::{self, ChunkColumn, ChunkTable, Run};
+use super::record_columns::RecordColumns;
+use super::{OpenPage, PageColumns, Projection, REFERENCE, logs, spans};
+use crate::column::{ChunkPosition, Column, Effort, FormatError, Selection, ValueHeap, integers};
+use crate::model::{Rows, Signal, Span, Stream, weight};
+
+/// The columns of a table in the order in which they are written.
+pub(super) type Schema = &'static [(Column, FieldType)];
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum FieldType {
+    U8,
+    U32,
+    U64,
+    /// Same as `U64`, but the column is omitted if all values are 0.
+    OptionalU64,
+    /// Same as `U64`, but possibly stored relative to the previous column.
+    ObservedTime,
+    /// 8 bytes.
+    ShortId,
+    /// 16 bytes.
+    LongId,
+    /// Two columns that are encoded together.
+    SpanAndParentId,
+    Text,
+    Body,
+    Attributes,
+    /// The number of items that a row has in the given column.
+    ListLength(Column),
+    ListItems(Schema),
+}
+
+fn schema_of(signal: Signal) -> Schema {
+    match signal {
+        Signal::Metrics => unreachable!("points are moved in series chunks"),
+        Signal::Logs => logs::SCHEMA,
+        Signal::Traces => spans::SCHEMA,
+    }
+}
+
+/// The decoded log records or spans of a page or batch.
+#[derive(Debug)]
+pub struct RecordChunk {
+    signal: Signal,
+    table: ChunkTable,
+    heap: ValueHeap,
+    /// The stream, the estimated size and the end time of each row.
+    streams: Vec<Arc<Stream>>,
+    weights: Vec<usize>,
+    last_times_unix_nano: Vec<u64>,
+}
+
+/// The fields by which a row is sorted: stream or trace id, event time, request or span id, and ordinal or span kind.
+type KeyFields = (u128, u64, u128, u32);
+
+/// Returns the values of a column whose type the schema guarantees.
+macro_rules! values {
+    ($table:expr, $column:expr, $type:ident) => {
+        match $table.column($column) {
+            ChunkColumn::$type(values) => values,
+            _ => unreachable!("the schema gives the column this type"),
+        }
+    };
+}
+
+impl OpenPage<'_> {
+    /// Decodes the visible log records or spans.
+    ///
+    /// # Panics
+    /// If this is a page of points.
+    pub fn record_chunk(&self) -> Result<RecordChunk, FormatError> {
+        let signal = self.signal;
+        let len = self.rows.len();
+        let text_bytes = match &self.columns {
+            PageColumns::Loaded(bytes) => bytes.len() / self.rows.count().max(1) * len,
+            PageColumns::Lazy(_) => 0,
+        };
+        let mut heap = ValueHeap::with_capacity(text_bytes);
+        let (references, table) = self.table(|table| {
+            let references = table.read_required(REFERENCE, &self.rows, |reader, selection| {
+                integers::decode_indices(reader, selection, self.streams.len())
+            })?;
+            let decoded = ChunkTable::decode(table, schema_of(signal), &self.rows, &mut heap)?;
+            table.finish().map(|()| (references, decoded))
+        })?;
+        let last_times_unix_nano = match signal {
+            Signal::Traces => (values!(table, spans::START_TIME, Integers).iter())
+                .zip(values!(table, spans::DURATION, Integers))
+                .map(|(start, duration)| start.wrapping_add(*duration).max(*start))
+                .collect(),
+            _ => (values!(table, logs::TIME, Integers).iter())
+                .zip(values!(table, logs::OBSERVED_TIME, Integers))
+                .map(|(time, observed)| if *time != 0 { *time } else { *observed })
+                .collect(),
+        };
+        Ok(RecordChunk {
+            signal,
+            streams: references.into_iter().map(|index| self.streams[index].clone()).collect(),
+            weights: table.weights(&heap, len, weight::RECORD_BYTES),
+            last_times_unix_nano,
+            table,
+            heap,
+        })
+    }
+}
+
+impl RecordChunk {
+    /// Returns each row with the fields of its sort key.
+    pub fn into_records<K>(self, key: impl Fn(KeyFields) -> K) -> Vec<(K, RecordRef)> {
+        let chunk = Rc::new(self);
+        let table = &chunk.table;
+        let rows = 0..chunk.streams.len();
+        let record = |row, fields| (key(fields), RecordRef { chunk: chunk.clone(), row });
+        if chunk.signal == Signal::Logs {
+            let requests = values!(table, logs::REQUEST, LongIds);
+            let ordinals = values!(table, logs::ORDINAL, Integers);
+            let fields = |row: usize| {
+                let stream = chunk.streams[row].id.0;
+                let time = chunk.last_times_unix_nano[row];
+                (stream, time, u128::from_be_bytes(requests[row]), ordinals[row] as u32)
+            };
+            return rows.map(|row| record(row, fields(row))).collect();
+        }
+        let traces = values!(table, spans::TRACE_ID, LongIds);
+        let ids = values!(table, spans::SPAN_ID, SpanAndParentIds);
+        let starts = values!(table, spans::START_TIME, Integers);
+        let kinds = values!(table, spans::KIND, Integers);
+        let fields = |row: usize| {
+            (
+                u128::from_be_bytes(traces[row]),
+                starts[row],
+                u64::from_be_bytes(ids[row][0]).into(),
+                kinds[row] as u32,
+            )
+        };
+        rows.map(|row| record(row, fields(row))).collect()
+    }
+
+    fn run(&self, rows: Range<usize>) -> Run<'_> {
+        Run { table: &self.table, heap: &self.heap, rows }
+    }
+}
+
+/// One row of a [`RecordChunk`].
+#[derive(Clone, Debug)]
+pub struct RecordRef {
+    chunk: Rc<RecordChunk>,
+    row: usize,
+}
+
+impl RecordRef {
+    /// Converts a single log record or span. This is slow.
+    pub fn of_row(row: &Rows) -> Self {
+        let stream = match row {
+            Rows::Metrics(_) => unreachable!("points are moved in series chunks"),
+            Rows::Logs(rows) => &rows[0].stream,
+            Rows::Traces(rows) => &rows[0].stream,
+        };
+        let encode = |out: &mut Vec<u8>| super::encode(out, Effort::Fast, row, &[0]);
+        let chunk = single_row_page(row.signal(), stream, encode).record_chunk();
+        RecordRef { chunk: Rc::new(chunk.expect("the page was just encoded")), row: 0 }
+    }
+
+    /// Returns the row as a list with one element. This is slow.
+    pub fn materialize(&self) -> Rows {
+        let mut records = PageRecords::default();
+        records.push(self.clone());
+        let columns = records.gather(self.signal());
+        let encode = |out: &mut Vec<u8>| columns.encode(out, Effort::Fast, &[0]);
+        let page = single_row_page(self.signal(), self.stream(), encode);
+        page.read(&page.rows, &Projection::ALL).expect("the page was just encoded")
+    }
+
+    /// Returns true if both rows are known to be bitwise equal, without materializing them.
+    pub fn is_identical(&self, other: &RecordRef) -> bool {
+        let [run, other_run] = [self, other].map(|record| record.chunk.run(record.row..record.row + 1));
+        // The streams of segments are interned.
+        Arc::ptr_eq(self.stream(), other.stream()) && run.is_identical(&other_run)
+    }
+
+    pub fn signal(&self) -> Signal {
+        self.chunk.signal
+    }
+
+    pub fn stream(&self) -> &Arc<Stream> {
+        &self.chunk.streams[self.row]
+    }
+
+    /// Same as [`weight::of_record`] or [`weight::of_span`].
+    pub fn weight(&self) -> usize {
+        self.chunk.weights[self.row]
+    }
+
+    /// Same as [`Rows::last_time_unix_nano`].
+    pub fn last_time_unix_nano(&self) -> u64 {
+        self.chunk.last_times_unix_nano[self.row]
+    }
+
+    /// Returns whether this is a span with the status `error`.
+    pub fn has_error(&self) -> bool {
+        self.signal() == Signal::Traces
+            && values!(self.chunk.table, spans::STATUS_CODE, Integers)[self.row]
+                == u64::from(Span::STATUS_ERROR)
+    }
+
+    /// Returns whether this is a span with events.
+    pub fn has_events(&self) -> bool {
+        self.signal() == Signal::Traces
+            && values!(self.chunk.table, spans::EVENT_COUNT, Integers)[self.row] > 0
+    }
+}
+
+fn single_row_page(signal: Signal, stream: &Arc<Stream>, encode: impl FnOnce(&mut Vec<u8>)) -> OpenPage<'_> {
+    let mut bytes = Vec::new();
+    encode(&mut bytes);
+    OpenPage {
+        columns: PageColumns::Loaded(bytes.into()),
+        signal,
+        summary: None,
+        times: None,
+        streams: std::slice::from_ref(stream),
+        runs: None,
+        rows: Selection::all(1),
+    }
+}
+
+/// The rows of a page that is being built.
+#[derive(Debug, Default)]
+pub struct PageRecords {
+    chunks: Vec<Rc<RecordChunk>>,
+    index_of: HashMap<*const RecordChunk, u32>,
+    rows: Vec<ChunkPosition>,
+}
+
+impl PageRecords {
+    pub fn push(&mut self, RecordRef { chunk, row }: RecordRef) {
+        let chunk = *self.index_of.entry(Rc::as_ptr(&chunk)).or_insert_with(|| {
+            self.chunks.push(chunk);
+            self.chunks.len() as u32 - 1
+        });
+        self.rows.push(ChunkPosition { chunk, index: row as u32 });
+    }
+
+    /// Returns the columns of the rows, which must belong to `signal`.
+    pub fn gather(&self, signal: Signal) -> RecordColumns<'_> {
+        let sources = Vec::from_iter(self.chunks.iter().map(|chunk| (&chunk.table, &chunk.heap)));
+        chunk_table::gather(schema_of(signal), &sources, &self.rows)
+    }
+}

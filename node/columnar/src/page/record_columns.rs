@@ -1,0 +1,132 @@
+//! The borrowed columns of log records or spans from which a page is encoded and indexed.
+
+use std::sync::Arc;
+
+use super::spans::{self, SpanId};
+use super::{bodies, logs, put_ids, write_page};
+use crate::attributes::Shapes;
+use crate::column::{Column, Effort, Scalar, TableWriter, bytes, integers};
+use crate::index::{LogColumns, SpanColumns};
+use crate::model::Stream;
+
+/// A table of log records, spans, span events or span links. Its columns are in the order of their schema.
+#[derive(Debug)]
+pub struct RecordColumns<'a> {
+    pub(super) len: usize,
+    pub(super) columns: Vec<(Column, Values<'a>)>,
+}
+
+/// The values of one column.
+#[derive(Debug)]
+pub(super) enum Values<'a> {
+    /// The column is not written.
+    Omitted,
+    Integers(Vec<u64>),
+    ObservedTimes(Vec<u64>),
+    ShortIds(Vec<[u8; 8]>),
+    LongIds(Vec<[u8; 16]>),
+    SpanAndParentIds(Vec<[SpanId; 2]>),
+    Texts(Vec<&'a str>),
+    Bodies(Vec<Scalar<'a>>),
+    Attributes(Shapes<'a>),
+    /// The concatenated list items of all rows.
+    Table(RecordColumns<'a>),
+}
+
+impl<'a> Values<'a> {
+    pub(super) fn integers(values: impl Iterator<Item: Into<u64>>) -> Self {
+        Values::Integers(values.map(Into::into).collect())
+    }
+
+    pub(super) fn optional_integers(values: impl Iterator<Item = u64> + Clone) -> Self {
+        if values.clone().all(|value| value == 0) { Values::Omitted } else { Values::integers(values) }
+    }
+
+    pub(super) fn texts(values: impl Iterator<Item = &'a Arc<str>>) -> Self {
+        Values::Texts(values.map(|text| &**text).collect())
+    }
+}
+
+/// Returns the values of a column whose type the schema guarantees.
+macro_rules! values {
+    ($table:expr, $column:expr, $type:ident) => {
+        match $table.columns.iter().find(|(column, _)| *column == $column) {
+            Some((_, Values::$type(values))) => values,
+            _ => unreachable!("the schema has this column"),
+        }
+    };
+}
+
+impl RecordColumns<'_> {
+    /// Appends the page to `out`. `references` has the dictionary index of each row's stream.
+    pub fn encode(&self, out: &mut Vec<u8>, effort: Effort, references: &[u32]) {
+        assert_eq!(self.len, references.len(), "every row references a stream");
+        write_page(out, effort, references, |table| self.write(table, references));
+    }
+
+    fn write(&self, table: &mut TableWriter<'_>, references: &[u32]) {
+        for (column, values) in &self.columns {
+            let column = *column;
+            match values {
+                Values::Omitted => {}
+                Values::Integers(values) => {
+                    table.column(column, |out, effort| {
+                        integers::encode_u64(out, effort, values.iter().copied())
+                    });
+                }
+                Values::ObservedTimes(observed) => {
+                    logs::encode_observed_times(table, observed, values!(self, logs::TIME, Integers));
+                }
+                Values::ShortIds(ids) => {
+                    table.column(column, |out, effort| put_ids(out, effort, ids, |id| id))
+                }
+                Values::LongIds(ids) => {
+                    table.column(column, |out, effort| put_ids(out, effort, ids, |id| id))
+                }
+                Values::SpanAndParentIds(ids) => spans::encode_ids(table, ids),
+                Values::Texts(texts) => table.column(column, |out, effort| {
+                    bytes::encode(out, effort, &texts.iter().map(|text| text.as_bytes()).collect::<Vec<_>>());
+                }),
+                Values::Bodies(values) => bodies::encode(table, values, references),
+                Values::Attributes(shapes) => table.column(column, |out, effort| shapes.encode(out, effort)),
+                Values::Table(items) => table.table(column, items.len, |table| items.write(table, &[])),
+            }
+        }
+    }
+
+    /// Returns the columns that are indexed and classified. `streams` has the stream of each row.
+    ///
+    /// # Panics
+    /// If the rows are not log records.
+    pub fn of_logs<'c>(&'c self, streams: &'c [&'c Stream]) -> LogColumns<'c> {
+        LogColumns {
+            streams,
+            times_unix_nano: values!(self, logs::TIME, Integers),
+            severity_numbers: values!(self, logs::SEVERITY_NUMBER, Integers),
+            trace_ids: values!(self, logs::TRACE_ID, LongIds),
+            bodies: values!(self, logs::BODY, Bodies),
+            attributes: values!(self, logs::ATTRIBUTES, Attributes),
+        }
+    }
+
+    /// Same as [`RecordColumns::of_logs`], for spans.
+    pub fn of_spans<'c>(&'c self, streams: &'c [&'c Stream]) -> SpanColumns<'c> {
+        SpanColumns {
+            streams,
+            trace_ids: values!(self, spans::TRACE_ID, LongIds),
+            span_and_parent_ids: values!(self, spans::SPAN_ID, SpanAndParentIds),
+            names: values!(self, spans::NAME, Texts),
+            kinds: values!(self, spans::KIND, Integers),
+            starts_unix_nano: values!(self, spans::START_TIME, Integers),
+            durations_nano: values!(self, spans::DURATION, Integers),
+            status_codes: values!(self, spans::STATUS_CODE, Integers),
+            attributes: values!(self, spans::ATTRIBUTES, Attributes),
+            event_attributes: values!(
+                values!(self, spans::EVENTS, Table),
+                spans::event::ATTRIBUTES,
+                Attributes
+            ),
+            link_attributes: values!(values!(self, spans::LINKS, Table), spans::link::ATTRIBUTES, Attributes),
+        }
+    }
+}

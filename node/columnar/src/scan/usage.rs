@@ -1,0 +1,54 @@
+//! The stored sizes of a snapshot, by tenant, series and row (ADR 56).
+
+use std::collections::BTreeSet;
+
+use super::{ScanBudget, ScanError, ScanScope};
+use crate::model::{LogRow, Metric, Resource, Scope, Shard, Signal, SpanRow, Tenant, Window};
+
+/// The sizes of a snapshot's segments in the whole cluster: a replica stands for all replicas of its shards.
+pub trait StorageUsage {
+    /// Visits the sizes of all tenants in `shards`, without expired windows. Blocking.
+    ///
+    /// # Errors
+    /// If a segment's directory cannot be read, or `visit` fails.
+    fn each_group(
+        &self,
+        shards: &BTreeSet<Shard>,
+        visit: &mut dyn FnMut(GroupSize<'_>) -> Result<(), ScanError>,
+    ) -> Result<(), ScanError>;
+
+    /// Divides the bytes of the windows that start in `scope` among a bounded sample of their items. Deleted rows are not
+    /// visited. Blocking.
+    ///
+    /// # Errors
+    /// If a segment cannot be read, a limit is reached, or `visit` fails.
+    fn sample(
+        &self,
+        signal: Signal,
+        scope: &ScanScope,
+        budget: &ScanBudget,
+        visit: UsageVisitor<'_>,
+    ) -> Result<(), ScanError>;
+}
+
+/// The size of the rows that one segment has for a tenant and a shard.
+#[derive(Clone, Copy, Debug)]
+pub struct GroupSize<'a> {
+    pub tenant: &'a Tenant,
+    pub window: Window,
+    pub bytes: f64,
+    /// If other segments may have the same rows, the last time at which rows were added, in Unix nanoseconds.
+    pub duplicated_unix_nano: Option<u64>,
+}
+
+/// Something that occupies bytes. Points count twice: for their resource, and for their metric.
+#[derive(Clone, Copy, Debug)]
+pub enum UsageItem<'a> {
+    MetricResource(&'a Resource),
+    Metric(&'a Scope, &'a Metric),
+    Log(&'a LogRow),
+    Span(&'a SpanRow),
+}
+
+/// Receives an item, and the bytes that it stands for.
+pub type UsageVisitor<'a> = &'a mut dyn FnMut(UsageItem<'_>, f64) -> Result<(), ScanError>;
