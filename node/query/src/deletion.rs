@@ -11,13 +11,13 @@ use oteld_columnar::scan::{
     BatchVisitor, ColumnBatch, Deduplication, Flow, MatchSink, PointProjection, Predicate, Projection, Scan,
     ScanBudget, ScanError, ScanRequest, ScanScope,
 };
+use oteld_query_foundation::leaf::Merge;
+use oteld_query_foundation::text::value_text;
+use oteld_query_foundation::{LeafContext, Limits, QueryError};
+use oteld_traceql::trace::service_name;
 use serde::{Deserialize, Serialize};
 
-use crate::leaf::Merge;
 use crate::selection::Selection;
-use crate::text::value_text;
-use crate::traceql::trace::service_name;
-use crate::{LeafContext, Limits, QueryError};
 
 /// A preview has the newest so many rows, each cut to this many characters.
 const EXAMPLES_MAX: usize = 5;

@@ -1,4 +1,5 @@
-//! The PromQL, LogQL and TraceQL engines: parsing, planning and evaluation on top of store scans.
+//! The query layer as a node uses it: the [`promql`], [`logql`] and [`traceql`] engines, the operations that combine them,
+//! and the table of leaf requests with its codec.
 //!
 //! Every language runs in three phases. The front parses and plans the query, producing a [`Request`].
 //! Each storage node executes that request on its local rows with [`leaf()`]. The front then merges the replies
@@ -43,34 +44,6 @@
 //! # Ok::<(), oteld_query::QueryError>(())
 //! ```
 
-// Foundations.
-pub mod error;
-pub mod limits;
-mod leaf;
-pub mod footprint;
-mod math;
-pub mod text;
-pub mod duration;
-mod byte_size;
-mod string_literal;
-pub mod regexp;
-pub mod labels;
-mod label_value;
-pub mod timeline;
-pub mod template;
-mod vectorized;
-mod text_search;
-mod subquery;
-mod own_series;
-pub mod versions;
-
-// The engines, which do not import each other.
-pub mod promql;
-pub mod logql;
-pub mod traceql;
-
-// Users of the engines.
-pub mod analysis;
 pub mod sampling;
 pub mod search;
 pub mod semi_join;
@@ -81,10 +54,12 @@ pub mod usage;
 pub mod result_cache;
 mod dispatch;
 
-#[cfg(test)]
-mod test_store;
-
 pub use dispatch::{LeafCaches, LeafReply, LeafRequest, Partitioning, Request, leaf};
-pub use error::{QueryError, QueryErrorKind};
-pub use leaf::{LeafContext, Merge};
-pub use limits::Limits;
+pub use oteld_analysis as analysis;
+pub use oteld_logql as logql;
+pub use oteld_promql as promql;
+pub use oteld_query_foundation::{LeafContext, Limits, Merge, QueryError, QueryErrorKind};
+pub use oteld_query_foundation::{
+    duration, error, footprint, labels, limits, regexp, template, text, timeline, versions,
+};
+pub use oteld_traceql as traceql;

@@ -1,11 +1,10 @@
 //! Queries that select stored rows one by one, in the language of their signal. Deletions and exports use them.
 
 use oteld_columnar::model::Signal;
-
-use crate::logql::selection::RecordSelection;
-use crate::promql::selection::SeriesSelection;
-use crate::traceql::selection::SpanSelection;
-use crate::{Limits, QueryError};
+use oteld_logql::selection::RecordSelection;
+use oteld_promql::selection::SeriesSelection;
+use oteld_query_foundation::{Limits, QueryError};
+use oteld_traceql::selection::SpanSelection;
 
 pub(crate) enum Selection {
     Series(SeriesSelection),

@@ -5,13 +5,15 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use oteld_columnar::model::Signal;
+use oteld_logql as logql;
+use oteld_logql::ast::{LogQuery, Query};
+use oteld_query_foundation::subquery::NewestTraces;
+use oteld_query_foundation::{LeafContext, Limits, QueryError, QueryErrorKind};
+use oteld_traceql as traceql;
+use oteld_traceql::ast::Spanset;
 use serde::{Deserialize, Serialize};
 
-use crate::logql::ast::{LogQuery, Query};
-use crate::subquery::NewestTraces;
-pub use crate::subquery::{Subquery, TRACES_MAX};
-use crate::traceql::ast::Spanset;
-use crate::{LeafContext, Limits, QueryError, QueryErrorKind, logql, traceql};
+pub use oteld_query_foundation::subquery::{Subquery, TRACES_MAX};
 
 /// Maximum number of subqueries in a request, including nested ones. Each needs a scan.
 const SUBQUERIES_MAX: usize = 4;

@@ -34,7 +34,7 @@ impl Row {
 
 impl AttributeCells {
     /// Reads the selected rows. `decode` is called with each column's index and type code, and the values to read.
-    pub fn read(
+    pub(crate) fn read(
         layout: Layout,
         selection: &Selection,
         mut decode: impl FnMut(usize, u8, &Selection) -> Result<Vec<Cell>, FormatError>,
@@ -74,18 +74,21 @@ impl AttributeCells {
 
     /// Same as [`weight::of_attributes`].
     #[inline]
-    pub fn weight(&self, heap: &ValueHeap, row: usize) -> usize {
+    pub(crate) fn weight(&self, heap: &ValueHeap, row: usize) -> usize {
         let value = |(column, cell): (usize, Cell)| heap.memory_bytes(self.columns[column].code, cell);
         self.of_row(row).map(|attribute| weight::ATTRIBUTE_BYTES + value(attribute)).sum()
     }
 
     /// Yields the key, type code and value of each attribute of a row.
-    pub fn pairs(&self, row: usize) -> impl Iterator<Item = (&str, (u8, Cell))> {
+    pub(crate) fn pairs(&self, row: usize) -> impl Iterator<Item = (&str, (u8, Cell))> {
         self.of_row(row).map(|(column, cell)| (&*self.columns[column].key, (self.columns[column].code, cell)))
     }
 
     /// Builds the table of `rows`, given the attributes and the heap of each chunk.
-    pub fn gather<'a>(chunks: &[(&'a AttributeCells, &'a ValueHeap)], rows: &[ChunkPosition]) -> Shapes<'a> {
+    pub(crate) fn gather<'a>(
+        chunks: &[(&'a AttributeCells, &'a ValueHeap)],
+        rows: &[ChunkPosition],
+    ) -> Shapes<'a> {
         let mut table = Shapes::default();
 
         // Each shape of a chunk is translated once: into a shape of the table, and a range of `paths` with its columns.

@@ -10,7 +10,7 @@ use crate::model::{AnyValue, Attributes};
 #[derive(Clone, Debug)]
 pub struct AttributeColumn {
     pub key: Arc<str>,
-    pub code: u8,
+    pub(crate) code: u8,
 }
 
 impl AttributeColumn {
@@ -36,7 +36,7 @@ pub(crate) struct Layout {
 
 impl Layout {
     /// Reads the layout of a table of `rows` rows.
-    pub fn read(reader: &mut Reader<'_>, rows: usize) -> Result<Self, FormatError> {
+    pub(crate) fn read(reader: &mut Reader<'_>, rows: usize) -> Result<Self, FormatError> {
         let columns = if rows == 0 { 0 } else { reader.count()? };
         if columns == 0 {
             return Ok(Layout::default());
@@ -142,7 +142,7 @@ impl Layout {
     }
 
     /// Returns each chosen row's first value of `key`. `open` returns the values of the column at an index.
-    pub fn vector<'a>(
+    pub(crate) fn vector<'a>(
         &self,
         key: &str,
         at: Positions<'_>,
@@ -182,7 +182,7 @@ impl Layout {
 
     /// Builds the attributes of the selected rows, restricted to the keys in `projection`. `decode` is called
     /// for each column in order, with the values to read from it.
-    pub fn materialize(
+    pub(crate) fn materialize(
         &self,
         selection: &Selection,
         projection: &dyn Fn(&str) -> bool,

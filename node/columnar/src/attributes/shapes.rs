@@ -10,7 +10,7 @@ use crate::model::Attributes;
 /// Builder of an attribute table: the key prefix tree, value columns and rows added so far.
 #[derive(Debug)]
 pub struct Shapes<'a> {
-    pub columns: Vec<Column<'a>>,
+    pub(crate) columns: Vec<Column<'a>>,
     nodes: Vec<Node>,
     /// For each row, the index in `nodes` of the prefix tree node that represents the row's attribute keys.
     rows: Vec<u32>,
@@ -20,10 +20,10 @@ pub struct Shapes<'a> {
 
 /// All attribute values with the same key and type, in row order.
 #[derive(Debug)]
-pub struct Column<'a> {
-    pub key: &'a str,
-    pub code: u8,
-    pub values: Vec<Scalar<'a>>,
+pub(crate) struct Column<'a> {
+    pub(crate) key: &'a str,
+    pub(crate) code: u8,
+    pub(crate) values: Vec<Scalar<'a>>,
     /// The position of each distinct value, if encoding the table has found them.
     distinct: OnceCell<Vec<u32>>,
 }
@@ -122,7 +122,7 @@ impl<'a> Shapes<'a> {
     }
 
     /// Appends the attribute table to `out`.
-    pub fn encode(&self, out: &mut Vec<u8>, effort: Effort) {
+    pub(crate) fn encode(&self, out: &mut Vec<u8>, effort: Effort) {
         if self.rows.is_empty() {
             return;
         }

@@ -19,11 +19,11 @@ pub struct Positions<'a> {
 }
 
 impl Positions<'_> {
-    pub fn is_all(self) -> bool {
+    pub(crate) fn is_all(self) -> bool {
         self.rows.len() == self.count
     }
 
-    pub fn selection(self) -> Selection {
+    pub(crate) fn selection(self) -> Selection {
         if self.is_all() {
             return Selection::all(self.count);
         }
@@ -31,7 +31,7 @@ impl Positions<'_> {
     }
 
     /// Returns the chosen elements of `values`, which must contain the whole column.
-    pub fn take<T: Copy>(self, values: Vec<T>) -> Vec<T> {
+    pub(crate) fn take<T: Copy>(self, values: Vec<T>) -> Vec<T> {
         if self.is_all() { values } else { self.rows.iter().map(|row| values[*row as usize]).collect() }
     }
 }
@@ -47,7 +47,7 @@ pub(crate) struct SparsePositions {
 
 impl SparsePositions {
     /// `lengths` yields the number of values of every row, chosen or not.
-    pub fn new(at: Positions<'_>, lengths: impl Iterator<Item = u32>) -> Self {
+    pub(crate) fn new(at: Positions<'_>, lengths: impl Iterator<Item = u32>) -> Self {
         let mut count = 0_u32;
         let starts = lengths.map(|len| {
             let start = count;
@@ -88,7 +88,7 @@ impl SparsePositions {
         SparsePositions { count: count as usize, firsts, is_present }
     }
 
-    pub fn positions(&self) -> Positions<'_> {
+    pub(crate) fn positions(&self) -> Positions<'_> {
         Positions { count: self.count, rows: &self.firsts }
     }
 }

@@ -3,14 +3,14 @@
 use super::{FormatError, Reader, Scalar, Selection, bytes, canonical, floats, integers, values};
 use crate::model::AnyValue;
 
-/// A value in a [`ValueHeap`], without its type: a number, the position of a string, or the index of another value.
+/// A value in a `ValueHeap`, without its type: a number, the position of a string, or the index of another value.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Cell(u64);
 
 /// The position of a row or value in one of several chunks.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ChunkPosition {
-    pub chunk: u32,
+    pub(crate) chunk: u32,
     pub index: u32,
 }
 
@@ -41,12 +41,12 @@ pub(crate) struct ValueHeap {
 
 impl ValueHeap {
     /// Creates a heap with room for `text_bytes` of strings.
-    pub fn with_capacity(text_bytes: usize) -> Self {
+    pub(crate) fn with_capacity(text_bytes: usize) -> Self {
         ValueHeap { text: String::with_capacity(text_bytes), others: vec![AnyValue::Empty] }
     }
 
     /// Decodes the selected values of a column with the type `code`. Rejects the same input as [`values::decode`].
-    pub fn decode(
+    pub(crate) fn decode(
         &mut self,
         reader: &mut Reader<'_>,
         code: u8,
@@ -81,7 +81,7 @@ impl ValueHeap {
 
     /// Returns the value of a cell that was decoded with the type `code`.
     #[inline]
-    pub fn get(&self, code: u8, cell: Cell) -> Scalar<'_> {
+    pub(crate) fn get(&self, code: u8, cell: Cell) -> Scalar<'_> {
         match code {
             values::TEXT => Scalar::Text(self.text(cell)),
             values::BOOL => Scalar::Bool(cell.0 != 0),
@@ -92,13 +92,13 @@ impl ValueHeap {
     }
 
     #[inline]
-    pub fn text(&self, cell: Cell) -> &str {
+    pub(crate) fn text(&self, cell: Cell) -> &str {
         let start = (cell.0 >> 32) as usize;
         &self.text[start..start + cell.0 as u32 as usize]
     }
 
     /// Returns whether `cell` has the same bits as a cell of another heap with the same type `code`.
-    pub fn is_identical(&self, code: u8, cell: Cell, (heap, other): (&ValueHeap, Cell)) -> bool {
+    pub(crate) fn is_identical(&self, code: u8, cell: Cell, (heap, other): (&ValueHeap, Cell)) -> bool {
         match (self.get(code, cell), heap.get(code, other)) {
             (Scalar::Text(text), Scalar::Text(other)) => text == other,
             (Scalar::Other(value), Scalar::Other(other)) => {
@@ -114,7 +114,7 @@ impl ValueHeap {
 
     /// Same as [`Scalar::memory_bytes`], but does not access strings.
     #[inline]
-    pub fn memory_bytes(&self, code: u8, cell: Cell) -> usize {
+    pub(crate) fn memory_bytes(&self, code: u8, cell: Cell) -> usize {
         if code == values::TEXT { cell.0 as u32 as usize } else { self.get(code, cell).memory_bytes() }
     }
 }

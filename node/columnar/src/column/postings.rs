@@ -21,7 +21,7 @@ pub(crate) struct PostingWriter {
 impl PostingWriter {
     /// Appends positions, which must follow the previous ones or repeat the last.
     #[inline]
-    pub fn push(&mut self, run: Range<usize>) {
+    pub(crate) fn push(&mut self, run: Range<usize>) {
         match self.pending.last_mut().filter(|_| run.start <= self.end) {
             Some([_, length]) => *length += (run.end - self.end) as i64,
             None => {
@@ -44,7 +44,7 @@ impl PostingWriter {
     }
 
     /// Appends the encoded list to `out`.
-    pub fn finish(mut self, out: &mut Vec<u8>) {
+    pub(crate) fn finish(mut self, out: &mut Vec<u8>) {
         if !self.pending.is_empty() {
             self.encode_pending();
         }
@@ -85,7 +85,7 @@ pub(crate) fn find_run<T>(
     Ok(None)
 }
 
-/// Same as [`find_run`], for all runs.
+/// Same as `find_run`, for all runs.
 #[inline]
 pub fn for_each_run(
     bytes: &[u8],

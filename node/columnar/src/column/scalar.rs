@@ -44,7 +44,7 @@ impl<'a> Scalar<'a> {
 
     /// Same as [`AnyValue::memory_bytes`].
     #[inline]
-    pub fn memory_bytes(self) -> usize {
+    pub(crate) fn memory_bytes(self) -> usize {
         match self {
             Scalar::Text(text) => text.len(),
             Scalar::Bool(_) | Scalar::Int(_) | Scalar::Double(_) => size_of::<i64>(),
@@ -86,13 +86,13 @@ pub(crate) struct RecentRows([u32; 1 << RecentRows::SLOT_BITS]);
 impl RecentRows {
     const SLOT_BITS: u32 = 8;
 
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         RecentRows([0; _])
     }
 
     /// Records that `row` has `key`, which is an address or a number. Returns an earlier row that probably has it too.
     #[inline]
-    pub fn replace(&mut self, key: u64, row: usize) -> Option<usize> {
+    pub(crate) fn replace(&mut self, key: u64, row: usize) -> Option<usize> {
         let slot = key.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> (u64::BITS - Self::SLOT_BITS);
         (std::mem::replace(&mut self.0[slot as usize], row as u32 + 1) as usize).checked_sub(1)
     }

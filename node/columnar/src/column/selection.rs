@@ -123,7 +123,7 @@ impl Selection {
 
     /// Returns the selection within `part` of the column, relative to its start.
     #[must_use]
-    pub fn slice(&self, part: Range<usize>) -> Self {
+    pub(crate) fn slice(&self, part: Range<usize>) -> Self {
         let clip = |position: usize| position.clamp(part.start, part.end) - part.start;
         Selection::of(part.len(), self.ranges.iter().map(|range| clip(range.start)..clip(range.end)))
     }

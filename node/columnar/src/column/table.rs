@@ -71,7 +71,7 @@ pub struct TableWriter<'o> {
 
 impl TableWriter<'_> {
     /// Returns whether the table belongs to a batch, which omits the layouts that are too slow for ingestion.
-    pub fn is_batch(&self) -> bool {
+    pub(crate) fn is_batch(&self) -> bool {
         self.effort == Effort::Fast
     }
 
@@ -217,7 +217,7 @@ impl<'a> Table<'a> {
     }
 
     /// Fails if there are trailing bytes after the table. Call after reading all columns.
-    pub fn finish(&self) -> Result<(), FormatError> {
+    pub(crate) fn finish(&self) -> Result<(), FormatError> {
         if self.rest == 0 { Ok(()) } else { Err(self.invalid()) }
     }
 
@@ -232,7 +232,7 @@ impl<'a> Table<'a> {
     }
 
     /// Returns a reader over `column` without consuming it; `None` if the table lacks the column.
-    pub fn reader(&mut self, column: Column) -> Result<Option<Reader<'a>>, FormatError> {
+    pub(crate) fn reader(&mut self, column: Column) -> Result<Option<Reader<'a>>, FormatError> {
         let found = self.columns.iter_mut().find(|(id, _)| *id == column.id);
         found.map(|(_, bytes)| bytes.reader().cloned()).transpose()
     }
@@ -269,7 +269,7 @@ impl<'a> Table<'a> {
     }
 
     /// Decodes the selected values of a column; `None` if the table lacks it.
-    pub fn find<T>(
+    pub(crate) fn find<T>(
         &mut self,
         column: Column,
         selection: &Selection,

@@ -260,7 +260,7 @@ impl Vector {
     }
 
     /// Appends the rows of `other`.
-    pub fn append(&mut self, other: Vector) {
+    pub(crate) fn append(&mut self, other: Vector) {
         if self.is_empty() {
             *self = other;
             return;

@@ -43,7 +43,7 @@ impl Entities {
 pub struct EntitySet<T> {
     pub items: Vec<Arc<T>>,
     /// The encoded bytes of each entry of `items`, as embedded in a batch.
-    pub encoded: Vec<Vec<u8>>,
+    pub(crate) encoded: Vec<Vec<u8>>,
     by_pointer: HashMap<*const T, u32>,
     by_content: HashMap<u128, u32>,
     /// Keeps the keys of `by_pointer` alive, so that their addresses cannot be reused.

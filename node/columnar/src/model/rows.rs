@@ -85,7 +85,7 @@ impl<S> Rows<S> {
         Rows::with_capacity(signal, 0)
     }
 
-    pub fn with_capacity(signal: Signal, capacity: usize) -> Self {
+    pub(crate) fn with_capacity(signal: Signal, capacity: usize) -> Self {
         match signal {
             Signal::Metrics => Rows::Metrics(Vec::with_capacity(capacity)),
             Signal::Logs => Rows::Logs(Vec::with_capacity(capacity)),

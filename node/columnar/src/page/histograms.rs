@@ -67,7 +67,7 @@ pub struct BucketLayout {
 
 impl Histograms {
     #[inline(always)]
-    pub fn get(&self, index: usize) -> HistogramRef<'_> {
+    pub(crate) fn get(&self, index: usize) -> HistogramRef<'_> {
         let optional = |column: &[Option<f64>]| column.get(index).copied().flatten();
         let (bucket_counts, explicit_bounds) = match self.buckets.get(index) {
             Some(of) => (&self.bucket_counts[of.start..of.end], &*self.bound_lists[of.bounds]),
@@ -89,7 +89,7 @@ impl Histograms {
     }
 
     /// Returns the longest run at the start of `indices`, which must not be empty.
-    pub fn run(&self, Range { start, mut end }: Range<usize>) -> HistogramRun<'_> {
+    pub(crate) fn run(&self, Range { start, mut end }: Range<usize>) -> HistogramRun<'_> {
         let HistogramRef { sum, bucket_counts, explicit_bounds, .. } = self.get(start);
         let mut all_counts: &[u64] = &[];
         let mut sums: &[Option<f64>] = &[];
@@ -111,7 +111,7 @@ impl Histograms {
     }
 
     /// Appends the histograms at `indices` of `from`, which must have the same projection. Returns their new indices.
-    pub fn append(&mut self, from: &Histograms, indices: Range<usize>) -> Range<usize> {
+    pub(crate) fn append(&mut self, from: &Histograms, indices: Range<usize>) -> Range<usize> {
         let first = self.counts.len();
         self.counts.extend_from_slice(&from.counts[indices.clone()]);
         for (to, from) in
@@ -126,7 +126,7 @@ impl Histograms {
         first..self.counts.len()
     }
 
-    pub fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         let Histograms { counts, sums, mins, maxs, buckets, bucket_counts, bound_lists } = self;
         [counts, bucket_counts].into_iter().for_each(Vec::clear);
         [sums, mins, maxs].into_iter().for_each(Vec::clear);
@@ -134,7 +134,7 @@ impl Histograms {
         bound_lists.clear();
     }
 
-    pub fn memory_bytes(&self) -> usize {
+    pub(crate) fn memory_bytes(&self) -> usize {
         let Histograms { counts, sums, mins, maxs, buckets, bucket_counts, bound_lists } = self;
         size_of::<u64>() * (counts.capacity() + bucket_counts.capacity())
             + size_of::<Option<f64>>() * (sums.capacity() + mins.capacity() + maxs.capacity())

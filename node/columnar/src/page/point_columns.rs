@@ -34,11 +34,16 @@ pub struct PointColumns {
 }
 
 impl PointColumns {
+    #[inline]
     pub fn len(&self) -> usize {
         self.times.len()
     }
 
-    pub fn get(&self, row: usize) -> PointRef<'_> {
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    pub(crate) fn get(&self, row: usize) -> PointRef<'_> {
         PointRef {
             time_unix_nano: self.times[row],
             start_time_unix_nano: self.start_times[row],

@@ -141,7 +141,7 @@ impl ValueColumn {
         }
     }
 
-    pub fn into_values(self) -> Vec<PointValue> {
+    pub(crate) fn into_values(self) -> Vec<PointValue> {
         let ValueColumn { cells, histograms, mut boxed } = self;
         let materialize = |cell| match cell {
             Cell::None => PointValue::None,
@@ -190,8 +190,13 @@ impl Samples {
         samples
     }
 
+    #[inline]
     pub fn len(&self) -> usize {
         self.times.len()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
     }
 
     /// Materializes the point at `row`.

@@ -31,7 +31,7 @@ impl Times {
     }
 
     /// Returns whether a metric point or log record with this timestamp is within the scan's time bounds.
-    pub fn has(&self, time_unix_nano: u64) -> bool {
+    pub(crate) fn has(&self, time_unix_nano: u64) -> bool {
         self.event.contains(&time_unix_nano)
     }
 

@@ -89,7 +89,7 @@ impl DictionaryBuilder {
     }
 
     /// Adds the values of `series`, and returns it in this dictionary's numbers.
-    pub fn add(&mut self, series: &Series) -> SeriesView<'_> {
+    pub(crate) fn add(&mut self, series: &Series) -> SeriesView<'_> {
         let Dictionary { resources, scopes, metrics, .. } = &mut self.dictionary;
         let owner = Owner {
             resource: self.resources.index(resources, &series.resource, canonical::put_resource),
@@ -104,7 +104,7 @@ impl DictionaryBuilder {
         SeriesView { id: series.id, owner, terms: &self.current }
     }
 
-    /// Same as [`DictionaryBuilder::add`], for a series of the dictionary `from`. `remapping` must not be used with any
+    /// Same as `DictionaryBuilder::add`, for a series of the dictionary `from`. `remapping` must not be used with any
     /// other pair of dictionaries.
     pub fn import(
         &mut self,

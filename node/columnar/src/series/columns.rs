@@ -39,8 +39,13 @@ pub struct SeriesColumns {
 }
 
 impl SeriesColumns {
+    #[inline]
     pub fn len(&self) -> usize {
         self.ids.len()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
     }
 
     pub fn get(&self, index: usize) -> SeriesView<'_> {
@@ -49,7 +54,7 @@ impl SeriesColumns {
         SeriesView { id: self.ids[index], owner: self.owners[index], terms }
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = SeriesView<'_>> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = SeriesView<'_>> {
         (0..self.len()).map(|index| self.get(index))
     }
 

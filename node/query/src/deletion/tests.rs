@@ -5,9 +5,9 @@ use std::sync::Arc;
 use oteld_columnar::model::tombstone::{Tombstone, TombstoneVersion, Tombstones};
 use oteld_columnar::model::{LogRecord, LogRow, RequestId, Rows, Shard, Span, SpanRow};
 use oteld_env::Random;
+use oteld_query_testing::{SHARDS, START, TestStore, attributes, padding, pick, stream};
 
 use super::*;
-use crate::test_store::{SHARDS, START, TestStore, attributes, padding, pick, stream};
 
 fn deletion(signal: Signal, query: &str) -> Deletion {
     let tenant = "default".to_owned();

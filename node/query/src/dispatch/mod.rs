@@ -4,24 +4,21 @@
 
 mod subqueries;
 
+use oteld_analysis::statistics::{self, checkpoints, compute, counts, fingerprints, links, overflow, series};
+use oteld_analysis::{self as analysis, admission, doctor, errors, operations, patterns, similar};
+use oteld_logql as logql;
+use oteld_logql::view::log_labels_bytes;
+use oteld_promql::{self as promql, rollup};
+use oteld_query_foundation::{LeafContext, QueryError, versions};
+use oteld_traceql as traceql;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 
-use crate::analysis::statistics::{
-    self, checkpoints, compute, counts, fingerprints, links, overflow, series,
-};
-use crate::analysis::{self, admission, doctor, errors, operations, patterns, similar};
 use crate::deletion;
 use crate::export;
-use crate::logql;
-use crate::logql::view::log_labels_bytes;
-use crate::promql::{self, rollup};
 use crate::sampling::{self, SampledScan};
 use crate::semi_join;
-use crate::traceql;
 use crate::usage;
-use crate::versions;
-use crate::{LeafContext, QueryError};
 
 /// The part of a query that runs on every storage node (a leaf).
 pub trait Request: Clone + Into<LeafRequest> + Send + 'static {

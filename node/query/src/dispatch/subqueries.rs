@@ -3,12 +3,13 @@
 use std::ops::Range;
 
 use oteld_columnar::model::Signal;
+use oteld_logql as logql;
+use oteld_query_foundation::{Limits, QueryError};
+use oteld_traceql::ast::Spanset;
+use oteld_traceql::{self as traceql, NamesOf};
 
 use super::LeafRequest;
 use crate::semi_join::{self, Subquery, TraceIdsRequest};
-use crate::traceql::NamesOf;
-use crate::traceql::ast::Spanset;
-use crate::{Limits, QueryError, logql, traceql};
 
 /// A subquery, with the signal and the time range that it reads.
 type PendingSubquery<'a> = (&'a mut Subquery, Signal, Range<u64>);

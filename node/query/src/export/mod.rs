@@ -16,11 +16,11 @@ use oteld_columnar::batch::{Batch, PartRows};
 use oteld_columnar::model::tombstone::intersection;
 use oteld_columnar::model::{RequestId, Rows, Signal, Window};
 use oteld_columnar::scan::ScanBudget;
+use oteld_query_foundation::leaf::Merge;
+use oteld_query_foundation::{LeafContext, Limits, QueryError, QueryErrorKind};
 use serde::{Deserialize, Serialize};
 
-use crate::leaf::Merge;
 use crate::selection::Selection;
-use crate::{LeafContext, Limits, QueryError, QueryErrorKind};
 pub use cursor::Cursor;
 
 /// A page ends after so many slices or scanned rows, even if it is empty, so that a selective export does not time out.

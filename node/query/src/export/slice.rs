@@ -14,15 +14,15 @@ use oteld_columnar::scan::{
     Deduplication, Flow, MemoryReservation, Order, PointProjection, Predicate, Projection, ScanError,
     ScanRequest, SeriesSamples, select_ha_replicas,
 };
+use oteld_logql::selection::RecordSelection;
+use oteld_promql::selection::SeriesSelection;
+use oteld_query_foundation::{LeafContext, QueryError};
+use oteld_traceql::selection::SpanSelection;
+use oteld_traceql::trace::service_name;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::Cursor;
-use crate::logql::selection::RecordSelection;
-use crate::promql::selection::SeriesSelection;
 use crate::selection::Selection;
-use crate::traceql::selection::SpanSelection;
-use crate::traceql::trace::service_name;
-use crate::{LeafContext, QueryError};
 
 /// The width of the first slice of metrics, in series.
 const FIRST_SERIES: u128 = 256;

@@ -9,9 +9,9 @@ use oteld_columnar::model::{
     Tenant,
 };
 use oteld_env::Random;
+use oteld_query_testing::{START, TestStore, pick};
 
 use super::*;
-use crate::test_store::{START, TestStore, pick};
 
 const SHARDS: [Shard; 4] = [Shard(1), Shard(4), Shard(7), Shard(9)];
 const TIMES: Range<u64> = START + 2..START + 40 * Window::NANOS + 2;

@@ -17,10 +17,10 @@ use itertools::{EitherOrBoth, Itertools};
 use oteld_columnar::ByteCache;
 use oteld_columnar::model::{Signal, Tenant, Window};
 use oteld_columnar::scan::{HA_REACH_NANOS_MAX, ScanBudget, SourceVersion};
+use oteld_query_foundation::QueryError;
+use oteld_query_foundation::timeline::{RangeQuery, Timeline};
+use oteld_query_foundation::versions::SourceVersions;
 
-use crate::QueryError;
-use crate::timeline::{RangeQuery, Timeline};
-use crate::versions::{SourceVersions, VersionsRequest};
 pub use series::CachedSeries;
 
 const NANOS_PER_MS: i64 = 1_000_000;
@@ -28,18 +28,10 @@ const NANOS_PER_MS: i64 = 1_000_000;
 /// Shorter queries are not cached. Most of their steps are in memtables, so fetching versions would not pay.
 const RANGE_MS_MIN: i64 = Window::NANOS as i64 / NANOS_PER_MS + 1;
 
-impl RangeQuery {
-    /// Returns the request whose reply [`ResultCache::lookup`] needs.
-    pub fn versions_request(&self) -> VersionsRequest {
-        VersionsRequest { signal: self.signal, time_unix_nano: self.time_unix_nano.clone() }
-    }
-
-    /// Returns the time of the last step that reads only rows before `time_unix_nano`, or a later time before the next step.
-    fn last_step_before(&self, time_unix_nano: u64) -> i64 {
-        let distance_ms =
-            self.time_unix_nano.end.saturating_sub(time_unix_nano).div_ceil(NANOS_PER_MS as u64);
-        self.steps.end_ms - distance_ms as i64
-    }
+/// Returns the time of the last step that reads only rows before `time_unix_nano`, or a later time before the next step.
+fn last_step_before(query: &RangeQuery, time_unix_nano: u64) -> i64 {
+    let distance_ms = query.time_unix_nano.end.saturating_sub(time_unix_nano).div_ceil(NANOS_PER_MS as u64);
+    query.steps.end_ms - distance_ms as i64
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -73,7 +65,7 @@ impl Entry {
         // Versions are sorted by their first time.
         let unchanged_ms = changed
             .next()
-            .map_or(i64::MAX, |source| query.last_step_before(source.first_unix_nano.saturating_sub(reach)));
+            .map_or(i64::MAX, |source| last_step_before(query, source.first_unix_nano.saturating_sub(reach)));
         Timeline { end_ms: self.steps.end_ms.min(unchanged_ms), ..query.steps }.steps()
     }
 }

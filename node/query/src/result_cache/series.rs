@@ -3,11 +3,12 @@
 use std::cmp::Ordering;
 use std::ops::Range;
 
+use oteld_logql::Samples;
+use oteld_logql::view::log_labels_bytes;
+use oteld_promql::MatrixSeries;
+use oteld_query_foundation::labels::cancellable_cmp;
+
 use super::NANOS_PER_MS;
-use crate::labels::cancellable_cmp;
-use crate::logql::Samples;
-use crate::logql::view::log_labels_bytes;
-use crate::promql::MatrixSeries;
 
 /// A series of a range result.
 pub trait CachedSeries: Clone + Send + Sync + 'static {

@@ -8,13 +8,14 @@ use oteld_columnar::model::{
     Series, Shard, Stream, Temporality,
 };
 use oteld_env::Random;
+use oteld_logql::{self as logql, Direction, QueryParameters, QueryResult, QueryTime};
+use oteld_promql::{Data, Execution, LOOKBACK_MS, MatrixSeries, Plan, QueryOutput};
+use oteld_query_foundation::{LeafContext, Limits};
+use oteld_query_testing::{START, TestStore, pick};
 use oteld_store::Floors;
 
 use super::*;
-use crate::logql::{self, Direction, QueryParameters, QueryResult, QueryTime};
-use crate::promql::{Data, Execution, LOOKBACK_MS, MatrixSeries, Plan, QueryOutput};
-use crate::test_store::{START, TestStore, pick};
-use crate::{LeafContext, Limits, Request};
+use crate::Request;
 
 const MINUTE_MS: i64 = 60_000;
 const COUNTER: MetricKind = MetricKind::Sum { monotonic: true, temporality: Temporality::Cumulative };

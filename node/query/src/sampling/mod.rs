@@ -9,15 +9,15 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use foldhash::HashSet;
+use oteld_analysis::admission::{AdmittedNames, OVERFLOW};
+use oteld_analysis::trace::{BARE_SPANS, Operations, TimedSpan, TraceSelection, scan_traces};
 use oteld_columnar::model::{Shard, Signal, Tenant, Window, internal_tenant};
 use oteld_columnar::scan::{Deduplication, Flow, Predicate, ScanRequest, ScanScope};
+use oteld_query_foundation::leaf::Merge;
+use oteld_query_foundation::{LeafContext, QueryError};
 use oteld_types::sampling::{AdaptiveStage, TailCounts, TailPolicy, TraceFacts};
 use serde::{Deserialize, Serialize};
 
-use crate::analysis::admission::{AdmittedNames, OVERFLOW};
-use crate::analysis::trace::{BARE_SPANS, Operations, TimedSpan, TraceSelection, scan_traces};
-use crate::leaf::Merge;
-use crate::{LeafContext, QueryError};
 pub(crate) use scan::SampledScan;
 
 /// How far tail sampling looks into the adjacent windows. A shorter trace is retained or dropped whole.

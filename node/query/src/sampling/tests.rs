@@ -2,18 +2,18 @@
 
 use std::collections::BTreeSet;
 
+use oteld_analysis::errors::ErrorsRequest;
+use oteld_analysis::similar::{SimilarRequest, SimilarTraces, embed};
 use oteld_columnar::model::{RequestId, Rows, Span, SpanRow};
 use oteld_columnar::scan::ScanBudget;
 use oteld_env::Random;
+use oteld_query_testing::{SHARDS, START, TestStore, pick, stream};
 use oteld_store::Floors;
+use oteld_traceql::trace::service_name;
+use oteld_traceql::{self as traceql, NamesOf, NamesRequest, SearchRequest, TracesRequest};
 use oteld_types::sampling::{Rates, Rule};
 
 use super::*;
-use crate::analysis::errors::ErrorsRequest;
-use crate::analysis::similar::{SimilarRequest, SimilarTraces, embed};
-use crate::test_store::{SHARDS, START, TestStore, pick, stream};
-use crate::traceql::trace::service_name;
-use crate::traceql::{self, NamesOf, NamesRequest, SearchRequest, TracesRequest};
 use crate::{LeafCaches, LeafReply, LeafRequest, Request};
 
 const SECOND: u64 = 1_000_000_000;

@@ -1,15 +1,15 @@
 //! Writes the conditions of a search as LogQL.
 
 use itertools::Itertools;
+use oteld_logql as logql;
+use oteld_logql::ast::Query;
+use oteld_logql::view::{self, LEVEL, SERVICE_NAME};
+use oteld_promql::quoted;
+use oteld_query_foundation::text_search::parse_trace_id;
+use oteld_query_foundation::{QueryError, regexp};
 
 use super::terms::{Term, Test};
 use super::{Condition, separator, wildcard_regex};
-use crate::logql::ast::Query;
-use crate::logql::view::{LEVEL, SERVICE_NAME};
-use crate::logql::{self, view};
-use crate::promql::quoted;
-use crate::text_search::parse_trace_id;
-use crate::{QueryError, regexp};
 
 const DROP_ERRORS: &str = "| drop __error__, __error_details__";
 

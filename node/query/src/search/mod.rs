@@ -7,9 +7,9 @@ mod terms;
 mod tests;
 
 use itertools::Itertools;
+use oteld_query_foundation::{Limits, QueryError, regexp};
 
 use self::terms::{Term, Test};
-use crate::{Limits, QueryError, regexp};
 
 /// The language of the generated query.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

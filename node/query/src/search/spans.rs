@@ -1,12 +1,13 @@
 //! Writes the conditions of a search as TraceQL.
 
 use itertools::Itertools;
+use oteld_promql::quoted;
+use oteld_query_foundation::QueryError;
+use oteld_traceql as traceql;
+use oteld_traceql::ast::{AttributeScope, Field, KIND_NAMES, STATUS_NAMES, Spanset};
 
 use super::terms::{Term, Test, is_duration, is_number};
 use super::{Condition, separator, wildcard_regex};
-use crate::promql::quoted;
-use crate::traceql::ast::{AttributeScope, Field, KIND_NAMES, STATUS_NAMES, Spanset};
-use crate::{QueryError, traceql};
 
 pub(super) fn query(
     base: &str,

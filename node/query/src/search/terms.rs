@@ -1,7 +1,7 @@
 //! Splits the text of a search into terms.
 
-use crate::QueryError;
-use crate::duration::duration_nanos;
+use oteld_query_foundation::QueryError;
+use oteld_query_foundation::duration::duration_nanos;
 
 /// Maximum number of terms. Each needs a query of its own, with all earlier terms.
 const TERMS_MAX: usize = 24;

@@ -2,20 +2,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use oteld_analysis::mask::mask;
+use oteld_analysis::patterns::cluster;
 use oteld_columnar::model::internal_tenant::sampled_tenant;
 use oteld_columnar::model::{LogRow, Metric, Scope, Signal, Tenant};
 use oteld_columnar::scan::{ScanBudget, ScanError, ScanScope, UsageItem};
+use oteld_promql::translate::job;
+use oteld_promql::{quoted, series_names};
+use oteld_query_foundation::leaf::Merge;
+use oteld_query_foundation::text::value_text;
+use oteld_query_foundation::{LeafContext, QueryError};
+use oteld_traceql::trace::service_name;
 use serde::{Deserialize, Serialize};
 
 use super::{Size, last_day_start, reads};
-use crate::analysis::mask::mask;
-use crate::analysis::patterns::cluster;
-use crate::leaf::Merge;
-use crate::promql::translate::job;
-use crate::promql::{quoted, series_names};
-use crate::text::value_text;
-use crate::traceql::trace::service_name;
-use crate::{LeafContext, QueryError};
 
 /// Maximum number of distinct masked lines in one reply.
 const TEXTS_MAX: usize = 20_000;

@@ -6,10 +6,9 @@
 use std::collections::BTreeSet;
 
 use oteld_env::cancellation_point;
-
-use crate::promql::labels::{METRIC_NAME, Matchers};
-use crate::promql::translate::normalize_name;
-use crate::promql::{MatchOp, Matcher, Plan};
+use oteld_promql::labels::{METRIC_NAME, Matchers};
+use oteld_promql::translate::normalize_name;
+use oteld_promql::{MatchOp, Matcher, Plan};
 
 /// The key of a selector that may read any metric, such as `{job="shop"}`.
 pub const UNNAMED_READ: &str = "";

@@ -5,12 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use oteld_columnar::model::internal_tenant::{owner_of, owner_of_sampled};
 use oteld_columnar::model::{Resolution, Window};
 use oteld_columnar::scan::{GroupSize, ScanError};
+use oteld_query_foundation::footprint::btree_bytes;
+use oteld_query_foundation::leaf::Merge;
+use oteld_query_foundation::{LeafContext, QueryError};
 use serde::{Deserialize, Serialize};
 
 use super::{Size, last_day_start};
-use crate::footprint::btree_bytes;
-use crate::leaf::Merge;
-use crate::{LeafContext, QueryError};
 
 /// The time that compaction gets to remove the duplicates of a restore or a catch-up, before they count towards a limit.
 const DEDUPLICATION_NANOS: u64 = 3_600_000_000_000;

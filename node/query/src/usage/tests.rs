@@ -11,11 +11,12 @@ use oteld_columnar::model::{
 };
 use oteld_columnar::scan::ScanBudget;
 use oteld_env::Random;
+use oteld_promql::{LOOKBACK_MS, Plan};
+use oteld_query_foundation::{Limits, Merge};
+use oteld_query_testing::{SHARDS, START, TestStore};
 
 use super::*;
-use crate::promql::{LOOKBACK_MS, Plan};
-use crate::test_store::{SHARDS, START, TestStore};
-use crate::{Limits, Merge, Request};
+use crate::Request;
 
 const NOW: u64 = START + 40 * Window::NANOS;
 const ODD_SERVICE: &str = "it's \"odd\"\\\u{1b}";

@@ -76,8 +76,10 @@ async fn every_use_of_a_regular_expression_can_be_cancelled() {
 #[tokio::test(flavor = "multi_thread")]
 async fn every_template_function_can_be_cancelled() {
     let mut harness = harness(logs(1, 1, |_| "1".repeat(500_000))).await;
-    let sources =
-        [include_str!("../../src/template/builtins.rs"), include_str!("../../src/template/functions.rs")];
+    let sources = [
+        include_str!("../../foundation/src/template/builtins.rs"),
+        include_str!("../../foundation/src/template/functions.rs"),
+    ];
     let table = sources.into_iter().flat_map(|source| source.lines().take_while(|line| *line != "];"));
     let calls = table.filter_map(|line| line.strip_prefix("    function(\"")?.split_once("\", "));
     let calls = Vec::from_iter(calls);

@@ -123,7 +123,7 @@ fn the_queries_cover_every_stage_and_operation() {
     let stages = STAGES.iter().map(|stage| format!("{ALL} {stage}"));
     let queries = stages.chain(range_queries()).chain(vector_queries("vector(1)"));
     let parsed: Vec<_> = queries.map(|query| logql::parse(&query, 1000).unwrap()).collect();
-    let source = include_str!("../../src/logql/ast.rs");
+    let source = include_str!("../../logql/src/ast.rs");
     assert_covers(&parsed, source, "Stage", "stages: [");
     assert_covers(&parsed, source, "RangeOp", "RangeAggregation { op: ");
     assert_covers(&parsed, source, "VectorOp", "Aggregate { op: ");

@@ -153,7 +153,7 @@ fn run_all(harness: &mut Harness, input: &str, steps: i64) -> Vec<String> {
 /// Finds the implemented names among the words of the operator and function tables.
 #[test]
 fn the_templates_cover_every_function_aggregation_and_operator() {
-    let sources = [include_str!("../../src/promql/ast.rs"), include_str!("../../src/promql/syntax/types.rs")];
+    let sources = [include_str!("../../promql/src/ast.rs"), include_str!("../../promql/src/syntax/types.rs")];
     let plan = |query: String| Plan::instant(&query, 0, 1, &Limits::default());
     let is_name = |text: &&str| {
         let is_word = text.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_');

@@ -195,7 +195,7 @@ fn run_all(mut harness: Harness) {
 
 #[test]
 fn the_queries_cover_every_stage_function_and_listing() {
-    let source = include_str!("../../src/traceql/ast.rs");
+    let source = include_str!("../../traceql/src/ast.rs");
     let searches: Vec<_> = SEARCHES.iter().map(|query| search_request(query, 1)).collect();
     assert_covers(&searches, source, "Spanset", "query: ");
     assert_covers(&searches, source, "Relation", "relation: ");
@@ -205,7 +205,7 @@ fn the_queries_cover_every_stage_function_and_listing() {
     let metrics: Vec<_> = METRICS.iter().map(parse).collect();
     assert_covers(&metrics, source, "MetricsFunction", "function: ");
     assert_covers(&metrics, source, "SeriesStage", "stages: [");
-    assert_covers(&lookups(), include_str!("../../src/traceql/names.rs"), "NamesOf", "of: ");
+    assert_covers(&lookups(), include_str!("../../traceql/src/names.rs"), "NamesOf", "of: ");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,0 +1,120 @@
+//! Selects the default baseline of a window: the hour before it, or the hour before an incident that lasts into it.
+//!
+//! The time before the window is divided into slices, which are numbered backwards from 0. A slice that belongs to the same
+//! incident looks like the window, so the incident began after the latest slice against which the window is anomalous.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+use oteld_query_foundation::leaf::Merge;
+
+use super::diagnosis::{EvidenceKind, Observation, rank_services};
+
+const SLICE_NANOS: u64 = 15 * 60_000_000_000;
+/// The slices of the hour before the window.
+pub const LAST_HOUR: Range<usize> = 0..4;
+/// The slices that are always compared with the window. The last two begin 2 and 6 hours before it; reading all slices
+/// between would multiply the cost for a healthy window.
+const PROBES: [usize; 6] = [0, 1, 2, 3, 7, 23];
+
+/// A change: its service, kind and subject.
+type Change = (String, EvidenceKind, String);
+
+/// The number of a slice that must be observed before the selection can continue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct MissingSlice(pub usize);
+
+/// The observed slices before a window.
+#[derive(Debug, Default)]
+pub struct History(BTreeMap<usize, Observation>);
+
+impl History {
+    /// Returns the time range of `slices`, in Unix nanoseconds.
+    pub fn time(window_start_unix_nano: u64, slices: &Range<usize>) -> Range<u64> {
+        let before = |slices: usize| window_start_unix_nano.saturating_sub(slices as u64 * SLICE_NANOS);
+        before(slices.end)..before(slices.start)
+    }
+
+    /// Adds the observation of a slice.
+    pub fn insert(&mut self, slice: usize, observation: Observation) {
+        self.0.insert(slice, observation);
+    }
+
+    /// Combines the observations of `slices`. Fails if one is missing.
+    pub fn combine(&self, slices: Range<usize>) -> Result<Observation, MissingSlice> {
+        let mut total = Observation { lacks_logs: true, ..Observation::default() };
+        for slice in slices {
+            let Observation { duration_nanos, profile, error_logs, lacks_logs } = self.get(slice)?.clone();
+            total.duration_nanos += duration_nanos;
+            total.profile.merge(profile);
+            total.error_logs.merge(error_logs);
+            total.lacks_logs &= lacks_logs;
+        }
+        Ok(total)
+    }
+
+    /// Returns the slices of the baseline of `window`. If it fails, the caller inserts the missing slice and calls it again.
+    /// The slices of [`LAST_HOUR`] are requested first.
+    pub fn select_baseline(&self, window: &Observation) -> Result<Range<usize>, MissingSlice> {
+        PROBES.iter().try_for_each(|slice| self.get(*slice).map(drop))?;
+        let recent = anomalies(window, &self.combine(LAST_HOUR)?);
+        for (slice, onset) in self.find_onsets(window)?.into_iter().rev() {
+            // The incident may have begun within the slice.
+            let earlier = self.combine(slice + 1..slice + LAST_HOUR.len())?;
+            let has_begun = !changes(self.get(slice)?, &earlier, false).is_disjoint(&onset);
+            let first = slice + usize::from(has_begun);
+            let hour = first..first + LAST_HOUR.len();
+
+            // One slice can be quiet by chance. An earlier baseline must also not hide what the last hour reveals.
+            let found = anomalies(window, &self.combine(hour.clone())?);
+            let is_kept = |(service, ..): &Change| found.iter().any(|(other, ..)| other == service);
+            if !found.is_disjoint(&onset) && recent.iter().all(is_kept) {
+                return Ok(hour);
+            }
+        }
+        Ok(LAST_HOUR)
+    }
+
+    /// Returns each slice that reveals anomalies of `window` that no later slice does, with these anomalies.
+    fn find_onsets(&self, window: &Observation) -> Result<Vec<(usize, BTreeSet<Change>)>, MissingSlice> {
+        let mut onsets = Vec::new();
+        let mut known = BTreeSet::new();
+        let mut unexamined = 0;
+        for probe in PROBES {
+            let reveals = |slice| self.get(slice).map(|slice| &anomalies(window, slice) - &known);
+            // The probe may also precede all data, and the onset lie between.
+            let is_before_onset = |slice| Ok(self.get(slice)?.is_empty() || !reveals(slice)?.is_empty());
+            let has_later_data = unexamined == 0 || !self.get(unexamined - 1)?.is_empty();
+            let mut slice = probe;
+            if has_later_data && is_before_onset(probe)? {
+                while unexamined < slice {
+                    let middle = unexamined.midpoint(slice);
+                    if is_before_onset(middle)? { slice = middle } else { unexamined = middle + 1 }
+                }
+            }
+            let found = reveals(slice)?;
+            known.extend(found.clone());
+            onsets.extend((!found.is_empty()).then_some((slice, found)));
+            unexamined = probe + 1;
+        }
+        Ok(onsets)
+    }
+
+    fn get(&self, slice: usize) -> Result<&Observation, MissingSlice> {
+        self.0.get(&slice).ok_or(MissingSlice(slice))
+    }
+}
+
+fn anomalies(window: &Observation, baseline: &Observation) -> BTreeSet<Change> {
+    changes(window, baseline, true)
+}
+
+fn changes(window: &Observation, baseline: &Observation, only_anomalies: bool) -> BTreeSet<Change> {
+    let mut changes = BTreeSet::new();
+    // Against no data, every error log would be a change.
+    for suspect in rank_services(window, baseline).into_iter().filter(|_| !baseline.is_empty()) {
+        let evidence = suspect.evidence.into_iter().filter(|of| of.is_anomaly || !only_anomalies);
+        changes.extend(evidence.map(|of| (suspect.service.clone(), of.kind, of.subject)));
+    }
+    changes
+}

@@ -1,0 +1,245 @@
+//! Computes aggregates from deduplicated spans and log records.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+use foldhash::HashMap;
+use itertools::Itertools;
+use oteld_columnar::model::Signal;
+use oteld_columnar::scan::{MemoryReservation, ScanError};
+use oteld_logql::leaf::scan_lines;
+use oteld_query_foundation::text::scalar_text;
+use oteld_query_foundation::vectorized::{Distinct, Groups};
+use oteld_query_foundation::{LeafContext, QueryError, QueryErrorKind};
+use oteld_traceql::ast::{kind_name, status_name};
+use oteld_traceql::stream_fields::{StreamField, StreamFields};
+use serde::{Deserialize, Serialize};
+
+use super::super::admission::{AdmittedNames, OVERFLOW, escape, hashes};
+use super::super::errors::error_logs;
+use super::super::trace::{Operations, Trace, TraceSelection, scan_traces};
+use super::calls::{Connection, EXTERNAL_CLIENT, NumberedEdge, incoming, outgoing};
+use super::{Aggregates, DELAY_NANOS, Distribution, Key, Measure, Minute, SKEW_NANOS};
+
+/// A request for the aggregates of some minutes of traces or logs, except for the calls along [links](super::links).
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct ComputeRequest {
+    pub signal: Signal,
+    pub minutes: BTreeSet<Minute>,
+    /// If not set, the reply has the totals of all minutes.
+    pub by_minute: bool,
+    /// The names that are counted individually. Each scan adds those that it finds first, until there is no room.
+    pub names: AdmittedNames,
+}
+
+impl ComputeRequest {
+    /// Returns the time ranges to scan. Each is within a window, and covers the requested minutes in that window.
+    pub(super) fn ranges(&self) -> Vec<Range<u64>> {
+        let windows = self.minutes.iter().chunk_by(|minute| minute.window());
+        let bounds = windows.into_iter().filter_map(|(_, minutes)| minutes.minmax().into_option());
+        bounds.map(|(first, last)| first.start_unix_nano()..last.end_unix_nano()).collect()
+    }
+
+    /// Returns the minute of the reply that counts an event; `None` if the event is not requested from this scan.
+    #[inline]
+    pub(super) fn minute_of(&self, scanned: &Range<u64>, time_unix_nano: u64) -> Option<Minute> {
+        let minute = Minute::of(time_unix_nano);
+        let is_requested = scanned.contains(&time_unix_nano) && self.minutes.contains(&minute);
+        is_requested.then_some(if self.by_minute { minute } else { Minute::default() })
+    }
+}
+
+/// A [`Key`] of traces by operation numbers.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
+enum Subject {
+    Span { operation: u32, kind: u8, status: u8 },
+    Call { measure: Measure, edge: NumberedEdge },
+}
+
+struct SpanCollector<'a> {
+    distributions: HashMap<(Subject, Minute), Distribution>,
+    /// The memory in use. The reservation runs ahead of it, because threads contend for the budget.
+    bytes: usize,
+    memory: MemoryReservation<'a>,
+}
+
+impl SpanCollector<'_> {
+    #[inline]
+    fn record(&mut self, subject: Subject, minute: Minute, duration_nanos: u64, weight: u32) {
+        let mut before = None;
+        let entry = self.distributions.entry((subject, minute));
+        let distribution = entry.and_modify(|known| before = Some(known.memory_bytes())).or_default();
+        distribution.record(duration_nanos, weight);
+        self.bytes += distribution.memory_bytes() - before.unwrap_or(0);
+    }
+
+    fn add(&mut self, trace: &Trace, minute_of: impl Fn(u64) -> Option<Minute>) -> Result<(), ScanError> {
+        for (index, span) in trace.spans.iter().enumerate() {
+            let Some(minute) = minute_of(span.start) else { continue };
+            let kind = span.kind;
+            let status = span.status;
+            self.record(
+                Subject::Span { operation: span.operation.number, kind, status },
+                minute,
+                span.duration(),
+                span.weight,
+            );
+            for (edge, call) in incoming(trace, index).into_iter().chain(outgoing(trace, index)) {
+                for (measure, nanos) in call.measures() {
+                    self.record(Subject::Call { measure, edge }, minute, nanos, call.weight);
+                }
+            }
+        }
+
+        // Reserve ahead, so that the shared budget is not updated for every trace.
+        if self.bytes > self.memory.bytes() {
+            self.memory.resize(self.bytes + self.bytes / 8)?;
+        }
+        Ok(())
+    }
+}
+
+impl Subject {
+    fn key(self, operations: &Operations<'_>) -> Key {
+        match self {
+            Subject::Span { operation, kind, status } => {
+                let operation = operations.get(operation);
+                let kind = format!("SPAN_KIND_{}", kind_name(kind).to_uppercase());
+                let status = format!("STATUS_CODE_{}", status_name(status).to_uppercase());
+                Key { measure: Measure::Spans, labels: vec![operation.service, operation.name, kind, status] }
+            }
+            Subject::Call { measure, edge: NumberedEdge { connection, client, server } } => {
+                let service = |number| operations.names(number).0;
+                let peer = |number| operations.names(number).1;
+                let (client, server) = match connection {
+                    Connection::Request | Connection::Message => (service(client), service(server)),
+                    Connection::FromUser => (EXTERNAL_CLIENT, service(server)),
+                    Connection::FromBroker => (peer(client), service(server)),
+                    Connection::ToPeer(_) => (service(client), peer(server)),
+                };
+                connection.key(measure, client, server)
+            }
+        }
+    }
+}
+
+pub fn leaf(context: &LeafContext<'_>, request: &ComputeRequest) -> Result<Aggregates, QueryError> {
+    // The caller saw these rows, and would take the remaining ones for all.
+    let floor = context.scan.retention_floor(request.signal, &context.tenant);
+    if request.minutes.first().is_some_and(|first| first.start_unix_nano() < floor) {
+        let message =
+            format!("{} expired or were tail sampled during the query: retry it", request.signal.name());
+        return Err(QueryError::new(QueryErrorKind::Unavailable, message));
+    }
+    match request.signal {
+        Signal::Traces => aggregate_spans(context, request),
+        Signal::Logs => count_error_logs(context, request),
+        Signal::Metrics => Err(QueryError::not_supported("computing service statistics from metrics")),
+    }
+}
+
+/// Extends a time range to the spans that can be the parents of its calls.
+pub(super) fn with_parents(time_unix_nano: &Range<u64>) -> Range<u64> {
+    time_unix_nano.start.saturating_sub(DELAY_NANOS)..time_unix_nano.end.saturating_add(SKEW_NANOS)
+}
+
+fn aggregate_spans(context: &LeafContext<'_>, request: &ComputeRequest) -> Result<Aggregates, QueryError> {
+    let budget = context.budget;
+    let mut operations = Operations::limited(budget, request.names.clone()).with_peers();
+    let mut collector =
+        SpanCollector { distributions: HashMap::default(), bytes: 0, memory: budget.reservation() };
+    for time in request.ranges() {
+        scan_traces(
+            context,
+            with_parents(&time),
+            TraceSelection::SpanStarts(&time),
+            &mut operations,
+            &mut |trace| Ok(collector.add(trace, |start| request.minute_of(&time, start))?),
+        )?;
+    }
+    // Sorted, so that sums do not depend on the order of the hash table.
+    let sorted = collector.distributions.into_iter().sorted_unstable_by_key(|(key, _)| *key);
+    let mut aggregates = Aggregates::default();
+    for (subject, minutes) in &sorted.chunk_by(|((subject, _), _)| *subject) {
+        let known = aggregates.entry(subject.key(&operations), context)?;
+        for ((_, minute), distribution) in minutes {
+            budget.reserve(distribution.memory_bytes())?;
+            known.entry(minute).or_default().add(&distribution);
+        }
+    }
+    Ok(aggregates)
+}
+
+fn count_error_logs(context: &LeafContext<'_>, request: &ComputeRequest) -> Result<Aggregates, QueryError> {
+    let budget = context.budget;
+    let streams = StreamFields::default();
+    let mut services = Groups::new(budget);
+    let admitted = RefCell::new(request.names.clone());
+    let mut counts = HashMap::<(u32, Minute), u64>::default();
+    for time in request.ranges() {
+        scan_lines(
+            context,
+            &error_logs(),
+            time.clone(),
+            "count errors by service and minute",
+            &mut |batch, _| {
+                let names = streams.read(batch, StreamField::Service)?;
+                let before = counts.len();
+                let distinct = Distinct::new(batch.len(), [&names]);
+                let ids = services.assign(distinct, |row, key| {
+                    let name = scalar_text(names.get(row));
+                    let name = escape(&name);
+                    key.push(if admitted.borrow_mut().admit_service(hashes(name, "").0) {
+                        name
+                    } else {
+                        OVERFLOW
+                    });
+                })?;
+                for (service, event_time) in ids.into_vec().into_iter().zip(batch.times()?.iter()) {
+                    if let Some(minute) = request.minute_of(&time, *event_time) {
+                        *counts.entry((service, minute)).or_default() += 1;
+                    }
+                }
+                Ok(budget.reserve((counts.len() - before) * 2 * Distribution::default().memory_bytes())?)
+            },
+        )?;
+    }
+    let mut aggregates = Aggregates::default();
+    for ((service, minute), count) in counts {
+        let key = Key {
+            measure: Measure::ErrorLogs,
+            labels: services.fields(service).map(str::to_owned).collect(),
+        };
+        aggregates.entry(key, context)?.insert(minute, Distribution::of_count(count));
+    }
+    Ok(aggregates)
+}
+
+impl Aggregates {
+    /// Returns the minutes of a key. A new key is charged to the budget and counts towards the series limit.
+    pub(super) fn entry(
+        &mut self,
+        key: Key,
+        context: &LeafContext<'_>,
+    ) -> Result<&mut BTreeMap<Minute, Distribution>, QueryError> {
+        if !self.0.contains_key(&key) {
+            check_series_limit(self.0.len() + 1, context)?;
+            context.budget.reserve(key.memory_bytes())?;
+        }
+        Ok(self.0.entry(key).or_default())
+    }
+}
+
+/// Fails if a reply cannot have this many keys.
+pub(super) fn check_series_limit(keys: usize, context: &LeafContext<'_>) -> Result<(), QueryError> {
+    let limit = context.limits.series_max;
+    if keys <= limit {
+        return Ok(());
+    }
+    let message = format!(
+        "the service statistics exceed the limit of {limit} series: keep ids out of service names, or raise \
+         `query.series_max`"
+    );
+    Err(QueryError::new(QueryErrorKind::Limit, message))
+}

@@ -1,0 +1,140 @@
+//! `contains()` of LogQL and TraceQL: a search for text in all fields of a stored log record or span, ignoring case.
+//!
+//! The text may be any part of a body, a name or a string attribute. Ids, numbers and resource attributes must equal it:
+//! otherwise `500` would be found in random ids, and `timeout` in the command line of a process.
+
+use std::collections::BTreeSet;
+
+use oteld_columnar::model::{AnyValue, Attributes, LogRow, SpanRow, Stream};
+use oteld_columnar::scan::{ColumnBatch, Field, FormatError, Scalar};
+use oteld_env::cancellation_point;
+
+use crate::QueryError;
+use crate::regexp::{self, Regex};
+use crate::text::value_text;
+use crate::vectorized::combine;
+
+/// A compiled `contains()`.
+#[derive(Debug)]
+pub struct TextSearch {
+    text: String,
+    regex: Regex,
+    /// The values of other types that are written as `text`.
+    number: Option<f64>,
+    trace_id: Option<[u8; 16]>,
+    span_id: Option<[u8; 8]>,
+}
+
+/// Returns the regular expression that finds `text` in a string.
+pub fn pattern(text: &str) -> String {
+    format!("(?i){}", regexp::escape(text))
+}
+
+/// Parses an id of exactly `N` bytes. Zeros stand for a missing id.
+fn parse_id<const N: usize>(text: &str) -> Option<[u8; N]> {
+    if text.len() != 2 * N || text.starts_with('+') {
+        return None;
+    }
+    // A semi-join parses the id of every line, and `hex` takes an unpredictable branch for each digit.
+    let number = u128::from_str_radix(text, 16).ok().filter(|number| *number != 0)?;
+    number.to_be_bytes().last_chunk().copied()
+}
+
+/// Parses a trace id of 128 bits, or of 64 bits as older tracers print it.
+pub fn parse_trace_id(text: &str) -> Option<[u8; 16]> {
+    parse_id(text).or_else(|| parse_id(text).map(|id| u128::from(u64::from_be_bytes(id)).to_be_bytes()))
+}
+
+impl TextSearch {
+    pub fn new(text: &str) -> Result<Self, QueryError> {
+        if text.is_empty() {
+            return Err(QueryError::bad("contains() needs a text that is not empty"));
+        }
+        Ok(TextSearch {
+            text: text.to_owned(),
+            regex: regexp::anywhere(&pattern(text))?,
+            number: text.parse().ok(),
+            trace_id: parse_trace_id(text),
+            span_id: parse_id(text),
+        })
+    }
+
+    pub fn is_in_log(&self, LogRow { stream, record, .. }: &LogRow) -> bool {
+        self.regex.is_match(&value_text(&record.body))
+            || self.regex.is_match(&record.event_name)
+            || self.is_id(record.trace_id, record.span_id)
+            || self.is_in_attributes(&record.attributes)
+            || self.is_in_resource(stream)
+    }
+
+    pub fn is_in_span(&self, SpanRow { stream, span }: &SpanRow) -> bool {
+        self.regex.is_match(&span.name)
+            || self.regex.is_match(&span.status_message)
+            || self.is_id(span.trace_id, span.span_id)
+            || self.is_in_attributes(&span.attributes)
+            || self.is_in_resource(stream)
+            || (span.events.iter())
+                .any(|event| self.regex.is_match(&event.name) || self.is_in_attributes(&event.attributes))
+    }
+
+    /// Searches `fields`, ids, attributes and resources, but neither bodies nor events. Returns `None` if a row repeats
+    /// an attribute key, because a column has only the first value.
+    pub fn search_columns(
+        &self,
+        batch: &ColumnBatch<'_>,
+        fields: &[Field],
+    ) -> Result<Option<Vec<bool>>, FormatError> {
+        let streams = batch.streams()?;
+        let by_stream = Vec::from_iter(streams.streams.iter().map(|stream| self.is_in_resource(stream)));
+        let mut found = Vec::from_iter(streams.indices.iter().map(|index| by_stream[*index as usize]));
+        let mut add = |mask: Vec<bool>| combine(&mut found, &mask, |a, b| a | b);
+        if let Some(wanted) = self.trace_id {
+            add(batch.trace_ids()?.into_iter().map(|id| id == wanted).collect());
+        }
+        if let Some(wanted) = self.span_id {
+            add(batch.span_ids()?.into_iter().map(|id| id == wanted).collect());
+        }
+        let is_match = |value: Option<Scalar<'_>>| value.is_some_and(|value| self.is_in_value(value));
+        for field in fields {
+            add(batch.field(*field)?.map(is_match));
+        }
+        let columns = batch.attribute_columns(|_| true)?.into_iter();
+        let columns = columns.filter(|column| self.number.is_some() || !column.is_numeric());
+        for key in BTreeSet::from_iter(columns.map(|column| &*column.key)) {
+            cancellation_point();
+            if batch.repeats_attribute(key)? {
+                return Ok(None);
+            }
+            add(batch.attribute(key)?.map(is_match));
+        }
+        Ok(Some(found))
+    }
+
+    fn is_id(&self, trace_id: [u8; 16], span_id: [u8; 8]) -> bool {
+        self.trace_id == Some(trace_id) || self.span_id == Some(span_id)
+    }
+
+    fn is_in_attributes(&self, attributes: &Attributes) -> bool {
+        attributes.iter().any(|(_, value)| self.is_in_value(value.into()))
+    }
+
+    fn is_in_resource(&self, stream: &Stream) -> bool {
+        stream.resource.attributes.iter().any(|(_, value)| match value {
+            AnyValue::String(text) => text.eq_ignore_ascii_case(&self.text),
+            AnyValue::Int(_) | AnyValue::Double(_) => self.is_in_value(value.into()),
+            _ => false,
+        })
+    }
+
+    fn is_in_value(&self, value: Scalar<'_>) -> bool {
+        cancellation_point();
+        match value {
+            Scalar::Text(text) => self.regex.is_match(text),
+            Scalar::Other(value) => self.regex.is_match(&value_text(value)),
+            // A float cannot tell long integers apart.
+            Scalar::Int(int) => self.number == Some(int as f64) && self.text.parse() == Ok(int),
+            Scalar::Double(double) => self.number == Some(double),
+            Scalar::Bool(_) => false,
+        }
+    }
+}

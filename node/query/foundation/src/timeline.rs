@@ -1,0 +1,53 @@
+//! The evaluation times of a query.
+
+use std::ops::Range;
+
+use oteld_columnar::model::Signal;
+use serde::{Deserialize, Serialize};
+
+use crate::versions::VersionsRequest;
+
+/// The times at which a query is evaluated, in milliseconds since the Unix epoch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Timeline {
+    pub start_ms: i64,
+    pub end_ms: i64,
+    /// The step width. Must be positive; unused for instant queries.
+    pub step_ms: i64,
+}
+
+impl Timeline {
+    pub fn instant(time_ms: i64) -> Self {
+        Timeline { start_ms: time_ms, end_ms: time_ms, step_ms: 1 }
+    }
+
+    /// Returns the number of steps, or 0 if the end is before the start.
+    pub fn steps(&self) -> usize {
+        if self.end_ms < self.start_ms {
+            return 0;
+        }
+        ((self.end_ms - self.start_ms) / self.step_ms) as usize + 1
+    }
+
+    pub fn at(&self, step: usize) -> i64 {
+        self.start_ms + step as i64 * self.step_ms
+    }
+}
+
+/// A range query in which each step depends only on the rows near it.
+#[derive(Clone, Debug)]
+pub struct RangeQuery {
+    pub signal: Signal,
+    /// The expression, and any other parameter that affects the value of a step.
+    pub text: String,
+    pub steps: Timeline,
+    /// The event times that the query reads, in Unix nanoseconds. Its end moves with the last step.
+    pub time_unix_nano: Range<u64>,
+}
+
+impl RangeQuery {
+    /// Returns the request for the versions of the sources that the query reads.
+    pub fn versions_request(&self) -> VersionsRequest {
+        VersionsRequest { signal: self.signal, time_unix_nano: self.time_unix_nano.clone() }
+    }
+}

@@ -1,0 +1,104 @@
+//! Lists log streams and measures their volume.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use oteld_columnar::model::Signal;
+use oteld_columnar::scan::{Flow, FormatError, Phase, ScanRequest};
+use oteld_query_foundation::{LeafContext, QueryError, vectorized};
+use serde::{Deserialize, Serialize};
+
+use super::super::matcher::CompiledSelector;
+use super::super::pipeline::Frame;
+use super::super::request::{StreamsRequest, VolumesRequest};
+use super::super::selector::StreamSelector;
+use super::super::view::{Labels, StreamView};
+use super::too_many_series;
+use crate::view::log_labels_bytes;
+
+/// The entry and byte counts of one log stream.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct StreamVolume {
+    pub labels: Labels,
+    pub entries: u64,
+    /// Total length of the stream's lines, in bytes.
+    pub bytes: u64,
+}
+
+/// Returns the distinct label sets of matching streams with rows in the time range. Several stored streams
+/// can map to the same label set.
+pub fn streams(
+    context: &LeafContext<'_>,
+    StreamsRequest { selectors, time_unix_nano }: &StreamsRequest,
+) -> Result<Vec<Labels>, QueryError> {
+    let selectors: Vec<_> =
+        selectors.iter().map(|selector| CompiledSelector::new(selector)).collect::<Result<_, _>>()?;
+    let streams = context.scan.streams(Signal::Logs, &context.scope(time_unix_nano), context.budget)?;
+    let mut found = BTreeSet::new();
+    for stream in streams {
+        let view = StreamView::new(&stream);
+        if (selectors.is_empty() || selectors.iter().any(|selector| selector.matches(&view)))
+            && found.insert(view.labels().clone())
+        {
+            context.budget.reserve(log_labels_bytes(view.labels()))?;
+        }
+        if found.len() > context.limits.series_max {
+            return Err(too_many_series(context.limits));
+        }
+    }
+    Ok(found.into_iter().map(Arc::unwrap_or_clone).collect())
+}
+
+/// Counts the entries and bytes of each matching stream by scanning its rows.
+pub fn volumes(
+    context: &LeafContext<'_>,
+    VolumesRequest { selector, time_unix_nano }: &VolumesRequest,
+) -> Result<Vec<StreamVolume>, QueryError> {
+    let selector = StreamSelector::new(selector, context.budget)?;
+    let scope = context.scope(time_unix_nano);
+    let predicate = selector.predicate();
+    let scan = ScanRequest::new(Signal::Logs, &scope, &predicate);
+    let mut volumes = foldhash::HashMap::default();
+    vectorized::scan(context, &scan, &mut |batch| {
+        let _timer = context.budget.profile().time(Phase::Aggregate);
+        let mut frame = Frame::new(batch, &selector, context.budget)?;
+        for (stream, added) in
+            stream_volumes(&mut frame)?.into_iter().enumerate().filter(|(_, added)| added.0 > 0)
+        {
+            let labels = frame.view(stream as u32).labels();
+            let (_, entries, bytes) = volumes
+                .entry(frame.batch.streams()?.streams[stream].id)
+                .or_insert_with(|| (labels.clone(), 0, 0));
+            if *entries == 0 {
+                context.budget.reserve(log_labels_bytes(labels))?;
+            }
+            (*entries, *bytes) = (*entries + added.0, *bytes + added.1);
+        }
+        Ok(Flow::Continue)
+    })?;
+    let mut merged: BTreeMap<Arc<Labels>, (u64, u64)> = BTreeMap::new();
+    for (labels, entries, bytes) in volumes.into_values() {
+        let total = merged.entry(labels).or_default();
+        *total = (total.0 + entries, total.1 + bytes);
+    }
+    if merged.len() > context.limits.series_max {
+        return Err(too_many_series(context.limits));
+    }
+    Ok(merged
+        .into_iter()
+        .map(|(labels, (entries, bytes))| StreamVolume { labels: (*labels).clone(), entries, bytes })
+        .collect())
+}
+
+/// Returns the entries and bytes of each of the batch's streams.
+fn stream_volumes(frame: &mut Frame<'_, '_>) -> Result<Vec<(u64, u64)>, FormatError> {
+    if let Some(volumes) = frame.batch.stream_volumes() {
+        return Ok(volumes);
+    }
+    let mut volumes = vec![(0, 0); frame.views.len()];
+    for (len, stream) in frame.line_lengths()?.into_iter().zip(&*frame.batch.streams()?.indices) {
+        let (entries, bytes) = &mut volumes[*stream as usize];
+        (*entries, *bytes) = (*entries + 1, *bytes + u64::from(len as u32));
+    }
+    Ok(volumes)
+}

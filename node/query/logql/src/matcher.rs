@@ -1,0 +1,61 @@
+//! Compiled label matchers.
+
+use oteld_query_foundation::QueryError;
+use oteld_query_foundation::regexp::Regex;
+
+use super::ast::{MatchOp, Matcher};
+use super::view::StreamView;
+pub(super) use oteld_query_foundation::regexp::{anywhere as regex, whole as anchored};
+
+/// A label matcher with its regular expression compiled. A missing label is treated as empty.
+#[derive(Clone, Debug)]
+pub(super) struct CompiledMatcher {
+    pub(super) name: String,
+    op: MatchOp,
+    value: String,
+    /// The compiled expression for `=~` and `!~`; `None` for literal comparisons.
+    regex: Option<Regex>,
+}
+
+impl CompiledMatcher {
+    pub(super) fn new(matcher: &Matcher) -> Result<Self, QueryError> {
+        let regex = match matcher.op {
+            MatchOp::Equal | MatchOp::NotEqual => None,
+            MatchOp::Regex | MatchOp::NotRegex => Some(anchored(&matcher.value)?),
+        };
+        let Matcher { name, op, value } = matcher.clone();
+        Ok(CompiledMatcher { name, op, value, regex })
+    }
+
+    /// Returns the required value if this is an equality matcher.
+    pub(super) fn exact_value(&self) -> Option<&str> {
+        (self.op == MatchOp::Equal).then_some(&self.value)
+    }
+
+    /// Returns whether a label value satisfies the matcher.
+    #[inline(always)]
+    pub(super) fn matches(&self, value: &str) -> bool {
+        // Ids tend to share their length and prefix, so the last bytes save most calls to `memcmp`.
+        let is_equal = || {
+            self.value.as_bytes().last_chunk::<2>() == value.as_bytes().last_chunk::<2>()
+                && self.value == value
+        };
+        let fits = self.regex.as_ref().map_or_else(is_equal, |regex| regex.is_match(value));
+        fits == matches!(self.op, MatchOp::Equal | MatchOp::Regex)
+    }
+}
+
+/// The compiled matchers of a stream selector.
+#[derive(Clone, Debug)]
+pub(super) struct CompiledSelector(Vec<CompiledMatcher>);
+
+impl CompiledSelector {
+    pub(super) fn new(matchers: &[Matcher]) -> Result<Self, QueryError> {
+        Ok(CompiledSelector(matchers.iter().map(CompiledMatcher::new).collect::<Result<_, _>>()?))
+    }
+
+    /// Returns whether the stream labels satisfy all matchers.
+    pub(super) fn matches(&self, stream: &StreamView) -> bool {
+        self.0.iter().all(|matcher| matcher.matches(stream.label(&matcher.name).unwrap_or_default()))
+    }
+}

@@ -1,0 +1,49 @@
+//! The stage `contains()`. It tests the stored record, so its position in a pipeline does not matter.
+
+use oteld_columnar::model::LogRow;
+use oteld_columnar::scan::{BodyFilter, ColumnBatch, Field, FormatError, Projection};
+use oteld_query_foundation::QueryError;
+use oteld_query_foundation::text_search::{self, TextSearch};
+
+use super::super::ast::{LineFilter, LineOp};
+use super::line_filter::CompiledLine;
+
+pub(super) struct CompiledContains {
+    search: TextSearch,
+    /// The same search in bodies only.
+    line: CompiledLine,
+    negative: bool,
+}
+
+impl CompiledContains {
+    pub(super) fn new(text: &str, negative: bool) -> Result<Self, QueryError> {
+        let search = TextSearch::new(text)?;
+        let line =
+            CompiledLine::new(&LineFilter { op: LineOp::Match, values: vec![text_search::pattern(text)] })?;
+        Ok(CompiledContains { search, line, negative })
+    }
+
+    pub(super) fn matches(&self, row: &LogRow) -> bool {
+        self.search.is_in_log(row) != self.negative
+    }
+
+    /// Returns a filter that every body passes, because the text may be in another field. The text index can verify it
+    /// only for the bodies without the text, so the others remain unverified.
+    pub(super) fn body_filter(&self) -> BodyFilter {
+        BodyFilter::Any(vec![BodyFilter::Not(self.line.body_filter().into()), BodyFilter::Unknown])
+    }
+
+    /// Returns whether each row passes. The scan's predicate must include [`Self::body_filter`].
+    pub(super) fn evaluate(&self, batch: &ColumnBatch<'_>) -> Result<Vec<bool>, FormatError> {
+        let Some(mut found) = self.search.search_columns(batch, &[Field::EventName])? else {
+            return Ok(batch.logs(&Projection::ALL)?.iter().map(|row| self.matches(row)).collect());
+        };
+        if let Some(mut is_open) = batch.unverified_bodies() {
+            is_open.iter_mut().zip(&found).for_each(|(is_open, is_found)| *is_open &= !is_found);
+            let in_bodies = self.line.evaluate(&batch.subset(&is_open))?;
+            let open = found.iter_mut().zip(is_open).filter(|(_, is_open)| *is_open);
+            open.zip(in_bodies).for_each(|((is_found, _), is_in_body)| *is_found = is_in_body);
+        }
+        Ok(found.into_iter().map(|is_found| is_found != self.negative).collect())
+    }
+}

@@ -1,0 +1,222 @@
+//! The lines and labels of a batch as vectors: the columnar counterpart of [`StreamView::metadata`].
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+
+use oteld_columnar::model::LogRow;
+use oteld_columnar::scan::{
+    ColumnBatch, Counter, Field, FormatError, MemoryReservation, Projection, Scalar, ScanBudget, ScanError,
+    Vector, retain_by_mask,
+};
+use oteld_query_foundation::text::scalar_text;
+use oteld_query_foundation::vectorized::{hex_vector, text_vector};
+
+use super::super::level;
+use super::super::selector::{StreamLabelNames, StreamSelector};
+use super::super::view::{self, EXTRACTED, LEVEL, StreamView};
+use super::add_originals;
+
+/// A batch on its way through a pipeline. Stored labels and lines are decoded on first use.
+pub(in super::super) struct Frame<'a, 'p> {
+    pub(in super::super) batch: ColumnBatch<'p>,
+    stream_names: &'a StreamLabelNames,
+    /// The view of each of the batch's streams that matches the selector.
+    pub(in super::super) views: Vec<Option<Rc<StreamView>>>,
+    /// The labels that were decoded or changed. Null means that a row lacks the label.
+    pub(super) labels: BTreeMap<&'a str, Vector>,
+    pub(super) lines: Option<Vector>,
+    /// The output of `unwrap`.
+    pub(in super::super) samples: Option<Vec<f64>>,
+    pub(super) budget: &'a ScanBudget,
+    /// Reservation for the text that stages generate.
+    pub(super) memory: MemoryReservation<'a>,
+}
+
+impl<'a, 'p> Frame<'a, 'p> {
+    /// Creates a frame of the rows that match `selector`.
+    pub(in super::super) fn new(
+        mut batch: ColumnBatch<'p>,
+        selector: &'a StreamSelector<'_>,
+        budget: &'a ScanBudget,
+    ) -> Result<Self, ScanError> {
+        let views = selector.filter(&mut batch)?;
+        Ok(Frame {
+            batch,
+            stream_names: &selector.names,
+            views,
+            labels: BTreeMap::new(),
+            lines: None,
+            samples: None,
+            budget,
+            memory: budget.reservation(),
+        })
+    }
+
+    pub(in super::super) fn len(&self) -> usize {
+        self.batch.len()
+    }
+
+    /// Keeps the rows at which `mask` is true.
+    pub(in super::super) fn retain(&mut self, mask: &[bool]) {
+        self.batch.retain(mask);
+        if self.len() < mask.len() {
+            self.labels.values_mut().chain(&mut self.lines).for_each(|vector| vector.retain(mask));
+            self.samples.iter_mut().for_each(|samples| retain_by_mask(samples, mask));
+        }
+    }
+
+    pub(in super::super) fn label(&mut self, name: &'a str) -> Result<&Vector, FormatError> {
+        let vector = self.take_label(name)?;
+        Ok(self.labels.entry(name).or_insert(vector))
+    }
+
+    /// Moves a label out of the frame. It reverts to its stored value unless the caller inserts a new one.
+    pub(in super::super) fn take_label(&mut self, name: &str) -> Result<Vector, FormatError> {
+        self.labels.remove(name).map_or_else(|| self.stored_label(name), Ok)
+    }
+
+    pub(super) fn lines(&mut self) -> Result<&Vector, FormatError> {
+        let lines = self.lines.take().map_or_else(|| self.batch.bodies(), Ok)?;
+        Ok(self.lines.insert(lines))
+    }
+
+    /// Returns the length of each line in bytes.
+    pub(in super::super) fn line_lengths(&mut self) -> Result<Vec<f64>, FormatError> {
+        Ok(match if self.lines.is_none() { self.batch.body_lengths()? } else { None } {
+            Some(lengths) => lengths.into_iter().map(|len| len as f64).collect(),
+            None => self.lines()?.map(|line| scalar_text(line).len() as f64),
+        })
+    }
+
+    /// Materializes the stored rows. If `labels` is set, attributes that cannot affect them are omitted.
+    pub(in super::super) fn rows(
+        &self,
+        labels: Option<&BTreeSet<String>>,
+        body: bool,
+    ) -> Result<impl ExactSizeIterator<Item = (LogRow, &StreamView)>, FormatError> {
+        self.budget.profile().add(Counter::RowsMaterialized, self.len() as u64);
+        let matches = |key: &str| labels.is_none_or(|labels| view::may_affect(key, labels));
+        let rows = self.batch.logs(&Projection { body, attributes: Some(&matches), ..Projection::ALL })?;
+        Ok(rows.into_iter().zip(self.batch.streams()?.indices.iter().map(|index| self.view(*index))))
+    }
+
+    /// Returns the view of a stream that a row references.
+    pub(in super::super) fn view(&self, stream: u32) -> &StreamView {
+        self.views[stream as usize].as_deref().expect("rows of other streams are deselected")
+    }
+
+    /// Decodes a label from its sources in order of precedence, until every row has a value.
+    fn stored_label(&self, name: &str) -> Result<Vector, FormatError> {
+        let label = self.by_stream(name, StreamView::label)?;
+        if !label.has_nulls() {
+            return Ok(label);
+        }
+        let (Some(attribute), Some(field)) = (self.attribute(name)?, self.record_field(name)?) else {
+            return Ok(label.coalesce(self.metadata_of_rows(name)?));
+        };
+        let label =
+            label.coalesce(attribute).coalesce(field).coalesce(self.by_stream(name, StreamView::inherited)?);
+        if name == LEVEL { self.detect_levels(label) } else { Ok(label) }
+    }
+
+    fn by_stream<'v>(
+        &'v self,
+        name: &str,
+        value: fn(&'v StreamView, &str) -> Option<&'v str>,
+    ) -> Result<Vector, FormatError> {
+        if !self.stream_names.may_contain(name) {
+            return Ok(Vector::nulls(self.len()));
+        }
+        let values = text_vector(self.views.iter().map(|view| value(view.as_deref()?, name)));
+        Ok(values.gather(&self.batch.streams()?.indices))
+    }
+
+    /// Returns `None` if the label depends on nested maps or on colliding keys.
+    fn attribute(&self, name: &str) -> Result<Option<Vector>, FormatError> {
+        let mut columns = self.batch.attribute_columns(|key| view::may_become(key, name))?;
+        if name.ends_with(EXTRACTED) || columns.iter().any(|column| column.is_map()) {
+            return Ok(None);
+        }
+        columns.retain(|column| view::label_name(&column.key) == name);
+        let Some(key) = columns.first().map(|column| &column.key) else {
+            return Ok(Some(Vector::nulls(self.len())));
+        };
+        if columns.iter().any(|column| column.key != *key) || self.batch.repeats_attribute(key)? {
+            return Ok(None);
+        }
+        let values = self.batch.attribute(key)?;
+        Ok(Some(if values.lacks_empty_values() { values } else { values.null_if(is_empty) }))
+    }
+
+    /// Returns `None` for the rarely used fields that have no vector.
+    fn record_field(&self, name: &str) -> Result<Option<Vector>, FormatError> {
+        Ok(Some(match name {
+            "event_name" => self.batch.field(Field::EventName)?.null_if(is_empty),
+            "severity_text" => self.batch.field(Field::SeverityText)?.null_if(is_empty),
+            "severity_number" => {
+                self.batch.field(Field::SeverityNumber)?.null_if(|number| number == Scalar::Int(0))
+            }
+            "span_id" => hex_vector(&self.batch.span_ids()?, true),
+            "trace_id" => hex_vector(&self.batch.trace_ids()?, true),
+            "dropped_attributes_count" | "flags" | "observed_timestamp" => return Ok(None),
+            _ => Vector::nulls(self.len()),
+        }))
+    }
+
+    fn metadata_of_rows(&self, name: &str) -> Result<Vector, FormatError> {
+        let mut names = BTreeSet::from([name.to_owned()]);
+        add_originals(&mut names);
+        let rows = self.rows(Some(&names), names.contains(LEVEL))?;
+        Ok(text_vector(rows.map(|(row, view)| {
+            view.metadata(&row, &view::line(&row.record.body), Some(&names)).remove(name)
+        })))
+    }
+
+    /// Fills the nulls of `levels` by the rules of [`level::detect`].
+    fn detect_levels(&self, levels: Vector) -> Result<Vector, FormatError> {
+        let numbers = self.batch.field(Field::SeverityNumber)?;
+        let mut levels =
+            levels.coalesce(names_of(&numbers, |number| level::of_severity_number(number as u8)));
+        for field in level::FIELDS {
+            if !levels.has_nulls() {
+                return Ok(levels);
+            }
+            let is_absent = field != "severity_text"
+                && !self.stream_names.may_contain(field)
+                && self.batch.attribute_columns(|key| view::may_become(key, field))?.is_empty();
+            if is_absent {
+                continue;
+            }
+            let label = self.stored_label(field)?;
+            let names = label.map_codes(|value| {
+                let text = scalar_text(Some(value?));
+                Some(level::of_name(&text).map_or(text, Into::into))
+            });
+            levels = levels.coalesce(text_vector(names.into_iter()).gather(label.codes()));
+        }
+        if let Some(classes) = self.batch.record_classes(level::LEVEL_CLASSIFIER)? {
+            return Ok(levels.coalesce(names_of(&classes, level::of_class)));
+        }
+        let is_missing = levels.map(|level| level.is_none());
+        let names =
+            self.batch.subset(&is_missing).bodies()?.map(|line| Some(level::of_line(&scalar_text(line))));
+        Ok(levels.coalesce(text_vector(names.into_iter()).scatter(&is_missing)))
+    }
+}
+
+/// Maps a vector of integers to their names.
+fn names_of(numbers: &Vector, name: impl Fn(i64) -> Option<&'static str>) -> Vector {
+    let names =
+        numbers.map_codes(|number| if let Some(Scalar::Int(number)) = number { name(number) } else { None });
+    text_vector(names.into_iter()).gather(numbers.codes())
+}
+
+/// Returns whether a value's text is empty.
+#[inline]
+pub(super) fn is_empty(value: Scalar<'_>) -> bool {
+    match value {
+        Scalar::Text(text) => text.is_empty(),
+        Scalar::Other(_) => scalar_text(Some(value)).is_empty(),
+        Scalar::Bool(_) | Scalar::Int(_) | Scalar::Double(_) => false,
+    }
+}

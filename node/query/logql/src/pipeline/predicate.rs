@@ -1,0 +1,127 @@
+//! Predicate pushdown: derives the predicate by which a scan prunes pages from the filters of a pipeline.
+
+use oteld_columnar::scan::{KeyPattern, Predicate, ValueTest};
+use oteld_query_foundation::subquery;
+
+use super::super::ast::{CompareOp, Quantity};
+use super::super::level;
+use super::super::selector::StreamSelector;
+use super::super::view::{EXTRACTED, LEVEL, may_become};
+use super::filter::CompiledFilter;
+use super::{CompiledStage, CompiledUnwrap, Pipeline};
+
+impl Pipeline {
+    /// Returns a predicate that holds for every stored record that passes the selector, stages and `unwrap`.
+    pub(in super::super) fn predicate<'a>(
+        &'a self,
+        selector: &'a StreamSelector<'_>,
+        unwrap: Option<&'a CompiledUnwrap>,
+    ) -> Predicate<'a> {
+        let filters = self.stages.iter().enumerate().map(|(index, stage)| {
+            let earlier = &self.stages[..index];
+            match stage {
+                CompiledStage::Line(filter) if !earlier.iter().any(CompiledStage::writes_line) => {
+                    Predicate::Body(filter.body_filter())
+                }
+                CompiledStage::Filter(filter) => Pushdown { selector, earlier }.filter(filter),
+                _ => Predicate::True,
+            }
+        });
+        let last = Pushdown { selector, earlier: &self.stages };
+        let unwrapped = unwrap.map(|unwrap| last.label(&unwrap.label, ValueTest::Exists, |_| true));
+        let contains = self.contains.iter().map(|filter| Predicate::Body(filter.body_filter()));
+        Predicate::all(filters.chain(contains).chain(unwrapped).chain([selector.predicate()]))
+    }
+}
+
+#[derive(Clone, Copy)]
+struct Pushdown<'a, 'b> {
+    selector: &'a StreamSelector<'b>,
+    /// The stages that precede the filter.
+    earlier: &'a [CompiledStage],
+}
+
+impl<'a> Pushdown<'a, '_> {
+    fn filter(self, filter: &'a CompiledFilter) -> Predicate<'a> {
+        match filter {
+            CompiledFilter::Any => Predicate::True,
+            CompiledFilter::Matches(matcher) if matcher.matches("") => Predicate::True,
+            CompiledFilter::Matches(matcher) => {
+                let test = matcher.exact_value().map_or(ValueTest::Exists, ValueTest::Equals);
+                self.label(&matcher.name, test, |value| matcher.matches(value))
+            }
+            CompiledFilter::Compare { name, op, value: Quantity::Number(number) } => {
+                let test = match op {
+                    CompareOp::Equal => ValueTest::Range(*number..=*number),
+                    CompareOp::NotEqual => ValueTest::Exists,
+                    CompareOp::Greater | CompareOp::GreaterOrEqual => {
+                        ValueTest::Range(*number..=f64::INFINITY)
+                    }
+                    CompareOp::Less | CompareOp::LessOrEqual => ValueTest::Range(f64::NEG_INFINITY..=*number),
+                };
+                self.label(name, test, |_| true)
+            }
+            CompiledFilter::Compare { name, .. } | CompiledFilter::Ip { name, .. } => {
+                self.label(name, ValueTest::Exists, |_| true)
+            }
+            CompiledFilter::InTraces { name, ids } => {
+                let field = (name == "trace_id").then(|| subquery::predicate(ids));
+                self.label_or_field(name, ValueTest::Exists, field, |_| true)
+            }
+            CompiledFilter::And(parts) => Predicate::all(parts.iter().map(|part| self.filter(part))),
+            CompiledFilter::Or(parts) => Predicate::any(parts.iter().map(|part| self.filter(part))),
+        }
+    }
+
+    /// Requires the label `name` with a value that passes `test` and `matches`. The label can come from an
+    /// attribute, a record field or the stream.
+    fn label(self, name: &'a str, test: ValueTest<'a>, matches: impl Fn(&str) -> bool + 'a) -> Predicate<'a> {
+        let field = match (name, &test) {
+            ("trace_id", ValueTest::Equals(id)) => Some(Predicate::TraceIds(
+                u128::from_str_radix(id, 16).map(u128::to_be_bytes).into_iter().collect(),
+            )),
+            _ => None,
+        };
+        self.label_or_field(name, test, field, matches)
+    }
+
+    /// Same as [`Self::label`]. If `field` is set, it is the condition on the record field of that name.
+    fn label_or_field(
+        self,
+        name: &'a str,
+        test: ValueTest<'a>,
+        field: Option<Predicate<'a>>,
+        matches: impl Fn(&str) -> bool + 'a,
+    ) -> Predicate<'a> {
+        if name.starts_with("__")
+            || name.contains(EXTRACTED)
+            || self.earlier.iter().any(|stage| stage.may_write(name))
+        {
+            return Predicate::True;
+        }
+        let mut sources = match (name, field) {
+            (_, Some(field)) => vec![field],
+            (LEVEL, _) => {
+                // Without a valid severity number, the level comes from the labels or the line.
+                let numbers =
+                    (0..=u8::MAX).filter(|number| level::of_severity_number(*number).is_none_or(&matches));
+                let numbers: Vec<u8> = numbers.collect();
+                numbers
+                    .chunk_by(|a, b| a + 1 == *b)
+                    .map(|run| Predicate::Level(run[0]..=run[run.len() - 1]))
+                    .collect()
+            }
+            ("dropped_attributes_count" | "event_name" | "flags" | "observed_timestamp", _)
+            | ("severity_number" | "severity_text" | "span_id" | "trace_id", _) => return Predicate::True,
+            _ => Vec::new(),
+        };
+        sources.push(Predicate::Attribute(KeyPattern { name, matches: may_become }, test));
+        sources.push(Predicate::stream(format!("label {name}"), move |stream| {
+            self.selector.view(stream).is_some_and(|view| {
+                self.selector.names.may_contain(name)
+                    && view.label(name).or_else(|| view.inherited(name)).is_some_and(&matches)
+            })
+        }));
+        Predicate::any(sources)
+    }
+}

@@ -1,0 +1,494 @@
+//! The storage node side of PromQL: selects series, translates them to the Prometheus data model and extracts
+//! samples.
+
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+use std::ops::{ControlFlow, Range};
+use std::sync::Arc;
+
+use foldhash::HashMap;
+use oteld_columnar::model::{Metric, Resource, Scope, Series, Signal, Window};
+use oteld_columnar::scan::{
+    PointProjection, ScanBudget, ScanScope, SelectSeries, SeriesPredicate, SeriesSamples, select_ha_replicas,
+};
+use oteld_query_foundation::footprint::grow;
+use oteld_query_foundation::{LeafContext, QueryError, QueryErrorKind};
+
+use super::families::{Families, Family};
+use super::ha_counters;
+use super::instants::millis;
+use super::labels::{LabelView, Labels, METRIC_NAME, Matchers};
+use super::promotion::Promotion;
+use super::rollup::{self, Access, Histories, History, RollupSpan};
+use super::samples::{PART_LABELS, Parts};
+use super::series_labels::{LabelReader, SeriesLabels, StoredLabels, stream_of};
+use super::streaming::{LabelHasher, PartialAggregate, StreamingAggregation};
+use super::translate::{TARGET_INFO, source_labels};
+use super::writers::{Extent, each_lane, mixed_writers_warning};
+use super::{LeafSeries, SamplesReply, SamplesRequest, Selector, describe, samples, target_info};
+
+/// Reads or aggregates the samples of each selector.
+///
+/// # Errors
+/// [`QueryErrorKind::Limit`] if the series or sample limit is exceeded, and any scan error.
+pub fn leaf(
+    context: &LeafContext<'_>,
+    SamplesRequest(selectors): &SamplesRequest,
+) -> Result<SamplesReply, QueryError> {
+    selectors.iter().for_each(|selector| context.budget.profile().describe(|| describe::samples(selector)));
+    let mut used = Usage::default();
+    let mut warnings = BTreeSet::new();
+    let mut sources = Sources::default();
+    let mut selected = Vec::new();
+    let mut aggregates = Vec::new();
+    let mut ended = Vec::new();
+    for selector in selectors {
+        let (series, aggregate) =
+            select(context, selector, &mut used, &mut sources, &mut ended, &mut warnings)?;
+        selected.push(series);
+        aggregates.extend(aggregate);
+    }
+    Ok(SamplesReply { selected, warnings, sources: sources.labels, aggregates, ended })
+}
+
+/// Running totals of the series and samples that a reply holds, for enforcing limits.
+#[derive(Default)]
+struct Usage {
+    series: usize,
+    samples: usize,
+}
+
+impl Usage {
+    fn add(&mut self, context: &LeafContext<'_>, series: usize, samples: usize) -> Result<(), QueryError> {
+        self.series += series;
+        self.samples += samples;
+        check_limit("series", self.series, context.limits.series_max)?;
+        check_limit("samples", self.samples, context.limits.samples_max)
+    }
+}
+
+/// Fails if `used` exceeds `limit`. `what` names the resource in the error message.
+pub(crate) fn check_limit(what: &str, used: usize, limit: usize) -> Result<(), QueryError> {
+    if used <= limit {
+        return Ok(());
+    }
+    let setting = if what == "series" { "query.series_max" } else { "query.samples_max" };
+    let remedy = format!("select fewer series or a shorter time range, or raise `{setting}`");
+    Err(QueryError::new(
+        QueryErrorKind::Limit,
+        format!("the query reached its limit of {limit} {what}: {remedy}"),
+    ))
+}
+
+/// Converts the time range `(start_ms, end_ms]` to Unix nanoseconds.
+pub(crate) fn event_times(start_ms: i64, end_ms: i64) -> Range<u64> {
+    let nanos = |ms: i64| u64::try_from(ms.saturating_add(1)).unwrap_or(0).saturating_mul(1_000_000);
+    nanos(start_ms)..nanos(end_ms)
+}
+
+/// Builds the scan scope for the time range `(start_ms, end_ms]`.
+pub fn scope(context: &LeafContext<'_>, start_ms: i64, end_ms: i64) -> ScanScope {
+    context.scope(&event_times(start_ms, end_ms))
+}
+
+/// A resource and scope, with their index in the reply's `sources` table.
+type Source = (Arc<Resource>, Arc<Scope>, u32);
+
+/// The deduplicated table of resource and scope labels for a reply.
+#[derive(Default)]
+struct Sources {
+    labels: Vec<Labels>,
+    indexes: HashMap<Labels, u32>,
+    /// Caches each (resource, scope) pair's index in the reply's label table, keyed by the addresses of the
+    /// two `Arc`s. Each entry holds the `Arc`s to prevent reuse of the addresses.
+    by_address: HashMap<(usize, usize), Source>,
+}
+
+impl Sources {
+    fn intern(&mut self, series: &Series, budget: &ScanBudget) -> Result<u32, QueryError> {
+        let address = (Arc::as_ptr(&series.resource) as usize, Arc::as_ptr(&series.scope) as usize);
+        if let Some((_, _, slot)) = self.by_address.get(&address) {
+            return Ok(*slot);
+        }
+        let labels = source_labels(&series.resource, &series.scope);
+        let next = self.labels.len() as u32;
+        let slot = *self.indexes.entry(labels.clone()).or_insert(next);
+        budget.reserve(4 * size_of::<Source>())?;
+        if slot == next {
+            budget.reserve(4 * size_of::<Labels>() + labels.shallow_bytes() + labels.bytes())?;
+            self.labels.push(labels);
+        }
+        self.by_address.insert(address, (series.resource.clone(), series.scope.clone(), slot));
+        Ok(slot)
+    }
+}
+
+/// State for matching series against a selector, first by metric name and then by labels.
+struct SeriesMatcher<'m> {
+    families: Families<'m>,
+    labels: LabelReader<'m>,
+    matchers: &'m Matchers,
+    /// Whether a histogram or summary matched the selector's metric name. The first scan reads only gauges
+    /// and sums, so these types need a second scan.
+    matched_distributions: bool,
+    /// Whether a metric with delta temporality matched it.
+    matched_deltas: bool,
+    /// Set if the request covers only a range of label hashes.
+    batch: Option<LabelHasher<'m>>,
+}
+
+/// The series filter of one scan: of gauges and sums, or of histograms and summaries.
+struct ScanFilter<'a, 'm> {
+    matcher: &'a RefCell<SeriesMatcher<'m>>,
+    is_for_distributions: bool,
+    /// If set, the scan is only for delta series, or only for the others.
+    is_for_deltas: Option<bool>,
+}
+
+impl SelectSeries for ScanFilter<'_, '_> {
+    fn matches_metric(&mut self, metric: &Arc<Metric>) -> bool {
+        let matcher = &mut *self.matcher.borrow_mut();
+        let is_distribution = !metric.kind.is_scalar();
+        let is_match = matcher.families.matches(metric);
+        matcher.matched_distributions |= is_match && is_distribution;
+        let is_delta = samples::is_delta(metric.kind);
+        matcher.matched_deltas |= is_match && is_delta;
+        is_match && is_distribution == self.is_for_distributions && self.is_for_deltas != Some(!is_delta)
+    }
+
+    fn each_predicate(&mut self, visit: &mut dyn FnMut(SeriesPredicate<'_>)) {
+        self.matcher.borrow().labels.each_predicate(self.is_for_distributions, visit);
+    }
+
+    fn matches(&mut self, series: &Series) -> bool {
+        let SeriesMatcher { families, labels, batch, .. } = &mut *self.matcher.borrow_mut();
+        labels.matches(series, self.is_for_distributions)
+            && batch.is_none_or(|batch| {
+                batch.may_cover(families.of(&series.metric).name.get(METRIC_NAME), &labels.of(series))
+            })
+    }
+}
+
+/// Accumulates the series that match one selector.
+struct SeriesCollector<'a> {
+    context: &'a LeafContext<'a>,
+    selector: &'a Selector,
+    used: &'a mut Usage,
+    sources: &'a mut Sources,
+    ended: &'a mut Vec<(u64, i64)>,
+    series: Vec<LeafSeries>,
+    aggregation: Option<StreamingAggregation<'a>>,
+    /// The number of the aggregation's series that `used` includes.
+    aggregated_series: usize,
+    warnings: &'a mut BTreeSet<String>,
+}
+
+impl SeriesCollector<'_> {
+    /// Reports a stale marker that is the first point of its series in this scan. If the shard count changed at the
+    /// start of the marker's window, the samples that it ends are in another shard.
+    fn add_leading_marker(
+        &mut self,
+        found: &Series,
+        labels: &StoredLabels<'_>,
+        time_unix_nano: u64,
+    ) -> Result<(), QueryError> {
+        if millis(Window::of(time_unix_nano).start_unix_nano()) > self.selector.windows.start_ms() {
+            grow(self.ended, 1, self.context.budget)?;
+            self.ended.push((stream_of(found), millis(time_unix_nano)));
+            self.aggregation.iter_mut().try_for_each(|aggregation| aggregation.add_leading_marker(labels))?;
+        }
+        Ok(())
+    }
+
+    /// Aggregates a series, or adds its samples to the reply. `samples` is a scratch buffer that the caller must
+    /// refill before reuse.
+    fn add(
+        &mut self,
+        found: &Series,
+        labels: &SeriesLabels<'_>,
+        writers: Extent,
+        samples: &mut LeafSeries,
+    ) -> Result<(), QueryError> {
+        if self.selector.is_counter {
+            self.warnings.extend(mixed_writers_warning(
+                found,
+                labels.derived,
+                samples,
+                &self.selector.windows,
+            ));
+        }
+        if let Some(aggregation) = &mut self.aggregation
+            && aggregation.add(found, labels, samples)?
+        {
+            let new = aggregation.aggregator.series_count().saturating_sub(self.aggregated_series);
+            self.aggregated_series += new;
+            let series = if aggregation.aggregator.is_intermediate { 0 } else { new };
+            return self.used.add(self.context, series, new * aggregation.aggregator.steps());
+        }
+        self.used.add(self.context, 1, samples.sample_count())?;
+        let labels = labels.materialize();
+        let budget = self.context.budget;
+        let stream = stream_of(found);
+        let source = self.sources.intern(found, budget)?;
+        budget.reserve(labels.bytes() + samples.heap_bytes())?;
+        grow(&mut self.series, 1, budget)?;
+        self.series.push(LeafSeries { labels, stream, source, writers, ..samples.to_wire() });
+        Ok(())
+    }
+
+    /// Same as [`Self::add`], for samples that were extracted from the raw points `found`.
+    #[inline]
+    fn add_raw(
+        &mut self,
+        found: &SeriesSamples<'_>,
+        labels: &SeriesLabels<'_>,
+        writers: Extent,
+        samples: &mut LeafSeries,
+    ) -> Result<(), QueryError> {
+        if self.selector.access == Access::StartTime {
+            samples::use_start_times(found, samples);
+        }
+        self.add(found.series, labels, writers, samples)
+    }
+
+    /// Adds the series derived from the rollups of a stored series, followed by its raw points if it has any.
+    fn add_history(
+        &mut self,
+        SeriesMatcher { families, labels, matchers, .. }: &mut SeriesMatcher<'_>,
+        history: &History,
+        raw: Option<&SeriesSamples<'_>>,
+    ) -> Result<(), QueryError> {
+        let series = raw.map_or(&history.series, |raw| raw.series);
+        let Family { names: Some(names), without_buckets, .. } = families.of(&series.metric) else {
+            return Ok(());
+        };
+        self.warnings.extend(without_buckets.as_deref().map(bucket_warning));
+        let stored = labels.of(series);
+        let mut scratch = self.context.budget.reservation();
+        let is_selected = |derived: &Labels| {
+            series.metric.kind.is_scalar() || matches_part(matchers, &SeriesLabels { stored, derived })
+        };
+        if let Some(raw) = raw.filter(|raw| samples::is_marker(raw, 0)) {
+            self.add_leading_marker(series, &stored, raw.times_unix_nano[0])?;
+        }
+        let memory = (self.context.budget, &mut scratch);
+        for (derived, mut samples) in history.read(names, raw, is_selected, self.selector, memory)? {
+            if rollup::restrict(&mut samples, self.selector, &mut scratch)? {
+                self.warnings.insert(rollup::APPROXIMATE.to_owned());
+            }
+            if !samples.times.is_empty() {
+                self.add(series, &SeriesLabels { stored, derived: &derived }, samples.writers, &mut samples)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn select(
+    context: &LeafContext<'_>,
+    selector: &Selector,
+    used: &mut Usage,
+    sources: &mut Sources,
+    ended: &mut Vec<(u64, i64)>,
+    warnings: &mut BTreeSet<String>,
+) -> Result<(Vec<LeafSeries>, Option<PartialAggregate>), QueryError> {
+    selector.aggregation.iter().try_for_each(|pushed| pushed.check(context.limits))?;
+    let matchers = Matchers::new(&selector.matchers)?;
+    // The series that feed an aggregation are not held, so they do not count.
+    let series_max = if selector.aggregation.is_some() { usize::MAX } else { context.limits.series_max };
+    let budget = context.budget.with_series_max(series_max);
+    let promotion = Promotion::new(&context.limits.promoted_attributes);
+    let hasher = LabelHasher::of(selector);
+    let matcher = RefCell::new(SeriesMatcher {
+        families: Families::new(&matchers),
+        labels: LabelReader::new(&matchers, &promotion),
+        matchers: &matchers,
+        matched_distributions: false,
+        matched_deltas: false,
+        batch: hasher.filter(LabelHasher::is_selective),
+    });
+    let series = Vec::new();
+    let aggregation = StreamingAggregation::of(selector, context.budget)?;
+    let mut selected = SeriesCollector {
+        context,
+        selector,
+        used,
+        sources,
+        ended,
+        series,
+        aggregation,
+        aggregated_series: 0,
+        warnings,
+    };
+    select_kind(&budget, &matcher, false, &mut selected)?;
+    if matcher.borrow().matched_distributions {
+        select_kind(&budget, &matcher, true, &mut selected)?;
+    }
+    let SeriesCollector { used, mut series, aggregation, .. } = selected;
+    if matchers.matches_name(TARGET_INFO)
+        && selector.access != Access::StartTime
+        && hasher.is_none_or(|hasher| hasher.covers_target_info())
+    {
+        let scope = scope(context, selector.windows.start_ms(), selector.windows.last_ms);
+        for one in target_info::leaf(context, &matchers, &promotion, selector, &scope)? {
+            used.add(context, 1, one.sample_count())?;
+            context.budget.reserve(one.heap_bytes())?;
+            grow(&mut series, 1, context.budget)?;
+            series.push(one);
+        }
+    }
+    Ok((series, aggregation.map(StreamingAggregation::finish)))
+}
+
+/// Reads the gauges and sums that match the selector, or the histograms and summaries.
+fn select_kind(
+    budget: &ScanBudget,
+    matcher: &RefCell<SeriesMatcher<'_>>,
+    is_for_distributions: bool,
+    selected: &mut SeriesCollector<'_>,
+) -> Result<(), QueryError> {
+    let context = selected.context;
+    let selector = selected.selector;
+    let filter = |is_for_deltas| ScanFilter { matcher, is_for_distributions, is_for_deltas };
+    let start_unix_nano = event_times(selector.windows.start_ms(), selector.windows.last_ms).start;
+    let has_raw = || context.scan.retention_floor(Signal::Metrics, &context.tenant) <= start_unix_nano;
+    if selector.rollups.is_empty() || selector.access != Access::Latest || !has_raw() {
+        return select_from(&selector.rollups, budget, &mut filter(None), selected);
+    }
+    // The value of a delta series is its total since the start of the lookback, which is not aligned.
+    select_from(&selector.rollups, budget, &mut filter(Some(false)), selected)?;
+    let has_deltas = matcher.borrow().matched_deltas;
+    if has_deltas { select_from(&[], budget, &mut filter(Some(true)), selected) } else { Ok(()) }
+}
+
+/// Reads the rollups in `spans`, and the later raw points, of the series that pass `filter`.
+fn select_from(
+    spans: &[RollupSpan],
+    budget: &ScanBudget,
+    filter: &mut ScanFilter<'_, '_>,
+    selected: &mut SeriesCollector<'_>,
+) -> Result<(), QueryError> {
+    let context = selected.context;
+    let selector = selected.selector;
+    let matcher = filter.matcher;
+    let raw_after_ms = spans.last().map_or(i64::MIN, |span| span.time_ms().end - 1);
+    let mut scope = scope(context, selector.windows.start_ms().max(raw_after_ms), selector.windows.last_ms);
+    Histories::each_batch(context, spans, budget, filter, &mut |histories, shards, filter| {
+        scope.shards = shards;
+        if !scope.time_unix_nano.is_empty() {
+            if filter.is_for_distributions {
+                select_distributions(&scope, budget, filter, histories, selected)?;
+            } else {
+                select_scalars(&scope, budget, filter, histories, selected)?;
+            }
+        }
+        while let Some(history) = histories.pop() {
+            selected.add_history(&mut matcher.borrow_mut(), &history, None)?;
+        }
+        Ok(())
+    })
+}
+
+fn flow(result: &Result<(), QueryError>) -> ControlFlow<()> {
+    if result.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+}
+
+/// Scans the gauge and sum series that match the selector.
+fn select_scalars(
+    scope: &ScanScope,
+    budget: &ScanBudget,
+    filter: &mut ScanFilter<'_, '_>,
+    histories: &mut Histories<'_>,
+    selected: &mut SeriesCollector<'_>,
+) -> Result<(), QueryError> {
+    let windows = &selected.selector.windows;
+    let matcher = filter.matcher;
+    let mut samples = LeafSeries::default();
+    let is_counter = selected.selector.is_counter;
+    let scan = selected.context.scan;
+    let scanned = selected.selector.with_ha_margin(scope);
+    let mut add = |found: SeriesSamples<'_>| {
+        let selection = select_ha_replicas(&found, is_counter, budget)?;
+        let found = selection.as_ref().map_or(found, |selection| selection.samples());
+        let Some(found) = found.within(&scope.time_unix_nano) else { return Ok(()) };
+        if is_counter && selection.is_some() {
+            selected.warnings.extend(ha_counters::failover_warning(&found));
+        }
+        if let Some(history) = histories.remove(found.series.id) {
+            return selected.add_history(&mut matcher.borrow_mut(), &history, Some(&found));
+        }
+        let SeriesMatcher { families, labels, .. } = &mut *matcher.borrow_mut();
+        let stored = labels.of(found.series);
+        if samples::is_marker(&found, 0) {
+            selected.add_leading_marker(found.series, &stored, found.times_unix_nano[0])?;
+        }
+        let labels = SeriesLabels { stored, derived: &families.of(&found.series.metric).name };
+        each_lane(&found, budget, |lane, writers| {
+            let mut scratch = budget.reservation();
+            samples::extract_scalars(lane, windows, &mut samples, &mut scratch)?;
+            if samples.times.is_empty() {
+                Ok(())
+            } else {
+                selected.add_raw(lane, &labels, Extent::of(writers), &mut samples)
+            }
+        })
+    };
+    let mut result = Ok(());
+    scan.samples(&scanned, budget, PointProjection::Values, filter, &mut |found| {
+        result = add(found);
+        flow(&result)
+    })?;
+    result
+}
+
+/// Scans the histogram and summary series that match the selector.
+fn select_distributions(
+    scope: &ScanScope,
+    budget: &ScanBudget,
+    filter: &mut ScanFilter<'_, '_>,
+    histories: &mut Histories<'_>,
+    selected: &mut SeriesCollector<'_>,
+) -> Result<(), QueryError> {
+    let windows = &selected.selector.windows;
+    let matcher = filter.matcher;
+    let mut result = Ok(());
+    let mut parts = Parts::default();
+    let projection = matcher.borrow().families.projection();
+    selected.context.scan.samples(scope, budget, projection, filter, &mut |found| {
+        let series = found.series;
+        if let Some(history) = histories.remove(series.id) {
+            result = selected.add_history(&mut matcher.borrow_mut(), &history, Some(&found));
+            return flow(&result);
+        }
+        let SeriesMatcher { families, labels, matchers, .. } = &mut *matcher.borrow_mut();
+        let Family { names: Some(names), without_buckets, .. } = families.of(&series.metric) else {
+            return ControlFlow::Continue(());
+        };
+        // Warn only for series with data: the scan may also test metrics that have none.
+        selected.warnings.extend(without_buckets.as_deref().map(bucket_warning));
+        let stored = labels.of(series);
+        let is_selected = |derived: &Labels| matches_part(matchers, &SeriesLabels { stored, derived });
+        if samples::is_marker(&found, 0) {
+            result = selected.add_leading_marker(series, &stored, found.times_unix_nano[0]);
+            flow(&result)?;
+        }
+        result = each_lane(&found, budget, |lane, writers| {
+            let mut scratch = budget.reservation();
+            parts.extract(names, lane, is_selected, windows, &mut scratch)?;
+            parts.selected().try_for_each(|(derived, samples)| {
+                selected.add_raw(lane, &SeriesLabels { stored, derived }, Extent::of(writers), samples)
+            })
+        });
+        flow(&result)
+    })?;
+    result
+}
+
+/// Tests the labels in which the series derived from one histogram or summary differ.
+fn matches_part(matchers: &Matchers, labels: &SeriesLabels<'_>) -> bool {
+    matchers.matches_on(labels, &[METRIC_NAME, PART_LABELS[0], PART_LABELS[1]])
+}
+
+fn bucket_warning(family: &str) -> String {
+    format!("{family:?} has native histograms, which have no series {family}_bucket: query {family} itself")
+}

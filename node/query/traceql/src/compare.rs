@@ -1,0 +1,244 @@
+//! `compare()`: counts the values of every attribute in a selection of spans, and in the other spans (the baseline).
+//!
+//! Attributes such as request ids have a value per span, so the first pass counts only the frequent
+//! values (module `frequent_values`). A second pass counts them again, exactly, for the attributes that need it.
+
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
+
+use oteld_columnar::model::AnyValue;
+use oteld_columnar::scan::{Flow, ScanBudget};
+use oteld_env::cancellation_point;
+use oteld_query_foundation::vectorized::{BatchError, TimeBuckets};
+use oteld_query_foundation::{LeafContext, Limits, QueryError};
+use serde::{Deserialize, Serialize};
+
+use super::ast::{Comparison, Field};
+use super::filter::Filter;
+use super::frequent_values::{Counter, Tally};
+use super::group_key::TypedValue;
+use super::item::NIL;
+use super::metrics::Intervals;
+use super::projection::SpanProjection;
+use super::series::{Series, any_value, check_size};
+use super::span_scan::{self, Spans};
+
+/// With more intervals than this, the first pass has only one, because it tracks thousands of values.
+const FIRST_PASS_INTERVALS_MAX: u32 = 16;
+
+/// The intrinsics that are compared. Ids and durations are too diverse to be informative.
+const INTRINSICS: [Field; 6] =
+    [Field::Name, Field::Status, Field::StatusMessage, Field::Kind, Field::ScopeName, Field::ScopeVersion];
+
+/// A field, in the selection (`true`) or in the baseline.
+type Subset = (Field, bool);
+
+/// A storage node request for one pass of `compare()`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct CompareRequest {
+    pub comparison: Comparison,
+    pub intervals: Intervals,
+    /// The values to count; `None` in the first pass.
+    values: Option<BTreeMap<Subset, BTreeSet<TypedValue>>>,
+}
+
+/// A storage node's span counts for one pass of `compare()`.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct CompareReply {
+    tallies: BTreeMap<Subset, Tally>,
+    pub(super) inspected_traces: u64,
+}
+
+impl CompareRequest {
+    /// Returns the first pass of a comparison over `intervals`.
+    pub(super) fn first(comparison: Comparison, mut intervals: Intervals) -> Self {
+        if intervals.count > FIRST_PASS_INTERVALS_MAX {
+            intervals =
+                Intervals::one(intervals.start_unix_nano..intervals.end_unix_nano(intervals.count - 1));
+        }
+        CompareRequest { comparison, intervals, values: None }
+    }
+
+    /// Moves the final tallies of this pass from `replies` to `result`. Returns the next pass, if others remain.
+    pub(super) fn next(
+        self,
+        replies: Vec<CompareReply>,
+        intervals: Intervals,
+        result: &mut CompareReply,
+    ) -> Option<Self> {
+        let mut tallies = BTreeMap::<Subset, Tally>::new();
+        for (subset, tally) in replies.into_iter().flat_map(|reply| reply.tallies) {
+            cancellation_point();
+            tallies.entry(subset).or_default().merge(tally);
+        }
+        let mut values = BTreeMap::new();
+        for (subset, mut tally) in tallies {
+            cancellation_point();
+            tally.truncate(self.comparison.values_max);
+            if self.values.is_some() || tally.is_exact() && self.intervals == intervals {
+                result.tallies.insert(subset, tally);
+            } else {
+                values.insert(subset, tally.ranked().into_iter().map(|(value, _)| value.clone()).collect());
+            }
+        }
+        (!values.is_empty()).then_some(CompareRequest { intervals, values: Some(values), ..self })
+    }
+}
+
+/// Runs one pass on this storage node's spans.
+pub fn leaf(context: &LeafContext<'_>, request: &CompareRequest) -> Result<CompareReply, QueryError> {
+    let CompareRequest { comparison, intervals, values } = request;
+    let budget = context.budget;
+    let mut pass = Pass {
+        request,
+        filter: &Filter::new(&comparison.of)?,
+        selection: Filter::new(&comparison.selection)?,
+        buckets: intervals.buckets(),
+        counters: BTreeMap::new(),
+        budget,
+    };
+    let step = if values.is_some() { "recount the frequent values" } else { "count the frequent values" };
+    budget.profile().describe(|| format!("filter spans | {step} of each attribute"));
+    let time = intervals.time_unix_nano();
+    let needs_whole = pass.selection.needs_whole();
+    let inspected =
+        span_scan::scan(context, time, pass.filter, SpanProjection::ALL, needs_whole, &mut |spans| {
+            pass.add(spans).map(|()| Flow::Continue)
+        })?;
+    let mut tallies = BTreeMap::new();
+    for (subset, counter) in pass.counters {
+        cancellation_point();
+        tallies.insert(subset, counter.finish()?);
+    }
+    Ok(CompareReply { tallies, inspected_traces: inspected.traces })
+}
+
+struct Pass<'a> {
+    request: &'a CompareRequest,
+    filter: &'a Filter,
+    selection: Filter,
+    buckets: TimeBuckets,
+    counters: BTreeMap<Subset, Counter<'a>>,
+    budget: &'a ScanBudget,
+}
+
+/// The spans of a batch that are in the selection, or those in the baseline.
+#[derive(Default)]
+struct Side {
+    rows: Vec<u32>,
+    /// The interval of each row.
+    intervals: Vec<u32>,
+}
+
+impl Pass<'_> {
+    fn add(&mut self, spans: Spans<'_, '_>) -> Result<(), BatchError> {
+        let CompareRequest { intervals, values, .. } = self.request;
+        let sides = self.sides(spans)?;
+        if sides.iter().all(|side| side.rows.is_empty()) {
+            return Ok(());
+        }
+        for field in INTRINSICS.into_iter().chain(spans.attributes()?) {
+            cancellation_point();
+            let mut column = None;
+            for (side, is_selection) in sides.iter().zip([false, true]) {
+                let subset = (field.clone(), is_selection);
+                let wanted = values.as_ref().map(|values| values.get(&subset));
+                if side.rows.is_empty() || wanted == Some(None) {
+                    continue;
+                }
+                let counter = match self.counters.entry(subset) {
+                    Entry::Occupied(entry) => entry.into_mut(),
+                    Entry::Vacant(entry) => {
+                        self.budget.reserve(subset_bytes(&field))?;
+                        entry.insert(Counter::new(wanted.flatten(), intervals.count as usize, self.budget)?)
+                    }
+                };
+                let column = match &mut column {
+                    Some(column) => column,
+                    unread => unread.insert(spans.column(self.filter, &field)?),
+                };
+                counter.add(&column.gather(&side.rows), &side.intervals)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the baseline and the selection.
+    fn sides(&self, spans: Spans<'_, '_>) -> Result<[Side; 2], BatchError> {
+        let CompareRequest { comparison, intervals, .. } = self.request;
+        let mut is_selected = spans.matches(&self.selection, self.budget.profile())?;
+        if let Some((start, end)) = comparison.window_unix_nano {
+            let times = is_selected.iter_mut().zip(spans.times()?);
+            times.for_each(|(is_selected, time)| *is_selected &= start < time && time <= end);
+        }
+        let mut sides: [Side; 2] = Default::default();
+        for ((row, bucket), is_selected) in (0..).zip(spans.buckets(&self.buckets)?).zip(is_selected) {
+            if (1..=intervals.count).contains(&bucket) {
+                let side = &mut sides[usize::from(is_selected)];
+                side.rows.push(row);
+                side.intervals.push(bucket - 1);
+            }
+        }
+        Ok(sides)
+    }
+}
+
+/// Estimates the size of a map's entry for a field, without the counts.
+fn subset_bytes(field: &Field) -> usize {
+    2 * size_of::<(Subset, Counter<'_>)>() + field.to_string().len()
+}
+
+impl CompareReply {
+    /// Estimates the memory size in bytes.
+    pub fn bytes(&self) -> usize {
+        self.tallies.iter().map(|((field, _), tally)| subset_bytes(field) + tally.bytes()).sum()
+    }
+
+    pub(super) fn has_spans(&self) -> bool {
+        !self.tallies.is_empty()
+    }
+
+    /// Builds the result from the final tallies. It stays charged until `budget` is dropped.
+    pub(super) fn into_series(
+        self,
+        intervals: Intervals,
+        limits: &Limits,
+        budget: &ScanBudget,
+    ) -> Result<Vec<Series>, QueryError> {
+        let mut all = Vec::new();
+        let mut truncated = BTreeSet::new();
+        let mut push = |meta: (&str, &str), field: &Field, value: AnyValue, counts: &[u64]| {
+            check_size(all.len() + 1, intervals, limits)?;
+            let labels = vec![(meta.0.to_owned(), meta.1.into()), (field.to_string(), value)];
+            let samples =
+                (0..).zip(counts).map(|(index, count)| (intervals.end_unix_nano(index), *count as f64));
+            let series = Series::new(labels, samples.collect());
+            budget.reserve(series.bytes())?;
+            all.push(series);
+            Ok::<(), QueryError>(())
+        };
+        for ((field, is_selection), tally) in self.tallies {
+            let side = if is_selection { "selection" } else { "baseline" };
+            let total: u64 = tally.total.iter().sum();
+            let values = tally.ranked();
+            if values.iter().flat_map(|(_, counts)| *counts).sum::<u64>() < total {
+                truncated.insert(field.clone());
+            }
+            for (value, counts) in values {
+                push(("__meta_type", side), &field, any_value(value), counts)?;
+            }
+            if total > 0 {
+                push(("__meta_type", &format!("{side}_total")), &field, NIL.into(), &tally.total)?;
+            }
+        }
+        for field in truncated {
+            push(
+                ("__meta_error", "__too_many_values__"),
+                &field,
+                NIL.into(),
+                &vec![0; intervals.count as usize],
+            )?;
+        }
+        Ok(all)
+    }
+}

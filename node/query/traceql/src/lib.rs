@@ -1,0 +1,57 @@
+//! Trace queries for the Jaeger and Tempo APIs: TraceQL, lookup by id, tag names and values, and service
+//! dependencies.
+//!
+//! All spans of a trace are in one shard, so filters over a whole trace run on one storage node. The
+//! exception is a trace that was in progress when the shard count changed: it is split over two shards, and
+//! a query may evaluate each shard's spans separately.
+
+pub mod ast;
+mod lexer;
+pub mod parser;
+
+mod batch_filter;
+mod candidates;
+mod cell_histograms;
+mod columns;
+mod display;
+mod fields;
+mod filter;
+mod frequent_values;
+mod group_key;
+mod item;
+mod pipeline;
+mod predicate;
+mod projection;
+pub mod stream_fields;
+mod series_builder;
+mod series_operators;
+mod slices;
+mod span_scan;
+mod summary;
+pub mod trace;
+pub mod tree;
+mod whole_traces;
+
+pub mod by_id;
+pub mod compare;
+pub mod selection;
+pub mod dependencies;
+mod execution;
+pub mod metrics;
+pub mod names;
+pub mod search;
+pub mod series;
+
+#[cfg(test)]
+mod tests;
+
+pub use by_id::{TracesReply, TracesRequest};
+pub use compare::{CompareReply, CompareRequest};
+pub use dependencies::{DependenciesReply, DependenciesRequest};
+pub use display::duration_text;
+pub use execution::{MetricsExecution, MetricsResult, MetricsRound};
+pub use metrics::{MetricsReply, MetricsRequest};
+pub use names::{Name, NamesOf, NamesReply, NamesRequest, ValueKind};
+pub use parser::{parse, parse_metrics, parse_unfinished};
+pub use search::{SearchReply, SearchRequest, SpanSummary, TraceSummary};
+pub use span_scan::collect_traces;

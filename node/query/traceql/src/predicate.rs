@@ -1,0 +1,105 @@
+//! Predicate pushdown: derives the predicate by which a scan prunes pages from a TraceQL query.
+
+use std::ops::RangeInclusive;
+
+use oteld_columnar::model::Attributes;
+use oteld_columnar::scan::{KeyPattern, Predicate, ValueTest};
+use oteld_query_foundation::subquery;
+
+use super::ast::{AttributeScope, Computed, Field, Op, Value};
+use super::fields::value_items;
+use super::filter::{Set, SpanPredicate, has_tag};
+use super::item::Item;
+
+impl Set {
+    /// Returns a predicate that holds for every [candidate](super::filter::Filter::is_candidate) span.
+    pub(super) fn predicate(&self) -> Predicate<'_> {
+        match self {
+            Set::Filter { condition, .. } => of_condition(condition),
+            set => Predicate::any(set.operands().map(Set::predicate)),
+        }
+    }
+}
+
+fn of_condition(condition: &SpanPredicate) -> Predicate<'_> {
+    match condition {
+        SpanPredicate::Const(false) => Predicate::any([]),
+        SpanPredicate::Compare { left: Computed::Of(field), op, right: Computed::Value(value), .. } => {
+            of_comparison(field, *op, value)
+        }
+        SpanPredicate::Regex { field: Field::Attribute { scope, key }, .. }
+        | SpanPredicate::Exists(Field::Attribute { scope, key }) => {
+            of_attribute(*scope, key, ValueTest::Exists, |attributes| attributes.get(key).is_some())
+        }
+        SpanPredicate::Text { key, value } => {
+            Predicate::any([AttributeScope::Event, AttributeScope::Any].map(|scope| {
+                of_attribute(scope, key, ValueTest::Equals(value), |attributes| {
+                    has_tag(attributes, key, value)
+                })
+            }))
+        }
+        SpanPredicate::InTraces(ids) => subquery::predicate(ids),
+        SpanPredicate::And(parts) => Predicate::all(parts.iter().map(of_condition)),
+        SpanPredicate::Or(parts) => Predicate::any(parts.iter().map(of_condition)),
+        _ => Predicate::True,
+    }
+}
+
+fn of_comparison<'a>(field: &'a Field, op: Op, value: &'a Value) -> Predicate<'a> {
+    match (field, op, value) {
+        (Field::Status, Op::Eq, Value::Status(code)) => Predicate::Level(*code..=*code),
+        (Field::Duration, ..) => range(op, value).map_or(Predicate::True, Predicate::Duration),
+        (Field::TraceId, Op::Eq, Value::Text(id)) => {
+            Predicate::TraceIds(u128::from_str_radix(id, 16).map(u128::to_be_bytes).into_iter().collect())
+        }
+        (Field::Attribute { scope, key }, ..) => {
+            let test = match (op, value) {
+                (Op::Eq, Value::Text(text)) => ValueTest::Equals(text),
+                _ => range(op, value).map_or(ValueTest::Exists, ValueTest::Range),
+            };
+            of_attribute(*scope, key, test, move |attributes| {
+                let (Some(found), mut any) = (attributes.get(key), false) else { return false };
+                value_items(found, &mut |item| any |= item.is(op, value.into()) == Some(true));
+                any
+            })
+        }
+        _ => Predicate::True,
+    }
+}
+
+/// Returns bounds of the numbers that satisfy a comparison with `value`.
+fn range(op: Op, value: &Value) -> Option<RangeInclusive<f64>> {
+    let number = Item::from(value).number()?;
+    match op {
+        Op::Eq => Some(number..=number),
+        Op::Gt | Op::Ge => Some(number..=f64::INFINITY),
+        Op::Lt | Op::Le => Some(f64::NEG_INFINITY..=number),
+        Op::Ne | Op::Regex | Op::NotRegex => None,
+    }
+}
+
+/// `test` applies to span and event attributes, and `matches` to the attributes of a resource or scope.
+fn of_attribute<'a>(
+    scope: AttributeScope,
+    key: &'a str,
+    test: ValueTest<'a>,
+    matches: impl Fn(&Attributes) -> bool + 'a,
+) -> Predicate<'a> {
+    let pattern = KeyPattern::exact(key);
+    let description = format!("attribute {key} {test}");
+    match scope {
+        AttributeScope::Any => Predicate::any([
+            Predicate::Attribute(pattern, test.clone()),
+            of_attribute(AttributeScope::Resource, key, test, matches),
+        ]),
+        AttributeScope::Resource => {
+            Predicate::stream(description, move |stream| matches(&stream.resource.attributes))
+        }
+        AttributeScope::Instrumentation => {
+            Predicate::stream(description, move |stream| matches(&stream.scope.attributes))
+        }
+        AttributeScope::Span => Predicate::Attribute(pattern, test),
+        AttributeScope::Event => Predicate::EventAttribute(pattern, test),
+        AttributeScope::Link => Predicate::True,
+    }
+}
