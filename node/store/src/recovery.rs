@@ -32,7 +32,7 @@ use crate::segment::set::SegmentSet;
 use crate::segment::{SegmentError, SegmentFile, SegmentMeta, is_missing_or_truncated};
 use crate::wal::definitions::DefinitionLocation;
 use crate::wal::file::{self as wal_file, Group};
-use crate::wal::record::Record;
+use crate::wal::record::{Record, RecordError};
 use crate::wal::replay::{ReplayVisitor, WalFacts, replay};
 use crate::wal::writer::{WalFile, WalOptions, WalWriter};
 
@@ -375,14 +375,11 @@ impl Rebuild {
         }
     }
 
-    fn parts(&mut self, batch: bytes::Bytes, accepted: &[u32], batch_offset: u64) -> Result<(), String> {
-        let batch = Batch::parse(batch).map_err(|error| format!("cannot parse a batch: {error}"))?;
+    fn parts(&mut self, batch: bytes::Bytes, accepted: &[u32], batch_offset: u64) -> Result<(), RecordError> {
+        let batch = Batch::parse(batch).map_err(RecordError::Batch)?;
         let accepted: Vec<usize> = accepted.iter().map(|part| *part as usize).collect();
         if let Some(part) = accepted.iter().find(|part| **part >= batch.parts().len()) {
-            return Err(format!(
-                "WAL record references request part {part} of a batch with {} parts",
-                batch.parts().len()
-            ));
+            return Err(RecordError::MissingPart { part: *part, parts: batch.parts().len() });
         }
 
         // Index the parts even if the batch cannot be decoded, because every position needs an entry.
@@ -440,7 +437,7 @@ impl ReplayVisitor for Rebuild {
         self.log.start_file(file);
     }
 
-    fn group(&mut self, group: Group) -> Result<(), String> {
+    fn group(&mut self, group: Group) -> Result<(), RecordError> {
         group.each_record(|start, record| {
             match record {
                 Record::Parts { batch, accepted } => {

@@ -55,11 +55,11 @@ pub(crate) fn read_back(disk: &dyn Disk, wal: &WalFile, end: u64) -> io::Result<
         at = group.header.end().expect("read_group checked the end");
         previous = WalEnd { seq: wal.seq, offset: at };
         let payload = group.payload.clone();
-        let read = group.each_record(|start, record| {
+        let read: Result<(), Box<dyn std::error::Error>> = group.each_record(|start, record| {
             match record {
                 Record::Parts { batch, accepted } => {
                     let batch_offset = start + Record::batch_offset(accepted.len()) as u64;
-                    let batch = Batch::parse(batch).map_err(|error| error.to_string())?;
+                    let batch = Batch::parse(batch)?;
                     let accepted = accepted.iter().map(|part| *part as usize);
                     entries.extend(IndexEntry::of(&batch, accepted, batch_offset));
                 }
@@ -70,8 +70,8 @@ pub(crate) fn read_back(disk: &dyn Disk, wal: &WalFile, end: u64) -> io::Result<
             }
             Ok(())
         });
-        if let Err(reason) = read {
-            tracing::error!(file = wal.seq, reason, "cannot decode a WAL group");
+        if let Err(error) = read {
+            tracing::error!(file = wal.seq, reason = error.to_string(), "cannot decode a WAL group");
             return Ok(None);
         }
         spare = payload.try_into_mut().unwrap_or_default();

@@ -17,6 +17,15 @@ use oteld_columnar::series::{SeriesList, SeriesTable};
 use super::MemPart;
 use super::distributions::Distributions;
 
+/// The reason why the head cannot decode a part.
+#[derive(Debug, thiserror::Error)]
+enum DecodeError {
+    #[error("the decoder panicked")]
+    Panicked,
+    #[error(transparent)]
+    Format(#[from] FormatError),
+}
+
 /// Estimated memory of the head per point, and per byte of a series list, in bytes.
 pub(super) const POINT_BYTES: u64 = 20;
 pub(super) const LIST_EXPANSION: u64 = 5;
@@ -151,8 +160,8 @@ impl Head {
                 continue;
             }
             for part in of_batch {
-                if let Err(reason) = self.add(std::slice::from_ref(part)) {
-                    self.failures.push((self.parts.len(), reason));
+                if let Err(error) = self.add(std::slice::from_ref(part)) {
+                    self.failures.push((self.parts.len(), error.to_string()));
                     self.parts.push((part.clone(), self.sample_count));
                 }
             }
@@ -169,12 +178,11 @@ impl Head {
     }
 
     /// Adds ascending parts of one batch: all of them, or none.
-    fn add(&mut self, parts: &[MemPart]) -> Result<(), String> {
+    fn add(&mut self, parts: &[MemPart]) -> Result<(), DecodeError> {
         let decoded = catch_unwind(AssertUnwindSafe(|| self.decode(parts)));
         self.series.resize(self.table.len(), HeadSeries::EMPTY);
         self.stamp_numbers.clear();
-        let (entries, points) =
-            decoded.map_err(|_| "the decoder panicked".to_owned())?.map_err(|error| error.to_string())?;
+        let (entries, points) = decoded.map_err(|_| DecodeError::Panicked)??;
         let mut rows = entries.into_iter().zip(points.iter());
         for part in parts {
             let header = part.header();

@@ -10,7 +10,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::WalEnd;
 use super::group::{FileHeader, GROUP_MAGIC, GroupHeader, HEADER_BYTES};
-use super::record::Record;
+use super::record::{Record, RecordError};
 use crate::error::OpenError;
 
 /// Path of WAL file `seq`.
@@ -37,21 +37,17 @@ impl Group {
     ///
     /// # Errors
     /// Fails if a record cannot be decoded or `visit` fails.
-    pub(crate) fn each_record(
+    pub(crate) fn each_record<E: From<RecordError>>(
         self,
-        mut visit: impl FnMut(u64, Record) -> Result<(), String>,
-    ) -> Result<(), String> {
+        mut visit: impl FnMut(u64, Record) -> Result<(), E>,
+    ) -> Result<(), E> {
         let Group { header, mut payload } = self;
-        let end = header.end().ok_or("WAL commit group length overflows the file offset")?;
+        let end = header.end().ok_or(RecordError::GroupTooLong)?;
         for _ in 0..header.records {
             let start = end - payload.len() as u64;
             visit(start, Record::decode(&mut payload)?)?;
         }
-        if payload.is_empty() {
-            Ok(())
-        } else {
-            Err("WAL commit group has trailing bytes after its last record".to_owned())
-        }
+        if payload.is_empty() { Ok(()) } else { Err(RecordError::TrailingBytes.into()) }
     }
 }
 

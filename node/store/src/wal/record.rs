@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes};
-use oteld_columnar::batch::{Definition, Kind};
+use oteld_columnar::batch::{Definition, FormatError, Kind};
 use oteld_columnar::model::Shard;
 use oteld_types::{LogPrefix, ReplicaId};
 
@@ -32,6 +32,35 @@ pub(crate) struct CursorAdvance {
     pub to: LogPrefix,
     /// Each shard with the epoch at which this store joined the shard's replica set.
     pub shards: Vec<(Shard, u64)>,
+}
+
+/// The reason why the records of a commit group cannot be decoded, although its checksum matches.
+#[derive(Debug, PartialEq, thiserror::Error)]
+pub(crate) enum RecordError {
+    #[error("WAL record header is truncated")]
+    TruncatedHeader,
+    #[error("WAL record extends past the end of its commit group")]
+    PastEndOfGroup,
+    #[error("WAL record has an unknown kind")]
+    UnknownKind,
+    #[error("WAL record has a truncated count of request parts")]
+    TruncatedPartCount,
+    #[error("WAL record has a truncated list of request parts")]
+    TruncatedPartList,
+    #[error("WAL cursor record is truncated")]
+    TruncatedCursor,
+    #[error("WAL cursor record has a truncated shard list")]
+    TruncatedShardList,
+    #[error("WAL definition record has an unknown kind")]
+    UnknownDefinitionKind,
+    #[error("WAL commit group length overflows the file offset")]
+    GroupTooLong,
+    #[error("WAL commit group has trailing bytes after its last record")]
+    TrailingBytes,
+    #[error("cannot parse a batch: {0}")]
+    Batch(FormatError),
+    #[error("WAL record references request part {part} of a batch with {parts} parts")]
+    MissingPart { part: usize, parts: usize },
 }
 
 /// Encoded size of a cursor record's fixed fields: peer, boot (process run), nonce and sequence.
@@ -107,15 +136,15 @@ impl Record {
     ///
     /// # Errors
     /// Fails if the record is truncated or of an unknown kind.
-    pub(crate) fn decode(payload: &mut Bytes) -> Result<Record, &'static str> {
+    pub(crate) fn decode(payload: &mut Bytes) -> Result<Record, RecordError> {
         if payload.len() < RECORD_HEADER_BYTES {
-            return Err("WAL record header is truncated");
+            return Err(RecordError::TruncatedHeader);
         }
         let kind = payload.get_u8();
         payload.advance(3);
         let len = payload.get_u32_le() as usize;
         if payload.len() < len {
-            return Err("WAL record extends past the end of its commit group");
+            return Err(RecordError::PastEndOfGroup);
         }
         let mut body = payload.split_to(len);
         match kind {
@@ -125,7 +154,7 @@ impl Record {
             }
             KIND_CURSOR => {
                 if body.len() < CURSOR_BYTES + 4 {
-                    return Err("WAL cursor record is truncated");
+                    return Err(RecordError::TruncatedCursor);
                 }
                 let peer = ReplicaId(body.get_u128_le());
                 let boot = body.get_u64_le();
@@ -134,29 +163,29 @@ impl Record {
                 let to = LogPrefix { boot, nonce, sequence: n };
                 let count = body.get_u32_le() as usize;
                 if body.len() / CURSOR_SHARD_BYTES < count {
-                    return Err("WAL cursor record has a truncated shard list");
+                    return Err(RecordError::TruncatedShardList);
                 }
                 let shards = (0..count).map(|_| (Shard(body.get_u32_le()), body.get_u64_le())).collect();
                 Ok(Record::Cursor(CursorAdvance { peer, to, shards }))
             }
             KIND_DEFINITION => {
                 let kind = body.first().copied().and_then(Kind::from_code);
-                let kind = kind.ok_or("WAL definition record has an unknown kind")?;
+                let kind = kind.ok_or(RecordError::UnknownDefinitionKind)?;
                 body.advance(1);
                 Ok(Record::Definition(Arc::new(Definition::new(kind, body))))
             }
-            _ => Err("WAL record has an unknown kind"),
+            _ => Err(RecordError::UnknownKind),
         }
     }
 }
 
-fn decode_list(body: &mut Bytes) -> Result<Vec<u32>, &'static str> {
+fn decode_list(body: &mut Bytes) -> Result<Vec<u32>, RecordError> {
     if body.len() < 4 {
-        return Err("WAL record has a truncated count of request parts");
+        return Err(RecordError::TruncatedPartCount);
     }
     let count = body.get_u32_le() as usize;
     if body.len() / 4 < count {
-        return Err("WAL record has a truncated list of request parts");
+        return Err(RecordError::TruncatedPartList);
     }
     Ok((0..count).map(|_| body.get_u32_le()).collect())
 }

@@ -12,6 +12,7 @@ use oteld_types::{LogPosition, ReplicaId};
 use super::WalEnd;
 use super::file::{self, Group};
 use super::group::{FileHeader, GroupHeader, HEADER_BYTES};
+use super::record::RecordError;
 use super::writer::WalFile;
 use crate::error::OpenError;
 
@@ -35,7 +36,7 @@ pub(crate) trait ReplayVisitor {
     fn file(&mut self, file: WalFile);
     /// Called for each checksum-verified commit group of the current file. Fails if the group cannot be
     /// decoded.
-    fn group(&mut self, group: Group) -> Result<(), String>;
+    fn group(&mut self, group: Group) -> Result<(), RecordError>;
 }
 
 /// The result of replaying the WAL.
@@ -142,8 +143,10 @@ fn read_groups(
             ));
         }
         // The checksum matches, so a decoding failure is not data loss.
-        let unreadable = |reason| OpenError::Unreadable { path: found.path.display().to_string(), reason };
-        visit.group(group).map_err(unreadable)?;
+        visit.group(group).map_err(|error| OpenError::Unreadable {
+            path: found.path.display().to_string(),
+            reason: error.to_string(),
+        })?;
         read.last_sequence += u64::from(header.positions);
         read.end = header.end().expect("read_group checked the end");
         read.previous = WalEnd { seq: found.seq, offset: read.end };

@@ -24,7 +24,7 @@ impl ReplayVisitor for Groups {
 
     fn file(&mut self, _: WalFile) {}
 
-    fn group(&mut self, _: Group) -> Result<(), String> {
+    fn group(&mut self, _: Group) -> Result<(), RecordError> {
         self.0 += 1;
         Ok(())
     }
