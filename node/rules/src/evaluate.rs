@@ -248,7 +248,7 @@ impl<B: Backend> Evaluator<B> {
                     {
                         return Err(error);
                     }
-                    Err(error) => Err(error.message),
+                    Err(error) => Err(error),
                     Ok(vector) => Ok(Vec::from_iter(
                         vector.into_iter().map(|(labels, sample)| (labels, template_value(&sample))),
                     )),

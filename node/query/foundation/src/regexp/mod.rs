@@ -61,7 +61,7 @@ pub fn check_count(query: &str) -> Result<(), QueryError> {
 }
 
 fn compile(pattern: &str, syntax: &str) -> Result<Regex, QueryError> {
-    Regex::new(syntax).map_err(|reason| syntax_error(&reason, pattern))
+    Regex::new(syntax).map_err(|error| syntax_error(&error.to_string(), pattern))
 }
 
 /// Creates a syntax error in Go's message format.

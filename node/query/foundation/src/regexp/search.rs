@@ -42,17 +42,25 @@ pub struct Captures<'t> {
     groups: Groups,
 }
 
+/// The reason why a pattern does not compile.
+#[derive(Debug, thiserror::Error)]
+pub enum CompileError {
+    // The last line has the reason; earlier lines quote the pattern.
+    #[error("{}", .0.to_string().lines().last().unwrap_or_default().trim())]
+    Syntax(Box<regex_syntax::Error>),
+    #[error("expression too large")]
+    TooLarge,
+}
+
 impl Regex {
-    /// Compiles a pattern in the syntax of `regex-syntax`. Returns the reason if it is invalid or too large.
-    pub fn new(syntax: &str) -> Result<Self, String> {
+    /// Compiles a pattern in the syntax of `regex-syntax`.
+    pub fn new(syntax: &str) -> Result<Self, CompileError> {
         cancellation_point();
-        // The last line has the reason; earlier lines quote the pattern.
-        let reason = |error: String| error.lines().last().unwrap_or_default().trim().to_owned();
-        let hir = regex_syntax::parse(syntax).map_err(|error| reason(error.to_string()))?;
+        let hir = regex_syntax::parse(syntax).map_err(|error| CompileError::Syntax(Box::new(error)))?;
         let bytes_max = COMPILED_BYTES_MAX + COMPILED_BYTES_EACH * syntax.len();
         let config = meta::Config::new().nfa_size_limit(Some(bytes_max));
         let whole = meta::Builder::new().configure(config).build_from_hir(&hir);
-        let whole = whole.map_err(|_| "expression too large".to_owned())?;
+        let whole = whole.map_err(|_| CompileError::TooLarge)?;
         let steps_per_byte = states(&hir) * (1 + whole.captures_len() / GROUPS_PER_STEP);
         let chunk_bytes = (STEPS_MAX / steps_per_byte).max(1);
         Ok(Regex { syntax: syntax.into(), whole, chunk_bytes, chunked: OnceLock::new() })

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use oteld_env::cancellation_point;
 
+use super::error::RenderError;
 use super::functions::{ANY, Function, bounded, function, text};
 use super::printf::{print, printf, println};
 use super::unicode::is_printable;
@@ -28,7 +29,7 @@ pub(super) const BUILTINS: &[Function] = &[
     // Strings and collections.
     function("len", 1, 1, |_, a| length(&a[0]).map(|length| Value::Int(length as i64))),
     function("index", 1, ANY, |_, a| match a {
-        [Value::Nil, ..] => Err("cannot index nil".to_owned()),
+        [Value::Nil, ..] => Err(RenderError::NilIndexed),
         _ => a[1..].iter().try_fold(a[0].clone(), |of, key| index(&of, key)),
     }),
     function("slice", 1, 4, |_, a| slice(&a[0], &a[1..])),
@@ -41,7 +42,7 @@ pub(super) const BUILTINS: &[Function] = &[
     function("urlquery", 0, ANY, |_, a| Ok(Value::Text(escaped(a, url_encoded)))),
 ];
 
-fn equals(left: &Value, right: &Value) -> Result<bool, String> {
+fn equals(left: &Value, right: &Value) -> Result<bool, RenderError> {
     match (left, right) {
         (Value::Nil, _) | (_, Value::Nil) | (Value::Bool(_), Value::Bool(_)) => Ok(left == right),
         (Value::Time(left), Value::Time(right)) => Ok(left == right),
@@ -51,28 +52,28 @@ fn equals(left: &Value, right: &Value) -> Result<bool, String> {
 }
 
 /// Orders two integers, floats or strings. Returns `None` for NaN.
-fn order(left: &Value, right: &Value) -> Result<Option<Ordering>, String> {
+fn order(left: &Value, right: &Value) -> Result<Option<Ordering>, RenderError> {
     match (left, right) {
         (Value::Float(left), Value::Float(right)) => Ok(left.partial_cmp(right)),
         (Value::Text(left), Value::Text(right)) => Ok(Some(left.cmp(right))),
         _ => match left.as_integer().zip(right.as_integer()) {
             Some((left, right)) => Ok(Some(left.cmp(&right))),
-            None => Err(format!("incompatible types for comparison: {}, {}", left.kind(), right.kind())),
+            None => Err(RenderError::Incomparable { left: left.kind(), right: right.kind() }),
         },
     }
 }
 
-fn length(of: &Value) -> Result<usize, String> {
+fn length(of: &Value) -> Result<usize, RenderError> {
     match of {
         Value::Text(text) => Ok(text.len()),
         Value::List(_, values) => Ok(values.len()),
         Value::Map(_, entries) => Ok(entries.len()),
-        other => Err(format!("{} has no length", other.kind())),
+        other => Err(RenderError::NoLength(other.kind())),
     }
 }
 
 /// Returns an element of a collection or a byte of a string. A missing label is empty, unlike a missing JSON field.
-pub(super) fn index(of: &Value, key: &Value) -> Result<Value, String> {
+pub(super) fn index(of: &Value, key: &Value) -> Result<Value, RenderError> {
     match (of, key) {
         (Value::Map(elements, entries), Value::Text(key)) => {
             Ok(entries.get(key).cloned().unwrap_or_else(|| missing(*elements)))
@@ -81,7 +82,7 @@ pub(super) fn index(of: &Value, key: &Value) -> Result<Value, String> {
         (Value::Text(text), _) => {
             Ok(Value::Typed(IntType::Byte, text.as_bytes()[position(key, text.len())?].into()))
         }
-        _ => Err(format!("cannot index {} with {}", of.kind(), key.kind())),
+        _ => Err(RenderError::NotIndexable { collection: of.kind(), key: key.kind() }),
     }
 }
 
@@ -91,12 +92,12 @@ pub(super) fn missing(elements: Elements) -> Value {
 }
 
 /// Converts an index, which must be less than `end`.
-fn position(index: &Value, end: usize) -> Result<usize, String> {
-    let index = index.as_integer().ok_or_else(|| format!("an index cannot be {}", index.kind()))?;
-    usize::try_from(index).ok().filter(|at| *at < end).ok_or_else(|| format!("index out of range: {index}"))
+fn position(index: &Value, end: usize) -> Result<usize, RenderError> {
+    let index = index.as_integer().ok_or_else(|| RenderError::IndexType(index.kind()))?;
+    usize::try_from(index).ok().filter(|at| *at < end).ok_or(RenderError::IndexOutOfRange(index))
 }
 
-fn slice(of: &Value, bounds: &[Value]) -> Result<Value, String> {
+fn slice(of: &Value, bounds: &[Value]) -> Result<Value, RenderError> {
     let length = length(of)?;
     let mut positions = [0, length, length];
     for (slot, bound) in positions.iter_mut().zip(bounds) {
@@ -104,12 +105,12 @@ fn slice(of: &Value, bounds: &[Value]) -> Result<Value, String> {
     }
     let [start, end, _] = positions;
     match of {
-        _ if !positions.is_sorted() => Err("the indexes are not in ascending order".to_owned()),
+        _ if !positions.is_sorted() => Err(RenderError::UnorderedIndexes),
         Value::Text(text) if bounds.len() < 3 => {
             Ok(Value::Text(String::from_utf8_lossy(&text.as_bytes()[start..end]).into_owned()))
         }
         Value::List(elements, values) => Ok(Value::list(*elements, values[start..end].iter().cloned())),
-        _ => Err(format!("cannot slice {} with {} indexes", of.kind(), bounds.len())),
+        _ => Err(RenderError::NotSliceable { collection: of.kind(), indexes: bounds.len() }),
     }
 }
 

@@ -7,7 +7,7 @@ use oteld_env::cancellation_point;
 use super::functions::{Function, Scope};
 use super::syntax::{Command, Control, Node, Operand, Pipeline, ROOT, Start, Tree};
 use super::value::{Elements, IntType, Value};
-use super::{LineLabels, methods, printf};
+use super::{LineLabels, RenderError, methods, printf};
 
 /// Maximum number of template nodes and commands executed per line. Bounds the run time of nested loops.
 const STEPS_MAX: usize = 100_000;
@@ -22,8 +22,6 @@ const TEXT_BYTES_MAX: usize = 4 << 20;
 /// and a string counts each time it is used. This indirectly limits the output of functions that have no size limit
 /// of their own.
 pub(super) const VALUE_BYTES_MAX: usize = 16 << 20;
-
-const LIMIT_EXCEEDED: &str = "the template takes too long or produces too much output";
 
 /// The value of `.` or `$`. The labels of a line become a map only if the template needs all of them.
 pub(super) enum Dot<'a> {
@@ -56,13 +54,13 @@ struct Run<'a> {
     out: String,
 }
 
-/// Renders a template. Returns a message if evaluation fails or exceeds a resource limit.
+/// Renders a template, unless evaluation fails or exceeds a resource limit.
 pub(super) fn render<'a>(
     tree: &'a Tree,
     scope: Scope<'a>,
     dot: &Dot<'a>,
     variables: Vec<(&'a str, Value)>,
-) -> Result<String, String> {
+) -> Result<String, RenderError> {
     let root = match dot {
         Dot::Labels(labels) => Dot::Labels(*labels),
         Dot::Value(value) => Dot::Value(value.clone()),
@@ -74,25 +72,25 @@ pub(super) fn render<'a>(
 }
 
 impl<'a> Run<'a> {
-    fn count_step(&mut self) -> Result<(), String> {
+    fn count_step(&mut self) -> Result<(), RenderError> {
         cancellation_point();
         self.steps += 1;
         if self.steps > STEPS_MAX || self.out.len() > TEXT_BYTES_MAX {
-            Err(LIMIT_EXCEEDED.to_owned())
+            Err(RenderError::LimitExceeded)
         } else {
             Ok(())
         }
     }
 
-    fn count_bytes(&mut self, bytes: usize) -> Result<(), String> {
+    fn count_bytes(&mut self, bytes: usize) -> Result<(), RenderError> {
         self.value_bytes += bytes;
-        if self.value_bytes > VALUE_BYTES_MAX { Err(LIMIT_EXCEEDED.to_owned()) } else { Ok(()) }
+        if self.value_bytes > VALUE_BYTES_MAX { Err(RenderError::LimitExceeded) } else { Ok(()) }
     }
 
     /// Executes a block of nodes in a new variable scope.
-    fn nodes(&mut self, nodes: &'a [Node], dot: &Dot) -> Result<Flow, String> {
+    fn nodes(&mut self, nodes: &'a [Node], dot: &Dot) -> Result<Flow, RenderError> {
         if self.depth == DEPTH_MAX {
-            return Err(format!("blocks and template calls are nested more than {DEPTH_MAX} deep"));
+            return Err(RenderError::TooDeep { depth_max: DEPTH_MAX });
         }
         self.depth += 1;
         let outer = self.frame.variables.len();
@@ -108,7 +106,7 @@ impl<'a> Run<'a> {
         Ok(flow)
     }
 
-    fn node(&mut self, node: &'a Node, dot: &Dot) -> Result<Flow, String> {
+    fn node(&mut self, node: &'a Node, dot: &Dot) -> Result<Flow, RenderError> {
         self.count_step()?;
         let outer = self.frame.variables.len();
         let flow = match node {
@@ -134,7 +132,7 @@ impl<'a> Run<'a> {
         Ok(flow)
     }
 
-    fn print(&mut self, pipeline: &'a Pipeline, dot: &Dot) -> Result<(), String> {
+    fn print(&mut self, pipeline: &'a Pipeline, dot: &Dot) -> Result<(), RenderError> {
         // Fast path: copy a plain label directly to the output.
         if let [Command { head: Operand { start: Start::Dot, fields }, arguments }] = &pipeline.commands[..]
             && let ([name], Dot::Labels(labels)) = (&fields[..], dot)
@@ -156,9 +154,14 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
-    fn template(&mut self, name: &str, argument: Option<&'a Pipeline>, dot: &Dot) -> Result<Flow, String> {
+    fn template(
+        &mut self,
+        name: &str,
+        argument: Option<&'a Pipeline>,
+        dot: &Dot,
+    ) -> Result<Flow, RenderError> {
         let nodes =
-            self.tree.definitions.get(name).ok_or_else(|| format!("template {name:?} not defined"))?;
+            self.tree.definitions.get(name).ok_or_else(|| RenderError::UndefinedTemplate(name.to_owned()))?;
         let argument = argument.map_or(Ok(Value::Nil), |pipeline| self.pipeline(pipeline, dot))?;
         let frame = Frame { root: Dot::Value(argument.clone()), variables: Vec::new() };
         let caller = mem::replace(&mut self.frame, frame);
@@ -167,7 +170,7 @@ impl<'a> Run<'a> {
         flow
     }
 
-    fn range(&mut self, control: &'a Control, dot: &Dot) -> Result<Flow, String> {
+    fn range(&mut self, control: &'a Control, dot: &Dot) -> Result<Flow, RenderError> {
         let names = &control.pipeline.variables;
         let over = self.pipeline(&control.pipeline, dot)?;
         let mut items = items(&over, names.len() == 2)?.peekable();
@@ -194,12 +197,12 @@ impl<'a> Run<'a> {
     }
 
     /// Evaluates a template pipeline and assigns the result to its variables.
-    fn pipeline(&mut self, pipeline: &'a Pipeline, dot: &Dot) -> Result<Value, String> {
+    fn pipeline(&mut self, pipeline: &'a Pipeline, dot: &Dot) -> Result<Value, RenderError> {
         let mut piped = None;
         for command in &pipeline.commands {
             self.count_step()?;
             if matches!(command.head.start, Start::Literal(Value::Nil)) {
-                return Err("nil is not a command".to_owned());
+                return Err(RenderError::NilCommand);
             }
             piped = Some(self.evaluate(&command.head, &command.arguments, piped, dot)?);
         }
@@ -214,11 +217,11 @@ impl<'a> Run<'a> {
         Ok(value)
     }
 
-    fn assign(&mut self, name: &str, value: Value) -> Result<(), String> {
+    fn assign(&mut self, name: &str, value: Value) -> Result<(), RenderError> {
         match self.frame.variables.iter_mut().rev().find(|(known, _)| *known == name) {
             Some((_, variable)) => *variable = value,
             None if name == ROOT => self.frame.root = Dot::Value(value),
-            None => return Err(undefined(name)),
+            None => return Err(RenderError::UndefinedVariable(name.to_owned())),
         }
         Ok(())
     }
@@ -230,7 +233,7 @@ impl<'a> Run<'a> {
         arguments: &'a [Operand],
         piped: Option<Value>,
         dot: &Dot,
-    ) -> Result<Value, String> {
+    ) -> Result<Value, RenderError> {
         if let (Start::Call(function), []) = (&operand.start, &operand.fields[..]) {
             return self.call(*function, arguments, piped, dot);
         }
@@ -238,7 +241,7 @@ impl<'a> Run<'a> {
         self.count_bytes(value.copy_bytes())?;
         let Some((last, path)) = fields.split_last() else {
             let is_called = !arguments.is_empty() || piped.is_some();
-            return if is_called { Err(methods::NOT_CALLABLE.to_owned()) } else { Ok(value) };
+            return if is_called { Err(RenderError::NotCallable) } else { Ok(value) };
         };
         if matches!(value, Value::Nil) {
             return Ok(value);
@@ -257,7 +260,7 @@ impl<'a> Run<'a> {
     }
 
     /// Returns the value that an operand starts with, and the fields that remain to be applied.
-    fn start(&mut self, operand: &'a Operand, dot: &Dot) -> Result<(Value, &'a [String]), String> {
+    fn start(&mut self, operand: &'a Operand, dot: &Dot) -> Result<(Value, &'a [String]), RenderError> {
         let value = match &operand.start {
             Start::Dot => return Ok(read(dot, &operand.fields, &mut self.value_bytes)),
             Start::Variable(name) => match self.frame.variables.iter().rev().find(|(known, _)| known == name)
@@ -266,7 +269,7 @@ impl<'a> Run<'a> {
                 None if name == ROOT => {
                     return Ok(read(&self.frame.root, &operand.fields, &mut self.value_bytes));
                 }
-                None => return Err(undefined(name)),
+                None => return Err(RenderError::UndefinedVariable(name.to_owned())),
             },
             Start::Literal(value) => value.clone(),
             Start::Call(function) => self.call(*function, &[], None, dot)?,
@@ -281,7 +284,7 @@ impl<'a> Run<'a> {
         operands: &'a [Operand],
         piped: Option<Value>,
         dot: &Dot,
-    ) -> Result<Value, String> {
+    ) -> Result<Value, RenderError> {
         let mut arguments = Vec::with_capacity(operands.len() + usize::from(piped.is_some()));
         for operand in operands {
             let argument = self.evaluate(operand, &[], None, dot)?;
@@ -321,7 +324,7 @@ fn constant(operand: &Operand) -> Option<Value> {
 /// The keys and values of a loop.
 type Items<'a> = Box<dyn Iterator<Item = (Value, Value)> + 'a>;
 
-fn items(over: &Value, needs_keys: bool) -> Result<Items<'_>, String> {
+fn items(over: &Value, needs_keys: bool) -> Result<Items<'_>, RenderError> {
     Ok(match over {
         Value::Nil => Box::new(std::iter::empty()),
         Value::List(_, values) => Box::new((0..).map(Value::Int).zip(values.iter().cloned())),
@@ -329,14 +332,10 @@ fn items(over: &Value, needs_keys: bool) -> Result<Items<'_>, String> {
             Box::new(entries.iter().map(|(key, value)| (key.as_str().into(), value.clone())))
         }
         Value::Int(_) | Value::Typed(..) if needs_keys => {
-            return Err("range over an integer takes only one variable".to_owned());
+            return Err(RenderError::IntegerRangeWithKey);
         }
         Value::Int(count) => Box::new((0..*count).map(|n| (Value::Nil, Value::Int(n)))),
         Value::Typed(kind, count) => Box::new((0..*count).map(|n| (Value::Nil, Value::Typed(*kind, n)))),
-        other => return Err(format!("range can't iterate over {}", other.kind())),
+        other => return Err(RenderError::NotIterable(other.kind())),
     })
-}
-
-fn undefined(name: &str) -> String {
-    format!("undefined variable: {name}")
 }

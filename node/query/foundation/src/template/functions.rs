@@ -11,6 +11,7 @@ use oteld_env::cancellation_point;
 use super::alert::Context;
 use super::builtins::url_encoded;
 use super::decimal;
+use super::error::RenderError;
 use super::time;
 use super::value::{IntType, Value};
 use crate::byte_size;
@@ -41,14 +42,14 @@ pub(super) struct Scope<'a> {
 pub(super) struct Regexes(RefCell<BTreeMap<String, Arc<Regex>>>);
 
 impl Regexes {
-    pub(super) fn get(&self, pattern: &str) -> Result<Arc<Regex>, String> {
+    pub(super) fn get(&self, pattern: &str) -> Result<Arc<Regex>, RenderError> {
         if let Some(regex) = self.0.borrow().get(pattern) {
             return Ok(regex.clone());
         }
         if pattern.len() > PATTERN_BYTES_MAX {
-            return Err(format!("the regular expression exceeds the limit of {PATTERN_BYTES_MAX} bytes"));
+            return Err(RenderError::PatternTooLong { bytes_max: PATTERN_BYTES_MAX });
         }
-        let regex = Arc::new(regexp::anywhere(pattern).map_err(|error| error.message)?);
+        let regex = Arc::new(regexp::anywhere(pattern)?);
         let mut known = self.0.borrow_mut();
         if known.len() == REGEXES_MAX {
             known.clear();
@@ -58,7 +59,7 @@ impl Regexes {
     }
 }
 
-type Call = fn(&Scope<'_>, &[Value]) -> Result<Value, String>;
+type Call = fn(&Scope<'_>, &[Value]) -> Result<Value, RenderError>;
 
 /// A template function with its minimum and maximum argument counts.
 #[derive(Clone, Copy)]
@@ -126,7 +127,7 @@ pub(super) const FUNCTIONS: &[Function] = &[
     }),
     function("b64enc", 1, 1, |_, a| text(a, 0).map(|text| Value::Text(BASE64.encode(text)))),
     function("b64dec", 1, 1, |_, a| {
-        let bytes = BASE64.decode(text(a, 0)?).map_err(|error| error.to_string())?;
+        let bytes = BASE64.decode(text(a, 0)?)?;
         Ok(Value::Text(String::from_utf8_lossy(&bytes).into_owned()))
     }),
     function("urlencode", 1, 1, |_, a| text(a, 0).map(|text| Value::Text(url_encoded(text)))),
@@ -138,8 +139,12 @@ pub(super) const FUNCTIONS: &[Function] = &[
     function("add", 1, ANY, |_, a| Ok(Value::Int(a.iter().fold(0, |sum, a| sum.wrapping_add(a.int()))))),
     function("sub", 2, 2, |_, a| Ok(Value::Int(a[0].int().wrapping_sub(a[1].int())))),
     function("mul", 1, ANY, |_, a| Ok(Value::Int(a.iter().fold(1, |all, a| all.wrapping_mul(a.int()))))),
-    function("div", 2, 2, |_, a| a[0].int().checked_div(a[1].int()).map(Value::Int).ok_or_else(by_zero)),
-    function("mod", 2, 2, |_, a| a[0].int().checked_rem(a[1].int()).map(Value::Int).ok_or_else(by_zero)),
+    function("div", 2, 2, |_, a| {
+        a[0].int().checked_div(a[1].int()).map(Value::Int).ok_or(RenderError::DivisionByZero)
+    }),
+    function("mod", 2, 2, |_, a| {
+        a[0].int().checked_rem(a[1].int()).map(Value::Int).ok_or(RenderError::DivisionByZero)
+    }),
     function("max", 1, ANY, |_, a| Ok(Value::Int(a.iter().map(Value::int).max().unwrap_or(0)))),
     function("min", 1, ANY, |_, a| Ok(Value::Int(a.iter().map(Value::int).min().unwrap_or(0)))),
     function("addf", 1, ANY, |_, a| Ok(fold_floats(a, decimal::add))),
@@ -147,7 +152,7 @@ pub(super) const FUNCTIONS: &[Function] = &[
     function("mulf", 1, ANY, |_, a| Ok(fold_floats(a, decimal::multiply))),
     function("divf", 1, ANY, |_, a| {
         if a[1..].iter().any(|divisor| divisor.float() == 0.0) {
-            Err(by_zero())
+            Err(RenderError::DivisionByZero)
         } else {
             Ok(fold_floats(a, decimal::divide))
         }
@@ -169,7 +174,7 @@ pub(super) const FUNCTIONS: &[Function] = &[
     function("duration", 1, 1, |_, a| measured(duration_seconds, text(a, 0)?, "a duration")),
     function("duration_seconds", 1, 1, |_, a| measured(duration_seconds, text(a, 0)?, "a duration")),
     // Times. `logql::Plan::bind_now` replaces the calls of `now`.
-    function("now", 0, 0, |_, _| Err("the current time is not available in this request".to_owned())),
+    function("now", 0, 0, |_, _| Err(RenderError::NoCurrentTime)),
     function("toDate", 2, 2, |_, a| time::parse(text(a, 0)?, "UTC", text(a, 1)?).map(Value::Time)),
     function("toDateInZone", 3, 3, |_, a| {
         time::parse(text(a, 0)?, text(a, 1)?, text(a, 2)?).map(Value::Time)
@@ -187,28 +192,28 @@ impl Function {
     /// Calls the template function.
     ///
     /// # Errors
-    /// Returns a message if the number, types or values of the arguments are invalid.
-    pub(super) fn call(self, scope: &Scope<'_>, arguments: &[Value]) -> Result<Value, String> {
+    /// If the number, types or values of the arguments are invalid.
+    pub(super) fn call(self, scope: &Scope<'_>, arguments: &[Value]) -> Result<Value, RenderError> {
         let (least, most) = self.arguments;
         if arguments.len() < least || arguments.len() > most {
-            return Err(format!("wrong number of arguments for {}: {}", self.name, arguments.len()));
+            return Err(RenderError::ArgumentCount { function: self.name, count: arguments.len() });
         }
-        (self.call)(scope, arguments).map_err(|reason| format!("{}: {reason}", self.name))
+        (self.call)(scope, arguments).map_err(|error| error.in_call(self.name))
     }
 }
 
-pub(super) fn text(arguments: &[Value], slot: usize) -> Result<&str, String> {
+pub(super) fn text(arguments: &[Value], slot: usize) -> Result<&str, RenderError> {
     match &arguments[slot] {
         Value::Text(text) => Ok(text),
-        other => Err(format!("argument {} is {}, expected string", slot + 1, other.kind())),
+        other => Err(RenderError::NotText { position: slot + 1, found: other.kind() }),
     }
 }
 
-fn too_long() -> String {
-    format!("result exceeds the limit of {TEXT_BYTES_MAX} bytes of text")
+fn too_long() -> RenderError {
+    RenderError::TextTooLong { bytes_max: TEXT_BYTES_MAX }
 }
 
-pub(super) fn bounded(text: String) -> Result<Value, String> {
+pub(super) fn bounded(text: String) -> Result<Value, RenderError> {
     if text.len() > TEXT_BYTES_MAX { Err(too_long()) } else { Ok(Value::Text(text)) }
 }
 
@@ -219,7 +224,7 @@ pub(super) fn regex_replaced(
     text: &str,
     groups: usize,
     replace: &mut dyn FnMut(&Captures<'_>, &mut String),
-) -> Result<Value, String> {
+) -> Result<Value, RenderError> {
     let mut out = String::new();
     let mut end = 0;
     for found in regex.captures_iter(text) {
@@ -235,12 +240,12 @@ pub(super) fn regex_replaced(
     bounded(out)
 }
 
-fn repeated(text: &str, count: i64) -> Result<String, String> {
-    let count = usize::try_from(count).map_err(|_| "template function got a negative count".to_owned())?;
+fn repeated(text: &str, count: i64) -> Result<String, RenderError> {
+    let count = usize::try_from(count).map_err(|_| RenderError::NegativeCount)?;
     if text.len().saturating_mul(count) > TEXT_BYTES_MAX { Err(too_long()) } else { Ok(text.repeat(count)) }
 }
 
-fn replaced(text: &str, old: &str, new: &str, count: i64) -> Result<Value, String> {
+fn replaced(text: &str, old: &str, new: &str, count: i64) -> Result<Value, RenderError> {
     let count = usize::try_from(count).unwrap_or(usize::MAX);
     let more = new.len().saturating_mul(text.len() + 1);
     if new.len() > old.len().max(1)
@@ -297,13 +302,13 @@ fn substring(start: i64, end: i64, text: &str) -> Value {
     Value::Text(text.chars().skip(start).take(end.saturating_sub(start)).collect())
 }
 
-fn indented(count: i64, text: &str) -> Result<Value, String> {
+fn indented(count: i64, text: &str) -> Result<Value, RenderError> {
     let indent = repeated(" ", count)?;
     replaced(text, "\n", &format!("\n{indent}"), -1).and_then(|text| bounded(indent.clone() + &text.show()))
 }
 
 /// Truncates `text` or pads it with spaces to exactly `count` characters, unless `count` is negative.
-fn aligned(count: i64, text: &str, left: bool) -> Result<Value, String> {
+fn aligned(count: i64, text: &str, left: bool) -> Result<Value, RenderError> {
     let Ok(wanted) = usize::try_from(count) else { return Ok(text.into()) };
     let length = text.chars().count();
     if length >= wanted {
@@ -313,7 +318,7 @@ fn aligned(count: i64, text: &str, left: bool) -> Result<Value, String> {
     Ok(Value::Text(if left { format!("{text}{spaces}") } else { format!("{spaces}{text}") }))
 }
 
-pub(super) fn url_decoded(text: &str) -> Result<String, String> {
+pub(super) fn url_decoded(text: &str) -> Result<String, RenderError> {
     let mut decoded = Vec::with_capacity(text.len());
     let mut rest = text.as_bytes();
     while let Some((first, after)) = rest.split_first() {
@@ -323,7 +328,7 @@ pub(super) fn url_decoded(text: &str) -> Result<String, String> {
             b'%' => {
                 let digits = after.get(..2).and_then(|digits| std::str::from_utf8(digits).ok());
                 let byte = digits.and_then(|digits| u8::from_str_radix(digits, 16).ok());
-                decoded.push(byte.ok_or_else(|| "invalid URL escape".to_owned())?);
+                decoded.push(byte.ok_or(RenderError::UrlEscape)?);
                 rest = &after[2..];
             }
             _ => decoded.push(*first),
@@ -336,34 +341,30 @@ fn fold_floats(arguments: &[Value], operation: fn(f64, f64) -> f64) -> Value {
     Value::Float(arguments[1..].iter().map(Value::float).fold(arguments[0].float(), operation))
 }
 
-fn by_zero() -> String {
-    "cannot divide by zero".to_owned()
+fn measured(read: fn(&str) -> Option<f64>, text: &str, expected: &'static str) -> Result<Value, RenderError> {
+    read(text).map(Value::Float).ok_or_else(|| RenderError::unparsable(text, expected))
 }
 
-fn measured(read: fn(&str) -> Option<f64>, text: &str, what: &str) -> Result<Value, String> {
-    read(text).map(Value::Float).ok_or_else(|| format!("{text:?} is not {what}"))
-}
-
-fn nanos(value: &Value) -> Result<i128, String> {
+fn nanos(value: &Value) -> Result<i128, RenderError> {
     match value {
         Value::Time(nanos) => Ok(*nanos),
         Value::Int(seconds) | Value::Typed(IntType::Int32 | IntType::Int64, seconds) => {
             Ok(i128::from(*seconds) * 1_000_000_000)
         }
-        other => Err(format!("expected a time, got {}", other.kind())),
+        other => Err(RenderError::wrong_type("a time", other)),
     }
 }
 
 /// Parses a Unix timestamp, inferring its unit (days, seconds, milli-, micro- or nanoseconds) from the digit
 /// count.
-fn from_epoch(text: &str) -> Result<Value, String> {
-    let number: i128 = text.parse().map_err(|_| format!("{text:?} is not a number"))?;
+fn from_epoch(text: &str) -> Result<Value, RenderError> {
+    let number: i128 = text.parse().map_err(|_| RenderError::unparsable(text, "a number"))?;
     Ok(Value::Time(match text.len() {
         5 => number * 86_400 * 1_000_000_000,
         10 => number * 1_000_000_000,
         13 => number * 1_000_000,
         16 => number * 1000,
         19 => number,
-        _ => return Err(format!("{text:?} is not a Unix timestamp of 5, 10, 13, 16 or 19 digits")),
+        _ => return Err(RenderError::unparsable(text, "a Unix timestamp of 5, 10, 13, 16 or 19 digits")),
     }))
 }

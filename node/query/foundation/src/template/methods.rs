@@ -5,11 +5,10 @@ use std::sync::{Arc, LazyLock};
 use chrono::{Datelike, NaiveDate, Timelike};
 
 use super::builtins::missing;
+use super::error::RenderError;
 use super::functions::text;
 use super::time::{self, ZERO_TIME};
 use super::value::{IntType, Struct, Value};
-
-pub(super) const NOT_CALLABLE: &str = "cannot pass arguments to a value that is not a function";
 
 const SECOND_NANOS: i64 = 1_000_000_000;
 const DAY_NANOS: i128 = 86_400 * SECOND_NANOS as i128;
@@ -21,29 +20,29 @@ static UTC: LazyLock<Value> = LazyLock::new(|| {
 });
 
 /// Returns the entry or field `name` of `receiver`, or calls its method with `arguments`.
-pub(super) fn member(receiver: &Value, name: &str, arguments: &[Value]) -> Result<Value, String> {
+pub(super) fn member(receiver: &Value, name: &str, arguments: &[Value]) -> Result<Value, RenderError> {
     let found = match (receiver, arguments) {
         (Value::Map(elements, entries), []) => {
             Some(entries.get(name).cloned().unwrap_or_else(|| missing(*elements)))
         }
-        (Value::Map(..), _) => return Err(NOT_CALLABLE.to_owned()),
+        (Value::Map(..), _) => return Err(RenderError::NotCallable),
         (_, []) if name == "String" => receiver.string_method().map(Value::Text),
         (Value::Struct(inner) | Value::Pointer(inner), []) => inner.field(name).cloned(),
         (Value::Time(unix_nano), []) => time_property(*unix_nano, name),
-        (Value::Time(unix_nano), _) => time_method(*unix_nano, name, arguments).map_err(in_method(name))?,
+        (Value::Time(unix_nano), _) => {
+            time_method(*unix_nano, name, arguments).map_err(|error| error.in_call(name))?
+        }
         (Value::Typed(IntType::Duration, nanos), _) => {
-            duration_method(*nanos, name, arguments).map_err(in_method(name))?
+            duration_method(*nanos, name, arguments).map_err(|error| error.in_call(name))?
         }
         _ => None,
     };
     found.ok_or_else(|| match arguments.len() {
-        0 => format!("can't evaluate field {name} in type {}", receiver.kind()),
-        count => format!("{} has no method {name} with {count} arguments", receiver.kind()),
+        0 => RenderError::UndefinedField { receiver: receiver.kind(), name: name.to_owned() },
+        arguments => {
+            RenderError::UndefinedMethod { receiver: receiver.kind(), name: name.to_owned(), arguments }
+        }
     })
-}
-
-fn in_method(name: &str) -> impl Fn(String) -> String {
-    move |reason| format!("{name}: {reason}")
 }
 
 /// Calls a method of a time that takes no arguments.
@@ -79,15 +78,15 @@ pub(super) fn go_string(unix_nano: i128) -> String {
     format!("time.Date({fields}, {}, time.UTC)", unix_nano.rem_euclid(SECOND_NANOS.into()))
 }
 
-fn time_method(unix_nano: i128, name: &str, arguments: &[Value]) -> Result<Option<Value>, String> {
+fn time_method(unix_nano: i128, name: &str, arguments: &[Value]) -> Result<Option<Value>, RenderError> {
     Ok(Some(match (name, arguments) {
         ("Format", [_]) => Value::Text(time::format(text(arguments, 0)?, unix_nano)),
         ("In", [zone]) if *zone == *UTC => Value::Time(unix_nano),
-        ("In", [other]) => return Err(wrong_type("*time.Location", other)),
+        ("In", [other]) => return Err(RenderError::wrong_type("*time.Location", other)),
         ("Add", [offset]) => Value::Time(unix_nano + duration(offset)?),
         ("AddDate", [years, months, days]) => {
             let sum = add_date(unix_nano, int(years)? * 12 + int(months)?, int(days)?);
-            Value::Time(sum.ok_or("the date is out of range")?)
+            Value::Time(sum.ok_or(RenderError::DateOutOfRange)?)
         }
         ("Sub", [other]) => saturated_duration(unix_nano - instant(other)?),
         ("Before", [other]) => Value::Bool(unix_nano < instant(other)?),
@@ -112,7 +111,7 @@ fn add_date(unix_nano: i128, months: i128, days: i128) -> Option<i128> {
     Some(unix_nano + i128::from(i32::try_from(days).ok()?) * DAY_NANOS)
 }
 
-fn duration_method(nanos: i64, name: &str, arguments: &[Value]) -> Result<Option<Value>, String> {
+fn duration_method(nanos: i64, name: &str, arguments: &[Value]) -> Result<Option<Value>, RenderError> {
     Ok(Some(match (name, arguments) {
         ("Nanoseconds", []) => Value::Typed(IntType::Int64, nanos),
         ("Microseconds", []) => Value::Typed(IntType::Int64, nanos / 1000),
@@ -148,28 +147,24 @@ fn saturated_duration(nanos: i128) -> Value {
 }
 
 /// Converts an argument to nanoseconds. Computed numbers are rejected, because they are usually seconds.
-fn duration(argument: &Value) -> Result<i128, String> {
+fn duration(argument: &Value) -> Result<i128, RenderError> {
     match argument {
         Value::Typed(IntType::Duration | IntType::Constant, nanos) => Ok((*nanos).into()),
-        other => Err(wrong_type("time.Duration", other)),
+        other => Err(RenderError::wrong_type("time.Duration", other)),
     }
 }
 
-fn int(argument: &Value) -> Result<i128, String> {
+fn int(argument: &Value) -> Result<i128, RenderError> {
     match argument {
         Value::Int(value) | Value::Typed(IntType::Constant, value) => Ok((*value).into()),
-        other => Err(wrong_type("int", other)),
+        other => Err(RenderError::wrong_type("int", other)),
     }
 }
 
-fn instant(argument: &Value) -> Result<i128, String> {
+fn instant(argument: &Value) -> Result<i128, RenderError> {
     if let Value::Time(unix_nano) = argument {
         Ok(*unix_nano)
     } else {
-        Err(wrong_type("time.Time", argument))
+        Err(RenderError::wrong_type("time.Time", argument))
     }
-}
-
-pub(super) fn wrong_type(expected: &str, argument: &Value) -> String {
-    format!("expected {expected}, got {}", argument.kind())
 }

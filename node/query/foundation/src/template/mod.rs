@@ -10,6 +10,7 @@ mod number;
 mod parse;
 mod syntax;
 mod execute;
+mod error;
 mod value;
 mod builtins;
 mod functions;
@@ -22,6 +23,7 @@ mod unicode;
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::QueryError;
+pub use error::RenderError;
 use execute::Dot;
 use functions::{FUNCTIONS, Regexes, Scope};
 pub use lex::replace_word;
@@ -79,8 +81,13 @@ impl Template {
     /// Renders the template for one log line.
     ///
     /// # Errors
-    /// Returns a message if evaluation fails or exceeds a resource limit.
-    pub fn render(&self, line: &str, time_unix_nano: u64, labels: &dyn LineLabels) -> Result<String, String> {
+    /// If evaluation fails or exceeds a resource limit.
+    pub fn render(
+        &self,
+        line: &str,
+        time_unix_nano: u64,
+        labels: &dyn LineLabels,
+    ) -> Result<String, RenderError> {
         let scope = Scope { line, time_unix_nano, regexes: &self.regexes, alert: None };
         execute::render(&self.tree, scope, &Dot::Labels(labels), Vec::new())
     }

@@ -12,11 +12,11 @@ impl LineLabels for BTreeMap<String, String> {
     }
 }
 
-/// Renders a template for a fixed test line, returning the output or the error message.
-fn fill(template: &str) -> Result<String, String> {
+/// Renders a template for a fixed test line, returning the output or the error.
+fn fill(template: &str) -> Result<String, RenderError> {
     let labels = [("level", "warn"), ("status", "200"), ("took", "1500ms"), ("path", "/a b/c"), ("none", "")];
     let labels = BTreeMap::from(labels.map(|(name, value)| (name.to_owned(), value.to_owned())));
-    let template = Template::new(template).map_err(|error| error.message)?;
+    let template = Template::new(template)?;
     // 2020-05-07T22:07:01.5Z
     template.render("the line", 1_588_889_221_500_000_000, &labels)
 }
@@ -147,7 +147,7 @@ fn runtime_errors_are_reported() {
         ),
         ("{{ range 9999 }}{{ range 9999 }}{{ end }}{{ end }}", "takes too long"),
     ] {
-        let error = fill(template).expect_err(template);
+        let error = fill(template).expect_err(template).to_string();
         assert!(error.contains(reason), "{template}: {error}");
     }
 }

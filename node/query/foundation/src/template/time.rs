@@ -6,6 +6,8 @@ use chrono::{DateTime, Month, NaiveDate, NaiveDateTime, Offset, TimeDelta, TimeZ
 use chrono_tz::Tz;
 use oteld_env::cancellation_point;
 
+use super::error::RenderError;
+
 /// Go's zero time, 0001-01-01T00:00:00Z, in Unix nanoseconds.
 pub(super) const ZERO_TIME: i128 = -62_135_596_800 * 1_000_000_000;
 
@@ -139,10 +141,10 @@ pub(super) fn weekday_name(day: i64) -> String {
 ///
 /// # Errors
 /// If the time zone is unknown.
-pub(super) fn parse(layout: &str, zone: &str, text: &str) -> Result<i128, String> {
+pub(super) fn parse(layout: &str, zone: &str, text: &str) -> Result<i128, RenderError> {
     let zone = match zone {
         "" | "Local" => Tz::UTC,
-        name => name.parse().map_err(|_| format!("unknown time zone {name:?}"))?,
+        name => name.parse().map_err(|_| RenderError::UnknownTimeZone(name.to_owned()))?,
     };
     let time = parse_fields(layout, text).and_then(|fields| {
         let local = local_time(&fields)?;

@@ -198,7 +198,7 @@ impl CompiledStage {
             }
             CompiledStage::LineFormat(template) => match template.render(line, time_unix_nano, labels) {
                 Ok(text) => *line = Cow::Owned(text),
-                Err(reason) => labels.fail(TEMPLATE_ERROR, || reason),
+                Err(error) => labels.fail(TEMPLATE_ERROR, || error.to_string()),
             },
             CompiledStage::LabelFormat(assignments) => {
                 label_format(assignments, line, time_unix_nano, labels)
@@ -233,8 +233,8 @@ fn label_format(
             }
             CompiledSource::Template(template) => match template.render(line, time_unix_nano, labels) {
                 Ok(text) => text,
-                Err(reason) => {
-                    labels.fail(TEMPLATE_ERROR, || reason);
+                Err(error) => {
+                    labels.fail(TEMPLATE_ERROR, || error.to_string());
                     continue;
                 }
             },

@@ -112,24 +112,37 @@ pub(super) fn tokenize(query: &str) -> Result<Vec<Token<'_>>, QueryError> {
     Ok(tokens)
 }
 
+/// The reason why no token starts at a position.
+#[derive(Debug, thiserror::Error)]
+enum TokenError {
+    #[error("unterminated string")]
+    UnterminatedString,
+    #[error("bad number or duration syntax: {0:?}")]
+    BadNumber(String),
+    #[error("unexpected character: '.'; in metric and label names, dots become underscores")]
+    Dot,
+    #[error("unexpected character: {0:?}")]
+    UnexpectedCharacter(char),
+}
+
 /// Returns the kind and length of the token that begins with `first`. Outside brackets, a colon is part of a name.
-fn scan(text: &str, first: char, is_in_brackets: bool) -> Result<(TokenKind, usize), String> {
+fn scan(text: &str, first: char, is_in_brackets: bool) -> Result<(TokenKind, usize), TokenError> {
     let is_word = |c: char| c.is_ascii_alphanumeric() || c == '_' || (c == ':' && !is_in_brackets);
     match first {
-        '"' | '\'' | '`' => Ok((TokenKind::String, string_length(text, first).ok_or("unterminated string")?)),
+        '"' | '\'' | '`' => {
+            Ok((TokenKind::String, string_length(text, first).ok_or(TokenError::UnterminatedString)?))
+        }
         _ if text.strip_prefix('.').unwrap_or(text).starts_with(|c: char| c.is_ascii_digit()) => {
             let text = &text[..number_length(text)];
             let duration = || Some(TokenKind::Duration(prometheus_duration_ms(text)? as f64 / 1e3));
             let kind = number(text).map(TokenKind::Number).or_else(duration);
-            Ok((kind.ok_or_else(|| format!("bad number or duration syntax: {text:?}"))?, text.len()))
+            Ok((kind.ok_or_else(|| TokenError::BadNumber(text.to_owned()))?, text.len()))
         }
         _ if is_word(first) => Ok((TokenKind::Word, text.find(|c| !is_word(c)).unwrap_or(text.len()))),
         _ if LONG_SYMBOLS.iter().any(|symbol| text.starts_with(symbol)) => Ok((TokenKind::Symbol, 2)),
         _ if SHORT_SYMBOLS.contains(first) => Ok((TokenKind::Symbol, 1)),
-        '.' => {
-            Err("unexpected character: '.'; in metric and label names, dots become underscores".to_owned())
-        }
-        _ => Err(format!("unexpected character: {first:?}")),
+        '.' => Err(TokenError::Dot),
+        _ => Err(TokenError::UnexpectedCharacter(first)),
     }
 }
 

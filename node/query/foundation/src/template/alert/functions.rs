@@ -8,9 +8,10 @@ use super::{Context, SampleValue, map_of, value_of};
 use crate::duration::prometheus_duration_ms;
 use crate::labels::Labels;
 use crate::template::builtins::{index, url_encoded};
+use crate::template::error::RenderError;
 use crate::template::execute::VALUE_BYTES_MAX;
 use crate::template::functions::{ANY, Function, Scope, function, regex_replaced, text, url_decoded};
-use crate::template::methods::{in_units, member, wrong_type};
+use crate::template::methods::{in_units, member};
 use crate::template::number;
 use crate::template::printf::significant;
 use crate::template::unicode::{lower_case, title_case, upper_case};
@@ -24,7 +25,7 @@ const ARGS_DEPTH_MAX: usize = 64;
 pub(super) const FUNCTIONS: &[Function] = &[
     // Queries.
     function("query", 1, 1, |scope, a| query(context(scope), text(a, 0)?)),
-    function("first", 1, 1, |_, a| Ok(samples(&a[0])?.first().ok_or("the vector has no elements")?.clone())),
+    function("first", 1, 1, |_, a| Ok(samples(&a[0])?.first().ok_or(RenderError::EmptyVector)?.clone())),
     function("label", 2, 2, |_, a| index(&sample_field(&a[1], "Labels")?, &a[0])),
     function("strvalue", 1, 1, |_, a| index(&sample_field(&a[0], "Labels")?, &"__value__".into())),
     function("value", 1, 1, |_, a| sample_field(&a[0], "Value")),
@@ -35,6 +36,7 @@ pub(super) const FUNCTIONS: &[Function] = &[
             sample_field(sample, "Labels")
                 .and_then(|labels| member(&labels, name, &[]))
                 .map(|value| value.show())
+                .ok()
         });
         Ok(Value::list(Elements::Sample, sorted.into_iter()))
     }),
@@ -85,55 +87,59 @@ fn context<'a>(scope: &Scope<'a>) -> &'a Context {
     scope.alert.expect("only alert templates have these functions")
 }
 
-fn query(context: &Context, expression: &str) -> Result<Value, String> {
+fn query(context: &Context, expression: &str) -> Result<Value, RenderError> {
     let Some(result) = context.queries.get(expression) else {
         context.missing_queries.borrow_mut().insert(expression.to_owned());
-        return Err("the templates of this rule run too many queries".to_owned());
+        return Err(RenderError::TooManyQueries);
     };
     let sample = |(labels, value): &(Labels, SampleValue)| {
         let fields = vec![("Labels", map_of(labels)), ("Value", value_of(value))];
         Value::Pointer(Arc::new(Struct { pointer_type: SAMPLE_TYPE, fields, text: None }))
     };
-    Ok(Value::list(Elements::Sample, result.as_ref()?.iter().map(sample)))
+    Ok(Value::list(Elements::Sample, result.as_ref().map_err(Clone::clone)?.iter().map(sample)))
 }
 
-fn samples(result: &Value) -> Result<&[Value], String> {
+fn samples(result: &Value) -> Result<&[Value], RenderError> {
     match result {
         Value::List(Elements::Sample, samples) => Ok(samples),
         Value::Nil => Ok(&[]),
-        other => Err(wrong_type("a query result", other)),
+        other => Err(RenderError::wrong_type("a query result", other)),
     }
 }
 
-fn sample_field(sample: &Value, name: &str) -> Result<Value, String> {
-    if sample.kind() == SAMPLE_TYPE { member(sample, name, &[]) } else { Err(wrong_type("a sample", sample)) }
+fn sample_field(sample: &Value, name: &str) -> Result<Value, RenderError> {
+    if sample.kind() == SAMPLE_TYPE {
+        member(sample, name, &[])
+    } else {
+        Err(RenderError::wrong_type("a sample", sample))
+    }
 }
 
-fn to_float(value: &Value) -> Result<f64, String> {
+fn to_float(value: &Value) -> Result<f64, RenderError> {
     match value {
         Value::Int(_) | Value::Typed(IntType::Int64, _) | Value::Float(_) => Ok(value.float()),
         Value::Typed(IntType::Duration, nanos) => Ok(in_units(*nanos, 1)),
-        Value::Text(text) => number::float(text).ok_or_else(|| format!("{text:?} is not a number")),
-        other => Err(wrong_type("a number", other)),
+        Value::Text(text) => number::float(text).ok_or_else(|| RenderError::unparsable(text, "a number")),
+        other => Err(RenderError::wrong_type("a number", other)),
     }
 }
 
-fn to_nanos(seconds: f64) -> Result<i64, String> {
+fn to_nanos(seconds: f64) -> Result<i64, RenderError> {
     match seconds * 1e9 {
         nanos if nanos.abs() <= i64::MAX as f64 => Ok(nanos as i64),
-        _ => Err(format!("{} seconds cannot be represented in nanoseconds", Value::Float(seconds).show())),
+        _ => Err(RenderError::SecondsOutOfRange(seconds)),
     }
 }
 
 /// Truncates to milliseconds, the resolution of Prometheus.
-fn to_time(unix_seconds: f64) -> Result<Value, String> {
+fn to_time(unix_seconds: f64) -> Result<Value, RenderError> {
     Ok(Value::Time((to_nanos(unix_seconds)? / 1_000_000 * 1_000_000).into()))
 }
 
 /// Parses a Prometheus duration with an optional minus sign into seconds.
-fn parse_duration(text: &str) -> Result<f64, String> {
+fn parse_duration(text: &str) -> Result<f64, RenderError> {
     let (sign, unsigned) = text.strip_prefix('-').map_or((1, text), |unsigned| (-1, unsigned));
-    let ms = prometheus_duration_ms(unsigned).ok_or_else(|| format!("{text:?} is not a duration"))?;
+    let ms = prometheus_duration_ms(unsigned).ok_or_else(|| RenderError::unparsable(text, "a duration"))?;
     Ok((sign * ms * 1_000_000) as f64 / 1e9)
 }
 
@@ -173,12 +179,12 @@ fn console_link(expression: &str) -> Value {
     Value::Text(format!("/ui/metrics?q={}", url_encoded(expression)))
 }
 
-fn args(values: &[Value]) -> Result<Value, String> {
+fn args(values: &[Value]) -> Result<Value, RenderError> {
     let entries = values.iter().enumerate().map(|(index, value)| (format!("arg{index}"), value.clone()));
     let map = Value::map(Elements::Any, entries);
     // The size bounds the time that finding the depth takes.
     if map.size() > VALUE_BYTES_MAX || args_depth(&map) > ARGS_DEPTH_MAX {
-        return Err(format!("the arguments are too large, or nested more than {ARGS_DEPTH_MAX} deep"));
+        return Err(RenderError::ArgumentsTooLarge { depth_max: ARGS_DEPTH_MAX });
     }
     Ok(map)
 }

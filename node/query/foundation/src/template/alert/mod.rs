@@ -8,6 +8,7 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use super::error::RenderError;
 use super::execute::{self, Dot};
 use super::functions::{Regexes, Scope};
 use super::parse::parse;
@@ -71,8 +72,8 @@ pub struct Context {
     pub time_ms: i64,
     pub external_labels: Labels,
     pub external_url: String,
-    /// The samples or the error message of each PromQL expression.
-    pub queries: BTreeMap<String, Result<Vec<(Labels, SampleValue)>, String>>,
+    /// The samples or the error of each PromQL expression.
+    pub queries: BTreeMap<String, Result<Vec<(Labels, SampleValue)>, QueryError>>,
     pub missing_queries: RefCell<BTreeSet<String>>,
 }
 
@@ -91,8 +92,13 @@ impl AlertTemplate {
         error.map_or(Ok(AlertTemplate { tree, regexes: Regexes::default() }), Err)
     }
 
-    /// Renders the template for one sample. Returns a message if a function fails or a resource limit is exceeded.
-    pub fn render(&self, context: &Context, labels: &Labels, value: &SampleValue) -> Result<String, String> {
+    /// Renders the template for one sample. Fails if a function fails or a resource limit is exceeded.
+    pub fn render(
+        &self,
+        context: &Context,
+        labels: &Labels,
+        value: &SampleValue,
+    ) -> Result<String, RenderError> {
         if let [Node::Text(constant)] = &self.tree.nodes[..] {
             return Ok(constant.clone());
         }

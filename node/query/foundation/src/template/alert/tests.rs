@@ -27,7 +27,7 @@ fn context() -> Context {
         ("Inf", scalar(f64::INFINITY)),
         ("latency", Ok(vec![sample("latency")])),
         ("none", Ok(Vec::new())),
-        ("(", Err("parse error".to_owned())),
+        ("(", Err(QueryError::bad("parse error"))),
     ];
     Context {
         time_ms: 120_000,
@@ -38,7 +38,7 @@ fn context() -> Context {
     }
 }
 
-fn render(context: &Context, text: &str) -> Result<String, String> {
+fn render(context: &Context, text: &str) -> Result<String, RenderError> {
     let (labels, value) = sample("load");
     AlertTemplate::parse(text).unwrap().render(context, &labels, &value)
 }
@@ -118,7 +118,7 @@ fn recursion_and_growth_are_limited() {
         (&repeat("args"), "too large"),
         (&repeat("print"), "too much output"),
     ] {
-        let error = render(&context(), text).expect_err(text);
+        let error = render(&context(), text).expect_err(text).to_string();
         assert!(error.contains(reason), "{text:.100}: {error}");
     }
 }
