@@ -1,4 +1,4 @@
-//! The label set of a Prometheus series or an alert.
+//! The label set of a Prometheus series or an alert, and the operators that match labels.
 
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -147,6 +147,28 @@ impl std::fmt::Display for Labels {
             write!(f, "{comma}{name}={value:?}")?;
         }
         f.write_str("}")
+    }
+}
+
+/// The operator of a label matcher in PromQL and LogQL.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum MatchOp {
+    Equal,
+    NotEqual,
+    /// `=~`: the regular expression must match the whole value.
+    Regex,
+    NotRegex,
+}
+
+impl MatchOp {
+    /// Returns the operator as a query writes it.
+    pub fn symbol(self) -> &'static str {
+        match self {
+            MatchOp::Equal => "=",
+            MatchOp::NotEqual => "!=",
+            MatchOp::Regex => "=~",
+            MatchOp::NotRegex => "!~",
+        }
     }
 }
 

@@ -3,6 +3,8 @@
 use oteld_query_foundation::subquery::Subquery;
 use serde::{Deserialize, Serialize};
 
+pub use oteld_query_foundation::labels::MatchOp;
+
 /// A parsed query.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Query {
@@ -35,15 +37,6 @@ pub struct Matcher {
     pub name: String,
     pub op: MatchOp,
     pub value: String,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum MatchOp {
-    Equal,
-    NotEqual,
-    /// `=~`: the regular expression must match the whole value.
-    Regex,
-    NotRegex,
 }
 
 /// A stage of a log pipeline.

@@ -6,7 +6,7 @@ use oteld_query_foundation::regexp::Regex;
 use serde::{Deserialize, Serialize};
 
 use super::translate::{is_untyped_prometheus, normalize_name};
-pub use oteld_query_foundation::labels::{Labels, METRIC_NAME};
+pub use oteld_query_foundation::labels::{Labels, METRIC_NAME, MatchOp};
 pub(super) use oteld_query_foundation::labels::{METADATA_LABELS, label_bytes};
 
 /// Read access to a label set that need not be materialized.
@@ -40,26 +40,6 @@ impl LabelView for Labels {
 
     fn materialize(&self) -> Labels {
         self.clone()
-    }
-}
-
-/// The operator of a label matcher.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum MatchOp {
-    Equal,
-    NotEqual,
-    Regex,
-    NotRegex,
-}
-
-impl MatchOp {
-    pub(crate) fn symbol(self) -> &'static str {
-        match self {
-            MatchOp::Equal => "=",
-            MatchOp::NotEqual => "!=",
-            MatchOp::Regex => "=~",
-            MatchOp::NotRegex => "!~",
-        }
     }
 }
 
