@@ -4,6 +4,7 @@
 use std::fmt;
 
 use itertools::Itertools;
+use oteld_query_foundation::duration::duration_text;
 
 use super::ast::{
     Aggregate, AggregateFunction, ArithmeticOp, AttributeScope, Computed, Expr, Field, Op, Value, kind_name,
@@ -148,54 +149,6 @@ impl fmt::Display for Aggregate {
         match &self.of {
             Some(of) => write!(f, "{function}({of})"),
             None => write!(f, "{function}()"),
-        }
-    }
-}
-
-/// Formats nanoseconds like Go: `1h2m3.5s`, `1.5s`, `250ms`, `0s`.
-pub fn duration_text(nanos: i128) -> String {
-    const SMALL_UNITS: [(u128, &str); 3] = [(1_000_000, "ms"), (1_000, "µs"), (1, "ns")];
-    const SECOND: u128 = 1_000_000_000;
-    const MINUTE: u128 = 60 * SECOND;
-    let sign = if nanos < 0 { "-" } else { "" };
-    let nanos = nanos.unsigned_abs();
-    let small = SMALL_UNITS.into_iter().find(|(unit, _)| nanos >= *unit);
-    if let Some((unit, name)) = small.filter(|_| nanos < SECOND) {
-        return format!("{sign}{}{name}", decimal(nanos, unit));
-    }
-    let minutes = match nanos / MINUTE {
-        0 => String::new(),
-        minutes @ 1..60 => format!("{minutes}m"),
-        minutes => format!("{}h{}m", minutes / 60, minutes % 60),
-    };
-    format!("{sign}{minutes}{}s", decimal(nanos % MINUTE, SECOND))
-}
-
-/// Formats `nanos / unit` as a decimal without trailing zeros. `unit` must be a power of ten.
-fn decimal(nanos: u128, unit: u128) -> String {
-    let digits = unit.ilog10() as usize;
-    let text = format!("{}.{:0digits$}", nanos / unit, nanos % unit);
-    text.trim_end_matches('0').trim_end_matches('.').to_owned()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn duration_formatting_matches_go() {
-        let table = [
-            (0, "0s"),
-            (7, "7ns"),
-            (1_500, "1.5µs"),
-            (250_000_000, "250ms"),
-            (1_050_000_000, "1.05s"),
-            (-2_000_000_000, "-2s"),
-            (60_000_000_000, "1m0s"),
-            (3_723_500_000_000, "1h2m3.5s"),
-        ];
-        for (nanos, text) in table {
-            assert_eq!(duration_text(nanos), text);
         }
     }
 }

@@ -48,7 +48,6 @@ mod tests;
 pub use by_id::{TracesReply, TracesRequest};
 pub use compare::{CompareReply, CompareRequest};
 pub use dependencies::{DependenciesReply, DependenciesRequest};
-pub use display::duration_text;
 pub use execution::{MetricsExecution, MetricsResult, MetricsRound};
 pub use metrics::{MetricsReply, MetricsRequest};
 pub use names::{Name, NamesOf, NamesReply, NamesRequest, ValueKind};

@@ -6,11 +6,11 @@ use std::ops::ControlFlow;
 use oteld_columnar::model::AnyValue;
 use oteld_env::cancellation_point;
 use oteld_query_foundation::QueryError;
+use oteld_query_foundation::duration::duration_text;
 
 use super::ast::{
     self, Aggregate, AggregateFunction, Computed, Op, SetValue, SpanValue, kind_name, status_name,
 };
-use super::display::duration_text;
 use super::fields::{Parts, Subject};
 use super::filter::{Set, union};
 use super::item::{Item, NIL, arithmetic};

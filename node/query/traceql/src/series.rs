@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use oteld_columnar::model::AnyValue;
 use oteld_columnar::scan::ScanBudget;
+use oteld_query_foundation::duration::duration_text;
 use oteld_query_foundation::footprint::{btree_bytes, grow};
 use oteld_query_foundation::{Limits, QueryError, QueryErrorKind};
 
 use super::ast::{Aggregation, Field, MetricsFunction};
-use super::display::duration_text;
 use super::item::NIL;
 use super::metrics::{Exemplar, Intervals, Summary, check_limit};
 use super::names::ValueKind;

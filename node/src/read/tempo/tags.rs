@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use oteld_query::duration::duration_text;
 use oteld_query::traceql::ast::{AttributeScope, Field, Spanset};
 use oteld_query::traceql::parser::parse_field;
 use oteld_query::traceql::{self, Name, NamesOf, NamesReply, NamesRequest, ValueKind};
@@ -160,7 +161,7 @@ pub(super) fn values_v2(reply: NamesReply) -> Json {
 fn values(reply: NamesReply) -> impl Iterator<Item = (ValueKind, String)> {
     reply.names.into_iter().filter_map(|name| match name {
         Name::Value { kind: kind @ ValueKind::Duration, text } => {
-            Some((kind, text.parse().map_or(text, traceql::duration_text)))
+            Some((kind, text.parse().map_or(text, duration_text)))
         }
         Name::Value { kind, text } if !text.is_empty() => Some((kind, text)),
         _ => None,

@@ -104,26 +104,6 @@ fn fraction(layout: &str, nanos: i64) -> Option<(usize, String)> {
     Some((count + 1, text))
 }
 
-/// Formats nanoseconds like Go's `time.Duration`, such as `1h0m2.5s` or `750µs`.
-pub(super) fn format_duration(nanos: i64) -> String {
-    let size = nanos.unsigned_abs();
-    let decimal = |size: u64, unit: u64| {
-        let billionths = (size % unit * (1_000_000_000 / unit)) as i64;
-        format!("{}{}", size / unit, fraction(".999999999", billionths).unwrap_or_default().1)
-    };
-    let minutes = size / 60_000_000_000;
-    let seconds = decimal(size % 60_000_000_000, 1_000_000_000);
-    let text = match size {
-        1..1000 => format!("{size}ns"),
-        1000..1_000_000 => decimal(size, 1000) + "µs",
-        1_000_000..1_000_000_000 => decimal(size, 1_000_000) + "ms",
-        _ if minutes == 0 => format!("{seconds}s"),
-        _ if minutes < 60 => format!("{minutes}m{seconds}s"),
-        _ => format!("{}h{}m{seconds}s", minutes / 60, minutes % 60),
-    };
-    if nanos < 0 { format!("-{text}") } else { text }
-}
-
 /// Returns the name of a month, counted from 1.
 pub(super) fn month_name(month: i64) -> String {
     let known = u8::try_from(month).ok().and_then(|month| Month::try_from(month).ok());

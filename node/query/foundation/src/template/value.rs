@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use super::execute::VALUE_BYTES_MAX;
 use super::{printf, time};
+use crate::duration::duration_text;
 
 /// A template value. Copies of a collection or struct share its contents.
 #[derive(Clone, Debug, PartialEq)]
@@ -176,7 +177,7 @@ impl Value {
     pub(super) fn string_method(&self) -> Option<String> {
         match self {
             Value::Time(nanos) => Some(time::format("2006-01-02 15:04:05.999999999 -0700 MST", *nanos)),
-            Value::Typed(IntType::Duration, nanos) => Some(time::format_duration(*nanos)),
+            Value::Typed(IntType::Duration, nanos) => Some(duration_text(i128::from(*nanos))),
             Value::Typed(IntType::Month, month) => Some(time::month_name(*month)),
             Value::Typed(IntType::Weekday, day) => Some(time::weekday_name(*day)),
             Value::Struct(inner) | Value::Pointer(inner) => inner.text.clone(),
