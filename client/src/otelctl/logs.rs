@@ -12,7 +12,7 @@ use oteld_api::data::{LogRecord, PARTIAL_WARNING_PREFIX};
 use oteld_client::{Client, ClientError, Language, QueryTime};
 use oteld_query::logql::ast::Query;
 use oteld_query::promql::quoted;
-use oteld_query::search::{self, Target};
+use oteld_query::search::{self, SearchSignal};
 use oteld_query::{Limits, logql};
 use serde_json::Value;
 
@@ -92,7 +92,7 @@ impl LogsArguments {
             let reason = "a semi-join cannot be followed, because spans arrive later than their logs";
             return Err(ClientError::Invalid(reason.to_owned()));
         }
-        let translation = search::translate(Target::Logs, &text, base, &Limits::default());
+        let translation = search::translate(SearchSignal::Logs, &text, base, &Limits::default());
         translation.map(|translation| translation.query).map_err(|error| ClientError::Invalid(error.message))
     }
 }

@@ -3,14 +3,9 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-pub const TRANSLATE_PATH: &str = "/api/v1/search/translate";
+pub use oteld_types::SearchSignal;
 
-#[derive(Clone, Copy, Debug, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "snake_case")]
-pub enum SearchSignal {
-    Logs,
-    Spans,
-}
+pub const TRANSLATE_PATH: &str = "/api/v1/search/translate";
 
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]

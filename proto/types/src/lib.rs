@@ -9,6 +9,7 @@ pub mod rollup;
 pub mod internal_tenant;
 pub mod policy;
 pub mod sampling;
+mod search;
 pub mod tombstone;
 
 pub use edition::{FORMAT_EDITION, ForeignEdition, check_edition};
@@ -16,3 +17,4 @@ pub use ids::{
     ClusterId, Epoch, Incarnation, MetaId, MoveId, NodeId, ParseIdError, ReplicaId, Shard, Signal, Window,
 };
 pub use log_position::{Boot, LogPosition, LogPrefix};
+pub use search::SearchSignal;

@@ -10,13 +10,7 @@ use itertools::Itertools;
 use oteld_query_foundation::{Limits, QueryError, regexp};
 
 use self::terms::{Term, Test};
-
-/// The language of the generated query.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Target {
-    Logs,
-    Spans,
-}
+pub use oteld_types::SearchSignal;
 
 /// A search as a query.
 #[derive(Debug)]
@@ -34,7 +28,12 @@ type Condition<'a> = Vec<Term<'a>>;
 ///
 /// # Errors
 /// If `base` is invalid, if a term cannot apply to its field, or if the search exceeds `limits`.
-pub fn translate(target: Target, text: &str, base: &str, limits: &Limits) -> Result<Translation, QueryError> {
+pub fn translate(
+    signal: SearchSignal,
+    text: &str,
+    base: &str,
+    limits: &Limits,
+) -> Result<Translation, QueryError> {
     let base = base.trim();
     let length_max = limits.query_length_max;
     if text.len() > length_max {
@@ -42,17 +41,17 @@ pub fn translate(target: Target, text: &str, base: &str, limits: &Limits) -> Res
             "the search exceeds {length_max} bytes (`query.query_length_max`)"
         )));
     }
-    let build = |conditions: &[Condition<'_>]| match target {
-        Target::Logs => logs::query(base, conditions, length_max),
-        Target::Spans => spans::query(base, conditions, length_max),
+    let build = |conditions: &[Condition<'_>]| match signal {
+        SearchSignal::Logs => logs::query(base, conditions, length_max),
+        SearchSignal::Spans => spans::query(base, conditions, length_max),
     };
-    let conditions = group(target, terms::parse(text)?);
+    let conditions = group(signal, terms::parse(text)?);
     let mut translation = Translation { query: build(&[])?, conditions: Vec::new() };
     if !base.is_empty() {
         translation.conditions.push((base.to_owned(), translation.query.clone()));
     }
     for (index, condition) in conditions.iter().enumerate() {
-        if target == Target::Logs && logs::parser(&condition[0]).is_some() {
+        if signal == SearchSignal::Logs && logs::parser(&condition[0]).is_some() {
             translation.query = build(&conditions[..=index])?;
             continue;
         }
@@ -65,13 +64,13 @@ pub fn translate(target: Target, text: &str, base: &str, limits: &Limits) -> Res
 }
 
 /// Joins the terms that name alternative values of a field. Parsers come first, so that all conditions see their fields.
-fn group(target: Target, mut terms: Vec<Term<'_>>) -> Vec<Condition<'_>> {
-    let is_parser = |term: &Term<'_>| target == Target::Logs && logs::parser(term).is_some();
+fn group(signal: SearchSignal, mut terms: Vec<Term<'_>>) -> Vec<Condition<'_>> {
+    let is_parser = |term: &Term<'_>| signal == SearchSignal::Logs && logs::parser(term).is_some();
     let field_of_value = |term: &Term<'_>| {
         let is_value = !term.is_negated && matches!(term.test, Test::Equals(_) | Test::Wildcard(_));
-        (is_value && !is_parser(term)).then(|| match target {
-            Target::Logs => logs::label(term.key),
-            Target::Spans => spans::canonical_key(term.key).to_owned(),
+        (is_value && !is_parser(term)).then(|| match signal {
+            SearchSignal::Logs => logs::label(term.key),
+            SearchSignal::Spans => spans::canonical_key(term.key).to_owned(),
         })
     };
     terms.sort_by_key(|term| !is_parser(term));

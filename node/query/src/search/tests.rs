@@ -4,8 +4,8 @@ use proptest::prelude::*;
 
 use super::*;
 
-fn query(target: Target, text: &str, base: &str) -> String {
-    translate(target, text, base, &Limits::default()).map_or_else(|error| error.message, |found| found.query)
+fn query(signal: SearchSignal, text: &str, base: &str) -> String {
+    translate(signal, text, base, &Limits::default()).map_or_else(|error| error.message, |found| found.query)
 }
 
 #[test]
@@ -27,11 +27,14 @@ fn terms_become_logql() {
         ("-code>4", r#" | code="" or code <= 4 | drop __error__, __error_details__"#),
         ("a:1 parse:json", r#" | json | drop __error__, __error_details__ | a="1""#),
     ] {
-        assert_eq!(query(Target::Logs, text, ""), format!("{all}{stages}"), "{text}");
+        assert_eq!(query(SearchSignal::Logs, text, ""), format!("{all}{stages}"), "{text}");
     }
-    assert_eq!(query(Target::Logs, "x service:a", ""), r#"{service_name="a"} | contains("x")"#);
-    assert_eq!(query(Target::Logs, "service:a service.name:b", ""), r#"{service_name=~"a|b"}"#);
-    assert_eq!(query(Target::Logs, "service:a", "{b=\"c\"} # d"), "{b=\"c\"} # d\n| service_name=\"a\"");
+    assert_eq!(query(SearchSignal::Logs, "x service:a", ""), r#"{service_name="a"} | contains("x")"#);
+    assert_eq!(query(SearchSignal::Logs, "service:a service.name:b", ""), r#"{service_name=~"a|b"}"#);
+    assert_eq!(
+        query(SearchSignal::Logs, "service:a", "{b=\"c\"} # d"),
+        "{b=\"c\"} # d\n| service_name=\"a\""
+    );
 }
 
 #[test]
@@ -53,7 +56,7 @@ fn terms_become_traceql() {
         ("kind:client", "{ .b } > { .c }", "{ .b } > { .c } | { kind = client }"),
         ("duration>100", "", "in `duration>100`: a duration needs a unit, such as 100ms"),
     ] {
-        assert_eq!(query(Target::Spans, text, base), expected);
+        assert_eq!(query(SearchSignal::Spans, text, base), expected);
     }
 }
 
@@ -71,13 +74,13 @@ fn text_that_only_resembles_a_field_is_a_word() {
         "-",
         "a->b",
     ] {
-        assert_eq!(query(Target::Spans, word, ""), format!("{{ contains({word:?}) }}"));
+        assert_eq!(query(SearchSignal::Spans, word, ""), format!("{{ contains({word:?}) }}"));
     }
 }
 
 #[test]
 fn each_condition_has_the_query_of_all_conditions_up_to_it() {
-    let found = translate(Target::Spans, "name:a x name:b", "{ .c }", &Limits::default()).unwrap();
+    let found = translate(SearchSignal::Spans, "name:a x name:b", "{ .c }", &Limits::default()).unwrap();
     let names = r#"(name = "a" || name = "b")"#;
     let expected = [
         ("{ .c }", "{ .c }".to_owned()),
@@ -93,8 +96,8 @@ proptest! {
     fn any_text_translates_to_a_valid_query(
         text in r#"(-?([a-cé_./-]{0,3}|json|or|by)[:<>=]{0,2}([a1.*s"\\`{}|#é-]{0,5}|1s|-2\.5) ){0,6}"#,
     ) {
-        for target in [Target::Logs, Target::Spans] {
-            let translated = translate(target, &text, "", &Limits::default());
+        for signal in [SearchSignal::Logs, SearchSignal::Spans] {
+            let translated = translate(signal, &text, "", &Limits::default());
             prop_assert!(translated.is_ok(), "{translated:?}");
         }
     }
