@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use oteld_env::cancellation_point;
 use oteld_query_foundation::QueryError;
-use oteld_query_foundation::labels::cancellable_cmp;
+use oteld_query_foundation::labels::{Labels, cancellable_cmp};
 
 use super::super::Windows;
 use super::super::ast::{Range, RangeFunction, Shift};
@@ -353,36 +353,25 @@ impl<'a> Evaluator<'a> {
 
     /// Returns the samples of the first selector in `window`, including stale markers.
     pub(super) fn raw_samples(&mut self, window: &Windows) -> Result<Data, QueryError> {
-        let mut matrix = Vec::new();
+        let mut matrix = RawMatrix::default();
         for series in &self.selected[0] {
             cancellation_point();
             self.reservation.add(RANGE_SAMPLE_BYTES * series.times.len() + series.labels.shallow_bytes())?;
-            let mut samples = Vec::new();
-            let mut histograms = Vec::new();
             for (index, time_ms) in
                 series.times.iter().enumerate().filter(|(_, time)| window.contains(**time))
             {
-                let value = series.values[index];
-                match series.histograms.get(index).and_then(Option::clone) {
-                    Some(histogram) if !is_stale(value) => histograms.push((*time_ms, histogram)),
-                    _ => samples.push((*time_ms, value)),
-                }
+                matrix.push(*time_ms, series.values[index], series.histograms.get(index));
             }
-            if !samples.is_empty() || !histograms.is_empty() {
-                matrix.push(MatrixSeries { labels: series.labels.clone(), samples, histograms });
-            }
+            matrix.end_series(Cow::Borrowed(&series.labels));
         }
-        matrix.sort_by(|a, b| cancellable_cmp(&a.labels, &b.labels));
-        Ok(Data::Matrix(matrix))
+        Ok(matrix.finish())
     }
 
     /// Returns the raw samples for an instant query whose expression is a range vector.
     pub(super) fn raw_range(&mut self, range: &Range, when: &Timeline) -> Result<Data, QueryError> {
-        let mut matrix = Vec::new();
+        let mut matrix = RawMatrix::default();
         for series in self.range_series(range, when)? {
             self.reservation.add(Column::float_bytes(series.times.len()) + series.labels.shallow_bytes())?;
-            let mut samples = Vec::new();
-            let mut histograms = Vec::new();
             for window in series.windows(range.shift(), range.range_ms(), *when).flatten() {
                 if let Some(extension) = range.extension() {
                     if window.histograms.iter().any(Option::is_some) {
@@ -391,23 +380,51 @@ impl<'a> Evaluator<'a> {
                             "{modifier} modifier is not supported with histograms"
                         )));
                     }
-                    samples = ExtendedRange::new(&window, extension).floats();
+                    matrix.samples = ExtendedRange::new(&window, extension).floats();
                     continue;
                 }
                 for (index, time_ms) in window.times.iter().enumerate() {
-                    match window.histograms.get(index).and_then(Option::clone) {
-                        Some(histogram) => histograms.push((*time_ms, histogram)),
-                        None => samples.push((*time_ms, window.values[index])),
-                    }
+                    matrix.push(*time_ms, window.values[index], window.histograms.get(index));
                 }
             }
-            samples.shrink_to_fit();
-            if !samples.is_empty() || !histograms.is_empty() {
-                matrix.push(MatrixSeries { labels: series.labels.into_owned(), samples, histograms });
-            }
+            matrix.samples.shrink_to_fit();
+            matrix.end_series(series.labels);
         }
-        matrix.sort_by(|a, b| cancellable_cmp(&a.labels, &b.labels));
-        Ok(Data::Matrix(matrix))
+        Ok(matrix.finish())
+    }
+}
+
+/// Builds a matrix of raw samples, one series at a time.
+#[derive(Default)]
+struct RawMatrix {
+    series: Vec<MatrixSeries>,
+    /// The floats and the histograms of the current series.
+    samples: Vec<(i64, f64)>,
+    histograms: Vec<(i64, Arc<NativeHistogram>)>,
+}
+
+impl RawMatrix {
+    /// Adds a sample to the current series. A stale marker is a float, even in a series of histograms.
+    #[inline]
+    fn push(&mut self, time_ms: i64, value: f64, histogram: Option<&Option<Arc<NativeHistogram>>>) {
+        match histogram {
+            Some(Some(histogram)) if !is_stale(value) => self.histograms.push((time_ms, histogram.clone())),
+            _ => self.samples.push((time_ms, value)),
+        }
+    }
+
+    /// Completes the current series, or omits it if it has no samples.
+    fn end_series(&mut self, labels: Cow<'_, Labels>) {
+        if !self.samples.is_empty() || !self.histograms.is_empty() {
+            let samples = std::mem::take(&mut self.samples);
+            let histograms = std::mem::take(&mut self.histograms);
+            self.series.push(MatrixSeries { labels: labels.into_owned(), samples, histograms });
+        }
+    }
+
+    fn finish(mut self) -> Data {
+        self.series.sort_by(|a, b| cancellable_cmp(&a.labels, &b.labels));
+        Data::Matrix(self.series)
     }
 }
 
