@@ -1,14 +1,18 @@
 //! Scans the log records that pass a log query.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
+use std::rc::Rc;
 
 use oteld_columnar::model::Signal;
-use oteld_columnar::scan::{ColumnBatch, Flow, Phase, Predicate, ScanBudget, ScanRequest, Vector};
+use oteld_columnar::scan::{
+    ColumnBatch, Flow, FormatError, Phase, Predicate, ScanBudget, ScanRequest, Vector,
+};
 use oteld_query_foundation::vectorized::{self, BatchError};
 use oteld_query_foundation::{LeafContext, QueryError};
 
 use super::super::ast::LogQuery;
-use super::super::pipeline::{BatchPlan, Demand, Frame, Pipeline};
+use super::super::pipeline::{BatchPlan, Demand, Frame, Pipeline, PipelineOutput};
 use super::super::selector::StreamSelector;
 use super::super::view::LEVEL;
 use super::row_projection;
@@ -35,24 +39,62 @@ impl<'a> LineSelection<'a> {
         consumer: &str,
         visit: &mut dyn FnMut(Frame<'_, '_>) -> Result<Flow, BatchError>,
     ) -> Result<(), QueryError> {
+        self.scan_batches(context, request, &[], consumer, &mut |mut frame, interpreter| {
+            if let Some(interpreter) = interpreter {
+                let _timer = context.budget.profile().time(Phase::Filter);
+                let mask = interpreter.run(&frame, |output| output.is_some())?;
+                frame.retain(&mask);
+            }
+            visit(frame)
+        })
+    }
+
+    /// Same as [`Self::scan`], for a consumer that reads `labels`, but runs only the vectorized stages. If there are
+    /// others, `visit` also receives the interpreter that the rows must still pass.
+    pub(super) fn scan_batches(
+        &self,
+        context: &LeafContext<'_>,
+        request: ScanRequest<'_>,
+        labels: &[&'static str],
+        consumer: &str,
+        visit: FrameVisitor<'_>,
+    ) -> Result<(), QueryError> {
         let LineSelection { query, selector, pipeline } = self;
         let budget = context.budget;
-        let plan = BatchPlan::new(pipeline, Some(Demand::default()));
-        let projection = row_projection(&query.stages, []);
+        let demand = Demand { labels: labels.iter().copied().collect(), line: false };
+        let plan = BatchPlan::new(pipeline, Some(demand));
+        let projection = row_projection(&query.stages, labels.iter().copied());
+        let interpreter = (!plan.is_complete).then_some(RowInterpreter { pipeline, projection });
         let predicate = &pipeline.predicate(selector, None);
         budget.profile().describe(|| format!("{plan} | {consumer}"));
         vectorized::scan(context, &ScanRequest { predicate, ..request }, &mut |batch| {
             let timer = budget.profile().time(Phase::Filter);
             let mut frame = Frame::new(batch, selector, budget)?;
             frame.run(&plan)?;
-            if !plan.is_complete {
-                let passes = |(row, view)| pipeline.run(&row, view, projection.as_ref()).is_some();
-                let mask: Vec<bool> = frame.rows(projection.as_deref(), true)?.map(passes).collect();
-                frame.retain(&mask);
-            }
             drop(timer);
-            visit(frame)
+            visit(frame, interpreter.as_ref())
         })
+    }
+}
+
+type FrameVisitor<'a> =
+    &'a mut dyn FnMut(Frame<'_, '_>, Option<&RowInterpreter<'_>>) -> Result<Flow, BatchError>;
+
+/// Runs a pipeline that cannot be vectorized.
+pub(super) struct RowInterpreter<'a> {
+    pipeline: &'a Pipeline,
+    projection: Option<Rc<BTreeSet<String>>>,
+}
+
+impl RowInterpreter<'_> {
+    /// Returns what `read` makes of each row's output, which is `None` if the row is filtered out.
+    pub(super) fn run<T>(
+        &self,
+        frame: &Frame<'_, '_>,
+        read: impl Fn(Option<PipelineOutput<'_>>) -> T,
+    ) -> Result<Vec<T>, FormatError> {
+        let rows = frame.rows(self.projection.as_deref(), true)?;
+        Ok(rows.map(|(row, view)| read(self.pipeline.run(&row, view, self.projection.as_ref()))).collect())
     }
 }
 
