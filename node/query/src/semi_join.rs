@@ -68,11 +68,6 @@ impl ParsedQuery {
     }
 }
 
-/// Fails if a subquery of `query`, at any depth, is invalid, or if there are too many.
-pub fn check_spanset(mut query: Spanset, limits: &Limits) -> Result<(), QueryError> {
-    check(query.subqueries().into_iter().map(|logs| (Signal::Logs, logs.text.clone())).collect(), limits)
-}
-
 /// Parses the subqueries of one request, each with the signal that it reads, and the subqueries within them.
 pub(crate) fn check(mut pending: Vec<(Signal, String)>, limits: &Limits) -> Result<(), QueryError> {
     for _ in 0..SUBQUERIES_MAX {

@@ -6,7 +6,8 @@ use oteld_query::duration::prometheus_duration_ms;
 use oteld_query::logql::{self, Direction, QueryParameters, QueryTime};
 use oteld_query::template::alert::AlertTemplate;
 use oteld_query::traceql::ast::MetricsQuery;
-use oteld_query::{LeafRequest, Limits, QueryError, promql, semi_join, traceql};
+use oteld_query::traceql::metrics::{Intervals, MetricsRequest};
+use oteld_query::{LeafRequest, Limits, QueryError, promql, traceql};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_saphyr::{Options, Spanned, UserMessageFormatter};
@@ -333,9 +334,10 @@ fn plan_logql(text: &str) -> Result<logql::MetricPlan, QueryError> {
 fn check_traceql(text: &str) -> Result<(), QueryError> {
     let limits = Limits::default();
     match traceql::parse_metrics(text, limits.query_length_max)? {
-        MetricsQuery::Series { aggregations, .. } => {
-            aggregations.into_iter().try_for_each(|function| semi_join::check_spanset(function.of, &limits))
-        }
+        MetricsQuery::Series { aggregations, .. } => aggregations.into_iter().try_for_each(|aggregation| {
+            let request = MetricsRequest::new(aggregation, Intervals::one(0..1));
+            LeafRequest::from(request).check_subqueries(&limits)
+        }),
         MetricsQuery::Compare(_) => Err(QueryError::bad("a rule cannot use compare()")),
     }
 }

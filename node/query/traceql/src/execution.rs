@@ -5,7 +5,7 @@ use std::vec;
 use oteld_columnar::scan::ScanBudget;
 use oteld_query_foundation::{Limits, QueryError};
 
-use super::ast::{Aggregation, MetricsFunction, MetricsQuery, SeriesExpr, SeriesStage};
+use super::ast::{Aggregation, MetricsQuery, SeriesExpr, SeriesStage};
 use super::compare::{CompareReply, CompareRequest};
 use super::metrics::{Intervals, MetricsReply, MetricsRequest};
 use super::series::{NAME_LABEL, Series, check_totals};
@@ -171,7 +171,7 @@ impl MetricsExecution {
 
 impl SeriesState {
     fn request(&self) -> Option<MetricsRequest> {
-        let Aggregation { mut of, function, field, by } = self.aggregations.get(self.current)?.clone();
+        let mut aggregation = self.aggregations.get(self.current)?.clone();
         let builders = self.builders.iter().filter(|(index, _)| *index == self.current);
         let mut builders = builders.map(|(_, builder)| builder);
         let intervals = self.slices.current();
@@ -179,14 +179,10 @@ impl SeriesState {
             is_intermediate: builders.clone().any(SeriesBuilder::is_ranked),
             // A subquery has the time range of its request.
             is_divisible: intervals.count > 1
-                && of.subqueries().is_empty()
+                && aggregation.of.subqueries().is_empty()
                 && builders.all(SeriesBuilder::accepts_slices),
-            query: of,
-            of: field,
-            with_histogram: matches!(function, MetricsFunction::Quantiles(_) | MetricsFunction::Histogram),
-            by,
-            intervals,
             with_exemplars: self.exemplars_max > 0,
+            ..MetricsRequest::new(aggregation, intervals)
         })
     }
 }

@@ -12,7 +12,7 @@ use oteld_query_foundation::vectorized::{BatchError, Distinct, Grid, Groups, Ids
 use oteld_query_foundation::{LeafContext, QueryError, QueryErrorKind};
 use serde::{Deserialize, Serialize};
 
-use super::ast::{Field, Spanset};
+use super::ast::{Aggregation, Field, MetricsFunction, Spanset};
 use super::cell_histograms::CellHistograms;
 use super::columns::Column;
 use super::filter::Filter;
@@ -94,6 +94,23 @@ pub struct MetricsRequest {
     /// Whether the front can repeat the request with fewer intervals. The node then stops if it needs much memory.
     #[serde(default, skip_serializing_if = "Not::not")]
     pub is_divisible: bool,
+}
+
+impl MetricsRequest {
+    /// Creates an indivisible request for the final series of `aggregation`, without exemplars.
+    pub fn new(aggregation: Aggregation, intervals: Intervals) -> Self {
+        let Aggregation { of, function, field, by } = aggregation;
+        MetricsRequest {
+            query: of,
+            of: field,
+            with_histogram: matches!(function, MetricsFunction::Quantiles(_) | MetricsFunction::Histogram),
+            by,
+            intervals,
+            with_exemplars: false,
+            is_intermediate: false,
+            is_divisible: false,
+        }
+    }
 }
 
 /// The grouping key of a series: one value per `by` field, or `None` if the spans lack that field.
