@@ -6,6 +6,7 @@
 use oteld_columnar::scan::{MemoryReservation, ScanBudget, ScanError};
 use oteld_env::cancellation_point;
 use oteld_query_foundation::footprint::reserve;
+use oteld_query_foundation::vectorized::{SortedById, counting_sort};
 
 use super::summary::Histogram;
 
@@ -58,16 +59,10 @@ impl<'a> CellHistograms<'a> {
             self.pending.len() * size_of::<(f64, i32)>() + self.histograms.len() * size_of::<u32>();
         self.buffer_memory.add(sorting_bytes)?;
 
-        // A counting sort, after which `ends` has the end of each cell's values.
-        let mut ends = vec![0_u32; self.histograms.len()];
-        self.pending.iter().for_each(|(cell, _)| ends[*cell as usize] += 1);
-        let mut start = 0;
-        ends.iter_mut().for_each(|count| start += std::mem::replace(count, start));
-        let mut sorted = vec![(0, 0.0); self.pending.len()];
-        for (cell, value) in self.pending.drain(..) {
-            sorted[ends[cell as usize] as usize] = (Histogram::index_of(value), value);
-            ends[cell as usize] += 1;
-        }
+        let cells = 0..self.histograms.len() as u32;
+        let SortedById { values: mut sorted, ends } =
+            counting_sort(&self.pending, cells, |_, value| (Histogram::index_of(*value), *value));
+        self.pending.clear();
 
         let mut start = 0;
         let mut buckets = Vec::new();

@@ -7,7 +7,7 @@ use foldhash::HashMap;
 use oteld_columnar::scan::{MemoryReservation, ScanBudget, ScanError};
 use oteld_env::cancellation_point;
 
-use super::{Groups, Ids};
+use super::{Groups, Ids, SortedById, counting_sort};
 
 /// Maximum size of the array that locates the cells of the first groups. Further groups, which mostly have one
 /// cell, find their first in a list, and others in a hash table.
@@ -101,8 +101,13 @@ impl<'a> Grid<'a> {
     }
 
     /// The number of cells.
+    #[inline]
     pub fn len(&self) -> usize {
         self.cells.len()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
     }
 
     pub fn memory_bytes(&self) -> usize {
@@ -200,19 +205,8 @@ impl<'a> Grid<'a> {
         let mut memory = budget.reservation();
         memory.add((2 * groups.len() + self.len()) * size_of::<u32>())?;
 
-        // A counting sort, after which `ends` has the end of each group's cells.
-        let mut ends = vec![0_u32; groups.len()];
-        self.keys.iter().for_each(|(group, _)| ends[*group as usize] += 1);
-        let mut start = 0;
-        for group in &order {
-            let count = std::mem::replace(&mut ends[*group as usize], start);
-            start += count;
-        }
-        let mut cells = vec![0; self.len()];
-        for (cell, (group, _)) in (0..).zip(&self.keys) {
-            cells[ends[*group as usize] as usize] = cell;
-            ends[*group as usize] += 1;
-        }
+        let SortedById { values: mut cells, ends } =
+            counting_sort(&self.keys, order.iter().copied(), |cell, _| cell);
 
         let mut start = 0;
         for batch in order.chunks(PREFETCH_GROUPS) {

@@ -5,6 +5,7 @@
 //! front merges the [`partials`] of all storage nodes one group at a time.
 
 mod buckets;
+mod counting_sort;
 mod grid;
 mod groups;
 pub mod partials;
@@ -16,6 +17,7 @@ use oteld_columnar::scan::{
 
 use crate::{LeafContext, QueryError};
 pub use buckets::TimeBuckets;
+pub use counting_sort::{SortedById, counting_sort};
 pub use grid::{Grid, Statistics};
 pub use groups::{Distinct, GroupKey, Groups, TERMINATOR, compare_keys, key_fields};
 pub use ranking::{RankedSample, Ranking};
