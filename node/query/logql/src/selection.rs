@@ -40,7 +40,7 @@ impl RecordSelection {
         let view = StreamView::new(&stream);
         let row = LogRow { stream, request: RequestId(0), ordinal: 0, record };
         let pipeline = Pipeline::new(&self.0.stages)?;
-        let passes = pipeline.passes_contains(&row) && pipeline.run(&row, &view, None).is_some();
+        let passes = pipeline.run_unfiltered(&row, &view).is_some();
         Ok(passes && matchers.iter().all(|matcher| matcher.matches(arbitrary)))
     }
 

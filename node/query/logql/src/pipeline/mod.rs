@@ -88,15 +88,9 @@ impl Pipeline {
         Ok(pipeline)
     }
 
-    /// Returns whether a whole record passes the `contains()` stages.
-    pub(super) fn passes_contains(&self, row: &LogRow) -> bool {
-        self.contains.iter().all(|filter| filter.matches(row))
-    }
-
     /// Compiles the pipeline of a range aggregation. As in Loki, a malformed JSON line is not an error if it has
     /// supplied every label that the aggregation reads: the rest of the line cannot change the result.
     pub(super) fn of_range(range: &RangeAggregation) -> Result<Self, QueryError> {
-        let mut pipeline = Pipeline::new(&range.query.stages)?;
         let stages = &range.query.stages;
         if let Some(by) = range.grouping.as_ref().filter(|grouping| !grouping.without)
             && let Some(index) = stages.iter().position(|stage| matches!(stage, Stage::Json { .. }))
@@ -104,11 +98,26 @@ impl Pipeline {
         {
             names.extend(by.labels.iter().cloned());
             if !names.is_empty() && !names.contains(ERROR) && !names.contains(ERROR_DETAILS) {
-                let omitted = stages[..index].iter().filter(|stage| matches!(stage, Stage::Contains { .. }));
-                pipeline.stages.insert(index + 1 - omitted.count(), CompiledStage::AcceptPartialJson(names));
+                let mut pipeline = Pipeline::new(&stages[..=index])?;
+                pipeline.stages.push(CompiledStage::AcceptPartialJson(names));
+                stages[index + 1..].iter().try_for_each(|stage| pipeline.add(stage))?;
+                return Ok(pipeline);
             }
         }
-        Ok(pipeline)
+        Pipeline::new(stages)
+    }
+
+    /// Same as [`Self::run`], for a whole record that no [`BatchPlan`] has filtered.
+    pub(super) fn run_unfiltered<'a>(
+        &self,
+        row: &'a LogRow,
+        stream: &StreamView,
+    ) -> Option<PipelineOutput<'a>> {
+        if self.contains.iter().all(|filter| filter.matches(row)) {
+            self.run(row, stream, None)
+        } else {
+            None
+        }
     }
 
     /// Runs the pipeline on a row. Returns `None` if the row is filtered out. If `projection` is set, other

@@ -122,9 +122,8 @@ fn interpret_with<'a>(
 ) -> Vec<(u64, u32, PipelineOutput<'a>)> {
     let selector = CompiledSelector::new(selector).unwrap();
     let output = |row: &'a LogRow| {
-        let view = Some(StreamView::new(&row.stream))
-            .filter(|view| selector.matches(view) && pipeline.passes_contains(row))?;
-        Some((row.record.time_unix_nano, row.ordinal, pipeline.run(row, &view, None)?))
+        let view = Some(StreamView::new(&row.stream)).filter(|view| selector.matches(view))?;
+        Some((row.record.time_unix_nano, row.ordinal, pipeline.run_unfiltered(row, &view)?))
     };
     rows.iter().filter_map(output).collect()
 }
