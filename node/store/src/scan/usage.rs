@@ -16,7 +16,7 @@ use oteld_env::cancellation_point;
 use super::series::selection::read_error;
 use super::snapshot::{PagePrefetcher, PageRef, Pin, ScanChunk, Sources, in_segment};
 use crate::segment::open::OpenSegment;
-use crate::segment::{Group, Segment, SegmentError, SeriesReader};
+use crate::segment::{Group, Segment, SegmentError, SeriesReader, pages_of_rows};
 
 /// The size of a sample: it reads so many segments, so many of their log or span pages, and about so many rows of these.
 const SAMPLE_SEGMENTS: usize = 24;
@@ -138,13 +138,10 @@ fn series_page_bytes(
         let rows = segment.rows_of(entry);
         let point_weight =
             if metrics[owner.metric as usize].kind.is_scalar() { 1 } else { DISTRIBUTION_WEIGHT };
-        let first = pages.partition_point(|page| page.first_row + page.rows <= rows.start);
-        let own = (first..).zip(&pages[first..]).take_while(move |(_, page)| page.first_row < rows.end);
-        own.map(move |(index, page)| {
-            (
-                index,
-                point_weight * (rows.end.min(page.first_row + page.rows) - rows.start.max(page.first_row)),
-            )
+        pages_of_rows(pages, &rows).map(move |index| {
+            let page = &pages[index];
+            let points = rows.end.min(page.first_row + page.rows) - rows.start.max(page.first_row);
+            (index, point_weight * points)
         })
     };
     let entries = group.entries.start as u32..group.entries.end as u32;

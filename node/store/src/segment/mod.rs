@@ -56,6 +56,7 @@ pub use key::RowKey;
 use location::ObjectLost;
 pub(crate) use location::TieredSegment;
 pub use reader::Segment;
+pub(crate) use reader::pages_of_rows;
 pub(crate) use series_chunk::SeriesChunk;
 pub(crate) use series_index::SeriesReader;
 pub use writer::SegmentWriter;

@@ -15,7 +15,15 @@ use super::deleted::DeletionVector;
 use super::directory::Section;
 use super::file::{SegmentFile, read_section};
 use super::series_index::SeriesReader;
-use super::{RowKey, SegmentError, columns};
+use super::{PageInfo, RowKey, SegmentError, columns};
+
+/// Returns the indices of the `pages` of a group that hold the `rows` of a series.
+#[inline]
+pub(crate) fn pages_of_rows(pages: &[PageInfo], rows: &Range<u64>) -> Range<usize> {
+    let first = pages.partition_point(|page| page.first_row + page.rows <= rows.start);
+    // A series has few pages, mostly one.
+    first..first + pages[first..].iter().take_while(|page| page.first_row < rows.end).count()
+}
 
 /// A segment file together with the dictionary of series or streams that its rows reference.
 #[derive(Debug)]
@@ -92,10 +100,8 @@ impl Segment {
     /// Returns a range of pages that includes all points of a series.
     pub(crate) fn pages_of_entry(&self, entry: u32) -> Range<usize> {
         let all = self.groups()[self.group_of(entry)].pages.clone();
-        let rows = self.rows_of(entry);
-        let pages = &self.pages()[all.clone()];
-        all.start + pages.partition_point(|page| page.first_row + page.rows <= rows.start)
-            ..all.start + pages.partition_point(|page| page.first_row < rows.end)
+        let own = pages_of_rows(&self.pages()[all.clone()], &self.rows_of(entry));
+        all.start + own.start..all.start + own.end
     }
 
     /// Returns which series or stream each row of a page belongs to, as run-length pairs of (dictionary
