@@ -7,6 +7,7 @@ use oteld_analysis::patterns::cluster;
 use oteld_columnar::model::internal_tenant::sampled_tenant;
 use oteld_columnar::model::{LogRow, Metric, Scope, Signal, Tenant};
 use oteld_columnar::scan::{ScanBudget, ScanError, ScanScope, UsageItem};
+use oteld_env::cancellation_point;
 use oteld_promql::translate::job;
 use oteld_promql::{quoted, series_names};
 use oteld_query_foundation::leaf::Merge;
@@ -16,6 +17,9 @@ use oteld_traceql::trace::service_name;
 use serde::{Deserialize, Serialize};
 
 use super::{Size, last_day_start, reads};
+
+/// A pattern that includes more patterns than this gets no selector.
+const EXCLUSIONS_MAX: usize = 8;
 
 /// Maximum number of distinct masked lines in one reply.
 const TEXTS_MAX: usize = 20_000;
@@ -219,6 +223,30 @@ impl Breakdown {
         }
         Ok(consumers)
     }
+}
+
+impl Consumers {
+    /// Makes the selectors of the first `limit` patterns exclude the other patterns of their service. A variable matches any text,
+    /// so `user <_>` alone would also delete the lines of `user <_> closed the account`.
+    pub fn separate_patterns(&mut self, limit: usize) {
+        let patterns = &mut self.patterns;
+        for index in 0..limit.min(patterns.len()) {
+            cancellation_point();
+            let Consumer { name, service, selector, .. } = &patterns[index];
+            let others = patterns.iter().filter(|other| other.service == *service && other.name != *name);
+            let included = others.filter(|other| !other.name.is_empty() && may_include(name, &other.name));
+            let exclusions =
+                included.take(EXCLUSIONS_MAX + 1).map(|other| format!(" !> {}", quoted(&other.name)));
+            let exclusions = Vec::from_iter(exclusions);
+            let selector = selector.clone().filter(|_| exclusions.len() <= EXCLUSIONS_MAX);
+            patterns[index].selector = selector.map(|selector| selector + &exclusions.concat());
+        }
+    }
+}
+
+/// Returns whether the literal parts of `pattern` occur in `other`, in order.
+fn may_include(pattern: &str, other: &str) -> bool {
+    pattern.split("<_>").try_fold(other, |rest, literal| Some(rest.split_once(literal)?.1)).is_some()
 }
 
 fn service_selector(signal: Signal, name: &str) -> String {

@@ -3,9 +3,7 @@
 use bytesize::ByteSize;
 use oteld_api::usage::{Usage, UsageList, UsageParameters, UsageRow};
 use oteld_columnar::model::Tenant;
-use oteld_env::cancellation_point;
 use oteld_query::QueryError;
-use oteld_query::promql::quoted;
 use oteld_query::usage::{BreakdownRequest, Consumer};
 
 use super::render::respond;
@@ -14,9 +12,6 @@ use crate::read::execute::{merge, run_merged};
 use crate::read::leaf_client::QueryOutcome;
 
 const ROWS_DEFAULT: usize = 10;
-
-/// A pattern that includes more patterns than this gets no command.
-const EXCLUSIONS_MAX: usize = 8;
 
 const UNNAMED_WARNING: &str = "some queries selected series without naming their metric, as `{job=\"shop\"}` does, or were too \
                                many to record; they may have read metrics that are listed as unread";
@@ -33,7 +28,7 @@ pub(super) async fn usage(ApiRequest(context, parameters): ApiRequest<UsageParam
     let reads_since_unix_nano = if since_unix_nano == 0 { now_unix_nano } else { since_unix_nano };
     let finish = move || -> Result<_, QueryError> {
         let mut consumers = value.into_consumers(&keys, &budget)?;
-        separate_patterns(&mut consumers.patterns, limit);
+        consumers.separate_patterns(limit);
         if consumers.has_unnamed_reads && !consumers.unread_metrics.is_empty() {
             warnings.push(UNNAMED_WARNING.to_owned());
         }
@@ -53,27 +48,6 @@ pub(super) async fn usage(ApiRequest(context, parameters): ApiRequest<UsageParam
         respond(&body, &body.warnings, budget)
     };
     Ok(merge(&state, finish).await?)
-}
-
-/// Makes the selectors of the first `limit` patterns exclude the other patterns of their service. A variable matches any text,
-/// so `user <_>` alone would also delete the lines of `user <_> closed the account`.
-fn separate_patterns(patterns: &mut [Consumer], limit: usize) {
-    for index in 0..limit.min(patterns.len()) {
-        cancellation_point();
-        let Consumer { name, service, selector, .. } = &patterns[index];
-        let others = patterns.iter().filter(|other| other.service == *service && other.name != *name);
-        let included = others.filter(|other| !other.name.is_empty() && may_include(name, &other.name));
-        let exclusions =
-            included.take(EXCLUSIONS_MAX + 1).map(|other| format!(" !> {}", quoted(&other.name)));
-        let exclusions = Vec::from_iter(exclusions);
-        let selector = selector.clone().filter(|_| exclusions.len() <= EXCLUSIONS_MAX);
-        patterns[index].selector = selector.map(|selector| selector + &exclusions.concat());
-    }
-}
-
-/// Returns whether the literal parts of `pattern` occur in `other`, in order.
-fn may_include(pattern: &str, other: &str) -> bool {
-    pattern.split("<_>").try_fold(other, |rest, literal| Some(rest.split_once(literal)?.1)).is_some()
 }
 
 /// Converts the `limit` largest consumers, and suggests a retention rule with the period `keep` for each.
