@@ -3,7 +3,6 @@
 use oteld_query::labels::METRIC_NAME;
 use oteld_query::promql::{self, MatchOp, Matcher, quoted};
 use oteld_query::{Limits, logql};
-use regex::Regex;
 
 use super::options::Kind;
 
@@ -29,13 +28,7 @@ impl Selector {
         }
         let text = text.unwrap_or(ALL_SERIES);
         let invalid = |error| format!("invalid selector: {error}");
-        promql::parse_selector(text, &limits).map_err(invalid)?;
-        // The parser translates regular expressions for the `regex` crate, and Go would misread some of the results.
-        // The formatter keeps them as written, but sorts the matchers.
-        let formatted = promql::format_query(text, &limits).map_err(invalid)?;
-        let mut matchers = promql::parse_selector(&formatted, &limits).map_err(invalid)?;
-        let regular = matchers.iter_mut().filter(|of| matches!(of.op, MatchOp::Regex | MatchOp::NotRegex));
-        regular.zip(written_patterns(&formatted)).for_each(|(matcher, pattern)| matcher.value = pattern);
+        let matchers = promql::parse_selector_as_written(text, &limits).map_err(invalid)?;
         Ok(Selector { text: text.to_owned(), matchers })
     }
 
@@ -52,13 +45,6 @@ impl Selector {
         });
         format!("{{{METRIC_NAME}={}{}}}", quoted(metric), String::from_iter(others))
     }
-}
-
-/// Returns the regular expressions of a formatted selector, whose strings are also valid JSON.
-fn written_patterns(formatted: &str) -> Vec<String> {
-    let string = Regex::new(r#"(~?)("(?:[^"\\]|\\.)*")"#).expect("the pattern is valid");
-    let patterns = string.captures_iter(formatted).filter(|found| !found[1].is_empty());
-    patterns.map(|found| serde_json::from_str(&found[2]).expect("the formatter escapes like JSON")).collect()
 }
 
 #[cfg(test)]

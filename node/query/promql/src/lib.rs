@@ -64,7 +64,9 @@ pub use push_down::PushedDown;
 use rollup::{Access, OmittedSamples, RollupSpan};
 pub use samples::series_names;
 pub use streaming::PartialAggregate;
-pub use syntax::{format_matchers, format_query, is_quick_to_plan, parse_selector, quoted};
+pub use syntax::{
+    format_matchers, format_query, is_quick_to_plan, parse_selector, parse_selector_as_written, quoted,
+};
 pub use writers::Extent;
 pub use writers::{each_lane, is_cumulative};
 

@@ -68,9 +68,7 @@ fn sign(is_negative: bool) -> char {
 fn selector(VectorSelector { name, written, range, boundary, time, .. }: &VectorSelector) -> String {
     let mut text = name.clone();
     if name.is_empty() || !written.is_empty() {
-        let matchers =
-            written.iter().map(|one| label_name(&one.name) + one.op.symbol() + &quoted(&one.value));
-        text += &format!("{{{}}}", matchers.sorted().join(","));
+        text += &format!("{{{}}}", written.iter().map(matcher).sorted().join(","));
     }
     text.extend(range.iter().map(|range| format!("[{}]", duration(range))));
     text.extend(boundary.map(|boundary| format!(" {}", boundary.keyword())));
@@ -133,8 +131,11 @@ fn operator(op: Operator, matching: &Matching) -> String {
 
 /// Formats matchers as a selector.
 pub fn format_matchers(matchers: &[Matcher]) -> String {
-    let format = |of: &Matcher| format!("{}{}{}", label_name(&of.name), of.op.symbol(), quoted(&of.value));
-    format!("{{{}}}", matchers.iter().map(format).format(","))
+    format!("{{{}}}", matchers.iter().map(matcher).format(","))
+}
+
+pub(super) fn matcher(Matcher { name, op, value }: &Matcher) -> String {
+    label_name(name) + op.symbol() + &quoted(value)
 }
 
 fn clause(keyword: &str, names: &[String]) -> String {

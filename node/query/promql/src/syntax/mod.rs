@@ -15,9 +15,9 @@ use oteld_query_foundation::{Limits, QueryError};
 use serde::{Deserialize, Serialize};
 
 use super::ast::{Aggregation, Boundary, Grouping, Kind, Matching, Operator};
-use super::labels::Matcher;
+use super::labels::{MatchOp, Matcher};
 pub use format::{format_matchers, quoted};
-pub use parser::parse;
+pub(crate) use parser::parse;
 
 /// Returns whether parsing and planning `query` is too quick to be worth a thread switch: it is short, and has no
 /// regular expression.
@@ -32,19 +32,34 @@ pub fn format_query(query: &str, limits: &Limits) -> Result<String, QueryError> 
 
 /// Parses a series selector as in `match[]`. Fails for any other expression, or if it exceeds `limits`.
 pub fn parse_selector(text: &str, limits: &Limits) -> Result<Vec<Matcher>, QueryError> {
+    series_selector(text, limits).map(|selector| selector.matchers)
+}
+
+/// Same as [`parse_selector`], for a request to another system: regular expressions stay in Go's syntax. The matchers
+/// are in the order in which [`format_query`] prints them.
+pub fn parse_selector_as_written(text: &str, limits: &Limits) -> Result<Vec<Matcher>, QueryError> {
+    let VectorSelector { name, mut written, .. } = series_selector(text, limits)?;
+    written.sort_by_key(format::matcher);
+    if !name.is_empty() {
+        written.insert(0, Matcher::of_name(MatchOp::Equal, &name));
+    }
+    Ok(written)
+}
+
+fn series_selector(text: &str, limits: &Limits) -> Result<VectorSelector, QueryError> {
     let expr = parse(text, limits)?;
     if let Syntax::Selector(selector) = *expr.syntax
-        && let VectorSelector { range: None, boundary: None, time, matchers, .. } = selector
+        && let VectorSelector { range: None, boundary: None, time, .. } = &selector
         && let TimeModifiers { at: None, offset: None } = time
     {
-        return Ok(matchers);
+        return Ok(selector);
     }
     Err(expr.at.error(format!("{text:?} is not a series selector")))
 }
 
 /// A position in the query text. Lines and columns start at 1, and columns count bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Position {
+pub(crate) struct Position {
     line: u32,
     column: u32,
 }
@@ -135,7 +150,7 @@ pub(crate) struct VectorSelector {
 }
 
 #[derive(Debug)]
-pub struct Subquery {
+pub(crate) struct Subquery {
     pub(crate) expr: Expr,
     pub(crate) range: Expr,
     pub(crate) step: Option<Expr>,
