@@ -122,19 +122,7 @@ impl NodeMetrics {
 
     /// Returns the totals for `/health`; `None` unless the node is a front.
     pub(super) fn traffic(&self) -> Option<Traffic> {
-        let front = self.0.front.as_ref()?;
-        let mut traffic = Traffic::default();
-        for count in front.receive.metrics.snapshot() {
-            traffic.items += count.items_accepted;
-            traffic.rejected_items += count.items_rejected;
-            traffic.writes += count.requests;
-            traffic.failed_writes += count.refused + count.invalid + count.replication_failures;
-        }
-        for (_, result, count) in front.slow_log.response_counts() {
-            traffic.queries += count;
-            traffic.failed_queries += if result == "ok" { 0 } else { count };
-        }
-        Some(Traffic { items_per_second: self.0.rate(traffic.items), ..traffic })
+        self.0.traffic()
     }
 
     /// The route `/metrics`, in the OpenMetrics text format.
@@ -188,6 +176,22 @@ impl Inner {
         segment_stats
     }
 
+    fn traffic(&self) -> Option<Traffic> {
+        let front = self.front.as_ref()?;
+        let mut traffic = Traffic::default();
+        for count in front.receive.metrics.snapshot() {
+            traffic.items += count.items_accepted;
+            traffic.rejected_items += count.items_rejected;
+            traffic.writes += count.requests;
+            traffic.failed_writes += count.refused + count.invalid + count.replication_failures;
+        }
+        for (_, result, count) in front.slow_log.response_counts() {
+            traffic.queries += count;
+            traffic.failed_queries += if result == "ok" { 0 } else { count };
+        }
+        Some(Traffic { items_per_second: self.rate(traffic.items), ..traffic })
+    }
+
     fn own_status(&self) -> OwnStatus {
         let store = self.store.as_ref().map(Store::status);
         let SegmentStats { shard_bytes, shared_bytes, stored } = self.segment_stats();
@@ -211,7 +215,7 @@ impl Inner {
             shard_bytes,
             shared_bytes,
             stored,
-            ingest_items_per_second: self.front.as_ref().map(|front| self.rate(accepted_items(front))),
+            ingest_items_per_second: self.traffic().map(|traffic| traffic.items_per_second),
             read_only: store.as_ref().and_then(|status| status.read_only.clone()),
             lost: self.store.as_ref().and_then(Store::lost),
             problems: self.problems(store.as_ref()),
@@ -290,10 +294,6 @@ impl Inner {
         let seconds = now.duration_since(since).as_secs_f64();
         if seconds > 0.0 { accepted.saturating_sub(before) as f64 / seconds } else { 0.0 }
     }
-}
-
-fn accepted_items(front: &Front) -> u64 {
-    front.receive.metrics.snapshot().iter().map(|count| count.items_accepted).sum()
 }
 
 fn front_metrics(front: &Front, metrics: &mut Vec<Metric>) {
