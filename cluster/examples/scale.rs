@@ -10,7 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use oteld_cluster::balance::{Weights, loads};
+use oteld_cluster::balance::Weights;
 use oteld_cluster::command::Command;
 use oteld_cluster::handle::patch;
 use oteld_cluster::plan::{PlannedMove, next_moves, place_new};
@@ -219,16 +219,21 @@ fn drain_and_return(world: &mut World, label: &str) {
         received += shards(world).len();
         regained += shards(world).intersection(&before).count();
     }
-    let by_load = loads(&world.state, &world.weights).by_load();
-    let spread = |zone| {
-        let loads: Vec<u64> =
-            by_load.iter().filter(|(_, node)| node.0 % 3 == zone).map(|(load, _)| *load).collect();
-        (loads[loads.len() - 1] - loads[0]) as f64 * 100.0
-            / (loads.iter().sum::<u64>() as f64 / loads.len() as f64)
-    };
     println!(
         "nodes return, {label}: {moved} moves, {received} to the returning node, {regained} of its former \
          shards; loads in a zone differ by {:.1} %",
-        (0..3).map(spread).fold(0.0, f64::max),
+        (0..3).map(|zone| load_spread_percent(world, zone)).fold(0.0, f64::max),
     );
+}
+
+/// Returns the difference between the highest and the lowest load of the active nodes in a zone, relative to their mean.
+fn load_spread_percent(world: &World, zone: u64) -> f64 {
+    let nodes = world.state.placeable().into_iter().map(|(candidate, _)| candidate.node);
+    let mut loads: Vec<u64> = nodes
+        .filter(|node| node.0 % 3 == zone)
+        .map(|node| world.state.shards_of(node).map(|shard| world.weights.of(shard)).sum())
+        .collect();
+    loads.sort_unstable();
+    let mean = loads.iter().sum::<u64>() as f64 / loads.len() as f64;
+    (loads[loads.len() - 1] - loads[0]) as f64 * 100.0 / mean
 }

@@ -75,14 +75,6 @@ impl Loads {
         }
     }
 
-    /// Returns all nodes with their loads, least loaded first.
-    pub fn by_load(&self) -> Vec<(u64, NodeId)> {
-        let mut loads: Vec<(u64, NodeId)> =
-            self.nodes.iter().map(|(node, entry)| (entry.load, *node)).collect();
-        loads.sort_unstable();
-        loads
-    }
-
     /// Yields each node with the index of its zone in [`Loads::zone_sizes`].
     pub(crate) fn zones(&self) -> impl Iterator<Item = (NodeId, usize)> {
         self.nodes.iter().map(|(node, entry)| (*node, entry.zone))
