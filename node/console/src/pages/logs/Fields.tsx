@@ -1,10 +1,8 @@
 // Lists the fields of the loaded lines. An expanded field counts its values over the whole time range.
 import { useMemo, useState } from "preact/hooks";
 import { topValues, type LogLine } from "../../api/logs";
-import type { NamedCount } from "../../api/metrics";
 import { afterPrimary } from "../../api/schedule";
-import { Ranking } from "../../components/display";
-import { Icon } from "../../components/Icon";
+import { Facet, FacetValues } from "../../components/facets";
 import { Panel } from "../../components/layout";
 import { Result } from "../../components/states";
 import { logKey } from "../../model/fields";
@@ -15,7 +13,6 @@ import { FieldButtons } from "./FieldButtons";
 
 const PINNED = ["detected_level", "service_name"];
 const VALUES_DEFAULT = 10;
-const VALUES_MAX = 200;
 
 export function Fields({ lines }: { lines: LogLine[] }) {
   const names = useMemo(() => {
@@ -26,25 +23,12 @@ export function Fields({ lines }: { lines: LogLine[] }) {
     <Panel title="Fields">
       <div class="side-list">
         {[...names].map((name) => (
-          <Field key={name} name={name} />
+          <Facet key={name} name={name} startsOpen={PINNED.includes(name)}>
+            <FieldValues field={name} />
+          </Facet>
         ))}
       </div>
     </Panel>
-  );
-}
-
-function Field({ name }: { name: string }) {
-  const [isOpen, setOpen] = useState(PINNED.includes(name));
-  return (
-    <div role="group" aria-label={name}>
-      <button class="side-item" aria-expanded={isOpen} onClick={() => setOpen(!isOpen)}>
-        <Icon name={isOpen ? "down" : "right"} />
-        <span class="truncate" title={name}>
-          {name}
-        </span>
-      </button>
-      {isOpen && <FieldValues field={name} />}
-    </div>
   );
 }
 
@@ -54,32 +38,17 @@ function FieldValues({ field }: { field: string }) {
   const result = useQuery(
     afterPrimary(facetQuery("logs", logKey(field) ?? "", (query) => topValues(query, field, range.value, limit + 1))),
   );
-  const label = ({ name }: NamedCount) => (
-    <>
-      <span class="truncate" title={name}>
-        {name || <span class="muted">(absent)</span>}
-      </span>
-      <span class="hover-actions">
-        <FieldButtons field={field} value={name} />
-      </span>
-    </>
-  );
   return (
     <Result of={result}>
       {(values) => (
-        <>
-          <Ranking items={values.slice(0, limit)} label={label} />
-          {values.length > limit && (
-            <p class="footnote">
-              The {limit} most frequent
-              {limit < VALUES_MAX && (
-                <button class="button" onClick={() => setLimit(VALUES_MAX)}>
-                  More values
-                </button>
-              )}
-            </p>
-          )}
-        </>
+        <FacetValues
+          items={values}
+          isTruncated={values.length > limit}
+          limit={limit}
+          onLimit={setLimit}
+          emptyLabel="(absent)"
+          actions={(value) => <FieldButtons field={field} value={value} />}
+        />
       )}
     </Result>
   );

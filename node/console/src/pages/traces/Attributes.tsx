@@ -2,7 +2,7 @@
 import { useState } from "preact/hooks";
 import type { NamedCount } from "../../api/metrics";
 import { surveyAttributes, topSpanValues, VALUES_PER_ATTRIBUTE } from "../../api/spans";
-import { Ranking } from "../../components/display";
+import { Facet, FacetValues } from "../../components/facets";
 import { Icon } from "../../components/Icon";
 import { Panel } from "../../components/layout";
 import { Result } from "../../components/states";
@@ -19,7 +19,6 @@ import { searchKey } from "./terms";
 import { ValueFilters } from "./ValueFilters";
 
 const PINNED = ["resource.service.name", "status", "name"];
-const VALUES_MAX = 200;
 
 export function Attributes({ query }: { query: string }) {
   const result = useQuery(surveyAttributes(query, range.value));
@@ -70,22 +69,15 @@ interface AttributeProps {
 
 function Attribute(props: AttributeProps) {
   const { name, counts } = props;
-  const [isOpen, setOpen] = useState(PINNED.slice(0, 2).includes(name));
+  const note = counts && (
+    <small class="actions" title="Spans with this attribute">
+      {formatCount(counts.total - (counts.values.get("") ?? 0))}
+    </small>
+  );
   return (
-    <div role="group" aria-label={shortName(name)}>
-      <button class="side-item" aria-expanded={isOpen} onClick={() => setOpen(!isOpen)}>
-        <Icon name={isOpen ? "down" : "right"} />
-        <span class="truncate" title={name}>
-          {shortName(name)}
-        </span>
-        {counts && (
-          <small class="actions" title="Spans with this attribute">
-            {formatCount(counts.total - (counts.values.get("") ?? 0))}
-          </small>
-        )}
-      </button>
-      {isOpen && <Values {...props} />}
-    </div>
+    <Facet name={name} label={shortName(name)} startsOpen={PINNED.slice(0, 2).includes(name)} note={note}>
+      <Values {...props} />
+    </Facet>
   );
 }
 
@@ -99,30 +91,15 @@ function Values({ name: attribute, counts }: AttributeProps) {
     topSpanValues(durationHistogramInput(query) ?? query, attribute, range.value, limit + 1);
   const result = useQuery(needsQuery ? facetQuery("spans", key, count) : undefined);
 
-  const label = ({ name }: NamedCount) => (
-    <>
-      <span class="truncate" title={name}>
-        {name || <span class="muted">(empty)</span>}
-      </span>
-      <span class="hover-actions">
-        <ValueFilters attribute={attribute} value={name} />
-      </span>
-    </>
-  );
   const list = (items: NamedCount[], isTruncated: boolean) => (
-    <>
-      <Ranking items={items.toSorted((a, b) => b.value - a.value).slice(0, limit)} label={label} />
-      {isTruncated && (
-        <p class="footnote">
-          {items.length > 0 ? `The ${Math.min(items.length, limit)} most frequent` : "All values are rare"}
-          {limit < VALUES_MAX && (
-            <button class="button" onClick={() => setLimit(VALUES_MAX)}>
-              More values
-            </button>
-          )}
-        </p>
-      )}
-    </>
+    <FacetValues
+      items={items.toSorted((a, b) => b.value - a.value)}
+      isTruncated={isTruncated}
+      limit={limit}
+      onLimit={setLimit}
+      emptyLabel="(empty)"
+      actions={(value) => <ValueFilters attribute={attribute} value={value} />}
+    />
   );
   if (!counts || result.data || result.error)
     return <Result of={result}>{(items) => list(items, items.length > limit)}</Result>;
