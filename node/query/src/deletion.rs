@@ -5,8 +5,8 @@
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
-use oteld_columnar::model::Signal;
 use oteld_columnar::model::tombstone::Deletion;
+use oteld_columnar::model::{Signal, service_name};
 use oteld_columnar::scan::{
     BatchVisitor, ColumnBatch, Deduplication, Flow, MatchSink, PointProjection, Predicate, Projection, Scan,
     ScanBudget, ScanError, ScanRequest, ScanScope,
@@ -14,7 +14,6 @@ use oteld_columnar::scan::{
 use oteld_query_foundation::leaf::Merge;
 use oteld_query_foundation::text::value_text;
 use oteld_query_foundation::{LeafContext, Limits, QueryError};
-use oteld_traceql::trace::service_name;
 use serde::{Deserialize, Serialize};
 
 use crate::selection::Selection;

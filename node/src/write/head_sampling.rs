@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use oteld_columnar::model::{RequestId, Rows, SpanRow, Tenant};
-use oteld_query::traceql::trace::service_name;
+use oteld_columnar::model::{RequestId, Rows, SpanRow, Tenant, service_name};
 use oteld_types::sampling::{HeadSchedule, Threshold};
 use parking_lot::Mutex;
 use xxhash_rust::xxh3::Xxh3Default;

@@ -29,6 +29,11 @@ impl Tenant {
     pub fn new(name: &str) -> Self {
         Tenant(name.into())
     }
+
+    /// Returns the internal tenant that holds this tenant's spans after tail sampling.
+    pub fn sampled(&self) -> Tenant {
+        Tenant::new(&oteld_types::internal_tenant::sampled_tenant(&self.0))
+    }
 }
 
 impl Default for Tenant {

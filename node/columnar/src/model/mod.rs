@@ -24,7 +24,7 @@ pub use metric::{
     Quantile, Series, Summary, Temporality,
 };
 pub use native_histogram::{ResetHint, SparseBuckets, SparseHistogram};
-pub use resource::{Resource, Scope, Stream};
+pub use resource::{Resource, SERVICE_NAME, Scope, Stream, service_name};
 pub use rows::{LogRow, MetricRow, Rows, SpanRow};
 pub use span::{Span, SpanEvent, SpanLink};
 pub use text::value_text;

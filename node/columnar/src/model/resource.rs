@@ -15,6 +15,16 @@ pub struct Resource {
     pub schema_url: Arc<str>,
 }
 
+/// The resource attribute that names a service (OpenTelemetry semantic conventions).
+pub const SERVICE_NAME: &str = "service.name";
+
+/// Returns a resource's `service.name`, or an empty string if it is not set. Only metrics can lack it: fronts add it to
+/// the resources of logs and spans.
+#[inline]
+pub fn service_name(resource: &Resource) -> &str {
+    resource.attributes.get_str(SERVICE_NAME).unwrap_or_default()
+}
+
 /// OTLP's `InstrumentationScope`, plus the schema URL of the enclosing message, such as `ScopeLogs`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Scope {

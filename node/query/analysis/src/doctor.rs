@@ -8,7 +8,7 @@ use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 
 use foldhash::HashSet;
-use oteld_columnar::model::{LogRow, Resource, Scope, Series, Signal, Span, SpanRow, Stream};
+use oteld_columnar::model::{LogRow, Resource, Scope, Series, Signal, Span, SpanRow, Stream, service_name};
 use oteld_columnar::scan::{
     ColumnBatch, Deduplication, Flow, Order, PointProjection, Predicate, Projection, ScanError, ScanRequest,
     SeriesSamples,
@@ -16,7 +16,6 @@ use oteld_columnar::scan::{
 use oteld_promql::{each_lane, is_cumulative};
 use oteld_query_foundation::leaf::Merge;
 use oteld_query_foundation::{LeafContext, QueryError, vectorized};
-use oteld_traceql::trace::service_name;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 

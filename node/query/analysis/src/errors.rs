@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::ops::Range;
 
-use oteld_columnar::model::{Signal, Span};
+use oteld_columnar::model::{Signal, Span, service_name};
 use oteld_columnar::scan::{
     ColumnBatch, Field, Flow, FormatError, MemoryReservation, Predicate, Projection, Scalar, ScanBudget,
     ScanError, ScanRequest,
@@ -16,7 +16,6 @@ use oteld_logql::leaf::scan_lines;
 use oteld_query_foundation::leaf::Merge;
 use oteld_query_foundation::text::{scalar_text, value_text};
 use oteld_query_foundation::{LeafContext, QueryError, vectorized};
-use oteld_traceql::trace::service_name;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 

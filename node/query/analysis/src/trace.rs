@@ -4,7 +4,7 @@ use std::fmt;
 use std::ops::Range;
 
 use foldhash::{HashMap, HashSet};
-use oteld_columnar::model::{Signal, Span, SpanRow};
+use oteld_columnar::model::{Signal, Span, SpanRow, service_name};
 use oteld_columnar::scan::{
     ColumnBatch, Deduplication, Field, Flow, MemoryReservation, Phase, Predicate, Projection, RowTest,
     Scalar, ScanBudget, ScanError, ScanRequest,
@@ -13,7 +13,7 @@ use oteld_query_foundation::text::scalar_text;
 use oteld_query_foundation::vectorized::{self, Distinct, Groups};
 use oteld_query_foundation::{LeafContext, QueryError};
 use oteld_traceql::stream_fields::{StreamField, StreamFields};
-use oteld_traceql::trace::{duration_nanos, service_name};
+use oteld_traceql::trace::duration_nanos;
 use oteld_traceql::tree::{TreeNode, acyclic_parents};
 use oteld_types::sampling::TraceState;
 use serde::{Deserialize, Serialize};

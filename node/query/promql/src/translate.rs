@@ -11,7 +11,7 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-use oteld_columnar::model::{AnyValue, Metric, MetricKind, Resource, Scope};
+use oteld_columnar::model::{AnyValue, Metric, MetricKind, Resource, SERVICE_NAME, Scope};
 use oteld_query_foundation::text::value_text;
 
 use super::labels::{Labels, METRIC_NAME};
@@ -27,7 +27,6 @@ pub(crate) const INSTANCE: &str = "instance";
 /// The label that holds the name of an instrumentation scope.
 pub(crate) const SCOPE_NAME: &str = "otel_scope_name";
 
-const SERVICE_NAME: &str = "service.name";
 const SERVICE_NAMESPACE: &str = "service.namespace";
 const SERVICE_INSTANCE: &str = "service.instance.id";
 const IDENTIFYING: [&str; 3] = [SERVICE_NAME, SERVICE_NAMESPACE, SERVICE_INSTANCE];

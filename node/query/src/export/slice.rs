@@ -9,7 +9,7 @@
 use std::ops::{ControlFlow, Range, RangeInclusive};
 
 use oteld_columnar::model::remote_write::FLAG_HA_REPLICA;
-use oteld_columnar::model::{LogRow, MetricRow, Rows, Series, Signal, weight};
+use oteld_columnar::model::{LogRow, MetricRow, Rows, Series, Signal, service_name, weight};
 use oteld_columnar::scan::{
     Deduplication, Flow, MemoryReservation, Order, PointProjection, Predicate, Projection, ScanError,
     ScanRequest, SeriesSamples, select_ha_replicas,
@@ -18,7 +18,6 @@ use oteld_logql::selection::RecordSelection;
 use oteld_promql::selection::SeriesSelection;
 use oteld_query_foundation::{LeafContext, QueryError};
 use oteld_traceql::selection::SpanSelection;
-use oteld_traceql::trace::service_name;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::Cursor;

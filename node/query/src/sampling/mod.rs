@@ -11,7 +11,7 @@ use std::sync::Arc;
 use foldhash::HashSet;
 use oteld_analysis::admission::{AdmittedNames, OVERFLOW};
 use oteld_analysis::trace::{BARE_SPANS, Operations, TimedSpan, TraceSelection, scan_traces};
-use oteld_columnar::model::{Shard, Signal, Tenant, Window, internal_tenant};
+use oteld_columnar::model::{Shard, Signal, Window};
 use oteld_columnar::scan::{Deduplication, Flow, Predicate, ScanRequest, ScanScope};
 use oteld_query_foundation::leaf::Merge;
 use oteld_query_foundation::{LeafContext, QueryError};
@@ -27,11 +27,6 @@ pub const MARGIN_NANOS: u64 = 15 * 60 * 1_000_000_000;
 const ID_BYTES: usize = 48;
 /// Memory per service in a count, without its name, in bytes.
 const SERVICE_BYTES: usize = 96;
-
-/// Returns the internal tenant that holds the spans of `owner` after tail sampling.
-pub fn sampled_tenant(owner: &Tenant) -> Tenant {
-    Tenant::new(&internal_tenant::sampled_tenant(&owner.0))
-}
 
 /// A request for the number of traces that begin in a time range.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -186,7 +181,7 @@ fn retained_ids(
     context: &LeafContext<'_>,
     time_unix_nano: Range<u64>,
 ) -> Result<HashSet<[u8; 16]>, QueryError> {
-    let scope = ScanScope { tenant: sampled_tenant(&context.tenant), ..context.scope(&time_unix_nano) };
+    let scope = ScanScope { tenant: context.tenant.sampled(), ..context.scope(&time_unix_nano) };
     let request = ScanRequest {
         projection: BARE_SPANS,
         deduplication: Deduplication::Off,

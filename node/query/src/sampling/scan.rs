@@ -12,9 +12,7 @@ use oteld_columnar::scan::{
     SourceVisitor,
 };
 
-use super::sampled_tenant;
-
-/// Reads the spans before the tenant's floor from its [`sampled_tenant`]. Copies at or after the floor are ignored, so a
+/// Reads the spans before the tenant's floor from its [`Tenant::sampled`]. Copies at or after the floor are ignored, so a
 /// span is read once while its window is being sampled.
 ///
 /// A scan delivers a trace that crosses the floor in two parts, like one that crosses a change of the shard count.
@@ -27,7 +25,7 @@ pub(crate) struct SampledScan<'a> {
 impl<'a> SampledScan<'a> {
     /// Returns `None` if the tenant has no sampled windows.
     pub(crate) fn new(inner: &'a dyn Scan, tenant: &Tenant) -> Option<Self> {
-        let sampled = sampled_tenant(tenant);
+        let sampled = tenant.sampled();
         let [floor_unix_nano, expired] =
             [tenant, &sampled].map(|tenant| inner.retention_floor(Signal::Traces, tenant));
         (expired < floor_unix_nano).then_some(SampledScan { inner, sampled, floor_unix_nano })

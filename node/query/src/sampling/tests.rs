@@ -4,12 +4,11 @@ use std::collections::BTreeSet;
 
 use oteld_analysis::errors::ErrorsRequest;
 use oteld_analysis::similar::{SimilarRequest, SimilarTraces, embed};
-use oteld_columnar::model::{RequestId, Rows, Span, SpanRow};
+use oteld_columnar::model::{RequestId, Rows, Span, SpanRow, Tenant, service_name};
 use oteld_columnar::scan::ScanBudget;
 use oteld_env::Random;
 use oteld_query_testing::{SHARDS, START, TestStore, pick, stream};
 use oteld_store::Floors;
-use oteld_traceql::trace::service_name;
 use oteld_traceql::{self as traceql, NamesOf, NamesRequest, SearchRequest, TracesRequest};
 use oteld_types::sampling::{Rates, Rule};
 
@@ -149,10 +148,10 @@ async fn traces_are_retained_whole_and_queries_read_them_once() {
             time.contains(&row.span.start_time_unix_nano)
                 && selected.traces.iter().any(|(id, _)| *id == row.span.trace_id)
         });
-        store.append_to(&sampled_tenant(&owner), RequestId(window.0.into()), copies).await;
+        store.append_to(&owner.sampled(), RequestId(window.0.into()), copies).await;
 
         for floor in [window.start_unix_nano(), window.end_unix_nano()] {
-            let own = [(owner.clone(), floor), (sampled_tenant(&owner), 0)].into();
+            let own = [(owner.clone(), floor), (owner.sampled(), 0)].into();
             store
                 .store
                 .raise_floors(Floors { own: [(Signal::Traces, own)].into(), ..Floors::default() })

@@ -4,8 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use oteld_analysis::mask::mask;
 use oteld_analysis::patterns::cluster;
-use oteld_columnar::model::internal_tenant::sampled_tenant;
-use oteld_columnar::model::{LogRow, Metric, Scope, Signal, Tenant};
+use oteld_columnar::model::{LogRow, Metric, Scope, Signal, service_name};
 use oteld_columnar::scan::{ScanBudget, ScanError, ScanScope, UsageItem};
 use oteld_env::cancellation_point;
 use oteld_promql::translate::job;
@@ -13,7 +12,6 @@ use oteld_promql::{quoted, series_names};
 use oteld_query_foundation::leaf::Merge;
 use oteld_query_foundation::text::value_text;
 use oteld_query_foundation::{LeafContext, QueryError};
-use oteld_traceql::trace::service_name;
 use serde::{Deserialize, Serialize};
 
 use super::{Size, last_day_start, reads};
@@ -100,7 +98,7 @@ pub(crate) fn leaf(context: &LeafContext<'_>, request: &BreakdownRequest) -> Res
     let Some(usage) = context.scan.storage_usage(request.replicas) else { return Ok(reply) };
     let last_day = last_day_start(request.now_unix_nano).start_unix_nano();
     let own = Signal::ALL.map(|signal| (signal, context.tenant.clone()));
-    let sampled = (Signal::Traces, Tenant::new(&sampled_tenant(&context.tenant.0)));
+    let sampled = (Signal::Traces, context.tenant.sampled());
     // The last day has a sample of its own, so that its precision does not depend on the length of the history.
     for (times, is_of_last_day) in [(last_day..u64::MAX, true), (0..last_day, false)] {
         for (signal, tenant) in own.iter().chain([&sampled]) {

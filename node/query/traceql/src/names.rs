@@ -9,7 +9,9 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 
-use oteld_columnar::model::{AnyValue, Attributes, Resource, Signal, Span, SpanRow, Stream, StreamId};
+use oteld_columnar::model::{
+    AnyValue, Attributes, Resource, SERVICE_NAME, Signal, Span, SpanRow, Stream, StreamId, service_name,
+};
 use oteld_columnar::scan::{
     self, ColumnBatch, Deduplication, Flow, FormatError, Listing, MemoryReservation, Order, Phase, Predicate,
     Scalar, ScanRequest, ScanScope,
@@ -26,7 +28,6 @@ use super::filter::Filter;
 use super::item::Item;
 use super::projection::SpanProjection;
 use super::stream_fields::{StreamField, StreamFields};
-use super::trace::{SERVICE_NAME, service_name};
 use super::whole_traces::TraceReader;
 
 /// Maximum number of spans that a storage node scans to list names.

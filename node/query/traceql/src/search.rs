@@ -5,7 +5,7 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{ControlFlow, Range};
 
-use oteld_columnar::model::{AnyValue, Span};
+use oteld_columnar::model::{AnyValue, Span, service_name};
 use oteld_columnar::scan::{Flow, MemoryReservation};
 use oteld_query_foundation::{LeafContext, QueryError, QueryErrorKind};
 use serde::{Deserialize, Serialize};
@@ -15,7 +15,7 @@ use super::candidates::{self, Rank};
 use super::fields::{Parts, Subject};
 use super::filter::Filter;
 use super::pipeline::{SpanSelection, any_value};
-use super::trace::{TraceFacts, duration_nanos, service_name};
+use super::trace::{TraceFacts, duration_nanos};
 use super::whole_traces::TraceReader;
 
 /// Upper bound on the spans listed per spanset in a trace summary, regardless of the request.

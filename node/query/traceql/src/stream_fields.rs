@@ -5,12 +5,11 @@ use std::cell::RefCell;
 use std::sync::Arc;
 
 use foldhash::HashMap;
-use oteld_columnar::model::{AnyValue, Stream, StreamId};
+use oteld_columnar::model::{AnyValue, Stream, StreamId, service_name};
 use oteld_columnar::scan::{ColumnBatch, FormatError, Vector};
 
 use super::ast::Field;
 use super::filter::has_tag;
-use super::trace::service_name;
 
 /// The cache is cleared when its fields have this many entries in total, about 4 MiB.
 const ENTRIES_MAX: usize = 1 << 15;

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::ops::Range;
 
-use oteld_columnar::model::{RequestId, Rows, Shard, Span, SpanEvent, SpanLink, SpanRow};
+use oteld_columnar::model::{RequestId, Rows, Shard, Span, SpanEvent, SpanLink, SpanRow, service_name};
 use oteld_columnar::scan::{Counter, ScanBudget};
 use oteld_env::Random;
 use oteld_query_foundation::{LeafContext, Limits, QueryError};
@@ -15,7 +15,7 @@ use super::ast::{Expr, Field, Spanset};
 use super::fields::{Parts, Subject};
 use super::filter::Filter;
 use super::metrics::Intervals;
-use super::trace::{TraceFacts, service_name};
+use super::trace::TraceFacts;
 use super::*;
 
 const SECOND: u64 = 1_000_000_000;

@@ -3,19 +3,10 @@
 use std::cell::OnceCell;
 use std::ops::Range;
 
-use oteld_columnar::model::{Resource, SpanRow};
+use oteld_columnar::model::{SpanRow, service_name};
 
 use super::tree::Tree;
 pub use super::tree::distinct_ids;
-
-/// The resource attribute that names a service (OpenTelemetry semantic conventions).
-pub const SERVICE_NAME: &str = "service.name";
-
-/// Returns a resource's `service.name`, or an empty string if it is not set. Only metrics can lack it: fronts add it to
-/// the resources of logs and spans.
-pub fn service_name(resource: &Resource) -> &str {
-    resource.attributes.get_str(SERVICE_NAME).unwrap_or_default()
-}
 
 /// Returns a span's duration in nanoseconds, or 0 if it ends before it starts.
 pub fn duration_nanos(row: &SpanRow) -> u64 {

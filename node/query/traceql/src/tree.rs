@@ -2,11 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use oteld_columnar::model::SpanRow;
+use oteld_columnar::model::{SpanRow, service_name};
 use oteld_env::cancellation_point;
 
 use super::ast::{Relation, StructuralMode};
-use super::trace::service_name;
 
 /// OTLP `SpanKind` values of the callee side: server and consumer.
 const CALLED: [u8; 2] = [2, 5];
@@ -185,7 +184,7 @@ fn parents<S: PartialEq>(spans: &[TreeNode<S>]) -> Vec<Option<usize>> {
     spans.iter().enumerate().map(parent).collect()
 }
 
-/// Same as [`parents`], with cycles broken as in a [`Tree`].
+/// Same as `parents`, with cycles broken as in a `Tree`.
 pub fn acyclic_parents<S: PartialEq>(spans: &[TreeNode<S>]) -> Vec<Option<usize>> {
     let mut parents = parents(spans);
     // A cycle needs a parent that starts after its child.

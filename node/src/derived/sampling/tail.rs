@@ -9,7 +9,7 @@ use async_trait::async_trait;
 use oteld_cluster::command::Command;
 use oteld_columnar::model::{Rows, Shard, Signal, SpanRow, Tenant, Window};
 use oteld_query::analysis::statistics::fingerprints::FingerprintsRequest;
-use oteld_query::sampling::{MARGIN_NANOS, SelectRequest, sampled_tenant};
+use oteld_query::sampling::{MARGIN_NANOS, SelectRequest};
 use oteld_query::versions::VersionsRequest;
 use oteld_query::{QueryError, QueryErrorKind};
 use oteld_rpc::jobs::Job;
@@ -201,7 +201,7 @@ impl SamplingTasks {
                     found => {
                         let mut spans = Vec::from_iter(found?.value.into_values().flatten());
                         spans.retain(|row| time.contains(&row.span.start_time_unix_nano));
-                        self.write_spans(&sampled_tenant(tenant), spans).await?;
+                        self.write_spans(&tenant.sampled(), spans).await?;
                         continue;
                     }
                 }

@@ -9,12 +9,12 @@ use axum::response::Response;
 use oteld_api::data::{
     DroppedCounts, NoParameters, Span, SpanEvent, SpanLink, SpanParameters, Trace, Traces,
 };
-use oteld_columnar::model::SpanRow;
+use oteld_columnar::model::{SpanRow, service_name};
 use oteld_columnar::scan::ScanBudget;
 use oteld_query::QueryError;
 use oteld_query::promql::quoted;
 use oteld_query::traceql::ast::{kind_name, status_name};
-use oteld_query::traceql::trace::{duration_nanos, service_name};
+use oteld_query::traceql::trace::duration_nanos;
 use oteld_query::traceql::{self, SearchReply, SearchRequest, TraceSummary};
 use serde::Serialize;
 

@@ -5,10 +5,12 @@ use std::collections::BTreeMap;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use oteld_columnar::model::{AnyValue, Attributes, Resource, SpanEvent, SpanRow, StreamId};
+use oteld_columnar::model::{
+    AnyValue, Attributes, Resource, SERVICE_NAME, SpanEvent, SpanRow, StreamId, service_name,
+};
 use oteld_query::text::value_text;
 use oteld_query::traceql::ast::kind_name;
-use oteld_query::traceql::trace::{SERVICE_NAME, distinct_ids, duration_nanos, service_name};
+use oteld_query::traceql::trace::{distinct_ids, duration_nanos};
 use serde::Serialize;
 use serde_json::Value as Json;
 

@@ -7,8 +7,7 @@ use http::StatusCode;
 use http::header::USER_AGENT;
 use http::request::Parts;
 use oteld_columnar::batch::SeriesRef;
-use oteld_columnar::model::{MetricRow, Rows, Signal};
-use oteld_query::traceql::trace::service_name;
+use oteld_columnar::model::{MetricRow, Rows, Signal, service_name};
 
 use super::ReceiveState;
 use super::failure::Failure;

@@ -32,7 +32,6 @@ use oteld_env::{Clock, Random, Stage, Stages, Tasks};
 use oteld_ingest::admit::{Admission, Ticket};
 use oteld_ingest::decode::{self, DecodeContext, RemoteWriteOptions, WrittenCounts};
 use oteld_ingest::{Occurrence, Rejection};
-use oteld_query::sampling::sampled_tenant;
 use xxhash_rust::xxh3::xxh3_64;
 
 use self::acknowledge::{service_at, service_of_point};
@@ -228,8 +227,7 @@ impl ReceiveState {
         let floor = self.ingest.floor(&request.tenant, request.rows.signal());
         ingested.written = ingested.written.map(|_| WrittenCounts::of(&request.rows, floor));
         if let Some((first, items)) = expired(&request.rows, floor) {
-            let is_sampled =
-                self.ingest.floor(&sampled_tenant(&request.tenant), request.rows.signal()) < floor;
+            let is_sampled = self.ingest.floor(&request.tenant.sampled(), request.rows.signal()) < floor;
             let limit = if is_sampled { "tail sampling period" } else { "retention period or size limit" };
             let message = format!("{items} rejected: older than the tenant's {limit}");
             let service = service_at(&request.rows, first);

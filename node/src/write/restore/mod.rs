@@ -31,7 +31,7 @@ use oteld_env::Env;
 use oteld_ingest::route::{equivalent_shard, route_restored};
 use oteld_store::segment::{Group, PageInfo, Segment, SegmentError};
 use oteld_types::ReplicaId;
-use oteld_types::internal_tenant::{owner_of, sampled_tenant};
+use oteld_types::internal_tenant::owner_of;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
@@ -202,7 +202,7 @@ impl Restore {
         }
         let owner = Tenant::new(owner_of(&source.0));
         let is_sampled = time_unix_nano < self.ingest.floor(&owner, Signal::Traces);
-        if is_sampled { Tenant::new(&sampled_tenant(&owner.0)) } else { owner }
+        if is_sampled { owner.sampled() } else { owner }
     }
 
     /// Restores one segment page as one write request, and returns its row counts.

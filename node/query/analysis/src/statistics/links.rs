@@ -7,11 +7,11 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use foldhash::{HashMap, HashSet};
-use oteld_columnar::model::{Signal, Span, SpanLink, SpanRow};
+use oteld_columnar::model::{Signal, Span, SpanLink, SpanRow, service_name};
 use oteld_columnar::scan::{ColumnBatch, Field, Flow, Predicate, Projection, Scalar, ScanError, ScanRequest};
 use oteld_query_foundation::leaf::Merge;
 use oteld_query_foundation::{LeafContext, QueryError, vectorized};
-use oteld_traceql::trace::{duration_nanos, service_name};
+use oteld_traceql::trace::duration_nanos;
 use oteld_types::sampling::TraceState;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
