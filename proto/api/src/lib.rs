@@ -1,4 +1,5 @@
-//! The paths, parameters and responses of oteld's own HTTP API, and its OpenAPI document.
+//! The paths, parameters and responses of oteld's own HTTP API, its OpenAPI document, and the messages of
+//! Prometheus remote read.
 
 pub mod admin;
 pub mod analysis;
@@ -8,6 +9,7 @@ pub mod export;
 pub mod import;
 pub mod openapi;
 pub mod profile;
+pub mod prompb;
 pub mod rollups;
 pub mod rules;
 pub mod saved;

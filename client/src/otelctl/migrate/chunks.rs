@@ -1,9 +1,9 @@
 //! Decodes Prometheus' chunks of floats and native histograms (`tsdb/docs/format/chunks.md` in its repository).
 
+use oteld_api::prompb::{BucketSpan, GAUGE_HINT, Histogram};
 use oteld_query::promql::STALE;
 
 use super::bits::{Bits, ChunkError, Column, Floats, Integers, OUT_OF_RANGE};
-use super::prompb::{BucketSpan, GAUGE_HINT, Histogram};
 use super::series::Series;
 
 /// The schema of histograms with custom bucket bounds.

@@ -7,7 +7,6 @@ mod options;
 mod selector;
 mod source;
 mod slices;
-mod prompb;
 mod frames;
 mod bits;
 mod chunks;

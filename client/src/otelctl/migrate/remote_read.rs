@@ -6,6 +6,9 @@
 use std::collections::BTreeMap;
 
 use bytes::{Bytes, BytesMut};
+use oteld_api::prompb::{
+    ChunkedSeries, Label, LabelMatcher, List, Query, ReadRequest, SAMPLES, STREAMED_CHUNKS, TimeSeries,
+};
 use oteld_client::ClientError;
 use oteld_client::download::Download;
 use oteld_query::promql::{MatchOp, Matcher};
@@ -17,9 +20,6 @@ use xxhash_rust::xxh3::Xxh3Default;
 use super::bits::Bits;
 use super::chunks::decoder;
 use super::frames::next_frame;
-use super::prompb::{
-    ChunkedSeries, Label, LabelMatcher, List, Query, ReadRequest, SAMPLES, STREAMED_CHUNKS, TimeSeries,
-};
 use super::series::{Series, SeriesWriter};
 use super::source::{MESSAGE_BYTES_MAX, MESSAGE_TOO_LARGE, Source, read_body};
 
@@ -137,9 +137,11 @@ async fn read_samples(
     for item in decode::<List>(download, result)?.items {
         let TimeSeries { labels, samples, histograms } = decode(download, item)?;
         let mut series = writer.series(labels);
-        (samples.iter().try_for_each(|sample| series.add_float(sample.time_ms, sample.value_bits)))
-            .and_then(|()| histograms.into_iter().try_for_each(|histogram| series.add_histogram(histogram)))
-            .map_err(|cause| download.unexpected(cause))?;
+        (samples
+            .iter()
+            .try_for_each(|sample| series.add_float(sample.time_ms, sample.value_bits.unwrap_or(0))))
+        .and_then(|()| histograms.into_iter().try_for_each(|histogram| series.add_histogram(histogram)))
+        .map_err(|cause| download.unexpected(cause))?;
         if series.is_empty() {
             writer.tally.empty_series += u64::from(wanted.is_none());
         } else if wanted.as_mut().is_none_or(|wanted| wanted.remove(&hash(&series.labels)).is_some()) {

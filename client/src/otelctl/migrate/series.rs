@@ -2,11 +2,11 @@
 
 use std::ops::Range;
 
+use oteld_api::prompb::{Histogram, Label};
 use oteld_query::labels::METRIC_NAME;
 use oteld_query::promql::STALE;
 use prost::encoding::{bytes, message};
 
-use super::prompb::{Histogram, Label};
 use super::sink::{Queue, REQUEST_BYTES, Tally, Write};
 use super::slices::MILLISECOND_NANOS;
 use super::source::SERIES_TOO_LARGE;

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use oteld_api::prompb::Label;
 use oteld_client::ClientError;
 use oteld_query::promql::STALE;
 use reqwest::Method;
 use serde::Deserialize;
 
-use super::prompb::Label;
 use super::series::{Series, SeriesWriter};
 use super::source::{MESSAGE_BYTES_MAX, MESSAGE_TOO_LARGE, Source};
 

@@ -9,6 +9,9 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use http::Extensions;
 use http::header::{CONTENT_ENCODING, CONTENT_TYPE};
+use oteld_api::prompb::{
+    BucketSpan, Histogram, Label, LabelMatcher, Query, ReadRequest, SAMPLES, Sample, TimeSeries,
+};
 use oteld_columnar::model::ResetHint;
 use oteld_columnar::scan::ScanBudget;
 use oteld_env::cancellation_point;
@@ -25,111 +28,6 @@ use crate::tenancy::RequestContext;
 
 /// The limit of a decompressed request.
 const REQUEST_BYTES_MAX: usize = 1 << 20;
-
-/// The number of `ResponseType::SAMPLES`, which is also the default.
-const SAMPLES: i32 = 0;
-
-#[derive(Message)]
-struct ReadRequest {
-    #[prost(message, repeated, tag = "1")]
-    queries: Vec<Query>,
-    #[prost(int32, repeated, tag = "2")]
-    accepted_response_types: Vec<i32>,
-}
-
-/// Both times are inclusive. The hints are ignored.
-#[derive(Message)]
-struct Query {
-    #[prost(int64, tag = "1")]
-    start_ms: i64,
-    #[prost(int64, tag = "2")]
-    end_ms: i64,
-    #[prost(message, repeated, tag = "3")]
-    matchers: Vec<LabelMatcher>,
-}
-
-#[derive(Message)]
-struct LabelMatcher {
-    #[prost(int32, tag = "1")]
-    operator: i32,
-    #[prost(string, tag = "2")]
-    name: String,
-    #[prost(string, tag = "3")]
-    value: String,
-}
-
-#[derive(Message)]
-struct TimeSeries {
-    #[prost(message, repeated, tag = "1")]
-    labels: Vec<Label>,
-    #[prost(message, repeated, tag = "2")]
-    samples: Vec<Sample>,
-    #[prost(message, repeated, tag = "4")]
-    histograms: Vec<Histogram>,
-}
-
-#[derive(Message)]
-struct Label {
-    #[prost(string, tag = "1")]
-    name: String,
-    #[prost(string, tag = "2")]
-    value: String,
-}
-
-#[derive(Message)]
-struct Sample {
-    /// Optional, so that a negative zero is written.
-    #[prost(double, optional, tag = "1")]
-    value: Option<f64>,
-    #[prost(int64, tag = "2")]
-    time_ms: i64,
-}
-
-/// Has either the integer fields, whose buckets are differences from the previous bucket, or the float fields.
-#[derive(Message)]
-struct Histogram {
-    #[prost(uint64, optional, tag = "1")]
-    integer_count: Option<u64>,
-    #[prost(double, optional, tag = "2")]
-    count: Option<f64>,
-    #[prost(double, tag = "3")]
-    sum: f64,
-    #[prost(sint32, tag = "4")]
-    schema: i32,
-    #[prost(double, tag = "5")]
-    zero_threshold: f64,
-    #[prost(uint64, optional, tag = "6")]
-    integer_zero_count: Option<u64>,
-    #[prost(double, optional, tag = "7")]
-    zero_count: Option<f64>,
-    #[prost(message, repeated, tag = "8")]
-    negative_spans: Vec<BucketSpan>,
-    #[prost(sint64, repeated, tag = "9")]
-    negative_deltas: Vec<i64>,
-    #[prost(double, repeated, tag = "10")]
-    negative_counts: Vec<f64>,
-    #[prost(message, repeated, tag = "11")]
-    positive_spans: Vec<BucketSpan>,
-    #[prost(sint64, repeated, tag = "12")]
-    positive_deltas: Vec<i64>,
-    #[prost(double, repeated, tag = "13")]
-    positive_counts: Vec<f64>,
-    #[prost(int32, tag = "14")]
-    reset_hint: i32,
-    #[prost(int64, tag = "15")]
-    time_ms: i64,
-    #[prost(double, repeated, tag = "16")]
-    custom_bounds: Vec<f64>,
-}
-
-/// A run of buckets. Its offset is relative to the end of the previous run.
-#[derive(PartialEq, Message)]
-struct BucketSpan {
-    #[prost(sint32, tag = "1")]
-    offset: i32,
-    #[prost(uint32, tag = "2")]
-    length: u32,
-}
 
 pub(super) async fn read(
     State(state): State<ReadState>,
@@ -191,10 +89,16 @@ fn query_result(all: &[MatrixSeries], budget: &Arc<ScanBudget>) -> Result<Vec<u8
     let mut result = Vec::new();
     for MatrixSeries { labels, samples, histograms } in all {
         cancellation_point();
-        let label = |(name, value): (&str, &str)| Label { name: name.to_owned(), value: value.to_owned() };
+        let label = |(name, value): (&str, &str)| Label {
+            name: name.to_owned().into(),
+            value: value.to_owned().into(),
+        };
         let series = TimeSeries {
             labels: labels.iter().map(label).collect(),
-            samples: samples.iter().map(|&(time_ms, value)| Sample { value: Some(value), time_ms }).collect(),
+            samples: samples
+                .iter()
+                .map(|&(time_ms, value)| Sample { value_bits: Some(value.to_bits()), time_ms })
+                .collect(),
             histograms: histograms.iter().map(|(time_ms, of)| histogram(*time_ms, of)).collect(),
         };
         budget.reserve(3 * series.encoded_len())?;
@@ -208,7 +112,8 @@ fn histogram(time_ms: i64, stored: &NativeHistogram) -> Histogram {
     let NativeHistogram { count, zero_count, positive, negative, .. } = stored;
     let reset_hint = if stored.is_gauge { ResetHint::Gauge } else { ResetHint::Unknown };
     let layout = Histogram {
-        sum: stored.sum,
+        // A zero of either sign is omitted.
+        sum_bits: if stored.sum == 0.0 { 0 } else { stored.sum.to_bits() },
         schema: stored.schema,
         zero_threshold: stored.zero_threshold,
         negative_spans: spans(negative),

@@ -12,13 +12,13 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use bytes::{Bytes, BytesMut};
 use crc_fast::{CrcAlgorithm, checksum};
+use oteld_api::prompb::{ChunkedSeries, GAUGE_HINT, Histogram, List, Query, ReadRequest, STREAMED_CHUNKS};
 use oteld_query::promql::STALE;
 use prost::Message;
 
 use super::super::bits::Bits;
 use super::super::chunks::decoder;
 use super::super::frames::split_frame;
-use super::super::prompb::{ChunkedSeries, GAUGE_HINT, Histogram, List, Query, ReadRequest, STREAMED_CHUNKS};
 use super::super::series::SeriesWriter;
 use super::super::sink::Queue;
 use super::{Fixture, START_SECONDS};

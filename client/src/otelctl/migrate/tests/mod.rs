@@ -13,13 +13,13 @@ use axum::routing::post;
 use axum::{Json, Router};
 use bytes::Bytes;
 use clap::Parser;
+use oteld_api::prompb::{List, TimeSeries};
 use oteld_query::promql::STALE;
 use prost::Message;
 use regex::Regex;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use super::prompb::{List, TimeSeries};
 use super::verify::Report;
 use super::{Failure, migrate, time};
 use crate::arguments::{Arguments, Command};
@@ -54,7 +54,7 @@ async fn write(State(stored): State<Shared>, body: Bytes) -> (StatusCode, &'stat
     let mut response = (StatusCode::NO_CONTENT, "");
     for item in List::decode(&message[..]).unwrap().items {
         let TimeSeries { labels, samples, histograms } = TimeSeries::decode(item).unwrap();
-        let floats = samples.into_iter().map(|of| (of.time_ms, (of.value_bits, Vec::new())));
+        let floats = samples.into_iter().map(|of| (of.time_ms, (of.value_bits.unwrap_or(0), Vec::new())));
         let histograms = histograms.into_iter().map(|of| (of.time_ms, (of.sum_bits, of.encode_to_vec())));
         for (time_ms, value) in floats.chain(histograms) {
             if time_ms < stored.retained_ms {

@@ -1,15 +1,15 @@
-//! The messages of remote read and of remote write 1.0
+//! The messages of Prometheus remote read and of remote write 1.0
 //! (<https://prometheus.io/docs/prometheus/latest/querying/remote_read_api/>).
 
 use bytes::Bytes;
 use prost::Message;
 
-/// The values of `ResponseType`.
-pub(super) const SAMPLES: i32 = 0;
-pub(super) const STREAMED_CHUNKS: i32 = 1;
+/// The values of `ResponseType`. `SAMPLES` is the default.
+pub const SAMPLES: i32 = 0;
+pub const STREAMED_CHUNKS: i32 = 1;
 
 #[derive(Message)]
-pub(super) struct ReadRequest {
+pub struct ReadRequest {
     #[prost(message, repeated, tag = "1")]
     pub queries: Vec<Query>,
     /// In order of preference.
@@ -17,9 +17,9 @@ pub(super) struct ReadRequest {
     pub accepted_response_types: Vec<i32>,
 }
 
-/// Both times are inclusive.
+/// Both times are inclusive. The hints are omitted.
 #[derive(Message)]
-pub(super) struct Query {
+pub struct Query {
     #[prost(int64, tag = "1")]
     pub start_ms: i64,
     #[prost(int64, tag = "2")]
@@ -29,7 +29,7 @@ pub(super) struct Query {
 }
 
 #[derive(Message)]
-pub(super) struct LabelMatcher {
+pub struct LabelMatcher {
     #[prost(int32, tag = "1")]
     pub operator: i32,
     #[prost(string, tag = "2")]
@@ -41,13 +41,13 @@ pub(super) struct LabelMatcher {
 /// A `ReadResponse`, a `QueryResult`, a `ChunkedReadResponse` or a `WriteRequest`. Each has a list as its first field,
 /// whose items are decoded one at a time to save memory.
 #[derive(Message)]
-pub(super) struct List {
+pub struct List {
     #[prost(bytes = "bytes", repeated, tag = "1")]
     pub items: Vec<Bytes>,
 }
 
 #[derive(Message)]
-pub(super) struct ChunkedSeries {
+pub struct ChunkedSeries {
     #[prost(message, repeated, tag = "1")]
     pub labels: Vec<Label>,
     #[prost(message, repeated, tag = "2")]
@@ -56,7 +56,7 @@ pub(super) struct ChunkedSeries {
 
 /// The times are those of the first and the last sample.
 #[derive(Message)]
-pub(super) struct Chunk {
+pub struct Chunk {
     #[prost(int64, tag = "1")]
     pub first_ms: i64,
     #[prost(int64, tag = "2")]
@@ -68,7 +68,7 @@ pub(super) struct Chunk {
 }
 
 #[derive(Message)]
-pub(super) struct TimeSeries {
+pub struct TimeSeries {
     #[prost(message, repeated, tag = "1")]
     pub labels: Vec<Label>,
     #[prost(message, repeated, tag = "2")]
@@ -79,7 +79,7 @@ pub(super) struct TimeSeries {
 
 /// Not strings, so that oteld rejects only the series whose labels are not UTF-8.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Message)]
-pub(super) struct Label {
+pub struct Label {
     #[prost(bytes = "bytes", tag = "1")]
     pub name: Bytes,
     #[prost(bytes = "bytes", tag = "2")]
@@ -87,21 +87,22 @@ pub(super) struct Label {
 }
 
 #[derive(Message)]
-pub(super) struct Sample {
-    /// The bits of a double. prost would omit a negative zero.
-    #[prost(fixed64, tag = "1")]
-    pub value_bits: u64,
+pub struct Sample {
+    /// The bits of a double; `None` means zero. Optional, so that a zero can be written.
+    #[prost(fixed64, optional, tag = "1")]
+    pub value_bits: Option<u64>,
     #[prost(int64, tag = "2")]
     pub time_ms: i64,
 }
 
 /// Has either the integer fields, whose buckets are differences from the previous bucket, or the float fields.
 #[derive(Clone, Message)]
-pub(super) struct Histogram {
+pub struct Histogram {
     #[prost(uint64, optional, tag = "1")]
     pub integer_count: Option<u64>,
     #[prost(double, optional, tag = "2")]
     pub count: Option<f64>,
+    /// The bits of a double. prost would omit a negative zero.
     #[prost(fixed64, tag = "3")]
     pub sum_bits: u64,
     #[prost(sint32, tag = "4")]
@@ -133,11 +134,11 @@ pub(super) struct Histogram {
 }
 
 /// The value of `Histogram::reset_hint` for a histogram that is not a counter.
-pub(super) const GAUGE_HINT: i32 = 3;
+pub const GAUGE_HINT: i32 = 3;
 
 /// A run of buckets. Its offset is relative to the end of the previous run.
-#[derive(Clone, Message)]
-pub(super) struct BucketSpan {
+#[derive(Clone, PartialEq, Message)]
+pub struct BucketSpan {
     #[prost(sint32, tag = "1")]
     pub offset: i32,
     #[prost(uint32, tag = "2")]
