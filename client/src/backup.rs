@@ -1,9 +1,9 @@
 //! Backup, restore and object repair requests, which transfer whole files and can take long.
 
-use bytes::Bytes;
-use reqwest::{Body, Response, StatusCode, Url, header};
+use reqwest::{Body, header};
 
-use super::{Client, ClientError, message_of, root_cause};
+use super::download::Download;
+use super::{Client, ClientError};
 use oteld_api::admin::ChangeResponse;
 use oteld_api::admin::backup::{
     BackupSources, COMPLETED_PATH, CompletedBackup, ExportSegments, ExportedSegments, RESTORE_PATH,
@@ -91,9 +91,9 @@ impl Client {
         node: &str,
         snapshot: &StoreSnapshot,
         segment: &SegmentFile,
-    ) -> Result<Incoming, ClientError> {
+    ) -> Result<Download, ClientError> {
         let url = self.url(&format!("{SNAPSHOTS_PATH}/{node}/{}/{}", snapshot.id, segment.segment));
-        Incoming::of(self.http.get(url.clone()).send().await, url).await
+        Download::start_expecting_ok(self.http.get(url.clone()), &url).await
     }
 
     /// Uploads a segment file and restores its selected rows into the cluster.
@@ -105,9 +105,9 @@ impl Client {
         let url = self.url(RESTORE_PATH);
         let request = self.http.post(url.clone()).query(parameters);
         let request = request.header(header::CONTENT_TYPE, SEGMENT_TYPE).body(file);
-        let mut answer = Incoming::of(request.send().await, url).await?;
+        let mut answer = Download::start_expecting_ok(request, &url).await?;
         let mut line = Vec::new();
-        while let Some(chunk) = answer.chunk().await? {
+        while let Some(chunk) = answer.next_piece().await? {
             for part in chunk.split_inclusive(|byte| *byte == b'\n') {
                 line.extend_from_slice(part);
                 if !part.ends_with(b"\n") {
@@ -117,7 +117,7 @@ impl Client {
                     serde_json::from_slice(&line).map_err(|error| answer.unexpected(error))?;
                 line.clear();
                 if let Some(message) = so_far.error {
-                    return Err(answer.refused(StatusCode::INTERNAL_SERVER_ERROR, message));
+                    return Err(ClientError::Refused { url: url.into(), status: 500, message });
                 }
                 if so_far.done {
                     return Ok(so_far);
@@ -125,43 +125,5 @@ impl Client {
             }
         }
         Err(answer.unexpected("the response ended before the restore finished"))
-    }
-}
-
-/// Streaming body of a successful response.
-#[derive(Debug)]
-pub struct Incoming {
-    response: Response,
-    url: Url,
-}
-
-impl Incoming {
-    async fn of(answer: reqwest::Result<Response>, url: Url) -> Result<Self, ClientError> {
-        let no_answer = |error: reqwest::Error| ClientError::NoResponse {
-            url: url.to_string(),
-            cause: root_cause(&error),
-        };
-        let response = answer.map_err(no_answer)?;
-        let status = response.status();
-        if status == StatusCode::OK {
-            return Ok(Incoming { response, url });
-        }
-        let body = response.bytes().await.map_err(no_answer)?;
-        Err(ClientError::Refused { url: url.into(), status: status.as_u16(), message: message_of(&body) })
-    }
-
-    /// Returns the next chunk of the body, or `None` at the end.
-    pub async fn chunk(&mut self) -> Result<Option<Bytes>, ClientError> {
-        let chunk = self.response.chunk().await;
-        chunk
-            .map_err(|error| ClientError::NoResponse { url: self.url.to_string(), cause: root_cause(&error) })
-    }
-
-    fn unexpected(&self, cause: impl ToString) -> ClientError {
-        ClientError::Unexpected { url: self.url.to_string(), cause: cause.to_string() }
-    }
-
-    fn refused(&self, status: StatusCode, message: String) -> ClientError {
-        ClientError::Refused { url: self.url.to_string(), status: status.as_u16(), message }
     }
 }

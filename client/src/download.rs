@@ -1,8 +1,8 @@
-//! Requests to the APIs that oteld shares with other servers, whose responses are read in pieces.
+//! Requests whose responses are read in pieces.
 
 use bytes::Bytes;
 use reqwest::header::CONTENT_TYPE;
-use reqwest::{Method, RequestBuilder, Response};
+use reqwest::{Method, RequestBuilder, Response, StatusCode, Url};
 
 use super::{Client, ClientError, message_of, root_cause};
 
@@ -49,6 +49,25 @@ impl Download {
             body.extend_from_slice(&piece);
         }
         Err(ClientError::Refused { url: download.url, status: status.as_u16(), message: message_of(&body) })
+    }
+
+    /// Same as [`Download::start`] for oteld's own API, in which only 200 is a success. Errors name `url`.
+    pub(crate) async fn start_expecting_ok(request: RequestBuilder, url: &Url) -> Result<Self, ClientError> {
+        let no_response = |error: reqwest::Error| ClientError::NoResponse {
+            url: url.to_string(),
+            cause: root_cause(&error),
+        };
+        let response = request.send().await.map_err(no_response)?;
+        let status = response.status();
+        if status == StatusCode::OK {
+            return Ok(Download { url: url.to_string(), response });
+        }
+        let body = response.bytes().await.map_err(no_response)?;
+        Err(ClientError::Refused {
+            url: url.to_string(),
+            status: status.as_u16(),
+            message: message_of(&body),
+        })
     }
 
     /// Returns the `Content-Type`; empty if there is none.

@@ -191,10 +191,10 @@ impl Copier<'_> {
         writer: &mut BufWriter,
     ) -> Result<(), CopyError> {
         let failed = |error: ClientError| CopyError::Source(error.cause());
-        let mut incoming =
+        let mut download =
             self.client.segment_file(&source.node, &source.snapshot, &file.segment).await.map_err(failed)?;
         let mut hasher = SegmentHasher::default();
-        while let Some(chunk) = incoming.chunk().await.map_err(failed)? {
+        while let Some(chunk) = download.next_piece().await.map_err(failed)? {
             hasher.add(&chunk);
             self.bar.inc(chunk.len() as u64);
             writer
