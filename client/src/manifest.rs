@@ -2,9 +2,10 @@
 
 use oteld_api::admin::backup::{BackupSources, SegmentFile};
 use oteld_api::admin::settings::Setting;
-use oteld_types::{FORMAT_EDITION, Window, check_edition};
+use oteld_types::{FORMAT_EDITION, ForeignEdition, Window, check_edition};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
+use thiserror::Error;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// The folder of the segment files in a backup target.
@@ -100,6 +101,21 @@ impl BackupFile {
     }
 }
 
+/// The reason why a manifest cannot be decoded. The message continues a sentence that names the file.
+#[derive(Debug, Error)]
+pub enum ManifestError {
+    #[error("is corrupt: {0}")]
+    Json(serde_json::Error),
+    #[error("is corrupt: checksum mismatch")]
+    Checksum,
+    #[error("is corrupt: invalid `format` or missing `backup`")]
+    Envelope,
+    #[error("has the unsupported format version {format}; upgrade otelctl")]
+    NewerFormat { format: u32 },
+    #[error("was written by {0}; restore it with that build, and use another target for new backups")]
+    Edition(ForeignEdition),
+}
+
 /// The outer object of a manifest file.
 #[derive(Serialize, Deserialize)]
 struct Envelope<'a> {
@@ -153,26 +169,21 @@ impl Backup {
     /// Inverse of [`Backup::encode`].
     ///
     /// # Errors
-    /// Fails if the file is corrupt or from another build. The message continues a sentence that names the file.
-    pub fn decode(bytes: &[u8]) -> Result<Backup, String> {
-        let corrupt = |error: serde_json::Error| format!("is corrupt: {error}");
-        let envelope: Envelope<'_> = serde_json::from_slice(bytes).map_err(corrupt)?;
+    /// Fails if the file is corrupt or from another build.
+    pub fn decode(bytes: &[u8]) -> Result<Backup, ManifestError> {
+        let envelope: Envelope<'_> = serde_json::from_slice(bytes).map_err(ManifestError::Json)?;
         if envelope.format > FORMAT && envelope.edition == FORMAT_EDITION {
-            return Err(format!("has the unsupported format version {}; upgrade otelctl", envelope.format));
+            return Err(ManifestError::NewerFormat { format: envelope.format });
         }
         if envelope.checksum != envelope.backup.map(|backup| checksum(envelope.edition, backup)) {
-            return Err("is corrupt: checksum mismatch".to_owned());
+            return Err(ManifestError::Checksum);
         }
-        check_edition(envelope.edition).map_err(|foreign| {
-            format!(
-                "was written by {foreign}; restore it with that build, and use another target for new backups"
-            )
-        })?;
+        check_edition(envelope.edition).map_err(ManifestError::Edition)?;
         match envelope {
             Envelope { format: FORMAT, backup: Some(backup), .. } => {
-                serde_json::from_str(backup.get()).map_err(corrupt)
+                serde_json::from_str(backup.get()).map_err(ManifestError::Json)
             }
-            _ => Err("is corrupt: invalid `format` or missing `backup`".to_owned()),
+            _ => Err(ManifestError::Envelope),
         }
     }
 }
@@ -196,7 +207,7 @@ mod tests {
             manifest(r#""format": 2"#, 0),
             r#"{"format": 1, "cluster": {}, "files": []}"#.to_owned(),
         ] {
-            let error = Backup::decode(foreign.as_bytes()).unwrap_err();
+            let error = Backup::decode(foreign.as_bytes()).unwrap_err().to_string();
             assert!(error.contains("an incompatible build"), "{error}");
         }
     }
@@ -214,7 +225,7 @@ mod tests {
     fn every_changed_bit_of_a_manifest_is_detected() {
         let backup: Backup = serde_json::from_str(BACKUP).unwrap();
         let encoded = backup.encode();
-        assert_eq!(Backup::decode(&encoded), Ok(backup));
+        assert_eq!(Backup::decode(&encoded).unwrap(), backup);
         for bit in 0..encoded.len() * 8 {
             let mut changed = encoded.clone();
             changed[bit / 8] ^= 1 << (bit % 8);
