@@ -2,6 +2,7 @@
 
 use std::process::ExitCode;
 
+use anyhow::Context;
 use clap::{Args, ValueEnum};
 use oteld_api::analysis::{
     ErrorParameters, ErrorSource, Errors, SimilarParameters, SimilarTraces, TraceOverview,
@@ -13,17 +14,18 @@ use oteld_client::{Client, ClientError};
 use crate::arguments::{Output, parse_time};
 use crate::completeness::{self, Limit};
 use crate::status_table::table;
+use crate::time::TimeError;
 
 /// Longer text is cut in tables. JSON output has all of it.
 const CELL_CHARACTERS_MAX: usize = 100;
 
-pub(crate) fn time_argument(text: &str) -> Result<Time, String> {
+pub(crate) fn time_argument(text: &str) -> Result<Time, TimeError> {
     parse_time(text).map(Time::from_unix_nano)
 }
 
-pub(crate) fn trace_id_argument(text: &str) -> Result<String, String> {
+pub(crate) fn trace_id_argument(text: &str) -> anyhow::Result<String> {
     let is_valid = (1..=32).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_hexdigit());
-    is_valid.then(|| text.to_owned()).ok_or_else(|| "expected 1 to 32 hexadecimal digits".to_owned())
+    is_valid.then(|| text.to_owned()).context("expected 1 to 32 hexadecimal digits")
 }
 
 #[derive(Args)]

@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
+use anyhow::Context;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
 use oteld_types::Signal;
@@ -441,9 +442,9 @@ pub(crate) struct RebalanceArguments {
     pub(crate) no_wait: bool,
 }
 
-pub(crate) fn parse_signal(text: &str) -> Result<Signal, String> {
+pub(crate) fn parse_signal(text: &str) -> anyhow::Result<Signal> {
     let signal = Signal::ALL.into_iter().find(|signal| signal.name() == text);
-    signal.ok_or_else(|| "expected metrics, logs or traces".to_owned())
+    signal.context("expected metrics, logs or traces")
 }
 
 /// Returns the directory that a path or a `file://` URL names, or `None` for another URL, even if it lacks a slash.
@@ -462,7 +463,7 @@ pub(crate) fn row_unit(signal: Signal) -> &'static str {
     }
 }
 
-pub(crate) fn parse_time(text: &str) -> Result<u64, String> {
+pub(crate) fn parse_time(text: &str) -> Result<u64, time::TimeError> {
     time::parse(text, now_unix_nano())
 }
 

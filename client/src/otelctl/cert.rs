@@ -12,6 +12,7 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
+use anyhow::{Context, anyhow, bail};
 use clap::{Args, Subcommand};
 use oteld_api::NODE_CERTIFICATE_NAME;
 use rand::rngs::StdRng;
@@ -71,24 +72,21 @@ pub(crate) struct NodeArguments {
     expires: Duration,
 }
 
-pub(crate) fn run(command: &CertCommand, dir: Option<&Path>) -> Result<(), String> {
+pub(crate) fn run(command: &CertCommand, dir: Option<&Path>) -> anyhow::Result<()> {
     let dir = dir.unwrap_or(Path::new("secrets"));
     match command {
         CertCommand::Init(nodes) => create_authority(dir).and_then(|()| issue_to_nodes(dir, nodes)),
         CertCommand::Node(nodes) => issue_to_nodes(dir, nodes),
         CertCommand::Client { name, .. } if dir.join(name).join(HOSTS).exists() => {
-            Err(format!("{name} has a node certificate; choose another name"))
+            Err(anyhow!("{name} has a node certificate; choose another name"))
         }
         CertCommand::Client { name, expires } => issue(dir, name, Vec::new(), *expires),
     }
 }
 
-fn create_authority(dir: &Path) -> Result<(), String> {
+fn create_authority(dir: &Path) -> anyhow::Result<()> {
     if dir.join(CA_CERTIFICATE).exists() || dir.join(CA_KEY).exists() {
-        return Err(format!(
-            "{} already has a certificate authority; use `otelctl cert node`",
-            dir.display()
-        ));
+        bail!("{} already has a certificate authority; use `otelctl cert node`", dir.display());
     }
     let mut random = StdRng::from_os_rng();
     let key = new_key()?;
@@ -108,7 +106,7 @@ fn create_authority(dir: &Path) -> Result<(), String> {
     Ok(())
 }
 
-fn issue_to_nodes(dir: &Path, NodeArguments { names, host, expires }: &NodeArguments) -> Result<(), String> {
+fn issue_to_nodes(dir: &Path, NodeArguments { names, host, expires }: &NodeArguments) -> anyhow::Result<()> {
     for name in names {
         let own = dir.join(name);
         let added =
@@ -124,11 +122,11 @@ fn issue_to_nodes(dir: &Path, NodeArguments { names, host, expires }: &NodeArgum
 }
 
 /// Issues a node certificate, or without `hosts` a client certificate.
-fn issue(dir: &Path, name: &str, hosts: Vec<String>, lifetime: Duration) -> Result<(), String> {
+fn issue(dir: &Path, name: &str, hosts: Vec<String>, lifetime: Duration) -> anyhow::Result<()> {
     let authority =
-        read(&dir.join(CA_CERTIFICATE)).map_err(|error| format!("{error}; run `otelctl cert init` first"))?;
+        read(&dir.join(CA_CERTIFICATE)).map_err(|error| anyhow!("{error}; run `otelctl cert init` first"))?;
     let authority_key =
-        KeyPair::from_pem(&read(&dir.join(CA_KEY))?).map_err(|_| format!("{CA_KEY} is not a PEM key"))?;
+        KeyPair::from_pem(&read(&dir.join(CA_KEY))?).map_err(|_| anyhow!("{CA_KEY} is not a PEM key"))?;
     let issuer = Issuer::from_ca_cert_pem(&authority, authority_key).map_err(failed)?;
     let (subject, usages) = if hosts.is_empty() {
         ("a client".to_owned(), vec![ClientAuth])
@@ -150,7 +148,7 @@ fn issue(dir: &Path, name: &str, hosts: Vec<String>, lifetime: Duration) -> Resu
     Ok(())
 }
 
-fn parameters(name: &str, hosts: Vec<String>, lifetime: Duration) -> Result<CertificateParams, String> {
+fn parameters(name: &str, hosts: Vec<String>, lifetime: Duration) -> anyhow::Result<CertificateParams> {
     let mut params = CertificateParams::new(hosts).map_err(failed)?;
     let now = SystemTime::now();
     params.distinguished_name.push(DnType::CommonName, name);
@@ -158,16 +156,16 @@ fn parameters(name: &str, hosts: Vec<String>, lifetime: Duration) -> Result<Cert
     Ok(params)
 }
 
-fn new_key() -> Result<KeyPair, String> {
+fn new_key() -> anyhow::Result<KeyPair> {
     KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(failed)
 }
 
-fn failed(error: rcgen::Error) -> String {
-    format!("cannot create the certificate: {error}")
+fn failed(error: rcgen::Error) -> anyhow::Error {
+    anyhow!("cannot create the certificate: {error}")
 }
 
 /// Replaces a file atomically, because a running node may be reading it.
-fn write(dir: &Path, name: &str, text: &str, mode: u32) -> Result<(), String> {
+fn write(dir: &Path, name: &str, text: &str, mode: u32) -> anyhow::Result<()> {
     let path = dir.join(name);
     let temporary = dir.join(format!("{name}.{}.tmp", std::process::id()));
     let written = DirBuilder::new().recursive(true).mode(0o755).create(dir).and_then(|()| {
@@ -176,26 +174,24 @@ fn write(dir: &Path, name: &str, text: &str, mode: u32) -> Result<(), String> {
         file.sync_all()?;
         fs::rename(&temporary, &path)
     });
-    written.map_err(|error| format!("cannot write {}: {error}", path.display()))
+    written.map_err(|error| anyhow!("cannot write {}: {error}", path.display()))
 }
 
-fn parse_name(text: &str) -> Result<String, String> {
+fn parse_name(text: &str) -> anyhow::Result<String> {
     let is_label = |label: &str| {
         !label.is_empty() && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
     };
     if text.split('.').all(is_label) || text.parse::<IpAddr>().is_ok() {
         Ok(text.to_owned())
     } else {
-        Err("expected a host name or an IP address, without a port".to_owned())
+        Err(anyhow!("expected a host name or an IP address, without a port"))
     }
 }
 
-fn parse_host(text: &str) -> Result<String, String> {
+fn parse_host(text: &str) -> anyhow::Result<String> {
     parse_name(text.strip_prefix("*.").unwrap_or(text)).map(|_| text.to_owned())
 }
 
-fn parse_lifetime(text: &str) -> Result<Duration, String> {
-    Some(time::parse_duration(text)?)
-        .filter(|lifetime| *lifetime <= CA_LIFETIME)
-        .ok_or("the limit is 10y".to_owned())
+fn parse_lifetime(text: &str) -> anyhow::Result<Duration> {
+    Some(time::parse_duration(text)?).filter(|lifetime| *lifetime <= CA_LIFETIME).context("the limit is 10y")
 }

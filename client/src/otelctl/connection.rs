@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use anyhow::{Context, anyhow};
 use clap::Args;
 use oteld_client::{Client, ClientError, Credentials};
 use reqwest::{Certificate, Identity};
@@ -44,10 +45,11 @@ pub(crate) struct Connection {
 impl Connection {
     /// Creates a client. Pass no `timeout` for long transfers.
     pub(crate) fn client(&self, timeout: Option<Duration>) -> Result<Client, ClientError> {
-        Client::with_credentials(&self.endpoint, self.credentials().map_err(ClientError::Invalid)?, timeout)
+        let credentials = self.credentials().map_err(|error| ClientError::Invalid(format!("{error:#}")))?;
+        Client::with_credentials(&self.endpoint, credentials, timeout)
     }
 
-    pub(crate) fn credentials(&self) -> Result<Credentials, String> {
+    pub(crate) fn credentials(&self) -> anyhow::Result<Credentials> {
         let in_secrets = |name| self.secrets.as_ref().map(|dir| dir.join(name));
         let mut credentials =
             Credentials { token: self.token.as_deref().map(Into::into), ..Credentials::default() };
@@ -59,29 +61,29 @@ impl Connection {
         {
             // The path could be the token itself.
             let text = std::fs::read_to_string(path)
-                .map_err(|error| format!("cannot read the token file: {error}"))?;
+                .map_err(|error| anyhow!("cannot read the token file: {error}"))?;
             credentials.token =
-                Some(oteld_types::policy::Secret::in_file(&text).next().ok_or("the token file is empty")?);
+                Some(oteld_types::policy::Secret::in_file(&text).next().context("the token file is empty")?);
         }
         if let Some((certificate, key)) = self.cert_file.as_ref().zip(self.key_file.as_ref()) {
             let identity = read_identity(certificate, key)?;
             credentials.identity =
-                Some(identity.ok_or("--cert-file and --key-file must be a PEM certificate and key")?);
+                Some(identity.context("--cert-file and --key-file must be a PEM certificate and key")?);
         }
         Ok(credentials)
     }
 }
 
-pub(crate) fn read_authorities(path: &Path) -> Result<Vec<Certificate>, String> {
+pub(crate) fn read_authorities(path: &Path) -> anyhow::Result<Vec<Certificate>> {
     let authorities = Certificate::from_pem_bundle(read(path)?.as_bytes()).ok().filter(|all| !all.is_empty());
-    authorities.ok_or(format!("{} is not a PEM certificate", path.display()))
+    authorities.with_context(|| format!("{} is not a PEM certificate", path.display()))
 }
 
 /// Returns `None` if the files are not a PEM certificate and its key.
-pub(crate) fn read_identity(certificate: &Path, key: &Path) -> Result<Option<Identity>, String> {
+pub(crate) fn read_identity(certificate: &Path, key: &Path) -> anyhow::Result<Option<Identity>> {
     Ok(Identity::from_pem(format!("{}\n{}", read(certificate)?, read(key)?).as_bytes()).ok())
 }
 
-pub(crate) fn read(path: &Path) -> Result<String, String> {
-    std::fs::read_to_string(path).map_err(|error| format!("cannot read {}: {error}", path.display()))
+pub(crate) fn read(path: &Path) -> anyhow::Result<String> {
+    std::fs::read_to_string(path).map_err(|error| anyhow!("cannot read {}: {error}", path.display()))
 }

@@ -71,7 +71,7 @@ async fn run(arguments: &Arguments) -> Result<ExitCode, ClientError> {
     if let Command::Cert(command) = &arguments.command {
         return cert::run(command, arguments.connection.secrets.as_deref())
             .map(|()| ExitCode::SUCCESS)
-            .map_err(ClientError::Invalid);
+            .map_err(|error| ClientError::Invalid(format!("{error:#}")));
     }
     if let Command::Completions { shell } = arguments.command {
         let mut script = Vec::new();

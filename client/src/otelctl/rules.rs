@@ -5,6 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+use anyhow::anyhow;
 use clap::{Args, Subcommand};
 use oteld_api::rules::{AlertStatus, ChangeRules, GroupStatus};
 use oteld_client::{Client, ClientError};
@@ -139,19 +140,19 @@ fn validate(sources: &Sources) -> (Vec<ValidFile>, bool) {
     for argument in &sources.files {
         match find_files(argument, 0) {
             Ok(paths) if paths.is_empty() => {
-                results.push(Err(format!("{} has no YAML files", argument.display())))
+                results.push(Err(anyhow!("{} has no YAML files", argument.display())))
             }
             Ok(paths) => {
                 results.extend(paths.into_iter().map(|path| validate_file(argument, path, sources.language)))
             }
-            Err(error) => results.push(Err(format!("cannot list {}: {error}", argument.display()))),
+            Err(error) => results.push(Err(anyhow!("cannot list {}: {error}", argument.display()))),
         }
     }
     let is_valid = results.iter().all(Result::is_ok);
     (
         results
             .into_iter()
-            .filter_map(|result| result.inspect_err(|error| eprintln!("{error}")).ok())
+            .filter_map(|result| result.inspect_err(|error| eprintln!("{error:#}")).ok())
             .collect(),
         is_valid,
     )
@@ -186,11 +187,12 @@ fn find_files(path: &Path, depth: usize) -> io::Result<Vec<PathBuf>> {
     Ok(files)
 }
 
-fn validate_file(argument: &Path, path: PathBuf, language: Option<Language>) -> Result<ValidFile, String> {
+fn validate_file(argument: &Path, path: PathBuf, language: Option<Language>) -> anyhow::Result<ValidFile> {
     let text = read(&path)?;
     let shown = path.display().to_string();
-    let file = oteld_rules::parse(&text, language)
-        .map_err(|errors| Vec::from_iter(errors.iter().map(|error| error.in_file(&shown))).join("\n"))?;
+    let file = oteld_rules::parse(&text, language).map_err(|errors| {
+        anyhow!(Vec::from_iter(errors.iter().map(|error| error.in_file(&shown))).join("\n"))
+    })?;
     file.warnings.iter().for_each(|warning| eprintln!("warning: {}", warning.in_file(&shown)));
     let base = argument.parent().filter(|_| argument == path).unwrap_or(argument);
     let name = path.strip_prefix(base).unwrap_or(&path).display().to_string();

@@ -1,5 +1,6 @@
 //! `otelctl tenant` and `otelctl redact`. Each change edits a tenant's policy, and replaces it by compare-and-set.
 
+use anyhow::anyhow;
 use bytesize::ByteSize;
 use clap::{Args, Subcommand};
 use oteld_api::admin::access::{ChangeTenant, DiscardCount, DiscardExample, TenantList, TenantStatus};
@@ -235,20 +236,20 @@ fn render_rules(list: &TenantList) -> String {
     rules.trim_fmt()
 }
 
-fn parse_count(text: &str) -> Result<Limit, String> {
+fn parse_count(text: &str) -> anyhow::Result<Limit> {
     parse_limit(text, text.parse().ok(), "a positive number")
 }
 
-fn parse_size(text: &str) -> Result<Limit, String> {
+fn parse_size(text: &str) -> anyhow::Result<Limit> {
     parse_limit(text, text.parse().ok().map(|ByteSize(bytes)| bytes), "a positive size such as 10MiB")
 }
 
 /// Rejects 0, which could mean either nothing or everything.
-fn parse_limit(text: &str, number: Option<u64>, expected: &str) -> Result<Limit, String> {
+fn parse_limit(text: &str, number: Option<u64>, expected: &str) -> anyhow::Result<Limit> {
     match (text, number) {
         ("default", _) => Ok(Limit(None)),
         ("unlimited", _) => Ok(Limit(Some(0))),
         (_, Some(1..)) => Ok(Limit(number)),
-        _ => Err(format!("expected {expected}, `unlimited` or `default`")),
+        _ => Err(anyhow!("expected {expected}, `unlimited` or `default`")),
     }
 }

@@ -3,14 +3,26 @@
 use std::time::Duration;
 
 use chrono::{DateTime, NaiveDate, NaiveTime, SecondsFormat};
+use thiserror::Error;
 
 const NANOS_PER_SECOND: u64 = 1_000_000_000;
 
 /// The length of a window, the unit of event time in which the cluster stores rows.
 pub(crate) const WINDOW_NANOS: u64 = 7200 * NANOS_PER_SECOND;
 
+/// An argument that is not a time or a duration.
+#[derive(Debug, Error, PartialEq, Eq)]
+pub(crate) enum TimeError {
+    #[error(
+        "expected `now`, an age like 15m, unix seconds, a day like 2026-01-31, or a time like 2026-01-31T12:00:00Z"
+    )]
+    Time,
+    #[error("{text:?} is not a positive duration like 30s, 15m or 1h30m")]
+    Duration { text: String },
+}
+
 /// Unix nanoseconds of `now`, an age (`15m`, `1h30m`), unix seconds (`1700000000`, `1700000000.5`), RFC 3339 or a day.
-pub(crate) fn parse(text: &str, now_unix_nano: u64) -> Result<u64, String> {
+pub(crate) fn parse(text: &str, now_unix_nano: u64) -> Result<u64, TimeError> {
     if text == "now" {
         return Ok(now_unix_nano);
     }
@@ -22,13 +34,11 @@ pub(crate) fn parse(text: &str, now_unix_nano: u64) -> Result<u64, String> {
         // Convert the fraction separately: an `f64` lacks the precision for nanoseconds since 1970.
         return Ok(seconds.trunc() as u64 * NANOS_PER_SECOND + (seconds.fract() * 1e9) as u64);
     }
-    parse_moment(text).ok_or_else(|| {
-        "expected `now`, an age like 15m, unix seconds, a day like 2026-01-31, or a time like 2026-01-31T12:00:00Z".to_owned()
-    })
+    parse_moment(text).ok_or(TimeError::Time)
 }
 
 /// Validates a time, but keeps its text: a resumed command must recognize an age.
-pub(crate) fn checked(text: &str) -> Result<String, String> {
+pub(crate) fn checked(text: &str) -> Result<String, TimeError> {
     parse(text, 0).map(|_| text.to_owned())
 }
 
@@ -41,13 +51,13 @@ pub(crate) fn format_range(start_unix_nano: u64, end_unix_nano: u64) -> String {
 }
 
 /// Parses a positive duration, such as `90s` or `1h30m`, in the same grammar as the server's configuration.
-pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
+pub(crate) fn parse_duration(text: &str) -> Result<Duration, TimeError> {
     let duration = humantime::parse_duration(text).ok().filter(|duration| !duration.is_zero());
-    duration.ok_or_else(|| format!("{text:?} is not a positive duration like 30s, 15m or 1h30m"))
+    duration.ok_or_else(|| TimeError::Duration { text: text.to_owned() })
 }
 
 /// Same as [`parse_duration`], but also accepts a bare number of seconds.
-pub(crate) fn parse_timeout(text: &str) -> Result<Duration, String> {
+pub(crate) fn parse_timeout(text: &str) -> Result<Duration, TimeError> {
     match text.parse() {
         Ok(seconds @ 1..) => Ok(Duration::from_secs(seconds)),
         _ => parse_duration(text),
@@ -109,7 +119,7 @@ mod tests {
         for text in
             ["", "yesterday", "2023-13-01T00:00:00Z", "2023-11-14T22:13:20", "2023-11-14T22:13:20+1", "-5"]
         {
-            assert!(parse(text, NOW).is_err_and(|message| message.contains("15m")), "{text}");
+            assert!(parse(text, NOW).is_err_and(|error| error.to_string().contains("15m")), "{text}");
         }
     }
 

@@ -2,6 +2,7 @@
 
 use std::num::NonZeroU32;
 
+use anyhow::Context;
 use clap::Subcommand;
 use oteld_api::admin::access::{CreateToken, TokenStatus};
 use oteld_client::{Client, ClientError};
@@ -108,7 +109,7 @@ fn expiry(grant: &Grant) -> String {
     grant.expires_unix_seconds.map_or("never".to_owned(), |seconds| time::format(seconds * NANOS) + note)
 }
 
-fn parse_lifetime(text: &str) -> Result<NonZeroU32, String> {
+fn parse_lifetime(text: &str) -> anyhow::Result<NonZeroU32> {
     let seconds = u32::try_from(time::parse_duration(text)?.as_secs());
-    seconds.ok().and_then(NonZeroU32::new).ok_or("expected 1s to 100y".to_owned())
+    seconds.ok().and_then(NonZeroU32::new).context("expected 1s to 100y")
 }

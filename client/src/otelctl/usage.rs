@@ -2,6 +2,7 @@
 
 use std::process::ExitCode;
 
+use anyhow::anyhow;
 use bytesize::ByteSize;
 use clap::{Args, ValueEnum};
 use oteld_api::usage::{ChangeSizeLimit, ClusterUsage, SizeLimitEffect, Usage, UsageList, UsageParameters};
@@ -68,11 +69,11 @@ pub(crate) struct SizeArguments {
 struct SizeLimit(Option<u64>);
 
 /// Rejects a bare number: a user who means gigabytes would lose nearly all data.
-fn parse_limit(text: &str) -> Result<SizeLimit, String> {
+fn parse_limit(text: &str) -> anyhow::Result<SizeLimit> {
     match text.parse() {
         _ if text == "unlimited" => Ok(SizeLimit(None)),
         Ok(ByteSize(bytes @ 1..)) if text.ends_with(char::is_alphabetic) => Ok(SizeLimit(Some(bytes))),
-        _ => Err("expected a positive size with a unit, such as 500GB, or `unlimited`".to_owned()),
+        _ => Err(anyhow!("expected a positive size with a unit, such as 500GB, or `unlimited`")),
     }
 }
 

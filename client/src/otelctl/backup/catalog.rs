@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use anyhow::anyhow;
 use oteld_client::manifest::{Backup, WindowKey};
 
-use super::BackupError;
 use super::target::Target;
 use crate::time;
 
@@ -29,18 +29,18 @@ pub(super) struct Catalog {
 }
 
 impl Catalog {
-    pub(super) async fn load(target: &Target) -> Result<Catalog, BackupError> {
+    pub(super) async fn load(target: &Target) -> anyhow::Result<Catalog> {
         let mut catalog = Catalog::default();
         for path in target.list(BACKUPS).await?.into_keys() {
             let name =
                 path.strip_prefix(BACKUPS).and_then(|name| name.strip_prefix('/')?.strip_suffix(".json"));
             let Some(name) = name.map(str::to_owned) else { continue };
             let decode = |bytes: &[u8]| {
-                Backup::decode(bytes).map_err(|cause| format!("{path} in {} {cause}", target.name))
+                Backup::decode(bytes).map_err(|cause| anyhow!("{path} in {} {cause}", target.name))
             };
-            match target.read(&path).await.map_err(|error| error.0).and_then(|bytes| decode(&bytes)) {
+            match target.read(&path).await.and_then(|bytes| decode(&bytes)) {
                 Ok(backup) => drop(catalog.backups.insert(name, backup)),
-                Err(error) => drop(catalog.unreadable.insert(name, error)),
+                Err(error) => drop(catalog.unreadable.insert(name, error.to_string())),
             }
         }
         Ok(catalog)

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use anyhow::{anyhow, bail};
 use bytesize::ByteSize;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use oteld_client::Client;
@@ -16,7 +17,7 @@ use super::lock::Lock;
 use super::sources::{Source, Sources};
 use super::target::Target;
 use super::window::{Copier, WindowCopy, WindowSegments};
-use super::{BackupError, BackupSummary, Problems, progress, prune};
+use super::{BackupSummary, Problems, progress, prune};
 use crate::arguments::Arguments;
 use crate::storage_arguments::BackupArguments;
 use crate::{print, time};
@@ -41,13 +42,13 @@ pub(super) async fn create(
     options: &BackupArguments,
     target: &Target,
     keys: Option<&BackupKeys>,
-) -> Result<Problems, BackupError> {
+) -> anyhow::Result<Problems> {
     let client = arguments.connection.client(None)?;
     let lock = Lock::acquire(target).await?;
     let outcome = tokio::select! {
         outcome = create_locked(&client, arguments, options, target, keys, &lock) => outcome,
         error = lock.keep_alive() => Err(error),
-        Ok(()) = interruption() => Err(BackupError("interrupted; the next backup reuses the copied files".to_owned())),
+        Ok(()) = interruption() => Err(anyhow!("interrupted; the next backup reuses the copied files")),
     };
     lock.release().await;
     outcome
@@ -69,7 +70,7 @@ async fn create_locked(
     target: &Target,
     keys: Option<&BackupKeys>,
     lock: &Lock<'_>,
-) -> Result<Problems, BackupError> {
+) -> anyhow::Result<Problems> {
     let cluster = client.backup_sources(&[]).await?;
     let exported = client.export_settings().await?;
     if exported.may_be_stale {
@@ -101,10 +102,7 @@ async fn create_locked(
     // The copy relied on the initial listing to skip files, so confirm that they all still exist.
     copier.stored.replace(target.list(SEGMENTS).await?);
     if let Some(file) = backup.files().find(|file| !copier.is_stored(file)) {
-        return Err(BackupError(format!(
-            "{} was deleted from {} during the backup; run it again",
-            file.name, target.name
-        )));
+        bail!("{} was deleted from {} during the backup; run it again", file.name, target.name);
     }
 
     // Colons are not portable in file names.
@@ -144,7 +142,7 @@ async fn copy_all(
     copier: &Copier<'_>,
     settings: BackupSettings,
     retry_timeout: Duration,
-) -> Result<(Backup, Problems), BackupError> {
+) -> anyhow::Result<(Backup, Problems)> {
     let mut done = BTreeMap::<WindowKey, BackupWindow>::new();
     let mut failed = BTreeMap::<WindowKey, WindowCopy>::new();
     let mut gaps = BTreeSet::new();

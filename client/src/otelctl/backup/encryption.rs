@@ -1,5 +1,6 @@
 //! Encrypts and authenticates the settings of a backup with the operator's key (`docs/format/backup.md`).
 
+use anyhow::anyhow;
 use aws_lc_rs::aead::{AES_256_GCM, Aad, NONCE_LEN, Nonce, RandomizedNonceKey};
 use aws_lc_rs::hmac;
 use base64::Engine;
@@ -9,7 +10,6 @@ use oteld_api::admin::settings::Setting;
 use oteld_client::manifest::{Backup, BackupSettings, SecretName};
 use oteld_types::policy::Secret;
 
-use super::BackupError;
 use crate::connection;
 use crate::storage_arguments::BackupKeyOption;
 
@@ -24,14 +24,14 @@ pub(super) struct BackupKeys(Vec<RandomizedNonceKey>);
 
 impl BackupKeys {
     /// Reads the key file, if the option names one.
-    pub(super) fn read(option: &BackupKeyOption) -> Result<Option<Self>, BackupError> {
+    pub(super) fn read(option: &BackupKeyOption) -> anyhow::Result<Option<Self>> {
         let Some(path) = &option.backup_key_file else { return Ok(None) };
-        let keys = BackupKeys::parse(&connection::read(path).map_err(BackupError)?).ok_or_else(|| {
-            BackupError(format!(
+        let keys = BackupKeys::parse(&connection::read(path)?).ok_or_else(|| {
+            anyhow!(
                 "cannot use {}: a backup key is a line of at least {KEY_BYTES_MIN} random characters; \
                  `openssl rand -hex 32` prints one",
                 path.display()
-            ))
+            )
         })?;
         Ok(Some(keys))
     }
@@ -58,9 +58,8 @@ impl BackupKeys {
     /// # Errors
     /// Fails if no key fits, or if the settings were changed. Also fails if they are not encrypted, because whoever can
     /// write to the target could otherwise remove the encrypted copy and add a token.
-    pub(super) fn decrypt(&self, name: &str, backup: &Backup) -> Result<Vec<Setting>, BackupError> {
-        let error =
-            |cause: &str| BackupError(format!("cannot decrypt the settings of backup {name}: {cause}"));
+    pub(super) fn decrypt(&self, name: &str, backup: &Backup) -> anyhow::Result<Vec<Setting>> {
+        let error = |cause: &str| anyhow!("cannot decrypt the settings of backup {name}: {cause}");
         let encrypted = backup.settings.encrypted.as_ref().ok_or_else(|| {
             error("they are not encrypted; if it was taken without a key, omit --backup-key-file")
         })?;
@@ -156,7 +155,7 @@ mod tests {
     fn any_key_of_the_file_decrypts_and_no_other() {
         let backup = backup(Some(&keys(OLD)));
         assert_eq!(keys(&format!("# rotated\n{NEW}\n{OLD}\n")).decrypt("b", &backup).unwrap(), settings());
-        assert!(keys(NEW).decrypt("b", &backup).unwrap_err().0.contains("the key is wrong"));
+        assert!(keys(NEW).decrypt("b", &backup).unwrap_err().to_string().contains("the key is wrong"));
         assert!(["", "# only a comment", "password"].iter().all(|text| BackupKeys::parse(text).is_none()));
     }
 

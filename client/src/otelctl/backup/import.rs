@@ -3,13 +3,14 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use anyhow::bail;
 use bytesize::ByteSize;
 use oteld_api::admin::objects::ObjectState;
 use oteld_client::Client;
 
+use super::Problems;
 use super::target::Target;
 use super::upload::{self, Upload};
-use super::{BackupError, Problems};
 use crate::arguments::Arguments;
 use crate::storage_arguments::ImportArguments;
 use crate::{print, time};
@@ -45,10 +46,7 @@ impl<'a> BucketObject<'a> {
     }
 }
 
-pub(super) async fn import(
-    arguments: &Arguments,
-    options: &ImportArguments,
-) -> Result<Problems, BackupError> {
+pub(super) async fn import(arguments: &Arguments, options: &ImportArguments) -> anyhow::Result<Problems> {
     let parameters = upload::parameters(arguments, &options.selection)?;
     let source = Target::open(&options.url, false)?;
     let client = arguments.connection.client(None)?;
@@ -106,7 +104,7 @@ fn of_one_cluster<'a>(
     objects: Vec<BucketObject<'a>>,
     options: &ImportArguments,
     own_cluster: &str,
-) -> Result<Vec<BucketObject<'a>>, BackupError> {
+) -> anyhow::Result<Vec<BucketObject<'a>>> {
     let mut clusters: BTreeMap<&str, Vec<BucketObject<'a>>> = BTreeMap::new();
     objects.into_iter().for_each(|object| clusters.entry(object.cluster).or_default().push(object));
     let only = clusters.keys().next().copied().filter(|_| clusters.len() == 1);
@@ -118,18 +116,17 @@ fn of_one_cluster<'a>(
         let own = *id == own_cluster;
         format!("\n  {id}  {bytes} in {} objects{}", objects.len(), if own { " (this cluster)" } else { "" })
     };
-    Err(BackupError(if clusters.is_empty() {
-        format!(
+    if clusters.is_empty() {
+        bail!(
             "no cluster's folder is directly below {}; pass exactly the lost cluster's `object_store.url`",
             options.url
-        )
-    } else {
-        format!(
-            "pass --cluster with one of the clusters in {}:{}",
-            options.url,
-            clusters.iter().map(line).collect::<String>()
-        )
-    }))
+        );
+    }
+    bail!(
+        "pass --cluster with one of the clusters in {}:{}",
+        options.url,
+        clusters.iter().map(line).collect::<String>()
+    )
 }
 
 /// Omits the objects that have a purged copy, so that expired and deleted rows do not return.
@@ -140,7 +137,7 @@ fn latest_copies(mut objects: Vec<BucketObject<'_>>) -> Vec<BucketObject<'_>> {
 }
 
 /// Returns the roots of the intact objects that the cluster references.
-async fn roots_in_use(client: &Client) -> Result<BTreeSet<String>, BackupError> {
+async fn roots_in_use(client: &Client) -> anyhow::Result<BTreeSet<String>> {
     let objects = client.object_inventory().await?.objects;
     let intact =
         objects.iter().filter(|object| object.nodes.values().all(|state| *state == ObjectState::Intact));

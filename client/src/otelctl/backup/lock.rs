@@ -6,10 +6,11 @@
 use std::cell::Cell;
 use std::time::Duration;
 
+use anyhow::{anyhow, bail};
 use tokio::time::{Instant, sleep};
 
 use super::target::Target;
-use super::{BackupError, unique_id};
+use super::unique_id;
 use crate::arguments::now_unix_nano;
 use crate::time;
 
@@ -34,7 +35,7 @@ pub(super) struct Lock<'a> {
 impl<'a> Lock<'a> {
     /// # Errors
     /// Fails if another backup holds the lock.
-    pub(super) async fn acquire(target: &'a Target) -> Result<Lock<'a>, BackupError> {
+    pub(super) async fn acquire(target: &'a Target) -> anyhow::Result<Lock<'a>> {
         let holder =
             serde_json::json!({ "pid": std::process::id(), "started": time::format(now_unix_nano()) });
         let name = format!("{LOCKS}/{:016x}.json", unique_id());
@@ -44,12 +45,12 @@ impl<'a> Lock<'a> {
             target.remove(&lock.name).await?;
             if attempt == ATTEMPTS {
                 let holder = target.read(&other).await.unwrap_or_default();
-                return Err(BackupError(format!(
+                bail!(
                     "cannot lock {}: another backup is running ({other}: {}). The lock of a killed backup expires after {} s",
                     target.name,
                     String::from_utf8_lossy(&holder),
                     STALE_AFTER.as_secs()
-                )));
+                );
             }
             attempt += 1;
             sleep(Duration::from_millis(100 + unique_id() % 900)).await;
@@ -58,7 +59,7 @@ impl<'a> Lock<'a> {
     }
 
     /// Writes the lock file and deletes stale ones. Returns the name of another live lock, if any.
-    async fn try_acquire(&self) -> Result<Option<String>, BackupError> {
+    async fn try_acquire(&self) -> anyhow::Result<Option<String>> {
         self.write().await?;
         let mut locks = self.target.modification_times(LOCKS).await?;
         let now = locks.remove(&self.name).ok_or_else(|| self.lost())?;
@@ -71,29 +72,29 @@ impl<'a> Lock<'a> {
         Ok(None)
     }
 
-    async fn write(&self) -> Result<(), BackupError> {
+    async fn write(&self) -> anyhow::Result<()> {
         let started = Instant::now();
         self.target.write(&self.name, self.holder.clone().into_bytes()).await?;
         self.renewed_at.set(started);
         Ok(())
     }
 
-    fn lost(&self) -> BackupError {
-        BackupError(format!(
+    fn lost(&self) -> anyhow::Error {
+        anyhow!(
             "lost the lock on {}: this process was paused or cut off; run the backup again",
             self.target.name
-        ))
+        )
     }
 
     /// Fails if another backup may have taken over. Call before each step that it would endanger.
-    pub(super) async fn check(&self) -> Result<(), BackupError> {
+    pub(super) async fn check(&self) -> anyhow::Result<()> {
         // The monotonic clock stands still while a machine is suspended, so also look for the file.
         let is_held = self.target.exists(&self.name).await? && self.renewed_at.get().elapsed() < LEASE;
         if is_held { Ok(()) } else { Err(self.lost()) }
     }
 
     /// Renews the lock until it is lost.
-    pub(super) async fn keep_alive(&self) -> BackupError {
+    pub(super) async fn keep_alive(&self) -> anyhow::Error {
         loop {
             sleep(RENEW_INTERVAL).await;
             let renewed = async {
@@ -128,7 +129,7 @@ mod tests {
         let target = Target::open(dir.path().to_str().unwrap(), true).unwrap();
         let first = Lock::acquire(&target).await.unwrap();
         let refused = Lock::acquire(&target).await.err().unwrap();
-        assert!(refused.0.contains("another backup is running"), "{refused}");
+        assert!(refused.to_string().contains("another backup is running"), "{refused}");
         first.check().await.unwrap();
         first.release().await;
 

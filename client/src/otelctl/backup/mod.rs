@@ -24,9 +24,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::process::ExitCode;
 
+use anyhow::bail;
 use bytesize::ByteSize;
 use indicatif::{ProgressBar, ProgressStyle};
-use oteld_client::ClientError;
 use oteld_client::manifest::{Backup, BackupFile};
 use serde::Serialize;
 use xxhash_rust::xxh3::xxh3_64;
@@ -39,22 +39,6 @@ use encryption::BackupKeys;
 use target::{FileDigest, Target};
 
 const EXIT_INCOMPLETE: u8 = 1;
-
-/// The reason why a backup, restore or import could not continue.
-#[derive(Debug)]
-pub(crate) struct BackupError(String);
-
-impl fmt::Display for BackupError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-impl From<ClientError> for BackupError {
-    fn from(error: ClientError) -> Self {
-        BackupError(error.to_string())
-    }
-}
 
 /// What a command that ran to its end could not do, one message each.
 type Problems = Vec<String>;
@@ -74,9 +58,7 @@ fn unique_id() -> u64 {
 pub(crate) async fn backup(arguments: &Arguments, backup: &BackupArguments) -> ExitCode {
     let run = async {
         if arguments.tenant.is_some() {
-            let text =
-                "a backup always covers all tenants; omit --tenant here, and pass it to `otelctl restore`";
-            return Err(BackupError(text.to_owned()));
+            bail!("a backup always covers all tenants; omit --tenant here, and pass it to `otelctl restore`");
         }
         let keys = BackupKeys::read(&backup.key)?;
         let target = Target::open(&backup.target, !backup.list && !backup.verify)?;
@@ -97,14 +79,14 @@ pub(crate) async fn import(arguments: &Arguments, import: &ImportArguments) -> E
     exit(import::import(arguments, import).await)
 }
 
-fn exit(outcome: Result<Problems, BackupError>) -> ExitCode {
+fn exit(outcome: anyhow::Result<Problems>) -> ExitCode {
     match outcome {
         Ok(problems) => {
             problems.iter().for_each(|problem| eprintln!("otelctl: {problem}"));
             ExitCode::from(if problems.is_empty() { 0 } else { EXIT_INCOMPLETE })
         }
         Err(error) => {
-            eprintln!("otelctl: {error}");
+            eprintln!("otelctl: {error:#}");
             ExitCode::from(EXIT_UNAVAILABLE)
         }
     }
@@ -144,7 +126,7 @@ impl fmt::Display for BackupSummary<'_> {
     }
 }
 
-async fn list(target: &Target, output: Output) -> Result<Problems, BackupError> {
+async fn list(target: &Target, output: Output) -> anyhow::Result<Problems> {
     let catalog = Catalog::load(target).await?;
     let listed: Vec<_> =
         catalog.backups.iter().map(|(name, backup)| BackupSummary::of(name, backup)).collect();
@@ -159,7 +141,7 @@ async fn list(target: &Target, output: Output) -> Result<Problems, BackupError> 
 }
 
 /// Verifies the length and checksum of every file of every backup, and that `keys` decrypt the settings.
-async fn verify(target: &Target, keys: Option<&BackupKeys>) -> Result<Problems, BackupError> {
+async fn verify(target: &Target, keys: Option<&BackupKeys>) -> anyhow::Result<Problems> {
     let catalog = Catalog::load(target).await?;
 
     // Incremental backups share files. Read each file once, and report all backups that depend on it.
@@ -203,7 +185,8 @@ async fn verify(target: &Target, keys: Option<&BackupKeys>) -> Result<Problems, 
     }
     problems.extend(catalog.unreadable.values().cloned());
     for (name, backup) in catalog.backups.iter().filter(|(_, backup)| backup.settings.encrypted.is_some()) {
-        problems.extend(keys.and_then(|keys| keys.decrypt(name, backup).err()).map(|error| error.0));
+        problems
+            .extend(keys.and_then(|keys| keys.decrypt(name, backup).err()).map(|error| error.to_string()));
     }
     Ok(problems)
 }

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 
 use oteld_client::manifest::SEGMENTS;
 
+use super::Problems;
 use super::catalog::{Catalog, path_of};
 use super::lock::Lock;
 use super::target::Target;
-use super::{BackupError, Problems};
 
 /// Keeps the cluster's `keep` newest complete backups, the incomplete ones among them, and the last one before
 /// each data loss.
@@ -17,7 +17,7 @@ pub(super) async fn prune(
     catalog: &Catalog,
     cluster_id: &str,
     keep: usize,
-) -> Result<Problems, BackupError> {
+) -> anyhow::Result<Problems> {
     // With fewer than `keep` complete backups, `oldest_kept` is `None` and no name compares as older.
     let complete = catalog.of_cluster(cluster_id).rev().filter(|(_, backup)| backup.is_complete());
     let oldest_kept = complete.map(|(name, _)| name).nth(keep - 1);

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use anyhow::{anyhow, bail};
 use oteld_api::admin::backup::{RestoreParameters, SegmentFile};
 use oteld_api::admin::settings::{RestoreSettings, RestoreStep, RestoredSettings, Setting};
 use oteld_client::manifest::{Backup, BackupWindow, SEGMENTS};
@@ -12,7 +13,7 @@ use super::catalog::{Catalog, describe};
 use super::encryption::BackupKeys;
 use super::target::Target;
 use super::upload::{self, Totals, Upload};
-use super::{BackupError, BackupSummary, Problems};
+use super::{BackupSummary, Problems};
 use super::{deletions, expiry};
 use crate::arguments::Arguments;
 use crate::print;
@@ -31,10 +32,7 @@ struct Report<'a> {
     dropped: &'a [String],
 }
 
-pub(super) async fn restore(
-    arguments: &Arguments,
-    options: &RestoreArguments,
-) -> Result<Problems, BackupError> {
+pub(super) async fn restore(arguments: &Arguments, options: &RestoreArguments) -> anyhow::Result<Problems> {
     let common = upload::parameters(arguments, &options.selection)?;
     let tenant = common.tenant.as_deref();
     let source = Target::open(&options.source, false)?;
@@ -90,7 +88,7 @@ pub(super) async fn restore(
             client.restore_settings(&RestoreSettings { step: RestoreStep::BeforeRows, ..deletions }).await?;
         restored.changes.iter().for_each(|line| eprintln!("{line}"));
         if let Some(what) = restored.dropped.iter().find(|what| !dropped.contains(what)) {
-            return Err(BackupError(format!("no rows were restored, because the cluster rejected {what}")));
+            bail!("no rows were restored, because the cluster rejected {what}");
         }
     }
     if request.step == RestoreStep::Plan {
@@ -132,14 +130,14 @@ pub(super) async fn restore(
     Ok(problems)
 }
 
-fn refusal(dropped: &[String], options: &RestoreArguments) -> BackupError {
+fn refusal(dropped: &[String], options: &RestoreArguments) -> anyhow::Error {
     let alternative =
         if options.no_settings { "" } else { ", or --no-settings to restore only rows and deletions" };
-    BackupError(format!(
+    anyhow!(
         "nothing was restored, because the restore would drop:\n  {}\n\
          Pass --partial to restore the rest{alternative}",
         dropped.join("\n  ")
-    ))
+    )
 }
 
 /// Returns the selected files, and a description of the selected rows that the backup lacks. A missing file does not
@@ -149,7 +147,7 @@ async fn list_uploads(
     backup: &Backup,
     windows: &[&BackupWindow],
     common: &RestoreParameters,
-) -> Result<(Vec<Upload>, Vec<String>), BackupError> {
+) -> anyhow::Result<(Vec<Upload>, Vec<String>)> {
     let missing = backup.gaps.iter().chain(windows.iter().flat_map(|window| &window.missing));
     let mut missing =
         Vec::from_iter(missing.map(|what| format!("some rows: the backup is incomplete: {what}")));
@@ -181,7 +179,7 @@ fn settings_request(
     backup: &Backup,
     options: &RestoreArguments,
     tenant: Option<&str>,
-) -> Result<(RestoreSettings, Vec<String>), BackupError> {
+) -> anyhow::Result<(RestoreSettings, Vec<String>)> {
     let mut request = RestoreSettings {
         cluster_id: backup.cluster.cluster_id.clone(),
         settings: backup.settings.public.clone(),
@@ -249,7 +247,7 @@ fn select<'a>(
     catalog: &'a Catalog,
     options: &RestoreArguments,
     source: &str,
-) -> Result<(&'a String, &'a Backup), BackupError> {
+) -> anyhow::Result<(&'a String, &'a Backup)> {
     let list = format!("see `otelctl backup {source} --list`");
     if let Some(name) = &options.backup {
         let error = || {
@@ -259,7 +257,7 @@ fn select<'a>(
                 .cloned()
                 .unwrap_or_else(|| format!("backup {name} not found; {list}"))
         };
-        return catalog.backups.get_key_value(name).ok_or_else(|| BackupError(error()));
+        return catalog.backups.get_key_value(name).ok_or_else(|| anyhow!(error()));
     }
     let is_requested = |id: &str| options.cluster.as_deref().is_none_or(|requested| requested == id);
     let candidates = catalog.backups.iter().filter(|(_, backup)| is_requested(&backup.cluster.cluster_id));
@@ -267,24 +265,24 @@ fn select<'a>(
         candidates.map(|(name, backup)| (&backup.cluster.cluster_id, (name, backup))).collect();
     if newest.len() > 1 {
         let lines = newest.values().map(|(name, backup)| format!("\n  {}", BackupSummary::of(name, backup)));
-        return Err(BackupError(format!(
+        bail!(
             "{source} has backups of {} clusters; pass --cluster ID or --backup NAME. The newest of each:{}",
             newest.len(),
             lines.collect::<String>()
-        )));
+        );
     }
     let newest = newest.into_values().next();
     if let Some((name, backup)) = newest
         && let Some(earlier) = catalog.before_losses(&backup.cluster.cluster_id).last()
     {
-        return Err(BackupError(format!(
+        bail!(
             "the cluster accepted a data loss before its newest backup, {name}; pass --backup with that, or with {earlier}, the last one before the loss"
-        )));
+        );
     }
     match (newest, catalog.unreadable.last_key_value()) {
         (newest, Some((name, error))) if Some(name) > newest.map(|(name, _)| name) => {
-            Err(BackupError(format!("{error}; pass --backup NAME to restore an older backup ({list})")))
+            Err(anyhow!("{error}; pass --backup NAME to restore an older backup ({list})"))
         }
-        (newest, _) => newest.ok_or_else(|| BackupError(format!("no matching backup found; {list}"))),
+        (newest, _) => newest.ok_or_else(|| anyhow!("no matching backup found; {list}")),
     }
 }

@@ -3,14 +3,13 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use anyhow::anyhow;
 use futures_util::future::join_all;
 use indicatif::ProgressBar;
 use oteld_api::admin::backup::{BackupStore, StoreSnapshot, TakeSnapshot};
 use oteld_client::{Client, ClientError};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
-
-use super::BackupError;
 
 const RETRY_BACKOFF: Duration = Duration::from_secs(1);
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -48,17 +47,18 @@ impl<'a> Sources<'a> {
         bar: &'a ProgressBar,
         avoid: &BTreeSet<String>,
         retry_timeout: Duration,
-    ) -> Result<Sources<'a>, BackupError> {
+    ) -> anyhow::Result<Sources<'a>> {
         let mut sources =
             Sources { client, bar, sources: Vec::new(), gaps: Vec::new(), failed_nodes: Vec::new() };
         let deadline = Instant::now() + retry_timeout;
         let mut reported = String::new();
         loop {
             let is_last = Instant::now() >= deadline;
-            let Err(cause) = sources.take_remaining(avoid, is_last).await else { return Ok(sources) };
+            let Err(error) = sources.take_remaining(avoid, is_last).await else { return Ok(sources) };
             if is_last {
-                return Err(BackupError(cause));
+                return Err(error);
             }
+            let cause = error.to_string();
             if cause != reported {
                 bar.suspend(|| eprintln!("{cause}; retrying"));
                 reported = cause;
@@ -73,10 +73,10 @@ impl<'a> Sources<'a> {
         _ = timeout(RELEASE_TIMEOUT, join_all(releases)).await;
     }
 
-    async fn take_remaining(&mut self, avoid: &BTreeSet<String>, is_last: bool) -> Result<(), String> {
+    async fn take_remaining(&mut self, avoid: &BTreeSet<String>, is_last: bool) -> anyhow::Result<()> {
         let avoid: Vec<String> =
             avoid.iter().chain(self.failed_nodes.iter().rev().take(AVOIDED_MAX)).cloned().collect();
-        let plan = self.client.backup_sources(&avoid).await.map_err(|error| error.to_string())?;
+        let plan = self.client.backup_sources(&avoid).await?;
         let covered: BTreeSet<u32> = self.sources.iter().flat_map(|source| &source.shards).copied().collect();
         let remaining =
             |shards: Vec<u32>| Vec::from_iter(shards.into_iter().filter(|shard| !covered.contains(shard)));
@@ -103,7 +103,7 @@ impl<'a> Sources<'a> {
         if is_last {
             self.gaps.append(&mut failures);
         }
-        failures.into_iter().next().map_or(Ok(()), Err)
+        failures.into_iter().next().map_or(Ok(()), |failure| Err(anyhow!(failure)))
     }
 
     async fn take_one(&mut self, request: &TakeSnapshot) -> Result<(), ClientError> {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use anyhow::anyhow;
 use bytes::Bytes;
 use chrono::{DateTime, Utc};
 use futures_util::{Stream, StreamExt, TryStreamExt};
@@ -16,7 +17,6 @@ use oteld_client::manifest::BackupFile;
 use reqwest::Url;
 use xxhash_rust::xxh3::Xxh3;
 
-use super::BackupError;
 use crate::arguments::local_directory;
 
 /// A directory or bucket that holds backups. File names use `/` as the separator.
@@ -44,8 +44,8 @@ impl Target {
     /// Opens a local path, `file:///directory`, `s3://bucket/prefix`, `gs://bucket/prefix` or `az://container/prefix`.
     /// Credentials, region and endpoint come from the provider's standard environment variables.
     #[allow(clippy::disallowed_methods, reason = "a command line tool uses the real file system")]
-    pub(super) fn open(text: &str, create: bool) -> Result<Target, BackupError> {
-        let cannot = |error: &dyn std::fmt::Display| BackupError(format!("cannot open {text}: {error}"));
+    pub(super) fn open(text: &str, create: bool) -> anyhow::Result<Target> {
+        let cannot = |error: &dyn std::fmt::Display| anyhow!("cannot open {text}: {error}");
         let store: Arc<dyn ObjectStore> = if let Some(dir) = local_directory(text) {
             if create {
                 std::fs::create_dir_all(dir).map_err(|error| cannot(&error))?;
@@ -75,13 +75,13 @@ impl Target {
         Ok(Target { store, name: text.to_owned() })
     }
 
-    fn failed(&self, doing: &str, name: &str) -> impl Fn(object_store::Error) -> BackupError + use<> {
+    fn failed(&self, doing: &str, name: &str) -> impl Fn(object_store::Error) -> anyhow::Error + use<> {
         let what = format!("cannot {doing} {name} in {}", self.name);
-        move |error| BackupError(format!("{what}: {}", without_xml(&error)))
+        move |error| anyhow!("{what}: {}", without_xml(&error))
     }
 
     /// Returns the name and length in bytes of every file under `folder`.
-    pub(super) async fn list(&self, folder: &str) -> Result<BTreeMap<String, u64>, BackupError> {
+    pub(super) async fn list(&self, folder: &str) -> anyhow::Result<BTreeMap<String, u64>> {
         let files = self.store.list(Some(&Path::from(folder)));
         let files = files.map_ok(|file| (file.location.to_string(), file.size));
         files.try_collect().await.map_err(self.failed("list", folder))
@@ -91,13 +91,13 @@ impl Target {
     pub(super) async fn modification_times(
         &self,
         folder: &str,
-    ) -> Result<BTreeMap<String, DateTime<Utc>>, BackupError> {
+    ) -> anyhow::Result<BTreeMap<String, DateTime<Utc>>> {
         let files = self.store.list(Some(&Path::from(folder)));
         let files = files.map_ok(|file| (file.location.to_string(), file.last_modified));
         files.try_collect().await.map_err(self.failed("list", folder))
     }
 
-    pub(super) async fn exists(&self, name: &str) -> Result<bool, BackupError> {
+    pub(super) async fn exists(&self, name: &str) -> anyhow::Result<bool> {
         match self.store.head(&Path::from(name)).await {
             Ok(_) => Ok(true),
             Err(object_store::Error::NotFound { .. }) => Ok(false),
@@ -105,16 +105,16 @@ impl Target {
         }
     }
 
-    pub(super) async fn read(&self, name: &str) -> Result<Bytes, BackupError> {
+    pub(super) async fn read(&self, name: &str) -> anyhow::Result<Bytes> {
         let read = async { self.store.get(&Path::from(name)).await?.bytes().await };
         read.await.map_err(self.failed("read", name))
     }
 
-    pub(super) async fn write(&self, name: &str, bytes: Vec<u8>) -> Result<(), BackupError> {
+    pub(super) async fn write(&self, name: &str, bytes: Vec<u8>) -> anyhow::Result<()> {
         self.store.put(&Path::from(name), bytes.into()).await.map(drop).map_err(self.failed("write", name))
     }
 
-    pub(super) async fn remove(&self, name: &str) -> Result<(), BackupError> {
+    pub(super) async fn remove(&self, name: &str) -> anyhow::Result<()> {
         match self.store.delete(&Path::from(name)).await {
             Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
             Err(error) => Err(self.failed("remove", name)(error)),
@@ -130,13 +130,13 @@ impl Target {
     pub(super) async fn stream(
         &self,
         name: &str,
-    ) -> Result<impl Stream<Item = object_store::Result<Bytes>> + Send + use<>, BackupError> {
+    ) -> anyhow::Result<impl Stream<Item = object_store::Result<Bytes>> + Send + use<>> {
         let found = self.store.get(&Path::from(name)).await.map_err(self.failed("read", name))?;
         Ok(found.into_stream())
     }
 
     /// Reads a segment file and returns its length and checksum.
-    pub(super) async fn digest(&self, name: &str) -> Result<FileDigest, BackupError> {
+    pub(super) async fn digest(&self, name: &str) -> anyhow::Result<FileDigest> {
         let mut hasher = SegmentHasher::default();
         let mut chunks = self.stream(name).await?;
         while let Some(chunk) = chunks.next().await {

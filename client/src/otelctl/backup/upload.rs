@@ -5,6 +5,7 @@ use std::fmt;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use anyhow::bail;
 use futures_util::{StreamExt, TryFutureExt, TryStreamExt, stream};
 use indicatif::ProgressBar;
 use oteld_api::admin::backup::{RestoreParameters, RestoreProgress};
@@ -14,7 +15,7 @@ use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
 use super::target::{Target, without_xml};
-use super::{BackupError, Problems, progress, unique_id};
+use super::{Problems, progress, unique_id};
 use crate::arguments::Arguments;
 use crate::storage_arguments::Selection;
 
@@ -80,12 +81,9 @@ impl fmt::Display for Totals {
 ///
 /// # Errors
 /// Fails if the selected time range is empty.
-pub(super) fn parameters(
-    arguments: &Arguments,
-    selection: &Selection,
-) -> Result<RestoreParameters, BackupError> {
+pub(super) fn parameters(arguments: &Arguments, selection: &Selection) -> anyhow::Result<RestoreParameters> {
     if selection.start.zip(selection.end).is_some_and(|(start, end)| start >= end) {
-        return Err(BackupError("--start must be before --end".to_owned()));
+        bail!("--start must be before --end");
     }
     Ok(RestoreParameters {
         run: format!("{:016x}", unique_id()),
@@ -106,7 +104,7 @@ pub(super) async fn upload_all(
     source: &Target,
     uploads: &[Upload],
     problems: &mut Problems,
-) -> Result<Totals, BackupError> {
+) -> anyhow::Result<Totals> {
     let bar = progress(uploads.iter().map(|upload| upload.bytes).sum());
     let mut totals = Totals::default();
     // The contents of the files with expired rows, and the number of these rows, by signal.
@@ -118,7 +116,7 @@ pub(super) async fn upload_all(
     while let Some((Upload { name, bytes, content, .. }, outcome)) = sent.try_next().await? {
         bar.inc(*bytes);
         match outcome {
-            Ok(RestoreProgress { signal, rows, expired, unreadable, .. }) => {
+            Outcome::Restored(RestoreProgress { signal, rows, expired, unreadable, .. }) => {
                 if expired > 0 {
                     let (contents, sum) = skipped.entry(signal.clone()).or_default();
                     contents.insert(content);
@@ -131,7 +129,7 @@ pub(super) async fn upload_all(
                         .push(format!("{content}: {unreadable} rows are lost in corrupt pages of {name}"));
                 }
             }
-            Err(cause) => problems.push(format!("{content}: skipped {name}: {cause}")),
+            Outcome::Skipped { cause } => problems.push(format!("{content}: skipped {name}: {cause}")),
         }
     }
     bar.finish_and_clear();
@@ -146,13 +144,22 @@ pub(super) async fn upload_all(
     Ok(totals)
 }
 
-/// Uploads one file with retries, which are idempotent. The inner error concerns only this file.
+/// The result of an upload after which the next files can be uploaded.
+enum Outcome {
+    Restored(RestoreProgress),
+    /// The file is unreadable or invalid.
+    Skipped {
+        cause: String,
+    },
+}
+
+/// Uploads one file with retries, which are idempotent.
 async fn send(
     client: &Client,
     source: &Target,
     upload: &Upload,
     bar: &ProgressBar,
-) -> Result<Result<RestoreProgress, String>, BackupError> {
+) -> anyhow::Result<Outcome> {
     let deadline = Instant::now() + RETRY_TIMEOUT;
     let mut reads = 0;
     loop {
@@ -165,21 +172,23 @@ async fn send(
                 let chunks = chunks.inspect_err(move |error| drop(read_error.set(without_xml(error))));
                 Ok(client.restore(&upload.parameters, Body::wrap_stream(chunks)).await)
             }
-            Err(error) => Err(error.0),
+            Err(error) => Err(error.to_string()),
         };
 
         // An invalid or unreadable file is skipped. A persistent cluster error aborts the restore.
         let cause = match read_error.get().cloned().map_or(outcome, Err) {
-            Ok(Ok(restored)) => return Ok(Ok(restored)),
-            Ok(Err(ClientError::Refused { status: 422, message, .. })) => return Ok(Err(message)),
+            Ok(Ok(restored)) => return Ok(Outcome::Restored(restored)),
+            Ok(Err(ClientError::Refused { status: 422, message, .. })) => {
+                return Ok(Outcome::Skipped { cause: message });
+            }
             Ok(Err(error)) => {
                 let is_final = matches!(error, ClientError::Refused { status: 400..500 | 507, .. });
                 if is_final || Instant::now() > deadline {
-                    return Err(BackupError(format!("cannot restore {}: {error}", upload.name)));
+                    bail!("cannot restore {}: {error}", upload.name);
                 }
                 error.to_string()
             }
-            Err(cause) if reads + 1 == READ_ATTEMPTS => return Ok(Err(cause)),
+            Err(cause) if reads + 1 == READ_ATTEMPTS => return Ok(Outcome::Skipped { cause }),
             Err(cause) => {
                 reads += 1;
                 cause

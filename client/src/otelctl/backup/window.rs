@@ -3,15 +3,16 @@
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 
+use anyhow::anyhow;
 use futures_util::future::try_join_all;
 use indicatif::ProgressBar;
 use object_store::buffered::BufWriter;
 use oteld_api::admin::backup::{BackupSources, ExportSegments, SegmentFile};
 use oteld_client::manifest::{BackupFile, BackupWindow, WindowKey};
 use oteld_client::{Client, ClientError};
+use thiserror::Error;
 use tokio::io::AsyncWriteExt;
 
-use super::BackupError;
 use super::catalog::describe;
 use super::sources::Source;
 use super::target::{FileDigest, SegmentHasher, Target, without_xml};
@@ -39,11 +40,22 @@ pub(super) struct WindowCopy {
     pub(super) failures: BTreeMap<String, String>,
 }
 
+/// The reason why a node did not supply a file. The backup continues without it.
+#[derive(Debug, Error)]
+enum NodeError {
+    #[error("{}", .0.cause())]
+    Request(ClientError),
+    #[error("{node} has not applied the current retention yet")]
+    StaleRetention { node: String },
+    #[error("the download has the wrong length or checksum")]
+    CorruptDownload,
+}
+
 /// The cause of a failed download.
 enum CopyError {
     /// Another attempt or another replica may succeed.
-    Source(String),
-    Target(BackupError),
+    Source(NodeError),
+    Target(anyhow::Error),
 }
 
 /// Returns the digest that identifies the rows of a window; `None` if a node does not report one.
@@ -76,14 +88,14 @@ impl Copier<'_> {
         &self,
         key: WindowKey,
         segments: WindowSegments<'_>,
-    ) -> Result<WindowCopy, BackupError> {
+    ) -> anyhow::Result<WindowCopy> {
         let exports = segments.iter().map(|(source, segments)| self.export(&key, source, segments));
         let mut files = BTreeMap::<String, (&Source, BackupFile)>::new();
         let mut failures = BTreeMap::new();
         for ((source, originals), exported) in segments.iter().zip(try_join_all(exports).await?) {
             // If the export fails, the original segments still have all rows, possibly with duplicates.
             let exported = exported.unwrap_or_else(|cause| {
-                failures.insert(source.node.clone(), cause);
+                failures.insert(source.node.clone(), cause.to_string());
                 originals.iter().copied().cloned().collect()
             });
             for file in exported.into_iter().map(BackupFile::of) {
@@ -110,7 +122,7 @@ impl Copier<'_> {
                         "{}: cannot read {rows} rows in {place}: {cause}",
                         describe(&window.key)
                     ));
-                    failures.insert(source.node.clone(), cause);
+                    failures.insert(source.node.clone(), cause.to_string());
                 }
             }
         }
@@ -120,14 +132,13 @@ impl Copier<'_> {
         Ok(WindowCopy { window, failures })
     }
 
-    /// Returns files with each live row of `segments` once, and downloads the temporary ones among them. The
-    /// inner error is the node's.
+    /// Returns files with each live row of `segments` once, and downloads the temporary ones among them.
     async fn export(
         &self,
         key: &WindowKey,
         source: &Source,
         segments: &[&SegmentFile],
-    ) -> Result<Result<Vec<SegmentFile>, String>, BackupError> {
+    ) -> anyhow::Result<Result<Vec<SegmentFile>, NodeError>> {
         let has_expired_rows = |segment: &SegmentFile| key.has_expired_rows(segment, self.cluster);
         let mut shards = BTreeSet::new();
         let is_disjoint =
@@ -146,10 +157,10 @@ impl Copier<'_> {
         };
         let exported = match self.client.export_segments(&source.node, &source.snapshot, &request).await {
             Ok(exported) if exported.iter().any(has_expired_rows) => {
-                return Ok(Err(format!("{} has not applied the current retention yet", source.node)));
+                return Ok(Err(NodeError::StaleRetention { node: source.node.clone() }));
             }
             Ok(exported) => exported,
-            Err(error) => return Ok(Err(error.cause())),
+            Err(error) => return Ok(Err(NodeError::Request(error))),
         };
         for temporary in exported.iter().filter(|file| !request.segments.contains(&file.segment)) {
             if let Err(cause) = self.download(source, &BackupFile::of(temporary.clone())).await? {
@@ -159,8 +170,8 @@ impl Copier<'_> {
         Ok(Ok(exported))
     }
 
-    /// Copies a file unless the target has it, and verifies it by reading it back. The inner error is the node's.
-    async fn download(&self, source: &Source, file: &BackupFile) -> Result<Result<(), String>, BackupError> {
+    /// Copies a file unless the target has it, and verifies it by reading it back.
+    async fn download(&self, source: &Source, file: &BackupFile) -> anyhow::Result<Result<(), NodeError>> {
         if self.is_stored(file) {
             return Ok(Ok(()));
         }
@@ -190,7 +201,7 @@ impl Copier<'_> {
         file: &BackupFile,
         writer: &mut BufWriter,
     ) -> Result<(), CopyError> {
-        let failed = |error: ClientError| CopyError::Source(error.cause());
+        let failed = |error: ClientError| CopyError::Source(NodeError::Request(error));
         let mut download =
             self.client.segment_file(&source.node, &source.snapshot, &file.segment).await.map_err(failed)?;
         let mut hasher = SegmentHasher::default();
@@ -205,11 +216,11 @@ impl Copier<'_> {
         if hasher.finish() == FileDigest::of(file) {
             Ok(())
         } else {
-            Err(CopyError::Source("the download has the wrong length or checksum".to_owned()))
+            Err(CopyError::Source(NodeError::CorruptDownload))
         }
     }
 
-    fn write_error(&self, name: &str, cause: &impl ToString) -> BackupError {
-        BackupError(format!("cannot write {name} in {}: {}", self.target.name, without_xml(cause)))
+    fn write_error(&self, name: &str, cause: &impl ToString) -> anyhow::Error {
+        anyhow!("cannot write {name} in {}: {}", self.target.name, without_xml(cause))
     }
 }

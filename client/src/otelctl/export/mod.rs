@@ -86,8 +86,9 @@ pub(crate) async fn run(
             "the directory looks like a query; give the directory first".to_owned(),
         ));
     }
-    let resolve =
-        |text: &Option<String>| text.as_deref().map(parse_time).transpose().map_err(ClientError::Invalid);
+    let resolve = |text: &Option<String>| {
+        text.as_deref().map(parse_time).transpose().map_err(|error| ClientError::Invalid(error.to_string()))
+    };
     let start = Progress {
         selection: Selection {
             tenant: arguments.tenant.clone(),

@@ -2,9 +2,12 @@
 
 use std::io::{self, BufRead, BufReader, Cursor, Read};
 
+use anyhow::anyhow;
 use flate2::read::MultiGzDecoder;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::error::LineError;
 
 /// Same as the default of `ingest.request_bytes_max`.
 pub(super) const LINE_BYTES_MAX: u64 = 64 << 20;
@@ -31,10 +34,8 @@ pub(super) struct Line {
     pub(super) has_newline: bool,
 }
 
-/// Describes a line that exceeds [`LINE_BYTES_MAX`].
-pub(super) fn too_long() -> String {
-    format!("the line is longer than {} MiB", LINE_BYTES_MAX >> 20)
-}
+/// The error of a line that exceeds [`LINE_BYTES_MAX`].
+pub(super) const TOO_LONG: LineError = LineError::TooLong { bytes_max: LINE_BYTES_MAX };
 
 /// An iterator over the lines that are not blank. It ends after the first error.
 pub(super) struct Lines {
@@ -95,7 +96,7 @@ impl Lines {
 }
 
 impl Iterator for Lines {
-    type Item = Result<Line, String>;
+    type Item = anyhow::Result<Line>;
 
     fn next(&mut self) -> Option<Self::Item> {
         while !self.has_ended {
@@ -104,7 +105,7 @@ impl Iterator for Lines {
                 Ok(line) => return Some(Ok(line)),
                 Err(error) => {
                     self.has_ended = true;
-                    return Some(Err(format!(
+                    return Some(Err(anyhow!(
                         "cannot read from line {} on: {error}",
                         self.position.line + 1
                     )));

@@ -5,6 +5,7 @@
 #![allow(clippy::disallowed_methods, reason = "reads the operator's files, and is not simulated")]
 
 mod options;
+mod error;
 mod lines;
 mod container;
 mod layout;
@@ -58,7 +59,7 @@ pub(crate) async fn run(
         let result = match import.open(path) {
             Ok(reader) => import.send(client, reader).await,
             Err(error) => {
-                import.report.fail(error);
+                import.report.fail(&error);
                 Ok(())
             }
         };
@@ -100,7 +101,7 @@ struct FileImport<'a> {
 }
 
 impl FileImport<'_> {
-    fn open(&mut self, path: &Path) -> Result<Reader, String> {
+    fn open(&mut self, path: &Path) -> anyhow::Result<Reader> {
         let parsing = &self.options.parsing;
         let report = &mut self.report;
         let saved = self
@@ -142,7 +143,7 @@ impl FileImport<'_> {
                         bytes += chunk.bytes();
                         in_flight.push_back(sender.send(chunk));
                     }
-                    Err(error) => self.report.fail(error),
+                    Err(error) => self.report.fail(&error),
                 },
                 Some(sent) = in_flight.next() => {
                     let chunk: Chunk = sent?;

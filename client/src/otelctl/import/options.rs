@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use chrono::FixedOffset;
-use chrono::format::StrftimeItems;
+use chrono::format::{ParseError, StrftimeItems};
 use chrono_tz::Tz;
 use clap::{Args, ValueEnum, value_parser};
 
@@ -93,8 +93,8 @@ fn absolute_time(text: &str) -> Result<u64, &'static str> {
     )
 }
 
-fn time_format(text: &str) -> Result<String, String> {
-    StrftimeItems::new(text).parse().map(|_| text.to_owned()).map_err(|error| error.to_string())
+fn time_format(text: &str) -> Result<String, ParseError> {
+    StrftimeItems::new(text).parse().map(|_| text.to_owned())
 }
 
 fn time_zone(text: &str) -> Result<Tz, &'static str> {

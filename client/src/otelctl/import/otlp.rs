@@ -10,6 +10,7 @@ use serde_json::Value;
 use serde_json::value::RawValue;
 use xxhash_rust::xxh3::xxh3_128;
 
+use super::error::LineError;
 use super::report::Items;
 
 /// The objects between an export request and its items.
@@ -171,26 +172,22 @@ pub(super) fn request(
     number: u64,
     line: Vec<u8>,
     time_unix_nano: Option<u64>,
-) -> Result<Option<(ImportRequest, Items)>, String> {
+) -> Result<Option<(ImportRequest, Items)>, LineError> {
     let mut export = Export::default();
     let mut json = serde_json::Deserializer::from_slice(&line);
-    (&mut json)
-        .deserialize_map(Walk(Level::Export, &mut export))
-        .and_then(|()| json.end())
-        .map_err(|error| format!("invalid OTLP/JSON: {error}").replace(" at line 1 column", " at column"))?;
+    (&mut json).deserialize_map(Walk(Level::Export, &mut export)).and_then(|()| json.end()).map_err(
+        |error| LineError::InvalidJson {
+            cause: error.to_string().replace(" at line 1 column", " at column"),
+        },
+    )?;
     let signal = match (export.ignored_key, &export.signals[..]) {
         // OTLP before 0.15.
-        (Some(key), _) if key.starts_with("instrumentation") => {
-            let remedy = "replace `instrumentationLibrary` with `scope` in its keys";
-            return Err(format!("the line has obsolete OTLP fields; {remedy}"));
-        }
-        (Some(key), _) => {
-            return Err(format!("the items under the unknown key {key:?} cannot be stored; correct the key"));
-        }
+        (Some(key), _) if key.starts_with("instrumentation") => return Err(LineError::ObsoleteFields),
+        (Some(key), _) => return Err(LineError::UnknownKey { key }),
         (None, [signal]) => *signal,
         // An empty request of any signal.
         (None, []) if line.trim_ascii() == b"{}" => return Ok(None),
-        _ => return Err("expected exactly one of resourceMetrics, resourceLogs and resourceSpans".to_owned()),
+        _ => return Err(LineError::NotOneSignal),
     };
     if export.items.is_empty() {
         return Ok(None);
@@ -201,7 +198,7 @@ pub(super) fn request(
     for item in export.items.iter().map(|item| item.get()) {
         let mut time = ItemTimes::of(item, signal);
         if time.is_none() && signal == Signal::Logs {
-            time = Some(time_unix_nano.ok_or("a log record has no timestamp; pass --time")?);
+            time = Some(time_unix_nano.ok_or(LineError::UntimedRecord)?);
             untimed.push(item);
         }
         items.add(signal, 1, time.filter(|time| *time > 0));
@@ -241,7 +238,7 @@ mod tests {
         &["resourceMetrics", "scopeMetrics", "metrics", "sum", "dataPoints"],
     ];
 
-    fn items(path: &[&str], items: &str) -> Result<Option<String>, String> {
+    fn items(path: &[&str], items: &str) -> Result<Option<String>, LineError> {
         let line = path.iter().rev().fold(items.to_owned(), |inner, key| match *key {
             "sum" => format!(r#"{{"{key}":{inner}}}"#),
             _ => format!(r#"{{"{key}":[{inner}],"future":{{"a":1}}}}"#),
@@ -257,7 +254,7 @@ mod tests {
                     [("logs", "unknown key \"logs\""), ("instrumentationLibraryLogs", "obsolete")]
                 {
                     let path = [&path[..level], &[key], &path[level + 1..]].concat();
-                    assert!(items(&path, "{}").unwrap_err().contains(cause), "{path:?}");
+                    assert!(items(&path, "{}").unwrap_err().to_string().contains(cause), "{path:?}");
                 }
             }
             assert_eq!(items(path, ""), Ok(None));

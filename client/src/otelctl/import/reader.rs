@@ -7,13 +7,14 @@ use std::io;
 use std::path::Path;
 use std::time::UNIX_EPOCH;
 
+use anyhow::{anyhow, bail};
 use indicatif::ProgressBar;
 use oteld_client::import::ImportRequest;
 use serde::{Deserialize, Serialize};
 
 use super::container::Output;
 use super::layout::{Layout, is_indented};
-use super::lines::{Input, Line, Lines, Position, too_long};
+use super::lines::{Input, Line, Lines, Position, TOO_LONG};
 use super::options::{Format, Parsing};
 use super::otlp;
 use super::records::{Joiner, Record};
@@ -85,7 +86,7 @@ impl Chunk {
 /// An iterator over the chunks of a file. It ends after the first error.
 pub(super) struct Reader {
     lines: Lines,
-    lookahead: VecDeque<Result<Line, String>>,
+    lookahead: VecDeque<anyhow::Result<Line>>,
     timestamps: TimestampParser,
     resource: String,
     /// Whether a last line without a newline may be incomplete.
@@ -95,7 +96,7 @@ pub(super) struct Reader {
     /// `None` in an OTLP file.
     joiner: Option<Joiner>,
     /// The read error that follows the remaining chunks.
-    error: Option<String>,
+    error: Option<anyhow::Error>,
 }
 
 impl Reader {
@@ -105,8 +106,8 @@ impl Reader {
         options: &Parsing,
         cursor: Option<Cursor>,
         bar: &ProgressBar,
-    ) -> Result<Self, String> {
-        let unreadable = |error: io::Error| format!("cannot read the file: {error}");
+    ) -> anyhow::Result<Self> {
+        let unreadable = |error: io::Error| anyhow!("cannot read the file: {error}");
         let (input, modified) = open_input(path).map_err(unreadable)?;
         bar.set_position(0);
         let lines = Lines::new(Box::new(bar.wrap_read(input))).map_err(unreadable)?;
@@ -137,7 +138,7 @@ impl Reader {
     }
 
     /// Returns the initial state of a text file; `None` for an OTLP file or an empty one.
-    fn detect(&mut self, options: &Parsing) -> Result<Option<TextState>, String> {
+    fn detect(&mut self, options: &Parsing) -> anyhow::Result<Option<TextState>> {
         let mut bytes = 0;
         while self.lookahead.len() < LOOKAHEAD_LINES_MAX
             && bytes < LOOKAHEAD_BYTES_MAX
@@ -154,7 +155,9 @@ impl Reader {
             Some(Format::Otlp) => return Ok(None),
             None if first().any(|line| otlp::is_otlp(line)) => return Ok(None),
             None if first().any(|line| line.contains('\0')) => {
-                return Err("the file is binary or UTF-16; convert it to UTF-8 text or OTLP/JSON, or pass --format text".to_owned());
+                bail!(
+                    "the file is binary or UTF-16; convert it to UTF-8 text or OTLP/JSON, or pass --format text"
+                );
             }
             _ => {}
         }
@@ -172,10 +175,10 @@ impl Reader {
         let end = Some(Cursor { position, text: None });
         let mut chunk = Chunk { lines: 1, end, ..Chunk::new(Payload::Text(TextBatch::default())) };
         let default_time = self.timestamps.options.time_unix_nano;
-        match bytes.ok_or_else(too_long).and_then(|bytes| otlp::request(line, bytes, default_time)) {
+        match bytes.ok_or(TOO_LONG).and_then(|bytes| otlp::request(line, bytes, default_time)) {
             Ok(Some((request, items))) => chunk.payload = Payload::Otlp { line, request, items },
             Ok(None) => chunk.problems.push(Problem::warning(line, "the request has no items".to_owned())),
-            Err(cause) => chunk.problems.push(Problem::failure(line, cause)),
+            Err(cause) => chunk.problems.push(Problem::failure(line, cause.to_string())),
         }
         Some(chunk)
     }
@@ -207,7 +210,7 @@ impl Reader {
             let time = match record.time {
                 Ok(time) => time,
                 Err(cause) => {
-                    chunk.problems.push(Problem::new(record.lines, record.line_count, cause));
+                    chunk.problems.push(Problem::new(record.lines, record.line_count, cause.to_string()));
                     break;
                 }
             };
@@ -227,7 +230,7 @@ impl Reader {
 }
 
 /// Derives the usual layout of a text file, and the time of the lines before its first timestamp, from its first lines.
-fn initial_state(head: &[Cow<'_, str>], timestamps: &TimestampParser) -> Result<TextState, String> {
+fn initial_state(head: &[Cow<'_, str>], timestamps: &TimestampParser) -> anyhow::Result<TextState> {
     let written = |line: &str| Output::parse(line.as_bytes()).map(|output| output.time_unix_nano);
     let plain = head.iter().filter(|line| written(line).is_none()).map(|line| (line, timestamps.find(line)));
     let found: Vec<_> =
@@ -240,13 +243,14 @@ fn initial_state(head: &[Cow<'_, str>], timestamps: &TimestampParser) -> Result<
     if let Some(time) = timestamps.options.time_unix_nano.or_else(first_own).or_else(first_written) {
         return Ok(TextState::new(time, usual));
     }
-    Err(times.into_iter().find_map(Result::err).unwrap_or_else(|| {
-        format!(
-            "found no timestamp in the first {} lines; pass --time-format or --time-field, or a fixed time such as --time {}",
-            head.len(),
-            crate::time::format(timestamps.modified_unix_nano)
-        )
-    }))
+    if let Some(error) = times.into_iter().find_map(Result::err) {
+        return Err(error.into());
+    }
+    bail!(
+        "found no timestamp in the first {} lines; pass --time-format or --time-field, or a fixed time such as --time {}",
+        head.len(),
+        crate::time::format(timestamps.modified_unix_nano)
+    )
 }
 
 /// Returns the input, and its modification time in Unix nanoseconds if it is a regular file.
@@ -261,7 +265,7 @@ fn open_input(path: &Path) -> io::Result<(Input, Option<u64>)> {
 }
 
 impl Iterator for Reader {
-    type Item = Result<Chunk, String>;
+    type Item = anyhow::Result<Chunk>;
 
     fn next(&mut self) -> Option<Self::Item> {
         let chunk = if self.joiner.is_some() { self.next_batch() } else { self.next_request() };

@@ -10,7 +10,8 @@ use std::sync::LazyLock;
 use regex::bytes::Regex;
 
 use super::container::{Output, Stream};
-use super::lines::{Line, Position, too_long};
+use super::error::LineError;
+use super::lines::{Line, Position, TOO_LONG};
 use super::report::Problem;
 use super::text::{LineTime, Slot, TextState};
 use super::timestamps::TimestampParser;
@@ -44,7 +45,7 @@ fn pattern(text: &str) -> Regex {
 pub(super) struct Record {
     pub(super) slot: Slot,
     /// Unix nanoseconds, or the reason why the record is not imported.
-    pub(super) time: Result<u64, String>,
+    pub(super) time: Result<u64, LineError>,
     pub(super) body: Vec<u8>,
     pub(super) attributes: BTreeMap<String, String>,
     /// The numbers of the first and the last line. Lines of another stream can lie between them.
@@ -178,7 +179,7 @@ impl Joiner {
     pub(super) fn push(&mut self, Line { position, bytes, has_newline }: Line, may_grow: bool) {
         let end = (std::mem::replace(&mut self.position, position), self.state);
         let number = position.line;
-        let failed = |cause: String| {
+        let failed = |cause: LineError| {
             let time = LineTime::Failed(cause);
             Piece {
                 number,
@@ -192,11 +193,8 @@ impl Joiner {
         let is_readable = bytes.is_some() && (has_newline || !may_grow);
         let piece = match bytes {
             Some(bytes) if is_readable => self.read(number, bytes),
-            Some(_) => failed(
-                "the line has no newline and may still be written; import again later, or pass --finished"
-                    .to_owned(),
-            ),
-            None => failed(too_long()),
+            Some(_) => failed(LineError::NoNewline),
+            None => failed(TOO_LONG),
         };
 
         // Only the latest record of the line's stream can be continued.
@@ -287,9 +285,7 @@ impl Joiner {
     pub(super) fn finish(&mut self, may_grow: bool) {
         for mut pending in self.pending.drain(..) {
             if pending.is_partial && may_grow {
-                let cause =
-                    "the line is partial and may still be written; import again later, or pass --finished";
-                pending.record.time = Err(cause.to_owned());
+                pending.record.time = Err(LineError::Partial);
             } else if pending.is_partial {
                 pending.warn("the file ends in a partial line");
             }

@@ -193,7 +193,8 @@ impl Report {
     }
 
     /// Records that the rest of the file cannot be read.
-    pub(super) fn fail(&mut self, error: String) {
+    pub(super) fn fail(&mut self, error: &anyhow::Error) {
+        let error = format!("{error:#}");
         self.note(&error);
         self.summary.error = Some(error);
     }

@@ -17,7 +17,7 @@ const SECOND: u64 = 1_000_000_000;
 /// 2024-05-01T10:00:00Z.
 const START: u64 = 1_714_557_600 * SECOND;
 
-fn read(content: &[u8], cursor: Option<Cursor>) -> Vec<Result<Chunk, String>> {
+fn read(content: &[u8], cursor: Option<Cursor>) -> Vec<anyhow::Result<Chunk>> {
     read_with(content, &Parsing::default(), cursor).unwrap()
 }
 
@@ -25,7 +25,7 @@ fn read_with(
     content: &[u8],
     options: &Parsing,
     cursor: Option<Cursor>,
-) -> Result<Vec<Result<Chunk, String>>, String> {
+) -> anyhow::Result<Vec<anyhow::Result<Chunk>>> {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("shop.log");
     std::fs::write(&path, content).unwrap();
@@ -33,7 +33,7 @@ fn read_with(
 }
 
 /// Returns one request per OTLP line or record.
-fn requests(chunks: &[Result<Chunk, String>]) -> Vec<ImportRequest> {
+fn requests(chunks: &[anyhow::Result<Chunk>]) -> Vec<ImportRequest> {
     let of_chunk = |chunk: &Chunk| match &chunk.payload {
         Payload::Otlp { request, .. } => vec![request.clone()],
         Payload::Text(batch) => (0..batch.records.len()).map(|at| batch.request(at..at + 1)).collect(),
@@ -49,11 +49,11 @@ fn record(request: &ImportRequest) -> (u64, String) {
     (time, record["body"]["stringValue"].as_str().unwrap().to_owned())
 }
 
-fn records(chunks: &[Result<Chunk, String>]) -> Vec<(u64, String)> {
+fn records(chunks: &[anyhow::Result<Chunk>]) -> Vec<(u64, String)> {
     requests(chunks).iter().map(record).collect()
 }
 
-fn problems(chunks: &[Result<Chunk, String>]) -> String {
+fn problems(chunks: &[anyhow::Result<Chunk>]) -> String {
     format!("{:?}", Vec::from_iter(chunks.iter().flatten().flat_map(|chunk| &chunk.problems)))
 }
 
@@ -288,7 +288,12 @@ fn occasional_dates_are_not_the_times_of_a_file() {
         format!("- {} node {message}\n", START / SECOND + n)
     };
     let content: String = (0..200).map(line).collect();
-    assert!(read_with(content.as_bytes(), &Parsing::default(), None).unwrap_err().contains("no timestamp"));
+    assert!(
+        read_with(content.as_bytes(), &Parsing::default(), None)
+            .unwrap_err()
+            .to_string()
+            .contains("no timestamp")
+    );
     let times = |options| {
         Vec::from_iter(
             records(&read_with(content.as_bytes(), &options, None).unwrap()).into_iter().map(|of| of.0),
@@ -338,7 +343,7 @@ fn compression_is_transparent_and_truncation_is_an_error() {
         for kept in [2, 14] {
             let truncated = read(&file[..2 * member.len() + kept], None);
             assert!(
-                matches!(&truncated[..], [Ok(_), Ok(_), Err(error)] if error.contains("line 3")),
+                matches!(&truncated[..], [Ok(_), Ok(_), Err(error)] if error.to_string().contains("line 3")),
                 "{truncated:?}"
             );
         }

@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
+use super::error::LineError;
 use super::layout::Layout;
 use super::options::Parsing;
 use super::records::Record;
@@ -47,7 +48,7 @@ pub(super) enum LineTime {
     Written(u64),
     Own(Moment, Layout),
     /// The reason why the line cannot be imported.
-    Failed(String),
+    Failed(LineError),
     /// The line starts like a record, but its timestamp may be part of a message.
     Doubtful,
     Absent,
@@ -144,7 +145,7 @@ impl TextState {
 
     /// Returns the time of the next record in Unix nanoseconds. Distinct times preserve the order of the records, and let
     /// clients page through them.
-    pub(super) fn next_time(&mut self, time: &LineTime) -> Result<u64, String> {
+    pub(super) fn next_time(&mut self, time: &LineTime) -> Result<u64, LineError> {
         let time = match time {
             LineTime::Written(time) => *time,
             LineTime::Own(moment, layout) => {

@@ -10,6 +10,7 @@ use chrono::{DateTime, Datelike, NaiveDateTime, TimeDelta};
 use regex::Regex;
 use serde_json::value::RawValue;
 
+use super::error::LineError;
 use super::layout::{Form, Layout, is_indented};
 use super::options::Parsing;
 use super::zones::{self, Assumption, Moment};
@@ -134,13 +135,12 @@ impl TimestampParser {
     /// between the occurrences of a local time.
     ///
     /// Fails if the time does not exist, or if its zone is ambiguous.
-    pub(super) fn resolve(&self, timestamp: &Timestamp, previous: Option<u64>) -> Result<Moment, String> {
+    pub(super) fn resolve(&self, timestamp: &Timestamp, previous: Option<u64>) -> Result<Moment, LineError> {
         let (parsed, zone) = match &timestamp.value {
             Value::UnixNano(unix_nano) => return Ok(Moment { unix_nano: *unix_nano, assumption: None }),
             Value::Fields(parsed, zone) => (parsed, zone),
         };
-        let local =
-            self.with_year(parsed, previous).ok_or("the timestamp is not a valid date and time of day")?;
+        let local = self.with_year(parsed, previous).ok_or(LineError::InvalidTimestamp)?;
         let moment = match parsed.timestamp().map(|_| 0).or(parsed.offset()) {
             Some(offset) => zones::at_offset(local, offset)?,
             None => zones::resolve(local, zone.as_deref(), &self.options, previous)?,

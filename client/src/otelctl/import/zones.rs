@@ -3,6 +3,7 @@
 use chrono::{MappedLocalTime, NaiveDateTime, Offset, TimeZone};
 use chrono_tz::{OffsetName, Tz};
 
+use super::error::LineError;
 use super::options::Parsing;
 
 const MINUTE_NANOS: i64 = 60_000_000_000;
@@ -85,7 +86,7 @@ pub(super) fn resolve(
     name: Option<&str>,
     options: &Parsing,
     previous: Option<u64>,
-) -> Result<Moment, String> {
+) -> Result<Moment, LineError> {
     let zone = name.and_then(named_zone).or(options.time_zone);
     let offsets = zone.map(|zone| zone.offset_from_local_datetime(&local));
     let seconds = |offset: chrono_tz::TzOffset| offset.fix().local_minus_utc();
@@ -102,24 +103,21 @@ pub(super) fn resolve(
         (Some(MappedLocalTime::Ambiguous(first, second)), ..) => {
             Ok(occurrence(at_offset(local, seconds(first))?, at_offset(local, seconds(second))?, previous))
         }
-        (Some(MappedLocalTime::None), ..) => Err(format!(
-            "{local} does not exist in {}, because the clocks went forward; check --time-zone",
-            zone.unwrap_or_default()
-        )),
+        (Some(MappedLocalTime::None), ..) => {
+            Err(LineError::SkippedTime { local, zone: zone.unwrap_or_default() })
+        }
         (None, Some(offset), _) => at_offset(local, offset.local_minus_utc()),
-        (None, None, Some(name)) => Err(format!(
-            "the time zone {name} is ambiguous or unknown; pass --time-zone with a name like Asia/Shanghai"
-        )),
+        (None, None, Some(name)) => Err(LineError::UnknownZone { name: name.to_owned() }),
         (None, None, None) => at_offset(local, 0),
     }
 }
 
 /// Converts a local time that is `offset_seconds` ahead of UTC. Fails if Unix nanoseconds cannot represent it.
-pub(super) fn at_offset(local: NaiveDateTime, offset_seconds: i32) -> Result<Moment, String> {
+pub(super) fn at_offset(local: NaiveDateTime, offset_seconds: i32) -> Result<Moment, LineError> {
     let nanos = local.and_utc().timestamp_nanos_opt();
     match nanos.and_then(|nanos| nanos.checked_sub(i64::from(offset_seconds) * 1_000_000_000)) {
         Some(nanos @ 1..) => Ok(Moment { unix_nano: nanos.unsigned_abs(), assumption: None }),
-        _ => Err(format!("{local} is not between 1970 and 2262")),
+        _ => Err(LineError::TimeOutOfRange { local }),
     }
 }
 
@@ -200,8 +198,13 @@ mod tests {
     fn skipped_times_and_ambiguous_abbreviations_are_errors() {
         let local = "2025-03-30T02:30:00".parse().unwrap();
         let convert = |name, zone| resolve(local, name, &in_zone(zone), None).map(|of| Some(of.unix_nano));
-        assert!(convert(None, "Europe/Berlin").unwrap_err().contains("does not exist in Europe/Berlin"));
-        assert!(convert(Some("IST"), "").unwrap_err().contains("--time-zone"));
+        assert!(
+            convert(None, "Europe/Berlin")
+                .unwrap_err()
+                .to_string()
+                .contains("does not exist in Europe/Berlin")
+        );
+        assert!(convert(Some("IST"), "").unwrap_err().to_string().contains("--time-zone"));
         assert_eq!(convert(Some("IST"), "Asia/Kolkata"), Ok(parse_moment("2025-03-29T21:00:00Z")));
         assert_eq!(convert(Some("PST"), "Asia/Manila"), Ok(parse_moment("2025-03-29T18:30:00Z")));
         assert_eq!(convert(Some("JST"), "Europe/Berlin"), Ok(parse_moment("2025-03-29T17:30:00Z")));

@@ -25,6 +25,7 @@ use std::ops::Range;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use anyhow::anyhow;
 use futures_util::{StreamExt, stream};
 use indicatif::{ProgressBar, ProgressStyle};
 use oteld_client::{Client, ClientError};
@@ -53,7 +54,7 @@ const LOG_INTERVAL: Duration = Duration::from_secs(30);
 
 enum Failure {
     /// Has its own message, because the advice for a `ClientError` is about oteld.
-    Source(String),
+    Source(anyhow::Error),
     Other(ClientError),
 }
 
@@ -67,8 +68,8 @@ pub(crate) async fn run(
             print(arguments.output, &report, || report.to_string());
             Ok(ExitCode::from(if report.is_exact() { 0 } else { EXIT_DIFFERENT }))
         }
-        Err(Failure::Source(message)) => {
-            eprintln!("otelctl: {message}");
+        Err(Failure::Source(error)) => {
+            eprintln!("otelctl: {error:#}");
             Ok(ExitCode::from(EXIT_REFUSED))
         }
         Err(Failure::Other(error)) => Err(error),
@@ -80,7 +81,7 @@ async fn migrate(
     arguments: &Arguments,
     options: &MigrateOptions,
 ) -> Result<Report, Failure> {
-    let invalid = |message| Failure::Other(ClientError::Invalid(message));
+    let invalid = |error: anyhow::Error| Failure::Other(ClientError::Invalid(format!("{error:#}")));
     let MigrateOptions { kind, url, from, to, access, .. } = options;
     let selector = &Selector::parse(*kind, options.selector.as_deref()).map_err(invalid)?;
     let source = &Source::new(options).map_err(invalid)?;
@@ -130,11 +131,11 @@ async fn migrate(
 }
 
 /// Resolves the time range, to whole milliseconds.
-fn time_range(options: &MigrateOptions) -> Result<Range<u64>, String> {
+fn time_range(options: &MigrateOptions) -> anyhow::Result<Range<u64>> {
     let now = now_unix_nano();
     let resolve = |text| time::parse(text, now).map(|time| time - time % MILLISECOND_NANOS);
     let range = resolve(&options.from)?..resolve(&options.to)?;
-    if range.is_empty() { Err("--from must be before --to".to_owned()) } else { Ok(range) }
+    if range.is_empty() { Err(anyhow!("--from must be before --to")) } else { Ok(range) }
 }
 
 async fn copy(reader: Reader<'_>, writer: &mut Writer<'_>) -> Result<(), Failure> {
@@ -171,7 +172,7 @@ struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    async fn run(&self, mut remaining: Range<u64>, queue: Queue) -> Result<(), String> {
+    async fn run(&self, mut remaining: Range<u64>, queue: Queue) -> anyhow::Result<()> {
         let mut slices = Slices::new(self.options.retry_for, self.bar);
         while !remaining.is_empty() {
             let read = slices.first(remaining.clone(), async |slice| self.read(slice, &queue).await).await;
@@ -185,7 +186,7 @@ impl Reader<'_> {
                     }
                     _ => "",
                 };
-                format!("cannot read the source from {} on: {error}{advice}", time::format(remaining.start))
+                anyhow!("cannot read the source from {} on: {error}{advice}", time::format(remaining.start))
             })?;
             remaining.start = tally.time_unix_nano.end;
             queue.add(Item::Tally(tally)).await;

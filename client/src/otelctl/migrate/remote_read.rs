@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use anyhow::{anyhow, bail};
 use bytes::{Bytes, BytesMut};
 use oteld_api::prompb::{
     ChunkedSeries, Label, LabelMatcher, List, Query, ReadRequest, SAMPLES, STREAMED_CHUNKS, TimeSeries,
@@ -151,10 +152,10 @@ async fn read_samples(
     Ok(())
 }
 
-fn decompress(body: Vec<u8>) -> Result<Bytes, String> {
-    let invalid = |error| format!("not a remote read response: {error}");
+fn decompress(body: Vec<u8>) -> anyhow::Result<Bytes> {
+    let invalid = |error| anyhow!("not a remote read response: {error}");
     if snap::raw::decompress_len(&body).map_err(invalid)? > MESSAGE_BYTES_MAX {
-        return Err(MESSAGE_TOO_LARGE.to_owned());
+        bail!(MESSAGE_TOO_LARGE);
     }
     snap::raw::Decoder::new().decompress_vec(&body).map(Bytes::from).map_err(invalid)
 }

@@ -1,5 +1,6 @@
 //! Parses the selector of a migration, so that an invalid one fails before any request.
 
+use anyhow::{Context, anyhow};
 use oteld_query::labels::METRIC_NAME;
 use oteld_query::promql::{self, MatchOp, Matcher, quoted};
 use oteld_query::{Limits, logql};
@@ -15,19 +16,19 @@ pub(super) struct Selector {
 }
 
 impl Selector {
-    pub(super) fn parse(kind: Kind, text: Option<&str>) -> Result<Self, String> {
+    pub(super) fn parse(kind: Kind, text: Option<&str>) -> anyhow::Result<Self> {
         let limits = Limits::default();
         if kind == Kind::Loki {
             let advice = r#"Loki needs a stream selector without a pipeline, such as '{service_name=~".+"}'"#;
-            let text = text.ok_or(advice)?;
+            let text = text.context(advice)?;
             return match logql::parse_selector(text, limits.query_length_max) {
-                Ok(matchers) if matchers.is_empty() => Err(advice.to_owned()),
+                Ok(matchers) if matchers.is_empty() => Err(anyhow!(advice)),
                 Ok(_) => Ok(Selector { text: text.to_owned(), matchers: Vec::new() }),
-                Err(error) => Err(format!("invalid selector: {error}; {advice}")),
+                Err(error) => Err(anyhow!("invalid selector: {error}; {advice}")),
             };
         }
         let text = text.unwrap_or(ALL_SERIES);
-        let invalid = |error| format!("invalid selector: {error}");
+        let invalid = |error| anyhow!("invalid selector: {error}");
         let matchers = promql::parse_selector_as_written(text, &limits).map_err(invalid)?;
         Ok(Selector { text: text.to_owned(), matchers })
     }

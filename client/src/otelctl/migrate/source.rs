@@ -2,6 +2,7 @@
 
 use std::cell::Cell;
 
+use anyhow::{Context, anyhow, bail};
 use oteld_client::download::Download;
 use oteld_client::{Client, ClientError, Credentials};
 use reqwest::{Method, RequestBuilder};
@@ -25,13 +26,10 @@ pub(super) struct Source {
 }
 
 impl Source {
-    pub(super) fn new(options: &MigrateOptions) -> Result<Self, String> {
+    pub(super) fn new(options: &MigrateOptions) -> anyhow::Result<Self> {
         // Errors quote the URL.
         if options.url.contains('@') {
-            return Err(
-                "the URL must not contain credentials; pass --source-user and set OTELCTL_SOURCE_PASSWORD"
-                    .into(),
-            );
+            bail!("the URL must not contain credentials; pass --source-user and set OTELCTL_SOURCE_PASSWORD");
         }
         let access = &options.access;
         let mut credentials =
@@ -43,10 +41,10 @@ impl Source {
             access.source_cert_file.as_ref().zip(access.source_key_file.as_ref())
         {
             let invalid = "--source-cert-file and --source-key-file must be a PEM certificate and key";
-            credentials.identity = Some(read_identity(certificate, key)?.ok_or(invalid)?);
+            credentials.identity = Some(read_identity(certificate, key)?.context(invalid)?);
         }
-        let client =
-            Client::with_credentials(&options.url, credentials, None).map_err(|error| error.cause())?;
+        let client = Client::with_credentials(&options.url, credentials, None)
+            .map_err(|error| anyhow!(error.cause()))?;
         Ok(Source {
             client: access.source_tenant.iter().fold(client, Client::with_tenant),
             login: access.source_user.clone().map(|user| (user, access.source_password.clone())),

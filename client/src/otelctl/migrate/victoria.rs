@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use anyhow::anyhow;
 use oteld_api::prompb::Label;
 use oteld_client::ClientError;
 use oteld_query::promql::STALE;
@@ -52,8 +53,8 @@ pub(super) async fn read(
 }
 
 /// Parses the values separately, because version 1.79 writes infinities as `+Inf`, which is not JSON.
-fn parse(text: &str, writer: &SeriesWriter<'_>) -> Result<Series, String> {
-    let invalid = |cause: &dyn std::fmt::Display| format!("{cause}, in the line: {:.500}", text.trim_end());
+fn parse(text: &str, writer: &SeriesWriter<'_>) -> anyhow::Result<Series> {
+    let invalid = |cause: &dyn std::fmt::Display| anyhow!("{cause}, in the line: {:.500}", text.trim_end());
     let parts = text.split_once(VALUES_KEY).and_then(|(before, rest)| Some((before, rest.split_once(']')?)));
     let (before, (values, after)) = parts.ok_or_else(|| invalid(&"no values"))?;
     let Line { metric, timestamps } =
@@ -68,7 +69,7 @@ fn parse(text: &str, writer: &SeriesWriter<'_>) -> Result<Series, String> {
             "null" => STALE,
             number => number.parse::<f64>().map_err(|error| invalid(&error))?.to_bits(),
         };
-        series.add_float(time_ms, value_bits)?;
+        series.add_float(time_ms, value_bits).map_err(anyhow::Error::msg)?;
     }
     Ok(series)
 }

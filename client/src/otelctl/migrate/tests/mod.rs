@@ -143,7 +143,7 @@ impl Fixture {
     }
 
     /// Migrates two windows.
-    async fn migrate(&self, kind: &str, further: &[&str]) -> Result<Report, String> {
+    async fn migrate(&self, kind: &str, further: &[&str]) -> anyhow::Result<Report> {
         let [from, to] = [0, 14_400].map(|offset| format!("{}", START_SECONDS + offset));
         let state_dir = self.state_dir.path().to_str().unwrap();
         let command = ["otelctl", "--endpoint", &self.endpoint, "migrate", kind, &self.source];
@@ -152,8 +152,8 @@ impl Fixture {
         let Command::Migrate(options) = &arguments.command else { unreachable!() };
         let client = arguments.connection.client(None).unwrap();
         migrate(&client, &arguments, options).await.map_err(|failure| match failure {
-            Failure::Source(message) => message,
-            Failure::Other(error) => error.to_string(),
+            Failure::Source(error) => error,
+            Failure::Other(error) => error.into(),
         })
     }
 
@@ -163,7 +163,7 @@ impl Fixture {
     }
 
     async fn assert_fails(&self, kind: &str, further: &[&str], cause: &str) {
-        let message = self.migrate(kind, further).await.err().unwrap();
+        let message = self.migrate(kind, further).await.err().unwrap().to_string();
         assert!(message.contains(cause), "{message}");
     }
 }
