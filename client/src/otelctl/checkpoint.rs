@@ -11,7 +11,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::arguments::Arguments;
+use crate::options::GlobalOptions;
 
 pub(crate) struct Checkpoint(PathBuf);
 
@@ -21,16 +21,16 @@ impl Checkpoint {
     pub(crate) fn new(
         command: &str,
         input: impl Debug,
-        arguments: &Arguments,
+        global: &GlobalOptions,
         state_dir: Option<&Path>,
     ) -> Option<Self> {
         let state_home = env::var_os("XDG_STATE_HOME").filter(|dir| !dir.is_empty()).map(PathBuf::from);
         let state_home = state_home.or_else(|| Some(env::home_dir()?.join(".local/state")));
         let dir = state_dir.map(Path::to_owned).or_else(|| Some(state_home?.join("otelctl")))?;
         // A token can select the tenant.
-        let token = arguments.connection.credentials().ok()?.token;
+        let token = global.connection.credentials().ok()?.token;
         let destination =
-            (&arguments.connection.endpoint, &arguments.tenant, token.as_ref().map(|token| token.expose()));
+            (&global.connection.endpoint, &global.tenant, token.as_ref().map(|token| token.expose()));
         let hash = xxh3_64(format!("{:?}", (input, destination)).as_bytes());
         Some(Checkpoint(dir.join(format!("{command}-{hash:016x}.json"))))
     }

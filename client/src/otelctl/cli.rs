@@ -1,34 +1,37 @@
-//! Command-line arguments and help text of `otelctl`.
+//! The command tree of `otelctl`: its top-level help, and the dispatch to the commands.
 
-use std::path::Path;
-use std::time::Duration;
+use std::process::ExitCode;
 
-use anyhow::Context;
-use clap::{Args, Parser, Subcommand, ValueEnum};
+use clap::{CommandFactory, Parser, Subcommand};
+use oteld_client::ClientError;
 
-use oteld_types::Signal;
-
-use crate::analysis::{ErrorsArguments, PatternsArguments, SimilarArguments};
-use crate::cardinality::CardinalityArguments;
-use crate::cert::CertCommand;
-use crate::connection::Connection;
-use crate::delete::{DeleteCommand, RuleCommand};
-use crate::diagnose::DiagnoseArguments;
-use crate::doctor::DoctorArguments;
-use crate::export::ExportOptions;
-use crate::import::ImportOptions;
-use crate::logs::LogsArguments;
-use crate::migrate::MigrateOptions;
-use crate::query::QueryCommand;
-use crate::rules::RulesCommand;
-use crate::sampling::SamplingCommand;
-use crate::services::ServicesArguments;
-use crate::storage_arguments::{BackupArguments, RestoreArguments, StorageCommand};
-use crate::tenant::{RedactCommand, TenantCommand};
-use crate::time;
-use crate::token::TokenCommand;
-use crate::trace::TraceArguments;
-use crate::usage::{SizeArguments, UsageArguments};
+use crate::commands::analysis::{self, ErrorsArguments, PatternsArguments, SimilarArguments};
+use crate::commands::backup::{self, BackupArguments, RestoreArguments};
+use crate::commands::cardinality::{self, CardinalityArguments};
+use crate::commands::cert::{self, CertCommand};
+use crate::commands::cluster::{self, ClusterCommand};
+use crate::commands::delete::{self, DeleteCommand};
+use crate::commands::diagnose::{self, DiagnoseArguments};
+use crate::commands::doctor::{self, DoctorArguments};
+use crate::commands::export::{self, ExportOptions};
+use crate::commands::import::{self, ImportOptions};
+use crate::commands::logs::{self, LogsArguments};
+use crate::commands::migrate::{self, MigrateOptions};
+use crate::commands::node::{self, NodeCommand};
+use crate::commands::query::{self, QueryCommand};
+use crate::commands::retention::{self, RetentionCommand};
+use crate::commands::rollups;
+use crate::commands::rules::{self, RulesCommand};
+use crate::commands::sampling::{self, SamplingCommand};
+use crate::commands::services::{self, ServicesArguments};
+use crate::commands::shards::{self, ShardsCommand};
+use crate::commands::storage::{self, StorageCommand};
+use crate::commands::tenant::{self, RedactCommand, TenantCommand};
+use crate::commands::token::{self, TokenCommand};
+use crate::commands::trace::{self, TraceArguments};
+use crate::commands::usage::{self, UsageArguments};
+use crate::options::GlobalOptions;
+use crate::output::{Output, print};
 
 /// Inspect, administer and query an oteld cluster.
 #[derive(Parser)]
@@ -47,25 +50,10 @@ Exit status: 0 success, 1 the server rejected the request, 2 no response or inva
 Some commands differ; see their --help."
 )]
 pub(crate) struct Arguments {
-    /// Select the output format.
-    #[arg(short, long, global = true, value_enum, default_value = "table")]
-    pub(crate) output: Output,
-    /// Act on this tenant (sent as X-Scope-OrgID).
-    #[arg(long, global = true)]
-    pub(crate) tenant: Option<String>,
-    /// Wait this long for a response, such as 90s or 5m; a bare number is in seconds.
-    #[arg(long, global = true, default_value = "30s", value_name = "DURATION", value_parser = time::parse_timeout)]
-    pub(crate) timeout: Duration,
+    #[command(flatten)]
+    pub(crate) global: GlobalOptions,
     #[command(subcommand)]
     pub(crate) command: Command,
-    #[command(flatten)]
-    pub(crate) connection: Connection,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Output {
-    Table,
-    Json,
 }
 
 #[derive(Subcommand)]
@@ -206,270 +194,55 @@ Examples:
     Completions { shell: clap_complete::Shell },
 }
 
-#[derive(Subcommand)]
-pub(crate) enum ClusterCommand {
-    /// Show the health of the cluster, its meta group, nodes and shards.
-    #[command(after_help = "\
-Exit status:
-  0  healthy: every shard has all its replicas; shards may be moving
-  1  degraded: all data can be read and written, but a replica, node or meta member is missing
-  2  unavailable: some data cannot be read or written, or the endpoint did not respond
-
-Examples:
-  otelctl cluster status
-  otelctl cluster status -o json
-  until otelctl cluster status >/dev/null; do sleep 1; done")]
-    Status,
-    /// Force a new meta Raft group after the old one permanently lost its majority.
-    ///
-    /// Writes and queries work without the meta group; shard moves, node joins and settings changes do not.
-    #[command(after_help = "\
-Without --yes, prints the plan and changes nothing. The endpoint must be an existing node of the cluster.
-If the lost members still have their data directories, restart them instead.
-
-Exit status: 0 the new group has a leader; 1 --yes is required, or the request was rejected.
-
-Examples:
-  otelctl cluster recover
-  otelctl cluster recover --yes
-  otelctl cluster recover new-meta:7070 --yes    # no member survived; new-meta is a new meta node")]
-    Recover {
-        /// Start the new group on this node: a name or inter-node HOST:PORT (default: any reachable meta
-        /// node).
-        node: Option<String>,
-        /// Declare this storage node's data permanently lost. Repeatable; the command tells you when it is
-        /// required.
-        #[arg(long, value_name = "NODE")]
-        lost: Vec<String>,
-        /// Perform the recovery instead of printing the plan.
-        #[arg(long)]
-        yes: bool,
-    },
-}
-
-#[derive(Subcommand)]
-pub(crate) enum NodeCommand {
-    /// List nodes with their address, roles, zone, state, shards, disk usage, ingest rate and last heartbeat.
-    #[command(after_help = "Example:\n  otelctl node list -o json")]
-    List,
-    /// Move all shards off a node so that it can be shut down.
-    #[command(after_help = "\
-Writes and queries continue. The operation keeps running if you interrupt this command; run the command
-again to follow its progress. Fails if too few nodes would remain for the replication factor.
-
-Example:
-  otelctl node drain storage-3 && otelctl node remove storage-3")]
-    Drain {
-        name: String,
-        /// Start the drain without waiting for it to finish.
-        #[arg(long)]
-        no_wait: bool,
-    },
-    /// End a drain and let the node hold shards again.
-    Activate { name: String },
-    /// Remove a drained or permanently lost node from the cluster.
-    ///
-    /// A running node must be drained first. The shards of an unreachable node are first re-replicated from
-    /// their other replicas. The node cannot rejoin with its data directory, but a node with an empty one
-    /// may reuse the name.
-    #[command(after_help = "Example:\n  otelctl node remove storage-3")]
-    Remove {
-        name: String,
-        /// Declare the node dead even if shards lose their quorum. This deletes nothing; see
-        /// `shards accept-loss`.
-        #[arg(long)]
-        lost: bool,
-        /// Do not wait for re-replication. Run the command again afterwards to finish the removal.
-        #[arg(long)]
-        no_wait: bool,
-    },
-}
-
-#[derive(Subcommand)]
-pub(crate) enum RetentionCommand {
-    /// List the default retention of each signal and all tenant overrides.
-    List,
-    /// Set the retention period of metrics, logs, traces or rollups. Older data is deleted in two-hour windows.
-    #[command(after_help = "\
-With --tenant, sets an override for that tenant; pass `everyone` as the period to remove the override.
-Shortening a retention period (the default is `forever`) requires --yes.
-Setting a period for rollups enables them; `off` disables them, and they expire with the default of metrics.
-
-Examples:
-  otelctl retention set rollups-1h 1y
-  otelctl retention set logs 30d --yes
-  otelctl retention set traces forever
-  otelctl --tenant shop retention set logs 1w --yes")]
-    Set {
-        #[arg(value_parser = ["metrics", "logs", "traces", "rollups-1h", "rollups-5m"])]
-        signal: String,
-        /// Retention period such as 36h, 30d, 2w or `forever`; `everyone` removes a tenant's override.
-        keep: String,
-        /// Confirm a shorter retention period, which permanently deletes older data.
-        #[arg(long)]
-        yes: bool,
-    },
-    /// Limit the stored size of a tenant. Its oldest data is deleted first.
-    Size(SizeArguments),
-    /// Add, list or remove rules that retain some rows for a shorter time.
-    #[command(
-        subcommand,
-        after_help = "\
-Examples:
-  otelctl retention rule add logs '{service_name=~\".+\"} | detected_level=\"debug\"' 3d --dry-run
-  otelctl retention rule add traces '{ name = \"GET /health\" }' 6h --yes
-  otelctl retention rule list"
-    )]
-    Rule(RuleCommand),
-    /// Resume retention after a long downtime by confirming this machine's time. Expired data is deleted.
-    #[command(after_help = "\
-If the nodes' clocks jump ahead by more than 6 hours, as after a long downtime, retention pauses for
-24 hours in case the clocks are wrong. This command ends the pause if they agree with this machine's clock.
-
-Example:
-  otelctl retention confirm-time --yes")]
-    ConfirmTime {
-        /// Confirm the time, which permanently deletes the data that has expired by then.
-        #[arg(long)]
-        yes: bool,
-    },
-}
-
-#[derive(Subcommand)]
-pub(crate) enum ShardsCommand {
-    /// List shards with their epoch, replica states and running moves.
-    #[command(after_help = "Example:\n  otelctl shards list")]
-    List,
-    /// Move shards until data is spread evenly across the storage nodes.
-    #[command(after_help = "\
-Rebalancing starts automatically when a storage node joins, and moves a few shards at a time.
-Writes and queries continue. The operation keeps running if you interrupt this command; run the command
-again to follow its progress.
-
-Examples:
-  otelctl shards rebalance --dry-run
-  otelctl shards rebalance
-  otelctl shards rebalance --pause")]
-    Rebalance(RebalanceArguments),
-    /// Change the replication factor (the number of replicas per shard).
-    #[command(after_help = "\
-Lowering the replication factor deletes the surplus replicas and requires --yes.
-Writes and queries continue. The operation keeps running if you interrupt this command; run the command
-again to follow its progress.
-
-Example:
-  otelctl shards replicas 3")]
-    Replicas {
-        /// Replicas per shard, 1 to 7. Requires at least that many storage nodes.
-        replicas: u32,
-        /// Confirm a lower replication factor, which deletes replicas, or a higher one under size limits.
-        #[arg(long)]
-        yes: bool,
-        /// Start the change without waiting for it to finish.
-        #[arg(long)]
-        no_wait: bool,
-    },
-    /// Show or change the shard count. More shards spread the load over more nodes.
-    #[command(after_help = "\
-The new count takes effect for timestamps beyond `ingest.clock_skew_max`, by default about a day from now.
-Older data stays in its current shards until it expires. No data is copied.
-
-Example:
-  otelctl shards count 128")]
-    Count {
-        /// New shard count; about ten per storage node is enough. Omit to show the current count.
-        shards: Option<u32>,
-    },
-    /// Move one replica of a shard to another node. A later rebalance may move it back.
-    #[command(after_help = "Example:\n  otelctl shards move 17 --from storage-1 --to storage-4")]
-    Move {
-        shard: u32,
-        #[arg(long)]
-        from: String,
-        #[arg(long)]
-        to: String,
-        /// Start the move without waiting for it to finish.
-        #[arg(long)]
-        no_wait: bool,
-    },
-    /// Recover shards that permanently lost their quorum. Acknowledged data may be lost.
-    #[command(after_help = "\
-Without --yes, lists the affected shards and changes nothing. If the data directory of a lost replica
-still exists, start its node with that directory instead.
-
-Exit status: 0 nothing is lost, or the loss was accepted; 1 --yes is required.
-
-Example:
-  otelctl shards accept-loss
-  otelctl shards accept-loss --yes")]
-    AcceptLoss {
-        /// Confirm the permanent loss of the listed data.
-        #[arg(long)]
-        yes: bool,
-    },
-    /// Verify that the replicas of each shard hold the same rows. Reads all data, so it can be slow.
-    #[command(after_help = "\
-Rows with timestamps in the last minute are ignored, because they may still be replicating. Only shards
-that differ are listed; -o json shows the row count and hash of every replica.
-
-Exit status: 0 all shards are equal, 1 some differ or could not be verified, 2 no response.
-
-Examples:
-  otelctl shards compare --timeout 600
-  otelctl shards compare 0 17")]
-    Compare {
-        /// Numbers of the shards to compare [default: all]
-        shards: Vec<u32>,
-    },
-}
-
-#[derive(Args)]
-pub(crate) struct RebalanceArguments {
-    /// Show the planned moves and their sizes without changing anything.
-    #[arg(long, conflicts_with_all = ["pause", "resume", "cancel"])]
-    pub(crate) dry_run: bool,
-    /// Let running moves finish, but start no new ones.
-    #[arg(long, conflicts_with_all = ["resume", "cancel"])]
-    pub(crate) pause: bool,
-    /// Resume after --pause (same as passing no option).
-    #[arg(long, conflicts_with = "cancel")]
-    pub(crate) resume: bool,
-    /// Stop rebalancing and roll back running moves.
-    #[arg(long)]
-    pub(crate) cancel: bool,
-    /// Start rebalancing without waiting for it to finish.
-    #[arg(long)]
-    pub(crate) no_wait: bool,
-}
-
-pub(crate) fn parse_signal(text: &str) -> anyhow::Result<Signal> {
-    let signal = Signal::ALL.into_iter().find(|signal| signal.name() == text);
-    signal.context("expected metrics, logs or traces")
-}
-
-/// Returns the directory that a path or a `file://` URL names, or `None` for another URL, even if it lacks a slash.
-pub(crate) fn local_directory(text: &str) -> Option<&Path> {
-    let is_scheme = |start: &str| start.chars().all(|c| c.is_ascii_alphanumeric() || "+-".contains(c));
-    let is_url = text.split_once(":/").is_some_and(|(start, _)| is_scheme(start));
-    text.strip_prefix("file://").or((!is_url).then_some(text)).map(Path::new)
-}
-
-/// Returns the name of a signal's rows, in the plural.
-pub(crate) fn row_unit(signal: Signal) -> &'static str {
-    match signal {
-        Signal::Metrics => "points",
-        Signal::Logs => "log records",
-        Signal::Traces => "spans",
+pub(crate) async fn run(Arguments { global, command }: &Arguments) -> Result<ExitCode, ClientError> {
+    // These commands must work without valid credentials.
+    if let Command::Cert(command) = command {
+        return cert::run(command, global.connection.secrets.as_deref())
+            .map(|()| ExitCode::SUCCESS)
+            .map_err(|error| ClientError::Invalid(format!("{error:#}")));
     }
-}
+    if let Command::Completions { shell } = *command {
+        let mut script = Vec::new();
+        clap_complete::generate(shell, &mut Arguments::command(), "otelctl", &mut script);
+        print(Output::Table, &(), || String::from_utf8_lossy(&script).into_owned());
+        return Ok(ExitCode::SUCCESS);
+    }
 
-pub(crate) fn parse_time(text: &str) -> Result<u64, time::TimeError> {
-    time::parse(text, now_unix_nano())
-}
-
-#[allow(clippy::disallowed_methods, reason = "a command line tool uses the real clock")]
-pub(crate) fn now_unix_nano() -> u64 {
-    std::time::SystemTime::now()
-        .duration_since(std::time::UNIX_EPOCH)
-        .map_or(0, |since| u64::try_from(since.as_nanos()).unwrap_or(u64::MAX))
+    let client = &global.tenant_client(Some(global.timeout))?;
+    let output = global.output;
+    match command {
+        Command::Cluster { command } => cluster::run(client, command, output).await,
+        Command::Node { command } => node::run(client, command, output).await,
+        Command::Shards { command } => shards::run(client, command, output).await,
+        Command::Storage { command } => storage::run(client, global, command.as_ref()).await,
+        Command::Usage(options) => usage::show(client, global, options).await,
+        Command::Cardinality(selection) => cardinality::show(client, selection, output).await,
+        Command::Delete(command) => delete::run(client, global, command).await,
+        Command::Retention { command } => retention::run(client, global, command).await,
+        Command::Rollups => rollups::show(client, output).await,
+        Command::Rules(command) => rules::run(client, global, command).await,
+        Command::Sampling { command } => sampling::run(client, global, command.as_ref()).await,
+        Command::Token(command) => token::run(client, global, command).await.map(|()| ExitCode::SUCCESS),
+        Command::Tenant { command } => {
+            tenant::limits(client, global, command.as_ref()).await.map(|()| ExitCode::SUCCESS)
+        }
+        Command::Redact { command } => {
+            tenant::redact(client, global, command.as_ref()).await.map(|()| ExitCode::SUCCESS)
+        }
+        Command::Backup(options) => Ok(backup::backup(global, options).await),
+        Command::Restore(options) => Ok(backup::restore(global, options).await),
+        Command::Import(options) => import::run(client, global, options).await,
+        Command::Export(options) => export::run(client, global, options).await,
+        Command::Migrate(options) => migrate::run(client, global, options).await,
+        Command::Logs(arguments) => logs::run(client, arguments, output).await,
+        Command::Trace(arguments) => trace::show(client, arguments, output).await,
+        Command::Query { command, explain } => query::run(client, command, *explain, output).await,
+        Command::Similar(arguments) => analysis::similar(client, arguments, output).await,
+        Command::Services(arguments) => services::show(client, arguments, output).await,
+        Command::Errors(arguments) => analysis::errors(client, arguments, output).await,
+        Command::Patterns(arguments) => analysis::patterns(client, arguments, output).await,
+        Command::Diagnose(arguments) => diagnose::run(client, arguments, output).await,
+        Command::Doctor(arguments) => doctor::show(client, arguments, output).await,
+        Command::Cert(_) | Command::Completions { .. } => unreachable!("handled above"),
+    }
 }

@@ -8,7 +8,9 @@ use clap::Args;
 use oteld_client::{Client, ClientError, Credentials};
 use reqwest::{Certificate, Identity};
 
-use crate::cert::{ADMIN_TOKEN, CA_CERTIFICATE};
+/// The names of files in the directory `--secrets`.
+pub(crate) const CA_CERTIFICATE: &str = "ca.crt";
+pub(crate) const ADMIN_TOKEN: &str = "admin.token";
 
 #[derive(Args)]
 #[command(next_help_heading = "Connection")]

@@ -6,7 +6,7 @@ use indicatif::ProgressBar;
 use oteld_client::ClientError;
 use tokio::time::{Instant, sleep};
 
-use crate::arguments::now_unix_nano;
+use crate::time::now_unix_nano;
 
 const BACKOFF_MIN: Duration = Duration::from_millis(250);
 const BACKOFF_MAX: Duration = Duration::from_secs(8);

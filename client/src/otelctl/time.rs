@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use chrono::{DateTime, NaiveDate, NaiveTime, SecondsFormat};
+use oteld_types::Window;
 use thiserror::Error;
 
 const NANOS_PER_SECOND: u64 = 1_000_000_000;
 
 /// The length of a window, the unit of event time in which the cluster stores rows.
-pub(crate) const WINDOW_NANOS: u64 = 7200 * NANOS_PER_SECOND;
+pub(crate) const WINDOW_NANOS: u64 = Window::NANOS;
 
 /// An argument that is not a time or a duration.
 #[derive(Debug, Error, PartialEq, Eq)]
@@ -19,6 +20,18 @@ pub(crate) enum TimeError {
     Time,
     #[error("{text:?} is not a positive duration like 30s, 15m or 1h30m")]
     Duration { text: String },
+}
+
+#[allow(clippy::disallowed_methods, reason = "a command line tool uses the real clock")]
+pub(crate) fn now_unix_nano() -> u64 {
+    std::time::SystemTime::now()
+        .duration_since(std::time::UNIX_EPOCH)
+        .map_or(0, |since| u64::try_from(since.as_nanos()).unwrap_or(u64::MAX))
+}
+
+/// Same as [`parse`], relative to the current time.
+pub(crate) fn parse_time(text: &str) -> Result<u64, TimeError> {
+    parse(text, now_unix_nano())
 }
 
 /// Unix nanoseconds of `now`, an age (`15m`, `1h30m`), unix seconds (`1700000000`, `1700000000.5`), RFC 3339 or a day.

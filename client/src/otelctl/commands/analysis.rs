@@ -2,31 +2,18 @@
 
 use std::process::ExitCode;
 
-use anyhow::Context;
 use clap::{Args, ValueEnum};
 use oteld_api::analysis::{
     ErrorParameters, ErrorSource, Errors, SimilarParameters, SimilarTraces, TraceOverview,
 };
-use oteld_api::data::Time;
 use oteld_client::analysis::{PatternParameters, Patterns};
 use oteld_client::{Client, ClientError};
 
-use crate::arguments::{Output, parse_time};
-use crate::completeness::{self, Limit};
-use crate::status_table::table;
-use crate::time::TimeError;
-
-/// Longer text is cut in tables. JSON output has all of it.
-const CELL_CHARACTERS_MAX: usize = 100;
-
-pub(crate) fn time_argument(text: &str) -> Result<Time, TimeError> {
-    parse_time(text).map(Time::from_unix_nano)
-}
-
-pub(crate) fn trace_id_argument(text: &str) -> anyhow::Result<String> {
-    let is_valid = (1..=32).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_hexdigit());
-    is_valid.then(|| text.to_owned()).context("expected 1 to 32 hexadecimal digits")
-}
+use crate::options::{RangeArguments, trace_id_argument};
+use crate::output::completeness::{self, Limit};
+use crate::output::table::{cell, table};
+use crate::output::text::{counted, milliseconds, whole_seconds};
+use crate::output::{Output, print};
 
 #[derive(Args)]
 #[command(after_help = "\
@@ -45,16 +32,6 @@ pub(crate) struct SimilarArguments {
     limit: usize,
     #[command(flatten)]
     range: RangeArguments,
-}
-
-#[derive(Args)]
-pub(crate) struct RangeArguments {
-    /// Start the range at this time: an age like 15m, a time like 2026-01-31T12:00:00Z, or unix seconds.
-    #[arg(long, visible_alias = "since", value_name = "TIME", value_parser = time_argument)]
-    pub start: Option<Time>,
-    /// End the range at this time, in the same formats as --start.
-    #[arg(long, value_name = "TIME", value_parser = time_argument)]
-    pub end: Option<Time>,
 }
 
 #[derive(Clone, Copy, ValueEnum)]
@@ -119,7 +96,7 @@ pub(crate) async fn similar(
     };
     let (mut response, limit) = Limit::request(*limit, send).await?;
     response.warnings.extend(limit.apply(&mut response.similar, "traces"));
-    crate::print(output, &response, || render_similar(&response));
+    print(output, &response, || render_similar(&response));
     Ok(completeness::report(&response.warnings))
 }
 
@@ -143,7 +120,7 @@ pub(crate) async fn errors(
     if response.groups.len() < response.total_groups {
         response.warnings.push(completeness::truncated(arguments.limit, "groups"));
     }
-    crate::print(output, &response, || render_errors(&response));
+    print(output, &response, || render_errors(&response));
     Ok(completeness::report(&response.warnings))
 }
 
@@ -164,27 +141,11 @@ pub(crate) async fn patterns(
     };
     let (mut response, limit) = Limit::request(*limit, send).await?;
     response.warnings.extend(limit.apply(&mut response.data, "patterns"));
-    crate::print(output, &response, || render_patterns(&response));
+    print(output, &response, || render_patterns(&response));
     Ok(completeness::report(&response.warnings))
 }
 
-/// Shortens text from telemetry, and replaces the control characters with which it could disturb a terminal.
-pub(crate) fn cell(text: &str) -> String {
-    let mut characters = text.chars().map(|character| if character.is_control() { ' ' } else { character });
-    let shown: String = characters.by_ref().take(CELL_CHARACTERS_MAX).collect();
-    if characters.next().is_some() { shown + "…" } else { shown }
-}
-
-pub(crate) fn milliseconds(ms: f64) -> String {
-    format!("{ms:.1} ms")
-}
-
-/// Drops the fraction of an RFC 3339 timestamp in UTC.
-pub(crate) fn whole_seconds(time: &str) -> String {
-    time.split_once('.').map_or_else(|| time.to_owned(), |(seconds, _)| format!("{seconds}Z"))
-}
-
-pub(crate) fn describe_trace(TraceOverview { trace, spans, failed_spans }: &TraceOverview) -> String {
+pub(super) fn describe_trace(TraceOverview { trace, spans, failed_spans }: &TraceOverview) -> String {
     let root = cell(&format!("{}: {}", trace.service, trace.operation));
     let duration = milliseconds(trace.duration_ms);
     format!(
@@ -215,10 +176,6 @@ fn render_similar(response: &SimilarTraces) -> String {
         ]);
     }
     format!("{heading}\n\n{}", rows.trim_fmt())
-}
-
-pub(crate) fn counted(count: u64, noun: &str) -> String {
-    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
 fn render_errors(response: &Errors) -> String {

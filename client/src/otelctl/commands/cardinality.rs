@@ -6,9 +6,9 @@ use clap::Args;
 use oteld_client::cardinality::{Cardinality, CardinalityRequest, NamedCount};
 use oteld_client::{Client, ClientError};
 
-use crate::arguments::{Output, parse_time};
-use crate::completeness;
-use crate::status_table::table;
+use crate::output::table::table;
+use crate::output::{Output, completeness, print};
+use crate::time::parse_time;
 
 #[derive(Args)]
 #[command(after_help = "\
@@ -50,7 +50,7 @@ pub(crate) async fn show(
     if (pairs as u64) < response.data.head_stats.num_label_pairs {
         response.warnings.push(completeness::truncated(pairs, "label pairs"));
     }
-    crate::print(output, &response, || render(&response.data));
+    print(output, &response, || render(&response.data));
     Ok(completeness::report(&response.warnings))
 }
 

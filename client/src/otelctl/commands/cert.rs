@@ -20,11 +20,9 @@ use rand::{Rng, SeedableRng};
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose};
 
-use crate::connection::read;
+use crate::connection::{ADMIN_TOKEN, CA_CERTIFICATE, read};
 use crate::time;
 
-pub(crate) const CA_CERTIFICATE: &str = "ca.crt";
-pub(crate) const ADMIN_TOKEN: &str = "admin.token";
 const CA_KEY: &str = "ca.key";
 /// The `--host` values of a node certificate, for its renewal.
 const HOSTS: &str = "hosts";

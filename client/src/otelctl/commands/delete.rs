@@ -9,9 +9,12 @@ use oteld_client::{Client, ClientError};
 use oteld_types::Signal;
 use serde_json::json;
 
-use crate::arguments::{Arguments, Output, now_unix_nano, parse_signal, parse_time, row_unit};
-use crate::status_table::{format_retention, printable, table};
-use crate::{EXIT_REFUSED, matches_tenant, print, time};
+use crate::options::{GlobalOptions, parse_signal};
+use crate::output::exit::EXIT_REFUSED;
+use crate::output::table::table;
+use crate::output::text::{format_retention, printable, row_unit};
+use crate::output::{Output, print};
+use crate::time::{self, now_unix_nano, parse_time};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -89,7 +92,7 @@ pub(crate) enum RuleCommand {
 
 pub(crate) async fn run(
     client: &Client,
-    arguments: &Arguments,
+    global: &GlobalOptions,
     command: &DeleteCommand,
 ) -> Result<ExitCode, ClientError> {
     let (signal, request) = match command {
@@ -97,22 +100,22 @@ pub(crate) async fn run(
         DeleteCommand::Traces(request) => (Signal::Traces, request),
         DeleteCommand::Metrics(request) => (Signal::Metrics, request),
         DeleteCommand::Status { wait } => {
-            return show(client, arguments, *wait, |status| status.keep_seconds.is_none()).await;
+            return show(client, global, *wait, |status| status.keep_seconds.is_none()).await;
         }
     };
     let rows = DeleteRows {
         start_unix_nano: request.from.unwrap_or(0),
         end_unix_nano: request.to,
-        ..selection(arguments, signal, &request.query, &request.safeguards)
+        ..selection(global, signal, &request.query, &request.safeguards)
     };
-    let Some(id) = delete(client, arguments, rows, &request.safeguards, request.yes).await? else {
+    let Some(id) = delete(client, global, rows, &request.safeguards, request.yes).await? else {
         eprintln!("Nothing was deleted. Pass --yes to delete these rows permanently.");
         return Ok(ExitCode::from(EXIT_REFUSED));
     };
     if request.wait {
         until_erased(client, |status| status.id == id).await?;
     }
-    if arguments.output == Output::Table {
+    if global.output == Output::Table {
         let rest = if request.wait {
             "their bytes are erased"
         } else {
@@ -125,15 +128,15 @@ pub(crate) async fn run(
 
 pub(crate) async fn rules(
     client: &Client,
-    arguments: &Arguments,
+    global: &GlobalOptions,
     command: &RuleCommand,
 ) -> Result<ExitCode, ClientError> {
     match command {
         RuleCommand::Add { signal, query, keep, dry_run, yes, safeguards } => {
             let rows =
-                DeleteRows { keep: Some(keep.clone()), ..selection(arguments, *signal, query, safeguards) };
-            match delete(client, arguments, rows, safeguards, *yes).await? {
-                Some(id) if arguments.output == Output::Table => println!("added retention rule {id}"),
+                DeleteRows { keep: Some(keep.clone()), ..selection(global, *signal, query, safeguards) };
+            match delete(client, global, rows, safeguards, *yes).await? {
+                Some(id) if global.output == Output::Table => println!("added retention rule {id}"),
                 None if !dry_run => {
                     eprintln!("The rule was not added. Pass --yes to delete these rows permanently.");
                     return Ok(ExitCode::from(EXIT_REFUSED));
@@ -142,15 +145,15 @@ pub(crate) async fn rules(
             }
         }
         RuleCommand::List => {
-            return show(client, arguments, false, |status| status.keep_seconds.is_some()).await;
+            return show(client, global, false, |status| status.keep_seconds.is_some()).await;
         }
         RuleCommand::Remove { id } => println!("{}", client.end_retention_rule(*id).await?.message),
     }
     Ok(ExitCode::SUCCESS)
 }
 
-fn selection(arguments: &Arguments, signal: Signal, query: &str, safeguards: &Safeguards) -> DeleteRows {
-    let tenant = arguments.tenant.clone().unwrap_or_else(|| "default".to_owned());
+fn selection(global: &GlobalOptions, signal: Signal, query: &str, safeguards: &Safeguards) -> DeleteRows {
+    let tenant = global.tenant_or_default().to_owned();
     DeleteRows {
         tenant,
         signal,
@@ -163,7 +166,7 @@ fn selection(arguments: &Arguments, signal: Signal, query: &str, safeguards: &Sa
 /// Shows the selected rows, and deletes them if `is_confirmed`. Returns the id of the deletion.
 async fn delete(
     client: &Client,
-    arguments: &Arguments,
+    global: &GlobalOptions,
     mut rows: DeleteRows,
     safeguards: &Safeguards,
     is_confirmed: bool,
@@ -175,14 +178,14 @@ async fn delete(
             // The output of a script must not repeat the secret that it deletes.
             shown.examples.clear();
         }
-        if arguments.output == Output::Table {
+        if global.output == Output::Table {
             println!("{}", describe(&rows, shown));
         }
         // Rows that are newer than the preview must not be deleted unseen.
         rows.end_unix_nano = rows.keep.is_none().then_some(shown.end_unix_nano);
     }
     let id = if is_confirmed { Some(client.delete_rows(&rows).await?.id) } else { None };
-    if arguments.output == Output::Json {
+    if global.output == Output::Json {
         print(Output::Json, &json!({"preview": preview, "id": id}), String::new);
     }
     Ok(id)
@@ -200,18 +203,18 @@ fn describe(rows: &DeleteRows, preview: &DeletionPreview) -> String {
 
 async fn show(
     client: &Client,
-    arguments: &Arguments,
+    global: &GlobalOptions,
     wait: bool,
     is_listed: impl Fn(&DeletionStatus) -> bool,
 ) -> Result<ExitCode, ClientError> {
     let is_listed =
-        |status: &DeletionStatus| is_listed(status) && matches_tenant(arguments, Some(&status.tenant));
+        |status: &DeletionStatus| is_listed(status) && global.matches_tenant(Some(&status.tenant));
     if wait {
         until_erased(client, is_listed).await?;
     }
     let mut statuses = client.deletions().await?;
     statuses.retain(is_listed);
-    print(arguments.output, &statuses, || {
+    print(global.output, &statuses, || {
         let mut rows = table(&["ID", "TENANT", "SIGNAL", "DELETED", "STATE", "QUERY"], &[0]);
         for status in &statuses {
             let range = match status.keep_seconds {

@@ -7,10 +7,12 @@ use oteld_api::analysis::{Anomalies, AnomalyParameters, Breakdown, Call, Evidenc
 use oteld_api::data::Time;
 use oteld_client::{Client, ClientError};
 
-use crate::analysis::{cell, describe_trace, milliseconds, time_argument, trace_id_argument, whole_seconds};
-use crate::arguments::Output;
-use crate::completeness::{self, Limit};
-use crate::status_table::table;
+use super::analysis::describe_trace;
+use crate::options::{time_argument, trace_id_argument};
+use crate::output::completeness::{self, Limit};
+use crate::output::table::{cell, table};
+use crate::output::text::{milliseconds, whole_seconds};
+use crate::output::{Output, print};
 
 /// Spans with a smaller share of the critical path are omitted from its table.
 const SHOWN_PERCENT_MIN: f64 = 0.5;
@@ -52,7 +54,7 @@ pub(crate) async fn run(
 ) -> Result<ExitCode, ClientError> {
     if let Some(trace_id) = &arguments.trace_id {
         let breakdown = client.trace_breakdown(trace_id).await?;
-        crate::print(output, &breakdown, || render_breakdown(&breakdown));
+        print(output, &breakdown, || render_breakdown(&breakdown));
         return Ok(completeness::report(&breakdown.warnings));
     }
     let parameters = |limit| AnomalyParameters {
@@ -66,7 +68,7 @@ pub(crate) async fn run(
         Limit::request(arguments.limit, async |limit| client.anomalies(&parameters(limit)).await).await?;
     anomalies.warnings.extend(limit.apply(&mut anomalies.services, "services"));
     anomalies.warnings.extend(limit.apply(&mut anomalies.repeated_calls, "repeated calls"));
-    crate::print(output, &anomalies, || render_anomalies(&anomalies));
+    print(output, &anomalies, || render_anomalies(&anomalies));
     Ok(completeness::report(&anomalies.warnings))
 }
 

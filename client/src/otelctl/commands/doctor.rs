@@ -6,9 +6,10 @@ use clap::Args;
 use oteld_api::doctor::{DoctorParameters, DoctorReport, Finding, Problem};
 use oteld_client::{Client, ClientError};
 
-use crate::analysis::{RangeArguments, cell, counted, whole_seconds};
-use crate::arguments::Output;
-use crate::completeness;
+use crate::options::RangeArguments;
+use crate::output::table::cell;
+use crate::output::text::{counted, whole_seconds};
+use crate::output::{Output, completeness, print};
 
 /// The exit status of `--check` if there are problems, or no telemetry.
 const EXIT_PROBLEMS: u8 = 4;
@@ -39,7 +40,7 @@ pub(crate) async fn show(
     let DoctorArguments { service, check, range: RangeArguments { start, end } } = arguments;
     let parameters = DoctorParameters { service: service.clone(), start: start.clone(), end: end.clone() };
     let report = client.doctor(&parameters).await?;
-    crate::print(output, &report, || render(&report));
+    print(output, &report, || render(&report));
     let status = completeness::report(&report.warnings);
     let is_healthy = report.services > 0 && report.findings.is_empty();
     Ok(if *check && !is_healthy { EXIT_PROBLEMS.into() } else { status })

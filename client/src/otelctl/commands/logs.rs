@@ -16,11 +16,12 @@ use oteld_query::search::{self, SearchSignal};
 use oteld_query::{Limits, logql};
 use serde_json::Value;
 
-use crate::analysis::trace_id_argument;
-use crate::arguments::{Output, now_unix_nano, parse_time};
-use crate::query::LINES_RANGE_NANOS;
+use super::query;
+use crate::options::trace_id_argument;
+use crate::output::text::escaped;
+use crate::output::{Output, completeness, warn};
 use crate::retry::with_retries;
-use crate::{completeness, query_table, time};
+use crate::time::{self, now_unix_nano, parse_time};
 
 /// The default of `query.entries_max`. A server with a lower limit gets smaller requests.
 const PAGE_LINES_MAX: usize = 5000;
@@ -150,7 +151,7 @@ async fn read_page(
         }
     }
     lines.sort_by_key(|line| line.time_unix_nano);
-    Ok(Lines { has_older: lines.len() >= limit, lines, warnings: query_table::warnings(&answer) })
+    Ok(Lines { has_older: lines.len() >= limit, lines, warnings: query::table::warnings(&answer) })
 }
 
 /// Reads the newest `limit` lines of `time`, in as many pages as it takes.
@@ -201,7 +202,7 @@ pub(crate) async fn run(
     let query = arguments.to_logql()?;
     let read = async |time, limit| read_page(client, &query, time, limit).await;
     let end = arguments.end.unwrap_or_else(now_unix_nano);
-    let start = arguments.start.unwrap_or(end.saturating_sub(LINES_RANGE_NANOS));
+    let start = arguments.start.unwrap_or(end.saturating_sub(query::LINES_RANGE_NANOS));
     if start >= end {
         return Err(ClientError::Invalid("--start must be before the end".to_owned()));
     }
@@ -237,7 +238,7 @@ pub(crate) async fn run(
         if found.has_older {
             eprintln!("warning: lines arrive too fast, so some may be skipped; narrow the query");
         }
-        crate::warn(&found.warnings);
+        warn(&found.warnings);
         if print(&tail.unprinted(found.lines), arguments, output).is_err() {
             return Ok(status);
         }
@@ -308,7 +309,7 @@ impl Line {
                 .iter()
                 .filter_map(|name| Some(format!("  {name}={}", self.label(&name.replace('.', "_"))?))),
         );
-        Vec::from_iter(text.lines().map(printable)).join("\n    ")
+        Vec::from_iter(text.lines().map(escaped)).join("\n    ")
     }
 
     fn to_record(&self) -> LogRecord {
@@ -322,15 +323,6 @@ impl Line {
             labels,
         }
     }
-}
-
-/// Escapes the characters by which telemetry could control a terminal.
-pub(crate) fn printable(text: &str) -> String {
-    let escape = |character: char| match character {
-        _ if character.is_control() && character != '\t' => character.escape_default().to_string(),
-        _ => character.to_string(),
-    };
-    text.chars().map(escape).collect()
 }
 
 #[cfg(test)]

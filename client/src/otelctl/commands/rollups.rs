@@ -5,13 +5,13 @@ use std::process::ExitCode;
 use oteld_api::rollups::Rollups;
 use oteld_client::{Client, ClientError};
 
-use crate::arguments::Output;
-use crate::completeness;
-use crate::status_table::{format_retention, table};
+use crate::output::table::table;
+use crate::output::text::format_retention;
+use crate::output::{Output, completeness, print};
 
 pub(crate) async fn show(client: &Client, output: Output) -> Result<ExitCode, ClientError> {
     let response = client.rollups().await?;
-    crate::print(output, &response, || render(&response));
+    print(output, &response, || render(&response));
     Ok(completeness::report(&response.warnings))
 }
 

@@ -11,10 +11,11 @@ use oteld_api::rules::{AlertStatus, ChangeRules, GroupStatus};
 use oteld_client::{Client, ClientError};
 use oteld_rules::{Language, RuleKind};
 
-use crate::arguments::Arguments;
 use crate::connection::read;
-use crate::status_table::table;
-use crate::{EXIT_REFUSED, print};
+use crate::options::GlobalOptions;
+use crate::output::exit::EXIT_REFUSED;
+use crate::output::print;
+use crate::output::table::table;
 
 /// Ends cycles of symbolic links.
 const DEPTH_MAX: usize = 16;
@@ -71,11 +72,11 @@ struct ValidFile {
 
 pub(crate) async fn run(
     client: &Client,
-    arguments: &Arguments,
+    global: &GlobalOptions,
     command: &RulesCommand,
 ) -> Result<ExitCode, ClientError> {
-    let tenant = arguments.tenant.clone().unwrap_or_else(|| "default".to_owned());
-    let output = arguments.output;
+    let tenant = global.tenant_or_default().to_owned();
+    let output = global.output;
     match command {
         RulesCommand::Check(sources) => {
             let (valid, is_valid) = validate(sources);

@@ -11,9 +11,11 @@ use oteld_types::sampling::{
     AdaptivePolicy, AdaptiveStage, Factors, Policy, Rates, Rule, TailCounts, TailPolicy,
 };
 
-use crate::arguments::Arguments;
-use crate::status_table::table;
-use crate::{EXIT_REFUSED, matches_tenant, print, time};
+use crate::options::GlobalOptions;
+use crate::output::exit::EXIT_REFUSED;
+use crate::output::print;
+use crate::output::table::table;
+use crate::time;
 
 #[derive(Subcommand)]
 pub(crate) enum SamplingCommand {
@@ -109,16 +111,16 @@ fn parse_probability(text: &str) -> Result<f64, &'static str> {
 
 pub(crate) async fn run(
     client: &Client,
-    arguments: &Arguments,
+    global: &GlobalOptions,
     command: Option<&SamplingCommand>,
 ) -> Result<ExitCode, ClientError> {
     let mut all = client.sampling().await?;
     let Some(command) = command else {
-        all.retain(|status| matches_tenant(arguments, Some(&status.tenant)));
-        print(arguments.output, &all, || render(&all));
+        all.retain(|status| global.matches_tenant(Some(&status.tenant)));
+        print(global.output, &all, || render(&all));
         return Ok(ExitCode::SUCCESS);
     };
-    let tenant = arguments.tenant.as_deref().unwrap_or("default");
+    let tenant = global.tenant_or_default();
     let policy = all.into_iter().find(|status| status.tenant == tenant).unwrap_or_default().policy;
     let tenant = tenant.to_owned();
     let expect = Some(policy.clone());
@@ -128,7 +130,7 @@ pub(crate) async fn run(
         return Ok(ExitCode::from(EXIT_REFUSED));
     }
     let response = client.change_sampling(&change).await?;
-    print(arguments.output, &response, || response.message.clone());
+    print(global.output, &response, || response.message.clone());
     Ok(ExitCode::SUCCESS)
 }
 

@@ -6,10 +6,11 @@ use clap::Args;
 use oteld_api::services::{Dependency, Service, ServiceParameters, ServiceStatistics, SpanStatistics};
 use oteld_client::{Client, ClientError};
 
-use crate::analysis::{RangeArguments, cell, milliseconds, whole_seconds};
-use crate::arguments::Output;
-use crate::completeness::{self, Limit};
-use crate::status_table::table;
+use crate::options::RangeArguments;
+use crate::output::completeness::{self, Limit};
+use crate::output::table::{cell, table};
+use crate::output::text::{milliseconds, whole_seconds};
+use crate::output::{Output, print};
 
 #[derive(Args)]
 #[command(after_help = "\
@@ -46,7 +47,7 @@ pub(crate) async fn show(
     for service in &mut response.services {
         response.warnings.extend(limit.apply(&mut service.operations, "operations"));
     }
-    crate::print(output, &response, || render(&response, service.as_deref()));
+    print(output, &response, || render(&response, service.as_deref()));
     Ok(completeness::report(&response.warnings))
 }
 

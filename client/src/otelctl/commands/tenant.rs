@@ -7,9 +7,10 @@ use oteld_api::admin::access::{ChangeTenant, DiscardCount, DiscardExample, Tenan
 use oteld_client::{Client, ClientError};
 use oteld_types::policy::{Quota, RedactionRules, TenantPolicy};
 
-use crate::arguments::Arguments;
-use crate::status_table::table;
-use crate::{matches_tenant, print, time};
+use crate::options::GlobalOptions;
+use crate::output::print;
+use crate::output::table::table;
+use crate::time;
 
 #[derive(Subcommand)]
 pub(crate) enum TenantCommand {
@@ -80,18 +81,18 @@ pub(crate) struct RuleArguments {
 
 pub(crate) async fn limits(
     client: &Client,
-    arguments: &Arguments,
+    global: &GlobalOptions,
     command: Option<&TenantCommand>,
 ) -> Result<(), ClientError> {
     let Some(TenantCommand::Set { name, all_tenants, limits: new }) = command else {
-        return list(client, arguments, render_limits).await;
+        return list(client, global, render_limits).await;
     };
-    if name.as_ref().zip(arguments.tenant.as_ref()).is_some_and(|(name, tenant)| name != tenant) {
+    if name.as_ref().zip(global.tenant.as_ref()).is_some_and(|(name, tenant)| name != tenant) {
         return Err(ClientError::Invalid("the name and --tenant differ; give only one".to_owned()));
     }
     change(
         client,
-        name.as_ref().or(arguments.tenant.as_ref()),
+        name.as_ref().or(global.tenant.as_ref()),
         *all_tenants,
         |TenantPolicy { limits, .. }| {
             for (field, new) in [
@@ -111,14 +112,14 @@ pub(crate) async fn limits(
 
 pub(crate) async fn redact(
     client: &Client,
-    arguments: &Arguments,
+    global: &GlobalOptions,
     command: Option<&RedactCommand>,
 ) -> Result<(), ClientError> {
     use RedactCommand::{Drop, Hash, Mask, Remove};
     let Some(command @ (Drop(rules) | Hash(rules) | Mask(rules) | Remove(rules))) = command else {
-        return list(client, arguments, render_rules).await;
+        return list(client, global, render_rules).await;
     };
-    change(client, arguments.tenant.as_ref(), rules.all_tenants, |policy| {
+    change(client, global.tenant.as_ref(), rules.all_tenants, |policy| {
         let RedactionRules { drop, hash, mask } = &mut policy.redaction;
         for pattern in rules.patterns.iter().cloned() {
             match command {
@@ -136,12 +137,12 @@ pub(crate) async fn redact(
 
 async fn list(
     client: &Client,
-    arguments: &Arguments,
+    global: &GlobalOptions,
     render: fn(&TenantList) -> String,
 ) -> Result<(), ClientError> {
     let mut list = client.tenants().await?;
-    list.tenants.retain(|tenant, _| matches_tenant(arguments, Some(tenant)));
-    print(arguments.output, &list, || render(&list));
+    list.tenants.retain(|tenant, _| global.matches_tenant(Some(tenant)));
+    print(global.output, &list, || render(&list));
     Ok(())
 }
 

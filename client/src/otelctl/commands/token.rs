@@ -8,9 +8,10 @@ use oteld_api::admin::access::{CreateToken, TokenStatus};
 use oteld_client::{Client, ClientError};
 use oteld_types::policy::{Grant, Scope};
 
-use crate::arguments::{Arguments, now_unix_nano};
-use crate::status_table::table;
-use crate::{matches_tenant, print, time, warn};
+use crate::options::GlobalOptions;
+use crate::output::table::table;
+use crate::output::{print, warn};
+use crate::time::{self, now_unix_nano};
 
 const NANOS: u64 = 1_000_000_000;
 
@@ -54,14 +55,14 @@ Examples:
 
 pub(crate) async fn run(
     client: &Client,
-    arguments: &Arguments,
+    global: &GlobalOptions,
     command: &TokenCommand,
 ) -> Result<(), ClientError> {
     match command {
         TokenCommand::Create { scope, all_tenants, name, expires } => {
             let request = CreateToken {
                 name: name.clone().unwrap_or_default(),
-                tenant: arguments.tenant.clone(),
+                tenant: global.tenant.clone(),
                 all_tenants: *all_tenants,
                 scopes: scope.iter().copied().collect(),
                 lifetime_seconds: *expires,
@@ -73,12 +74,12 @@ pub(crate) async fn run(
                 expiry(&created.status.grant)
             );
             warn(&created.warnings);
-            print(arguments.output, &created, || created.token.expose().to_owned());
+            print(global.output, &created, || created.token.expose().to_owned());
         }
         TokenCommand::List => {
             let mut tokens = client.tokens().await?;
-            tokens.retain(|token| matches_tenant(arguments, token.grant.tenant.as_deref()));
-            print(arguments.output, &tokens, || render(&tokens));
+            tokens.retain(|token| global.matches_tenant(token.grant.tenant.as_deref()));
+            print(global.output, &tokens, || render(&tokens));
         }
         TokenCommand::Revoke { id } => {
             // The error of clap would quote the argument, which may be the whole token.

@@ -7,11 +7,11 @@ use oteld_api::data::Span;
 use oteld_api::span_tree::depth_first;
 use oteld_client::{Client, ClientError};
 
-use crate::analysis::{cell, counted, milliseconds, trace_id_argument};
-use crate::arguments::Output;
-use crate::logs::printable;
-use crate::status_table::table;
-use crate::{completeness, time};
+use crate::options::trace_id_argument;
+use crate::output::table::{cell, table};
+use crate::output::text::{counted, escaped, milliseconds};
+use crate::output::{Output, completeness, print};
+use crate::time;
 
 /// Deeper spans are not indented further.
 const INDENT_MAX: usize = 30;
@@ -36,7 +36,7 @@ pub(crate) async fn show(
     output: Output,
 ) -> Result<ExitCode, ClientError> {
     let trace = client.trace(&arguments.trace_id).await?;
-    crate::print(output, &trace, || render(&trace.spans, arguments.attributes));
+    print(output, &trace, || render(&trace.spans, arguments.attributes));
     Ok(completeness::report(&trace.warnings))
 }
 
@@ -51,8 +51,7 @@ fn render(spans: &[Span], shows_attributes: bool) -> String {
         }
         heading.extend(span.error().map(|error| format!("  FAILED {}", cell(&error))));
         let details = if shows_attributes { details(span) } else { Vec::new() };
-        let lines =
-            [heading].into_iter().chain(details.iter().map(|line| format!("  | {}", printable(line))));
+        let lines = [heading].into_iter().chain(details.iter().map(|line| format!("  | {}", escaped(line))));
         let lines = Vec::from_iter(lines.map(|line| "  ".repeat(depth.min(INDENT_MAX)) + &line));
         let offset_ms = (start_of(span) - start) as f64 / 1e6;
         rows.add_row([milliseconds(offset_ms), milliseconds(span.duration_ms), lines.join("\n")]);

@@ -9,9 +9,12 @@ use oteld_api::usage::{ChangeSizeLimit, ClusterUsage, SizeLimitEffect, Usage, Us
 use oteld_client::{Client, ClientError};
 use serde::Serialize;
 
-use crate::arguments::{Arguments, Output};
-use crate::status_table::{format_bytes, printable, table};
-use crate::{EXIT_REFUSED, completeness, matches_tenant, print, time};
+use crate::options::GlobalOptions;
+use crate::output::exit::EXIT_REFUSED;
+use crate::output::table::table;
+use crate::output::text::{abbreviated, format_bytes};
+use crate::output::{Output, completeness, print};
+use crate::time;
 
 /// Longer names are cut in tables. Their commands have the whole text.
 const NAME_CHARS_MAX: usize = 60;
@@ -85,7 +88,7 @@ struct Report {
 
 pub(crate) async fn show(
     client: &Client,
-    arguments: &Arguments,
+    global: &GlobalOptions,
     &UsageArguments { table: only, limit }: &UsageArguments,
 ) -> Result<ExitCode, ClientError> {
     let is_shown = |section| only.is_none_or(|only| only == section);
@@ -103,9 +106,8 @@ pub(crate) async fn show(
     if only != Some(Section::Tenants) {
         report.tenant = Some(client.usage(&UsageParameters { limit: Some(limit) }).await?);
     }
-    print(arguments.output, &report, || {
-        let mut tables =
-            Vec::from_iter(report.cluster.as_ref().map(|usage| tenants(usage, arguments, limit)));
+    print(global.output, &report, || {
+        let mut tables = Vec::from_iter(report.cluster.as_ref().map(|usage| tenants(usage, global, limit)));
         if let Some(usage) = &report.tenant {
             let unread = format!("Metrics not read since {}", time::format(usage.reads_since_unix_nano));
             let lists = [
@@ -138,10 +140,9 @@ fn titled(title: String, rows: &comfy_table::Table, count: usize) -> String {
     }
 }
 
-fn tenants(usage: &ClusterUsage, arguments: &Arguments, limit: usize) -> String {
+fn tenants(usage: &ClusterUsage, global: &GlobalOptions, limit: usize) -> String {
     let mut rows = table(&["TENANT", "SIZE", "LAST DAY", "ROLLUPS", "LIMIT", "TO REDUCE"], &[1, 2, 3, 4]);
-    let selected =
-        Vec::from_iter(usage.tenants.iter().filter(|of| matches_tenant(arguments, Some(&of.tenant))));
+    let selected = Vec::from_iter(usage.tenants.iter().filter(|of| global.matches_tenant(Some(&of.tenant))));
     for of in selected.iter().take(limit) {
         let [bytes, last_day, rollups] = [of.bytes, of.last_day_bytes, of.rollup_bytes].map(format_bytes);
         let limit = of.bytes_max.map_or("-".to_owned(), format_bytes);
@@ -179,27 +180,23 @@ fn consumers(section: Section, title: &str, list: &UsageList) -> String {
 }
 
 fn shortened(name: &str) -> String {
-    match name.char_indices().nth(NAME_CHARS_MAX) {
-        _ if name.is_empty() => "(none)".to_owned(),
-        Some((end, _)) => printable(&name[..end]) + "…",
-        None => printable(name),
-    }
+    if name.is_empty() { "(none)".to_owned() } else { abbreviated(name, NAME_CHARS_MAX) }
 }
 
 pub(crate) async fn change_limit(
     client: &Client,
-    arguments: &Arguments,
+    global: &GlobalOptions,
     &SizeArguments { size: SizeLimit(bytes_max), dry_run, yes }: &SizeArguments,
 ) -> Result<ExitCode, ClientError> {
-    let tenant = arguments.tenant.clone().unwrap_or_else(|| "default".to_owned());
+    let tenant = global.tenant_or_default().to_owned();
     let is_confirmed = yes || bytes_max.is_none() && !dry_run;
     let request = ChangeSizeLimit { tenant, bytes_max, is_confirmed };
     let effect = client.change_size_limit(&request).await?;
-    print(arguments.output, &effect, || describe(&request, &effect));
+    print(global.output, &effect, || describe(&request, &effect));
     if is_confirmed || dry_run {
         return Ok(ExitCode::SUCCESS);
     }
-    if arguments.output == Output::Table {
+    if global.output == Output::Table {
         eprintln!("The limit was not set. Pass --yes to let it delete the oldest data permanently.");
     }
     Ok(ExitCode::from(EXIT_REFUSED))

@@ -5,12 +5,12 @@ use std::process::ExitCode;
 use oteld_api::data::PARTIAL_WARNING_PREFIX;
 use oteld_client::ClientError;
 
-/// The result may lack rows, for example because shards were unavailable.
-pub(crate) const EXIT_PARTIAL: u8 = 3;
+use super::exit::EXIT_PARTIAL;
+use super::warn;
 
 /// Prints the warnings of a response, and returns the exit status of its command.
 pub(crate) fn report(warnings: &[String]) -> ExitCode {
-    crate::warn(warnings);
+    warn(warnings);
     let is_partial = warnings.iter().any(|warning| warning.starts_with(PARTIAL_WARNING_PREFIX));
     ExitCode::from(if is_partial { EXIT_PARTIAL } else { 0 })
 }

@@ -14,13 +14,14 @@ use tokio::time::sleep;
 use super::catalog::{Catalog, describe, path_of};
 use super::encryption::{self, BackupKeys};
 use super::lock::Lock;
+use super::options::BackupArguments;
 use super::sources::{Source, Sources};
 use super::target::Target;
 use super::window::{Copier, WindowCopy, WindowSegments};
-use super::{BackupSummary, Problems, progress, prune};
-use crate::arguments::Arguments;
-use crate::storage_arguments::BackupArguments;
-use crate::{print, time};
+use super::{BackupSummary, Problems, prune};
+use crate::options::GlobalOptions;
+use crate::output::{byte_progress, print};
+use crate::time;
 
 /// Maximum number of windows copied concurrently.
 const WINDOWS_MAX: usize = 4;
@@ -38,15 +39,15 @@ struct Report<'a> {
 }
 
 pub(super) async fn create(
-    arguments: &Arguments,
+    global: &GlobalOptions,
     options: &BackupArguments,
     target: &Target,
     keys: Option<&BackupKeys>,
 ) -> anyhow::Result<Problems> {
-    let client = arguments.connection.client(None)?;
+    let client = global.connection.client(None)?;
     let lock = Lock::acquire(target).await?;
     let outcome = tokio::select! {
-        outcome = create_locked(&client, arguments, options, target, keys, &lock) => outcome,
+        outcome = create_locked(&client, global, options, target, keys, &lock) => outcome,
         error = lock.keep_alive() => Err(error),
         Ok(()) = interruption() => Err(anyhow!("interrupted; the next backup reuses the copied files")),
     };
@@ -65,7 +66,7 @@ async fn interruption() -> std::io::Result<()> {
 
 async fn create_locked(
     client: &Client,
-    arguments: &Arguments,
+    global: &GlobalOptions,
     options: &BackupArguments,
     target: &Target,
     keys: Option<&BackupKeys>,
@@ -80,7 +81,7 @@ async fn create_locked(
     }
     let settings = encryption::protect(exported.for_backup(&cluster), keys, &cluster);
     let mut catalog = Catalog::load(target).await?;
-    let bar = progress(0);
+    let bar = byte_progress(0);
     let earlier = catalog.of_cluster(&cluster.cluster_id).flat_map(|(_, backup)| &backup.windows);
     let copier = Copier {
         client,
@@ -111,7 +112,7 @@ async fn create_locked(
     lock.check().await?;
     target.write(&path_of(&name), backup.encode()).await?;
     let report = Report { backup: BackupSummary::of(&name, &backup), new_bytes: copier.copied_bytes.get() };
-    print(arguments.output, &report, || {
+    print(global.output, &report, || {
         let BackupSummary { bytes, files, is_complete, .. } = report.backup;
         let state = if is_complete { "" } else { " is INCOMPLETE" };
         format!(

@@ -10,8 +10,8 @@ use oteld_api::admin::settings::Setting;
 use oteld_client::manifest::{Backup, BackupSettings, SecretName};
 use oteld_types::policy::Secret;
 
+use super::options::BackupKeyOption;
 use crate::connection;
-use crate::storage_arguments::BackupKeyOption;
 
 /// Minimum length of a key's text. The key derivation is fast, so it would not protect a short password.
 const KEY_BYTES_MIN: usize = 32;

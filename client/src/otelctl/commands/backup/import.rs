@@ -9,11 +9,12 @@ use oteld_api::admin::objects::ObjectState;
 use oteld_client::Client;
 
 use super::Problems;
+use super::options::ImportArguments;
 use super::target::Target;
 use super::upload::{self, Upload};
-use crate::arguments::Arguments;
-use crate::storage_arguments::ImportArguments;
-use crate::{print, time};
+use crate::options::GlobalOptions;
+use crate::output::print;
+use crate::time;
 
 /// An object, with the parts of its name (`docs/format/objects.md`).
 #[derive(Debug, PartialEq, Eq)]
@@ -46,10 +47,10 @@ impl<'a> BucketObject<'a> {
     }
 }
 
-pub(super) async fn import(arguments: &Arguments, options: &ImportArguments) -> anyhow::Result<Problems> {
-    let parameters = upload::parameters(arguments, &options.selection)?;
+pub(super) async fn import(global: &GlobalOptions, options: &ImportArguments) -> anyhow::Result<Problems> {
+    let parameters = upload::parameters(global, &options.selection)?;
     let source = Target::open(&options.url, false)?;
-    let client = arguments.connection.client(None)?;
+    let client = global.connection.client(None)?;
     let own = client.backup_sources(&[]).await?;
     let listing = source.list("").await?;
     let objects = listing.iter().filter_map(|(name, bytes)| BucketObject::parse(name, *bytes));
@@ -81,7 +82,7 @@ pub(super) async fn import(arguments: &Arguments, options: &ImportArguments) -> 
     let uploads = uploads.collect::<Vec<_>>();
     let mut problems = Problems::new();
     let totals = upload::upload_all(&client, &source, &uploads, &mut problems).await?;
-    print(arguments.output, &totals, || {
+    print(global.output, &totals, || {
         let mut text = format!("imported {totals} from {} objects", uploads.len());
         // Replicas whose rows differed each uploaded an object.
         let windows: BTreeSet<_> = objects.iter().filter_map(|object| object.window).collect();

@@ -11,8 +11,7 @@ use tokio::time::{Instant, sleep};
 
 use super::target::Target;
 use super::unique_id;
-use crate::arguments::now_unix_nano;
-use crate::time;
+use crate::time::{self, now_unix_nano};
 
 const LOCKS: &str = "locks";
 

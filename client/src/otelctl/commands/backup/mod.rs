@@ -6,6 +6,7 @@
 //! locks/<id>.json                                lease of a running backup
 //! ```
 
+mod options;
 mod target;
 mod catalog;
 mod deletions;
@@ -26,16 +27,17 @@ use std::process::ExitCode;
 
 use anyhow::bail;
 use bytesize::ByteSize;
-use indicatif::{ProgressBar, ProgressStyle};
 use oteld_client::manifest::{Backup, BackupFile};
 use serde::Serialize;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::arguments::{Arguments, Output, now_unix_nano};
-use crate::storage_arguments::{BackupArguments, ImportArguments, RestoreArguments};
-use crate::{EXIT_UNAVAILABLE, print};
+use crate::options::GlobalOptions;
+use crate::output::exit::EXIT_UNAVAILABLE;
+use crate::output::{Output, byte_progress, print};
+use crate::time::now_unix_nano;
 use catalog::Catalog;
 use encryption::BackupKeys;
+pub(crate) use options::{BackupArguments, ImportArguments, RestoreArguments};
 use target::{FileDigest, Target};
 
 const EXIT_INCOMPLETE: u8 = 1;
@@ -43,40 +45,33 @@ const EXIT_INCOMPLETE: u8 = 1;
 /// What a command that ran to its end could not do, one message each.
 type Problems = Vec<String>;
 
-pub(crate) fn progress(bytes: u64) -> ProgressBar {
-    let bar = ProgressBar::new(bytes);
-    let template =
-        "{bar:30} {binary_bytes} of {binary_total_bytes}, {binary_bytes_per_sec}, about {eta} left {msg}";
-    bar.with_style(ProgressStyle::with_template(template).expect("the template is valid"))
-}
-
 /// Returns a number that differs between processes and between calls.
 fn unique_id() -> u64 {
     xxh3_64(format!("{}/{}", now_unix_nano(), std::process::id()).as_bytes())
 }
 
-pub(crate) async fn backup(arguments: &Arguments, backup: &BackupArguments) -> ExitCode {
+pub(crate) async fn backup(global: &GlobalOptions, backup: &BackupArguments) -> ExitCode {
     let run = async {
-        if arguments.tenant.is_some() {
+        if global.tenant.is_some() {
             bail!("a backup always covers all tenants; omit --tenant here, and pass it to `otelctl restore`");
         }
         let keys = BackupKeys::read(&backup.key)?;
         let target = Target::open(&backup.target, !backup.list && !backup.verify)?;
         match (backup.list, backup.verify) {
-            (true, _) => list(&target, arguments.output).await,
+            (true, _) => list(&target, global.output).await,
             (_, true) => verify(&target, keys.as_ref()).await,
-            _ => create::create(arguments, backup, &target, keys.as_ref()).await,
+            _ => create::create(global, backup, &target, keys.as_ref()).await,
         }
     };
     exit(run.await)
 }
 
-pub(crate) async fn restore(arguments: &Arguments, restore: &RestoreArguments) -> ExitCode {
-    exit(restore::restore(arguments, restore).await)
+pub(crate) async fn restore(global: &GlobalOptions, restore: &RestoreArguments) -> ExitCode {
+    exit(restore::restore(global, restore).await)
 }
 
-pub(crate) async fn import(arguments: &Arguments, import: &ImportArguments) -> ExitCode {
-    exit(import::import(arguments, import).await)
+pub(crate) async fn import(global: &GlobalOptions, import: &ImportArguments) -> ExitCode {
+    exit(import::import(global, import).await)
 }
 
 fn exit(outcome: anyhow::Result<Problems>) -> ExitCode {
@@ -152,7 +147,7 @@ async fn verify(target: &Target, keys: Option<&BackupKeys>) -> anyhow::Result<Pr
         }
     }
 
-    let bar = progress(files.values().map(|(file, _)| file.segment.bytes).fold(0, u64::saturating_add));
+    let bar = byte_progress(files.values().map(|(file, _)| file.segment.bytes).fold(0, u64::saturating_add));
     let mut problems = Problems::new();
     for (name, (file, backups)) in &files {
         let cause = match target.digest(name).await {

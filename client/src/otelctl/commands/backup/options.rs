@@ -1,90 +1,12 @@
-//! Command-line arguments and help text of `otelctl storage`, `backup` and `restore`.
+//! Command-line arguments and help text of `otelctl backup`, `restore` and `storage import`.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::{Args, Subcommand};
+use clap::Args;
 
-use crate::arguments::parse_time;
+use crate::options::Selection;
 use crate::time;
-
-#[derive(Subcommand)]
-pub(crate) enum StorageCommand {
-    /// Download the tiered objects and verify their checksums.
-    #[command(after_help = "\
-Storage nodes read the objects and record the results, so a repaired object stops affecting `cluster status`.
-Also reports objects that no node references. Ignores --tenant, because tenants share objects.
-
-Exit status: 0 all objects are intact, 1 some are missing or corrupt, 2 some could not be checked.
-
-Examples:
-  otelctl storage verify --quick
-  otelctl storage verify --signal logs --start 30d")]
-    Verify {
-        /// Compare names and sizes with a listing, and download only the objects that look faulty.
-        #[arg(long)]
-        quick: bool,
-        #[command(flatten)]
-        selection: Selection,
-    },
-    /// Permanently give up missing or corrupt objects, so that queries and backups no longer fail on them.
-    #[command(after_help = "\
-Checks the objects again and lists them. Without --yes, changes nothing. All storage nodes must be running.
-If the bucket has an older version of an object, put that back instead. To get the rows back from a backup,
-run `otelctl restore` for the listed signal and time range, before or after this command.
-
-Exit status: 0 nothing is lost, or the objects were forgotten; 1 --yes is required, or the request was rejected.
-
-Example:
-  otelctl storage forget --yes")]
-    Forget {
-        /// Forget only these objects [default: all that are known to be faulty or absent from a listing]
-        names: Vec<String>,
-        /// Confirm the permanent loss of the objects' rows.
-        #[arg(long)]
-        yes: bool,
-        /// Proceed even if a replica may have another copy of the rows. Replicas differ until these are restored.
-        #[arg(long, requires = "yes")]
-        force: bool,
-    },
-    /// Recover tiered data from an object store alone, after a cluster or all of its disks were lost.
-    Import(ImportArguments),
-    /// List or delete objects that removed or lost replicas left in the object store.
-    #[command(after_help = "\
-Each replica deletes its own objects, so a lost disk or a removed node leaves objects behind.
-Deleting them requires --yes and a healthy cluster.
-
-Example:
-  otelctl storage orphans --yes")]
-    Orphans {
-        /// Permanently delete the orphaned objects.
-        #[arg(long)]
-        yes: bool,
-    },
-}
-
-/// Selects data by signal and event time.
-#[derive(Args)]
-pub(crate) struct Selection {
-    /// Select only this signal.
-    #[arg(long, value_parser = ["metrics", "logs", "traces"])]
-    pub(crate) signal: Option<String>,
-    /// Select data from this time: an age like 7d, a day like 2026-01-31, or a time like 2026-01-31T12:00:00Z.
-    #[arg(long, value_name = "TIME", value_parser = parse_time)]
-    pub(crate) start: Option<u64>,
-    /// Select data before this time, in the same formats as --start.
-    #[arg(long, value_name = "TIME", value_parser = parse_time)]
-    pub(crate) end: Option<u64>,
-}
-
-impl Selection {
-    /// Returns whether the window of `signal` that starts at `start_unix_nano` overlaps the selection.
-    pub(crate) fn includes(&self, signal: &str, start_unix_nano: u64) -> bool {
-        self.signal.as_deref().is_none_or(|selected| selected == signal)
-            && self.start.is_none_or(|start| start < start_unix_nano.saturating_add(time::WINDOW_NANOS))
-            && self.end.is_none_or(|end| start_unix_nano < end)
-    }
-}
 
 /// The key that protects the secrets in a backup.
 #[derive(Args)]

@@ -11,13 +11,13 @@ use serde::Serialize;
 
 use super::catalog::{Catalog, describe};
 use super::encryption::BackupKeys;
+use super::options::RestoreArguments;
 use super::target::Target;
 use super::upload::{self, Totals, Upload};
 use super::{BackupSummary, Problems};
 use super::{deletions, expiry};
-use crate::arguments::Arguments;
-use crate::print;
-use crate::storage_arguments::{RestoreArguments, Selection};
+use crate::options::{GlobalOptions, Selection};
+use crate::output::print;
 
 #[derive(Serialize)]
 struct Report<'a> {
@@ -32,13 +32,13 @@ struct Report<'a> {
     dropped: &'a [String],
 }
 
-pub(super) async fn restore(arguments: &Arguments, options: &RestoreArguments) -> anyhow::Result<Problems> {
-    let common = upload::parameters(arguments, &options.selection)?;
+pub(super) async fn restore(global: &GlobalOptions, options: &RestoreArguments) -> anyhow::Result<Problems> {
+    let common = upload::parameters(global, &options.selection)?;
     let tenant = common.tenant.as_deref();
     let source = Target::open(&options.source, false)?;
     let catalog = Catalog::load(&source).await?;
     let (name, backup) = select(&catalog, options, &source.name)?;
-    let client = arguments.connection.client(None)?;
+    let client = global.connection.client(None)?;
     let is_selected =
         |window: &&BackupWindow| options.selection.includes(&window.key.signal, window.key.start_unix_nano);
     // Newest first, because users need that data most.
@@ -117,7 +117,7 @@ pub(super) async fn restore(arguments: &Arguments, options: &RestoreArguments) -
         settings: &settings.changes,
         dropped: &all_dropped,
     };
-    print(arguments.output, &report, || {
+    print(global.output, &report, || {
         let bound = if is_exact { "" } else { "at most " };
         format!("backup {name}: changed {} settings, and restored {bound}{totals}", report.settings.len())
     });

@@ -17,7 +17,7 @@ use oteld_client::manifest::BackupFile;
 use reqwest::Url;
 use xxhash_rust::xxh3::Xxh3;
 
-use crate::arguments::local_directory;
+use crate::options::local_directory;
 
 /// A directory or bucket that holds backups. File names use `/` as the separator.
 #[derive(Clone, Debug)]

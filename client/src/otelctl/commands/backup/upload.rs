@@ -15,9 +15,9 @@ use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
 use super::target::{Target, without_xml};
-use super::{Problems, progress, unique_id};
-use crate::arguments::Arguments;
-use crate::storage_arguments::Selection;
+use super::{Problems, unique_id};
+use crate::options::{GlobalOptions, Selection};
+use crate::output::byte_progress;
 
 /// Maximum concurrent uploads. Small, because the server already sends each file to several replicas at once.
 const FILES_MAX: usize = 2;
@@ -81,13 +81,13 @@ impl fmt::Display for Totals {
 ///
 /// # Errors
 /// Fails if the selected time range is empty.
-pub(super) fn parameters(arguments: &Arguments, selection: &Selection) -> anyhow::Result<RestoreParameters> {
+pub(super) fn parameters(global: &GlobalOptions, selection: &Selection) -> anyhow::Result<RestoreParameters> {
     if selection.start.zip(selection.end).is_some_and(|(start, end)| start >= end) {
         bail!("--start must be before --end");
     }
     Ok(RestoreParameters {
         run: format!("{:016x}", unique_id()),
-        tenant: arguments.tenant.clone(),
+        tenant: global.tenant.clone(),
         signal: selection.signal.clone(),
         start_unix_nano: selection.start.unwrap_or(0),
         end_unix_nano: selection.end,
@@ -105,7 +105,7 @@ pub(super) async fn upload_all(
     uploads: &[Upload],
     problems: &mut Problems,
 ) -> anyhow::Result<Totals> {
-    let bar = progress(uploads.iter().map(|upload| upload.bytes).sum());
+    let bar = byte_progress(uploads.iter().map(|upload| upload.bytes).sum());
     let mut totals = Totals::default();
     // The contents of the files with expired rows, and the number of these rows, by signal.
     let mut skipped = BTreeMap::<String, (BTreeSet<&String>, u64)>::new();

@@ -26,10 +26,12 @@ use serde::{Deserialize, Serialize};
 
 use self::directory::{Directory, Progress, Selection};
 use self::part::Part;
-use crate::arguments::{Arguments, local_directory, now_unix_nano, parse_signal, parse_time, row_unit};
-use crate::completeness::EXIT_PARTIAL;
+use crate::options::{GlobalOptions, local_directory, parse_signal};
+use crate::output::exit::EXIT_PARTIAL;
+use crate::output::print;
+use crate::output::text::row_unit;
 use crate::retry::with_retries;
-use crate::{print, time};
+use crate::time::{self, now_unix_nano, parse_time};
 
 #[derive(Args)]
 pub(crate) struct ExportOptions {
@@ -77,7 +79,7 @@ enum Format {
 
 pub(crate) async fn run(
     client: &Client,
-    arguments: &Arguments,
+    global: &GlobalOptions,
     options: &ExportOptions,
 ) -> Result<ExitCode, ClientError> {
     let ExportOptions { signal, query, from, to, format, .. } = options;
@@ -91,7 +93,7 @@ pub(crate) async fn run(
     };
     let start = Progress {
         selection: Selection {
-            tenant: arguments.tenant.clone(),
+            tenant: global.tenant.clone(),
             query: query.clone(),
             from: from.clone(),
             to: to.clone(),
@@ -118,7 +120,7 @@ pub(crate) async fn run(
     if is_piped {
         eprintln!("{summary}");
     } else {
-        print(arguments.output, &export.progress, || summary);
+        print(global.output, &export.progress, || summary);
     }
     if *omitted_rows > 0 {
         eprintln!(

@@ -35,9 +35,10 @@ pub(crate) use self::options::ImportOptions;
 use self::reader::{Chunk, Cursor, Reader};
 use self::report::{Report, Summary};
 use self::sender::{Sender, check_access};
-use crate::arguments::Arguments;
 use crate::checkpoint::Checkpoint;
-use crate::{EXIT_REFUSED, backup, print};
+use crate::options::GlobalOptions;
+use crate::output::exit::EXIT_REFUSED;
+use crate::output::{byte_progress, print};
 
 /// No further chunk is sent while this many bytes are unacknowledged.
 const IN_FLIGHT_BYTES_MAX: usize = 16 << 20;
@@ -46,7 +47,7 @@ const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) async fn run(
     client: &Client,
-    arguments: &Arguments,
+    global: &GlobalOptions,
     options: &ImportOptions,
 ) -> Result<ExitCode, ClientError> {
     check_access(client).await?;
@@ -54,7 +55,7 @@ pub(crate) async fn run(
     let mut checkpoints = Vec::new();
     for path in &options.files {
         let report = Report::new(path.display().to_string(), progress_bar(path));
-        let checkpoint = checkpoint_of(path, arguments, options);
+        let checkpoint = checkpoint_of(path, global, options);
         let mut import = FileImport { options, report, checkpoint, unsaved: None };
         let result = match import.open(path) {
             Ok(reader) => import.send(client, reader).await,
@@ -71,20 +72,20 @@ pub(crate) async fn run(
     }
     // The next run must retry the failed lines, and cannot know whether the cluster still has the others.
     checkpoints.into_iter().for_each(Checkpoint::remove);
-    print(arguments.output, &summaries, || summaries.iter().map(|summary| format!("{summary}\n")).collect());
+    print(global.output, &summaries, || summaries.iter().map(|summary| format!("{summary}\n")).collect());
     let is_complete = summaries.iter().all(|summary| summary.failed_lines == 0 && summary.error.is_none());
     Ok(ExitCode::from(if is_complete { 0 } else { EXIT_REFUSED }))
 }
 
 /// Returns the checkpoint for importing `file` with these options; `None` if the file is a pipe.
-fn checkpoint_of(file: &Path, arguments: &Arguments, options: &ImportOptions) -> Option<Checkpoint> {
+fn checkpoint_of(file: &Path, global: &GlobalOptions, options: &ImportOptions) -> Option<Checkpoint> {
     let file = std::path::absolute(file).ok().filter(|file| file.is_file())?;
-    Checkpoint::new("import", (file, &options.parsing), arguments, options.state_dir.as_deref())
+    Checkpoint::new("import", (file, &options.parsing), global, options.state_dir.as_deref())
 }
 
 fn progress_bar(path: &Path) -> ProgressBar {
     match path.metadata() {
-        Ok(metadata) if metadata.is_file() => backup::progress(metadata.len()),
+        Ok(metadata) if metadata.is_file() => byte_progress(metadata.len()),
         _ => {
             let style = ProgressStyle::with_template("{binary_bytes}, {binary_bytes_per_sec} {msg}");
             ProgressBar::no_length().with_style(style.expect("the template is valid"))

@@ -21,7 +21,7 @@ use super::records::{Joiner, Record};
 use super::report::{Items, Problem};
 use super::text::{self, TextBatch, TextState};
 use super::timestamps::TimestampParser;
-use crate::arguments::now_unix_nano;
+use crate::time::now_unix_nano;
 
 /// Limits on the lines that are buffered to find the first timestamp and the usual layout.
 const LOOKAHEAD_LINES_MAX: usize = 1000;

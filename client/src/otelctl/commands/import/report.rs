@@ -7,7 +7,7 @@ use indicatif::ProgressBar;
 use oteld_types::Signal;
 use serde::{Deserialize, Serialize};
 
-use crate::analysis::counted;
+use crate::output::text::counted;
 use crate::time;
 
 /// Maximum number of warnings that are printed per file. Failures are always printed.

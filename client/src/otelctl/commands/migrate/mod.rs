@@ -42,10 +42,12 @@ use self::sink::{Item, Queue, Tally};
 use self::slices::{MILLISECOND_NANOS, Slices};
 use self::source::Source;
 use self::verify::{Counter, Report, unit};
-use crate::arguments::{Arguments, now_unix_nano};
 use crate::checkpoint::Checkpoint;
+use crate::options::GlobalOptions;
+use crate::output::exit::{EXIT_DIFFERENT, EXIT_REFUSED};
+use crate::output::print;
 use crate::retry::{is_retryable, with_retries};
-use crate::{EXIT_DIFFERENT, EXIT_REFUSED, print, time};
+use crate::time::{self, now_unix_nano};
 
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -60,12 +62,12 @@ enum Failure {
 
 pub(crate) async fn run(
     client: &Client,
-    arguments: &Arguments,
+    global: &GlobalOptions,
     options: &MigrateOptions,
 ) -> Result<ExitCode, ClientError> {
-    match migrate(client, arguments, options).await {
+    match migrate(client, global, options).await {
         Ok(report) => {
-            print(arguments.output, &report, || report.to_string());
+            print(global.output, &report, || report.to_string());
             Ok(ExitCode::from(if report.is_exact() { 0 } else { EXIT_DIFFERENT }))
         }
         Err(Failure::Source(error)) => {
@@ -78,7 +80,7 @@ pub(crate) async fn run(
 
 async fn migrate(
     client: &Client,
-    arguments: &Arguments,
+    global: &GlobalOptions,
     options: &MigrateOptions,
 ) -> Result<Report, Failure> {
     let invalid = |error: anyhow::Error| Failure::Other(ClientError::Invalid(format!("{error:#}")));
@@ -93,7 +95,7 @@ async fn migrate(
 
     let account = (&access.source_tenant, &access.source_user, &access.source_token);
     let input = (kind, url, account, &selector.text, from, to);
-    let checkpoint = Checkpoint::new("migrate", input, arguments, options.state_dir.as_deref());
+    let checkpoint = Checkpoint::new("migrate", input, global, options.state_dir.as_deref());
     let saved = checkpoint.as_ref().filter(|_| !options.restart).and_then(Checkpoint::load::<Progress>);
     if let Some(saved) = &saved {
         eprintln!(
@@ -109,7 +111,7 @@ async fn migrate(
     let mut writer = Writer { client, options, bar, progress, checkpoint };
 
     let result = match copy(Reader { source, selector, options, bar }, &mut writer).await {
-        Ok(()) => verify(arguments, selector, &writer).await.map_err(Failure::Other),
+        Ok(()) => verify(global, selector, &writer).await.map_err(Failure::Other),
         Err(failure) => Err(failure),
     };
     bar.finish_and_clear();
@@ -150,13 +152,13 @@ async fn copy(reader: Reader<'_>, writer: &mut Writer<'_>) -> Result<(), Failure
 }
 
 async fn verify(
-    arguments: &Arguments,
+    global: &GlobalOptions,
     selector: &Selector,
     writer: &Writer<'_>,
 ) -> Result<Report, ClientError> {
     let Writer { options, bar, progress, .. } = writer;
     // A count can take longer than --timeout. The server ends it after its own timeout, which shortens the slices.
-    let client = &arguments.tenant.iter().fold(arguments.connection.client(None)?, Client::with_tenant);
+    let client = &global.tenant_client(None)?;
     bar.reset();
     bar.set_length(progress.windows.len() as u64);
     bar.set_prefix("comparing the counts");

@@ -11,7 +11,7 @@ use reqwest::header::{CONTENT_ENCODING, CONTENT_TYPE};
 use tokio::sync::mpsc;
 use xxhash_rust::xxh3::xxh3_128;
 
-use crate::arguments::now_unix_nano;
+use crate::time::now_unix_nano;
 
 /// A request is sent when it has this many bytes before compression.
 pub(super) const REQUEST_BYTES: usize = 1 << 20;

@@ -3,9 +3,9 @@
 use bytesize::ByteSize;
 use oteld_api::profile::{Counters, LeafCall, LeafProfile, QueryProfile, StageTime};
 
-use crate::status_table::table;
+use crate::output::table::table;
 
-pub(crate) fn render(profile: &QueryProfile) -> String {
+pub(super) fn render(profile: &QueryProfile) -> String {
     let mut sections = plans(&profile.leaves);
     if !profile.leaves.is_empty() {
         sections.extend([counters(profile), leaf_times(&profile.leaves), notes(profile)]);

@@ -1,17 +1,21 @@
 //! `otelctl query`: runs PromQL, LogQL and TraceQL.
 
+mod explain;
+pub(super) mod table;
+
 use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use oteld_client::{Client, ClientError, Language, QueryTime};
 
-use crate::arguments::{Output, now_unix_nano, parse_time};
-use crate::completeness::{self, Limit};
-use crate::{EXIT_REFUSED, explain, print, query_table, time};
+use crate::output::completeness::{self, Limit};
+use crate::output::exit::EXIT_REFUSED;
+use crate::output::{Output, print};
+use crate::time::{self, now_unix_nano, parse_time};
 
 /// Default time range of log queries: one hour.
-pub(crate) const LINES_RANGE_NANOS: u64 = 3_600_000_000_000;
+pub(super) const LINES_RANGE_NANOS: u64 = 3_600_000_000_000;
 
 /// Default numbers of log lines and traces, as in Loki and Tempo.
 const LINES_LIMIT: usize = 100;
@@ -90,11 +94,11 @@ pub(crate) async fn run(
         let default = if language == Language::LogQl { LINES_LIMIT } else { TRACES_LIMIT };
         let (mut answer, limit) =
             Limit::request(query.limit.unwrap_or(default), async |limit| send(Some(limit)).await).await?;
-        query_table::apply_limit(&mut answer, limit);
+        table::apply_limit(&mut answer, limit);
         answer
     };
-    print(output, &answer, || query_table::render(&answer));
-    Ok(completeness::report(&query_table::warnings(&answer)))
+    print(output, &answer, || table::render(&answer));
+    Ok(completeness::report(&table::warnings(&answer)))
 }
 
 fn when(language: Language, query: &QueryArguments) -> QueryTime {

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::completeness::Limit;
-use crate::status_table::table;
+use crate::output::completeness::Limit;
+use crate::output::table::table;
 use crate::time;
 
 /// The `data` field of a Prometheus or Loki query response.

@@ -9,10 +9,11 @@ use indicatif::ProgressBar;
 use oteld_api::admin::objects::{ForgetObjects, ObjectInventory, ObjectState, TieredObject, VerifyObject};
 use oteld_client::{Client, ClientError};
 
-use crate::arguments::Arguments;
-use crate::status_table::table;
-use crate::storage_arguments::Selection;
-use crate::{EXIT_REFUSED, EXIT_UNAVAILABLE, print, time};
+use crate::options::{GlobalOptions, Selection};
+use crate::output::exit::{EXIT_REFUSED, EXIT_UNAVAILABLE};
+use crate::output::print;
+use crate::output::table::table;
+use crate::time;
 
 /// Maximum number of objects verified concurrently.
 const OBJECTS_MAX: usize = 4;
@@ -28,19 +29,19 @@ fn is_suspect(object: &TieredObject) -> bool {
     !object.is_listed || state_of(object) != ObjectState::Intact
 }
 
-pub(crate) async fn verify(
-    arguments: &Arguments,
+pub(super) async fn verify(
+    global: &GlobalOptions,
     quick: bool,
     selection: &Selection,
 ) -> Result<ExitCode, ClientError> {
-    let client = arguments.connection.client(None)?;
+    let client = global.connection.client(None)?;
     let mut inventory = client.object_inventory().await?;
     inventory.objects.retain(|object| selection.includes(&object.signal, object.start_unix_nano));
     let due = inventory.objects.iter_mut().filter(|object| !quick || is_suspect(object));
     let errors = verify_all(&client, due.collect()).await;
     inventory.unreachable.extend(errors);
     let has_faults = inventory.objects.iter().any(|object| state_of(object) != ObjectState::Intact);
-    print(arguments.output, &inventory, || report(&inventory));
+    print(global.output, &inventory, || report(&inventory));
     inventory.unreachable.iter().for_each(|error| eprintln!("otelctl: the check is incomplete: {error}"));
     Ok(ExitCode::from(match (has_faults, inventory.unreachable.is_empty()) {
         (true, _) => EXIT_REFUSED,
@@ -49,13 +50,13 @@ pub(crate) async fn verify(
     }))
 }
 
-pub(crate) async fn forget(
-    arguments: &Arguments,
+pub(super) async fn forget(
+    global: &GlobalOptions,
     names: &[String],
     yes: bool,
     force: bool,
 ) -> Result<ExitCode, ClientError> {
-    let client = arguments.connection.client(None)?;
+    let client = global.connection.client(None)?;
     let ObjectInventory { mut objects, unreachable: mut errors, .. } = client.object_inventory().await?;
     objects.retain(|object| if names.is_empty() { is_suspect(object) } else { names.contains(&object.name) });
     errors.extend(verify_all(&client, objects.iter_mut().collect()).await);
@@ -66,7 +67,7 @@ pub(crate) async fn forget(
         errors.iter().for_each(|error| eprintln!("otelctl: cannot forget objects: {error}"));
         return Ok(ExitCode::from(EXIT_REFUSED));
     }
-    print(arguments.output, &objects, || {
+    print(global.output, &objects, || {
         if objects.is_empty() {
             "No object is known to be missing or corrupt. `otelctl storage verify` reads them all.".to_owned()
         } else {

@@ -12,7 +12,7 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::routing::post;
 use axum::{Json, Router};
 use bytes::Bytes;
-use clap::Parser;
+use clap::{Parser, Subcommand};
 use oteld_api::prompb::{List, TimeSeries};
 use oteld_query::promql::STALE;
 use prost::Message;
@@ -21,13 +21,26 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::verify::Report;
-use super::{Failure, migrate, time};
-use crate::arguments::{Arguments, Command};
+use super::{Failure, MigrateOptions, migrate, time};
+use crate::options::GlobalOptions;
 
 /// The start of a window.
 const START_SECONDS: u64 = 1_699_999_200;
 
 type Parameters = BTreeMap<String, String>;
+
+#[derive(Parser)]
+struct CommandLine {
+    #[command(flatten)]
+    global: GlobalOptions,
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Subcommand)]
+enum Command {
+    Migrate(MigrateOptions),
+}
 
 /// The rows of the stub of oteld, under the identities that the server gives them.
 #[derive(Default)]
@@ -148,10 +161,10 @@ impl Fixture {
         let state_dir = self.state_dir.path().to_str().unwrap();
         let command = ["otelctl", "--endpoint", &self.endpoint, "migrate", kind, &self.source];
         let options = ["--from", &from, "--to", &to, "--state-dir", state_dir];
-        let arguments = Arguments::parse_from([&command, further, &options].concat());
-        let Command::Migrate(options) = &arguments.command else { unreachable!() };
-        let client = arguments.connection.client(None).unwrap();
-        migrate(&client, &arguments, options).await.map_err(|failure| match failure {
+        let CommandLine { global, command: Command::Migrate(options) } =
+            CommandLine::parse_from([&command, further, &options].concat());
+        let client = global.connection.client(None).unwrap();
+        migrate(&client, &global, &options).await.map_err(|failure| match failure {
             Failure::Source(error) => error,
             Failure::Other(error) => error.into(),
         })
