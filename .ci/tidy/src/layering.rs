@@ -1,7 +1,7 @@
 //! Checks the top-level folders, and the dependencies between crates and between modules.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use crate::fail_with;
 use crate::tree::{TIDY, WORKSPACE_HACK, members, read, root, rust_files};
@@ -44,7 +44,8 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
     ("benches", &["proto/types"]),
 ];
 
-/// The top-level modules that each top-level module may import, by crate. The graph is acyclic.
+/// The top-level modules that each top-level module may import, by crate or by source folder. The graph is
+/// acyclic.
 const MAY_IMPORT: &[(&str, &[(&str, &str)])] = &[
     (
         "node/store",
@@ -182,6 +183,51 @@ const MAY_IMPORT: &[(&str, &[(&str, &str)])] = &[
             ("cli", "config faults signals tls telemetry server dev inspect"),
         ],
     ),
+    (
+        "client/src/otelctl",
+        &[
+            ("time", ""),
+            ("output", ""),
+            ("connection", ""),
+            ("options", "time output connection"),
+            ("topology", ""),
+            ("retry", "time"),
+            ("checkpoint", "options"),
+            ("commands", "time output connection options topology retry checkpoint"),
+            ("cli", "output options commands"),
+        ],
+    ),
+    (
+        "client/src/otelctl/commands",
+        &[
+            ("analysis", ""),
+            ("backup", ""),
+            ("cardinality", ""),
+            ("cert", ""),
+            ("delete", ""),
+            ("doctor", ""),
+            ("export", ""),
+            ("import", ""),
+            ("migrate", ""),
+            ("node", ""),
+            ("query", ""),
+            ("rollups", ""),
+            ("rules", ""),
+            ("sampling", ""),
+            ("services", ""),
+            ("shards", ""),
+            ("tenant", ""),
+            ("token", ""),
+            ("trace", ""),
+            ("usage", ""),
+            // Commands that reuse a part of another one.
+            ("cluster", "node"),
+            ("diagnose", "analysis"),
+            ("logs", "query"),
+            ("retention", "delete usage"),
+            ("storage", "backup"),
+        ],
+    ),
 ];
 
 /// Third-party crates that only some crates may depend on, and why.
@@ -253,12 +299,29 @@ fn crate_dependencies_follow_the_layering() {
     fail_with("crate dependencies not allowed by MAY_DEPEND_ON", &findings);
 }
 
-/// Returns the top-level modules referenced by a line of code in a file `depth` modules below the crate root.
-fn modules_named_in(line: &str, depth: usize) -> Vec<String> {
+/// Returns the top-level modules referenced by a line of code in a file `depth` modules below their parent,
+/// whose path is `parent`, such as `crate::`.
+fn modules_named_in(line: &str, parent: &str, depth: usize) -> Vec<String> {
     let up = "super::".repeat(depth);
-    let paths = line.split("crate::").skip(1).chain(line.split(&up).skip(1));
+    let paths = line.split(parent).skip(1).chain(line.split(&up).skip(1));
     let first = |path: &str| path.chars().take_while(|c| c.is_ascii_lowercase() || *c == '_').collect();
     paths.map(first).collect()
+}
+
+/// Returns the folder of the modules in a row of [`MAY_IMPORT`].
+fn source_folder(row: &str) -> PathBuf {
+    let is_crate = root().join(row).join("Cargo.toml").exists();
+    if is_crate { Path::new(row).join("src") } else { PathBuf::from(row) }
+}
+
+/// Returns the start of the paths of the modules in a folder, such as `crate::commands::`.
+fn module_path(folder: &Path) -> String {
+    match folder.parent().zip(folder.file_name()) {
+        Some((parent, name)) if root().join(folder).join("mod.rs").exists() => {
+            format!("{}{}::", module_path(parent), name.display())
+        }
+        _ => "crate::".to_owned(),
+    }
 }
 
 #[test]
@@ -267,13 +330,14 @@ fn module_imports_follow_the_layering() {
     for (member, modules) in MAY_IMPORT {
         let modules: BTreeMap<&str, Vec<&str>> =
             modules.iter().map(|(module, allowed)| (*module, allowed.split(' ').collect())).collect();
-        let sources = Path::new(member).join("src");
+        let sources = source_folder(member);
+        let parent = module_path(&sources);
         for file in rust_files().into_iter().filter(|file| file.starts_with(&sources)) {
             let within = file.strip_prefix(&sources).expect("below the sources").with_extension("");
             let names: Vec<String> = within.iter().map(|part| part.to_string_lossy().into_owned()).collect();
             let own = names[0].as_str();
             let depth = names.iter().filter(|name| *name != "mod").count();
-            if ["lib", "main"].contains(&own) {
+            if ["lib", "main", "mod"].contains(&own) {
                 continue;
             }
             let Some(allowed) = modules.get(own) else {
@@ -284,7 +348,7 @@ fn module_imports_follow_the_layering() {
                 let named = if line.trim_start().starts_with("//") {
                     Vec::new()
                 } else {
-                    modules_named_in(line, depth)
+                    modules_named_in(line, &parent, depth)
                 };
                 let is_wrong = |name: &String| {
                     name != own && modules.contains_key(name.as_str()) && !allowed.contains(&name.as_str())
