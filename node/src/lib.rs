@@ -8,6 +8,7 @@ pub mod telemetry;
 pub mod tenancy;
 pub mod cluster_view;
 pub mod peers;
+mod parameters;
 mod rejection;
 pub mod auth;
 pub mod quota;

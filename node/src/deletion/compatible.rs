@@ -1,7 +1,6 @@
 //! Loki's `delete` and Prometheus' `delete_series`. They act on the tenant in `X-Scope-OrgID`, and include the end time.
 
-use axum::extract::rejection::FormRejection;
-use axum::extract::{Form, FromRequest, Query, Request, State};
+use axum::extract::{FromRequest, Request, State};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::routing::post;
@@ -14,6 +13,7 @@ use super::Deletions;
 use super::http::describe;
 use crate::admin::topology::AdminError;
 use crate::auth::AuditDetail;
+use crate::parameters::{Dialect, ParameterList};
 use crate::read::{loki, prometheus};
 use crate::tenancy::requested_tenant;
 
@@ -28,36 +28,25 @@ pub(super) fn router() -> Router<Deletions> {
 }
 
 /// The parameters in the URL and in the form body of a request.
-struct Parameters(Vec<(String, String)>);
+struct Parameters {
+    list: ParameterList,
+}
 
 impl<S: Send + Sync> FromRequest<S> for Parameters {
     type Rejection = AdminError;
 
-    async fn from_request(request: Request, state: &S) -> Result<Self, AdminError> {
-        let Query::<Vec<_>>(mut pairs) =
-            Query::try_from_uri(request.uri()).map_err(|error| AdminError::Invalid(error.body_text()))?;
-        match Form::<Vec<_>>::from_request(request, state).await {
-            Ok(Form(in_form)) => pairs.extend(in_form),
-            Err(FormRejection::InvalidFormContentType(_)) => {}
-            Err(error) => return Err(AdminError::Invalid(error.body_text())),
-        }
-        Ok(Parameters(pairs))
+    async fn from_request(request: Request, _: &S) -> Result<Self, AdminError> {
+        let list = ParameterList::of_request(request, Dialect::Deletion).await;
+        Ok(Parameters { list: list.map_err(|error| AdminError::Invalid(error.body_text()))? })
     }
 }
 
 impl Parameters {
-    fn all<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {
-        self.0
-            .iter()
-            .filter(move |(other, value)| other == name && !value.is_empty())
-            .map(|(_, value)| &**value)
-    }
-
     fn time(&self, name: &str, parse: impl Fn(&str) -> Option<u64>) -> Result<Option<u64>, AdminError> {
         let invalid = |text| {
             AdminError::Invalid(format!("invalid `{name}` {text:?}: expected Unix seconds or RFC 3339"))
         };
-        self.all(name).next().map(|text| parse(text).ok_or_else(|| invalid(text))).transpose()
+        self.list.get(name).map(|text| parse(text).ok_or_else(|| invalid(text))).transpose()
     }
 }
 
@@ -73,9 +62,9 @@ async fn delete(
     parameters: &Parameters,
     name: &str,
 ) -> Result<Response, AdminError> {
-    let may_select_all = parameters.all("all").any(|value| value == "true");
+    let may_select_all = parameters.list.all("all").any(|value| value == "true");
     let mut valid = Vec::new();
-    for query in parameters.all(name) {
+    for query in parameters.list.all(name) {
         let request = DeleteRows { query: query.to_owned(), may_select_all, ..template.clone() };
         valid.push(deletions.validate(request).await?);
     }

@@ -11,6 +11,8 @@ use oteld_env::{Stage, Stages};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use crate::parameters::ParameterList;
+
 /// Maximum number of leaf calls that a profile lists individually.
 const LEAF_CALLS_MAX: usize = 256;
 
@@ -52,8 +54,8 @@ impl Recorder {
 }
 
 /// Records the parameters in the request body, which middleware cannot read without consuming the body.
-pub(super) fn record_form(pairs: &[(String, String)]) {
-    let pairs = pairs.iter().take(FORM_PARAMETERS_MAX);
+pub(super) fn record_form(parameters: &ParameterList) {
+    let pairs = parameters.form_pairs().take(FORM_PARAMETERS_MAX);
     Recorder::current().lock().form = pairs.map(|(name, value)| (truncate(name), truncate(value))).collect();
 }
 

@@ -7,18 +7,17 @@
 use std::time::Duration;
 
 use axum::body::{Body, to_bytes};
-use axum::extract::{Form, FromRequest, Query, Request};
+use axum::extract::Request;
 use axum::middleware::Next;
 use axum::response::Response;
-use bytes::Bytes;
 use http::request::Parts;
-use http::{Method, StatusCode, header};
+use http::{Method, StatusCode};
+use thiserror::Error;
 use tokio::time::timeout;
 
+use crate::parameters::{ParameterList, is_form};
 use crate::rejection::reject;
 use crate::tenancy::RequestContext;
-
-type Pairs = Vec<(String, String)>;
 
 /// A client that stalls while it sends a form must not keep its query permit.
 const FORM_TIMEOUT: Duration = Duration::from_secs(10);
@@ -68,74 +67,88 @@ const PARAMETERS: [(&str, &[&str]); 24] = [
 /// The labels by which selectors of Mimir and Loki select a shard. No stored series has them.
 const SHARD_LABELS: [&str; 2] = ["__query_shard__", "__cortex_shard__"];
 
+const WRONG_RESULT: &str = "is not supported, and the result would be wrong without it";
+
+/// The reason why a request is rejected.
+#[derive(Debug, Error)]
+enum RestrictionError {
+    #[error("the request body is too large, or did not arrive in time")]
+    IncompleteBody,
+    #[error(
+        "cannot read parameters from the request body: send them in the URL, or by POST as \
+         application/x-www-form-urlencoded"
+    )]
+    UnreadableBody,
+    #[error("the header {0} {WRONG_RESULT}")]
+    Header(&'static str),
+    #[error("the header {0} is not supported: select the tenant with X-Scope-OrgID")]
+    TenantHeader(&'static str),
+    #[error("the parameter `{0}` of this endpoint {WRONG_RESULT}")]
+    Parameter(String),
+    #[error("the matcher `{0}` {WRONG_RESULT}")]
+    Matcher(&'static str),
+}
+
 /// Middleware that buffers the body, and responds with 400 if the request has an unsupported restriction.
 pub(crate) async fn reject_unsupported(request: Request, next: Next) -> Response {
     let (head, body) = request.into_parts();
     let checked = match timeout(FORM_TIMEOUT, to_bytes(body, FORM_BYTES_MAX)).await {
-        Ok(Ok(form)) => check(&head, &form).await.map(|()| form),
-        _ => Err("the request body is too large, or did not arrive in time".to_owned()),
+        Ok(Ok(form)) => check(&head, &form).map(|()| form),
+        _ => Err(RestrictionError::IncompleteBody),
     };
     match checked {
         Ok(form) => next.run(Request::from_parts(head, form.into())).await,
-        Err(message) => {
-            reject(Request::from_parts(head, Body::empty()), StatusCode::BAD_REQUEST, &message).await
+        Err(error) => {
+            reject(Request::from_parts(head, Body::empty()), StatusCode::BAD_REQUEST, &error.to_string())
+                .await
         }
     }
 }
 
-async fn check(head: &Parts, form: &Bytes) -> Result<(), String> {
+fn check(head: &Parts, form: &[u8]) -> Result<(), RestrictionError> {
     check_headers(head)?;
-    let Query(mut pairs) = Query::<Pairs>::try_from_uri(&head.uri).map_err(|error| error.body_text())?;
+    let mut parameters = ParameterList::of_url(&head.uri);
     let path = head.uri.path();
     let path = path.strip_prefix("/prometheus").unwrap_or(path);
     // The body of a remote read is protobuf.
     if !form.is_empty() && path != "/api/v1/read" {
-        pairs.extend(parse_form(head, form).await.ok_or(
-            "cannot read parameters from the request body: send them in the URL, or by POST as \
-             application/x-www-form-urlencoded",
-        )?);
+        // The handlers would not read such a body.
+        if head.method != Method::POST || !is_form(&head.headers) {
+            return Err(RestrictionError::UnreadableBody);
+        }
+        parameters.append_form(form);
     }
-    pairs.iter().try_for_each(|(name, value)| check_parameter(path, name, value))
+    parameters.pairs().try_for_each(|(name, value)| check_parameter(path, name, value))
 }
 
-fn check_headers(head: &Parts) -> Result<(), String> {
+fn check_headers(head: &Parts) -> Result<(), RestrictionError> {
     let values = |name: &str| head.headers.get_all(name).into_iter().filter(|value| !value.is_empty());
     if let Some(name) = HEADERS.into_iter().find(|name| values(name).next().is_some()) {
-        return Err(unsupported(&format!("the header {name}")));
+        return Err(RestrictionError::Header(name));
     }
     // The handler reports an invalid tenant.
     let Ok(tenant) = RequestContext::of(&head.extensions).tenant() else { return Ok(()) };
     let expected = TENANT_HEADERS.map(|name| (name, &*tenant.0));
     let mut expected = expected.into_iter().chain(NUMERIC_TENANT_HEADERS.map(|name| (name, "0")));
     match expected.find(|(name, neutral)| values(name).any(|value| value != *neutral)) {
-        Some((name, _)) => {
-            Err(format!("the header {name} is not supported: select the tenant with X-Scope-OrgID"))
-        }
+        Some((name, _)) => Err(RestrictionError::TenantHeader(name)),
         None => Ok(()),
     }
 }
 
-/// Returns `None` if the handlers would not read the body.
-async fn parse_form(head: &Parts, form: &Bytes) -> Option<Pairs> {
-    let content_type = head.headers.get(header::CONTENT_TYPE).filter(|_| head.method == Method::POST)?;
-    let request =
-        Request::post("/").header(header::CONTENT_TYPE, content_type).body(Body::from(form.clone()));
-    Form::from_request(request.ok()?, &()).await.ok().map(|Form(pairs)| pairs)
-}
-
-fn check_parameter(path: &str, name: &str, value: &str) -> Result<(), String> {
+fn check_parameter(path: &str, name: &str, value: &str) -> Result<(), RestrictionError> {
     let bare = name.strip_suffix("[]").unwrap_or(name);
     let is_listed =
         PARAMETERS.iter().any(|(prefix, names)| path.starts_with(prefix) && names.contains(&bare));
     let is_neutral = matches!((bare, value), (_, "") | ("mode", "all") | ("offset" | "maxSeries", "0"));
     if is_listed && !is_neutral {
-        return Err(unsupported(&format!("the parameter `{name}` of this endpoint")));
+        return Err(RestrictionError::Parameter(name.to_owned()));
     }
     match SHARD_LABELS
         .into_iter()
         .find(|label| matches!(bare, "query" | "match") && has_matcher(value, label))
     {
-        Some(label) => Err(unsupported(&format!("the matcher `{label}`"))),
+        Some(label) => Err(RestrictionError::Matcher(label)),
         None => Ok(()),
     }
 }
@@ -149,6 +162,33 @@ fn has_matcher(query: &str, label: &str) -> bool {
     })
 }
 
-fn unsupported(restriction: &str) -> String {
-    format!("{restriction} is not supported, and the result would be wrong without it")
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::parameters::tests::{FORM, JSON, request};
+
+    #[test]
+    fn url_is_checked_before_the_form() {
+        let shard = "the parameter `shard` of this endpoint is not supported, and the result would be wrong without it";
+        let matcher =
+            "the matcher `__query_shard__` is not supported, and the result would be wrong without it";
+        let unreadable = "cannot read parameters from the request body: send them in the URL, or by POST as \
+                          application/x-www-form-urlencoded";
+        for (method, uri, content_type, body, expected) in [
+            ("GET", "/api/v1/query?shard=&hint=1", None, "", None),
+            ("GET", "/api/v1/query?shard=&shard=1", None, "", Some(shard)),
+            ("POST", "/api/v1/query", FORM, "shard=1", Some(shard)),
+            ("POST", "/api/v1/query?shard=1", FORM, "date=1", Some(shard)),
+            ("POST", "/api/v1/query", FORM, "query={__query_shard__=''}", Some(matcher)),
+            ("POST", "/api/v1/query", JSON, "", None),
+            ("POST", "/api/v1/query?shard=1", JSON, "{}", Some(unreadable)),
+            ("POST", "/api/v1/query", None, "query=up", Some(unreadable)),
+            ("GET", "/api/v1/query", FORM, "query=up", Some(unreadable)),
+            ("POST", "/prometheus/api/v1/read", None, "shard=1", None),
+        ] {
+            let (head, _) = request(method, uri, content_type, "").into_parts();
+            let error = check(&head, body.as_bytes()).err().map(|error| error.to_string());
+            assert_eq!(error.as_deref(), expected, "{method} {uri} {body}");
+        }
+    }
 }

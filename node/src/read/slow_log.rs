@@ -3,12 +3,13 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use axum::extract::{Query, Request};
+use axum::extract::Request;
 use http::Uri;
 use oteld_columnar::model::Tenant;
 use tokio::time::Instant;
 use tracing::warn;
 
+use crate::parameters::ParameterList;
 use crate::read::profile::{Recorder, Recording, truncate};
 use crate::tenancy::RequestContext;
 
@@ -89,7 +90,8 @@ impl Drop for Entry<'_> {
         self.log.counts[api].fetch_add(1, Ordering::Relaxed);
 
         let Recording { profile, form: mut pairs } = std::mem::take(&mut *self.recorder.lock());
-        pairs.extend(Query::<Vec<(String, String)>>::try_from_uri(&self.uri).unwrap_or_default().0);
+        let in_url = ParameterList::of_url(&self.uri);
+        pairs.extend(in_url.pairs().map(|(name, value)| (name.to_owned(), value.to_owned())));
         let mut take = |names: &[&str]| {
             let index = pairs.iter().position(|(name, _)| names.contains(&name.as_str()))?;
             Some(truncate(&pairs.remove(index).1))

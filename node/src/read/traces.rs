@@ -1,13 +1,17 @@
 //! Parameters, errors and partial responses shared by the Jaeger and Tempo APIs.
 
-use std::ops::Range;
+use std::convert::Infallible;
+use std::ops::{Deref, Range};
 
-use axum::extract::{Query, RawQuery};
+use axum::extract::FromRequestParts;
 use axum::response::Response;
+use http::request::Parts;
 use http::{HeaderValue, StatusCode, header};
 use oteld_query::duration::parse_duration;
 use oteld_query::{QueryError, QueryErrorKind};
+use thiserror::Error;
 
+use crate::parameters::ParameterList;
 use crate::tenancy::TenantError;
 
 /// The unbounded time range, in Unix nanoseconds.
@@ -108,10 +112,14 @@ pub(super) fn duration(text: &str) -> Result<u64, QueryError> {
     u64::try_from(parse_duration(text)?).map_err(|_| QueryError::bad("a duration cannot be negative"))
 }
 
+/// A text that is not an RFC 3339 timestamp.
+#[derive(Debug, Error)]
+#[error("expected a time like 2026-01-31T12:00:00Z")]
+pub(super) struct InvalidTime;
+
 /// Parses an RFC 3339 timestamp into Unix nanoseconds, saturating outside their range.
-pub(super) fn rfc3339(text: &str) -> Result<u64, &'static str> {
-    let time = chrono::DateTime::parse_from_rfc3339(text)
-        .map_err(|_| "expected a time like 2026-01-31T12:00:00Z")?;
+pub(super) fn rfc3339(text: &str) -> Result<u64, InvalidTime> {
+    let time = chrono::DateTime::parse_from_rfc3339(text).map_err(|_| InvalidTime)?;
     let nanos = |seconds: u64| {
         seconds.saturating_mul(1_000_000_000).saturating_add(time.timestamp_subsec_nanos().into())
     };
@@ -119,29 +127,26 @@ pub(super) fn rfc3339(text: &str) -> Result<u64, &'static str> {
 }
 
 /// Query string parameters. Empty values count as absent, as in Jaeger and Tempo.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Params(pub(super) Vec<(String, String)>);
+#[derive(Clone, Debug)]
+pub(super) struct Params(pub(super) ParameterList);
+
+impl<S: Send + Sync> FromRequestParts<S> for Params {
+    type Rejection = Infallible;
+
+    async fn from_request_parts(head: &mut Parts, _: &S) -> Result<Self, Infallible> {
+        Ok(Params(ParameterList::of_url(&head.uri)))
+    }
+}
+
+impl Deref for Params {
+    type Target = ParameterList;
+
+    fn deref(&self) -> &ParameterList {
+        &self.0
+    }
+}
 
 impl Params {
-    /// Parses a URL query string.
-    pub(super) fn parse(query: RawQuery) -> Result<Self, QueryError> {
-        let text = query.0.unwrap_or_default();
-        let uri = format!("/?{text}")
-            .parse()
-            .map_err(|error| QueryError::bad(format!("invalid query string: {error}")))?;
-        let Query(pairs) = Query::try_from_uri(&uri).map_err(|error| QueryError::bad(error.body_text()))?;
-        Ok(Params(pairs))
-    }
-
-    /// Returns the first non-empty value of parameter `name`.
-    pub(super) fn get(&self, name: &str) -> Option<&str> {
-        self.all(name).next()
-    }
-
-    pub(super) fn all<'a, 'n>(&'a self, name: &'n str) -> impl Iterator<Item = &'a str> + use<'a, 'n> {
-        self.0.iter().filter(move |(key, value)| key == name && !value.is_empty()).map(|(_, value)| &**value)
-    }
-
     /// Parses the first value of parameter `name` with `read`, adding the parameter's name to any error.
     pub(super) fn read<T, E: std::fmt::Display>(
         &self,
@@ -160,6 +165,19 @@ impl Params {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn first_non_empty_value_is_parsed() {
+        let invalid = r#"invalid parameter t="now": expected a time like 2026-01-31T12:00:00Z"#;
+        for (query, expected) in [
+            ("", Ok(None)),
+            ("t=", Ok(None)),
+            ("t=&t=1970-01-01T00:00:01Z&t=now", Ok(Some(1_000_000_000))),
+            ("t=now", Err(QueryError::bad(invalid))),
+        ] {
+            assert_eq!(Params(ParameterList::of_query(query)).read("t", rfc3339), expected, "{query}");
+        }
+    }
 
     #[test]
     fn trace_ids_are_hexadecimal_and_may_be_short() {

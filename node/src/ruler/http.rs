@@ -3,21 +3,22 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use axum::extract::{Query, Request, State};
+use axum::extract::{Request, State};
 use axum::middleware::from_fn;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
 use http::StatusCode;
 use oteld_api::rules::{AlertStatus, AlertingStatus, GroupStatus, RuleStatus};
-use oteld_query::promql::labels::Matchers;
+use oteld_query::promql::Labels;
 use oteld_query::promql::number::format_sample;
-use oteld_query::promql::{Labels, parse_selector};
 use oteld_rules::{Alert, AlertState, Rule, RuleKind, RuleState};
 use serde_json::{Value, json};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
+use super::parameters::{Page, RequestError, RulesParameters};
 use super::{Ruler, timestamp};
+use crate::parameters::ParameterList;
 use crate::read::restrictions;
 use crate::rejection::reject;
 use crate::tenancy::RequestContext;
@@ -25,82 +26,72 @@ use crate::tenancy::RequestContext;
 /// Go's zero time, which Prometheus reports before the first evaluation.
 const NEVER: &str = "0001-01-01T00:00:00Z";
 
-type Parameters = Vec<(String, String)>;
-/// Returns the `data` of a response for a tenant, or the reason why the request is invalid.
-type Endpoint = fn(&Ruler, &str, &Parameters) -> Result<Value, String>;
-
 /// Returns the routes, under both `/prometheus/api/v1` and `/api/v1`.
 pub fn router(ruler: Arc<Ruler>) -> Router {
-    let endpoints: [(&str, Endpoint); 3] =
-        [("rules", rules), ("alerts", alerts), ("alertmanagers", alertmanagers)];
     let mut router = Router::new();
-    for (path, endpoint) in endpoints {
-        for prefix in ["/prometheus/api/v1", "/api/v1"] {
-            let handler =
-                move |State(ruler), Query(parameters), request| serve(endpoint, ruler, parameters, request);
-            router = router.route(&format!("{prefix}/{path}"), get(handler));
-        }
+    for prefix in ["/prometheus/api/v1", "/api/v1"] {
+        router = router
+            .route(&format!("{prefix}/rules"), get(serve_rules))
+            .route(&format!("{prefix}/alerts"), get(serve_alerts))
+            .route(&format!("{prefix}/alertmanagers"), get(serve_alertmanagers));
     }
     router.with_state(ruler).route_layer(from_fn(restrictions::reject_unsupported))
 }
 
-async fn serve(endpoint: Endpoint, ruler: Arc<Ruler>, parameters: Parameters, request: Request) -> Response {
+async fn serve_rules(State(ruler): State<Arc<Ruler>>, request: Request) -> Response {
+    let list = ParameterList::of_url(request.uri());
+    serve(ruler, request, |ruler, tenant| {
+        rules(ruler, tenant, RulesParameters::parse(list, &ruler.data.read.limits)?)
+    })
+    .await
+}
+
+async fn serve_alerts(State(ruler): State<Arc<Ruler>>, request: Request) -> Response {
+    serve(ruler, request, |ruler, tenant| Ok(alerts(ruler, tenant))).await
+}
+
+async fn serve_alertmanagers(State(ruler): State<Arc<Ruler>>, request: Request) -> Response {
+    serve(ruler, request, |ruler, _| Ok(alertmanagers(ruler))).await
+}
+
+/// Responds with the `data` that `endpoint` returns for the request's tenant. Runs it on the blocking pool.
+async fn serve(
+    ruler: Arc<Ruler>,
+    request: Request,
+    endpoint: impl FnOnce(&Ruler, &str) -> Result<Value, RequestError> + Send + 'static,
+) -> Response {
     let tenant = RequestContext::of(request.extensions()).tenant();
     let tasks = ruler.env.tasks.clone();
     let respond = move || {
-        let data = endpoint(&ruler, &tenant.map_err(|error| error.to_string())?.0, &parameters)?;
-        Ok::<_, String>(Json(json!({ "status": "success", "data": data })).into_response())
+        let data = endpoint(&ruler, &tenant?.0)?;
+        Ok::<_, RequestError>(Json(json!({ "status": "success", "data": data })).into_response())
     };
     match tasks.blocking(respond).await {
         Ok(response) => response,
-        Err(message) => reject(request, StatusCode::BAD_REQUEST, &message).await,
+        Err(error) => reject(request, StatusCode::BAD_REQUEST, &error.to_string()).await,
     }
 }
 
-fn rules(ruler: &Ruler, tenant: &str, parameters: &Parameters) -> Result<Value, String> {
-    // Mimir also accepts the names of lists without `[]`.
-    let values = |name: &'static str| {
-        parameters.iter().filter(move |(key, _)| key.trim_end_matches("[]") == name).map(|(_, value)| value)
-    };
-    let admits = |name, text: &str| values(name).next().is_none() || values(name).any(|value| value == text);
-    let is_alerting = match values("type").next().map(|kind| kind.to_lowercase()).as_deref() {
-        None | Some("") => None,
-        Some(kind @ ("alert" | "record")) => Some(kind == "alert"),
-        Some(other) => return Err(format!("invalid parameter \"type\": not supported value {other:?}")),
-    };
-    let selectors =
-        values("match").map(|text| Matchers::new(&parse_selector(text, &ruler.data.read.limits)?));
-    let selectors: Vec<_> = selectors.collect::<Result<_, _>>().map_err(|error| error.message)?;
-    let mut groups = group_statuses(ruler, tenant, !values("exclude_alerts").any(|value| value == "true"));
+fn rules(ruler: &Ruler, tenant: &str, parameters: RulesParameters) -> Result<Value, RequestError> {
+    let RulesParameters { filter, with_alerts, page } = parameters;
+    let mut groups = group_statuses(ruler, tenant, with_alerts);
     groups.retain_mut(|group| {
-        group.rules.retain(|rule| {
-            let labels = Labels::from_iter(rule.labels.clone());
-            is_alerting.is_none_or(|is_alerting| is_alerting == rule.alerting.is_some())
-                && admits("rule_name", &rule.name)
-                && (selectors.is_empty()
-                    || selectors.iter().any(|selector| selector.matches_ignoring(&labels, &[])))
-        });
-        !group.rules.is_empty() && admits("rule_group", &group.name) && admits("file", &group.file)
+        group.rules.retain(|rule| filter.admits_rule(rule));
+        !group.rules.is_empty() && filter.admits_group(group)
     });
-    let first = |name| values(name).find(|value| !value.is_empty());
-    page(groups, first("group_limit"), first("group_next_token"))
+    paginate(groups, page)
 }
 
-/// Returns up to `limit` groups from the one that `token` names, and the token of the next group if there is one.
-fn page(
-    mut groups: Vec<GroupStatus>,
-    limit: Option<&String>,
-    token: Option<&String>,
-) -> Result<Value, String> {
+/// Returns the groups of a page, and the token of the next group if there is one.
+fn paginate(mut groups: Vec<GroupStatus>, Page { token, limit }: Page) -> Result<Value, RequestError> {
     let token_of = |group: &GroupStatus| {
         format!("{:016x}", xxh3_64_with_seed(group.name.as_bytes(), xxh3_64(group.file.as_bytes())))
     };
     if let Some(token) = token {
-        let start = groups.iter().position(|group| token_of(group) == *token);
-        groups.drain(..start.ok_or("invalid parameter \"group_next_token\": the rule groups have changed")?);
+        let start = groups.iter().position(|group| token_of(group) == token);
+        groups.drain(..start.ok_or(RequestError::StaleToken)?);
     }
-    let limit = limit.map_or(Some(usize::MAX), |text| text.parse().ok().filter(|limit| *limit > 0));
-    let limit = limit.ok_or("invalid parameter \"group_limit\": expected a positive number")?;
+    let limit = limit?;
     let mut data = json!({ "groups": &groups[..limit.min(groups.len())] });
     if let Some(next) = groups.get(limit) {
         data["groupNextToken"] = token_of(next).into();
@@ -108,17 +99,15 @@ fn page(
     Ok(data)
 }
 
-fn alerts(ruler: &Ruler, tenant: &str, _: &Parameters) -> Result<Value, String> {
+fn alerts(ruler: &Ruler, tenant: &str) -> Value {
     let rules = group_statuses(ruler, tenant, true).into_iter().flat_map(|group| group.rules);
-    Ok(
-        json!({ "alerts": Vec::from_iter(rules.filter_map(|rule| rule.alerting).flat_map(|rule| rule.alerts)) }),
-    )
+    json!({ "alerts": Vec::from_iter(rules.filter_map(|rule| rule.alerting).flat_map(|rule| rule.alerts)) })
 }
 
-fn alertmanagers(ruler: &Ruler, _: &str, _: &Parameters) -> Result<Value, String> {
+fn alertmanagers(ruler: &Ruler) -> Value {
     let active =
         Vec::from_iter(ruler.alertmanagers.iter().map(|alertmanager| json!({ "url": alertmanager.name })));
-    Ok(json!({ "activeAlertmanagers": active, "droppedAlertmanagers": [] }))
+    json!({ "activeAlertmanagers": active, "droppedAlertmanagers": [] })
 }
 
 fn group_statuses(ruler: &Ruler, tenant: &str, with_alerts: bool) -> Vec<GroupStatus> {

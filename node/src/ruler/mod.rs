@@ -11,6 +11,7 @@ mod runner;
 mod backend;
 mod samples;
 mod notify;
+mod parameters;
 pub mod http;
 mod metrics;
 

@@ -2,21 +2,55 @@
 //! (jaeger-idl, `proto/api_v2/sampling.proto`).
 
 use axum::body::Body;
-use axum::extract::{Query, State};
-use axum::response::Response;
+use axum::extract::State;
+use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Extension, Json, Router};
 use http::{StatusCode, Uri};
 use oteld_types::sampling::{AdaptiveStage, Rates};
 use prost::Message;
-use serde::{Deserialize, Serialize};
-use tonic::{Code, Status};
+use serde::Serialize;
+use thiserror::Error;
+use tonic::Status;
 
 use super::receive::grpc::{read_small_message, respond};
 use crate::cluster_view::ClusterView;
-use crate::tenancy::RequestContext;
+use crate::parameters::ParameterList;
+use crate::tenancy::{RequestContext, TenantError};
 
 const GRPC_METHOD: &str = "/jaeger.api_v2.SamplingManager/GetSamplingStrategy";
+
+/// The reason why a request gets no strategy.
+#[derive(Debug, Error)]
+enum StrategyError {
+    #[error(transparent)]
+    Tenant(#[from] TenantError),
+    #[error("the parameter `service` must be given once")]
+    NoService,
+    #[error("this front has not joined the cluster yet")]
+    NotJoined,
+}
+
+impl IntoResponse for StrategyError {
+    fn into_response(self) -> Response {
+        let status = match self {
+            StrategyError::Tenant(_) | StrategyError::NoService => StatusCode::BAD_REQUEST,
+            StrategyError::NotJoined => StatusCode::SERVICE_UNAVAILABLE,
+        };
+        (status, self.to_string()).into_response()
+    }
+}
+
+impl From<StrategyError> for Status {
+    fn from(error: StrategyError) -> Self {
+        match error {
+            StrategyError::Tenant(_) | StrategyError::NoService => {
+                Status::invalid_argument(error.to_string())
+            }
+            StrategyError::NotJoined => Status::unavailable(error.to_string()),
+        }
+    }
+}
 
 /// Returns the routes for HTTP ports, including that of gRPC. Some samplers cannot send headers, so the tenant may also be
 /// in the path.
@@ -39,14 +73,9 @@ async fn serve_json(
     State(view): State<ClusterView>,
     Extension(context): Extension<RequestContext>,
     uri: Uri,
-) -> Result<Json<JsonResponse>, (StatusCode, String)> {
-    match strategy(&view, &context, |rates| service_of(uri.query().unwrap_or_default(), rates)) {
-        Ok(strategy) => Ok(Json(JsonResponse { strategy_type: "PROBABILISTIC", strategy })),
-        Err(error) if error.code() == Code::Unavailable => {
-            Err((StatusCode::SERVICE_UNAVAILABLE, error.message().into()))
-        }
-        Err(error) => Err((StatusCode::BAD_REQUEST, error.message().into())),
-    }
+) -> Result<Json<JsonResponse>, StrategyError> {
+    let strategy = strategy(&view, &context, |rates| service_of(uri.query().unwrap_or_default(), rates))?;
+    Ok(Json(JsonResponse { strategy_type: "PROBABILISTIC", strategy }))
 }
 
 async fn serve_grpc(
@@ -56,12 +85,12 @@ async fn serve_grpc(
 ) -> Response {
     let found = read_small_message(body)
         .await
-        .and_then(|Parameters { service }| strategy(&view, &context, |_| Some(service)));
+        .and_then(|Parameters { service }| Ok(strategy(&view, &context, |_| Some(service))?));
     found.map_or_else(Status::into_http, |strategy| respond(&strategy))
 }
 
-/// `SamplingStrategyParameters`, or the parameters of the URL.
-#[derive(Deserialize, Message)]
+/// `SamplingStrategyParameters`.
+#[derive(Message)]
 struct Parameters {
     #[prost(string, tag = "1")]
     service: String,
@@ -119,18 +148,17 @@ fn strategy(
     view: &ClusterView,
     context: &RequestContext,
     select: impl FnOnce(&Rates) -> Option<String>,
-) -> Result<Strategy, Status> {
-    let tenant = context.tenant().map_err(|error| Status::invalid_argument(error.to_string()))?;
+) -> Result<Strategy, StrategyError> {
+    let tenant = context.tenant()?;
     let state = view.state();
     if state.cluster.is_none() {
         // After an error, an SDK keeps its last probabilities.
-        return Err(Status::unavailable("this front has not joined the cluster yet"));
+        return Err(StrategyError::NotJoined);
     }
     let sampling = state.sampling.get(&*tenant.0);
     let keep_all = Rates::uniform(1.0);
     let rates = sampling.and_then(|sampling| sampling.policy.remote.as_ref()).unwrap_or(&keep_all);
-    let service = select(rates)
-        .ok_or_else(|| Status::invalid_argument("the parameter `service` must be given once"))?;
+    let service = select(rates).ok_or(StrategyError::NoService)?;
 
     let factor =
         sampling.and_then(|of| of.factors_of(AdaptiveStage::Remote)).map_or(1.0, |all| all.of(&service));
@@ -154,11 +182,18 @@ fn strategy(
 /// Returns the requested service. JavaScript's sampler does not escape `+` and `&`, so they are literal if that names a
 /// service with a rule.
 fn service_of(query: &str, rates: &Rates) -> Option<String> {
-    let parse = |query: &str| {
-        Some(Query::<Parameters>::try_from_uri(&format!("/?{query}").parse().ok()?).ok()?.0.service)
-    };
-    let literal = parse(&query.replace('+', "%2B").replace('&', "%26"));
-    literal.filter(|name| rates.rules.iter().any(|rule| rule.service == *name)).or_else(|| parse(query))
+    let literal = single_service(&query.replace('+', "%2B").replace('&', "%26"));
+    literal
+        .filter(|name| rates.rules.iter().any(|rule| rule.service == *name))
+        .or_else(|| single_service(query))
+}
+
+/// Returns the parameter `service`, unless it is absent or repeated.
+fn single_service(query: &str) -> Option<String> {
+    let list = ParameterList::of_query(query);
+    let mut services = list.values("service");
+    let service = services.next()?;
+    services.next().is_none().then(|| service.to_owned())
 }
 
 #[cfg(test)]
@@ -176,6 +211,7 @@ mod tests {
             ("service=c%2B%2B+%26co", Some("c++ &co")),
             ("service=a+b&x=1", Some("a b")),
             ("service=", Some("")),
+            ("service=a&service=a", None),
             ("", None),
         ] {
             assert_eq!(service_of(query, &rates).as_deref(), service, "{query}");

@@ -10,7 +10,7 @@ mod v3;
 
 use std::collections::BTreeSet;
 
-use axum::extract::{Extension, Path, RawQuery, State};
+use axum::extract::{Extension, Path, State};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
@@ -168,9 +168,8 @@ async fn operation_names(
 async fn operations(
     State(state): State<ReadState>,
     Extension(context): Extension<RequestContext>,
-    query: RawQuery,
+    params: Params,
 ) -> Result<Response, JaegerError> {
-    let params = Params::parse(query)?;
     let service = required_service(&params)?;
     let kind = span_kind(&params)?;
     let found = operations_of(&state, &context, service).await?;
@@ -201,10 +200,10 @@ async fn search_whole(
 async fn find_traces(
     State(state): State<ReadState>,
     Extension(context): Extension<RequestContext>,
-    query: RawQuery,
+    params: Params,
 ) -> Result<Response, JaegerError> {
     let tenant = context.tenant()?;
-    match traces_query(&Params::parse(query)?, state.env.clock.now_unix_nanos())? {
+    match traces_query(&params, state.env.clock.now_unix_nanos())? {
         TracesQuery::Find(request) => {
             let (ids, whole) = search_whole(&state, &tenant, request).await?;
             traces_response(&state, whole, ids, Vec::new()).await
@@ -227,10 +226,10 @@ async fn get_trace(
     State(state): State<ReadState>,
     Path(trace_id): Path<String>,
     Extension(context): Extension<RequestContext>,
-    query: RawQuery,
+    params: Params,
 ) -> Result<Response, JaegerError> {
     let trace_id = traces::trace_id(&trace_id)?;
-    let time = time_of_trace(&Params::parse(query)?)?;
+    let time = time_of_trace(&params)?;
     let found = execute::traceql::by_id(&state, &context.tenant()?, [trace_id].into(), time).await?;
     if !found.value.contains_key(&trace_id) {
         return Err(Failure::of_missing_trace(&found.incomplete).into());
@@ -241,9 +240,8 @@ async fn get_trace(
 async fn dependencies(
     State(state): State<ReadState>,
     Extension(context): Extension<RequestContext>,
-    query: RawQuery,
+    params: Params,
 ) -> Result<Response, JaegerError> {
-    let params = Params::parse(query)?;
     let time = dependencies_time(&params, state.env.clock.now_unix_nanos())?;
     let found = execute::traceql::dependencies(&state, &context.tenant()?, time).await?;
     let links: Vec<DependencyLink> = found

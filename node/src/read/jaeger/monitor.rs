@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use axum::extract::{Extension, Path, RawQuery, State};
+use axum::extract::{Extension, Path, State};
 use axum::response::Response;
 use chrono::{DateTime, SecondsFormat};
 use http::StatusCode;
@@ -33,13 +33,13 @@ pub(super) async fn metrics(
     State(state): State<ReadState>,
     Path(name): Path<String>,
     Extension(context): Extension<RequestContext>,
-    query: RawQuery,
+    params: Params,
 ) -> Result<Response, JaegerError> {
-    let (subject, params) = match &*name {
+    let subject = match &*name {
         "minstep" => return success(STEP_MS_MIN, 0, Vec::new(), &QueryOutcome::<()>::default()),
-        "latencies" => ("latencies", Params::parse(query)?),
-        "calls" => ("call_rate", Params::parse(query)?),
-        "errors" => ("error_rate", Params::parse(query)?),
+        "latencies" => "latencies",
+        "calls" => "call_rate",
+        "errors" => "error_rate",
         _ => {
             let message = format!("unknown metric {name:?}: expected latencies, calls, errors or minstep");
             return Err(Failure { status: StatusCode::NOT_FOUND, message }.into());

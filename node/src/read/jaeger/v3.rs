@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use axum::extract::{Extension, Path, RawQuery, State};
+use axum::extract::{Extension, Path, State};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
@@ -87,9 +87,9 @@ async fn services(
 async fn operations(
     State(state): State<ReadState>,
     Extension(context): Extension<RequestContext>,
-    query: RawQuery,
+    params: Params,
 ) -> Result<Response, GatewayError> {
-    let params = parameters(query)?;
+    let params = with_camel_case(params);
     let service = required_service(&params)?;
     let wanted = span_kind(&params)?;
     let found = operations_of(&state, &context, service).await?;
@@ -104,19 +104,20 @@ async fn operations(
 async fn summaries(
     State(state): State<ReadState>,
     Extension(context): Extension<RequestContext>,
-    query: RawQuery,
+    params: Params,
 ) -> Result<Response, GatewayError> {
     let found =
-        execute::traceql::search(&state, &context.tenant()?, search_request(&parameters(query)?)?).await?;
+        execute::traceql::search(&state, &context.tenant()?, search_request(&with_camel_case(params))?)
+            .await?;
     state.env.tasks.blocking(move || list("summaries", found.value.traces.iter().map(summary), &found)).await
 }
 
 async fn find_traces(
     State(state): State<ReadState>,
     Extension(context): Extension<RequestContext>,
-    query: RawQuery,
+    params: Params,
 ) -> Result<Response, GatewayError> {
-    let params = parameters(query)?;
+    let params = with_camel_case(params);
     let is_raw = flag(&params, "query.rawTraces")?;
     let (ids, found) = search_whole(&state, &context.tenant()?, search_request(&params)?).await?;
     state.env.tasks.blocking(move || traces_response(&ids, found, is_raw)).await
@@ -126,10 +127,10 @@ async fn get_trace(
     State(state): State<ReadState>,
     Extension(context): Extension<RequestContext>,
     Path(id): Path<String>,
-    query: RawQuery,
+    params: Params,
 ) -> Result<Response, GatewayError> {
     let id = trace_id(&id)?;
-    let params = parameters(query)?;
+    let params = with_camel_case(params);
     let is_raw = flag(&params, "rawTraces")?;
     let start = params.read("startTime", rfc3339)?.unwrap_or(ALL_TIME.start);
     let end = params.read("endTime", rfc3339)?.map_or(ALL_TIME.end, |end| end.saturating_add(1));
@@ -143,9 +144,9 @@ async fn get_trace(
 async fn dependencies(
     State(state): State<ReadState>,
     Extension(context): Extension<RequestContext>,
-    query: RawQuery,
+    params: Params,
 ) -> Result<Response, GatewayError> {
-    let time = required_time(&parameters(query)?, "startTime", "endTime")?;
+    let time = required_time(&with_camel_case(params), "startTime", "endTime")?;
     let found = execute::traceql::dependencies(&state, &context.tenant()?, time).await?;
     let links = found.value.calls.iter().map(|((parent, child), calls)| {
         json!({ "parent": parent, "child": child, "callCount": calls.to_string() })
@@ -153,20 +154,20 @@ async fn dependencies(
     list("dependencies", links, &found)
 }
 
-/// Parses a query string, and converts the deprecated snake case names to camel case.
-fn parameters(query: RawQuery) -> Result<Params, QueryError> {
-    let mut params = Params::parse(query)?;
-    for (name, _) in &mut params.0 {
-        let pairs = std::iter::once(' ').chain(name.chars()).zip(name.chars()).filter(|(_, c)| *c != '_');
-        *name = pairs.map(|(before, c)| if before == '_' { c.to_ascii_uppercase() } else { c }).collect();
-    }
-    Ok(params)
+/// Converts the deprecated snake case names to camel case.
+fn with_camel_case(Params(list): Params) -> Params {
+    Params(list.normalize_names(camel_case))
+}
+
+fn camel_case(name: &str) -> String {
+    let pairs = std::iter::once(' ').chain(name.chars()).zip(name.chars()).filter(|(_, c)| *c != '_');
+    pairs.map(|(before, c)| if before == '_' { c.to_ascii_uppercase() } else { c }).collect()
 }
 
 fn search_request(params: &Params) -> Result<SearchRequest, QueryError> {
     let is_unknown =
         |name: &str| name.strip_prefix("query.").is_some_and(|field| !QUERY_FIELDS.contains(&field));
-    if let Some((name, _)) = params.0.iter().find(|(name, value)| is_unknown(name) && !value.is_empty()) {
+    if let Some((name, _)) = params.pairs().find(|(name, value)| is_unknown(name) && !value.is_empty()) {
         let fields = QUERY_FIELDS.join(", ");
         return Err(QueryError::bad(format!(
             "the parameter {name} is not supported; a query has the fields {fields}"

@@ -2,9 +2,7 @@
 
 use std::ops::Range;
 
-use axum::Form;
-use axum::extract::{FromRequest, Query, Request};
-use http::{Method, header};
+use axum::extract::{FromRequest, Request};
 use oteld_columnar::model::Tenant;
 use oteld_env::Tasks;
 use oteld_query::QueryError;
@@ -12,6 +10,7 @@ use oteld_query::logql::{Direction, Matcher, parse_selector};
 
 use super::error::LokiError;
 use super::time::{parse_step, parse_time};
+use crate::parameters::{Dialect, ParameterList};
 use crate::read::leaf_client::ReadState;
 use crate::read::profile::record_form;
 use crate::tenancy::RequestContext;
@@ -34,7 +33,7 @@ pub(super) struct Parameters {
     pub(super) categorized: bool,
     now_unix_nano: u64,
     query_length_max: usize,
-    pairs: Vec<(String, String)>,
+    list: ParameterList,
 }
 
 impl FromRequest<ReadState> for Parameters {
@@ -47,20 +46,15 @@ impl FromRequest<ReadState> for Parameters {
         let flags = request.headers().get(ENCODING_FLAGS_HEADER).and_then(|flags| flags.to_str().ok());
         let categorized =
             flags.is_some_and(|flags| flags.split(',').any(|flag| flag.trim() == "categorize-labels"));
-        let Query(mut pairs) = Query::<Vec<(String, String)>>::try_from_uri(request.uri())
-            .map_err(|error| LokiError::bad(error.body_text()))?;
-        if request.method() == Method::POST && request.headers().contains_key(header::CONTENT_TYPE) {
-            let form = Form::<Vec<(String, String)>>::from_request(request, state).await;
-            let Form(more) = form.map_err(|error| LokiError::status(error.status(), error.body_text()))?;
-            record_form(&more);
-            pairs.extend(more);
-        }
+        let list = ParameterList::of_request(request, Dialect::Loki).await;
+        let list = list.map_err(|error| LokiError::status(error.status(), error.body_text()))?;
+        record_form(&list);
         Ok(Parameters {
             tenant,
             categorized,
             now_unix_nano: state.env.clock.now_unix_nanos(),
             query_length_max: state.limits.query_length_max,
-            pairs,
+            list,
         })
     }
 }
@@ -68,14 +62,7 @@ impl FromRequest<ReadState> for Parameters {
 impl Parameters {
     /// Returns the first non-empty value of parameter `name`.
     pub(super) fn get(&self, name: &str) -> Option<&str> {
-        let found = self.pairs.iter().find(|(key, value)| key == name && !value.is_empty());
-        found.map(|(_, value)| value.as_str())
-    }
-
-    /// Returns all non-empty values of parameter `name`.
-    pub(super) fn all<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {
-        let found = self.pairs.iter().filter(move |(key, value)| key == name && !value.is_empty());
-        found.map(|(_, value)| value.as_str())
+        self.list.get(name)
     }
 
     /// Returns the request's time range in Unix nanoseconds. `end` defaults to now, `start` to `since` before
@@ -158,7 +145,7 @@ impl Parameters {
 
     /// Parses all `match[]` and `match` parameters as stream selectors.
     pub(super) async fn selectors(&self, tasks: &Tasks) -> Result<Vec<Vec<Matcher>>, LokiError> {
-        let texts = self.all("match[]").chain(self.all("match")).map(str::to_owned).collect();
+        let texts = self.list.all("match[]").chain(self.list.all("match")).map(str::to_owned).collect();
         self.parse_selectors(tasks, texts).await
     }
 

@@ -17,6 +17,7 @@ use serde_json::{Value, json};
 use tower::ServiceExt;
 
 use super::*;
+use crate::parameters::tests::{FORM, JSON, request};
 use crate::read::leaf_client::{LeafClient, LeafOptions, LeafResponses};
 
 /// Timestamp of the first test row in Unix seconds: 2020-05-07T22:07:01Z.
@@ -152,6 +153,22 @@ async fn format_query_formats_or_explains() {
     assert_eq!(body, json!({"status": "success", "data": r#"{a="b"} | json"#}));
     let (status, body) = send(leaves(), get_of("format_query", &[("query", "{a=")])).await;
     assert!(status == 400 && body.contains("invalid-query") && body.contains("col 4"), "{body}");
+}
+
+#[tokio::test]
+async fn first_non_empty_parameter_applies_and_the_url_precedes_the_form() {
+    let wrong_type = "Form requests must have `Content-Type: application/x-www-form-urlencoded`";
+    for (query, content_type, form, expected_status, expected_text) in [
+        ("query=vector(1)&query=vector(2)", FORM, "query=vector(3)", 200, "vector(1"),
+        ("query=&query=vector(2)", FORM, "query=vector(3)", 200, "vector(2"),
+        ("query=", FORM, "query=vector(3)", 200, "vector(3"),
+        ("query=", None, "query=vector(3)", 400, "the parameter `query` is missing"),
+        ("query=vector(1)", JSON, "{}", 415, wrong_type),
+    ] {
+        let uri = format!("/loki/api/v1/format_query?{query}");
+        let (status, body) = send(leaves(), request("POST", &uri, content_type, form)).await;
+        assert!(status == expected_status && body.contains(expected_text), "{query}: {status} {body}");
+    }
 }
 
 #[tokio::test]

@@ -1,16 +1,15 @@
 //! Parses Prometheus request parameters from the URL and the POST form. Form values take precedence, as in
 //! Go.
 
-use axum::Form;
-use axum::extract::{FromRequest, Query, Request};
+use axum::extract::{FromRequest, Request};
 use chrono::DateTime;
-use http::{Method, header};
 use oteld_columnar::model::Tenant;
 use oteld_query::duration::prometheus_duration_ms;
 use oteld_query::promql::{Matcher, parse_selector};
 use oteld_query::{Limits, QueryError};
 
 use super::error::ApiError;
+use crate::parameters::{Dialect, ParameterList};
 use crate::read::execute::result_cache::is_bypassed;
 use crate::read::leaf_client::LeafOptions;
 use crate::read::profile::record_form;
@@ -23,42 +22,27 @@ const TIME_MS_MAX: f64 = 1e17;
 #[derive(Debug)]
 pub(super) struct Params {
     pub(super) tenant: Tenant,
-    pairs: Vec<(String, String)>,
+    list: ParameterList,
 }
 
 impl<S: Send + Sync> FromRequest<S> for Params {
     type Rejection = ApiError;
 
-    async fn from_request(request: Request, state: &S) -> Result<Self, ApiError> {
+    async fn from_request(request: Request, _: &S) -> Result<Self, ApiError> {
         let tenant = RequestContext::of(request.extensions())
             .tenant()
             .map_err(|error| ApiError::bad_data(error.to_string()))?;
-        let Query(in_url) = Query::<Vec<(String, String)>>::try_from_uri(request.uri())
-            .map_err(|error| ApiError::bad_data(error.to_string()))?;
-        let content_type = request.headers().get(header::CONTENT_TYPE);
-        let form = content_type
-            .is_some_and(|value| value.as_bytes().starts_with(b"application/x-www-form-urlencoded"));
-        let mut pairs = Vec::new();
-        if request.method() == Method::POST && form {
-            let Form(in_form) = Form::<Vec<(String, String)>>::from_request(request, state)
-                .await
-                .map_err(|error| ApiError::bad_data(error.to_string()))?;
-            record_form(&in_form);
-            pairs = in_form;
-        }
-        pairs.extend(in_url);
-        Ok(Params { tenant, pairs })
+        let list = ParameterList::of_request(request, Dialect::Prometheus).await;
+        let list = list.map_err(|error| ApiError::bad_data(error.to_string()))?;
+        record_form(&list);
+        Ok(Params { tenant, list })
     }
 }
 
 impl Params {
     /// The first value of a parameter; an empty one counts as none, as in Prometheus.
     pub(super) fn get(&self, name: &str) -> Option<&str> {
-        self.pairs
-            .iter()
-            .find(|(key, _)| key == name)
-            .map(|(_, value)| value.as_str())
-            .filter(|v| !v.is_empty())
+        self.list.values(name).next().filter(|value| !value.is_empty())
     }
 
     /// Returns the `query` parameter unvalidated; empty if absent.
@@ -98,11 +82,8 @@ impl Params {
 
     /// Returns the values of all `match[]` and `match` parameters.
     pub(super) fn matches(&self) -> Vec<String> {
-        self.pairs
-            .iter()
-            .filter(|(name, _)| name == "match[]" || name == "match")
-            .map(|(_, text)| text.clone())
-            .collect()
+        let selectors = self.list.pairs().filter(|(name, _)| matches!(*name, "match[]" | "match"));
+        selectors.map(|(_, text)| text.to_owned()).collect()
     }
 
     pub(super) fn leaf_options(&self, limits: &Limits) -> Result<LeafOptions, ApiError> {
@@ -191,6 +172,36 @@ pub(super) fn unescape_label_name(name: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::parameters::tests::{FORM, request};
+
+    async fn params(query: &str, form: &str) -> Params {
+        Params::from_request(request("POST", &format!("/?{query}"), FORM, form), &()).await.unwrap()
+    }
+
+    #[tokio::test]
+    async fn first_value_applies_even_if_it_is_empty() {
+        for (query, form, expected) in [
+            ("a=1&a=2", "", Some("1")),
+            ("a=1", "a=2", Some("2")),
+            ("a=&a=2", "", None),
+            ("a=1", "a=", None),
+            ("", "", None),
+        ] {
+            assert_eq!(params(query, form).await.get("a"), expected, "{query} {form}");
+        }
+    }
+
+    #[tokio::test]
+    async fn selectors_keep_their_order_and_may_be_empty() {
+        assert_eq!(params("match=a&match[]=&match=b", "match[]=c").await.matches(), ["c", "a", "", "b"]);
+    }
+
+    #[tokio::test]
+    async fn oversized_form_is_bad_data() {
+        let rejection = Params::from_request(request("POST", "/", FORM, &"a".repeat(3 << 20)), &()).await;
+        let expected = ApiError::bad_data("Failed to buffer the request body: length limit exceeded");
+        assert_eq!(rejection.unwrap_err(), expected);
+    }
 
     #[test]
     fn times_are_seconds_or_rfc3339() {

@@ -11,7 +11,7 @@ mod tags;
 
 use std::sync::Arc;
 
-use axum::extract::{Extension, Path, RawQuery, State};
+use axum::extract::{Extension, Path, State};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
@@ -94,11 +94,11 @@ async fn trace_response(
     state: &ReadState,
     trace_id: &str,
     context: &RequestContext,
-    query: RawQuery,
+    params: Params,
     respond: impl FnOnce(QueryOutcome<trace_proto::Trace>) -> Result<Response, QueryError> + Send + 'static,
 ) -> Result<Response, TempoError> {
     let trace_id = traces::trace_id(trace_id)?;
-    let time = search::time(&Params::parse(query)?)?;
+    let time = search::time(&params)?;
     let mut found = execute::traceql::by_id(state, &context.tenant()?, [trace_id].into(), time).await?;
     let incomplete = found.incomplete.clone();
     let rows = found.value.remove(&trace_id).ok_or_else(|| Failure::of_missing_trace(&incomplete))?;
@@ -123,7 +123,7 @@ async fn trace_v1(
     Path(trace_id): Path<String>,
     Extension(context): Extension<RequestContext>,
     headers: HeaderMap,
-    query: RawQuery,
+    params: Params,
 ) -> Result<Response, TempoError> {
     let respond = move |found: QueryOutcome<trace_proto::Trace>| {
         let mut response = if wants_protobuf(&headers) {
@@ -136,7 +136,7 @@ async fn trace_v1(
         }
         Ok(response)
     };
-    trace_response(&state, &trace_id, &context, query, respond).await
+    trace_response(&state, &trace_id, &context, params, respond).await
 }
 
 /// Handles the v2 trace lookup. Returns a `tempopb.TraceByIDResponse`.
@@ -145,7 +145,7 @@ async fn trace_v2(
     Path(trace_id): Path<String>,
     Extension(context): Extension<RequestContext>,
     headers: HeaderMap,
-    query: RawQuery,
+    params: Params,
 ) -> Result<Response, TempoError> {
     let respond = move |found: QueryOutcome<trace_proto::Trace>| {
         let message = found.incomplete.join("; ");
@@ -157,7 +157,7 @@ async fn trace_v2(
         let metrics = Some(TraceByIdMetrics {});
         protobuf(&TraceByIdResponse { trace, metrics, status: status.into(), message }, found.budget)
     };
-    trace_response(&state, &trace_id, &context, query, respond).await
+    trace_response(&state, &trace_id, &context, params, respond).await
 }
 
 /// Parses request parameters on the blocking pool, because compiling regexes can take milliseconds.
@@ -174,9 +174,8 @@ async fn read<T: Send + 'static>(
 async fn search(
     State(state): State<ReadState>,
     Extension(context): Extension<RequestContext>,
-    query: RawQuery,
+    params: Params,
 ) -> Result<Response, TempoError> {
-    let params = Params::parse(query)?;
     let request = read(&state, &params, search::search_request).await?;
     let found = execute::traceql::search(&state, &context.tenant()?, request).await?;
     let respond = move || {
@@ -204,9 +203,8 @@ async fn names(
 async fn tags_v1(
     State(state): State<ReadState>,
     Extension(context): Extension<RequestContext>,
-    query: RawQuery,
+    params: Params,
 ) -> Result<Response, TempoError> {
-    let params = Params::parse(query)?;
     let query = read(&state, &params, tags::tags_query).await?;
     let only_intrinsics = query.with_intrinsics && query.request.is_none();
     let found = names(&state, &context, &params, query.request).await?;
@@ -216,9 +214,8 @@ async fn tags_v1(
 async fn tags_v2(
     State(state): State<ReadState>,
     Extension(context): Extension<RequestContext>,
-    query: RawQuery,
+    params: Params,
 ) -> Result<Response, TempoError> {
-    let params = Params::parse(query)?;
     let query = read(&state, &params, tags::tags_query).await?;
     let found = names(&state, &context, &params, query.request).await?;
     Ok(mark_partial(
@@ -232,10 +229,9 @@ async fn values(
     State(state): State<ReadState>,
     Path(tag): Path<String>,
     Extension(context): Extension<RequestContext>,
-    query: RawQuery,
+    params: Params,
     shape: fn(NamesReply) -> serde_json::Value,
 ) -> Result<Response, TempoError> {
-    let params = Params::parse(query)?;
     let request =
         read(&state, &params, move |params, limits| tags::values_request(&tag, params, limits)).await?;
     let found = names(&state, &context, &params, Some(request)).await?;
@@ -246,11 +242,10 @@ async fn values(
 async fn metrics(
     State(state): State<ReadState>,
     Extension(context): Extension<RequestContext>,
-    query: RawQuery,
+    params: Params,
     is_range: bool,
 ) -> Result<Response, TempoError> {
     let now = state.env.clock.now_unix_nanos();
-    let params = Params::parse(query)?;
     let execution =
         read(&state, &params, move |params, limits| metrics::parse_params(params, limits, is_range, now))
             .await?;

@@ -160,10 +160,9 @@ fn tags(params: &Params) -> Result<BTreeMap<String, String>, QueryError> {
     match params.get("tags") {
         Some(text) => logfmt::tags(text),
         None => Ok(params
-            .0
-            .iter()
-            .filter(|(key, value)| !RESERVED.contains(&key.as_str()) && !value.is_empty())
-            .cloned()
+            .pairs()
+            .filter(|(key, value)| !RESERVED.contains(key) && !value.is_empty())
+            .map(|(key, value)| (key.to_owned(), value.to_owned()))
             .collect()),
     }
 }
