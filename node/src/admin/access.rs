@@ -44,7 +44,7 @@ async fn create_token(
     let expires_unix_seconds =
         lifetime_seconds.map(|seconds| created_unix_seconds + u64::from(seconds.get()));
     let grant = Grant { name, tenant, scopes, created_unix_seconds, expires_unix_seconds };
-    grant.validate().map_err(AdminError::Invalid)?;
+    grant.validate().map_err(|error| AdminError::Invalid(error.to_string()))?;
     let add_token = |state: &ClusterState| {
         let random = [(); 2].map(|()| gatherer.env.random.next_u128());
         let (id, secret) = state.policies.tokens.next(state.cluster.unwrap_or_default().0, random);
@@ -105,7 +105,12 @@ async fn change_tenant(
     let ChangeTenant { tenant, all_tenants, policy, expect } = request?.0;
     let tenant = select_tenant(tenant, all_tenants)?;
     let rules = policy.redaction.clone();
-    gatherer.env.tasks.blocking(move || rules.validate()).await.map_err(AdminError::Invalid)?;
+    gatherer
+        .env
+        .tasks
+        .blocking(move || rules.validate())
+        .await
+        .map_err(|error| AdminError::Invalid(error.to_string()))?;
     let current = gatherer.latest_state().await?.policies.get(tenant.as_deref());
     let subject = tenant.as_ref().map_or("all tenants".to_owned(), |tenant| format!("tenant {tenant}"));
     let mut message =

@@ -37,7 +37,8 @@ impl Gatherer {
     pub async fn change_rules(&self, change: ChangeRules) -> Result<ChangeResponse, AdminError> {
         let ChangeRules { tenant, load, language, delete, prune } = change;
         let tenant = check_tenant(&tenant)?;
-        let language = language.map(|name| name.parse()).transpose().map_err(AdminError::Invalid)?;
+        let language = language.map(|name| name.parse::<oteld_rules::Language>()).transpose();
+        let language = language.map_err(|error| AdminError::Invalid(error.to_string()))?;
         let mut files = self.env.tasks.blocking(move || compile(load, language)).await?;
         let state = self.latest_state().await?;
         let of_tenant = state.rule_files.iter().filter(|((owner, _), _)| *owner == tenant);

@@ -48,7 +48,7 @@ pub(super) async fn save(
     request: Result<Json<SaveItem>, JsonRejection>,
 ) -> Result<Json<SavedItem>, AdminError> {
     let SaveItem { version: expected, document } = request?.0;
-    let json = document.encode().map_err(AdminError::Invalid)?;
+    let json = document.encode().map_err(|error| AdminError::Invalid(error.to_string()))?;
     let saved = SavedItem { name: item.name.clone(), version: version(&json), document };
     replace(&gatherer, item, expected, Some(json)).await?;
     Ok(Json(saved))

@@ -6,6 +6,7 @@ use std::str::FromStr;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use thiserror::Error;
 
 pub const CHANGE_RULES_PATH: &str = "/api/v1/admin/rules";
 pub const ALERT_RULE_PATH: &str = "/api/v1/alert-rules/{name}";
@@ -31,13 +32,20 @@ impl QueryLanguage {
     }
 }
 
-impl FromStr for QueryLanguage {
-    type Err = String;
+/// A name that is not that of a [`QueryLanguage`].
+#[derive(Clone, Debug, Error, PartialEq, Eq)]
+#[error("unknown language {name:?}: expected promql, logql or traceql")]
+pub struct UnknownLanguage {
+    pub name: String,
+}
 
-    fn from_str(text: &str) -> Result<Self, String> {
+impl FromStr for QueryLanguage {
+    type Err = UnknownLanguage;
+
+    fn from_str(text: &str) -> Result<Self, UnknownLanguage> {
         let all = [QueryLanguage::PromQl, QueryLanguage::LogQl, QueryLanguage::TraceQl];
         let found = all.into_iter().find(|language| language.name() == text);
-        found.ok_or_else(|| format!("unknown language {text:?}: expected promql, logql or traceql"))
+        found.ok_or_else(|| UnknownLanguage { name: text.to_owned() })
     }
 }
 

@@ -2,6 +2,7 @@
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use thiserror::Error;
 
 use crate::rules::QueryLanguage;
 
@@ -82,25 +83,36 @@ pub enum PanelDisplay {
     List,
 }
 
+/// The reason why a [`Document`] cannot be saved.
+#[derive(Clone, Debug, Error, PartialEq, Eq)]
+pub enum DocumentError {
+    #[error("a board can have {PANELS_MAX} panels; start another one")]
+    TooManyPanels,
+    #[error("the link {0:?} is not a page of the console, such as logs?text=timeout")]
+    ExternalLink(String),
+    #[error("the document exceeds {} KiB", DOCUMENT_BYTES_MAX >> 10)]
+    TooLarge,
+}
+
 impl Document {
     /// Returns the JSON that the cluster stores.
     ///
     /// # Errors
     /// If the document is too large, or has a link that could leave the console.
-    pub fn encode(&self) -> Result<String, String> {
+    pub fn encode(&self) -> Result<String, DocumentError> {
         let links = match self {
             Document::View { link } => vec![link],
             Document::Board { panels, .. } if panels.len() > PANELS_MAX => {
-                return Err(format!("a board can have {PANELS_MAX} panels; start another one"));
+                return Err(DocumentError::TooManyPanels);
             }
             Document::Board { panels, .. } => panels.iter().flat_map(|panel| &panel.link).collect(),
         };
         if let Some(link) = links.into_iter().find(|link| !is_console_link(link)) {
-            return Err(format!("the link {link:?} is not a page of the console, such as logs?text=timeout"));
+            return Err(DocumentError::ExternalLink(link.clone()));
         }
         let json = serde_json::to_string(self).expect("a document has no maps");
         if json.len() > DOCUMENT_BYTES_MAX {
-            return Err(format!("the document exceeds {} KiB", DOCUMENT_BYTES_MAX >> 10));
+            return Err(DocumentError::TooLarge);
         }
         Ok(json)
     }

@@ -3,6 +3,7 @@
 mod export;
 mod select;
 mod plan;
+mod dropped;
 #[cfg(test)]
 mod tests;
 

@@ -21,6 +21,7 @@ use oteld_types::sampling::Policy;
 use oteld_types::tombstone::Tombstone;
 use oteld_types::{ClusterId, Signal, Window};
 
+use super::dropped::DropReason;
 use super::export::{RESTORED_PREFIX, is_portable, limits_by_name};
 use super::select;
 use crate::admin::access::check_tenant;
@@ -64,7 +65,7 @@ struct Change {
 }
 
 /// A change, `None` if the cluster needs none, or the reason why the setting cannot be restored.
-type Decision = Result<Option<Change>, String>;
+type Decision = Result<Option<Change>, DropReason>;
 
 /// Plans a restore of settings.
 ///
@@ -151,7 +152,7 @@ impl Planner<'_> {
     fn restore(&mut self, setting: &Setting) {
         let decision = match setting {
             _ if setting.owner().is_some_and(|owner| check_tenant(owner).is_err()) => {
-                Err("the tenant name is invalid".to_owned())
+                Err(DropReason::InvalidTenant)
             }
             Setting::HashKey(key) => self.hash_key(*key),
             Setting::Redaction { tenant, rules } => self.redaction(tenant.as_deref(), rules),
@@ -186,9 +187,9 @@ impl Planner<'_> {
             let is_rollback = self.source == self.cluster.0;
             let objection = objection.or(is_rollback.then(|| "it was changed after the backup".to_owned()));
             if let Some(objection) = objection.filter(|_| !self.request.may_overwrite) {
-                return Err(format!("{objection}; --yes restores it"));
+                return Err(DropReason::Unconfirmed { objection });
             }
-            self.add(command).map(|()| value).map_err(|rejected| rejected.to_string())
+            self.add(command).map(|()| value).map_err(DropReason::Rejected)
         });
         let outcome = &mut self.plan.outcome;
         match &added {
@@ -291,9 +292,7 @@ impl Planner<'_> {
         if let Some(selected) = &self.request.tenant
             && users.iter().any(|user| *user != Some(selected))
         {
-            return Err(
-                "other tenants use another key, so new hashes will differ from the restored ones".to_owned()
-            );
+            return Err(DropReason::HashKeyInUse);
         }
         let objection = (!users.is_empty()).then(|| "this cluster hashes with another key".to_owned());
         Ok(Some(Change { command: Command::RestoreHashKey { expect, key }, value: None, objection }))
@@ -318,9 +317,8 @@ impl Planner<'_> {
         if here == Some(value) {
             return Ok(None);
         }
-        let limits = serde_json::to_value(limits)
-            .and_then(serde_json::from_value)
-            .map_err(|error| error.to_string())?;
+        let limits =
+            serde_json::to_value(limits).and_then(serde_json::from_value).map_err(DropReason::Limit)?;
         let command = self.set_policy(tenant, TenantPolicy { limits, ..current });
         let objection = here.map(|here| differs(value, here));
         Ok(Some(Change { command, value: Some(value.to_string()), objection }))
@@ -340,7 +338,7 @@ impl Planner<'_> {
         if current == *policy {
             return Ok(None);
         }
-        policy.validate().map_err(|error| error.to_string())?;
+        policy.validate().map_err(DropReason::Sampling)?;
         let now_unix_nano = self.target.now_unix_nano;
         let new_tail = policy.tail.as_ref().filter(|_| policy.tail != current.tail);
         let without_tail = Policy { tail: None, ..policy.clone() };
@@ -426,24 +424,22 @@ impl Planner<'_> {
     }
 
     fn rule_file(&self, tenant: &str, name: &str, content: &str) -> Decision {
-        let content =
-            Bytes::from(STANDARD.decode(content).map_err(|error| format!("it is corrupt: {error}"))?);
+        let content = Bytes::from(STANDARD.decode(content).map_err(DropReason::corrupt)?);
         let here = self.target.state.rule_files.get(&(tenant.to_owned(), name.to_owned()));
         if here == Some(&content) || oteld_env::mutant("rule-files-not-restored") {
             return Ok(None);
         }
         if content.len() > CHANGE_BYTES_MAX {
-            return Err(format!("it exceeds {} KiB", CHANGE_BYTES_MAX >> 10));
+            return Err(DropReason::TooLarge);
         }
-        oteld_rules::decode(&content).map_err(|error| format!("it is corrupt: {error}"))?;
+        oteld_rules::decode(&content).map_err(DropReason::corrupt)?;
         let files = [(name.to_owned(), Some(content))].into();
         let command = Command::SetRuleFiles { tenant: tenant.to_owned(), files };
         Ok(Some(Change { command, value: None, objection: here.map(|_| DIFFERS.to_owned()) }))
     }
 
     fn saved_item(&self, tenant: &str, name: &str, json: &str) -> Decision {
-        let document: Document =
-            serde_json::from_str(json).map_err(|error| format!("it is corrupt: {error}"))?;
+        let document: Document = serde_json::from_str(json).map_err(DropReason::corrupt)?;
         let to = Some(document.encode()?);
         let expect = self.target.state.saved_items.get(&(tenant.to_owned(), name.to_owned())).cloned();
         if expect == to {
@@ -456,7 +452,7 @@ impl Planner<'_> {
 
     fn named(&self, name: &str, value: &str) -> Decision {
         if !is_portable(name) {
-            return Err("it cannot be restored".to_owned());
+            return Err(DropReason::NotPortable);
         }
         let expect = self.target.state.options.get(name).cloned();
         if expect.as_deref() == Some(value) {
@@ -493,8 +489,8 @@ impl Planner<'_> {
                     continue;
                 }
                 Some(Some(here)) if here.hash == token.hash => continue,
-                Some(Some(_)) => Err("this cluster has issued another token with its id".to_owned()),
-                None => token.grant.validate().map(|()| {
+                Some(Some(_)) => Err(DropReason::TokenIdInUse),
+                None => token.grant.validate().map_err(DropReason::Grant).map(|()| {
                     // Operators revoke by id, so the token keeps its id if that is free.
                     let id = source_id.max(self.target.state.policies.tokens.last_id + 1);
                     let command = Command::RestoreToken { origin, id, token: token.clone().into() };

@@ -7,10 +7,12 @@ mod quota;
 mod redaction;
 
 pub use quota::Quota;
-pub use redaction::{HashKey, KeyAction, MASK, RedactionRules, Redactor};
+pub use redaction::{HashKey, KeyAction, MASK, RedactionError, RedactionRules, Redactor};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-pub use token::{Grant, Scope, Secret, Token, TokenError, TokenHash, TokenId, TokenOrigin, Tokens};
+pub use token::{
+    Grant, GrantError, Scope, Secret, Token, TokenError, TokenHash, TokenId, TokenOrigin, Tokens,
+};
 
 /// The limits and redaction rules of one tenant, or the defaults of all tenants.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -7,6 +7,7 @@ use itertools::Itertools;
 use regex::bytes::{Regex, RegexBuilder};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use thiserror::Error;
 
 /// The replacement of masked text. It is short, so that masking cannot inflate a request much.
 pub const MASK: &str = "***";
@@ -26,6 +27,17 @@ pub struct RedactionRules {
     pub mask: BTreeSet<String>,
 }
 
+/// An invalid field of [`RedactionRules`]. It does not quote a pattern, which may contain a secret.
+#[derive(Clone, Debug, Error, PartialEq, Eq)]
+pub enum RedactionError {
+    #[error("`{field}` may have up to {RULES_MAX} patterns of 1 to {PATTERN_BYTES_MAX} bytes")]
+    OutOfBounds { field: &'static str },
+    #[error("the patterns of `drop` or `hash` are too large")]
+    KeysTooLarge,
+    #[error("invalid regular expression in `mask`: {reason}")]
+    InvalidMask { reason: String },
+}
+
 impl RedactionRules {
     pub fn is_empty(&self) -> bool {
         self.drop.is_empty() && self.hash.is_empty() && self.mask.is_empty()
@@ -41,15 +53,13 @@ impl RedactionRules {
         }
     }
 
-    /// Fails with a message that names the invalid field. It does not quote a pattern, which may contain a secret.
-    pub fn validate(&self) -> Result<(), String> {
+    /// Fails if there are too many patterns, or if one is invalid.
+    pub fn validate(&self) -> Result<(), RedactionError> {
         for (field, patterns) in [("drop", &self.drop), ("hash", &self.hash), ("mask", &self.mask)] {
             if patterns.len() > RULES_MAX
                 || patterns.iter().any(|text| !(1..=PATTERN_BYTES_MAX).contains(&text.len()))
             {
-                return Err(format!(
-                    "`{field}` may have up to {RULES_MAX} patterns of 1 to {PATTERN_BYTES_MAX} bytes"
-                ));
+                return Err(RedactionError::OutOfBounds { field });
             }
         }
         Redactor::new(self, HashKey::default(), "").map(drop)
@@ -89,7 +99,7 @@ impl fmt::Debug for Redactor {
 
 impl Redactor {
     /// Compiles `rules`. Fails like [`RedactionRules::validate`].
-    pub fn new(rules: &RedactionRules, HashKey(key): HashKey, tenant: &str) -> Result<Self, String> {
+    pub fn new(rules: &RedactionRules, HashKey(key): HashKey, tenant: &str) -> Result<Self, RedactionError> {
         let tenant_key = blake3::derive_key("oteld attribute redaction", &[&key, tenant.as_bytes()].concat());
         let mut hasher = blake3::Hasher::new_keyed(&tenant_key);
         for (kind, patterns) in (0..).zip([&rules.drop, &rules.hash, &rules.mask]) {
@@ -144,7 +154,7 @@ impl Redactor {
     }
 }
 
-fn compile_keys(globs: &BTreeSet<String>) -> Result<Regex, String> {
+fn compile_keys(globs: &BTreeSet<String>) -> Result<Regex, RedactionError> {
     // Users copy keys from PromQL and LogQL, which show `user.email` as `user_email`.
     let literal = |text: &str| {
         text.split(|c: char| c.is_ascii() && !c.is_alphanumeric())
@@ -153,11 +163,11 @@ fn compile_keys(globs: &BTreeSet<String>) -> Result<Regex, String> {
     };
     let alternatives = globs.iter().map(|glob| glob.split('*').map(literal).join(".*")).join("|");
     let compiled = RegexBuilder::new(&format!("(?is)^(?:{alternatives})$")).build();
-    compiled.map_err(|_| "the patterns of `drop` or `hash` are too large".to_owned())
+    compiled.map_err(|_| RedactionError::KeysTooLarge)
 }
 
-fn compile_mask(pattern: &str) -> Result<Regex, String> {
-    let invalid = |reason: &dyn fmt::Display| format!("invalid regular expression in `mask`: {reason}");
+fn compile_mask(pattern: &str) -> Result<Regex, RedactionError> {
+    let invalid = |reason: &dyn fmt::Display| RedactionError::InvalidMask { reason: reason.to_string() };
     // Unlike `bytes::Regex`, this parser rejects patterns that can match part of a character.
     let syntax = regex_syntax::parse(pattern).map_err(|error| match error {
         regex_syntax::Error::Parse(error) => invalid(error.kind()),
@@ -207,7 +217,8 @@ mod tests {
         for pattern in ["(sesame", "(sesame)?", "sesame(?-u:.)"] {
             let error = RedactionRules { mask: [pattern.to_owned()].into(), ..Default::default() }
                 .validate()
-                .unwrap_err();
+                .unwrap_err()
+                .to_string();
             assert!(error.contains("`mask`") && !error.contains("sesame"), "{error}");
         }
     }

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use schemars::JsonSchema;
 use serde::de::{IntoDeserializer, value};
 use serde::{Deserialize, Serialize};
+use thiserror::Error;
 
 const PREFIX: &str = "oteld_";
 const NAME_BYTES_MAX: usize = 200;
@@ -135,19 +136,28 @@ pub struct Grant {
     pub expires_unix_seconds: Option<u64>,
 }
 
+/// An invalid field of a [`Grant`].
+#[derive(Clone, Copy, Debug, Error, PartialEq, Eq)]
+pub enum GrantError {
+    #[error("`name` must be one line of at most {NAME_BYTES_MAX} bytes")]
+    InvalidName,
+    #[error("`scopes` must not be empty")]
+    NoScopes,
+    #[error("the {0} scope covers the whole cluster, so the token cannot have a `tenant`")]
+    ClusterScope(Scope),
+}
+
 impl Grant {
-    /// Fails with a message that names the invalid field.
-    pub fn validate(&self) -> Result<(), String> {
+    /// Fails with the first invalid field.
+    pub fn validate(&self) -> Result<(), GrantError> {
         if self.name.len() > NAME_BYTES_MAX || self.name.contains(char::is_control) {
-            return Err(format!("`name` must be one line of at most {NAME_BYTES_MAX} bytes"));
+            return Err(GrantError::InvalidName);
         }
         if self.scopes.is_empty() {
-            return Err("`scopes` must not be empty".to_owned());
+            return Err(GrantError::NoScopes);
         }
         match self.scopes.iter().find(|scope| self.tenant.is_some() && !scope.is_per_tenant()) {
-            Some(scope) => Err(format!(
-                "the {scope} scope covers the whole cluster, so the token cannot have a `tenant`"
-            )),
+            Some(scope) => Err(GrantError::ClusterScope(*scope)),
             None => Ok(()),
         }
     }
