@@ -14,7 +14,7 @@ use oteld_types::{Incarnation, MetaId};
 use thiserror::Error;
 
 use super::directory::{Directory, DirectoryError, snapshot_path, vote_path};
-use super::leader_rpc::Reply;
+use super::leader_rpc::{LeaderRpcError, Reply};
 use super::registration::{REJECTED_BACKOFF, Registration};
 use super::reset::MemberReset;
 use super::{Inner, open_directory};
@@ -233,10 +233,19 @@ pub(super) fn parse_incarnation(bytes: &Bytes) -> Option<Incarnation> {
     Some(Incarnation(u128::from_be_bytes(bytes.as_ref().try_into().ok()?)))
 }
 
-async fn join(inner: &Inner, incarnation: Incarnation) -> Result<MetaId, String> {
+/// The reason why a request to join the Raft group failed.
+#[derive(Debug, Error)]
+enum JoinError {
+    #[error("this node was removed from the cluster")]
+    Removed,
+    #[error(transparent)]
+    Leader(#[from] LeaderRpcError),
+}
+
+async fn join(inner: &Inner, incarnation: Incarnation) -> Result<MetaId, JoinError> {
     // The leader admits by name, so a removed node could displace a new node that reuses its name.
     if inner.is_removed() {
-        return Err("this node was removed from the cluster".to_owned());
+        return Err(JoinError::Removed);
     }
     let request = JoinRequest {
         name: inner.my.name.clone(),
@@ -257,7 +266,7 @@ async fn join(inner: &Inner, incarnation: Incarnation) -> Result<MetaId, String>
             })
         }
     });
-    ask.await.map_err(|error| error.to_string())
+    Ok(ask.await?)
 }
 
 /// Requests to rejoin the Raft group whenever this member's address has changed or it has long had no leader.

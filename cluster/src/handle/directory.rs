@@ -74,7 +74,7 @@ impl Directory {
             let why = format!("not enough disk space: {free} bytes free, {FREE_BYTES_MIN} needed");
             return Err(io::Error::new(io::ErrorKind::StorageFull, why).into());
         }
-        let (log, found) = match open_log(env, dir, kind)? {
+        let (log, found) = match open_log(env, dir, kind) {
             Ok(log) => {
                 let found = match examine(env, dir, &*log) {
                     Err(DirectoryError::Log(BackendError::Corrupt(reason))) => DirectoryState::Lost(reason),
@@ -82,14 +82,15 @@ impl Directory {
                 };
                 (Some(log), found)
             }
-            Err(reason) => (None, DirectoryState::Lost(reason)),
+            Err(DirectoryError::Log(BackendError::Corrupt(reason))) => (None, DirectoryState::Lost(reason)),
+            Err(error) => return Err(error),
         };
         let (log, found) = match found {
             DirectoryState::Lost(reason) => {
                 drop(log);
                 tracing::error!(%reason, "the meta directory is corrupt or incomplete; rejoining with a new member id");
                 quarantine(env, dir, kind)?;
-                (open_log(env, dir, kind)?.map_err(BackendError::Corrupt)?, DirectoryState::Fresh)
+                (open_log(env, dir, kind)?, DirectoryState::Fresh)
             }
             found => (log.expect("a log that was examined is open"), found),
         };
@@ -113,7 +114,7 @@ impl Directory {
     ) -> Result<(), DirectoryError> {
         quarantine(env, dir, kind)?;
         let MemberReset::ForceNewGroup(state) = how else { return Ok(()) };
-        let log = open_log(env, dir, kind)?.map_err(BackendError::Corrupt)?;
+        let log = open_log(env, dir, kind)?;
         let incarnation = init_directory(env, dir, &*log)?;
         let mut state = (**state).clone();
         let id = state.reset_meta_members(my.name.clone(), incarnation);
@@ -153,14 +154,10 @@ fn write_identity(env: &Env, dir: &Path, identity: &Identity) -> io::Result<()> 
     checked_file::write(&*env.disk, &identity_path(dir), &bytes)
 }
 
-/// Opens the Raft log. The inner `Err` describes corruption; the outer one is any other failure.
-fn open_log(
-    env: &Env,
-    dir: &Path,
-    kind: &MetaLog,
-) -> Result<Result<Arc<dyn LogBackend>, String>, DirectoryError> {
+/// Opens the Raft log. Reports corruption as [`BackendError::Corrupt`].
+fn open_log(env: &Env, dir: &Path, kind: &MetaLog) -> Result<Arc<dyn LogBackend>, DirectoryError> {
     let path = match kind {
-        MetaLog::Simulated(log) => return Ok(Ok(Arc::new(log.clone()))),
+        MetaLog::Simulated(log) => return Ok(Arc::new(log.clone())),
         MetaLog::Sled => log_path(dir),
     };
     env.disk.create_dir_all(&path)?;
@@ -168,14 +165,14 @@ fn open_log(
     // sled panics on some corrupt files.
     let opened = std::panic::catch_unwind(AssertUnwindSafe(|| SledLog::open(&*env.disk, &path)));
     match opened {
-        Ok(Ok(log)) => Ok(Ok(Arc::new(log))),
+        Ok(Ok(log)) => Ok(Arc::new(log)),
         Ok(Err(error)) => match error.into_io() {
             Ok(error) if is_lock_error(&error) => Err(DirectoryError::InUse(path)),
             Ok(error) if !is_corruption(&error) => Err(error.into()),
-            Ok(error) => Ok(Err(error.to_string())),
-            Err(error) => Ok(Err(error.to_string())),
+            Ok(error) => Err(BackendError::Corrupt(error.to_string()).into()),
+            Err(error) => Err(BackendError::Corrupt(error.to_string()).into()),
         },
-        Err(_) => Ok(Err("sled panicked while opening the Raft log".to_owned())),
+        Err(_) => Err(BackendError::Corrupt("sled panicked while opening the Raft log".to_owned()).into()),
     }
 }
 

@@ -52,6 +52,7 @@ pub use directory::DirectoryError;
 pub use options::{MetaLog, MetaOptions, MyNode, Timing};
 pub use patch::{Patch, patch};
 pub use registration::Registration;
+pub use reset::RecoveryError;
 pub use service::MetaService;
 pub use status::{MemberStatus, Status};
 
@@ -292,13 +293,13 @@ impl MetaHandle {
     /// recoveries that can reach each other's node, only one succeeds.
     ///
     /// # Errors
-    /// A message for the operator if recovery is refused or times out.
+    /// Fails if recovery is refused or times out.
     pub async fn recover_at(
         &self,
         address: &str,
         state: &ClusterState,
         survivors: &[String],
-    ) -> Result<(), String> {
+    ) -> Result<(), RecoveryError> {
         reset::recover_at(&self.inner, address, state, survivors).await
     }
 

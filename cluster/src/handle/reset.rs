@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use oteld_rpc::meta::{HeartbeatRequest, PrepareRecoveryRequest, ReadRequest, RecoverRequest, read_reply};
+use thiserror::Error;
 use tokio::time::{Instant, timeout};
+use tonic::Status;
 
 use super::Inner;
 use crate::raft::MESSAGE_BYTES_MAX;
@@ -26,8 +28,40 @@ const ANNOUNCE_TIMEOUT: Duration = Duration::from_millis(500);
 /// node with a fast clock does not block later attempts.
 const PREPARED_TTL: Duration = Duration::from_secs(60);
 
-const HAS_LEADER: &str = "the meta group has a leader: there is nothing to recover from";
-const CONCURRENT_RECOVERY: &str = "another recovery is in progress: check `otelctl cluster status`, and retry in a minute if there is no leader";
+/// The reason why a node refuses to take part in a recovery.
+#[derive(Debug, Error)]
+pub(super) enum RecoveryRefusal {
+    #[error("the meta group has a leader: there is nothing to recover from")]
+    HasLeader,
+    #[error(
+        "another recovery is in progress: check `otelctl cluster status`, and retry in a minute if there is no leader"
+    )]
+    Concurrent,
+    #[error("{name} does not have the `meta` role: restart it with that role, or choose another node")]
+    NoMetaRole { name: String },
+    #[error("the meta member of {name} has stopped: {reason}")]
+    Stopped { name: String, reason: String },
+    #[error("{name} has not become the meta leader yet; check `otelctl cluster status` and its log")]
+    NotLeaderYet { name: String },
+}
+
+impl From<RecoveryRefusal> for Status {
+    fn from(refusal: RecoveryRefusal) -> Self {
+        Status::failed_precondition(refusal.to_string())
+    }
+}
+
+/// The failure of a request to recover the meta group.
+#[derive(Debug, Error)]
+pub enum RecoveryError {
+    #[error("cannot announce the recovery to {address}: {cause}")]
+    NotAnnounced { address: String, cause: String },
+    /// The chosen node refused, or could not be reached.
+    #[error("{cause}")]
+    Failed { cause: String },
+    #[error("the recovery request to {address} timed out")]
+    Timeout { address: String },
+}
 
 /// The latest recovery that was announced to this node (PROTOCOL, G5).
 #[derive(Clone, Copy)]
@@ -72,39 +106,37 @@ impl Inner {
     /// Records that a recovery is about to start, on any node. Waits for a recovery that runs on this node.
     ///
     /// # Errors
-    /// A message for the operator if this or a higher generation was announced, or the group has a leader.
-    pub(super) async fn prepare_recovery(&self, generation: u64) -> Result<(), String> {
+    /// Fails if this or a higher generation was announced, or the group has a leader.
+    pub(super) async fn prepare_recovery(&self, generation: u64) -> Result<(), RecoveryRefusal> {
         let mut prepared = self.prepared_recovery.lock().await;
         if prepared.is_some_and(|other| other.blocks(generation.saturating_sub(1))) {
-            return Err(CONCURRENT_RECOVERY.to_owned());
+            return Err(RecoveryRefusal::Concurrent);
         }
         *prepared = Some(PreparedRecovery { generation, at: Instant::now() });
         drop(prepared);
-        if self.has_confirmed_leader().await { Err(HAS_LEADER.to_owned()) } else { Ok(()) }
+        if self.has_confirmed_leader().await { Err(RecoveryRefusal::HasLeader) } else { Ok(()) }
     }
 
     /// Forces a new Raft group with this node as its only member and `state` as its metadata.
     ///
     /// # Errors
-    /// A message for the operator if recovery is refused or times out.
-    pub(super) async fn recover(&self, state: ClusterState) -> Result<(), String> {
+    /// Fails if recovery is refused or times out.
+    pub(super) async fn recover(&self, state: ClusterState) -> Result<(), RecoveryRefusal> {
         let name = &self.my.name;
         if !self.my.roles.meta {
-            return Err(format!(
-                "{name} does not have the `meta` role: restart it with that role, or choose another node"
-            ));
+            return Err(RecoveryRefusal::NoMetaRole { name: name.clone() });
         }
-        if let Some(why) = &*self.stopped.borrow() {
-            return Err(format!("the meta member of {name} has stopped: {why}"));
+        if let Some(reason) = &*self.stopped.borrow() {
+            return Err(RecoveryRefusal::Stopped { name: name.clone(), reason: reason.to_string() });
         }
 
         // Hold the lock until this node leads, so that a concurrent recovery finds the new leader.
         let prepared = self.prepared_recovery.lock().await;
         if prepared.is_some_and(|other| other.blocks(state.generation())) {
-            return Err(CONCURRENT_RECOVERY.to_owned());
+            return Err(RecoveryRefusal::Concurrent);
         }
         if self.has_confirmed_leader().await {
-            return Err(HAS_LEADER.to_owned());
+            return Err(RecoveryRefusal::HasLeader);
         }
 
         let changed_at = state.changed_at;
@@ -122,9 +154,9 @@ impl Inner {
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         };
-        timeout(LEADERSHIP_TIMEOUT, leads).await.map_err(|_| {
-            format!("{name} has not become the meta leader yet; check `otelctl cluster status` and its log")
-        })
+        timeout(LEADERSHIP_TIMEOUT, leads)
+            .await
+            .map_err(|_| RecoveryRefusal::NotLeaderYet { name: name.clone() })
     }
 
     /// Returns whether the group has a leader confirmed by a quorum. A linearizable read is needed because a
@@ -198,22 +230,24 @@ pub(super) async fn recover_at(
     address: &str,
     state: &ClusterState,
     survivors: &[String],
-) -> Result<(), String> {
+) -> Result<(), RecoveryError> {
     let nodes: BTreeSet<&str> = survivors.iter().map(String::as_str).chain([address]).collect();
     let prepared = join_all(nodes.into_iter().map(|node| prepare_at(inner, node, state.generation()))).await;
-    prepared.into_iter().collect::<Result<(), String>>()?;
-    let client = inner.channels.client(address).map_err(|error| error.to_string())?;
+    prepared.into_iter().collect::<Result<(), RecoveryError>>()?;
+    let client =
+        inner.channels.client(address).map_err(|error| RecoveryError::Failed { cause: error.to_string() })?;
     let mut client = client.max_encoding_message_size(MESSAGE_BYTES_MAX);
     let request = RecoverRequest { state: state.encode().into(), cluster: inner.cluster_bytes() };
     match timeout(LEADERSHIP_TIMEOUT * 2, client.recover(request)).await {
         Ok(Ok(_)) => Ok(()),
-        Ok(Err(status)) => Err(status.message().to_owned()),
-        Err(_) => Err(format!("the recovery request to {address} timed out")),
+        Ok(Err(status)) => Err(RecoveryError::Failed { cause: status.message().to_owned() }),
+        Err(_) => Err(RecoveryError::Timeout { address: address.to_owned() }),
     }
 }
 
-async fn prepare_at(inner: &Inner, address: &str, generation: u64) -> Result<(), String> {
-    let failed = |cause: &str| format!("cannot announce the recovery to {address}: {cause}");
+async fn prepare_at(inner: &Inner, address: &str, generation: u64) -> Result<(), RecoveryError> {
+    let failed =
+        |cause: &str| RecoveryError::NotAnnounced { address: address.to_owned(), cause: cause.to_owned() };
     let mut client = inner.channels.client(address).map_err(|error| failed(&error.to_string()))?;
     let request = PrepareRecoveryRequest { generation, cluster: inner.cluster_bytes() };
     match timeout(LEADERSHIP_TIMEOUT * 2, client.prepare_recovery(request)).await {

@@ -232,7 +232,7 @@ impl Meta for MetaService {
     ) -> Result<Response<PrepareRecoveryReply>, Status> {
         let PrepareRecoveryRequest { generation, cluster } = request.into_inner();
         self.check_cluster(&cluster)?;
-        self.inner.prepare_recovery(generation).await.map_err(Status::failed_precondition)?;
+        self.inner.prepare_recovery(generation).await?;
         Ok(Response::new(PrepareRecoveryReply {}))
     }
 
@@ -242,7 +242,7 @@ impl Meta for MetaService {
         let state = ClusterState::decode(&state).map_err(|error| {
             Status::invalid_argument(format!("cannot decode the cluster metadata: {error}"))
         })?;
-        self.inner.recover(state).await.map_err(Status::failed_precondition)?;
+        self.inner.recover(state).await?;
         Ok(Response::new(RecoverReply {}))
     }
 

@@ -104,7 +104,8 @@ impl Gatherer {
         }
         let survivors = started.current_nodes().filter(|(id, _)| copies.contains_key(id));
         let survivors: Vec<String> = survivors.map(|(_, node)| node.address.clone()).collect();
-        self.meta.recover_at(&address, &started, &survivors).await.map_err(AdminError::Conflict)?;
+        let recovered = self.meta.recover_at(&address, &started, &survivors).await;
+        recovered.map_err(|error| AdminError::Conflict(error.to_string()))?;
         Ok(ChangeResponse {
             message: format!(
                 "{name} leads a new meta group as its only member ({silent}). Returning members and new meta nodes \

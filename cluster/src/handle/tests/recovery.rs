@@ -3,6 +3,7 @@
 use std::sync::atomic::AtomicU64;
 
 use super::*;
+use crate::handle::RecoveryError;
 
 /// Returns a time in Unix seconds that advances with every call.
 fn next_second() -> u64 {
@@ -16,7 +17,7 @@ fn take(processes: &mut Vec<Process>, name: &str) -> Process {
 }
 
 /// Forces a new meta group on the node `place`, from the metadata copies of the nodes in `knowing`.
-fn recover(knowing: &[&Process], place: &TestNode) -> Result<ClusterState, String> {
+fn recover(knowing: &[&Process], place: &TestNode) -> Result<ClusterState, RecoveryError> {
     let copies: Vec<ClusterState> = knowing.iter().map(|process| (*process.handle.state()).clone()).collect();
     let state = ClusterState::recovered(&copies, next_second(), NodeId(1)).expect("a node knows the cluster");
     let asks = knowing.last().expect("there is one");
@@ -37,7 +38,7 @@ fn a_survivor_recovers_from_quorum_loss_and_admits_returning_members() {
     assert_eq!(processes[0].set("x", "1").expect("is applied"), Applied::Done);
     processes[3].wait(|state| setting(state, "x") == Some("1"));
     let refused = recover(&[&processes[0], &processes[3]], &places[0]).expect_err("nothing is lost yet");
-    assert!(refused.contains("has a leader"), "{refused}");
+    assert!(refused.to_string().contains("has a leader"), "{refused}");
 
     drop((take(&mut processes, "b"), take(&mut processes, "c")));
     let [a, front] = &processes[..] else { panic!("two are left") };
@@ -45,7 +46,7 @@ fn a_survivor_recovers_from_quorum_loss_and_admits_returning_members() {
         match recover(&[a, front], &places[0]) {
             Ok(started) => break started,
             // Recovery is refused until the member notices that its leader is gone.
-            Err(refused) => assert!(refused.contains("has a leader"), "{refused}"),
+            Err(refused) => assert!(refused.to_string().contains("has a leader"), "{refused}"),
         }
     };
     assert_eq!(a.set("x", "2").expect("is applied"), Applied::Done);
@@ -82,7 +83,7 @@ fn cached_metadata_recovers_loss_of_all_members() {
     assert_eq!(d.set("x", "2").expect("is applied"), Applied::Done);
     front.wait(|state| setting(state, "x") == Some("2"));
     let refused = recover(&[&d], &places[3]).expect_err("a front is not a meta member");
-    assert!(refused.contains("does not have the `meta` role"), "{refused}");
+    assert!(refused.to_string().contains("does not have the `meta` role"), "{refused}");
 }
 
 /// Loses three of five members, then recovers on both survivors in the same second. Waits until they form one
