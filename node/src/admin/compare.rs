@@ -7,10 +7,13 @@ use oteld_api::admin::{ReplicaDigest, ShardComparison};
 use oteld_cluster::shard_map::{Member, ShardConfig};
 use oteld_columnar::model::Shard;
 use oteld_rpc::node::DigestsRequest;
+use oteld_rpc::node::refusal::Reason;
 use oteld_types::{ClusterId, ReplicaId};
+use thiserror::Error;
 use tokio::time::timeout;
 
 use super::gather::Gatherer;
+use crate::peers::call::CallError;
 use crate::peers::envelope::{envelope, epoch_with_config};
 
 /// Timeout for a replica to scan and hash its shards.
@@ -18,6 +21,20 @@ const DIGEST_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Row count and hash, by shard number.
 type Digests = BTreeMap<u32, (u64, String)>;
+
+/// The reason why a replica has no digests.
+#[derive(Debug, Error)]
+enum DigestError {
+    #[error("skipped because the comparison failed on {failed_node}")]
+    Skipped { failed_node: String },
+    #[error("timed out computing shard digests")]
+    Timeout,
+    /// A refusal without a message.
+    #[error("digest request rejected: {0:?}")]
+    Rejected(Reason),
+    #[error(transparent)]
+    Call(#[from] CallError),
+}
 
 /// A store to request digests from: its node and the shards to hash.
 #[derive(Default)]
@@ -51,14 +68,14 @@ impl Gatherer {
                 requested.entries.push((*shard, *entry));
             }
         }
-        let mut answers: BTreeMap<ReplicaId, Result<Digests, String>> = BTreeMap::new();
-        let mut failed = None;
+        let mut answers: BTreeMap<ReplicaId, Result<Digests, DigestError>> = BTreeMap::new();
+        let mut failed: Option<String> = None;
         // Go one store at a time and stop at the first failure: a store that finds a corrupt page is
         // quarantined, and a second store must not be lost before the first is replaced.
         for (replica, requested) in &stores {
             let answer = match &failed {
                 None => self.digests(cluster, *replica, requested, before_unix_nano).await,
-                Some(name) => Err(format!("skipped because the comparison failed on {name}")),
+                Some(name) => Err(DigestError::Skipped { failed_node: name.clone() }),
             };
             if answer.is_err() && failed.is_none() {
                 failed = Some(requested.name.to_owned());
@@ -73,7 +90,7 @@ impl Gatherer {
                     ReplicaDigest { node: name, rows, hash, error: None }
                 }
                 Err(error) => {
-                    ReplicaDigest { node: name, rows: None, hash: None, error: Some(error.clone()) }
+                    ReplicaDigest { node: name, rows: None, hash: None, error: Some(error.to_string()) }
                 }
             }
         };
@@ -93,19 +110,19 @@ impl Gatherer {
         replica: ReplicaId,
         requested: &DigestTarget<'_>,
         before_unix_nano: u64,
-    ) -> Result<Digests, String> {
+    ) -> Result<Digests, DigestError> {
         let shards =
             requested.entries.iter().map(|(shard, entry)| epoch_with_config(*shard, entry)).collect();
         let envelope = Some(envelope(cluster, None, replica, shards));
         let mut client = self.peers.client(requested.address);
         let answer = timeout(DIGEST_TIMEOUT, client.digests(DigestsRequest { envelope, before_unix_nano }));
-        let reply = answer.await.map_err(|_| "timed out computing shard digests".to_owned())?;
-        let reply = reply.map_err(|status| status.message().to_owned())?.into_inner();
+        let reply = answer.await.map_err(|_| DigestError::Timeout)?;
+        let reply = reply.map_err(CallError::Failed)?.into_inner();
         if let Some(refusal) = reply.refusal {
             return Err(if refusal.message.is_empty() {
-                format!("digest request rejected: {:?}", refusal.reason())
+                DigestError::Rejected(refusal.reason())
             } else {
-                refusal.message
+                DigestError::Call(refusal.into())
             });
         }
         Ok(reply

@@ -45,7 +45,7 @@ impl Gatherer {
             if remove.is_empty() {
                 continue;
             }
-            let removed = self.objects_at(&state, node, &remove).await.map_err(AdminError::NoResponse)?;
+            let removed = self.objects_at(&state, node, &remove).await?;
             for of in removed {
                 let left = replica_of(&of.replica).and_then(|replica| found.get_mut(&replica));
                 let Some((_, left)) = left else { continue };
@@ -77,7 +77,7 @@ impl Gatherer {
             }
         }
         if let Some(error) = silent.filter(|_| all_failed) {
-            return Err(AdminError::NoResponse(error));
+            return Err(error);
         }
         // Read the metadata after listing: a replica registers before it writes objects, so every live owner
         // is in this read. Also check the earlier local copy, in case a recovery rolled the metadata back.
@@ -93,16 +93,17 @@ impl Gatherer {
         state: &ClusterState,
         node: &Node,
         remove: &[ReplicaId],
-    ) -> Result<Vec<ReplicaObjects>, String> {
+    ) -> Result<Vec<ReplicaObjects>, AdminError> {
         let to = node.replica.unwrap_or_default();
         let envelope = Some(envelope(state.cluster.unwrap_or_default(), None, to, Vec::new()));
         let remove: Vec<Bytes> = remove.iter().map(|replica| replica_bytes(*replica)).collect();
         let mut client = self.peers.client(&node.address);
         let reply = timeout(OBJECTS_TIMEOUT, client.objects(ObjectsRequest { envelope, remove })).await;
-        let reply = reply.map_err(|_| format!("{}: timed out listing or deleting objects", node.name))?;
-        let reply = reply.map_err(|status| format!("{}: {}", node.name, status.message()))?.into_inner();
+        let failed = |cause: &str| AdminError::NoResponse(format!("{}: {cause}", node.name));
+        let reply = reply.map_err(|_| failed("timed out listing or deleting objects"))?;
+        let reply = reply.map_err(|status| failed(status.message()))?.into_inner();
         match reply.refusal {
-            Some(refusal) => Err(format!("{}: {}", node.name, refusal.message)),
+            Some(refusal) => Err(failed(&refusal.message)),
             None => Ok(reply.replicas),
         }
     }

@@ -7,6 +7,7 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use oteld_columnar::batch::Batch;
 use oteld_rpc::node::{Compressed, LeafReply};
+use thiserror::Error;
 use zstd::bulk::{Compressor, Decompressor};
 
 use super::connections::MESSAGE_BYTES_MAX;
@@ -62,19 +63,28 @@ fn frame(bytes: &[u8]) -> Vec<u8> {
         .expect("the output has room for any input")
 }
 
+/// A compressed message that is invalid.
+#[derive(Debug, Error)]
+pub enum DecompressError {
+    #[error("the message has {len} bytes, over the limit of {MESSAGE_BYTES_MAX}")]
+    TooLarge { len: usize },
+    #[error("cannot decompress the message: {0}")]
+    Corrupt(std::io::Error),
+}
+
 /// Reverses [`compress`] and [`OutgoingBatch::compressed_for`].
 ///
 /// # Errors
 /// Fails if the stated length exceeds the message limit, or if the frames are corrupt or hold more than that length.
-pub fn decompress(Compressed { frames, uncompressed_len }: &Compressed) -> Result<Bytes, String> {
+pub fn decompress(Compressed { frames, uncompressed_len }: &Compressed) -> Result<Bytes, DecompressError> {
     let len = *uncompressed_len as usize;
     if len > MESSAGE_BYTES_MAX {
-        return Err(format!("the message has {len} bytes, over the limit of {MESSAGE_BYTES_MAX}"));
+        return Err(DecompressError::TooLarge { len });
     }
     let mut bytes = Vec::with_capacity(len);
     let decompressed =
         DECOMPRESSOR.with_borrow_mut(|context| context.decompress_to_buffer(frames, &mut bytes));
-    decompressed.map_err(|error| format!("cannot decompress the message: {error}"))?;
+    decompressed.map_err(DecompressError::Corrupt)?;
     Ok(bytes.into())
 }
 
@@ -87,7 +97,7 @@ pub fn compress_reply(mut message: LeafReply) -> LeafReply {
 }
 
 /// Reverses [`compress_reply`]. Fails like [`decompress`].
-pub fn decompress_reply(mut message: LeafReply) -> Result<LeafReply, String> {
+pub fn decompress_reply(mut message: LeafReply) -> Result<LeafReply, DecompressError> {
     if let Some(compressed) = message.compressed_reply.take() {
         message.reply = decompress(&compressed)?;
     }
@@ -117,7 +127,7 @@ mod tests {
             let message = LeafReply { reply: vec![7; len].into(), part: 3, ..LeafReply::default() };
             let sent = compress_reply(message.clone());
             assert_eq!(sent.reply.len(), len % REPLY_BYTES_MIN);
-            assert_eq!(decompress_reply(sent), Ok(message));
+            assert_eq!(decompress_reply(sent).unwrap(), message);
         }
     }
 
@@ -128,8 +138,8 @@ mod tests {
             for modulus in [1, 2, u128::MAX] {
                 let knows = |hash: u128| hash.is_multiple_of(modulus);
                 assert_eq!(
-                    decompress(&outgoing.compressed_for(&knows)),
-                    Ok(outgoing.batch().bytes_for(&knows))
+                    decompress(&outgoing.compressed_for(&knows)).unwrap(),
+                    outgoing.batch().bytes_for(&knows)
                 );
             }
         }

@@ -1,6 +1,7 @@
 //! Communication between nodes of any role: connections, envelopes, WAL positions, failure detection,
 //! replica selection and node status.
 
+pub(crate) mod call;
 pub mod compression;
 pub mod connections;
 mod corked;

@@ -43,7 +43,7 @@ impl Appender {
         let envelope = request.envelope.unwrap_or_default();
         self.fence.admit(&envelope).await?;
         let bytes = request.compressed_batch.as_ref().map_or(Ok(request.batch), decompress);
-        let bytes = bytes.map_err(|error| refuse(Reason::Malformed, error))?;
+        let bytes = bytes.map_err(|error| refuse(Reason::Malformed, error.to_string()))?;
         let batch = Batch::parse(bytes).map_err(|error| refuse(Reason::Malformed, error.to_string()))?;
 
         // From here until the rows are published no epoch changes.

@@ -82,7 +82,7 @@ pub(super) async fn receive<'a>(
     let mut packed: Vec<BytesMut> = Vec::new();
     let mut receiving = budget.reservation();
     while let Some(chunk) = messages.next().await.transpose()? {
-        let chunk = decompress_reply(chunk).map_err(LeafError::Failed)?;
+        let chunk = decompress_reply(chunk).map_err(|error| LeafError::Failed(error.to_string()))?;
         timer.report(&chunk.profile);
         if let Some(refusal) = chunk.refusal {
             return Err(LeafError::Refused(refusal));

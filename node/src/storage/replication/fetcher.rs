@@ -120,11 +120,7 @@ impl Fetcher<'_> {
         // List ids before fetching bodies: most parts have already arrived directly from a front.
         let after = self.cursor();
         let reply = self.page(after).await?;
-        let listed = reply
-            .entries
-            .as_ref()
-            .map_or(Ok(Vec::new()), entries_from_wire)
-            .map_err(FetchError::Malformed)?;
+        let listed = reply.entries.as_ref().map_or(Ok(Vec::new()), entries_from_wire)?;
         let lacking = self.missing_parts(listed, after).await?;
         if !lacking.is_empty() {
             debug!(peer = %self.peer, parts = lacking.len(), "fetching missing parts");
@@ -308,8 +304,8 @@ impl Fetcher<'_> {
         if let Some(refusal) = refusal {
             return Err(FetchError::Refused(refusal));
         }
-        let batch = decompress(&batch.unwrap_or_default()).map_err(FetchError::Malformed)?;
-        let batch = Batch::parse(batch).map_err(|error| FetchError::Malformed(error.to_string()))?;
+        let batch = decompress(&batch.unwrap_or_default()).map_err(malformed)?;
+        let batch = Batch::parse(batch).map_err(malformed)?;
         let wanted: Vec<usize> = (0..batch.parts().len())
             .filter(|index| self.shards.contains_key(&batch.parts()[*index].shard))
             .collect();
@@ -394,11 +390,15 @@ fn entries_to_wire(entries: &[TailEntry]) -> Compressed {
     compress(&TailEntries { entries: entries.iter().map(entry_to_wire).collect() }.encode_to_vec())
 }
 
-fn entries_from_wire(compressed: &Compressed) -> Result<Vec<TailEntry>, String> {
+fn entries_from_wire(compressed: &Compressed) -> Result<Vec<TailEntry>, FetchError> {
     let TailEntries { entries } =
-        TailEntries::decode(decompress(compressed)?).map_err(|error| error.to_string())?;
+        TailEntries::decode(decompress(compressed).map_err(malformed)?).map_err(malformed)?;
     let entries: Option<_> = entries.iter().map(entry_from_wire).collect();
-    entries.ok_or_else(|| "invalid WAL entry in the tail response".to_owned())
+    entries.ok_or_else(|| malformed("invalid WAL entry in the tail response"))
+}
+
+fn malformed(cause: impl std::fmt::Display) -> FetchError {
+    FetchError::Malformed(cause.to_string())
 }
 
 fn entry_to_wire(entry: &TailEntry) -> WireEntry {

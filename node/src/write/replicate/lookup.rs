@@ -10,6 +10,7 @@ use oteld_rpc::node::FindLogsRequest;
 use tokio::time::{Instant, timeout_at};
 
 use crate::cluster_view::ClusterView;
+use crate::peers::call::CallError;
 use crate::peers::connections::Peers;
 use crate::peers::envelope::{envelope, request_id_bytes};
 use crate::write::request::{WriteError, WriteRequest};
@@ -67,10 +68,8 @@ async fn find(
     peers: &Peers,
     member: Member,
     message: FindLogsRequest,
-) -> Result<Vec<u64>, String> {
-    let address = view.address(member.node).ok_or("the replica's address is unknown")?;
-    match peers.client(&address).find_logs(message).await.map(tonic::Response::into_inner) {
-        Ok(reply) => reply.refusal.map_or(Ok(reply.digests), |refusal| Err(refusal.message)),
-        Err(status) => Err(status.message().to_owned()),
-    }
+) -> Result<Vec<u64>, CallError> {
+    let address = view.address(member.node).ok_or(CallError::UnknownAddress)?;
+    let reply = peers.client(&address).find_logs(message).await?.into_inner();
+    reply.refusal.map_or(Ok(reply.digests), |refusal| Err(refusal.into()))
 }

@@ -4,6 +4,7 @@
 //! A (shard, tenant) group whose rows all belong to one shard here is *adopted*: the replicas install its pages as they
 //! are (ADR 44). Other rows go through the normal write path.
 
+mod error;
 mod selection;
 mod spool;
 mod upload;
@@ -16,15 +17,14 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::Router;
 use axum::body::Body;
 use axum::extract::{Query, State};
 use axum::response::{IntoResponse, Response};
 use axum::routing::post;
-use axum::{Json, Router};
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use http::{HeaderMap, StatusCode, header};
-use oteld_api::admin::ErrorBody;
+use http::{HeaderMap, header};
 use oteld_api::admin::backup::{RESTORE_PATH, RestoreParameters, RestoreProgress, SEGMENT_TYPE};
 use oteld_columnar::model::{Rows, Shard, Signal, Splits, Tenant};
 use oteld_env::Env;
@@ -40,6 +40,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use crate::cluster_view::ClusterView;
 use crate::peers::connections::Peers;
 use crate::write::request::{Ingest, Restored, WriteError, WriteRequest};
+use error::{Refusal, RestoreError};
 use selection::Selection;
 use spool::SpooledSegment;
 
@@ -73,40 +74,26 @@ pub fn router(restore: Restore) -> Router {
     Router::new().route(RESTORE_PATH, post(receive)).with_state(restore)
 }
 
-type Refusal = (StatusCode, String);
-
 async fn receive(
     State(restore): State<Restore>,
     Query(parameters): Query<RestoreParameters>,
     headers: HeaderMap,
     body: Body,
-) -> Response {
-    let answer = async {
-        // CSRF protection: browsers cannot send this content type without a preflight.
-        if headers.get(header::CONTENT_TYPE).is_none_or(|found| found != SEGMENT_TYPE) {
-            return Err((
-                StatusCode::UNSUPPORTED_MEDIA_TYPE,
-                format!("the Content-Type of a restore request has to be {SEGMENT_TYPE}"),
-            ));
-        }
-        let selection = Selection::parse(parameters)?;
-        let file = restore.spool(body).await?;
-        let checksum = format!("{:016x}", file.segment.info().checksum);
-        if selection.parameters.checksum.as_ref().is_some_and(|expected| *expected != checksum) {
-            return Err(corrupt("it is not the segment that the backup lists"));
-        }
-        let (lines, outbound) = mpsc::channel(1);
-        restore.env.tasks.spawn(restore.clone().run(file, selection, lines));
-        Ok(Body::from_stream(ReceiverStream::new(outbound).map(Ok::<Bytes, io::Error>)))
-    };
-    match answer.await {
-        Ok(lines) => ([(header::CONTENT_TYPE, "application/x-ndjson")], lines).into_response(),
-        Err((status, error)) => (status, Json(ErrorBody { error })).into_response(),
+) -> Result<Response, Refusal> {
+    // CSRF protection: browsers cannot send this content type without a preflight.
+    if headers.get(header::CONTENT_TYPE).is_none_or(|found| found != SEGMENT_TYPE) {
+        return Err(Refusal::ContentType);
     }
-}
-
-fn corrupt(reason: impl std::fmt::Display) -> Refusal {
-    (StatusCode::UNPROCESSABLE_ENTITY, format!("the file is corrupt: {reason}"))
+    let selection = Selection::parse(parameters)?;
+    let file = restore.spool(body).await?;
+    let checksum = format!("{:016x}", file.segment.info().checksum);
+    if selection.parameters.checksum.as_ref().is_some_and(|expected| *expected != checksum) {
+        return Err(Refusal::WrongChecksum);
+    }
+    let (lines, outbound) = mpsc::channel(1);
+    restore.env.tasks.spawn(restore.clone().run(file, selection, lines));
+    let progress = Body::from_stream(ReceiverStream::new(outbound).map(Ok::<Bytes, io::Error>));
+    Ok(([(header::CONTENT_TYPE, "application/x-ndjson")], progress).into_response())
 }
 
 fn retain_times(rows: &mut Rows, times: &Range<u64>) {
@@ -151,7 +138,7 @@ impl Restore {
                     so_far.unreadable += page.unreadable;
                 }
                 Ok(None) => so_far.done = true,
-                Err(error) => so_far.error = Some(error),
+                Err(error) => so_far.error = Some(error.to_string()),
             }
             let mut line = serde_json::to_vec(&so_far).expect("restore progress is serializable");
             line.push(b'\n');
@@ -211,7 +198,7 @@ impl Restore {
         file: Arc<SpooledSegment>,
         page: usize,
         selection: &Selection,
-    ) -> Result<RestoreProgress, String> {
+    ) -> Result<RestoreProgress, RestoreError> {
         let PageInfo { group, bytes, rows: unreadable, .. } = file.segment.pages()[page];
         let Group { shard, tenant, .. } = file.segment.groups()[group].clone();
         let (id, digest) = selection.request(&file.segment, &[page]);
@@ -220,7 +207,7 @@ impl Restore {
             Err(SegmentError::Corrupt { .. }) => {
                 return Ok(RestoreProgress { unreadable, ..Default::default() });
             }
-            Err(error) => return Err(error.to_string()),
+            Err(error) => return Err(error.into()),
         };
         retain_times(&mut rows, &selection.times(&tenant));
         if rows.is_empty() {
@@ -252,7 +239,7 @@ impl Restore {
                 Err(WriteError::Unavailable { .. }) if Instant::now() < deadline => {
                     sleep(RETRY_BACKOFF).await
                 }
-                Err(error) => return Err(error.to_string()),
+                Err(error) => return Err(error.into()),
             }
         }
     }

@@ -3,14 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use http::StatusCode;
 use oteld_api::admin::backup::RestoreParameters;
 use oteld_columnar::model::{RequestId, Shard, Split, Tenant};
 use oteld_store::segment::{PageInfo, Segment};
 use oteld_types::internal_tenant::{find_floor, owner_of};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
-use super::Refusal;
+use super::error::Refusal;
 
 /// The validated [`RestoreParameters`].
 pub(super) struct Selection {
@@ -21,24 +20,25 @@ pub(super) struct Selection {
 
 impl Selection {
     pub(super) fn parse(parameters: RestoreParameters) -> Result<Self, Refusal> {
-        let invalid = |what: &str| (StatusCode::BAD_REQUEST, format!("cannot restore: {what}"));
         let shards = parameters
             .shards
             .as_ref()
             .map(|list| list.split(',').map(|shard| shard.parse().map(Shard)).collect());
-        let shards = shards.transpose().map_err(|_| invalid("`shards` must be a list of numbers"))?;
+        let shards = shards
+            .transpose()
+            .map_err(|_| Refusal::InvalidParameter("`shards` must be a list of numbers"))?;
         let floor = |pair: &str| {
             let (tenant, floor) = pair.split_once(':')?;
             Some((Tenant::new(tenant), floor.parse().ok()?))
         };
         let tenant_floors = parameters.tenant_floors.split_terminator(',').map(floor).collect::<Option<_>>();
-        let tenant_floors =
-            tenant_floors.ok_or_else(|| invalid("`tenant_floors` must be a list of TENANT:TIME"))?;
+        let tenant_floors = tenant_floors
+            .ok_or(Refusal::InvalidParameter("`tenant_floors` must be a list of TENANT:TIME"))?;
         // Routing divides by the count, and adds the first shard.
         let first_shard = parameters.first_shard.unwrap_or(0);
         if parameters.shard_count.is_some_and(|count| count == 0 || first_shard.checked_add(count).is_none())
         {
-            return Err(invalid(
+            return Err(Refusal::InvalidParameter(
                 "`first_shard` and `shard_count` must describe at least one shard below 2^32",
             ));
         }

@@ -6,11 +6,11 @@ use std::sync::Arc;
 
 use axum::body::Body;
 use futures_util::StreamExt;
-use http::StatusCode;
 use oteld_env::Disk;
-use oteld_store::segment::{Segment, SegmentError};
+use oteld_store::segment::Segment;
 
-use super::{Refusal, Restore, corrupt};
+use super::Restore;
+use super::error::Refusal;
 
 /// The free disk space is checked each time an upload has grown by this many bytes.
 const SPACE_CHECK_BYTES: u64 = 8 << 20;
@@ -65,19 +65,10 @@ impl Restore {
             let segment = Segment::open(file.disk.clone(), &file.path)?;
             Ok(Arc::new(SpooledSegment { segment, _file: file }))
         };
-        self.env.tasks.blocking(open).await.map_err(|error| match error {
-            SegmentError::Corrupt { source, .. } => corrupt(source),
-            SegmentError::Incompatible { source, .. } => {
-                (StatusCode::BAD_REQUEST, format!("cannot restore the file: {source}"))
-            }
-            error => (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()),
-        })
+        self.env.tasks.blocking(open).await
     }
 
     async fn write_file(&self, path: &Path, body: Body) -> Result<(), Refusal> {
-        let full = |error: io::Error| {
-            (StatusCode::INSUFFICIENT_STORAGE, format!("cannot write a temporary restore file: {error}"))
-        };
         let disk = self.env.disk.clone();
         let dir = self.dir.clone();
         let path = path.to_owned();
@@ -85,15 +76,15 @@ impl Restore {
             disk.create_dir_all(&dir)?;
             disk.open(&path, true)
         };
-        let file: Arc<dyn oteld_env::DiskFile> = self.env.tasks.blocking(create).await.map_err(full)?.into();
+        let file: Arc<dyn oteld_env::DiskFile> =
+            self.env.tasks.blocking(create).await.map_err(Refusal::TemporaryFile)?.into();
         let mut offset = 0;
         let mut room = 0;
         let mut written = Ok(());
         let mut chunks = body.into_data_stream();
         // Read the body to its end even after a failure. Otherwise the client may not receive the response.
         while let Some(chunk) = chunks.next().await {
-            let chunk =
-                chunk.map_err(|error| (StatusCode::BAD_REQUEST, format!("cannot read the body: {error}")))?;
+            let chunk = chunk.map_err(Refusal::Body)?;
             let start = offset;
             let len = chunk.len() as u64;
             offset += len;
@@ -107,7 +98,7 @@ impl Restore {
                 room -= len;
             }
         }
-        written.map_err(full)
+        written.map_err(Refusal::TemporaryFile)
     }
 
     /// Fails unless the disk has room for `bytes` beyond its reserve.

@@ -16,9 +16,11 @@ use oteld_store::segment::{AppliedId, SegmentInfo};
 use oteld_types::ReplicaId;
 use tokio::time::{Instant, sleep, timeout_at};
 
+use super::error::RestoreError;
 use super::selection::Selection;
 use super::spool::{SpooledSegment, TemporaryFile};
 use super::{RETRY_BACKOFF, RETRY_TIMEOUT, Restore};
+use crate::peers::call::CallError;
 use crate::peers::envelope::{envelope, epoch_with_config};
 use crate::peers::ids::upload_id_to_wire;
 
@@ -52,7 +54,7 @@ impl Restore {
         file: &Arc<SpooledSegment>,
         mut groups: Vec<(Shard, usize)>,
         selection: &Selection,
-    ) -> Result<RestoreProgress, String> {
+    ) -> Result<RestoreProgress, RestoreError> {
         let adopted = || groups.iter().map(|(_, index)| &file.segment.groups()[*index]);
         let rows = adopted().map(|group| group.rows).sum();
         let pages: Vec<usize> = adopted().flat_map(|group| group.pages.clone()).collect();
@@ -72,7 +74,7 @@ impl Restore {
         file: &Arc<SpooledSegment>,
         groups: &[(Shard, usize)],
         request: (RequestId, u64),
-    ) -> Result<ReplicaSet, String> {
+    ) -> Result<ReplicaSet, RestoreError> {
         let deadline = Instant::now() + RETRY_TIMEOUT;
         let mut extracted: Option<Arc<ExtractedSegment>> = None;
         loop {
@@ -97,12 +99,12 @@ impl Restore {
     }
 
     /// Returns the shards of `groups` that have the same replicas as the first.
-    fn first_replica_set(&self, groups: &[(Shard, usize)]) -> Result<ReplicaSet, String> {
+    fn first_replica_set(&self, groups: &[(Shard, usize)]) -> Result<ReplicaSet, RestoreError> {
         let state = self.view.state();
         let mut set = ReplicaSet::new();
         for &(shard, _) in groups {
             let config = self.view.shard_config(shard).filter(|_| state.is_open(shard));
-            let config = config.ok_or_else(|| format!("shard {shard} is not writable yet"))?;
+            let config = config.ok_or(RestoreError::NotWritable(shard))?;
             if set.values().next().is_none_or(|first| first.replicas() == config.replicas()) {
                 set.insert(shard, config);
             }
@@ -117,14 +119,14 @@ impl Restore {
         groups: &[(Shard, usize)],
         set: &ReplicaSet,
         (request, digest): (RequestId, u64),
-    ) -> Result<Arc<ExtractedSegment>, String> {
-        self.check_space(source.segment.info().bytes).await.map_err(|error| error.to_string())?;
+    ) -> Result<Arc<ExtractedSegment>, RestoreError> {
+        self.check_space(source.segment.info().bytes).await?;
         let file = self.temporary_file();
         let groups = Vec::from_iter(groups.iter().copied().filter(|(shard, _)| set.contains_key(shard)));
         let applied = AppliedId { request, digest, shards: set.keys().copied().collect() };
         let extract = move || {
             let info = source.segment.extract(&groups, applied.clone(), &*file.disk, &file.path);
-            let SegmentInfo { signal, window, bytes, .. } = info.map_err(|error| error.to_string())?;
+            let SegmentInfo { signal, window, bytes, .. } = info?;
             Ok(Arc::new(ExtractedSegment { file, bytes, id: UploadId { signal, window, applied } }))
         };
         self.env.tasks.blocking(extract).await
@@ -135,7 +137,7 @@ impl Restore {
         &self,
         segment: &Arc<ExtractedSegment>,
         set: &ReplicaSet,
-    ) -> Result<(), String> {
+    ) -> Result<(), RestoreError> {
         let members = set.values().next().map(ShardConfig::members).unwrap_or_default();
         let upload =
             |member: Member| async move { (member.replica, self.upload(segment, set, member).await) };
@@ -170,7 +172,7 @@ impl Restore {
             return Ok(());
         }
         failures.extend((!uploads.is_empty()).then(|| "some replicas did not respond in time".to_owned()));
-        Err(format!("no majority of the replicas stored the segment ({})", failures.join("; ")))
+        Err(RestoreError::NoQuorum { failures })
     }
 
     async fn upload(
@@ -178,8 +180,8 @@ impl Restore {
         segment: &Arc<ExtractedSegment>,
         set: &ReplicaSet,
         member: Member,
-    ) -> Result<(), String> {
-        let address = self.view.address(member.node).ok_or("the replica's address is unknown")?;
+    ) -> Result<(), CallError> {
+        let address = self.view.address(member.node).ok_or(CallError::UnknownAddress)?;
         let shards = set.iter().map(|(shard, config)| epoch_with_config(*shard, config)).collect();
         let first = UploadRequest {
             envelope: Some(envelope(
@@ -193,11 +195,10 @@ impl Restore {
             ..UploadRequest::default()
         };
         let messages = stream::iter([first]).chain(self.chunks(segment.clone()));
-        let reply = self.peers.segment_client(&address).upload(messages).await;
-        let reply = reply.map_err(|status| status.message().to_owned())?.into_inner();
+        let reply = self.peers.segment_client(&address).upload(messages).await?.into_inner();
         let Some(refusal) = reply.refusal else { return Ok(()) };
         self.view.learn_from(&refusal);
-        Err(refusal.message)
+        Err(refusal.into())
     }
 
     /// Streams a segment's file. After a read error the stream ends early, and the replica rejects the upload.
