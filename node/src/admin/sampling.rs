@@ -6,6 +6,7 @@ use oteld_cluster::command::Command;
 use oteld_cluster::state::{ClusterState, TenantSampling};
 use oteld_types::Signal;
 use oteld_types::sampling::Policy;
+use thiserror::Error;
 
 use super::access::check_tenant;
 use super::gather::Gatherer;
@@ -44,16 +45,27 @@ impl Gatherer {
     }
 }
 
-fn check_change(current: &Policy, change: &ChangeSampling) -> Result<(), &'static str> {
+/// The reason why a valid policy does not replace the current one.
+#[derive(Debug, Error)]
+enum ChangeConflict {
+    #[error("it differs from `expect`, because it was changed concurrently; retry")]
+    ConcurrentChange,
+    #[error("`tail` permanently deletes stored traces; pass --yes (`may_delete`) to confirm")]
+    DeletesTraces,
+    #[error(
+        "`head.rules` and the head budgets of services apply to single spans, and can drop part of a trace. The \
+         stages `remote` and `tail` keep traces whole; use those, or pass --partial-traces (`may_split_traces`)"
+    )]
+    SplitsTraces,
+}
+
+fn check_change(current: &Policy, change: &ChangeSampling) -> Result<(), ChangeConflict> {
     if change.expect.as_ref().is_some_and(|expect| expect != current) {
-        Err("it differs from `expect`, because it was changed concurrently; retry")
+        Err(ChangeConflict::ConcurrentChange)
     } else if change.policy.tail.is_some() && change.policy.tail != current.tail && !change.may_delete {
-        Err("`tail` permanently deletes stored traces; pass --yes (`may_delete`) to confirm")
+        Err(ChangeConflict::DeletesTraces)
     } else if change.policy.splits_traces() && !current.splits_traces() && !change.may_split_traces {
-        Err(
-            "`head.rules` and the head budgets of services apply to single spans, and can drop part of a trace. The \
-             stages `remote` and `tail` keep traces whole; use those, or pass --partial-traces (`may_split_traces`)",
-        )
+        Err(ChangeConflict::SplitsTraces)
     } else {
         Ok(())
     }

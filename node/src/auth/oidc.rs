@@ -108,13 +108,12 @@ impl Oidc {
             .map(|error| format!("cannot fetch the signing keys of `oidc.issuer`: {error}"))
     }
 
-    /// Returns the provider's discovery document, or the reason why it is unavailable.
-    pub(super) async fn discovery(&self) -> Result<Arc<Value>, String> {
+    /// Returns the provider's discovery document; `None` if the provider has never been reached.
+    pub(super) async fn discovery(&self) -> Option<Arc<Value>> {
         if self.discovery.read().is_none() {
             _ = timeout(PENDING_TIMEOUT, self.refresh()).await;
         }
-        let document = self.discovery.read().clone();
-        document.ok_or_else(|| "cannot reach the sign-in provider; the node's log has the cause".to_owned())
+        self.discovery.read().clone()
     }
 
     async fn discover(&self) -> Result<Arc<Value>, FetchError> {

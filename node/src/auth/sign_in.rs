@@ -14,10 +14,11 @@ use oteld_api::admin::ErrorBody;
 use oteld_api::sign_in::{AuthorizationRequest, Grant, SIGN_IN_PATH, SessionTokens, SignInMethods};
 use oteld_types::policy::Secret;
 use serde_json::Value;
+use thiserror::Error;
 use tokio::sync::Semaphore;
 
 use super::oidc::read_json;
-use super::{Authenticator, Oidc};
+use super::{Authenticator, Denial, Oidc};
 use crate::cluster_view::ClusterView;
 use crate::config::is_secure_url;
 use crate::tls::error_chain;
@@ -33,11 +34,44 @@ struct SignIn {
     permits: Arc<Semaphore>,
 }
 
-struct Failure(StatusCode, String);
+/// The reason why a step of the sign-in fails.
+#[derive(Debug, Error)]
+enum SignInError {
+    #[error("sign-in needs `oidc.client_id`")]
+    NotConfigured,
+    #[error("expected a JSON object with `code`, `code_verifier` and `redirect_uri`, or `refresh_token`")]
+    InvalidGrant,
+    #[error("too many concurrent sign-ins; try again")]
+    Busy,
+    #[error("cannot reach the sign-in provider; the node's log has the cause")]
+    NoDiscovery,
+    #[error("the provider's `{name}` is not an https:// URL")]
+    InsecureEndpoint { name: &'static str },
+    #[error("cannot get a token from the provider: {cause}")]
+    NoToken { cause: String },
+    #[error("the provider rejected the sign-in: {reason}")]
+    Rejected { reason: String },
+    #[error("{0}")]
+    Denied(Denial),
+    #[error(
+        "your account has no role such as oteld:read in the claim `{claim}` of its ID token; ask an administrator"
+    )]
+    NoRole { claim: String },
+}
 
-impl IntoResponse for Failure {
+impl IntoResponse for SignInError {
     fn into_response(self) -> Response {
-        (self.0, Json(ErrorBody { error: self.1 })).into_response()
+        let status = match self {
+            SignInError::NotConfigured => StatusCode::NOT_FOUND,
+            SignInError::InvalidGrant => StatusCode::BAD_REQUEST,
+            SignInError::Busy => StatusCode::TOO_MANY_REQUESTS,
+            SignInError::NoDiscovery => StatusCode::SERVICE_UNAVAILABLE,
+            SignInError::InsecureEndpoint { .. } | SignInError::NoToken { .. } => StatusCode::BAD_GATEWAY,
+            SignInError::Rejected { .. } | SignInError::Denied(_) | SignInError::NoRole { .. } => {
+                StatusCode::UNAUTHORIZED
+            }
+        };
+        (status, Json(ErrorBody { error: self.to_string() })).into_response()
     }
 }
 
@@ -54,7 +88,7 @@ impl SignIn {
     }
 }
 
-async fn methods(State(sign_in): State<SignIn>) -> Result<Json<SignInMethods>, Failure> {
+async fn methods(State(sign_in): State<SignIn>) -> Result<Json<SignInMethods>, SignInError> {
     let Some(oidc) = sign_in.provider() else { return Ok(Json(SignInMethods { oidc: None })) };
     let request = AuthorizationRequest {
         authorization_endpoint: endpoint(&*discovery(oidc).await?, "authorization_endpoint")?,
@@ -67,31 +101,21 @@ async fn methods(State(sign_in): State<SignIn>) -> Result<Json<SignInMethods>, F
 async fn exchange(
     State(sign_in): State<SignIn>,
     grant: Result<Json<Grant>, JsonRejection>,
-) -> Result<impl IntoResponse, Failure> {
-    let not_configured = || Failure(StatusCode::NOT_FOUND, "sign-in needs `oidc.client_id`".to_owned());
-    let oidc = sign_in.provider().ok_or_else(not_configured)?;
-    let Json(grant) = grant.map_err(|_| {
-        let fields = "`code`, `code_verifier` and `redirect_uri`, or `refresh_token`";
-        Failure(StatusCode::BAD_REQUEST, format!("expected a JSON object with {fields}"))
-    })?;
-    let busy =
-        |_| Failure(StatusCode::TOO_MANY_REQUESTS, "too many concurrent sign-ins; try again".to_owned());
-    let _permit = sign_in.permits.try_acquire().map_err(busy)?;
+) -> Result<impl IntoResponse, SignInError> {
+    let oidc = sign_in.provider().ok_or(SignInError::NotConfigured)?;
+    let Json(grant) = grant.map_err(|_| SignInError::InvalidGrant)?;
+    let _permit = sign_in.permits.try_acquire().map_err(|_| SignInError::Busy)?;
     let tokens = request_tokens(oidc, &grant).await?;
 
     // Report a mismatch of the configuration now, instead of after the redirect to the requested page.
-    let denied = |reason| Failure(StatusCode::UNAUTHORIZED, reason);
     let principal = sign_in.auth.authenticate(&sign_in.view, Some(&Secret::from(&*tokens.id_token))).await;
-    if principal.map_err(|denial| denied(denial.to_string()))?.scopes.is_empty() {
-        return Err(denied(format!(
-            "your account has no role such as oteld:read in the claim `{}` of its ID token; ask an administrator",
-            oidc.config.scope_claim
-        )));
+    if principal.map_err(SignInError::Denied)?.scopes.is_empty() {
+        return Err(SignInError::NoRole { claim: oidc.config.scope_claim.clone() });
     }
     Ok(([(CACHE_CONTROL, "no-store")], Json(tokens)))
 }
 
-async fn request_tokens(oidc: &Oidc, grant: &Grant) -> Result<SessionTokens, Failure> {
+async fn request_tokens(oidc: &Oidc, grant: &Grant) -> Result<SessionTokens, SignInError> {
     let discovery = discovery(oidc).await?;
     let client_id = &*oidc.config.client_id;
     let mut form = match grant {
@@ -118,9 +142,7 @@ async fn request_tokens(oidc: &Oidc, grant: &Grant) -> Result<SessionTokens, Fai
         None => form.push(("client_id", client_id)),
     }
 
-    let failed = |cause: String| {
-        Failure(StatusCode::BAD_GATEWAY, format!("cannot get a token from the provider: {cause}"))
-    };
+    let failed = |cause| SignInError::NoToken { cause };
     let response = request.form(&form).send().await.map_err(|error| failed(error_chain(&error)))?;
     let status = response.status();
     let body =
@@ -128,20 +150,16 @@ async fn request_tokens(oidc: &Oidc, grant: &Grant) -> Result<SessionTokens, Fai
     if let Some(error) = body["error"].as_str() {
         let reason = format!("{error} {}", body["error_description"].as_str().unwrap_or_default());
         let reason = reason.trim().to_owned();
-        let rejected =
-            Failure(StatusCode::UNAUTHORIZED, format!("the provider rejected the sign-in: {reason}"));
-        return Err(if status.is_server_error() { failed(reason) } else { rejected });
+        return Err(if status.is_server_error() { failed(reason) } else { SignInError::Rejected { reason } });
     }
     serde_json::from_value(body).map_err(|_| failed("its response has no ID token".to_owned()))
 }
 
-async fn discovery(oidc: &Oidc) -> Result<Arc<Value>, Failure> {
-    oidc.discovery().await.map_err(|problem| Failure(StatusCode::SERVICE_UNAVAILABLE, problem))
+async fn discovery(oidc: &Oidc) -> Result<Arc<Value>, SignInError> {
+    oidc.discovery().await.ok_or(SignInError::NoDiscovery)
 }
 
-fn endpoint(discovery: &Value, name: &str) -> Result<String, Failure> {
+fn endpoint(discovery: &Value, name: &'static str) -> Result<String, SignInError> {
     let url = discovery[name].as_str().filter(|url| is_secure_url(url)).map(str::to_owned);
-    url.ok_or_else(|| {
-        Failure(StatusCode::BAD_GATEWAY, format!("the provider's `{name}` is not an https:// URL"))
-    })
+    url.ok_or(SignInError::InsecureEndpoint { name })
 }

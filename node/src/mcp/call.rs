@@ -36,7 +36,7 @@ pub(super) struct Backend {
     pub parsers: Arc<Semaphore>,
 }
 
-/// A failed request to a query API.
+/// A failed call, or a failed request to a query API. Its message is for the model.
 pub(super) struct ApiFailure {
     /// Whether the query or another parameter is invalid.
     pub is_invalid: bool,
@@ -67,7 +67,7 @@ pub(super) struct Call {
 }
 
 impl Call {
-    pub(super) fn new(backend: Backend, head: &Parts) -> Result<Self, String> {
+    pub(super) fn new(backend: Backend, head: &Parts) -> Result<Self, ApiFailure> {
         let caller = RequestContext::of(&head.extensions).clone();
         let tenant = caller.tenant().map_err(|error| error.to_string())?;
         let mut headers = head.headers.clone();

@@ -29,7 +29,7 @@ use rmcp::transport::streamable_http_server::{StreamableHttpServerConfig, Stream
 use rmcp::{ErrorData, RoleServer, ServerHandler};
 use tokio::sync::Semaphore;
 
-use self::call::{Backend, Call};
+use self::call::{ApiFailure, Backend, Call};
 use self::tools::{Definition, definitions};
 use crate::read::leaf_client::ReadState;
 use crate::rejection::{MCP_PATH, reject};
@@ -111,13 +111,13 @@ impl ServerHandler for Server {
         let run = async {
             let mut call = Call::new(self.backend.clone(), head)?;
             (tool.run)(&mut call, request.arguments.unwrap_or_default()).await?;
-            Ok::<_, String>(call.finish())
+            Ok::<_, ApiFailure>(call.finish())
         };
         // rmcp runs this function in a task of its own, and only signals that the client has disconnected.
         let result = match context.ct.run_until_cancelled(run).await {
             Some(Ok(text)) => CallToolResult::success(vec![ContentBlock::text(text)]),
             Some(Err(error)) => {
-                CallToolResult::error(vec![ContentBlock::text(report::shorten_error(&error))])
+                CallToolResult::error(vec![ContentBlock::text(report::shorten_error(&error.message))])
             }
             None => return Err(ErrorData::internal_error("the call was cancelled", None)),
         };

@@ -42,8 +42,8 @@ pub(super) struct Definition {
     pub run: fn(&mut Call, Map<String, Value>) -> Running<'_>,
 }
 
-/// A call in progress. Its error is the text for the model.
-type Running<'a> = BoxFuture<'a, Result<(), String>>;
+/// A call in progress.
+type Running<'a> = BoxFuture<'a, Result<(), ApiFailure>>;
 
 pub(super) fn definitions() -> Vec<Definition> {
     vec![
@@ -77,7 +77,7 @@ fn define<T: Tool>() -> Definition {
 }
 
 fn run<T: Tool>(call: &mut Call, mut arguments: Map<String, Value>) -> Running<'_> {
-    let with_example = |message| format!("{message}. A valid call of {}: {}", T::NAME, T::EXAMPLE);
+    let with_example = |message| invalid(format!("{message}. A valid call of {}: {}", T::NAME, T::EXAMPLE));
     Box::pin(async move {
         // Models often fill in the optional arguments that they do not need.
         arguments.retain(|_, value| !value.is_null() && value != "");
@@ -87,9 +87,7 @@ fn run<T: Tool>(call: &mut Call, mut arguments: Map<String, Value>) -> Running<'
         let tool: T = serde_path_to_error::deserialize(Value::Object(arguments))
             .map_err(|error| with_example(format!("invalid arguments: {error}")))?;
         let outcome = tool.run(call).await;
-        outcome.map_err(
-            |failure| if failure.is_invalid { with_example(failure.message) } else { failure.message },
-        )
+        outcome.map_err(|failure| if failure.is_invalid { with_example(failure.message) } else { failure })
     })
 }
 

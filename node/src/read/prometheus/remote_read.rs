@@ -36,7 +36,7 @@ pub(super) async fn read(
 ) -> Result<Response, ApiError> {
     let tenant = RequestContext::of(&extensions).tenant();
     let tenant = tenant.map_err(|error| ApiError::bad_data(error.to_string()))?;
-    let request = decode(&body).map_err(ApiError::bad_data)?;
+    let request = decode(&body)?;
     let budget = state.leaf_client.budget(&tenant);
     let mut response = Vec::new();
     for Query { start_ms, end_ms, matchers } in request.queries {
@@ -55,17 +55,20 @@ pub(super) async fn read(
     Ok(([(CONTENT_TYPE, "application/x-protobuf"), (CONTENT_ENCODING, "snappy")], body).into_response())
 }
 
-fn decode(body: &[u8]) -> Result<ReadRequest, String> {
-    let invalid =
-        |error: &dyn std::error::Error| format!("expected a Snappy-compressed ReadRequest: {error}");
+fn decode(body: &[u8]) -> Result<ReadRequest, ApiError> {
+    let invalid = |error: &dyn std::error::Error| {
+        ApiError::bad_data(format!("expected a Snappy-compressed ReadRequest: {error}"))
+    };
     if snap::raw::decompress_len(body).map_err(|error| invalid(&error))? > REQUEST_BYTES_MAX {
-        return Err(format!("the request is larger than {REQUEST_BYTES_MAX} bytes"));
+        return Err(ApiError::bad_data(format!("the request is larger than {REQUEST_BYTES_MAX} bytes")));
     }
     let message = snap::raw::Decoder::new().decompress_vec(body).map_err(|error| invalid(&error))?;
     let request = ReadRequest::decode(&message[..]).map_err(|error| invalid(&error))?;
     match &request.accepted_response_types[..] {
         types if types.is_empty() || types.contains(&SAMPLES) => Ok(request),
-        _ => Err("streamed responses are not supported; accept the response type SAMPLES".to_owned()),
+        _ => {
+            Err(ApiError::bad_data("streamed responses are not supported; accept the response type SAMPLES"))
+        }
     }
 }
 

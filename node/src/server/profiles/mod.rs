@@ -12,11 +12,13 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::extract::{Query, State};
+use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use http::StatusCode;
 use oteld_env::Env;
 use oteld_env::machine::{memory_bytes, process_usage};
 use serde::Deserialize;
+use thiserror::Error;
 use tikv_jemalloc_ctl::raw;
 use tokio::sync::Mutex;
 
@@ -43,7 +45,36 @@ const INDEX: &str = "\
 static CPU_PROFILER: Mutex<()> = Mutex::const_new(());
 static HEAP_PROFILER: Mutex<()> = Mutex::const_new(());
 
-type Failure = (StatusCode, String);
+/// The reason why a request gets no profile.
+#[derive(Debug, Error)]
+enum ProfileError {
+    #[error("`seconds` must be between 1 and {SECONDS_MAX}")]
+    InvalidDuration,
+    #[error("a CPU profile is being recorded; retry when it ends")]
+    Busy,
+    #[error("a CPU profile needs {} MiB of free memory", CPU_PROFILER_BYTES >> 20)]
+    NoMemory,
+    #[error("cannot record the profile: {0}")]
+    CpuProfiler(#[from] pprof::Error),
+    #[error("cannot record the profile: {0}")]
+    HeapDump(#[from] io::Error),
+    #[error("cannot record the profile: jemalloc's dump has an unknown format")]
+    UnknownFormat,
+}
+
+impl IntoResponse for ProfileError {
+    fn into_response(self) -> Response {
+        let status = match self {
+            ProfileError::InvalidDuration => StatusCode::BAD_REQUEST,
+            ProfileError::Busy => StatusCode::CONFLICT,
+            ProfileError::NoMemory => StatusCode::SERVICE_UNAVAILABLE,
+            ProfileError::CpuProfiler(_) | ProfileError::HeapDump(_) | ProfileError::UnknownFormat => {
+                StatusCode::INTERNAL_SERVER_ERROR
+            }
+        };
+        (status, format!("{self}\n")).into_response()
+    }
+}
 
 struct Profiler {
     env: Env,
@@ -70,37 +101,27 @@ pub(super) fn router(env: &Env, data_dir: &Path) -> Router {
         }))
 }
 
-fn failed(error: impl std::fmt::Display) -> Failure {
-    (StatusCode::INTERNAL_SERVER_ERROR, format!("cannot record the profile: {error}\n"))
-}
-
 async fn cpu(
     State(profiler): State<Arc<Profiler>>,
     Query(parameters): Query<Parameters>,
-) -> Result<Vec<u8>, Failure> {
+) -> Result<Vec<u8>, ProfileError> {
     let seconds = parameters.seconds.unwrap_or(SECONDS_DEFAULT);
     if !(1..=SECONDS_MAX).contains(&seconds) {
-        return Err((StatusCode::BAD_REQUEST, format!("`seconds` must be between 1 and {SECONDS_MAX}\n")));
+        return Err(ProfileError::InvalidDuration);
     }
-    let Ok(_exclusive) = CPU_PROFILER.try_lock() else {
-        return Err((
-            StatusCode::CONFLICT,
-            "a CPU profile is being recorded; retry when it ends\n".to_owned(),
-        ));
-    };
+    let _exclusive = CPU_PROFILER.try_lock().map_err(|_| ProfileError::Busy)?;
     let tasks = profiler.env.tasks.clone();
     let start = move || {
         let resident_bytes = process_usage().map_or(0, |usage| usage.resident_bytes);
         if resident_bytes + CPU_PROFILER_BYTES > memory_bytes() {
-            let reason = format!("a CPU profile needs {} MiB of free memory\n", CPU_PROFILER_BYTES >> 20);
-            return Err((StatusCode::SERVICE_UNAVAILABLE, reason));
+            return Err(ProfileError::NoMemory);
         }
         // pprof-rs needs a temporary file, and a container may have no other writable directory.
         if tempfile::tempfile().is_err() {
             _ = tempfile::env::override_temp_dir(&profiler.data_dir);
         }
         let builder = pprof::ProfilerGuardBuilder::default().frequency(SAMPLES_PER_SECOND);
-        builder.blocklist(&UNSAFE_LIBRARIES).build().map_err(failed)
+        Ok(builder.blocklist(&UNSAFE_LIBRARIES).build()?)
     };
     // Dropping the guard stops the sampling, also if the client disconnects.
     let guard = tasks.blocking(start).await?;
@@ -109,21 +130,21 @@ async fn cpu(
     tasks.blocking(move || Ok(encode(("cpu", "nanoseconds"), duration, cpu_stacks(&guard)?))).await
 }
 
-fn cpu_stacks(guard: &pprof::ProfilerGuard<'_>) -> Result<Vec<Stack>, Failure> {
+fn cpu_stacks(guard: &pprof::ProfilerGuard<'_>) -> Result<Vec<Stack>, ProfileError> {
     let stack = |(frames, samples): (pprof::Frames, isize)| Stack {
         functions: frames.frames.iter().flatten().map(pprof::Symbol::name).collect(),
         value: samples as i64 * 1_000_000_000 / i64::from(SAMPLES_PER_SECOND),
     };
-    Ok(guard.report().build().map_err(failed)?.data.into_iter().map(stack).collect())
+    Ok(guard.report().build()?.data.into_iter().map(stack).collect())
 }
 
-async fn heap(State(profiler): State<Arc<Profiler>>) -> Result<Vec<u8>, Failure> {
+async fn heap(State(profiler): State<Arc<Profiler>>) -> Result<Vec<u8>, ProfileError> {
     let exclusive = HEAP_PROFILER.lock().await;
     let tasks = profiler.env.tasks.clone();
     let record = move || {
         let _exclusive = exclusive;
-        let dump = profiler.dump_heap().map_err(failed)?;
-        let sites = allocation_sites(&dump).ok_or_else(|| failed("jemalloc's dump has an unknown format"))?;
+        let dump = profiler.dump_heap()?;
+        let sites = allocation_sites(&dump).ok_or(ProfileError::UnknownFormat)?;
         let stack = |(addresses, value): (Vec<usize>, i64)| {
             let functions = addresses.into_iter().map(function_at).skip_while(|name| is_allocator(name));
             Stack { functions: functions.collect(), value }
