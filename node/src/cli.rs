@@ -1,11 +1,13 @@
 //! The command line of `oteld`: one node, or a whole cluster for development.
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::io::Write;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use anyhow::{anyhow, bail};
 use clap::{Args, Parser, Subcommand};
 use oteld_env::mutant::{self, Mutant};
 use oteld_env::objects::OpenBlockCache;
@@ -86,10 +88,10 @@ struct HealthOptions {
     wait: Duration,
 }
 
-fn key_and_value(text: &str) -> Result<(String, String), String> {
+fn key_and_value(text: &str) -> anyhow::Result<(String, String)> {
     match text.split_once('=') {
         Some((key, value)) => Ok((key.trim().to_owned(), value.trim().to_owned())),
-        None => Err(format!("`{text}` is not KEY=VALUE, as in node.zone=a")),
+        None => bail!("`{text}` is not KEY=VALUE, as in node.zone=a"),
     }
 }
 
@@ -118,17 +120,15 @@ pub fn main(open_cache: OpenBlockCache) -> ExitCode {
     };
     let objects = ObjectStores::Cached(open_cache);
     let outcome = runtime.block_on(async {
-        let signals = Signals::listen().map_err(|error| format!("cannot listen for signals: {error}"))?;
+        let signals = Signals::listen().map_err(|error| anyhow!("cannot listen for signals: {error}"))?;
         match cli.command {
-            Command::Dev(options) => dev::run(Env { objects, ..Env::real() }, options, signals)
-                .await
-                .map_err(|error| error.to_string()),
+            Command::Dev(options) => Ok(dev::run(Env { objects, ..Env::real() }, options, signals).await?),
             Command::Run(options) if options.check => check_config(&Env::real(), options),
             Command::Run(options) => run(options, objects, signals).await,
             Command::Health(options) => check_health(&options, signals).await,
             Command::Segment { files } => files.iter().try_for_each(|file| {
-                let text = inspect::describe(&Env::real(), file).map_err(|error| error.to_string())?;
-                writeln!(std::io::stdout(), "{text}").map_err(|error| error.to_string())
+                let text = inspect::describe(&Env::real(), file)?;
+                Ok(writeln!(std::io::stdout(), "{text}")?)
             }),
         }
     });
@@ -141,14 +141,15 @@ pub fn main(open_cache: OpenBlockCache) -> ExitCode {
 }
 
 /// Enables the deliberate bug named by `OTELD_MUTANT`, if set, for mutation testing.
-fn select_mutant() -> Result<(), String> {
+fn select_mutant() -> anyhow::Result<()> {
     match std::env::var("OTELD_MUTANT") {
-        Ok(name) => mutant::select(&name).map_err(|error| format!("OTELD_MUTANT: {error}")),
+        Ok(name) => mutant::select(&name).map_err(|error| anyhow!("OTELD_MUTANT: {error}")),
         Err(_) => Ok(()),
     }
 }
 
-fn fail(error: &str) -> ExitCode {
+/// Prints only the outermost error, because each message includes its cause.
+fn fail(error: &dyn Display) -> ExitCode {
     eprintln!("oteld: {error}");
     ExitCode::FAILURE
 }
@@ -156,7 +157,7 @@ fn fail(error: &str) -> ExitCode {
 async fn check_health(
     HealthOptions { endpoint, wait }: &HealthOptions,
     mut signals: Signals,
-) -> Result<(), String> {
+) -> anyhow::Result<()> {
     let env = Env::real();
     let started = Instant::now();
     loop {
@@ -165,28 +166,26 @@ async fn check_health(
             || started.elapsed() >= *wait
             || timeout(HEALTH_POLL_INTERVAL, signals.next()).await.is_ok()
         {
-            return readiness;
+            return Ok(readiness?);
         }
     }
 }
 
-fn load_config(env: &Env, options: RunOptions) -> Result<Config, String> {
+fn load_config(env: &Env, options: RunOptions) -> anyhow::Result<Config> {
     let environment: BTreeMap<String, String> = std::env::vars().collect();
-    let config = config::load(&*env.disk, options.config.as_deref(), environment, options.set)
-        .map_err(|error| error.to_string())?;
+    let config = config::load(&*env.disk, options.config.as_deref(), environment, options.set)?;
     Ok(Config { simulates_next_release: options.simulate_next_release, ..config })
 }
 
-fn check_config(env: &Env, options: RunOptions) -> Result<(), String> {
+fn check_config(env: &Env, options: RunOptions) -> anyhow::Result<()> {
     let config = load_config(env, options)?;
     if config.tls.is_enabled() {
-        Tls::load(env, &config.tls).map_err(|error| error.to_string())?;
+        Tls::load(env, &config.tls)?;
     }
-    writeln!(std::io::stdout(), "the configuration of {} is valid", config.node.name)
-        .map_err(|error| error.to_string())
+    Ok(writeln!(std::io::stdout(), "the configuration of {} is valid", config.node.name)?)
 }
 
-async fn run(options: RunOptions, objects: ObjectStores, mut signals: Signals) -> Result<(), String> {
+async fn run(options: RunOptions, objects: ObjectStores, mut signals: Signals) -> anyhow::Result<()> {
     let faults = options.faults.as_deref().map(Faults::from_file).transpose()?;
     let env = Env { objects, ..faults.as_ref().map_or_else(Env::real, Faults::env) };
     let mut config = load_config(&env, options)?;
@@ -222,7 +221,7 @@ async fn run(options: RunOptions, objects: ObjectStores, mut signals: Signals) -
         };
         let node = match started {
             Ok(node) => node,
-            Err(error) if is_first => return Err(error.to_string()),
+            Err(error) if is_first => return Err(error.into()),
             Err(error) => {
                 let delay = backoff.next_delay(&env.random);
                 error!(%error, "cannot restart the node; retrying in {} s", delay.as_secs_f64().round());

@@ -7,19 +7,20 @@ use std::time::Duration;
 
 use clap::Args;
 use oteld_cluster::state::{ClusterState, Roles};
-use oteld_env::objects::check_url;
+use oteld_env::objects::{UrlError, check_url};
 use oteld_env::{Env, machine};
 use thiserror::Error;
 use tokio::time::timeout;
 
 use crate::config::{
-    Config, ConfigError, ListenConfig, MetaConfig, NodeConfig, ObjectStoreConfig, RetentionConfig, Role,
-    RulesConfig, StorageConfig, TelemetryConfig, check_address, check_origin,
+    AddressError, Config, ConfigError, InvalidOrigin, ListenConfig, MetaConfig, NodeConfig,
+    ObjectStoreConfig, RetentionConfig, Role, RulesConfig, StorageConfig, TelemetryConfig, check_address,
+    check_origin,
 };
 use crate::demo::Demo;
 use crate::server::{Node, StartError};
 use crate::signals::Signals;
-use crate::telemetry;
+use crate::telemetry::{self, TelemetryError};
 
 /// In another tenant, self-telemetry would clutter the user's services, and reveal the slow queries of others.
 const SELF_TELEMETRY_TENANT: &str = "oteld";
@@ -83,15 +84,15 @@ pub struct DevOptions {
     pub no_statistics: bool,
 }
 
-fn address(text: &str) -> Result<String, String> {
+fn address(text: &str) -> Result<String, AddressError> {
     check_address(text).map(|()| text.to_owned())
 }
 
-fn object_store(url: &str) -> Result<String, String> {
+fn object_store(url: &str) -> Result<String, UrlError> {
     check_url(url).map(|()| url.to_owned())
 }
 
-fn origin(text: &str) -> Result<String, String> {
+fn origin(text: &str) -> Result<String, InvalidOrigin> {
     check_origin(text).map(|()| text.to_owned())
 }
 
@@ -111,9 +112,9 @@ pub enum DevError {
     #[error("{name}: {error}")]
     Node { name: String, error: StartError },
     #[error("cannot set up logging: {0}")]
-    Telemetry(String),
+    Telemetry(TelemetryError),
     #[error("cannot generate the demo's history: {0}")]
-    Demo(String),
+    Demo(anyhow::Error),
     #[error(
         "the cluster did not form within {} s ({reasons}); {data_dir} may belong to another or a larger cluster; \
          use the same options as before (--nodes), or an empty directory",
@@ -184,10 +185,10 @@ async fn serve(env: &Env, options: &DevOptions, mut front: Config, nodes: &[Node
         let mut demo = Demo::new(env, &front).map_err(DevError::Demo)?;
         demo.catch_up().await.map_err(DevError::Demo)?;
         let rules = nodes[0].admin().change_rules(Demo::rules(&front)).await;
-        rules.map_err(|error| DevError::Demo(error.to_string()))?;
+        rules.map_err(|error| DevError::Demo(error.into()))?;
         // The storage statistics count only flushed data.
         for store in nodes.iter().filter_map(Node::store) {
-            store.flush().await.map_err(|error| DevError::Demo(error.to_string()))?;
+            store.flush().await.map_err(|error| DevError::Demo(error.into()))?;
         }
         print_stdout(banner);
         demo.run().await;

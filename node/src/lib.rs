@@ -7,6 +7,7 @@ pub mod tls;
 pub mod telemetry;
 pub mod tenancy;
 pub mod cluster_view;
+pub mod readiness;
 pub mod peers;
 mod parameters;
 mod rejection;

@@ -154,7 +154,8 @@ const MAY_IMPORT: &[(&str, &[(&str, &str)])] = &[
             ("telemetry", "config tls tenancy"),
             ("tenancy", ""),
             ("cluster_view", ""),
-            ("peers", "cluster_view"),
+            ("readiness", ""),
+            ("peers", "cluster_view readiness"),
             // Only its tests import `tenancy`.
             ("parameters", "tenancy"),
             ("rejection", ""),
@@ -168,7 +169,7 @@ const MAY_IMPORT: &[(&str, &[(&str, &str)])] = &[
             ("admin", "tenancy peers auth"),
             ("deletion", "tenancy parameters auth read admin"),
             ("console", ""),
-            ("jobs", "cluster_view peers"),
+            ("jobs", "cluster_view readiness peers"),
             ("ruler", "config tls telemetry tenancy peers parameters rejection write read jobs derived"),
             ("derived", "cluster_view write read jobs admin"),
             ("usage", "auth read admin jobs"),
@@ -177,7 +178,7 @@ const MAY_IMPORT: &[(&str, &[(&str, &str)])] = &[
             ("mcp", "tenancy rejection read"),
             (
                 "server",
-                "config tls telemetry cluster_view peers rejection auth quota storage write read jobs derived ruler moves admin deletion usage doctor edit mcp console",
+                "config tls telemetry cluster_view readiness peers rejection auth quota storage write read jobs derived ruler moves admin deletion usage doctor edit mcp console",
             ),
             ("demo", "config telemetry"),
             ("dev", "config signals telemetry server demo"),

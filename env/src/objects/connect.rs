@@ -13,6 +13,7 @@ use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey};
 use object_store::local::LocalFileSystem;
 use object_store::prefix::PrefixStore;
 use object_store::{ClientOptions, Error, ObjectStore, RetryConfig};
+use thiserror::Error;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
@@ -30,6 +31,18 @@ pub(super) enum StoreLocation<'a> {
     S3(&'a str, &'a str),
     Google(&'a str, &'a str),
     Azure(&'a str, &'a str),
+}
+
+/// An invalid object store URL.
+#[derive(Clone, Debug, Error, PartialEq, Eq)]
+pub enum UrlError {
+    #[error("an object store URL must not contain `@` or `?`; pass credentials in the environment")]
+    Credentials,
+    #[error(
+        "`{url}` is not a valid object store URL: expected one of s3://bucket/folder, gs://bucket/folder, \
+         az://container/folder, file:///directory"
+    )]
+    Unsupported { url: String },
 }
 
 fn find(url: &str) -> Option<StoreLocation<'_>> {
@@ -51,21 +64,18 @@ fn find(url: &str) -> Option<StoreLocation<'_>> {
 /// `file:///directory`.
 ///
 /// # Errors
-/// A message that lists the supported forms.
-pub fn check_url(url: &str) -> Result<(), String> {
+/// Fails if the URL has another form, or may contain credentials.
+pub fn check_url(url: &str) -> Result<(), UrlError> {
     parse(url).map(drop)
 }
 
 /// Parses an object store URL; see [`check_url`] for the supported forms.
-pub(super) fn parse(url: &str) -> Result<StoreLocation<'_>, String> {
+pub(super) fn parse(url: &str) -> Result<StoreLocation<'_>, UrlError> {
     // Errors and logs quote the URL.
     if !url.starts_with("file://") && url.contains(['@', '?']) {
-        return Err(
-            "an object store URL must not contain `@` or `?`; pass credentials in the environment".to_owned()
-        );
+        return Err(UrlError::Credentials);
     }
-    let forms = "s3://bucket/folder, gs://bucket/folder, az://container/folder, file:///directory";
-    find(url).ok_or_else(|| format!("`{url}` is not a valid object store URL: expected one of {forms}"))
+    find(url).ok_or_else(|| UrlError::Unsupported { url: url.to_owned() })
 }
 
 /// A marker file in the root of a `file://` object store, used to detect a missing mount. Objects written to

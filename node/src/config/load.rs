@@ -7,7 +7,7 @@ use oteld_env::Disk;
 use serde_json::{Map, Value};
 use thiserror::Error;
 
-use super::{Config, parse_yaml};
+use super::{Config, YamlError, parse_yaml};
 
 /// Variables that start with `OTELD_` and are not configuration.
 const OTHER_VARIABLES: &[&str] = &["OTELD_HEALTH_ENDPOINT", "OTELD_MUTANT"];
@@ -17,7 +17,7 @@ pub enum ConfigError {
     #[error("cannot read the configuration file {path}: {reason}")]
     Unreadable { path: PathBuf, reason: std::io::Error },
     #[error("the configuration file {path} is not valid YAML: {reason}")]
-    NotYaml { path: PathBuf, reason: String },
+    NotYaml { path: PathBuf, reason: YamlError },
     #[error("unknown key `{key}` in {layer}{}", nearest_text(.nearest))]
     UnknownKey { key: String, layer: String, nearest: Option<String> },
     #[error("`{key}`: {reason}")]

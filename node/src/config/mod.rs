@@ -23,8 +23,8 @@ pub use memory::BUDGET_BYTES_MIN;
 pub use profile::Profile;
 pub use rules::RulesConfig;
 pub use security::{AuditConfig, AuthConfig, OidcConfig, TlsConfig, TlsMode, is_secure_url};
-pub use validate::{check_address, check_origin};
-pub use yaml::parse_yaml;
+pub use validate::{AddressError, InvalidOrigin, check_address, check_origin};
+pub use yaml::{YamlError, parse_yaml};
 
 /// A role of a node, which can have any combination of roles.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -2,6 +2,7 @@
 
 use oteld_cluster::retention::parse_retention;
 use oteld_env::objects::check_url;
+use thiserror::Error;
 
 use super::{Config, ConfigError, ListenConfig, MetaConfig, Role};
 
@@ -53,12 +54,16 @@ impl Config {
             return invalid("advertise", reason);
         }
         for origin in &self.ingest.cors_origins {
-            check_origin(origin)
-                .map_err(|reason| ConfigError::Invalid { key: "ingest.cors_origins".into(), reason })?;
+            check_origin(origin).map_err(|error| ConfigError::Invalid {
+                key: "ingest.cors_origins".into(),
+                reason: error.to_string(),
+            })?;
         }
         if !self.object_store.url.is_empty() {
-            check_url(&self.object_store.url)
-                .map_err(|reason| ConfigError::Invalid { key: "object_store.url".into(), reason })?;
+            check_url(&self.object_store.url).map_err(|error| ConfigError::Invalid {
+                key: "object_store.url".into(),
+                reason: error.to_string(),
+            })?;
         }
         self.check_addresses()?;
         self.check_limits()?;
@@ -95,8 +100,10 @@ impl Config {
             ("telemetry.endpoint", endpoint),
         ] {
             if !address.is_empty() {
-                check_address(address)
-                    .map_err(|reason| ConfigError::Invalid { key: key.to_owned(), reason })?;
+                check_address(address).map_err(|error| ConfigError::Invalid {
+                    key: key.to_owned(),
+                    reason: error.to_string(),
+                })?;
             }
         }
         Ok(())
@@ -127,15 +134,21 @@ impl Config {
     }
 }
 
+/// An invalid network address.
+#[derive(Clone, Debug, Error, PartialEq, Eq)]
+pub enum AddressError {
+    #[error("an address must not contain credentials")]
+    Credentials,
+    #[error("`{address}` is not of the form host:port, such as 127.0.0.1:4317")]
+    Malformed { address: String },
+}
+
 /// Checks that `address` is a `host:port` that can be listened on or connected to; the name is not looked up.
-///
-/// # Errors
-/// Returns a message with the expected format.
-pub fn check_address(address: &str) -> Result<(), String> {
+pub fn check_address(address: &str) -> Result<(), AddressError> {
     if address.contains('@') {
-        return Err("an address must not contain credentials".to_owned());
+        return Err(AddressError::Credentials);
     }
-    let bad = || format!("`{address}` is not of the form host:port, such as 127.0.0.1:4317");
+    let bad = || AddressError::Malformed { address: address.to_owned() };
     let (host, port) = address.rsplit_once(':').ok_or_else(bad)?;
     let is_ipv6 = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).is_some();
     let is_name = !host.is_empty() && host.chars().all(|c| c.is_ascii_alphanumeric() || "-._".contains(c));
@@ -143,8 +156,18 @@ pub fn check_address(address: &str) -> Result<(), String> {
     if is_ipv6 || is_name { Ok(()) } else { Err(bad()) }
 }
 
+/// A text that no browser sends as an `Origin` header.
+#[derive(Clone, Debug, Error, PartialEq, Eq)]
+#[error(
+    "`{origin}` is not a web origin; use a lower-case scheme and host without a path or a default port, such as \
+     https://shop.example or http://localhost:3000, or `*` for any"
+)]
+pub struct InvalidOrigin {
+    origin: String,
+}
+
 /// Checks that `origin` has the form of an `Origin` header, or is `*`.
-pub fn check_origin(origin: &str) -> Result<(), String> {
+pub fn check_origin(origin: &str) -> Result<(), InvalidOrigin> {
     let host = origin.strip_prefix("https://").or_else(|| origin.strip_prefix("http://"));
     let is_origin = |host: &str| {
         let is_allowed =
@@ -155,11 +178,7 @@ pub fn check_origin(origin: &str) -> Result<(), String> {
     if origin == "*" || host.is_some_and(is_origin) {
         Ok(())
     } else {
-        Err(format!(
-            "`{origin}` is not a web origin; use a lower-case scheme and host without a path or a default \
-             port, such as https://shop.example or \
-             http://localhost:3000, or `*` for any"
-        ))
+        Err(InvalidOrigin { origin: origin.to_owned() })
     }
 }
 

@@ -2,12 +2,21 @@
 
 use serde_json::Value;
 use serde_saphyr::{DuplicateKeyPolicy, Options, UserMessageFormatter};
+use thiserror::Error;
+
+/// A syntax error in a YAML document.
+#[derive(Clone, Debug, Error, PartialEq, Eq)]
+#[error("{message}")]
+pub struct YamlError {
+    /// Has the line and the column, but no source text.
+    message: String,
+}
 
 /// Parses one YAML document. An empty document is null.
 ///
 /// # Errors
-/// Describes the first syntax error, with its line and column.
-pub fn parse_yaml(bytes: &[u8]) -> Result<Value, String> {
+/// Returns the first syntax error.
+pub fn parse_yaml(bytes: &[u8]) -> Result<Value, YamlError> {
     let mut options = Options::default();
     // Names and modes such as `off`, `007`, `1_0` and `0XA` are text.
     options.strict_booleans = true;
@@ -20,7 +29,7 @@ pub fn parse_yaml(bytes: &[u8]) -> Result<Value, String> {
     // The lines around an error could contain a secret.
     options.with_snippet = false;
     serde_saphyr::from_slice_with_options(bytes, options)
-        .map_err(|error| error.render_with_formatter(&UserMessageFormatter))
+        .map_err(|error| YamlError { message: error.render_with_formatter(&UserMessageFormatter) })
 }
 
 #[cfg(test)]
@@ -52,7 +61,7 @@ mod tests {
 
     #[test]
     fn syntax_error_has_a_position_but_no_source_text() {
-        let error = parse_yaml(b"a: secret\nb: \"secret").unwrap_err();
+        let error = parse_yaml(b"a: secret\nb: \"secret").unwrap_err().to_string();
         assert!(error.contains("line 2") && !error.contains("secret"), "{error}");
     }
 }

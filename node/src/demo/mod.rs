@@ -8,6 +8,7 @@ use std::io::ErrorKind;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use anyhow::{anyhow, bail};
 use opentelemetry_proto::tonic::collector::logs::v1::logs_service_client::LogsServiceClient;
 use opentelemetry_proto::tonic::collector::metrics::v1::metrics_service_client::MetricsServiceClient;
 use opentelemetry_proto::tonic::collector::trace::v1::trace_service_client::TraceServiceClient;
@@ -44,14 +45,14 @@ pub(crate) struct Demo {
 
 impl Demo {
     /// Prepares to send to the endpoint and tenant in `config.telemetry`.
-    pub(crate) fn new(env: &Env, config: &Config) -> Result<Self, String> {
+    pub(crate) fn new(env: &Env, config: &Config) -> anyhow::Result<Self> {
         let checkpoint = config.node.data_dir.join("demo-checkpoint");
         let next_second = match env.disk.read(&checkpoint) {
             Ok(text) => String::from_utf8_lossy(&text).parse().unwrap_or(0),
             Err(error) if error.kind() == ErrorKind::NotFound => 0,
-            Err(error) => return Err(format!("cannot read {}: {error}", checkpoint.display())),
+            Err(error) => bail!("cannot read {}: {error}", checkpoint.display()),
         };
-        let transport = Transport::new(env, config).map_err(|error| error.to_string())?;
+        let transport = Transport::new(env, config)?;
         let shop = Shop::new(env.random.clone(), env.clock.now_unix_nanos() / SECOND - INCIDENT_AGE_SECONDS);
         Ok(Demo { env: env.clone(), transport, shop, next_second, checkpoint })
     }
@@ -65,19 +66,19 @@ impl Demo {
     }
 
     /// Sends the telemetry up to the present.
-    pub(crate) async fn catch_up(&mut self) -> Result<(), String> {
+    pub(crate) async fn catch_up(&mut self) -> anyhow::Result<()> {
         let end = self.env.clock.now_unix_nanos() / SECOND - LAG_SECONDS;
         self.next_second = self.next_second.max(end - HISTORY_SECONDS);
         while self.next_second < end {
             let seconds = self.next_second..end.min(self.next_second + BATCH_SECONDS_MAX);
             self.next_second = seconds.end;
             let exports = self.shop.simulate(seconds);
-            self.send(&exports).await.map_err(|status| status.message().to_owned())?;
+            self.send(&exports).await.map_err(|status| anyhow!("{}", status.message()))?;
             let disk = self.env.disk.clone();
             let path = self.checkpoint.clone();
             let text = self.next_second.to_string();
             let saved = self.env.tasks.blocking(move || disk.replace(&path, text.as_bytes())).await;
-            saved.map_err(|error| format!("cannot write {}: {error}", self.checkpoint.display()))?;
+            saved.map_err(|error| anyhow!("cannot write {}: {error}", self.checkpoint.display()))?;
         }
         Ok(())
     }
@@ -87,7 +88,7 @@ impl Demo {
         loop {
             sleep(EXPORT_INTERVAL).await;
             if let Err(error) = self.catch_up().await {
-                warn!(error, "cannot send the demo's telemetry");
+                warn!(error = error.to_string(), "cannot send the demo's telemetry");
             }
         }
     }

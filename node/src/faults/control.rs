@@ -8,14 +8,13 @@ use oteld_env::{RealDisk, Tasks};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{UnixListener, UnixStream};
 
-use super::Faults;
+use super::{Faults, FaultsError};
 
 /// Maximum command length in bytes; enough to redirect several hundred network links.
 const LINE_BYTES_MAX: u64 = 1 << 20;
 
-pub(super) async fn listen(faults: &Faults, path: &Path) -> Result<(), String> {
-    let failed =
-        |error: std::io::Error| format!("cannot listen for fault commands on {}: {error}", path.display());
+pub(super) async fn listen(faults: &Faults, path: &Path) -> Result<(), FaultsError> {
+    let failed = |error: std::io::Error| FaultsError::Listen { path: path.to_owned(), error };
     // Remove a stale socket file left by a killed process.
     let real = RealDisk::new();
     if real.exists(path).map_err(failed)? {

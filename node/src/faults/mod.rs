@@ -3,13 +3,26 @@
 
 mod control;
 
-use std::path::Path;
+use std::io;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use oteld_env::disk::Disk;
 use oteld_env::faults::FaultsFile;
 use oteld_env::net::Redirects;
 use oteld_env::{Clock, Env, FaultyDisk, Net, RealDisk};
+use thiserror::Error;
+
+/// A failure to set up fault injection.
+#[derive(Debug, Error)]
+pub enum FaultsError {
+    #[error("cannot read the fault configuration {path}: {error}")]
+    Unreadable { path: PathBuf, error: io::Error },
+    #[error("invalid fault configuration {path}: {error}")]
+    Invalid { path: PathBuf, error: serde_json::Error },
+    #[error("cannot listen for fault commands on {path}: {error}")]
+    Listen { path: PathBuf, error: io::Error },
+}
 
 /// Fault-injecting clock, disk and network of this process. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -25,12 +38,11 @@ impl Faults {
     ///
     /// # Errors
     /// Fails if the file cannot be read or parsed.
-    pub fn from_file(path: &Path) -> Result<Faults, String> {
+    pub fn from_file(path: &Path) -> Result<Faults, FaultsError> {
         let bytes = RealDisk::new().read(path);
-        let bytes = bytes
-            .map_err(|error| format!("cannot read the fault configuration {}: {error}", path.display()))?;
+        let bytes = bytes.map_err(|error| FaultsError::Unreadable { path: path.to_owned(), error })?;
         let file = serde_json::from_slice(&bytes)
-            .map_err(|error| format!("invalid fault configuration {}: {error}", path.display()))?;
+            .map_err(|error| FaultsError::Invalid { path: path.to_owned(), error })?;
         Ok(Faults::new(file))
     }
 
@@ -57,7 +69,7 @@ impl Faults {
     ///
     /// # Errors
     /// Fails if the socket cannot be bound.
-    pub async fn listen(&self) -> Result<(), String> {
+    pub async fn listen(&self) -> Result<(), FaultsError> {
         tracing::warn!(
             power_loss = self.file.power_loss,
             "fault injection is enabled (--faults): this process may lose data; use it for tests only"
@@ -77,7 +89,7 @@ mod tests {
 
     use super::*;
 
-    fn file(text: &str) -> Result<Faults, String> {
+    fn file(text: &str) -> Result<Faults, FaultsError> {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("faults.json");
         RealDisk::new().replace(&path, text.as_bytes()).unwrap();
@@ -88,9 +100,14 @@ mod tests {
     fn a_file_with_an_unknown_key_is_refused_by_name() {
         let faults = file(r#"{"seed":7,"power_loss":true,"dial":{"127.0.0.1:1":"127.0.0.1:2"}}"#).unwrap();
         assert!(faults.file.power_loss && faults.file.seed == 7 && faults.file.control.is_none());
-        let error = file("{\"seed\":7,\n\"powerloss\":true}").unwrap_err();
+        let error = file("{\"seed\":7,\n\"powerloss\":true}").unwrap_err().to_string();
         assert!(error.contains("powerloss") && error.contains("line 2"), "{error}");
-        assert!(Faults::from_file(Path::new("/nowhere/faults")).unwrap_err().contains("/nowhere/faults"));
+        assert!(
+            Faults::from_file(Path::new("/nowhere/faults"))
+                .unwrap_err()
+                .to_string()
+                .contains("/nowhere/faults")
+        );
     }
 
     #[test]

@@ -24,6 +24,7 @@ use tracing::info;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::cluster_view::ClusterView;
+use crate::readiness::Readiness;
 
 /// The time that a caller waits before it repeats [`Ownership::refresh`].
 pub(crate) const PROBE_INTERVAL: Duration = Duration::from_secs(1);
@@ -54,7 +55,7 @@ pub(crate) struct Work {
 pub(crate) struct LocalFront {
     pub name: String,
     pub view: ClusterView,
-    pub readiness: watch::Receiver<Result<(), String>>,
+    pub readiness: watch::Receiver<Readiness>,
 }
 
 impl LocalFront {

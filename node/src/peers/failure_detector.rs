@@ -18,6 +18,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::cluster_view::ClusterView;
 use crate::peers::connections::Peers;
+use crate::readiness::{NotReady, Readiness};
 
 /// Interval between health probes while any node is failing them. A healthy cluster uses a longer
 /// interval to reduce traffic.
@@ -187,13 +188,13 @@ pub fn names(unreachable: &Unreachable) -> String {
 }
 
 /// Readiness check for a front node: fails if no shard has a reachable majority of replicas.
-pub fn can_serve(state: &ClusterState, unreachable: &Unreachable) -> Result<(), String> {
+pub fn can_serve(state: &ClusterState, unreachable: &Unreachable) -> Readiness {
     let replicas = reachable_replicas(state, unreachable);
     if state.shards.is_empty() || state.shards.iter().any(|shard| shard.entry.quorum().is_reached(&replicas))
     {
         return Ok(());
     }
-    Err(format!("no shard has a majority of reachable replicas; unreachable: {}", names(unreachable)))
+    Err(NotReady::NoQuorum { unreachable: names(unreachable) })
 }
 
 #[cfg(test)]

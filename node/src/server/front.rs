@@ -12,7 +12,6 @@ use oteld_query::result_cache::ResultCache;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use super::health::Readiness;
 use crate::admin::gather::Gatherer;
 use crate::cluster_view::ClusterView;
 use crate::config::{Config, ConfigError};
@@ -29,6 +28,7 @@ use crate::read::fan_out::FanOut;
 use crate::read::http;
 use crate::read::leaf_client::ReadState;
 use crate::read::slow_log::SlowLog;
+use crate::readiness::Readiness;
 use crate::ruler::{self, Ruler};
 use crate::storage::service::{ClaimHandler, StorageParts};
 use crate::telemetry::requests::traced;

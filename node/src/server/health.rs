@@ -8,13 +8,13 @@ use axum::routing::get;
 use axum::{Json, Router};
 use oteld_api::data::{HEALTH_PATH, Health, Traffic};
 use oteld_env::Env;
+use thiserror::Error;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::watch;
 use tonic::service::Routes;
 use tonic_health::ServingStatus;
 
-/// Readiness of a node: `Ok` if it is ready to serve, otherwise the reason why not.
-pub type Readiness = Result<(), String>;
+use crate::readiness::Readiness;
 
 /// Returns the probe routes. `/healthz` always succeeds; `/readyz` and its JSON form `/health` return 503
 /// and a reason while the node is not ready. `/health` includes the result of `traffic`.
@@ -37,7 +37,7 @@ pub fn router(
 }
 
 fn health(readiness: &watch::Receiver<Readiness>, traffic: Option<Traffic>) -> (StatusCode, Json<Health>) {
-    let reason = readiness.borrow().clone().err();
+    let reason = readiness.borrow().as_ref().err().map(ToString::to_string);
     let (code, status) = if reason.is_none() {
         (StatusCode::OK, "ok")
     } else {
@@ -72,11 +72,22 @@ pub fn grpc(env: &Env, mut readiness: watch::Receiver<Readiness>) -> Routes {
     Routes::new(service)
 }
 
+/// The reason why [`check_ready`] did not find a ready node.
+#[derive(Debug, Error)]
+pub enum HealthError {
+    #[error("{endpoint} did not respond within 3 s")]
+    Timeout { endpoint: String },
+    #[error("cannot reach {endpoint}: {error}")]
+    Unreachable { endpoint: String, error: std::io::Error },
+    #[error("{endpoint}: {body}")]
+    NotReady { endpoint: String, body: String },
+}
+
 /// Requests `/readyz` from the node at `endpoint` (`host:port`).
 ///
 /// # Errors
 /// Returns the reason if the node is not ready or cannot be reached.
-pub async fn check_ready(env: &Env, endpoint: &str) -> Result<(), String> {
+pub async fn check_ready(env: &Env, endpoint: &str) -> Result<(), HealthError> {
     let exchange = async {
         let mut connection = env.net.connect(endpoint).await?;
         let request = format!("GET /readyz HTTP/1.1\r\nHost: {endpoint}\r\nConnection: close\r\n\r\n");
@@ -86,11 +97,11 @@ pub async fn check_ready(env: &Env, endpoint: &str) -> Result<(), String> {
         Ok::<_, std::io::Error>(answer)
     };
     let answer = tokio::time::timeout(Duration::from_secs(3), exchange).await;
-    let answer = answer.map_err(|_| format!("{endpoint} did not respond within 3 s"))?;
-    let answer = answer.map_err(|error| format!("cannot reach {endpoint}: {error}"))?;
+    let answer = answer.map_err(|_| HealthError::Timeout { endpoint: endpoint.to_owned() })?;
+    let answer = answer.map_err(|error| HealthError::Unreachable { endpoint: endpoint.to_owned(), error })?;
     if answer.starts_with("HTTP/1.1 200") {
         return Ok(());
     }
     let body = answer.split("\r\n\r\n").nth(1).unwrap_or("empty response").trim();
-    Err(format!("{endpoint}: {body}"))
+    Err(HealthError::NotReady { endpoint: endpoint.to_owned(), body: body.to_owned() })
 }

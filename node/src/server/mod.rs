@@ -36,7 +36,6 @@ use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use self::front::Front;
-use self::health::Readiness;
 use self::node_metrics::NodeMetrics;
 use self::security::Security;
 use self::startup::Startup;
@@ -45,6 +44,7 @@ use crate::cluster_view::ClusterView;
 use crate::config::{Config, ConfigError, Role};
 use crate::peers::connections::Peers;
 use crate::peers::failure_detector::FailureDetector;
+use crate::readiness::{NotReady, Readiness};
 use crate::storage::join;
 use crate::storage::service::{NodeService, StorageParts};
 use crate::telemetry::metrics::MetricSource;
@@ -113,7 +113,7 @@ impl Node {
         let view = ClusterView::follow(&env, meta.watch());
         let peers = Peers::new(env.clone());
         let parts: Arc<OnceLock<StorageParts>> = Arc::default();
-        let (ready, readiness) = watch::channel(Err("starting".to_owned()));
+        let (ready, readiness) = watch::channel(Err(NotReady::Starting));
         let front = config
             .has(Role::Front)
             .then(|| Front::new(&env, &config, &view, &peers, parts.clone(), readiness.clone()).map(Arc::new))

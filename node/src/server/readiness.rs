@@ -11,25 +11,24 @@ use oteld_cluster::state::{ClusterState, Node, ShardEntry};
 use oteld_types::{ReplicaId, Shard};
 
 use crate::peers::failure_detector::Unreachable;
+use crate::readiness::NotReady;
 
 /// Checks that the cluster knows this node as it is running now.
 pub(super) fn registration_blocker(
     registration: &Registration,
     state: &ClusterState,
     my: &MyNode,
-) -> Option<String> {
+) -> Option<NotReady> {
     let is_current = |(_, node): (_, &Node)| node.address == my.address && node.replica == my.replica;
     match registration {
-        Registration::Removed => Some(
-            "this node was removed from the cluster: stop it, or empty its data directory to join as a new node".to_owned(),
-        ),
-        Registration::Rejected(why) => Some(format!("the cluster rejected this node's registration: {why}")),
-        Registration::Pending => Some("waiting for the meta leader to confirm this node's registration".to_owned()),
+        Registration::Removed => Some(NotReady::Removed),
+        Registration::Rejected(reason) => Some(NotReady::Rejected { reason: reason.to_string() }),
+        Registration::Pending => Some(NotReady::RegistrationPending),
         // A front deregisters when it stops, and must still be able to start while the meta group is down.
         _ if my.roles.is_stateless() => None,
         _ if state.node_by_name(&my.name).is_some_and(is_current) => None,
         // If the address changed, peers cannot reach this node until the metadata is updated.
-        _ => Some(format!("waiting for the cluster to register this node at {}", my.address)),
+        _ => Some(NotReady::NotRegistered { address: my.address.clone() }),
     }
 }
 
@@ -40,7 +39,7 @@ pub(super) fn replica_blocker(
     my: &MyNode,
     is_lagging: impl Fn(Shard) -> bool,
     unreachable: &Unreachable,
-) -> Option<String> {
+) -> Option<NotReady> {
     let (id, _) = state.node_by_name(&my.name)?;
     let reachable = state.current_nodes().filter(|(_, node)| !unreachable.contains_key(&node.name));
     let reachable: BTreeSet<ReplicaId> = reachable.filter_map(|(_, node)| node.replica).collect();
@@ -59,17 +58,17 @@ pub(super) fn replica_blocker(
     }
     match (missing, lagging) {
         (0, 0) => None,
-        (0, _) => Some(format!("{lagging} shards are catching up with their other replicas")),
-        _ => Some(format!("{missing} shards of this node's previous store have not been re-replicated yet")),
+        (0, _) => Some(NotReady::ReplicasLagging { shards: lagging }),
+        _ => Some(NotReady::ReplicasMissing { shards: missing }),
     }
 }
 
 /// Checks that the local meta member votes. `own` is its view of the group.
-pub(super) fn voter_blocker(own: Option<&Status>) -> Option<String> {
+pub(super) fn voter_blocker(own: Option<&Status>) -> Option<NotReady> {
     let is_voter = own.is_some_and(|own| {
         own.members.iter().any(|member| Some(member.id) == own.member && member.role != "learner")
     });
-    (!is_voter).then(|| "waiting to become a voting member of the meta group".to_owned())
+    (!is_voter).then_some(NotReady::NotVoter)
 }
 
 #[cfg(test)]

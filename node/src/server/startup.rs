@@ -12,7 +12,6 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
 
-use super::health::Readiness;
 use super::readiness::{registration_blocker, replica_blocker, voter_blocker};
 use super::{my_node, retention_text};
 use crate::cluster_view::ClusterView;
@@ -21,6 +20,7 @@ use crate::moves::client::MoveClient;
 use crate::moves::driver::Driver;
 use crate::peers::connections::Peers;
 use crate::peers::failure_detector::{self, Unreachable};
+use crate::readiness::{NotReady, Readiness};
 use crate::storage::join;
 use crate::storage::service::StorageParts;
 
@@ -83,7 +83,7 @@ impl Startup {
                 }
                 Err(reason) => {
                     error!(%reason, "this node cannot serve storage");
-                    self.set_readiness(Err(reason.to_string()));
+                    self.set_readiness(Err(NotReady::Store { reason: reason.to_string() }));
                     return;
                 }
             }
@@ -109,7 +109,7 @@ impl Startup {
         tokio::select! {
             biased;
             // Not logged here: the store has done so.
-            reason = lost => self.set_readiness(Err(reason)),
+            reason = lost => self.set_readiness(Err(NotReady::Store { reason })),
             () = self.follow_readiness(&my) => {}
         }
     }
@@ -120,10 +120,11 @@ impl Startup {
         let mut unreachable = self.unreachable.clone();
         loop {
             let missing = failure_detector::names(&unreachable.borrow_and_update());
-            let missing = if missing.is_empty() { missing } else { format!("; no response from {missing}") };
-            self.set_readiness(Err(format!(
-                "waiting for the meta group to form or become reachable{missing}"
-            )));
+            self.set_readiness(Err(if missing.is_empty() {
+                NotReady::NoCluster
+            } else {
+                NotReady::NoClusterOrPeers { unreachable: missing }
+            }));
             tokio::select! {
                 biased;
                 formed = changes.wait_for(|state| state.cluster.is_some()) => return formed.ok()?.cluster,
@@ -141,7 +142,7 @@ impl Startup {
             let state = changes.borrow_and_update().clone();
             let Some(reason) = registration_blocker(&now, &state, my) else { return Some(()) };
             if now == Registration::Removed && self.ready.borrow().as_ref().err() != Some(&reason) {
-                warn!(reason, "this node is not ready");
+                warn!(reason = reason.to_string(), "this node is not ready");
             }
             self.set_readiness(Err(reason));
             tokio::select! {
@@ -175,7 +176,7 @@ impl Startup {
             if logged.as_ref() != Some(&can_serve) {
                 match &can_serve {
                     Ok(()) => info!(node = self.config.node.name, "ready"),
-                    Err(reason) => warn!(reason, "this node is not ready"),
+                    Err(reason) => warn!(reason = reason.to_string(), "this node is not ready"),
                 }
                 logged = Some(can_serve.clone());
             }
@@ -202,13 +203,13 @@ impl Startup {
             return Err(reason);
         }
         if let Some(why) = &*self.meta.stopped().borrow() {
-            return Err(format!("this node's metadata Raft member stopped: {why}"));
+            return Err(NotReady::MemberStopped { reason: why.to_string() });
         }
         if my.roles.front { failure_detector::can_serve(&state, &self.unreachable.borrow()) } else { Ok(()) }
     }
 
     /// Returns the reason why the next node must not be restarted yet, if any.
-    async fn startup_blocker(&self, my: &MyNode) -> Option<String> {
+    async fn startup_blocker(&self, my: &MyNode) -> Option<NotReady> {
         // A read-only store cannot catch up, but must serve queries and the requests that free its disk.
         if let Some(parts) = self.parts.get().filter(|parts| parts.store.status().read_only.is_none()) {
             let known = parts.fence.shard_configs();
@@ -227,13 +228,7 @@ impl Startup {
             return Some(reason);
         }
         let peers = self.meta.peers_without_route().await;
-        (!peers.is_empty()).then(|| {
-            format!(
-                "{} cannot reach this node at {}: check `advertise`, DNS and firewalls",
-                peers.join(", "),
-                my.address
-            )
-        })
+        (!peers.is_empty()).then(|| NotReady::NoRoute { peers, address: my.address.clone() })
     }
 
     /// Warns if `retention` in the configuration differs from the cluster's current retention. The configured
@@ -258,7 +253,7 @@ impl Startup {
             let Some(reason) = waits_for else { return Some(()) };
             if logged.as_ref() != Some(&reason) {
                 info!(reason, "not ready yet");
-                self.set_readiness(Err(reason.clone()));
+                self.set_readiness(Err(NotReady::Placement { reason: reason.clone() }));
                 logged = Some(reason);
             }
             changes.changed().await.ok()?;

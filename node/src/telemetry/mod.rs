@@ -21,9 +21,10 @@ use opentelemetry_sdk::logs::SdkLoggerProvider;
 use opentelemetry_sdk::metrics::{PeriodicReader, SdkMeterProvider};
 use opentelemetry_sdk::trace::{Sampler, SdkTracerProvider};
 use oteld_env::{Env, Stages};
-use tracing_subscriber::filter::Targets;
+use thiserror::Error;
+use tracing_subscriber::filter::{ParseError, Targets};
 use tracing_subscriber::layer::SubscriberExt;
-use tracing_subscriber::util::SubscriberInitExt;
+use tracing_subscriber::util::{SubscriberInitExt, TryInitError};
 use tracing_subscriber::{Layer, Registry};
 
 use self::delivery::MonitoredExporter;
@@ -39,6 +40,19 @@ use crate::telemetry::metrics::MetricSource;
 /// A quieter log level must not silence the audit log by accident.
 const TARGET_LEVELS: &str =
     "openraft=off,foyer=warn,foyer_storage::engine::block::engine=error,rmcp=error,audit=info";
+
+/// A failure to start logging or the exporters.
+#[derive(Debug, Error)]
+pub enum TelemetryError {
+    #[error(
+        "invalid RUST_LOG={directives}: {error}; expected a value such as `debug` or `warn,oteld::moves=debug`"
+    )]
+    LogFilter { directives: String, error: ParseError },
+    #[error("telemetry.endpoint {endpoint}: {error}")]
+    Exporters { endpoint: String, error: anyhow::Error },
+    #[error(transparent)]
+    Subscriber(#[from] TryInitError),
+}
 
 /// Handle that keeps the OTLP exporters running. Stop it last at shutdown.
 pub struct Telemetry {
@@ -56,7 +70,12 @@ struct Exporters {
 ///
 /// # Errors
 /// Fails if `RUST_LOG` or the endpoint is invalid.
-pub fn start(env: &Env, config: &Config, service: &str, default_level: &str) -> Result<Telemetry, String> {
+pub fn start(
+    env: &Env,
+    config: &Config,
+    service: &str,
+    default_level: &str,
+) -> Result<Telemetry, TelemetryError> {
     let filter = log_filter(default_level, &std::env::var("RUST_LOG").unwrap_or_default())?;
     let lines = tracing_subscriber::fmt::layer().with_writer(std::io::stderr);
     let to_stderr = match config.telemetry.log_format {
@@ -65,11 +84,11 @@ pub fn start(env: &Env, config: &Config, service: &str, default_level: &str) -> 
     };
     let to_stderr = to_stderr.with_filter(filter);
     if config.telemetry.endpoint.is_empty() {
-        Registry::default().with(to_stderr).try_init().map_err(|error| error.to_string())?;
+        Registry::default().with(to_stderr).try_init()?;
         return Ok(Telemetry { exporters: None });
     }
     let exporters = Exporters::start(env, config, service)
-        .map_err(|error| format!("telemetry.endpoint {}: {error}", config.telemetry.endpoint))?;
+        .map_err(|error| TelemetryError::Exporters { endpoint: config.telemetry.endpoint.clone(), error })?;
     // Export only oteld's events: exporting the transport's logs would create a feedback loop.
     let own = || Targets::new().with_target("oteld", tracing::Level::INFO);
     let logs = OpenTelemetryTracingBridge::new(&exporters.loggers).with_filter(own());
@@ -81,16 +100,16 @@ pub fn start(env: &Env, config: &Config, service: &str, default_level: &str) -> 
         .with_tracer(exporters.tracers.tracer("oteld"))
         .with_filter(own());
     let registry = Registry::default().with(to_stderr).with(logs).with(spans);
-    registry.try_init().map_err(|error| error.to_string())?;
+    registry.try_init()?;
     Ok(Telemetry { exporters: Some(exporters) })
 }
 
 /// Applies the directives of `RUST_LOG` on top of the defaults, so that a value meant for another program hides nothing.
-fn log_filter(default_level: &str, directives: &str) -> Result<Targets, String> {
+fn log_filter(default_level: &str, directives: &str) -> Result<Targets, TelemetryError> {
     let all = format!("{default_level},{TARGET_LEVELS},{directives}");
-    all.trim_end_matches(',').parse().map_err(|error| {
-        format!("invalid RUST_LOG={directives}: {error}; expected a value such as `debug` or `warn,oteld::moves=debug`")
-    })
+    all.trim_end_matches(',')
+        .parse()
+        .map_err(|error| TelemetryError::LogFilter { directives: directives.to_owned(), error })
 }
 
 impl Telemetry {
@@ -155,7 +174,7 @@ fn register(meter: &Meter, metric: &Metric, node: Arc<str>, source: MetricSource
 }
 
 impl Exporters {
-    fn start(env: &Env, config: &Config, service: &str) -> Result<Exporters, Box<dyn std::error::Error>> {
+    fn start(env: &Env, config: &Config, service: &str) -> anyhow::Result<Exporters> {
         let transport = Transport::new(env, config)?;
         let resource = Resource::builder()
             .with_service_name("oteld")
@@ -206,6 +225,6 @@ mod tests {
             let filter = log_filter("info", directives).unwrap();
             assert_eq!(filter.would_enable(target, &level), is_enabled, "{directives}: {target} at {level}");
         }
-        assert!(log_filter("info", "oteld=loud").unwrap_err().contains("RUST_LOG=oteld=loud"));
+        assert!(log_filter("info", "oteld=loud").unwrap_err().to_string().contains("RUST_LOG=oteld=loud"));
     }
 }

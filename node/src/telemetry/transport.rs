@@ -57,7 +57,7 @@ impl Interceptor for Transport {
         let TelemetryConfig { token_file, tenant, .. } = &self.config.telemetry;
         let metadata = request.metadata_mut();
         if !token_file.is_empty() {
-            metadata.insert("authorization", bearer(&self.env, token_file).map_err(Status::unauthenticated)?);
+            metadata.insert("authorization", bearer(&self.env, token_file)?);
         }
         if !tenant.is_empty() {
             let invalid = |_| Status::invalid_argument("`telemetry.tenant` is not a tenant name");
@@ -86,11 +86,13 @@ async fn connect(env: Env, config: Arc<Config>, uri: Uri) -> io::Result<TokioIo<
     Ok(TokioIo::new(conn))
 }
 
-fn bearer(env: &Env, path: &str) -> Result<AsciiMetadataValue, String> {
-    let text = read_secret(env, "telemetry.token_file", path).map_err(|error| error.to_string())?;
+fn bearer(env: &Env, path: &str) -> Result<AsciiMetadataValue, Status> {
+    let text = read_secret(env, "telemetry.token_file", path)
+        .map_err(|error| Status::unauthenticated(error.to_string()))?;
     let token = Secret::in_file(&String::from_utf8_lossy(&text)).next();
     let header = token.and_then(|token| format!("Bearer {}", token.expose()).parse().ok());
-    let mut value: AsciiMetadataValue = header.ok_or("`telemetry.token_file` does not contain a token")?;
+    let mut value: AsciiMetadataValue =
+        header.ok_or_else(|| Status::unauthenticated("`telemetry.token_file` does not contain a token"))?;
     value.set_sensitive(true);
     Ok(value)
 }
