@@ -10,6 +10,13 @@ use crate::tree::{TIDY, WORKSPACE_HACK, members, read, root, rust_files};
 const CRATE_FOLDERS: &[&str] =
     &["node", "client", "proto", "cluster", "jepsen-lite", "benches", "env", TIDY, WORKSPACE_HACK];
 
+/// The workspace crates that a query engine may depend on.
+const ENGINE: &[&str] = &["env", "node/columnar", "node/query/foundation"];
+
+/// The further crates that the tests of the crates in a folder may depend on.
+const MAY_TEST_WITH: &[(&str, &[&str])] =
+    &[("", &[WORKSPACE_HACK]), ("node/query", &["node/store", "node/query/testing"])];
+
 /// The workspace crates that each crate may depend on.
 const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
     ("proto/types", &[]),
@@ -19,10 +26,42 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
     (TIDY, &[]),
     (WORKSPACE_HACK, &["env"]),
     ("cluster", &["proto/types", "proto/rpc", "env"]),
+    ("cluster/model-check", &["proto/types", "cluster"]),
     ("node/cache", &["env"]),
-    ("node/store", &["proto/types", "env"]),
-    ("node/ingest", &["proto/types", "env", "node/store"]),
-    ("node/query", &["proto/types", "env", "node/store"]),
+    ("node/columnar", &["proto/types", "env"]),
+    ("node/store", &["proto/types", "env", "node/columnar"]),
+    ("node/ingest", &["proto/types", "env", "node/columnar"]),
+    // The engines depend neither on each other nor on the store.
+    ("node/query/foundation", &["env", "node/columnar"]),
+    ("node/query/promql", ENGINE),
+    ("node/query/logql", ENGINE),
+    ("node/query/traceql", ENGINE),
+    (
+        "node/query/analysis",
+        &[
+            "proto/types",
+            "env",
+            "node/columnar",
+            "node/query/foundation",
+            "node/query/promql",
+            "node/query/logql",
+            "node/query/traceql",
+        ],
+    ),
+    (
+        "node/query",
+        &[
+            "proto/types",
+            "env",
+            "node/columnar",
+            "node/query/foundation",
+            "node/query/promql",
+            "node/query/logql",
+            "node/query/traceql",
+            "node/query/analysis",
+        ],
+    ),
+    ("node/query/testing", &["env", "node/columnar", "node/store", "node/query/foundation"]),
     ("node/rules", &["proto/api", "node/query"]),
     (
         "node",
@@ -33,6 +72,7 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
             "env",
             "cluster",
             "node/cache",
+            "node/columnar",
             "node/store",
             "node/ingest",
             "node/query",
@@ -40,7 +80,10 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
         ],
     ),
     ("client", &["proto/types", "proto/api", "node/rules", "node/query"]),
-    ("jepsen-lite", &["proto/types", "proto/api", "env", "cluster", "node", "node/store", "node/query"]),
+    (
+        "jepsen-lite",
+        &["proto/types", "proto/api", "env", "cluster", "node", "node/columnar", "node/store", "node/query"],
+    ),
     ("benches", &["proto/types"]),
 ];
 
@@ -48,9 +91,8 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
 /// acyclic.
 const MAY_IMPORT: &[(&str, &[(&str, &str)])] = &[
     (
-        "node/store",
+        "node/columnar",
         &[
-            // Data model and encodings.
             ("model", ""),
             ("cache", ""),
             ("format", ""),
@@ -58,40 +100,39 @@ const MAY_IMPORT: &[(&str, &[(&str, &str)])] = &[
             ("attributes", "model column"),
             ("entities", "model column attributes"),
             ("series", "model cache column entities"),
-            ("index", "model column attributes"),
+            ("index", "model format column attributes"),
             ("page", "model column attributes entities index"),
             ("batch", "model format column entities series page"),
-            // On-disk formats.
-            ("segment", "model cache format column entities series index page"),
-            ("error", "format segment"),
-            ("wal", "model format batch error"),
-            ("manifest", "model format segment wal error"),
-            // The engine and its operations.
-            ("memtable", "model column series page batch"),
-            ("scan", "model column attributes entities series index page segment manifest memtable"),
-            ("options", "model scan"),
-            ("engine", "model column batch wal segment manifest memtable scan options error"),
-            ("recovery", "model batch wal segment manifest memtable scan engine options error"),
-            ("write", "model batch wal segment manifest memtable engine error"),
-            ("compaction", "model column series page batch wal segment manifest memtable scan engine error"),
-            ("tiering", "model column segment manifest engine compaction error"),
-            ("erasure", "model segment manifest engine tiering error"),
-            ("maintenance", "engine tiering error"),
-            (
-                "store",
-                "model column batch segment manifest engine recovery write erasure maintenance scan options error",
-            ),
-            ("objects", "segment tiering store error"),
-            (
-                "replication",
-                "model column batch wal segment manifest memtable engine compaction tiering store options error",
-            ),
+            ("scan", "model column attributes series index page"),
         ],
     ),
     (
-        "node/query",
+        "node/store",
         &[
-            // Foundations.
+            // On-disk formats.
+            ("segment", ""),
+            ("error", "segment"),
+            ("wal", "error"),
+            ("manifest", "segment wal error"),
+            // The engine and its operations.
+            ("memtable", ""),
+            ("scan", "segment manifest memtable"),
+            ("options", "scan"),
+            ("engine", "wal segment manifest memtable scan options error"),
+            ("recovery", "wal segment manifest memtable scan engine options error"),
+            ("write", "wal segment manifest memtable engine error"),
+            ("compaction", "wal segment manifest memtable scan engine error"),
+            ("tiering", "segment manifest engine compaction error"),
+            ("erasure", "segment manifest engine tiering error"),
+            ("maintenance", "engine tiering error"),
+            ("store", "segment manifest engine recovery write erasure maintenance scan options error"),
+            ("objects", "segment tiering store error"),
+            ("replication", "wal segment manifest memtable engine compaction tiering store options error"),
+        ],
+    ),
+    (
+        "node/query/foundation",
+        &[
             ("error", ""),
             ("limits", ""),
             ("leaf", "limits"),
@@ -104,44 +145,27 @@ const MAY_IMPORT: &[(&str, &[(&str, &str)])] = &[
             ("regexp", "error"),
             ("labels", ""),
             ("label_value", "error regexp"),
-            ("timeline", ""),
             ("template", "error duration byte_size string_literal regexp labels"),
             ("vectorized", "error leaf footprint"),
             ("text_search", "error text regexp vectorized"),
             ("subquery", "error"),
             ("own_series", ""),
-            ("test_store", "limits leaf"),
-            ("versions", "error leaf own_series test_store"),
-            // The engines do not import each other.
-            (
-                "promql",
-                "error limits leaf footprint math text duration regexp labels label_value timeline own_series versions test_store",
-            ),
-            (
-                "logql",
-                "error limits leaf footprint math text duration byte_size string_literal regexp labels label_value timeline template vectorized text_search subquery test_store",
-            ),
-            (
-                "traceql",
-                "error limits leaf footprint math text duration regexp vectorized text_search subquery test_store",
-            ),
-            // Users of the engines.
-            (
-                "analysis",
-                "error limits leaf footprint math text vectorized own_series versions test_store promql logql traceql",
-            ),
-            ("sampling", "error leaf test_store traceql analysis"),
-            ("result_cache", "error limits leaf labels timeline versions test_store promql logql"),
-            ("search", "error limits duration regexp text_search promql logql traceql"),
-            ("semi_join", "error limits leaf subquery logql traceql"),
-            ("selection", "error limits promql logql traceql"),
-            ("deletion", "error limits leaf text test_store traceql selection"),
-            ("export", "error limits leaf test_store promql logql traceql selection"),
-            ("usage", "error limits leaf footprint text test_store promql logql traceql analysis deletion"),
-            (
-                "dispatch",
-                "error leaf versions promql logql traceql analysis sampling semi_join deletion export usage",
-            ),
+            ("versions", "error leaf"),
+            ("timeline", "versions"),
+        ],
+    ),
+    (
+        "node/query",
+        &[
+            ("sampling", ""),
+            ("result_cache", ""),
+            ("search", ""),
+            ("semi_join", ""),
+            ("selection", ""),
+            ("deletion", "selection"),
+            ("export", "selection"),
+            ("usage", "deletion"),
+            ("dispatch", "sampling semi_join deletion export usage"),
         ],
     ),
     (
@@ -257,18 +281,18 @@ const WORDS_ONLY_IN: &[(&str, &str)] = &[
     ("oteld_cache", "node/src/main.rs"),
 ];
 
-/// Returns the dependency names of a workspace member, including dev and build dependencies.
-fn dependencies(member: &str) -> BTreeSet<String> {
+/// Returns the names in the tables of a workspace member whose names end with `table`.
+fn dependencies(member: &str, table: &str) -> BTreeSet<String> {
     let mut names = BTreeSet::new();
-    let mut in_dependencies = false;
+    let mut in_table = false;
     for line in read(&root().join(member).join("Cargo.toml")).lines() {
-        if let Some(table) = line.strip_prefix('[') {
-            in_dependencies = table.trim_end_matches(']').ends_with("dependencies");
+        if line.starts_with('[') {
+            in_table = line.ends_with(table);
             continue;
         }
         let name: String =
             line.chars().take_while(|c| c.is_ascii_alphanumeric() || *c == '-' || *c == '_').collect();
-        if in_dependencies && !name.is_empty() {
+        if in_table && !name.is_empty() {
             names.insert(name);
         }
     }
@@ -290,11 +314,13 @@ fn crate_dependencies_follow_the_layering() {
             findings.push(format!("{member} is not in MAY_DEPEND_ON"));
             continue;
         };
-        for dependency in dependencies(&member) {
-            if let Some(other) = member_of(&dependency)
-                && other != WORKSPACE_HACK
-                && !allowed.contains(&other.as_str())
-            {
+        let for_tests = MAY_TEST_WITH.iter().filter(|(folder, _)| member.starts_with(folder));
+        let for_tests: Vec<&str> = for_tests.flat_map(|(_, members)| members.iter().copied()).collect();
+        let of_library = dependencies(&member, "[dependencies]");
+        for dependency in dependencies(&member, "dependencies]") {
+            let Some(other) = member_of(&dependency) else { continue };
+            let is_test_aid = !of_library.contains(&dependency) && for_tests.contains(&other.as_str());
+            if !is_test_aid && !allowed.contains(&other.as_str()) {
                 findings.push(format!("{member} depends on {dependency}"));
             }
         }
@@ -368,7 +394,7 @@ fn module_imports_follow_the_layering() {
 fn network_consensus_and_otlp_stay_in_their_crates() {
     let mut findings = Vec::new();
     for member in members().into_iter().filter(|member| member != WORKSPACE_HACK) {
-        let dependencies = dependencies(&member);
+        let dependencies = dependencies(&member, "dependencies]");
         for (name, allowed, why) in ONLY_IN {
             if dependencies.contains(*name) && !allowed.contains(&member.as_str()) {
                 findings.push(format!("{member} depends on {name}: {why}"));
