@@ -17,8 +17,7 @@ chmod 0755 "$root"
 
 binaries=${OTELD_BINARIES:-}
 if [ -z "$binaries" ]; then
-  # Build the whole workspace, so that dependency features match `cargo test --workspace`.
-  cargo build --workspace --bins
+  cargo binaries
   binaries=${CARGO_TARGET_DIR:-target}/debug
 fi
 mkdir -p "$root/usr/local/bin" "$root/var/lib/oteld" "$root/tmp"

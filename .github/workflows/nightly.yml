@@ -9,7 +9,7 @@ permissions:
   contents: read
 
 env:
-  # Must match the compiler in node/query/examples/cost.txt, or instruction count regressions are ignored.
+  # Must match the compiler in node/query/cost.txt, or instruction count regressions are ignored.
   RUSTUP_TOOLCHAIN: 1.95.0
 
 jobs:

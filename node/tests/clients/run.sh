@@ -16,8 +16,7 @@ for program in python3 node npm; do
 done
 binaries=${OTELD_BINARIES:-}
 if [ -z "$binaries" ]; then
-  # Build the whole workspace, so that dependency features match `cargo test --workspace`.
-  (cd "$here/../../.." && cargo build --workspace --bins --examples --locked)
+  (cd "$here/../../.." && cargo binaries)
   binaries=${CARGO_TARGET_DIR:-$here/../../../target}/debug
 fi
 venv=${OTELD_TEST_VENV:-$work/venv}

@@ -5,7 +5,7 @@ use std::fmt;
 /// Marks data directories, backups and meta RPCs. All releases have this edition, and change formats by feature
 /// levels. Development builds before the first release had lower ones. Unmarked data has edition 0.
 ///
-/// Store files do not carry it. They have the versions in `node/store/src/format.rs`.
+/// Store files do not carry it. They have the versions in `node/columnar/src/format.rs`.
 pub const FORMAT_EDITION: u8 = 10;
 
 /// The edition of data or of a node, if it differs from [`FORMAT_EDITION`]. Displays as a noun phrase.

@@ -31,7 +31,7 @@ export function attributeQuery(scope: "span" | "resource", key: string, value: u
 
 export type PeerKind = "database" | "broker" | "host";
 
-/** The attributes that can name a peer (node/query/src/analysis/peers.rs). */
+/** The attributes that can name a peer (node/query/analysis/src/peers.rs). */
 const ADDRESS_KEYS = ["peer.service", "service.peer.name", "server.address", "net.peer.name", "network.peer.address"];
 const PEER_KEYS: Record<PeerKind, string[]> = {
   database: ["db.namespace", "db.name", "db.system.name", "db.system"],
