@@ -60,6 +60,6 @@ pub use oteld_logql as logql;
 pub use oteld_promql as promql;
 pub use oteld_query_foundation::{LeafContext, Limits, Merge, QueryError, QueryErrorKind};
 pub use oteld_query_foundation::{
-    duration, error, footprint, labels, limits, regexp, template, text, timeline, versions,
+    duration, error, footprint, labels, limits, regexp, string_literal, template, text, timeline, versions,
 };
 pub use oteld_traceql as traceql;

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use oteld_query::duration::prometheus_duration_ms;
 use oteld_query::logql::{self, Direction, QueryParameters, QueryTime};
+use oteld_query::string_literal::string_literal;
 use oteld_query::template::alert::AlertTemplate;
 use oteld_query::traceql::ast::MetricsQuery;
 use oteld_query::traceql::metrics::{Intervals, MetricsRequest};
@@ -344,11 +345,24 @@ fn check_traceql(text: &str) -> Result<(), QueryError> {
 
 /// Returns whether an expression is TraceQL, or has a metrics function as a pipeline stage, which only TraceQL allows.
 fn resembles_traceql(text: &str) -> bool {
-    let mut stages = text.split('|').skip(1).filter_map(|stage| Some(stage.split_once('(')?.0.trim()));
-    let has_function = stages.any(|name| ["rate", "compare"].contains(&name) || name.ends_with("_over_time"));
-    // In LogQL, the stage can be within the string of a semi-join.
+    let code = without_string_literals(text);
+    let mut stages = code.split('|').skip(1).filter_map(|stage| Some(stage.split_once('(')?.0.trim()));
     check_traceql(text).is_ok()
-        || has_function && logql::parse(text, Limits::default().query_length_max).is_err()
+        || stages.any(|name| ["rate", "compare"].contains(&name) || name.ends_with("_over_time"))
+}
+
+/// Removes the string literals of a query, up to the first invalid one. They can hold a query in another language.
+fn without_string_literals(mut text: &str) -> String {
+    let mut code = String::new();
+    while let Some(quote) = text.find(['"', '`']) {
+        let mut rest = &text[quote..];
+        if string_literal(&mut rest).is_err() {
+            break;
+        }
+        code += &text[..quote];
+        text = rest;
+    }
+    code + text
 }
 
 /// Returns whether a `|` follows a selector. Only decides which parser's error is shown.
@@ -376,6 +390,7 @@ mod tests {
                 5,
                 "in traces(): ",
             ),
+            ("  - alert: A\n    expr: 'rate({a=\"b\"} |= \"| rate(\" | nope [1m])'\n", 5, "invalid LogQL"),
             ("  - alert: A\n    expr: up\n    range: 5m\n", 6, "only a TraceQL rule"),
             ("  - alert: A\n    expr: up\n    for: 5 minutes\n", 6, "invalid duration"),
             ("  - alert: A\n    expr: up\n    four: 5m\n", 6, "four"),
