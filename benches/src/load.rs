@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use anyhow::{Context, Result, anyhow};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
@@ -68,15 +69,11 @@ struct Shared {
 }
 
 /// Runs `plan` with `templates` (all of about the same number of items) and returns the counts and the seconds taken.
-pub async fn run(
-    plan: &Plan,
-    templates: Vec<Template>,
-    progress: Arc<Progress>,
-) -> Result<(Counts, f64), String> {
+pub async fn run(plan: &Plan, templates: Vec<Template>, progress: Arc<Progress>) -> Result<(Counts, f64)> {
     assert!(!templates.is_empty(), "there is always a template");
     let started_unix_nano = SystemTime::now()
         .duration_since(UNIX_EPOCH)
-        .map_err(|_| "the wall clock is before 1970".to_owned())?
+        .map_err(|_| anyhow!("the wall clock is before 1970"))?
         .as_nanos() as u64;
     let items_mean = templates.iter().map(Template::items).sum::<u64>() as f64 / templates.len() as f64;
     let interval = (plan.rate > 0).then(|| Duration::from_secs_f64(items_mean / plan.rate as f64));
@@ -100,7 +97,7 @@ pub async fn run(
     }
     let mut total = Counts::default();
     while let Some(counts) = workers.join_next().await {
-        total.merge(&counts.map_err(|error| format!("a load worker failed: {error}"))?);
+        total.merge(&counts.context("a load worker failed")?);
     }
     Ok((total, shared.started.elapsed().as_secs_f64()))
 }

@@ -5,6 +5,7 @@ use std::num::NonZeroUsize;
 use std::process::ExitCode;
 use std::time::{Instant, SystemTime};
 
+use anyhow::{Context, Result, bail};
 use clap::Parser;
 use http::Uri;
 use oteld_benches::cpu;
@@ -57,22 +58,22 @@ async fn main() -> ExitCode {
     match run(&Arguments::parse()).await {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("metricload: {error}");
+            eprintln!("metricload: {error:#}");
             ExitCode::FAILURE
         }
     }
 }
 
-async fn run(arguments: &Arguments) -> Result<(), String> {
+async fn run(arguments: &Arguments) -> Result<()> {
     if !(0.0..=1.0).contains(&arguments.churn) {
-        return Err("--churn must be between 0 and 1".to_owned());
+        bail!("--churn must be between 0 and 1");
     }
     let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
     let scrapes = u64::from(arguments.scrapes);
     let start_unix_ms = (arguments.end.map_or(now, u64::from) * 1000)
         .checked_sub(scrapes * INTERVAL_MS)
         .filter(|&start| start >= DAY_MS)
-        .ok_or("--end is too early for this number of scrapes")?;
+        .context("--end is too early for this number of scrapes")?;
     let workload = Workload {
         seed: arguments.seed,
         series: arguments.series,

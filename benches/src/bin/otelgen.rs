@@ -5,6 +5,7 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+use anyhow::{Context, Result};
 use clap::{Parser, ValueEnum};
 use oteld_benches::dataset::{Dataset, LogFile};
 
@@ -49,16 +50,16 @@ fn main() -> ExitCode {
     match run(&Arguments::parse()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("otelgen: {error}");
+            eprintln!("otelgen: {error:#}");
             ExitCode::FAILURE
         }
     }
 }
 
-fn run(arguments: &Arguments) -> Result<(), String> {
-    let start = arguments.end.checked_sub(arguments.seconds).ok_or("--seconds must not exceed --end")?;
+fn run(arguments: &Arguments) -> Result<()> {
+    let start = arguments.end.checked_sub(arguments.seconds).context("--seconds must not exceed --end")?;
     let files = match &arguments.logs_dir {
-        Some(path) => read_files(path).map_err(|error| format!("cannot read {}: {error}", path.display()))?,
+        Some(path) => read_files(path).with_context(|| format!("cannot read {}", path.display()))?,
         None => Vec::new(),
     };
     let dataset = Dataset {
@@ -79,7 +80,7 @@ fn run(arguments: &Arguments) -> Result<(), String> {
         Signal::Logs => dataset.logs().skip(arguments.skip).try_for_each(write),
         Signal::Traces => dataset.traces_after(arguments.skip).try_for_each(write),
     }
-    .map_err(|error| format!("cannot write to standard output: {error}"))
+    .context("cannot write to standard output")
 }
 
 /// Reads the non-empty files of a directory, sorted by name.

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use anyhow::{Result, anyhow};
 use clap::{Parser, ValueEnum};
 use indicatif::{ProgressBar, ProgressStyle};
 use oteld_benches::load::{self, Plan, Progress, Until};
@@ -82,18 +83,18 @@ Examples:
 
 Exit status: 0 every request was acknowledged, 1 some were not, 2 wrong usage.";
 
-fn positive(text: &str) -> Result<usize, String> {
+fn positive(text: &str) -> Result<usize> {
     match text.parse() {
-        Ok(0) => Err("must be at least 1".into()),
+        Ok(0) => Err(anyhow!("must be at least 1")),
         Ok(number) => Ok(number),
-        Err(_) => Err("not a whole number".into()),
+        Err(_) => Err(anyhow!("not a whole number")),
     }
 }
 
-fn seconds(text: &str) -> Result<Duration, String> {
+fn seconds(text: &str) -> Result<Duration> {
     match text.parse() {
-        Ok(seconds) => Duration::try_from_secs_f64(seconds).map_err(|error| error.to_string()),
-        Err(_) => humantime::parse_duration(text).map_err(|error| error.to_string()),
+        Ok(seconds) => Ok(Duration::try_from_secs_f64(seconds)?),
+        Err(_) => Ok(humantime::parse_duration(text)?),
     }
 }
 
@@ -108,14 +109,14 @@ async fn main() -> ExitCode {
             }
             ExitCode::from(u8::from(report.failed_requests() > 0 || report.items == 0))
         }
-        Err(message) => {
-            eprintln!("otelload: {message}");
+        Err(error) => {
+            eprintln!("otelload: {error:#}");
             ExitCode::from(2)
         }
     }
 }
 
-async fn run(arguments: &Arguments) -> Result<Report, String> {
+async fn run(arguments: &Arguments) -> Result<Report> {
     let signal = arguments.signal;
     let default_endpoint = match arguments.protocol {
         Protocol::Grpc => "http://127.0.0.1:4317",

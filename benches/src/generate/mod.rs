@@ -5,6 +5,7 @@ mod logs;
 mod metrics;
 mod traces;
 
+use anyhow::{Result, bail};
 use opentelemetry_proto::tonic::common::v1::{AnyValue, InstrumentationScope, KeyValue, any_value::Value};
 use opentelemetry_proto::tonic::resource::v1::Resource;
 
@@ -22,12 +23,7 @@ const TEMPLATES_MIN: usize = 8;
 ///
 /// # Errors
 /// If the templates would need more than 1 GiB of memory.
-pub fn templates(
-    signal: Signal,
-    first: usize,
-    streams: usize,
-    batch: usize,
-) -> Result<Vec<Template>, String> {
+pub fn templates(signal: Signal, first: usize, streams: usize, batch: usize) -> Result<Vec<Template>> {
     assert!(streams > 0 && batch > 0, "the command line refuses zero");
     let count = match signal {
         Signal::Metrics => streams.div_ceil(batch),
@@ -45,9 +41,9 @@ pub fn templates(
         };
         bytes += template.len();
         if bytes > POOL_BYTES_MAX {
-            return Err(format!(
+            bail!(
                 "{streams} series or streams in batches of {batch} need more than 1 GiB of pre-encoded requests"
-            ));
+            );
         }
         templates.push(template);
     }

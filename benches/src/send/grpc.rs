@@ -1,5 +1,6 @@
 //! Sends pre-encoded requests over OTLP/gRPC.
 
+use anyhow::{Result, anyhow};
 use bytes::{Buf, BufMut, Bytes};
 use tonic::client::Grpc;
 use tonic::codec::{Codec, CompressionEncoding, DecodeBuf, Decoder, EncodeBuf, Encoder};
@@ -21,9 +22,9 @@ pub struct GrpcSender {
 }
 
 impl GrpcSender {
-    pub(super) fn new(target: &Target) -> Result<GrpcSender, String> {
+    pub(super) fn new(target: &Target) -> Result<GrpcSender> {
         let endpoint = Endpoint::from_shared(target.endpoint.clone())
-            .map_err(|error| format!("--endpoint {}: {error}", target.endpoint))?
+            .map_err(|error| anyhow!("--endpoint {}: {error}", target.endpoint))?
             .timeout(target.timeout)
             .initial_stream_window_size(4 << 20)
             .initial_connection_window_size(16 << 20);
@@ -37,7 +38,7 @@ impl GrpcSender {
         Ok(GrpcSender {
             client,
             path: PathAndQuery::from_static(grpc_path(target.signal)),
-            tenant: tenant.map_err(|_| "--tenant is not a valid HTTP header value".to_owned())?,
+            tenant: tenant.map_err(|_| anyhow!("--tenant is not a valid HTTP header value"))?,
         })
     }
 

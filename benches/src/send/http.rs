@@ -3,6 +3,7 @@
 use std::io::Write;
 use std::time::Duration;
 
+use anyhow::{Context, Result, anyhow};
 use bytes::Bytes;
 use flate2::write::GzEncoder;
 use http::header::{CONTENT_ENCODING, CONTENT_TYPE, HeaderValue};
@@ -25,16 +26,16 @@ pub struct HttpSender {
 }
 
 impl HttpSender {
-    pub(super) fn new(target: &Target) -> Result<HttpSender, String> {
+    pub(super) fn new(target: &Target) -> Result<HttpSender> {
         let uri = format!("{}{}", target.endpoint.trim_end_matches('/'), http_path(target.signal));
         let mut connector = HttpConnector::new();
         connector.set_nodelay(true);
         let tenant = target.tenant.as_deref().map(HeaderValue::from_str).transpose();
         Ok(HttpSender {
             client: Client::builder(TokioExecutor::new()).pool_max_idle_per_host(1).build(connector),
-            uri: uri.parse().map_err(|error| format!("--endpoint {}: {error}", target.endpoint))?,
+            uri: uri.parse().with_context(|| format!("--endpoint {}", target.endpoint))?,
             compression: target.compression,
-            tenant: tenant.map_err(|_| "--tenant is not a valid HTTP header value".to_owned())?,
+            tenant: tenant.map_err(|_| anyhow!("--tenant is not a valid HTTP header value"))?,
             timeout: target.timeout,
         })
     }

@@ -6,6 +6,7 @@ pub mod scrapes;
 
 use std::time::Duration;
 
+use anyhow::Result;
 use bytes::Bytes;
 use clap::ValueEnum;
 use opentelemetry_proto::tonic::collector::metrics::v1::ExportMetricsServiceResponse;
@@ -76,7 +77,7 @@ impl Sender {
     ///
     /// # Errors
     /// If the endpoint or tenant is invalid.
-    pub fn new(target: &Target) -> Result<Sender, String> {
+    pub fn new(target: &Target) -> Result<Sender> {
         Ok(match target.protocol {
             Protocol::Grpc => Sender::Grpc(grpc::GrpcSender::new(target)?),
             Protocol::Http => Sender::Http(http::HttpSender::new(target)?),

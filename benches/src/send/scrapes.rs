@@ -3,6 +3,7 @@
 use std::ops::ControlFlow;
 use std::time::{Duration, Instant};
 
+use anyhow::{Context, Result, anyhow};
 use bytes::Bytes;
 use http::header::{CONTENT_ENCODING, CONTENT_TYPE};
 use http::{StatusCode, Uri};
@@ -39,7 +40,7 @@ pub struct Totals {
 ///
 /// # Errors
 /// If a connection fails, or the server rejects data or does not acknowledge a request in time.
-pub async fn send(workload: Workload, urls: &[Uri], real_time: bool) -> Result<Totals, String> {
+pub async fn send(workload: Workload, urls: &[Uri], real_time: bool) -> Result<Totals> {
     let mut queues = Vec::new();
     let mut connections = JoinSet::new();
     for url in urls.iter().cycle().take(workload.queues) {
@@ -64,20 +65,16 @@ pub async fn send(workload: Workload, urls: &[Uri], real_time: bool) -> Result<T
     });
     let mut totals = Totals::default();
     while let Some(result) = connections.join_next().await {
-        let connection = result.map_err(|error| error.to_string())??;
+        let connection = result??;
         totals.samples += connection.samples;
         totals.requests += connection.requests;
         totals.refused_requests += connection.refused_requests;
         totals.bytes += connection.bytes;
     }
-    generator.await.map(|_| totals).map_err(|error| error.to_string())
+    Ok(generator.await.map(|_| totals)?)
 }
 
-async fn drain(
-    mut requests: mpsc::Receiver<Request>,
-    url: Uri,
-    protocol: Protocol,
-) -> Result<Totals, String> {
+async fn drain(mut requests: mpsc::Receiver<Request>, url: Uri, protocol: Protocol) -> Result<Totals> {
     let mut connector = HttpConnector::new();
     connector.set_nodelay(true);
     let client = Client::builder(TokioExecutor::new()).build(connector);
@@ -88,12 +85,12 @@ async fn drain(
             Protocol::Otlp => super::http::gzip(&request.body),
             _ => snappy.compress_vec(&request.body).map(Bytes::from).map_err(Into::into),
         };
-        let body = body.map_err(|error| format!("cannot compress a request: {error}"))?;
+        let body = body.context("cannot compress a request")?;
         totals.refused_requests +=
             tokio::time::timeout(REQUEST_TIMEOUT, post(&client, &url, protocol, &body))
                 .await
                 .unwrap_or_else(|_| Err(format!("no acknowledgement within {REQUEST_TIMEOUT:?}").into()))
-                .map_err(|error| format!("cannot send to {url}: {error}"))?;
+                .map_err(|error| anyhow!("cannot send to {url}: {error}"))?;
         totals.samples += request.samples;
         totals.requests += 1;
         totals.bytes += body.len() as u64;
