@@ -304,8 +304,7 @@ fn line(name: &str, asked: bool, count: u64, how: &str) -> CoverageLine {
 /// Builds the message for a required event that never occurred during the run.
 pub(crate) fn why_missing(line: &CoverageLine) -> String {
     let CoverageLine { name, how, .. } = line;
-    let kind: Result<FaultKind, String> = name.parse();
-    match (kind, name.as_str()) {
+    match (name.parse::<FaultKind>(), name.as_str()) {
         (Ok(kind), _) => format!("{kind} faults: {how}; no evidence that any took effect"),
         (Err(_), "last reads") => format!("final reads do not cover everything: {how}"),
         (Err(_), "clean end") => "the history ends without its last line".to_owned(),

@@ -6,6 +6,8 @@ use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 
+use anyhow::{Context, Result, anyhow};
+
 use crate::nemesis::fault::FaultKind;
 use crate::nemesis::schedule::Only;
 use crate::sim::seed_line::SeedLine;
@@ -41,14 +43,13 @@ impl SeedOptions {
 ///
 /// # Errors
 /// Fails if the binary is missing.
-pub fn simulator() -> Result<PathBuf, String> {
-    let own =
-        std::env::current_exe().map_err(|error| format!("cannot locate the current executable: {error}"))?;
+pub fn simulator() -> Result<PathBuf> {
+    let own = std::env::current_exe().context("cannot locate the current executable")?;
     let path = own.with_file_name("jepsen-sim");
     if path.exists() {
         Ok(path)
     } else {
-        Err(format!("{} is missing: build it with `cargo build -p jepsen-lite`", path.display()))
+        Err(anyhow!("{} is missing: build it with `cargo build -p jepsen-lite`", path.display()))
     }
 }
 
@@ -56,11 +57,10 @@ pub fn simulator() -> Result<PathBuf, String> {
 ///
 /// # Errors
 /// Fails if the process cannot be started.
-pub fn run_seed(simulator: &Path, seed: u64, options: &SeedOptions) -> Result<SeedLine, String> {
+pub fn run_seed(simulator: &Path, seed: u64, options: &SeedOptions) -> Result<SeedLine> {
     let mut command = Command::new(simulator);
     command.arg("--seed").arg(seed.to_string()).args(options.arguments());
-    let output =
-        command.output().map_err(|error| format!("cannot start {}: {error}", simulator.display()))?;
+    let output = command.output().with_context(|| format!("cannot start {}", simulator.display()))?;
     let text = String::from_utf8_lossy(&output.stdout);
     let line = text.lines().last().and_then(|line| serde_json::from_str(line).ok());
     Ok(line.unwrap_or_else(|| {
@@ -79,13 +79,13 @@ pub fn run_seed(simulator: &Path, seed: u64, options: &SeedOptions) -> Result<Se
 pub fn run_seeds<T: Send>(
     seeds: std::ops::Range<u64>,
     jobs: u16,
-    run: impl Fn(u64) -> Result<T, String> + Sync,
+    run: impl Fn(u64) -> Result<T> + Sync,
     each: impl FnMut(T) -> bool + Send,
-) -> Result<(), String> {
+) -> Result<()> {
     let next = AtomicU64::new(seeds.start);
     let is_over = AtomicBool::new(false);
     let each = Mutex::new(each);
-    let work = || -> Result<(), String> {
+    let work = || -> Result<()> {
         while !is_over.load(Ordering::Relaxed) {
             let seed = next.fetch_add(1, Ordering::Relaxed);
             if seed >= seeds.end {
@@ -101,9 +101,9 @@ pub fn run_seeds<T: Send>(
         let workers: Vec<_> = (0..jobs).map(|_| scope.spawn(work)).collect();
         let joined = workers
             .into_iter()
-            .map(|worker| worker.join().map_err(|_| "a simulation thread panicked".to_owned())?);
+            .map(|worker| worker.join().map_err(|_| anyhow!("a simulation thread panicked"))?);
         // Join all workers before returning the first error.
-        joined.collect::<Vec<Result<(), String>>>().into_iter().collect()
+        joined.collect::<Vec<Result<()>>>().into_iter().collect()
     })
 }
 

@@ -4,6 +4,7 @@ use std::fmt;
 use std::io::ErrorKind;
 use std::path::Path;
 
+use anyhow::{Context, Result, bail};
 use serde::{Deserialize, Serialize};
 
 use crate::checker::{Checkers, Violation};
@@ -195,8 +196,8 @@ impl Judge {
 ///
 /// # Errors
 /// Fails if the history is missing or malformed.
-pub fn judge(dir: &Path) -> Result<Verdict, String> {
-    let events = file::read(dir).map_err(|error| error.to_string())?;
+pub fn judge(dir: &Path) -> Result<Verdict> {
+    let events = file::read(dir)?;
     let mut judge: Option<Judge> = None;
     for event in events {
         match (event, judge.as_mut()) {
@@ -207,13 +208,13 @@ pub fn judge(dir: &Path) -> Result<Verdict, String> {
                 verdict.missing.insert(0, error.to_string());
                 return Ok(verdict);
             }
-            (Err(error), _) => return Err(error.to_string()),
+            (Err(error), _) => return Err(error.into()),
             (Ok(_), None) => {
-                return Err(format!("{}: a history must begin with a `start` event", dir.display()));
+                bail!("{}: a history must begin with a `start` event", dir.display());
             }
         }
     }
-    judge.map(Judge::finish).ok_or_else(|| format!("{}: the history is empty", dir.display()))
+    judge.map(Judge::finish).with_context(|| format!("{}: the history is empty", dir.display()))
 }
 
 impl fmt::Display for Verdict {

@@ -6,6 +6,7 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use anyhow::{Context, Result};
 use clap::Parser;
 use jepsen_lite::nemesis::fault::FaultKind;
 use jepsen_lite::nemesis::schedule::Only;
@@ -66,13 +67,13 @@ fn main() -> ExitCode {
     let outcome = tracing::subscriber::with_default(subscriber, || run_seed(&options, &trace));
     let mut line = match &outcome {
         Ok(report) => SeedLine::of(report),
-        Err(error) => SeedLine::failed(cli.seed, error.clone()),
+        Err(error) => SeedLine::failed(cli.seed, format!("{error:#}")),
     };
     line.mutant_struck = mutant::triggered();
     println!("{}", line.to_json());
     ExitCode::from(line.result.status())
 }
 
-fn scenario(name: &str) -> Result<&'static Scenario, String> {
-    Scenario::find(name).ok_or_else(|| format!("unknown scenario `{name}`"))
+fn scenario(name: &str) -> Result<&'static Scenario> {
+    Scenario::find(name).with_context(|| format!("unknown scenario `{name}`"))
 }

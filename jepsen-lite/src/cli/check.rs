@@ -4,6 +4,7 @@ use std::io::Write;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use anyhow::{Context, Result};
 use clap::Args;
 use jepsen_lite::report;
 use jepsen_lite::verdict::judge;
@@ -21,14 +22,14 @@ pub(crate) struct CheckOptions {
 ///
 /// # Errors
 /// Fails if the history is missing or malformed.
-pub(crate) fn check(options: &CheckOptions) -> Result<ExitCode, String> {
+pub(crate) fn check(options: &CheckOptions) -> Result<ExitCode> {
     let verdict = judge(&options.dir)?;
     let mut out = std::io::stdout().lock();
-    write!(out, "{verdict}").map_err(|error| format!("cannot print the verdict: {error}"))?;
+    write!(out, "{verdict}").context("cannot print the verdict")?;
     if let Some(path) = &options.report {
         let _ = match report::write(&options.dir, path) {
             Ok(()) => writeln!(out, "report: {}", path.display()),
-            Err(error) => writeln!(out, "cannot create the report: {error}"),
+            Err(error) => writeln!(out, "cannot create the report: {error:#}"),
         };
     }
     Ok(ExitCode::from(verdict.result.status()))

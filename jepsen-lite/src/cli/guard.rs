@@ -4,6 +4,7 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use anyhow::{Result, anyhow};
 use clap::Args;
 use jepsen_lite::local::process;
 
@@ -15,7 +16,7 @@ pub(super) struct GuardOptions {
     arguments: Vec<OsString>,
 }
 
-pub(super) fn guard(options: &GuardOptions) -> Result<ExitCode, String> {
+pub(super) fn guard(options: &GuardOptions) -> Result<ExitCode> {
     let error = process::guard(options.parent, &options.program, &options.arguments);
-    Err(format!("cannot execute {}: {error}", options.program.display()))
+    Err(anyhow!("cannot execute {}: {error}", options.program.display()))
 }

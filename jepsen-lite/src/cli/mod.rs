@@ -11,6 +11,7 @@ mod mutants;
 
 use std::process::ExitCode;
 
+use anyhow::{Result, anyhow};
 use clap::{Args, Parser, Subcommand};
 
 const EXAMPLES: &str = "Examples:
@@ -76,7 +77,7 @@ pub(crate) fn main() -> ExitCode {
         Cmd::Mutants(options) => mutants::mutants(&options),
     };
     outcome.unwrap_or_else(|error| {
-        eprintln!("jepsen-lite: {error}");
+        eprintln!("jepsen-lite: {error:#}");
         ExitCode::from(NOT_TRIED)
     })
 }
@@ -103,10 +104,10 @@ impl TurnOptions {
 }
 
 /// Parses a non-empty seed range, `FROM..TO`.
-fn seeds(text: &str) -> Result<std::ops::Range<u64>, String> {
+fn seeds(text: &str) -> Result<std::ops::Range<u64>> {
     let parsed = text.split_once("..").and_then(|(from, to)| Some(from.parse().ok()?..to.parse().ok()?));
     match parsed {
         Some(range) if range.start < range.end => Ok(range),
-        _ => Err(format!("invalid seed range `{text}`: expected FROM..TO with FROM < TO")),
+        _ => Err(anyhow!("invalid seed range `{text}`: expected FROM..TO with FROM < TO")),
     }
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::io::Write;
 use std::process::ExitCode;
 
+use anyhow::{Context, Result, anyhow, bail};
 use clap::Args;
 use comfy_table::{ContentArrangement, Table, presets};
 use jepsen_lite::planted::scenario_of;
@@ -59,7 +60,7 @@ struct MutantResult {
     struck: u64,
 }
 
-pub(crate) fn mutants(options: &MutantsOptions) -> Result<ExitCode, String> {
+pub(crate) fn mutants(options: &MutantsOptions) -> Result<ExitCode> {
     if options.list {
         for Mutant { name, what, guarantee: promise, rule } in mutant::ALL {
             println!("{name:<36} {promise:<4} {rule:<12} {what}");
@@ -67,7 +68,9 @@ pub(crate) fn mutants(options: &MutantsOptions) -> Result<ExitCode, String> {
         return Ok(ExitCode::SUCCESS);
     }
     if !mutant::PLANTED {
-        return Err("a release build has no planted bugs: run `cargo build -p jepsen-lite` and use target/debug/jepsen-lite".into());
+        bail!(
+            "a release build has no planted bugs: run `cargo build -p jepsen-lite` and use target/debug/jepsen-lite"
+        );
     }
     let chosen = chosen(options)?;
     let simulator = simulator()?;
@@ -84,18 +87,18 @@ pub(crate) fn mutants(options: &MutantsOptions) -> Result<ExitCode, String> {
     Ok(ExitCode::from(u8::from(caught < tried.len())))
 }
 
-fn chosen(options: &MutantsOptions) -> Result<Vec<&'static Mutant>, String> {
+fn chosen(options: &MutantsOptions) -> Result<Vec<&'static Mutant>> {
     if let Some(names) = &options.only {
         let find = |name: &String| {
             let found = mutant::ALL.iter().find(|mutant| mutant.name == name);
-            found.ok_or_else(|| format!("unknown planted bug `{name}`; see `jepsen-lite mutants --list`"))
+            found.with_context(|| format!("unknown planted bug `{name}`; see `jepsen-lite mutants --list`"))
         };
         return names.iter().map(find).collect();
     }
     if options.all || options.turn.some.is_some() {
         Ok(options.turn.choose(&mutant::ALL.iter().collect::<Vec<_>>()))
     } else {
-        Err("no planted bugs selected: pass --all, --only NAMES, --some COUNT, or --list".into())
+        Err(anyhow!("no planted bugs selected: pass --all, --only NAMES, --some COUNT, or --list"))
     }
 }
 
@@ -103,8 +106,8 @@ fn chosen(options: &MutantsOptions) -> Result<Vec<&'static Mutant>, String> {
 fn attempt(
     options: &MutantsOptions,
     mutant: &'static Mutant,
-    run: impl Fn(u64, &SeedOptions) -> Result<SeedLine, String> + Sync,
-) -> Result<MutantResult, String> {
+    run: impl Fn(u64, &SeedOptions) -> Result<SeedLine> + Sync,
+) -> Result<MutantResult> {
     let seed_options = SeedOptions { mutant: Some(mutant.name.into()), ..SeedOptions::default() };
     let mut tried = MutantResult { mutant, caught: BTreeSet::new(), also: Vec::new(), seeds: 0, struck: 0 };
     let each = |line: SeedLine| {

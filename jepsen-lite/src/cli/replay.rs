@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::process::{Command, ExitCode, Stdio};
 
+use anyhow::{Context, Result};
 use clap::Args;
 use jepsen_lite::nemesis::fault::FaultKind;
 use jepsen_lite::nemesis::schedule::Only;
@@ -36,7 +37,7 @@ pub(crate) struct ReplayOptions {
     trace: bool,
 }
 
-pub(crate) fn replay(options: &ReplayOptions) -> Result<ExitCode, String> {
+pub(crate) fn replay(options: &ReplayOptions) -> Result<ExitCode> {
     super::sim::possible(options.faults.as_deref().unwrap_or_default())?;
     let simulator = simulator()?;
     let of_mutant = || {
@@ -57,10 +58,10 @@ pub(crate) fn replay(options: &ReplayOptions) -> Result<ExitCode, String> {
     }
     let child = command.stdout(Stdio::piped()).spawn();
     let output = child.and_then(std::process::Child::wait_with_output);
-    let output = output.map_err(|error| format!("cannot run {}: {error}", simulator.display()))?;
+    let output = output.with_context(|| format!("cannot run {}", simulator.display()))?;
     let text = String::from_utf8_lossy(&output.stdout);
     let line: Option<SeedLine> = text.lines().last().and_then(|line| serde_json::from_str(line).ok());
-    let line = line.ok_or_else(|| format!("the simulation exited without a result ({})", output.status))?;
+    let line = line.with_context(|| format!("the simulation exited without a result ({})", output.status))?;
     println!("seed {}, fault schedule:", line.seed);
     line.faults.iter().for_each(|(_, fault)| println!("  {fault}"));
     for (what, count) in &line.coverage {

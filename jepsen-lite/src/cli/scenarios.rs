@@ -2,6 +2,7 @@
 
 use std::process::ExitCode;
 
+use anyhow::{Context, Result};
 use clap::Args;
 use jepsen_lite::sim::scenario::Scenario;
 use jepsen_lite::simulations::{SeedOptions, Totals, run_seed, run_seeds, simulator};
@@ -32,7 +33,7 @@ pub(crate) struct ScenariosOptions {
     jobs: u16,
 }
 
-pub(crate) fn scenarios(options: &ScenariosOptions) -> Result<ExitCode, String> {
+pub(crate) fn scenarios(options: &ScenariosOptions) -> Result<ExitCode> {
     if options.list {
         for Scenario { name, known_from, what, .. } in Scenario::all() {
             println!("{name:<44} {known_from:<32} {what}");
@@ -44,9 +45,9 @@ pub(crate) fn scenarios(options: &ScenariosOptions) -> Result<ExitCode, String> 
         Some(names) => {
             let find = |name: &String| {
                 let unknown = || format!("unknown scenario `{name}`; see `jepsen-lite scenarios --list`");
-                Scenario::find(name).ok_or_else(unknown)
+                Scenario::find(name).with_context(unknown)
             };
-            names.iter().map(find).collect::<Result<_, _>>()?
+            names.iter().map(find).collect::<Result<_>>()?
         }
     };
     let simulator = simulator()?;

@@ -4,6 +4,7 @@ use std::io::{IsTerminal, Write};
 use std::process::ExitCode;
 use std::time::Duration;
 
+use anyhow::{Result, anyhow};
 use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
 use jepsen_lite::history::evidence;
@@ -40,7 +41,7 @@ pub(crate) struct SimOptions {
     verbose: bool,
 }
 
-pub(crate) fn sim(options: &SimOptions) -> Result<ExitCode, String> {
+pub(crate) fn sim(options: &SimOptions) -> Result<ExitCode> {
     let kinds = options.faults.clone().unwrap_or_else(|| KINDS.to_vec());
     possible(&kinds)?;
     let simulator = simulator()?;
@@ -85,10 +86,10 @@ pub(crate) fn sim(options: &SimOptions) -> Result<ExitCode, String> {
 ///
 /// # Errors
 /// Names the first unsupported fault kind.
-pub(super) fn possible(kinds: &[FaultKind]) -> Result<(), String> {
+pub(super) fn possible(kinds: &[FaultKind]) -> Result<()> {
     let Some(kind) = kinds.iter().find(|kind| !KINDS.contains(kind)) else { return Ok(()) };
     let can: Vec<&str> = KINDS.iter().map(|kind| kind.name()).collect();
-    Err(format!("the simulator does not support `{kind}` faults; supported kinds: {}", can.join(", ")))
+    Err(anyhow!("the simulator does not support `{kind}` faults; supported kinds: {}", can.join(", ")))
 }
 
 /// Creates a progress bar, hidden unless stderr is a terminal.
@@ -168,7 +169,7 @@ fn shorten(
     whole: &SeedLine,
     simulator: &std::path::Path,
     seed_options: &SeedOptions,
-) -> Result<(), String> {
+) -> Result<()> {
     let seed = whole.seed;
     let all: Vec<u32> = whole.faults.iter().map(|(id, _)| *id).collect();
     let same = |line: &SeedLine| {

@@ -1,5 +1,6 @@
 //! The credentials of the clients and the driver in a cluster with TLS and tokens.
 
+use std::io;
 use std::sync::Arc;
 
 use oteld_cluster::handle::client::MetaClient;
@@ -15,12 +16,12 @@ pub struct Access {
 
 impl Access {
     /// Connects to `address` (`host:port`). `protocol` is the ALPN name of the HTTP version.
-    pub(super) async fn connect(&self, net: Net, address: &str, protocol: &str) -> Result<Conn, String> {
-        let connection = net.connect(address).await.map_err(|error| error.to_string())?;
+    pub(super) async fn connect(&self, net: Net, address: &str, protocol: &str) -> io::Result<Conn> {
+        let connection = net.connect(address).await?;
         let Some(PeerTls { config, name }) = &self.tls else { return Ok(connection) };
         let mut config = Arc::unwrap_or_clone(config.borrow().clone());
         config.alpn_protocols = vec![protocol.into()];
-        connection.connect_tls(config.into(), name.clone()).await.map_err(|error| error.to_string())
+        connection.connect_tls(config.into(), name.clone()).await
     }
 
     pub(super) fn authorize(&self, request: http::request::Builder) -> http::request::Builder {

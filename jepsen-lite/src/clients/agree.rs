@@ -11,6 +11,7 @@ use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
 use super::Shared;
+use super::exchange::ReadError;
 use crate::history::evidence;
 
 /// Number of shards compared per request. Each replica scans all its data for these shards.
@@ -85,12 +86,13 @@ fn describe(shared: &Shared, shard: &ShardComparison) -> String {
     format!("the replicas of shard {} still differ after {bound} s: {}", shard.shard, replicas.join(", "))
 }
 
-async fn get_json<T: DeserializeOwned>(shared: &Shared, path: &str) -> Result<T, String> {
+async fn get_json<T: DeserializeOwned>(shared: &Shared, path: &str) -> Result<T, ReadError> {
     let address = &shared.targets.fronts[shared.some_front()].query;
     let answer = shared.pool.exchange(address, Request::get(path), Bytes::new(), shared.plan.recover_max);
-    let answer = answer.await.map_err(|error| error.reason().to_owned())?;
+    let answer = answer.await?;
     if answer.status != 200 {
-        return Err(format!("{}: {}", answer.status, String::from_utf8_lossy(&answer.body)));
+        let body = String::from_utf8_lossy(&answer.body).into_owned();
+        return Err(ReadError::Status { status: answer.status, body });
     }
-    serde_json::from_slice(&answer.body).map_err(|error| error.to_string())
+    Ok(serde_json::from_slice(&answer.body)?)
 }

@@ -53,12 +53,38 @@ pub(super) struct Selection {
     pub(super) shards: Vec<u32>,
 }
 
+/// A failed step of a backup or a restore. The steps of a backup fail routinely during faults.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum BackupError {
+    #[error("cannot request {path} from {front}: {cause}")]
+    Request { path: String, front: String, cause: String },
+    #[error("cannot parse an admin response: {0}")]
+    Json(serde_json::Error),
+    #[error("the settings may be stale")]
+    StaleSettings,
+    #[error("shards {0:?} have no reachable replica")]
+    Unreachable(BTreeSet<u32>),
+    /// Has the message of the node that could not export its segments.
+    #[error("{0}")]
+    Export(String),
+    #[error("a download has the wrong length")]
+    WrongLength,
+    /// The retries of a step have timed out. Has the last failure.
+    #[error("cannot back up: {0}")]
+    TimedOut(Box<BackupError>),
+    #[error("cannot restore {}", .0.join("; "))]
+    SettingsDropped(Vec<String>),
+    /// Has the last progress report.
+    #[error("cannot restore a file: {0:?}")]
+    FileNotRestored(Option<serde_json::Result<RestoreProgress>>),
+}
+
 /// Takes a backup of the cluster under test. Retries each step through any front.
-pub(super) async fn create(shared: &Shared) -> Result<Backup, String> {
+pub(super) async fn create(shared: &Shared) -> Result<Backup, BackupError> {
     let cluster: BackupSources = retry(shared, async |admin| admin.get(SOURCES_PATH).await).await?;
     let settings = retry(shared, async |admin| {
         let exported: ExportedSettings = admin.post(EXPORT_SETTINGS_PATH, &()).await?;
-        if exported.may_be_stale { Err("the settings may be stale".to_owned()) } else { Ok(exported) }
+        if exported.may_be_stale { Err(BackupError::StaleSettings) } else { Ok(exported) }
     });
     let settings = settings.await?.for_backup(&cluster);
 
@@ -75,7 +101,10 @@ pub(super) async fn create(shared: &Shared) -> Result<Backup, String> {
     Ok(Backup { cluster, settings, files })
 }
 
-async fn copy_all(shared: &Shared, cluster: &BackupSources) -> Result<Vec<(SegmentFile, Bytes)>, String> {
+async fn copy_all(
+    shared: &Shared,
+    cluster: &BackupSources,
+) -> Result<Vec<(SegmentFile, Bytes)>, BackupError> {
     let shards = cluster.stores.iter().flat_map(|store| &store.shards).chain(&cluster.unreachable_shards);
     let mut remaining: BTreeSet<u32> = shards.copied().collect();
     let mut files = Vec::new();
@@ -89,14 +118,19 @@ async fn copy_all(shared: &Shared, cluster: &BackupSources) -> Result<Vec<(Segme
     Ok(files)
 }
 
-async fn retry<T>(shared: &Shared, step: impl AsyncFn(Admin<'_>) -> Result<T, String>) -> Result<T, String> {
+async fn retry<T>(
+    shared: &Shared,
+    step: impl AsyncFn(Admin<'_>) -> Result<T, BackupError>,
+) -> Result<T, BackupError> {
     let deadline = Instant::now() + RETRY_TIMEOUT;
     loop {
         let front = &shared.targets.fronts[shared.some_front()];
         match step(Admin { shared, front, timeout: BACKUP_REQUEST_TIMEOUT }).await {
             Ok(value) => return Ok(value),
-            Err(cause) if Instant::now() >= deadline => return Err(format!("cannot back up: {cause}")),
-            Err(cause) => tracing::info!(target: "jepsen", cause, "retrying a step of a backup"),
+            Err(cause) if Instant::now() >= deadline => return Err(BackupError::TimedOut(Box::new(cause))),
+            Err(cause) => {
+                tracing::info!(target: "jepsen", cause = cause.to_string(), "retrying a step of a backup")
+            }
         }
         sleep(RETRY_BACKOFF).await;
     }
@@ -112,7 +146,7 @@ pub(super) async fn restore(
     backup: &Backup,
     front: &Front,
     select: impl Fn(&SegmentFile) -> Vec<Selection>,
-) -> Result<(), String> {
+) -> Result<(), BackupError> {
     let admin = Admin { shared, front, timeout: RESTORE_REQUEST_TIMEOUT };
     let deferred = admin.restore_settings(backup, backup.settings.clone(), RestoreStep::BeforeRows).await?;
     let mut uploads = Vec::new();
@@ -143,12 +177,12 @@ impl Admin<'_> {
     async fn copy_one_store(
         &self,
         wanted: &BTreeSet<u32>,
-    ) -> Result<(Vec<u32>, Vec<(SegmentFile, Bytes)>), String> {
+    ) -> Result<(Vec<u32>, Vec<(SegmentFile, Bytes)>), BackupError> {
         let BackupSources { mut stores, .. } = self.get(SOURCES_PATH).await?;
         stores.iter_mut().for_each(|store| store.shards.retain(|shard| wanted.contains(shard)));
         let store = stores.into_iter().find(|store| !store.shards.is_empty());
         let BackupStore { node, shards, .. } =
-            store.ok_or_else(|| format!("shards {wanted:?} have no reachable replica"))?;
+            store.ok_or_else(|| BackupError::Unreachable(wanted.clone()))?;
         let request = TakeSnapshot { node: node.clone(), shards: shards.clone(), eventual: false };
         let snapshot: StoreSnapshot = self.post(SNAPSHOTS_PATH, &request).await?;
         tracing::info!(target: "jepsen", node, ?shards, "took a snapshot for a backup");
@@ -166,7 +200,7 @@ impl Admin<'_> {
             let segments = window.iter().map(|file| file.segment).collect();
             let exported: ExportedSegments =
                 self.post(&path, &ExportSegments { segments, shards: shards.clone() }).await?;
-            exported.error.map_or(Ok(()), Err)?;
+            exported.error.map_or(Ok(()), Err).map_err(BackupError::Export)?;
             files.extend(self.download(&path, exported.segments).await?);
         }
         Ok((shards, files))
@@ -176,13 +210,13 @@ impl Admin<'_> {
         &self,
         snapshot_path: &str,
         files: Vec<SegmentFile>,
-    ) -> Result<Vec<(SegmentFile, Bytes)>, String> {
+    ) -> Result<Vec<(SegmentFile, Bytes)>, BackupError> {
         let download = async |file: SegmentFile| {
             let request = Request::get(format!("{snapshot_path}/{}", file.segment));
             let content = self.send(request, Bytes::new()).await?;
             // The restore verifies the checksum.
             let is_whole = content.len() as u64 == file.bytes;
-            is_whole.then_some((file, content)).ok_or_else(|| "a download has the wrong length".to_owned())
+            is_whole.then_some((file, content)).ok_or(BackupError::WrongLength)
         };
         try_join_all(files.into_iter().map(download)).await
     }
@@ -193,46 +227,46 @@ impl Admin<'_> {
         backup: &Backup,
         settings: Vec<Setting>,
         step: RestoreStep,
-    ) -> Result<Vec<Setting>, String> {
+    ) -> Result<Vec<Setting>, BackupError> {
         let cluster_id = backup.cluster.cluster_id.clone();
         let may_overwrite = step == RestoreStep::AfterRows;
         let request = RestoreSettings { cluster_id, settings, tenant: None, may_overwrite, step };
         let RestoredSettings { dropped, deferred, .. } = self.post(RESTORE_SETTINGS_PATH, &request).await?;
-        if dropped.is_empty() { Ok(deferred) } else { Err(format!("cannot restore {}", dropped.join("; "))) }
+        if dropped.is_empty() { Ok(deferred) } else { Err(BackupError::SettingsDropped(dropped)) }
     }
 
     /// Fails unless all selected rows are restored.
-    async fn upload(&self, parameters: &RestoreParameters, content: &Bytes) -> Result<(), String> {
+    async fn upload(&self, parameters: &RestoreParameters, content: &Bytes) -> Result<(), BackupError> {
         let request = Request::post(format!("{RESTORE_PATH}?{}", query_of(parameters)));
         let lines = self.send(request.header("content-type", SEGMENT_TYPE), content.clone()).await?;
         match serde_json::Deserializer::from_slice(&lines).into_iter().last() {
             Some(Ok(RestoreProgress { done: true, expired: 0, unreadable: 0, .. })) => Ok(()),
-            last => Err(format!("cannot restore a file: {last:?}")),
+            last => Err(BackupError::FileNotRestored(last)),
         }
     }
 
-    async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, String> {
+    async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, BackupError> {
         parse(&self.send(Request::get(path), Bytes::new()).await?)
     }
 
-    async fn post<T: DeserializeOwned>(&self, path: &str, body: &impl Serialize) -> Result<T, String> {
+    async fn post<T: DeserializeOwned>(&self, path: &str, body: &impl Serialize) -> Result<T, BackupError> {
         let body = serde_json::to_vec(body).expect("admin requests are serializable");
         parse(&self.send(Request::post(path).header("content-type", "application/json"), body.into()).await?)
     }
 
-    async fn send(&self, request: http::request::Builder, body: Bytes) -> Result<Bytes, String> {
+    async fn send(&self, request: http::request::Builder, body: Bytes) -> Result<Bytes, BackupError> {
         let path = request.uri_ref().map(|uri| uri.path().to_owned()).unwrap_or_default();
         let cause = match self.shared.pool.exchange(&self.front.query, request, body, self.timeout).await {
             Ok(response) if response.status == 200 => return Ok(response.body),
             Ok(response) => String::from_utf8_lossy(&response.body).into_owned(),
-            Err(error) => error.reason().to_owned(),
+            Err(error) => error.to_string(),
         };
-        Err(format!("cannot request {path} from {}: {cause}", self.front.name))
+        Err(BackupError::Request { path, front: self.front.name.clone(), cause })
     }
 }
 
-fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, String> {
-    serde_json::from_slice(body).map_err(|error| format!("cannot parse an admin response: {error}"))
+fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, BackupError> {
+    serde_json::from_slice(body).map_err(BackupError::Json)
 }
 
 /// Returns the query string. No value has a character that needs escaping.

@@ -13,6 +13,7 @@ use oteld_env::Env;
 use tokio::time::timeout;
 
 use super::Access;
+use crate::workload::answer::MalformedResponse;
 
 /// Maximum number of idle connections per address.
 const IDLE_MAX: usize = 16;
@@ -41,27 +42,46 @@ pub struct HttpResponse {
 }
 
 /// The reason a request received no response.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, thiserror::Error)]
 pub enum RequestError {
     /// No connection was made: the request had no effect.
+    #[error("{0}")]
     NotSent(String),
     /// The connection failed or timed out after sending began, so the server may or may not have processed
     /// the request.
+    #[error("{0}")]
     Lost(String),
 }
 
 impl RequestError {
-    pub fn reason(&self) -> &str {
-        match self {
-            RequestError::NotSent(reason) | RequestError::Lost(reason) => reason,
-        }
+    pub(super) fn not_sent(reason: impl ToString) -> Self {
+        RequestError::NotSent(reason.to_string())
     }
+
+    pub(super) fn lost(reason: impl ToString) -> Self {
+        RequestError::Lost(reason.to_string())
+    }
+}
+
+/// The reason a read has no usable result.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ReadError {
+    #[error(transparent)]
+    Request(#[from] RequestError),
+    #[error("{status}: {body}")]
+    Status { status: u16, body: String },
+    #[error(transparent)]
+    Json(#[from] serde_json::Error),
+    #[error(transparent)]
+    Malformed(#[from] MalformedResponse),
+    #[error("the response is partial")]
+    Partial,
 }
 
 /// Fails after `wait`, like a request whose response never arrives. The caller keeps the connection open meanwhile.
 pub(super) async fn time_out(wait: Duration) -> RequestError {
     tokio::time::sleep(wait).await;
-    RequestError::Lost("the response was lost".to_owned())
+    RequestError::lost("the response was lost")
 }
 
 impl Pool {
@@ -94,15 +114,15 @@ impl Pool {
     ) -> Result<HttpResponse, RequestError> {
         let mut sender = self.connection(address).await?;
         let request = self.access.authorize(request).header("host", address).body(Full::new(body));
-        let request = request.map_err(|error| RequestError::NotSent(error.to_string()))?;
+        let request = request.map_err(RequestError::not_sent)?;
         let exchange = async {
-            let response = sender.send_request(request).await.map_err(|error| error.to_string())?;
+            let response = sender.send_request(request).await?;
             let (head, body) = response.into_parts();
-            let body = body.collect().await.map_err(|error| error.to_string())?.to_bytes();
-            Ok::<_, String>((head, body))
+            let body = body.collect().await?.to_bytes();
+            Ok::<_, hyper::Error>((head, body))
         };
-        let answered = timeout(wait, exchange).await.map_err(|_| "request timed out".to_owned());
-        let (head, body) = answered.and_then(|answered| answered).map_err(RequestError::Lost)?;
+        let answered = timeout(wait, exchange).await.map_err(|_| RequestError::lost("request timed out"))?;
+        let (head, body) = answered.map_err(RequestError::lost)?;
         if is_lost() {
             return Err(time_out(wait).await);
         }
@@ -127,9 +147,13 @@ impl Pool {
             }
         }
         let connect = async {
-            let connection = self.access.connect(self.env.net, address, "http/1.1").await?;
+            let connection = self
+                .access
+                .connect(self.env.net, address, "http/1.1")
+                .await
+                .map_err(RequestError::not_sent)?;
             let shaken = hyper::client::conn::http1::handshake(TokioIo::new(connection)).await;
-            let (sender, driver) = shaken.map_err(|error| error.to_string())?;
+            let (sender, driver) = shaken.map_err(RequestError::not_sent)?;
             // Ends when the sender is dropped or the server closes.
             self.env.tasks.spawn(async move {
                 let _ = driver.await;
@@ -137,8 +161,6 @@ impl Pool {
             Ok(sender)
         };
         let connected = timeout(CONNECT_TIMEOUT, connect).await;
-        connected
-            .unwrap_or_else(|_| Err("connection attempt timed out".into()))
-            .map_err(RequestError::NotSent)
+        connected.unwrap_or_else(|_| Err(RequestError::not_sent("connection attempt timed out")))
     }
 }

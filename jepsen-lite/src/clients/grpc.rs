@@ -71,20 +71,19 @@ impl GrpcClient {
             request = request.header(*name, value);
         }
         let request = self.access.authorize(request).body(Full::new(framed.freeze()));
-        let request = request.map_err(|error| RequestError::NotSent(error.to_string()))?;
+        let request = request.map_err(RequestError::not_sent)?;
         let call = async {
-            let response = sender.send_request(request).await.map_err(|error| error.to_string())?;
+            let response = sender.send_request(request).await?;
             let (head, body) = response.into_parts();
-            let body = body.collect().await.map_err(|error| error.to_string())?;
+            let body = body.collect().await?;
             // A trailers-only error response has its status in the headers.
             let trailers = body.trailers().cloned().unwrap_or(head.headers);
-            Ok::<_, String>(answer(&trailers, body.to_bytes()))
+            Ok::<_, hyper::Error>(answer(&trailers, body.to_bytes()))
         };
-        let called = timeout(wait, call).await.map_err(|_| "request timed out".to_owned());
-        let response = called.and_then(|called| called).map_err(|why| {
+        let called = timeout(wait, call).await.map_err(|_| RequestError::lost("request timed out"));
+        let response = called.and_then(|called| called.map_err(RequestError::lost)).inspect_err(|_| {
             // In-flight calls keep this connection; later calls open a new one.
             self.connections.borrow_mut().remove(address);
-            RequestError::Lost(why)
         })?;
         if is_lost() { Err(time_out(wait).await) } else { Ok(response) }
     }
@@ -94,10 +93,11 @@ impl GrpcClient {
             return Ok(sender.clone());
         }
         let connect = async {
-            let connection = self.access.connect(self.env.net, address, "h2").await?;
+            let connection =
+                self.access.connect(self.env.net, address, "h2").await.map_err(RequestError::not_sent)?;
             let io = TokioIo::new(connection);
             let shaken = hyper::client::conn::http2::handshake(TokioExecutor::new(), io).await;
-            let (sender, driver) = shaken.map_err(|error| error.to_string())?;
+            let (sender, driver) = shaken.map_err(RequestError::not_sent)?;
             // Ends when all senders are dropped or the server closes.
             self.env.tasks.spawn(async move {
                 let _ = driver.await;
@@ -105,9 +105,8 @@ impl GrpcClient {
             Ok(sender)
         };
         let connected = timeout(CONNECT_TIMEOUT, connect).await;
-        let sender = connected
-            .unwrap_or_else(|_| Err("connection attempt timed out".into()))
-            .map_err(RequestError::NotSent)?;
+        let sender =
+            connected.unwrap_or_else(|_| Err(RequestError::not_sent("connection attempt timed out")))?;
         self.connections.borrow_mut().insert(address.to_owned(), sender.clone());
         Ok(sender)
     }

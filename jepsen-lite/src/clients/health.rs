@@ -11,9 +11,23 @@ use oteld_api::admin::{CLUSTER_STATUS_PATH, ClusterStatus, Verdict};
 use tokio::time::Instant;
 
 use super::Shared;
+use super::exchange::RequestError;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The reason a node does not count as recovered.
+#[derive(Debug, thiserror::Error)]
+enum HealthProblem {
+    #[error("{path}: {cause}")]
+    Request { path: &'static str, cause: RequestError },
+    #[error("{path} returned {status}: {body}")]
+    Status { path: &'static str, status: u16, body: String },
+    #[error(transparent)]
+    Json(#[from] serde_json::Error),
+    #[error("{verdict}: {}", .reasons.join("; "))]
+    Unhealthy { verdict: Verdict, reasons: Vec<String> },
+}
 
 /// Waits until every node is ready and reports the cluster as healthy. Returns the remaining problem if
 /// `plan.recover_max` elapses first.
@@ -34,22 +48,23 @@ pub(super) async fn until_healthy(shared: &Shared) -> Option<String> {
     None
 }
 
-async fn check(shared: &Shared, address: &str) -> Result<(), String> {
+async fn check(shared: &Shared, address: &str) -> Result<(), HealthProblem> {
     let body = get(shared, address, CLUSTER_STATUS_PATH).await?;
-    let status: ClusterStatus = serde_json::from_slice(&body).map_err(|error| error.to_string())?;
+    let status: ClusterStatus = serde_json::from_slice(&body)?;
     if status.verdict != Verdict::Healthy {
-        return Err(format!("{}: {}", status.verdict, status.reasons.join("; ")));
+        return Err(HealthProblem::Unhealthy { verdict: status.verdict, reasons: status.reasons });
     }
     get(shared, address, "/readyz").await.map(drop)
 }
 
-async fn get(shared: &Shared, address: &str, path: &str) -> Result<Bytes, String> {
+async fn get(shared: &Shared, address: &str, path: &'static str) -> Result<Bytes, HealthProblem> {
     let response = shared.pool.exchange(address, Request::get(path), Bytes::new(), REQUEST_TIMEOUT).await;
-    let response = response.map_err(|error| format!("{path}: {}", error.reason()))?;
+    let response = response.map_err(|cause| HealthProblem::Request { path, cause })?;
     match response.status {
         200 => Ok(response.body),
         status => {
-            Err(format!("{path} returned {status}: {}", String::from_utf8_lossy(&response.body).trim()))
+            let body = String::from_utf8_lossy(&response.body).trim().to_owned();
+            Err(HealthProblem::Status { path, status, body })
         }
     }
 }

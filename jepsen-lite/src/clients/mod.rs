@@ -178,11 +178,19 @@ struct Shared {
     lost_responses: LostResponses,
 }
 
+/// The liveness failure of a cluster that does not form.
+#[derive(Debug, thiserror::Error)]
+#[error("the cluster is not ready after {} s: {last_response}", .wait.as_secs())]
+pub struct NotReady {
+    wait: Duration,
+    last_response: String,
+}
+
 /// Waits until all front nodes report ready.
 ///
 /// # Errors
 /// Fails after `wait` with the last readiness error.
-pub async fn until_ready(env: &Env, targets: &Targets, wait: Duration) -> Result<(), String> {
+pub async fn until_ready(env: &Env, targets: &Targets, wait: Duration) -> Result<(), NotReady> {
     let pool = Pool::new(env.clone(), targets.access.clone());
     let deadline = Instant::now() + wait;
     let mut said = String::from("nothing");
@@ -193,14 +201,14 @@ pub async fn until_ready(env: &Env, targets: &Targets, wait: Duration) -> Result
             match pool.exchange(&front.query, request, Bytes::new(), Duration::from_secs(2)).await {
                 Ok(answer) if answer.status == 200 => ready += 1,
                 Ok(answer) => said = String::from_utf8_lossy(&answer.body).trim().to_owned(),
-                Err(error) => said = error.reason().to_owned(),
+                Err(error) => said = error.to_string(),
             }
         }
         if ready == targets.fronts.len() {
             return Ok(());
         }
         if Instant::now() >= deadline {
-            return Err(format!("the cluster is not ready after {} s: {said}", wait.as_secs()));
+            return Err(NotReady { wait, last_response: said });
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }

@@ -8,6 +8,7 @@ use hyper::Request;
 use oteld::tenancy::TENANT_HEADER;
 use tokio::time::Instant;
 
+use super::exchange::ReadError;
 use super::{Phase, Shared};
 use crate::history::event::{Count, CountOf, Event, Read, ReadApi, Scope};
 use crate::workload::answer::{of_count, of_search, of_trace};
@@ -82,14 +83,14 @@ async fn until_complete(
     signal: Signal,
     scope: Scope,
     deadline: Instant,
-) -> Result<(), String> {
+) -> Result<(), ReadError> {
     loop {
         let invoked_us = shared.timeline.now_us();
         let searched = search(shared, session, signal, scope.clone(), true).await;
         let is_over = Instant::now() >= deadline;
         let why = match searched {
             Ok(false) => return Ok(()),
-            Ok(true) => "the response is partial".to_owned(),
+            Ok(true) => ReadError::Partial,
             Err(error) => {
                 // Failures before the deadline may be transient.
                 if is_over {
@@ -143,14 +144,14 @@ async fn search(
     signal: Signal,
     scope: Scope,
     last: bool,
-) -> Result<bool, String> {
+) -> Result<bool, ReadError> {
     let path = shared.run.search(signal, &scope);
     let mut read = Read { session, signal, scope, ..Read::default() };
     let body = send_query(shared, &path, "application/json", &mut read, &[200]).await?.1;
     // This thread also runs the proxies between the nodes. Decoding megabytes here would stall the whole cluster.
     let run = shared.run;
     let decode = move || of_search(run, &body, &mut read).map(|()| read);
-    let mut read = shared.env.tasks.blocking(decode).await.map_err(|error| error.0)?;
+    let mut read = shared.env.tasks.blocking(decode).await?;
     // The history is in completion order, and other events were recorded meanwhile.
     read.completed_us = shared.timeline.now_us();
     read.last = last;
@@ -160,7 +161,7 @@ async fn search(
 }
 
 /// Looks up a random trace by id. Its spans were sent in several requests.
-async fn one_trace(shared: &Rc<Shared>, session: u32) -> Result<(), String> {
+async fn one_trace(shared: &Rc<Shared>, session: u32) -> Result<(), ReadError> {
     let end = shared.end(Signal::Traces);
     if end == 0 {
         return Ok(());
@@ -175,7 +176,7 @@ async fn one_trace(shared: &Rc<Shared>, session: u32) -> Result<(), String> {
     let (status, body) =
         send_query(shared, &path, "application/protobuf", &mut read, &[200, 206, 404]).await?;
     if status != 404 {
-        of_trace(shared.run, &body, &mut read).map_err(|error| error.0)?;
+        of_trace(shared.run, &body, &mut read)?;
     }
     read.partial = status == 206;
     shared.recorder.record(Event::Read(read));
@@ -188,7 +189,7 @@ async fn send_query(
     accept: &str,
     read: &mut Read,
     right: &[u16],
-) -> Result<(u16, Bytes), String> {
+) -> Result<(u16, Bytes), ReadError> {
     let front = shared.some_front();
     read.front = front as u32;
     read.invoked_us = shared.timeline.now_us();
@@ -197,23 +198,23 @@ async fn send_query(
     let address = &shared.targets.fronts[front].query;
     let answer = shared.pool.exchange(address, request, Bytes::new(), shared.plan.read_timeout).await;
     read.completed_us = shared.timeline.now_us();
-    let answer = answer.map_err(|error| error.reason().to_owned())?;
+    let answer = answer?;
     if !right.contains(&answer.status) {
-        let text: String = String::from_utf8_lossy(&answer.body).chars().take(300).collect();
-        return Err(format!("{}: {text}", answer.status));
+        let body = String::from_utf8_lossy(&answer.body).chars().take(300).collect();
+        return Err(ReadError::Status { status: answer.status, body });
     }
     Ok((answer.status, answer.body))
 }
 
 /// Runs a count query and records the result.
-async fn count(shared: &Rc<Shared>, session: u32, of: CountOf, scope: Scope) -> Result<(), String> {
+async fn count(shared: &Rc<Shared>, session: u32, of: CountOf, scope: Scope) -> Result<(), ReadError> {
     if scope.from >= shared.end(if of == CountOf::Lines { Signal::Logs } else { Signal::Metrics }) {
         return Ok(());
     }
     let path = shared.run.count(of, &scope);
     let mut read = Read { scope: scope.clone(), ..Read::default() };
     let body = send_query(shared, &path, "application/json", &mut read, &[200]).await?.1;
-    let (total, partial) = of_count(&body).map_err(|error| error.0)?;
+    let (total, partial) = of_count(&body)?;
     let Read { invoked_us, completed_us, front, .. } = read;
     let count = Count { session, of, scope, invoked_us, completed_us, front, partial, total };
     shared.recorder.record(Event::Count(count));

@@ -283,7 +283,7 @@ async fn attempt(shared: &Shared, block: &Block, body: Body, front: usize) -> At
         Ok(answer) => answer,
         Err(no_answer) => {
             let ambiguous = matches!(no_answer, RequestError::Lost(_));
-            let why = no_answer.reason().to_owned();
+            let why = no_answer.to_string();
             let is_discarded = is_discarded.get();
             return Attempt::Again { why, after: None, ambiguous, is_discarded };
         }

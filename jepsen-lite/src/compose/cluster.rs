@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::Duration;
 
+use anyhow::{Context, Result, anyhow, bail};
 use oteld_api::admin::{CLUSTER_STATUS_PATH, ClusterStatus};
 use tokio::time::Instant;
 
@@ -74,11 +75,10 @@ impl Cluster {
     ///
     /// # Errors
     /// Fails if the file cannot be written to `dir`.
-    pub(super) fn prepare(plan: Plan, dir: &Path) -> Result<Cluster, String> {
+    pub(super) fn prepare(plan: Plan, dir: &Path) -> Result<Cluster> {
         let file = dir.join("compose.json");
-        let text = serde_json::to_string_pretty(&plan.document).map_err(|error| error.to_string());
-        text.and_then(|text| std::fs::write(&file, text).map_err(|error| error.to_string()))
-            .map_err(|error| format!("cannot write {}: {error}", file.display()))?;
+        std::fs::write(&file, format!("{:#}", plan.document))
+            .with_context(|| format!("cannot write {}", file.display()))?;
         Ok(Cluster { nodes: BTreeMap::new(), plan, dir: dir.to_owned(), file, was_started: false })
     }
 
@@ -89,7 +89,7 @@ impl Cluster {
     }
 
     /// Creates and starts the containers with `docker compose up`.
-    async fn up(&mut self) -> Result<(), String> {
+    async fn up(&mut self) -> Result<()> {
         self.was_started = true;
         let up = ["up", "--detach", "--no-build", "--pull", "never"];
         docker::within(START_WAIT, self.compose(&up)).await?;
@@ -99,7 +99,7 @@ impl Cluster {
             let name = container.service().unwrap_or_default().to_owned();
             let addresses = self.plan.addresses.get(&name);
             let addresses =
-                addresses.ok_or_else(|| format!("Compose started unexpected service `{name}`"))?.clone();
+                addresses.with_context(|| format!("Compose started unexpected service `{name}`"))?.clone();
             let mut node = Node {
                 id: container.id.clone(),
                 addresses,
@@ -113,15 +113,15 @@ impl Cluster {
             };
             node.started(&container);
             if self.nodes.insert(name.clone(), node).is_some() {
-                return Err(format!("Compose service {name} has more than one container"));
+                bail!("Compose service {name} has more than one container");
             }
         }
         let missing = self.plan.addresses.keys().find(|name| !self.nodes.contains_key(*name));
-        missing.map_or(Ok(()), |name| Err(format!("Compose service {name} has no container")))
+        missing.map_or(Ok(()), |name| Err(anyhow!("Compose service {name} has no container")))
     }
 
     /// Waits until every node reports ready.
-    async fn ready(&self) -> Result<(), String> {
+    async fn ready(&self) -> Result<()> {
         let deadline = Instant::now() + START_WAIT;
         for (name, node) in &self.nodes {
             let ended = async || {
@@ -130,15 +130,15 @@ impl Cluster {
             };
             if let Err(wrong) = requests::until_ready(&node.addresses.query, deadline, ended).await {
                 let tail = docker::output(&words(&["logs", "--tail", TAIL_LINES, &node.id], &[]));
-                let tail = tail.map_or_else(|error| error, |(out, err)| out + &err);
-                return Err(format!("{name}: {wrong}:\n{tail}"));
+                let tail = tail.map_or_else(|error| format!("{error:#}"), |(out, err)| out + &err);
+                bail!("{name}: {wrong:#}:\n{tail}");
             }
         }
         Ok(())
     }
 
     /// Checks that the actual metadata Raft members match the members implied by the service names.
-    async fn check_meta(&self) -> Result<(), String> {
+    async fn check_meta(&self) -> Result<()> {
         let topology = &self.plan.topology;
         let query = &self.nodes[&topology.fronts[0]].addresses.query;
         let status: ClusterStatus =
@@ -149,29 +149,29 @@ impl Cluster {
         if members == named {
             return Ok(());
         }
-        Err(format!("the metadata Raft members are {members:?}, but the Compose services imply {named:?}"))
+        Err(anyhow!("the metadata Raft members are {members:?}, but the Compose services imply {named:?}"))
     }
 
     /// Returns the container ids of the named nodes.
     ///
     /// # Errors
     /// Fails if a node is unknown.
-    pub(super) fn ids(&self, names: &[String]) -> Result<Vec<String>, String> {
+    pub(super) fn ids(&self, names: &[String]) -> Result<Vec<String>> {
         let id = |name: &String| match self.nodes.get(name) {
             Some(node) => Ok(node.id.clone()),
-            None => Err(format!("the test cluster has no node named {name}")),
+            None => Err(anyhow!("the test cluster has no node named {name}")),
         };
         names.iter().map(id).collect()
     }
 
     /// Runs `docker inspect` on the named nodes.
-    async fn inspect(&self, names: &[String]) -> Result<Vec<(String, Container)>, String> {
+    async fn inspect(&self, names: &[String]) -> Result<Vec<(String, Container)>> {
         inspect(names, &self.ids(names)?).await
     }
 }
 
 /// Runs `docker inspect` on `ids` and pairs the results with `names`.
-pub(super) async fn inspect(names: &[String], ids: &[String]) -> Result<Vec<(String, Container)>, String> {
+pub(super) async fn inspect(names: &[String], ids: &[String]) -> Result<Vec<(String, Container)>> {
     if ids.is_empty() {
         return Ok(Vec::new());
     }
@@ -179,7 +179,7 @@ pub(super) async fn inspect(names: &[String], ids: &[String]) -> Result<Vec<(Str
     if containers.len() != names.len()
         || containers.iter().zip(ids).any(|(container, id)| container.id != *id)
     {
-        return Err("docker inspect returned different containers than requested".into());
+        bail!("docker inspect returned different containers than requested");
     }
     Ok(names.iter().cloned().zip(containers).collect())
 }
@@ -187,7 +187,7 @@ pub(super) async fn inspect(names: &[String], ids: &[String]) -> Result<Vec<(Str
 impl driver::Cluster for Cluster {
     type Control = ContainerControl;
 
-    async fn start(&mut self) -> Result<(), String> {
+    async fn start(&mut self) -> Result<()> {
         self.up().await?;
         self.ready().await?;
         self.check_meta().await
@@ -239,7 +239,7 @@ impl Drop for Cluster {
             let removed =
                 removed.or_else(|_| docker::now(&down).and_then(|_| docker::check_is_free(project)));
             if let Err(error) = removed {
-                eprintln!("project {project} could not be removed: {error}");
+                eprintln!("project {project} could not be removed: {error:#}");
             }
         }
     }

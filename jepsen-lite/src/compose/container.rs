@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use anyhow::{Context, Result};
 use serde::Deserialize;
 
 #[derive(Clone, Debug, Deserialize)]
@@ -90,9 +91,8 @@ impl Container {
     ///
     /// # Errors
     /// Fails if the JSON is malformed.
-    pub(super) fn parse(json: &str) -> Result<Vec<Container>, String> {
-        serde_json::from_str(json)
-            .map_err(|error| format!("cannot parse the output of docker inspect: {error}"))
+    pub(super) fn parse(json: &str) -> Result<Vec<Container>> {
+        serde_json::from_str(json).context("cannot parse the output of docker inspect")
     }
 
     /// Returns the container's Compose service name.

@@ -8,6 +8,7 @@ use std::rc::Rc;
 use std::slice::from_ref;
 use std::time::Duration;
 
+use anyhow::{Result, anyhow};
 use tokio::time::Instant;
 
 use super::cluster::{Cluster, Node, inspect};
@@ -50,7 +51,7 @@ impl ContainerControl {
         }
     }
 
-    fn ids(&self, names: &[String]) -> Result<Vec<String>, String> {
+    fn ids(&self, names: &[String]) -> Result<Vec<String>> {
         self.cluster.borrow().ids(names)
     }
 
@@ -59,7 +60,7 @@ impl ContainerControl {
         self.cluster.borrow_mut().nodes.get_mut(name).map(change)
     }
 
-    async fn inspect(&self, names: &[String]) -> Result<ContainerStates, String> {
+    async fn inspect(&self, names: &[String]) -> Result<ContainerStates> {
         let ids = self.ids(names)?;
         inspect(names, &ids).await
     }
@@ -73,7 +74,7 @@ impl ContainerControl {
 
     /// Kills the running containers of `nodes` simultaneously. The fault's kill counter includes only
     /// containers for which Docker confirms a SIGKILL exit.
-    async fn kill<Mark>(&self, active: &mut ActiveFault<Mark>, nodes: &[String]) -> Result<(), String> {
+    async fn kill<Mark>(&self, active: &mut ActiveFault<Mark>, nodes: &[String]) -> Result<()> {
         let mut running = self.inspect(nodes).await?;
         for (name, container) in &running {
             if let Some(how) = self.end_of(name, container) {
@@ -95,11 +96,11 @@ impl ContainerControl {
                 missed.push(format!("{name} was not killed: {}", is.how_it_ended()));
             }
         }
-        if missed.is_empty() { Ok(()) } else { Err(missed.join("; ")) }
+        if missed.is_empty() { Ok(()) } else { Err(anyhow!(missed.join("; "))) }
     }
 
     /// Pauses all of `nodes`, or none on failure.
-    async fn pause(&self, nodes: &[String]) -> Result<(), String> {
+    async fn pause(&self, nodes: &[String]) -> Result<()> {
         let mut failed = String::new();
         for _ in 0..=PAUSE_TRIES {
             let is = self.inspect(nodes).await?.into_iter();
@@ -109,17 +110,17 @@ impl ContainerControl {
                 return Ok(());
             }
             if let Err(error) = docker::run(&["pause"], &self.ids(&running)?).await {
-                failed = error;
+                failed = format!("{error:#}");
             }
         }
         for node in nodes {
             // Fails harmlessly for containers that were not paused.
             let _ = docker::run(&["unpause"], &self.ids(from_ref(node))?).await;
         }
-        Err(failed)
+        Err(anyhow!(failed))
     }
 
-    async fn unpause(&self, nodes: &[String]) -> Result<(), String> {
+    async fn unpause(&self, nodes: &[String]) -> Result<()> {
         docker::run(&["unpause"], &self.ids(nodes)?).await?;
         self.are_paused(nodes, false);
         Ok(())
@@ -132,7 +133,7 @@ impl ContainerControl {
     }
 
     /// Disconnects a node from all its networks.
-    async fn disconnect(&self, name: &String) -> Result<(), String> {
+    async fn disconnect(&self, name: &String) -> Result<()> {
         let is = self.inspect(from_ref(name)).await?.remove(0).1;
         let networks = self.with(name, |node| node.networks.clone()).unwrap_or_default();
         for attachment in networks.iter().filter(|attachment| is.is_in(&attachment.network)) {
@@ -142,7 +143,7 @@ impl ContainerControl {
     }
 
     /// Reconnects a node to its original networks with its original aliases.
-    async fn reconnect(&self, name: &str, is: &Container) -> Result<(), String> {
+    async fn reconnect(&self, name: &str, is: &Container) -> Result<()> {
         let networks = self.with(name, |node| node.networks.clone()).unwrap_or_default();
         for attachment in networks.iter().filter(|attachment| !is.is_in(&attachment.network)) {
             docker::within(docker::WAIT, attachment.connect(&is.id)).await?;
@@ -179,7 +180,7 @@ impl NodeControl for ContainerControl {
         self.witness.has_answered() || self.looked.elapsed() >= POLL_INTERVAL
     }
 
-    async fn ended(&mut self) -> Result<Vec<(String, String)>, String> {
+    async fn ended(&mut self) -> Result<Vec<(String, String)>> {
         self.looked = Instant::now();
         // Take the front's report first: it must predate the container states.
         self.observation =
@@ -193,7 +194,7 @@ impl NodeControl for ContainerControl {
         self.containers.get(node).is_some_and(|container| !container.runs())
     }
 
-    async fn start(&mut self, nodes: &[String]) -> Result<Vec<String>, String> {
+    async fn start(&mut self, nodes: &[String]) -> Result<Vec<String>> {
         let is_down = |name: &&String| self.with(name, |node| !node.is_up) == Some(true);
         let down: Vec<String> = nodes.iter().filter(is_down).cloned().collect();
         if down.is_empty() {
@@ -223,7 +224,7 @@ impl NodeControl for ContainerControl {
         Some(said.map_or_else(|_| String::new(), |(out, err)| out + &err))
     }
 
-    async fn inject(&mut self, active: &mut ActiveFault<()>) -> Result<(), String> {
+    async fn inject(&mut self, active: &mut ActiveFault<()>) -> Result<()> {
         let fault = active.timed.fault.clone();
         match &fault {
             Fault::Kill { nodes } | Fault::Meta { nodes, pauses: false } => self.kill(active, nodes).await,
@@ -232,12 +233,12 @@ impl NodeControl for ContainerControl {
             Fault::Responses { .. } => Ok(()),
             fault => match isolated(fault) {
                 Some(node) => self.disconnect(&node).await,
-                None => Err("the compose driver does not support this fault, use --driver local".into()),
+                None => Err(anyhow!("the compose driver does not support this fault, use --driver local")),
             },
         }
     }
 
-    async fn collect_evidence(&mut self, active: &mut ActiveFaults<()>) -> Result<(), String> {
+    async fn collect_evidence(&mut self, active: &mut ActiveFaults<()>) -> Result<()> {
         let mut is_any_isolated = false;
         for active in active.values_mut() {
             let Some(node) = isolated(&active.timed.fault) else { continue };
@@ -255,11 +256,7 @@ impl NodeControl for ContainerControl {
         Ok(())
     }
 
-    async fn undo(
-        &mut self,
-        active: &mut ActiveFault<()>,
-        others: &mut ActiveFaults<()>,
-    ) -> Result<(), String> {
+    async fn undo(&mut self, active: &mut ActiveFault<()>, others: &mut ActiveFaults<()>) -> Result<()> {
         let fault = &active.timed.fault;
         if let Some(node) = isolated(fault) {
             if others.values().any(|other| isolated(&other.timed.fault).as_ref() == Some(&node)) {
@@ -278,7 +275,7 @@ impl NodeControl for ContainerControl {
         self.unpause(&nodes).await
     }
 
-    async fn mend(&mut self, node: &str) -> Result<(), String> {
+    async fn mend(&mut self, node: &str) -> Result<()> {
         let Some(container) = self.containers.get(node) else { return Ok(()) };
         if container.state.paused {
             self.unpause(&[node.to_owned()]).await?;

@@ -8,6 +8,7 @@ use std::process::{Child, Command, Stdio};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use anyhow::{Context, Result, anyhow, bail};
 use rustix::process::{Pid, Signal};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
@@ -15,11 +16,15 @@ use tokio::time::timeout;
 /// Timeout for Docker commands other than cluster startup.
 pub(super) const WAIT: Duration = Duration::from_secs(60);
 
+#[derive(Debug, thiserror::Error)]
+#[error("there is no `docker` command: the compose driver needs Docker and its Compose plugin")]
+struct DockerMissing;
+
 /// Runs a Docker command synchronously and returns its stdout.
 ///
 /// # Errors
 /// Fails if the command cannot start or exits unsuccessfully.
-pub(super) fn now(arguments: &[String]) -> Result<String, String> {
+pub(super) fn now(arguments: &[String]) -> Result<String> {
     output(arguments).map(|(out, _)| out)
 }
 
@@ -27,32 +32,29 @@ pub(super) fn now(arguments: &[String]) -> Result<String, String> {
 ///
 /// # Errors
 /// Same as [`now`].
-pub(super) fn output(arguments: &[String]) -> Result<(String, String), String> {
+pub(super) fn output(arguments: &[String]) -> Result<(String, String)> {
     started(arguments).and_then(|child| ended(child, arguments))
 }
 
-fn started(arguments: &[String]) -> Result<Child, String> {
+fn started(arguments: &[String]) -> Result<Child> {
     let mut command = Command::new("docker");
     command.args(arguments).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     // A separate process group keeps Ctrl-C from reaching the child, so that the run can shut down cleanly.
     command.process_group(0).spawn().map_err(|error| match error.kind() {
-        ErrorKind::NotFound => {
-            "there is no `docker` command: the compose driver needs Docker and its Compose plugin".to_owned()
-        }
-        _ => format!("cannot run docker: {error}"),
+        ErrorKind::NotFound => DockerMissing.into(),
+        _ => anyhow!("cannot run docker: {error}"),
     })
 }
 
-fn ended(child: Child, arguments: &[String]) -> Result<(String, String), String> {
+fn ended(child: Child, arguments: &[String]) -> Result<(String, String)> {
     let what = arguments.join(" ");
-    let output =
-        child.wait_with_output().map_err(|error| format!("cannot wait for `docker {what}`: {error}"))?;
+    let output = child.wait_with_output().with_context(|| format!("cannot wait for `docker {what}`"))?;
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     if output.status.success() {
         return Ok((text(&output.stdout), text(&output.stderr)));
     }
     let said = text(&output.stderr);
-    Err(format!("`docker {what}` failed with {}: {}", output.status, said.trim()))
+    Err(anyhow!("`docker {what}` failed with {}: {}", output.status, said.trim()))
 }
 
 /// A running Docker command. Dropping it kills the command so that it cannot interfere with later ones.
@@ -76,19 +78,19 @@ impl Drop for Job {
 ///
 /// # Errors
 /// Fails if the command fails or takes longer than `wait`.
-pub(super) async fn within(wait: Duration, arguments: Vec<String>) -> Result<(String, String), String> {
+pub(super) async fn within(wait: Duration, arguments: Vec<String>) -> Result<(String, String)> {
     let what = arguments.join(" ");
     let child = started(&arguments)?;
     let group = Pid::from_child(&child);
     let (tell, told) = oneshot::channel();
     let thread = std::thread::Builder::new().name("docker".into());
     let thread = thread.spawn(move || drop(tell.send(ended(child, &arguments))));
-    let thread = thread.map_err(|error| format!("cannot start a thread for `docker {what}`: {error}"))?;
+    let thread = thread.with_context(|| format!("cannot start a thread for `docker {what}`"))?;
     let _job = Job { group, thread: Some(thread) };
     match timeout(wait, told).await {
         Ok(Ok(output)) => output,
-        Ok(Err(_)) => Err(format!("the thread of `docker {what}` panicked")),
-        Err(_) => Err(format!("`docker {what}` timed out after {} s", wait.as_secs())),
+        Ok(Err(_)) => Err(anyhow!("the thread of `docker {what}` panicked")),
+        Err(_) => Err(anyhow!("`docker {what}` timed out after {} s", wait.as_secs())),
     }
 }
 
@@ -96,7 +98,7 @@ pub(super) async fn within(wait: Duration, arguments: Vec<String>) -> Result<(St
 ///
 /// # Errors
 /// As [`within`].
-pub(super) async fn run(command: &[&str], names: &[String]) -> Result<String, String> {
+pub(super) async fn run(command: &[&str], names: &[String]) -> Result<String> {
     within(WAIT, words(command, names)).await.map(|(out, _)| out)
 }
 
@@ -109,15 +111,15 @@ pub(super) fn words(command: &[&str], more: &[String]) -> Vec<String> {
 ///
 /// # Errors
 /// Names the missing component.
-pub(super) fn check() -> Result<(), String> {
+pub(super) fn check() -> Result<()> {
     now(&words(&["version", "--format", "{{.Server.Version}}"], &[])).map_err(|error| {
-        if error.starts_with("there is no") {
+        if error.is::<DockerMissing>() {
             return error;
         }
-        format!("cannot reach the Docker engine; start it or set DOCKER_HOST. {error}")
+        anyhow!("cannot reach the Docker engine; start it or set DOCKER_HOST. {error:#}")
     })?;
     let version = now(&words(&["compose", "version", "--short"], &[]));
-    version.map_err(|error| format!("docker has no Compose plugin (docker-compose-plugin): {error}"))?;
+    version.context("docker has no Compose plugin (docker-compose-plugin)")?;
     Ok(())
 }
 
@@ -125,15 +127,15 @@ pub(super) fn check() -> Result<(), String> {
 ///
 /// # Errors
 /// Fails if the image is missing or does not run.
-pub(super) fn version_of(image: &str, files: &str) -> Result<String, String> {
+pub(super) fn version_of(image: &str, files: &str) -> Result<String> {
     let id = now(&words(&["image", "inspect", "--format", "{{.Id}}", image], &[])).map_err(|error| {
-        format!(
+        anyhow!(
             "Docker image {image} not found; build it with `docker compose {files} build`, or with \
-             `docker/image.sh {image}` from binaries, or name another in OTELD_IMAGE. {error}"
+             `docker/image.sh {image}` from binaries, or name another in OTELD_IMAGE. {error:#}"
         )
     })?;
     let run = ["run", "--rm", "--pull", "never", "--network", "none", image, "--version"];
-    let version = now(&words(&run, &[])).map_err(|error| format!("cannot run image {image}: {error}"))?;
+    let version = now(&words(&run, &[])).with_context(|| format!("cannot run image {image}"))?;
     let id: String = id.trim().chars().take("sha256:".len() + 12).collect();
     Ok(format!("{} (image {image}, {id})", version.trim()))
 }
@@ -143,7 +145,7 @@ pub(super) fn version_of(image: &str, files: &str) -> Result<String, String> {
 ///
 /// # Errors
 /// Fails if the project has containers, volumes or networks.
-pub(super) fn check_is_free(project: &str) -> Result<(), String> {
+pub(super) fn check_is_free(project: &str) -> Result<()> {
     let of_project = format!("label=com.docker.compose.project={project}");
     for (what, list) in [
         ("containers", ["ps", "--all", "--quiet", "--filter"].as_slice()),
@@ -152,10 +154,10 @@ pub(super) fn check_is_free(project: &str) -> Result<(), String> {
     ] {
         let found = now(&words(list, std::slice::from_ref(&of_project)))?;
         if !found.trim().is_empty() {
-            return Err(format!(
+            bail!(
                 "project {project} already has {what} from another run. Pass a different --project, or \
                  delete the project and its data: docker compose -p {project} down --volumes"
-            ));
+            );
         }
     }
     Ok(())

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::SocketAddr;
 
+use anyhow::{Context, Result, bail};
 use serde_json::{Map, Value, json};
 
 use crate::driver::Addresses;
@@ -43,29 +44,28 @@ pub(super) fn nodes(
     project: &str,
     environment: &[(String, String)],
     mut port: impl FnMut() -> io::Result<SocketAddr>,
-) -> Result<Nodes, String> {
+) -> Result<Nodes> {
     let services = config.get_mut("services").and_then(Value::as_object_mut);
     let mut services = services.map(std::mem::take).unwrap_or_default();
     services.retain(|name, _| parse_node_name(name).is_some());
     let topology = topology(&services);
     if topology.storage.is_empty() || topology.fronts.is_empty() {
-        return Err("the Compose file has no services named storage-N or none named front-N: the compose \
+        bail!(
+            "the Compose file has no services named storage-N or none named front-N: the compose \
                     driver needs both, and meta-N for a dedicated meta group"
-            .into());
+        );
     }
     let mut images = BTreeSet::new();
     let mut addresses = BTreeMap::new();
     let mut volumes = BTreeSet::new();
     for (name, service) in &mut services {
         let service =
-            service.as_object_mut().ok_or_else(|| format!("Compose service {name} is not a map"))?;
+            service.as_object_mut().with_context(|| format!("Compose service {name} is not a map"))?;
         let image = service.get("image").and_then(Value::as_str);
-        images.insert(image.ok_or_else(|| format!("Compose service {name} has no image"))?.to_owned());
+        images.insert(image.with_context(|| format!("Compose service {name} has no image"))?.to_owned());
         volumes.extend(volumes_of(name, service)?);
         if service.contains_key("container_name") {
-            return Err(format!(
-                "service {name} sets container_name, which could clash with another project; remove it"
-            ));
+            bail!("service {name} sets container_name, which could clash with another project; remove it");
         }
         // Other services are omitted, and an exited node must stay down until the driver notices.
         for key in ["build", "depends_on", "profiles", "scale", "deploy"] {
@@ -77,15 +77,14 @@ pub(super) fn nodes(
             *own = json!({});
         }
         let own =
-            own.as_object_mut().ok_or_else(|| format!("`environment` of service {name} is not a map"))?;
+            own.as_object_mut().with_context(|| format!("`environment` of service {name} is not a map"))?;
         own.extend(environment.iter().map(|(name, value)| (name.clone(), json!(value))));
         let is_front = topology.fronts.contains(name);
-        let (ports, reached) = published(is_front, &mut port)
-            .map_err(|error| format!("cannot allocate a host port: {error}"))?;
+        let (ports, reached) = published(is_front, &mut port).context("cannot allocate a host port")?;
         service.insert("ports".into(), ports);
         addresses.insert(name.clone(), reached);
     }
-    let whole = config.as_object_mut().ok_or("the Compose file is not a mapping")?;
+    let whole = config.as_object_mut().context("the Compose file is not a mapping")?;
     if let Some(all) = whole.get_mut("volumes").and_then(Value::as_object_mut) {
         all.retain(|name, _| volumes.contains(name));
     }
@@ -114,7 +113,7 @@ fn topology(services: &Map<String, Value>) -> Topology {
 ///
 /// # Errors
 /// Fails on a writable bind mount, which would neither start empty nor be cleaned up.
-fn volumes_of(name: &str, service: &Map<String, Value>) -> Result<Vec<String>, String> {
+fn volumes_of(name: &str, service: &Map<String, Value>) -> Result<Vec<String>> {
     let mounts = service.get("volumes").and_then(Value::as_array).map(Vec::as_slice).unwrap_or_default();
     let mut volumes = Vec::new();
     for mount in mounts {
@@ -123,10 +122,10 @@ fn volumes_of(name: &str, service: &Map<String, Value>) -> Result<Vec<String>, S
         match (text("type"), text("source")) {
             (Some("volume"), Some(source)) => volumes.push(source.to_owned()),
             (Some("bind"), Some(source)) if !is_read_only => {
-                return Err(format!(
+                bail!(
                     "service {name} writes to {source} on the host, which would neither start empty nor be cleaned up; \
                      the compose driver needs volumes"
-                ));
+                );
             }
             _ => {}
         }
@@ -160,7 +159,7 @@ fn published(
 
 /// Checks that all volumes or networks (selected by `kind`) belong only to the Compose project `project`.
 /// Cleanup after the run would otherwise delete shared resources.
-fn check_is_ours(whole: &Map<String, Value>, kind: &str, project: &str) -> Result<(), String> {
+fn check_is_ours(whole: &Map<String, Value>, kind: &str, project: &str) -> Result<()> {
     let Some(all) = whole.get(kind).and_then(Value::as_object) else { return Ok(()) };
     for (key, one) in all {
         let is_external = one.get("external").and_then(Value::as_bool).unwrap_or(false);
@@ -170,10 +169,10 @@ fn check_is_ours(whole: &Map<String, Value>, kind: &str, project: &str) -> Resul
         }
         let name = one.get("name").and_then(Value::as_str).unwrap_or_default();
         if is_external || !name.starts_with(&format!("{project}_")) {
-            return Err(format!(
+            bail!(
                 "{kind}: `{key}` is called `{name}` and does not belong to project {project} alone; the compose driver \
                  deletes its resources after the run, so remove the `name` or `external` setting"
-            ));
+            );
         }
     }
     Ok(())
@@ -214,7 +213,7 @@ mod tests {
         })
     }
 
-    fn of(config: Value) -> Result<Nodes, String> {
+    fn of(config: Value) -> Result<Nodes> {
         let mut last = 40_000;
         nodes(config, "p", &[("OTELD_META_SHARDS".into(), "8".into())], || {
             last += 1;
@@ -279,7 +278,7 @@ mod tests {
         for (change, reason) in table {
             let mut config = config();
             change(&mut config);
-            let error = of(config).unwrap_err();
+            let error = of(config).unwrap_err().to_string();
             assert!(error.contains(reason), "{error}");
         }
         let mut config = config();

@@ -14,11 +14,13 @@ mod container_control;
 
 use std::path::PathBuf;
 
+use anyhow::Result;
+
 use self::cluster::Cluster;
 pub use self::plan::Plan;
 use crate::driver::{self, Progress, RunResult, Settings, Work};
 use crate::nemesis::fault::FaultKind;
-use crate::nemesis::schedule;
+use crate::nemesis::schedule::{self, UnsupportedFault};
 use crate::nemesis::topology::Topology;
 
 /// Options of a run on containers.
@@ -41,8 +43,12 @@ pub struct Options {
 ///
 /// # Errors
 /// Explains why the fault kind is unsupported.
-pub fn possible(kind: FaultKind, topology: &Topology, replication_factor: u32) -> Result<(), String> {
-    let cannot = |what: &str| Err(format!("the compose driver cannot {what}, use --driver local"));
+pub fn possible(
+    kind: FaultKind,
+    topology: &Topology,
+    replication_factor: u32,
+) -> Result<(), UnsupportedFault> {
+    let cannot = |action| Err(UnsupportedFault::Compose { action });
     match kind {
         FaultKind::Power => cannot("simulate power loss (the host kernel still writes unsynced data)"),
         FaultKind::Link => cannot("slow or break single links of a Docker network"),
@@ -70,7 +76,7 @@ pub async fn run(
     settings: Settings,
     clients: impl AsyncFnOnce(Work) -> Vec<String> + 'static,
     show: impl FnMut(&Progress),
-) -> Result<RunResult, String> {
+) -> Result<RunResult> {
     let cluster = Cluster::prepare(plan, &settings.dir)?;
     driver::run(cluster, settings, clients, show).await
 }
@@ -86,13 +92,13 @@ mod tests {
         let all: Vec<FaultKind> = FaultKind::ALL.into_iter().filter(can).collect();
         assert_eq!(all, [FaultKind::Kill, FaultKind::Pause, FaultKind::Partition, FaultKind::Responses]);
         for kind in [FaultKind::Power, FaultKind::Link, FaultKind::Disk, FaultKind::Clock, FaultKind::Wipe] {
-            let why = possible(kind, &topology, 3).unwrap_err();
+            let why = possible(kind, &topology, 3).unwrap_err().to_string();
             assert!(
                 why.starts_with("the compose driver cannot ") && why.ends_with(", use --driver local"),
                 "{why}"
             );
         }
-        assert!(possible(FaultKind::Meta, &topology, 3).unwrap_err().contains("storage nodes"));
+        assert!(possible(FaultKind::Meta, &topology, 3).unwrap_err().to_string().contains("storage nodes"));
         assert!(possible(FaultKind::Meta, &Topology::new(3, 3, 2), 3).is_ok());
     }
 }

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, TcpListener};
 
+use anyhow::{Context, Result};
 use serde_json::Value;
 
 use super::docker::{self, words};
@@ -29,7 +30,7 @@ impl Plan {
     ///
     /// # Errors
     /// Fails if Docker or an image is missing, the project exists, or the files are unsuitable.
-    pub fn read(options: Options) -> Result<Plan, String> {
+    pub fn read(options: Options) -> Result<Plan> {
         docker::check()?;
         let files: Vec<String> = (options.files.iter())
             .flat_map(|file| ["--file".to_owned(), file.display().to_string()])
@@ -38,8 +39,7 @@ impl Plan {
         let config = ["config", "--format", "json"].map(str::to_owned);
         let config = docker::now(&[compose, config.to_vec()].concat())?;
         let config = serde_json::from_str(&config);
-        let config =
-            config.map_err(|error| format!("cannot parse the output of docker compose config: {error}"))?;
+        let config = config.context("cannot parse the output of docker compose config")?;
         // Keep the listeners open until all ports are allocated, to avoid duplicates.
         let mut held = Vec::new();
         let port = || -> std::io::Result<SocketAddr> {
@@ -49,7 +49,7 @@ impl Plan {
             Ok(address)
         };
         let nodes = file::nodes(config, &options.project, &environment(&options), port)?;
-        let versions: Result<Vec<String>, String> =
+        let versions: Result<Vec<String>> =
             nodes.images.iter().map(|image| docker::version_of(image, &files.join(" "))).collect();
         docker::check_is_free(&options.project)?;
         Ok(Plan {

@@ -11,6 +11,8 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 use std::rc::Rc;
 
+use anyhow::Result;
+
 pub(crate) use self::run::run;
 pub use self::run::{Progress, RunResult, Settings, Stage, Work};
 
@@ -93,7 +95,7 @@ pub(crate) trait Cluster: Sized + 'static {
     ///
     /// # Errors
     /// Fails if a node cannot start, exits, or is not ready in time.
-    async fn start(&mut self) -> Result<(), String>;
+    async fn start(&mut self) -> Result<()>;
 
     /// Returns each node's listen addresses, by node name.
     fn addresses(&self) -> BTreeMap<String, Addresses>;

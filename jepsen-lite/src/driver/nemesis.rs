@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use anyhow::Result;
 use tokio::time::Instant;
 
 use super::{RunContext, rows_read_back};
@@ -44,32 +45,32 @@ pub(crate) trait NodeControl: 'static {
     fn is_due(&self) -> bool;
 
     /// Returns the name and exit reason of each node that exited on its own since the last call.
-    async fn ended(&mut self) -> Result<Vec<(String, String)>, String>;
+    async fn ended(&mut self) -> Result<Vec<(String, String)>>;
 
     /// Whether the node is paused or has no process.
     fn is_stopped(&self, node: &str) -> bool;
 
     /// Starts any of `nodes` that are down. Returns the names of the storage nodes it started.
-    async fn start(&mut self, nodes: &[String]) -> Result<Vec<String>, String>;
+    async fn start(&mut self, nodes: &[String]) -> Result<Vec<String>>;
 
     /// Returns the output of the node's current process, or `None` if the node is down.
     async fn output(&self, node: &str) -> Option<String>;
 
     /// Injects a fault.
-    async fn inject(&mut self, active: &mut ActiveFault<Self::Mark>) -> Result<(), String>;
+    async fn inject(&mut self, active: &mut ActiveFault<Self::Mark>) -> Result<()>;
 
     /// Collects evidence that the active faults are taking effect.
-    async fn collect_evidence(&mut self, active: &mut ActiveFaults<Self::Mark>) -> Result<(), String>;
+    async fn collect_evidence(&mut self, active: &mut ActiveFaults<Self::Mark>) -> Result<()>;
 
     /// Reverts a fault, without restarting killed nodes. The faults in `others` stay active.
     async fn undo(
         &mut self,
         active: &mut ActiveFault<Self::Mark>,
         others: &mut ActiveFaults<Self::Mark>,
-    ) -> Result<(), String>;
+    ) -> Result<()>;
 
     /// Clears any fault state left on a node by a failed `undo`.
-    async fn mend(&mut self, node: &str) -> Result<(), String>;
+    async fn mend(&mut self, node: &str) -> Result<()>;
 }
 
 /// Injects faults into a cluster and collects evidence of their effect.
@@ -126,7 +127,7 @@ impl<C: NodeControl> Nemesis<C> {
         }
         match self.control.inject(&mut active).await {
             Ok(()) => active.count(evidence::LEADER_HIT, u64::from(hits_leader)),
-            Err(error) => self.note(format!("#{id} {fault}: {error}")),
+            Err(error) => self.note(format!("#{id} {fault}: {error:#}")),
         }
         active.since = Instant::now();
         self.active.insert(id, active);
@@ -150,7 +151,7 @@ impl<C: NodeControl> Nemesis<C> {
         self.poll_nodes().await;
         let Some(mut active) = self.active.remove(&id) else { return };
         if let Err(error) = self.undo(&mut active).await {
-            self.note(format!("#{id} {}: {error}", active.timed.fault));
+            self.note(format!("#{id} {}: {error:#}", active.timed.fault));
         }
         let at_us = self.scene.timeline.now_us();
         if let Fault::Disk { node, .. } = &active.timed.fault {
@@ -159,7 +160,7 @@ impl<C: NodeControl> Nemesis<C> {
         self.scene.recorder.record(Event::FaultEnded(FaultEnded::new(id, at_us, active.evidence)));
     }
 
-    async fn undo(&mut self, active: &mut ActiveFault<C::Mark>) -> Result<(), String> {
+    async fn undo(&mut self, active: &mut ActiveFault<C::Mark>) -> Result<()> {
         if let Fault::Responses { .. } = active.timed.fault {
             active.count(evidence::RESPONSES_LOST, self.scene.lost_responses.end(active.timed.id));
         }
@@ -171,7 +172,7 @@ impl<C: NodeControl> Nemesis<C> {
         undone
     }
 
-    async fn start(&mut self, nodes: &[String]) -> Result<(), String> {
+    async fn start(&mut self, nodes: &[String]) -> Result<()> {
         self.starting.extend(self.control.start(nodes).await?);
         Ok(())
     }
@@ -187,7 +188,7 @@ impl<C: NodeControl> Nemesis<C> {
     async fn poll_nodes(&mut self) {
         match self.control.ended().await {
             Ok(ended) => self.notice_ends(ended).await,
-            Err(error) => return self.note(error),
+            Err(error) => return self.note(format!("{error:#}")),
         }
         if self.is_healing {
             self.mend().await;
@@ -200,7 +201,7 @@ impl<C: NodeControl> Nemesis<C> {
             active.count(evidence::LEADERLESS, u64::from(is_leaderless));
         }
         if let Err(error) = self.control.collect_evidence(&mut self.active).await {
-            self.note(error);
+            self.note(format!("{error:#}"));
         }
     }
 
@@ -228,7 +229,7 @@ impl<C: NodeControl> Nemesis<C> {
                 self.scene.died(&name, how);
             }
             if let Err(error) = self.start(&[name]).await {
-                self.note(error);
+                self.note(format!("{error:#}"));
             }
         }
     }
@@ -261,7 +262,7 @@ impl<C: NodeControl> Nemesis<C> {
                 mended = self.control.mend(&node).await;
             }
             if let Err(error) = mended {
-                self.note(format!("{node} is not healed yet: {error}"));
+                self.note(format!("{node} is not healed yet: {error:#}"));
             }
         }
     }

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::Duration;
 
+use anyhow::{Context, Result, bail};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -86,16 +87,16 @@ pub(crate) async fn run<C: Cluster>(
     settings: Settings,
     clients: impl AsyncFnOnce(Work) -> Vec<String> + 'static,
     mut show: impl FnMut(&Progress),
-) -> Result<RunResult, String> {
+) -> Result<RunResult> {
     let live = Live::default();
     show(&Progress { stage: Stage::Starting, elapsed: Duration::ZERO, live, in_force: Vec::new() });
     let mut interrupts = Interrupts::listen()?;
     tokio::select! {
         started = cluster.start() => started?,
-        () = interrupts.next() => return Err("interrupted before the cluster was ready".into()),
+        () = interrupts.next() => bail!("interrupted before the cluster was ready"),
     }
-    let unwritten = |error| format!("cannot write the history to {}: {error}", settings.dir.display());
-    let file = HistoryWriter::create(&settings.dir).map_err(unwritten)?;
+    let unwritten = || format!("cannot write the history to {}", settings.dir.display());
+    let file = HistoryWriter::create(&settings.dir).with_context(unwritten)?;
     let timeline = Timeline::begin();
     let recorder = Recorder::new(&settings.start, Some(file), false);
     let (heal, healing) = watch::channel(false);
@@ -134,7 +135,7 @@ pub(crate) async fn run<C: Cluster>(
     let _ = sampler.await;
     let failures = conductor.failures.unwrap_or_default();
     let end = End { at_us: timeline.now_us(), failures: failures.clone(), ..End::default() };
-    let outcome = recorder.finish(end).map_err(unwritten)?;
+    let outcome = recorder.finish(end).with_context(unwritten)?;
     Ok(RunResult { verdict: outcome.verdict, notes: conductor.nemesis.into_notes(), failures, interrupted })
 }
 
@@ -145,10 +146,10 @@ struct Interrupts {
 }
 
 impl Interrupts {
-    fn listen() -> Result<Interrupts, String> {
-        let failed = |error| format!("cannot listen for interrupts: {error}");
-        let keyboard = signal(SignalKind::interrupt()).map_err(failed)?;
-        let supervisor = signal(SignalKind::terminate()).map_err(failed)?;
+    fn listen() -> Result<Interrupts> {
+        let failed = "cannot listen for interrupts";
+        let keyboard = signal(SignalKind::interrupt()).context(failed)?;
+        let supervisor = signal(SignalKind::terminate()).context(failed)?;
         Ok(Interrupts { keyboard, supervisor })
     }
 
@@ -210,7 +211,7 @@ impl<C: NodeControl> Conductor<C> {
     ///
     /// # Errors
     /// Fails if interrupted by a signal.
-    async fn until_read(&mut self, show: &mut impl FnMut(&Progress)) -> Result<(), String> {
+    async fn until_read(&mut self, show: &mut impl FnMut(&Progress)) -> Result<()> {
         let mut ticks = tokio::time::interval(TICK);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         while self.failures.is_none() {
@@ -221,7 +222,7 @@ impl<C: NodeControl> Conductor<C> {
                 }
                 ended = &mut self.clients => self.note_end(ended),
                 () = self.interrupts.next() => {
-                    return Err("interrupted before the final reads finished: the history is incomplete".into());
+                    bail!("interrupted before the final reads finished: the history is incomplete");
                 }
             }
         }

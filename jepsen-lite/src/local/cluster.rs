@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::Duration;
 
+use anyhow::{Context, Result, bail};
 use oteld_env::faults::FaultsFile;
 use tokio::time::Instant;
 
@@ -66,9 +67,8 @@ impl Cluster {
     ///
     /// # Errors
     /// Fails if a port or file cannot be created.
-    pub fn prepare(options: &Options) -> Result<Cluster, String> {
-        let failed =
-            |error: io::Error| format!("cannot prepare a cluster in {}: {error}", options.dir.display());
+    pub fn prepare(options: &Options) -> Result<Cluster> {
+        let failed = || format!("cannot prepare a cluster in {}", options.dir.display());
         let ip = loopback();
         let names = options.topology.all();
         // Keep the listeners open until all ports are allocated, to avoid duplicates.
@@ -82,13 +82,13 @@ impl Cluster {
         let mut addresses = BTreeMap::new();
         for name in &names {
             let four = [free(), free(), free(), free()].into_iter().collect::<io::Result<Vec<_>>>();
-            addresses.insert(name.clone(), four.map_err(failed)?);
+            addresses.insert(name.clone(), four.with_context(failed)?);
         }
         let node_addresses = addresses.iter().map(|(name, four)| (name.clone(), four[0])).collect();
-        let mesh = Mesh::start(ip, node_addresses).map_err(failed)?;
+        let mesh = Mesh::start(ip, node_addresses).with_context(failed)?;
         // Unix socket paths must be short. A run has a second cluster for its restore.
         let sockets = std::env::temp_dir().join(format!("jepsen-lite-{}-{}", std::process::id(), names[0]));
-        std::fs::create_dir_all(&sockets).map_err(failed)?;
+        std::fs::create_dir_all(&sockets).with_context(failed)?;
         let members: Vec<String> =
             options.topology.meta.iter().map(|name| format!("{name}={}", addresses[name][0])).collect();
         let mut nodes = BTreeMap::new();
@@ -106,8 +106,8 @@ impl Cluster {
                 power_loss: options.power_loss,
                 dial: mesh.detours(name),
             };
-            let file = serde_json::to_vec_pretty(&file).map_err(|error| failed(error.into()))?;
-            std::fs::write(&faults, file).map_err(failed)?;
+            let file = serde_json::to_vec_pretty(&file).with_context(failed)?;
+            std::fs::write(&faults, file).with_context(failed)?;
             let arguments = arguments(options, name, &own, &members, &data, &faults);
             let log = options.dir.join(format!("{name}.log"));
             let launch = Launch { program: options.oteld.clone(), arguments, log, guarded: options.guarded };
@@ -121,13 +121,13 @@ impl Cluster {
     ///
     /// # Errors
     /// Fails with the tail of a node's log if the node exits or times out.
-    async fn ready(&mut self) -> Result<(), String> {
+    async fn ready(&mut self) -> Result<()> {
         let deadline = Instant::now() + START_WAIT;
         for node in self.nodes.values_mut() {
             let query = node.addresses.query.clone();
             let ended = async || Ok(node.ended().map(|status| format!("exited with {status}")));
             if let Err(wrong) = requests::until_ready(&query, deadline, ended).await {
-                return Err(format!("{}: {wrong}:\n{}", node.name, node.tail()));
+                bail!("{}: {wrong:#}:\n{}", node.name, node.tail());
             }
         }
         Ok(())
@@ -137,15 +137,15 @@ impl Cluster {
     ///
     /// # Errors
     /// Fails if the node is unknown.
-    pub fn node(&mut self, name: &str) -> Result<&mut Node, String> {
-        self.nodes.get_mut(name).ok_or_else(|| format!("the test cluster has no node named {name}"))
+    pub fn node(&mut self, name: &str) -> Result<&mut Node> {
+        self.nodes.get_mut(name).with_context(|| format!("the test cluster has no node named {name}"))
     }
 }
 
 impl driver::Cluster for Cluster {
     type Control = ProcessControl;
 
-    async fn start(&mut self) -> Result<(), String> {
+    async fn start(&mut self) -> Result<()> {
         self.nodes.values_mut().try_for_each(Node::start)?;
         self.ready().await
     }

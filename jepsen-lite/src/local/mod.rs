@@ -13,6 +13,8 @@ mod process_control;
 pub mod restore;
 pub mod secrets;
 
+use anyhow::Result;
+
 use self::cluster::Cluster;
 use crate::driver::{self, Progress, RunResult, Settings, Work};
 use crate::history::evidence;
@@ -27,14 +29,14 @@ pub async fn run(
     settings: Settings,
     clients: impl AsyncFnOnce(Work) -> Vec<String> + 'static,
     show: impl FnMut(&Progress),
-) -> Result<RunResult, String> {
+) -> Result<RunResult> {
     let cluster = Cluster::prepare(options)?;
     let options = options.clone();
     let clients_and_restore = async move |mut work: Work| {
         if work.access.token.is_some()
             && let Err(error) = secrets::issue_token(&mut work).await
         {
-            return vec![format!("cannot create a token: {error}")];
+            return vec![format!("cannot create a token: {error:#}")];
         }
         let front = work.nodes[&work.fronts[0]].query.clone();
         let recorder = work.recorder.clone();
@@ -42,7 +44,7 @@ pub async fn run(
         if failures.is_empty() && options.checks_restore {
             match restore::check(&options, &front).await {
                 Ok(rows) => recorder.add(evidence::ROWS_RESTORED, rows),
-                Err(failure) => failures.push(failure),
+                Err(failure) => failures.push(failure.to_string()),
             }
         }
         failures

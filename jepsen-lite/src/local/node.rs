@@ -7,6 +7,7 @@ use std::io::{self, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
 
+use anyhow::{Context, Result, bail};
 use rustix::process::Signal;
 
 use super::process::{Launch, Process, resident_bytes};
@@ -49,14 +50,13 @@ impl Node {
     ///
     /// # Errors
     /// Fails if the process cannot be spawned.
-    pub fn start(&mut self) -> Result<(), String> {
+    pub fn start(&mut self) -> Result<()> {
         if self.process.is_some() {
             return Ok(());
         }
         let process = Process::start(&self.launch);
-        let process = process.map_err(|error| {
-            format!("cannot start {} for {}: {error}", self.launch.program.display(), self.name)
-        })?;
+        let process = process
+            .with_context(|| format!("cannot start {} for {}", self.launch.program.display(), self.name))?;
         self.process = Some(process);
         self.boot += 1;
         self.paused = false;
@@ -96,7 +96,7 @@ impl Node {
     ///
     /// # Errors
     /// Fails if the signal cannot be sent.
-    pub fn pause(&mut self) -> Result<(), String> {
+    pub fn pause(&mut self) -> Result<()> {
         self.signal(Signal::STOP)?;
         self.paused = true;
         Ok(())
@@ -111,7 +111,7 @@ impl Node {
     ///
     /// # Errors
     /// Fails if the signal cannot be sent.
-    pub fn resume(&mut self) -> Result<(), String> {
+    pub fn resume(&mut self) -> Result<()> {
         self.paused = false;
         self.signal(Signal::CONT)
     }
@@ -120,13 +120,13 @@ impl Node {
     ///
     /// # Errors
     /// Fails if the signal cannot be sent.
-    pub fn terminate(&mut self) -> Result<(), String> {
+    pub fn terminate(&mut self) -> Result<()> {
         self.signal(Signal::TERM)
     }
 
-    fn signal(&self, signal: Signal) -> Result<(), String> {
-        let Some(process) = &self.process else { return Err(format!("node {} is not running", self.name)) };
-        process.signal(signal).map_err(|error| format!("cannot signal {}: {error}", self.name))
+    fn signal(&self, signal: Signal) -> Result<()> {
+        let Some(process) = &self.process else { bail!("node {} is not running", self.name) };
+        process.signal(signal).with_context(|| format!("cannot signal {}", self.name))
     }
 
     /// Reaps the process and returns its status if it has exited. Each exit is reported once.

@@ -7,6 +7,7 @@ use std::rc::Rc;
 use std::slice::from_ref;
 use std::time::Duration;
 
+use anyhow::{Context, Result, anyhow, bail};
 use oteld_api::admin::{ChangeNode, NODES_PATH, NodeChange, SHARDS_PATH, ShardStatus};
 use oteld_env::Random;
 use oteld_env::faults::{FaultCommand, FaultStats};
@@ -19,7 +20,7 @@ use super::link::{Counts, Rule};
 use super::node::Node;
 use crate::driver::RunContext;
 use crate::driver::nemesis::{ActiveFault, ActiveFaults, NodeControl};
-use crate::driver::requests::{get_json, post_json};
+use crate::driver::requests::{NodeRequestError, get_json, post_json};
 use crate::history::evidence;
 use crate::nemesis::fault::{DiskHow, Fault, Link, LinkHow, SLOW_RUNNING_MS, SLOW_STOPPED_MS};
 
@@ -52,6 +53,16 @@ pub(crate) struct Mark {
     shards: u32,
     /// When a slow node was last stopped.
     stopped_at: Option<Instant>,
+}
+
+/// The reason no node served an admin request.
+#[derive(Debug, thiserror::Error)]
+enum AdminError {
+    #[error("cannot send an admin request: no node is running")]
+    NoNodeRunning,
+    /// The failure at the last node.
+    #[error(transparent)]
+    Request(#[from] NodeRequestError),
 }
 
 /// Returns the command that enables `fault` inside a node's process, if it needs one.
@@ -116,7 +127,7 @@ impl ProcessControl {
         while Instant::now() < deadline {
             let mut answered = false;
             for name in nodes {
-                let Ok((_, stats)) = self.stats(name).await else { continue };
+                let Some((_, stats)) = self.stats(name).await else { continue };
                 answered = true;
                 if stats.unsynced_bytes > 0 {
                     return stats.unsynced_bytes;
@@ -129,22 +140,21 @@ impl ProcessControl {
         0
     }
 
-    /// Returns the node's process start count and fault injection statistics.
-    async fn stats(&self, name: &str) -> Result<(u32, FaultStats), String> {
+    /// Returns the node's process start count and fault injection statistics, or `None` if it does not respond.
+    async fn stats(&self, name: &str) -> Option<(u32, FaultStats)> {
         let (boot, socket) = {
-            let mut cluster = self.cluster.borrow_mut();
-            let node = cluster.node(name)?;
-            if !node.runs() {
-                return Err(format!("cannot read fault statistics: node {name} is not running"));
-            }
+            let cluster = self.cluster.borrow();
+            let node = cluster.nodes.get(name).filter(|node| node.runs())?;
             (node.boot, node.control.clone())
         };
-        let stats = control::stats(&socket).await.map_err(|error| error.to_string())?;
-        Ok((boot, stats))
+        Some((boot, control::stats(&socket).await.ok()?))
     }
 
     /// Tries a request on each running node until one succeeds.
-    async fn request_any<T>(&self, ask: impl AsyncFn(&str) -> Result<T, String>) -> Result<T, String> {
+    async fn request_any<T>(
+        &self,
+        ask: impl AsyncFn(&str) -> Result<T, NodeRequestError>,
+    ) -> Result<T, AdminError> {
         let running = |node: &&Node| node.runs() && !node.is_stopped();
         let addresses: Vec<String> = self
             .cluster
@@ -154,17 +164,17 @@ impl ProcessControl {
             .filter(running)
             .map(|node| node.addresses.query.clone())
             .collect();
-        let mut said = "cannot send an admin request: no node is running".to_owned();
+        let mut said = AdminError::NoNodeRunning;
         for address in addresses {
             match ask(&address).await {
                 Ok(answer) => return Ok(answer),
-                Err(error) => said = error,
+                Err(error) => said = error.into(),
             }
         }
         Err(said)
     }
 
-    async fn change_node(&self, name: &str, change: NodeChange) -> Result<(), String> {
+    async fn change_node(&self, name: &str, change: NodeChange) -> Result<(), AdminError> {
         let path = format!("{NODES_PATH}/{name}");
         let body = ChangeNode { change };
         let access = self.cluster.borrow().access.clone();
@@ -174,7 +184,7 @@ impl ProcessControl {
     }
 
     /// Counts the shards assigned to a node, using the target replica set for moving shards.
-    async fn shards_of(&self, name: &str) -> Result<u32, String> {
+    async fn shards_of(&self, name: &str) -> Result<u32, AdminError> {
         let access = self.cluster.borrow().access.clone();
         let shards: Vec<ShardStatus> = self
             .request_any(async |address| get_json(&access, address, SHARDS_PATH, ADMIN_WAIT).await)
@@ -186,7 +196,7 @@ impl ProcessControl {
     }
 
     /// Lets a slow node run briefly if it has been stopped long enough.
-    async fn step_slow_node(&self, active: &mut ActiveFault<Mark>) -> Result<(), String> {
+    async fn step_slow_node(&self, active: &mut ActiveFault<Mark>) -> Result<()> {
         let (Fault::Slow { node }, Some(stopped_at)) = (&active.timed.fault, active.mark.stopped_at) else {
             return Ok(());
         };
@@ -204,7 +214,7 @@ impl ProcessControl {
 
     /// Sends the active faults to the processes that need an update. Unresponsive processes are retried on
     /// the next call.
-    async fn sync_faults(&mut self, active: &mut ActiveFaults<Mark>) -> Result<(), String> {
+    async fn sync_faults(&mut self, active: &mut ActiveFaults<Mark>) -> Result<()> {
         let mut refused = Vec::new();
         for name in std::mem::take(&mut self.unsettled) {
             let of_node = |active: &&mut ActiveFault<Mark>| active.timed.fault.nodes().contains(&name);
@@ -229,7 +239,7 @@ impl ProcessControl {
                 }
             }
         }
-        if refused.is_empty() { Ok(()) } else { Err(refused.join("; ")) }
+        if refused.is_empty() { Ok(()) } else { Err(anyhow!(refused.join("; "))) }
     }
 }
 
@@ -244,7 +254,7 @@ impl NodeControl for ProcessControl {
         true
     }
 
-    async fn ended(&mut self) -> Result<Vec<(String, String)>, String> {
+    async fn ended(&mut self) -> Result<Vec<(String, String)>> {
         let mut cluster = self.cluster.borrow_mut();
         let nodes = cluster.nodes.values_mut();
         Ok(nodes.filter_map(|node| Some((node.name.clone(), node.ended()?.to_string()))).collect())
@@ -255,7 +265,7 @@ impl NodeControl for ProcessControl {
         cluster.nodes.get(node).is_some_and(|node| node.pid().is_none() || node.is_stopped())
     }
 
-    async fn start(&mut self, nodes: &[String]) -> Result<Vec<String>, String> {
+    async fn start(&mut self, nodes: &[String]) -> Result<Vec<String>> {
         let mut stores = Vec::new();
         for name in nodes {
             let mut cluster = self.cluster.borrow_mut();
@@ -274,7 +284,7 @@ impl NodeControl for ProcessControl {
         cluster.nodes.get(node).filter(|node| node.pid().is_some()).map(|node| node.output())
     }
 
-    async fn inject(&mut self, active: &mut ActiveFault<Mark>) -> Result<(), String> {
+    async fn inject(&mut self, active: &mut ActiveFault<Mark>) -> Result<()> {
         let fault = active.timed.fault.clone();
         match &fault {
             Fault::Kill { nodes } | Fault::Meta { nodes, pauses: false } => {
@@ -300,19 +310,18 @@ impl NodeControl for ProcessControl {
             Fault::Wipe { node } => {
                 active.count(evidence::KILLED, self.kill(from_ref(node)));
                 let bytes = self.cluster.borrow_mut().node(node)?.wipe();
-                let bytes = bytes.map_err(|error| format!("cannot wipe the node's data: {error}"))?;
+                let bytes = bytes.context("cannot wipe the node's data")?;
                 active.count(evidence::WIPED, u64::from(bytes > 0));
             }
             Fault::Disk { node, how: DiskHow::FlipBits { bits } } => {
                 active.count(evidence::KILLED, self.kill(from_ref(node)));
                 let files = self.cluster.borrow_mut().node(node)?.files_in_use();
                 let flipped = files.and_then(|files| flip(&self.random, &files, *bits));
-                let flipped =
-                    flipped.map_err(|error| format!("cannot flip bits in the data files: {error}"))?;
+                let flipped = flipped.context("cannot flip bits in the data files")?;
                 active.count(evidence::BITS_FLIPPED, flipped);
             }
             Fault::Disk { node, .. } => {
-                if let Ok((boot, stats)) = self.stats(node).await {
+                if let Some((boot, stats)) = self.stats(node).await {
                     active.mark.struck = (boot, control::disk_struck(stats.struck));
                 }
                 self.unsettled.insert(node.clone());
@@ -323,7 +332,7 @@ impl NodeControl for ProcessControl {
             // The clients apply this fault.
             Fault::Responses { .. } => {}
             Fault::Store { .. } => {
-                return Err("the local driver does not support object store faults".to_owned());
+                bail!("the local driver does not support object store faults");
             }
             Fault::Drain { node } => {
                 active.mark.shards = self.shards_of(node).await?;
@@ -333,7 +342,7 @@ impl NodeControl for ProcessControl {
         Ok(())
     }
 
-    async fn collect_evidence(&mut self, active: &mut ActiveFaults<Mark>) -> Result<(), String> {
+    async fn collect_evidence(&mut self, active: &mut ActiveFaults<Mark>) -> Result<()> {
         let settled = self.sync_faults(active).await;
         // Reactivation needs a meta group leader, so retry on each poll.
         if let Some(node) = self.drained.first().cloned()
@@ -342,7 +351,7 @@ impl NodeControl for ProcessControl {
             self.drained.remove(&node);
         }
         for active in active.values_mut().filter(|active| command(&active.timed.fault).is_some()) {
-            let Ok((boot, stats)) = self.stats(&active.timed.fault.nodes()[0]).await else { continue };
+            let Some((boot, stats)) = self.stats(&active.timed.fault.nodes()[0]).await else { continue };
             match active.timed.fault {
                 Fault::Clock { .. } if stats.clock_offset_ms == 0 => {}
                 Fault::Clock { .. } => drop(active.evidence.insert(evidence::CLOCK_WRONG, 1)),
@@ -366,11 +375,7 @@ impl NodeControl for ProcessControl {
         settled
     }
 
-    async fn undo(
-        &mut self,
-        active: &mut ActiveFault<Mark>,
-        others: &mut ActiveFaults<Mark>,
-    ) -> Result<(), String> {
+    async fn undo(&mut self, active: &mut ActiveFault<Mark>, others: &mut ActiveFaults<Mark>) -> Result<()> {
         let fault = active.timed.fault.clone();
         let has_struck = active.evidence.get(evidence::DISK_STRUCK).is_some_and(|struck| *struck > 0);
         match &fault {
@@ -416,7 +421,7 @@ impl NodeControl for ProcessControl {
         self.sync_faults(others).await
     }
 
-    async fn mend(&mut self, node: &str) -> Result<(), String> {
+    async fn mend(&mut self, node: &str) -> Result<()> {
         let mut cluster = self.cluster.borrow_mut();
         let node = cluster.node(node)?;
         if node.is_stopped() { node.resume() } else { Ok(()) }

@@ -4,6 +4,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use anyhow::{Context, Result, anyhow, bail};
 use oteld_api::admin::{COMPARE_PATH, ShardComparison};
 use tokio::time::{Instant, sleep};
 
@@ -11,7 +12,7 @@ use super::cluster::{Cluster, Options};
 use super::process::{Launch, Process};
 use crate::clients::Access;
 use crate::driver::Cluster as _;
-use crate::driver::requests::get_json;
+use crate::driver::requests::{NodeRequestError, get_json};
 use crate::nemesis::topology::Topology;
 
 /// Name of the only node of the new cluster.
@@ -24,9 +25,31 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The number of rows in a cluster, and a hash of them that does not depend on their shards.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Digest {
+pub(super) struct Digest {
     rows: u64,
     hash: u128,
+}
+
+/// The reason the check did not pass.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum RestoreFailure {
+    #[error(
+        "the restored backup differs from the cluster: {} rows with hash {:032x} instead of {} with {:032x}",
+        .restored.rows, .restored.hash, .expected.rows, .expected.hash
+    )]
+    RowsDiffer { restored: Digest, expected: Digest },
+    /// A step failed before the rows could be compared.
+    #[error("{0:#}")]
+    NotCompared(#[from] anyhow::Error),
+}
+
+/// The reason a cluster has no digest yet.
+#[derive(Debug, thiserror::Error)]
+enum DigestError {
+    #[error(transparent)]
+    Request(NodeRequestError),
+    #[error("the replicas of shard {shard} differ")]
+    ReplicasDiffer { shard: u32 },
 }
 
 /// Returns the path of the `otelctl` that belongs to the binary `oteld`.
@@ -38,7 +61,7 @@ pub fn otelctl_beside(oteld: &Path) -> PathBuf {
 ///
 /// # Errors
 /// Fails if a command fails or the rows differ.
-pub(super) async fn check(options: &Options, source: &str) -> Result<u64, String> {
+pub(super) async fn check(options: &Options, source: &str) -> Result<u64, RestoreFailure> {
     let expected = digest(source).await?;
     otelctl(options, source, "backup").await?;
     let node = vec![NODE.to_owned()];
@@ -49,20 +72,17 @@ pub(super) async fn check(options: &Options, source: &str) -> Result<u64, String
         power_loss: false,
         ..options.clone()
     })?;
-    cluster.start().await.map_err(|error| format!("cannot start a cluster for the restore: {error}"))?;
+    cluster.start().await.context("cannot start a cluster for the restore")?;
     let target = cluster.node(NODE)?.addresses.query.clone();
     otelctl(options, &target, "restore").await?;
     match digest(&target).await? {
         restored if restored == expected => Ok(restored.rows),
-        restored => Err(format!(
-            "the restored backup differs from the cluster: {} rows with hash {:032x} instead of {} with {:032x}",
-            restored.rows, restored.hash, expected.rows, expected.hash
-        )),
+        restored => Err(RestoreFailure::RowsDiffer { restored, expected }),
     }
 }
 
 /// Runs `otelctl backup` or `otelctl restore` on the run's backup directory.
-async fn otelctl(options: &Options, address: &str, command: &str) -> Result<(), String> {
+async fn otelctl(options: &Options, address: &str, command: &str) -> Result<()> {
     let backup = options.dir.join("backup");
     let log = options.dir.join(format!("{command}.log"));
     let arguments = ["--endpoint", &format!("http://{address}"), command, &backup.display().to_string()];
@@ -73,7 +93,7 @@ async fn otelctl(options: &Options, address: &str, command: &str) -> Result<(), 
         guarded: options.guarded,
     };
     let failed =
-        |how: String| format!("`otelctl {command}` failed: {how}; its output is in {}", log.display());
+        |how: String| anyhow!("`otelctl {command}` failed: {how}; its output is in {}", log.display());
     let mut process = Process::start(&launch).map_err(|error| failed(error.to_string()))?;
     let deadline = Instant::now() + STEP_WAIT;
     while Instant::now() < deadline {
@@ -87,25 +107,26 @@ async fn otelctl(options: &Options, address: &str, command: &str) -> Result<(), 
 }
 
 /// Waits until the replicas of every shard are equal, and returns the cluster's digest.
-async fn digest(address: &str) -> Result<Digest, String> {
+async fn digest(address: &str) -> Result<Digest> {
     let path = format!("{COMPARE_PATH}?before_unix_nano={}", u64::MAX);
     let deadline = Instant::now() + STEP_WAIT;
     loop {
         let compared = get_json::<Vec<ShardComparison>>(&Access::default(), address, &path, STEP_WAIT).await;
+        let compared = compared.map_err(DigestError::Request);
         match compared.and_then(|shards| shards.iter().try_fold(Digest::default(), add_shard)) {
             Ok(digest) => return Ok(digest),
             Err(error) if Instant::now() >= deadline => {
-                return Err(format!("cannot hash the rows at {address} to check a restore: {error}"));
+                bail!("cannot hash the rows at {address} to check a restore: {error}");
             }
             Err(_) => sleep(POLL_INTERVAL).await,
         }
     }
 }
 
-fn add_shard(sum: Digest, shard: &ShardComparison) -> Result<Digest, String> {
+fn add_shard(sum: Digest, shard: &ShardComparison) -> Result<Digest, DigestError> {
     let replica = shard.replicas.first().filter(|_| shard.equal);
     let own =
         replica.and_then(|replica| replica.rows.zip(u128::from_str_radix(replica.hash.as_ref()?, 16).ok()));
-    let (rows, hash) = own.ok_or_else(|| format!("the replicas of shard {} differ", shard.shard))?;
+    let (rows, hash) = own.ok_or(DigestError::ReplicasDiffer { shard: shard.shard })?;
     Ok(Digest { rows: sum.rows + rows, hash: sum.hash.wrapping_add(hash) })
 }

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
+use anyhow::{Context, Result, anyhow};
 use oteld::config::TlsConfig;
 use oteld::tls::Tls;
 use oteld_api::admin::SHARDS_PATH;
@@ -26,9 +27,9 @@ const TOKEN_WAIT: Duration = Duration::from_secs(60);
 /// # Errors
 /// Fails if the command fails, or its files are unusable.
 #[allow(clippy::disallowed_methods, reason = "harness files, not node data")]
-pub fn create(oteld: &Path, dir: &Path) -> Result<(Vec<Setting>, Access), String> {
+pub fn create(oteld: &Path, dir: &Path) -> Result<(Vec<Setting>, Access)> {
     let failed =
-        |why: &dyn std::fmt::Display| format!("cannot create certificates in {}: {why}", dir.display());
+        |why: &dyn std::fmt::Display| anyhow!("cannot create certificates in {}: {why}", dir.display());
     let output =
         Command::new(otelctl_beside(oteld)).arg("--secrets").arg(dir).args(["cert", "init"]).output();
     let output = output.map_err(|error| failed(&error))?;
@@ -54,18 +55,18 @@ pub fn create(oteld: &Path, dir: &Path) -> Result<(Vec<Setting>, Access), String
 }
 
 /// Replaces the admin token of the workload with one that nodes must verify against the cluster metadata.
-pub(super) async fn issue_token(work: &mut Work) -> Result<(), String> {
+pub(super) async fn issue_token(work: &mut Work) -> Result<()> {
     let request = json!({ "name": "workload", "scopes": ["admin"] });
     let front = &work.nodes[&work.fronts[0]].query;
     let response = post_json(&work.access, front, TOKENS_PATH, &request, TOKEN_WAIT).await?;
-    let response: Value = serde_json::from_slice(&response).map_err(|error| error.to_string())?;
-    work.access.token = Some(response["token"].as_str().ok_or("the response has no token")?.to_owned());
+    let response: Value = serde_json::from_slice(&response)?;
+    work.access.token = Some(response["token"].as_str().context("the response has no token")?.to_owned());
 
     let deadline = Instant::now() + TOKEN_WAIT;
     for node in work.nodes.values() {
         while let Err(error) = get_json::<Value>(&work.access, &node.query, SHARDS_PATH, TOKEN_WAIT).await {
             if Instant::now() >= deadline {
-                return Err(error);
+                return Err(error.into());
             }
             sleep(Duration::from_millis(100)).await;
         }

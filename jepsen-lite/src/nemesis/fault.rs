@@ -80,14 +80,19 @@ impl fmt::Display for FaultKind {
     }
 }
 
-impl FromStr for FaultKind {
-    type Err = String;
+/// A name that is not that of a [`FaultKind`].
+#[derive(Debug, thiserror::Error)]
+#[error("unknown fault kind `{name}`; expected one of {}", FaultKind::ALL.map(|kind| kind.name()).join(", "))]
+pub struct UnknownFaultKind {
+    name: String,
+}
 
-    fn from_str(text: &str) -> Result<Self, String> {
-        FaultKind::ALL.into_iter().find(|kind| kind.name() == text).ok_or_else(|| {
-            let names: Vec<&str> = FaultKind::ALL.iter().map(|kind| kind.name()).collect();
-            format!("unknown fault kind `{text}`; expected one of {}", names.join(", "))
-        })
+impl FromStr for FaultKind {
+    type Err = UnknownFaultKind;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let kind = FaultKind::ALL.into_iter().find(|kind| kind.name() == text);
+        kind.ok_or_else(|| UnknownFaultKind { name: text.to_owned() })
     }
 }
 

@@ -91,41 +91,67 @@ impl fmt::Display for Only {
     }
 }
 
+/// An element of `--only` that is not a number.
+#[derive(Debug, PartialEq, thiserror::Error)]
+#[error("invalid fault id `{id}`: expected a number")]
+pub struct InvalidFaultId {
+    id: String,
+}
+
 impl FromStr for Only {
-    type Err = String;
+    type Err = InvalidFaultId;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         if text == "none" {
             return Ok(Only(Vec::new()));
         }
-        let id = |id: &str| id.parse().map_err(|_| format!("invalid fault id `{id}`: expected a number"));
+        let id = |id: &str| id.parse().map_err(|_| InvalidFaultId { id: id.to_owned() });
         text.split(',').map(id).collect::<Result<_, _>>().map(Only)
     }
+}
+
+/// The reason a kind of fault cannot be injected into a cluster.
+#[derive(Debug, thiserror::Error)]
+pub enum UnsupportedFault {
+    #[error("object store faults exist only in simulated scenarios; see `jepsen-lite scenarios --list`")]
+    ObjectStore,
+    #[error(
+        "wiping a store needs at least 3 replicas; with {replication_factor}, data could be lost permanently"
+    )]
+    TooFewReplicas { replication_factor: u32 },
+    #[error(
+        "the meta members are storage nodes or fronts, \
+         so the group cannot lose its quorum without affecting the data path"
+    )]
+    NoDedicatedMeta,
+    #[error("draining needs more storage nodes than the replication factor")]
+    NoSpareNode,
+    #[error("network faults need at least two nodes")]
+    SingleNode,
+    #[error("the compose driver cannot {action}, use --driver local")]
+    Compose { action: &'static str },
 }
 
 /// Checks that a fault kind is applicable to the given cluster.
 ///
 /// # Errors
 /// Explains why the fault kind is not applicable.
-pub fn possible(kind: FaultKind, topology: &Topology, replication_factor: u32) -> Result<(), String> {
+pub fn possible(
+    kind: FaultKind,
+    topology: &Topology,
+    replication_factor: u32,
+) -> Result<(), UnsupportedFault> {
     match kind {
-        FaultKind::Store => {
-            Err("object store faults exist only in simulated scenarios; see `jepsen-lite scenarios --list`"
-                .into())
+        FaultKind::Store => Err(UnsupportedFault::ObjectStore),
+        FaultKind::Wipe if replication_factor < 3 => {
+            Err(UnsupportedFault::TooFewReplicas { replication_factor })
         }
-        FaultKind::Wipe if replication_factor < 3 => Err(format!(
-            "wiping a store needs at least 3 replicas; with {replication_factor}, data could be lost permanently"
-        )),
-        FaultKind::Meta if !topology.has_dedicated_meta() => {
-            Err("the meta members are storage nodes or fronts, \
-             so the group cannot lose its quorum without affecting the data path"
-                .into())
-        }
+        FaultKind::Meta if !topology.has_dedicated_meta() => Err(UnsupportedFault::NoDedicatedMeta),
         FaultKind::Drain if topology.storage.len() <= replication_factor as usize => {
-            Err("draining needs more storage nodes than the replication factor".into())
+            Err(UnsupportedFault::NoSpareNode)
         }
         FaultKind::Partition | FaultKind::Link if topology.all().len() < 2 => {
-            Err("network faults need at least two nodes".into())
+            Err(UnsupportedFault::SingleNode)
         }
         _ => Ok(()),
     }

@@ -12,6 +12,8 @@ use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::path::Path;
 
+use anyhow::{Context, Result};
+
 use self::life::ItemTimeline;
 use self::timetable::Timetable;
 use crate::checker::ItemRef;
@@ -64,7 +66,7 @@ pub fn render(events: impl IntoIterator<Item = impl Borrow<Event>>, verdict: &Ve
 /// # Errors
 /// Fails if the history is missing or corrupt, or `out` cannot be written. A truncated history is only noted
 /// in the report.
-pub fn write(dir: &Path, out: &Path) -> Result<(), String> {
+pub fn write(dir: &Path, out: &Path) -> Result<()> {
     let mut judge = Judge::new(&Start::default());
     each(dir, |event| {
         if let Event::Start(start) = event {
@@ -76,16 +78,16 @@ pub fn write(dir: &Path, out: &Path) -> Result<(), String> {
     let mut story = ReportData::new(&verdict);
     each(dir, |event| story.event(event))?;
     let page = page::render(&verdict, story);
-    std::fs::write(out, page).map_err(|error| format!("cannot write the report {}: {error}", out.display()))
+    std::fs::write(out, page).with_context(|| format!("cannot write the report {}", out.display()))
 }
 
 /// Calls `take` for each event of the history in `dir`, tolerating truncation.
-fn each(dir: &Path, mut take: impl FnMut(&Event)) -> Result<(), String> {
-    for event in file::read(dir).map_err(|error| error.to_string())? {
+fn each(dir: &Path, mut take: impl FnMut(&Event)) -> Result<()> {
+    for event in file::read(dir)? {
         match event {
             Ok(event) => take(&event),
             Err(error) if error.kind() == ErrorKind::UnexpectedEof => break,
-            Err(error) => return Err(error.to_string()),
+            Err(error) => return Err(error.into()),
         }
     }
     Ok(())

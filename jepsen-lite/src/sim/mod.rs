@@ -20,6 +20,7 @@ use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::Duration;
 
+use anyhow::{Context, Result, anyhow};
 use oteld_env::clock::SIMULATION_EPOCH_NANOS;
 use oteld_env::disk::SimDisk;
 use oteld_env::{Clock, Random, WorkQueue};
@@ -102,7 +103,7 @@ struct Shared {
 ///
 /// # Errors
 /// Fails if the simulator fails or the history cannot be written. Violations are returned in the report.
-pub fn run_seed(options: &SimOptions, trace: &Trace) -> Result<SeedReport, String> {
+pub fn run_seed(options: &SimOptions, trace: &Trace) -> Result<SeedReport> {
     // If the data is unreadable, the final reads take several recovery timeouts to give up.
     let total = Duration::from_millis(FORMED_MS + FAULTS_MS + 60_000) + RECOVERY_TIMEOUT * 12;
     let shape = match options.scenario {
@@ -154,7 +155,7 @@ pub fn run_seed(options: &SimOptions, trace: &Trace) -> Result<SeedReport, Strin
     let end = end_of(&mut world, trace, &recorder, failures);
     add_all(&mut coverage, &end.coverage);
     coverage.extend(CLIENT_EVIDENCE.map(|what| (what.to_owned(), recorder.counted(what))));
-    let outcome = recorder.finish(end).map_err(|error| format!("cannot write the history: {error}"))?;
+    let outcome = recorder.finish(end).context("cannot write the history")?;
     Ok(SeedReport { seed: options.seed, schedule: faults, outcome, coverage, trace: trace.digest() })
 }
 
@@ -182,8 +183,8 @@ fn add_all(sums: &mut BTreeMap<String, u64>, more: &BTreeMap<String, u64>) {
 }
 
 /// Advances the simulation by one tick and periodically samples all nodes.
-fn step(world: &mut World, recorder: &Recorder) -> Result<(), String> {
-    world.sim.step().map_err(|error| format!("the simulation failed: {error}"))?;
+fn step(world: &mut World, recorder: &Recorder) -> Result<()> {
+    world.sim.step().map_err(|error| anyhow!("the simulation failed: {error}"))?;
     if now_ms(world).is_multiple_of(SAMPLE_MS) {
         world.samples().into_iter().for_each(|sample| recorder.record(Event::Sample(sample)));
     }
@@ -202,7 +203,7 @@ fn replay_command(options: &SimOptions) -> String {
     [format!("jepsen-lite replay --seed {seed}")].into_iter().chain(arguments).collect::<Vec<_>>().join(" ")
 }
 
-fn recorder(options: &SimOptions, shape: &Shape) -> Result<Recorder, String> {
+fn recorder(options: &SimOptions, shape: &Shape) -> Result<Recorder> {
     let topology = &shape.topology;
     let nodes = [("storage", &topology.storage), ("meta", &topology.meta), ("front", &topology.fronts)];
     let start = Start {
@@ -224,7 +225,7 @@ fn recorder(options: &SimOptions, shape: &Shape) -> Result<Recorder, String> {
     let file = match &options.dir {
         Some(dir) => {
             let created = HistoryWriter::create(dir);
-            Some(created.map_err(|error| format!("cannot write to {}: {error}", dir.display()))?)
+            Some(created.with_context(|| format!("cannot write to {}", dir.display()))?)
         }
         None => None,
     };
@@ -270,7 +271,7 @@ fn add_clients(
                 draining.abort();
                 ran
             }
-            Err(error) => vec![error],
+            Err(error) => vec![error.to_string()],
         };
         shared.borrow_mut().failures = Some(failures);
         Ok(())

@@ -15,7 +15,8 @@ use crate::history::event::{Read, ReadApi, Scope};
 const STRANGE_MAX: usize = 5;
 
 /// Error for a response that does not match the API's schema.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
 pub struct MalformedResponse(pub String);
 
 /// Collects the items that a response contains.

@@ -172,7 +172,7 @@ fn day_long_report_stays_under_two_megabytes() {
 fn truncated_history_file_still_yields_a_report() {
     let dir = tempfile::tempdir().unwrap();
     let out = dir.path().join("report.html");
-    let error = write(dir.path(), &out).unwrap_err();
+    let error = write(dir.path(), &out).unwrap_err().to_string();
     assert!(error.contains("cannot read the history"), "{error}");
     let events = history(60);
     for (name, events, whole) in [

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use anyhow::Result;
 use jepsen_lite::compose::{Options, Plan, possible};
 
 use super::options::RunOptions;
@@ -11,7 +12,7 @@ use super::{Prepared, Target, kinds};
 ///
 /// # Errors
 /// Fails if the options are invalid or a prerequisite is missing.
-pub(super) fn prepare(options: &RunOptions) -> Result<Prepared, String> {
+pub(super) fn prepare(options: &RunOptions) -> Result<Prepared> {
     let given = &options.compose;
     let files = match given.compose_file.as_slice() {
         [] => vec![PathBuf::from("cluster.yml")],

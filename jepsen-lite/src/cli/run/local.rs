@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use anyhow::{Context, Result, anyhow, bail};
 use jepsen_lite::clients::Access;
 use jepsen_lite::local::cluster;
 use jepsen_lite::local::restore::otelctl_beside;
@@ -17,7 +18,7 @@ use super::{Prepared, Target, kinds};
 ///
 /// # Errors
 /// Fails if the options are invalid or the binary is unusable.
-pub(super) fn prepare(options: &RunOptions, dir: &Path) -> Result<Prepared, String> {
+pub(super) fn prepare(options: &RunOptions, dir: &Path) -> Result<Prepared> {
     let local = &options.local;
     let nodes = local.nodes.unwrap_or(5);
     let meta = local.meta.unwrap_or(3);
@@ -49,11 +50,11 @@ pub(super) fn prepare(options: &RunOptions, dir: &Path) -> Result<Prepared, Stri
 }
 
 /// Returns the absolute path of the oteld binary, and a description of it. Fails unless `otelctl` is next to it.
-pub(super) fn find_oteld(given: Option<&Path>) -> Result<(PathBuf, String), String> {
+pub(super) fn find_oteld(given: Option<&Path>) -> Result<(PathBuf, String)> {
     let oteld = oteld(given)?;
     let otelctl = otelctl_beside(&oteld);
     otelctl.canonicalize().map_err(|error| {
-        format!("cannot find {}: {error}. Build it with `cargo build --release`", otelctl.display())
+        anyhow!("cannot find {}: {error}. Build it with `cargo build --release`", otelctl.display())
     })?;
     version(&oteld).map(|tested| (oteld, tested))
 }
@@ -63,18 +64,17 @@ pub(super) fn oteld_argument(given: Option<&Path>) -> String {
     given.map(|path| format!(" --oteld {}", path.display())).unwrap_or_default()
 }
 
-fn oteld(given: Option<&Path>) -> Result<PathBuf, String> {
+fn oteld(given: Option<&Path>) -> Result<PathBuf> {
     let path = match given {
         Some(path) => path.to_owned(),
         None => {
-            let own = std::env::current_exe()
-                .map_err(|error| format!("cannot locate the current executable: {error}"))?;
+            let own = std::env::current_exe().context("cannot locate the current executable")?;
             own.with_file_name("oteld")
         }
     };
     // Nodes run in a different working directory, so the path must be absolute.
     path.canonicalize().map_err(|error| {
-        format!(
+        anyhow!(
             "cannot find {}: {error}. Build it with `cargo build --release`, or pass --oteld PATH",
             path.display()
         )
@@ -82,14 +82,14 @@ fn oteld(given: Option<&Path>) -> Result<PathBuf, String> {
 }
 
 /// Returns the binary's version, after checking that it supports `--faults`.
-fn version(oteld: &Path) -> Result<String, String> {
+fn version(oteld: &Path) -> Result<String> {
     let ask = |arguments: &[&str]| {
         let output = Command::new(oteld).args(arguments).output();
-        let output = output.map_err(|error| format!("cannot start {}: {error}", oteld.display()))?;
-        Ok::<_, String>(String::from_utf8_lossy(&output.stdout).trim().to_owned())
+        let output = output.with_context(|| format!("cannot start {}", oteld.display()))?;
+        anyhow::Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
     };
     if !ask(&["run", "--help"])?.contains("--faults") {
-        return Err(format!("{} does not support fault injection (`run --faults`)", oteld.display()));
+        bail!("{} does not support fault injection (`run --faults`)", oteld.display());
     }
     Ok(format!("{} ({})", ask(&["--version"])?, oteld.display()))
 }

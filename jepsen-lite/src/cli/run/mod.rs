@@ -11,12 +11,13 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
+use anyhow::{Context, Result, anyhow, bail};
 use jepsen_lite::clients::Plan;
 use jepsen_lite::driver::{RunResult, Settings, Work};
 use jepsen_lite::history::event::{FORMAT, Start};
 use jepsen_lite::nemesis::fault::FaultKind;
 use jepsen_lite::nemesis::partition::Cuts;
-use jepsen_lite::nemesis::schedule::{ScheduledFault, schedule};
+use jepsen_lite::nemesis::schedule::{ScheduledFault, UnsupportedFault, schedule};
 use jepsen_lite::nemesis::topology::Topology;
 use jepsen_lite::report;
 use jepsen_lite::workload::item::Run;
@@ -96,7 +97,7 @@ impl Target {
 ///
 /// # Errors
 /// Fails if the options are invalid or the run cannot produce a verdict.
-pub(crate) fn run(options: &RunOptions) -> Result<ExitCode, String> {
+pub(crate) fn run(options: &RunOptions) -> Result<ExitCode> {
     options.check()?;
     let &RunOptions { rf, time, rate, seed, .. } = options;
     let dir = dir_path(options.dir.as_deref(), seed)?;
@@ -122,7 +123,7 @@ pub(crate) fn run(options: &RunOptions) -> Result<ExitCode, String> {
     })
 }
 
-fn conduct(setup: RunSetup) -> Result<ExitCode, String> {
+fn conduct(setup: RunSetup) -> Result<ExitCode> {
     let RunSetup { cluster: Prepared { tested, topology, .. }, schedule, .. } = &setup;
     let dir = setup.dir.clone();
     let command = setup.command();
@@ -152,13 +153,13 @@ fn conduct(setup: RunSetup) -> Result<ExitCode, String> {
     let page = dir.join("report.html");
     match report::write(&dir, &page) {
         Ok(()) => println!("report:  {}", page.display()),
-        Err(error) => println!("cannot create the report: {error}"),
+        Err(error) => println!("cannot create the report: {error:#}"),
     }
     println!("rerun:   {command}");
     Ok(ExitCode::from(worked.verdict.result.status()))
 }
 
-fn execute(setup: RunSetup) -> Result<RunResult, String> {
+fn execute(setup: RunSetup) -> Result<RunResult> {
     let start = start(&setup);
     let RunSetup { cluster, time, schedule, plan, step_ms, dir, .. } = setup;
     let run = Run { seed: start.seed, start_unix_nano: start.start_unix_nano, step_ms };
@@ -167,7 +168,7 @@ fn execute(setup: RunSetup) -> Result<RunResult, String> {
     let mut line = Line::new(time);
     // The thread that starts processes must outlive them: this one does.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(|error| format!("cannot start the runtime: {error}"))?;
+    let runtime = runtime.context("cannot start the runtime")?;
     let clients = async move |work: Work| work_with(work, &members, run, plan).await;
     let tasks = tokio::task::LocalSet::new();
     let worked = match cluster.target {
@@ -181,7 +182,7 @@ fn execute(setup: RunSetup) -> Result<RunResult, String> {
         }
     };
     line.end();
-    worked.map_err(|error| format!("{error}\nPartial output is in {}", dir.display()))
+    worked.map_err(|error| anyhow!("{error:#}\nPartial output is in {}", dir.display()))
 }
 
 /// Validates the requested fault kinds, or returns all supported kinds if none were requested.
@@ -189,13 +190,13 @@ fn kinds(
     asked: &[FaultKind],
     topology: &Topology,
     rf: u32,
-    possible: fn(FaultKind, &Topology, u32) -> Result<(), String>,
-) -> Result<Vec<FaultKind>, String> {
+    possible: fn(FaultKind, &Topology, u32) -> Result<(), UnsupportedFault>,
+) -> Result<Vec<FaultKind>> {
     if rf as usize > topology.storage.len() {
-        return Err(format!(
+        bail!(
             "the replication factor (--rf {rf}) is too high: there are only {} storage nodes",
             topology.storage.len()
-        ));
+        );
     }
     let asked: BTreeSet<FaultKind> = asked.iter().copied().collect();
     if asked.is_empty() {
@@ -204,31 +205,31 @@ fn kinds(
     }
     for kind in &asked {
         possible(*kind, topology, rf)
-            .map_err(|why| format!("cannot inject `{kind}` faults: {why}. Remove this kind from --faults"))?;
+            .map_err(|why| anyhow!("cannot inject `{kind}` faults: {why}. Remove this kind from --faults"))?;
     }
     Ok(asked.into_iter().collect())
 }
 
 /// Returns the absolute path of the run's directory.
-fn dir_path(given: Option<&Path>, seed: u64) -> Result<PathBuf, String> {
+fn dir_path(given: Option<&Path>, seed: u64) -> Result<PathBuf> {
     let default = PathBuf::from(format!("jepsen-lite-{seed}-{}", std::process::id()));
     let dir = given.unwrap_or(&default);
-    std::path::absolute(dir).map_err(|error| format!("cannot use {} for the run: {error}", dir.display()))
+    std::path::absolute(dir).with_context(|| format!("cannot use {} for the run", dir.display()))
 }
 
 /// Creates the run's directory. Fails if it is not empty.
 #[allow(clippy::disallowed_methods, reason = "harness files, not node data")]
-fn create_dir(dir: &Path) -> Result<(), String> {
+fn create_dir(dir: &Path) -> Result<()> {
     let entries = std::fs::create_dir_all(dir).and_then(|()| std::fs::read_dir(dir));
-    if entries.map_err(|error| format!("cannot use {} for the run: {error}", dir.display()))?.count() > 0 {
-        return Err(format!("{} is not empty: a run needs a new directory", dir.display()));
+    if entries.with_context(|| format!("cannot use {} for the run", dir.display()))?.count() > 0 {
+        bail!("{} is not empty: a run needs a new directory", dir.display());
     }
     Ok(())
 }
 
 #[allow(clippy::disallowed_methods, reason = "harness files, not node data")]
-fn write(path: &Path, text: &str) -> Result<(), String> {
-    std::fs::write(path, text).map_err(|error| format!("cannot write {}: {error}", path.display()))
+fn write(path: &Path, text: &str) -> Result<()> {
+    std::fs::write(path, text).with_context(|| format!("cannot write {}", path.display()))
 }
 
 fn start(setup: &RunSetup) -> Start {
@@ -261,7 +262,7 @@ mod tests {
 
     use super::*;
 
-    fn of(asked: &[FaultKind], topology: &Topology, rf: u32) -> Result<Vec<FaultKind>, String> {
+    fn of(asked: &[FaultKind], topology: &Topology, rf: u32) -> Result<Vec<FaultKind>> {
         kinds(asked, topology, rf, possible)
     }
 
@@ -275,7 +276,7 @@ mod tests {
             (&[FaultKind::Wipe], &topology, 2, "at least 3 replicas"),
             (&[], &topology, 7, "only 5 storage nodes"),
         ] {
-            let error = of(asked, topology, rf).unwrap_err();
+            let error = of(asked, topology, rf).unwrap_err().to_string();
             assert!(error.contains(reason), "{asked:?}: {error}");
         }
     }

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use anyhow::{Context, Result, anyhow};
 use clap::{Args, ValueEnum};
 use jepsen_lite::nemesis::fault::FaultKind;
 
@@ -97,7 +98,7 @@ impl RunOptions {
     ///
     /// # Errors
     /// Fails if an option belongs to the other driver or the shard count is not a power of two.
-    pub(super) fn check(&self) -> Result<(), String> {
+    pub(super) fn check(&self) -> Result<()> {
         let LocalOptions { nodes, meta, fronts, oteld } = &self.local;
         let ComposeOptions { compose_file, project, keep } = &self.compose;
         let of_local = [
@@ -116,9 +117,9 @@ impl RunOptions {
             Driver::Compose => ("compose", of_local.as_slice()),
         };
         match foreign.iter().find(|(_, is_told, _)| *is_told) {
-            Some((option, _, why)) => Err(format!("{option} is not supported by --driver {driver}: {why}")),
+            Some((option, _, why)) => Err(anyhow!("{option} is not supported by --driver {driver}: {why}")),
             None if self.shards.is_some_and(|shards| !shards.is_power_of_two()) => {
-                Err(format!("--shards {} is not a power of two", self.shards.unwrap_or_default()))
+                Err(anyhow!("--shards {} is not a power of two", self.shards.unwrap_or_default()))
             }
             None => Ok(()),
         }
@@ -126,23 +127,23 @@ impl RunOptions {
 }
 
 /// Parses a duration such as `90s`, `10m` or `2h`.
-pub(super) fn time(text: &str) -> Result<Duration, String> {
+pub(super) fn time(text: &str) -> Result<Duration> {
     match humantime::parse_duration(text).ok().map(|duration| duration.as_secs()) {
         Some(seconds @ 10..=864_000) => Ok(Duration::from_secs(seconds)),
-        Some(seconds) => Err(format!("run duration {seconds} s is not between 10 s and 10 days")),
-        None => Err(format!("invalid duration `{text}`: expected a value such as 90s, 10m or 2h")),
+        Some(seconds) => Err(anyhow!("run duration {seconds} s is not between 10 s and 10 days")),
+        None => Err(anyhow!("invalid duration `{text}`: expected a value such as 90s, 10m or 2h")),
     }
 }
 
 /// Parses a rate such as `500` or `20k`.
-pub(super) fn rate(text: &str) -> Result<u64, String> {
+pub(super) fn rate(text: &str) -> Result<u64> {
     let items = match text.strip_suffix('k') {
         Some(thousands) => thousands.parse::<u64>().ok().and_then(|thousands| thousands.checked_mul(1_000)),
         None => text.parse().ok(),
     };
     items
         .filter(|items| *items > 0)
-        .ok_or_else(|| format!("invalid rate `{text}`: expected a value such as 500 or 20k"))
+        .with_context(|| format!("invalid rate `{text}`: expected a value such as 500 or 20k"))
 }
 
 #[cfg(test)]
@@ -184,7 +185,7 @@ mod tests {
             (&["--driver", "compose", "--oteld", "/bin/oteld"], "OTELD_IMAGE"),
             (&["--shards", "12"], "power of two"),
         ] {
-            let error = options(arguments).unwrap().check().unwrap_err();
+            let error = options(arguments).unwrap().check().unwrap_err().to_string();
             assert!(error.contains(reason), "{arguments:?}: {error}");
         }
         for arguments in [

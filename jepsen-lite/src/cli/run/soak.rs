@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use anyhow::{Result, bail};
 use clap::Args;
 use jepsen_lite::clients::{DerivedData, Plan};
 use jepsen_lite::local::{cluster, secrets};
@@ -75,10 +76,10 @@ pub(crate) struct SoakOptions {
 ///
 /// # Errors
 /// Fails if the options are invalid or the run cannot produce a verdict.
-pub(crate) fn soak(options: &SoakOptions) -> Result<ExitCode, String> {
+pub(crate) fn soak(options: &SoakOptions) -> Result<ExitCode> {
     let &SoakOptions { time, rate, seed, .. } = options;
     if time > TIME_MAX {
-        return Err("--time must be at most 20h".to_owned());
+        bail!("--time must be at most 20h");
     }
     let (oteld, tested) = local::find_oteld(options.oteld.as_deref())?;
     let dir = dir_path(options.dir.as_deref(), seed)?;

@@ -11,7 +11,7 @@ use oteld_api::rollups::ROLLUPS_PATH;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
-use super::{SERVICES, TODAY};
+use super::{LivenessFailure, SERVICES, TODAY};
 use crate::clients::{Front, Phase, Shared};
 use crate::history::event::{Breach, Event};
 use crate::history::evidence;
@@ -147,7 +147,7 @@ impl Client<'_> {
     }
 
     /// Writes one point for each of the [`SERVICES`].
-    pub(super) async fn write_points(&self, time_unix_nano: u64) -> Result<(), String> {
+    pub(super) async fn write_points(&self, time_unix_nano: u64) -> Result<(), LivenessFailure> {
         let point = json!({ "timeUnixNano": time_unix_nano.to_string(), "asInt": "1" });
         let scopes = json!([{ "metrics": [{ "name": "load", "gauge": { "dataPoints": [point] } }] }]);
         let of_service =
@@ -157,7 +157,11 @@ impl Client<'_> {
     }
 
     /// Writes one point for each of the [`POD_SERIES`] of `pods`. They are not recorded in [`Writes`].
-    pub(super) async fn write_pods(&self, pods: Range<u64>, time_unix_nano: u64) -> Result<(), String> {
+    pub(super) async fn write_pods(
+        &self,
+        pods: Range<u64>,
+        time_unix_nano: u64,
+    ) -> Result<(), LivenessFailure> {
         let point = |route: u64| {
             let attributes = [attribute("route", &format!("/{route}"))];
             json!({ "timeUnixNano": time_unix_nano.to_string(), "asInt": "1", "attributes": attributes })
@@ -172,13 +176,18 @@ impl Client<'_> {
         self.post("/v1/metrics", json!({ "resourceMetrics": Vec::from_iter(pods.map(of_pod)) }), false).await
     }
 
-    pub(super) async fn write_spans(&self, spans: &[Span]) -> Result<(), String> {
+    pub(super) async fn write_spans(&self, spans: &[Span]) -> Result<(), LivenessFailure> {
         let scopes = json!([{ "spans": Vec::from_iter(spans.iter().map(span)) }]);
         let body = json!({ "resourceSpans": [{ "resource": resource("shop"), "scopeSpans": scopes }] });
         self.write("/v1/traces", body, spans.iter().map(|span| span.id)).await
     }
 
-    async fn write(&self, path: &str, body: Value, rows: impl Iterator<Item = u64>) -> Result<(), String> {
+    async fn write(
+        &self,
+        path: &str,
+        body: Value,
+        rows: impl Iterator<Item = u64>,
+    ) -> Result<(), LivenessFailure> {
         let rows = Vec::from_iter(rows.map(|row| (self.tenant, row)));
         self.writes.borrow_mut().sent.extend(&rows);
         self.post(path, body, false).await?;
@@ -186,7 +195,7 @@ impl Client<'_> {
         Ok(())
     }
 
-    pub(super) async fn change(&self, path: &str, body: Value) -> Result<(), String> {
+    pub(super) async fn change(&self, path: &str, body: Value) -> Result<(), LivenessFailure> {
         self.post(path, body, true).await?;
         self.writes.borrow_mut().configured.insert(self.tenant);
         Ok(())
@@ -197,7 +206,7 @@ impl Client<'_> {
     }
 
     /// Repeats a request until a front acknowledges it.
-    async fn post(&self, path: &str, body: Value, is_admin: bool) -> Result<(), String> {
+    async fn post(&self, path: &str, body: Value, is_admin: bool) -> Result<(), LivenessFailure> {
         let Shared { pool, plan, .. } = self.shared;
         let deadline = Instant::now() + PATIENCE;
         loop {
@@ -208,8 +217,8 @@ impl Client<'_> {
                 .header("x-scope-orgid", self.tenant);
             match pool.exchange(address, request, body.to_string().into(), plan.write_timeout).await {
                 Ok(response) if response.status == 200 => return Ok(()),
-                failure if Instant::now() >= deadline => {
-                    return Err(format!("cannot post to {path}: {failure:?}"));
+                last if Instant::now() >= deadline => {
+                    return Err(LivenessFailure::NotAcknowledged { path: path.to_owned(), last });
                 }
                 _ => sleep(PAUSE).await,
             }
@@ -250,7 +259,7 @@ impl Client<'_> {
 
     /// Waits for a value that a job must reach. Fails if no response is complete, and records a violation if the value stays
     /// wrong.
-    pub(super) async fn until(&self, count: &Count, expected: u64) -> Result<(), String> {
+    pub(super) async fn until(&self, count: &Count, expected: u64) -> Result<(), LivenessFailure> {
         self.until_within(count, &(expected..=expected)).await
     }
 
@@ -259,7 +268,7 @@ impl Client<'_> {
         &self,
         count: &Count,
         expected: &RangeInclusive<u64>,
-    ) -> Result<(), String> {
+    ) -> Result<(), LivenessFailure> {
         let deadline = Instant::now() + self.catch_up_max;
         let mut last = None;
         while Instant::now() < deadline {
@@ -269,7 +278,7 @@ impl Client<'_> {
             }
             sleep(PAUSE).await;
         }
-        let found = last.ok_or_else(|| format!("cannot read the number of {}", count.what))?;
+        let found = last.ok_or(LivenessFailure::CountUnreadable { what: count.what })?;
         self.record_difference(count, found, expected);
         Ok(())
     }

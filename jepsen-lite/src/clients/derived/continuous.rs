@@ -15,7 +15,10 @@ use oteld_types::Window;
 use serde_json::json;
 
 use super::client::{Client, Count, POD_SERIES, Span};
-use super::{DAY, DELETION, MINUTE, ROLLUPS, RULES, SAMPLING, SERVICES, deletion, rules};
+use super::{
+    DAY, DELETION, LivenessFailure, MINUTE, ROLLUPS, RULES, SAMPLING, SERVICES, deletion, describe_failures,
+    rules,
+};
 use crate::clients::{Phase, Shared};
 
 const CHURN: &str = "churn";
@@ -50,17 +53,17 @@ pub(in crate::clients) async fn run(shared: &Shared, time: Duration) -> Vec<Stri
         deletions(Replay::new(client(DELETION), time, DELETION_ROUND)),
         evaluate_rules(client(RULES), start..start + time.as_nanos() as u64 + HOUR),
     );
-    <[Result<(), String>; 5]>::from(outcomes).into_iter().filter_map(Result::err).collect()
+    describe_failures::<5>(outcomes.into())
 }
 
 /// Removes the rules in the end, because replicas that keep receiving samples could not be compared.
-async fn evaluate_rules(client: Client<'_>, time_unix_nano: Range<u64>) -> Result<(), String> {
+async fn evaluate_rules(client: Client<'_>, time_unix_nano: Range<u64>) -> Result<(), LivenessFailure> {
     rules::run(client, time_unix_nano).await?;
     client.change(CHANGE_RULES_PATH, json!({ "tenant": client.tenant, "prune": true })).await
 }
 
 /// Replaces a quarter of the series with every scrape.
-async fn churn(client: Client<'_>) -> Result<(), String> {
+async fn churn(client: Client<'_>) -> Result<(), LivenessFailure> {
     let mut first = 0;
     loop {
         let time = client.shared.env.clock.now_unix_nanos() / SECOND * SECOND;
@@ -75,7 +78,7 @@ async fn churn(client: Client<'_>) -> Result<(), String> {
     }
 }
 
-async fn rollups(mut replay: Replay<'_>) -> Result<(), String> {
+async fn rollups(mut replay: Replay<'_>) -> Result<(), LivenessFailure> {
     let client = replay.client;
     let midnight = (client.shared.run.start_unix_nano / DAY + 1) * DAY;
     let days = (midnight - replay.first.start_unix_nano()) / DAY + 1;
@@ -97,7 +100,7 @@ async fn rollups(mut replay: Replay<'_>) -> Result<(), String> {
 }
 
 /// Has each window sampled, which must keep the failed traces and the statistics of all.
-async fn tail_sampling(mut replay: Replay<'_>) -> Result<(), String> {
+async fn tail_sampling(mut replay: Replay<'_>) -> Result<(), LivenessFailure> {
     let client = replay.client;
     while let Some(window) = replay.next().await {
         replay.write_spans(window).await?;
@@ -114,7 +117,7 @@ async fn tail_sampling(mut replay: Replay<'_>) -> Result<(), String> {
 }
 
 /// Deletes the failed spans of each window.
-async fn deletions(mut replay: Replay<'_>) -> Result<(), String> {
+async fn deletions(mut replay: Replay<'_>) -> Result<(), LivenessFailure> {
     let client = replay.client;
     while let Some(window) = replay.next().await {
         replay.write_spans(window).await?;
@@ -185,7 +188,7 @@ impl<'a> Replay<'a> {
     }
 
     /// Writes the spans of the current window, and lets those of the oldest one expire.
-    async fn write_spans(&self, window: Window) -> Result<(), String> {
+    async fn write_spans(&self, window: Window) -> Result<(), LivenessFailure> {
         let client = self.client;
         let span = |number: u64| Span {
             id: self.rounds * WINDOW_SPANS + number,

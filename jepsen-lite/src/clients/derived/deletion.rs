@@ -7,7 +7,7 @@ use oteld_types::Window;
 use serde_json::{Value, json};
 
 use super::client::{ALL_TIMES, Client, Count, Span, spans_path};
-use super::{MINUTE, TODAY};
+use super::{LivenessFailure, MINUTE, TODAY};
 
 /// The number of spans per round. Every other one has failed, and is deleted.
 const ROUND_SPANS: u64 = 8;
@@ -15,7 +15,7 @@ const ROUND_SPANS: u64 = 8;
 const ERASURE_MAX: Duration = Duration::from_mins(5);
 
 /// Writes spans and deletes half of them, round after round. Earlier rounds are sent again, as by a slow retry.
-pub(super) async fn run(client: Client<'_>) -> Result<(), String> {
+pub(super) async fn run(client: Client<'_>) -> Result<(), LivenessFailure> {
     let start = |round: u64| TODAY - 6 * Window::NANOS + round * 30 * MINUTE;
     let spans = |round: u64| {
         let ids = round * ROUND_SPANS + 1..=(round + 1) * ROUND_SPANS;
@@ -45,7 +45,7 @@ pub(super) async fn run(client: Client<'_>) -> Result<(), String> {
     Ok(())
 }
 
-pub(super) async fn until_erased(client: Client<'_>) -> Result<(), String> {
+pub(super) async fn until_erased(client: Client<'_>) -> Result<(), LivenessFailure> {
     let pending = |body: &Value| {
         let is_pending =
             |of: &&Value| of["pending_nodes"] != json!([]) || of["unreachable_nodes"] != json!([]);

@@ -19,6 +19,8 @@ use serde_json::json;
 
 use self::client::{ALL_TIMES, Client, Count, Span};
 use super::Shared;
+use super::backup::BackupError;
+use super::exchange::{HttpResponse, RequestError};
 
 /// The start of the simulation, which is midnight.
 const TODAY: u64 = SIMULATION_EPOCH_NANOS;
@@ -40,6 +42,21 @@ const SAMPLED_SPANS: u64 = 4 * SAMPLED_WINDOWS;
 const SETTLED_WINDOWS: u64 = 8;
 const SETTLED_END: u64 = TODAY - 3 * Window::NANOS;
 
+/// The reason a workload could not finish. A wrong value is instead recorded as a violation.
+#[derive(Debug, thiserror::Error)]
+enum LivenessFailure {
+    #[error("cannot post to {path}: {last:?}")]
+    NotAcknowledged { path: String, last: Result<HttpResponse, RequestError> },
+    #[error("cannot read the number of {what}")]
+    CountUnreadable { what: &'static str },
+    #[error("cannot back up: the settings were not acknowledged during the faults")]
+    SettingsNotAcknowledged,
+    #[error(transparent)]
+    Backup(#[from] BackupError),
+    #[error("cannot read the restored rows of tenant {tenant}")]
+    RestoredRowsUnreadable { tenant: &'static str },
+}
+
 /// Runs the workloads until the faults have ended and all jobs have caught up. Returns the liveness failures.
 pub(super) async fn run(shared: &Shared) -> Vec<String> {
     let catch_up_max = shared.plan.recover_max;
@@ -54,11 +71,15 @@ pub(super) async fn run(shared: &Shared) -> Vec<String> {
         rules::run(client(RULES), TODAY..TODAY + 60 * MINUTE),
         restored::run(client(RULES))
     );
-    <[Result<(), String>; 6]>::from(outcomes).into_iter().filter_map(Result::err).collect()
+    describe_failures::<6>(outcomes.into())
+}
+
+fn describe_failures<const N: usize>(outcomes: [Result<(), LivenessFailure>; N]) -> Vec<String> {
+    outcomes.into_iter().filter_map(Result::err).map(|failure| failure.to_string()).collect()
 }
 
 /// Counts the points of two days, of which the second keeps receiving late ones.
-async fn rollups(client: Client<'_>) -> Result<(), String> {
+async fn rollups(client: Client<'_>) -> Result<(), LivenessFailure> {
     let count = Count::of_rollups();
     client.write_points(TODAY - 3 * DAY).await?;
     client.write_points(TODAY - 2 * DAY).await?;
@@ -81,7 +102,7 @@ async fn rollups(client: Client<'_>) -> Result<(), String> {
 }
 
 /// Keeps adding late spans to a few minutes.
-async fn statistics(client: Client<'_>) -> Result<(), String> {
+async fn statistics(client: Client<'_>) -> Result<(), LivenessFailure> {
     let settled = |id| Span { id, start_unix_nano: SETTLED_END - id * Window::NANOS, has_failed: false };
     client.write_spans(&Vec::from_iter((1..=SETTLED_WINDOWS).map(settled))).await?;
     let mut spans = SETTLED_WINDOWS;
@@ -95,7 +116,7 @@ async fn statistics(client: Client<'_>) -> Result<(), String> {
 }
 
 /// Has old windows sampled, which must keep the failed traces and the statistics of all.
-async fn tail_sampling(client: Client<'_>) -> Result<(), String> {
+async fn tail_sampling(client: Client<'_>) -> Result<(), LivenessFailure> {
     let start = |id: u64| TODAY - (2 + id / 4) * Window::NANOS + (30 + id % 4) * MINUTE;
     let span = |id| Span { id: id + 1, start_unix_nano: start(id), has_failed: id % 4 == 0 };
     client.write_spans(&Vec::from_iter((0..SAMPLED_SPANS).map(span))).await?;
@@ -115,7 +136,7 @@ async fn check_sampling(client: Client<'_>) {
     client.check(&Count::of_statistics(ALL_TIMES), SAMPLED_SPANS).await;
 }
 
-async fn until_sampled(client: Client<'_>) -> Result<(), String> {
+async fn until_sampled(client: Client<'_>) -> Result<(), LivenessFailure> {
     client.until(&Count::of_spans(ALL_TIMES), SAMPLED_WINDOWS).await?;
     client.until(&Count::of_failed_spans(ALL_TIMES), SAMPLED_WINDOWS).await?;
     client.until(&Count::of_statistics(ALL_TIMES), SAMPLED_SPANS).await?;

@@ -13,8 +13,8 @@ use tokio::time::sleep;
 
 use super::client::{ALL_TIMES, Client, Count, PAUSE, spans_path};
 use super::{
-    ROLLUPS, RULES, SAMPLING, SETTLED_END, SETTLED_WINDOWS, STATISTICS, TODAY, check_sampling, rules,
-    until_sampled,
+    LivenessFailure, ROLLUPS, RULES, SAMPLING, SETTLED_END, SETTLED_WINDOWS, STATISTICS, TODAY,
+    check_sampling, rules, until_sampled,
 };
 use crate::clients::backup::{self, Selection};
 use crate::clients::{Front, Phase, Shared};
@@ -29,11 +29,11 @@ type Rows = BTreeSet<(&'static str, u64)>;
 
 /// Restores two backups, if there are clusters for them. The first overlaps the initial work of the jobs. The second has
 /// their results, of which its restore omits some.
-pub(super) async fn run(source: Client<'_>) -> Result<(), String> {
+pub(super) async fn run(source: Client<'_>) -> Result<(), LivenessFailure> {
     let [first, second] = &source.shared.targets.empty_clusters[..] else { return Ok(()) };
     while source.writes.borrow().configured != [ROLLUPS, SAMPLING, RULES].into() {
         if !source.pause().await {
-            return Err("cannot back up: the settings were not acknowledged during the faults".to_owned());
+            return Err(LivenessFailure::SettingsNotAcknowledged);
         }
     }
     let delay = |range_ms| Duration::from_millis(source.shared.env.random.in_range(range_ms));
@@ -67,7 +67,7 @@ async fn round_trip(
     delay: Duration,
     target: &Front,
     select: impl Fn(&SegmentFile) -> Vec<Selection>,
-) -> Result<(), String> {
+) -> Result<(), LivenessFailure> {
     let shared = source.shared;
     sleep(delay).await;
     let required = source.writes.borrow().acknowledged.clone();
@@ -91,7 +91,7 @@ async fn round_trip(
     Ok(())
 }
 
-async fn rollups(client: Client<'_>, bounds: &RowBounds) -> Result<(), String> {
+async fn rollups(client: Client<'_>, bounds: &RowBounds) -> Result<(), LivenessFailure> {
     let path = Count::promql("points", "load%5B5d%5D", TODAY).path + "&resolution=raw";
     let points = bounds.count_rows(client, &path, point_rows).await?;
     watch(client, &Count::of_rollups(), &(points..=points)).await;
@@ -104,7 +104,7 @@ async fn rollups(client: Client<'_>, bounds: &RowBounds) -> Result<(), String> {
     client.until(&Count::of_rollups(), points).await
 }
 
-async fn statistics(client: Client<'_>, bounds: &RowBounds) -> Result<(), String> {
+async fn statistics(client: Client<'_>, bounds: &RowBounds) -> Result<(), LivenessFailure> {
     let spans = bounds.count_rows(client, &spans_path(ALL_TIMES), span_rows).await?;
     // A later snapshot can have the counts of spans that an earlier one lacks, and stored counts never decrease.
     let counted = spans..=bounds.rows_max(client).max(spans);
@@ -120,7 +120,7 @@ async fn statistics(client: Client<'_>, bounds: &RowBounds) -> Result<(), String
 }
 
 /// All spans were acknowledged before the backup, so the expected values are those of the source cluster.
-async fn tail_sampling(client: Client<'_>) -> Result<(), String> {
+async fn tail_sampling(client: Client<'_>) -> Result<(), LivenessFailure> {
     for _ in 0..CHECKS {
         check_sampling(client).await;
         sleep(PAUSE).await;
@@ -154,10 +154,9 @@ impl RowBounds {
         client: Client<'_>,
         path: &str,
         rows_of: fn(&Value) -> Option<Vec<u64>>,
-    ) -> Result<u64, String> {
+    ) -> Result<u64, LivenessFailure> {
         let rows = client.read(path).await.as_ref().and_then(rows_of);
-        let rows =
-            rows.ok_or_else(|| format!("cannot read the restored rows of tenant {}", client.tenant))?;
+        let rows = rows.ok_or(LivenessFailure::RestoredRowsUnreadable { tenant: client.tenant })?;
         let found = Rows::from_iter(rows.iter().map(|row| (client.tenant, *row)));
         if let Some((_, row)) = self.required.difference(&found).find(|(tenant, _)| *tenant == client.tenant)
         {

@@ -8,7 +8,7 @@ use oteld_types::Window;
 use serde_json::{Value, json};
 
 use super::client::{Client, Count, first_sample};
-use super::{MINUTE, SERVICES};
+use super::{LivenessFailure, MINUTE, SERVICES};
 use crate::history::evidence;
 
 const RULES_PATH: &str = "/api/v1/rules";
@@ -18,7 +18,7 @@ const PENDING: Duration = Duration::from_secs(3);
 
 /// Evaluates the rules every second. Each recorded sample must have all points, `AllPoints` must fire and never resolve,
 /// and `MissingPoints`, which is true only of a partial result, must never fire. The run is within `time_unix_nano`.
-pub(super) async fn run(client: Client<'_>, time_unix_nano: Range<u64>) -> Result<(), String> {
+pub(super) async fn run(client: Client<'_>, time_unix_nano: Range<u64>) -> Result<(), LivenessFailure> {
     let Range { start, end } = time_unix_nano;
     client.write_points(start - Window::NANOS).await?;
     let pending = format!("{}s", PENDING.as_secs());
@@ -49,26 +49,37 @@ pub(super) async fn run(client: Client<'_>, time_unix_nano: Range<u64>) -> Resul
     client.until(&Count::promql("samples of a false alert", &query, end), 0).await
 }
 
+/// An alert state that the rules cannot produce. Its text continues a sentence about the tenant.
+#[derive(Debug, thiserror::Error)]
+enum AlertViolation<'a> {
+    #[error("has the alert states {0:?}")]
+    States(Vec<Option<&'a str>>),
+    #[error("has an alert that stopped firing")]
+    StoppedFiring,
+    #[error("fires an alert that is active only since {active_at}")]
+    FiredEarly { active_at: &'a str },
+}
+
 /// Checks the state that a front reports. `fired` is the time of the earliest evaluation in which `AllPoints` was seen
 /// firing. A front may lag behind that evaluation.
-fn check_alerts(
+fn check_alerts<'a>(
     client: Client<'_>,
-    group: &GroupStatus,
+    group: &'a GroupStatus,
     fired: &mut Option<SystemTime>,
-) -> Result<(), String> {
+) -> Result<(), AlertViolation<'a>> {
     // A front without a state reports the year 1.
     let Ok(evaluated) = humantime::parse_rfc3339(&group.last_evaluation) else { return Ok(()) };
     if !matches!(states(group)[..], [None, Some(_), Some("inactive")]) {
-        return Err(format!("has the alert states {:?}", states(group)));
+        return Err(AlertViolation::States(states(group)));
     }
     let all_points = &group.rules[1];
     let has_fired = fired.is_some_and(|fired| fired < evaluated);
     let mut alerts = all_points.alerting.iter().flat_map(|rule| &rule.alerts);
     let Some(alert) = alerts.find(|alert| alert.state == "firing") else {
-        return if has_fired { Err("has an alert that stopped firing".to_owned()) } else { Ok(()) };
+        return if has_fired { Err(AlertViolation::StoppedFiring) } else { Ok(()) };
     };
     if !humantime::parse_rfc3339(&alert.active_at).is_ok_and(|active| active + PENDING <= evaluated) {
-        return Err(format!("fires an alert that is active only since {}", alert.active_at));
+        return Err(AlertViolation::FiredEarly { active_at: &alert.active_at });
     }
     if !has_fired {
         *fired = Some(evaluated);
@@ -79,7 +90,7 @@ fn check_alerts(
 }
 
 /// Waits until all rules succeed, `AllPoints` is the only active alert, and a new sample has all points.
-pub(super) async fn until_evaluated(client: Client<'_>) -> Result<(), String> {
+pub(super) async fn until_evaluated(client: Client<'_>) -> Result<(), LivenessFailure> {
     let of = |body: &Value| {
         let group = group_of(body)?;
         let is_healthy = group.rules.iter().all(|rule| rule.health == "ok");

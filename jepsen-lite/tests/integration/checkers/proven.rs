@@ -163,6 +163,6 @@ fn truncated_history_is_inconclusive_but_keeps_violations() {
 #[test]
 fn missing_history_gives_a_readable_error() {
     let dir = tempfile::tempdir().unwrap();
-    let error = judge(dir.path()).unwrap_err();
+    let error = judge(dir.path()).unwrap_err().to_string();
     assert!(error.starts_with("cannot read the history ") && error.contains(NAME), "{error}");
 }
