@@ -226,7 +226,7 @@ async fn token_lifecycle_survives_meta_outage_without_leaks() {
         assert!(audit.contains(part) && !audit.contains("leaked-password"), "{part}: {audit}");
     }
     for (text, file) in [("was revoked", "front-2.audit"), ("leaked-password", "front-2/meta")] {
-        until("the front has saved it", async || cluster.files_with(text).find(file).ok_or(file.to_owned()))
+        until("the front has saved it", async || cluster.files_with(text).find(file).ok_or(file.into()))
             .await;
     }
 

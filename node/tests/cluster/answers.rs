@@ -12,6 +12,7 @@ use tempfile::TempDir;
 use crate::dev::{Ports, terminate, until_ready};
 use crate::process::{PATIENCE, Process};
 use crate::send::{Front, now, post};
+use crate::unexpected::Unexpected;
 
 /// A test case: input data and queries over it. `node/tests/answers/README.md` documents the syntax.
 #[derive(Deserialize)]
@@ -215,23 +216,23 @@ impl World {
     ///
     /// # Errors
     /// Describes the actual and expected results if they differ.
-    async fn expect(&self, question: &Question) -> Result<(), String> {
+    async fn expect(&self, question: &Question) -> Result<(), Unexpected> {
         let (path, asked, parameters) = self.url(question);
         let url = format!("{}{path}", self.front.query);
         let request = self.front.http.get(url).query(&parameters).header("x-scope-orgid", &self.tenant);
-        let answer = request.send().await.map_err(|error| error.to_string())?;
+        let answer = request.send().await?;
         let status = answer.status();
-        let body = answer.text().await.map_err(|error| error.to_string())?;
+        let body = answer.text().await?;
         if let Some(wanted) = &question.refused {
             let is_refused = status.is_client_error() && body.contains(wanted);
             return if is_refused {
                 Ok(())
             } else {
-                Err(format!("{asked}\n    got {status} {body}\n    wanted a refusal: {wanted}"))
+                Err(format!("{asked}\n    got {status} {body}\n    wanted a refusal: {wanted}").into())
             };
         }
         if !status.is_success() {
-            return Err(format!("{asked}\n    got {status} {body}"));
+            return Err(format!("{asked}\n    got {status} {body}").into());
         }
         let body: Json = serde_json::from_str(&body).unwrap_or(Json::String(body));
         let (got, wanted) = if let Some(wanted) = &question.is {
@@ -261,7 +262,7 @@ impl World {
         if is_same(&got, &wanted) {
             Ok(())
         } else {
-            Err(format!("{asked}\n    got    {got}\n    wanted {wanted}"))
+            Err(format!("{asked}\n    got    {got}\n    wanted {wanted}").into())
         }
     }
 

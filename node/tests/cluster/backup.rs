@@ -46,9 +46,7 @@ async fn backups_stay_incremental_across_moves_and_report_gaps() {
 
     cluster.join("a");
     until("the node has joined", async || {
-        Some(front.ctl("node drain storage-1 --no-wait"))
-            .filter(|(status, _)| *status == 0)
-            .ok_or_else(String::new)
+        Some(front.ctl("node drain storage-1 --no-wait")).filter(|(status, _)| *status == 0).ok_or("".into())
     })
     .await;
     for number in 0..4 {
@@ -122,7 +120,7 @@ async fn last_backup_before_total_loss_is_kept() {
     until("the loss is accepted", async || {
         match (front.ctl("shards accept-loss --yes"), front.ctl("cluster status")) {
             (_, (0, _)) => Ok(()),
-            ((_, accepted), (_, status)) => Err(accepted + &status),
+            ((_, accepted), (_, status)) => Err((accepted + &status).into()),
         }
     })
     .await;
@@ -190,7 +188,7 @@ async fn a_restore_selects_rows_and_continues_past_corrupt_files() {
         let time = metrics
             .lines()
             .find_map(|line| line.strip_prefix("oteld_backup_last_success_timestamp_seconds "));
-        if time.unwrap().parse::<u64>().unwrap() >= today { Ok(()) } else { Err(metrics) }
+        if time.unwrap().parse::<u64>().unwrap() >= today { Ok(()) } else { Err(metrics.into()) }
     })
     .await;
 

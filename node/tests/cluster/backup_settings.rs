@@ -145,7 +145,7 @@ async fn restored_cluster_has_the_settings_and_secrets_of_its_source() {
     assert!(!found.to_string().contains("ann@") && !found.to_string().contains("swordfish"), "{found}");
     until("the rules are loaded", async || {
         let (_, rules) = new.ctl(&format!("--token {ADMIN_TOKEN} --tenant shop rules list"));
-        if rules.contains("ShopIsDown") { Ok(()) } else { Err(rules) }
+        if rules.contains("ShopIsDown") { Ok(()) } else { Err(rules.into()) }
     })
     .await;
     assert!(

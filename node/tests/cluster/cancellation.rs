@@ -33,7 +33,7 @@ async fn queries_that_time_out_release_their_permits() {
         let held =
             Vec::from_iter(metrics.lines().filter(|line| line.starts_with("oteld_query_memory_bytes")));
         let is_released = !held.is_empty() && held.iter().all(|line| line.ends_with(" 0"));
-        if is_released { Ok(()) } else { Err(format!("{held:?}")) }
+        if is_released { Ok(()) } else { Err(format!("{held:?}").into()) }
     })
     .await;
 }

@@ -75,7 +75,7 @@ async fn a_partial_result_fails_and_other_warnings_do_not() {
     for command in [LINES, "query traceql {}", "query promql load", "query --explain promql load", "errors"] {
         until(command, async || match cluster.front(1).ctl(command) {
             (3, text) if text.contains("warning: partial result: ") => Ok(()),
-            (status, text) => Err(format!("exit status {status}: {text}")),
+            (status, text) => Err(format!("exit status {status}: {text}").into()),
         })
         .await;
     }

@@ -35,7 +35,7 @@ pub(crate) async fn single_node(dir: &Path, settings: &[&str]) -> (Process, Fron
         let response = front.http.get(format!("{}/readyz", front.query)).send().await;
         response
             .and_then(reqwest::Response::error_for_status)
-            .map_err(|error| format!("{error}: {}", process.output()))
+            .map_err(|error| format!("{error}: {}", process.output()).into())
     })
     .await;
     (process, front)
@@ -88,7 +88,7 @@ impl Front {
             let compared = self.ask("/api/v1/admin/shards/compare", &all).await?;
             let shards = compared.as_array().unwrap();
             if shards.iter().any(|shard| shard["equal"] != true) {
-                return Err(compared.to_string());
+                return Err(compared.to_string().into());
             }
             Ok(shards.iter().map(|shard| &shard["replicas"][0]).fold((0, 0_u128), |(rows, sum), replica| {
                 let hash = u128::from_str_radix(replica["hash"].as_str().unwrap(), 16).unwrap();

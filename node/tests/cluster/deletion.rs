@@ -11,6 +11,7 @@ use crate::ctl::{has_otelctl, segment_files, single_node};
 use crate::harness::Cluster;
 use crate::process::{PATIENCE, until, until_within};
 use crate::send::{Export, Front, Way, logs, metrics, now, spans};
+use crate::unexpected::Unexpected;
 
 const WINDOW_NANOS: u64 = 7200 * 1_000_000_000;
 const DAY_NANOS: u64 = 12 * WINDOW_NANOS;
@@ -106,7 +107,7 @@ async fn secret_leaves_all_queries_disks_and_backups_and_never_returns() {
     cluster.equal_replicas().await;
     until("all signals are tiered", async || match segments_with_secret(&bucket) {
         found if found.len() >= 3 => Ok(()),
-        found => Err(format!("{found:?}")),
+        found => Err(format!("{found:?}").into()),
     })
     .await;
     cluster.front(1).expect_ctl(&format!("backup {backups}"), 0, &[]);
@@ -148,7 +149,7 @@ async fn secret_leaves_all_queries_disks_and_backups_and_never_returns() {
     // A catch-up that fails leaves its snapshot, which pins its files for three minutes.
     until_within(6 * PATIENCE, "the deletions are erased", async || {
         let (_, table) = front.ctl("delete status");
-        if table.matches(" erased ").count() == 3 { Ok(()) } else { Err(table) }
+        if table.matches(" erased ").count() == 3 { Ok(()) } else { Err(table.into()) }
     })
     .await;
     assert_eq!(cluster.files_with(SECRET), "");
@@ -194,11 +195,8 @@ async fn retention_rule_deletes_only_old_selected_rows() {
     assert_eq!(front.log_count(LINES).await, Ok(3.0));
     front.expect_ctl(&format!("{add} --yes"), 0, &["rule 1"]);
     until("the rule applies", async || {
-        front.log_count(LINES).await.and_then(
-            |count| {
-                if count == 2.0 { Ok(()) } else { Err(count.to_string()) }
-            },
-        )
+        let count = front.log_count(LINES).await?;
+        if count == 2.0 { Ok(()) } else { Err(count.to_string().into()) }
     })
     .await;
     front.expect_ctl("retention rule list", 0, &["after 3d"]);
@@ -242,7 +240,7 @@ async fn rollups_lose_the_deleted_series_and_become_current_again() {
         if body["warnings"].is_null() {
             Ok(body["data"]["result"][0]["value"][1].clone())
         } else {
-            Err(body.to_string())
+            Err(Unexpected::Observed(body.to_string()))
         }
     };
     assert_eq!(count("auto").await, Ok(json!("96")));
@@ -253,7 +251,7 @@ async fn rollups_lose_the_deleted_series_and_become_current_again() {
     );
     until("the raw points expire", async || match count("raw").await? {
         Value::Null => Ok(()),
-        found => Err(found.to_string()),
+        found => Err(found.to_string().into()),
     })
     .await;
     assert_eq!(count("auto").await, Ok(json!("96")));

@@ -64,7 +64,7 @@ pub(crate) async fn until_ready(mut process: Process) -> Process {
             panic!("it ended with {status}: {}", process.output());
         }
         let output = process.output();
-        if output.contains("oteld is ready") { Ok(()) } else { Err(output) }
+        if output.contains("oteld is ready") { Ok(()) } else { Err(output.into()) }
     })
     .await;
     process
@@ -74,7 +74,8 @@ pub(crate) async fn until_ready(mut process: Process) -> Process {
 pub(crate) async fn terminate(mut process: Process) -> String {
     let started = Instant::now();
     process.terminate();
-    let status = until("oteld dev ends", async || process.ended().ok_or_else(|| process.output())).await;
+    let status =
+        until("oteld dev ends", async || process.ended().ok_or_else(|| process.output().into())).await;
     assert!(status.success(), "{status}: {}", process.output());
     assert!(started.elapsed().as_secs() < 15, "it took {:?} to stop", started.elapsed());
     process.output()
@@ -102,7 +103,7 @@ async fn dev_cluster_starts_stops_and_keeps_its_data() {
     // A second process refuses to use the locked data directory and reports why.
     let mut second = Ports::free().begin(&data, &dir.path().join("second.log"));
     let status =
-        until("the second process ends", async || second.ended().ok_or_else(|| second.output())).await;
+        until("the second process ends", async || second.ended().ok_or_else(|| second.output().into())).await;
     assert!(!status.success());
     assert!(second.output().contains("is in use by another process"), "{}", second.output());
 
@@ -119,7 +120,7 @@ async fn dev_cluster_starts_stops_and_keeps_its_data() {
         if nodes == 3.0 && logs > 0.0 && traced {
             Ok(())
         } else {
-            Err(format!("{nodes} nodes, {logs} logs, {services}"))
+            Err(format!("{nodes} nodes, {logs} logs, {services}").into())
         }
     })
     .await;
@@ -132,10 +133,10 @@ async fn dev_cluster_starts_stops_and_keeps_its_data() {
     assert_eq!(complaints(&output), Vec::<String>::new(), "nothing to complain of");
 
     let mut fewer = Process::start(&["dev", "--nodes", "2", "--data-dir", data.to_str().unwrap()], &log);
-    until("fewer nodes are refused", async || fewer.ended().ok_or_else(|| fewer.output())).await;
+    until("fewer nodes are refused", async || fewer.ended().ok_or_else(|| fewer.output().into())).await;
     assert!(fewer.output().contains("holds 3 storage nodes"), "{}", fewer.output());
     let mut wrong = Process::start(&["dev", "--otlp-grpc", "nonsense"], &log);
-    until("a wrong address is refused", async || wrong.ended().ok_or_else(|| wrong.output())).await;
+    until("a wrong address is refused", async || wrong.ended().ok_or_else(|| wrong.output().into())).await;
     assert!(wrong.output().contains("--otlp-grpc"), "{}", wrong.output());
 
     let process = ports.start(&data, &log).await;
@@ -154,7 +155,8 @@ async fn failed_first_start_does_not_shrink_the_dev_cluster() {
     let ports = Ports::free();
     let taken = std::net::TcpListener::bind(("127.0.0.1", ports.node)).unwrap();
     let mut process = ports.begin(&data, &dir.path().join("first.log"));
-    let status = until("oteld dev ends", async || process.ended().ok_or_else(|| process.output())).await;
+    let status =
+        until("oteld dev ends", async || process.ended().ok_or_else(|| process.output().into())).await;
     assert!(!status.success() && process.output().contains("--node-port"), "{}", process.output());
     drop(taken);
 
@@ -169,7 +171,8 @@ async fn invalid_option_leaves_no_dev_directories() {
     let arguments = Ports::free().arguments(&data);
     let arguments = Vec::from_iter(arguments.iter().map(String::as_str).chain(["--retention=soon"]));
     let mut process = Process::start(&arguments, &dir.path().join("log"));
-    let status = until("oteld dev ends", async || process.ended().ok_or_else(|| process.output())).await;
+    let status =
+        until("oteld dev ends", async || process.ended().ok_or_else(|| process.output().into())).await;
     assert!(!status.success() && process.output().contains("retention"), "{}", process.output());
     assert!(!data.exists());
 }

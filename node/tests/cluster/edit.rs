@@ -89,7 +89,7 @@ async fn traceql_rules_fire_and_pruning_keeps_the_alerts_of_users() {
         let alerts = front.ask("/api/v1/alerts", &[]).await?;
         let firing =
             alerts["data"]["alerts"].as_array().unwrap().iter().find(|alert| alert["state"] == "firing");
-        firing.cloned().ok_or_else(|| alerts.to_string())
+        firing.cloned().ok_or_else(|| alerts.to_string().into())
     })
     .await;
     assert_eq!(alert["labels"], json!({ "alertname": "A", "service_name": "shop" }));

@@ -100,7 +100,7 @@ async fn slow_queries_are_logged_once_for_any_outcome() {
 
     let output = until("the cancelled query is logged", async || {
         let output = cluster.fronts[0].output();
-        if output.contains("status=499") { Ok(output) } else { Err(output) }
+        if output.contains("status=499") { Ok(output) } else { Err(output.into()) }
     })
     .await;
     let lines: Vec<_> = output.lines().filter(|line| line.contains("slow query")).collect();

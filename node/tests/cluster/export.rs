@@ -72,7 +72,7 @@ async fn export_has_every_field_and_survives_an_import() {
     cluster.equal_replicas().await;
     until("the rows are tiered", async || match segment_files(&bucket) {
         found if found.len() >= 3 => Ok(()),
-        found => Err(format!("{found:?}")),
+        found => Err(format!("{found:?}").into()),
     })
     .await;
     export_all(cluster.front(2), &first, "--format otlp");

@@ -13,6 +13,7 @@ use tempfile::TempDir;
 use crate::ctl::{has_otelctl, segment_files, single_node};
 use crate::process::{Process, until};
 use crate::send::{Front, Way, logs, metrics, spans};
+use crate::unexpected::Unexpected;
 
 const SECOND: u64 = 1_000_000_000;
 /// 2025-01-01T00:00:00Z.
@@ -63,7 +64,7 @@ fn backup_arguments(dir: &Path) -> String {
 }
 
 /// Evaluates PromQL or LogQL at the end of the day of the rows.
-async fn value(front: &Front, api: &str, query: &str) -> Result<Value, String> {
+async fn value(front: &Front, api: &str, query: &str) -> Result<Value, Unexpected> {
     let time = (START_SECONDS + 86_400).to_string();
     let body = front.ask(&format!("/{api}/api/v1/query"), &[("query", query), ("time", &time)]).await?;
     Ok(body["data"]["result"][0]["value"][1].clone())
@@ -72,7 +73,7 @@ async fn value(front: &Front, api: &str, query: &str) -> Result<Value, String> {
 async fn until_value(front: &Front, api: &str, query: &str, expected: Value) {
     until(query, async || {
         let found = value(front, api, query).await?;
-        (found == expected).then_some(()).ok_or(found.to_string())
+        (found == expected).then_some(()).ok_or(found.to_string().into())
     })
     .await;
 }
@@ -92,7 +93,7 @@ async fn check(front: &Front) {
     front.expect_ctl("tenant list", 0, &["shop"]);
     until("the rules are loaded", async || {
         let rules = front.ask("/api/v1/rules", &[]).await?.to_string();
-        rules.contains("ShopIsDown").then_some(()).ok_or(rules)
+        rules.contains("ShopIsDown").then_some(()).ok_or(rules.into())
     })
     .await;
 }
@@ -140,14 +141,14 @@ async fn write_files_of_this_version() {
         let status = front.ask("/api/v1/rollups", &[]).await?;
         let resolution = &status["resolutions"][0];
         let is_built = resolution["days"].as_u64() >= Some(1) && resolution["pending_days"] == json!([]);
-        is_built.then_some(()).ok_or(status.to_string())
+        is_built.then_some(()).ok_or(status.to_string().into())
     })
     .await;
     front.expect_ctl("retention set metrics 2d --yes", 0, &[]);
     until("all rows are tiered", async || {
         front.digest().await;
         let local = segment_files(&dir.join("node"));
-        local.is_empty().then_some(()).ok_or(format!("{local:?}"))
+        local.is_empty().then_some(()).ok_or(format!("{local:?}").into())
     })
     .await;
 

@@ -101,8 +101,7 @@ impl Node {
         self.start();
         let mut process = self.process.take().unwrap();
         let status =
-            until(&format!("{} exits", self.name), async || process.ended().ok_or("it runs".to_owned()))
-                .await;
+            until(&format!("{} exits", self.name), async || process.ended().ok_or("it runs".into())).await;
         assert_eq!(status.code(), Some(1), "{}", process.output());
         process.output()
     }
@@ -118,7 +117,7 @@ impl Node {
         until(&format!("{} ends", self.name), async || match process.ended() {
             Some(status) if status.success() => Ok(()),
             Some(status) => panic!("{} ended with {status}", self.name),
-            None => Err("it runs".to_owned()),
+            None => Err("it runs".into()),
         })
         .await;
     }
@@ -159,10 +158,10 @@ impl Node {
         let http = client();
         let url = format!("{}/metrics", self.address.query);
         until(&format!("{} exports its metrics", self.name), async || {
-            let answer = http.get(&url).send().await.map_err(|error| error.to_string())?;
-            let text = answer.text().await.map_err(|error| error.to_string())?;
+            let answer = http.get(&url).send().await?;
+            let text = answer.text().await?;
             let missing = lines.iter().find(|line| !text.lines().any(|found| found == **line));
-            missing.map_or(Ok(()), |line| Err(format!("no line `{line}`")))
+            missing.map_or(Ok(()), |line| Err(format!("no line `{line}`").into()))
         })
         .await;
     }
@@ -172,10 +171,10 @@ impl Node {
         let http = client();
         let url = format!("{}/readyz", self.address.query);
         until(&format!("{} says why it is not ready", self.name), async || {
-            let answer = http.get(&url).send().await.map_err(|error| error.to_string())?;
+            let answer = http.get(&url).send().await?;
             let status = answer.status().as_u16();
-            let said = answer.text().await.map_err(|error| error.to_string())?;
-            if status == 503 && said.contains(text) { Ok(()) } else { Err(said) }
+            let said = answer.text().await?;
+            if status == 503 && said.contains(text) { Ok(()) } else { Err(said.into()) }
         })
         .await;
     }
@@ -188,10 +187,10 @@ impl Node {
             if let Some(status) = process.ended() {
                 panic!("{} ended with {status}:\n{}", self.name, process.output());
             }
-            let response = http.get(&url).send().await.map_err(|error| error.to_string())?;
+            let response = http.get(&url).send().await?;
             match response.status().as_u16() {
                 200 => Ok(()),
-                _ => Err(response.text().await.unwrap_or_default()),
+                _ => Err(response.text().await.unwrap_or_default().into()),
             }
         })
         .await;
@@ -239,11 +238,11 @@ impl Cluster {
     pub(crate) async fn equal_replicas(&self) {
         let url = format!("{}{COMPARE_PATH}?before_unix_nano={}", self.front(1).query, u64::MAX);
         until("the replicas hold the same rows", async || {
-            let answer = self.http.get(&url).send().await.map_err(|error| error.to_string())?;
-            let compared: Vec<ShardComparison> = answer.json().await.map_err(|error| error.to_string())?;
+            let answer = self.http.get(&url).send().await?;
+            let compared: Vec<ShardComparison> = answer.json().await?;
             match compared.iter().find(|shard| !shard.equal) {
                 None => Ok(()),
-                Some(differs) => Err(format!("{differs:?}")),
+                Some(differs) => Err(format!("{differs:?}").into()),
             }
         })
         .await;
@@ -292,8 +291,8 @@ impl Cluster {
         for front in &self.fronts {
             let url = format!("{}/healthz", front.address.query);
             until("the front answers", async || {
-                let answer = self.http.get(&url).send().await.map_err(|error| error.to_string())?;
-                if answer.status().is_success() { Ok(()) } else { Err(answer.status().to_string()) }
+                let answer = self.http.get(&url).send().await?;
+                if answer.status().is_success() { Ok(()) } else { Err(answer.status().to_string().into()) }
             })
             .await;
         }
@@ -327,12 +326,12 @@ impl Cluster {
     ) -> ClusterStatus {
         let url = format!("{}{CLUSTER_STATUS_PATH}", self.front(1).query);
         until(what, async || {
-            let response = self.http.get(&url).send().await.map_err(|error| error.to_string())?;
-            let status: ClusterStatus = response.json().await.map_err(|error| error.to_string())?;
+            let response = self.http.get(&url).send().await?;
+            let status: ClusterStatus = response.json().await?;
             if is_so(&status) {
                 Ok(status)
             } else {
-                Err(format!("{:?} {:?} {:?}", status.verdict, status.reasons, status.shards))
+                Err(format!("{:?} {:?} {:?}", status.verdict, status.reasons, status.shards).into())
             }
         })
         .await

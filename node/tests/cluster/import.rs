@@ -103,11 +103,11 @@ async fn import_survives_front_and_client_crashes() {
         )
     };
     let prints = async |process: &Process, text: &str| {
-        until(text, async || process.output().find(text).ok_or_else(|| process.output())).await
+        until(text, async || process.output().find(text).ok_or_else(|| process.output().into())).await
     };
     let killed = spawn();
     until("a checkpoint exists", async || {
-        checkpoints(dir.path()).checked_sub(1).ok_or_else(|| killed.output())
+        checkpoints(dir.path()).checked_sub(1).ok_or_else(|| killed.output().into())
     })
     .await;
     killed.kill();
@@ -119,7 +119,8 @@ async fn import_survives_front_and_client_crashes() {
     prints(&resumed, "retrying").await;
     cluster.fronts[0].start();
     cluster.all_ready().await;
-    let status = until("the import ends", async || resumed.ended().ok_or_else(|| resumed.output())).await;
+    let status =
+        until("the import ends", async || resumed.ended().ok_or_else(|| resumed.output().into())).await;
     assert!(status.success() && resumed.output().contains("20000 lines imported"), "{}", resumed.output());
     assert_eq!((count(cluster.front(2), "shop").await, checkpoints(dir.path())), (20_010.0, 0));
 }

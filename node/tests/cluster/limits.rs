@@ -53,7 +53,7 @@ async fn file_descriptor_usage_stays_bounded() {
     assert_eq!(lines().await.unwrap().len(), all, "during the storm");
     until("the bound is named", async || {
         let status = ports.front().ask("/api/v1/admin/cluster/status", &[]).await?.to_string();
-        if status.contains("listen.connections_max") { Ok(()) } else { Err(status) }
+        if status.contains("listen.connections_max") { Ok(()) } else { Err(status.into()) }
     })
     .await;
     drop(silent);

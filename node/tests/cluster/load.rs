@@ -108,7 +108,7 @@ impl Load {
         let from = self.acknowledged.load(Ordering::Relaxed);
         until(&format!("{more} acknowledgements {when}"), async || {
             let now = self.acknowledged.load(Ordering::Relaxed) - from;
-            if now >= more { Ok(()) } else { Err(format!("{now}")) }
+            if now >= more { Ok(()) } else { Err(format!("{now}").into()) }
         })
         .await;
     }
@@ -140,7 +140,7 @@ impl Load {
                 until(&format!("{path} has one result per writer {when}"), async || {
                     let body = front.ask(path, parameters).await?;
                     let results = body.pointer(pointer).and_then(|results| results.as_array()).map(Vec::len);
-                    (results == Some(WRITERS as usize)).then_some(()).ok_or(body.to_string())
+                    (results == Some(WRITERS as usize)).then_some(()).ok_or(body.to_string().into())
                 })
                 .await;
             }

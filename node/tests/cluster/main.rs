@@ -57,3 +57,4 @@ mod process;
 mod secure;
 mod send;
 mod show;
+mod unexpected;

@@ -44,7 +44,7 @@ async fn tiered_cluster(bucket: &Path) -> Cluster {
             .unwrap()
             .iter()
             .map(|object| object["nodes"].as_object().unwrap().len());
-        if references.sum::<usize>() == 9 { Ok(()) } else { Err(inventory.to_string()) }
+        if references.sum::<usize>() == 9 { Ok(()) } else { Err(inventory.to_string().into()) }
     })
     .await;
     cluster
@@ -84,7 +84,7 @@ async fn faulty_object_is_reported_repaired_restored_and_forgotten() {
     front.expect_ctl("storage forget --yes", 0, &["No object"]);
 
     objects.iter().for_each(|object| std::fs::remove_file(object).unwrap());
-    let warning = front.log_count(COUNT).await.unwrap_err();
+    let warning = front.log_count(COUNT).await.unwrap_err().to_string();
     assert!(warning.contains("partial") && warning.contains("/shared/logs-"), "{warning}");
     front.expect_ctl("cluster status", 1, &[".seg is missing"]);
     front.expect_ctl(&format!("backup {target}"), 0, &[" 0 B of them new"]);
@@ -127,14 +127,14 @@ async fn purged_bucket_and_backups_keep_only_live_tenants() {
 
     front.expect_ctl("--tenant short-lived retention set logs 1d --yes", 0, &[]);
     until("the tenant's rows have expired", async || {
-        Some(front.digest().await).filter(|held| held.0 == 300).ok_or_else(String::new)
+        Some(front.digest().await).filter(|held| held.0 == 300).ok_or("".into())
     })
     .await;
     front.expect_ctl(&backup, 0, &[" 3 files"]);
     assert_eq!(files_of_tenant(&target), 0);
     until("the objects are purged", async || match files_of_tenant(&bucket) {
         0 => Ok(()),
-        objects => Err(format!("{objects} objects")),
+        objects => Err(format!("{objects} objects").into()),
     })
     .await;
     let held = front.digest().await;
@@ -179,7 +179,7 @@ async fn second_restore_replaces_rows_of_corrupt_object() {
     let held = front.digest().await;
     let has_metric = async |line: &str| {
         let metrics = front.metrics().await;
-        if metrics.contains(line) { Ok(()) } else { Err(metrics) }
+        if metrics.contains(line) { Ok(()) } else { Err(metrics.into()) }
     };
     until("the window is tiered", async || has_metric("oteld_store_segments_tiered_total 1").await).await;
     let object = segment_files(&bucket).remove(0);

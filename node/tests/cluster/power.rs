@@ -52,9 +52,8 @@ impl Alone {
         let arguments: Vec<&str> = self.arguments.iter().map(String::as_str).collect();
         let process = Process::start(&arguments, &self.dir.path().join("log"));
         until("the node is ready", async || {
-            let answer = client().get(format!("{}/readyz", self.front.query)).send().await;
-            let answer = answer.map_err(|error| error.to_string())?;
-            if answer.status().is_success() { Ok(()) } else { Err(answer.status().to_string()) }
+            let answer = client().get(format!("{}/readyz", self.front.query)).send().await?;
+            if answer.status().is_success() { Ok(()) } else { Err(answer.status().to_string().into()) }
         })
         .await;
         process
@@ -81,7 +80,7 @@ async fn acknowledged_rows_survive_power_loss_after_sync() {
     alone.say(r#"{"do":"crash_at","point":"wal.group_synced"}"#);
     let last = front.send(&logs("kept", [(time, "last".to_owned())]), Way::HttpProtobuf).await;
     assert!(last.is_err(), "{last:?}");
-    let status = until("the process is gone", async || process.ended().ok_or("it runs".to_owned())).await;
+    let status = until("the process is gone", async || process.ended().ok_or("it runs".into())).await;
     assert_eq!(status.signal(), Some(9));
 
     let _process = alone.start().await;
@@ -103,7 +102,11 @@ async fn store_restarts_automatically_after_failed_sync() {
     until("a sync of the WAL fails", async || {
         alone.say(r#"{"do":"disk","fault":"eio","on":"sync"}"#);
         let sent = front.send(&record("meanwhile"), Way::HttpProtobuf).await;
-        if process.output().contains("cannot sync the WAL") { Ok(()) } else { Err(format!("{sent:?}")) }
+        if process.output().contains("cannot sync the WAL") {
+            Ok(())
+        } else {
+            Err(format!("{sent:?}").into())
+        }
     })
     .await;
     until("what was refused is taken", async || front.send(&record("after"), Way::HttpProtobuf).await).await;

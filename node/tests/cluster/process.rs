@@ -8,6 +8,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use crate::unexpected::Unexpected;
+
 /// Timeout for operations that normally take a second or two, even on a busy machine.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -15,7 +17,7 @@ pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 ///
 /// # Panics
 /// After [`PATIENCE`], with a message that contains `what` and the last error.
-pub(crate) async fn until<T>(what: &str, ask: impl AsyncFnMut() -> Result<T, String>) -> T {
+pub(crate) async fn until<T>(what: &str, ask: impl AsyncFnMut() -> Result<T, Unexpected>) -> T {
     until_within(PATIENCE, what, ask).await
 }
 
@@ -23,7 +25,7 @@ pub(crate) async fn until<T>(what: &str, ask: impl AsyncFnMut() -> Result<T, Str
 pub(crate) async fn until_within<T>(
     timeout: Duration,
     what: &str,
-    mut ask: impl AsyncFnMut() -> Result<T, String>,
+    mut ask: impl AsyncFnMut() -> Result<T, Unexpected>,
 ) -> T {
     let deadline = Instant::now() + timeout;
     loop {

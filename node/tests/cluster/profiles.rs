@@ -9,6 +9,7 @@ use tempfile::TempDir;
 use crate::ctl::single_node;
 use crate::process::until;
 use crate::send::{Front, Way, logs, now};
+use crate::unexpected::Unexpected;
 
 /// The string table of a pprof profile, which has the names of its functions.
 #[derive(Message)]
@@ -17,7 +18,7 @@ struct Profile {
     strings: Vec<String>,
 }
 
-async fn expect_function(front: &Front, path: &str, function: &str) -> Result<(), String> {
+async fn expect_function(front: &Front, path: &str, function: &str) -> Result<(), Unexpected> {
     let response = front.http.get(format!("{}/debug/pprof/{path}", front.query)).send().await.unwrap();
     assert_eq!(response.status(), 200);
     let mut bytes = Vec::new();
@@ -28,7 +29,7 @@ async fn expect_function(front: &Front, path: &str, function: &str) -> Result<()
             |name: &&String| name.starts_with("_rjem_") || ["malloc", "calloc"].contains(&name.as_str());
         assert_eq!(strings.iter().find(is_allocator), None, "memory is attributed to the allocator's caller");
     }
-    strings.iter().any(|name| name.starts_with(function)).then_some(()).ok_or(strings.join("\n"))
+    strings.iter().any(|name| name.starts_with(function)).then_some(()).ok_or(strings.join("\n").into())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

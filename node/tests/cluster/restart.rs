@@ -24,11 +24,11 @@ async fn data_survives_full_cluster_restart() {
     cluster.fronts_answer().await;
     let later = logs("kept", [(time + 1, "later".to_owned())]);
     let asked = Instant::now();
-    let refused = cluster.front(2).send(&later, Way::HttpProtobuf).await.unwrap_err();
+    let refused = cluster.front(2).send(&later, Way::HttpProtobuf).await.unwrap_err().to_string();
     assert!(refused.starts_with("503"), "{refused}");
     // If every replica refuses the connection, the write fails before the ingest timeout.
     assert!(asked.elapsed() < Duration::from_millis(INGEST_TIMEOUT_MS * 3 / 4), "{:?}", asked.elapsed());
-    let shown = cluster.front(2).lines("kept", time..time + 2).await.unwrap_err();
+    let shown = cluster.front(2).lines("kept", time..time + 2).await.unwrap_err().to_string();
     assert!(shown.contains("no storage node could serve the query"), "{shown}");
 
     cluster.front_says(2, "no shard has a majority of reachable replicas").await;

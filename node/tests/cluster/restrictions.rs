@@ -154,7 +154,7 @@ async fn supported_restrictions_reduce_the_result() {
         ("/jaeger/api/dependencies?", "service=a", "/data"),
     ] {
         let length = |body: Value| body.pointer(list).and_then(Value::as_array).map_or(0, Vec::len);
-        until(path, async || if length(fetch(path).await) > 1 { Ok(()) } else { Err("too few".to_owned()) })
+        until(path, async || if length(fetch(path).await) > 1 { Ok(()) } else { Err("too few".into()) })
             .await;
         assert_eq!(length(fetch(&format!("{path}&{restriction}")).await), 1, "{path}&{restriction}");
     }

@@ -42,7 +42,7 @@ async fn send_in_vain(front: &Front, path: &str, content_type: &str, body: &[u8]
         assert_eq!(stream.peek(&mut status).await.unwrap(), status.len());
         match &status {
             b"HTTP/1.1 200" => Ok(stream),
-            status => Err(String::from_utf8_lossy(status).into_owned()),
+            status => Err(String::from_utf8_lossy(status).into_owned().into()),
         }
     })
     .await;
@@ -51,7 +51,7 @@ async fn send_in_vain(front: &Front, path: &str, content_type: &str, body: &[u8]
     drop(stream);
     until("the front notices", async || {
         let now = connections(front).await;
-        if now == before { Ok(()) } else { Err(now) }
+        if now == before { Ok(()) } else { Err(now.into()) }
     })
     .await;
 }
@@ -189,7 +189,7 @@ async fn grpc_retry_on_same_connection_counts_once() {
     let stored = async {
         until("the first attempt is stored", async || {
             let lines = front.lines("timeout", time..time + 10).await?;
-            if lines == expected { Ok(()) } else { Err(format!("{lines:?}")) }
+            if lines == expected { Ok(()) } else { Err(format!("{lines:?}").into()) }
         })
         .await;
         tokio::time::sleep(CLIENT_TIMEOUT).await;
@@ -389,12 +389,12 @@ async fn new_layout_starts_after_rows_of_stopped_front() {
     cluster.fronts[1].kill();
     until("the shard count changes", async || {
         let (status, text) = cluster.change("shards/layouts", serde_json::json!({ "shards": 8 })).await;
-        if status == 200 { Ok(()) } else { Err(text) }
+        if status == 200 { Ok(()) } else { Err(text.into()) }
     })
     .await;
     let from = until("the front has the new layout", async || {
         let layouts = cluster.front(1).ask(LAYOUTS_PATH, &[]).await?;
-        layouts[1]["from_unix_nano"].as_u64().ok_or(layouts.to_string())
+        layouts[1]["from_unix_nano"].as_u64().ok_or(layouts.to_string().into())
     })
     .await;
     assert!(from > ahead, "a retry of the record would go to another shard");

@@ -9,17 +9,18 @@ use crate::ctl::{has_otelctl, single_node};
 use crate::harness::Cluster;
 use crate::process::{PATIENCE, until, until_within};
 use crate::send::{Front, Way, metrics, now};
+use crate::unexpected::Unexpected;
 
 const MINUTE: u64 = 60_000_000_000;
 const DAY: u64 = 24 * 60 * MINUTE;
 
 /// Evaluates a query at a time in Unix nanoseconds. Returns its only value, and whether it is approximate.
-async fn value(front: &Front, query: &str, time: u64, resolution: &str) -> Result<(Value, bool), String> {
+async fn value(front: &Front, query: &str, time: u64, resolution: &str) -> Result<(Value, bool), Unexpected> {
     let time = (time / 1_000_000_000).to_string();
     let parameters = [("query", query), ("time", &time), ("resolution", resolution)];
     let response =
         front.http.get(format!("{}/prometheus/api/v1/query", front.query)).query(&parameters).send().await;
-    let text = response.map_err(|error| error.to_string())?.text().await.unwrap();
+    let text = response?.text().await.unwrap();
     let body: Value = serde_json::from_str(&text).unwrap();
     Ok((body["data"]["result"][0]["value"][1].clone(), text.contains("the result is approximate")))
 }
@@ -39,7 +40,7 @@ impl Cluster {
             };
             let tiers =
                 body["resolutions"].as_array().filter(|all| !all.is_empty() && all.iter().all(is_built));
-            tiers.map(drop).ok_or(body.to_string())
+            tiers.map(drop).ok_or(body.to_string().into())
         })
         .await;
     }
@@ -78,7 +79,7 @@ async fn rollups_include_late_points_and_survive_expiry_and_restore() {
     change(&cluster, "metrics", "2d").await;
     until("the raw points expire", async || {
         let found = value(cluster.front(1), sum, end, "raw").await?;
-        if found.0.is_null() { Ok(()) } else { Err(format!("{found:?}")) }
+        if found.0.is_null() { Ok(()) } else { Err(format!("{found:?}").into()) }
     })
     .await;
     cluster.storage[0].kill();
@@ -106,7 +107,7 @@ async fn rollups_include_late_points_and_survive_expiry_and_restore() {
         restored.expect_ctl("retention set metrics 2d --yes", 0, &[]);
         until("an unaligned query is approximate", async || {
             let found = value(&restored, "sum(avg_over_time(load[1h]))", end - 20 * MINUTE, "auto").await?;
-            if found == (json!("3"), true) { Ok(()) } else { Err(format!("{found:?}")) }
+            if found == (json!("3"), true) { Ok(()) } else { Err(format!("{found:?}").into()) }
         })
         .await;
     }

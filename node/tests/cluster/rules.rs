@@ -33,7 +33,7 @@ impl Front {
     async fn group_when(&self, what: &str, predicate: impl Fn(&Value) -> bool) -> Value {
         until(what, async || {
             let group = self.ask("/api/v1/rules", &[]).await?["data"]["groups"][0].clone();
-            if predicate(&group) { Ok(group) } else { Err(group.to_string()) }
+            if predicate(&group) { Ok(group) } else { Err(group.to_string().into()) }
         })
         .await
     }
@@ -63,7 +63,7 @@ async fn alerts_survive_failover_quorum_loss_and_front_loss() {
         .await
     {
         (200, _) => Ok(()),
-        (_, error) => Err(error),
+        (_, error) => Err(error.into()),
     };
     until("the rules are loaded", load).await;
     cluster.front(1).group_when("the alerts are active", is_alerting).await;
@@ -152,7 +152,7 @@ async fn otelctl_checks_loads_lists_and_deletes_rules() {
     until("the series end", async || {
         match front.prometheus_value("count(queue:doubled or ALERTS) or vector(0)").await? {
             0.0 => Ok(()),
-            count => Err(format!("{count} series")),
+            count => Err(format!("{count} series").into()),
         }
     })
     .await;

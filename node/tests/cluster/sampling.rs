@@ -10,6 +10,7 @@ use crate::ctl::{has_otelctl, single_node};
 use crate::harness::Cluster;
 use crate::process::{PATIENCE, until, until_within};
 use crate::send::{Export, Front, Way, now, spans};
+use crate::unexpected::Unexpected;
 
 const SECOND: u64 = 1_000_000_000;
 const WINDOW: u64 = 7200 * SECOND;
@@ -45,13 +46,13 @@ fn batch(service: &str, traces: Range<u128>, start: impl Fn(u128) -> u64) -> Exp
 }
 
 impl Front {
-    async fn ask_around_now(&self, path: &str) -> Result<Value, String> {
+    async fn ask_around_now(&self, path: &str) -> Result<Value, Unexpected> {
         let end = (now() / SECOND + 7200).to_string();
         self.ask(path, &[("start", "2d"), ("end", &end), ("limit", "1000")]).await
     }
 
     /// Returns the number of stored spans of each trace.
-    async fn trace_sizes(&self) -> Result<BTreeMap<u128, usize>, String> {
+    async fn trace_sizes(&self) -> Result<BTreeMap<u128, usize>, Unexpected> {
         let mut sizes = BTreeMap::new();
         for span in self.ask_around_now("/spans").await?["spans"].as_array().unwrap() {
             *sizes
@@ -75,7 +76,7 @@ impl Front {
         // Tail sampling takes several requests per shard and window, one after another.
         until_within(5 * PATIENCE, what, async || {
             let status = self.ask("/api/v1/admin/sampling", &[]).await?[0].take();
-            if condition(&status) { Ok(status) } else { Err(status.to_string()) }
+            if condition(&status) { Ok(status) } else { Err(status.to_string().into()) }
         })
         .await
     }
@@ -149,7 +150,7 @@ async fn adaptive_sampling_lowers_the_served_probability_and_recovers() {
         body["probabilisticSampling"]["samplingRate"]
             .as_f64()
             .filter(|rate| is_expected(*rate))
-            .ok_or(body.to_string())
+            .ok_or(body.to_string().into())
     };
     // Ten traces per second. They are sent ahead of time, so that a slow machine does not lower the rate.
     until("the probability falls", async || {
@@ -171,7 +172,7 @@ async fn a_service_budget_lowers_only_the_probability_of_its_service() {
     cluster.set_sampling(json!({ "remote": { "probability": 0.5 }, "adaptive": adaptive })).await;
     let served = async |service| {
         let body = cluster.front(2).ask("/sampling", &[("service", service)]).await?;
-        body["probabilisticSampling"]["samplingRate"].as_f64().ok_or(body.to_string())
+        body["probabilisticSampling"]["samplingRate"].as_f64().ok_or(Unexpected::Observed(body.to_string()))
     };
     until("the probability of the shop falls", async || {
         // Both start ten traces per second, ahead of time. The database has spans in those of the shop, but starts none.
@@ -181,11 +182,11 @@ async fn a_service_budget_lowers_only_the_probability_of_its_service() {
             cluster.front(1).store(&batch(service, first..first + 20, start), Way::Grpc).await;
         }
         let probability = served("shop").await?;
-        (probability < 0.25).then_some(()).ok_or(probability.to_string())
+        (probability < 0.25).then_some(()).ok_or(probability.to_string().into())
     })
     .await;
     assert_eq!([served("cart").await, served("db").await], [Ok(0.5), Ok(0.5)]);
-    until("it recovers", async || (served("shop").await? == 0.5).then_some(()).ok_or(String::new())).await;
+    until("it recovers", async || (served("shop").await? == 0.5).then_some(()).ok_or("".into())).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -222,7 +223,7 @@ async fn tail_sampling_preserves_traces_and_statistics_despite_failures() {
         if sizes.values().sum::<usize>() as u64 == kept_spans + 20 {
             Ok(sizes)
         } else {
-            Err(format!("{sizes:?}"))
+            Err(format!("{sizes:?}").into())
         }
     })
     .await;
@@ -231,11 +232,11 @@ async fn tail_sampling_preserves_traces_and_statistics_despite_failures() {
     assert_eq!(front.tempo_spans(110).await.unwrap().len(), 2);
     until("the statistics are exact", async || {
         let totals = front.totals().await;
-        if totals == json!([210, 210, 210]) { Ok(()) } else { Err(totals.to_string()) }
+        if totals == json!([210, 210, 210]) { Ok(()) } else { Err(totals.to_string().into()) }
     })
     .await;
     let late = front.send(&batch("db", 300..301, |_| boundary), Way::HttpJson).await;
-    assert!(late.as_ref().is_err_and(|error| error.contains("tail sampling")), "{late:?}");
+    assert!(late.as_ref().is_err_and(|error| error.to_string().contains("tail sampling")), "{late:?}");
     cluster.storage[0].start();
     cluster.equal_replicas().await;
 
@@ -280,7 +281,7 @@ async fn strategy_is_served_over_grpc_on_both_otlp_ports() {
             let request = http.post(format!("{port}/jaeger.api_v2.SamplingManager/GetSamplingStrategy"));
             let request = request.header("content-type", "application/grpc").body(framed(field(1, b"shop")));
             let body = request.send().await.unwrap().bytes().await.unwrap();
-            if body == expected { Ok(()) } else { Err(format!("{body:?}")) }
+            if body == expected { Ok(()) } else { Err(format!("{body:?}").into()) }
         })
         .await;
     }

@@ -7,6 +7,7 @@ use crate::ctl::single_node;
 use crate::harness::Cluster;
 use crate::send::{Front, Way, logs, now};
 use crate::senders::{SECOND, attributes, record, send, span};
+use crate::unexpected::Unexpected;
 
 const ALL: &str = r#"{service_name=~".+"}"#;
 
@@ -48,7 +49,7 @@ async fn send_shop(front: &Front) {
 }
 
 /// Returns the numbers of the traces that the lines or spans of a query belong to.
-async fn found(front: &Front, signal: &str, query: &str) -> Result<Vec<u64>, String> {
+async fn found(front: &Front, signal: &str, query: &str) -> Result<Vec<u64>, Unexpected> {
     let mut numbers: Vec<u64> = if signal == "logs" {
         let body = front.ask("/loki/api/v1/query_range", &[("query", query)]).await?;
         let values =
@@ -124,7 +125,7 @@ async fn searches_and_semi_joins_find_their_rows_on_a_cluster() {
     for (query, message) in
         [(&*many, "more than 4 semi-joins"), ("{a=\"b\"} | x in traces(`{`)", "in traces(): ")]
     {
-        let error = found(front, "logs", query).await.unwrap_err();
+        let error = found(front, "logs", query).await.unwrap_err().to_string();
         assert!(error.contains(message), "{error}");
     }
     let deletion = json!({ "tenant": "default", "signal": "logs", "query": of_errors });

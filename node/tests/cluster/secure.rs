@@ -84,7 +84,7 @@ impl Secrets {
 pub(crate) async fn create_token(request: reqwest::RequestBuilder) -> String {
     until("the token is created", async || {
         let response: Value = post(request.try_clone().unwrap()).await.json().await.unwrap();
-        response["token"].as_str().map(str::to_owned).ok_or(response.to_string())
+        response["token"].as_str().map(str::to_owned).ok_or(response.to_string().into())
     })
     .await
 }
@@ -96,7 +96,7 @@ pub(crate) async fn responds(request: reqwest::RequestBuilder, expected: &str) {
             Ok(response) => format!("{} {}", response.status(), response.text().await.unwrap_or_default()),
             Err(error) => format!("{error:?}"),
         };
-        if found.contains(expected) { Ok(()) } else { Err(found) }
+        if found.contains(expected) { Ok(()) } else { Err(found.into()) }
     })
     .await;
 }

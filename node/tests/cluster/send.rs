@@ -23,6 +23,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::harness::client;
 use crate::process::PATIENCE;
+use crate::unexpected::Unexpected;
 
 /// A test client for a front's query and OTLP endpoints.
 #[derive(Clone)]
@@ -153,6 +154,7 @@ impl Front {
     pub(crate) async fn store(&self, export: &Export, way: Way) {
         let deadline = Instant::now() + PATIENCE;
         while let Err(error) = self.send(export, way).await {
+            let error = error.to_string();
             let is_busy = error.starts_with("503") || error.contains("unavailable");
             assert!(is_busy && Instant::now() < deadline, "{way:?}: {error}");
             sleep(BUSY_PAUSE).await;
@@ -168,7 +170,7 @@ impl Front {
     ///
     /// # Errors
     /// Fails on a transport error, or if the response does not acknowledge all items.
-    pub(crate) async fn send(&self, export: &Export, way: Way) -> Result<(), String> {
+    pub(crate) async fn send(&self, export: &Export, way: Way) -> Result<(), Unexpected> {
         match way {
             Way::Grpc => self.send_grpc(export.clone()).await,
             Way::HttpProtobuf | Way::HttpJson => {
@@ -182,16 +184,15 @@ impl Front {
                     _ => ("application/x-protobuf", export.to_bytes()),
                 };
                 let request = self.http.post(format!("{}/v1/{path}", self.otlp_http)).body(body);
-                let response = request.header("content-type", content_type).send().await;
-                let response = response.map_err(|error| error.to_string())?;
+                let response = request.header("content-type", content_type).send().await?;
                 let status = response.status();
-                let answer = response.bytes().await.map_err(|error| error.to_string())?;
+                let answer = response.bytes().await?;
                 // A non-empty response would report rejected items.
                 let is_bare = answer.is_empty() || &answer[..] == b"{}";
                 if status == 200 && is_bare {
                     Ok(())
                 } else {
-                    Err(format!("{status}: {}", String::from_utf8_lossy(&answer)))
+                    Err(format!("{status}: {}", String::from_utf8_lossy(&answer)).into())
                 }
             }
         }
@@ -201,7 +202,7 @@ impl Front {
     ///
     /// # Errors
     /// Returns the transport error, or the response if its status is not 200.
-    pub(crate) async fn send_named(&self, export: &Export) -> Result<(), String> {
+    pub(crate) async fn send_named(&self, export: &Export) -> Result<(), Unexpected> {
         let path = match export {
             Export::Metrics(_) => "metrics",
             Export::Logs(_) => "logs",
@@ -211,31 +212,30 @@ impl Front {
         let request = self.http.post(format!("{}/v1/{path}", self.otlp_http));
         let request = request.header("idempotency-key", format!("{:x}", xxh3_64(&body)));
         let request = request.header("content-type", "application/x-protobuf").body(body);
-        let response = request.send().await.map_err(|error| error.to_string())?;
+        let response = request.send().await?;
         let status = response.status();
-        if status == 200 { Ok(()) } else { Err(format!("{status}: {:?}", response.text().await)) }
+        if status == 200 { Ok(()) } else { Err(format!("{status}: {:?}", response.text().await).into()) }
     }
 
-    async fn send_grpc(&self, export: Export) -> Result<(), String> {
+    async fn send_grpc(&self, export: Export) -> Result<(), Unexpected> {
         let to = self.otlp_grpc.clone();
-        let refused = |error: tonic::transport::Error| error.to_string();
         let rejected = match export {
             Export::Metrics(message) => {
-                let mut client = MetricsServiceClient::connect(to).await.map_err(refused)?;
-                let answer = client.export(message).await.map_err(|status| status.to_string())?;
+                let mut client = MetricsServiceClient::connect(to).await?;
+                let answer = client.export(message).await?;
                 answer.into_inner().partial_success.map(|partial| partial.error_message)
             }
             Export::Logs(message) => {
-                let mut client = LogsServiceClient::connect(to).await.map_err(refused)?;
-                let answer = client.export(message).await.map_err(|status| status.to_string())?;
+                let mut client = LogsServiceClient::connect(to).await?;
+                let answer = client.export(message).await?;
                 answer.into_inner().partial_success.map(|partial| partial.error_message)
             }
             Export::Traces(message) => {
-                let mut client = TraceServiceClient::connect(to).await.map_err(refused)?;
-                let answer = client.export(message).await.map_err(|status| status.to_string())?;
+                let mut client = TraceServiceClient::connect(to).await?;
+                let answer = client.export(message).await?;
                 answer.into_inner().partial_success.map(|partial| partial.error_message)
             }
         };
-        rejected.map_or(Ok(()), Err)
+        rejected.map_or(Ok(()), |message| Err(message.into()))
     }
 }

@@ -228,7 +228,7 @@ async fn graph_joins_links_across_shards_and_stores_them() {
         let query = "sum(increase(traces_service_graph_request_total{server='billing', connection_type='messaging_system'}[1h]))";
         until("the edge is stored", async || match front.prometheus_value(query).await? {
             calls if calls == f64::from(total) => Ok(()),
-            calls => Err(calls.to_string()),
+            calls => Err(calls.to_string().into()),
         })
         .await;
     }

@@ -6,6 +6,7 @@ use std::ops::Range;
 use serde_json::Value;
 
 use crate::send::Front;
+use crate::unexpected::Unexpected;
 
 /// Maximum number of log lines per query.
 const LINES_MAX: usize = 5_000;
@@ -15,20 +16,19 @@ impl Front {
     ///
     /// # Errors
     /// Fails if the status is not 200 or the response is partial.
-    pub(crate) async fn ask(&self, path: &str, parameters: &[(&str, &str)]) -> Result<Value, String> {
+    pub(crate) async fn ask(&self, path: &str, parameters: &[(&str, &str)]) -> Result<Value, Unexpected> {
         let request = self.http.get(format!("{}{path}", self.query)).query(parameters);
-        let response = request.header("accept", "application/json").send().await;
-        let response = response.map_err(|error| error.to_string())?;
+        let response = request.header("accept", "application/json").send().await?;
         let status = response.status();
-        let body = response.text().await.map_err(|error| error.to_string())?;
+        let body = response.text().await?;
         if status != 200 {
-            return Err(format!("{path}: {status}: {body}"));
+            return Err(format!("{path}: {status}: {body}").into());
         }
         let body: Value = serde_json::from_str(&body).map_err(|error| format!("{path}: {error}: {body}"))?;
         let has_content = |value: &Value| !value.is_null() && !value.as_array().is_some_and(Vec::is_empty);
         let says_partial = ["warnings", "errors", "message"].iter().find(|key| has_content(&body[key]));
         match says_partial {
-            Some(key) => Err(format!("{path}: partial: {}", body[key])),
+            Some(key) => Err(format!("{path}: partial: {}", body[key]).into()),
             None => Ok(body),
         }
     }
@@ -39,7 +39,7 @@ impl Front {
         &self,
         service: &str,
         time: Range<u64>,
-    ) -> Result<BTreeMap<String, usize>, String> {
+    ) -> Result<BTreeMap<String, usize>, Unexpected> {
         let query = format!("{{service_name=\"{service}\"}}");
         let start = time.start.to_string();
         let end = time.end.to_string();
@@ -57,20 +57,20 @@ impl Front {
     }
 
     /// Returns the single sample of a LogQL metric query, or zero if the result is empty.
-    pub(crate) async fn log_count(&self, query: &str) -> Result<f64, String> {
+    pub(crate) async fn log_count(&self, query: &str) -> Result<f64, Unexpected> {
         let body = self.ask("/loki/api/v1/query", &[("query", query)]).await?;
         Ok(number(&body["data"]["result"][0]["value"][1]))
     }
 
     /// Returns the single sample of a PromQL query, or zero if the result is empty.
-    pub(crate) async fn prometheus_value(&self, query: &str) -> Result<f64, String> {
+    pub(crate) async fn prometheus_value(&self, query: &str) -> Result<f64, Unexpected> {
         let body = self.ask("/prometheus/api/v1/query", &[("query", query)]).await?;
         assert!(body["data"]["result"].as_array().unwrap().len() <= 1, "{body}");
         Ok(number(&body["data"]["result"][0]["value"][1]))
     }
 
     /// Returns the (Unix milliseconds, value) samples of the single series that matches a range selector.
-    pub(crate) async fn samples(&self, selector: &str) -> Result<Vec<(u64, f64)>, String> {
+    pub(crate) async fn samples(&self, selector: &str) -> Result<Vec<(u64, f64)>, Unexpected> {
         let body = self.ask("/prometheus/api/v1/query", &[("query", selector)]).await?;
         let series = body["data"]["result"].as_array().unwrap();
         assert!(series.len() <= 1, "{body}");
@@ -79,7 +79,7 @@ impl Front {
     }
 
     /// Counts the spans of a trace by name, using the Jaeger API.
-    pub(crate) async fn jaeger_spans(&self, trace: u128) -> Result<BTreeMap<String, usize>, String> {
+    pub(crate) async fn jaeger_spans(&self, trace: u128) -> Result<BTreeMap<String, usize>, Unexpected> {
         let body = self.ask(&format!("/jaeger/api/traces/{trace:032x}"), &[]).await?;
         assert_eq!(body["data"].as_array().unwrap().len(), 1, "{body}");
         let mut names = BTreeMap::new();
@@ -90,7 +90,7 @@ impl Front {
     }
 
     /// Counts the spans of a trace by name, using the Tempo API.
-    pub(crate) async fn tempo_spans(&self, trace: u128) -> Result<BTreeMap<String, usize>, String> {
+    pub(crate) async fn tempo_spans(&self, trace: u128) -> Result<BTreeMap<String, usize>, Unexpected> {
         let body = self.ask(&format!("/tempo/api/v2/traces/{trace:032x}"), &[]).await?;
         let list = |value: &Value, key: &str| value[key].as_array().cloned().unwrap_or_default();
         let mut names = BTreeMap::new();

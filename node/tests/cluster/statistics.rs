@@ -46,7 +46,11 @@ async fn until_stored(front: &Front, expected: &Value) {
     until("the statistics are stored", async || {
         let (found, scanned_minutes) = statistics(front).await;
         assert_eq!(&found, expected);
-        if scanned_minutes == 0 { Ok(()) } else { Err(format!("{scanned_minutes} minutes were scanned")) }
+        if scanned_minutes == 0 {
+            Ok(())
+        } else {
+            Err(format!("{scanned_minutes} minutes were scanned").into())
+        }
     })
     .await;
 }
@@ -96,8 +100,8 @@ async fn statistics_stay_exact_and_outlive_their_rows() {
         assert_eq!(status, 200, "{body}");
     }
     until("the spans expire", async || match front.ask("/api/v1/traces/1", &[]).await {
-        Err(error) if error.contains("404") => Ok(()),
-        other => Err(format!("{other:?}")),
+        Err(error) if error.to_string().contains("404") => Ok(()),
+        other => Err(format!("{other:?}").into()),
     })
     .await;
     until_stored(front, &expected).await;
@@ -137,7 +141,7 @@ async fn hourly_statistics_outlive_those_of_minutes() {
         if body["scanned_minutes"] == 0 {
             Ok(body["services"][0]["requests"].clone())
         } else {
-            Err(body.to_string())
+            Err(body.to_string().into())
         }
     })
     .await;
@@ -153,7 +157,11 @@ async fn hourly_statistics_outlive_those_of_minutes() {
             let after = &body["services"][0]["requests"];
             let is_same = (&after["count"], &after["errors"], &after["latency"])
                 == (&json!(91), &json!(91), &before["latency"]);
-            if is_same && body["scanned_minutes"] == scanned_minutes { Ok(()) } else { Err(body.to_string()) }
+            if is_same && body["scanned_minutes"] == scanned_minutes {
+                Ok(())
+            } else {
+                Err(body.to_string().into())
+            }
         })
         .await;
     }
@@ -175,7 +183,7 @@ async fn until_errors_are_counted(cluster: &Cluster, expected: f64) {
         // Statistics skip the inner windows of unflushed data.
         cluster.equal_replicas().await;
         let count = cluster.front(1).prometheus_value("sum(increase(logs_error_records_total[1d]))").await?;
-        if count == expected { Ok(()) } else { Err(count.to_string()) }
+        if count == expected { Ok(()) } else { Err(count.to_string().into()) }
     })
     .await;
 }
@@ -199,7 +207,7 @@ async fn disabled_and_frozen_fronts_own_no_statistics() {
         let output = cluster.fronts[0].output();
         let is_shared =
             |line: &str| line.contains("assigning the service statistics") && line.contains("front-2");
-        if output.lines().any(is_shared) { Ok(()) } else { Err(output) }
+        if output.lines().any(is_shared) { Ok(()) } else { Err(output.into()) }
     })
     .await;
     cluster.fronts[1].freeze();
@@ -255,7 +263,7 @@ async fn a_cached_result_includes_late_data_that_another_front_acknowledged() {
         let before = hits().await;
         assert_points(2).await;
         let steps = hits().await - before;
-        if steps == 18 { Ok(()) } else { Err(format!("{steps} steps")) }
+        if steps == 18 { Ok(()) } else { Err(format!("{steps} steps").into()) }
     })
     .await;
     write(4).await;
@@ -288,7 +296,11 @@ async fn ids_in_span_names_limit_only_their_own_service() {
                 front.prometheus_value(&sum("shop")).await?,
                 front.prometheus_value(&sum("careless")).await?,
             ];
-            if found == [1.0, 10_500.0 * deliveries as f64] { Ok(()) } else { Err(format!("{found:?}")) }
+            if found == [1.0, 10_500.0 * deliveries as f64] {
+                Ok(())
+            } else {
+                Err(format!("{found:?}").into())
+            }
         })
         .await;
     }

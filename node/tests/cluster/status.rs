@@ -27,7 +27,7 @@ async fn status_tracks_degradation_outage_and_recovery() {
             let Some(output) = cluster_status(&endpoint) else { return Ok(()) };
             let text = String::from_utf8_lossy(&output.stdout);
             if !text.starts_with(word) {
-                return Err(format!("{text}{}", String::from_utf8_lossy(&output.stderr)));
+                return Err(format!("{text}{}", String::from_utf8_lossy(&output.stderr)).into());
             }
             assert_eq!(output.status.code(), Some(code), "{text}");
             Ok(())
@@ -78,7 +78,7 @@ async fn status_tracks_degradation_outage_and_recovery() {
         let count = |peer: &str| lines(&[event, &format!("peer=\"{peer}\"")]);
         until(event, async || match (count("storage-1"), count("storage-2")) {
             (1, 1) => Ok(()),
-            counts => Err(format!("{counts:?}")),
+            counts => Err(format!("{counts:?}").into()),
         })
         .await;
     };
@@ -127,8 +127,8 @@ async fn single_node_needs_explicit_replication_factor_of_one() {
         let _process = Process::start(&arguments, &log);
         until(&format!("the node says: {wanted}"), async || {
             let asked = http.get(format!("http://127.0.0.1:{query}/readyz")).send().await;
-            let said = asked.map_err(|error| error.to_string())?.text().await.unwrap_or_default();
-            if said.contains(wanted) { Ok(()) } else { Err(said) }
+            let said = asked?.text().await.unwrap_or_default();
+            if said.contains(wanted) { Ok(()) } else { Err(said.into()) }
         })
         .await;
     }

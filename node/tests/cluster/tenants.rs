@@ -13,7 +13,7 @@ async fn change(cluster: &Cluster, line: &str, in_policy: &str) {
     until(line, async || {
         Some(cluster.front(1).ctl(line))
             .filter(|(status, _)| *status != 0)
-            .map_or(Ok(()), |(_, text)| Err(text))
+            .map_or(Ok(()), |(_, text)| Err(text.into()))
     })
     .await;
     let other = cluster.front(2);
@@ -64,11 +64,12 @@ async fn limits_are_per_tenant_and_lose_no_data() {
         change(&cluster, &format!("tenant set default --ingest-rate {rate}"), &format!(r#"second":{rate}"#))
             .await;
         one.send(&lines, Way::Grpc).await?;
-        assert!(one.send(&lines, Way::Grpc).await.is_err_and(|error| error.contains("ingest rate limit")));
-        other.send(&empty, Way::HttpProtobuf).await.err().ok_or("it accepts".to_owned())
+        let limited = one.send(&lines, Way::Grpc).await;
+        assert!(limited.is_err_and(|error| error.to_string().contains("ingest rate limit")));
+        other.send(&empty, Way::HttpProtobuf).await.err().ok_or("it accepts".into())
     })
     .await;
-    assert!(refusal.starts_with("503"), "{refusal}");
+    assert!(refusal.to_string().starts_with("503"), "{refusal}");
     assert_eq!(write().send().await.unwrap().headers()["retry-after"], "2");
     other.store_logs_of("bank", &lines).await;
     change(&cluster, "tenant set default --ingest-rate unlimited", r#"second":0"#).await;

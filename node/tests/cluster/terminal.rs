@@ -39,7 +39,7 @@ async fn logs_are_paged_beyond_the_limit_and_followed() {
     for number in [100, 100, 101, 102] {
         until("the lines are printed once", async || {
             let output = follower.output();
-            if numbers(&output) == expected { Ok(()) } else { Err(output) }
+            if numbers(&output) == expected { Ok(()) } else { Err(output.into()) }
         })
         .await;
         send(&front, "logs", SHOP, json!([record(now(), &format!("Order {number} placed"), &[])])).await;

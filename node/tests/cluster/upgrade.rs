@@ -64,7 +64,7 @@ async fn use_new_feature(cluster: &Cluster) -> CommittedCommand {
                 return Ok(response);
             }
         }
-        Err("no leader".to_owned())
+        Err("no leader".into())
     })
     .await
 }
@@ -89,7 +89,7 @@ async fn assert_refuses_to_start(node: &mut Node, error: &str) {
 async fn assert_rollback_fails(node: &mut Node) {
     until("the node has saved metadata of the new level", async || {
         let saved = fs::read(node.data_dir().join("meta/state")).unwrap();
-        String::from_utf8_lossy(&saved).contains("test.marker").then_some(()).ok_or("no marker".to_owned())
+        String::from_utf8_lossy(&saved).contains("test.marker").then_some(()).ok_or("no marker".into())
     })
     .await;
     node.stop().await;

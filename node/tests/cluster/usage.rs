@@ -29,7 +29,7 @@ fn usage(front: &Front) -> Value {
 async fn until_days_remain(front: &Front, days: u64) {
     until_within(3 * PATIENCE, "the oldest days expire", async || match front.log_count(LINES).await? {
         count if count == (days * LINES_PER_DAY) as f64 => Ok(()),
-        count => Err(count.to_string()),
+        count => Err(count.to_string().into()),
     })
     .await;
 }
@@ -66,7 +66,7 @@ async fn usage_matches_the_files_and_a_size_limit_deletes_the_oldest_data() {
         if is_tiered && difference < own / 100 {
             Ok(own)
         } else {
-            Err(format!("{cluster} {bytes} {on_disks} {files:?}"))
+            Err(format!("{cluster} {bytes} {on_disks} {files:?}").into())
         }
     })
     .await;
@@ -94,7 +94,7 @@ async fn usage_matches_the_files_and_a_size_limit_deletes_the_oldest_data() {
         if unread["count"] == 1 && unread["rows"][0]["name"] == "forgotten" {
             Ok(())
         } else {
-            Err(unread.to_string())
+            Err(unread.to_string().into())
         }
     })
     .await;

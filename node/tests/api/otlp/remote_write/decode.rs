@@ -23,6 +23,15 @@ pub(super) struct Front {
     cache: SeriesCache,
 }
 
+/// The message with which a front refuses a whole request, or some of its rows.
+#[derive(Debug, PartialEq, thiserror::Error)]
+pub(super) enum Refusal {
+    #[error("{0}")]
+    Request(String),
+    #[error("{0}")]
+    Rows(String),
+}
+
 impl Front {
     pub(super) fn new(version: RemoteWriteVersion) -> Self {
         let ha_replica_labels = ["__replica__".to_owned()].into();
@@ -30,15 +39,15 @@ impl Front {
         Front { options, redactor: None, cache: SeriesCache::new(1 << 20) }
     }
 
-    /// Returns the rows, or the message of an error or rejection. Checks that cached series give the same result.
-    pub(super) fn rows(&self, request: &WriteRequest) -> Result<Vec<MetricRow>, String> {
+    /// Returns the rows, or the error or rejection. Checks that cached series give the same result.
+    pub(super) fn rows(&self, request: &WriteRequest) -> Result<Vec<MetricRow>, Refusal> {
         let message = request.encode_as(self.options.version);
         let rows = self.decode(&message);
         assert_eq!(self.decode(&message), rows);
         rows
     }
 
-    fn decode(&self, message: &[u8]) -> Result<Vec<MetricRow>, String> {
+    fn decode(&self, message: &[u8]) -> Result<Vec<MetricRow>, Refusal> {
         let tenant = Tenant::default();
         let request = RequestId(1);
         let occurrence = Occurrence { id: request, arrived_unix_nano: 70 * SECOND };
@@ -52,17 +61,17 @@ impl Front {
             &mut Admission::new(AdmitOptions { memory_bytes_max: 16 << 20, ..AdmitOptions::default() })
                 .ticket();
         let decoded = decode_remote_write(context, &self.options, message, ticket)
-            .map_err(|error| error.to_string())?;
+            .map_err(|error| Refusal::Request(error.to_string()))?;
         let Rows::Metrics(rows) = decoded.rows.clone().materialize().unwrap() else { unreachable!() };
         self.cache.define(
             &mut [PartRows { request, digest: 1, tenant, shard: Shard(0), epoch: 1, rows: decoded.rows }],
             1,
         );
-        decoded.rejection.map_or(Ok(rows), |rejection| Err(rejection.message))
+        decoded.rejection.map_or(Ok(rows), |rejection| Err(Refusal::Rows(rejection.message)))
     }
 }
 
-fn decode_histogram(sent: Histogram) -> Result<SparseHistogram, String> {
+fn decode_histogram(sent: Histogram) -> Result<SparseHistogram, Refusal> {
     let sent = request(vec![histogram("h{}", sent)]);
     let [first, second] = VERSIONS.map(|version| Front::new(version).rows(&sent));
     assert_eq!(first, second);
@@ -175,7 +184,7 @@ fn custom_buckets_are_accepted_and_inconsistent_histograms_rejected() {
         (buckets(-53, &[], &[], &[f64::NAN]), "custom values"),
         (Histogram { zero_threshold: f64::NAN, ..Histogram::default() }, "zero threshold"),
     ] {
-        let message = decode_histogram(sent.clone()).unwrap_err();
+        let message = decode_histogram(sent.clone()).unwrap_err().to_string();
         assert!(message.contains(reason), "{sent:?}: {message}");
     }
 }
@@ -209,7 +218,7 @@ fn symbol_references_are_validated_and_charged() {
     let error = |change: fn(&mut RequestV2)| {
         let mut sent = everything().to_v2();
         change(&mut sent);
-        Front::new(RemoteWriteVersion::V2).decode(&sent.encode_to_vec()).unwrap_err()
+        Front::new(RemoteWriteVersion::V2).decode(&sent.encode_to_vec()).unwrap_err().to_string()
     };
     assert!(error(|sent| sent.symbols[0].push('x')).contains("first symbol"));
     assert!(error(|sent| sent.symbols.truncate(3)).contains("outside the symbol table"));
