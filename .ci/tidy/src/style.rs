@@ -114,3 +114,70 @@ fn one_binding_per_let() {
     }
     fail_with("write one `let` for each value", &findings);
 }
+
+/// Returns the part of `code` before the first of `ends` that is outside all brackets, or else before the first closing
+/// bracket that has no opening one.
+fn before_unnested<'a>(code: &'a str, ends: &[&str]) -> &'a str {
+    let mut depth = 0;
+    for (index, character) in code.char_indices() {
+        if depth == 0 && ends.iter().any(|end| code[index..].starts_with(end)) {
+            return &code[..index];
+        }
+        match character {
+            '>' if code[..index].ends_with('-') => {}
+            '(' | '[' | '<' => depth += 1,
+            ')' | ']' | '>' if depth == 0 => return &code[..index],
+            ')' | ']' | '>' => depth -= 1,
+            _ => {}
+        }
+    }
+    code
+}
+
+/// Returns whether `code` starts with a public function whose return type contains `Result<_, String>`.
+fn returns_string_error(code: &str) -> bool {
+    let first_line = code.lines().next().unwrap_or_default();
+    if !(code.starts_with("pub ") || code.starts_with("pub(")) || !first_line.contains(" fn ") {
+        return false;
+    }
+    let signature = before_unnested(code, &["{", ";", " where ", " where\n", "\nwhere\n"]);
+    let return_type = &signature[before_unnested(signature, &["->"]).len()..];
+    return_type.match_indices("Result<").any(|(start, opening)| {
+        let arguments = before_unnested(&return_type[start + opening.len()..], &[]);
+        let error_type = &arguments[before_unnested(arguments, &[","]).len()..];
+        error_type.trim_matches([',', ' ', '\n']) == "String"
+    })
+}
+
+#[test]
+fn string_errors_are_found_in_signatures() {
+    for (code, expected) in [
+        ("pub fn f() -> Result<(), String> {}", true),
+        ("pub(crate) async fn f(\n    a: [u8; 4],\n) -> Result<(u8, Vec<u8>), String> {}", true),
+        ("pub(in crate::a) fn f<F: Fn() -> u8>(f: F) -> Result<\n    u8,\n    String,\n> {}", true),
+        ("pub(super) fn f() -> impl Future<Output = Option<Result<u8, String>>> {}", true),
+        ("fn f() -> Result<(), String> {}", false),
+        ("pub fn f() -> Result<String, Error> {}", false),
+        ("pub fn f() -> Result<BTreeMap<String, String>> {}", false),
+        ("pub fn f(g: impl Fn() -> Result<(), String>) {}\nfn h() -> Result<(), String> {}", false),
+        ("pub fn f<F>(g: F) -> u8\nwhere\n    F: Fn() -> Result<(), String>,\n{}", false),
+    ] {
+        assert_eq!(returns_string_error(code), expected, "{code}");
+    }
+}
+
+#[test]
+fn public_functions_have_typed_errors() {
+    let mut findings = Vec::new();
+    for file in rust_files().into_iter().filter(|file| !file.starts_with(TIDY)) {
+        let text = read(&root().join(&file));
+        let mut rest = text.as_str();
+        for (number, line) in text.split_inclusive('\n').enumerate() {
+            if returns_string_error(rest.trim_start_matches(' ')) {
+                findings.push(format!("{}:{}", file.display(), number + 1));
+            }
+            rest = &rest[line.len()..];
+        }
+    }
+    fail_with("return an error type instead of `Result<_, String>`", &findings);
+}
