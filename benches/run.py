@@ -39,6 +39,7 @@ SUITES = (
     "scale",
     "steady",
     "idle",
+    "build",
 )
 
 
