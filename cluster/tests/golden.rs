@@ -2,7 +2,7 @@
 //! them, encode them to the same bytes, and compute the same state from the same commands.
 //!
 //! After a change to the metadata format, write the directory of the current, unreleased level with
-//! `cargo test -p oteld-cluster --test meta write_golden_files -- --ignored`.
+//! `cargo test -p oteld-cluster --test golden write_golden_files -- --ignored`.
 
 #![allow(clippy::unwrap_used, reason = "tests may panic")]
 #![allow(clippy::disallowed_methods, reason = "reads files of the repository")]

@@ -1,4 +1,0 @@
-//! Tests of the stored metadata format, and the model check of shard moves.
-
-mod golden;
-mod search;
