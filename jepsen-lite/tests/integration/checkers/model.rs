@@ -238,7 +238,8 @@ fn show(read: &mut Read, at_us: u64, effects: &[Effect]) {
         if write.signal != read.signal || !scope.writers.contains(&write.writer) {
             continue;
         }
-        let sequences = (write.from..write.to).filter(|sequence| here(*sequence));
+        let sequences =
+            (write.from.max(scope.from)..write.to.min(scope.to)).filter(|sequence| here(*sequence));
         items.entry(write.writer).or_default().extend(sequences);
         if let Some(echo) = write.echo.filter(|echo| here(*echo)) {
             *echoes.entry(write.writer).or_default().entry(echo).or_default() += 1;

@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use oteld_columnar::batch::PartHeader;
 use oteld_columnar::model::{Shard, Window};
 use oteld_env::Random;
 use oteld_store::{DroppedBefore, InstallOrigin, Snapshot, Store, TailError, TailInstall};
@@ -52,6 +53,8 @@ struct Cluster {
     random: Random,
     replicas: Vec<Replica>,
     requests: Vec<Request>,
+    /// The parts of each request that `check` has seen. Encoding them at every check would dominate the test.
+    parts: Vec<Vec<PartHeader>>,
     epoch: u64,
     copying: Vec<Copying>,
 }
@@ -75,7 +78,7 @@ impl Cluster {
             let since: Memberships = (0..SHARDS).map(|shard| (Shard(shard), 1)).collect();
             replicas.push(Replica { world, store, latest: since.clone(), since, past: Vec::new() });
         }
-        Cluster { random, replicas, requests: Vec::new(), epoch: 1, copying: Vec::new() }
+        Cluster { random, replicas, requests: Vec::new(), parts: Vec::new(), epoch: 1, copying: Vec::new() }
     }
 
     fn some_replica(&self) -> usize {
@@ -257,12 +260,12 @@ impl Cluster {
 
     /// Records each replica's current data and checks all cursors against the recorded history.
     async fn check(&mut self) {
+        let new_requests = &self.requests[self.parts.len()..];
+        self.parts.extend(new_requests.iter().map(|request| request.batch().parts().to_vec()));
         for replica in &mut self.replicas {
             let mut held = BTreeSet::new();
             for (number, request) in self.requests.iter().enumerate() {
-                for part in
-                    request.batch().parts().iter().filter(|part| replica.since.contains_key(&part.shard))
-                {
+                for part in self.parts[number].iter().filter(|part| replica.since.contains_key(&part.shard)) {
                     let window = Window::of(part.min_time_unix_nano);
                     let has =
                         replica.store.has_part(request.signal, window, part.request, part.digest, part.shard);
