@@ -10,11 +10,11 @@ use flate2::read::{DeflateEncoder, GzEncoder, ZlibEncoder};
 // The instrumented crates call into libFuzzer.
 use libfuzzer_sys as _;
 use oteld_client::manifest::Backup;
+use oteld_columnar::model::{AnyValue, Resolution, Rows, Shard, Signal, Tenant, Window};
+use oteld_columnar::scan::RowSet;
 use oteld_fuzz::{dataset, query, store};
 use oteld_query::promql::rollup::{BuildRequest, Day};
 use oteld_query::{LeafReply, LeafRequest, Limits, logql, promql, traceql};
-use oteld_columnar::model::{AnyValue, Resolution, Rows, Shard, Signal, Tenant, Window};
-use oteld_columnar::scan::RowSet;
 
 type AddSeed<'a> = &'a mut dyn FnMut(&str, &[u8]);
 

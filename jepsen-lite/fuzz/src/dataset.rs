@@ -3,10 +3,10 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use oteld_env::Random;
 use oteld_columnar::batch::{Batch, PartRows};
 use oteld_columnar::model::sample::Sample;
 use oteld_columnar::model::*;
+use oteld_env::Random;
 
 pub const MINUTE_NANOS: u64 = 60_000_000_000;
 /// The window of the store's golden files.

@@ -1,5 +1,8 @@
 //! Decodes write requests, and checks that their rows round-trip through a batch.
 
+use oteld_columnar::batch::{Batch, PartRows, SeriesCache};
+use oteld_columnar::column::canonical::row_bytes;
+use oteld_columnar::model::{RequestId, Rows, Shard, Signal, Split, Splits, Tenant};
 use oteld_ingest::Occurrence;
 use oteld_ingest::admit::{Admission, AdmitOptions, Ticket};
 use oteld_ingest::decode::{
@@ -8,9 +11,6 @@ use oteld_ingest::decode::{
 };
 use oteld_ingest::decompress::Encoding;
 use oteld_ingest::route::route;
-use oteld_columnar::batch::{Batch, PartRows, SeriesCache};
-use oteld_columnar::column::canonical::row_bytes;
-use oteld_columnar::model::{RequestId, Rows, Shard, Signal, Split, Splits, Tenant};
 
 /// Decompresses `data` in every encoding, and checks the size limit and that all memory is released.
 pub fn decompress(data: &[u8]) {

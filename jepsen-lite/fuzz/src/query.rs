@@ -2,14 +2,14 @@
 
 use std::sync::{Arc, LazyLock};
 
+use oteld_columnar::model::{Shard, Signal, Tenant};
+use oteld_columnar::scan::{QueryMemory, RowSet, Scan, ScanBudget};
 use oteld_query::logql::{Direction, QueryParameters, QueryResult, QueryTime};
 use oteld_query::promql::{Execution, LOOKBACK_MS, Plan, Timeline};
 use oteld_query::traceql::metrics::Intervals;
 use oteld_query::traceql::{MetricsRound, NamesOf, NamesRequest, SearchRequest};
 use oteld_query::{LeafContext, LeafReply, LeafRequest, Limits, QueryError, Request, logql, promql, traceql};
-use oteld_columnar::model::{Shard, Signal, Tenant};
-use oteld_store::scan::Pin;
-use oteld_columnar::scan::{QueryMemory, RowSet, Scan, ScanBudget};
+use oteld_store::Pin;
 
 use crate::dataset::{self, MINUTE_NANOS, TIME_UNIX_NANO};
 use crate::store;

@@ -7,13 +7,13 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-use oteld_env::{Disk, Env, Random, SimDisk, Tasks};
-use oteld_query::logql::LEVEL_CLASSIFIER;
-use oteld_store::segment::Segment;
-use oteld_store::{OpenError, SegmentOffer, Source, Store, StoreOptions};
 use oteld_columnar::batch::Batch;
 use oteld_columnar::model::{Series, Shard, Signal, Tenant};
 use oteld_columnar::scan::*;
+use oteld_env::{Disk, Env, Random, SimDisk, Tasks};
+use oteld_query::logql::LEVEL_CLASSIFIER;
+use oteld_store::segment::Segment;
+use oteld_store::{OpenError, Pin, SegmentOffer, Source, Store, StoreOptions};
 
 use crate::dataset;
 use crate::query::{budget, search};
