@@ -48,7 +48,7 @@ async fn profiles_name_the_functions_that_use_time_and_memory() {
     .await;
     until("the memtable is in a heap profile", async || {
         write().await;
-        expect_function(&front, "heap", "oteld_store::").await
+        expect_function(&front, "heap", "oteld_columnar::").await
     })
     .await;
 }
