@@ -62,6 +62,7 @@ pub fn zeroed_buffer(len: usize) -> Vec<u8> {
 }
 
 /// Appends a number as LEB128.
+#[inline]
 pub fn put_varint(out: &mut Vec<u8>, mut value: u64) {
     while value >= 0x80 {
         out.push(value as u8 | 0x80);
@@ -71,6 +72,7 @@ pub fn put_varint(out: &mut Vec<u8>, mut value: u64) {
 }
 
 /// Appends a signed integer as zigzag-encoded LEB128.
+#[inline]
 pub fn put_signed(out: &mut Vec<u8>, value: i64) {
     put_varint(out, zigzag(value));
 }

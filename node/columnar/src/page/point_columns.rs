@@ -43,6 +43,7 @@ impl PointColumns {
         self.len() == 0
     }
 
+    #[inline]
     pub(crate) fn get(&self, row: usize) -> PointRef<'_> {
         PointRef {
             time_unix_nano: self.times[row],

@@ -190,16 +190,19 @@ impl RecordRef {
         self.chunk.signal
     }
 
+    #[inline]
     pub fn stream(&self) -> &Arc<Stream> {
         &self.chunk.streams[self.row]
     }
 
     /// Same as [`weight::of_record`] or [`weight::of_span`].
+    #[inline]
     pub fn weight(&self) -> usize {
         self.chunk.weights[self.row]
     }
 
     /// Same as [`Rows::last_time_unix_nano`].
+    #[inline]
     pub fn last_time_unix_nano(&self) -> u64 {
         self.chunk.last_times_unix_nano[self.row]
     }
@@ -241,6 +244,7 @@ pub struct PageRecords {
 }
 
 impl PageRecords {
+    #[inline]
     pub fn push(&mut self, RecordRef { chunk, row }: RecordRef) {
         let chunk = *self.index_of.entry(Rc::as_ptr(&chunk)).or_insert_with(|| {
             self.chunks.push(chunk);

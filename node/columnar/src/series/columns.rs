@@ -48,6 +48,7 @@ impl SeriesColumns {
         self.len() == 0
     }
 
+    #[inline]
     pub fn get(&self, index: usize) -> SeriesView<'_> {
         let start = index.checked_sub(1).map_or(0, |previous| self.ends[previous]);
         let terms = &self.terms[start as usize..self.ends[index] as usize];
@@ -58,6 +59,7 @@ impl SeriesColumns {
         (0..self.len()).map(|index| self.get(index))
     }
 
+    #[inline]
     pub fn push(&mut self, view: SeriesView<'_>) {
         self.ids.push(view.id);
         self.owners.push(view.owner);

@@ -190,6 +190,7 @@ impl<'a> Grid<'a> {
     }
 
     /// Returns the bucket and the statistics of a cell.
+    #[inline]
     pub fn get(&self, cell: u32) -> (u32, &Statistics) {
         (self.keys[cell as usize].1, &self.cells[cell as usize])
     }

@@ -132,12 +132,14 @@ impl Cursor<'_> {
 
 impl Ord for Cursor<'_> {
     /// The least key is the greatest cursor, which is at the top of a heap.
+    #[inline]
     fn cmp(&self, other: &Self) -> Ordering {
         compare_keys(other.key, self.key)
     }
 }
 
 impl PartialOrd for Cursor<'_> {
+    #[inline]
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
