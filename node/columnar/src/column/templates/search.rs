@@ -26,7 +26,7 @@ impl Part<'_> {
     fn is_in(self, run: &[u8]) -> bool {
         match self {
             Part::Whole(part) => run == part,
-            Part::Start(part) => run.starts_with(part),
+            Part::Start(part) => run.get(..part.len()) == Some(part),
             Part::End(part) => run.ends_with(part),
             Part::Within(part) => part.len() <= run.len() && memmem::find(run, part).is_some(),
         }
