@@ -12,10 +12,8 @@ use oteld_columnar::model::{
 use oteld_columnar::scan::{QueryMemory, RowSet, Scan, ScanBudget};
 use oteld_env::Random;
 use oteld_logql::LEVEL_CLASSIFIER;
-use oteld_query_foundation::QueryError;
-use oteld_query_foundation::{LeafContext, Limits, Merge};
-use oteld_query_testing::{Leaf, transmit};
-use oteld_query_testing::{SHARDS, START, TestStore, pick};
+use oteld_query_foundation::{LeafContext, Limits, Merge, QueryError};
+use oteld_query_testing::{Leaf, SHARDS, START, TestStore, pick, transmit};
 use proptest::prelude::*;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -26,8 +24,7 @@ use super::doctor::{DoctorRequest, Fault};
 use super::errors::{ErrorGroup, ErrorSource, ErrorsRequest};
 use super::operations::OperationsRequest;
 use super::patterns::{LineCounts, Pattern, PatternsRequest};
-use super::similar::{self, SimilarTraces};
-use super::similar::{SimilarRequest, embed};
+use super::similar::{self, SimilarRequest, SimilarTraces, embed};
 use super::trace::{Operations, Trace};
 use super::{VectorCache, doctor, errors, operations, patterns};
 

@@ -1,7 +1,6 @@
 //! Tests when rollups are read and rebuilt, as points arrive late, expire or are lost.
 
-use oteld_query_testing::TestStore;
-use oteld_store::Floors;
+use oteld_query_testing::{Floors, TestStore};
 
 use super::*;
 use crate::{CatalogRequest, CatalogWhat};

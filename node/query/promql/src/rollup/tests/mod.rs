@@ -11,7 +11,7 @@ use oteld_columnar::scan::{RowSet, Scan, ScanBudget};
 use oteld_env::Random;
 use oteld_query_foundation::own_series::own_series;
 use oteld_query_foundation::{LeafContext, Limits};
-use oteld_query_testing::pick;
+use oteld_query_testing::{pick, transmit};
 use proptest::prelude::*;
 
 use super::super::leaf::leaf;
@@ -195,9 +195,7 @@ fn execute(scan: &dyn Scan, plan: Plan) -> QueryOutput {
     let mut execution = Execution::new(plan);
     with_context(scan, |context| {
         loop {
-            let wire =
-                rmp_serde::to_vec_named(&leaf(context, &execution.request().unwrap()).unwrap()).unwrap();
-            let replies = vec![rmp_serde::from_slice(&wire).unwrap()];
+            let replies = vec![transmit(&leaf(context, &execution.request().unwrap()).unwrap())];
             if let Some(output) = execution.advance(replies, context.limits, context.budget).unwrap() {
                 return output;
             }
