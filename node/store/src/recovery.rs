@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use oteld_columnar::batch::definition_cache::DefinitionCache;
 use oteld_columnar::batch::{Batch, Definition, FormatError};
+use oteld_columnar::model::Shard;
 use oteld_env::{Disk, Env};
 use oteld_types::{Boot, LogPosition, ReplicaId};
 use tokio::sync::watch;
@@ -351,7 +352,7 @@ struct Rebuild {
     now_unix_nano: u64,
     memtable: Memtable,
     log: LogIndex,
-    cursors: BTreeMap<ReplicaId, BTreeMap<oteld_columnar::model::Shard, Cursor>>,
+    cursors: BTreeMap<ReplicaId, BTreeMap<Shard, Cursor>>,
     /// The manifest's summaries of flushed WAL files, keyed by file number.
     flushed: BTreeMap<u64, FileSummary>,
     definitions: DefinitionCache,

@@ -6,8 +6,9 @@
 
 use bytes::Bytes;
 
-use super::canonical;
-use super::{Effort, FormatError, Reader, Scalar, Selection, bytes as byte_column, floats, integers};
+use super::{
+    Effort, FormatError, Reader, Scalar, Selection, bytes as byte_column, canonical, floats, integers,
+};
 use crate::model::AnyValue;
 
 /// The number of types, which are coded 0 to 7 in the order of [`AnyValue`]'s variants.

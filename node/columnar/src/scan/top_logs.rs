@@ -5,8 +5,7 @@ use std::collections::BTreeMap;
 use foldhash::HashMap;
 use xxhash_rust::xxh3::xxh3_128;
 
-use crate::column::canonical::supersedes;
-use crate::column::canonical::value_bytes;
+use crate::column::canonical::{supersedes, value_bytes};
 use crate::model::{LogRow, RequestId, Signal};
 use crate::scan::{
     ColumnBatch, Counter, Deduplication, Flow, MemoryReservation, Order, Phase, Predicate, Projection, Scan,

@@ -46,9 +46,8 @@ use oteld_types::policy::Redactor;
 use thiserror::Error;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::Occurrence;
-use crate::Rejection;
 use crate::admit::{AdmitError, Ticket};
+use crate::{Occurrence, Rejection};
 use attribute_cache::AttributeCache;
 pub use json::JsonError;
 use json::TranscodedRequest;

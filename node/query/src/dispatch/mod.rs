@@ -14,11 +14,9 @@ use oteld_traceql as traceql;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 
-use crate::deletion;
-use crate::export;
 use crate::sampling::{self, SampledScan};
-use crate::semi_join;
-use crate::usage;
+use crate::{deletion, export};
+use crate::{semi_join, usage};
 
 /// The part of a query that runs on every storage node (a leaf).
 pub trait Request: Clone + Into<LeafRequest> + Send + 'static {

@@ -2,8 +2,7 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::ControlFlow;
-use std::ops::Range;
+use std::ops::{ControlFlow, Range};
 
 use oteld_columnar::model::{RequestId, Rows, Shard, Span, SpanEvent, SpanLink, SpanRow, service_name};
 use oteld_columnar::scan::{Counter, ScanBudget};

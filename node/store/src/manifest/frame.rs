@@ -1,7 +1,9 @@
 //! The manifest file format: header, serialized fields and checksum.
 
 use bytes::{Buf, BufMut};
-use oteld_columnar::format::{BATCH, Difference, IncompatibleFormat, MANIFEST, SEGMENT, WAL};
+use oteld_columnar::format::{
+    BATCH, Difference, IncompatibleFormat, MANIFEST, SEGMENT, WAL, checksum_matches,
+};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::Manifest;
@@ -40,7 +42,7 @@ pub(crate) fn decode(seq: u64, bytes: &[u8]) -> Result<Manifest, FrameError> {
     }
     let (framed, mut checksum) = bytes.split_at(bytes.len() - CHECKSUM_BYTES);
     let (mut header, payload) = framed.split_at(HEADER_BYTES);
-    if !oteld_columnar::format::checksum_matches(xxh3_64(framed), checksum.get_u64_le()) {
+    if !checksum_matches(xxh3_64(framed), checksum.get_u64_le()) {
         return Err(corrupt("checksum mismatch"));
     }
     check_formats(header).map_err(FrameError::Incompatible)?;

@@ -6,7 +6,7 @@ use oteld_columnar::column::{
     Effort, FormatError, Reader, Selection, Table, TableWriter, bytes, integers, put_varint, table,
 };
 use oteld_columnar::entities::collect;
-use oteld_columnar::format::SEGMENT;
+use oteld_columnar::format::{SEGMENT, checksum_matches};
 use oteld_columnar::index::{PageSummary, TraceFilter, decode_summaries, encode_summaries};
 use oteld_columnar::model::{Shard, Signal, Tenant, Window};
 use xxhash_rust::xxh3::xxh3_64;
@@ -368,10 +368,7 @@ impl Footer {
         let file_checksum = reader.u64()?;
         let [version, ..]: [u8; 4] = reader.array()?;
         let magic: [u8; 4] = reader.array()?;
-        if !oteld_columnar::format::checksum_matches(
-            xxh3_64(&bytes[..FOOTER_LEN as usize - 8]),
-            reader.u64()?,
-        ) {
+        if !checksum_matches(xxh3_64(&bytes[..FOOTER_LEN as usize - 8]), reader.u64()?) {
             return Err(FormatError::Checksum { what: "footer" });
         }
         SEGMENT.check(&magic, version).map_err(FormatError::Incompatible)?;

@@ -6,8 +6,8 @@ use std::path::Path;
 use std::slice;
 use std::sync::Arc;
 
-use oteld_columnar::column::{FormatError, compression};
-use oteld_columnar::format::SEGMENT;
+use oteld_columnar::column::{FormatError, compression, zeroed_buffer};
+use oteld_columnar::format::{SEGMENT, checksum_matches};
 use oteld_columnar::index::TraceFilter;
 use oteld_columnar::model::{RequestId, Shard, Signal, Tenant};
 use oteld_columnar::page::{ColumnRole, column_name};
@@ -408,7 +408,7 @@ impl SegmentFile {
             hash.update(&piece);
             at += piece.len() as u64;
         }
-        if oteld_columnar::format::checksum_matches(hash.digest(), self.info.checksum) {
+        if checksum_matches(hash.digest(), self.info.checksum) {
             Ok(())
         } else {
             // Otherwise the cache would outlive a repair of the object.
@@ -426,9 +426,9 @@ pub(super) fn read_section(
     section: Section,
     what: &'static str,
 ) -> Result<Vec<u8>, SegmentError> {
-    let mut bytes = oteld_columnar::column::zeroed_buffer(section.len as usize);
+    let mut bytes = zeroed_buffer(section.len as usize);
     file.read_exact_at(offset, &mut bytes).map_err(SegmentError::io("read", path))?;
-    let is_right = |bytes: &[u8]| oteld_columnar::format::checksum_matches(xxh3_64(bytes), section.checksum);
+    let is_right = |bytes: &[u8]| checksum_matches(xxh3_64(bytes), section.checksum);
     if !is_right(&bytes) && file.invalidate_cached(offset, section.len) {
         file.read_exact_at(offset, &mut bytes).map_err(SegmentError::io("read", path))?;
     }

@@ -10,8 +10,8 @@ use oteld_columnar::column::{Effort, Selection};
 use oteld_columnar::entities::{Entities, StreamSet};
 use oteld_columnar::model::sample::Sample;
 use oteld_columnar::model::{
-    Attributes, Exemplar, Histogram, LogRecord, Metric, MetricKind, Point, PointValue, Resource, Rows, Scope,
-    Series, SeriesId, Span, SpanEvent, SpanLink, Temporality, weight,
+    Attributes, Exemplar, Histogram, LogRecord, Metric, MetricKind, Point, PointValue, RequestId, Resource,
+    Rows, Scope, Series, SeriesId, Span, SpanEvent, SpanLink, Temporality, weight,
 };
 use oteld_columnar::page::{
     self, ColumnBatch, Field, OpenPage, PageColumns, PointFilter, PointProjection, Projection, RecordRef,
@@ -40,7 +40,7 @@ fn rows_of(seed: u64, signal: Signal, groups: &[usize]) -> Sorted {
     for (number, size) in groups.iter().enumerate() {
         let tenant = Tenant::new(["default", "other"][number % 2]);
         let time_unix_nano = WINDOW.start_unix_nano()..WINDOW.end_unix_nano();
-        let request = oteld_columnar::model::RequestId(random.next_u128());
+        let request = RequestId(random.next_u128());
         let sample = Sample { tenant: tenant.clone(), time_unix_nano, request };
         for row in SegmentRow::all(sample.rows(&random, signal, *size)) {
             sorted.insert((Shard(number as u32 / 2), tenant.clone(), RowKey::of(&row)), row);
@@ -137,7 +137,7 @@ fn ids(seed: u64, count: usize) -> Vec<AppliedId> {
         let shards: BTreeSet<Shard> =
             (0..random.in_range(1..5)).map(|_| Shard(random.in_range(0..64) as u32)).collect();
         AppliedId {
-            request: oteld_columnar::model::RequestId(random.next_u128()),
+            request: RequestId(random.next_u128()),
             digest: random.next_u64(),
             shards: shards.into_iter().collect(),
         }
@@ -564,8 +564,7 @@ fn encoding_matches_the_documented_example() {
         let point = Point { time_unix_nano, start_time_unix_nano: 0, flags: 0, value, exemplars: Vec::new() };
         writer.push(Shard(4), &Tenant::default(), MetricRow { series: series.clone(), point }).unwrap();
     }
-    let id =
-        AppliedId { request: oteld_columnar::model::RequestId(0x22), digest: 0x33, shards: vec![Shard(4)] };
+    let id = AppliedId { request: RequestId(0x22), digest: 0x33, shards: vec![Shard(4)] };
     writer.segment.finish(&[id]).unwrap();
     let hex: String = fixture.bytes().iter().map(|byte| format!("{byte:02x}")).collect();
     let expected = documented(include_str!("../../../../docs/format/segment.md"));

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::{Bytes, BytesMut};
 use memchr::memmem;
+use oteld_columnar::format::checksum_matches;
 use oteld_env::{Disk, DiskFile};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -88,7 +89,7 @@ pub(crate) fn read_group(
     let mut payload = std::mem::take(spare);
     payload.resize(header.payload_len as usize, 0);
     file.read_exact_at(offset + HEADER_BYTES as u64, &mut payload)?;
-    if !oteld_columnar::format::checksum_matches(xxh3_64(&payload), header.payload_checksum)
+    if !checksum_matches(xxh3_64(&payload), header.payload_checksum)
         && !oteld_env::mutant("torn-tail-taken-as-valid")
     {
         return Ok(None);

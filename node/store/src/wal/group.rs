@@ -1,7 +1,7 @@
 //! Binary encoding of WAL file headers and commit group headers.
 
 use bytes::{Buf, BufMut};
-use oteld_columnar::format::{IncompatibleFormat, WAL};
+use oteld_columnar::format::{IncompatibleFormat, WAL, checksum_matches};
 use oteld_types::{Boot, ReplicaId};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -131,7 +131,7 @@ fn seal(mut bytes: [u8; HEADER_BYTES]) -> [u8; HEADER_BYTES] {
 
 fn is_sealed(bytes: &[u8; HEADER_BYTES]) -> bool {
     let (fields, checksum) = bytes.split_at(CHECKSUM_AT);
-    oteld_columnar::format::checksum_matches(&xxh3_64(fields).to_le_bytes()[..], checksum)
+    checksum_matches(&xxh3_64(fields).to_le_bytes()[..], checksum)
 }
 
 fn check<'a>(bytes: &'a [u8; HEADER_BYTES], magic: &[u8; 8]) -> Option<&'a [u8]> {

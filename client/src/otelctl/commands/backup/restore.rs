@@ -14,8 +14,7 @@ use super::encryption::BackupKeys;
 use super::options::RestoreArguments;
 use super::target::Target;
 use super::upload::{self, Totals, Upload};
-use super::{BackupSummary, Problems};
-use super::{deletions, expiry};
+use super::{BackupSummary, Problems, deletions, expiry};
 use crate::options::{GlobalOptions, Selection};
 use crate::output::print;
 

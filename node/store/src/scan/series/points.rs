@@ -11,8 +11,7 @@ use oteld_columnar::model::{Series, SeriesId, Shard, weight};
 use oteld_columnar::page::{ColumnRole, PointFilter, PointProjection, Samples, SlotRanges};
 use oteld_columnar::scan::{Counter, MemoryReservation, ScanError, SelectSeries, SeriesSamples};
 use oteld_columnar::series::{Dictionary, SeriesView};
-use oteld_env::bound;
-use oteld_env::cancellation_point;
+use oteld_env::{bound, cancellation_point};
 
 use super::sample_set::SampleSet;
 use super::selection::{MetricSource, ShardEntries};

@@ -6,8 +6,7 @@ use std::sync::Arc;
 
 use oteld_columnar::model::Shard;
 use oteld_columnar::page::PointProjection;
-use oteld_columnar::scan::{Counter, Phase, ScanError};
-use oteld_columnar::scan::{SelectSeries, SeriesPredicate};
+use oteld_columnar::scan::{Counter, Phase, ScanError, SelectSeries, SeriesPredicate};
 use oteld_columnar::series::{Dictionary, LabelEntry, PostingKey, SeriesView};
 use oteld_env::cancellation_point;
 use oteld_types::tombstone::intersection;

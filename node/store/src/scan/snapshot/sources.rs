@@ -13,12 +13,10 @@ use oteld_columnar::column::FormatError;
 use oteld_columnar::model::{Shard, Signal, Stream, StreamId, Window};
 use oteld_columnar::page::OpenPage;
 use oteld_columnar::scan::{ColumnBatch, Counter, ScanBudget, ScanError, ScanScope, Times};
-use oteld_env::DiskFile;
-use oteld_env::cancellation_point;
+use oteld_env::{DiskFile, cancellation_point};
 
 use super::overlaps::Overlaps;
-use super::pin::LogPartition;
-use super::pin::Pin;
+use super::pin::{LogPartition, Pin};
 use super::prefetch::PagePrefetcher;
 use crate::memtable::{MemParts, PinnedBucket};
 use crate::segment::deleted::DeletionVector;
