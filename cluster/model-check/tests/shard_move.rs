@@ -372,6 +372,7 @@ const REPLACE_ONE: (Set, Set) = (0b0111, 0b1110);
 const FIVE_TO_THREE: (Set, Set) = (0b11111, 0b00111);
 
 #[test]
+#[ignore = "slow; .ci/slow-tests runs it"]
 fn replica_replacement_preserves_acknowledged_and_observed_rows() {
     let (old, new) = REPLACE_ONE;
     let states = Search::new(old, new, Without::Nothing).run().unwrap_or_else(|missed| panic!("{missed:?}"));
@@ -379,6 +380,7 @@ fn replica_replacement_preserves_acknowledged_and_observed_rows() {
 }
 
 #[test]
+#[ignore = "slow; .ci/slow-tests runs it"]
 fn every_protocol_rule_is_necessary() {
     for (without, (old, new)) in [
         (Without::DurableFence, REPLACE_ONE),

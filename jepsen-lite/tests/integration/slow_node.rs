@@ -6,6 +6,7 @@ use jepsen_lite::history::event::Event;
 use jepsen_lite::history::file;
 
 #[test]
+#[ignore = "slow; .ci/slow-tests runs it"]
 fn reads_do_not_wait_for_a_slow_node() {
     let dir = tempfile::tempdir().unwrap();
     let output = Command::new(env!("CARGO_BIN_EXE_jepsen-sim"))

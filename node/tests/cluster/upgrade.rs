@@ -151,7 +151,7 @@ async fn rolling_upgrade_from_storage_nodes_loses_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[cfg_attr(not(debug_assertions), ignore = "release builds lack the test-only feature level")]
+#[ignore = "slow; .ci/slow-tests runs it"]
 async fn rolling_upgrade_from_fronts_loses_nothing() {
     upgrade(["front-2", "front-1", "storage-3", "storage-2", "storage-1"]).await;
 }
