@@ -49,7 +49,7 @@ pub fn simulator() -> Result<PathBuf> {
     if path.exists() {
         Ok(path)
     } else {
-        Err(anyhow!("{} is missing: build it with `cargo build -p jepsen-lite`", path.display()))
+        Err(anyhow!("{} is missing: build it with `cargo binaries`", path.display()))
     }
 }
 

@@ -22,7 +22,7 @@ const NOTES: &str = "Examples:
 
 Exit status: 0 if every bug is detected by the expected checker, 1 otherwise.
 
-Only dev builds have planted bugs: cargo build -p jepsen-lite";
+Only dev builds have planted bugs: cargo binaries";
 
 #[derive(Args)]
 #[command(after_help = NOTES)]
@@ -68,9 +68,7 @@ pub(crate) fn mutants(options: &MutantsOptions) -> Result<ExitCode> {
         return Ok(ExitCode::SUCCESS);
     }
     if !mutant::PLANTED {
-        bail!(
-            "a release build has no planted bugs: run `cargo build -p jepsen-lite` and use target/debug/jepsen-lite"
-        );
+        bail!("a release build has no planted bugs: run `cargo binaries` and use target/debug/jepsen-lite");
     }
     let chosen = chosen(options)?;
     let simulator = simulator()?;
