@@ -11,6 +11,7 @@ mod pick;
 mod record_merge;
 pub(crate) mod series_merge;
 pub(crate) mod retention;
+mod space;
 
 use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -81,6 +82,8 @@ impl Engine {
             .map(|segment| segment.meta.id)
             .collect();
         let mut postponed = self.postponed();
+        // The inputs of merges that do not fit on the disk. A rewrite of one of them may still fit, and free space.
+        let mut unmergeable = BTreeSet::new();
         let mut outcome = Ok(());
         let mut may_read_objects = true;
         loop {
@@ -95,9 +98,8 @@ impl Engine {
             });
             let is_rewrite_due = |meta| dropped.is_rewrite_due(meta) || to_purge.contains(&meta.id);
             let gone = || segments.0.iter().find(|segment| is_rewrite_due(&segment.meta));
-            // Oldest window first; compactions that read from the object store last.
-            let due = segments.windows().filter_map(|window| self.next_merge_in(window));
-            let merge = due.min_by_key(|inputs| (inputs[0].is_tiered(), inputs[0].meta.info.window));
+            let merge = self.next_merge(&segments, &unmergeable);
+            let is_merge = merge.is_some();
             let inputs = merge.or_else(|| gone().map(|segment| vec![segment.clone()]));
             // Release the other segments, so that their files can be deleted.
             let mut unchecked = segments.0;
@@ -110,9 +112,9 @@ impl Engine {
                     None => continue,
                 },
             };
-            if let Err(error) = self.check_merge_space(&inputs, &dropped) {
-                let waiting = inputs.iter().filter(|segment| has_rows(segment, &dropped));
-                postponed.extend(waiting.map(|segment| segment.meta.id));
+            if let Err(error) = self.check_compaction_space(&inputs, is_merge, &dropped).await {
+                let waiting = if is_merge { &mut unmergeable } else { &mut postponed };
+                waiting.extend(inputs.iter().map(|segment| segment.meta.id));
                 outcome = outcome.and(Err(error));
                 continue;
             }
@@ -176,6 +178,15 @@ impl Engine {
     async fn empty_trash(self: &Arc<Self>) {
         let engine = self.clone();
         self.env.tasks.blocking(move || empty_trash(&*engine.env.disk, &engine.home.trash)).await;
+    }
+
+    /// Picks the inputs of the next merge among the segments that are not `excluded`: the oldest window first, and merges that
+    /// read from the object store last.
+    fn next_merge(&self, segments: &SegmentSet, excluded: &BTreeSet<u64>) -> Option<Vec<Arc<OpenSegment>>> {
+        let mut segments = segments.clone();
+        segments.0.retain(|segment| !excluded.contains(&segment.meta.id));
+        let due = segments.windows().filter_map(|window| self.next_merge_in(window));
+        due.min_by_key(|inputs| (inputs[0].is_tiered(), inputs[0].meta.info.window))
     }
 
     /// Picks the inputs of the next compaction in one signal and time window, or `None` if none is due.
@@ -245,20 +256,6 @@ impl Engine {
         let now = self.env.clock.now_unix_nanos();
         // `abs_diff`, because a timestamp far in the future came from a wrong clock.
         window.iter().all(|segment| now.abs_diff(segment.meta.added_unix_nano) >= full_compaction_after)
-    }
-
-    /// Checks that the disk can hold an output as large as `inputs`, on top of the space reserved for
-    /// appends. Inputs without live rows need no space.
-    pub(crate) fn check_merge_space(
-        &self,
-        inputs: &[Arc<OpenSegment>],
-        dropped: &DroppedShards,
-    ) -> Result<(), StoreError> {
-        let inputs = inputs.iter().filter(|segment| has_rows(segment, dropped));
-        match inputs.map(|segment| segment.meta.info.bytes).sum() {
-            0 => Ok(()),
-            bytes => self.check_space("compact segments", self.options.min_free_bytes.saturating_add(bytes)),
-        }
     }
 
     async fn merge(

@@ -65,6 +65,55 @@ async fn local_segments_are_rewritten_without_an_expired_tenant() {
     world.check(&store.pin());
 }
 
+/// Writes three windows in which `default` has far more rows than `other`. Each has `flushes` segments of both tenants.
+async fn mostly_of_one_tenant(world: &mut World, flushes: usize) -> Store {
+    let store = world.open().await;
+    for start in [0, 1, 2].map(|window| START + window * Window::NANOS) {
+        for _ in 0..flushes {
+            for (tenant, rows) in [("default", 2000), ("other", 3)] {
+                let request = Request::sample(&world.random, Signal::Logs, rows, start..start + 1000);
+                world.append(&store, &Request { tenant: Tenant::new(tenant), ..request }).await;
+            }
+            store.flush().await.unwrap();
+        }
+    }
+    store
+}
+
+#[tokio::test]
+async fn retention_frees_a_full_disk_whose_segments_tenants_share() {
+    // With three segments in a window, a merge is due, and does not fit.
+    for flushes in [1, 3] {
+        let mut world = World::new(401);
+        world.options.min_free_bytes = 256 << 10;
+        let store = mostly_of_one_tenant(&mut world, flushes).await;
+        let free_bytes = |world: &World| world.env().disk.free_bytes(&world.options.dir).unwrap();
+        let used_bytes = (1 << 30) - free_bytes(&world);
+        world.disk.set_capacity_bytes(used_bytes + world.options.min_free_bytes - 1000);
+
+        expire_tenant(&mut world, &store, "default").await;
+        let outcome = store.compact().await;
+        assert_eq!(outcome.is_ok(), flushes == 1, "{outcome:?}");
+        store.compact().await.unwrap();
+        assert!(free_bytes(&world) > world.options.min_free_bytes);
+        assert_eq!(stored_tenants(&store).await, BTreeSet::from(["other".to_owned()]));
+        world.check(&store.pin());
+    }
+}
+
+#[tokio::test]
+async fn rewrite_leaves_a_part_of_the_reserve_free() {
+    let mut world = World::new(402);
+    world.options.min_free_bytes = 8 << 20;
+    let store = mostly_of_one_tenant(&mut world, 1).await;
+    let used_bytes = (1 << 30) - world.env().disk.free_bytes(&world.options.dir).unwrap();
+    world.disk.set_capacity_bytes(used_bytes + world.options.min_free_bytes / 16);
+    expire_tenant(&mut world, &store, "default").await;
+    let error = store.compact().await.unwrap_err().to_string();
+    assert!(error.contains("cannot rewrite a segment"), "{error}");
+    world.check(&store.pin());
+}
+
 #[tokio::test]
 async fn replica_that_missed_purges_adopts_latest_copy() {
     for seed in 410..416 {
