@@ -1,5 +1,5 @@
-//! Golden files of the Raft commands and the metadata, one directory per feature level. Every later release must decode
-//! them, encode them to the same bytes, and compute the same state from the same commands.
+//! Golden files of the Raft commands and the metadata, one directory per feature level that changes them. Every later
+//! release must decode them, encode them to the same bytes, and compute the same state from the same commands.
 //!
 //! After a change to the metadata format, write the directory of the current, unreleased level with
 //! `cargo test -p oteld-cluster --test golden write_golden_files -- --ignored`.

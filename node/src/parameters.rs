@@ -14,7 +14,7 @@ pub(crate) enum Dialect {
     Prometheus,
     /// The URL precedes the form of a POST. A body that declares another type is an error.
     Loki,
-    /// The URL precedes the form of a POST or a PUT. A body of another type is ignored.
+    /// The URL precedes the form of a POST or a PUT. The caller must reject a body of another type.
     Deletion,
 }
 

@@ -8,12 +8,14 @@ use super::ClusterState;
 use crate::command::{Applied, Command, Rejected};
 
 /// Highest feature level that this binary supports, and the level of a new cluster. Rises at most once per release.
-pub const FEATURE_LEVEL: u32 = 1;
+pub const FEATURE_LEVEL: u32 = 2;
 
 /// A format, command or RPC that the previous release would reject or misread. Check [`ClusterState::supports`] before
 /// using one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Feature {
+    /// Enables the leaf requests that check a deletion of metrics before it is committed.
+    DeletionChecks,
     /// Enables [`Command::SetTestMarker`]. Stands for a feature of the next release in upgrade tests; release builds
     /// never reach its level.
     TestMarker,
@@ -23,6 +25,7 @@ impl Feature {
     /// Returns the feature level that enables this feature.
     pub fn level(self) -> u32 {
         match self {
+            Feature::DeletionChecks => 2,
             Feature::TestMarker => FEATURE_LEVEL + 1,
         }
     }

@@ -2,6 +2,8 @@
 //!
 //! Whether a query selects a row depends only on that row, so all replicas delete the same rows in any order.
 
+mod series;
+
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
@@ -17,6 +19,8 @@ use oteld_query_foundation::{LeafContext, Limits, QueryError};
 use serde::{Deserialize, Serialize};
 
 use crate::selection::Selection;
+pub use series::{RollupDays, RollupDaysRequest, UnmatchedNames, UnmatchedNamesRequest};
+pub(crate) use series::{rollup_days, unmatched_names};
 
 /// A preview has the newest so many rows, each cut to this many characters.
 const EXAMPLES_MAX: usize = 5;
@@ -51,16 +55,33 @@ fn accepted_limits() -> Limits {
     Limits { query_length_max: usize::MAX, ..Limits::default() }
 }
 
-/// Validates the query of a deletion. Returns whether it selects everything, or everything but some values.
+/// A sign that a query selects more than its author meant, as it does if a shell variable in it was not set.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum BroadSelection {
+    /// The query selects everything, or everything but some values.
+    Everything,
+    /// The matcher of this label accepts the rows that lack the label.
+    OptionalLabel(String),
+    /// A line filter accepts every line.
+    IneffectiveLineFilter,
+}
+
+/// Validates the query of a deletion, and returns the reason why it needs a confirmation, if there is one.
 ///
 /// # Errors
 /// If the query does not parse, or is not a condition on single rows.
-pub fn is_unrestricted(deletion: &Deletion, limits: &Limits) -> Result<bool, QueryError> {
-    match selection(deletion, limits)? {
-        Selection::Series(series) => Ok(series.selects_any(PROBE)),
-        Selection::Records(records) => records.selects_any(PROBE),
-        Selection::Spans(spans) => Ok(spans.selects_any(PROBE)),
-    }
+pub fn check_query(deletion: &Deletion, limits: &Limits) -> Result<Option<BroadSelection>, QueryError> {
+    let optional = |label: &str| BroadSelection::OptionalLabel(label.to_owned());
+    Ok(match selection(deletion, limits)? {
+        Selection::Series(series) if series.selects_any(PROBE) => Some(BroadSelection::Everything),
+        Selection::Series(series) => series.optional_label().map(optional),
+        Selection::Records(records) if records.selects_any(PROBE)? => Some(BroadSelection::Everything),
+        Selection::Records(records) if records.has_ineffective_line_filter(PROBE)? => {
+            Some(BroadSelection::IneffectiveLineFilter)
+        }
+        Selection::Records(records) => records.optional_label()?.map(optional),
+        Selection::Spans(spans) => spans.selects_any(PROBE).then_some(BroadSelection::Everything),
+    })
 }
 
 /// The store's [`DeletionMatcher`](oteld_columnar::scan::DeletionMatcher).
@@ -91,7 +112,7 @@ pub fn match_rows(
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct PreviewRequest(pub Deletion);
 
-/// The rows that a deletion would remove. Rollups are not counted.
+/// The rows that a deletion would remove. [`RollupDaysRequest`] counts the rollups.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Preview {
     /// The number of points, log records or spans.

@@ -1,6 +1,6 @@
 //! Loki's `delete` and Prometheus' `delete_series`. They act on the tenant in `X-Scope-OrgID`, and include the end time.
 
-use axum::extract::{FromRequest, Request, State};
+use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::routing::post;
@@ -11,11 +11,11 @@ use serde_json::{Value, json};
 
 use super::Deletions;
 use super::http::describe;
+use super::refusal::Refusal;
+use super::request::{Parameters, tenant};
 use crate::admin::topology::AdminError;
 use crate::auth::AuditDetail;
-use crate::parameters::{Dialect, ParameterList};
 use crate::read::{loki, prometheus};
-use crate::tenancy::requested_tenant;
 
 const MILLISECOND_NANOS: u64 = 1_000_000;
 
@@ -27,53 +27,25 @@ pub(super) fn router() -> Router<Deletions> {
         .route("/prometheus/api/v1/admin/tsdb/delete_series", series)
 }
 
-/// The parameters in the URL and in the form body of a request.
-struct Parameters {
-    list: ParameterList,
-}
-
-impl<S: Send + Sync> FromRequest<S> for Parameters {
-    type Rejection = AdminError;
-
-    async fn from_request(request: Request, _: &S) -> Result<Self, AdminError> {
-        let list = ParameterList::of_request(request, Dialect::Deletion).await;
-        Ok(Parameters { list: list.map_err(|error| AdminError::Invalid(error.body_text()))? })
-    }
-}
-
-impl Parameters {
-    fn time(&self, name: &str, parse: impl Fn(&str) -> Option<u64>) -> Result<Option<u64>, AdminError> {
-        let invalid = |text| {
-            AdminError::Invalid(format!("invalid `{name}` {text:?}: expected Unix seconds or RFC 3339"))
-        };
-        self.list.get(name).map(|text| parse(text).ok_or_else(|| invalid(text))).transpose()
-    }
-}
-
-fn tenant(headers: &HeaderMap) -> Result<String, AdminError> {
-    let tenant = requested_tenant(headers).map_err(|error| AdminError::Invalid(error.to_string()))?;
-    Ok(tenant.unwrap_or_default().0.to_string())
-}
-
 /// Deletes the rows of each value of the parameter `name`. Nothing changes unless all are valid.
 async fn delete(
     deletions: &Deletions,
     template: DeleteRows,
     parameters: &Parameters,
-    name: &str,
+    name: &'static str,
 ) -> Result<Response, AdminError> {
     let may_select_all = parameters.list.all("all").any(|value| value == "true");
-    let mut valid = Vec::new();
+    let mut plans = Vec::new();
     for query in parameters.list.all(name) {
         let request = DeleteRows { query: query.to_owned(), may_select_all, ..template.clone() };
-        valid.push(deletions.validate(request).await?);
+        plans.push(deletions.plan(&request).await?);
     }
-    if valid.is_empty() {
-        return Err(AdminError::Invalid(format!("the parameter `{name}` is missing")));
+    if plans.is_empty() {
+        return Err(Refusal::MissingParameter(name).into());
     }
     let mut details = Vec::new();
-    for deletion in valid {
-        details.push(describe(deletions.commit(deletion.clone()).await?, &deletion));
+    for plan in &plans {
+        details.push(describe(deletions.commit(plan).await?, plan.deletion()));
     }
     Ok((Extension(AuditDetail(details.join("; "))), StatusCode::NO_CONTENT).into_response())
 }
@@ -83,12 +55,13 @@ async fn delete_lines(
     headers: HeaderMap,
     parameters: Parameters,
 ) -> Result<Response, AdminError> {
+    // Loki divides its work by `max_interval`, which selects no rows.
+    parameters.check(&["query", "start", "end", "all", "max_interval"])?;
     let start = parameters.time("start", loki::time::parse_time)?;
     let template = DeleteRows {
-        tenant: tenant(&headers)?,
+        tenant: tenant(&headers, None)?,
         signal: Signal::Logs,
-        start_unix_nano: start
-            .ok_or_else(|| AdminError::Invalid("the parameter `start` is missing".to_owned()))?,
+        start_unix_nano: start.ok_or(Refusal::MissingParameter("start"))?,
         end_unix_nano: parameters.time("end", loki::time::parse_time)?.map(|end| end.saturating_add(1)),
         ..DeleteRows::default()
     };
@@ -99,7 +72,7 @@ async fn list_requests(
     State(deletions): State<Deletions>,
     headers: HeaderMap,
 ) -> Result<Json<Vec<Value>>, AdminError> {
-    let tenant = tenant(&headers)?;
+    let tenant = tenant(&headers, None)?;
     let seconds = |unix_nano: u64| (unix_nano / MILLISECOND_NANOS) as f64 / 1000.0;
     let is_listed =
         |of: &DeletionStatus| of.tenant == tenant && of.signal == Signal::Logs && of.keep_seconds.is_none();
@@ -123,14 +96,16 @@ async fn cancel() -> AdminError {
 async fn delete_series(
     State(deletions): State<Deletions>,
     headers: HeaderMap,
-    parameters: Parameters,
+    parameters: Result<Parameters, AdminError>,
 ) -> Response {
     let parse = |text: &str| {
-        Some(u64::try_from(prometheus::parse_time_ms(text)?).unwrap_or(0).saturating_mul(MILLISECOND_NANOS))
+        Some(u64::try_from(prometheus::parse_time_ms(text)?).ok()?.saturating_mul(MILLISECOND_NANOS))
     };
     let deleted = async {
+        let parameters = parameters?;
+        parameters.check(&["match[]", "start", "end", "all"])?;
         let template = DeleteRows {
-            tenant: tenant(&headers)?,
+            tenant: tenant(&headers, None)?,
             signal: Signal::Metrics,
             start_unix_nano: parameters.time("start", parse)?.unwrap_or(0),
             end_unix_nano: parameters.time("end", parse)?.map(|end| end.saturating_add(MILLISECOND_NANOS)),

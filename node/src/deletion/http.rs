@@ -2,6 +2,7 @@
 
 use axum::extract::rejection::JsonRejection;
 use axum::extract::{Path, State};
+use axum::http::{HeaderMap, Uri};
 use axum::routing::{get, post};
 use axum::{Extension, Json, Router};
 use oteld_api::admin::ChangeResponse;
@@ -11,9 +12,12 @@ use oteld_api::admin::deletion::{
 use oteld_cluster::command::Command;
 use oteld_types::tombstone::Deletion;
 
+use super::plan::Plan;
+use super::request::{Parameters, tenant};
 use super::{Deletions, compatible};
 use crate::admin::topology::AdminError;
 use crate::auth::AuditDetail;
+use crate::parameters::ParameterList;
 
 /// Returns oteld's own routes, and those of Loki and Prometheus.
 pub(crate) fn router(deletions: Deletions) -> Router {
@@ -38,20 +42,37 @@ async fn list(State(deletions): State<Deletions>) -> Json<Vec<DeletionStatus>> {
     Json(deletions.statuses().await)
 }
 
+/// Plans the request in a JSON body. Its headers and its URL must not restrict it further.
+async fn plan(
+    deletions: &Deletions,
+    uri: &Uri,
+    headers: &HeaderMap,
+    request: &DeleteRows,
+) -> Result<Plan, AdminError> {
+    Parameters { list: ParameterList::of_url(uri) }.check(&[])?;
+    tenant(headers, Some(&request.tenant))?;
+    deletions.plan(request).await
+}
+
 async fn preview(
     State(deletions): State<Deletions>,
+    uri: Uri,
+    headers: HeaderMap,
     request: Result<Json<DeleteRows>, JsonRejection>,
 ) -> Result<Json<DeletionPreview>, AdminError> {
-    deletions.preview(deletions.validate(request?.0).await?).await.map(Json)
+    let plan = plan(&deletions, &uri, &headers, &request?.0).await?;
+    deletions.preview(&plan).await.map(Json)
 }
 
 async fn create(
     State(deletions): State<Deletions>,
+    uri: Uri,
+    headers: HeaderMap,
     request: Result<Json<DeleteRows>, JsonRejection>,
 ) -> Result<(Extension<AuditDetail>, Json<CreatedDeletion>), AdminError> {
-    let deletion = deletions.validate(request?.0).await?;
-    let id = deletions.commit(deletion.clone()).await?;
-    Ok((Extension(AuditDetail(describe(id, &deletion))), Json(CreatedDeletion { id })))
+    let plan = plan(&deletions, &uri, &headers, &request?.0).await?;
+    let id = deletions.commit(&plan).await?;
+    Ok((Extension(AuditDetail(describe(id, plan.deletion()))), Json(CreatedDeletion { id })))
 }
 
 async fn end_rule(

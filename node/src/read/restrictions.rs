@@ -11,7 +11,7 @@ use axum::extract::Request;
 use axum::middleware::Next;
 use axum::response::Response;
 use http::request::Parts;
-use http::{Method, StatusCode};
+use http::{HeaderMap, Method, StatusCode};
 use thiserror::Error;
 use tokio::time::timeout;
 
@@ -71,7 +71,7 @@ const WRONG_RESULT: &str = "is not supported, and the result would be wrong with
 
 /// The reason why a request is rejected.
 #[derive(Debug, Error)]
-enum RestrictionError {
+pub(crate) enum RestrictionError {
     #[error("the request body is too large, or did not arrive in time")]
     IncompleteBody,
     #[error(
@@ -106,7 +106,9 @@ pub(crate) async fn reject_unsupported(request: Request, next: Next) -> Response
 }
 
 fn check(head: &Parts, form: &[u8]) -> Result<(), RestrictionError> {
-    check_headers(head)?;
+    // The handler reports an invalid tenant.
+    let tenant = RequestContext::of(&head.extensions).tenant().ok();
+    check_headers(&head.headers, tenant.as_ref().map(|tenant| &*tenant.0))?;
     let mut parameters = ParameterList::of_url(&head.uri);
     let path = head.uri.path();
     let path = path.strip_prefix("/prometheus").unwrap_or(path);
@@ -121,14 +123,14 @@ fn check(head: &Parts, form: &[u8]) -> Result<(), RestrictionError> {
     parameters.pairs().try_for_each(|(name, value)| check_parameter(path, name, value))
 }
 
-fn check_headers(head: &Parts) -> Result<(), RestrictionError> {
-    let values = |name: &str| head.headers.get_all(name).into_iter().filter(|value| !value.is_empty());
+/// Rejects the headers that restrict a request, and those that select another tenant than `tenant`, if that is known.
+pub(crate) fn check_headers(headers: &HeaderMap, tenant: Option<&str>) -> Result<(), RestrictionError> {
+    let values = |name: &str| headers.get_all(name).into_iter().filter(|value| !value.is_empty());
     if let Some(name) = HEADERS.into_iter().find(|name| values(name).next().is_some()) {
         return Err(RestrictionError::Header(name));
     }
-    // The handler reports an invalid tenant.
-    let Ok(tenant) = RequestContext::of(&head.extensions).tenant() else { return Ok(()) };
-    let expected = TENANT_HEADERS.map(|name| (name, &*tenant.0));
+    let Some(tenant) = tenant else { return Ok(()) };
+    let expected = TENANT_HEADERS.map(|name| (name, tenant));
     let mut expected = expected.into_iter().chain(NUMERIC_TENANT_HEADERS.map(|name| (name, "0")));
     match expected.find(|(name, neutral)| values(name).any(|value| value != *neutral)) {
         Some((name, _)) => Err(RestrictionError::TenantHeader(name)),

@@ -229,6 +229,16 @@ async fn rollups_lose_the_deleted_series_and_become_current_again() {
     cluster.until_rollups_are_built(3).await;
     let delete = |start_unix_nano: u64| json!({"tenant": "default", "signal": "metrics", "query": r#"load{job="a"}"#, "start_unix_nano": start_unix_nano});
     assert_eq!(change("deletions", delete(start + WINDOW_NANOS)).await, 400);
+
+    // Rollups that are disabled remain stored, and would keep the points of a day that a deletion splits.
+    let set_rollups = |keep: Option<&str>| json!({"signal": "rollups-1h", "keep": keep, "may_delete": true});
+    assert_eq!(change("retention", set_rollups(None)).await, 200);
+    assert_eq!(change("deletions", delete(start + WINDOW_NANOS)).await, 400);
+    assert_eq!(change("retention", set_rollups(Some("1y"))).await, 200);
+
+    let (_, preview) = cluster.change("deletions/preview", delete(start + DAY_NANOS)).await;
+    let preview: Value = serde_json::from_str(&preview).unwrap();
+    assert_eq!(["rows", "rollup_days", "rollup_series_max"].map(|field| preview[field].clone()), [48, 2, 1]);
     assert_eq!(change("deletions", delete(start + DAY_NANOS)).await, 200);
 
     // A result with a warning is an error.

@@ -57,7 +57,7 @@ pub(crate) struct Request {
 
 #[derive(Args)]
 pub(crate) struct Safeguards {
-    /// Accept a query that selects everything.
+    /// Accept a query that selects everything, or has a label matcher or line filter that accepts the empty value.
     #[arg(long)]
     all: bool,
     /// Do not count the rows first, for example if that exceeds a query limit.
@@ -195,6 +195,11 @@ fn describe(rows: &DeleteRows, preview: &DeletionPreview) -> String {
     let unit = row_unit(rows.signal);
     let range = time::format_range(preview.start_unix_nano, preview.end_unix_nano);
     let mut text = format!("{} {unit} of tenant {} match, {range}", preview.rows, rows.tenant);
+    if preview.rollup_days > 0 {
+        let DeletionPreview { rollup_days, rollup_series_max, .. } = preview;
+        text +=
+            &format!("\n{rollup_days} days of rollups match, with up to {rollup_series_max} series a day");
+    }
     for example in &preview.examples {
         text += &format!("\n  {} {}", time::format(example.time_unix_nano), printable(&example.text));
     }

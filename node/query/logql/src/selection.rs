@@ -6,7 +6,7 @@ use oteld_columnar::model::{LogRecord, LogRow, RequestId, Stream, StreamId};
 use oteld_columnar::scan::{BatchVisitor, ScanRequest};
 use oteld_query_foundation::{LeafContext, Limits, QueryError};
 
-use super::ast::{LabelFilter, LogQuery, MatchOp, Matcher, Query, Stage};
+use super::ast::{LabelFilter, LineOp, LogQuery, MatchOp, Matcher, Query, Stage};
 use super::leaf::LineSelection;
 use super::matcher::CompiledMatcher;
 use super::pipeline::{ERROR, Pipeline};
@@ -29,19 +29,49 @@ impl RecordSelection {
         Ok(RecordSelection(query))
     }
 
-    /// Returns whether the query selects a record whose labels and line are `arbitrary`.
+    /// Returns whether the query selects a record whose line is `arbitrary`, and whose labels are each that or absent.
     pub fn selects_any(&self, arbitrary: &str) -> Result<bool, QueryError> {
         let matchers = self.0.selector.iter().map(CompiledMatcher::new).collect::<Result<Vec<_>, _>>()?;
-        let (resource, scope) = Default::default();
-        let stream = Arc::new(Stream { id: StreamId(0), resource, scope });
         // Every parser accepts this line.
-        let body = format!(r#"{{"{arbitrary}":"{arbitrary}"}}"#).as_str().into();
-        let record = LogRecord { body, ..LogRecord::default() };
-        let view = StreamView::new(&stream);
-        let row = LogRow { stream, request: RequestId(0), ordinal: 0, record };
-        let pipeline = Pipeline::new(&self.0.stages)?;
-        let passes = pipeline.run_unfiltered(&row, &view).is_some();
-        Ok(passes && matchers.iter().all(|matcher| matcher.matches(arbitrary)))
+        let line = format!(r#"{{"{arbitrary}":"{arbitrary}"}}"#);
+        Ok(passes(&self.0.stages, &line)?
+            && matchers.iter().all(|matcher| matcher.matches(arbitrary) || matcher.matches("")))
+    }
+
+    /// Returns the label of an `=` or `=~` matcher that accepts the empty value, and so every record without that label.
+    /// `__error__=""` is exempt, because it is the usual way to skip the lines that a parser rejects.
+    pub fn optional_label(&self) -> Result<Option<&str>, QueryError> {
+        let mut matchers = Vec::from_iter(&self.0.selector);
+        for stage in &self.0.stages {
+            if let Stage::Filter(filter) = stage {
+                collect_matchers(filter, &mut matchers);
+            }
+        }
+        for matcher in matchers {
+            let is_positive = matches!(matcher.op, MatchOp::Equal | MatchOp::Regex);
+            if is_positive && matcher.name != ERROR && CompiledMatcher::new(matcher)?.matches("") {
+                return Ok(Some(&matcher.name));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns whether a positive line filter accepts both the empty line and `arbitrary`, as `|= ""` does.
+    pub fn has_ineffective_line_filter(&self, arbitrary: &str) -> Result<bool, QueryError> {
+        for stage in &self.0.stages {
+            let is_positive = match stage {
+                Stage::Line(filter) => {
+                    matches!(filter.op, LineOp::Contains | LineOp::Match | LineOp::Pattern)
+                }
+                Stage::Contains { negative, .. } => !negative,
+                _ => false,
+            };
+            let alone = std::slice::from_ref(stage);
+            if is_positive && passes(alone, "")? && passes(alone, arbitrary)? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Runs `request` with this query's predicate, and visits the selected records.
@@ -53,5 +83,25 @@ impl RecordSelection {
     ) -> Result<(), QueryError> {
         LineSelection::new(&self.0, context.budget)?
             .scan(context, request, "select", &mut |frame| Ok(visit(frame.batch)?))
+    }
+}
+
+/// Returns whether `stages` keep a record that has `line` and no attributes.
+fn passes(stages: &[Stage], line: &str) -> Result<bool, QueryError> {
+    let (resource, scope) = Default::default();
+    let stream = Arc::new(Stream { id: StreamId(0), resource, scope });
+    let record = LogRecord { body: line.into(), ..LogRecord::default() };
+    let view = StreamView::new(&stream);
+    let row = LogRow { stream, request: RequestId(0), ordinal: 0, record };
+    Ok(Pipeline::new(stages)?.run_unfiltered(&row, &view).is_some())
+}
+
+fn collect_matchers<'a>(filter: &'a LabelFilter, matchers: &mut Vec<&'a Matcher>) {
+    match filter {
+        LabelFilter::Matches(matcher) => matchers.push(matcher),
+        LabelFilter::And(parts) | LabelFilter::Or(parts) => {
+            parts.iter().for_each(|part| collect_matchers(part, matchers));
+        }
+        LabelFilter::Compare { .. } | LabelFilter::Ip { .. } | LabelFilter::InTraces { .. } => {}
     }
 }

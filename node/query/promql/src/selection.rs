@@ -1,13 +1,13 @@
 //! Selects the stored series of a deletion or an export.
 
-use oteld_columnar::model::{MetricKind, Series};
+use oteld_columnar::model::{Metric, MetricKind, Series};
 use oteld_columnar::scan::{ScanError, SelectSeries};
 use oteld_query_foundation::{Limits, QueryError};
 
 use super::index_selector::{ExemplarSelector, IndexSelector};
-use super::labels::Matchers;
+use super::labels::{LabelPredicate, METRIC_NAME, Matchers};
 use super::promotion::Promotion;
-use super::samples::PART_LABELS;
+use super::samples::{Names, PART_LABELS};
 
 /// A series selector that selects stored series. A histogram or summary is selected as a whole, by any of its names.
 pub struct SeriesSelection {
@@ -26,9 +26,32 @@ impl SeriesSelection {
         Ok(SeriesSelection { matchers, promotion: Promotion::new(promoted_attributes) })
     }
 
-    /// Returns whether the selector matches a series whose labels are `arbitrary`.
+    /// Returns whether the selector matches a series whose labels are each `arbitrary` or absent.
     pub fn selects_any(&self, arbitrary: &str) -> bool {
-        self.matchers.as_written().iter().all(|(_, predicate)| predicate.matches(arbitrary))
+        let mut predicates = self.matchers.as_written().iter().map(|(_, predicate)| predicate);
+        predicates.all(|predicate| predicate.matches(arbitrary) || predicate.matches(""))
+    }
+
+    /// Returns the label of an `=` or `=~` matcher that accepts the empty value, and so every series without that label.
+    pub fn optional_label(&self) -> Option<&str> {
+        let is_optional = |predicate: &LabelPredicate| {
+            matches!(predicate, LabelPredicate::Equal(_) | LabelPredicate::Regex(_)) && predicate.matches("")
+        };
+        let mut matchers = self.matchers.as_written().iter();
+        matchers.find(|(_, predicate)| is_optional(predicate)).map(|(label, _)| label.as_str())
+    }
+
+    /// Returns whether the selector has a matcher of the metric name. If not, no metric has unmatched names.
+    pub fn restricts_names(&self) -> bool {
+        self.matchers.references(METRIC_NAME)
+    }
+
+    /// Returns the series names of `metric` that the selector does not match. They share their stored series with the others.
+    pub fn unmatched_names(&self, metric: &Metric) -> Vec<String> {
+        let matchers = self.matchers.for_metric(metric);
+        let mut names = Names::of(metric).map(|names| names.all()).unwrap_or_default();
+        names.retain(|name| !matchers.matches_name(name));
+        names
     }
 
     /// Returns the selector of the matching series that pass `filter`.
@@ -53,7 +76,7 @@ impl SeriesSelection {
     /// Formats the labels of a series for a preview.
     pub fn describe(&self, series: &Series) -> String {
         let name = super::translate::family_name(&series.metric).unwrap_or_default();
-        // Show a name that selects the series.
+        // Show a name that a query can find.
         let has_parts = matches!(series.metric.kind, MetricKind::Histogram { .. } | MetricKind::Summary);
         let suffix = if has_parts { "_count" } else { "" };
         format!("{name}{suffix}{}", self.promotion.series_labels(series))

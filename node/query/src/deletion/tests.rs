@@ -2,9 +2,14 @@
 
 use std::sync::Arc;
 
-use oteld_columnar::model::tombstone::{Tombstone, TombstoneVersion, Tombstones};
-use oteld_columnar::model::{LogRecord, LogRow, RequestId, Rows, Shard, Span, SpanRow};
+use oteld_columnar::model::identity::series_id;
+use oteld_columnar::model::tombstone::{DAY_NANOS, Tombstone, TombstoneVersion, Tombstones};
+use oteld_columnar::model::{
+    LogRecord, LogRow, Metric, MetricKind, MetricRow, Point, PointValue, RequestId, Resolution, Rows, Series,
+    Shard, Span, SpanRow, Temporality, Tenant, Window,
+};
 use oteld_env::Random;
+use oteld_promql::rollup::Day;
 use oteld_query_testing::{SHARDS, START, TestStore, attributes, padding, pick, stream};
 
 use super::*;
@@ -66,8 +71,148 @@ fn queries_are_validated_and_those_that_restrict_nothing_are_recognized() {
         (Metrics, "rate(up[1m])", None),
     ];
     for (signal, query, expected) in table {
-        assert_eq!(is_unrestricted(&deletion(signal, query), &Limits::default()).ok(), expected, "{query}");
+        let checked = check_query(&deletion(signal, query), &Limits::default()).ok();
+        assert_eq!(
+            checked,
+            expected.map(|is_broad| is_broad.then_some(BroadSelection::Everything)),
+            "{query}"
+        );
     }
+}
+
+#[test]
+fn query_with_an_unset_variable_needs_a_confirmation() {
+    use Signal::{Logs, Metrics};
+    let templates = [
+        (Logs, r#"{service_name=~".+", user_id="$X"}"#),
+        (Logs, r#"{service_name="shop", user_id="$X"}"#),
+        (Logs, r#"{service_name="shop", user_id=~"7|$X"}"#),
+        (Logs, r#"{service_name="shop", user_id=~"$X.*"}"#),
+        (Logs, r#"{service_name="shop"} | user_id="$X""#),
+        (Logs, r#"{service_name="shop"} | json | status > 1 and (a="b" or user_id="$X")"#),
+        (Logs, r#"{service_name="shop"} | json | __error__="" | user_id="$X""#),
+        (Logs, r#"{service_name="shop"} |= "$X""#),
+        (Logs, r#"{service_name="shop"} |= "login" |= "a" or "$X""#),
+        (Logs, r#"{service_name="shop"} |~ "(?i)$X""#),
+        (Metrics, r#"{__name__=~".+", user_id="$X"}"#),
+        (Metrics, r#"load{user_id="$X"}"#),
+        (Metrics, r#"load{user_id=~"7|$X"}"#),
+        (Metrics, r#"{job="shop", __name__=~"$X.*"}"#),
+    ];
+    for (signal, template) in templates {
+        let needs_confirmation = |value| {
+            check_query(&deletion(signal, &template.replace("$X", value)), &Limits::default())
+                .unwrap()
+                .is_some()
+        };
+        assert_eq!(["", "42"].map(needs_confirmation), [true, false], "{template}");
+    }
+    for query in [r#"{service_name="shop", env!="prod"}"#, r#"{service_name="shop"} |~ "^$" != "x""#] {
+        assert_eq!(check_query(&deletion(Logs, query), &Limits::default()).unwrap(), None, "{query}");
+    }
+}
+
+/// Returns one point with an empty value.
+fn point(tenant: &Tenant, name: &str, kind: MetricKind, team: &str, time_unix_nano: u64) -> Rows {
+    let (unit, description, metadata) = Default::default();
+    let metric = Arc::new(Metric { name: name.into(), unit, description, kind, metadata });
+    let resource = Arc::default();
+    let scope = Arc::default();
+    let attributes = [("team", team)].into_iter().collect();
+    let id = series_id(tenant, &resource, &scope, &metric, &attributes);
+    let series = Arc::new(Series { id, resource, scope, metric, attributes });
+    let value = match kind {
+        MetricKind::Gauge | MetricKind::Sum { .. } => PointValue::None,
+        MetricKind::Histogram { .. } => PointValue::Histogram(Box::default()),
+        MetricKind::ExponentialHistogram { .. } => PointValue::ExponentialHistogram(Box::default()),
+        MetricKind::Summary => PointValue::Summary(Box::default()),
+    };
+    let point = Point { time_unix_nano, start_time_unix_nano: 0, flags: 0, value, exemplars: Vec::new() };
+    Rows::Metrics(vec![MetricRow { series, point }])
+}
+
+#[tokio::test]
+async fn accepted_selector_deletes_exactly_the_series_it_matches() {
+    let temporality = Temporality::Cumulative;
+    let metrics = [
+        ("old_bucket", MetricKind::Gauge, "a", &["old_bucket"][..]),
+        ("wait", MetricKind::Histogram { temporality }, "a", &["wait_bucket", "wait_count", "wait_sum"]),
+        ("size", MetricKind::ExponentialHistogram { temporality }, "b", &["size", "size_count", "size_sum"]),
+        ("gap", MetricKind::Summary, "b", &["gap", "gap_count", "gap_sum"]),
+    ];
+    let all_names = Vec::from_iter(metrics.iter().flat_map(|(.., names)| *names).chain(&["size_bucket"]));
+    let tenant = &Tenant::default();
+    let mut accepted = 0;
+    for seed in 0..60 {
+        let random = &Random::from_seed(seed);
+        let store = open().await;
+        for ((name, kind, team, _), id) in metrics.iter().zip(1..) {
+            store.append(RequestId(id), [(Shard(id as u32), point(tenant, name, *kind, team, START))]).await;
+        }
+        if seed % 2 == 0 {
+            store.store.flush().await.unwrap();
+        }
+        let mut names = Vec::from_iter(all_names.iter().map(|name| **name));
+        names.retain(|_| random.in_range(0..5) > 0);
+        let teams = pick(random, &["a", "b", "a|b"]);
+        let query = format!(r#"{{__name__=~"{}|x", team=~"{teams}"}}"#, names.join("|"));
+        let selected = deletion(Signal::Metrics, &query);
+        let request = UnmatchedNamesRequest(selected.clone());
+        let unmatched = UnmatchedNames::merge_all(
+            store.on_leaves(&ScanBudget::unlimited(), |context| unmatched_names(context, &request).unwrap()),
+        );
+
+        // Compare the report with what the deletion then removes.
+        delete(&store, &selected).await;
+        let mut expected = BTreeSet::new();
+        for (name, _, team, of_metric) in metrics {
+            let remains =
+                count(&store, &deletion(Signal::Metrics, &format!(r#"{{__name__=~"{name}.*"}}"#))) > 0;
+            let is_matched = |name: &str| teams.contains(team) && names.contains(&name);
+            assert!(!remains || !of_metric.iter().any(|name| is_matched(name)), "{query}: {name}");
+            expected.extend(
+                of_metric.iter().filter(|name| !remains && !is_matched(name)).map(|name| name.to_string()),
+            );
+        }
+        assert_eq!(unmatched.0, expected, "{query}");
+        accepted += u32::from(expected.is_empty());
+    }
+    assert!((5..55).contains(&accepted), "{accepted}");
+}
+
+#[tokio::test]
+async fn rollups_are_counted_by_day_and_series() {
+    let first = Day::of(Window::of(START));
+    let start = first.time_unix_nano().start;
+    let store = open().await;
+    let blocks = [
+        (Resolution::Hour, "a", 0),
+        (Resolution::Hour, "a", 1),
+        (Resolution::Hour, "b", 2),
+        (Resolution::Hour, "c", 3),
+        (Resolution::FiveMinutes, "a", 4),
+        (Resolution::FiveMinutes, "a", 2 * DAY_NANOS),
+        (Resolution::Hour, "a", 3 * DAY_NANOS),
+    ];
+    for ((resolution, team, offset), id) in blocks.into_iter().zip(1..) {
+        let tenant = &Tenant::new(&resolution.tenant("default"));
+        let shard = Shard(u32::from(team == "b"));
+        store
+            .append_to(
+                tenant,
+                RequestId(id),
+                [(shard, point(tenant, "load", MetricKind::Gauge, team, start + offset))],
+            )
+            .await;
+    }
+    let time_unix_nano = start..start + 3 * DAY_NANOS;
+    let request =
+        RollupDaysRequest(Deletion { time_unix_nano, ..deletion(Signal::Metrics, r#"load{team=~"a|b"}"#) });
+    let counts = RollupDays::merge_all(
+        store.on_leaves(&ScanBudget::unlimited(), |context| rollup_days(context, &request).unwrap()),
+    );
+    assert_eq!(counts.days(), BTreeSet::from([first, Day(first.0 + 2)]));
+    assert_eq!(counts.series_max(), 2);
 }
 
 fn random_rows(random: &Random, signal: Signal, shard: u32) -> Rows {

@@ -132,6 +132,8 @@ requests! {
 
     // Deletion and export.
     DeletionPreview(deletion::PreviewRequest) -> deletion::Preview = deletion::preview;
+    UnmatchedNames(deletion::UnmatchedNamesRequest) -> deletion::UnmatchedNames = deletion::unmatched_names;
+    RollupDays(deletion::RollupDaysRequest) -> deletion::RollupDays = deletion::rollup_days;
     Export(export::ExportRequest) -> export::Page = export::leaf;
 
     // Storage usage.
@@ -208,6 +210,8 @@ impl LeafRequest {
             | Self::Checkpoints(_)
             | Self::StoredNames(_)
             | Self::Retained(_)
+            | Self::UnmatchedNames(_)
+            | Self::RollupDays(_)
             | Self::Export(_)
             | Self::Breakdown(_)
             | Self::TenantSizes(_)
@@ -285,6 +289,8 @@ impl LeafReply {
             | Self::FirstNames(_)
             | Self::TraceCount(_)
             | Self::DeletionPreview(_)
+            | Self::UnmatchedNames(_)
+            | Self::RollupDays(_)
             | Self::Breakdown(_)
             | Self::TenantSizes(_)
             | Self::WindowSizes(_)

@@ -10,6 +10,7 @@ use oteld_env::cancellation_point;
 use oteld_promql::translate::job;
 use oteld_promql::{quoted, series_names};
 use oteld_query_foundation::leaf::Merge;
+use oteld_query_foundation::regexp::escape;
 use oteld_query_foundation::text::value_text;
 use oteld_query_foundation::{LeafContext, QueryError};
 use serde::{Deserialize, Serialize};
@@ -188,7 +189,7 @@ impl Breakdown {
         let unread;
         (unread, consumers.has_unnamed_reads) = reads::unread(read_keys, names);
         for (family, MetricSize { size, names }) in &self.metrics {
-            let selector = names.first().map(|name| format!("{{__name__={}}}", quoted(name)));
+            let selector = metric_selector(names);
             let metric = Consumer {
                 signal: Signal::Metrics,
                 name: family.clone(),
@@ -245,6 +246,15 @@ impl Consumers {
 /// Returns whether the literal parts of `pattern` occur in `other`, in order.
 fn may_include(pattern: &str, other: &str) -> bool {
     pattern.split("<_>").try_fold(other, |rest, literal| Some(rest.split_once(literal)?.1)).is_some()
+}
+
+/// Returns the selector of all series names of a metric. A deletion that matches only some of them is refused.
+fn metric_selector(names: &BTreeSet<String>) -> Option<String> {
+    if names.len() <= 1 {
+        return names.first().map(|name| format!("{{__name__={}}}", quoted(name)));
+    }
+    let alternatives = Vec::from_iter(names.iter().map(|name| escape(name)));
+    Some(format!("{{__name__=~{}}}", quoted(&alternatives.join("|"))))
 }
 
 fn service_selector(signal: Signal, name: &str) -> String {

@@ -37,6 +37,7 @@ pub(crate) struct Cluster {
     base: Config,
     /// The adjustable clocks of the storage nodes. A restart resets a clock to real time.
     pub(crate) clocks: [Clock; 3],
+    pub(crate) front_clock: Clock,
     storage: Vec<Option<Node>>,
     front: Option<Node>,
     pub(crate) client: reqwest::Client,
@@ -74,6 +75,7 @@ impl Cluster {
             ports: free_ports(),
             base,
             clocks: std::array::from_fn(|_| Clock::real()),
+            front_clock: Clock::real(),
             storage: vec![None, None, None],
             front: None,
             client: reqwest::Client::new(),
@@ -89,7 +91,9 @@ impl Cluster {
         for index in 0..3 {
             self.start_storage_unready(index).await;
         }
-        let front = Node::start(Env::real(), self.config(3)).await.unwrap();
+        let env = Env::real();
+        self.front_clock = env.clock.clone();
+        let front = Node::start(env, self.config(3)).await.unwrap();
         for node in self.storage.iter().flatten().chain([&front]) {
             timeout(TIMEOUT, node.ready()).await.unwrap();
         }

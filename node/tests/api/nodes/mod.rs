@@ -5,6 +5,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "tests use real sockets and directories")]
 
+mod deletion;
 mod repair;
 mod retention;
 mod senders;

@@ -9,7 +9,7 @@ use oteld_env::Clock;
 
 use super::cluster::{Cluster, SHARDS, stored_logs, until};
 
-const HOUR_NANOS: u64 = 3600 * 1_000_000_000;
+pub(super) const HOUR_NANOS: u64 = 3600 * 1_000_000_000;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn expired_windows_are_permanently_deleted_on_all_replicas() {
@@ -70,13 +70,13 @@ async fn long_downtime_keeps_health_but_pauses_retention() {
 }
 
 /// Returns the real time, in Unix nanoseconds.
-fn now() -> u64 {
+pub(super) fn now() -> u64 {
     Clock::real().now_unix_nanos()
 }
 
 impl Cluster {
     /// Writes a log record and returns the response's `partialSuccess` error message, if any.
-    async fn write_at(&self, time_unix_nano: u64, text: &str) -> Option<String> {
+    pub(super) async fn write_at(&self, time_unix_nano: u64, text: &str) -> Option<String> {
         let answer = self.log_request(time_unix_nano, text).send().await;
         let answer: serde_json::Value = answer.unwrap().error_for_status().unwrap().json().await.unwrap();
         answer["partialSuccess"]["errorMessage"].as_str().map(str::to_owned)
@@ -91,7 +91,7 @@ impl Cluster {
     }
 
     /// Returns all stored log lines, retrying the query until its result is not partial.
-    async fn lines(&self) -> BTreeSet<String> {
+    pub(super) async fn lines(&self) -> BTreeSet<String> {
         let address = self.front().addresses().query.unwrap();
         let start = now() - 20 * HOUR_NANOS;
         let end = now() + 20 * HOUR_NANOS;

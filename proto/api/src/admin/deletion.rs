@@ -14,7 +14,7 @@ pub const END_RULE_PATH: &str = "/api/v1/admin/deletions/{id}/end";
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct DeleteRows {
-    /// Required, because the admin API ignores `X-Scope-OrgID`, and a default could delete the wrong tenant's rows.
+    /// Required, because a default could delete the wrong tenant's rows. An `X-Scope-OrgID` header must agree with it.
     pub tenant: String,
     #[schemars(with = "String")]
     pub signal: Signal,
@@ -23,11 +23,12 @@ pub struct DeleteRows {
     /// The first event time to delete, in Unix nanoseconds.
     #[serde(default)]
     pub start_unix_nano: u64,
-    /// The first event time to keep. It defaults to the current time, and cannot be later.
+    /// The first event time to keep. The deletion ends at the current time if this is later or absent, and is refused if
+    /// that leaves a matching row whose time is more than a few seconds ahead.
     pub end_unix_nano: Option<u64>,
     /// Makes this a retention rule, which deletes the rows when they reach this age, such as `3d`. Excludes the times.
     pub keep: Option<String>,
-    /// Confirms a query that selects everything.
+    /// Confirms a query that selects everything, or has a label matcher or line filter that accepts the empty value.
     #[serde(default)]
     pub may_select_all: bool,
 }
@@ -38,8 +39,13 @@ pub struct DeletionPreview {
     /// The half-open range of event times, in Unix nanoseconds.
     pub start_unix_nano: u64,
     pub end_unix_nano: u64,
-    /// The number of points, log records or spans. Rollups are not counted.
+    /// The number of raw points, log records or spans.
     pub rows: u64,
+    /// The number of days whose rollups would be deleted, and the greatest number of selected series of one such day.
+    #[serde(default)]
+    pub rollup_days: u64,
+    #[serde(default)]
+    pub rollup_series_max: u64,
     /// A few of the newest rows or series, newest first.
     pub examples: Vec<DeletionExample>,
 }

@@ -23,7 +23,7 @@ pub struct SamplingStatus {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ChangeSampling {
-    /// Required, because the admin API ignores `X-Scope-OrgID`, and a default could delete the wrong tenant's traces.
+    /// Required, because this API ignores `X-Scope-OrgID`, and a default could delete the wrong tenant's traces.
     pub tenant: String,
     pub policy: Policy,
     /// If present, the request fails unless this is the current policy.

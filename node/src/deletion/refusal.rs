@@ -1,0 +1,87 @@
+//! The reasons to refuse a deletion, each with its remedy. No message quotes a value of the query, which may be a secret.
+
+use chrono::{DateTime, SecondsFormat};
+use oteld_query::promql::rollup::Day;
+use oteld_types::Signal;
+use thiserror::Error;
+
+use crate::admin::topology::AdminError;
+
+const CONFIRM: &str =
+    "narrow it, or confirm with --all (`may_select_all`, or `all=true` in the APIs of Loki and Prometheus)";
+const IGNORED: &str = "is not supported, and the deletion might remove too much without it";
+
+/// Why a deletion cannot be done exactly as it was requested. Nothing has changed.
+#[derive(Debug, Error, PartialEq, Eq)]
+pub(super) enum Refusal {
+    #[error("the parameter `{0}` {IGNORED}")]
+    UnknownParameter(String),
+    #[error("the parameter `{0}` is missing")]
+    MissingParameter(&'static str),
+    #[error("the parameter `{0}` is empty; give it a value, or omit it")]
+    EmptyParameter(String),
+    #[error("the parameter `{0}` has several values")]
+    RepeatedParameter(&'static str),
+    #[error(
+        "cannot read parameters from the request body: send them in the URL, or as application/x-www-form-urlencoded"
+    )]
+    UnreadableBody,
+    #[error("the X-Scope-OrgID header is empty; name the tenant, or omit the header for the default tenant")]
+    EmptyTenant,
+    #[error("the X-Scope-OrgID header names another tenant than the request body")]
+    OtherTenant,
+
+    #[error("invalid `{name}` {text:?}: expected Unix seconds of up to ten digits, or RFC 3339")]
+    InvalidTime { name: &'static str, text: String },
+    #[error(
+        "the {name} of the deletion is {}, so it probably has the wrong unit; give a time from the year 2000 on, or a start \
+         of 0 for the oldest row",
+        format_time(*.unix_nano)
+    )]
+    ImplausibleTime { name: &'static str, unix_nano: u64 },
+    #[error("the start must be before the end, and in the past")]
+    EmptyRange,
+    #[error("a retention rule needs a finite period, and has no start or end")]
+    InvalidRule,
+    #[error(
+        "rollups are stored by day, so a deletion of metrics cannot start or end within {0}; give whole days in UTC, such as \
+         --from 2026-01-31 --to 2026-02-01"
+    )]
+    SplitDay(Day),
+    #[error(
+        "{rows} matching rows have times in the future, up to {}, because the clock of their sender is ahead. A deletion that \
+         covered them would also discard the rows that others send until then. Delete the earlier rows with --to now (`end` in \
+         the APIs), and repeat the deletion after that time",
+        format_time(*.last_unix_nano)
+    )]
+    FutureRows { rows: u64, last_unix_nano: u64 },
+
+    #[error("the query selects all {} of tenant {tenant}, or all but a few; {CONFIRM}", .signal.name())]
+    SelectsEverything { signal: Signal, tenant: String },
+    #[error(
+        "the matcher of `{0}` accepts the empty value, so the query selects the rows without that label; {CONFIRM}"
+    )]
+    OptionalLabel(String),
+    #[error("a line filter of the query accepts every line; {CONFIRM}")]
+    IneffectiveLineFilter,
+    #[error(
+        "the deletion would also remove series that the selector does not match, such as {}, because an OTLP histogram or \
+         summary is stored as a whole; match all of its names in one selector, as in \
+         {{__name__=~\"NAME(_bucket|_count|_sum)?\"}}, or exclude it",
+        .names.join(", ")
+    )]
+    UnmatchedNames { names: Vec<String> },
+    #[error("cannot check a deletion of metrics while nodes run version 0.1.0; upgrade all nodes first")]
+    UpgradeInProgress,
+}
+
+impl From<Refusal> for AdminError {
+    fn from(refusal: Refusal) -> Self {
+        AdminError::Invalid(refusal.to_string())
+    }
+}
+
+fn format_time(unix_nano: u64) -> String {
+    let time = DateTime::from_timestamp_nanos(i64::try_from(unix_nano).unwrap_or(i64::MAX));
+    time.to_rfc3339_opts(SecondsFormat::Millis, true)
+}
