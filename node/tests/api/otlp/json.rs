@@ -72,6 +72,16 @@ fn upstream_json_examples_match_their_protobuf_form() {
     }
 }
 
+/// Returns whether `text` violates the grammar of JSON. `1E400` does not, although serde_json cannot represent it.
+fn is_malformed(text: &[u8]) -> bool {
+    match serde_json::from_slice::<serde_json::Value>(text) {
+        Err(error) if error.to_string().starts_with("number out of range") => {
+            serde_json::from_slice::<serde::de::IgnoredAny>(text).is_err()
+        }
+        parsed => parsed.is_err(),
+    }
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
 
@@ -99,8 +109,8 @@ proptest! {
         text[position] = byte;
         let admission = Admission::new(AdmitOptions::default());
         let whole = oracle::uncached(|context| decode_json(Signal::Traces, context, &text, &mut admission.ticket()));
-        if serde_json::from_slice::<serde_json::Value>(&text).is_err() {
-            prop_assert!(whole.is_err());
+        if is_malformed(&text) {
+            prop_assert!(whole.is_err(), "{}", String::from_utf8_lossy(&text));
         }
         let cut = &text[..position];
         let cut = oracle::uncached(|context| decode_json(Signal::Traces, context, cut, &mut admission.ticket()));
