@@ -2,7 +2,8 @@
 
 use oteld_api::admin::ChangeResponse;
 use oteld_api::admin::deletion::{
-    CreatedDeletion, DELETIONS_PATH, DeleteRows, DeletionPreview, DeletionStatus, END_RULE_PATH, PREVIEW_PATH,
+    CreatedDeletion, DELETIONS_PATH, DeleteRows, DeletionPreview, DeletionStatus, END_RULE_PATH, LIFT_PATH,
+    LiftDeletions, PREVIEW_PATH,
 };
 
 use super::{Client, ClientError};
@@ -21,6 +22,11 @@ impl Client {
     /// Lists the deletion requests and retention rules of all tenants.
     pub async fn deletions(&self) -> Result<Vec<DeletionStatus>, ClientError> {
         self.get(DELETIONS_PATH, &[]).await
+    }
+
+    /// Lifts erased deletion requests, so that their rows can be written again.
+    pub async fn lift_deletions(&self, request: &LiftDeletions) -> Result<ChangeResponse, ClientError> {
+        self.post(LIFT_PATH, request).await
     }
 
     /// Stops a retention rule from deleting further rows.

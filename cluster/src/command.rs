@@ -10,14 +10,14 @@ use std::ops::Range;
 use bytes::Bytes;
 use oteld_types::policy::{HashKey, TenantPolicy, Token, TokenId, TokenOrigin};
 use oteld_types::sampling::{Factors, Policy, TailCounts, TailPolicy};
-use oteld_types::tombstone::Deletion;
+use oteld_types::tombstone::{Deletion, Tombstone};
 use oteld_types::{
     ClusterId, Epoch, Incarnation, LogPrefix, MetaId, MoveId, NodeId, ReplicaId, Shard, Window,
 };
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use crate::state::types::{Limits, NodeState, Roles, Settings};
+use crate::state::types::{Limits, NodeState, Roles, Settings, SizeExpiry};
 
 /// A change to the cluster metadata, replicated through the Raft log.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -125,13 +125,22 @@ pub enum Command {
     /// Deletes the unsampled spans of these windows.
     RestoreTailSampling { tenant: String, until: Window },
 
-    /// Adds a tombstone, unless an equal one exists. A retention rule replaces the active rule with the same query. The
+    /// Adds a tombstone, unless an equal one is in force. A retention rule replaces the active rule with the same query. The
     /// metadata does not interpret the query.
     AddTombstone { deletion: Box<Deletion>, created_unix_nano: u64 },
     /// Ends a retention rule. Its tombstone remains for the rows that it has deleted.
     EndRetentionRule { id: u64 },
+    /// Makes the stores ignore deletion requests, whose rows must be erased (PROTOCOL, D4).
+    BeginLift { ids: BTreeSet<u64>, unix_nano: u64 },
+    /// Makes the fronts accept the rows of deletion requests again. All stores must have applied their `BeginLift`.
+    CompleteLift { ids: BTreeSet<u64> },
+    /// Adds a tombstone of a backup that is lifted already, under a new id, unless the cluster has it.
+    RestoreLiftedTombstone { tombstone: Box<Tombstone> },
 
-    /// Raises the retention floors of all signals of a tenant, if its size limit is still `bytes_max`.
+    /// Announces that a tenant's size limit will delete data, unless it has done so already. `None` withdraws the
+    /// announcement. The limit must still be `bytes_max`.
+    AnnounceSizeExpiry { tenant: String, bytes_max: u64, expiry: Option<SizeExpiry> },
+    /// Raises the retention floors of all signals of a tenant, if its size limit is still `bytes_max` and that was announced.
     ExpireBySize { tenant: String, bytes_max: u64, before: Window },
     /// Records the keys of the metrics that each tenant has read today; see [`MetricReads`](crate::state::MetricReads).
     RecordMetricReads { reads: BTreeMap<String, BTreeSet<String>> },

@@ -12,14 +12,14 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use oteld_cluster::command::Command;
-use oteld_cluster::state::{ClusterState, FEATURE_LEVEL, Limits, NodeState, Roles, Settings};
+use oteld_cluster::state::{ClusterState, FEATURE_LEVEL, Limits, NodeState, Roles, Settings, SizeExpiry};
 use oteld_types::policy::{
     Grant, HashKey, Quota, RedactionRules, Scope, Secret, TenantPolicy, Token, TokenOrigin,
 };
 use oteld_types::sampling::{
     AdaptivePolicy, AdaptiveStage, Factors, Policy, Rates, Rule, TailCounts, TailPolicy,
 };
-use oteld_types::tombstone::Deletion;
+use oteld_types::tombstone::{Deletion, Lift, Tombstone};
 use oteld_types::{
     ClusterId, Epoch, Incarnation, LogPrefix, MetaId, MoveId, NodeId, ReplicaId, Shard, Signal, Window,
 };
@@ -125,7 +125,9 @@ fn commands() -> Vec<Command> {
             limits: Limits { retention_seconds: [(Signal::Logs, 604_800)].into(), bytes_max: Some(1 << 30) },
         },
         Command::AdvanceTime { unix_nano: 1_790_000_000_000_000_000 },
+        announce(240_000),
         Command::ExpireBySize { tenant: "shop".into(), bytes_max: 1 << 30, before: Window(240_000) },
+        announce(240_001),
         Command::RecordMetricReads { reads: [("shop".into(), ["=up".into()].into())].into() },
         Command::AcceptDataLoss {
             shard: Shard(0),
@@ -147,23 +149,37 @@ fn commands() -> Vec<Command> {
     commands
 }
 
-fn deletion_commands() -> [Command; 4] {
-    let add = |signal, query: &str, end, keep_seconds| {
-        let deletion = Deletion {
-            tenant: "store".into(),
-            signal,
-            query: query.into(),
-            promoted_attributes: vec!["service.name".into()],
-            time_unix_nano: 0..end,
-            keep_seconds,
-        };
-        Command::AddTombstone { deletion: deletion.into(), created_unix_nano: 30 }
+fn announce(before: u64) -> Command {
+    let expiry = Some(SizeExpiry { before: Window(before), bytes: 9, due_unix_nano: 40 });
+    Command::AnnounceSizeExpiry { tenant: "shop".into(), bytes_max: 1 << 30, expiry }
+}
+
+fn deletion_commands() -> [Command; 7] {
+    const END: u64 = 1_790_000_000_000_000_000;
+    let deletion = |signal, query: &str, end, keep_seconds| Deletion {
+        tenant: "store".into(),
+        signal,
+        query: query.into(),
+        promoted_attributes: vec!["service.name".into()],
+        time_unix_nano: 0..end,
+        keep_seconds,
+        future_unix_nano: Vec::new(),
+    };
+    let add = |deletion: Deletion| Command::AddTombstone { deletion: deletion.into(), created_unix_nano: 30 };
+    let lifted = Tombstone {
+        id: 1,
+        created_unix_nano: 20,
+        deletion: deletion(Signal::Metrics, "load", END, None),
+        lift: Some(Lift { unix_nano: 25, is_complete: true }),
     };
     [
-        add(Signal::Logs, "{service_name=\"cart\"}", u64::MAX, Some(3600)),
+        add(deletion(Signal::Logs, "{service_name=\"cart\"}", u64::MAX, Some(3600))),
         Command::EndRetentionRule { id: 1 },
-        add(Signal::Traces, "{ status = ok }", u64::MAX, Some(3600)),
-        add(Signal::Metrics, "up", 1_790_000_000_000_000_000, None),
+        add(deletion(Signal::Traces, "{ status = ok }", u64::MAX, Some(3600))),
+        add(Deletion { future_unix_nano: vec![END + 9], ..deletion(Signal::Metrics, "up", END, None) }),
+        Command::BeginLift { ids: [4].into(), unix_nano: 35 },
+        Command::CompleteLift { ids: [4].into() },
+        Command::RestoreLiftedTombstone { tombstone: lifted.into() },
     ]
 }
 

@@ -248,6 +248,8 @@ tests:
         values: 1x30
       - series: oteld_object_store_faulty_objects{job="oteld", instance="a"}
         values: 1x30
+      - series: oteld_size_limits_announced_deletions{job="oteld", instance="a"}
+        values: 1x30
       - series: oteld_cluster_retention_paused{job="oteld", instance="a"}
         values: 1x30
       - series: oteld_object_store_errors_total{job="oteld", instance="a"}
@@ -268,6 +270,7 @@ tests:
           - { labels: '{alertname="OteldMaintenanceFailing", instance="a"}', value: 1 }
           - { labels: '{alertname="OteldObjectsFaulty"}', value: 1 }
           - { labels: '{alertname="OteldRetentionPaused"}', value: 1 }
+          - { labels: '{alertname="OteldSizeLimitWillDelete"}', value: 1 }
       - expr: *firing
         eval_time: 70m
         exp_samples:

@@ -221,6 +221,13 @@ groups:
         annotations:
           summary: Cluster {{ $labels.job }} cannot enforce the size limits of its tenants.
           runbook_url: docs/runbooks/background-failures.md
+      - alert: OteldSizeLimitWillDelete
+        expr: max by (job) (oteld_size_limits_announced_deletions) > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: A size limit in {{ $labels.job }} is about to delete the oldest data of a tenant.
+          runbook_url: docs/runbooks/size-limit.md
       - alert: OteldStatisticsFailing
         expr: sum by (job) (rate(oteld_statistics_failures_total[15m])) > 0
         for: 1h

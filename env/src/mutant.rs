@@ -13,7 +13,7 @@ pub const PLANTED: bool = cfg!(debug_assertions);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Mutant {
     pub name: &'static str,
-    /// Id of the guarantee that the bug violates (P1 to P11 in `docs/fault-injection.md`). That guarantee's
+    /// Id of the guarantee that the bug violates (P1 to P12 in `docs/fault-injection.md`). That guarantee's
     /// checker must detect the bug.
     pub guarantee: &'static str,
     /// Id of the related rule or failure case in `docs/protocol.md`. If none applies, this repeats
@@ -88,6 +88,22 @@ pub const ALL: &[Mutant] = &[
         "compaction drops span events"),
     planted("deleted-rows-kept-in-merges", "P11", "D2",
         "compaction keeps deleted rows, and marks its output as purged"),
+    planted("deletion-start-ignored", "P12", "P12",
+        "a deletion also covers the event times before its start"),
+    planted("deleted-rows-acknowledged", "P12", "D3",
+        "a front acknowledges the rows that a tombstone covers"),
+    planted("lift-keeps-request-ids", "P12", "D3",
+        "a request that is sent again after a lift counts as a retry"),
+    planted("lift-applies-to-old-backups", "P11", "D5",
+        "a restore brings back the rows of a deletion that was lifted since the backup"),
+    planted("size-limit-counts-others", "P12", "P12",
+        "a size limit counts the whole segments that a tenant shares"),
+    planted("size-limit-skips-notice", "P12", "P12",
+        "a size limit deletes right after its announcement"),
+    planted("unreferenced-objects-kept", "P11", "S7",
+        "erasure ignores the shared objects that no replica references"),
+    planted("rewrite-needs-the-reserve", "P12", "P12",
+        "a rewrite that would free a full disk waits for free space"),
     planted("merge-inputs-deleted-early", "P1", "failure 9",
         "compaction deletes its inputs before the manifest references its output"),
     planted("equal-keys-by-arrival", "P4", "failure 14",
@@ -248,7 +264,7 @@ mod tests {
     fn mutant_table_rows_are_complete() {
         let names: BTreeSet<&str> = ALL.iter().map(|mutant| mutant.name).collect();
         assert_eq!(names.len(), ALL.len(), "a name stands for one mutant");
-        let promises: BTreeSet<String> = (1..=11).map(|number| format!("P{number}")).collect();
+        let promises: BTreeSet<String> = (1..=12).map(|number| format!("P{number}")).collect();
         for Mutant { name, guarantee: promise, rule, what } in ALL {
             let words: Vec<&str> = name.split('-').collect();
             let is_word = |word: &&str| !word.is_empty() && word.chars().all(|c| c.is_ascii_lowercase());

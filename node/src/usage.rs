@@ -14,33 +14,38 @@ use bytesize::ByteSize;
 use oteld_api::usage::{
     CLUSTER_USAGE_PATH, ChangeSizeLimit, ClusterUsage, SIZE_LIMIT_PATH, SizeLimitEffect, TenantSize, command,
 };
-use oteld_cluster::command::{Applied, Command};
+use oteld_cluster::command::{Applied, Command, Rejected};
 use oteld_cluster::handle::ProposeError;
 use oteld_cluster::retention::size_floor;
-use oteld_cluster::state::{ClusterState, Limits};
+use oteld_cluster::state::{ClusterState, Feature, Limits, SizeExpiry};
 use oteld_columnar::model::{Tenant, Window};
 use oteld_query::usage::{TenantSizesRequest, WindowSizes, WindowSizesRequest};
 use oteld_query::{QueryError, QueryErrorKind};
 use oteld_rpc::jobs::Job;
-use tracing::info;
 
 use crate::admin::access::check_tenant;
 use crate::admin::gather::Gatherer;
+use crate::admin::time::format_time;
 use crate::admin::topology::AdminError;
-use crate::auth::AuditDetail;
+use crate::admin::verdict::describe_size_expiry;
+use crate::auth::{AuditDetail, AuditLog};
 use crate::jobs::ownership::Share;
 use crate::jobs::periodic::PeriodicJob;
 use crate::read::execute::run_merged;
 use crate::read::leaf_client::ReadState;
 
-/// The time between two checks of the size limits.
-const CHECK_INTERVAL: Duration = Duration::from_secs(30);
+/// The time between two checks of the size limits is a fifth of the notice, within these bounds.
+const CHECK_INTERVAL_MIN: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(30);
 
 /// Measures tenants on behalf of the admin API, and of the job that enforces size limits. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct SizeLimits {
     pub gatherer: Gatherer,
     pub read: ReadState,
+    /// The time from the announcement of a deletion to that deletion.
+    pub notice: Duration,
+    pub audit: AuditLog,
     /// Counts the failed rounds of the job.
     pub failures: Arc<AtomicU64>,
 }
@@ -92,11 +97,19 @@ async fn change_limit(
         limits.gatherer.await_cluster_time().await;
     }
     let state = limits.gatherer.latest_state().await?;
+    if bytes_max.is_some() && !state.supports(Feature::DeletionPlans) {
+        return Err(AdminError::Conflict(
+            "cannot set a size limit while nodes run version 0.1.0; upgrade all nodes first".to_owned(),
+        ));
+    }
     let mut effect = SizeLimitEffect::default();
+    let mut expiry = None;
     // A limit can be removed while shards are unavailable.
     if let Some(bytes_max) = bytes_max {
         let mut sizes = limits.measure(&state, [tenant.clone()].into()).await?;
-        effect = effect_of(&sizes.0.remove(&tenant).unwrap_or_default(), bytes_max, &state);
+        let sizes = sizes.0.remove(&tenant).unwrap_or_default();
+        expiry = needed_expiry(&sizes, bytes_max, &state, limits.due_time().await?);
+        effect.bytes = sizes.values().sum::<f64>().round() as u64;
     }
     if is_confirmed {
         let set_limit = |state: &ClusterState| {
@@ -105,13 +118,17 @@ async fn change_limit(
             Ok((Command::SetLimits { tenant: tenant.clone(), expect, limits: changed }, ()))
         };
         limits.gatherer.update(set_limit).await?;
-        if let Some((bytes_max, before_unix_nano)) = bytes_max.zip(effect.before_unix_nano) {
-            let before = Window::of(before_unix_nano);
-            limits
-                .gatherer
-                .commit(Command::ExpireBySize { tenant: tenant.clone(), bytes_max, before })
-                .await?;
+        if let Some((bytes_max, needed)) = bytes_max.zip(expiry) {
+            limits.take(&tenant, bytes_max, Step::Announce(needed)).await?;
+            // An unchanged limit keeps its earlier announcement.
+            let state = limits.gatherer.latest_state().await?;
+            expiry = state.tenants.get(&tenant).and_then(|entry| entry.size_expiry).or(expiry);
         }
+    }
+    if let Some(SizeExpiry { before, bytes, due_unix_nano }) = expiry {
+        effect.deleted_bytes = bytes;
+        effect.before_unix_nano = Some(before.start_unix_nano());
+        effect.due_unix_nano = Some(due_unix_nano);
     }
     let limit = bytes_max.map_or("none".to_owned(), |bytes| format!("{bytes} bytes"));
     let detail =
@@ -119,15 +136,38 @@ async fn change_limit(
     Ok((Extension(AuditDetail(detail)), Json(effect)))
 }
 
-/// Returns what a limit deletes from a tenant whose windows have `sizes`.
-fn effect_of(sizes: &BTreeMap<Window, f64>, bytes_max: u64, state: &ClusterState) -> SizeLimitEffect {
+/// Returns what a limit must delete from a tenant whose windows have `sizes`; `None` if they fit.
+fn needed_expiry(
+    sizes: &BTreeMap<Window, f64>,
+    bytes_max: u64,
+    state: &ClusterState,
+    due_unix_nano: u64,
+) -> Option<SizeExpiry> {
     let sizes = Vec::from_iter(sizes.iter().map(|(window, bytes)| (*window, bytes.round() as u64)));
-    let floor = size_floor(&sizes, bytes_max, state.time_unix_nano);
-    let deleted = sizes.iter().filter(|(window, _)| floor.is_some_and(|floor| *window < floor));
-    SizeLimitEffect {
-        bytes: sizes.iter().map(|(_, bytes)| bytes).sum(),
-        deleted_bytes: deleted.map(|(_, bytes)| bytes).sum(),
-        before_unix_nano: floor.map(Window::start_unix_nano),
+    let before = size_floor(&sizes, bytes_max, state.time_unix_nano)?;
+    let bytes = sizes.iter().filter(|(window, _)| *window < before).map(|(_, bytes)| bytes).sum();
+    Some(SizeExpiry { before, bytes, due_unix_nano })
+}
+
+/// What the job does next for a tenant.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Step {
+    Announce(SizeExpiry),
+    Withdraw,
+    ExpireBefore(Window),
+}
+
+/// Deletes only the windows that were announced, and that still do not fit when the notice has passed.
+fn next_step(announced: Option<SizeExpiry>, needed: Option<SizeExpiry>, now_unix_nano: u64) -> Option<Step> {
+    match (announced, needed) {
+        (None, needed) => needed.map(Step::Announce),
+        (Some(announced), _)
+            if now_unix_nano < announced.due_unix_nano && !oteld_env::mutant("size-limit-skips-notice") =>
+        {
+            None
+        }
+        (Some(_), None) => Some(Step::Withdraw),
+        (Some(announced), Some(needed)) => Some(Step::ExpireBefore(announced.before.min(needed.before))),
     }
 }
 
@@ -136,6 +176,35 @@ fn limited_tenants(state: &ClusterState) -> impl Iterator<Item = (&String, u64)>
 }
 
 impl SizeLimits {
+    /// Returns when a deletion is due that is announced now, in Unix nanoseconds.
+    async fn due_time(&self) -> Result<u64, AdminError> {
+        Ok(self.gatherer.latest_now().await?.saturating_add(self.notice.as_nanos() as u64))
+    }
+
+    /// Commits a step, and records it in the audit log. Does nothing if the limit has changed, or another front was faster.
+    async fn take(&self, tenant: &str, bytes_max: u64, step: Step) -> Result<(), AdminError> {
+        let announce = |expiry| Command::AnnounceSizeExpiry { tenant: tenant.to_owned(), bytes_max, expiry };
+        let (command, action, detail) = match step {
+            Step::Announce(expiry) => {
+                (announce(Some(expiry)), "announce", describe_size_expiry(tenant, expiry))
+            }
+            Step::Withdraw => {
+                (announce(None), "withdraw", format!("tenant {tenant} fits its size limit again"))
+            }
+            Step::ExpireBefore(before) => {
+                let time = format_time(before.start_unix_nano());
+                let detail = format!("the size limit of tenant {tenant} deleted its data before {time}");
+                (Command::ExpireBySize { tenant: tenant.to_owned(), bytes_max, before }, "delete", detail)
+            }
+        };
+        match self.gatherer.meta.propose(command).await {
+            Ok(Applied::Done) => self.audit.retention(action, detail).await,
+            Ok(_) | Err(ProposeError::Rejected(Rejected::Differs { .. })) => {}
+            Err(error) => return Err(error.into()),
+        }
+        Ok(())
+    }
+
     /// Returns the sizes that count towards the limits of `tenants`.
     ///
     /// A window that is old enough to be tiered counts once, even while it is still on local disks. Otherwise, the size would
@@ -177,55 +246,59 @@ impl PeriodicJob for SizeLimits {
     const SUBJECT: &'static str = "retention floors of the size limits";
     const FAILS_OVER_ON_ERRORS: bool = true;
 
-    /// The sizes of the previous round. Bytes count only if both rounds saw them, because compaction shrinks new segments.
-    type Progress = WindowSizes;
+    type Progress = ();
 
     fn until_next_round(&self) -> Duration {
-        CHECK_INTERVAL
+        (self.notice / 5).clamp(CHECK_INTERVAL_MIN, CHECK_INTERVAL_MAX)
     }
 
     fn is_in_use(&self) -> bool {
-        limited_tenants(&self.gatherer.meta.state()).next().is_some()
+        let state = self.gatherer.meta.state();
+        state.supports(Feature::DeletionPlans) && limited_tenants(&state).next().is_some()
     }
 
     fn failures(&self) -> &AtomicU64 {
         &self.failures
     }
 
-    async fn round(&self, share: &Share, previous: &mut WindowSizes) -> Result<(), QueryError> {
+    async fn round(&self, share: &Share, (): &mut ()) -> Result<(), QueryError> {
         let state = self.gatherer.meta.state();
         let own = || limited_tenants(&state).filter(|(tenant, _)| share.has_tenant(tenant));
         if own().next().is_none() {
             return Ok(());
         }
-        let mut sizes = self.measure(&state, own().map(|(tenant, _)| tenant.clone()).collect()).await?;
-        let earlier = std::mem::replace(previous, sizes.clone());
-        lower_to(&mut sizes, &earlier, |_| true);
+        let unavailable = |error: AdminError| QueryError::new(QueryErrorKind::Unavailable, error.to_string());
+        let sizes = self.measure(&state, own().map(|(tenant, _)| tenant.clone()).collect()).await?;
+        let now_unix_nano = self.gatherer.agreed_now().await.map_err(unavailable)?;
+        let due_unix_nano = self.due_time().await.map_err(unavailable)?;
         for (tenant, bytes_max) in own() {
-            let effect = sizes.0.get(tenant).map(|sizes| effect_of(sizes, bytes_max, &state));
-            let Some(SizeLimitEffect { deleted_bytes, before_unix_nano: Some(before_unix_nano), .. }) =
-                effect
-            else {
-                continue;
-            };
-            let before = Window::of(before_unix_nano);
-            match self
-                .gatherer
-                .meta
-                .propose(Command::ExpireBySize { tenant: tenant.clone(), bytes_max, before })
-                .await
-            {
-                Ok(Applied::Done) => {
-                    info!(
-                        tenant,
-                        deleted_bytes, before_unix_nano, "size limit reached; deleting the oldest data"
-                    );
-                }
-                // An operator has changed the limit, or another front was faster.
-                Ok(_) | Err(ProposeError::Rejected(_)) => {}
-                Err(error) => return Err(QueryError::new(QueryErrorKind::Unavailable, error.to_string())),
+            let needed =
+                sizes.0.get(tenant).and_then(|of| needed_expiry(of, bytes_max, &state, due_unix_nano));
+            if let Some(step) = next_step(state.tenants[tenant].size_expiry, needed, now_unix_nano) {
+                self.take(tenant, bytes_max, step).await.map_err(unavailable)?;
             }
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_announced_windows_that_still_do_not_fit_are_deleted() {
+        let before = |window| Some(SizeExpiry { before: Window(window), bytes: 1, due_unix_nano: 100 });
+        for (announced, needed, now, expected) in [
+            (None, None, 100, None),
+            (None, before(5), 100, before(5).map(Step::Announce)),
+            (before(5), before(5), 99, None),
+            (before(5), None, 99, None),
+            (before(5), None, 100, Some(Step::Withdraw)),
+            (before(5), before(9), 100, Some(Step::ExpireBefore(Window(5)))),
+            (before(5), before(3), 100, Some(Step::ExpireBefore(Window(3)))),
+        ] {
+            assert_eq!(next_step(announced, needed, now), expected);
+        }
     }
 }

@@ -14,8 +14,9 @@ pub const FEATURE_LEVEL: u32 = 2;
 /// using one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Feature {
-    /// Enables the leaf requests that check a deletion of metrics before it is committed.
-    DeletionChecks,
+    /// Enables the leaf requests that plan a deletion, tombstones with future times, lifts, and the announcements of size
+    /// limits.
+    DeletionPlans,
     /// Enables [`Command::SetTestMarker`]. Stands for a feature of the next release in upgrade tests; release builds
     /// never reach its level.
     TestMarker,
@@ -25,7 +26,7 @@ impl Feature {
     /// Returns the feature level that enables this feature.
     pub fn level(self) -> u32 {
         match self {
-            Feature::DeletionChecks => 2,
+            Feature::DeletionPlans => 2,
             Feature::TestMarker => FEATURE_LEVEL + 1,
         }
     }
@@ -44,6 +45,13 @@ impl ClusterState {
             Command::Each { commands } => {
                 return commands.iter().try_for_each(|each| self.check_features(each));
             }
+            Command::AddTombstone { deletion, .. } if !deletion.future_unix_nano.is_empty() => {
+                Feature::DeletionPlans
+            }
+            Command::BeginLift { .. }
+            | Command::CompleteLift { .. }
+            | Command::RestoreLiftedTombstone { .. }
+            | Command::AnnounceSizeExpiry { .. } => Feature::DeletionPlans,
             Command::SetTestMarker => Feature::TestMarker,
             _ => return Ok(()),
         };

@@ -40,7 +40,7 @@ pub use saved::SavedItems;
 pub use shards::REPLICATION_FACTOR;
 pub use types::{
     Limits, Loss, MetaMember, Move, MoveStep, Node, NodeState, Roles, Settings, ShardEntry, ShardLayout,
-    TenantEntry,
+    SizeExpiry, TenantEntry,
 };
 
 /// The cluster metadata replicated by Raft: nodes, shard map, tenants and settings.
@@ -162,8 +162,14 @@ impl ClusterState {
                 self.add_tombstone(*deletion, created_unix_nano)
             }
             Command::EndRetentionRule { id } => self.end_retention_rule(id),
+            Command::BeginLift { ids, unix_nano } => Ok(self.begin_lift(&ids, unix_nano)),
+            Command::CompleteLift { ids } => Ok(self.complete_lift(&ids)),
+            Command::RestoreLiftedTombstone { tombstone } => self.restore_lifted_tombstone(*tombstone),
+            Command::AnnounceSizeExpiry { tenant, bytes_max, expiry } => {
+                self.announce_size_expiry(&tenant, bytes_max, expiry)
+            }
             Command::ExpireBySize { tenant, bytes_max, before } => {
-                self.expire_by_size(tenant, bytes_max, before)
+                self.expire_by_size(&tenant, bytes_max, before)
             }
             Command::RecordMetricReads { reads } => Ok(self.record_reads(reads)),
             Command::AdvanceTime { unix_nano } => Ok(self.advance_time(unix_nano)),

@@ -7,7 +7,7 @@ use oteld_types::internal_tenant::{retention_parent, sampled_tenant};
 use oteld_types::rollup::Resolution;
 use oteld_types::{Signal, Window};
 
-use super::ClusterState;
+use super::{ClusterState, Feature, SizeExpiry, TenantEntry};
 use crate::command::{Applied, Rejected};
 use crate::retention::{floor_at, parse_retention, size_floor_max};
 
@@ -143,24 +143,54 @@ impl ClusterState {
         Applied::Done
     }
 
+    /// Yields the tenants whose size limits have announced a deletion.
+    pub fn size_expiries(&self) -> impl Iterator<Item = (&String, SizeExpiry)> {
+        self.tenants.iter().filter_map(|(tenant, entry)| Some((tenant, entry.size_expiry?)))
+    }
+
+    /// Returns the entry of a tenant, provided that its size limit is `bytes_max`.
+    fn limited_tenant(&mut self, tenant: &str, bytes_max: u64) -> Result<&mut TenantEntry, Rejected> {
+        let actual = self.limits(tenant).bytes_max;
+        self.tenants.get_mut(tenant).filter(|_| actual == Some(bytes_max)).ok_or_else(|| Rejected::Differs {
+            what: format!("the size limit of tenant {tenant}"),
+            actual: actual.map(|bytes| bytes.to_string()),
+        })
+    }
+
+    pub(super) fn announce_size_expiry(
+        &mut self,
+        tenant: &str,
+        bytes_max: u64,
+        expiry: Option<SizeExpiry>,
+    ) -> Result<Applied, Rejected> {
+        let announced = &mut self.limited_tenant(tenant, bytes_max)?.size_expiry;
+        if announced.is_some() == expiry.is_some() {
+            return Ok(Applied::Unchanged);
+        }
+        *announced = expiry;
+        Ok(Applied::Done)
+    }
+
     pub(super) fn expire_by_size(
         &mut self,
-        tenant: String,
+        tenant: &str,
         bytes_max: u64,
         before: Window,
     ) -> Result<Applied, Rejected> {
-        let actual = self.limits(&tenant).bytes_max;
-        if actual != Some(bytes_max) {
-            let what = format!("the size limit of tenant {tenant}");
-            return Err(Rejected::Differs { what, actual: actual.map(|bytes| bytes.to_string()) });
-        }
         let floor = before.min(size_floor_max(self.time_unix_nano)).start_unix_nano();
         let due =
-            Vec::from_iter(Signal::ALL.into_iter().filter(|signal| self.floor(&tenant, *signal) < floor));
-        if due.is_empty() {
+            Vec::from_iter(Signal::ALL.into_iter().filter(|signal| self.floor(tenant, *signal) < floor));
+        let needs_announcement = self.supports(Feature::DeletionPlans);
+        let entry = self.limited_tenant(tenant, bytes_max)?;
+        let announced = entry.size_expiry.take_if(|expiry| before <= expiry.before);
+        if announced.is_none() && needs_announcement {
+            let what = format!("the announced expiry of tenant {tenant}");
+            return Err(Rejected::Differs { what, actual: None });
+        }
+        if announced.is_none() && due.is_empty() {
             return Ok(Applied::Unchanged);
         }
-        self.tenants.entry(tenant).or_default().floors.extend(due.into_iter().map(|signal| (signal, floor)));
+        entry.floors.extend(due.into_iter().map(|signal| (signal, floor)));
         self.advance_tombstones();
         Ok(Applied::Done)
     }
@@ -175,8 +205,7 @@ mod tests {
         let mut state = ClusterState::default();
         state.settings.retention_seconds.insert(Signal::Logs, 20 * 3600);
         state.advance_time(100 * Window::NANOS);
-        let expire =
-            |state: &mut ClusterState, before| state.expire_by_size("shop".to_owned(), 7, Window(before));
+        let expire = |state: &mut ClusterState, before| state.expire_by_size("shop", 7, Window(before));
         let floors =
             |state: &ClusterState, tenant| Signal::ALL.map(|of| state.floor(tenant, of) / Window::NANOS);
         expire(&mut state, 50).unwrap_err();
@@ -193,5 +222,35 @@ mod tests {
 
         state.advance_time(120 * Window::NANOS);
         assert_eq!(floors(&state, "shop"), [99, 110, 99], "the period still applies");
+    }
+
+    #[test]
+    fn size_limit_deletes_only_what_it_has_announced_under_the_same_limit() {
+        let mut state =
+            ClusterState { feature_level: Feature::DeletionPlans.level(), ..ClusterState::default() };
+        state.advance_time(100 * Window::NANOS);
+        let set_limit = |state: &mut ClusterState, bytes| {
+            let expect = state.limits("shop");
+            let limits = crate::state::Limits { bytes_max: Some(bytes), ..expect.clone() };
+            state.set_limits("shop".to_owned(), &expect, limits).unwrap();
+        };
+        let announce = |state: &mut ClusterState, before| {
+            let expiry = SizeExpiry { before: Window(before), bytes: 1, due_unix_nano: 0 };
+            state.announce_size_expiry("shop", 7, Some(expiry)).unwrap()
+        };
+        set_limit(&mut state, 7);
+        state.expire_by_size("shop", 7, Window(50)).unwrap_err();
+
+        assert_eq!([50, 60].map(|before| announce(&mut state, before)), [Applied::Done, Applied::Unchanged]);
+        state.expire_by_size("shop", 7, Window(51)).unwrap_err();
+        set_limit(&mut state, 8);
+        set_limit(&mut state, 7);
+        state.expire_by_size("shop", 7, Window(50)).unwrap_err();
+        assert_eq!(state.floor("shop", Signal::Logs), 0);
+
+        announce(&mut state, 50);
+        state.expire_by_size("shop", 7, Window(40)).unwrap();
+        state.expire_by_size("shop", 7, Window(50)).unwrap_err();
+        assert_eq!(state.floor("shop", Signal::Logs), 40 * Window::NANOS);
     }
 }

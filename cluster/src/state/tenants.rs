@@ -40,6 +40,7 @@ impl ClusterState {
             let floor = entry.floors.entry(signal).or_default();
             *floor = inherited.max(*floor);
         }
+        entry.size_expiry = entry.size_expiry.filter(|_| limits.bytes_max == known.bytes_max);
         entry.limits = limits;
         Ok(Applied::Done)
     }

@@ -1,15 +1,62 @@
 //! The tombstones of deletion requests and of retention rules (`docs/adr/0054-deletion-by-query.md`).
 
-use oteld_types::Window;
-use oteld_types::tombstone::{Deletion, Tombstone};
+use std::collections::BTreeSet;
 
-use super::ClusterState;
+use oteld_types::Window;
+use oteld_types::tombstone::{Deletion, Lift, Tombstone};
+
 use super::tenants::check_text;
+use super::{ClusterState, Feature};
 use crate::command::{Applied, Rejected};
 
 /// Limits on all tombstones together. Every node saves them with each change of the metadata, and every store with each manifest.
 const TOMBSTONES_MAX: usize = 4096;
-const QUERY_BYTES_MAX: usize = 1 << 20;
+const SELECTION_BYTES_MAX: usize = 4 << 20;
+/// The members of version 0.1.0 must reject the same commands.
+const SELECTION_BYTES_MAX_OF_LEVEL_1: usize = 1 << 20;
+
+fn selection_bytes(deletion: &Deletion) -> usize {
+    deletion.query.len() + size_of_val(&*deletion.future_unix_nano)
+}
+
+fn invalid(reason: &str) -> Rejected {
+    Rejected::Invalid("the deletion".to_owned(), reason.to_owned())
+}
+
+/// Returns the [summary](Tombstone::is_summary) of two lifted tombstones with the same tenant and signal.
+fn summarize(a: &Tombstone, b: &Tombstone) -> Tombstone {
+    let extents = [a, b].map(|of| of.deletion.extent());
+    let deletion = Deletion {
+        tenant: a.deletion.tenant.clone(),
+        signal: a.deletion.signal,
+        time_unix_nano: extents[0].start.min(extents[1].start)..extents[0].end.max(extents[1].end),
+        ..Deletion::default()
+    };
+    let unix_nano = a.lifted_unix_nano().max(b.lifted_unix_nano()).expect("both are lifted");
+    Tombstone {
+        id: a.id.max(b.id),
+        created_unix_nano: a.created_unix_nano.max(b.created_unix_nano),
+        deletion,
+        lift: Some(Lift { unix_nano, is_complete: true }),
+    }
+}
+
+/// Replaces the oldest lifted tombstone that has a query by a summary, which absorbs the one of its tenant and signal.
+/// Returns false if there is none.
+fn discard_oldest_query(list: &mut Vec<Tombstone>) -> bool {
+    let Some(index) = list.iter().position(|of| of.lifted_unix_nano().is_some() && !of.is_summary()) else {
+        return false;
+    };
+    let oldest = list.remove(index);
+    let is_absorbed = |of: &mut Tombstone| {
+        of.is_summary()
+            && (&of.deletion.tenant, of.deletion.signal) == (&oldest.deletion.tenant, oldest.deletion.signal)
+    };
+    let summary =
+        list.extract_if(.., is_absorbed).fold(summarize(&oldest, &oldest), |a, b| summarize(&a, &b));
+    list.insert(list.partition_point(|of| of.id < summary.id), summary);
+    true
+}
 
 impl ClusterState {
     pub(super) fn add_tombstone(
@@ -17,43 +64,103 @@ impl ClusterState {
         deletion: Deletion,
         created_unix_nano: u64,
     ) -> Result<Applied, Rejected> {
-        check_text("tenant", &deletion.tenant)?;
-        let invalid = |reason: &str| Err(Rejected::Invalid("the deletion".to_owned(), reason.to_owned()));
-        let list = &self.tombstones.list;
-        if list.iter().any(|tombstone| tombstone.deletion == deletion) {
+        if self.tombstones.list.iter().any(|of| of.deletion == deletion && of.lift.is_none()) {
             return Ok(Applied::Unchanged);
         }
-        if deletion.time_unix_nano.is_empty() || deletion.keep_seconds == Some(0) {
-            return invalid("its time range is empty");
-        }
-        if deletion.is_active_rule() && deletion.is_request() {
-            return invalid("its time range has no end");
-        }
-        let query_bytes: usize = list.iter().map(|tombstone| tombstone.deletion.query.len()).sum();
-        if list.len() >= TOMBSTONES_MAX || query_bytes + deletion.query.len() > QUERY_BYTES_MAX {
-            return invalid(&format!(
-                "a cluster keeps at most {TOMBSTONES_MAX} deletions with {} MiB of queries, each until retention has passed \
-                 its time range; select several values in one query",
-                QUERY_BYTES_MAX >> 20
-            ));
-        }
+        self.make_room_for(&deletion)?;
         let is_replaced = |Tombstone { deletion: other, .. }: &&Tombstone| {
             other.is_active_rule()
                 && deletion.is_active_rule()
                 && (&other.tenant, other.signal, &other.query)
                     == (&deletion.tenant, deletion.signal, &deletion.query)
         };
-        if let Some(replaced) = list.iter().find(is_replaced) {
+        if let Some(replaced) = self.tombstones.list.iter().find(is_replaced) {
             self.end_retention_rule(replaced.id)?;
         }
+        Ok(self.push_tombstone(Tombstone { created_unix_nano, deletion, ..Tombstone::default() }))
+    }
+
+    pub(super) fn restore_lifted_tombstone(&mut self, tombstone: Tombstone) -> Result<Applied, Rejected> {
+        let lift = tombstone.lift.filter(|_| tombstone.deletion.is_request());
+        let lift = lift.ok_or_else(|| invalid("it is not a lifted request"))?;
+        if self.tombstones.list.iter().any(|of| of.has_same_origin(&tombstone)) {
+            return Ok(Applied::Unchanged);
+        }
+        self.make_room_for(&tombstone.deletion)?;
+        // No store of this cluster has ever applied it.
+        Ok(self.push_tombstone(Tombstone { lift: Some(Lift { is_complete: true, ..lift }), ..tombstone }))
+    }
+
+    /// Validates a new deletion, and discards as many queries of lifted ones as it needs. An error changes nothing.
+    fn make_room_for(&mut self, deletion: &Deletion) -> Result<(), Rejected> {
+        check_text("tenant", &deletion.tenant)?;
+        if deletion.time_unix_nano.is_empty() || deletion.keep_seconds == Some(0) {
+            return Err(invalid("its time range is empty"));
+        }
+        if deletion.is_active_rule() && deletion.is_request() {
+            return Err(invalid("its time range has no end"));
+        }
+        let future = &deletion.future_unix_nano;
+        let is_later = |time: &u64| (deletion.time_unix_nano.end..u64::MAX).contains(time);
+        if !future.is_sorted() || !future.iter().all(is_later) {
+            return Err(invalid("its future times do not ascend from the end of its range"));
+        }
+
+        let is_current = self.supports(Feature::DeletionPlans);
+        let bytes_max = if is_current { SELECTION_BYTES_MAX } else { SELECTION_BYTES_MAX_OF_LEVEL_1 };
+        let has_room = |list: &[Tombstone]| {
+            let bytes: usize = list.iter().map(|of| selection_bytes(&of.deletion)).sum();
+            // A tenant and signal have only one summary, so their number is bounded too.
+            list.iter().filter(|of| !of.is_summary()).count() < TOMBSTONES_MAX
+                && bytes + selection_bytes(deletion) <= bytes_max
+        };
+        if has_room(&self.tombstones.list) {
+            return Ok(());
+        }
+        let mut list = self.tombstones.list.clone();
+        while !has_room(&list) {
+            if !discard_oldest_query(&mut list) {
+                return Err(invalid(&format!(
+                    "a cluster applies at most {TOMBSTONES_MAX} deletions with {} MiB of queries at a time; make room with \
+                     `otelctl delete lift --erased`",
+                    bytes_max >> 20
+                )));
+            }
+        }
+        self.tombstones.list = list;
+        Ok(())
+    }
+
+    fn push_tombstone(&mut self, tombstone: Tombstone) -> Applied {
         self.tombstones.version.revision += 1;
-        self.tombstones.list.push(Tombstone {
-            id: self.tombstones.version.revision,
-            created_unix_nano,
-            deletion,
-        });
+        self.tombstones.list.push(Tombstone { id: self.tombstones.version.revision, ..tombstone });
         self.advance_tombstones();
-        Ok(Applied::Done)
+        Applied::Done
+    }
+
+    pub(super) fn begin_lift(&mut self, ids: &BTreeSet<u64>, unix_nano: u64) -> Applied {
+        let unix_nano = unix_nano.max(self.tombstones.last_lift_unix_nano().saturating_add(1));
+        self.change_lifts(ids, |lift| lift.or(Some(Lift { unix_nano, is_complete: false })))
+    }
+
+    pub(super) fn complete_lift(&mut self, ids: &BTreeSet<u64>) -> Applied {
+        self.change_lifts(ids, |lift| Some(Lift { is_complete: true, ..lift? }))
+    }
+
+    /// Changes the lifts of the requests among `ids`. The others may have expired since the command was proposed.
+    fn change_lifts(
+        &mut self,
+        ids: &BTreeSet<u64>,
+        change: impl Fn(Option<Lift>) -> Option<Lift>,
+    ) -> Applied {
+        let mut is_changed = false;
+        let list = self.tombstones.list.iter_mut();
+        for tombstone in list.filter(|of| ids.contains(&of.id) && of.deletion.is_request()) {
+            let next = change(tombstone.lift);
+            is_changed |= std::mem::replace(&mut tombstone.lift, next) != next;
+        }
+        self.tombstones.version.revision += u64::from(is_changed);
+        if is_changed { Applied::Done } else { Applied::Unchanged }
     }
 
     pub(super) fn end_retention_rule(&mut self, id: u64) -> Result<Applied, Rejected> {
@@ -86,7 +193,7 @@ impl ClusterState {
 
     /// Returns whether retention has removed every window in which a deletion can select rows.
     pub fn has_expired(&self, deletion: &Deletion) -> bool {
-        let scopes = deletion.scopes(deletion.time_unix_nano.clone());
+        let scopes = deletion.scopes(deletion.extent());
         scopes.iter().all(|(tenant, range)| {
             Window::of(self.floor(tenant, deletion.signal)) > Window::of(range.end - 1)
         })
@@ -144,5 +251,54 @@ mod tests {
         assert_eq!(ranges_in_hours(&state).len(), 3, "the last window of the request has not expired");
         state.dispatch(advance(122)).unwrap();
         assert_eq!(ranges_in_hours(&state), [(2, 94), (4, 72)]);
+    }
+
+    fn current_cluster() -> ClusterState {
+        let feature_level = Feature::DeletionPlans.level();
+        ClusterState { cluster: Some(ClusterId(1)), feature_level, ..ClusterState::default() }
+    }
+
+    fn lift(state: &mut ClusterState, ids: &BTreeSet<u64>) {
+        state.dispatch(Command::BeginLift { ids: ids.clone(), unix_nano: 0 }).unwrap();
+        state.dispatch(Command::CompleteLift { ids: ids.clone() }).unwrap();
+    }
+
+    #[test]
+    fn only_requests_can_be_lifted_and_then_made_again() {
+        let mut state = current_cluster();
+        state.dispatch(add(0..HOUR, None)).unwrap();
+        state.dispatch(add(0..u64::MAX, Some(1))).unwrap();
+        let ids = BTreeSet::from([1, 2]);
+        assert_eq!(state.dispatch(Command::CompleteLift { ids: ids.clone() }), Ok(Applied::Unchanged));
+        lift(&mut state, &ids);
+        assert_eq!(state.dispatch(add(0..HOUR, None)), Ok(Applied::Done));
+        lift(&mut state, &[1, 5].into());
+        let lifts = Vec::from_iter(state.tombstones.list.iter().map(Tombstone::lifted_unix_nano));
+        assert_eq!(lifts, [Some(1), None, Some(2)]);
+    }
+
+    #[test]
+    fn lifts_make_room_without_end_and_no_digest_recurs() {
+        let mut state = current_cluster();
+        let mut digests = BTreeSet::from([0]);
+        let mut refusals = 0;
+        for number in 1..=40 {
+            let Command::AddTombstone { mut deletion, .. } = add(number % 3..number + 9, None) else {
+                unreachable!()
+            };
+            deletion.query = "x".repeat(SELECTION_BYTES_MAX / 4);
+            let command = Command::AddTombstone { deletion, created_unix_nano: number };
+            let before = state.clone();
+            if state.dispatch(command.clone()).is_err() {
+                assert!(state == before && state.tombstones.requests().count() == 4);
+                refusals += 1;
+                lift(&mut state, &before.tombstones.requests().skip(1).map(|of| of.id).collect());
+                state.dispatch(command).unwrap();
+            }
+            let list = &state.tombstones.list;
+            assert!(list.len() <= 5 && list.is_sorted_by_key(|of| of.id) && list[0].lift.is_none());
+            assert!(digests.insert(state.tombstones.digest(Signal::Logs, 0..HOUR, |_| true)));
+        }
+        assert_eq!(refusals, 12);
     }
 }

@@ -127,6 +127,20 @@ pub struct TenantEntry {
     /// Retention floor per signal, in Unix nanoseconds: older rows have expired. See
     /// [`ClusterState::floor`](super::ClusterState::floor).
     pub floors: BTreeMap<Signal, u64>,
+    /// What the size limit is about to delete.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub size_expiry: Option<SizeExpiry>,
+}
+
+/// A deletion that a size limit has announced. A change of the limit cancels it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SizeExpiry {
+    /// At most the windows before this one are deleted.
+    pub before: Window,
+    /// Their size at the time of the announcement.
+    pub bytes: u64,
+    /// Nothing is deleted until a majority of the storage nodes has reached this time, in Unix nanoseconds.
+    pub due_unix_nano: u64,
 }
 
 /// A tenant's retention overrides. Its other limits are in [`Policies`](super::Policies).

@@ -59,10 +59,11 @@ pub enum Guarantee {
     P9,
     P10,
     P11,
+    P12,
 }
 
 impl Guarantee {
-    pub const ALL: [Guarantee; 11] = [
+    pub const ALL: [Guarantee; 12] = [
         Guarantee::P1,
         Guarantee::P2,
         Guarantee::P3,
@@ -74,9 +75,10 @@ impl Guarantee {
         Guarantee::P9,
         Guarantee::P10,
         Guarantee::P11,
+        Guarantee::P12,
     ];
 
-    /// Returns the guarantee's identifier, `P1` to `P11`.
+    /// Returns the guarantee's identifier, `P1` to `P12`.
     pub fn number(self) -> &'static str {
         let name = self.name();
         name.split_once(' ').map_or(name, |(number, _)| number)
@@ -95,6 +97,7 @@ impl Guarantee {
             Guarantee::P9 => "P9 backpressure",
             Guarantee::P10 => "P10 leaderless data path",
             Guarantee::P11 => "P11 deletions are final",
+            Guarantee::P12 => "P12 only policies remove rows",
         }
     }
 }
@@ -262,7 +265,8 @@ impl Checkers {
                     "A1" => Guarantee::P2,
                     // Derived data differs from the rows.
                     "P3" => Guarantee::P3,
-                    "D1" | "D2" => Guarantee::P11,
+                    "D1" | "D2" | "S7" => Guarantee::P11,
+                    "D3" | "P12" => Guarantee::P12,
                     _ => Guarantee::P1,
                 };
                 found.add(promise, *at_us, format!("{what}, violating protocol rule {rule}"), None);

@@ -149,20 +149,22 @@ pub(super) async fn restore(
 ) -> Result<(), BackupError> {
     let admin = Admin { shared, front, timeout: RESTORE_REQUEST_TIMEOUT };
     let deferred = admin.restore_settings(backup, backup.settings.clone(), RestoreStep::BeforeRows).await?;
-    let mut uploads = Vec::new();
-    for (file, content) in &backup.files {
-        for Selection { tenant, shards } in select(file).into_iter().filter(|part| !part.shards.is_empty()) {
-            let parameters = RestoreParameters { run: "1".to_owned(), tenant, ..Default::default() };
-            uploads.push((
-                parameters.with_file(&backup.cluster, &SegmentFile { shards, ..file.clone() }),
-                content,
-            ));
-        }
-    }
-    for uploads in uploads.chunks(UPLOADS_MAX) {
-        try_join_all(uploads.iter().map(|(parameters, content)| admin.upload(parameters, content))).await?;
-    }
+    admin.upload_all(backup, select).await?;
     admin.restore_settings(backup, deferred, RestoreStep::AfterRows).await.map(drop)
+}
+
+/// Restores the rows of a tenant into the cluster under test, through any front.
+pub(super) async fn restore_rows(shared: &Shared, backup: &Backup, tenant: &str) -> Result<(), BackupError> {
+    let select = |file: &SegmentFile| {
+        let has_tenant = file.tenants.iter().any(|of| of == tenant);
+        Vec::from_iter(
+            has_tenant.then(|| Selection { tenant: Some(tenant.to_owned()), shards: file.shards.clone() }),
+        )
+    };
+    retry(shared, async |admin| {
+        Admin { timeout: RESTORE_REQUEST_TIMEOUT, ..admin }.upload_all(backup, select).await
+    })
+    .await
 }
 
 /// The admin API of one front.
@@ -203,6 +205,8 @@ impl Admin<'_> {
             exported.error.map_or(Ok(()), Err).map_err(BackupError::Export)?;
             files.extend(self.download(&path, exported.segments).await?);
         }
+        // Otherwise, erasure would wait for the snapshot to expire.
+        self.post::<Value>(&format!("{path}/release"), &()).await?;
         Ok((shards, files))
     }
 
@@ -230,17 +234,48 @@ impl Admin<'_> {
     ) -> Result<Vec<Setting>, BackupError> {
         let cluster_id = backup.cluster.cluster_id.clone();
         let may_overwrite = step == RestoreStep::AfterRows;
-        let request = RestoreSettings { cluster_id, settings, tenant: None, may_overwrite, step };
+        let request = RestoreSettings {
+            cluster_id,
+            settings,
+            tenant: None,
+            may_overwrite,
+            ancestors: Vec::new(),
+            step,
+        };
         let RestoredSettings { dropped, deferred, .. } = self.post(RESTORE_SETTINGS_PATH, &request).await?;
         if dropped.is_empty() { Ok(deferred) } else { Err(BackupError::SettingsDropped(dropped)) }
     }
 
-    /// Fails unless all selected rows are restored.
+    async fn upload_all(
+        &self,
+        backup: &Backup,
+        select: impl Fn(&SegmentFile) -> Vec<Selection>,
+    ) -> Result<(), BackupError> {
+        let mut uploads = Vec::new();
+        for (file, content) in &backup.files {
+            for Selection { tenant, shards } in
+                select(file).into_iter().filter(|part| !part.shards.is_empty())
+            {
+                let parameters = RestoreParameters { run: "1".to_owned(), tenant, ..Default::default() };
+                uploads.push((
+                    parameters.with_file(&backup.cluster, &SegmentFile { shards, ..file.clone() }),
+                    content,
+                ));
+            }
+        }
+        for uploads in uploads.chunks(UPLOADS_MAX) {
+            try_join_all(uploads.iter().map(|(parameters, content)| self.upload(parameters, content)))
+                .await?;
+        }
+        Ok(())
+    }
+
+    /// Fails if rows are unreadable. The workloads check which rows have expired.
     async fn upload(&self, parameters: &RestoreParameters, content: &Bytes) -> Result<(), BackupError> {
         let request = Request::post(format!("{RESTORE_PATH}?{}", query_of(parameters)));
         let lines = self.send(request.header("content-type", SEGMENT_TYPE), content.clone()).await?;
         match serde_json::Deserializer::from_slice(&lines).into_iter().last() {
-            Some(Ok(RestoreProgress { done: true, expired: 0, unreadable: 0, .. })) => Ok(()),
+            Some(Ok(RestoreProgress { done: true, unreadable: 0, .. })) => Ok(()),
             last => Err(BackupError::FileNotRestored(last)),
         }
     }

@@ -69,6 +69,8 @@ pub struct Targets {
     pub access: Access,
 }
 
+pub(crate) use derived::policies::{ERASED_WORD, SIZE_LIMIT_NOTICE};
+
 /// The workloads for rollups, service statistics, tail sampling, rules and deletions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DerivedData {
@@ -77,6 +79,10 @@ pub enum DerivedData {
     Simulated,
     /// Workloads that keep the jobs of a real cluster busy for this long.
     Continuous(Duration),
+    /// Instead of these, simulated tenants with retention periods, rules, size limits and deletions.
+    Policies,
+    /// Instead of these, simulated tenants that fill a disk, and a retention period that frees it.
+    FullDisk,
 }
 
 /// Workload parameters: client counts, rates and timeouts.
@@ -279,6 +285,8 @@ pub async fn run(env: Env, run: Run, plan: Plan, targets: Targets, driver: Drive
     let mut failures = match shared.plan.derived_data {
         DerivedData::Off => Vec::new(),
         DerivedData::Simulated => derived::run(&shared).await,
+        DerivedData::Policies => derived::policies::run(&shared).await,
+        DerivedData::FullDisk => derived::policies::fill_disk(&shared).await,
         DerivedData::Continuous(time) => derived::continuous::run(&shared, time).await,
     };
     for task in running {

@@ -80,6 +80,14 @@ pub const BACKUPS_DURING_FAULTS: &str = "backups_during_faults";
 pub const RESTORES_CHECKED: &str = "restores_checked";
 /// Counts the backup files from which a restore omitted derived data.
 pub const DERIVED_DATA_OMITTED: &str = "derived_data_omitted";
+/// Counts the complete responses that were compared with the model of the policies.
+pub const POLICY_READS: &str = "policy_reads";
+/// Counts the deletions that were lifted.
+pub const LIFTS: &str = "lifts";
+/// Counts the shared objects that were searched for erased rows at the end.
+pub const OBJECTS_SEARCHED: &str = "objects_searched";
+/// Counts the times that a disk was filled until it refused writes.
+pub const DISKS_FILLED: &str = "disks_filled";
 
 /// Returns the counters that show a fault of this kind took effect. One nonzero counter suffices.
 pub fn evidence_of(kind: FaultKind) -> &'static [&'static str] {

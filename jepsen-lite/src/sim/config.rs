@@ -8,7 +8,7 @@ use oteld::config::{
 };
 
 use super::world::{DATA_DIR, REQUEST_BYTES_MAX, Shape};
-use crate::clients::DerivedData;
+use crate::clients::{DerivedData, SIZE_LIMIT_NOTICE};
 use crate::nemesis::topology::Topology;
 
 /// Memory budget for in-flight requests on a simulated front node. Small enough for the workload's overload
@@ -54,6 +54,7 @@ pub(super) fn config(name: &str, shape: &Shape) -> Config {
         storage: StorageConfig {
             memtable_bytes_max: shape.memtable_bytes_max,
             min_free_bytes: 1 << 20,
+            size_limit_notice: SIZE_LIMIT_NOTICE,
             wal_retention_bytes: shape.wal_keep_bytes,
             // Room for only a few segments, to exercise eviction and reloading.
             segment_cache_bytes_max: 64 << 10,
@@ -68,7 +69,13 @@ pub(super) fn config(name: &str, shape: &Shape) -> Config {
         },
         retention: RetentionConfig::all(shape.retention),
         query: QueryConfig { entries_max: 100_000_000, ..QueryConfig::default() },
-        statistics: StatisticsConfig { interval: interval(Duration::ZERO) },
+        statistics: StatisticsConfig {
+            interval: if shape.plan.derived_data == DerivedData::Simulated {
+                Duration::from_secs(1)
+            } else {
+                Duration::ZERO
+            },
+        },
         rollups: RollupConfig { interval: interval(RollupConfig::default().interval) },
         sampling: SamplingConfig { interval: interval(SamplingConfig::default().interval) },
         ..Config::default()

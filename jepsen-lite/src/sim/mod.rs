@@ -4,6 +4,7 @@
 //! within a deadline, and all written data is read back and checked.
 
 pub mod trace;
+mod bucket;
 mod config;
 mod drains;
 mod inside;
@@ -32,7 +33,7 @@ use self::nemesis::Nemesis;
 use self::scenario::Scenario;
 use self::trace::Trace;
 use self::world::{RECOVERY_TIMEOUT, Shape, World, env_of};
-use crate::clients::{self, Driver, Phase};
+use crate::clients::{self, DerivedData, Driver, Phase};
 use crate::history::event::{End, Event, FORMAT, Moment, Start};
 use crate::history::evidence;
 use crate::history::file::HistoryWriter;
@@ -58,12 +59,16 @@ const SAMPLE_MS: u64 = 1_000;
 const START_UNIX_NANO: u64 = SIMULATION_EPOCH_NANOS + 2 * 3600 * 1_000_000_000 - 20 * 1_000_000;
 
 /// The counters of the clients that scenarios can require.
-const CLIENT_EVIDENCE: [&str; 5] = [
+const CLIENT_EVIDENCE: [&str; 9] = [
     evidence::DERIVED_READS,
     evidence::ALERTS_HELD,
     evidence::BACKUPS_DURING_FAULTS,
     evidence::RESTORES_CHECKED,
     evidence::DERIVED_DATA_OMITTED,
+    evidence::POLICY_READS,
+    evidence::LIFTS,
+    evidence::OBJECTS_SEARCHED,
+    evidence::DISKS_FILLED,
 ];
 
 /// Options of a simulation.
@@ -152,6 +157,9 @@ pub fn run_seed(options: &SimOptions, trace: &Trace) -> Result<SeedReport> {
         step(&mut world, &recorder)?;
     }
     let failures = shared.borrow_mut().failures.take().unwrap_or_default();
+    if shape.plan.derived_data == DerivedData::Policies && failures.is_empty() {
+        bucket::check(&world, &recorder)?;
+    }
     let end = end_of(&mut world, trace, &recorder, failures);
     add_all(&mut coverage, &end.coverage);
     coverage.extend(CLIENT_EVIDENCE.map(|what| (what.to_owned(), recorder.counted(what))));

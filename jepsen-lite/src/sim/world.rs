@@ -27,7 +27,7 @@ use crate::nemesis::topology::Topology;
 
 pub(super) const DATA_DIR: &str = "/data";
 
-/// Capacity of each simulated disk.
+/// The usual capacity of a simulated disk.
 pub(super) const DISK_BYTES: u64 = 1 << 30;
 
 /// Time allowed after the last fault for all data to become readable.
@@ -58,6 +58,8 @@ pub(super) struct Shape {
     pub(super) topology: Topology,
     pub(super) replication_factor: u32,
     pub(super) shards: u32,
+    /// The capacity of each storage node's disk.
+    pub(super) disk_bytes: u64,
     pub(super) memtable_bytes_max: u64,
     pub(super) wal_keep_bytes: u64,
     pub(super) ingest_timeout_ms: u64,
@@ -83,6 +85,7 @@ impl Shape {
             topology,
             replication_factor,
             shards: 8,
+            disk_bytes: DISK_BYTES,
             memtable_bytes_max: 32 << 10,
             wal_keep_bytes: 64 << 10,
             ingest_timeout_ms: 3_000,
@@ -119,6 +122,14 @@ impl Shape {
         Shape { plan, may_shrink_bounds: false, ..self }
     }
 
+    /// Replaces most of the workload by tenants with policies, whose segments are tiered and restored into another cluster.
+    pub(super) fn with_policies(self) -> Self {
+        let derived_data = DerivedData::Policies;
+        let plan =
+            Plan { derived_data, writers: 2, items_per_second: 60, readers: 1, probes: false, ..self.plan };
+        Shape { plan, tiers: true, may_shrink_bounds: false, restore_shards: &[3], ..self }
+    }
+
     /// Returns the node name and the configuration of each cluster in [`Shape::restore_shards`].
     fn restore_targets(&self) -> impl Iterator<Item = (String, Shape)> {
         self.restore_shards.iter().zip(1..).map(|(&shards, number)| {
@@ -139,6 +150,8 @@ impl Shape {
         let topology = if seed % 10 == 7 { Topology::new(9, 3, 2) } else { Topology::new(storage, meta, 2) };
         let shape = Shape::of(topology, 3);
         let shape = if pick(&[0, 0, 0, 1]) == 1 { shape.kept_for_an_hour() } else { shape };
+        // These seeds take several times as long.
+        let shape = if seed % 50 == 49 { Shape::of(shape.topology, 3).with_policies() } else { shape };
         Shape {
             shards: pick(&[4, 8, 16]) as u32,
             memtable_bytes_max: pick(&[24 << 10, 96 << 10, 512 << 10]),
@@ -401,8 +414,9 @@ fn add_machine(
 ) -> Rc<Machine> {
     let config = config(name, shape);
     let random = random_of(seed, name, u64::MAX);
+    let is_storage = shape.topology.storage.iter().any(|storage| storage == name);
     let machine = Rc::new(Machine {
-        disk: SimDisk::new(random.clone(), DISK_BYTES),
+        disk: SimDisk::new(random.clone(), if is_storage { shape.disk_bytes } else { DISK_BYTES }),
         log: SimulatedLog::new(),
         random,
         clock: Clock::simulated(),

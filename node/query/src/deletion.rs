@@ -1,7 +1,8 @@
-//! Evaluates the queries of deletions (`docs/adr/0054-deletion-by-query.md`): for the store, and as a preview.
+//! Evaluates the queries of deletions (`docs/adr/0054-deletion-by-query.md`): for the store, for arriving rows, and as a preview.
 //!
 //! Whether a query selects a row depends only on that row, so all replicas delete the same rows in any order.
 
+mod arriving;
 mod series;
 
 use std::collections::BTreeSet;
@@ -19,12 +20,16 @@ use oteld_query_foundation::{LeafContext, Limits, QueryError};
 use serde::{Deserialize, Serialize};
 
 use crate::selection::Selection;
+pub use arriving::select_rows;
 pub use series::{RollupDays, RollupDaysRequest, UnmatchedNames, UnmatchedNamesRequest};
 pub(crate) use series::{rollup_days, unmatched_names};
 
 /// A preview has the newest so many rows, each cut to this many characters.
 const EXAMPLES_MAX: usize = 5;
 const EXAMPLE_CHARS_MAX: usize = 200;
+
+/// The most [future times](Deletion::future_unix_nano) of one deletion. A store searches each of them separately.
+pub const FUTURE_TIMES_MAX: usize = 1000;
 
 /// A value that no real data has. A query that selects it restricts nothing.
 const PROBE: &str = "probe-5d1c0e7a";
@@ -53,6 +58,12 @@ fn scan_records(
 /// The limits for a query that was accepted, possibly by a node with other limits.
 fn accepted_limits() -> Limits {
     Limits { query_length_max: usize::MAX, ..Limits::default() }
+}
+
+/// Returns selections that together select what accepted deletions do, regardless of their times.
+fn union(deletions: &[&Deletion]) -> Result<Vec<Selection>, QueryError> {
+    let limits = &accepted_limits();
+    Selection::union(deletions.iter().map(|deletion| selection(deletion, limits)).collect::<Result<_, _>>()?)
 }
 
 /// A sign that a query selects more than its author meant, as it does if a shell variable in it was not set.
@@ -89,7 +100,7 @@ pub fn check_query(deletion: &Deletion, limits: &Limits) -> Result<Option<BroadS
 /// # Errors
 /// If rows cannot be read, or the query is invalid.
 pub fn match_rows(
-    deletion: &Deletion,
+    deletions: &[&Deletion],
     scan: &dyn Scan,
     scope: &ScanScope,
     budget: &ScanBudget,
@@ -98,12 +109,13 @@ pub fn match_rows(
     let limits = &accepted_limits();
     let context =
         &LeafContext { scan, tenant: scope.tenant.clone(), shards: scope.shards.clone(), budget, limits };
-    let matched = selection(deletion, limits).and_then(|selection| match selection {
+    let run = |selection: Selection| match selection {
         Selection::Series(series) => Ok(series.each_selector(&mut |select| sink.add_series(select))?),
         other => {
             scan_records(context, &other, scope, Deduplication::Off, &mut |batch| sink.add_records(batch))
         }
-    });
+    };
+    let matched = union(deletions).and_then(|selections| selections.into_iter().try_for_each(run));
     matched
         .map_err(|error| ScanError::Corrupt { what: "the rows to delete".to_owned(), reason: error.message })
 }
@@ -197,6 +209,51 @@ pub(crate) fn preview(
         })?,
     }
     Ok(preview)
+}
+
+/// A request for the [`NewestTimes`] of the rows that a deletion would remove within its `time_unix_nano`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct NewestTimesRequest(pub Deletion);
+
+/// The newest distinct event times of some rows, in Unix nanoseconds: at most one more than [`FUTURE_TIMES_MAX`].
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct NewestTimes(pub BTreeSet<u64>);
+
+impl NewestTimes {
+    fn add(&mut self, times: impl IntoIterator<Item = u64>) {
+        for time in times {
+            if self.0.insert(time) && self.0.len() > FUTURE_TIMES_MAX + 1 {
+                self.0.pop_first();
+            }
+        }
+    }
+}
+
+impl Merge for NewestTimes {
+    fn merge(&mut self, other: Self) {
+        self.add(other.0);
+    }
+}
+
+pub(crate) fn newest_times(
+    context: &LeafContext<'_>,
+    NewestTimesRequest(deletion): &NewestTimesRequest,
+) -> Result<NewestTimes, QueryError> {
+    let scope = &context.scope(&deletion.time_unix_nano);
+    let mut times = NewestTimes::default();
+    match selection(deletion, context.limits)? {
+        Selection::Series(series) => series.each_selector(&mut |select| {
+            context.scan.samples(scope, context.budget, PointProjection::Count, select, &mut |found| {
+                times.add(found.times_unix_nano[found.rows()].iter().copied());
+                ControlFlow::Continue(())
+            })
+        })?,
+        other => scan_records(context, &other, scope, Deduplication::Off, &mut |batch| {
+            times.add(batch.times()?.iter().copied().filter(|time| scope.time_unix_nano.contains(time)));
+            Ok(())
+        })?,
+    }
+    Ok(times)
 }
 
 #[cfg(test)]

@@ -26,4 +26,22 @@ impl Selection {
             Signal::Traces => Selection::Spans(SpanSelection::parse(text, limits)?),
         })
     }
+
+    /// Returns selections that together select the same rows as `selections`, with as few scans as their queries allow.
+    pub(crate) fn union(selections: Vec<Self>) -> Result<Vec<Self>, QueryError> {
+        let mut union = Vec::new();
+        let mut records = Vec::new();
+        let mut spans = Vec::new();
+        for selection in selections {
+            match selection {
+                // The series index answers each of them.
+                Selection::Series(_) => union.push(selection),
+                Selection::Records(selection) => records.push(selection),
+                Selection::Spans(selection) => spans.push(selection),
+            }
+        }
+        union.extend(RecordSelection::union(records).into_iter().map(Selection::Records));
+        union.extend(SpanSelection::union(spans)?.into_iter().map(Selection::Spans));
+        Ok(union)
+    }
 }

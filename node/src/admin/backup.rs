@@ -9,8 +9,8 @@ use axum::body::Body;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use oteld_api::admin::backup::{
-    BackupSources, BackupStore, ExportSegments, ExportedSegments, RetentionFloor, SegmentFile, StoreSnapshot,
-    TakeSnapshot,
+    Ancestor, BackupSources, BackupStore, ExportSegments, ExportedSegments, Redundancy, RetentionFloor,
+    SegmentFile, StoreSnapshot, TakeSnapshot,
 };
 use oteld_cluster::command::Command;
 use oteld_cluster::shard_map::Member;
@@ -41,6 +41,23 @@ pub fn last_backup_unix_seconds(state: &ClusterState) -> u64 {
     state.options.get(LAST_BACKUP_SETTING).and_then(|seconds| seconds.parse().ok()).unwrap_or(0)
 }
 
+/// The prefix of the cluster settings that record an [`Ancestor`]. Their values are its time.
+pub(super) const ANCESTOR_PREFIX: &str = "ancestor.";
+
+/// Returns the name of the setting that records an ancestor.
+pub(super) fn ancestor_setting(Ancestor { cluster_id, tenant, .. }: &Ancestor) -> String {
+    format!("{ANCESTOR_PREFIX}{cluster_id}.{}", tenant.as_deref().unwrap_or_default())
+}
+
+pub(super) fn ancestors(state: &ClusterState) -> Vec<Ancestor> {
+    let parse = |(name, value): (&String, &String)| {
+        let (cluster_id, tenant) = name.strip_prefix(ANCESTOR_PREFIX)?.split_once('.')?;
+        let tenant = (!tenant.is_empty()).then(|| tenant.to_owned());
+        Some(Ancestor { cluster_id: cluster_id.to_owned(), tenant, restored_unix_nano: value.parse().ok()? })
+    };
+    state.options.iter().filter_map(parse).collect()
+}
+
 impl Gatherer {
     pub(super) async fn backup_sources(&self, avoid: &BTreeSet<&str>) -> Result<BackupSources, AdminError> {
         let gathered = self.gather().await;
@@ -65,6 +82,12 @@ impl Gatherer {
             accepted_losses: state.losses.len() as u64,
             stores: stores.into_iter().map(store).collect(),
             unreachable_shards: unreachable.into_iter().map(|shard| shard.0).collect(),
+            last_lift_unix_nano: state.tombstones.last_lift_unix_nano(),
+            ancestors: ancestors(state),
+            redundancy: Some(Redundancy {
+                replicas: state.replication_factor(),
+                is_tiering: gathered.own.values().any(|own| own.tier_after_seconds.is_some()),
+            }),
         })
     }
 

@@ -10,17 +10,18 @@ use oteld_types::Signal;
 use oteld_types::internal_tenant::owner_of;
 use oteld_types::rollup::Resolution;
 
+use super::settings::PeriodChange;
 use super::topology::AdminError;
 
 /// A day is rolled up after it has ended, so its first raw points must be retained for longer than a day.
 const RAW_RETENTION_SECONDS_MIN: u64 = 2 * 86_400;
 
-/// Validates a change of the retention of rollups, and returns its metadata command and a message for the operator.
-pub(super) fn retention_command(
+/// Validates a change of the retention of rollups.
+pub(super) fn period_change(
     state: &ClusterState,
     resolution: Resolution,
     change: &ChangeRetention,
-) -> Result<(Command, String), AdminError> {
+) -> Result<PeriodChange, AdminError> {
     let own = change.keep.as_deref().map(parse_retention).transpose();
     let own = own.map_err(|error| AdminError::Invalid(error.to_string()))?;
     let owner = change.tenant.as_deref().unwrap_or_default();
@@ -32,12 +33,9 @@ pub(super) fn retention_command(
         None => format!("{} rollups", resolution.duration()),
     };
     let length = |seconds: u64| if seconds == 0 { u64::MAX } else { seconds };
-    if after.map(length) < before.map(length) && !change.may_delete {
-        let action = if after.is_some() { "shortening the retention of" } else { "disabling" };
-        return Err(AdminError::Conflict(format!(
-            "{action} {subject} permanently deletes older rollups; pass --yes to confirm"
-        )));
-    }
+    let action = if after.is_some() { "shortening the retention of" } else { "disabling" };
+    let objection = (after.map(length) < before.map(length))
+        .then(|| format!("{action} {subject} permanently deletes older rollups"));
     let tenant = resolution.tenant(owner);
     let expect = state.limits(&tenant);
     let mut limits = expect.clone();
@@ -49,7 +47,7 @@ pub(super) fn retention_command(
         ),
         None => format!("{subject} disabled"),
     };
-    Ok((Command::SetLimits { tenant, expect, limits }, message))
+    Ok(PeriodChange { command: Command::SetLimits { tenant, expect, limits }, message, objection })
 }
 
 /// Returns a warning if raw points of `tenant`, or else of any tenant, cannot be rolled up.
@@ -89,7 +87,10 @@ mod tests {
         let keep = keep.map(str::to_owned);
         let tenant = tenant.map(str::to_owned);
         let change = ChangeRetention { signal: String::new(), keep, tenant, may_delete };
-        let (command, _) = retention_command(state, Resolution::Hour, &change)?;
+        let PeriodChange { command, objection, .. } = period_change(state, Resolution::Hour, &change)?;
+        if let Some(objection) = objection.filter(|_| !may_delete) {
+            return Err(AdminError::Conflict(objection));
+        }
         state.apply(state.changed_at + 1, command).expect("a valid command");
         Ok(())
     }

@@ -10,6 +10,7 @@ use oteld_cluster::state::{ClusterState, REPLICATION_FACTOR, SHARDS_MAX, retenti
 use oteld_types::rollup::Resolution;
 use oteld_types::{Signal, Window};
 
+use super::expiry::{Expiry, StoredRows, stored_rows};
 use super::gather::Gatherer;
 use super::rollups;
 use super::topology::AdminError;
@@ -65,7 +66,14 @@ impl Gatherer {
         &self,
         change: ChangeRetention,
     ) -> Result<ChangeResponse, AdminError> {
-        let mut message = self.update(|state| retention_command(state, &change)).await?;
+        let mut stored = Vec::new();
+        let mut now_unix_nano = 0;
+        if !change.may_delete {
+            let report = self.gather().await;
+            (stored, now_unix_nano) = (stored_rows(&report), self.time_of(&report));
+        }
+        let mut message =
+            self.update(|state| retention_command(state, &change, &stored, now_unix_nano)).await?;
         if let Some(warning) = rollups::check_raw_retention(&self.meta.state(), change.tenant.as_deref()) {
             message = format!("{message}. Warning: {warning}");
         }
@@ -90,10 +98,13 @@ impl Gatherer {
         }
         let hours = lag(&state).as_secs() / 3600;
         if !time.may_delete {
-            return Err(AdminError::Conflict(format!(
-                "advancing the cluster time by {hours} h permanently deletes the data that has expired by then; check \
-                 this machine's clock and pass --yes to confirm"
-            )));
+            let command = Command::AdvanceTime { unix_nano: time.unix_nano };
+            let objection = format!(
+                "advancing the cluster time by {hours} h permanently deletes the data that has expired by then, so check \
+                 this machine's clock"
+            );
+            Expiry::of(&state, &command, &stored_rows(&self.gather().await), state.time_unix_nano)
+                .require_harmless(Some(&objection))?;
         }
         let expect = state.options.get(CONFIRMED_TIME).cloned();
         let to = Some(time.unix_nano.to_string());
@@ -196,16 +207,36 @@ fn shard_count_command(
     Ok((Command::ChangeShardCount { from, expect, sets }, message))
 }
 
-/// Validates a retention change and returns its metadata command and a message for the operator.
+/// A valid change of a retention period.
+pub(super) struct PeriodChange {
+    pub(super) command: Command,
+    /// The response for the operator.
+    pub(super) message: String,
+    /// Why the operator must confirm the change even if no stored row expires now.
+    pub(super) objection: Option<String>,
+}
+
+/// Returns the command of a retention change and a message for the operator. Refuses an unconfirmed change that shortens a
+/// period, or makes `stored` rows expire. Removing an override can do that even if the default period is longer.
 fn retention_command(
     state: &ClusterState,
     change: &ChangeRetention,
+    stored: &[StoredRows],
+    now_unix_nano: u64,
 ) -> Result<(Command, String), AdminError> {
+    let PeriodChange { command, message, objection } = period_change(state, change)?;
+    if !change.may_delete {
+        Expiry::of(state, &command, stored, now_unix_nano).require_harmless(objection.as_deref())?;
+    }
+    Ok((command, message))
+}
+
+fn period_change(state: &ClusterState, change: &ChangeRetention) -> Result<PeriodChange, AdminError> {
     if change.tenant.as_ref().is_some_and(|tenant| tenant.is_empty() || tenant.contains('/')) {
         return Err(AdminError::Invalid("a tenant name must not be empty or contain a slash".to_owned()));
     }
     if let Some(resolution) = Resolution::from_name(&change.signal) {
-        return rollups::retention_command(state, resolution, change);
+        return rollups::period_change(state, resolution, change);
     }
     let signal = Signal::ALL.into_iter().find(|signal| signal.name() == change.signal);
     let signal = signal.ok_or_else(|| {
@@ -221,14 +252,13 @@ fn retention_command(
         |tenant: &String| state.limits(tenant).retention_seconds.get(&signal).copied().unwrap_or(of_everyone);
     let now = change.tenant.as_ref().map_or(of_everyone, of_tenant);
     let then = own.unwrap_or(of_everyone);
-    if then != 0 && (now == 0 || then < now) && !change.may_delete {
-        return Err(AdminError::Conflict(format!(
-            "shortening the retention of {} from {} to {} permanently deletes older data; pass --yes to confirm",
-            signal.name(),
-            retention_text(now),
-            retention_text(then)
-        )));
-    }
+    let objection = (then != 0 && (now == 0 || then < now)).then(|| {
+        let [from, to] = [now, then].map(retention_text);
+        format!(
+            "shortening the retention of {} from {from} to {to} permanently deletes older data",
+            signal.name()
+        )
+    });
     let Some(tenant) = &change.tenant else {
         let name = retention_setting(signal).to_owned();
         let to = change.keep.clone();
@@ -238,10 +268,8 @@ fn retention_command(
             ));
         }
         let expect = state.options.get(&name).cloned();
-        return Ok((
-            Command::SetSetting { name, expect, to },
-            format!("retention of {} set to {kept}", signal.name()),
-        ));
+        let message = format!("retention of {} set to {kept}", signal.name());
+        return Ok(PeriodChange { command: Command::SetSetting { name, expect, to }, message, objection });
     };
     let expect = state.limits(tenant);
     let mut limits = expect.clone();
@@ -250,14 +278,19 @@ fn retention_command(
         None => limits.retention_seconds.remove(&signal),
     };
     let message = format!("retention of {} for tenant {tenant} set to {kept}", signal.name());
-    Ok((Command::SetLimits { tenant: tenant.clone(), expect, limits }, message))
+    Ok(PeriodChange {
+        command: Command::SetLimits { tenant: tenant.clone(), expect, limits },
+        message,
+        objection,
+    })
 }
 
 #[cfg(test)]
 mod tests {
     use oteld_cluster::shard_map::ShardConfig;
     use oteld_cluster::state::{FEATURE_LEVEL, Move, MoveStep, Node, NodeState, Roles, ShardEntry};
-    use oteld_types::{Epoch, MoveId, NodeId, ReplicaId, Shard};
+    use oteld_types::{ClusterId, Epoch, MoveId, NodeId, ReplicaId, Shard};
+    use proptest::prelude::*;
 
     use super::*;
 
@@ -328,16 +361,83 @@ mod tests {
         for wrong in
             [change("log", Some("7d"), None), change("logs", Some("7"), None), change("logs", None, None)]
         {
-            assert!(matches!(retention_command(&state, &wrong), Err(AdminError::Invalid(_))), "{wrong:?}");
+            assert!(
+                matches!(retention_command(&state, &wrong, &[], 0), Err(AdminError::Invalid(_))),
+                "{wrong:?}"
+            );
         }
         let of_tenant = change("logs", Some("7d"), Some("shop"));
         let unsure = ChangeRetention { may_delete: false, ..of_tenant.clone() };
-        assert!(matches!(retention_command(&state, &unsure), Err(AdminError::Conflict(_))), "it deletes");
+        assert!(
+            matches!(retention_command(&state, &unsure, &[], 0), Err(AdminError::Conflict(_))),
+            "it deletes"
+        );
         let longer = ChangeRetention { keep: Some("forever".into()), ..unsure };
-        assert!(retention_command(&state, &longer).is_ok());
-        let (command, _) = retention_command(&state, &of_tenant).expect("valid");
+        assert!(retention_command(&state, &longer, &[], 0).is_ok());
+        let (command, _) = retention_command(&state, &of_tenant, &[], 0).expect("valid");
         assert!(
             matches!(command, Command::SetLimits { limits, .. } if limits.retention_seconds[&Signal::Logs] == 604_800)
         );
+    }
+
+    const DAY_NANOS: u64 = 86_400_000_000_000;
+    const TENANTS: [&str; 4] = ["a", "b", "a/sampled", "a/rollups-1h"];
+
+    fn change(signal: &str, tenant: Option<&str>, days: Option<u64>, may_delete: bool) -> ChangeRetention {
+        let keep = days.map(|days| retention_text(days * 86_400));
+        ChangeRetention { signal: signal.to_owned(), keep, tenant: tenant.map(str::to_owned), may_delete }
+    }
+
+    /// Makes a change, and raises the floors as the meta leader does. All tenants have rows of any age.
+    fn apply(state: &mut ClusterState, change: &ChangeRetention, day: u64) -> Result<(), AdminError> {
+        let rows = |tenant: &str| StoredRows {
+            signal: Signal::Metrics,
+            tenant: Some(tenant.to_owned()),
+            oldest_unix_nano: 0,
+        };
+        let (command, _) = retention_command(state, change, &TENANTS.map(rows), day * DAY_NANOS)?;
+        for command in [command, Command::AdvanceTime { unix_nano: day * DAY_NANOS }] {
+            state.apply(state.changed_at + 1, command).expect("a valid command");
+        }
+        Ok(())
+    }
+
+    #[test]
+    fn removing_a_shorter_override_is_previewed_if_it_deletes_rows() {
+        let mut state = ClusterState { cluster: Some(ClusterId(1)), ..ClusterState::default() };
+        for (tenant, days) in [(Some("a"), 60), (None, 7), (None, 90)] {
+            apply(&mut state, &change("metrics", tenant, Some(days), true), 100).unwrap();
+        }
+        let refusal =
+            apply(&mut state, &change("metrics", Some("a"), None, false), 100).unwrap_err().to_string();
+        let preview = "the metrics of tenant a from 1970-02-10T00:00:00.000Z until 1970-04-04T00:00:00.000Z";
+        assert!(refusal.contains(preview) && !refusal.contains("tenant b"), "{refusal}");
+    }
+
+    proptest! {
+        #[test]
+        fn unconfirmed_change_never_raises_a_floor(
+            changes in prop::collection::vec(
+                (
+                    prop::sample::select(vec!["metrics", "rollups-1h"]),
+                    prop::option::of(prop::sample::select(vec!["a", "b"])),
+                    prop::option::of(0..6_u64),
+                    any::<bool>(),
+                    0..2_u64,
+                ),
+                1..30,
+            )
+        ) {
+            let mut state = ClusterState { cluster: Some(ClusterId(1)), ..ClusterState::default() };
+            let floors = |state: &ClusterState| TENANTS.map(|tenant| state.floor(tenant, Signal::Metrics));
+            let mut day = 100;
+            for (signal, tenant, days, may_delete, elapsed_days) in changes {
+                day += elapsed_days;
+                state.apply(state.changed_at + 1, Command::AdvanceTime { unix_nano: day * DAY_NANOS }).unwrap();
+                let before = floors(&state);
+                _ = apply(&mut state, &change(signal, tenant, days, may_delete), day);
+                prop_assert!(may_delete || floors(&state).iter().zip(before).all(|(after, before)| *after <= before));
+            }
+        }
     }
 }

@@ -51,6 +51,9 @@ impl From<ProposeError> for AdminError {
             ProposeError::Rejected(rejected @ (Rejected::NoSuchNode(_) | Rejected::NoSuchShard(_))) => {
                 AdminError::NotFound(rejected.to_string())
             }
+            ProposeError::Rejected(rejected @ Rejected::FeatureDisabled { .. }) => {
+                AdminError::Conflict(rejected.to_string())
+            }
             ProposeError::Rejected(rejected) => AdminError::Conflict(format!(
                 "{rejected}; the metadata changed concurrently, retry the request"
             )),

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bytesize::ByteSize;
 use oteld_api::admin::{
     ClusterStatus, MetaStatus, MoveStep, NodeState, NodeStatus, ReplicaState, ReplicaStatus, RetentionStatus,
     Role, ShardLayout, ShardStatus, ShardTotals, StorageStatus, Verdict,
@@ -12,6 +13,7 @@ use oteld_cluster::shard_map::{Member, ShardConfig};
 use oteld_cluster::state::{self, ClusterState, ShardEntry};
 use oteld_types::{NodeId, ReplicaId, Shard, Signal};
 
+use super::time::format_time;
 use super::{forecast, membership, outliers};
 use crate::peers::failure_detector::{self, Unreachable};
 use crate::peers::own_status::OwnStatus;
@@ -81,17 +83,36 @@ pub fn cluster_status(gathered: &ClusterReport) -> ClusterStatus {
     let moving = shards.iter().filter(|shard| shard.new.is_some()).count() as u32;
     let (verdict, reasons) = assess_health(gathered, under_replicated);
     let nodes = node_statuses(gathered);
+    let expiries =
+        gathered.state.size_expiries().map(|(tenant, expiry)| describe_size_expiry(tenant, expiry));
     ClusterStatus {
         cluster_id: gathered.state.cluster.map(|id| id.to_string()),
         verdict,
         reasons,
-        notes: [membership::notes(gathered), outliers::notes(gathered), disk_notes(&nodes)].concat(),
+        notes: [
+            expiries.collect(),
+            membership::notes(gathered),
+            outliers::notes(gathered),
+            disk_notes(&nodes),
+        ]
+        .concat(),
         meta: gathered.meta.clone(),
         nodes,
         shards: ShardTotals { total: shards_total, under_replicated, moving },
         retention: retention(&gathered.state),
         feature_level: gathered.state.cluster.map(|_| gathered.state.feature_level),
     }
+}
+
+/// Describes what a size limit is about to delete, and how to prevent that.
+pub(crate) fn describe_size_expiry(tenant: &str, expiry: state::SizeExpiry) -> String {
+    format!(
+        "at {}, the size limit of tenant {tenant} will delete its data before {} ({}); to keep it, raise the limit with \
+         `otelctl retention size`",
+        format_time(expiry.due_unix_nano),
+        format_time(expiry.before.start_unix_nano()),
+        ByteSize(expiry.bytes)
+    )
 }
 
 fn disk_notes(nodes: &[NodeStatus]) -> Vec<String> {

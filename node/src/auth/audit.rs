@@ -50,7 +50,7 @@ pub struct AuditDetail(pub String);
 pub(super) struct AuditRecord {
     pub time: String,
     pub node: String,
-    /// `admin` or `denied`.
+    /// `admin`, `retention` or `denied`.
     pub event: &'static str,
     pub client: Option<SocketAddr>,
     #[serde(skip_serializing_if = "String::is_empty")]
@@ -164,6 +164,17 @@ impl AuditLog {
             response
         });
         task.await.unwrap_or_else(|_| StatusCode::INTERNAL_SERVER_ERROR.into_response())
+    }
+
+    /// Records what the cluster does to a tenant's data without a request.
+    pub async fn retention(&self, action: &str, detail: String) {
+        self.write(AuditRecord {
+            event: "retention",
+            request: action.to_owned(),
+            detail,
+            ..AuditRecord::default()
+        })
+        .await;
     }
 
     /// Records a denied request by its route. Its URL could contain a token.

@@ -177,6 +177,9 @@ pub struct StorageConfig {
     /// Free disk space below which the node refuses writes.
     #[serde(with = "units::size")]
     pub min_free_bytes: u64,
+    /// Time from the announcement that a tenant's size limit will delete data to that deletion. Fronts apply it.
+    #[serde(with = "units::duration")]
+    pub size_limit_notice: Duration,
     /// Amount of flushed WAL that is retained so that lagging replicas can catch up without a snapshot.
     #[serde(with = "units::size")]
     pub wal_retention_bytes: u64,
@@ -454,6 +457,7 @@ impl Default for StorageConfig {
             memtable_bytes_max: 256 << 20,
             memtable_parts_max: 1 << 16,
             min_free_bytes: 256 << 20,
+            size_limit_notice: Duration::from_hours(1),
             wal_retention_bytes: 256 << 20,
             query_memory_bytes_max: 1 << 30,
             segment_cache_bytes_max: 256 << 20,

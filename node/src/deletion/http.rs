@@ -7,7 +7,8 @@ use axum::routing::{get, post};
 use axum::{Extension, Json, Router};
 use oteld_api::admin::ChangeResponse;
 use oteld_api::admin::deletion::{
-    CreatedDeletion, DELETIONS_PATH, DeleteRows, DeletionPreview, DeletionStatus, END_RULE_PATH, PREVIEW_PATH,
+    CreatedDeletion, DELETIONS_PATH, DeleteRows, DeletionPreview, DeletionStatus, END_RULE_PATH, LIFT_PATH,
+    LiftDeletions, PREVIEW_PATH,
 };
 use oteld_cluster::command::Command;
 use oteld_types::tombstone::Deletion;
@@ -24,6 +25,7 @@ pub(crate) fn router(deletions: Deletions) -> Router {
     compatible::router()
         .route(DELETIONS_PATH, get(list).post(create))
         .route(PREVIEW_PATH, post(preview))
+        .route(LIFT_PATH, post(lift))
         .route(END_RULE_PATH, post(end_rule))
         .with_state(deletions)
 }
@@ -73,6 +75,21 @@ async fn create(
     let plan = plan(&deletions, &uri, &headers, &request?.0).await?;
     let id = deletions.commit(&plan).await?;
     Ok((Extension(AuditDetail(describe(id, plan.deletion()))), Json(CreatedDeletion { id })))
+}
+
+async fn lift(
+    State(deletions): State<Deletions>,
+    request: Result<Json<LiftDeletions>, JsonRejection>,
+) -> Result<Json<ChangeResponse>, AdminError> {
+    let LiftDeletions { ids } = request?.0;
+    let which = match Vec::from_iter(&ids)[..] {
+        [id] => format!("deletion {id}"),
+        _ => format!("{} deletions", ids.len()),
+    };
+    deletions.lift(ids).await?;
+    Ok(Json(ChangeResponse {
+        message: format!("lifted {which}: matching rows are stored again from now on"),
+    }))
 }
 
 async fn end_rule(

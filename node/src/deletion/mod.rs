@@ -2,6 +2,7 @@
 
 mod compatible;
 pub(crate) mod http;
+mod lift;
 mod plan;
 mod refusal;
 mod request;
@@ -10,9 +11,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use oteld_api::admin::deletion::DeletionStatus;
-use oteld_cluster::command::Command;
+use oteld_cluster::command::{Command, Rejected};
+use oteld_cluster::handle::ProposeError;
 use oteld_query::{QueryError, QueryErrorKind};
-use oteld_types::tombstone::Tombstone;
+use oteld_types::tombstone::{Tombstone, intersection};
 use tokio::time::{Instant, sleep};
 
 use crate::admin::gather::Gatherer;
@@ -21,7 +23,7 @@ use crate::admin::verdict::ClusterReport;
 use crate::read::leaf_client::ReadState;
 use plan::Plan;
 
-/// How long a request waits for the storage nodes to report their clocks or persist its tombstone, and how often it asks them.
+/// How long a request waits for the nodes to apply a change of the tombstones, and how often it asks them.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(10);
 const STATUS_POLL: Duration = Duration::from_millis(50);
 
@@ -48,12 +50,16 @@ impl Deletions {
     async fn commit(&self, plan: &Plan) -> Result<u64, AdminError> {
         let deletion = plan.deletion();
         let created_unix_nano = plan.now_unix_nano();
-        self.gatherer
-            .commit(Command::AddTombstone { deletion: deletion.clone().into(), created_unix_nano })
-            .await?;
-        let state = self.gatherer.meta.state();
-        let Some(Tombstone { id, .. }) = state.tombstones.list.iter().find(|of| of.deletion == *deletion)
-        else {
+        let command = Command::AddTombstone { deletion: deletion.clone().into(), created_unix_nano };
+        match self.gatherer.meta.propose(command).await {
+            Err(ProposeError::Rejected(Rejected::Invalid(_, reason))) => {
+                return Err(AdminError::Invalid(reason));
+            }
+            proposed => proposed?,
+        };
+        let state = self.gatherer.latest_state().await?;
+        let is_own = |of: &&Tombstone| of.deletion == *deletion && of.lift.is_none();
+        let Some(Tombstone { id, .. }) = state.tombstones.list.iter().find(is_own) else {
             return Err(AdminError::Invalid(
                 "nothing to delete: the time range has already expired".to_owned(),
             ));
@@ -68,8 +74,8 @@ impl Deletions {
             let has_quorum =
                 report.state.shards.iter().all(|shard| shard.entry.quorum().is_reached(&applied));
             let is_late = Instant::now() >= deadline;
-            // Reads with eventual consistency use one replica, so wait for all that respond.
-            if has_quorum && (behind.is_empty() || is_late) {
+            // Reads with eventual consistency use one replica, and a write uses any front, so wait for all that respond.
+            if has_quorum && (behind.is_empty() && have_fronts_applied(&report, *id) || is_late) {
                 return Ok(*id);
             } else if is_late {
                 return Err(AdminError::NoResponse(format!(
@@ -87,11 +93,17 @@ impl Deletions {
     }
 }
 
+/// Returns whether all fronts that responded have reached a revision of the tombstones.
+fn have_fronts_applied(report: &ClusterReport, revision: u64) -> bool {
+    report.own.values().filter_map(|own| own.front_tombstone_revision).all(|applied| applied >= revision)
+}
+
 fn status(
     report: &ClusterReport,
-    Tombstone { id, created_unix_nano, deletion }: &Tombstone,
+    Tombstone { id, created_unix_nano, deletion, lift }: &Tombstone,
 ) -> DeletionStatus {
-    let range = deletion.range_at(report.state.tombstones.version.time_unix_nano);
+    let in_force = deletion.range_at(report.state.tombstones.version.time_unix_nano);
+    let range = intersection(&in_force, &deletion.time_unix_nano);
     let mut status = DeletionStatus {
         id: *id,
         created_unix_nano: *created_unix_nano,
@@ -100,12 +112,18 @@ fn status(
         query: deletion.query.clone(),
         start_unix_nano: range.start,
         end_unix_nano: range.end,
+        is_request: deletion.is_request(),
         keep_seconds: deletion.keep_seconds.filter(|_| deletion.is_active_rule()),
+        future_times: deletion.future_unix_nano.len() as u64,
+        lift: *lift,
         segments: 0,
         objects: 0,
         pending_nodes: Vec::new(),
         unreachable_nodes: Vec::new(),
     };
+    if lift.is_some() {
+        return status;
+    }
     for (node_id, node) in report.state.current_nodes().filter(|(_, node)| node.roles.storage) {
         let Some(own) = report.own.get(&node_id) else {
             status.unreachable_nodes.push(node.name.clone());

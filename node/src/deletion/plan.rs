@@ -5,24 +5,24 @@ use std::ops::Range;
 use std::time::Duration;
 
 use oteld_api::admin::deletion::{DeleteRows, DeletionExample, DeletionPreview};
-use oteld_cluster::retention::{agreed_time, parse_retention};
-use oteld_cluster::state::{ClusterState, Feature, NodeState};
+use oteld_cluster::retention::parse_retention;
+use oteld_cluster::state::{ClusterState, Feature};
 use oteld_columnar::model::Tenant;
 use oteld_query::deletion::{
-    BroadSelection, PreviewRequest, RollupDays, RollupDaysRequest, UnmatchedNamesRequest, check_query,
+    BroadSelection, FUTURE_TIMES_MAX, NewestTimesRequest, PreviewRequest, RollupDays, RollupDaysRequest,
+    UnmatchedNamesRequest, check_query,
 };
 use oteld_query::promql::rollup::Day;
 use oteld_query::{Merge, Request};
 use oteld_types::rollup::Resolution;
-use oteld_types::tombstone::{DAY_NANOS, Deletion};
+use oteld_types::tombstone::{DAY_NANOS, Deletion, intersection, whole_days};
 use oteld_types::{Signal, Window};
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep_until};
 
+use super::Deletions;
 use super::refusal::Refusal;
-use super::{Deletions, STATUS_POLL, STATUS_TIMEOUT};
 use crate::admin::access::check_tenant;
 use crate::admin::topology::AdminError;
-use crate::admin::verdict::ClusterReport;
 use crate::read::execute::run_merged;
 
 /// 2000-01-01T00:00:00Z. A recent time in a coarser unit, or a date written as a number, is read as a time before this one.
@@ -50,7 +50,12 @@ impl Plan {
 
     /// Returns the same selection of rows in another range of event times.
     fn within(&self, time_unix_nano: Range<u64>) -> Deletion {
-        Deletion { time_unix_nano, ..self.deletion.clone() }
+        Deletion { time_unix_nano, future_unix_nano: Vec::new(), ..self.deletion.clone() }
+    }
+
+    /// Returns the event times that are deleted now, without the future ones.
+    fn contiguous_range(&self) -> Range<u64> {
+        intersection(&self.deletion.range_at(self.now_unix_nano), &self.deletion.time_unix_nano)
     }
 }
 
@@ -58,7 +63,10 @@ impl Deletions {
     /// Resolves the defaults of a request, and checks that it can be done exactly. Changes nothing.
     pub(super) async fn plan(&self, request: &DeleteRows) -> Result<Plan, AdminError> {
         let state = self.gatherer.latest_state().await?;
-        let now_unix_nano = self.agreed_now().await?;
+        if !state.supports(Feature::DeletionPlans) {
+            return Err(Refusal::UpgradeInProgress.into());
+        }
+        let now_unix_nano = self.gatherer.agreed_now().await?;
         let mut deletion = resolve(request, now_unix_nano)?;
         if deletion.signal == Signal::Metrics {
             deletion.promoted_attributes.clone_from(&self.read.limits.promoted_attributes);
@@ -70,9 +78,6 @@ impl Deletions {
             self.cover_future_rows(&mut plan, request.end_unix_nano.unwrap_or(u64::MAX)).await?;
         }
         if plan.deletion.signal == Signal::Metrics {
-            if !state.supports(Feature::DeletionChecks) {
-                return Err(Refusal::UpgradeInProgress.into());
-            }
             self.check_whole_days(&plan, &state).await?;
             self.check_whole_metrics(&plan).await?;
         }
@@ -83,10 +88,10 @@ impl Deletions {
     pub(super) async fn preview(&self, plan: &Plan) -> Result<DeletionPreview, AdminError> {
         let Range { start, end } = plan.deletion.range_at(plan.now_unix_nano);
         let rows = self.scan(plan, PreviewRequest(plan.within(start..end))).await?;
-        let whole_days = start.next_multiple_of(DAY_NANOS)..end - end % DAY_NANOS;
+        let days = whole_days(&plan.contiguous_range());
         let mut rollups = RollupDays::default();
-        if plan.deletion.signal == Signal::Metrics && !whole_days.is_empty() {
-            rollups = self.scan(plan, RollupDaysRequest(plan.within(whole_days))).await?;
+        if plan.deletion.signal == Signal::Metrics && !days.is_empty() {
+            rollups = self.scan(plan, RollupDaysRequest(plan.within(days))).await?;
         }
         let example = |(time_unix_nano, text)| DeletionExample { time_unix_nano, text };
         Ok(DeletionPreview {
@@ -97,24 +102,6 @@ impl Deletions {
             rollup_series_max: rollups.series_max(),
             examples: rows.examples.into_iter().rev().map(example).collect(),
         })
-    }
-
-    /// Returns the latest time that this front and a majority of the storage nodes have reached, in Unix nanoseconds.
-    async fn agreed_now(&self) -> Result<u64, AdminError> {
-        let deadline = Instant::now() + STATUS_TIMEOUT;
-        loop {
-            let report = self.gatherer.gather().await;
-            if let Some(unix_nano) = agreed_by(&report, self.read.env.clock.now_unix_nanos()) {
-                return Ok(unix_nano);
-            }
-            if Instant::now() >= deadline {
-                return Err(AdminError::NoResponse(
-                    "nothing was deleted: a majority of the storage nodes must report the time; see `otelctl cluster status`"
-                        .to_owned(),
-                ));
-            }
-            sleep(STATUS_POLL).await;
-        }
     }
 
     /// Validates the query, and refuses one that may select too much by accident, unless that `is_confirmed`.
@@ -134,8 +121,8 @@ impl Deletions {
         Err(refusal.into())
     }
 
-    /// Extends a plan to the stored rows that the request selects after the current time, and waits until their time has come.
-    /// Refuses the request if that takes too long: a tombstone that ends in the future would discard later writes.
+    /// Extends a plan to the stored rows that the request selects after the current time. It waits for the time of those that
+    /// are near, and lists the times of the others: a range that ends in the future would discard later writes.
     async fn cover_future_rows(
         &self,
         plan: &mut Plan,
@@ -146,16 +133,18 @@ impl Deletions {
             return Ok(());
         }
         let started = Instant::now();
-        let found = self.scan(plan, PreviewRequest(plan.within(future))).await?;
-        let Some(&(last_unix_nano, _)) = found.examples.last() else { return Ok(()) };
-        let end_unix_nano = last_unix_nano + 1;
-        let wait = Duration::from_nanos(end_unix_nano - plan.now_unix_nano);
-        if wait.saturating_sub(started.elapsed()) > FUTURE_ROWS_WAIT_MAX {
-            return Err(Refusal::FutureRows { rows: found.rows, last_unix_nano }.into());
+        let mut near = self.scan(plan, NewestTimesRequest(plan.within(future))).await?.0;
+        let wait_max = started.elapsed() + FUTURE_ROWS_WAIT_MAX;
+        let far = Vec::from_iter(near.split_off(&(plan.now_unix_nano + wait_max.as_nanos() as u64)));
+        if far.len() > FUTURE_TIMES_MAX {
+            return Err(Refusal::FutureRows { last_unix_nano: far[far.len() - 1] }.into());
         }
-        sleep_until(started + wait).await;
-        plan.deletion.time_unix_nano.end = end_unix_nano;
-        plan.now_unix_nano = end_unix_nano;
+        plan.deletion.future_unix_nano = far;
+        if let Some(end_unix_nano) = near.last().map(|last| last + 1) {
+            sleep_until(started + Duration::from_nanos(end_unix_nano - plan.now_unix_nano)).await;
+            plan.deletion.time_unix_nano.end = end_unix_nano;
+            plan.now_unix_nano = end_unix_nano;
+        }
         Ok(())
     }
 
@@ -164,7 +153,7 @@ impl Deletions {
     async fn check_whole_days(&self, plan: &Plan, state: &ClusterState) -> Result<(), AdminError> {
         let is_enabled =
             |resolution| state.rollup_retention_seconds(&plan.deletion.tenant, resolution).is_some();
-        for day in split_days(&plan.deletion.range_at(plan.now_unix_nano), plan.now_unix_nano) {
+        for day in split_days(&plan.contiguous_range(), plan.now_unix_nano) {
             let stored = RollupDaysRequest(plan.within(day.time_unix_nano()));
             if Resolution::ALL.into_iter().any(is_enabled) || self.scan(plan, stored).await?.series_max() > 0
             {
@@ -176,7 +165,8 @@ impl Deletions {
 
     /// Refuses a selector that matches only some of the names of a stored histogram or summary.
     async fn check_whole_metrics(&self, plan: &Plan) -> Result<(), AdminError> {
-        let names = Vec::from_iter(self.scan(plan, UnmatchedNamesRequest(plan.deletion.clone())).await?.0);
+        let request = UnmatchedNamesRequest(plan.deletion.clone());
+        let names = Vec::from_iter(self.scan(plan, request).await?.0);
         if names.is_empty() { Ok(()) } else { Err(Refusal::UnmatchedNames { names }.into()) }
     }
 
@@ -185,19 +175,6 @@ impl Deletions {
         let tenant = Tenant::new(&plan.deletion.tenant);
         Ok(run_merged(&self.read, &tenant, request).await?.require_complete()?.value)
     }
-}
-
-/// Applies the rule of the retention floors to the clocks in a report. Returns `None` without a majority.
-fn agreed_by(report: &ClusterReport, own_unix_nano: u64) -> Option<u64> {
-    let mut nodes = 0;
-    let mut clocks = Vec::new();
-    for (id, node) in report.state.current_nodes() {
-        if node.roles.storage && node.state != NodeState::Down {
-            nodes += 1;
-            clocks.extend(report.own.get(&id).map(|own| own.time_unix_nano));
-        }
-    }
-    agreed_time(own_unix_nano, nodes, clocks)
 }
 
 /// Converts a request, at the time `now_unix_nano`. Does not check its query.
@@ -222,6 +199,9 @@ fn resolve(request: &DeleteRows, now_unix_nano: u64) -> Result<Deletion, AdminEr
     let time_unix_nano = start_unix_nano..end_unix_nano.min(now_unix_nano);
     if time_unix_nano.is_empty() {
         return Err(Refusal::EmptyRange.into());
+    }
+    if start_unix_nano > 0 && oteld_env::mutant("deletion-start-ignored") {
+        return Ok(Deletion { time_unix_nano: 0..time_unix_nano.end, ..deletion });
     }
     Ok(Deletion { time_unix_nano, ..deletion })
 }

@@ -1,10 +1,11 @@
 //! The reasons to refuse a deletion, each with its remedy. No message quotes a value of the query, which may be a secret.
 
-use chrono::{DateTime, SecondsFormat};
+use oteld_query::deletion::FUTURE_TIMES_MAX;
 use oteld_query::promql::rollup::Day;
 use oteld_types::Signal;
 use thiserror::Error;
 
+use crate::admin::time::format_time;
 use crate::admin::topology::AdminError;
 
 const CONFIRM: &str =
@@ -49,12 +50,12 @@ pub(super) enum Refusal {
     )]
     SplitDay(Day),
     #[error(
-        "{rows} matching rows have times in the future, up to {}, because the clock of their sender is ahead. A deletion that \
-         covered them would also discard the rows that others send until then. Delete the earlier rows with --to now (`end` in \
-         the APIs), and repeat the deletion after that time",
+        "the matching rows have more than {FUTURE_TIMES_MAX} different times in the future, up to {}, because the clock of \
+         their sender is ahead. A deletion that covered that range would also discard the rows that others send until then. \
+         Give an earlier end with --to (`end` in the APIs), and repeat the deletion with later ones",
         format_time(*.last_unix_nano)
     )]
-    FutureRows { rows: u64, last_unix_nano: u64 },
+    FutureRows { last_unix_nano: u64 },
 
     #[error("the query selects all {} of tenant {tenant}, or all but a few; {CONFIRM}", .signal.name())]
     SelectsEverything { signal: Signal, tenant: String },
@@ -71,17 +72,24 @@ pub(super) enum Refusal {
         .names.join(", ")
     )]
     UnmatchedNames { names: Vec<String> },
-    #[error("cannot check a deletion of metrics while nodes run version 0.1.0; upgrade all nodes first")]
+    #[error("cannot check a deletion while nodes run version 0.1.0; upgrade all nodes first")]
     UpgradeInProgress,
+
+    #[error("deletion {0} does not exist, or is a retention rule; see `otelctl delete status`")]
+    NoSuchRequest(u64),
+    #[error(
+        "cannot lift deletion {0} before it is erased, or its rows would return; wait with `otelctl delete status --wait`"
+    )]
+    NotErased(u64),
+    #[error(
+        "cannot lift deletion {id}: the front {node} does not respond or does not know it yet, and may still be writing its \
+         rows; repair that node, or remove it with `otelctl node remove`"
+    )]
+    FrontBehind { id: u64, node: String },
 }
 
 impl From<Refusal> for AdminError {
     fn from(refusal: Refusal) -> Self {
         AdminError::Invalid(refusal.to_string())
     }
-}
-
-fn format_time(unix_nano: u64) -> String {
-    let time = DateTime::from_timestamp_nanos(i64::try_from(unix_nano).unwrap_or(i64::MAX));
-    time.to_rfc3339_opts(SecondsFormat::Millis, true)
 }

@@ -21,6 +21,7 @@ use self::schedule::TenantListing;
 use crate::cluster_view::ClusterView;
 use crate::read::execute::run_merged;
 use crate::read::leaf_client::ReadState;
+use crate::write::deleted::{Written, remove_deleted};
 use crate::write::{Ingest, WriteRequest};
 
 /// Size of a write, in bytes.
@@ -95,6 +96,8 @@ impl DataAccess {
         let failed = |error| {
             QueryError::new(QueryErrorKind::Unavailable, format!("cannot write the {signal}: {error}"))
         };
+        let live = remove_deleted(&self.read.env.tasks, &*self.ingest, request, Written::Now).await;
+        let (request, _) = live.map_err(failed)?;
         self.ingest.write(request).await.map(drop).map_err(failed)
     }
 }

@@ -137,6 +137,9 @@ pub(super) fn of_rejection(reason: &str, signal: &str, last_hop: LastHop) -> Opt
             "Send timestamps in nanoseconds, and synchronize the host's clock: `timedatectl set-ntp true`. To accept old \
              data, raise `ingest.age_max`."
         }
+        ("deleted", ..) => {
+            "Stop sending the rows that were deleted. To store them again, lift the deletion with `otelctl delete lift`."
+        }
         ("expired", ..) => "Check the host's clock, or keep data longer with `otelctl retention set`.",
         _ => {
             "Correct the field that the error names. Check that the path and the content type match the protocol."

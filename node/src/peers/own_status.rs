@@ -48,6 +48,8 @@ pub struct OwnStatus {
     pub oldest_unflushed: BTreeMap<Signal, Window>,
     /// Where the store may still have deleted rows.
     pub erasure: ErasureStatus,
+    /// The revision of the tombstones that this front applies to writes; `None` without that role.
+    pub front_tombstone_revision: Option<u64>,
     /// Throughput of the node's last segment transfer from a peer.
     pub copy_bytes_per_second: Option<u64>,
     /// True while the store may lack rows that a majority of a shard's replicas has.

@@ -47,6 +47,8 @@ pub enum DiscardReason {
     OutOfRange,
     /// The time is before the retention period.
     Expired,
+    /// A deletion request or a retention rule selects the items.
+    Deleted,
     SeriesLimit,
     /// The items were stored before, and are acknowledged again.
     Duplicate,
@@ -67,6 +69,7 @@ impl DiscardReason {
             Self::InvalidItem => "invalid_item",
             Self::OutOfRange => "out_of_range",
             Self::Expired => "expired",
+            Self::Deleted => "deleted",
             Self::SeriesLimit => "series_limit",
             Self::Duplicate => "duplicate",
         }

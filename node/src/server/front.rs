@@ -2,6 +2,7 @@
 
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use axum::Router;
 use oteld_columnar::batch::SeriesCache;
@@ -13,6 +14,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::admin::gather::Gatherer;
+use crate::auth::AuditLog;
 use crate::cluster_view::ClusterView;
 use crate::config::{Config, ConfigError};
 use crate::derived::DataAccess;
@@ -56,6 +58,8 @@ pub(super) struct Front {
     pub sampling: Arc<SamplingCounters>,
     /// Counts the failed checks of size limits.
     pub size_limit_failures: Arc<AtomicU64>,
+    size_limit_notice: Duration,
+    audit: AuditLog,
     view: ClusterView,
 }
 
@@ -69,6 +73,7 @@ impl Front {
         peers: &Peers,
         local: Arc<OnceLock<StorageParts>>,
         readiness: watch::Receiver<Readiness>,
+        audit: &AuditLog,
     ) -> Result<Self, ConfigError> {
         let timeout = config.ingest.timeout;
         let replicator = Replicator::new(
@@ -157,6 +162,8 @@ impl Front {
             head_sampler,
             sampling: Arc::default(),
             size_limit_failures: Arc::default(),
+            size_limit_notice: config.storage.size_limit_notice,
+            audit: audit.clone(),
             view: view.clone(),
         })
     }
@@ -205,8 +212,15 @@ impl Front {
         SizeLimits {
             gatherer: gatherer.clone(),
             read: self.read.clone(),
+            notice: self.size_limit_notice,
+            audit: self.audit.clone(),
             failures: self.size_limit_failures.clone(),
         }
+    }
+
+    /// Returns the revision of the tombstones that this front applies to writes.
+    pub(super) fn tombstone_revision(&self) -> u64 {
+        self.view.state().tombstones.version.revision
     }
 
     fn spawn_job(&self, env: &Env, job: impl PeriodicJob + 'static, stop: &CancellationToken) {

@@ -116,7 +116,18 @@ impl Node {
         let (ready, readiness) = watch::channel(Err(NotReady::Starting));
         let front = config
             .has(Role::Front)
-            .then(|| Front::new(&env, &config, &view, &peers, parts.clone(), readiness.clone()).map(Arc::new))
+            .then(|| {
+                Front::new(
+                    &env,
+                    &config,
+                    &view,
+                    &peers,
+                    parts.clone(),
+                    readiness.clone(),
+                    &security.auth.audit,
+                )
+                .map(Arc::new)
+            })
             .transpose()?;
         if let Some(front) = &front {
             front.restore.clean_up().await;

@@ -6,6 +6,7 @@ pub mod receive;
 pub mod retry_detection;
 pub mod request;
 pub mod head_sampling;
+pub(crate) mod deleted;
 pub mod remote_sampling;
 pub mod replicate;
 pub mod restore;

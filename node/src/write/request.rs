@@ -1,9 +1,11 @@
 //! A decoded write request, and the trait by which receivers hand it on to routing and replication.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use oteld_cluster::state::ClusterState;
 use oteld_columnar::batch::SeriesRef;
 use oteld_columnar::model::{RequestId, Rows, Shard, Signal, Split, Tenant, Window};
 use oteld_ingest::decode::WrittenCounts;
@@ -56,6 +58,11 @@ pub trait Ingest: Send + Sync {
     /// Returns the tenant's retention floor in Unix nanoseconds: older rows are acknowledged but discarded.
     /// Used only to inform the client, never for routing.
     fn floor(&self, tenant: &Tenant, signal: Signal) -> u64;
+
+    /// Returns the metadata whose tombstones apply to new rows; `None` if there is none.
+    fn metadata(&self) -> Option<Arc<ClusterState>> {
+        None
+    }
 
     /// The latest time that the cluster's nodes agreed on, in Unix nanoseconds; up to a few hours old, or 0
     /// if unknown.

@@ -1,7 +1,7 @@
 //! Erasure: removes the last copies of deleted rows from a node, and tracks when none is left (ADR 54).
 //!
 //! Compaction and tiering rewrite the segments. After that, rows can remain in the WAL, in files that a reader has pinned, in
-//! objects that a purged copy has replaced, and in the block cache. Retention rules skip these steps.
+//! objects that a purged copy has replaced or that no replica references, and in the block cache. Retention rules skip these steps.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -122,8 +122,9 @@ impl Engine {
         let through = pending.map(|request| request.id - 1).fold(newest, u64::min);
         let next_segment = self.next_segment.load(Ordering::Relaxed);
         let is_progress = state.tombstones.requests().any(|of| (state.erased + 1..=through).contains(&of.id));
+        let (objects, unreferenced) = Default::default();
         let checkpoint =
-            ErasureCheckpoint { through, next_segment, wal_floor: state.wal_floor, objects: Arc::default() };
+            ErasureCheckpoint { through, next_segment, wal_floor: state.wal_floor, objects, unreferenced };
         state.erasure_checkpoint = is_progress.then_some(checkpoint);
     }
 
@@ -134,8 +135,12 @@ impl Engine {
         let engine = self.clone();
         let clear = move || {
             let objects = engine.home.objects.as_ref().filter(|_| engine.may_have_been_tiered(&checkpoint));
-            if engine.has_obsolete_files(checkpoint.next_segment)?
-                || objects.is_some() && engine.has_obsolete_objects(&checkpoint)
+            // An upload holds its files, so no object with the rows can appear once they are gone.
+            if engine.has_obsolete_files(checkpoint.next_segment)? {
+                return Ok(false);
+            }
+            if objects.is_some()
+                && (engine.has_obsolete_objects(&checkpoint) || !checkpoint.unreferenced.lock().poll())
             {
                 return Ok(false);
             }

@@ -141,8 +141,9 @@ async fn secret_leaves_all_queries_disks_and_backups_and_never_returns() {
     // The replica returns, a sender repeats rows in another request, and an older backup is restored.
     cluster.storage[0].start();
     cluster.storage_ready(0).await;
-    front.store(&logs("shop", [(warm, format!("login with {SECRET}"))]), Way::Grpc).await;
-    front.expect_ctl(&format!("restore {backups}"), 0, &[]);
+    let again = front.send(&logs("shop", [(warm, format!("login with {SECRET}"))]), Way::HttpJson).await;
+    assert!(again.unwrap_err().to_string().contains("1 rejected: deletion 1"));
+    front.expect_ctl(&format!("restore {backups}"), 0, &["skipped 42 deleted rows"]);
     for front in [1, 2].map(|number| cluster.front(number)) {
         assert_eq!(front.log_count(LINES).await, Ok(270.0));
     }
@@ -265,4 +266,66 @@ async fn rollups_lose_the_deleted_series_and_become_current_again() {
     })
     .await;
     assert_eq!(count("auto").await, Ok(json!("96")));
+}
+
+/// Returns the name of the newest backup in a target.
+fn newest_backup(front: &Front, target: &Path) -> String {
+    let (_, listed) = front.ctl(&format!("backup {} --list -o json", target.display()));
+    let listed: Vec<Value> = serde_json::from_str(&listed).unwrap();
+    listed.iter().map(|backup| backup["name"].as_str().unwrap()).max().unwrap().to_owned()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn deletion_and_its_lift_hold_through_a_chain_of_restores() {
+    if !has_otelctl() {
+        return;
+    }
+    let dir = TempDir::new().unwrap();
+    let [target, key] = ["backups", "key"].map(|name| dir.path().join(name));
+    std::fs::write(&key, "a key that is long enough to be accepted").unwrap();
+    let backups = format!("{} --backup-key-file {}", target.display(), key.display());
+    let start = async |name: &str, shards: u32| {
+        single_node(&dir.path().join(name), &["statistics.interval=0s", &format!("meta.shards={shards}")])
+            .await
+    };
+    let back_up = |front: &Front| {
+        front.expect_ctl(&format!("backup {backups}"), 0, &[]);
+        newest_backup(front, &target)
+    };
+    let time = now() - DAY_NANOS;
+    let prices = async |front: &Front| {
+        let query = r#"sum(sum_over_time({service_name="shop"}|logfmt|unwrap price [2d]))"#;
+        front.log_count(query).await.unwrap()
+    };
+
+    let (first, a) = start("a", 4).await;
+    a.store(
+        &logs("shop", [(time, "price=1000 item=hat".to_owned()), (time, "price=1 item=pen".to_owned())]),
+        Way::Grpc,
+    )
+    .await;
+    let before = back_up(&a);
+    drop(first);
+
+    // A descendant corrects the row.
+    let (_second, b) = start("b", 2).await;
+    b.expect_ctl(&format!("restore {backups}"), 0, &[]);
+    b.expect_ctl(r#"delete logs {service_name="shop"}|="hat" --yes --wait"#, 0, &["erased"]);
+    let corrected = logs("shop", [(time, "price=10 item=hat".to_owned())]);
+    b.send(&corrected, Way::HttpJson).await.unwrap_err();
+    b.expect_ctl("delete lift --erased", 0, &["lifted deletion 1"]);
+    b.store(&corrected, Way::HttpJson).await;
+    b.expect_ctl(&format!("restore {backups} --backup {before}"), 0, &["skipped 1 deleted rows"]);
+    assert_eq!(prices(&b).await, 11.0);
+    let after = back_up(&b);
+
+    let (_third, c) = start("c", 4).await;
+    c.expect_ctl(
+        &format!("restore {backups} --backup {before}"),
+        0,
+        &["it is lifted", "skipped 1 deleted rows"],
+    );
+    assert_eq!(prices(&c).await, 1.0);
+    c.expect_ctl(&format!("restore {backups} --backup {after}"), 0, &[]);
+    assert_eq!(prices(&c).await, 11.0);
 }

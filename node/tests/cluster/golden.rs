@@ -84,7 +84,8 @@ async fn check(front: &Front) {
     let lines = "sum(count_over_time({service_name=\"shop\"}[1d]))";
     until_value(front, "loki", lines, json!("2")).await;
     // The deletion still applies to a record that arrives again.
-    front.store(&logs("shop", [(START + 9 * SECOND, "password".to_owned())]), Way::Grpc).await;
+    let again = front.send(&logs("shop", [(START + 9 * SECOND, "password".to_owned())]), Way::HttpJson).await;
+    assert!(again.unwrap_err().to_string().contains("1 rejected: deletion"));
     assert_eq!(value(front, "loki", lines).await, Ok(json!("2")));
     let trace = front.ask(&format!("/api/v1/traces/{:032x}", 7), &[]).await.unwrap();
     assert_eq!(trace["spans"].as_array().unwrap().len(), 2);

@@ -35,7 +35,7 @@ async fn until_days_remain(front: &Front, days: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn usage_matches_the_files_and_a_size_limit_deletes_the_oldest_data() {
+async fn usage_matches_the_files_and_raising_a_limit_saves_the_data() {
     if !has_otelctl() {
         return;
     }
@@ -79,15 +79,14 @@ async fn usage_matches_the_files_and_a_size_limit_deletes_the_oldest_data() {
     front.expect_ctl(&format!("{limit} --dry-run"), 0, &["would delete", "before"]);
     front.expect_ctl(&limit, 1, &["--yes"]);
     until_days_remain(front, 4).await;
-    front.expect_ctl(&format!("{limit} --yes"), 0, &["deletes"]);
-    until_days_remain(front, 2).await;
+    front.expect_ctl(&format!("{limit} --yes"), 0, &["will delete", "raise the limit before"]);
     front.expect_ctl("retention list", 0, &["default", "within"]);
-
-    // Newer data displaces one more day.
-    store_day(front, 10).await;
-    cluster.equal_replicas().await;
-    until_days_remain(front, 2).await;
+    let announcement = "the size limit of tenant default will delete";
+    front.expect_ctl("cluster status", 0, &[announcement]);
+    assert!(cluster.files_with(announcement).contains("front"), "it is audited");
     front.expect_ctl("retention size unlimited", 0, &["no size limit"]);
+    assert!(!front.expect_ctl("cluster status", 0, &[]).contains(announcement));
+    until_days_remain(front, 4).await;
 
     until_within(2 * PATIENCE, "the query of the other front is known", async || {
         let unread = usage(front)["tenant"]["unread_metrics"].take();
@@ -98,6 +97,36 @@ async fn usage_matches_the_files_and_a_size_limit_deletes_the_oldest_data() {
         }
     })
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn size_limit_deletes_the_oldest_data_after_its_notice() {
+    if !has_otelctl() {
+        return;
+    }
+    let dir = TempDir::new().unwrap();
+    let settings =
+        ["statistics.interval=0s", "storage.full_compaction_after=1s", "storage.size_limit_notice=2s"];
+    let (_node, front) = single_node(&dir.path().join("data"), &settings).await;
+    let flush = async || front.ask("/api/v1/admin/shards/compare", &[]).await.unwrap();
+    for days_ago in [15, 14, 13, 12] {
+        store_day(&front, days_ago).await;
+    }
+    flush().await;
+    let bytes = until("all segments are compressed", async || {
+        let effect = front.expect_ctl("retention size 1GB --dry-run -o json", 0, &[]);
+        let counted = serde_json::from_str::<Value>(&effect).unwrap()["bytes"].as_u64().unwrap();
+        let stored = usage(&front)["cluster"]["tenants"][0]["bytes"].as_u64();
+        if stored == Some(counted) { Ok(counted) } else { Err(effect.into()) }
+    })
+    .await;
+
+    // The limit has room for nearly three days.
+    front.expect_ctl(&format!("retention size {}B --yes", bytes * 7 / 10), 0, &["will delete"]);
+    until_days_remain(&front, 2).await;
+    store_day(&front, 10).await;
+    flush().await;
+    until_days_remain(&front, 2).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -136,6 +136,7 @@ fn add_storage(api: &mut Builder) {
         .body::<deletion::DeleteRows>();
     api.post::<deletion::DeletionPreview>(deletion::PREVIEW_PATH, "Count the rows of a deletion")
         .body::<deletion::DeleteRows>();
+    api.change::<deletion::LiftDeletions>(deletion::LIFT_PATH, "Lift erased deletions");
     api.post::<ChangeResponse>(deletion::END_RULE_PATH, "Remove a retention rule");
     api.get::<Vec<sampling::SamplingStatus>>(sampling::SAMPLING_PATH, "List sampling policies");
     api.change::<sampling::ChangeSampling>(sampling::SAMPLING_PATH, "Replace a sampling policy");

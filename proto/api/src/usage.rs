@@ -98,14 +98,16 @@ pub struct ChangeSizeLimit {
     pub is_confirmed: bool,
 }
 
-/// What a size limit deletes at once.
+/// What a size limit deletes first, unless it is raised in time.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct SizeLimitEffect {
-    /// The size that counts towards the limit, before the change.
+    /// The size that counts towards the limit. It omits the data that is not fully compacted yet.
     pub bytes: u64,
     pub deleted_bytes: u64,
     /// The event time before which all rows are deleted, in Unix nanoseconds; absent if none are.
     pub before_unix_nano: Option<u64>,
+    /// The earliest time of that deletion, in Unix nanoseconds.
+    pub due_unix_nano: Option<u64>,
 }
 
 /// Formats a dry run of `otelctl` on a tenant for a POSIX shell.

@@ -1,16 +1,17 @@
 //! `otelctl delete`, and the retention rules of `otelctl retention`.
 
+use std::collections::BTreeSet;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use oteld_api::admin::deletion::{DeleteRows, DeletionPreview, DeletionStatus};
+use oteld_api::admin::deletion::{DeleteRows, DeletionPreview, DeletionStatus, LiftDeletions};
 use oteld_client::{Client, ClientError};
 use oteld_types::Signal;
 use serde_json::json;
 
 use crate::options::{GlobalOptions, parse_signal};
-use crate::output::exit::EXIT_REFUSED;
+use crate::output::exit::{EXIT_PARTIAL, EXIT_REFUSED};
 use crate::output::table::table;
 use crate::output::text::{format_retention, printable, row_unit};
 use crate::output::{Output, print};
@@ -31,6 +32,14 @@ pub(crate) enum DeleteCommand {
         /// Wait until all of them are erased.
         #[arg(long)]
         wait: bool,
+    },
+    /// Lift erased deletions, so that the rows which they select can be written again. The deleted rows do not return.
+    Lift {
+        #[arg(required_unless_present = "erased", conflicts_with = "erased")]
+        ids: Vec<u64>,
+        /// Lift all erased deletions, or those of --tenant.
+        #[arg(long)]
+        erased: bool,
     },
 }
 
@@ -102,6 +111,7 @@ pub(crate) async fn run(
         DeleteCommand::Status { wait } => {
             return show(client, global, *wait, |status| status.keep_seconds.is_none()).await;
         }
+        DeleteCommand::Lift { ids, .. } => return lift(client, global, ids).await,
     };
     let rows = DeleteRows {
         start_unix_nano: request.from.unwrap_or(0),
@@ -114,6 +124,9 @@ pub(crate) async fn run(
     };
     if request.wait {
         until_erased(client, |status| status.id == id).await?;
+        if !report_orphans(client).await {
+            return Ok(ExitCode::from(EXIT_PARTIAL));
+        }
     }
     if global.output == Output::Table {
         let rest = if request.wait {
@@ -124,6 +137,39 @@ pub(crate) async fn run(
         println!("deletion {id}: queries no longer return the rows; {rest}");
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Lifts the deletions `ids`, or all erased ones if there are none.
+async fn lift(client: &Client, global: &GlobalOptions, ids: &[u64]) -> Result<ExitCode, ClientError> {
+    let mut ids = BTreeSet::from_iter(ids.iter().copied());
+    if ids.is_empty() {
+        let is_selected = |status: &DeletionStatus| {
+            status.is_request
+                && status.is_erased()
+                && status.lift.is_none_or(|lift| !lift.is_complete)
+                && global.matches_tenant(Some(&status.tenant))
+        };
+        ids.extend(client.deletions().await?.into_iter().filter(is_selected).map(|status| status.id));
+    }
+    let response = client.lift_deletions(&LiftDeletions { ids }).await?;
+    print(global.output, &response, || response.message.clone());
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Warns if the object store has objects of lost replicas, which no node erases. Returns whether there are none.
+async fn report_orphans(client: &Client) -> bool {
+    let warning = match client.orphans().await {
+        Ok(orphans) if orphans.is_empty() => return true,
+        Ok(orphans) => format!(
+            "{} orphaned objects of lost replicas may still have deleted rows; delete them with `otelctl storage orphans --yes`",
+            orphans.iter().map(|of| of.objects).sum::<u64>()
+        ),
+        Err(error) => {
+            format!("cannot check the object store for orphaned objects with deleted rows: {error}")
+        }
+    };
+    eprintln!("warning: {warning}");
+    false
 }
 
 pub(crate) async fn rules(
@@ -226,17 +272,25 @@ async fn show(
                 Some(seconds) => format!("after {}", format_retention(seconds)),
                 None => time::format_range(status.start_unix_nano, status.end_unix_nano),
             };
+            let range = match status.future_times {
+                0 => range,
+                count => format!("{range}, and {count} later times"),
+            };
             let DeletionStatus { id, tenant, signal, query, .. } = status.clone();
             rows.add_row([id.to_string(), tenant, signal.name().to_owned(), range, state(status), query]);
         }
         rows.to_string()
     });
-    Ok(ExitCode::SUCCESS)
+    let has_erased = statuses.iter().any(|status| status.is_request && status.is_erased());
+    let is_incomplete = has_erased && !report_orphans(client).await;
+    Ok(if wait && is_incomplete { ExitCode::from(EXIT_PARTIAL) } else { ExitCode::SUCCESS })
 }
 
 fn state(status: &DeletionStatus) -> String {
     let DeletionStatus { segments, objects, pending_nodes, unreachable_nodes, .. } = status;
-    if segments + objects > 0 {
+    if let Some(lift) = status.lift {
+        if lift.is_complete { "lifted" } else { "partly lifted; repeat the lift" }.to_owned()
+    } else if segments + objects > 0 {
         format!("{segments} segments and {objects} objects left")
     } else if !pending_nodes.is_empty() {
         format!("removing the last copies on {}", pending_nodes.join(", "))

@@ -22,7 +22,8 @@ pub(crate) enum RetentionCommand {
     /// Set the retention period of metrics, logs, traces or rollups. Older data is deleted in two-hour windows.
     #[command(after_help = "\
 With --tenant, sets an override for that tenant; pass `everyone` as the period to remove the override.
-Shortening a retention period (the default is `forever`) requires --yes.
+A change that shortens a period (the default is `forever`) or deletes stored data requires --yes.
+Without it, the command lists the tenants and times that would be deleted, and changes nothing.
 Setting a period for rollups enables them; `off` disables them, and they expire with the default of metrics.
 
 Examples:

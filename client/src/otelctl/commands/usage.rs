@@ -215,13 +215,16 @@ fn describe(request: &ChangeSizeLimit, effect: &SizeLimitEffect) -> String {
             time::format(before)
         )
     });
-    let (article, verb) = if *is_confirmed { ("its new", "deletes") } else { ("a", "would delete") };
+    let (article, verb) = if *is_confirmed { ("its new", "will delete") } else { ("a", "would delete") };
     let mut text = format!(
-        "tenant {tenant} has {}; {article} limit of {} {verb} {deleted}",
+        "tenant {tenant} has {} of compacted data; {article} limit of {} {verb} {deleted}",
         format_bytes(effect.bytes),
         format_bytes(bytes_max)
     );
-    if effect.bytes - effect.deleted_bytes > bytes_max {
+    if let Some(due) = effect.due_unix_nano.filter(|_| *is_confirmed) {
+        text += &format!("\nTo keep that data, raise the limit before {}.", time::format(due));
+    }
+    if effect.bytes.saturating_sub(effect.deleted_bytes) > bytes_max {
         text += "\nThe last two windows are always kept, and alone exceed this limit.";
     }
     text

@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 use super::{LivenessFailure, SERVICES, TODAY};
+use crate::clients::exchange::{HttpResponse, RequestError};
 use crate::clients::{Front, Phase, Shared};
 use crate::history::event::{Breach, Event};
 use crate::history::evidence;
@@ -24,7 +25,7 @@ pub(super) const POD_SERIES: u64 = 20;
 
 pub(super) const PAUSE: Duration = Duration::from_millis(300);
 /// Bounds a write or a wait. It is longer than the faults and the recovery together.
-const PATIENCE: Duration = Duration::from_secs(100);
+pub(super) const PATIENCE: Duration = Duration::from_secs(100);
 
 /// The writes of all tenants so far. A row is its tenant and a number: the id of a span, or the time of a point in Unix
 /// nanoseconds plus the number of its service.
@@ -124,8 +125,16 @@ fn attribute(key: &str, value: &str) -> Value {
     json!({ "key": key, "value": { "stringValue": value } })
 }
 
-fn resource(service: &str) -> Value {
+pub(super) fn resource(service: &str) -> Value {
     json!({ "attributes": [attribute("service.name", service)] })
+}
+
+/// A successful response to a request that may have been repeated.
+pub(super) struct Acknowledgement {
+    pub(super) front: Front,
+    pub(super) body: Value,
+    /// If so, an earlier attempt may still take effect.
+    pub(super) was_repeated: bool,
 }
 
 /// The client of one tenant in one cluster.
@@ -201,28 +210,53 @@ impl Client<'_> {
         Ok(())
     }
 
-    fn some_front(&self) -> &Front {
+    pub(super) fn some_front(&self) -> &Front {
         &self.fronts[self.shared.env.random.in_range(0..self.fronts.len() as u64) as usize]
     }
 
     /// Repeats a request until a front acknowledges it.
     async fn post(&self, path: &str, body: Value, is_admin: bool) -> Result<(), LivenessFailure> {
-        let Shared { pool, plan, .. } = self.shared;
+        self.acknowledgement(path, &body, is_admin).await.map(drop)
+    }
+
+    /// Same as [`Self::post`], and returns the response.
+    pub(super) async fn acknowledgement(
+        &self,
+        path: &str,
+        body: &Value,
+        is_admin: bool,
+    ) -> Result<Acknowledgement, LivenessFailure> {
         let deadline = Instant::now() + PATIENCE;
+        let mut was_repeated = false;
         loop {
             let front = self.some_front();
-            let address = if is_admin { &front.query } else { &front.otlp_http };
-            let request = Request::post(path)
-                .header("content-type", "application/json")
-                .header("x-scope-orgid", self.tenant);
-            match pool.exchange(address, request, body.to_string().into(), plan.write_timeout).await {
-                Ok(response) if response.status == 200 => return Ok(()),
+            match self.post_once(front, path, body, is_admin).await {
+                Ok(response) if response.status == 200 => {
+                    let body = serde_json::from_slice(&response.body).unwrap_or_default();
+                    return Ok(Acknowledgement { front: front.clone(), body, was_repeated });
+                }
                 last if Instant::now() >= deadline => {
                     return Err(LivenessFailure::NotAcknowledged { path: path.to_owned(), last });
                 }
                 _ => sleep(PAUSE).await,
             }
+            was_repeated = true;
         }
+    }
+
+    pub(super) async fn post_once(
+        &self,
+        front: &Front,
+        path: &str,
+        body: &Value,
+        is_admin: bool,
+    ) -> Result<HttpResponse, RequestError> {
+        let Shared { pool, plan, .. } = self.shared;
+        let address = if is_admin { &front.query } else { &front.otlp_http };
+        let request = Request::post(path)
+            .header("content-type", "application/json")
+            .header("x-scope-orgid", self.tenant);
+        pool.exchange(address, request, body.to_string().into(), plan.write_timeout).await
     }
 
     /// Returns `None` if the request fails or the response has a warning.

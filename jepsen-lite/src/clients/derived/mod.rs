@@ -6,6 +6,7 @@
 mod client;
 pub(super) mod continuous;
 mod deletion;
+pub(super) mod policies;
 mod rules;
 mod restored;
 
@@ -55,6 +56,8 @@ enum LivenessFailure {
     Backup(#[from] BackupError),
     #[error("cannot read the restored rows of tenant {tenant}")]
     RestoredRowsUnreadable { tenant: &'static str },
+    #[error("tenant {tenant} did not reach this state in time: {what}")]
+    NotReached { tenant: &'static str, what: &'static str },
 }
 
 /// Runs the workloads until the faults have ended and all jobs have caught up. Returns the liveness failures.

@@ -5,6 +5,7 @@
 
 mod derived;
 mod known;
+mod policies;
 mod rules;
 mod shapes;
 
@@ -12,6 +13,7 @@ use oteld_env::Random;
 
 use self::derived::DERIVED;
 use self::known::KNOWN;
+use self::policies::POLICIES;
 use self::rules::RULES;
 use super::world::Shape;
 use crate::nemesis::fault::{Fault, Link};
@@ -33,7 +35,7 @@ pub struct Scenario {
 
 impl Scenario {
     pub fn all() -> impl Iterator<Item = &'static Scenario> {
-        KNOWN.iter().chain(RULES).chain(DERIVED)
+        KNOWN.iter().chain(RULES).chain(DERIVED).chain(POLICIES)
     }
 
     pub fn find(name: &str) -> Option<&'static Scenario> {

@@ -180,3 +180,16 @@ pub(super) fn derives_and_restores() -> Shape {
 pub(super) fn derives_from_single_copies() -> Shape {
     Shape { replication_factor: 1, ..derives() }
 }
+
+/// A cluster whose tenants set retention periods, rules and size limits, and delete rows.
+pub(super) fn has_policies() -> Shape {
+    Shape::of(Topology::new(4, 3, 2), 3).with_policies()
+}
+
+/// A single storage node whose disk holds only 600 KiB beside the reserve.
+pub(super) fn has_a_small_disk() -> Shape {
+    let shape = Shape::of(Topology::new(1, 1, 1), 1);
+    let derived_data = DerivedData::FullDisk;
+    let plan = Plan { derived_data, writers: 0, readers: 0, meta_sessions: 0, probes: false, ..shape.plan };
+    Shape { plan, disk_bytes: (1024 + 600) << 10, wal_keep_bytes: 0, may_shrink_bounds: false, ..shape }
+}

@@ -70,7 +70,7 @@ impl ColumnCompressor {
 }
 
 /// Estimates the size of `bytes` after zstd compression.
-pub(super) fn compressed_len(bytes: &[u8]) -> usize {
+pub(crate) fn compressed_len(bytes: &[u8]) -> usize {
     compress(bytes, QUICK_LEVEL).map_or(bytes.len(), |packed| packed.len())
 }
 

@@ -141,6 +141,18 @@ impl<S> Rows<S> {
         })
     }
 
+    /// Keeps the rows at which `mask` is true. It must have one element per row.
+    pub fn retain(&mut self, mask: &[bool]) {
+        assert_eq!(mask.len(), self.len(), "a mask has one element per row");
+        let mut mask = mask.iter();
+        let mut is_kept = || mask.next() == Some(&true);
+        match self {
+            Rows::Metrics(rows) => rows.retain(|_| is_kept()),
+            Rows::Logs(rows) => rows.retain(|_| is_kept()),
+            Rows::Traces(rows) => rows.retain(|_| is_kept()),
+        }
+    }
+
     /// Splits the rows into consecutive chunks of the given lengths, which must sum to the row count.
     pub fn split(self, lengths: impl Iterator<Item = usize>) -> Vec<Self> {
         fn cut<R>(rows: Vec<R>, lengths: impl Iterator<Item = usize>) -> impl Iterator<Item = Vec<R>> {

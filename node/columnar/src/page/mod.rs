@@ -28,7 +28,8 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use crate::column::{
-    Column, ColumnSource, Effort, FormatError, Reader, Selection, Table, TableWriter, bytes, integers, table,
+    Column, ColumnSource, Effort, FormatError, Reader, Selection, Table, TableWriter, bytes, compression,
+    integers, table,
 };
 use crate::entities::collect;
 use crate::index::PageSummary;
@@ -61,6 +62,20 @@ pub fn encode(out: &mut Vec<u8>, effort: Effort, rows: &Rows, names: &[u32]) {
         Rows::Logs(rows) => logs::columns(rows).encode(out, effort, names),
         Rows::Traces(rows) => spans::columns(rows).encode(out, effort, names),
     }
+}
+
+/// Returns the bytes that each further row like `rows` adds to a compressed page. There must be at least two.
+pub fn marginal_row_bytes(rows: Rows) -> f64 {
+    let compressed_bytes = |rows: &Rows| {
+        let mut page = Vec::new();
+        encode(&mut page, Effort::Compressed, rows, &vec![0; rows.len()]);
+        compression::compressed_len(&page)
+    };
+    let others = rows.len() - 1;
+    let all_bytes = compressed_bytes(&rows);
+    let first = &rows.split([1, others].into_iter())[0];
+    // A constant value still takes a position in each column.
+    (all_bytes.saturating_sub(compressed_bytes(first)) as f64 / others as f64).max(0.125)
 }
 
 fn write_page(

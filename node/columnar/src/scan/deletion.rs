@@ -4,10 +4,10 @@ use oteld_types::tombstone::Deletion;
 
 use super::{ColumnBatch, Scan, ScanBudget, ScanError, ScanScope, SelectSeries};
 
-/// Passes the rows of `scope` that the query of a deletion selects to the sink. The store knows no query language, so its
-/// user provides this function. It must scan without deduplication.
+/// Passes the rows of `scope` that any query of some deletions of one signal selects to the sink, possibly repeatedly. The
+/// store knows no query language, so its user provides this function. It must scan without deduplication.
 pub type DeletionMatcher =
-    fn(&Deletion, &dyn Scan, &ScanScope, &ScanBudget, &mut dyn MatchSink) -> Result<(), ScanError>;
+    fn(&[&Deletion], &dyn Scan, &ScanScope, &ScanBudget, &mut dyn MatchSink) -> Result<(), ScanError>;
 
 /// Receives the rows that a deletion selects.
 pub trait MatchSink {

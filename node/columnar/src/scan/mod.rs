@@ -49,7 +49,7 @@ pub use samples_copy::SamplesCopy;
 pub use series::{SelectSeries, SeriesListing, SeriesPredicate};
 pub use times::Times;
 pub use top_logs::{TopLogs, read_logs};
-pub use usage::{GroupSize, StorageUsage, UsageItem, UsageVisitor};
+pub use usage::{GroupSize, StorageUsage, UsageClassifier, UsageItem, UsageVisitor};
 pub use versions::{ScanCheckpoint, SourceVersion, SourceVisitor};
 
 /// The tenant, shards and time range that a scan covers.

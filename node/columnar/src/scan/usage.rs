@@ -18,7 +18,7 @@ pub trait StorageUsage {
     ) -> Result<(), ScanError>;
 
     /// Divides the bytes of the windows that start in `scope` among a bounded sample of their items. Deleted rows are not
-    /// visited. Blocking.
+    /// visited. Log records and spans that share a page are weighed together if `class_of` is equal for them. Blocking.
     ///
     /// # Errors
     /// If a segment cannot be read, a limit is reached, or `visit` fails.
@@ -27,6 +27,7 @@ pub trait StorageUsage {
         signal: Signal,
         scope: &ScanScope,
         budget: &ScanBudget,
+        class_of: UsageClassifier,
         visit: UsageVisitor<'_>,
     ) -> Result<(), ScanError>;
 }
@@ -36,7 +37,10 @@ pub trait StorageUsage {
 pub struct GroupSize<'a> {
     pub tenant: &'a Tenant,
     pub window: Window,
+    /// Includes an estimated part of the indexes that tenants share.
     pub bytes: f64,
+    /// The part of `bytes` that no other tenant can have caused. It is 0 while a rewrite may still shrink the segment.
+    pub final_bytes: f64,
     /// If other segments may have the same rows, the last time at which rows were added, in Unix nanoseconds.
     pub duplicated_unix_nano: Option<u64>,
 }
@@ -52,3 +56,6 @@ pub enum UsageItem<'a> {
 
 /// Receives an item, and the bytes that it stands for.
 pub type UsageVisitor<'a> = &'a mut dyn FnMut(UsageItem<'_>, f64) -> Result<(), ScanError>;
+
+/// Returns a hash of the consumer to which an item is attributed.
+pub type UsageClassifier = fn(UsageItem<'_>) -> u64;

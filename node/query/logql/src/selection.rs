@@ -1,15 +1,18 @@
 //! Selects the log records of a deletion or an export.
 
+mod union;
+
 use std::sync::Arc;
 
 use oteld_columnar::model::{LogRecord, LogRow, RequestId, Stream, StreamId};
-use oteld_columnar::scan::{BatchVisitor, ScanRequest};
+use oteld_columnar::scan::{BatchVisitor, ScanBudget, ScanRequest};
 use oteld_query_foundation::{LeafContext, Limits, QueryError};
 
 use super::ast::{LabelFilter, LineOp, LogQuery, MatchOp, Matcher, Query, Stage};
 use super::leaf::LineSelection;
 use super::matcher::CompiledMatcher;
 use super::pipeline::{ERROR, Pipeline};
+use super::selector::StreamSelector;
 use super::view::StreamView;
 
 /// A log query that selects stored records.
@@ -27,6 +30,23 @@ impl RecordSelection {
         }
         query.subqueries().iter().try_for_each(|subquery| subquery.result().map(drop))?;
         Ok(RecordSelection(query))
+    }
+
+    /// Returns selections that together select the same records as `selections`, and are fewer if their queries differ
+    /// only in the value of one filter.
+    pub fn union(selections: Vec<Self>) -> Vec<Self> {
+        union::merge(selections.into_iter().map(|of| of.0)).into_iter().map(RecordSelection).collect()
+    }
+
+    /// Returns whether the query selects each of `rows`.
+    pub fn select<'a>(&self, rows: impl Iterator<Item = &'a LogRow>) -> Result<Vec<bool>, QueryError> {
+        let budget = ScanBudget::unlimited();
+        let selector = StreamSelector::new(&self.0.selector, &budget)?;
+        let pipeline = Pipeline::new(&self.0.stages)?;
+        let is_selected = |row: &LogRow| {
+            selector.view(&row.stream).is_some_and(|view| pipeline.run_unfiltered(row, &view).is_some())
+        };
+        Ok(rows.map(is_selected).collect())
     }
 
     /// Returns whether the query selects a record whose line is `arbitrary`, and whose labels are each that or absent.

@@ -63,7 +63,7 @@ pub(crate) fn unmatched_names(
         return Ok(UnmatchedNames::default());
     }
     let mut listing = NameListing { selection, names: BTreeSet::new() };
-    for (tenant, time_unix_nano) in deletion.scopes(deletion.time_unix_nano.clone()) {
+    for (tenant, time_unix_nano) in deletion.scopes(deletion.extent()) {
         let scope = &ScanScope { tenant: Tenant::new(&tenant), ..context.scope(&time_unix_nano) };
         context.scan.list_series(scope, context.budget, &mut selection.selector(|_| true), &mut listing)?;
     }

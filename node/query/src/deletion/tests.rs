@@ -39,8 +39,17 @@ fn count(store: &TestStore, deletion: &Deletion) -> u64 {
 }
 
 async fn delete(store: &TestStore, deletion: &Deletion) {
-    let list = vec![Tombstone { id: 1, created_unix_nano: 0, deletion: deletion.clone() }];
-    let version = TombstoneVersion { revision: 1, time_unix_nano: 0 };
+    delete_all(store, std::slice::from_ref(deletion)).await;
+}
+
+async fn delete_all(store: &TestStore, deletions: &[Deletion]) {
+    let tombstone = |(deletion, id): (&Deletion, u64)| Tombstone {
+        id,
+        deletion: deletion.clone(),
+        ..Tombstone::default()
+    };
+    let list = Vec::from_iter(deletions.iter().zip(1..).map(tombstone));
+    let version = TombstoneVersion { revision: list.len() as u64, time_unix_nano: 0 };
     store.store.apply_tombstones(&Tombstones { version, list }).await.unwrap();
 }
 
@@ -288,4 +297,98 @@ async fn line_that_a_parser_rejects_is_not_deleted() {
     let of =
         |stages: &str| count(&store, &deletion(Signal::Logs, &format!(r#"{{service_name=~".+"}} {stages}"#)));
     assert_eq!([of("| json | status >= 500"), of(r#"| json | __error__ != """#), of("")], [1, 1, 2]);
+}
+
+/// Returns a query of a few shapes, so that some of them can be merged.
+fn random_query(random: &Random, signal: Signal) -> String {
+    let logs = [
+        r#"{service_name=~".+"} |= "$T""#,
+        r#"{service_name=~".+"} |~ `$R`"#,
+        r#"{service_name="x"} |= "$T" != "failed""#,
+        r#"{service_name=~".+"} |= "t" |= "$T" or "7""#,
+        r#"{service_name=~".+"} | a="$V""#,
+        r#"{service_name=~".+"} | a=~`$R`"#,
+        r#"{service_name=~".+"} | json | status="$T""#,
+        r#"{service_name=~".+"} | json | status=~`$R` | n > 0"#,
+    ];
+    let spans = [
+        r#"{ span.a = "$V" }"#,
+        r#"{ span.a =~ `$R` }"#,
+        r#"{ status = error && .a =~ `$R` }"#,
+        r#"{ span.n = $N }"#,
+        r#"{ resource.service.name = "x" && span.n = $N }"#,
+        r#"{ span.n > $N }"#,
+    ];
+    let template = if signal == Signal::Logs { pick(random, &logs) } else { pick(random, &spans) };
+    let patterns =
+        ["(?i)X", "y|z", "^Token", "5.0", "(?P<g>2)00", "(?P<g>abc)", r"\Qs\E.:2", r"\Q7", "(?i)^token 7$"];
+    template
+        .replace("$T", pick(random, &["500", "200", "token=", "Token", ".", "}"]))
+        .replace("$R", pick(random, &patterns))
+        .replace("$V", pick(random, &["x", "y", "1", "true"]))
+        .replace("$N", pick(random, &["0", "1", "2"]))
+}
+
+#[tokio::test]
+async fn many_deletions_select_the_union_of_their_stored_and_arriving_rows() {
+    let mut merged = 0;
+    for seed in 0..120 {
+        let random = &Random::from_seed(seed);
+        let signal = if seed % 3 == 0 { Signal::Traces } else { Signal::Logs };
+        let chunks =
+            Vec::from_iter((0..SHARDS).map(|shard| (Shard(shard), random_rows(random, signal, shard))));
+        let random_deletion = |_| {
+            let time_unix_nano = START..START + pick(random, &[700, 2000, 2000, 2000]);
+            Deletion { time_unix_nano, ..deletion(signal, &random_query(random, signal)) }
+        };
+        let deletions = Vec::from_iter((0..random.in_range(2..7)).map(random_deletion));
+        let with_ranges = Vec::from_iter(deletions.iter().map(|of| (of, of.time_unix_nano.clone())));
+        merged += deletions.len() - union(&Vec::from_iter(&deletions)).unwrap().len();
+
+        // The model is the row interpreter with one query at a time.
+        let mut live = 0;
+        for (_, rows) in &chunks {
+            let masks = Vec::from_iter(with_ranges.chunks(1).map(|one| select_rows(one, rows).unwrap()));
+            let expected = Vec::from_iter((0..rows.len()).map(|row| masks.iter().any(|mask| mask[row])));
+            assert_eq!(select_rows(&with_ranges, rows).unwrap(), expected, "{deletions:?}");
+            live += expected.iter().filter(|is_selected| !**is_selected).count() as u64;
+        }
+        let store = open().await.fill(random, chunks).await;
+        delete_all(&store, &deletions).await;
+        let all = if signal == Signal::Logs { r#"{service_name=~".+"}"# } else { "{}" };
+        let all = Deletion { time_unix_nano: 0..u64::MAX, ..deletion(signal, all) };
+        assert_eq!(count(&store, &all), live, "{deletions:?}");
+        assert!(deletions.iter().all(|of| count(&store, of) == 0), "{deletions:?}");
+    }
+    assert!(merged > 60, "{merged}");
+}
+
+#[tokio::test]
+async fn future_times_delete_the_stored_points_and_spare_those_between_them() {
+    let tenant = &Tenant::default();
+    let store = open().await;
+    let append = async |offset: u64| {
+        let rows = point(tenant, "load", MetricKind::Gauge, "a", START + offset);
+        store.append(RequestId(offset.into()), [(Shard(0), rows)]).await;
+    };
+    for offset in [5, 2000, 3000] {
+        append(offset).await;
+    }
+    let all = Deletion { time_unix_nano: 0..u64::MAX, ..deletion(Signal::Metrics, "load") };
+    let request = NewestTimesRequest(Deletion { time_unix_nano: START + 1000..u64::MAX, ..all.clone() });
+    let NewestTimes(times) = NewestTimes::merge_all(
+        store.on_leaves(&ScanBudget::unlimited(), |context| newest_times(context, &request).unwrap()),
+    );
+    let future_unix_nano = Vec::from_iter(times);
+    assert_eq!(future_unix_nano, [START + 2000, START + 3000]);
+
+    delete(&store, &Deletion { future_unix_nano, ..deletion(Signal::Metrics, "load") }).await;
+    for offset in [1999, 2001, 3001] {
+        append(offset).await;
+    }
+    for _ in 0..2 {
+        assert_eq!(count(&store, &all), 3);
+        store.store.flush().await.unwrap();
+        store.store.compact().await.unwrap();
+    }
 }

@@ -132,6 +132,7 @@ requests! {
 
     // Deletion and export.
     DeletionPreview(deletion::PreviewRequest) -> deletion::Preview = deletion::preview;
+    NewestTimes(deletion::NewestTimesRequest) -> deletion::NewestTimes = deletion::newest_times;
     UnmatchedNames(deletion::UnmatchedNamesRequest) -> deletion::UnmatchedNames = deletion::unmatched_names;
     RollupDays(deletion::RollupDaysRequest) -> deletion::RollupDays = deletion::rollup_days;
     Export(export::ExportRequest) -> export::Page = export::leaf;
@@ -210,6 +211,7 @@ impl LeafRequest {
             | Self::Checkpoints(_)
             | Self::StoredNames(_)
             | Self::Retained(_)
+            | Self::NewestTimes(_)
             | Self::UnmatchedNames(_)
             | Self::RollupDays(_)
             | Self::Export(_)
@@ -289,6 +291,7 @@ impl LeafReply {
             | Self::FirstNames(_)
             | Self::TraceCount(_)
             | Self::DeletionPreview(_)
+            | Self::NewestTimes(_)
             | Self::UnmatchedNames(_)
             | Self::RollupDays(_)
             | Self::Breakdown(_)

@@ -1,6 +1,7 @@
 //! Divides the size of a tenant among its services, metrics and log patterns, from a sample of its segments.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
 use oteld_analysis::mask::mask;
 use oteld_analysis::patterns::cluster;
@@ -104,12 +105,26 @@ pub(crate) fn leaf(context: &LeafContext<'_>, request: &BreakdownRequest) -> Res
     for (times, is_of_last_day) in [(last_day..u64::MAX, true), (0..last_day, false)] {
         for (signal, tenant) in own.iter().chain([&sampled]) {
             let scope = ScanScope { tenant: tenant.clone(), ..context.scope(&times) };
-            usage.sample(*signal, &scope, context.budget, &mut |item, bytes| {
+            usage.sample(*signal, &scope, context.budget, consumer_hash, &mut |item, bytes| {
                 reply.add(item, Size::new(bytes, is_of_last_day), context.budget)
             })?;
         }
     }
     Ok(reply)
+}
+
+/// Returns a hash of the service of a span, or of the service and the masked line of a log record.
+fn consumer_hash(item: UsageItem<'_>) -> u64 {
+    let mut masked = String::new();
+    let resource = match item {
+        UsageItem::Log(row) => {
+            mask(&value_text(&row.record.body), &mut masked);
+            &row.stream.resource
+        }
+        UsageItem::Span(row) => &row.stream.resource,
+        UsageItem::Metric(..) | UsageItem::MetricResource(_) => return 0,
+    };
+    BuildHasherDefault::<DefaultHasher>::default().hash_one((service_name(resource), masked))
 }
 
 impl Breakdown {

@@ -55,7 +55,8 @@ pub struct WindowSizesRequest {
     pub now_unix_nano: u64,
 }
 
-/// The bytes of all signals by tenant and window. They omit rollups, and segments that may have recent duplicates.
+/// The bytes of all signals by tenant and window. They omit rollups, indexes that tenants share, and segments that compaction
+/// will shrink.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct WindowSizes(pub BTreeMap<String, BTreeMap<Window, f64>>);
 
@@ -99,19 +100,15 @@ pub(crate) fn window_sizes(
     request: &WindowSizesRequest,
 ) -> Result<WindowSizes, QueryError> {
     let mut sizes = BTreeMap::<&String, BTreeMap<Window, f64>>::new();
-    each_group(context, request.replicas, &mut |GroupSize {
-                                                    tenant,
-                                                    window,
-                                                    bytes,
-                                                    duplicated_unix_nano,
-                                                }| {
+    each_group(context, request.replicas, &mut |group| {
+        let GroupSize { tenant, window, final_bytes, duplicated_unix_nano, .. } = group;
         let may_shrink = duplicated_unix_nano
             .is_some_and(|time| request.now_unix_nano.saturating_sub(time) < DEDUPLICATION_NANOS);
         let owner = request.tenants.get(owner_of_sampled(&tenant.0).unwrap_or(&tenant.0));
-        if let Some(owner) = owner.filter(|_| !may_shrink) {
+        if let Some(owner) = owner.filter(|_| !may_shrink && final_bytes > 0.0) {
             let windows = sizes.entry(owner).or_default();
             let known = btree_bytes::<Window, f64>(windows.len());
-            *windows.entry(window).or_default() += bytes;
+            *windows.entry(window).or_default() += final_bytes;
             context.budget.reserve(btree_bytes::<Window, f64>(windows.len()) - known)?;
         }
         Ok(())

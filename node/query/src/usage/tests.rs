@@ -154,19 +154,17 @@ async fn sizes_add_up_to_the_disk_and_follow_the_data() {
         1e-9,
     );
     assert_near(own.last_day_bytes, own.bytes * 12.0 / 40.0, 0.02);
-    let request =
-        WindowSizesRequest { tenants: ["other".to_owned()].into(), replicas: 3, now_unix_nano: NOW };
-    let expected = [("other".to_owned(), [(Window::of(START), tenants["other"].size.bytes)].into())];
-    assert_eq!(run(&store, request), WindowSizes(expected.into()));
 
     let Consumers { services, metrics, patterns, .. } = &consumers(&store, &[]);
     assert_near(total(services).bytes, own.bytes, 1e-9);
     assert_near(total(services).last_day_bytes, own.last_day_bytes, 1e-9);
     let of_signal = |signal| services.iter().filter(move |service| service.signal == signal);
-    for signal in Signal::ALL {
+    // The shares of the incompressible bytes. A span also has a random trace id.
+    for (signal, share) in [(Signal::Logs, 7.0 / 9.0), (Signal::Traces, 21.0 / 26.0), (Signal::Metrics, 0.75)]
+    {
         let largest = of_signal(signal).next().unwrap();
         assert_eq!(largest.name, "shop");
-        assert_near(largest.size.bytes / total(of_signal(signal)).bytes, 0.72, 0.1);
+        assert_near(largest.size.bytes / total(of_signal(signal)).bytes, share, 0.1);
     }
     assert_near(total(metrics).bytes, total(of_signal(Signal::Metrics)).bytes, 1e-9);
     assert_near(total(patterns).bytes, total(of_signal(Signal::Logs)).bytes, 1e-9);
@@ -208,7 +206,7 @@ async fn deleting_the_selector_of_a_consumer_removes_it_at_once() {
             time_unix_nano: 0..NOW,
             ..Deletion::default()
         };
-        Tombstone { id, created_unix_nano: 0, deletion }
+        Tombstone { id, deletion, ..Tombstone::default() }
     }));
     let version = TombstoneVersion { revision: 4, time_unix_nano: 0 };
     store.store.apply_tombstones(&Tombstones { version, list }).await.unwrap();
@@ -217,4 +215,94 @@ async fn deleting_the_selector_of_a_consumer_removes_it_at_once() {
         [names(services), names(metrics), names(patterns)],
         [&["shop"; 2][..], &[], &["query took <_>"]]
     );
+}
+
+/// Returns a store that compresses its segments at the next compaction.
+async fn compressing_store() -> TestStore {
+    let full_compaction_after = std::time::Duration::ZERO;
+    TestStore::with_options(oteld_store::StoreOptions { full_compaction_after, ..Default::default() }).await
+}
+
+/// Returns the bytes of the default tenant that count towards its size limit.
+fn limited_bytes(store: &TestStore) -> f64 {
+    let request =
+        WindowSizesRequest { tenants: ["default".to_owned()].into(), replicas: 1, now_unix_nano: NOW };
+    run(store, request).0.values().flat_map(|windows| windows.values()).sum()
+}
+
+#[tokio::test]
+async fn size_limit_counts_neither_other_tenants_nor_what_compaction_removes() {
+    let noisy: [fn(&Random) -> Rows; 4] = [
+        |random| points(random, "shop", "requests", START, 300),
+        |random| points(random, &noise(random, 200), "requests", START, 1),
+        |random| logs(random, &noise(random, 200), START, "one line of a huge resource", 0),
+        |random| spans(random, &noise(random, 200), START, 0),
+    ];
+    let mut alone = None;
+    for neighbour in [None].into_iter().chain(noisy.map(Some)) {
+        let store = compressing_store().await;
+        let random = &Random::from_seed(1);
+        let own = [
+            points(random, "shop", "load", START, 40),
+            logs(random, "shop", START, "paid", 30),
+            spans(random, "shop", START, 30),
+        ];
+        for rows in own {
+            store.append(RequestId(random.next_u128()), [(Shard(0), rows)]).await;
+        }
+        for rows in neighbour.into_iter().flat_map(|rows| (0..30).map(move |_| rows(random))) {
+            store.append_to(&Tenant::new("noisy"), RequestId(random.next_u128()), [(Shard(0), rows)]).await;
+        }
+        store.store.flush().await.unwrap();
+        assert_eq!(limited_bytes(&store), 0.0, "nothing is compressed yet");
+        store.store.compact().await.unwrap();
+
+        let alone = *alone.get_or_insert(store.store.status().segment_bytes as f64);
+        let counted = limited_bytes(&store);
+        assert!((0.8 * alone..=1.001 * alone).contains(&counted), "{counted} of {alone}");
+    }
+}
+
+#[tokio::test]
+async fn consumers_that_share_pages_are_weighed_by_their_compressed_size() {
+    let random = &Random::from_seed(2);
+    let constant_points = |_| {
+        let Rows::Metrics(mut rows) = points(random, "idle", "constant", START, 1) else { unreachable!() };
+        let first = rows.remove(0);
+        let row = |step| MetricRow {
+            point: Point { time_unix_nano: START + step, ..first.point.clone() },
+            ..first.clone()
+        };
+        Rows::Metrics((0..1000).map(row).collect())
+    };
+    let random_points = |_| {
+        let Rows::Metrics(mut rows) = constant_points(0) else { unreachable!() };
+        let Rows::Metrics(other) = points(random, "busy", "random", START, 1) else { unreachable!() };
+        for row in &mut rows {
+            row.series = other[0].series.clone();
+            row.point.value = PointValue::Int(random.in_range(0..1 << 60) as i64);
+        }
+        Rows::Metrics(rows)
+    };
+    let banner = "the same long banner in every line ".repeat(30);
+    let writes: [(&dyn Fn(u32) -> Rows, u32); 4] = [
+        (&constant_points, 1),
+        (&random_points, 1),
+        (&|_| logs(random, "shop", START, &banner, 0), 10),
+        (&|_| logs(random, "shop", START, "token", 4), 10),
+    ];
+    let store = compressing_store().await;
+    for (rows, count) in writes {
+        for number in 0..count {
+            store.append(RequestId(random.next_u128()), [(Shard(0), rows(number))]).await;
+        }
+    }
+    store.store.flush().await.unwrap();
+    store.store.compact().await.unwrap();
+
+    // The constant consumers have as many rows as the random ones, and the lines are far longer.
+    let Consumers { metrics, patterns, .. } = consumers(&store, &[]);
+    for (list, largest) in [(metrics, "random"), (patterns, "token <_>")] {
+        assert!(list[0].name == largest && list[0].size.bytes > 5.0 * list[1].size.bytes, "{list:?}");
+    }
 }

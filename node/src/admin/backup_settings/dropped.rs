@@ -23,6 +23,11 @@ pub(super) enum DropReason {
     Corrupt { cause: String },
     #[error("it exceeds {} KiB", CHANGE_BYTES_MAX >> 10)]
     TooLarge,
+    #[error(
+        "it is lifted in the backup but not here, so the rows that were written since would be \
+         skipped; run `otelctl delete lift {id}` first"
+    )]
+    NotLiftedHere { id: u64 },
     #[error("it cannot be restored")]
     NotPortable,
     #[error("{0}")]

@@ -19,7 +19,7 @@ use oteld_types::policy::{Quota, RedactionRules, TenantPolicy};
 use oteld_types::sampling::Policy;
 use oteld_types::tombstone::Tombstones;
 
-use crate::admin::backup::LAST_BACKUP_SETTING;
+use crate::admin::backup::{ANCESTOR_PREFIX, LAST_BACKUP_SETTING};
 
 /// The prefix of the named settings that record from which clusters backups were restored.
 pub(super) const RESTORED_PREFIX: &str = "restored.";
@@ -29,6 +29,7 @@ pub(super) fn is_portable(name: &str) -> bool {
     let of_this_cluster = [REPLICATION_FACTOR, rebalance::SETTING, CONFIRMED_TIME, LAST_BACKUP_SETTING];
     !of_this_cluster.contains(&name)
         && !name.starts_with(RESTORED_PREFIX)
+        && !name.starts_with(ANCESTOR_PREFIX)
         && !Signal::ALL.map(retention_setting).contains(&name)
 }
 
@@ -75,7 +76,9 @@ pub(super) fn settings(state: &ClusterState) -> Vec<Setting> {
     for signal in Signal::ALL {
         settings.push(Setting::Retention { tenant: None, signal, seconds: state.retention_seconds(signal) });
     }
-    for (tenant, TenantEntry { limits: Limits { retention_seconds, bytes_max }, floors: _ }) in tenants {
+    for (tenant, entry) in tenants {
+        let TenantEntry { limits: Limits { retention_seconds, bytes_max }, floors: _, size_expiry: _ } =
+            entry;
         settings.extend(bytes_max.map(|bytes_max| Setting::SizeLimit { tenant: tenant.clone(), bytes_max }));
         for (&signal, &seconds) in retention_seconds {
             settings.push(Setting::Retention { tenant: Some(tenant.clone()), signal, seconds });

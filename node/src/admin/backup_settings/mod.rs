@@ -17,14 +17,13 @@ use oteld_api::admin::settings::{
 };
 use oteld_cluster::command::{Applied, Command};
 use oteld_cluster::handle::ProposeError;
-use oteld_types::Signal;
 use oteld_types::policy::HashKey;
 
+use super::expiry::stored_rows;
 use super::gather::Gatherer;
 use super::topology::AdminError;
-use super::verdict::ClusterReport;
 use crate::auth::AuditDetail;
-use plan::{Plan, StoredRows, Target};
+use plan::{Plan, Target};
 
 /// Maximum size of a restore request. It exceeds that of the most tokens and rule files that a cluster can have.
 const REQUEST_BYTES_MAX: usize = 64 << 20;
@@ -74,10 +73,11 @@ impl Gatherer {
             self.await_cluster_time().await;
         }
         let report = self.gather().await;
+        let now_unix_nano = self.time_of(&report);
         let target = Target {
             stored: stored_rows(&report),
             state: report.state,
-            now_unix_nano: self.env.clock.now_unix_nanos(),
+            now_unix_nano,
             new_hash_key: HashKey(self.env.random.next_u128().to_le_bytes()),
         };
         self.env.tasks.blocking(move || plan::plan(target, &request)).await
@@ -92,25 +92,4 @@ impl Gatherer {
         }
         self.latest_state().await.map(drop)
     }
-}
-
-/// Returns the age of the cluster's rows. If a shard has no quorum, it may have rows of any age.
-fn stored_rows(report: &ClusterReport) -> Vec<StoredRows> {
-    if !report.without_quorum().is_empty() {
-        return Signal::ALL.map(|signal| StoredRows { signal, tenant: None, oldest_unix_nano: 0 }).into();
-    }
-    let mut rows = Vec::new();
-    for own in report.own.values() {
-        rows.extend(own.stored.iter().map(|usage| StoredRows {
-            signal: usage.signal,
-            tenant: usage.tenant.as_ref().map(|tenant| tenant.0.to_string()),
-            oldest_unix_nano: usage.oldest_unix_nano,
-        }));
-        rows.extend(own.oldest_unflushed.iter().map(|(signal, window)| StoredRows {
-            signal: *signal,
-            tenant: None,
-            oldest_unix_nano: window.start_unix_nano(),
-        }));
-    }
-    rows
 }

@@ -8,13 +8,13 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use bytesize::ByteSize;
-use oteld_api::admin::backup::RetentionFloor;
+use oteld_api::admin::backup::{Ancestor, RetentionFloor};
 use oteld_api::admin::settings::{RestoreSettings, RestoreStep, RestoredSettings, Setting};
 use oteld_api::saved::Document;
 use oteld_cluster::command::{Command, Rejected};
 use oteld_cluster::retention::{floor_at, retention_text};
 use oteld_cluster::state::{ClusterState, Limits, retention_setting};
-use oteld_types::internal_tenant::{owner_of, retention_parent};
+use oteld_types::internal_tenant::owner_of;
 use oteld_types::policy::{HashKey, RedactionRules, TenantPolicy, Token, Tokens};
 use oteld_types::rollup::Resolution;
 use oteld_types::sampling::Policy;
@@ -25,7 +25,8 @@ use super::dropped::DropReason;
 use super::export::{RESTORED_PREFIX, is_portable, limits_by_name};
 use super::select;
 use crate::admin::access::check_tenant;
-use crate::admin::backup::floors;
+use crate::admin::backup::{ancestor_setting, ancestors, floors};
+use crate::admin::expiry::{Expiry, StoredRows};
 use crate::admin::rules::CHANGE_BYTES_MAX;
 use crate::admin::sampling::CHANGE_DELAY_NANOS;
 use crate::admin::topology::AdminError;
@@ -33,18 +34,11 @@ use crate::admin::topology::AdminError;
 /// The cluster into which settings are restored.
 pub(super) struct Target {
     pub(super) state: ClusterState,
+    /// The rows that a restored setting could delete.
     pub(super) stored: Vec<StoredRows>,
     pub(super) now_unix_nano: u64,
     /// A random key, which is used if neither the cluster nor the backup has one.
     pub(super) new_hash_key: HashKey,
-}
-
-/// Rows that the target already has, and that a restored setting could delete.
-pub(super) struct StoredRows {
-    pub(super) signal: Signal,
-    /// `None` if the rows may belong to any tenant.
-    pub(super) tenant: Option<String>,
-    pub(super) oldest_unix_nano: u64,
 }
 
 /// The changes that restore the settings.
@@ -93,6 +87,7 @@ pub(super) fn plan(target: Target, request: &RestoreSettings) -> Result<Plan, Ad
         group.iter().for_each(|setting| planner.restore(setting));
     }
     planner.record_source();
+    planner.record_ancestors();
     planner.advance_time();
 
     // Spans below the floor of tail sampling are not dropped, but stored as sampled ones.
@@ -165,7 +160,7 @@ impl Planner<'_> {
                 Ok(self.retention(tenant.as_deref(), *signal, *seconds))
             }
             Setting::SizeLimit { tenant, bytes_max } => Ok(self.size_limit(tenant, *bytes_max)),
-            Setting::Tombstone(tombstone) => Ok(self.tombstone(tombstone)),
+            Setting::Tombstone(tombstone) => self.tombstone(tombstone),
             Setting::RuleFile { tenant, name, content } => self.rule_file(tenant, name, content),
             Setting::SavedItem { tenant, name, document } => self.saved_item(tenant, name, document),
             Setting::Named { name, value } => self.named(name, value),
@@ -234,6 +229,27 @@ impl Planner<'_> {
         }
     }
 
+    /// Records where the restored rows come from, so that the deletions of this cluster also apply to the earlier backups.
+    fn record_ancestors(&mut self) {
+        let RestoreSettings { cluster_id, tenant, ancestors, .. } = self.request;
+        let restored_unix_nano = self.target.now_unix_nano;
+        let source = Ancestor { cluster_id: cluster_id.clone(), tenant: None, restored_unix_nano };
+        for ancestor in ancestors.iter().chain([&source]) {
+            let is_unselected = ancestor.tenant.as_ref().zip(tenant.as_ref()).is_some_and(|(a, b)| a != b);
+            if is_unselected || ancestor.cluster_id == self.cluster.to_string() {
+                continue;
+            }
+            let tenant = tenant.clone().or_else(|| ancestor.tenant.clone());
+            let name = ancestor_setting(&Ancestor { tenant, ..ancestor.clone() });
+            let expect = self.target.state.options.get(&name).cloned();
+            if expect.as_ref().and_then(|time| time.parse().ok()) < Some(ancestor.restored_unix_nano) {
+                let to = Some(ancestor.restored_unix_nano.to_string());
+                // Only an invalid name is rejected.
+                _ = self.add(Command::SetSetting { name, expect, to });
+            }
+        }
+    }
+
     /// Returns the time of the oldest rollups of each tenant that has no data from the source.
     fn other_rollups(&self) -> BTreeMap<String, u64> {
         let was_restored = |tenant| self.target.state.options.contains_key(&self.source_setting(tenant));
@@ -260,22 +276,37 @@ impl Planner<'_> {
         })
     }
 
-    fn tombstone(&self, Tombstone { created_unix_nano, deletion, .. }: &Tombstone) -> Option<Change> {
+    fn tombstone(&self, tombstone: &Tombstone) -> Decision {
+        let Tombstone { created_unix_nano, deletion, lift, .. } = tombstone;
         let state = &self.target.state;
-        if state.has_expired(deletion)
-            || state.tombstones.list.iter().any(|other| other.deletion == *deletion)
-        {
-            return None;
+        let is_same = |other: &&Tombstone| {
+            other.has_same_origin(tombstone) || other.deletion == *deletion && other.lift.or(*lift).is_none()
+        };
+        match state.tombstones.list.iter().find(is_same) {
+            Some(here) if lift.is_some() && here.lifted_unix_nano().is_none() => {
+                return Err(DropReason::NotLiftedHere { id: here.id });
+            }
+            None if !state.has_expired(deletion) => {}
+            _ => return Ok(None),
         }
         let end = deletion.range_at(self.target.now_unix_nano).end;
-        let objection = self
-            .has_rows(deletion.signal, end, |tenant| owner_of(tenant) == deletion.tenant)
-            .then(|| "it may permanently delete rows that this cluster stores".to_owned());
+        let has_rows = self.has_rows(deletion.signal, end, |tenant| owner_of(tenant) == deletion.tenant);
+        if lift.is_some() {
+            // It deletes no stored row, but keeps its rows out of the restores of earlier backups.
+            let is_repeated = ancestors(state).iter().any(|of| of.cluster_id == self.request.cluster_id);
+            let objection = (has_rows && is_repeated).then(|| {
+                "it is lifted, so its rows stay if an earlier restore brought them; delete them here first".to_owned()
+            });
+            let command = Command::RestoreLiftedTombstone { tombstone: tombstone.clone().into() };
+            return Ok(Some(Change { command, value: Some("it is lifted".to_owned()), objection }));
+        }
+        let objection =
+            has_rows.then(|| "it may permanently delete rows that this cluster stores".to_owned());
         let command = Command::AddTombstone {
             deletion: deletion.clone().into(),
             created_unix_nano: *created_unix_nano,
         };
-        Some(Change { command, value: None, objection })
+        Ok(Some(Change { command, value: None, objection }))
     }
 
     fn hash_key(&self, key: HashKey) -> Decision {
@@ -390,15 +421,11 @@ impl Planner<'_> {
         if here == Some(seconds) {
             return None;
         }
-        // The period applies to the tenants that find no override on the way to it.
-        let has_override = |name: &&str| state.limits(name).retention_seconds.contains_key(&signal);
-        let is_governed = |of: &str| {
-            let mut names = [Some(of), retention_parent(of)].into_iter().flatten();
-            names.find(|name| Some(*name) == tenant || has_override(name)) == tenant
-        };
         let value = retention_text(seconds);
-        let floor = floor_at(self.target.now_unix_nano, seconds);
-        let objection = if seconds > 0 && self.has_rows(signal, floor, is_governed) {
+        let Target { stored, now_unix_nano, .. } = &self.target;
+        // Most restores go into an empty cluster, and need not copy the metadata for each period.
+        let may_delete = seconds > 0 && self.has_rows(signal, floor_at(*now_unix_nano, seconds), |_| true);
+        let objection = if may_delete && !Expiry::of(state, &command, stored, *now_unix_nano).is_empty() {
             Some(format!("{value} permanently deletes older rows that this cluster stores"))
         } else {
             here.map(|here| differs(&value, retention_text(here)))

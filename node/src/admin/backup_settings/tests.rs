@@ -7,10 +7,11 @@ use oteld_types::policy::{
     Grant, Quota, RedactionRules, Scope, Secret, TenantPolicy, Token, TokenError, TokenId,
 };
 use oteld_types::sampling::{Policy, Rates, TailPolicy};
-use oteld_types::{ClusterId, Window};
+use oteld_types::{ClusterId, Signal, Window};
 use proptest::prelude::*;
 
 use super::*;
+use crate::admin::expiry::StoredRows;
 
 const DAY_SECONDS: u64 = 86_400;
 const DAY_NANOS: u64 = DAY_SECONDS * 1_000_000_000;
@@ -110,6 +111,7 @@ impl Cluster {
             settings: export::settings(&self.state),
             tenant: None,
             may_overwrite: false,
+            ancestors: Vec::new(),
             step: RestoreStep::BeforeRows,
         };
         serde_json::from_slice(&serde_json::to_vec(&request).unwrap()).unwrap()

@@ -82,7 +82,9 @@ impl Counters {
             Malformed | UnsupportedFormat | Incomplete | Conflict => self.invalid.inc(),
             TooLarge | Overloaded | RateLimit => self.refused.inc(),
             Unavailable => self.replication_failures.inc(),
-            InvalidItem | OutOfRange | Expired | SeriesLimit => self.items_rejected.inc_by(discard.items),
+            InvalidItem | OutOfRange | Expired | Deleted | SeriesLimit => {
+                self.items_rejected.inc_by(discard.items)
+            }
             Duplicate => return,
         };
     }

@@ -50,6 +50,7 @@ pub use self::times::EventTimes;
 use self::times::{Clocks, OutOfRangeItems};
 use crate::quota::{Discard, DiscardReason, ExcessPoints, Tenants, WritePermit};
 use crate::tenancy::RequestContext;
+use crate::write::deleted::{DeletedRows, Written, remove_deleted};
 use crate::write::head_sampling::HeadSampler;
 use crate::write::request::{Ingest, IngestOutcome, WriteError, WriteOutcome, WriteRequest};
 use crate::write::retry_detection::{ConnectionRequest, RetryDetector};
@@ -215,7 +216,30 @@ impl ReceiveState {
             prepared.dropped_spans = sampler.map_or(0, |sampler| sampler.apply(&mut prepared.request));
             Ok((prepared, ticket))
         };
-        if is_long { self.tasks.blocking(prepare).await } else { prepare() }
+        let prepared: Result<_, Failure> =
+            if is_long { self.tasks.blocking(prepare).await } else { prepare() };
+        let (prepared, ticket) = prepared?;
+        Ok((self.reject_deleted(prepared).await?, ticket))
+    }
+
+    /// Removes the rows that a tombstone selects, and reports them to the client.
+    async fn reject_deleted(&self, mut prepared: PreparedWrite) -> Result<PreparedWrite, WriteError> {
+        let (request, deleted) =
+            remove_deleted(&self.tasks, &*self.ingest, prepared.request, Written::Now).await?;
+        prepared.request = request;
+        if let Some(DeletedRows { by_requests, by_rules, tombstone, service }) = deleted {
+            let items = by_requests + by_rules;
+            let message = if by_rules == 0 {
+                format!(
+                    "{items} rejected: deletion {tombstone} covers them; `otelctl delete lift {tombstone}` allows writing \
+                     them again"
+                )
+            } else {
+                format!("{items} rejected: retention rules or deletions cover them, such as {tombstone}")
+            };
+            prepared.ingested.reject(Discard { reason: DiscardReason::Deleted, items, service, message });
+        }
+        Ok(prepared)
     }
 
     /// Writes the request, and reports the rows that are older than the retention period or were stored before.

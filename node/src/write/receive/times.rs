@@ -141,23 +141,8 @@ fn remove_out_of_range(
     // remainder its own request id (PROTOCOL, failure 8).
     let places: Vec<u8> = strange.iter().flat_map(|index| (*index as u64).to_le_bytes()).collect();
     let service = service_at(rows, first);
-    remove(rows, &strange);
+    rows.retain(&Vec::from_iter((0..rows.len()).map(|index| strange.binary_search(&index).is_err())));
     Ok(Some(OutOfRangeItems { items: strange.len() as u64, digest: xxh3_64(&places), message, service }))
-}
-
-/// Removes the rows at the given indexes, which must be sorted.
-fn remove<S>(rows: &mut Rows<S>, places: &[usize]) {
-    let mut index = 0;
-    let mut places = places.iter().copied().peekable();
-    let mut is_kept = || {
-        index += 1;
-        places.next_if_eq(&(index - 1)).is_none()
-    };
-    match rows {
-        Rows::Metrics(rows) => rows.retain(|_| is_kept()),
-        Rows::Logs(rows) => rows.retain(|_| is_kept()),
-        Rows::Traces(rows) => rows.retain(|_| is_kept()),
-    }
 }
 
 #[cfg(test)]

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use oteld_cluster::shard_map::{Member, ShardConfig};
+use oteld_cluster::state::ClusterState;
 use oteld_columnar::batch::{PartRows, SeriesCache, SeriesRef};
 use oteld_columnar::model::{Signal, Tenant, Window};
 use oteld_env::{Env, Stage};
@@ -80,6 +81,10 @@ impl Ingest for Replicator {
 
     fn floor(&self, tenant: &Tenant, signal: Signal) -> u64 {
         self.view.state().storage_floor(&tenant.0, signal)
+    }
+
+    fn metadata(&self) -> Option<Arc<ClusterState>> {
+        Some(self.view.state())
     }
 
     fn agreed_unix_nano(&self) -> u64 {

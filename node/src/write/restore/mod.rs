@@ -39,6 +39,7 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use crate::cluster_view::ClusterView;
 use crate::peers::connections::Peers;
+use crate::write::deleted::{Coverage, remove_deleted};
 use crate::write::request::{Ingest, Restored, WriteError, WriteRequest};
 use error::{Refusal, RestoreError};
 use selection::Selection;
@@ -135,6 +136,7 @@ impl Restore {
                 Ok(Some(page)) => {
                     so_far.rows += page.rows;
                     so_far.expired += page.expired;
+                    so_far.deleted += page.deleted;
                     so_far.unreadable += page.unreadable;
                 }
                 Ok(None) => so_far.done = true,
@@ -159,6 +161,7 @@ impl Restore {
         for index in BTreeSet::from_iter(pages.iter().map(|page| segment.pages()[*page].group)) {
             let group = &segment.groups()[index];
             if self.is_restored_whole(segment, group, selection)
+                && !self.may_have_deleted_rows(segment, group, selection)
                 && let Some(shard) = shard_of_group(segment, group, selection, &splits)
             {
                 // With fewer shards than in the source, several groups can have the same destination.
@@ -178,6 +181,19 @@ impl Restore {
             selection.times(&group.tenant).contains(&time)
                 && time >= self.ingest.floor(&group.tenant, signal)
                 && self.destination(group.tenant.clone(), signal, time) == group.tenant
+        })
+    }
+
+    /// Returns false if no tombstone selects a row of a group. Blocking.
+    fn may_have_deleted_rows(&self, segment: &Segment, group: &Group, selection: &Selection) -> bool {
+        let state = self.view.state();
+        let signal = segment.info().signal;
+        group.pages.clone().any(|page| {
+            let (first, last) = segment.pages()[page].time_unix_nano.clone().into_inner();
+            let times = first..last.saturating_add(1);
+            let coverage = Coverage::new(&state, &group.tenant, signal, times, selection.written());
+            let is_live = |rows| coverage.select(&rows, |_| true).is_ok_and(|mask| !mask.contains(&true));
+            !coverage.is_empty() && !segment.page(page).is_ok_and(is_live)
         })
     }
 
@@ -217,11 +233,7 @@ impl Restore {
         let tenant = self.destination(tenant, rows.signal(), rows.event_time_unix_nano(0));
         let floor = self.ingest.floor(&tenant, rows.signal());
         retain_times(&mut rows, &(floor..u64::MAX));
-        let counts = RestoreProgress {
-            rows: rows.len() as u64,
-            expired: selected - rows.len() as u64,
-            ..Default::default()
-        };
+        let expired = selected - rows.len() as u64;
         let restored = Some(Restored { split: selection.split(), shard });
         let request = WriteRequest {
             tenant,
@@ -231,6 +243,14 @@ impl Restore {
             age: Duration::ZERO,
             restored,
             rows: rows.convert(),
+        };
+        let (request, deleted) =
+            remove_deleted(&self.env.tasks, &*self.ingest, request, selection.written()).await?;
+        let counts = RestoreProgress {
+            rows: request.rows.len() as u64,
+            expired: expired + deleted.as_ref().map_or(0, |deleted| deleted.by_rules),
+            deleted: deleted.map_or(0, |deleted| deleted.by_requests),
+            ..Default::default()
         };
         let deadline = Instant::now() + RETRY_TIMEOUT;
         loop {

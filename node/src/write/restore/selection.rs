@@ -10,6 +10,7 @@ use oteld_types::internal_tenant::{find_floor, owner_of};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
 use super::error::Refusal;
+use crate::write::deleted::Written;
 
 /// The validated [`RestoreParameters`].
 pub(super) struct Selection {
@@ -77,6 +78,11 @@ impl Selection {
         let run = &self.parameters.run;
         let content = format!("{run}/{}/{pages:?}", segment.info().checksum);
         (RequestId(xxh3_128(content.as_bytes())), xxh3_64(run.as_bytes()))
+    }
+
+    pub(super) fn written(&self) -> Written {
+        let last_lift = self.parameters.last_lift_unix_nano;
+        last_lift.map_or(Written::Now, |last_lift_unix_nano| Written::BeforeBackup { last_lift_unix_nano })
     }
 
     pub(super) fn split(&self) -> Option<Split> {

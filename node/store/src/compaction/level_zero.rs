@@ -14,7 +14,7 @@ use super::series_merge::{MergeInput, SeriesMerge};
 use crate::engine::quarantine::{Quarantine, UndecodableBatch, decode, decode_with};
 use crate::engine::{Engine, segments_dir};
 use crate::error::{StoreError, write_error};
-use crate::manifest::floors::{Floors, floor_of};
+use crate::manifest::floors::Floors;
 use crate::memtable::{HeadFilter, MemPart, Memtable, PinnedBucket};
 use crate::segment::open::OpenSegment;
 use crate::segment::paths::segment_path;
@@ -229,9 +229,8 @@ impl Output<'_> {
     fn write_rows(&mut self, groups: &Groups) -> Result<(), FlushError> {
         let Output { signal, window, floors, .. } = *self;
         for run in runs(groups) {
-            let take = |tenant: &Tenant, time: u64| {
-                Window::of(time) == window && time >= floor_of(floors, signal, tenant)
-            };
+            let take =
+                |tenant: &Tenant, time: u64| Window::of(time) == window && time >= floors.of(signal, tenant);
             for (mut rows, (shard, tenant, _)) in decode_run(&run, take)?.into_iter().zip(&run) {
                 sort_and_deduplicate(&mut rows);
                 for (key, row) in rows {
@@ -263,7 +262,7 @@ impl Output<'_> {
             });
             merge.merge_group(
                 inputs.collect(),
-                floor_of(floors, Signal::Metrics, tenant),
+                floors.of(Signal::Metrics, tenant),
                 |dictionary, chunk| {
                     self.writer()?
                         .push_series(*shard, tenant, dictionary, chunk)

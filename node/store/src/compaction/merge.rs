@@ -15,7 +15,7 @@ use super::series_merge::{MergeInput, SeriesMerge};
 use crate::engine::{Engine, segments_dir};
 use crate::error::{StoreError, write_error};
 use crate::manifest::dropped_shards::DroppedShards;
-use crate::manifest::floors::{Floors, floor_of};
+use crate::manifest::floors::Floors;
 use crate::segment::open::{LoadedSegment, OpenSegment};
 use crate::segment::paths::segment_path;
 use crate::segment::trash::PartialFileGuard;
@@ -204,7 +204,7 @@ fn each_record<R: MergeRow>(
 ) -> Result<(), StoreError> {
     for (shard, tenant) in groups(inputs, taken) {
         engine.check_open()?;
-        let floor = floor_of(floors, inputs[0].info().signal, &tenant);
+        let floor = floors.of(inputs[0].info().signal, &tenant);
         let pages = group_pages(inputs, taken, shard, &tenant).map(|(_, segment, pages)| (segment, pages));
         record_merge::merge(pages, floor, |key, row| visit(shard, &tenant, key, row))?;
     }
@@ -227,7 +227,7 @@ fn each_series(
         // A series whose runs arrive in time order needs no sorting.
         of_group.sort_by_key(|(_, segment, _)| segment.info().min_time_unix_nano);
         let of_group = of_group.into_iter().map(input).collect::<Result<_, _>>()?;
-        let floor = floor_of(floors, Signal::Metrics, &tenant);
+        let floor = floors.of(Signal::Metrics, &tenant);
         merge.merge_group(of_group, floor, |dictionary, chunk| visit(shard, &tenant, dictionary, chunk))?;
     }
     Ok(())

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use super::merge::{ShardSelection, segment_read_error};
 use crate::engine::Engine;
 use crate::error::{StoreError, write_error};
-use crate::manifest::floors::{Floors, floor_of};
+use crate::manifest::floors::Floors;
 use crate::segment::open::LoadedSegment;
 use crate::segment::{CopyError, CopySource, SegmentError, SegmentWriter};
 
@@ -31,7 +31,7 @@ impl CopyPlan {
                 return None;
             }
             for (index, group) in segment.groups().iter().enumerate() {
-                let floor = floor_of(floors, segment.info().signal, &group.tenant);
+                let floor = floors.of(segment.info().signal, &group.tenant);
                 let times = segment.times_of(group);
                 if !selection.has(segment.open, group.shard) || *times.end() < floor {
                     continue;

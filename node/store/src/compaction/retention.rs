@@ -8,7 +8,7 @@ use oteld_columnar::model::{Signal, Tenant};
 
 use crate::engine::{Engine, ExpiredTenants};
 use crate::error::StoreError;
-use crate::manifest::floors::{Floors, floor_of};
+use crate::manifest::floors::Floors;
 use crate::segment::SegmentError;
 use crate::segment::open::OpenSegment;
 
@@ -26,7 +26,7 @@ pub(crate) fn split_tenants(
 }
 
 impl Engine {
-    /// Returns the segments that have both expired and live tenants.
+    /// Returns the segments that have expired tenants, but must stay.
     pub(crate) async fn partly_expired(self: &Arc<Self>) -> Vec<Arc<OpenSegment>> {
         let (segments, floors) = {
             let state = self.state.lock();
@@ -50,8 +50,8 @@ impl Engine {
             segments.retain(|segment| {
                 // An unreadable segment is tried again when the floors rise.
                 *cache.by_segment.entry(segment.meta.id).or_insert_with(|| {
-                    split_tenants(segment, &floors)
-                        .is_ok_and(|(expired, live)| !expired.is_empty() && !live.is_empty())
+                    split_tenants(segment, &floors).is_ok_and(|(expired, _)| !expired.is_empty())
+                        && floors.have_passed(segment, 0).is_ok_and(|is_expired| !is_expired)
                 })
             });
             segments
@@ -79,12 +79,9 @@ impl Engine {
         let find = move || {
             let mut expired = BTreeSet::new();
             for segment in segments {
-                let signal = segment.meta.info.signal;
                 // Other replicas may still be reading a shared object.
                 let grace = if segment.meta.is_shared() { EXPIRY_GRACE_NANOS } else { 0 };
-                let is_expired =
-                    segment.is_expired(|tenant| floor_of(&floors, signal, tenant).saturating_sub(grace));
-                match is_expired {
+                match floors.have_passed(&segment, grace) {
                     Ok(true) => {
                         segment.expire();
                         expired.insert(segment.meta.id);

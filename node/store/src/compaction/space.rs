@@ -59,7 +59,8 @@ impl Engine {
         let check =
             |bytes: u64, more_bytes| self.check_space("rewrite a segment", bytes.saturating_add(more_bytes));
         // Appends stop a little above the reserve, when the next one does not fit. Until then, a rewrite must not stop them.
-        let is_full = check(self.options.min_free_bytes, margin_bytes).is_err();
+        let is_full = check(self.options.min_free_bytes, margin_bytes).is_err()
+            && !oteld_env::mutant("rewrite-needs-the-reserve");
         check(if is_full { margin_bytes } else { self.options.min_free_bytes }, output_bytes)
     }
 }
@@ -70,8 +71,7 @@ fn obsolete_bytes(segment: &OpenSegment, floors: &Floors, dropped: &DroppedShard
     let (signal, window) = segment.key();
     let dropped = dropped.of(&segment.meta);
     let groups = segment.group_bytes().unwrap_or_default().iter();
-    let obsolete = groups.filter(|(shard, tenant, _)| {
-        dropped.contains(shard) || floors.of(signal, tenant) >= window.end_unix_nano()
-    });
-    obsolete.map(|(.., bytes)| bytes).sum()
+    let obsolete = groups
+        .filter(|of| dropped.contains(&of.shard) || floors.of(signal, &of.tenant) >= window.end_unix_nano());
+    obsolete.map(|group| group.page_bytes).sum()
 }

@@ -1,6 +1,7 @@
 //! The core of an open store: the state shared by its components, its locks, and the single path for manifest
 //! commits.
 
+pub(crate) mod examination;
 pub(crate) mod log_index;
 pub(crate) mod queue;
 pub(crate) mod read_back;
@@ -103,7 +104,7 @@ pub(crate) struct ObjectVerification {
     pub retained_for: BTreeMap<String, Option<Tenant>>,
 }
 
-/// Caches whether each segment has both expired and live tenants, which may take I/O to determine.
+/// Caches whether each segment must be rewritten without expired tenants, which may take I/O to determine.
 #[derive(Debug, Default)]
 pub(crate) struct ExpiredTenants {
     /// The retention floors for which the results hold.

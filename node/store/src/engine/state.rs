@@ -9,6 +9,7 @@ use oteld_types::{LogPosition, LogPrefix, ReplicaId};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
+use crate::engine::examination::Examination;
 use crate::engine::log_index::LogIndex;
 use crate::engine::request_ids::{AbsentRequests, Check, Origin, RequestIds};
 use crate::manifest::FenceEntry;
@@ -101,6 +102,7 @@ pub(crate) struct ErasureCheckpoint {
     pub wal_floor: u64,
     /// The obsolete objects in the first listing after that time. Purges may never stop, so later ones must not be awaited.
     pub objects: Arc<OnceLock<BTreeSet<String>>>,
+    pub unreferenced: Arc<Mutex<Examination>>,
 }
 
 /// Store statistics since startup.

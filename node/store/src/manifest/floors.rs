@@ -7,6 +7,9 @@ use oteld_columnar::model::{Signal, Tenant, Window};
 use oteld_types::internal_tenant::find_floor;
 use serde::{Deserialize, Serialize};
 
+use crate::segment::SegmentError;
+use crate::segment::open::OpenSegment;
+
 /// Retention floors per signal and tenant, in Unix nanoseconds of event time. A missing floor is 0.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Floors {
@@ -40,6 +43,17 @@ impl Floors {
         let own = self.own.get(&signal).into_iter().flat_map(BTreeMap::values).copied().min();
         let everyone = self.everyone.get(&signal).copied().unwrap_or(0);
         own.map_or(everyone, |own| own.min(everyone))
+    }
+
+    /// Returns whether these floors are at least `grace_nanos` past a segment, for all tenants that it is kept for. May block
+    /// on I/O.
+    pub(crate) fn have_passed(&self, segment: &OpenSegment, grace_nanos: u64) -> Result<bool, SegmentError> {
+        let (signal, window) = segment.key();
+        let end = window.end_unix_nano().saturating_add(grace_nanos);
+        if segment.outlives_tenants() {
+            return Ok(self.lowest(signal) >= end);
+        }
+        segment.has_live_tenant(|tenant| self.of(signal, tenant) < end).map(|is_live| !is_live)
     }
 
     /// Returns these floors, each rounded down to the start of a window.
@@ -81,11 +95,6 @@ impl Floors {
         }
         changed
     }
-}
-
-/// See [`Floors::of`].
-pub(crate) fn floor_of(floors: &Floors, signal: Signal, tenant: &Tenant) -> u64 {
-    floors.of(signal, tenant)
 }
 
 #[cfg(test)]

@@ -1,9 +1,9 @@
 //! Evaluates tombstones into deletion vectors, which scans and merges then apply (ADR 54).
 //!
 //! A tombstone is evaluated once per segment, by whichever query or compaction needs it first. Memtables change, so each
-//! scan evaluates the tombstones that overlap them.
+//! scan evaluates the tombstones that overlap them. Tombstones that cover the same rows are evaluated together.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +23,17 @@ use crate::segment::set::SegmentSet;
 /// A query that waits for another one's evaluation can be cancelled at this interval.
 const LOCK_POLL: Duration = Duration::from_millis(10);
 
-/// Adds the matches of one tombstone and tenant to a vector.
+/// The rows in which several tombstones are searched at once.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Search {
+    tenant: Tenant,
+    start_unix_nano: u64,
+    end_unix_nano: u64,
+    /// A match of a retention rule must not make a request pending.
+    is_of_requests: bool,
+}
+
+/// Adds the matches of one search to a vector.
 struct VectorSink<'a> {
     source: &'a Pin,
     scope: &'a ScanScope,
@@ -71,11 +81,8 @@ impl Pin {
         let mut known = segment.evaluation.lock().clone();
         let source = self.unfiltered(Vec::new(), SegmentSet(vec![segment.clone()]));
         let shards = Arc::new(BTreeSet::from_iter(segment.meta.info.shards.iter().copied()));
-        for (tombstone, tenant, time_unix_nano) in segment.tombstones_since(&self.tombstones, known.evaluated)
-        {
-            let scope = ScanScope { tenant, shards: shards.clone(), time_unix_nano };
-            source.evaluate(tombstone, &scope, Arc::make_mut(&mut known.rows))?;
-        }
+        let added = segment.tombstones_since(&self.tombstones, known.evaluated);
+        source.evaluate(added, &shards, Arc::make_mut(&mut known.rows))?;
         known.evaluated = known.evaluated.join(version);
         if known.rows.is_empty() {
             known.purged = known.evaluated;
@@ -117,37 +124,41 @@ impl Pin {
             return Ok(vector);
         };
         let source = self.unfiltered(buckets.to_vec(), SegmentSet::default());
-        for (tombstone, within) in self.tombstones.within(buckets[0].signal, intersection(&bounds, times)) {
-            for (_, range) in self.tombstones.scopes_of(tombstone).into_iter().filter(|of| *of.0 == *tenant.0)
-            {
-                let time_unix_nano = intersection(&range, &within);
-                let scope = ScanScope { tenant: tenant.clone(), shards: shards.clone(), time_unix_nano };
-                source.evaluate(tombstone, &scope, &mut vector)?;
-            }
-        }
+        let covering = self.tombstones.covering(&tenant.0, buckets[0].signal, intersection(&bounds, times));
+        let in_force = covering.filter(|(tombstone, _)| tombstone.lift.is_none());
+        source.evaluate(in_force.map(|(of, range)| (of, tenant.clone(), range)), shards, &mut vector)?;
         Ok(vector)
     }
 
-    /// Adds the rows in `scope` that a tombstone selects to `vector`.
-    fn evaluate(
+    /// Adds the rows to `vector` that each tombstone selects within its tenant and event times. Their ids must ascend.
+    fn evaluate<'a>(
         &self,
-        tombstone: &Tombstone,
-        scope: &ScanScope,
+        tombstones: impl Iterator<Item = (&'a Tombstone, Tenant, Range<u64>)>,
+        shards: &Arc<BTreeSet<Shard>>,
         vector: &mut DeletionVector,
     ) -> Result<(), ScanError> {
-        if scope.time_unix_nano.is_empty() {
-            return Ok(());
+        let mut searches = BTreeMap::<Search, Vec<&Tombstone>>::new();
+        for (tombstone, tenant, Range { start, end }) in tombstones {
+            let is_of_requests = tombstone.deletion.is_request();
+            let search = Search { tenant, start_unix_nano: start, end_unix_nano: end, is_of_requests };
+            searches.entry(search).or_default().push(tombstone);
         }
-        let matcher = self.deletion_matcher.ok_or_else(|| ScanError::Corrupt {
-            what: format!("deletion {}", tombstone.id),
-            reason: "the store was opened without a matcher".to_owned(),
-        })?;
-        // The result serves all queries, so the limits of one must not fail it.
-        let budget = &ScanBudget::unlimited();
-        let mut sink = VectorSink { source: self, scope, budget, vector, has_match: false };
-        matcher(&tombstone.deletion, self, scope, budget, &mut sink)?;
-        if sink.has_match && tombstone.deletion.is_request() {
-            vector.first_request = Some(vector.first_request.map_or(tombstone.id, |id| id.min(tombstone.id)));
+        for (Search { tenant, start_unix_nano, end_unix_nano, is_of_requests }, tombstones) in searches {
+            let first_id = tombstones[0].id;
+            let matcher = self.deletion_matcher.ok_or_else(|| ScanError::Corrupt {
+                what: format!("deletion {first_id}"),
+                reason: "the store was opened without a matcher".to_owned(),
+            })?;
+            let time_unix_nano = start_unix_nano..end_unix_nano;
+            let scope = &ScanScope { tenant, shards: shards.clone(), time_unix_nano };
+            // The result serves all queries, so the limits of one must not fail it.
+            let budget = &ScanBudget::unlimited();
+            let mut sink = VectorSink { source: self, scope, budget, vector, has_match: false };
+            let deletions = Vec::from_iter(tombstones.iter().map(|tombstone| &tombstone.deletion));
+            matcher(&deletions, self, scope, budget, &mut sink)?;
+            if sink.has_match && is_of_requests {
+                vector.first_request = Some(vector.first_request.map_or(first_id, |id| id.min(first_id)));
+            }
         }
         Ok(())
     }

@@ -14,7 +14,7 @@ pub(crate) struct DeletionVector {
     records: HashMap<usize, Vec<u64>>,
     /// Ranges of event times, each with the series entries that have a deleted point in it.
     points: Vec<(Range<u64>, RoaringBitmap)>,
-    /// The least id of a deletion request that selects a row. Retention rules do not count.
+    /// No deletion request with a lower id selects a row; `None` if no request does. Retention rules do not count.
     pub first_request: Option<u64>,
 }
 

@@ -143,6 +143,11 @@ impl SegmentFile {
         self.location.path()
     }
 
+    /// Returns the stored size of the definitions of the series or streams.
+    pub(crate) fn definitions_bytes(&self) -> u64 {
+        self.directory.definitions.len
+    }
+
     /// Returns the byte range that a query reads first: the definitions, and a small series index, of which it
     /// would otherwise fetch several parts one after the other.
     pub(crate) fn dictionary_range(&self) -> Range<u64> {

@@ -73,18 +73,26 @@ pub(crate) struct Lineage<'a> {
     pub root: &'a str,
     /// The number of rows in a purged copy; `u64::MAX` for the original.
     pub rows: u64,
+    /// Whether a deletion has removed a tenant from this copy or an earlier one. A replica that still references an earlier
+    /// one keeps it for that tenant, so this copy must stay, if only without rows, until the window has expired for all.
+    pub outlives_tenants: bool,
 }
+
+/// Ends the name of a copy that [outlives its tenants](Lineage::outlives_tenants). An empty copy always does.
+const OUTLIVES_SUFFIX: &str = "-kept.seg";
 
 impl<'a> Lineage<'a> {
     pub(crate) fn of(name: &'a str) -> Self {
         let (root, suffix) = name.split_once('.').unwrap_or((name, ""));
         let rows = suffix.split_once('-').and_then(|(rows, _)| rows.parse().ok());
-        Lineage { root, rows: rows.unwrap_or(u64::MAX) }
+        let outlives_tenants = rows == Some(0) || name.ends_with(OUTLIVES_SUFFIX);
+        Lineage { root, rows: rows.unwrap_or(u64::MAX), outlives_tenants }
     }
 
     /// Returns the name of a purged copy.
-    pub(crate) fn successor(self, rows: u64, nonce: u64) -> String {
-        format!("{}.{rows}-{nonce:016x}.seg", self.root)
+    pub(crate) fn successor(self, rows: u64, nonce: u64, has_lost_tenant: bool) -> String {
+        let suffix = if self.outlives_tenants || has_lost_tenant { OUTLIVES_SUFFIX } else { ".seg" };
+        format!("{}.{rows}-{nonce:016x}{suffix}", self.root)
     }
 
     /// Yields the later copies in `listing`, which must be sorted by name.

@@ -13,6 +13,7 @@ pub(crate) mod deleted;
 mod directory;
 pub(crate) mod faults;
 mod file;
+pub(crate) mod group_bytes;
 mod ids;
 mod key;
 pub(crate) mod open;

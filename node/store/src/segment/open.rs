@@ -22,7 +22,8 @@ use crate::segment::deleted::{DeletionVector, Evaluation};
 use crate::segment::directory::Section;
 use crate::segment::faults::{ObjectFault, ObjectFaults};
 use crate::segment::file::read_section;
-use crate::segment::location::SegmentLocation;
+use crate::segment::group_bytes::GroupBytes;
+use crate::segment::location::{Lineage, SegmentLocation};
 use crate::segment::request_filter::RequestFilter;
 use crate::segment::staging::StagingArea;
 use crate::segment::trash::Trash;
@@ -102,7 +103,7 @@ pub(crate) struct OpenSegment {
     /// The result of [`OpenSegment::id_digests`].
     id_digests: OnceLock<Box<[u64]>>,
     /// The result of [`OpenSegment::group_bytes`].
-    group_bytes: OnceLock<Box<[(Shard, Tenant, u64)]>>,
+    group_bytes: OnceLock<Box<[GroupBytes]>>,
     pub evaluation: Mutex<Evaluation>,
     /// Held while tombstones are evaluated, so that concurrent readers share the work.
     pub evaluating: Mutex<()>,
@@ -174,6 +175,15 @@ impl OpenSegment {
         }
     }
 
+    /// Returns another handle of the segment that uses all of its shards, including those of other replicas.
+    pub(crate) fn with_all_shards(&self) -> Self {
+        let mut meta = self.meta.clone();
+        meta.tiered.iter_mut().for_each(|tiered| tiered.shared_for = None);
+        let whole = OpenSegment::new(meta, self.path().to_owned(), self.context.clone());
+        *whole.evaluation.lock() = self.evaluation.lock().clone();
+        whole
+    }
+
     /// Opens a segment that is not in the manifest yet. Errors do not count as data loss. Blocks on I/O.
     pub(crate) fn adopt(
         mut meta: SegmentMeta,
@@ -238,18 +248,14 @@ impl OpenSegment {
         self.meta.info.shards.iter().copied().zip(bytes)
     }
 
-    /// Returns the stored size of the pages of each shard and tenant. If the segment has several tenants, the first call may
-    /// block on I/O.
-    pub(crate) fn group_bytes(&self) -> Result<&[(Shard, Tenant, u64)], SegmentError> {
+    /// Returns the size of each shard and tenant. If the segment has several tenants, the first call may block on I/O.
+    pub(crate) fn group_bytes(&self) -> Result<&[GroupBytes], SegmentError> {
         if let Some(known) = self.group_bytes.get() {
             return Ok(known);
         }
-        let groups = if let Some([only]) = self.meta.summary.tenants.as_deref() {
-            self.shard_bytes().map(|(shard, bytes)| (shard, only.tenant.clone(), bytes)).collect()
-        } else {
-            let directory = self.directory()?;
-            let groups = directory.groups().iter();
-            groups.map(|group| (group.shard, group.tenant.clone(), directory.bytes_of(group))).collect()
+        let groups = match self.meta.summary.tenants.as_deref() {
+            Some([only]) => GroupBytes::of_only_tenant(&self.meta, &only.tenant),
+            _ => GroupBytes::of(&*self.directory()?),
         };
         Ok(self.group_bytes.get_or_init(|| groups))
     }
@@ -306,17 +312,18 @@ impl OpenSegment {
         self.pending_tombstones(tombstones).next().is_none()
     }
 
-    /// Returns whether the segment is past the retention period of all its tenants. May block on I/O.
-    pub(crate) fn is_expired(&self, floor_of: impl Fn(&Tenant) -> u64) -> Result<bool, SegmentError> {
-        let end = self.meta.info.window.end_unix_nano();
+    /// Returns whether the segment is a purged copy that [outlives its tenants](Lineage::outlives_tenants).
+    pub(crate) fn outlives_tenants(&self) -> bool {
+        self.object().is_some_and(|object| Lineage::of(&object.name).outlives_tenants)
+    }
+
+    /// Returns whether any tenant of the segment `is_live`. May block on I/O.
+    pub(crate) fn has_live_tenant(&self, is_live: impl Fn(&Tenant) -> bool) -> Result<bool, SegmentError> {
         let mut kept_for = self.retained_for.lock();
-        if kept_for.as_ref().is_some_and(|tenant| floor_of(tenant) < end) {
-            return Ok(false);
+        if !kept_for.as_ref().is_some_and(&is_live) {
+            *kept_for = self.tenants()?.into_iter().find(is_live);
         }
-        // The purged copy of an object can be empty. It must stay, so that other replicas find it.
-        let mut tenants = self.tenants()?.into_iter().chain((self.meta.info.rows == 0).then(Tenant::default));
-        *kept_for = tenants.find(|tenant| floor_of(tenant) < end);
-        Ok(kept_for.is_none())
+        Ok(kept_for.is_some())
     }
 
     /// Opens the segment file, like [`SegmentFile::file`], and records any data loss.

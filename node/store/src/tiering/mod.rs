@@ -24,6 +24,7 @@ pub(crate) mod objects;
 mod reconcile;
 mod coalesce;
 mod purge;
+mod unreferenced;
 pub(crate) mod scrub;
 pub(crate) mod repair;
 pub(crate) mod orphans;
@@ -142,6 +143,7 @@ impl Engine {
         // not days later.
         self.verify_objects(&objects, &folder).await?;
         // Defer any error: tiering should free disk space even without permission to delete objects.
+        let examined = self.examine_unreferenced(&objects, &folder).await;
         let removed = self.remove_objects(&objects).await;
         let mut ready = self.purge_next(&mut tiering_state.purge, &objects, &folder).await;
         let started = Instant::now();
@@ -170,7 +172,7 @@ impl Engine {
         if !ready.is_empty() {
             return Ok(Some(TieredWindows(ready)));
         }
-        removed?;
+        removed.and(examined)?;
         let failure = tiering_state.windows.values().find_map(|pending| pending.failure.clone());
         failure.or_else(|| tiering_state.purge.failure.clone()).map_or(Ok(None), Err)
     }

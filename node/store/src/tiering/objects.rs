@@ -20,7 +20,6 @@ use crate::compaction::retention::EXPIRY_GRACE_NANOS;
 use crate::compaction::{CancelFlag, CancelOnDrop};
 use crate::engine::Engine;
 use crate::error::StoreError;
-use crate::manifest::floors::floor_of;
 use crate::segment::location::{Lineage, SegmentLocation, objects_folder, shared_folder, window_of};
 use crate::segment::open::{OpenSegment, record_loss};
 use crate::segment::{ObjectFault, SegmentError, SegmentFile, is_missing_or_truncated};
@@ -235,6 +234,7 @@ impl Engine {
             let is_retained = |known: &Option<Tenant>| known.as_ref().is_none_or(|tenant| is_live(&tenant));
             // The object's tenants matter only if its window ends between the lowest and the highest floor.
             if !(floors.lowest(signal) + 1..=floors.highest(signal)).contains(&end)
+                || Lineage::of(&object.name).outlives_tenants
                 || retained_for.get(&object.name).is_some_and(is_retained)
             {
                 continue;
@@ -250,11 +250,8 @@ impl Engine {
                 SegmentLocation::whole_object(self.env.disk.clone(), objects.clone(), object.clone());
             let file = SegmentFile::open_at(&location);
             objects.invalidate(object, 0..object.bytes);
-            // An empty copy expires like `OpenSegment::is_expired` says.
-            let live_tenant = |file: SegmentFile| {
-                let default = file.groups().is_empty().then(Tenant::default);
-                file.groups().iter().map(|group| &group.tenant).chain(&default).find(is_live).cloned()
-            };
+            let live_tenant =
+                |file: SegmentFile| file.groups().iter().map(|group| &group.tenant).find(is_live).cloned();
             match file.map(live_tenant) {
                 Ok(None) => drop(self.home.object_trash.lock().insert(object.name.clone())),
                 Ok(live) => drop(retained_for.insert(object.name.clone(), live)),
@@ -274,14 +271,26 @@ impl Engine {
         shared: &ListingDiff,
         known: &BTreeMap<String, Instant>,
     ) -> BTreeMap<String, Instant> {
+        // An empty copy has nothing to lose. A replica of version 0.1.0 deletes it by the default retention.
         let is_intact = |copy: &Object| {
-            shared.referenced.get(&copy.name) == Some(copy) && self.home.faults.get(&copy.name).is_none()
+            Lineage::of(&copy.name).rows == 0
+                || shared.size_of(&copy.name) == Some(copy.bytes)
+                    && self.home.faults.get(&copy.name).is_none()
         };
-        let is_superseded = |name: &&String| Lineage::of(name).successors(&shared.found).any(is_intact);
+        let referenced = Vec::from_iter(shared.referenced.values().cloned());
         let now = Instant::now();
         let mut waiting = BTreeMap::new();
-        for name in shared.unreferenced().filter(is_superseded) {
-            let since = known.get(name).copied().unwrap_or(now);
+        for name in shared.unreferenced() {
+            let copies = Vec::from_iter(Lineage::of(name).successors(&referenced));
+            if copies.is_empty() {
+                continue;
+            }
+            // While the copy is faulty, the original stays, and erasure must keep waiting for it.
+            if !copies.into_iter().any(is_intact) {
+                waiting.insert(name.clone(), now + RECHECK_DELAY);
+                continue;
+            }
+            let since = known.get(name).map_or(now, |since| now.min(*since));
             if now - since >= self.takeover_after() {
                 self.home.object_trash.lock().insert(name.clone());
             } else {
@@ -297,7 +306,7 @@ impl Engine {
         for object in diff.referenced.values() {
             let known = self.home.faults.get(&object.name);
             let fault = match diff.size_of(&object.name) {
-                None if diff.is_replaced(object) => known,
+                None if diff.is_replaced(object) || Lineage::of(&object.name).rows == 0 => known,
                 None => Some(ObjectFault::Missing),
                 Some(bytes) if bytes != object.bytes => Some(ObjectFault::Corrupt),
                 // Only reading an object shows that its content was repaired.
@@ -330,7 +339,7 @@ impl Engine {
     }
 
     /// Returns the objects referenced by the manifest or the staging area, by name.
-    fn referenced_objects(&self, whose: Ownership) -> BTreeMap<String, Object> {
+    pub(super) fn referenced_objects(&self, whose: Ownership) -> BTreeMap<String, Object> {
         // Read the staging area first, so that a concurrently installed object is not missed.
         let staged = if whose == Ownership::Own { self.home.staging.objects() } else { Vec::new() };
         let (segments, floors) = {
@@ -338,10 +347,7 @@ impl Engine {
             (state.segments.clone(), state.floors.clone())
         };
         // Another replica may already have deleted an expired shared object.
-        let is_over = |segment: &OpenSegment| {
-            let signal = segment.meta.info.signal;
-            segment.is_expired(|tenant| floor_of(&floors, signal, tenant)).unwrap_or(false)
-        };
+        let is_over = |segment: &OpenSegment| floors.have_passed(segment, 0).unwrap_or(false);
         let segments = segments.0.iter().filter(|segment| match whose {
             Ownership::Own => !segment.meta.is_shared(),
             Ownership::Shared => segment.meta.is_shared() && !is_over(segment),
@@ -391,7 +397,7 @@ impl Engine {
 
 /// Whether an object is private to this replica or shared by the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Ownership {
+pub(super) enum Ownership {
     Own,
     Shared,
 }

@@ -43,7 +43,7 @@ pub(super) struct PurgeState {
 }
 
 /// One pass over the objects that may have expired tenants or deleted rows. Its methods perform blocking I/O.
-struct PurgePass {
+pub(super) struct PurgePass {
     engine: Arc<Engine>,
     objects: Arc<dyn Objects>,
     floors: Arc<Floors>,
@@ -64,10 +64,9 @@ impl Engine {
         objects: &Arc<dyn Objects>,
         folder: &str,
     ) -> Vec<TieredWindow> {
-        let (floors, tombstones, dropped) = {
-            let state = self.state.lock();
-            (state.floors.clone(), state.tombstones.clone(), state.dropped.clone())
-        };
+        let (_caller, is_over) = CancelOnDrop::new();
+        let mut pass = PurgePass::new(self, objects, is_over);
+        let tombstones = pass.tombstones.clone();
         if std::mem::replace(&mut state.version, tombstones.version) != tombstones.version {
             state.rejected.clear();
             state.next_poll = None;
@@ -101,23 +100,8 @@ impl Engine {
         }
         due.sort_by_key(|segment| state.rewrite_at[name_of(segment)]);
 
-        let (_caller, is_over) = CancelOnDrop::new();
         let folder = shared_folder(folder);
-        let engine = self.clone();
-        let objects = objects.clone();
-        let taken = std::mem::take(state);
-        let (ready, has_verified) = Default::default();
-        let mut pass = PurgePass {
-            engine,
-            objects,
-            floors,
-            tombstones,
-            dropped,
-            is_over,
-            state: taken,
-            ready,
-            has_verified,
-        };
+        pass.state = std::mem::take(state);
         let run = move || {
             pass.state.failure = None;
             if let Err(error) = pass.run(due, &folder) {
@@ -142,6 +126,22 @@ fn name_of(segment: &OpenSegment) -> &str {
 }
 
 impl PurgePass {
+    /// Creates a pass that applies the store's current floors and tombstones.
+    pub(super) fn new(engine: &Arc<Engine>, objects: &Arc<dyn Objects>, is_over: CancelFlag) -> Self {
+        let state = engine.state.lock();
+        PurgePass {
+            engine: engine.clone(),
+            objects: objects.clone(),
+            floors: state.floors.clone(),
+            tombstones: state.tombstones.clone(),
+            dropped: state.dropped.clone(),
+            is_over,
+            state: PurgeState::default(),
+            ready: Vec::new(),
+            has_verified: false,
+        }
+    }
+
     fn run(&mut self, due: Vec<Arc<OpenSegment>>, folder: &str) -> Result<(), StoreError> {
         let started = Instant::now();
         let listing = self.list(folder)?;
@@ -178,21 +178,22 @@ impl PurgePass {
     fn needs_rewrite(&mut self, segment: &Arc<OpenSegment>) -> bool {
         let was_purged = segment.is_purged(&self.tombstones);
         let needs_rewrite = self.engine.deleted_rows(segment).and_then(|deleted| {
-            let tenants = split_tenants(segment, &self.floors);
-            let (expired, live) = tenants.map_err(|error| segment_read_error(segment, &error))?;
+            let unreadable = |error| segment_read_error(segment, &error);
+            let (expired, _) = split_tenants(segment, &self.floors).map_err(unreadable)?;
+            let must_stay = !self.floors.have_passed(segment, 0).map_err(unreadable)?;
             self.has_verified |= !was_purged && deleted.is_empty();
-            Ok(!live.is_empty() && (!expired.is_empty() || !deleted.is_empty()))
+            Ok(must_stay && (!expired.is_empty() || !deleted.is_empty()))
         });
         needs_rewrite.map_err(|error| self.state.failure = Some(error)).unwrap_or(false)
     }
 
-    fn list(&self, folder: &str) -> Result<Vec<Object>, StoreError> {
+    pub(super) fn list(&self, folder: &str) -> Result<Vec<Object>, StoreError> {
         self.is_over.check()?;
         self.objects.list(folder).map_err(|error| failed(LIST_OBJECTS, &error))
     }
 
     /// Adopts a copy in `listing`, or else makes one if `is_turn`.
-    fn purge(
+    pub(super) fn purge(
         &mut self,
         segment: &Arc<OpenSegment>,
         listing: &[Object],
@@ -265,10 +266,7 @@ impl PurgePass {
         let needed = engine.options.min_free_bytes.saturating_add(segment.meta.info.bytes);
         engine.check_space("purge an object", needed)?;
         // Other replicas use the shards that this one does not.
-        let mut meta = segment.meta.clone();
-        meta.tiered.iter_mut().for_each(|tiered| tiered.shared_for = None);
-        let whole = [Arc::new(OpenSegment::new(meta, segment.path().to_owned(), engine.home.clone()))];
-        *whole[0].evaluation.lock() = segment.evaluation.lock().clone();
+        let whole = [Arc::new(segment.with_all_shards())];
         let selection = ShardSelection { shards: None, dropped: &DroppedShards::default() };
         // Whole tenants only: all copies must have the same rows of the tenants that they keep.
         let floors = self.floors.rounded_to_windows();
@@ -296,7 +294,13 @@ impl PurgePass {
             let reason = "the rewritten rows differ, which is a bug: please report it";
             return Err(failed(&format!("purge {}", segment.source_name()), &reason));
         }
-        let name = Lineage::of(name_of(segment)).successor(copy.meta.info.rows, engine.env.random.next_u64());
+        let (_, live) =
+            split_tenants(segment, &self.floors).map_err(|error| segment_read_error(segment, &error))?;
+        let kept = copy.tenants().map_err(|error| segment_read_error(&copy, &error))?;
+        // No replica would empty the copy of an object that this one only examines.
+        let has_lost_tenant = segment.meta.is_shared() && live.iter().any(|tenant| !kept.contains(tenant));
+        let nonce = engine.env.random.next_u64();
+        let name = Lineage::of(name_of(segment)).successor(copy.meta.info.rows, nonce, has_lost_tenant);
         let object = Object { name, bytes: copy.meta.info.bytes };
         write(&copy, &*self.objects, &object, &self.is_over)?;
         engine.env.disk.crash_point("tiering.uploaded");

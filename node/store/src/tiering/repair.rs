@@ -38,7 +38,7 @@ impl Engine {
         for segment in segments.0.iter().filter(|segment| include(segment)) {
             let ((signal, window), Some(object)) = (segment.key(), segment.object()) else { continue };
             // Another replica may already have deleted an expired object.
-            if segment.is_expired(|tenant| floors.of(signal, tenant)).unwrap_or(false) {
+            if floors.have_passed(segment, 0).unwrap_or(false) {
                 continue;
             }
             let reference = references.entry(&object.name).or_insert_with(|| ObjectReference {

@@ -14,7 +14,6 @@ use crate::engine::queue::{Command, QueuedAppend, Reservation, queue_units_max};
 use crate::engine::request_ids::{AbsentRequests, Check, Origin, RequestKey};
 use crate::error::{AppendError, StoreError};
 use crate::manifest::dropped_shards::DroppedShards;
-use crate::manifest::floors::floor_of;
 use crate::memtable::MemPart;
 use crate::segment::SegmentError;
 use crate::segment::open::OpenSegment;
@@ -142,7 +141,7 @@ impl Engine {
         for &place in open {
             let part = MemPart { batch: batch.clone(), index: parts[place] };
             let header = part.header();
-            if header.max_time_unix_nano < floor_of(&state.floors, batch.signal(), &header.tenant) {
+            if header.max_time_unix_nano < state.floors.of(batch.signal(), &header.tenant) {
                 answers[place] = Some(AppendOutcome::BelowFloor);
                 continue;
             }

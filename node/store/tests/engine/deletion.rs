@@ -5,16 +5,17 @@ use std::ops::Range;
 use std::path::Path;
 use std::time::Duration;
 
-use oteld_columnar::model::tombstone::{Deletion, Tombstone, Tombstones};
+use oteld_columnar::model::tombstone::{Deletion, Lift, Tombstone, Tombstones};
 use oteld_columnar::model::{RequestId, Rows, Series, Shard, Signal, Span, SpanRow, Tenant, Window};
 use oteld_columnar::scan::{
     Deduplication, Flow, MatchSink, Predicate, Scan, ScanBudget, ScanError, ScanRequest, ScanScope,
 };
 use oteld_env::{Disk, Objects};
-use oteld_store::Store;
+use oteld_store::{Floors, Store};
 
+use crate::purging::{bucket_has, expire_tenant};
 use crate::shared_objects::Replicas;
-use crate::tiering::tier;
+use crate::tiering::{expire, tier};
 use crate::world::{Request, SHARDS, START, World};
 use crate::{deduplication, reads};
 
@@ -26,23 +27,25 @@ fn selects(deletion: &Deletion, id: u128) -> bool {
 }
 
 pub(crate) fn match_rows(
-    deletion: &Deletion,
+    deletions: &[&Deletion],
     scan: &dyn Scan,
     scope: &ScanScope,
     budget: &ScanBudget,
     sink: &mut dyn MatchSink,
 ) -> Result<(), ScanError> {
-    if deletion.signal == Signal::Metrics {
-        return sink.add_series(&mut |series: &Series| selects(deletion, series.id.0));
+    let signal = deletions[0].signal;
+    let is_selected = |id| deletions.iter().any(|deletion| selects(deletion, id));
+    if signal == Signal::Metrics {
+        return sink.add_series(&mut |series: &Series| is_selected(series.id.0));
     }
-    let request = ScanRequest::new(deletion.signal, scope, &Predicate::True);
+    let request = ScanRequest::new(signal, scope, &Predicate::True);
     scan.scan(&ScanRequest { deduplication: Deduplication::Off, ..request }, budget, &mut |mut batch| {
         let column = batch.streams()?;
         let mut ids = Vec::from_iter(column.indices.iter().map(|index| column.streams[*index as usize].id.0));
-        if deletion.signal == Signal::Traces {
+        if signal == Signal::Traces {
             ids = batch.trace_ids()?.into_iter().map(u128::from_be_bytes).collect();
         }
-        batch.retain(&Vec::from_iter(ids.into_iter().map(|id| selects(deletion, id))));
+        batch.retain(&Vec::from_iter(ids.into_iter().map(is_selected)));
         sink.add_records(&batch).map(|()| Flow::Continue)
     })
 }
@@ -52,7 +55,7 @@ fn add(tombstones: &mut Tombstones, tenant: &str, signal: Signal, divisor: u64, 
     let query = divisor.to_string();
     let deletion = Deletion { tenant, signal, query, time_unix_nano, ..Deletion::default() };
     tombstones.version.revision += 1;
-    tombstones.list.push(Tombstone { id: tombstones.version.revision, created_unix_nano: 0, deletion });
+    tombstones.list.push(Tombstone { id: tombstones.version.revision, deletion, ..Tombstone::default() });
 }
 
 /// Removes the deleted rows from the reference model.
@@ -83,7 +86,7 @@ async fn delete(world: &mut World, store: &Store, tombstones: &Tombstones) {
 }
 
 async fn erase(store: &Store) {
-    for _ in 0..4 {
+    for _ in 0..8 {
         store.erase().await.unwrap();
         tier(store).await;
     }
@@ -91,14 +94,14 @@ async fn erase(store: &Store) {
 }
 
 #[tokio::test]
-async fn scans_match_the_model_in_any_order_of_writes_deletions_and_maintenance() {
+async fn scans_match_the_model_under_writes_deletions_lifts_and_maintenance() {
     for seed in 0..12 {
         let mut world = World::new(7000 + seed);
         let mut store = world.open().await;
         let mut tombstones = Tombstones::default();
         for _ in 0..70 {
             let random = world.random.clone();
-            match random.in_range(0..14) {
+            match random.in_range(0..15) {
                 0 | 1 => {
                     let start = START + random.in_range(0..Window::NANOS);
                     let times = start..start + random.in_range(1..Window::NANOS);
@@ -114,6 +117,14 @@ async fn scans_match_the_model_in_any_order_of_writes_deletions_and_maintenance(
                     drop(store);
                     world.disk.crash();
                     store = world.open().await;
+                }
+                7 => {
+                    erase(&store).await;
+                    let lift = Some(Lift { unix_nano: 1, is_complete: true });
+                    let lifted = tombstones.list.iter_mut().filter(|_| random.in_range(0..2) == 0);
+                    lifted.for_each(|tombstone| tombstone.lift = lift);
+                    tombstones.version.revision += 1;
+                    store.apply_tombstones(&tombstones).await.unwrap();
                 }
                 _ => world.append(&store, &world.request()).await,
             }
@@ -303,4 +314,121 @@ async fn erasure_does_not_wait_for_the_objects_of_later_purges() {
         tokio::time::sleep(Duration::from_mins(40)).await;
     }
     assert_eq!(Vec::from_iter(store.erasure_status().remnants.into_keys()), [2]);
+}
+
+/// Appends one request of logs of each tenant to all replicas, and flushes them.
+async fn append_logs(replicas: &mut Replicas, tenants: &[&str]) {
+    for tenant in tenants {
+        let request =
+            Request::sample(&replicas.worlds[0].random, Signal::Logs, 20, START..START + Window::NANOS);
+        for replica in 0..replicas.stores.len() {
+            replicas.append(replica, &Request { tenant: Tenant::new(tenant), ..request.clone() }).await;
+        }
+    }
+    for store in &replicas.stores {
+        store.flush().await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn emptied_object_is_deleted_although_the_default_retention_has_passed_it() {
+    let mut replicas = Replicas::new(7500, &[&[0, 1, 2]]).await;
+    let everyone = [(Signal::Logs, START + 9 * Window::NANOS)].into();
+    let own = [(Signal::Logs, [(Tenant::new("leaked"), 0)].into())].into();
+    replicas.stores[0].raise_floors(Floors { everyone, own, version: 1 }).await.unwrap();
+    append_logs(&mut replicas, &["leaked"]).await;
+    tier(&replicas.stores[0]).await;
+    assert!(bucket_has(&replicas, "leaked"));
+
+    let mut tombstones = Tombstones::default();
+    add(&mut tombstones, "leaked", Signal::Logs, 1, ALL_TIME);
+    replicas.stores[0].apply_tombstones(&tombstones).await.unwrap();
+    erase(&replicas.stores[0]).await;
+    assert!(!bucket_has(&replicas, "leaked"));
+}
+
+#[tokio::test]
+async fn returning_replica_finds_a_copy_whose_other_tenants_have_expired() {
+    let mut replicas = Replicas::new(7510, &[&[0, 1, 2], &[0, 1, 2]]).await;
+    append_logs(&mut replicas, &["leaked", "short-lived"]).await;
+    for store in &replicas.stores {
+        tier(store).await;
+    }
+    let mut tombstones = Tombstones::default();
+    add(&mut tombstones, "leaked", Signal::Logs, 1, ALL_TIME);
+    delete(&mut replicas.worlds[0], &replicas.stores[0], &tombstones).await;
+    erase(&replicas.stores[0]).await;
+    expire_tenant(&mut replicas.worlds[0], &replicas.stores[0], "short-lived").await;
+    erase(&replicas.stores[0]).await;
+    assert!(!bucket_has(&replicas, "leaked") && !bucket_has(&replicas, "short-lived"));
+
+    replicas.restart(1).await;
+    expire_tenant(&mut replicas.worlds[1], &replicas.stores[1], "short-lived").await;
+    delete(&mut replicas.worlds[1], &replicas.stores[1], &tombstones).await;
+    erase(&replicas.stores[1]).await;
+    assert_eq!(replicas.stores[1].faulty_objects(), []);
+    replicas.check();
+
+    let everyone = [(Signal::Logs, START + 9 * Window::NANOS)].into();
+    replicas.stores[1]
+        .raise_floors(Floors { everyone, version: u64::MAX, ..Floors::default() })
+        .await
+        .unwrap();
+    tier(&replicas.stores[1]).await;
+    assert_eq!(replicas.objects.names(), [""; 0]);
+}
+
+#[tokio::test]
+async fn erasure_purges_abandoned_uploads_and_loses_no_other_row() {
+    for seed in 7520..7532 {
+        let mut replicas = Replicas::new(seed, &[&[0, 1, 2], &[0, 1], &[1, 2]]).await;
+        let random = replicas.worlds[0].random.clone();
+        // As on a node, the fence entries name the shards of a store even after their last row is deleted.
+        for (store, shards) in replicas.stores.iter().zip(&replicas.shards) {
+            let entry =
+                |shard: &Shard| (*shard, oteld_store::FenceEntry { epoch: 1, encoded: Default::default() });
+            store.raise_entries(shards.iter().map(entry).collect()).await.unwrap();
+        }
+        // A crash after an upload, and rows that arrive before the next attempt, leave an object that matches no replica.
+        for _ in 0..random.in_range(1..4) {
+            append_logs(&mut replicas, &["leaked", "default"]).await;
+            let replica = random.in_range(0..3) as usize;
+            replicas.stores[replica].compact().await.unwrap();
+            replicas.worlds[replica].disk.arm("tiering.uploaded", 1);
+            let _ = replicas.stores[replica].tier().await;
+            replicas.restart(replica).await;
+            replicas.worlds[replica].disk.disarm();
+        }
+        append_logs(&mut replicas, &["default"]).await;
+        assert!(bucket_has(&replicas, "leaked"));
+        // The others still have the rows in local segments, or have uploaded them.
+        for store in replicas.stores.iter().filter(|_| random.in_range(0..2) == 0) {
+            tier(store).await;
+        }
+
+        let mut tombstones = Tombstones::default();
+        add(&mut tombstones, "leaked", Signal::Logs, 1, ALL_TIME);
+        let first = random.in_range(0..3) as usize;
+        for replica in (0..3).map(|offset| (first + offset) % 3) {
+            delete(&mut replicas.worlds[replica], &replicas.stores[replica], &tombstones).await;
+            replicas.objects.fail_one_in(4);
+            for _ in 0..4 {
+                replicas.stores[replica].erase().await.unwrap();
+                replicas.stores[replica].compact().await.unwrap();
+                let _ = replicas.stores[replica].tier().await;
+            }
+            replicas.objects.fail_one_in(0);
+            replicas.restart(replica).await;
+            erase(&replicas.stores[replica]).await;
+        }
+        assert!(!bucket_has(&replicas, "leaked"), "seed {seed}: {:?}", replicas.objects.names());
+        replicas.check();
+
+        for store in &replicas.stores {
+            expire(store).await;
+        }
+        replicas.restart(0).await;
+        tier(&replicas.stores[0]).await;
+        assert_eq!(replicas.objects.names(), [""; 0], "seed {seed}");
+    }
 }

@@ -12,7 +12,7 @@ use crate::shared_objects::Replicas;
 use crate::tiering::{filled, tier};
 use crate::world::{Request, START, World, raise_floor};
 
-async fn expire_tenant(world: &mut World, store: &Store, tenant: &str) {
+pub(crate) async fn expire_tenant(world: &mut World, store: &Store, tenant: &str) {
     for signal in Signal::ALL {
         raise_floor(store, &Tenant::new(tenant), signal, START + 9 * Window::NANOS).await;
     }
@@ -25,7 +25,7 @@ async fn stored_tenants(store: &Store) -> BTreeSet<String> {
 }
 
 /// Returns whether any object contains the name of `tenant`, which each segment's directory has in plain text.
-fn bucket_has(replicas: &Replicas, tenant: &str) -> bool {
+pub(crate) fn bucket_has(replicas: &Replicas, tenant: &str) -> bool {
     replicas.objects.list(&format!("{:032x}", 7)).unwrap().iter().any(|object| {
         let mut bytes = vec![0; object.bytes as usize];
         replicas.objects.read_uncached(object, 0, &mut bytes).unwrap();

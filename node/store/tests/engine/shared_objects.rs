@@ -19,7 +19,7 @@ use crate::world::{Part, Request, START, World};
 pub(crate) struct Replicas {
     pub(crate) worlds: Vec<World>,
     pub(crate) stores: Vec<Store>,
-    shards: Vec<BTreeSet<Shard>>,
+    pub(crate) shards: Vec<BTreeSet<Shard>>,
     pub(crate) objects: SimObjects,
 }
 

@@ -1,12 +1,13 @@
-//! Tests that a deletion is refused unless it can be done exactly, and that no single clock decides its range.
+//! Tests that a deletion is refused unless it can be done exactly, that no single clock decides its range, and that later
+//! writes are either stored or reported.
 
 use std::collections::BTreeSet;
 
-use oteld_api::admin::deletion::{DELETIONS_PATH, DeletionStatus};
+use oteld_api::admin::deletion::{DELETIONS_PATH, DeletionStatus, LIFT_PATH};
 use reqwest::RequestBuilder;
 use serde_json::json;
 
-use super::cluster::Cluster;
+use super::cluster::{Cluster, until};
 use super::retention::{HOUR_NANOS, now};
 
 const LOKI: &str = "/loki/api/v1/delete?query={service_name=\"shop\"}";
@@ -102,7 +103,7 @@ async fn restrictions_and_ambiguous_times_are_refused() {
 async fn no_single_clock_extends_a_deletion_into_the_future() {
     let cluster = Cluster::start().await;
     for clock in cluster.clocks.iter().chain([&cluster.front_clock]) {
-        assert_eq!(cluster.write_at(now() - HOUR_NANOS, "before").await, None);
+        assert_eq!(cluster.write_at(now(), "before").await, None);
         clock.set_offset_nanos(30 * 24 * HOUR_NANOS as i64);
         assert_accepted(cluster.delete_lines(None)).await;
         clock.set_offset_nanos(0);
@@ -113,21 +114,50 @@ async fn no_single_clock_extends_a_deletion_into_the_future() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn deletion_never_leaves_future_rows_without_notice() {
+async fn future_rows_are_deleted_without_the_later_writes_of_others() {
     let cluster = Cluster::start().await;
-    assert_eq!(cluster.write_at(now() - HOUR_NANOS, "past").await, None);
-    assert_eq!(cluster.write_at(now() + 8 * HOUR_NANOS, "future").await, None);
-    for end_unix_nano in [None, Some(now() + 9 * HOUR_NANOS)] {
-        assert_refused(cluster.delete_lines(end_unix_nano), "1 matching rows have times in the future").await;
+    let [future, beyond] = [8, 10].map(|hours| now() + hours * HOUR_NANOS);
+    for (time, text) in [(now() - HOUR_NANOS, "past"), (future, "future"), (beyond, "beyond")] {
+        assert_eq!(cluster.write_at(time, text).await, None);
     }
-    assert_eq!(cluster.lines().await.len(), 2);
+    // The response comes after the time of a row that is slightly ahead.
+    assert_eq!(cluster.write_at(now() + 3 * SECOND_NANOS, "soon").await, None);
+    assert_accepted(cluster.delete_lines(Some(future + HOUR_NANOS))).await;
+    assert_eq!(cluster.deletions().await[0].future_times, 1);
 
-    // A row that is slightly ahead is deleted, and the response comes after its time.
-    let soon = now() + 3 * SECOND_NANOS;
-    assert_eq!(cluster.write_at(soon, "soon").await, None);
-    assert_accepted(cluster.delete_lines(Some(now() + 7 * HOUR_NANOS))).await;
-    assert_eq!(cluster.write_at(now(), "after").await, None);
-    assert_eq!(cluster.lines().await, ["after", "future"].map(str::to_owned).into());
+    for (time, text) in [(now(), "after"), (future - 1, "between")] {
+        assert_eq!(cluster.write_at(time, text).await, None);
+    }
+    assert!(cluster.write_at(future, "future").await.is_some());
+    assert_eq!(cluster.lines().await, ["after", "between", "beyond"].map(str::to_owned).into());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn covered_write_is_reported_and_is_stored_after_a_lift() {
+    let mut cluster = Cluster::start().await;
+    let time = now() - HOUR_NANOS;
+    for text in ["wrong", "right"] {
+        assert_eq!(cluster.write_at(time, text).await, None);
+    }
+    // A row that stays keeps the segment, and with it the ids of the other requests.
+    assert_eq!(cluster.write_at(time + 1, "later").await, None);
+    cluster.stop_storage(2).await;
+    assert_accepted(cluster.delete_lines(Some(time + 1))).await;
+    let told = cluster.write_at(time, "right").await.unwrap();
+    assert!(told.starts_with("1 rejected: deletion 1 covers them"), "{told}");
+
+    // The stopped node still has the rows.
+    let lift = |cluster: &Cluster, id: u64| cluster.post_to(LIFT_PATH).json(&json!({"ids": [id]}));
+    assert_refused(lift(&cluster, 1), "before it is erased").await;
+    assert_refused(lift(&cluster, 2), "does not exist").await;
+    cluster.start_storage(2).await;
+    until("the deletion is erased", async || cluster.deletions().await[0].is_erased().then_some(())).await;
+    assert_accepted(lift(&cluster, 1)).await;
+
+    assert_eq!(cluster.write_at(time, "right").await, None);
+    cluster.restart().await;
+    assert_eq!(cluster.write_at(time, "right").await, None);
+    assert_eq!(cluster.lines().await, ["later", "right"].map(str::to_owned).into());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -40,7 +40,7 @@ pub struct SourcesParameters {
 }
 
 /// Backup plan: the cluster's layouts and floors, and a small set of stores that together cover all shards.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct BackupSources {
     /// Cluster id as 32 hexadecimal digits.
     pub cluster_id: String,
@@ -59,6 +59,38 @@ pub struct BackupSources {
     pub accepted_losses: u64,
     /// The shards that have no reachable replica.
     pub unreachable_shards: Vec<u32>,
+    /// The time of the cluster's latest lift of a deletion; 0 if there was none. A backup that starts now has no row that
+    /// was deleted before this lift.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub last_lift_unix_nano: u64,
+    /// The clusters whose backups were restored into this one, directly or through others.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ancestors: Vec<Ancestor>,
+    /// What determines the size of the same rows; absent in the backups of version 0.1.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub redundancy: Option<Redundancy>,
+}
+
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}
+
+/// A cluster from which another one has rows. The deletions of the descendant also apply to its earlier backups.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Ancestor {
+    pub cluster_id: String,
+    /// The only tenant that was restored; absent if all were.
+    pub tenant: Option<String>,
+    /// The time of the latest restore, in Unix nanoseconds. An ancestor with later backups has lived on by itself.
+    pub restored_unix_nano: u64,
+}
+
+/// How many copies of its rows a cluster stores.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Redundancy {
+    pub replicas: u32,
+    /// Whether the replicas share one copy of the old windows in an object store.
+    pub is_tiering: bool,
 }
 
 /// The event time before which a tenant's rows have expired; the default for all tenants if `tenant` is absent.
@@ -214,6 +246,8 @@ pub struct RestoreParameters {
     /// The source cluster's floors of single tenants, such as `shop:1700000000000000000,ads:0`.
     #[serde(default)]
     pub tenant_floors: String,
+    /// The [`BackupSources::last_lift_unix_nano`] of the backup. The deletions that were lifted later still apply to its rows.
+    pub last_lift_unix_nano: Option<u64>,
 }
 
 impl RestoreParameters {
@@ -231,6 +265,7 @@ impl RestoreParameters {
             shards: Some(segment.shards.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")),
             floor_unix_nano: source.floor(&segment.signal, None),
             tenant_floors: floors.collect(),
+            last_lift_unix_nano: Some(source.last_lift_unix_nano),
             ..self.with_layout(source, segment.min_time_unix_nano)
         }
     }
@@ -255,8 +290,11 @@ pub struct RestoreProgress {
     pub signal: String,
     /// Number of rows acknowledged by a write quorum.
     pub rows: u64,
-    /// Number of rows skipped because they are outside the cluster's retention.
+    /// Number of rows skipped because they are outside the cluster's retention periods, size limits or retention rules.
     pub expired: u64,
+    /// Number of rows skipped because a deletion request selects them.
+    #[serde(default)]
+    pub deleted: u64,
     /// Number of rows in corrupt pages.
     pub unreadable: u64,
     pub done: bool,

@@ -2,12 +2,16 @@
 //!
 //! Only fronts serve them.
 
+use std::collections::BTreeSet;
+
 use oteld_types::Signal;
+use oteld_types::tombstone::Lift;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub const DELETIONS_PATH: &str = "/api/v1/admin/deletions";
 pub const PREVIEW_PATH: &str = "/api/v1/admin/deletions/preview";
+pub const LIFT_PATH: &str = "/api/v1/admin/deletions/lift";
 pub const END_RULE_PATH: &str = "/api/v1/admin/deletions/{id}/end";
 
 /// Selects rows to delete: once, or as they age.
@@ -23,8 +27,8 @@ pub struct DeleteRows {
     /// The first event time to delete, in Unix nanoseconds.
     #[serde(default)]
     pub start_unix_nano: u64,
-    /// The first event time to keep. The deletion ends at the current time if this is later or absent, and is refused if
-    /// that leaves a matching row whose time is more than a few seconds ahead.
+    /// The first event time to keep. If this is in the future or absent, the deletion covers the range up to the current
+    /// time, and the exact times of the matching rows that are stored after it.
     pub end_unix_nano: Option<u64>,
     /// Makes this a retention rule, which deletes the rows when they reach this age, such as `3d`. Excludes the times.
     pub keep: Option<String>,
@@ -63,6 +67,13 @@ pub struct CreatedDeletion {
     pub id: u64,
 }
 
+/// Lifts erased deletion requests, so that the rows which they select can be written again. Either all are lifted or none.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct LiftDeletions {
+    pub ids: BTreeSet<u64>,
+}
+
 /// A deletion request or retention rule, and the progress of removing its bytes.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct DeletionStatus {
@@ -71,12 +82,21 @@ pub struct DeletionStatus {
     pub tenant: String,
     #[schemars(with = "String")]
     pub signal: Signal,
+    /// Empty if this stands for several lifted deletions whose queries were discarded to make room for others.
     pub query: String,
     /// The half-open range of event times that is deleted so far, in Unix nanoseconds.
     pub start_unix_nano: u64,
     pub end_unix_nano: u64,
+    /// False for a retention rule, even if it was removed.
+    #[serde(default)]
+    pub is_request: bool,
     /// The period of a retention rule that is in force, in seconds.
     pub keep_seconds: Option<u64>,
+    /// The number of single event times after `end_unix_nano` that are deleted too.
+    #[serde(default)]
+    pub future_times: u64,
+    /// Set if the request was lifted.
+    pub lift: Option<Lift>,
     /// The segments on disks, and those in the object store, that remain to be checked or rewritten. Each replica counts its own.
     pub segments: u64,
     pub objects: u64,

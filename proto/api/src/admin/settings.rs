@@ -19,7 +19,7 @@ use oteld_types::tombstone::Tombstone;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::backup::{BackupSources, RetentionFloor};
+use super::backup::{Ancestor, BackupSources, RetentionFloor};
 
 pub const EXPORT_SETTINGS_PATH: &str = "/api/v1/admin/backup/settings";
 pub const RESTORE_SETTINGS_PATH: &str = "/api/v1/admin/restore/settings";
@@ -208,6 +208,9 @@ pub struct RestoreSettings {
     pub tenant: Option<String>,
     /// Confirms the changes that replace a setting or delete stored rows. Otherwise, they are dropped.
     pub may_overwrite: bool,
+    /// The ancestors of the cluster that took the backup. They become those of this cluster, and so does that cluster.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ancestors: Vec<Ancestor>,
     pub step: RestoreStep,
 }
 
@@ -256,17 +259,7 @@ mod tests {
             tenant: Some("shop".to_owned()),
             floor_unix_nano: 7,
         };
-        let cluster = BackupSources {
-            cluster_id: String::new(),
-            edition: 0,
-            unix_nano: 0,
-            split_version: 0,
-            layouts: Vec::new(),
-            floors: vec![floor],
-            stores: Vec::new(),
-            accepted_losses: 0,
-            unreachable_shards: Vec::new(),
-        };
+        let cluster = BackupSources { floors: vec![floor], ..BackupSources::default() };
         for (tenant, exported, expected) in [("shop", 8, 7), ("shop", 6, 6), ("ads", 8, 0)] {
             let sampled =
                 |until_unix_nano| vec![Setting::TailSampled { tenant: tenant.to_owned(), until_unix_nano }];

@@ -36,7 +36,7 @@ impl BackupKeys {
         Ok(Some(keys))
     }
 
-    fn parse(text: &str) -> Option<Self> {
+    pub(super) fn parse(text: &str) -> Option<Self> {
         let derive = |secret: Secret| {
             let text = Some(secret.expose()).filter(|text| text.len() >= KEY_BYTES_MIN)?;
             let key = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, KEY_CONTEXT), text.as_bytes());

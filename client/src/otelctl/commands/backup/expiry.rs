@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use oteld_api::admin::backup::{BackupSources, RetentionFloor};
-use oteld_api::admin::settings::RestoredSettings;
+use oteld_api::admin::settings::{RestoredSettings, Setting};
 use oteld_client::manifest::{Backup, BackupWindow};
 use oteld_types::internal_tenant::owner_of;
 use oteld_types::rollup::Resolution;
@@ -115,6 +115,32 @@ pub(super) fn competing_rollups(
         ))
     };
     days.into_iter().filter_map(describe).collect()
+}
+
+/// Removes the size limits from `settings` if `target` stores the same rows in more bytes than `source`, so that they would
+/// delete restored rows. Returns a description of each.
+pub(super) fn omit_tighter_size_limits(
+    settings: &mut Vec<Setting>,
+    selected_tenant: Option<&str>,
+    source: &BackupSources,
+    target: &BackupSources,
+) -> Vec<String> {
+    let cause = match source.redundancy.zip(target.redundancy) {
+        Some((source, target)) if target.replicas > source.replicas => "more replicas",
+        Some((source, target)) if source.is_tiering && !target.is_tiering && target.replicas > 1 => {
+            "no object store"
+        }
+        None if target.redundancy.is_some_and(|target| target.replicas > 1) => "possibly more replicas",
+        _ => return Vec::new(),
+    };
+    let is_omitted = |setting: &mut Setting| matches!(setting, Setting::SizeLimit { tenant, .. } if selected_tenant.is_none_or(|selected| selected == tenant));
+    let describe = |limit| {
+        format!(
+            "{limit}: this cluster has {cause}, so the same rows count for more, and the oldest may be deleted; pass --yes to \
+             restore it anyway"
+        )
+    };
+    settings.extract_if(.., is_omitted).map(describe).collect()
 }
 
 /// Returns the tenants that have rollups in `windows`.

@@ -77,6 +77,8 @@ pub(super) async fn import(global: &GlobalOptions, options: &ImportArguments) ->
         };
         // Unlike the files of a backup, objects can have rows in common. Stores merge those of different runs.
         parameters.run += object.name;
+        // Nothing erases the private objects of a lost replica, so they can have the rows of lifted deletions.
+        parameters.last_lift_unix_nano = object.window.is_none().then_some(0);
         Upload { name: object.name.to_owned(), bytes: object.bytes, content, parameters }
     });
     let uploads = uploads.collect::<Vec<_>>();

@@ -48,12 +48,25 @@ pub(super) async fn restore(global: &GlobalOptions, options: &RestoreArguments) 
     let (mut request, mut dropped) = settings_request(name, backup, options, tenant)?;
     request.settings.retain(|setting| !setting.is_deletion_request());
     let mut deletions = RestoreSettings { settings: Vec::new(), step: RestoreStep::Plan, ..request.clone() };
+    let target = client.backup_sources(&[]).await?;
     // The cluster that took the backup still has its tombstones.
-    if client.cluster_status().await?.cluster_id.as_ref() != Some(&backup.cluster.cluster_id) {
+    let is_other_cluster = target.cluster_id != backup.cluster.cluster_id;
+    if is_other_cluster {
         let keys = BackupKeys::read(&options.key)?;
-        let unreadable;
-        (deletions.settings, unreadable) = deletions::requests(&catalog, backup, keys.as_ref(), tenant);
-        dropped.extend(unreadable);
+        let found = deletions::requests(&catalog, backup, keys.as_ref(), tenant);
+        deletions.settings = found.requests.into_iter().map(|of| Setting::Tombstone(of.into())).collect();
+        dropped.extend(found.unavailable);
+    }
+    if target.last_lift_unix_nano > backup.cluster.last_lift_unix_nano {
+        dropped.extend(deletions::discarded_by_target(&client.deletions().await?, backup, tenant));
+    }
+    if request.step == RestoreStep::Plan && !options.yes {
+        dropped.extend(expiry::omit_tighter_size_limits(
+            &mut request.settings,
+            tenant,
+            &backup.cluster,
+            &target,
+        ));
     }
     if !deletions.settings.is_empty() {
         dropped.extend(client.restore_settings(&deletions).await?.dropped);
@@ -82,7 +95,8 @@ pub(super) async fn restore(global: &GlobalOptions, options: &RestoreArguments) 
     // Settings come first, because the cluster discards restored rows below its retention floor.
     let mut settings = RestoredSettings::default();
     let mut problems = Problems::new();
-    if !deletions.settings.is_empty() {
+    if is_other_cluster {
+        // This also records the source as an ancestor.
         let restored =
             client.restore_settings(&RestoreSettings { step: RestoreStep::BeforeRows, ..deletions }).await?;
         restored.changes.iter().for_each(|line| eprintln!("{line}"));
@@ -184,6 +198,7 @@ fn settings_request(
         settings: backup.settings.public.clone(),
         tenant: tenant.map(str::to_owned),
         may_overwrite: options.yes,
+        ancestors: backup.cluster.ancestors.clone(),
         step: RestoreStep::Plan,
     };
     // A misspelt tenant must not receive the backup's defaults as its own settings.

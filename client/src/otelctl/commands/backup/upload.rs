@@ -45,6 +45,8 @@ pub(super) struct Totals {
     pub(super) rows: BTreeMap<String, u64>,
     /// The rows skipped because they are outside the cluster's retention.
     pub(super) expired: u64,
+    /// The rows skipped because a deletion request selects them.
+    pub(super) deleted: u64,
 }
 
 impl Totals {
@@ -55,7 +57,7 @@ impl Totals {
     /// Explains why no rows were written, if there was no other problem.
     pub(super) fn reason_if_empty(&self) -> Option<String> {
         let reason = "no rows match: the source is empty, or the selection excludes all of it";
-        (self.sum() == 0).then(|| reason.to_owned())
+        (self.sum() + self.deleted == 0).then(|| reason.to_owned())
     }
 }
 
@@ -70,6 +72,9 @@ impl fmt::Display for Totals {
             of("logs"),
             of("traces")
         )?;
+        if self.deleted > 0 {
+            write!(f, "; skipped {} deleted rows", self.deleted)?;
+        }
         match self.expired {
             0 => Ok(()),
             expired => write!(f, "; skipped {expired} rows that are outside this cluster's retention"),
@@ -116,7 +121,7 @@ pub(super) async fn upload_all(
     while let Some((Upload { name, bytes, content, .. }, outcome)) = sent.try_next().await? {
         bar.inc(*bytes);
         match outcome {
-            Outcome::Restored(RestoreProgress { signal, rows, expired, unreadable, .. }) => {
+            Outcome::Restored(RestoreProgress { signal, rows, expired, deleted, unreadable, .. }) => {
                 if expired > 0 {
                     let (contents, sum) = skipped.entry(signal.clone()).or_default();
                     contents.insert(content);
@@ -124,6 +129,7 @@ pub(super) async fn upload_all(
                 }
                 *totals.rows.entry(signal).or_default() += rows;
                 totals.expired += expired;
+                totals.deleted += deleted;
                 if unreadable > 0 {
                     problems
                         .push(format!("{content}: {unreadable} rows are lost in corrupt pages of {name}"));

@@ -43,6 +43,17 @@ pub fn whole(pattern: &str) -> Result<Regex, QueryError> {
     compile(pattern, &whole_syntax(pattern)?)
 }
 
+/// Returns a Go pattern that matches what any of the valid `patterns` does; `None` if they cannot be combined, for example
+/// because two of their groups have the same name, or the result is too large.
+pub fn alternation(patterns: &[String]) -> Option<String> {
+    // A quotation without an end would extend into the next pattern.
+    if patterns.iter().any(|pattern| pattern.contains(r"\Q")) {
+        return None;
+    }
+    let joined = Vec::from_iter(patterns.iter().map(|pattern| format!("(?:{pattern})"))).join("|");
+    (anywhere(&joined).is_ok() && whole(&joined).is_ok()).then_some(joined)
+}
+
 /// Translates a Go pattern to a fully anchored pattern in the `regex` crate's syntax.
 pub fn whole_syntax(pattern: &str) -> Result<String, QueryError> {
     Ok(format!("^(?s:{})$", translated(pattern)?))

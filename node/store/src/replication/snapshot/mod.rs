@@ -25,7 +25,7 @@ use crate::engine::state::State;
 use crate::error::StoreError;
 use crate::manifest::cursor::Cursor;
 use crate::manifest::dropped_shards::DroppedShards;
-use crate::manifest::floors::{Floors, floor_of};
+use crate::manifest::floors::Floors;
 use crate::manifest::log_gaps::Source;
 use crate::memtable::{Memtable, PartId};
 use crate::segment::open::OpenSegment;
@@ -335,7 +335,7 @@ impl Engine {
     pub(crate) fn may_want(&self, offer: &SegmentOffer, shards: &BTreeSet<Shard>) -> bool {
         let SegmentInfo { signal, window, max_time_unix_nano, .. } = offer.info;
         let state = self.state.lock();
-        let exists = |tenant: &Tenant| floor_of(&state.floors, signal, tenant) <= max_time_unix_nano;
+        let exists = |tenant: &Tenant| state.floors.of(signal, tenant) <= max_time_unix_nano;
         let mut offered = offer.info.shards.iter();
         let offered: Vec<Shard> =
             offered.by_ref().filter(|s| shards.contains(s) && !offer.dropped.contains(s)).copied().collect();

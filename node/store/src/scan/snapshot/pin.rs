@@ -11,7 +11,7 @@ use oteld_types::tombstone::Tombstones;
 
 use super::WriteTimes;
 use crate::manifest::dropped_shards::DroppedShards;
-use crate::manifest::floors::{Floors, floor_of};
+use crate::manifest::floors::Floors;
 use crate::memtable::PinnedBucket;
 use crate::segment::open::OpenSegment;
 use crate::segment::set::SegmentSet;
@@ -122,6 +122,6 @@ impl Pin {
     }
 
     pub(crate) fn floor(&self, signal: Signal, tenant: &Tenant) -> u64 {
-        floor_of(&self.floors, signal, tenant)
+        self.floors.of(signal, tenant)
     }
 }

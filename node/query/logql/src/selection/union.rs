@@ -1,0 +1,109 @@
+//! Merges log queries that differ only in the value of their last filter, so that one scan evaluates them all.
+
+use oteld_query_foundation::regexp::{alternation, escape};
+
+use super::super::ast::{LabelFilter, LineFilter, LineOp, LogQuery, MatchOp, Matcher, Stage};
+use super::super::pipeline::ERROR;
+
+/// A query without the values of one filter. A row passes that filter if it matches any of them.
+#[derive(PartialEq)]
+struct Shape {
+    /// The query without the filter, and the index of the filter among its stages.
+    rest: LogQuery,
+    index: usize,
+    filter: FilterKind,
+}
+
+/// What a filter compares its values with. They are regular expressions, except those of `LabelEquals`.
+#[derive(PartialEq)]
+enum FilterKind {
+    Line,
+    LabelEquals(String),
+    LabelMatches(String),
+}
+
+/// Returns the kind and the values of a stage, if it is a filter that more values would widen.
+fn split_filter(stage: &Stage) -> Option<(FilterKind, Vec<String>)> {
+    match stage {
+        Stage::Line(LineFilter { op: LineOp::Contains, values }) => {
+            Some((FilterKind::Line, values.iter().map(|text| escape(text)).collect()))
+        }
+        Stage::Line(LineFilter { op: LineOp::Match, values }) => Some((FilterKind::Line, values.clone())),
+        // An empty expression accepts every row, unlike an empty alternative.
+        Stage::Filter(LabelFilter::Matches(Matcher { name, op, value }))
+            if name != ERROR && !value.is_empty() =>
+        {
+            let kind = match op {
+                MatchOp::Equal => FilterKind::LabelEquals(name.clone()),
+                MatchOp::Regex => FilterKind::LabelMatches(name.clone()),
+                MatchOp::NotEqual | MatchOp::NotRegex => return None,
+            };
+            Some((kind, vec![value.clone()]))
+        }
+        _ => None,
+    }
+}
+
+impl Shape {
+    fn of(query: &LogQuery) -> Option<(Shape, Vec<String>)> {
+        let mut stages = query.stages.iter().enumerate().rev();
+        let (index, (filter, values)) =
+            stages.find_map(|(index, stage)| Some((index, split_filter(stage)?)))?;
+        let mut rest = query.clone();
+        rest.stages.remove(index);
+        Some((Shape { rest, index, filter }, values))
+    }
+
+    /// Returns `None` if the values cannot be combined.
+    fn with_values(self, values: Vec<String>) -> Option<LogQuery> {
+        let Shape { mut rest, index, filter } = self;
+        let stage = match filter {
+            FilterKind::Line => {
+                Stage::Line(LineFilter { op: LineOp::Match, values: vec![alternation(&values)?] })
+            }
+            FilterKind::LabelMatches(name) => {
+                let value = alternation(&values)?;
+                Stage::Filter(LabelFilter::Matches(Matcher { name, op: MatchOp::Regex, value }))
+            }
+            // Unlike an expression, these can prune pages.
+            FilterKind::LabelEquals(name) => {
+                let equals =
+                    |value| LabelFilter::Matches(Matcher { name: name.clone(), op: MatchOp::Equal, value });
+                Stage::Filter(LabelFilter::Or(values.into_iter().map(equals).collect()))
+            }
+        };
+        rest.stages.insert(index, stage);
+        Some(rest)
+    }
+}
+
+/// The queries of one shape.
+struct Group {
+    shape: Shape,
+    values: Vec<String>,
+    queries: Vec<LogQuery>,
+}
+
+/// Returns queries that together select the same records as `queries`.
+pub(super) fn merge(queries: impl Iterator<Item = LogQuery>) -> Vec<LogQuery> {
+    let mut merged = Vec::new();
+    let mut groups: Vec<Group> = Vec::new();
+    for query in queries {
+        let Some((shape, values)) = Shape::of(&query) else {
+            merged.push(query);
+            continue;
+        };
+        match groups.iter_mut().find(|group| group.shape == shape) {
+            Some(group) => {
+                group.values.extend(values);
+                group.queries.push(query);
+            }
+            None => groups.push(Group { shape, values, queries: vec![query] }),
+        }
+    }
+    for Group { shape, values, queries } in groups {
+        let union = if queries.len() > 1 { shape.with_values(values) } else { None };
+        merged.extend(union.map_or(queries, |union| vec![union]));
+    }
+    merged
+}
