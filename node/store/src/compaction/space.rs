@@ -11,10 +11,7 @@ use crate::error::StoreError;
 use crate::manifest::dropped_shards::DroppedShards;
 use crate::manifest::floors::Floors;
 use crate::segment::open::OpenSegment;
-
-/// The *margin* is the reserve divided by this number. Every rewrite leaves it free, for the manifest and for a meta member
-/// on the same disk.
-const RESERVE_DIVISOR: u64 = 8;
+use crate::wal::writer::margin_bytes;
 
 impl Engine {
     /// Checks the space for a merge of `inputs`, or else for a rewrite of its only segment.
@@ -55,7 +52,7 @@ impl Engine {
         }
         let floors = self.state.lock().floors.clone();
         let output_bytes = segment.meta.info.bytes.saturating_sub(obsolete_bytes(segment, &floors, dropped));
-        let margin_bytes = self.options.min_free_bytes / RESERVE_DIVISOR;
+        let margin_bytes = margin_bytes(self.options.min_free_bytes);
         let check =
             |bytes: u64, more_bytes| self.check_space("rewrite a segment", bytes.saturating_add(more_bytes));
         // Appends stop a little above the reserve, when the next one does not fit. Until then, a rewrite must not stop them.

@@ -23,6 +23,12 @@ const GATHER_BYTES_MAX: usize = 32 << 10;
 /// previous file, or else the series of a large cluster would fill it by themselves.
 const DEFINITIONS_FACTOR: u64 = 4;
 
+/// Returns the *margin* of a reserve of free space. A disk with less than the reserve plus the margin counts as full. Every
+/// rewrite leaves the margin free, for the manifest and for a meta member on the same disk.
+pub(crate) fn margin_bytes(min_free_bytes: u64) -> u64 {
+    min_free_bytes / 8
+}
+
 /// Settings of the WAL writer.
 #[derive(Clone, Debug)]
 pub(crate) struct WalOptions {
@@ -71,6 +77,8 @@ pub(crate) struct WalWriter {
     definition_bytes: u64,
     /// True if the current file may have a torn tail, so the next write must rotate.
     abandoned: bool,
+    /// The size of the largest commit group that has been refused since the last one that had space.
+    refused_len: u64,
 }
 
 impl WalWriter {
@@ -98,6 +106,7 @@ impl WalWriter {
             definitions: Arc::default(),
             definition_bytes: 0,
             abandoned: false,
+            refused_len: 0,
         })
     }
 
@@ -216,17 +225,21 @@ impl WalWriter {
         Ok(self.last_sequence)
     }
 
-    fn check_space(&self, group_len: u64) -> Result<(), WriteFailure> {
+    /// After a refusal, smaller groups are refused too. Otherwise, each of them would make a full disk look healthy.
+    fn check_space(&mut self, group_len: u64) -> Result<(), WriteFailure> {
         let free = self.disk.free_bytes(&self.options.dir);
         let free = free.map_err(|error| {
             WriteFailure::Exhausted(format!("cannot determine the free disk space: {error}"))
         })?;
-        let needed = self.options.min_free_bytes.saturating_add(group_len);
+        let reserve = self.options.min_free_bytes;
+        let needed = reserve.saturating_add(group_len.max(self.refused_len.min(margin_bytes(reserve))));
         if free < needed {
+            self.refused_len = self.refused_len.max(group_len);
             return Err(WriteFailure::Exhausted(format!(
                 "the disk is full: {free} bytes are free and {needed} are needed"
             )));
         }
+        self.refused_len = 0;
         Ok(())
     }
 

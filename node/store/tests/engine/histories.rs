@@ -320,6 +320,24 @@ async fn a_full_disk_releases_the_wal_retained_for_peers() {
 }
 
 #[tokio::test]
+async fn small_writes_do_not_hide_a_full_disk() {
+    let mut world = World::new(47);
+    world.options.min_free_bytes = 1 << 20;
+    let store = world.open().await;
+    let used = (1 << 30) - world.env().disk.free_bytes(&world.options.dir).unwrap();
+    world.disk.set_capacity_bytes(used + world.options.min_free_bytes + (4 << 10));
+    let [small, large] =
+        [1, 2000].map(|rows| Request::sample(&world.random, Signal::Logs, rows, START..START + 9));
+    for request in [&large, &small] {
+        let all = Vec::from_iter(0..request.parts.len());
+        let refused = store.append(&request.batch(), &all).await.unwrap_err();
+        assert!(refused.to_string().contains("the disk is full"), "{refused}");
+    }
+    world.disk.set_capacity_bytes(1 << 30);
+    world.append(&store, &small).await;
+}
+
+#[tokio::test]
 async fn a_compaction_without_space_does_not_block_a_smaller_one() {
     let mut world = World::new(45);
     let store = world.open().await;
