@@ -12,6 +12,7 @@ use oteld_api::admin::backup::{
     Ancestor, BackupSources, BackupStore, ExportSegments, ExportedSegments, Redundancy, RetentionFloor,
     SegmentFile, StoreSnapshot, TakeSnapshot,
 };
+use oteld_api::admin::lifts::KnownLifts;
 use oteld_cluster::command::Command;
 use oteld_cluster::shard_map::Member;
 use oteld_cluster::state::ClusterState;
@@ -72,6 +73,8 @@ impl Gatherer {
             replica: member.replica.to_string(),
             shards: shards.into_iter().map(|shard| shard.0).collect(),
         };
+        let ancestors = ancestors(state);
+        let first_write_unix_nano = if ancestors.is_empty() { state.created_unix_nano } else { 0 };
         Ok(BackupSources {
             cluster_id: cluster.to_string(),
             edition: FORMAT_EDITION,
@@ -83,7 +86,8 @@ impl Gatherer {
             stores: stores.into_iter().map(store).collect(),
             unreachable_shards: unreachable.into_iter().map(|shard| shard.0).collect(),
             last_lift_unix_nano: state.tombstones.last_lift_unix_nano(),
-            ancestors: ancestors(state),
+            known_lifts: KnownLifts::new(&state.tombstones, first_write_unix_nano).to_string(),
+            ancestors,
             redundancy: Some(Redundancy {
                 replicas: state.replication_factor(),
                 is_tiering: gathered.own.values().any(|own| own.tier_after_seconds.is_some()),

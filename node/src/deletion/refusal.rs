@@ -75,7 +75,9 @@ pub(super) enum Refusal {
     #[error("cannot check a deletion while nodes run version 0.1.0; upgrade all nodes first")]
     UpgradeInProgress,
 
-    #[error("deletion {0} does not exist, or is a retention rule; see `otelctl delete status`")]
+    #[error(
+        "deletion {0} does not exist, or is a retention rule, which cannot be lifted even after its removal; see `otelctl delete status`"
+    )]
     NoSuchRequest(u64),
     #[error(
         "cannot lift deletion {0} before it is erased, or its rows would return; wait with `otelctl delete status --wait`"

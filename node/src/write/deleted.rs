@@ -1,7 +1,9 @@
 //! Removes the rows that a tombstone covers from a write, so that its sender learns of them (PROTOCOL, D3).
 
 use std::ops::Range;
+use std::sync::Arc;
 
+use oteld_api::admin::lifts::KnownLifts;
 use oteld_cluster::state::ClusterState;
 use oteld_columnar::model::{Rows, Signal, Tenant, service_name};
 use oteld_env::Tasks;
@@ -13,13 +15,11 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::request::{Ingest, WriteError, WriteRequest};
 
 /// When rows were first written.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(crate) enum Written {
     Now,
-    /// Before a backup, at whose start this was the time of the latest lift. Later lifts do not apply to the rows.
-    BeforeBackup {
-        last_lift_unix_nano: u64,
-    },
+    /// Before a backup. The deletions whose lifts it does not know still apply to the rows.
+    BeforeBackup(Arc<KnownLifts>),
 }
 
 /// The rows that were removed from a write.
@@ -47,15 +47,15 @@ impl<'a> Coverage<'a> {
         tenant: &'a Tenant,
         signal: Signal,
         times: Range<u64>,
-        written: Written,
+        written: &Written,
     ) -> Self {
         let times = times.start.max(state.storage_floor(&tenant.0, signal))..times.end;
         let mut coverage = Coverage { in_force: Vec::new(), last_lift_unix_nano: 0 };
         for (tombstone, range) in state.tombstones.covering(&tenant.0, signal, times) {
             match (tombstone.lifted_unix_nano(), written) {
                 (None, _) => coverage.in_force.push((tombstone, range)),
-                (Some(lifted), Written::BeforeBackup { last_lift_unix_nano })
-                    if lifted > last_lift_unix_nano
+                (Some(_), Written::BeforeBackup(known))
+                    if !known.contains(tombstone)
                         && !tombstone.is_summary()
                         && !oteld_env::mutant("lift-applies-to-old-backups") =>
                 {
@@ -139,7 +139,7 @@ pub(crate) async fn remove_deleted(
     let Some((first, last)) = times.clone().min().zip(times.max()) else { return Ok((request, None)) };
     let times = first..last.saturating_add(1);
 
-    let coverage = Coverage::new(&state, &request.tenant, signal, times.clone(), written);
+    let coverage = Coverage::new(&state, &request.tenant, signal, times.clone(), &written);
     let is_covered = !coverage.is_empty() && !oteld_env::mutant("deleted-rows-acknowledged");
     if coverage.last_lift_unix_nano > 0 && !oteld_env::mutant("lift-keeps-request-ids") {
         request.id.0 ^= u128::from(xxh3_64(&coverage.last_lift_unix_nano.to_le_bytes())) << 64;
@@ -149,7 +149,7 @@ pub(crate) async fn remove_deleted(
     }
     let remove = move || {
         let mut rows = request.rows.materialize().map_err(unavailable)?;
-        let coverage = Coverage::new(&state, &request.tenant, signal, times, written);
+        let coverage = Coverage::new(&state, &request.tenant, signal, times, &written);
         let (deleted, hash) = coverage.remove_from(&mut rows).map_err(unavailable)?.unzip();
         request.id.0 ^= u128::from(hash.unwrap_or(0)) << 64;
         request.rows = rows.convert();

@@ -35,6 +35,7 @@
 pub mod access;
 pub mod backup;
 pub mod deletion;
+pub mod lifts;
 pub mod objects;
 pub mod sampling;
 pub mod settings;

@@ -191,7 +191,7 @@ impl Restore {
         group.pages.clone().any(|page| {
             let (first, last) = segment.pages()[page].time_unix_nano.clone().into_inner();
             let times = first..last.saturating_add(1);
-            let coverage = Coverage::new(&state, &group.tenant, signal, times, selection.written());
+            let coverage = Coverage::new(&state, &group.tenant, signal, times, &selection.written);
             let is_live = |rows| coverage.select(&rows, |_| true).is_ok_and(|mask| !mask.contains(&true));
             !coverage.is_empty() && !segment.page(page).is_ok_and(is_live)
         })
@@ -245,7 +245,7 @@ impl Restore {
             rows: rows.convert(),
         };
         let (request, deleted) =
-            remove_deleted(&self.env.tasks, &*self.ingest, request, selection.written()).await?;
+            remove_deleted(&self.env.tasks, &*self.ingest, request, selection.written.clone()).await?;
         let counts = RestoreProgress {
             rows: request.rows.len() as u64,
             expired: expired + deleted.as_ref().map_or(0, |deleted| deleted.by_rules),

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
+use std::sync::Arc;
 
 use oteld_api::admin::backup::RestoreParameters;
 use oteld_columnar::model::{RequestId, Shard, Split, Tenant};
@@ -15,6 +16,7 @@ use crate::write::deleted::Written;
 /// The validated [`RestoreParameters`].
 pub(super) struct Selection {
     pub parameters: RestoreParameters,
+    pub written: Written,
     shards: Option<BTreeSet<Shard>>,
     tenant_floors: BTreeMap<Tenant, u64>,
 }
@@ -43,7 +45,14 @@ impl Selection {
                 "`first_shard` and `shard_count` must describe at least one shard below 2^32",
             ));
         }
-        Ok(Selection { parameters, shards, tenant_floors })
+        let written = match parameters.known_lifts.as_deref().map(str::parse) {
+            None => Written::Now,
+            Some(Ok(known)) => Written::BeforeBackup(Arc::new(known)),
+            Some(Err(_)) => {
+                return Err(Refusal::InvalidParameter("`known_lifts` must be that of the backup"));
+            }
+        };
+        Ok(Selection { parameters, written, shards, tenant_floors })
     }
 
     /// Returns the selected event times of a tenant, without those that had expired in the source cluster.
@@ -78,11 +87,6 @@ impl Selection {
         let run = &self.parameters.run;
         let content = format!("{run}/{}/{pages:?}", segment.info().checksum);
         (RequestId(xxh3_128(content.as_bytes())), xxh3_64(run.as_bytes()))
-    }
-
-    pub(super) fn written(&self) -> Written {
-        let last_lift = self.parameters.last_lift_unix_nano;
-        last_lift.map_or(Written::Now, |last_lift_unix_nano| Written::BeforeBackup { last_lift_unix_nano })
     }
 
     pub(super) fn split(&self) -> Option<Split> {

@@ -59,10 +59,12 @@ pub struct BackupSources {
     pub accepted_losses: u64,
     /// The shards that have no reachable replica.
     pub unreachable_shards: Vec<u32>,
-    /// The time of the cluster's latest lift of a deletion; 0 if there was none. A backup that starts now has no row that
-    /// was deleted before this lift.
+    /// The time of the cluster's latest lift of a deletion; 0 if there was none.
     #[serde(default, skip_serializing_if = "is_default")]
     pub last_lift_unix_nano: u64,
+    /// The text of the cluster's [`KnownLifts`](super::lifts::KnownLifts).
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub known_lifts: String,
     /// The clusters whose backups were restored into this one, directly or through others.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ancestors: Vec<Ancestor>,
@@ -246,8 +248,9 @@ pub struct RestoreParameters {
     /// The source cluster's floors of single tenants, such as `shop:1700000000000000000,ads:0`.
     #[serde(default)]
     pub tenant_floors: String,
-    /// The [`BackupSources::last_lift_unix_nano`] of the backup. The deletions that were lifted later still apply to its rows.
-    pub last_lift_unix_nano: Option<u64>,
+    /// The [`BackupSources::known_lifts`] of the backup. The other lifted deletions still apply to its rows; if this is
+    /// absent, none does.
+    pub known_lifts: Option<String>,
 }
 
 impl RestoreParameters {
@@ -265,7 +268,7 @@ impl RestoreParameters {
             shards: Some(segment.shards.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")),
             floor_unix_nano: source.floor(&segment.signal, None),
             tenant_floors: floors.collect(),
-            last_lift_unix_nano: Some(source.last_lift_unix_nano),
+            known_lifts: Some(source.known_lifts.clone()),
             ..self.with_layout(source, segment.min_time_unix_nano)
         }
     }

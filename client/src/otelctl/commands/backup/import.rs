@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::bail;
 use bytesize::ByteSize;
+use oteld_api::admin::lifts::KnownLifts;
 use oteld_api::admin::objects::ObjectState;
 use oteld_client::Client;
 
@@ -78,7 +79,7 @@ pub(super) async fn import(global: &GlobalOptions, options: &ImportArguments) ->
         // Unlike the files of a backup, objects can have rows in common. Stores merge those of different runs.
         parameters.run += object.name;
         // Nothing erases the private objects of a lost replica, so they can have the rows of lifted deletions.
-        parameters.last_lift_unix_nano = object.window.is_none().then_some(0);
+        parameters.known_lifts = object.window.is_none().then(|| KnownLifts::default().to_string());
         Upload { name: object.name.to_owned(), bytes: object.bytes, content, parameters }
     });
     let uploads = uploads.collect::<Vec<_>>();
