@@ -311,13 +311,24 @@ async fn deletion_and_its_lift_hold_through_a_chain_of_restores() {
     let (_second, b) = start("b", 2).await;
     b.expect_ctl(&format!("restore {backups}"), 0, &[]);
     b.expect_ctl(r#"delete logs {service_name="shop"}|="hat" --yes --wait"#, 0, &["erased"]);
+    let (standby, d) = start("d", 2).await;
+    d.expect_ctl(&format!("restore {backups} --backup {}", back_up(&b)), 0, &["restored deletion 1"]);
     let corrected = logs("shop", [(time, "price=10 item=hat".to_owned())]);
     b.send(&corrected, Way::HttpJson).await.unwrap_err();
+    b.expect_ctl("--tenant other delete lift 1", 1, &["belongs to tenant default"]);
     b.expect_ctl("delete lift --erased", 0, &["lifted deletion 1"]);
     b.store(&corrected, Way::HttpJson).await;
     b.expect_ctl(&format!("restore {backups} --backup {before}"), 0, &["skipped 1 deleted rows"]);
     assert_eq!(prices(&b).await, 11.0);
     let after = back_up(&b);
+
+    // A standby lifts the same deletion later than its source did.
+    d.expect_ctl(&format!("restore {backups} --backup {after}"), 2, &["otelctl delete lift 1"]);
+    d.expect_ctl("delete status --wait", 0, &["erased"]);
+    d.expect_ctl("delete lift 1", 0, &[]);
+    d.expect_ctl(&format!("restore {backups} --backup {after}"), 0, &[]);
+    assert_eq!(prices(&d).await, 11.0);
+    drop(standby);
 
     let (_third, c) = start("c", 4).await;
     c.expect_ctl(

@@ -84,8 +84,9 @@ async fn usage_matches_the_files_and_raising_a_limit_saves_the_data() {
     let announcement = "the size limit of tenant default will delete";
     front.expect_ctl("cluster status", 0, &[announcement]);
     assert!(cluster.files_with(announcement).contains("front"), "it is audited");
-    front.expect_ctl("retention size unlimited", 0, &["no size limit"]);
+    front.expect_ctl("retention size 1GiB", 0, &["will delete nothing"]);
     assert!(!front.expect_ctl("cluster status", 0, &[]).contains(announcement));
+    front.expect_ctl("retention size unlimited", 0, &["no size limit"]);
     until_days_remain(front, 4).await;
 
     until_within(2 * PATIENCE, "the query of the other front is known", async || {

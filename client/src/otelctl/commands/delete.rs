@@ -141,6 +141,9 @@ pub(crate) async fn run(
 
 /// Lifts the deletions `ids`, or all erased ones if there are none.
 async fn lift(client: &Client, global: &GlobalOptions, ids: &[u64]) -> Result<ExitCode, ClientError> {
+    if has_other_owner(client, global, ids).await? {
+        return Ok(ExitCode::from(EXIT_REFUSED));
+    }
     let mut ids = BTreeSet::from_iter(ids.iter().copied());
     if ids.is_empty() {
         let is_selected = |status: &DeletionStatus| {
@@ -154,6 +157,17 @@ async fn lift(client: &Client, global: &GlobalOptions, ids: &[u64]) -> Result<Ex
     let response = client.lift_deletions(&LiftDeletions { ids }).await?;
     print(global.output, &response, || response.message.clone());
     Ok(ExitCode::SUCCESS)
+}
+
+/// Returns whether a deletion or rule among `ids` belongs to another tenant than `--tenant`, and reports it.
+async fn has_other_owner(client: &Client, global: &GlobalOptions, ids: &[u64]) -> Result<bool, ClientError> {
+    let is_foreign =
+        |status: &DeletionStatus| ids.contains(&status.id) && !global.matches_tenant(Some(&status.tenant));
+    let foreign = client.deletions().await?.into_iter().find(is_foreign);
+    if let Some(DeletionStatus { id, tenant, .. }) = &foreign {
+        eprintln!("Nothing was changed: the id {id} belongs to tenant {tenant}.");
+    }
+    Ok(foreign.is_some())
 }
 
 /// Warns if the object store has objects of lost replicas, which no node erases. Returns whether there are none.
@@ -193,7 +207,12 @@ pub(crate) async fn rules(
         RuleCommand::List => {
             return show(client, global, false, |status| status.keep_seconds.is_some()).await;
         }
-        RuleCommand::Remove { id } => println!("{}", client.end_retention_rule(*id).await?.message),
+        RuleCommand::Remove { id } => {
+            if has_other_owner(client, global, &[*id]).await? {
+                return Ok(ExitCode::from(EXIT_REFUSED));
+            }
+            println!("{}", client.end_retention_rule(*id).await?.message);
+        }
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -189,7 +189,7 @@ pub(crate) async fn change_limit(
     &SizeArguments { size: SizeLimit(bytes_max), dry_run, yes }: &SizeArguments,
 ) -> Result<ExitCode, ClientError> {
     let tenant = global.tenant_or_default().to_owned();
-    let is_confirmed = yes || bytes_max.is_none() && !dry_run;
+    let is_confirmed = yes || !dry_run && is_raised(client, &tenant, bytes_max).await?;
     let request = ChangeSizeLimit { tenant, bytes_max, is_confirmed };
     let effect = client.change_size_limit(&request).await?;
     print(global.output, &effect, || describe(&request, &effect));
@@ -200,6 +200,13 @@ pub(crate) async fn change_limit(
         eprintln!("The limit was not set. Pass --yes to let it delete the oldest data permanently.");
     }
     Ok(ExitCode::from(EXIT_REFUSED))
+}
+
+/// Returns whether `bytes_max` removes or raises the limit of a tenant, which needs no confirmation.
+async fn is_raised(client: &Client, tenant: &str, bytes_max: Option<u64>) -> Result<bool, ClientError> {
+    let Some(bytes_max) = bytes_max else { return Ok(true) };
+    let mut own = client.retention().await?.into_iter().filter(|of| of.tenant.as_deref() == Some(tenant));
+    Ok(own.any(|of| of.bytes_max.is_some_and(|current| current < bytes_max)))
 }
 
 fn describe(request: &ChangeSizeLimit, effect: &SizeLimitEffect) -> String {
