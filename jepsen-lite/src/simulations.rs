@@ -16,6 +16,7 @@ use crate::sim::seed_line::SeedLine;
 #[derive(Clone, Debug, Default)]
 pub struct SeedOptions {
     pub kinds: Option<Vec<FaultKind>>,
+    pub is_burst: bool,
     pub scenario: Option<String>,
     pub only: Option<Only>,
     pub mutant: Option<String>,
@@ -35,6 +36,7 @@ impl SeedOptions {
         add("--only", self.only.as_ref().map(Only::to_string));
         add("--mutant", self.mutant.clone());
         add("--dir", self.dir.as_ref().map(|dir| dir.display().to_string()));
+        arguments.extend(self.is_burst.then(|| "--burst".to_owned()));
         arguments
     }
 }

@@ -27,6 +27,9 @@ struct Cli {
     /// Inject these kinds of faults [default: all that the simulator supports]
     #[arg(long, value_delimiter = ',')]
     faults: Option<Vec<FaultKind>>,
+    /// Inject one short burst of overlapping faults, instead of each kind in turn
+    #[arg(long, conflicts_with = "scenario")]
+    burst: bool,
     /// Run this scenario instead of a random fault schedule
     #[arg(long, value_parser = scenario)]
     scenario: Option<&'static Scenario>,
@@ -58,6 +61,7 @@ fn main() -> ExitCode {
     let options = SimOptions {
         seed: cli.seed,
         kinds: cli.faults.unwrap_or_else(|| KINDS.to_vec()),
+        is_burst: cli.burst,
         scenario: cli.scenario,
         only: cli.only,
         mutant: cli.mutant,

@@ -19,6 +19,9 @@ pub(crate) struct ReplayOptions {
     /// Inject these kinds of faults; must match the original run
     #[arg(long, value_delimiter = ',')]
     faults: Option<Vec<FaultKind>>,
+    /// Inject one short burst of overlapping faults, instead of each kind in turn
+    #[arg(long, conflicts_with = "scenario")]
+    burst: bool,
     /// Run this scripted fault scenario [default: with --mutant, the scenario that `jepsen-lite mutants`
     /// picks for that bug and seed]
     #[arg(long)]
@@ -46,6 +49,7 @@ pub(crate) fn replay(options: &ReplayOptions) -> Result<ExitCode> {
     };
     let seed_options = SeedOptions {
         kinds: options.faults.clone(),
+        is_burst: options.burst,
         scenario: options.scenario.clone().or_else(of_mutant),
         only: options.only.clone(),
         mutant: options.mutant.clone(),

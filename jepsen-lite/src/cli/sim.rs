@@ -27,6 +27,9 @@ pub(crate) struct SimOptions {
     /// Inject these comma-separated kinds of faults [default: all that the simulator supports]
     #[arg(long, value_delimiter = ',')]
     faults: Option<Vec<FaultKind>>,
+    /// Inject one short burst of overlapping faults, instead of each kind in turn
+    #[arg(long)]
+    burst: bool,
     /// Run every seed twice and compare the traces
     #[arg(long)]
     twice: bool,
@@ -45,7 +48,8 @@ pub(crate) fn sim(options: &SimOptions) -> Result<ExitCode> {
     let kinds = options.faults.clone().unwrap_or_else(|| KINDS.to_vec());
     possible(&kinds)?;
     let simulator = simulator()?;
-    let seed_options = SeedOptions { kinds: options.faults.clone(), ..SeedOptions::default() };
+    let seed_options =
+        SeedOptions { kinds: options.faults.clone(), is_burst: options.burst, ..SeedOptions::default() };
     let bar = progress(options.seeds.end - options.seeds.start);
     let mut totals = Totals::default();
     let run = |seed| {

@@ -23,6 +23,9 @@ pub const HEAL_MS: u64 = 180_000;
 /// time to verify that reads and writes work without a metadata leader (P10).
 const FIRST_LEADERLESS_MS: u64 = 9_000;
 
+/// The duration of a [`burst_schedule`].
+pub const BURST_MS: u64 = 6_000;
+
 const SPARSE_INTERVAL_MS: u64 = 180_000;
 
 /// A scheduled fault with its start time and duration.
@@ -168,9 +171,7 @@ pub fn schedule(
     to_ms: u64,
     replication_factor: u32,
 ) -> Vec<ScheduledFault> {
-    let kinds: BTreeSet<FaultKind> = kinds.iter().copied().collect();
-    let kinds: Vec<FaultKind> =
-        kinds.into_iter().filter(|kind| possible(*kind, topology, replication_factor).is_ok()).collect();
+    let kinds = possible_kinds(kinds, topology, replication_factor);
     let span_ms = to_ms.saturating_sub(from_ms);
     let mut plan = Plan {
         random: Random::from_seed(seed),
@@ -187,6 +188,38 @@ pub fn schedule(
         plan.at_random(&kinds, now_ms);
     }
     plan.faults
+}
+
+/// Generates overlapping faults of `kinds` for a simulation, within [`BURST_MS`] from `from_ms`. Unlike in a [`schedule`], a
+/// kind may occur in any combination, or not at all.
+pub fn burst_schedule(
+    seed: u64,
+    topology: &Topology,
+    kinds: &[FaultKind],
+    from_ms: u64,
+    replication_factor: u32,
+) -> Vec<ScheduledFault> {
+    let kinds = possible_kinds(kinds, topology, replication_factor);
+    let mut plan = Plan {
+        random: Random::from_seed(seed),
+        topology,
+        cuts: Cuts::Links,
+        may_lose_one: replication_factor >= 3,
+        wipe_is_due: false,
+        to_ms: from_ms + BURST_MS,
+        pace_ms: BURST_MS / 6,
+        faults: Vec::new(),
+    };
+    if !kinds.is_empty() {
+        plan.at_random(&kinds, from_ms);
+    }
+    plan.faults
+}
+
+/// Returns those of `kinds` that are [`possible`], sorted and without duplicates.
+fn possible_kinds(kinds: &[FaultKind], topology: &Topology, replication_factor: u32) -> Vec<FaultKind> {
+    let kinds = BTreeSet::from_iter(kinds.iter().copied());
+    kinds.into_iter().filter(|kind| possible(*kind, topology, replication_factor).is_ok()).collect()
 }
 
 /// Generates one fault every three minutes until `to_ms`, or more often if that is needed to use each of `kinds`. They

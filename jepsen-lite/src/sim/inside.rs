@@ -124,17 +124,20 @@ impl StoreInspector {
         let first = Window::of(START_UNIX_NANO);
         let windows = [first, Window(first.0 + 1)];
         let mut holders: BTreeMap<Shard, BTreeSet<ReplicaId>> = BTreeMap::new();
+        let mut unreadable = BTreeSet::new();
         for (shard, window) in entries.keys().flat_map(|shard| windows.map(|window| (*shard, window))) {
             for (replica, store) in &stores {
-                if let Ok(true) = store.has_part(signal, window, request, digest, shard).await {
-                    holders.entry(shard).or_default().insert(*replica);
+                match store.has_part(signal, window, request, digest, shard).await {
+                    Ok(true) => _ = holders.entry(shard).or_default().insert(*replica),
+                    Ok(false) => {}
+                    Err(_) => _ = unreadable.insert(*replica),
                 }
             }
         }
         let now = self.entries();
-        // The lookups take time, and fail on a store that is wiped meanwhile.
+        // The lookups take time, and fail on a store that is wiped meanwhile or cannot read its disk.
         let mut running = self.stores();
-        running.retain(|replica, _| stores.contains_key(replica));
+        running.retain(|replica, _| stores.contains_key(replica) && !unreadable.contains(replica));
         for (shard, held) in holders {
             let entry = &entries[&shard];
             // Different quorum rules apply if the shard is moving or moved during the check.
@@ -213,18 +216,19 @@ impl StoreInspector {
     }
 }
 
-/// Returns whether a tombstone of `store` selects every row of a part in the WAL of `peer`; `None` if that cannot be read.
-/// A segment without rows is removed together with its request ids (PROTOCOL, D2).
+/// Returns whether every row of a part in the WAL of `peer` has expired in `store`, or is selected by one of its tombstones;
+/// `None` if that cannot be read. A segment without rows is removed together with its request ids (PROTOCOL, D2).
 async fn is_deleted(store: &Store, peer: &Store, entry: &TailEntry) -> Option<bool> {
     let tombstones = store.pin().tombstones();
-    if tombstones.list.is_empty() {
-        return Some(false);
-    }
     let batch = peer.read_parts(&[entry.position]).await.ok()?.pop()?;
     let is_part = |part: &PartHeader| (part.request, part.shard) == (entry.request, entry.shard);
     let index = batch.parts().iter().position(is_part).expect("the batch has the requested part");
     let tenant = batch.parts()[index].tenant.clone();
     let rows = batch.decode(index).expect("the batch has its definitions");
+    let floor = store.floor(&tenant, entry.signal);
+    if (0..rows.len()).all(|row| rows.event_time_unix_nano(row) < floor) {
+        return Some(true);
+    }
     let count = rows.len() as u64;
     let mut scan = RowSet::default();
     scan.add(&tenant, entry.shard, rows);

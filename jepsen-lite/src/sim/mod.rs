@@ -40,7 +40,7 @@ use crate::history::file::HistoryWriter;
 use crate::history::recorder::{Outcome, Recorder};
 use crate::nemesis::fault::FaultKind;
 use crate::nemesis::partition::Cuts;
-use crate::nemesis::schedule::{Only, ScheduledFault, Step, schedule, steps};
+use crate::nemesis::schedule::{BURST_MS, Only, ScheduledFault, Step, burst_schedule, schedule, steps};
 use crate::simulations::SeedOptions;
 use crate::timeline::Timeline;
 use crate::workload::item::Run;
@@ -76,6 +76,8 @@ const CLIENT_EVIDENCE: [&str; 9] = [
 pub struct SimOptions {
     pub seed: u64,
     pub kinds: Vec<FaultKind>,
+    /// Whether the random faults are one short burst.
+    pub is_burst: bool,
     /// Scenario to run instead of a random fault schedule.
     pub scenario: Option<&'static Scenario>,
     /// Ids of the faults to inject, or `None` for all.
@@ -147,7 +149,8 @@ pub fn run_seed(options: &SimOptions, trace: &Trace) -> Result<SeedReport> {
             }
         }
     }
-    while now_ms(&world) < from_ms + FAULTS_MS && shared.borrow().failures.is_none() {
+    let to_ms = from_ms + if options.is_burst { BURST_MS } else { FAULTS_MS };
+    while now_ms(&world) < to_ms && shared.borrow().failures.is_none() {
         step(&mut world, &recorder)?;
     }
     trace.add("healing");
@@ -173,6 +176,9 @@ fn faults_of(options: &SimOptions, shape: &Shape, from_ms: u64) -> Vec<Scheduled
     let topology = &shape.topology;
     let all = match options.scenario {
         Some(scenario) => scenario.schedule(topology, seed, from_ms),
+        None if options.is_burst => {
+            burst_schedule(seed, topology, &options.kinds, from_ms, shape.replication_factor)
+        }
         None => {
             let to_ms = from_ms + FAULTS_MS;
             schedule(seed, topology, Cuts::Links, &options.kinds, from_ms, to_ms, shape.replication_factor)
@@ -204,10 +210,10 @@ fn now_ms(world: &World) -> u64 {
 }
 
 fn replay_command(options: &SimOptions) -> String {
-    let SimOptions { seed, kinds, scenario, only, mutant, .. } = options.clone();
+    let SimOptions { seed, kinds, is_burst, scenario, only, mutant, .. } = options.clone();
     let kinds = (kinds != KINDS).then_some(kinds);
     let scenario = scenario.map(|scenario| scenario.name.to_owned());
-    let arguments = SeedOptions { kinds, scenario, only, mutant, dir: None }.arguments();
+    let arguments = SeedOptions { kinds, is_burst, scenario, only, mutant, dir: None }.arguments();
     [format!("jepsen-lite replay --seed {seed}")].into_iter().chain(arguments).collect::<Vec<_>>().join(" ")
 }
 

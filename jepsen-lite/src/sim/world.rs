@@ -149,9 +149,11 @@ impl Shape {
         // Every tenth seed has several disjoint replica sets.
         let topology = if seed % 10 == 7 { Topology::new(9, 3, 2) } else { Topology::new(storage, meta, 2) };
         let shape = Shape::of(topology, 3);
+        // These seeds take several times as long. Their large rows must fill a memtable of the usual size.
+        if seed % 50 == 49 {
+            return shape.with_policies();
+        }
         let shape = if pick(&[0, 0, 0, 1]) == 1 { shape.kept_for_an_hour() } else { shape };
-        // These seeds take several times as long.
-        let shape = if seed % 50 == 49 { Shape::of(shape.topology, 3).with_policies() } else { shape };
         Shape {
             shards: pick(&[4, 8, 16]) as u32,
             memtable_bytes_max: pick(&[24 << 10, 96 << 10, 512 << 10]),

@@ -1,9 +1,9 @@
-//! Scenarios based on known failures of other storage systems.
+//! Scenarios based on known failures of other storage systems, and on random seeds that have failed.
 
 use super::Scenario;
 use super::shapes::*;
 use crate::history::evidence;
-use crate::nemesis::fault::{DiskHow, Fault, LinkHow, Shape as Cut};
+use crate::nemesis::fault::{DiskHow, DiskOp, Fault, LinkHow, Shape as Cut};
 
 pub(super) const KNOWN: &[Scenario] = &[
     Scenario {
@@ -285,6 +285,22 @@ pub(super) const KNOWN: &[Scenario] = &[
             }
         },
         proof: &[evidence::DISK_STRUCK, evidence::KILLED],
+    },
+    Scenario {
+        name: "reads-fail-while-a-replica-is-cut-off",
+        known_from: "a burst of random faults, in which the inspection of the stores took an error for a missing row",
+        what: "one replica is partitioned, and another one acknowledges writes but cannot read its disk",
+        shape: three,
+        faults: |script| {
+            for round in 0..3_usize {
+                let at_ms = 4_000 + 8_000 * round as u64;
+                let cut = script.both_ways(&script.node(round));
+                script.add(at_ms, 3_000, Fault::Partition { shape: Cut::Single, cut });
+                let how = DiskHow::Eio { on: DiskOp::Read };
+                script.add(at_ms + 500, 2_000, Fault::Disk { node: script.node((round + 1) % 3), how });
+            }
+        },
+        proof: &[evidence::DISK_STRUCK, evidence::HELD_BACK],
     },
     Scenario {
         name: "a-leader-that-was-deposed-answers",

@@ -91,12 +91,13 @@ pub(super) async fn beyond_limit(tenant: &Tenant<'_>) -> Result<(), LivenessFail
 
     client.change(SIZE_LIMIT_PATH, limit_request(tenant, Some(1))).await?;
     tenant.watch().await;
-    tenant.until_gone("the size limit has applied", |_| true).await
+    // After a catch-up, a segment may not count for an hour, which spares the newest windows. Any other one expires the oldest.
+    tenant.until_gone("the size limit has applied", |time| time < TODAY - (DAYS_AGO[3] - 1) * DAY).await
 }
 
 /// Fills the disk with the rows of `large`, which share their segments with those of `small`. A period must then free it.
 pub(super) async fn free_full_disk(small: &Tenant<'_>, large: &Tenant<'_>) -> Result<(), LivenessFailure> {
-    /// The disk counts as full after so many failed writes in a row, and as freed after four times as many successful ones.
+    /// The disk counts as full after so many failed writes in a row, and as freed after twice as many successful ones.
     const WRITES: u64 = 15;
 
     let client = large.client;
@@ -125,7 +126,7 @@ pub(super) async fn free_full_disk(small: &Tenant<'_>, large: &Tenant<'_>) -> Re
     large.set_policy(RETENTION_PATH, period_request(large), &EVERYTHING).await?;
     let deadline = Instant::now() + client.catch_up_max;
     let mut written = 0;
-    while written < 4 * WRITES {
+    while written < 2 * WRITES {
         if large.try_write(client.some_front(), &row(1, written)).await.is_some() {
             large.model.borrow_mut().set(&row(1, written), Presence::Required);
             written += 1;
