@@ -1,7 +1,8 @@
 //! Erasure: removes the last copies of deleted rows from a node, and tracks when none is left (ADR 54).
 //!
-//! Compaction and tiering rewrite the segments. After that, rows can remain in the WAL, in files that a reader has pinned, in
-//! objects that a purged copy has replaced or that no replica references, and in the block cache. Retention rules skip these steps.
+//! Compaction and tiering rewrite the segments. After that, rows can remain in the WAL, in files that a reader has pinned or
+//! a catch-up has received, in objects that a purged copy has replaced or that no replica references, and in the block
+//! cache. Retention rules skip these steps.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,7 +18,7 @@ use crate::engine::state::{ErasureCheckpoint, State};
 use crate::engine::{Engine, segments_dir};
 use crate::error::StoreError;
 use crate::manifest::Manifest;
-use crate::segment::paths::file_number;
+use crate::segment::paths::{file_number, is_from_peer};
 use crate::tiering::objects::failed;
 
 /// Rows that arrive after their deletion are flushed at most this often, in case many more follow.
@@ -183,11 +184,14 @@ impl Engine {
             .is_none_or(|now| !checkpoint.objects.get_or_init(|| now.clone()).is_disjoint(&now))
     }
 
-    /// Returns whether a segment file numbered below `next_segment` exists, but is not live. Blocking.
+    /// Returns whether a segment file numbered below `next_segment` exists but is not live, or a peer's segment awaits
+    /// its installation. Blocking.
     fn has_obsolete_files(&self, next_segment: u64) -> Result<bool, StoreError> {
         let listed = self.env.disk.list(&segments_dir(&self.options));
         let mut files = listed.map_err(|error| failed("list the segment directory", &error))?;
-        files.retain(|path| file_number(path).is_some_and(|number| number < next_segment));
+        files.retain(|path| {
+            is_from_peer(path) || file_number(path).is_some_and(|number| number < next_segment)
+        });
         let segments = self.state.lock().segments.clone();
         let live = foldhash::HashSet::from_iter(segments.0.iter().map(|segment| segment.path()));
         Ok(files.iter().any(|path| !live.contains(&**path)))

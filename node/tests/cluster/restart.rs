@@ -48,3 +48,14 @@ async fn data_survives_full_cluster_restart() {
     let lines = cluster.front(2).lines("kept", time..time + 2).await.unwrap();
     assert_eq!(lines, BTreeMap::from([("kept".to_owned(), 1), ("later".to_owned(), 1)]));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn segments_of_an_abandoned_catch_up_are_deleted_without_another_one() {
+    let mut cluster = Cluster::start().await;
+    cluster.storage[0].kill();
+    let left_over = cluster.storage[0].data_dir().join("store/segments/logs-1-1-0000000000000000.received");
+    std::fs::write(&left_over, "rows").unwrap();
+    cluster.storage[0].start();
+    until("the file is deleted", async || if left_over.exists() { Err("it exists".into()) } else { Ok(()) })
+        .await;
+}

@@ -13,7 +13,7 @@ use oteld_rpc::node::Refusal;
 use oteld_store::Store;
 use oteld_types::{LogPrefix, NodeId, ReplicaId};
 use parking_lot::{Mutex, RwLock};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
@@ -30,6 +30,9 @@ use crate::storage::replication::pacing::Pacer;
 /// Backoff after a failure to tail a peer.
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), RETRY_BACKOFF_MAX);
 const RETRY_BACKOFF_MAX: Duration = Duration::from_secs(2);
+
+/// The interval at which the cleanup of abandoned catch-ups checks whether another one may resume them.
+const CLEANUP_POLL: Duration = Duration::from_secs(1);
 
 /// Another replica of some of this store's shards.
 struct Peer {
@@ -63,6 +66,8 @@ pub struct Fetchers {
     catching_up: [tokio::sync::Mutex<()>; 2],
     /// Held while segments are received and installed.
     copying: tokio::sync::Mutex<()>,
+    /// Notified when a catch-up starts, because it may fail or be cancelled before it installs its segments.
+    catch_up_started: Notify,
     progress: catch_up::Progress,
     pacer: Pacer,
     /// Incremented when a cursor advances or shard membership changes, to wake waiters.
@@ -91,11 +96,13 @@ impl Fetchers {
             peers: RwLock::default(),
             catching_up: Default::default(),
             copying: tokio::sync::Mutex::default(),
+            catch_up_started: Notify::new(),
             progress: catch_up::Progress::default(),
             pacer,
             changes: watch::Sender::new(0),
             logged_behind: AtomicBool::new(true),
         });
+        fetchers.env.tasks.spawn(stop.clone().run_until_cancelled_owned(fetchers.clone().clean_up()));
         let following = fetchers.clone();
         fetchers.env.tasks.spawn(async move {
             stop.run_until_cancelled(following.follow()).await;
@@ -166,10 +173,27 @@ impl Fetchers {
         }
     }
 
-    fn is_another_behind(&self, group: &FetchGroup) -> bool {
+    /// Deletes the segments that abandoned catch-ups have received, once no group is behind and could still use them.
+    /// They may contain deleted rows, so erasure waits for this.
+    async fn clean_up(self: Arc<Self>) {
+        loop {
+            tokio::time::sleep(CLEANUP_POLL).await;
+            let Ok(copying) = self.copying.try_lock() else { continue };
+            if self.is_any_behind() {
+                continue;
+            }
+            let cleaned = self.store.retain_received(&[], &BTreeSet::new()).await;
+            drop(copying);
+            match cleaned {
+                Ok(()) => self.catch_up_started.notified().await,
+                Err(error) => debug!(%error, "cannot delete the segments of abandoned catch-ups; retrying"),
+            }
+        }
+    }
+
+    fn is_any_behind(&self) -> bool {
         let peers = self.peers.read();
-        let mut others = peers.values().flat_map(|peer| &peer.groups);
-        others.any(|other| !Arc::ptr_eq(&other.behind, &group.behind) && other.behind.load(Ordering::Relaxed))
+        peers.values().flat_map(|peer| &peer.groups).any(|group| group.behind.load(Ordering::Relaxed))
     }
 
     /// Throughput of the last segment transfer from a peer; `None` if none was measured.
@@ -385,19 +409,12 @@ impl Fetchers {
             is_joining: group.is_joining,
             copying: &self.copying,
         };
+        self.catch_up_started.notify_one();
         let outcome = catch_up.run().await;
         if let Err(error) = &outcome {
             warn!(peer = name, %error, "snapshot catch-up failed; retrying");
         }
-        outcome?;
-        if !self.is_another_behind(group)
-            && let Ok(_copying) = self.copying.try_lock()
-        {
-            // Delete segments left over from abandoned catch-ups.
-            let kept = self.store.retain_received(&[], &BTreeSet::new()).await;
-            kept.map_err(|error| FetchError::Append(error.to_string()))?;
-        }
-        Ok(Progress::More)
+        outcome.map(|()| Progress::More)
     }
 
     async fn learn_from(&self, refusal: &Refusal) {

@@ -41,3 +41,8 @@ pub(crate) const PARTIAL: &str = "part";
 pub(crate) fn is_received(path: &Path) -> bool {
     path.extension().is_some_and(|extension| extension == RECEIVED)
 }
+
+/// Returns whether `path` is all or part of a peer's segment that has not been installed.
+pub(crate) fn is_from_peer(path: &Path) -> bool {
+    path.extension().is_some_and(|extension| extension == RECEIVED || extension == PARTIAL)
+}

@@ -15,6 +15,7 @@ use oteld_store::{Floors, Store};
 
 use crate::purging::{bucket_has, expire_tenant};
 use crate::shared_objects::Replicas;
+use crate::snapshots::copy;
 use crate::tiering::{expire, tier};
 use crate::world::{Request, SHARDS, START, World};
 use crate::{deduplication, reads};
@@ -217,6 +218,29 @@ async fn erasure_waits_for_pinned_files_and_repeats_for_late_rows() {
         assert!(!disk_has(&world, "wal", "leaked") && !disk_has(&world, "segments", "leaked"));
         world.check(&store.pin());
     }
+}
+
+#[tokio::test]
+async fn erasure_waits_for_the_segments_of_an_abandoned_catch_up() {
+    let mut peer_world = World::new(7201);
+    let peer = peer_world.open().await;
+    let request = Request::sample(&peer_world.random, Signal::Logs, 20, START..START + Window::NANOS);
+    peer_world.append(&peer, &Request { tenant: Tenant::new("leaked"), ..request }).await;
+    let snapshot = peer.snapshot().await.unwrap();
+
+    let mut world = World::new(7202);
+    let store = world.open().await;
+    assert_eq!(copy(&snapshot, &snapshot.offers().unwrap(), &store).await.unwrap(), 1);
+    let mut tombstones = Tombstones::default();
+    add(&mut tombstones, "leaked", Signal::Logs, 1, ALL_TIME);
+    delete(&mut world, &store, &tombstones).await;
+    for _ in 0..4 {
+        store.erase().await.unwrap();
+    }
+    assert!(store.erasure_status().remnants[&1].has_copies && disk_has(&world, "segments", "leaked"));
+    store.retain_received(&[], &BTreeSet::new()).await.unwrap();
+    erase(&store).await;
+    assert!(!disk_has(&world, "segments", "leaked"));
 }
 
 #[tokio::test]
