@@ -13,7 +13,7 @@ use oteld_columnar::scan::{
     ColumnBatch, Deduplication, Flow, Order, PointProjection, Predicate, Projection, ScanError, ScanRequest,
     SeriesSamples,
 };
-use oteld_promql::{each_lane, is_cumulative};
+use oteld_promql::{concurrent_writers, is_cumulative};
 use oteld_query_foundation::leaf::Merge;
 use oteld_query_foundation::{LeafContext, QueryError, vectorized};
 use serde::{Deserialize, Serialize};
@@ -362,11 +362,7 @@ impl Examiner<'_> {
         let item = Item { resource, scope, time_unix_nano };
         let describe = || format!("the metric {:?}", truncated(&metric.name));
         self.examine(item, &describe)?;
-        let mut writers = 0;
-        each_lane(samples, self.context.budget, |_, _| {
-            writers += 1;
-            Ok(())
-        })?;
+        let writers = concurrent_writers(samples, self.context.budget)?;
         if writers > 1 {
             let example = format!("{writers} processes write the same series of {}", describe());
             self.report(item, Fault::CollidingWriters, &example, None)?;

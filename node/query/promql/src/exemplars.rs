@@ -12,9 +12,10 @@ use oteld_query_foundation::{LeafContext, Limits, QueryError};
 use serde::{Deserialize, Serialize};
 
 use super::index_selector::{ExemplarSelector, IndexSelector, auxiliary_labels, matches_as_written};
-use super::instants::millis;
 use super::labels::{Labels, Matchers};
 use super::leaf::{check_limit, scope};
+use super::model::MARGIN_MS;
+use super::model::instants::millis;
 use super::promotion::Promotion;
 use super::samples::{Names, Part};
 use super::{ExemplarsRequest, describe};
@@ -65,7 +66,8 @@ pub fn leaf(
     let selectors: Vec<Matchers> = selectors.iter().map(|m| Matchers::new(m)).collect::<Result<_, _>>()?;
     let mut all: BTreeMap<Labels, Vec<PromExemplar>> = BTreeMap::new();
     let promotion = Promotion::new(&context.limits.promoted_attributes);
-    let scope = scope(context, start_ms, end_ms);
+    // An exemplar arrives with the next point of its series.
+    let scope = scope(context, start_ms, end_ms.saturating_add(MARGIN_MS));
     let mut count = 0;
     let mut add = |found: SeriesSamples<'_>, selector: usize, is_auxiliary: bool| {
         let names = Names::of(&found.series.metric);

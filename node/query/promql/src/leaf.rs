@@ -13,19 +13,25 @@ use oteld_columnar::scan::{
 };
 use oteld_query_foundation::footprint::grow;
 use oteld_query_foundation::{LeafContext, QueryError, QueryErrorKind};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::families::{Families, Family};
-use super::ha_counters;
-use super::instants::millis;
 use super::labels::{LabelView, Labels, METRIC_NAME, Matchers};
+use super::model::doubts::{Doubt, keeps_decreasing, rollup_keeps_decreasing};
+use super::model::ha_counters;
+use super::model::instants::millis;
+use super::model::writers::Extent;
+use super::model::{Lane, each_lane, is_delta, with_margin};
 use super::promotion::Promotion;
 use super::rollup::{self, Access, Histories, History, RollupSpan};
 use super::samples::{PART_LABELS, Parts};
 use super::series_labels::{LabelReader, SeriesLabels, StoredLabels, stream_of};
 use super::streaming::{LabelHasher, PartialAggregate, StreamingAggregation};
 use super::translate::{TARGET_INFO, source_labels};
-use super::writers::{Extent, each_lane, mixed_writers_warning};
-use super::{LeafSeries, SamplesReply, SamplesRequest, Selector, describe, samples, target_info};
+use super::{
+    Fingerprints, LeafSeries, Run, SamplesReply, SamplesRequest, Selector, Windows, describe, samples,
+    target_info,
+};
 
 /// Reads or aggregates the samples of each selector.
 ///
@@ -36,19 +42,26 @@ pub fn leaf(
     SamplesRequest(selectors): &SamplesRequest,
 ) -> Result<SamplesReply, QueryError> {
     selectors.iter().for_each(|selector| context.budget.profile().describe(|| describe::samples(selector)));
-    let mut used = Usage::default();
-    let mut warnings = BTreeSet::new();
-    let mut sources = Sources::default();
+    let mut state = ReplyState::default();
     let mut selected = Vec::new();
     let mut aggregates = Vec::new();
-    let mut ended = Vec::new();
     for selector in selectors {
-        let (series, aggregate) =
-            select(context, selector, &mut used, &mut sources, &mut ended, &mut warnings)?;
+        let (series, aggregate) = select(context, selector, &mut state)?;
         selected.push(series);
         aggregates.extend(aggregate);
     }
-    Ok(SamplesReply { selected, warnings, sources: sources.labels, aggregates, ended })
+    let ReplyState { warnings, sources, ended, fingerprints, .. } = state;
+    Ok(SamplesReply { selected, warnings, sources: sources.labels, aggregates, ended, fingerprints })
+}
+
+/// The parts of a reply that its selectors share.
+#[derive(Default)]
+struct ReplyState {
+    used: Usage,
+    sources: Sources,
+    ended: Vec<(u64, i64)>,
+    fingerprints: Fingerprints,
+    warnings: BTreeSet<String>,
 }
 
 /// Running totals of the series and samples that a reply holds, for enforcing limits.
@@ -151,7 +164,7 @@ impl SelectSeries for ScanFilter<'_, '_> {
         let is_distribution = !metric.kind.is_scalar();
         let is_match = matcher.families.matches(metric);
         matcher.matched_distributions |= is_match && is_distribution;
-        let is_delta = samples::is_delta(metric.kind);
+        let is_delta = is_delta(metric.kind);
         matcher.matched_deltas |= is_match && is_delta;
         is_match && is_distribution == self.is_for_distributions && self.is_for_deltas != Some(!is_delta)
     }
@@ -173,9 +186,12 @@ impl SelectSeries for ScanFilter<'_, '_> {
 struct SeriesCollector<'a> {
     context: &'a LeafContext<'a>,
     selector: &'a Selector,
+    /// The samples that the current scan extracts. Running totals need earlier points than the selector's windows.
+    windows: Windows,
     used: &'a mut Usage,
     sources: &'a mut Sources,
     ended: &'a mut Vec<(u64, i64)>,
+    fingerprints: &'a mut Fingerprints,
     series: Vec<LeafSeries>,
     aggregation: Option<StreamingAggregation<'a>>,
     /// The number of the aggregation's series that `used` includes.
@@ -201,22 +217,14 @@ impl SeriesCollector<'_> {
     }
 
     /// Aggregates a series, or adds its samples to the reply. `samples` is a scratch buffer that the caller must
-    /// refill before reuse.
+    /// refill before reuse. It was extracted from `lane`, or else from rollups.
     fn add(
         &mut self,
         found: &Series,
         labels: &SeriesLabels<'_>,
-        writers: Extent,
+        lane: Option<&Lane<'_>>,
         samples: &mut LeafSeries,
     ) -> Result<(), QueryError> {
-        if self.selector.is_counter {
-            self.warnings.extend(mixed_writers_warning(
-                found,
-                labels.derived,
-                samples,
-                &self.selector.windows,
-            ));
-        }
         if let Some(aggregation) = &mut self.aggregation
             && aggregation.add(found, labels, samples)?
         {
@@ -226,39 +234,73 @@ impl SeriesCollector<'_> {
             return self.used.add(self.context, series, new * aggregation.aggregator.steps());
         }
         self.used.add(self.context, 1, samples.sample_count())?;
+        let stored_hash = labels.stored.identity_hash(self.selector.ends_old_versions);
+        let identity = labels.identity_hash(stored_hash, labels.derived.get(METRIC_NAME));
         let labels = labels.materialize();
         let budget = self.context.budget;
         let stream = stream_of(found);
         let source = self.sources.intern(found, budget)?;
-        budget.reserve(labels.bytes() + samples.heap_bytes())?;
+        let writers = lane.map_or(samples.writers, |lane| Extent::of(lane.writers));
+        let runs = lane.map_or(Vec::new(), Lane::runs);
+        budget.reserve(labels.bytes() + samples.heap_bytes() + runs.capacity() * size_of::<Run>())?;
         grow(&mut self.series, 1, budget)?;
-        self.series.push(LeafSeries { labels, stream, source, writers, ..samples.to_wire() });
+        self.series.push(LeafSeries { labels, stream, source, writers, identity, runs, ..samples.to_wire() });
         Ok(())
     }
 
-    /// Same as [`Self::add`], for samples that were extracted from the raw points `found`.
+    /// Same as [`Self::add`], for samples that were extracted from the raw points of `lane`.
     #[inline]
     fn add_raw(
         &mut self,
-        found: &SeriesSamples<'_>,
+        lane: &Lane<'_>,
         labels: &SeriesLabels<'_>,
-        writers: Extent,
         samples: &mut LeafSeries,
     ) -> Result<(), QueryError> {
-        if self.selector.access == Access::StartTime {
-            samples::use_start_times(found, samples);
+        self.warn(lane.doubts, labels.derived);
+        if self.selector.is_counter && samples.is_counter && keeps_decreasing(&lane.context, samples) {
+            self.warnings.insert(Doubt::MixedWriters.warning(labels.derived.get(METRIC_NAME)));
         }
-        self.add(found.series, labels, writers, samples)
+        if self.selector.access == Access::StartTime {
+            samples::use_start_times(&lane.points, samples);
+        }
+        self.add(lane.points.series, labels, Some(lane), samples)
     }
 
-    /// Adds the series derived from the rollups of a stored series, followed by its raw points if it has any.
+    /// Offers a counter without an instance id to the sample of fingerprints.
+    #[inline]
+    fn add_fingerprints(&mut self, lane: &Lane<'_>, labels: &StoredLabels<'_>, family: &str) {
+        let Some(hash) = (!lane.writers.is_empty()).then(|| labels.anonymous_hash()).flatten() else {
+            return;
+        };
+        for start in lane.recognizable_starts() {
+            let hash = xxh3_64_with_seed(family.as_bytes(), hash ^ start);
+            self.fingerprints.add(hash, stream_of(lane.points.series), lane.lifetime(), family);
+        }
+    }
+
+    /// Reports the doubts that affect the selector. `derived` has the metric name.
+    #[inline]
+    fn warn(&mut self, doubts: &[(i64, Doubt)], derived: &Labels) {
+        let range = self.windows.start_ms()..=self.windows.last_ms;
+        let mut reported = None;
+        for (time_ms, doubt) in doubts {
+            if range.contains(time_ms)
+                && doubt.affects(self.selector.is_counter)
+                && reported.replace(doubt) != Some(doubt)
+            {
+                self.warnings.insert(doubt.warning(derived.get(METRIC_NAME)));
+            }
+        }
+    }
+
+    /// Adds the series derived from the rollups of a stored series, followed by its raw points in a range, if it has any.
     fn add_history(
         &mut self,
         SeriesMatcher { families, labels, matchers, .. }: &mut SeriesMatcher<'_>,
         history: &History,
-        raw: Option<&SeriesSamples<'_>>,
+        raw: Option<(&SeriesSamples<'_>, &Range<u64>)>,
     ) -> Result<(), QueryError> {
-        let series = raw.map_or(&history.series, |raw| raw.series);
+        let series = raw.map_or(&history.series, |(raw, _)| raw.series);
         let Family { names: Some(names), without_buckets, .. } = families.of(&series.metric) else {
             return Ok(());
         };
@@ -268,16 +310,24 @@ impl SeriesCollector<'_> {
         let is_selected = |derived: &Labels| {
             series.metric.kind.is_scalar() || matches_part(matchers, &SeriesLabels { stored, derived })
         };
-        if let Some(raw) = raw.filter(|raw| samples::is_marker(raw, 0)) {
+        if let Some(raw) =
+            raw.and_then(|(raw, range)| raw.within(range)).filter(|raw| samples::is_marker(raw, 0))
+        {
             self.add_leading_marker(series, &stored, raw.times_unix_nano[0])?;
         }
         let memory = (self.context.budget, &mut scratch);
-        for (derived, mut samples) in history.read(names, raw, is_selected, self.selector, memory)? {
+        let read = history.read(names, raw, is_selected, self.selector, memory)?;
+        for (derived, mut samples) in read.series {
             if rollup::restrict(&mut samples, self.selector, &mut scratch)? {
                 self.warnings.insert(rollup::APPROXIMATE.to_owned());
             }
             if !samples.times.is_empty() {
-                self.add(series, &SeriesLabels { stored, derived: &derived }, samples.writers, &mut samples)?;
+                self.warn(&read.doubts, &derived);
+                let is_cumulative_counter = samples.is_counter && !samples.delta;
+                if self.selector.is_counter && is_cumulative_counter && rollup_keeps_decreasing(&samples) {
+                    self.warnings.insert(Doubt::MixedWriters.warning(derived.get(METRIC_NAME)));
+                }
+                self.add(series, &SeriesLabels { stored, derived: &derived }, None, &mut samples)?;
             }
         }
         Ok(())
@@ -287,10 +337,7 @@ impl SeriesCollector<'_> {
 fn select(
     context: &LeafContext<'_>,
     selector: &Selector,
-    used: &mut Usage,
-    sources: &mut Sources,
-    ended: &mut Vec<(u64, i64)>,
-    warnings: &mut BTreeSet<String>,
+    ReplyState { used, sources, ended, fingerprints, warnings }: &mut ReplyState,
 ) -> Result<(Vec<LeafSeries>, Option<PartialAggregate>), QueryError> {
     selector.aggregation.iter().try_for_each(|pushed| pushed.check(context.limits))?;
     let matchers = Matchers::new(&selector.matchers)?;
@@ -312,9 +359,11 @@ fn select(
     let mut selected = SeriesCollector {
         context,
         selector,
+        windows: selector.windows,
         used,
         sources,
         ended,
+        fingerprints,
         series,
         aggregation,
         aggregated_series: 0,
@@ -352,13 +401,17 @@ fn select_kind(
     let filter = |is_for_deltas| ScanFilter { matcher, is_for_distributions, is_for_deltas };
     let start_unix_nano = event_times(selector.windows.start_ms(), selector.windows.last_ms).start;
     let has_raw = || context.scan.retention_floor(Signal::Metrics, &context.tenant) <= start_unix_nano;
-    if selector.rollups.is_empty() || selector.access != Access::Latest || !has_raw() {
+    let Some(totals) = selector.totals.filter(|_| selector.rollups.is_empty() || has_raw()) else {
         return select_from(&selector.rollups, budget, &mut filter(None), selected);
-    }
-    // The value of a delta series is its total since the start of the lookback, which is not aligned.
+    };
     select_from(&selector.rollups, budget, &mut filter(Some(false)), selected)?;
-    let has_deltas = matcher.borrow().matched_deltas;
-    if has_deltas { select_from(&[], budget, &mut filter(Some(true)), selected) } else { Ok(()) }
+    // After a change of the shard count, these shards can have only the earlier points.
+    if matcher.borrow().matched_deltas || totals.is_shared(&selector.windows) {
+        selected.windows = totals.windows(&selector.windows);
+        select_from(&[], budget, &mut filter(Some(true)), selected)?;
+        selected.windows = selector.windows;
+    }
+    Ok(())
 }
 
 /// Reads the rollups in `spans`, and the later raw points, of the series that pass `filter`.
@@ -369,10 +422,10 @@ fn select_from(
     selected: &mut SeriesCollector<'_>,
 ) -> Result<(), QueryError> {
     let context = selected.context;
-    let selector = selected.selector;
+    let windows = selected.windows;
     let matcher = filter.matcher;
     let raw_after_ms = spans.last().map_or(i64::MIN, |span| span.time_ms().end - 1);
-    let mut scope = scope(context, selector.windows.start_ms().max(raw_after_ms), selector.windows.last_ms);
+    let mut scope = scope(context, windows.start_ms().max(raw_after_ms), windows.last_ms);
     Histories::each_batch(context, spans, budget, filter, &mut |histories, shards, filter| {
         scope.shards = shards;
         if !scope.time_unix_nano.is_empty() {
@@ -401,36 +454,34 @@ fn select_scalars(
     histories: &mut Histories<'_>,
     selected: &mut SeriesCollector<'_>,
 ) -> Result<(), QueryError> {
-    let windows = &selected.selector.windows;
+    let windows = selected.windows;
+    let range = &scope.time_unix_nano;
+    let scanned = ScanScope { time_unix_nano: with_margin(range), ..scope.clone() };
     let matcher = filter.matcher;
     let mut samples = LeafSeries::default();
     let is_counter = selected.selector.is_counter;
     let scan = selected.context.scan;
-    let scanned = selected.selector.with_ha_margin(scope);
     let mut add = |found: SeriesSamples<'_>| {
         let selection = select_ha_replicas(&found, is_counter, budget)?;
         let found = selection.as_ref().map_or(found, |selection| selection.samples());
-        let Some(found) = found.within(&scope.time_unix_nano) else { return Ok(()) };
+        let Some(points) = found.within(range) else { return Ok(()) };
         if is_counter && selection.is_some() {
-            selected.warnings.extend(ha_counters::failover_warning(&found));
+            selected.warnings.extend(ha_counters::failover_warning(&points));
         }
         if let Some(history) = histories.remove(found.series.id) {
-            return selected.add_history(&mut matcher.borrow_mut(), &history, Some(&found));
+            return selected.add_history(&mut matcher.borrow_mut(), &history, Some((&found, range)));
         }
         let SeriesMatcher { families, labels, .. } = &mut *matcher.borrow_mut();
         let stored = labels.of(found.series);
-        if samples::is_marker(&found, 0) {
-            selected.add_leading_marker(found.series, &stored, found.times_unix_nano[0])?;
+        if samples::is_marker(&points, 0) {
+            selected.add_leading_marker(found.series, &stored, points.times_unix_nano[0])?;
         }
         let labels = SeriesLabels { stored, derived: &families.of(&found.series.metric).name };
-        each_lane(&found, budget, |lane, writers| {
+        each_lane(&found, range, budget, |lane| {
             let mut scratch = budget.reservation();
-            samples::extract_scalars(lane, windows, &mut samples, &mut scratch)?;
-            if samples.times.is_empty() {
-                Ok(())
-            } else {
-                selected.add_raw(lane, &labels, Extent::of(writers), &mut samples)
-            }
+            selected.add_fingerprints(lane, &stored, labels.derived.get(METRIC_NAME));
+            samples::extract_scalars(lane, &windows, &mut samples, &mut scratch)?;
+            if samples.times.is_empty() { Ok(()) } else { selected.add_raw(lane, &labels, &mut samples) }
         })
     };
     let mut result = Ok(());
@@ -449,15 +500,18 @@ fn select_distributions(
     histories: &mut Histories<'_>,
     selected: &mut SeriesCollector<'_>,
 ) -> Result<(), QueryError> {
-    let windows = &selected.selector.windows;
+    let windows = selected.windows;
+    let range = &scope.time_unix_nano;
+    let scanned = ScanScope { time_unix_nano: with_margin(range), ..scope.clone() };
     let matcher = filter.matcher;
     let mut result = Ok(());
     let mut parts = Parts::default();
     let projection = matcher.borrow().families.projection();
-    selected.context.scan.samples(scope, budget, projection, filter, &mut |found| {
+    selected.context.scan.samples(&scanned, budget, projection, filter, &mut |found| {
+        let Some(points) = found.within(range) else { return ControlFlow::Continue(()) };
         let series = found.series;
         if let Some(history) = histories.remove(series.id) {
-            result = selected.add_history(&mut matcher.borrow_mut(), &history, Some(&found));
+            result = selected.add_history(&mut matcher.borrow_mut(), &history, Some((&found, range)));
             return flow(&result);
         }
         let SeriesMatcher { families, labels, matchers, .. } = &mut *matcher.borrow_mut();
@@ -468,15 +522,16 @@ fn select_distributions(
         selected.warnings.extend(without_buckets.as_deref().map(bucket_warning));
         let stored = labels.of(series);
         let is_selected = |derived: &Labels| matches_part(matchers, &SeriesLabels { stored, derived });
-        if samples::is_marker(&found, 0) {
-            result = selected.add_leading_marker(series, &stored, found.times_unix_nano[0]);
+        if samples::is_marker(&points, 0) {
+            result = selected.add_leading_marker(series, &stored, points.times_unix_nano[0]);
             flow(&result)?;
         }
-        result = each_lane(&found, budget, |lane, writers| {
+        result = each_lane(&found, range, budget, |lane| {
             let mut scratch = budget.reservation();
-            parts.extract(names, lane, is_selected, windows, &mut scratch)?;
+            selected.add_fingerprints(lane, &stored, &names.family);
+            parts.extract(names, lane, is_selected, &windows, &mut scratch)?;
             parts.selected().try_for_each(|(derived, samples)| {
-                selected.add_raw(lane, &SeriesLabels { stored, derived }, Extent::of(writers), samples)
+                selected.add_raw(lane, &SeriesLabels { stored, derived }, samples)
             })
         });
         flow(&result)

@@ -6,8 +6,7 @@
 //! computed on the storage nodes (module `push_down`).
 //!
 //! Differences from a Prometheus that receives the same metrics:
-//! - Streams that Prometheus would mix into one series stay separate (modules `identity` and `writers`).
-//! - Delta sums and histograms are queryable (module `merge`).
+//! - Senders that Prometheus would mix into one series stay separate, and deltas are queryable (module `model`).
 //! - Exponential histograms become native histograms, as in Prometheus, but also have `_count` and `_sum`
 //!   series. A query for their nonexistent classic buckets returns a warning.
 
@@ -19,15 +18,13 @@ mod evaluate;
 mod execution;
 pub mod exemplars;
 mod families;
-mod ha_counters;
-mod identity;
 mod index_selector;
-mod instants;
 pub mod labels;
 pub mod leaf;
 pub mod listing;
 mod merge;
 mod metadata;
+mod model;
 mod native;
 pub mod number;
 mod plan;
@@ -43,7 +40,6 @@ mod target_info;
 #[cfg(test)]
 mod tests;
 pub mod translate;
-mod writers;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -57,6 +53,11 @@ pub use execution::Execution;
 pub use exemplars::{ExemplarSeries, PromExemplar, merge_exemplars};
 pub use labels::{Labels, MatchOp, Matcher};
 pub use metadata::{Catalog, MetadataEntry, merge_catalogs};
+pub use model::deltas::Totals;
+pub use model::fingerprints::Fingerprints;
+pub use model::runs::Run;
+pub use model::writers::Extent;
+pub use model::{concurrent_writers, is_cumulative};
 pub use native::{NativeBucket, NativeHistogram};
 pub use oteld_query_foundation::timeline::Timeline;
 pub use plan::{LOOKBACK_MS, Plan};
@@ -67,8 +68,6 @@ pub use streaming::PartialAggregate;
 pub use syntax::{
     format_matchers, format_query, is_quick_to_plan, parse_selector, parse_selector_as_written, quoted,
 };
-pub use writers::Extent;
-pub use writers::{each_lane, is_cumulative};
 
 /// The time ranges from which a query needs samples: `(t - range_ms, t]` for each step `t` from `first_ms` to
 /// `last_ms`, in Unix milliseconds.
@@ -119,7 +118,7 @@ pub struct Selector {
     pub ends_old_versions: bool,
     /// Whether a function such as `rate` treats the samples as counters, directly or through a subquery.
     pub is_counter: bool,
-    /// Further matchers, which the front applies after it has merged the streams (module `identity`).
+    /// Further matchers, which the front applies after it has merged the streams (module `model`).
     pub deferred: Vec<Matcher>,
     /// An aggregation for storage nodes to compute instead of returning samples.
     pub aggregation: Option<PushedDown>,
@@ -127,6 +126,9 @@ pub struct Selector {
     pub access: Access,
     /// The time ranges to read from rollups, in ascending order. Raw points are read only after the last one.
     pub rollups: Vec<RollupSpan>,
+    /// Where the running totals of delta series begin; `None` if the query uses only their changes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub totals: Option<Totals>,
 }
 
 impl Selector {
@@ -191,6 +193,8 @@ pub struct SamplesReply {
     pub aggregates: Vec<PartialAggregate>,
     /// Stale markers that may end a series in another reply, as ([`LeafSeries::stream`], time in milliseconds).
     pub ended: Vec<(u64, i64)>,
+    #[serde(default, skip_serializing_if = "Fingerprints::is_empty")]
+    pub fingerprints: Fingerprints,
 }
 
 impl SamplesReply {
@@ -213,9 +217,18 @@ pub struct LeafSeries {
     pub stream: u64,
     /// Index of the series' resource and scope in the reply's `sources`.
     pub source: u32,
-    /// The processes that wrote the samples. A stream has several series at once if they overlap (module `writers`).
+    /// The processes that wrote the samples. A stream has several series at once if they overlap (module `model`).
     #[serde(default, skip_serializing_if = "Extent::is_unknown")]
     pub writers: Extent,
+    /// A hash of the labels that identify the sender; 0 if the series is not compared with other streams.
+    #[serde(default, rename = "id")]
+    pub identity: u64,
+    /// The periods in which the sender reported regularly. Empty if the samples are from rollups.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub runs: Vec<Run>,
+    /// Whether the values, or their running totals, decrease only at a reset.
+    #[serde(default, rename = "counter")]
+    pub is_counter: bool,
     /// Whether the values have delta temporality.
     pub delta: bool,
     /// Sample timestamps in milliseconds since the Unix epoch.
@@ -225,9 +238,11 @@ pub struct LeafSeries {
     pub values: Vec<f64>,
     /// The native histogram at each timestamp. Empty if all samples are floats.
     pub histograms: Histograms,
-    /// Times at which the counter started from zero. A data point's start time is listed if it is later than
-    /// the preceding sample.
+    /// The sorted times at which the counter started from zero. None is the time of a sample.
     pub births: Vec<i64>,
+    /// The sorted times of the samples of a delta series that only mark the start of a point's interval.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub marks: Vec<i64>,
     /// Compact encoding of the samples: all timestamps, then all values, as 8-byte little-endian words. Sent
     /// instead of `times` and `values` for stored series.
     pub packed: Bytes,
@@ -258,25 +273,38 @@ impl LeafSeries {
         self.values.clear();
         self.histograms.clear();
         self.births.clear();
+        self.marks.clear();
         self.omitted.clear();
     }
 
     /// Estimates the heap size of the labels and samples.
     fn heap_bytes(&self) -> usize {
-        let words = self.times.len() + self.values.len() + self.births.len() + self.histograms.len();
+        let words = self.times.len()
+            + self.values.len()
+            + self.births.len()
+            + self.marks.len()
+            + self.histograms.len();
         let histograms: usize = self.histograms.iter().flatten().map(|histogram| histogram.bytes()).sum();
         let omitted: usize = self.omitted.iter().map(OmittedSamples::bytes).sum();
         let unpacked = self.packed_omitted.len() / OmittedSamples::PACKED_BYTES * size_of::<OmittedSamples>();
-        self.labels.bytes() + 8 * words + self.packed.len() + histograms + omitted + unpacked
+        self.labels.bytes()
+            + 8 * words
+            + self.packed.len()
+            + size_of_val(&self.runs[..])
+            + histograms
+            + omitted
+            + unpacked
     }
 
-    /// Copies the samples into their wire form, leaving the labels, stream, source and writers unset.
+    /// Copies the samples into their wire form, leaving the labels, stream, source, writers, identity and runs unset.
     fn to_wire(&self) -> LeafSeries {
-        let LeafSeries { delta, histograms, births, omitted, .. } = self;
+        let LeafSeries { is_counter, delta, histograms, births, marks, omitted, .. } = self;
         let mut sent = LeafSeries {
+            is_counter: *is_counter,
             delta: *delta,
             histograms: histograms.clone(),
             births: births.clone(),
+            marks: marks.clone(),
             ..LeafSeries::default()
         };
         if histograms.is_empty() {

@@ -1,13 +1,8 @@
 //! Merges the storage nodes' series by label set on the front node.
 //!
-//! Concurrent OpenTelemetry streams first get distinguishing labels ([`super::identity`]). Streams that still
-//! have equal labels are consecutive and are merged by time. Duplicate timestamps are resolved independently
-//! of reply order: a value beats a stale marker, then the largest value wins.
-//!
-//! Delta-temporality points, including non-monotonic ones, are converted to a running total that starts from
-//! zero at the first point that the query reads. The absolute value is therefore meaningless; only changes
-//! matter. If there is no sample at a point's start time, the previous total is repeated there, so that an
-//! isolated delta has a slope.
+//! The [model](super::model) first decides which streams are one sender, and labels the others. Streams that still have
+//! equal labels are merged by time. Duplicate timestamps are resolved independently of reply order: a value beats a stale
+//! marker, then the largest value wins.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,9 +15,12 @@ use oteld_query_foundation::{Limits, QueryError};
 
 use super::labels::{Labels, Matchers};
 use super::leaf::check_limit;
+use super::model::deltas::{Totals, accumulate, restart_each_period};
+use super::model::doubts::Doubt;
+use super::model::{stream_label, streams};
 use super::native::NativeHistogram;
-use super::rollup::OmittedSamples;
-use super::{Histograms, LeafSeries, STALE, SamplesReply, Selector, identity, is_stale, target_info};
+use super::rollup::{Access, OmittedSamples};
+use super::{Fingerprints, Histograms, LeafSeries, STALE, SamplesReply, Selector, is_stale, target_info};
 
 /// Temporary memory per sample for interleaving several series by time.
 const INTERLEAVE_SAMPLE_BYTES: usize = 48;
@@ -33,12 +31,16 @@ pub(crate) struct Series {
     pub(crate) labels: Labels,
     /// Whether the values are running totals computed entirely from delta points.
     pub(crate) delta: bool,
+    /// Where these totals begin, if the query uses more than their changes.
+    pub(crate) totals: Option<Totals>,
     pub(crate) times: Vec<i64>,
     pub(crate) values: Vec<f64>,
     /// The native histogram of each sample. Empty if all samples are floats.
     pub(crate) histograms: Histograms,
     /// Sorted times at which the counter started from zero.
     pub(crate) births: Vec<i64>,
+    /// Sorted times of the samples that only mark the start of a delta. They count once that delta does.
+    pub(crate) marks: Vec<i64>,
     /// Summaries of the samples that rollups lack, sorted by time.
     pub(crate) omitted: Vec<OmittedSamples>,
     /// Whether this is a `target_info` series derived from a resource, and not a stored series.
@@ -52,17 +54,19 @@ pub(crate) struct Series {
 pub(crate) struct Samples<'a> {
     pub(crate) labels: &'a Labels,
     pub(crate) delta: bool,
+    pub(crate) totals: Option<Totals>,
     pub(crate) times: &'a [i64],
     pub(crate) values: &'a [f64],
     pub(crate) histograms: &'a [Option<Arc<NativeHistogram>>],
     pub(crate) births: &'a [i64],
+    pub(crate) marks: &'a [i64],
     pub(crate) omitted: &'a [OmittedSamples],
 }
 
 impl Series {
     pub(crate) fn samples(&self) -> Samples<'_> {
-        let Series { labels, delta, times, values, histograms, births, omitted, .. } = self;
-        Samples { labels, delta: *delta, times, values, histograms, births, omitted }
+        let Series { labels, delta, totals, times, values, histograms, births, marks, omitted, .. } = self;
+        Samples { labels, delta: *delta, totals: *totals, times, values, histograms, births, marks, omitted }
     }
 }
 
@@ -71,7 +75,7 @@ impl Series {
 pub(crate) struct MergedReplies {
     pub(crate) selected: Vec<Vec<Series>>,
     pub(crate) warnings: BTreeSet<String>,
-    /// Whether any streams with equal labels overlap in time.
+    /// Whether a part of the time range could have other labels.
     pub(crate) has_collisions: bool,
 }
 
@@ -88,11 +92,13 @@ pub(crate) fn merge(
     let mut slots: BTreeMap<Labels, u32> = BTreeMap::new();
     let mut samples = 0_usize;
     let mut markers = Vec::new();
-    for SamplesReply { selected, warnings: more, mut sources, ended, .. } in replies {
+    let mut fingerprints = Fingerprints::default();
+    for SamplesReply { selected, warnings: more, mut sources, ended, fingerprints: sample, .. } in replies {
         if selected.len() != selectors.len() {
             return Err(QueryError::wrong_reply());
         }
         warnings.extend(more);
+        fingerprints.merge(sample);
         memory.add(2 * size_of_val(&ended[..]))?;
         markers.extend(ended);
         // A synthesized `target_info` series has source 0, even if the reply lists no sources.
@@ -120,6 +126,7 @@ pub(crate) fn merge(
     }
     let mut sources = vec![Labels::default(); slots.len()];
     slots.into_iter().for_each(|(labels, slot)| sources[slot as usize] = labels);
+    warnings.extend(fingerprints.shared_counters().map(|name| Doubt::SharedStart.warning(name)));
     markers.sort_unstable();
     all.iter_mut().flatten().try_for_each(|series| insert_markers(series, &markers, memory))?;
     let mut merged = MergedReplies { warnings, ..MergedReplies::default() };
@@ -127,8 +134,18 @@ pub(crate) fn merge(
     let shared = Vec::from_iter(sources.iter().filter(|_| has_info).cloned().map(Arc::new));
     memory.add(shared.iter().map(|labels| size_of::<[Labels; 2]>() + labels.shallow_bytes()).sum())?;
     for (selector, mut series) in selectors.iter().zip(all) {
-        merged.has_collisions |= identity::disambiguate(&mut series, &sources, memory)?;
-        merged.selected.push(merge_selector(selector, series, &sources, &shared, memory)?);
+        let senders = streams::reconcile(&mut series, &sources, memory)?;
+        let doubts = senders.doubts.iter().filter(|(doubt, _)| doubt.affects(selector.is_counter));
+        merged.warnings.extend(doubts.map(|(doubt, name)| doubt.warning(name)));
+        merged.has_collisions |=
+            senders.is_range_dependent | stream_label::disambiguate(&mut series, &sources, memory)?;
+        // Range functions ignore the end of a series.
+        if matches!(selector.access, Access::Latest | Access::StartTime) {
+            for (index, time_ms) in senders.ends {
+                insert_marker(&mut series[index], time_ms, memory)?;
+            }
+        }
+        merged.selected.push(merge_selector(selector, series, &shared, memory)?);
     }
     Ok(merged)
 }
@@ -162,20 +179,14 @@ fn insert_marker(
     Ok(())
 }
 
-/// Sorts the series of one selector by labels and merges the series with equal labels. `shared_sources` is a
-/// copy of `sources` if the series must keep theirs, and otherwise empty.
+/// Sorts the series of one selector by labels and merges the series with equal labels. `shared_sources` has
+/// the resource and scope labels if the series must keep theirs, and is otherwise empty.
 fn merge_selector(
     selector: &Selector,
     mut all: Vec<LeafSeries>,
-    sources: &[Labels],
     shared_sources: &[Arc<Labels>],
     memory: &mut MemoryReservation<'_>,
 ) -> Result<Vec<Series>, QueryError> {
-    if selector.ends_old_versions {
-        for (index, time_ms) in identity::version_ends(&all, sources) {
-            insert_marker(&mut all[index], time_ms, memory)?;
-        }
-    }
     all.sort_by(|a, b| cancellable_cmp(&a.labels, &b.labels));
     let mut series = Vec::with_capacity(all.len());
     let mut all = all.into_iter().peekable();
@@ -189,7 +200,15 @@ fn merge_selector(
         let interleaved = parts.iter().filter(|_| parts.len() > 1).map(|part| part.times.len());
         let scratch = INTERLEAVE_SAMPLE_BYTES * interleaved.sum::<usize>();
         memory.resize(memory.bytes() + scratch + own.capacity() * size_of::<Arc<Labels>>())?;
-        series.push(Series { sources: own, ..merge_series(labels, parts, memory)? });
+        let mut merged =
+            Series { sources: own, totals: selector.totals, ..merge_series(labels, parts, memory)? };
+        if merged.delta && selector.totals.is_some() && selector.access == Access::EverySample {
+            let restarted = restart_each_period(&merged.samples());
+            memory.add(2 * restarted.heap_bytes())?;
+            let LeafSeries { times, values, histograms, .. } = restarted;
+            merged = Series { times, values, histograms, ..merged };
+        }
+        series.push(merged);
         memory.release(scratch);
     }
     if selector.whole_targets && !selector.is_for_info {
@@ -209,29 +228,45 @@ fn merge_series(
     parts: Vec<LeafSeries>,
     memory: &mut MemoryReservation<'_>,
 ) -> Result<Series, QueryError> {
-    let delta = parts.iter().all(|part| part.delta);
+    let delta = parts[0].delta;
     let is_synthesized = parts.iter().all(LeafSeries::is_synthesized);
     let mut births: Vec<i64> = parts.iter().flat_map(|part| part.births.iter().copied()).collect();
     births.sort_unstable();
-    let (deltas, mut cumulative): (Vec<_>, Vec<_>) = parts.into_iter().partition(|part| part.delta);
-    if !deltas.is_empty() {
-        cumulative.push(accumulate(by_time(deltas), memory)?);
-    }
-    let LeafSeries { mut times, mut values, histograms, omitted, .. } = by_time(cumulative);
+    let marks = merged_marks(&parts);
+    let merged = if delta { accumulate(by_time(parts), memory)? } else { by_time(parts) };
+    let LeafSeries { mut times, mut values, histograms, omitted, .. } = merged;
+    // A counter can restart at the very time of a point of another part, but a birth must follow that point.
+    births.iter_mut().for_each(|birth_ms| *birth_ms += i64::from(times.binary_search(birth_ms).is_ok()));
     if is_synthesized {
         target_info::keep_last_per_interval(&mut times, &mut values);
     }
     Ok(Series {
         labels,
         delta,
+        totals: None,
         times,
         values,
         histograms,
         births,
+        marks,
         omitted,
         is_synthesized,
         sources: Vec::new(),
     })
+}
+
+/// Returns the marks of `parts`, except those at which another part has a point.
+fn merged_marks(parts: &[LeafSeries]) -> Vec<i64> {
+    let mut marks = Vec::from_iter(parts.iter().flat_map(|part| part.marks.iter().copied()));
+    if parts.len() > 1 && !marks.is_empty() {
+        marks.sort_unstable();
+        let points = parts
+            .iter()
+            .flat_map(|part| part.times.iter().filter(|ms| part.marks.binary_search(ms).is_err()));
+        let shared = BTreeSet::from_iter(points.copied().filter(|ms| marks.binary_search(ms).is_ok()));
+        marks.retain(|ms| !shared.contains(ms));
+    }
+    marks
 }
 
 /// Merges series of the same temporality by timestamp. `parts` must not be empty.
@@ -290,41 +325,6 @@ fn preference(a: &SampleValue, b: &SampleValue) -> Ordering {
         (None, Some(_)) => Ordering::Greater,
         (None, None) => b.0.total_cmp(&a.0),
     })
-}
-
-/// Converts a delta series to running totals. A total has the buckets of all earlier histograms, so `memory`
-/// is charged for the growth.
-pub(crate) fn accumulate(
-    mut series: LeafSeries,
-    memory: &mut MemoryReservation<'_>,
-) -> Result<LeafSeries, QueryError> {
-    let mut sum = 0.0;
-    for value in series.values.iter_mut().filter(|value| !is_stale(**value)) {
-        sum += *value;
-        *value = sum;
-    }
-    let mut total: Option<NativeHistogram> = None;
-    for histogram in series.histograms.iter_mut().flatten() {
-        match &mut total {
-            Some(total) => total.add(histogram, 1.0),
-            None => total = Some((**histogram).clone()),
-        }
-        let total = total.as_ref().expect("it was set above");
-        memory.add(total.bytes().saturating_sub(histogram.bytes()))?;
-        *histogram = Arc::new(total.clone());
-    }
-    for omitted in &mut series.omitted {
-        if let Some(previous) =
-            series.times.partition_point(|time_ms| *time_ms < omitted.before_ms).checked_sub(1)
-        {
-            let histogram = series.histograms.get(previous).and_then(Option::as_deref);
-            let bytes = omitted.bytes();
-            omitted.add_to_each(series.values[previous], histogram);
-            memory.add(omitted.bytes().saturating_sub(bytes))?;
-        }
-    }
-    series.delta = false;
-    Ok(series)
 }
 
 #[cfg(test)]

@@ -10,6 +10,7 @@ use oteld_query_foundation::{Limits, QueryError};
 use super::ast::{Kind, Node, Range, Shift};
 use super::labels::Matcher;
 use super::leaf::event_times;
+use super::model::with_margin;
 use super::{SamplesRequest, Selector, Windows, planner, syntax};
 
 /// Default lookback delta of instant selectors; the same as in Prometheus.
@@ -78,7 +79,7 @@ impl Plan {
         let start_ms = self.selectors.iter().map(|selector| selector.windows.start_ms()).min()?;
         let end_ms = self.selectors.iter().map(|selector| selector.windows.last_ms).max()?;
         let text = format!("{} {text}", self.lookback_ms);
-        let time_unix_nano = event_times(start_ms, end_ms);
+        let time_unix_nano = with_margin(&event_times(start_ms, end_ms));
         Some(RangeQuery { signal: Signal::Metrics, text, steps: self.timeline, time_unix_nano })
     }
 

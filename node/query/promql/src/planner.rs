@@ -11,8 +11,10 @@ use super::ast::{
     RangeFunction, Shift, implied_labels,
 };
 use super::evaluate::constant;
-use super::identity::{STREAM_LABEL, VERSION_LABEL};
 use super::labels::{Labels, METRIC_NAME, MatchOp, Matcher, Matchers};
+use super::model::deltas::Totals;
+use super::model::stream_label::STREAM_LABEL;
+use super::model::streams::VERSION_LABEL;
 use super::plan::{Plan, Root, check_time};
 use super::push_down::{PushedDown, selector_of};
 use super::rollup::Access;
@@ -47,6 +49,7 @@ pub(super) fn plan(
         is_in_duration: false,
         is_in_info: false,
         is_in_counter: false,
+        is_in_subquery: false,
         is_in_aggregation: false,
         selectors: Vec::new(),
         aggregation_inputs: BTreeMap::new(),
@@ -56,7 +59,11 @@ pub(super) fn plan(
         Kind::Range => Root::Range(planner.range(expr, Access::EverySample, timeline)?),
         _ => Root::Node(planner.node(expr, timeline)?),
     };
-    let Planner { selectors, aggregation_inputs, is_range_dependent, .. } = planner;
+    let Planner { mut selectors, aggregation_inputs, is_range_dependent, .. } = planner;
+    if let Root::Range(Range::Select { selector, .. }) = root {
+        selectors[selector].totals = Some(Totals::new(&selectors[selector].windows, true));
+    }
+    Totals::share_origins(&mut selectors);
     Ok(Plan { root, selectors, aggregation_inputs, timeline, lookback_ms, instant, is_range_dependent })
 }
 
@@ -104,6 +111,7 @@ struct Planner<'a> {
     is_in_info: bool,
     /// Whether the current expression is part of a subquery whose result is treated as a counter.
     is_in_counter: bool,
+    is_in_subquery: bool,
     /// Whether the current expression is part of the input of an aggregation.
     is_in_aggregation: bool,
     selectors: Vec<Selector>,
@@ -221,7 +229,9 @@ impl Planner<'_> {
                 format!("a subquery has more than {SUBQUERY_STEPS_MAX} steps"),
             ));
         }
+        let was_in_subquery = std::mem::replace(&mut self.is_in_subquery, true);
         let expr = Box::new(self.node(&subquery.expr, inner)?);
+        self.is_in_subquery = was_in_subquery;
         Ok(Range::Subquery { expr, shift, range_ms, step_ms })
     }
 
@@ -282,6 +292,7 @@ impl Planner<'_> {
             aggregation: None,
             access,
             rollups: Vec::new(),
+            totals: (access == Access::Latest).then(|| Totals::new(&windows, !self.is_in_subquery)),
         }))
     }
 

@@ -21,11 +21,11 @@ use super::translate::{
     normalize_name,
 };
 
-const JOB_SLOT: usize = 0;
+pub(crate) const JOB_SLOT: usize = 0;
 const INSTANCE_SLOT: usize = 1;
 
 /// The number of labels that a resource contributes without promotion: `job` and `instance`.
-const TARGET_SLOTS: usize = 2;
+pub(crate) const TARGET_SLOTS: usize = 2;
 
 /// Returns whether a point attribute can contribute to `label`, either verbatim or translated. `label` can be
 /// the name as written in a query.
@@ -85,7 +85,7 @@ pub struct Promotion {
 #[derive(Debug)]
 pub(crate) struct ResourceLabels {
     values: Box<[Option<Arc<str>>]>,
-    has_own_instance: bool,
+    pub(crate) has_own_instance: bool,
 }
 
 impl ResourceLabels {

@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use oteld_columnar::model::metric::FLAG_NO_RECORDED_VALUE;
-use oteld_columnar::model::{Metric, MetricKind, SparseHistogram, Temporality};
+use oteld_columnar::model::{Metric, MetricKind, SparseHistogram};
 use oteld_columnar::scan::{HistogramRun, MemoryReservation, SeriesSamples, ValueRef};
 use oteld_query_foundation::QueryError;
 
-use super::instants::{Instant, Instants, millis};
 use super::labels::{Labels, METRIC_NAME, Matchers};
+use super::model::instants::{Instant, Instants, millis};
+use super::model::{Lane, is_delta};
 use super::native::NativeHistogram;
 use super::number::format_float;
 use super::translate::family_name;
@@ -117,16 +118,6 @@ pub fn series_names(metric: &Metric) -> Option<(String, Vec<String>)> {
     Names::of(metric).map(|names| (names.family.clone(), names.all()))
 }
 
-/// Returns whether the metric has delta temporality.
-pub(crate) fn is_delta(kind: MetricKind) -> bool {
-    match kind {
-        MetricKind::Sum { temporality, .. }
-        | MetricKind::Histogram { temporality }
-        | MetricKind::ExponentialHistogram { temporality } => temporality == Temporality::Delta,
-        MetricKind::Gauge | MetricKind::Summary => false,
-    }
-}
-
 /// Returns whether a point is a stale marker, which ends its series.
 pub(crate) fn is_marker(found: &SeriesSamples<'_>, row: usize) -> bool {
     found.flags[row] & FLAG_NO_RECORDED_VALUE != 0 || matches!(found.value(row), ValueRef::None)
@@ -173,7 +164,7 @@ pub(crate) fn parts_of(value: ValueRef<'_>, emit: &mut impl FnMut(Part, f64)) {
 }
 
 /// Returns whether a derived series is a counter: monotonic, and zero at its points' start time.
-fn is_counter(kind: MetricKind, part: Part) -> bool {
+pub(crate) fn is_counter(kind: MetricKind, part: Part) -> bool {
     match kind {
         MetricKind::Gauge => false,
         MetricKind::Sum { monotonic, .. } => monotonic,
@@ -182,21 +173,30 @@ fn is_counter(kind: MetricKind, part: Part) -> bool {
     }
 }
 
+/// Adds what the model has found out about `lane` to the samples of one of its derived series.
+#[inline]
+fn describe(series: &mut LeafSeries, lane: &Lane<'_>, part: Part, windows: &Windows) {
+    series.is_counter = is_counter(lane.points.series.metric.kind, part);
+    if series.is_counter {
+        series.births.extend(lane.births.iter().filter(|birth_ms| **birth_ms >= windows.start_ms()));
+    }
+}
+
 /// Extracts the samples of a gauge or sum into `series`, replacing its contents. See [`Parts::extract`].
 /// A remote-written series can also have native histograms, which are charged to `memory`.
 pub(crate) fn extract_scalars(
-    found: &SeriesSamples<'_>,
+    lane: &Lane<'_>,
     windows: &Windows,
     series: &mut LeafSeries,
     memory: &mut MemoryReservation<'_>,
 ) -> Result<(), QueryError> {
-    let kind = found.series.metric.kind;
-    series.reset(is_delta(kind));
-    let is_counter = is_counter(kind, Part::Value);
-    let mut instants = Instants::new(*found, windows, series.delta);
+    let found = &lane.points;
+    series.reset(is_delta(found.series.metric.kind));
+    describe(series, lane, Part::Value, windows);
+    let mut instants = Instants::new(lane, windows);
     let mut rows = found.rows();
     while let Some(row) = rows.next() {
-        let Some(Instant { time_ms, gap_ms, birth_ms }) = instants.at(row) else { continue };
+        let Some(Instant { time_ms, gap_ms }) = instants.at(row) else { continue };
         let value = match found.value(row) {
             ValueRef::Int(value) if !is_marker(found, row) => value as f64,
             ValueRef::Double(value) if !is_marker(found, row) => value,
@@ -213,9 +213,9 @@ pub(crate) fn extract_scalars(
         };
 
         if let Some(start_ms) = gap_ms {
+            series.marks.push(start_ms);
             push(series, start_ms, 0.0, None);
         }
-        series.births.extend(birth_ms.filter(|_| is_counter));
         push(series, time_ms, value, None);
 
         // Fast path: the following regular points need none of these checks and are copied in bulk.
@@ -292,15 +292,15 @@ impl Parts {
     pub(crate) fn extract(
         &mut self,
         names: &Arc<Names>,
-        found: &SeriesSamples<'_>,
+        lane: &Lane<'_>,
         is_selected: impl Fn(&Labels) -> bool,
         windows: &Windows,
         memory: &mut MemoryReservation<'_>,
     ) -> Result<(), QueryError> {
-        let delta = is_delta(names.kind);
-        self.reset(names, delta);
+        let found = &lane.points;
+        self.reset(names, is_delta(names.kind));
         let mut uncharged_bytes = 0;
-        let mut instants = Instants::new(*found, windows, delta);
+        let mut instants = Instants::new(lane, windows);
         let mut rows = found.rows();
         while let Some(row) = rows.next() {
             if uncharged_bytes > CHARGE_BATCH_BYTES {
@@ -327,6 +327,14 @@ impl Parts {
                 }
             }
         }
+        for PartSeries { part, samples, .. } in
+            self.series.iter_mut().filter(|of| !of.samples.times.is_empty())
+        {
+            if !lane.births.is_empty() {
+                memory.add(2 * size_of_val(lane.births))?;
+            }
+            describe(samples, lane, *part, windows);
+        }
         if memory.bytes() > REUSED_BYTES_MAX {
             self.names = None;
         }
@@ -338,7 +346,7 @@ impl Parts {
         &mut self,
         names: &Names,
         point: ValueRef<'_>,
-        &Instant { time_ms, gap_ms, birth_ms }: &Instant,
+        &Instant { time_ms, gap_ms }: &Instant,
         is_selected: impl Fn(&Labels) -> bool,
         memory: &mut MemoryReservation<'_>,
     ) -> Result<usize, QueryError> {
@@ -365,9 +373,10 @@ impl Parts {
                 let series = &mut found.samples;
                 uncharged_bytes += SAMPLE_BYTES + histogram.as_deref().map_or(0, NativeHistogram::bytes);
                 if let Some(start_ms) = gap_ms {
+                    uncharged_bytes += 2 * SAMPLE_BYTES;
+                    series.marks.push(start_ms);
                     push(series, start_ms, 0.0, histogram.as_deref().map(|h| Arc::new(h.emptied())));
                 }
-                series.births.extend(birth_ms.filter(|_| is_counter(names.kind, part)));
                 push(series, time_ms, value, histogram);
             }
         });
@@ -425,18 +434,18 @@ impl Parts {
     pub(crate) fn extract_owned(
         &mut self,
         names: &Arc<Names>,
-        found: &SeriesSamples<'_>,
+        lane: &Lane<'_>,
         is_selected: impl Fn(&Labels) -> bool,
         windows: &Windows,
         memory: &mut MemoryReservation<'_>,
     ) -> Result<Vec<(Part, LeafSeries)>, QueryError> {
         if names.kind.is_scalar() {
             let mut samples = LeafSeries::default();
-            memory.add(2 * SAMPLE_BYTES * found.rows().len())?;
-            extract_scalars(found, windows, &mut samples, memory)?;
+            memory.add(2 * SAMPLE_BYTES * lane.points.rows().len())?;
+            extract_scalars(lane, windows, &mut samples, memory)?;
             return Ok(Vec::from_iter((!samples.times.is_empty()).then_some((Part::Value, samples))));
         }
-        self.extract(names, found, is_selected, windows, memory)?;
+        self.extract(names, lane, is_selected, windows, memory)?;
         let series = self.series.iter_mut().filter(|part| !part.samples.times.is_empty());
         Ok(series.map(|part| (part.part, std::mem::take(&mut part.samples))).collect())
     }

@@ -9,10 +9,12 @@ use foldhash::{HashMap, HashMapExt};
 use oteld_columnar::model::{AnyValue, Resource, Series};
 use oteld_columnar::scan::SeriesPredicate;
 use oteld_query_foundation::text::value_text;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::index_selector::each_predicate;
 use super::labels::{LabelView, Labels, METRIC_NAME, Matchers};
-use super::promotion::{Naming, Promotion, ResourceLabels, shared_text};
+use super::model::streams::Identity;
+use super::promotion::{JOB_SLOT, Naming, Promotion, ResourceLabels, TARGET_SLOTS, shared_text};
 use super::samples::PART_LABELS;
 
 /// Capacity of a [`LabelReader`]'s caches, in resources plus labels of shapes. Full caches are cleared.
@@ -101,6 +103,35 @@ enum Value<'a> {
 }
 
 impl<'a> StoredLabels<'a> {
+    /// Hashes the labels that identify the sender, except `le` and `quantile`.
+    pub(crate) fn identity_hash(&self, ends_old_versions: bool) -> u64 {
+        let identity = Identity::of(self.series, self.resource.has_own_instance, ends_old_versions);
+        self.hash(|slot, name| slot < TARGET_SLOTS || identity.includes(name))
+    }
+
+    /// Hashes the job and the point attributes; `None` unless the resource has a job but no instance id.
+    pub(crate) fn anonymous_hash(&self) -> Option<u64> {
+        let is_anonymous = !self.resource.has_own_instance && self.resource.value(JOB_SLOT).is_some();
+        is_anonymous.then(|| self.hash(|slot, _| slot == JOB_SLOT))
+    }
+
+    /// Hashes the labels from point attributes, and those from the resource whose slot and name `includes` accepts.
+    #[inline]
+    fn hash(&self, includes: impl Fn(usize, &str) -> bool) -> u64 {
+        let mut hash = 0;
+        for label in &self.shape.labels {
+            let slot = label.resource.filter(|_| label.attributes.is_empty());
+            if slot.is_some_and(|slot| !includes(slot, &label.name)) || PART_LABELS.contains(&&*label.name) {
+                continue;
+            }
+            if let Some(value) = self.value(label) {
+                let seed = xxh3_64_with_seed(label.name.as_bytes(), hash);
+                hash = self.with_text(Some(value), |text| xxh3_64_with_seed(text.as_bytes(), seed));
+            }
+        }
+        hash
+    }
+
     /// Locates the value of a label; `None` if it is empty.
     #[inline]
     fn value(&self, label: &'a LabelSource) -> Option<Value<'a>> {
@@ -166,6 +197,14 @@ pub(crate) struct SeriesLabels<'a> {
     pub(crate) stored: StoredLabels<'a>,
     /// The metric name, and any `le` or `quantile`. They take precedence over the stored labels.
     pub(crate) derived: &'a Labels,
+}
+
+impl SeriesLabels<'_> {
+    /// Extends the [hash](StoredLabels::identity_hash) of the stored labels by `name`, `le` and `quantile`.
+    pub(crate) fn identity_hash(&self, stored_hash: u64, name: &str) -> u64 {
+        let extend = |hash, label| self.with(label, |value| xxh3_64_with_seed(value.as_bytes(), hash));
+        PART_LABELS.into_iter().fold(xxh3_64_with_seed(name.as_bytes(), stored_hash), extend)
+    }
 }
 
 impl LabelView for SeriesLabels<'_> {

@@ -1,6 +1,6 @@
 //! Computes a pushed-down aggregation on a storage node, one series at a time.
 //!
-//! A series can be aggregated on its own only if no other stream has the same labels ([`super::identity`]).
+//! A series can be aggregated on its own only if no other stream has the same identity ([`super::model::streams`]).
 //! The storage node cannot know that, so it reports a 64-bit hash of each aggregated series' labels. The front
 //! requests raw samples for the hashes that occur more than once.
 
@@ -10,13 +10,10 @@ use oteld_columnar::scan::ScanBudget;
 use oteld_query_foundation::QueryError;
 use oteld_query_foundation::footprint::grow;
 use serde::{Deserialize, Serialize};
-use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::evaluate::{Aggregator, Annotations, Group, SeriesEvaluator};
-use super::identity::VERSION_LABEL;
-use super::labels::{LabelView, METRIC_NAME, Matchers};
+use super::labels::{METRIC_NAME, Matchers};
 use super::push_down::PushedDown;
-use super::samples::PART_LABELS;
 use super::series_labels::{SeriesLabels, StoredLabels};
 use super::translate::TARGET_INFO;
 use super::{LeafSeries, Selector};
@@ -71,14 +68,7 @@ impl<'a> LabelHasher<'a> {
 
     /// Hashes the labels that all series derived from a stored series share.
     fn shared_hash(&self, labels: &StoredLabels<'_>) -> u64 {
-        let mut hash = 0;
-        labels.each(|name, value| {
-            let is_ignored = PART_LABELS.contains(&name) || (self.ignores_version && name == VERSION_LABEL);
-            if !is_ignored {
-                hash = xxh3_64_with_seed(value.as_bytes(), xxh3_64_with_seed(name.as_bytes(), hash));
-            }
-        });
-        hash
+        labels.identity_hash(self.ignores_version)
     }
 
     fn hash(&self, shared_hash: u64, labels: &SeriesLabels<'_>) -> u64 {
@@ -86,10 +76,7 @@ impl<'a> LabelHasher<'a> {
         if name == TARGET_INFO {
             return TARGET_INFO_HASH;
         }
-        let mut hash = xxh3_64_with_seed(if self.keeps_name { name.as_bytes() } else { b"" }, shared_hash);
-        for label in PART_LABELS {
-            hash = labels.with(label, |value| xxh3_64_with_seed(value.as_bytes(), hash));
-        }
+        let hash = labels.identity_hash(shared_hash, if self.keeps_name { name } else { "" });
         (shared_hash & PREFIX_MASK) | (hash & !PREFIX_MASK)
     }
 
@@ -132,7 +119,7 @@ impl<'a> StreamingAggregation<'a> {
             hasher,
             last: None,
             deferred: Matchers::new(&selector.deferred)?,
-            evaluator: SeriesEvaluator::new(hasher.pushed, selector.windows.range_ms, budget)?,
+            evaluator: SeriesEvaluator::new(hasher.pushed, selector, budget)?,
             aggregator: Aggregator::new(hasher.pushed),
             hashes: Vec::new(),
             partial: PartialAggregate::default(),

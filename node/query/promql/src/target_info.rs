@@ -12,9 +12,10 @@ use super::index_selector::ResourceSelector;
 use super::labels::{Labels, METRIC_NAME, Matchers};
 use super::leaf::check_limit;
 use super::merge::Series;
+use super::model::instants::millis;
 use super::promotion::Promotion;
 use super::translate::{INSTANCE, JOB, target_info_labels};
-use super::{LeafSeries, STALE, Selector, instants};
+use super::{LeafSeries, STALE, Selector};
 
 /// `target_info` has one sample per interval of this length in which its resource reported data.
 const STEP_MS: i64 = 15_000;
@@ -54,7 +55,7 @@ pub(crate) fn leaf(
                 BTreeMap::new()
             });
             let before = times.len();
-            for time_ms in found.times_unix_nano.iter().copied().map(instants::millis) {
+            for time_ms in found.times_unix_nano.iter().copied().map(millis) {
                 if windows.contains(time_ms) {
                     let latest = times.entry(time_ms.div_euclid(STEP_MS)).or_insert(time_ms);
                     *latest = time_ms.max(*latest);

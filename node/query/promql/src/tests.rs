@@ -13,9 +13,9 @@ use oteld_env::Random;
 use oteld_query_foundation::Limits;
 use oteld_query_testing::{SHARDS, START, TestStore, attributes, expand, pick};
 
-use super::instants::millis;
 use super::labels::Matchers;
 use super::metadata::CatalogBuilder;
+use super::model::instants::millis;
 use super::promotion::Promotion;
 use super::samples::{Names, parts_of};
 use super::translate::{TARGET_INFO, target_info_labels};
@@ -216,6 +216,7 @@ async fn selections_equal_the_model() {
         let request = SamplesRequest(vec![Selector {
             access: Default::default(),
             rollups: Vec::new(),
+            totals: None,
             matchers: selectors.remove(0),
             windows: Windows::whole(start_ms, end_ms),
             whole_targets: false,

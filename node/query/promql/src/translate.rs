@@ -283,7 +283,7 @@ pub fn job(resource: &Resource) -> Option<String> {
     })
 }
 
-pub(super) fn has_own_instance(resource: &Resource) -> bool {
+pub(crate) fn has_own_instance(resource: &Resource) -> bool {
     resource.attributes.get(SERVICE_INSTANCE).is_some()
 }
 

@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use itertools::{EitherOrBoth, Itertools};
 use oteld_columnar::ByteCache;
 use oteld_columnar::model::{Signal, Tenant, Window};
-use oteld_columnar::scan::{HA_REACH_NANOS_MAX, ScanBudget, SourceVersion};
+use oteld_columnar::scan::{ScanBudget, SourceVersion};
 use oteld_query_foundation::QueryError;
 use oteld_query_foundation::timeline::{RangeQuery, Timeline};
 use oteld_query_foundation::versions::SourceVersions;
@@ -60,12 +60,9 @@ impl Entry {
         }
         let changed = self.versions.symmetric_difference(versions);
         let mut changed = changed.filter(|source| source.last_unix_nano >= query.time_unix_nano.start);
-        // A point of a preferred HA replica also hides earlier points.
-        let reach = if query.signal == Signal::Metrics { HA_REACH_NANOS_MAX } else { 0 };
         // Versions are sorted by their first time.
-        let unchanged_ms = changed
-            .next()
-            .map_or(i64::MAX, |source| last_step_before(query, source.first_unix_nano.saturating_sub(reach)));
+        let unchanged_ms =
+            changed.next().map_or(i64::MAX, |source| last_step_before(query, source.first_unix_nano));
         Timeline { end_ms: self.steps.end_ms.min(unchanged_ms), ..query.steps }.steps()
     }
 }

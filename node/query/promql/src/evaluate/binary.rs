@@ -7,7 +7,7 @@ use oteld_env::cancellation_point;
 use oteld_query_foundation::QueryError;
 
 use super::super::ast::{Matching, Operator};
-use super::super::identity::{STREAM_LABEL, is_lane};
+use super::super::model::stream_label::{STREAM_LABEL, is_lane};
 use super::super::native::Layouts;
 use super::matching::{matched, set};
 use super::trim::trim;

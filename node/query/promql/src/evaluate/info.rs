@@ -8,9 +8,9 @@ use oteld_env::cancellation_point;
 use oteld_query_foundation::QueryError;
 
 use super::super::ast::{InfoLabels, Node, Shift};
-use super::super::identity::STREAM_LABEL;
 use super::super::labels::{Labels, METRIC_NAME, Matchers};
 use super::super::merge::Series;
+use super::super::model::stream_label::STREAM_LABEL;
 use super::super::translate::{INSTANCE, JOB};
 use super::{Column, Evaluator, Timeline, merge_duplicates};
 

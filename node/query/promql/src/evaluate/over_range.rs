@@ -87,6 +87,15 @@ fn check_factors(factors: [&[f64]; 2]) -> Result<(), QueryError> {
     Ok(())
 }
 
+/// Returns whether adding a constant to all samples changes the result of a function.
+fn depends_on_level(function: RangeFunction) -> bool {
+    use RangeFunction::*;
+    matches!(
+        function,
+        Avg | Min | Max | Sum | Quantile | First | Last | PredictLinear | DoubleExponentialSmoothing
+    )
+}
+
 /// A call of a range function.
 pub(super) struct RangeCall<'a> {
     pub(super) function: RangeFunction,
@@ -130,6 +139,10 @@ impl RangeCall<'_> {
         memory: &mut MemoryReservation<'_>,
     ) -> Result<(), QueryError> {
         notes.is_range_dependent |= series.delta;
+        if series.delta && depends_on_level(self.function) {
+            let name = series.labels.get(METRIC_NAME);
+            notes.warn(&format!("{name:?} is sent as deltas, so this function sees totals since an arbitrary time: use `increase` or `rate`"), self.at);
+        }
         values.reserve_exact(when.steps());
         if series.histograms.is_empty() && self.extension.is_none() {
             // These functions cost less than passing them a window, so they are inlined into loops of their own.

@@ -5,11 +5,12 @@ use oteld_env::cancellation_point;
 use oteld_query_foundation::QueryError;
 use serde::{Deserialize, Serialize};
 
-use super::super::LeafSeries;
 use super::super::ast::{Node, Operator};
 use super::super::labels::{Labels, METRIC_NAME};
-use super::super::merge::{Samples, accumulate};
+use super::super::merge::Samples;
+use super::super::model::deltas::{Totals, accumulate};
 use super::super::push_down::PushedDown;
+use super::super::{LeafSeries, Selector};
 use super::functions::{at_least, at_most, clamp, date, math, of_scalars, round};
 use super::{Annotations, Findings, Sample, binary, native, over_range, select};
 
@@ -89,6 +90,7 @@ pub(crate) struct SeriesEvaluator<'a> {
     pushed: &'a PushedDown,
     /// The function's range, or the lookback delta of an instant selector.
     range_ms: i64,
+    totals: Option<Totals>,
     /// The range function's argument at each step; empty if it takes none.
     arguments: Vec<f64>,
     operations: Vec<Operation>,
@@ -102,7 +104,7 @@ pub(crate) struct SeriesEvaluator<'a> {
 impl<'a> SeriesEvaluator<'a> {
     pub(crate) fn new(
         pushed: &'a PushedDown,
-        range_ms: i64,
+        selector: &Selector,
         budget: &'a ScanBudget,
     ) -> Result<Self, QueryError> {
         let operations = pushed.stages.iter().map(|stage| {
@@ -110,7 +112,8 @@ impl<'a> SeriesEvaluator<'a> {
         });
         Ok(SeriesEvaluator {
             pushed,
-            range_ms,
+            range_ms: selector.windows.range_ms,
+            totals: selector.totals,
             arguments: pushed.argument.map_or(Vec::new(), |argument| vec![argument; pushed.timeline.steps()]),
             operations: operations.collect::<Result<_, _>>()?,
             values: Vec::new(),
@@ -133,8 +136,9 @@ impl<'a> SeriesEvaluator<'a> {
         if delta {
             *series = accumulate(std::mem::take(series), &mut self.scratch)?;
         }
-        let LeafSeries { times, values, histograms, births, omitted, .. } = &*series;
-        let samples = Samples { labels, delta, times, values, histograms, births, omitted };
+        let LeafSeries { times, values, histograms, births, marks, omitted, .. } = &*series;
+        let samples =
+            Samples { labels, delta, totals: self.totals, times, values, histograms, births, marks, omitted };
         let PushedDown { function, shift, timeline, extension, positions, .. } = self.pushed;
         if let Some(function) = *function {
             let series = select::without_stale(samples).for_function(function);

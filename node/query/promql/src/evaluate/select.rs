@@ -11,6 +11,7 @@ use oteld_query_foundation::labels::{Labels, cancellable_cmp};
 use super::super::Windows;
 use super::super::ast::{Range, RangeFunction, Shift};
 use super::super::merge::Samples;
+use super::super::model::deltas::total_since;
 use super::super::native::NativeHistogram;
 use super::super::rollup::OmittedSamples;
 use super::extended::ExtendedRange;
@@ -65,8 +66,12 @@ pub(super) fn latest_samples<'a>(
     shift: Shift,
     when: &'a Timeline,
 ) -> impl ExactSizeIterator<Item = Option<Sample>> + 'a {
-    latest(series, lookback_ms, shift, when).map(move |at| {
+    let totals = series.totals.filter(|_| series.delta);
+    latest(series, lookback_ms, shift, when).enumerate().map(move |(step, at)| {
         let at = at?;
+        if let Some(origin_ms) = totals.and_then(|totals| totals.origin_ms(shift.apply(when.at(step)))) {
+            return Some(total_since(&series, at, origin_ms));
+        }
         let histogram = series.histograms.get(at).and_then(Option::clone);
         Some(histogram.map_or(Sample::Float(series.values[at]), Sample::Histogram))
     })
@@ -83,9 +88,18 @@ fn latest<'a>(
     (0..when.steps()).map(move |step| {
         let time_ms = shift.apply(when.at(step));
         after = skip_while(series.times, after, |sample_ms| sample_ms <= time_ms);
-        let at = after.checked_sub(1)?;
+        let at = without_last_marks(series.times, series.marks, after).checked_sub(1)?;
         (series.times[at] > time_ms - lookback_ms && !is_stale(series.values[at])).then_some(at)
     })
+}
+
+/// Returns the end of the samples before `end`, without the marks of deltas that come later.
+#[inline(always)]
+fn without_last_marks(times: &[i64], marks: &[i64], mut end: usize) -> usize {
+    while !marks.is_empty() && end > 0 && marks.binary_search(&times[end - 1]).is_ok() {
+        end -= 1;
+    }
+    end
 }
 
 /// Returns the first index from `start` whose element fails `predicate`. Consecutive steps move by few samples, and a
@@ -111,6 +125,8 @@ pub(super) struct RangeSeries<'a> {
     pub(super) births: Cow<'a, [i64]>,
     /// Summaries of the samples that rollups lack, sorted by time. No window ends among the samples of one.
     omitted: &'a [OmittedSamples],
+    /// Sorted times of the samples that only mark the start of a delta.
+    marks: &'a [i64],
     /// Sorted indexes of the samples that follow a counter reset. Precomputed because windows overlap, but only
     /// by [`RangeSeries::for_function`].
     restarts: Vec<usize>,
@@ -224,7 +240,17 @@ impl<'a> RangeSeries<'a> {
         delta: bool,
         births: Cow<'a, [i64]>,
     ) -> Self {
-        RangeSeries { labels, times, values, histograms, delta, births, omitted: &[], restarts: Vec::new() }
+        RangeSeries {
+            labels,
+            times,
+            values,
+            histograms,
+            delta,
+            births,
+            omitted: &[],
+            marks: &[],
+            restarts: Vec::new(),
+        }
     }
 
     /// Finds the counter resets if `function` needs them. Half of a gauge's samples can look like one.
@@ -273,6 +299,7 @@ impl WindowCursor {
         let first = skip_while(times, self.samples.0, |time_ms| time_ms <= start_ms);
         let after = skip_while(times, self.samples.1, |time_ms| time_ms <= end_ms);
         self.samples = (first, after);
+        let after = without_last_marks(times, series.marks, after);
         cancellation_point();
         if first >= after {
             return None;
@@ -442,6 +469,7 @@ pub(super) fn without_stale(series: Samples<'_>) -> RangeSeries<'_> {
     let births = Cow::Borrowed(series.births);
     RangeSeries {
         omitted: series.omitted,
+        marks: series.marks,
         ..RangeSeries::new(labels, samples, histograms, series.delta, births)
     }
 }

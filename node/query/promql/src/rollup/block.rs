@@ -8,9 +8,9 @@ use oteld_columnar::column::{
 use oteld_columnar::model::{Resolution, SparseHistogram};
 
 use super::super::LeafSeries;
+use super::super::model::writers::Writer;
 use super::super::native::{Buckets, NativeHistogram};
 use super::super::samples::Part;
-use super::super::writers::Writer;
 use super::downsample::OMITTED_MIN;
 use super::{Access, OmittedSamples};
 

@@ -18,16 +18,16 @@ use oteld_query_foundation::{LeafContext, QueryError, QueryErrorKind};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::super::ha_counters::looks_like_counter;
-use super::super::instants::millis;
+use super::super::model::ha_counters::looks_like_counter;
+use super::super::model::instants::millis;
+use super::super::model::{each_lane, with_margin};
 use super::super::samples::{Names, Part, Parts, is_marker};
-use super::super::writers::each_lane;
 use super::super::{LeafSeries, Windows};
 use super::block::{self, Header};
 use super::coverage::deletion_digest;
 use super::downsample::downsample;
 use super::envelope::{self, Generation};
-use super::{Day, HA_MARGIN_NANOS, rollup_tenant, time_unix_nano};
+use super::{Day, rollup_tenant, time_unix_nano};
 
 /// A larger reply fails with a limit error, and the front divides the request.
 const REPLY_BYTES_MAX: usize = 32 << 20;
@@ -147,9 +147,7 @@ pub fn build(context: &LeafContext<'_>, request: &BuildRequest) -> Result<NewBlo
     };
     let mut result = Ok(());
     let mut slice = Slice { request, owner: None };
-    let Range { start, end } = scope.time_unix_nano;
-    let time_unix_nano = start.saturating_sub(HA_MARGIN_NANOS)..end.saturating_add(HA_MARGIN_NANOS);
-    let scope = ScanScope { time_unix_nano, ..scope };
+    let scope = ScanScope { time_unix_nano: with_margin(&scope.time_unix_nano), ..scope };
     context.scan.samples(&scope, context.budget, PointProjection::Values, &mut slice, &mut |found| {
         result = builder.add(&found);
         if result.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
@@ -211,9 +209,9 @@ impl Builder<'_> {
         let all = Windows::whole(0, millis(end));
         let mut scratch = self.context.budget.reservation();
         let mut raw = Vec::new();
-        each_lane(found, self.context.budget, |lane, writers| {
+        each_lane(&selected, &(start..end), self.context.budget, |lane| {
             raw.push((
-                writers.to_vec(),
+                lane.writers.to_vec(),
                 self.parts.extract_owned(&names, lane, |_| true, &all, &mut scratch)?,
             ));
             Ok(())
@@ -233,9 +231,8 @@ impl Builder<'_> {
             else {
                 continue;
             };
-            let lanes = raw
-                .iter()
-                .map(|(writers, parts)| (writers.clone(), downsample_parts(parts, times, resolution)));
+            let lanes =
+                raw.iter().map(|(writers, parts)| (writers.clone(), downsample_parts(parts, resolution)));
             let bytes = block::encode(header, &Vec::from_iter(lanes));
             if stored.is_none_or(|(_, hash)| *hash != xxh3_128(&bytes)) {
                 blocks.push((resolution, generation, Bytes::from(bytes.into_boxed_slice())));
@@ -265,21 +262,13 @@ impl Builder<'_> {
     }
 }
 
-/// In a block, the `births` of a delta series are the times of its samples that only mark the start of a point.
-fn downsample_parts(
-    raw: &[(Part, LeafSeries)],
-    points_unix_nano: &[u64],
-    resolution: Resolution,
-) -> Vec<(Part, LeafSeries)> {
-    let is_start =
-        |time_ms: &i64| points_unix_nano.binary_search_by_key(time_ms, |time| millis(*time)).is_err();
+/// In a block, the `births` of a delta series are its marks.
+fn downsample_parts(raw: &[(Part, LeafSeries)], resolution: Resolution) -> Vec<(Part, LeafSeries)> {
     let of_part = |(part, raw): &(Part, LeafSeries)| {
         let kept = downsample(raw, resolution.millis());
-        let births = if raw.delta {
-            kept.times.iter().copied().filter(is_start).collect()
-        } else {
-            raw.births.clone()
-        };
+        let is_kept = |time_ms: &i64| kept.times.binary_search(time_ms).is_ok();
+        let births =
+            if raw.delta { raw.marks.iter().copied().filter(is_kept).collect() } else { raw.births.clone() };
         (*part, LeafSeries { births, ..kept })
     };
     raw.iter().map(of_part).collect()

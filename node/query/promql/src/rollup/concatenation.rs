@@ -6,10 +6,10 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use super::super::instants::millis;
+use super::super::model::instants::millis;
+use super::super::model::writers::{Extent, Writer, assign_lanes};
 use super::super::samples::Part;
-use super::super::writers::{Extent, Writer, assign_lanes};
-use super::super::{LeafSeries, STALE};
+use super::super::{LeafSeries, STALE, Windows};
 use super::block::Lane;
 
 /// Memory per writer of a source, including temporary collections.
@@ -19,8 +19,8 @@ pub(super) const WRITER_BYTES: usize = 384;
 pub(super) struct Concatenation {
     /// The place of each writer, by its start time.
     places: BTreeMap<u64, Place>,
-    /// The extent of each lane. There is at least one.
-    extents: Vec<Extent>,
+    /// The writers of each lane. There is at least one lane.
+    lanes: Vec<Vec<Writer>>,
     series: BTreeMap<(usize, Part), LeafSeries>,
 }
 
@@ -59,8 +59,7 @@ impl Concatenation {
             (writer.start_unix_nano, place)
         };
         let places = writers.into_iter().zip(lane_of_writer).map(place).collect();
-        let extents = lanes.iter().map(|writers| Extent::of(writers)).collect();
-        Concatenation { places, extents, series: BTreeMap::new() }
+        Concatenation { places, lanes, series: BTreeMap::new() }
     }
 
     /// Ends all series with a stale marker.
@@ -85,9 +84,13 @@ impl Concatenation {
         }
     }
 
-    /// Yields the series, each with the extent of its lane. Some may be empty.
-    pub(super) fn finish(self) -> impl Iterator<Item = (Part, LeafSeries)> {
-        let Concatenation { extents, series, .. } = self;
+    /// Yields the series, each with the extent of its lane within `windows`. Some may be empty.
+    pub(super) fn finish(self, windows: &Windows) -> impl Iterator<Item = (Part, LeafSeries)> + use<> {
+        let Concatenation { mut lanes, series, .. } = self;
+        let is_visible =
+            |writer: &Writer| writer.last_ms > windows.start_ms() && writer.first_ms <= windows.last_ms;
+        lanes.iter_mut().for_each(|writers| writers.retain(is_visible));
+        let extents = Vec::from_iter(lanes.iter().map(|writers| Extent::of(writers)));
         series
             .into_iter()
             .map(move |((lane, part), series)| (part, LeafSeries { writers: extents[lane], ..series }))

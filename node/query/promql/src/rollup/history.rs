@@ -12,31 +12,28 @@ use oteld_columnar::scan::{
 };
 use oteld_query_foundation::{LeafContext, QueryError};
 
-use super::super::instants::millis;
 use super::super::labels::Labels;
 use super::super::leaf::event_times;
+use super::super::model::doubts::Doubt;
+use super::super::model::instants::millis;
+use super::super::model::{each_lane, is_delta};
 use super::super::native::NativeHistogram;
-use super::super::samples::{Names, Part, Parts, is_delta};
-use super::super::writers::each_lane;
+use super::super::samples::{Names, Part, Parts, is_counter};
 use super::super::{LeafSeries, Selector};
 use super::block::BlockReader;
 use super::concatenation::{Concatenation, WRITER_BYTES};
 use super::downsample::sum_of;
-use super::{Access, Day, HA_MARGIN_NANOS, RollupSpan, envelope, rollup_tenant, time_unix_nano};
+use super::{Access, Day, RollupSpan, envelope, rollup_tenant, time_unix_nano};
 
 /// Limit on the blocks of several shards that are in memory at once. A sixteenth of the query memory caps it.
 const LOADED_BYTES_MAX: usize = 64 << 20;
 
-impl Selector {
-    /// Extends the scope of the raw points that follow the rollups by the earlier points that can hide them in an HA pair.
-    pub(crate) fn with_ha_margin(&self, raw: &ScanScope) -> ScanScope {
-        let first_unix_nano = event_times(self.windows.start_ms(), self.windows.last_ms).start;
-        let Range { start, end } = raw.time_unix_nano;
-        ScanScope {
-            time_unix_nano: start.saturating_sub(HA_MARGIN_NANOS).max(first_unix_nano)..end,
-            ..raw.clone()
-        }
-    }
+/// The series that derive from a [`History`] and the raw points after it.
+pub(crate) struct DerivedSeries {
+    /// Each with its name and any `le` or `quantile`, and once per lane.
+    pub series: Vec<(Labels, LeafSeries)>,
+    /// Those of the raw points. Blocks do not record theirs.
+    pub doubts: Vec<(i64, Doubt)>,
 }
 
 /// The blocks of one stored series.
@@ -151,16 +148,16 @@ impl<'a> Histories<'a> {
 }
 
 impl History {
-    /// Returns the selected series that derive from the blocks followed by `raw`, each with its name and any `le` or
-    /// `quantile`, and once per lane. The caller must [`restrict`](super::restrict) them to the selector's windows.
+    /// Returns the selected series that derive from the blocks followed by the points of `raw` in its range. The
+    /// caller must [`restrict`](super::restrict) them to the selector's windows.
     pub(crate) fn read(
         &self,
         names: &Arc<Names>,
-        raw: Option<&SeriesSamples<'_>>,
+        raw: Option<(&SeriesSamples<'_>, &Range<u64>)>,
         is_selected: impl Fn(&Labels) -> bool,
         selector: &Selector,
         (budget, memory): (&ScanBudget, &mut MemoryReservation<'_>),
-    ) -> Result<Vec<(Labels, LeafSeries)>, QueryError> {
+    ) -> Result<DerivedSeries, QueryError> {
         let corrupt = |error| self.corrupt(error);
         let delta = is_delta(self.series.metric.kind);
         // Interpolation needs the summaries.
@@ -178,12 +175,16 @@ impl History {
 
         let blocks = self.readers().map_err(corrupt)?;
         let mut raw_lanes = Vec::new();
-        if let Some(raw) = raw {
-            each_lane(raw, budget, |lane, writers| {
-                let parts =
+        let mut doubts = Vec::new();
+        if let Some((raw, range)) = raw {
+            each_lane(raw, range, budget, |lane| {
+                doubts.extend(lane.doubts);
+                let mut parts =
                     Parts::default().extract_owned(names, lane, &is_selected, &selector.windows, memory)?;
                 memory.add(2 * parts.iter().map(|(_, series)| series.heap_bytes()).sum::<usize>())?;
-                raw_lanes.push((writers.to_vec(), parts));
+                // As in a block.
+                parts.iter_mut().for_each(|(_, series)| series.births.append(&mut series.marks));
+                raw_lanes.push((lane.writers.to_vec(), parts));
                 Ok(())
             })?;
         }
@@ -209,8 +210,11 @@ impl History {
             all.append(&lanes, until_ms);
         }
         all.append(&raw_lanes, i64::MAX);
-        let labelled = |(part, series)| Some((labels_of(part)?, LeafSeries { delta, ..series }));
-        Ok(all.finish().filter_map(labelled).collect())
+        let labelled = |(part, series)| {
+            let is_counter = is_counter(self.series.metric.kind, part);
+            Some((labels_of(part)?, LeafSeries { delta, is_counter, ..series }))
+        };
+        Ok(DerivedSeries { series: all.finish(&selector.windows).filter_map(labelled).collect(), doubts })
     }
 
     fn corrupt(&self, error: FormatError) -> ScanError {
@@ -220,7 +224,7 @@ impl History {
         }
     }
 
-    /// Opens the blocks in time order, each with the end of its span, at which its writers are cut off. A restore into a
+    /// Opens the blocks in time order, each with the end of its span, and without the later writers. A restore into a
     /// cluster with other shard layouts can leave a block that a later one includes; it is skipped.
     fn readers(&self) -> Result<Vec<(BlockReader<'_>, i64)>, FormatError> {
         let mut readers: Vec<(BlockReader<'_>, i64)> = Vec::with_capacity(self.blocks.len());
@@ -230,12 +234,7 @@ impl History {
                 .is_none_or(|(later, _)| millis(block.window.end_unix_nano()) <= later.header.start_ms)
             {
                 let mut reader = BlockReader::new(&block.bytes)?;
-                for writers in &mut reader.lanes {
-                    writers.retain(|writer| writer.first_ms < block.until_ms);
-                    writers
-                        .iter_mut()
-                        .for_each(|writer| writer.last_ms = writer.last_ms.min(block.until_ms - 1));
-                }
+                reader.lanes.iter_mut().for_each(|writers| writers.retain(|of| of.first_ms < block.until_ms));
                 readers.push((reader, block.until_ms));
             }
         }

@@ -28,11 +28,10 @@ use std::sync::Arc;
 use bytes::{Buf, Bytes};
 use chrono::DateTime;
 use oteld_columnar::model::{Resolution, Tenant, Window};
-use oteld_columnar::scan::HA_REACH_NANOS_MAX;
 use serde::{Deserialize, Serialize};
 
 use super::ast::RangeFunction;
-use super::instants::millis;
+use super::model::instants::millis;
 use super::native::NativeHistogram;
 #[cfg(any(test, fuzzing))]
 pub use block::check_block;
@@ -50,10 +49,6 @@ pub(super) use restrict::restrict;
 pub(super) const APPROXIMATE: &str = "the result is approximate: raw samples have expired, and were interpolated from \
     rollups. Rollups are exact if the evaluation times and ranges are multiples of their resolution (1h or 5m), except \
     for operations that need every sample, such as quantile_over_time, deriv and range vector results";
-
-/// How far a scan looks beyond the edge of a block to select the samples of an HA pair. Whether a sample is hidden depends
-/// on its neighbours, and a query of raw points sees those on both sides of the edge.
-const HA_MARGIN_NANOS: u64 = HA_REACH_NANOS_MAX;
 
 /// A day in UTC, numbered from the Unix epoch. Rollups are built and stored by day.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
@@ -165,7 +160,7 @@ pub struct OmittedSamples {
     #[serde(rename = "t")]
     pub(super) before_ms: i64,
     #[serde(rename = "n")]
-    pub(super) count: u32,
+    pub(crate) count: u32,
     pub(super) sum: f64,
     /// The sum of the squared deviations from the mean.
     #[serde(rename = "m2")]
@@ -178,7 +173,7 @@ pub struct OmittedSamples {
     #[serde(rename = "c")]
     pub(super) hidden_changes: u32,
     #[serde(rename = "r")]
-    pub(super) hidden_resets: u32,
+    pub(crate) hidden_resets: u32,
     #[serde(rename = "i")]
     pub(super) hidden_increase: f64,
     /// The sum of the samples if they are native histograms.

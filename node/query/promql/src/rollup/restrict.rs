@@ -97,6 +97,7 @@ fn restrict_deltas(series: &mut LeafSeries, needed: &mut Range<usize>) {
                 series.histogram(previous + 1).map(|first| Arc::new(first.emptied()));
         }
     }
+    series.marks = starts_ms;
 }
 
 /// Replaces the summaries whose samples the selector needs with estimates of them. Returns whether there were any.

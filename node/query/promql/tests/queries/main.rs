@@ -11,6 +11,7 @@ mod operators;
 mod runner;
 mod scripts;
 mod selectors;
+mod senders;
 mod steps;
 mod streaming;
 mod world;

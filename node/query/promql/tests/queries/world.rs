@@ -30,6 +30,7 @@ pub(crate) struct World {
     pub(crate) resource: Vec<(&'static str, &'static str)>,
     /// The name of the instrumentation scope.
     pub(crate) scope: &'static str,
+    pub(crate) scope_version: &'static str,
     /// Whether metrics have the type `unknown`, like those received by remote write.
     pub(crate) is_untyped: bool,
     pub(crate) limits: Limits,
@@ -71,7 +72,11 @@ impl World {
             kind,
             metadata: self.is_untyped.then_some(("prometheus.type", "unknown")).into_iter().collect(),
         });
-        let scope = Arc::new(Scope { name: self.scope.into(), ..Scope::default() });
+        let scope = Arc::new(Scope {
+            name: self.scope.into(),
+            version: self.scope_version.into(),
+            ..Scope::default()
+        });
         let attributes: Attributes = attributes.iter().copied().collect();
         let id = series_id(&tenant, &resource, &scope, &metric, &attributes);
         let series = Arc::new(Series { id, resource, scope, metric, attributes });

@@ -58,8 +58,7 @@ proptest! {
         for (index, processes) in hosts.iter().enumerate() {
             let mut now = index as f64 / 8.0;
             for (pause, events) in processes {
-                // A restart at the very time of a point is not recognized across a change of the shard count.
-                let start = now + f64::from(*pause.max(&shard_change.is_some().into()));
+                let start = now + f64::from(*pause);
                 now = start;
                 for exported in 1..=events.len() {
                     now += 10.0;

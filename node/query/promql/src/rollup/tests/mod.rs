@@ -65,7 +65,7 @@ fn random_points(random: &Random, kind: MetricKind, time_ms: Range<i64>) -> Vec<
     let rarity = pick(random, &[12, 150, 5000]);
     let unit = pick(random, &[1.0, 0.01, 1.0 / 3.0]);
     let is_rare = || number(0..rarity) == 0;
-    let is_delta = super::super::samples::is_delta(kind);
+    let is_delta = super::super::model::is_delta(kind);
     let mut points = Vec::new();
     let mut now_ms = time_ms.start;
     let mut start_ms = time_ms.start - 5;
@@ -261,7 +261,12 @@ proptest! {
             prop_assert!(!found.warnings.contains(APPROXIMATE));
             let expected = execute(&set, raw);
             assert_close(&found, &expected, 1e-9, &query);
-            prop_assert_eq!((found.warnings, found.infos), (expected.warnings, expected.infos), "{}", query);
+            // Blocks do not record which resets the start times left unexplained.
+            let notes = |mut output: QueryOutput| {
+                output.warnings.retain(|warning| !warning.contains("keeps decreasing"));
+                (output.warnings, output.infos)
+            };
+            prop_assert_eq!(notes(found), notes(expected), "{}", query);
         }
     }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use oteld_columnar::model::remote_write::{FLAG_HA_REPLICA, HaReplica};
 use oteld_columnar::scan::{SeriesSamples, ValueRef};
 
-use super::samples::is_marker;
+use crate::samples::is_marker;
 
 /// A jump at a failover is suspect if it exceeds the counter's neighbouring increments by this factor.
 const INCREMENTS_MAX: f64 = 10.0;
@@ -22,7 +22,7 @@ fn float(found: &SeriesSamples<'_>, row: usize) -> Option<f64> {
 
 /// Returns whether a series is from HA replicas, and the values of each almost never decrease. Rollups need this,
 /// because they are built before a query shows that the series is a counter.
-pub(super) fn looks_like_counter(found: &SeriesSamples<'_>) -> bool {
+pub(crate) fn looks_like_counter(found: &SeriesSamples<'_>) -> bool {
     let mut latest = BTreeMap::new();
     let mut increases = 0;
     let mut decreases = 0;
@@ -38,7 +38,7 @@ pub(super) fn looks_like_counter(found: &SeriesSamples<'_>) -> bool {
 
 /// Returns a warning if a counter more than doubles or halves at a failover, which neither its increments nor a reset
 /// explain. `selected` has the points that remain after deduplication.
-pub(super) fn failover_warning(selected: &SeriesSamples<'_>) -> Option<String> {
+pub(crate) fn failover_warning(selected: &SeriesSamples<'_>) -> Option<String> {
     let replica = |row: usize| HaReplica::of_flags(selected.flags[row]);
     let value = |row: usize| selected.rows().contains(&row).then(|| float(selected, row)).flatten();
     let jumps = |row: usize| {

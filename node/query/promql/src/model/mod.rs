@@ -1,0 +1,187 @@
+//! The model by which OpenTelemetry points become the samples of Prometheus series (`docs/metrics-model.md`).
+//!
+//! Everything that reads samples goes through it: queries, rules, rollups, remote read and federation.
+//!
+//! 1. On a storage node, [`each_lane`] divides the points of a stored series among its concurrent [`writers`], finds the
+//!    [`resets`] of each, and drops the [`deltas`] that a later one repeats. [`instants`] gives the samples their times.
+//! 2. On the front, [`streams`] decides which stored series are one sender, and which one succeeds another.
+//! 3. The evaluator turns [`deltas`] into running totals.
+//!
+//! A decision about a point depends only on the points within [`MARGIN_NANOS`] of it, and every scan reads that margin
+//! around its range. An instant query therefore has the value of that step of a range query.
+
+pub(crate) mod writers;
+mod neighbours;
+mod resets;
+pub(crate) mod runs;
+pub(crate) mod deltas;
+pub(crate) mod instants;
+pub(crate) mod streams;
+mod gateways;
+pub(crate) mod stream_label;
+pub(crate) mod fingerprints;
+pub(crate) mod doubts;
+pub(crate) mod ha_counters;
+
+use std::ops::Range;
+
+use oteld_columnar::model::{MetricKind, Temporality};
+use oteld_columnar::scan::{HA_REACH_NANOS_MAX, SamplesCopy, ScanBudget, SeriesSamples};
+use oteld_query_foundation::QueryError;
+
+use self::doubts::Doubt;
+use self::instants::millis;
+use self::resets::Resets;
+use self::runs::Run;
+use self::writers::{Writer, Writers};
+
+/// How far the context of a point reaches in both directions: 7.5 minutes, as for the selection among HA replicas.
+pub(crate) const MARGIN_NANOS: u64 = HA_REACH_NANOS_MAX;
+pub(crate) const MARGIN_MS: i64 = (MARGIN_NANOS / 1_000_000) as i64;
+
+/// Returns the half-open range of Unix nanoseconds to scan for the points in `time_unix_nano`.
+pub(crate) fn with_margin(time_unix_nano: &Range<u64>) -> Range<u64> {
+    time_unix_nano.start.saturating_sub(MARGIN_NANOS)..time_unix_nano.end.saturating_add(MARGIN_NANOS)
+}
+
+/// Returns whether the metric has delta temporality.
+pub(crate) fn is_delta(kind: MetricKind) -> bool {
+    match kind {
+        MetricKind::Sum { temporality, .. }
+        | MetricKind::Histogram { temporality }
+        | MetricKind::ExponentialHistogram { temporality } => temporality == Temporality::Delta,
+        MetricKind::Gauge | MetricKind::Summary => false,
+    }
+}
+
+/// Returns whether a metric's points count from their start time, which then identifies their writer.
+pub fn is_cumulative(kind: MetricKind) -> bool {
+    kind != MetricKind::Gauge && !is_delta(kind)
+}
+
+/// Returns whether a metric's value, or the count of its distribution, decreases only at a reset.
+fn is_monotonic(kind: MetricKind) -> bool {
+    !matches!(kind, MetricKind::Gauge | MetricKind::Sum { monotonic: false, .. })
+}
+
+/// The points of a stored series that become one Prometheus series, or one for each bucket.
+pub(crate) struct Lane<'a> {
+    /// The points in the requested range. There is at least one.
+    pub points: SeriesSamples<'a>,
+    /// The same points, with those in the margins.
+    pub context: SeriesSamples<'a>,
+    /// The writers of `points`, in time order. Empty unless the series is cumulative.
+    pub writers: &'a [Writer],
+    /// The sorted times, in Unix milliseconds, at which a counter started from zero before one of `points`.
+    pub births: &'a [i64],
+    /// The contradictions that were resolved, each with its time in Unix milliseconds.
+    pub doubts: &'a [(i64, Doubt)],
+    /// The number of writers in all lanes that a later one may have replaced, or joined.
+    undecided_writers: usize,
+}
+
+impl Lane<'_> {
+    /// Yields the start times by which [`fingerprints`] can recognize the writers of a counter in other streams.
+    pub(crate) fn recognizable_starts(&self) -> impl Iterator<Item = u64> {
+        let series = self.points.series;
+        let is_recognizable = is_monotonic(series.metric.kind) && !resets::is_relayed(series);
+        let ends = self.writers.first().into_iter().chain(self.writers[self.writers.len().min(1)..].last());
+        ends.map(|writer| writer.start_unix_nano).filter(move |start| is_recognizable && *start != 0)
+    }
+
+    /// Returns the runs that have some of `points`.
+    pub(crate) fn runs(&self) -> Vec<Run> {
+        let times = self.points.times_unix_nano;
+        let mut runs = Run::all(&self.context);
+        runs.retain(|run| run.last_ms >= millis(times[0]) && run.first_ms <= millis(times[times.len() - 1]));
+        runs
+    }
+
+    /// Returns the period from the first to the last point, including the margins.
+    pub(crate) fn lifetime(&self) -> Run {
+        Run::over(self.context.times_unix_nano.iter().map(|time| millis(*time)))
+    }
+}
+
+/// Visits the lanes that have points in `range`, a half-open range of Unix nanoseconds. `found` must include the points
+/// [in the margins](with_margin).
+#[inline]
+pub(crate) fn each_lane(
+    found: &SeriesSamples<'_>,
+    range: &Range<u64>,
+    budget: &ScanBudget,
+    mut visit: impl FnMut(&Lane<'_>) -> Result<(), QueryError>,
+) -> Result<(), QueryError> {
+    let kind = found.series.metric.kind;
+    let Some(points) = found.within(range) else { return Ok(()) };
+    let lane = Lane { points, context: *found, writers: &[], births: &[], doubts: &[], undecided_writers: 0 };
+    if is_delta(kind) {
+        let Some(kept) = deltas::without_repeats(found, budget)? else { return visit(&lane) };
+        let context = kept.samples();
+        return context.within(range).map_or(Ok(()), |points| visit(&Lane { points, context, ..lane }));
+    }
+    if !is_cumulative(kind) {
+        return visit(&lane);
+    }
+    let starts = found.start_times_unix_nano;
+    if starts.iter().fold(false, |differs, start| differs | (*start != starts[0])) {
+        return each_lane_of_several_writers(found, range, budget, &mut visit);
+    }
+
+    // Only the first point of a single writer can follow a reset.
+    let times = points.times_unix_nano;
+    let writer = Writer {
+        start_unix_nano: starts[0],
+        first_ms: millis(times[0]),
+        last_ms: millis(found.times_unix_nano[starts.len() - 1]),
+    };
+    let is_first = times[0] == found.times_unix_nano[0];
+    let Resets { births, doubts } = Resets::find(found, 0..usize::from(is_first));
+    visit(&Lane { writers: &[writer], births: &births, doubts: &doubts, ..lane })
+}
+
+#[inline(never)]
+fn each_lane_of_several_writers(
+    found: &SeriesSamples<'_>,
+    range: &Range<u64>,
+    budget: &ScanBudget,
+    visit: &mut dyn FnMut(&Lane<'_>) -> Result<(), QueryError>,
+) -> Result<(), QueryError> {
+    let mut memory = budget.reservation();
+    memory.add(writers::SEPARATION_BYTES * found.rows().len())?;
+    let all = Writers::find(found);
+    for (rows, writers) in all.lanes(found, range) {
+        let copy = (rows.len() < found.rows().len())
+            .then(|| SamplesCopy::new(found, rows.iter().map(|row| (*row, *row)), budget))
+            .transpose()?;
+        let context = copy.as_ref().map_or(*found, SamplesCopy::samples);
+        let Some(points) = context.within(range) else { continue };
+        let first = context.times_unix_nano.partition_point(|time| *time < range.start);
+        let Resets { births, mut doubts } = Resets::find(&context, first..first + points.rows().len());
+        doubts.extend(&all.doubts);
+        visit(&Lane {
+            points,
+            context,
+            writers: &writers,
+            births: &births,
+            doubts: &doubts,
+            undecided_writers: all.undecided,
+        })?;
+    }
+    Ok(())
+}
+
+/// Returns the number of processes that write a stored series at the same time.
+///
+/// # Errors
+/// If `budget` lacks the memory.
+pub fn concurrent_writers(found: &SeriesSamples<'_>, budget: &ScanBudget) -> Result<usize, QueryError> {
+    let mut count = 0_usize;
+    let mut undecided = 0;
+    each_lane(found, &(0..u64::MAX), budget, |lane| {
+        count += 1;
+        undecided = lane.undecided_writers;
+        Ok(())
+    })?;
+    Ok(count - undecided.min(count.saturating_sub(1)))
+}

@@ -1,0 +1,170 @@
+//! Decides whether a cumulative counter was zero at the start time that a point states.
+//!
+//! SDKs count from their start time. Programs that relay another program's totals, such as the Collector's receivers, send
+//! their own start time with a total that is far older. The values decide: a start time is believed if the amount that it
+//! adds to the increase could have been counted in one interval.
+
+use std::ops::Range;
+
+use oteld_columnar::model::Series;
+use oteld_columnar::scan::SeriesSamples;
+use oteld_env::cancellation_point;
+
+use super::doubts::Doubt;
+use super::instants::{known_start, millis};
+use super::is_monotonic;
+use super::neighbours::{Reading, Step, steps_around};
+
+/// A first value may be this many times the greatest increase in a later interval: processes are busy while they start.
+const FIRST_VALUE_FACTOR: f64 = 20.0;
+
+/// The same for the total that a restart discards without a decrease, which takes a coincidence.
+const DISCARDED_FACTOR: f64 = 3.0;
+
+/// Values that rise in this many consecutive steps are a total, even if each has its own start time.
+const RISING_STEPS_MIN: usize = 4;
+
+/// What a stream's metadata says about its totals.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Origin {
+    /// An SDK, which counts the events of its own process.
+    Sdk,
+    /// A receiver of the Collector, or an SDK that reports its host's totals since boot.
+    Relay,
+    Unknown,
+}
+
+impl Origin {
+    fn of(series: &Series) -> Self {
+        if is_relayed(series) {
+            Origin::Relay
+        } else if series.resource.attributes.get("telemetry.sdk.language").is_some() {
+            Origin::Sdk
+        } else {
+            Origin::Unknown
+        }
+    }
+
+    /// Returns the greatest first value that is believed although the counter then stands still.
+    fn first_value_max(self) -> f64 {
+        match self {
+            Origin::Sdk => 1e6,
+            Origin::Unknown => 1e3,
+            Origin::Relay => 0.0,
+        }
+    }
+
+    /// Returns the greatest total after which a restart is believed although the value does not decrease. That is common
+    /// for a counter of rare events. It is less so if the counter stands still at that value, before and after.
+    fn discarded_max(self, stands_still: bool) -> f64 {
+        match self {
+            Origin::Sdk => 1000.0,
+            Origin::Unknown if stands_still => 10.0,
+            Origin::Unknown => 100.0,
+            Origin::Relay => 0.0,
+        }
+    }
+
+    /// Returns the highest rate per second that is believed of a writer that has only one point.
+    fn single_point_rate_max(self) -> f64 {
+        if self == Origin::Relay { 100.0 } else { 10_000.0 }
+    }
+}
+
+/// Returns whether the sender of a series is known to report the totals of another program or of its host.
+pub(super) fn is_relayed(series: &Series) -> bool {
+    is_receiver(&series.scope.name) || series.metric.name.starts_with("system.")
+}
+
+/// Returns whether an instrumentation scope is that of a receiver of the Collector, such as `otelcol/nginxreceiver`.
+pub(super) fn is_receiver(scope_name: &str) -> bool {
+    scope_name.starts_with("otelcol/") || scope_name.contains("/receiver/")
+}
+
+/// The outcome for some points of one lane.
+#[derive(Default)]
+pub(super) struct Resets {
+    /// The believed start times, in Unix milliseconds. Each is later than the preceding point.
+    pub births: Vec<i64>,
+    /// The other start times.
+    pub doubts: Vec<(i64, Doubt)>,
+}
+
+impl Resets {
+    /// Examines the start times of `rows`. The other points of `lane` are their context.
+    #[inline]
+    pub(super) fn find(lane: &SeriesSamples<'_>, rows: Range<usize>) -> Self {
+        let mut resets = Resets::default();
+        if !is_monotonic(lane.series.metric.kind) {
+            return resets;
+        }
+        for (row, birth_ms) in rows.filter_map(|row| Some((row, claimed_birth(lane, row)?))) {
+            cancellation_point();
+            match Reading::of(lane, row).map(|point| doubt(lane, point, birth_ms)) {
+                Some(Some(doubt)) => resets.doubts.push((birth_ms, doubt)),
+                Some(None) => resets.births.push(birth_ms),
+                None => {}
+            }
+        }
+        resets
+    }
+}
+
+/// Returns the time at which a point says that its counter started from zero, if that is after the preceding point.
+#[inline]
+fn claimed_birth(lane: &SeriesSamples<'_>, row: usize) -> Option<i64> {
+    let starts = lane.start_times_unix_nano;
+    let time_ms = millis(lane.times_unix_nano[row]);
+    let start_ms = known_start(starts[row], time_ms)?;
+    let birth_ms = match row.checked_sub(1) {
+        None => start_ms,
+        Some(previous) => {
+            // As in Prometheus, a counter can restart at the very time of a point whose own start time is known.
+            let previous_ms = millis(lane.times_unix_nano[previous]);
+            let is_adjacent = start_ms == previous_ms
+                && known_start(starts[previous], previous_ms).is_some_and(|start_ms| start_ms < previous_ms);
+            Some(start_ms + i64::from(is_adjacent)).filter(|birth_ms| *birth_ms > previous_ms)?
+        }
+    };
+    // A start time equal to the point's time means that the start is unknown.
+    (birth_ms < time_ms).then_some(birth_ms)
+}
+
+/// Returns the reason not to believe that the counter of `point` was zero at `birth_ms`.
+fn doubt(lane: &SeriesSamples<'_>, point: Reading, birth_ms: i64) -> Option<Doubt> {
+    let origin = Origin::of(lane.series);
+    if point.row == 0 && point.count <= origin.first_value_max() {
+        return None;
+    }
+    let steps = steps_around(lane, point.row);
+    let age_seconds = (point.time_ms - birth_ms) as f64 / 1e3;
+    let next = steps.iter().find(|step| step.from.row == point.row && !step.changes_start());
+    let restart = steps.iter().find(|step| step.to.row == point.row);
+    // An SDK can set the start time at the first event, just before an export.
+    let seconds = next.map_or(age_seconds, |next| age_seconds.max(next.seconds()));
+    let others = steps.iter().filter(|step| step.to.row != point.row);
+    let one_interval = others.map(Step::rate).fold(0.0, f64::max) * seconds;
+
+    if let Some(restart) = restart.filter(|restart| !restart.decreases()) {
+        let small = origin.discarded_max(!steps.iter().any(Step::rises));
+        let believed = small.max(DISCARDED_FACTOR * one_interval.max(restart.rate() * seconds));
+        if restart.from.count > believed && !counts_each_interval_anew(&steps, restart) {
+            return Some(Doubt::ContinuedValue);
+        }
+    }
+    let unconfirmed = if next.is_some() { 0.0 } else { origin.single_point_rate_max() * age_seconds };
+    let believed = origin.first_value_max().max(FIRST_VALUE_FACTOR * one_interval).max(unconfirmed);
+    let doubt = if restart.is_some() { Doubt::LargeReset } else { Doubt::FirstValue };
+    (point.count > believed).then_some(doubt)
+}
+
+/// Returns whether the writer before `restart` had only one point, as jobs and the summaries of statsd do. Their values
+/// are unrelated, so it means nothing that one is not less than the other.
+fn counts_each_interval_anew(steps: &[Step], restart: &Step) -> bool {
+    let Step { from, to } = restart;
+    let is_only_point = match steps.iter().find(|step| step.to.row == from.row) {
+        Some(earlier) => earlier.changes_start(),
+        None => from.start_ms.is_some_and(|start_ms| to.time_ms - start_ms < super::MARGIN_MS),
+    };
+    is_only_point && !(steps.len() >= RISING_STEPS_MIN && steps.iter().all(Step::rises))
+}

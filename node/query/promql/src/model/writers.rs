@@ -1,0 +1,258 @@
+//! Separates the processes that write one stream at the same time.
+//!
+//! Replicas without an instance id send equal resources, so their cumulative points are stored as one series. Each such
+//! *writer* has its own start time, and covers the time from then until its last point. Writers whose times overlap go to
+//! different *lanes*, and each lane becomes a Prometheus series. A writer that starts after another has ended continues its
+//! lane, so a restart makes no new series.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+use foldhash::HashMap;
+use oteld_columnar::scan::SeriesSamples;
+use oteld_env::cancellation_point;
+use serde::{Deserialize, Serialize};
+
+use super::doubts::Doubt;
+use super::instants::{known_start, millis};
+use super::neighbours::{Reading, Step, steps_around};
+use super::runs::Run;
+use super::{MARGIN_MS, is_monotonic};
+use crate::translate::has_own_instance;
+
+/// Temporary memory per point for separating a series, if every point has another writer.
+pub(super) const SEPARATION_BYTES: usize = 320;
+
+/// A start time that is computed from an uptime varies by up to this much.
+const START_JITTER_NANOS: u64 = 2_000_000_000;
+const SCATTERED_STARTS_MIN: usize = 3;
+
+/// The points of a series that have the same start time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Writer {
+    /// 0 if no point of the series has a start time.
+    pub start_unix_nano: u64,
+    /// The time of the first point, in Unix milliseconds.
+    pub first_ms: i64,
+    /// The time of the last point, or up to that of the next one if the writer may not have ended.
+    pub last_ms: i64,
+}
+
+impl Writer {
+    /// Returns the start time in Unix milliseconds, or the time of the first point if the start time is implausible.
+    fn start_ms(&self) -> i64 {
+        known_start(self.start_unix_nano, self.first_ms).unwrap_or(self.first_ms)
+    }
+}
+
+/// The time that consecutive writers cover. The default stands for points without start times.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Extent {
+    /// The start of the first writer, in Unix milliseconds. Version 0.1.0 does not send it.
+    #[serde(default)]
+    start_ms: i64,
+    /// The start time of the first writer.
+    first_start_unix_nano: u64,
+    /// The time of the last point, in Unix milliseconds.
+    last_ms: i64,
+    /// The start time of the last writer.
+    last_start_unix_nano: u64,
+}
+
+impl Extent {
+    /// Returns the extent of the writers of one lane, which are in time order.
+    pub(crate) fn of(writers: &[Writer]) -> Self {
+        let mut known = writers.iter().filter(|writer| writer.start_unix_nano != 0);
+        let Some(first) = known.next() else { return Extent::default() };
+        let last = known.next_back().unwrap_or(first);
+        Extent {
+            start_ms: first.start_ms(),
+            first_start_unix_nano: first.start_unix_nano,
+            last_ms: last.last_ms,
+            last_start_unix_nano: last.start_unix_nano,
+        }
+    }
+
+    pub(crate) fn is_unknown(&self) -> bool {
+        self.first_start_unix_nano == 0
+    }
+
+    /// Returns the start of the first writer in Unix milliseconds, if the points have start times.
+    fn start_ms(&self) -> Option<i64> {
+        (!self.is_unknown()).then(|| self.start_ms.max(millis(self.first_start_unix_nano)))
+    }
+
+    /// Returns the start times of the first and the last writer, if the points have any.
+    pub(super) fn starts(&self) -> Option<[u64; 2]> {
+        (!self.is_unknown()).then_some([self.first_start_unix_nano, self.last_start_unix_nano])
+    }
+}
+
+/// Returns the lane of each extent, counting from 0. An extent continues the lane that its first writer ends, or else the
+/// lane that ended last before it started. The result does not depend on the order of `extents`.
+pub(crate) fn assign_lanes(extents: &[Extent]) -> Vec<usize> {
+    let mut order = Vec::from_iter((0..extents.len()).filter(|index| !extents[*index].is_unknown()));
+    order.sort_by_key(|index| (extents[*index].start_ms(), extents[*index]));
+    let mut lanes = vec![0; extents.len()];
+    // The end of each lane, and the lanes by the start time of their last writer.
+    let mut ends = BTreeSet::<(i64, usize)>::new();
+    let mut by_writer = BTreeMap::<u64, (i64, usize)>::new();
+    for index in order {
+        let Extent { first_start_unix_nano, last_ms, last_start_unix_nano, .. } = extents[index];
+        let start_ms = extents[index].start_ms().unwrap_or_default();
+        let same_writer = by_writer.remove(&first_start_unix_nano).filter(|end| ends.contains(end));
+        let free = || ends.range(..=(start_ms, usize::MAX)).next_back().copied();
+        let (previous_ms, lane) = same_writer.or_else(free).unwrap_or((last_ms, ends.len()));
+        ends.remove(&(previous_ms, lane));
+        let end = (last_ms.max(previous_ms), lane);
+        ends.insert(end);
+        by_writer.insert(last_start_unix_nano, end);
+        lanes[index] = lane;
+    }
+    lanes
+}
+
+/// The writers of a stored series.
+pub(super) struct Writers {
+    /// In the order of their first points.
+    writers: Vec<Writer>,
+    /// The index of each point's writer.
+    of_row: Vec<usize>,
+    pub doubts: Vec<(i64, Doubt)>,
+    /// The number of writers that have not missed a point since another one appeared.
+    pub undecided: usize,
+}
+
+impl Writers {
+    /// A point without a start time belongs to the writer of its neighbour.
+    pub(super) fn find(found: &SeriesSamples<'_>) -> Self {
+        let stated_start = |row: usize| {
+            Some(found.start_times_unix_nano[row])
+                .filter(|start| (1..=found.times_unix_nano[row]).contains(start))
+        };
+        let mut all = Writers { writers: Vec::new(), of_row: Vec::new(), doubts: Vec::new(), undecided: 0 };
+        let mut indexes = HashMap::default();
+        // The start time that the previous point states, and that of its writer.
+        let mut stated = found.rows().find_map(stated_start).unwrap_or(0);
+        let mut start_unix_nano = stated;
+        for row in found.rows() {
+            cancellation_point();
+            let time_ms = millis(found.times_unix_nano[row]);
+            if let Some(start) = stated_start(row).filter(|start| *start != stated) {
+                stated = start;
+                if continues_previous(found, row) {
+                    all.doubts.push((time_ms, Doubt::VaryingStart));
+                } else {
+                    start_unix_nano = start;
+                }
+            }
+            let index = *indexes.entry(start_unix_nano).or_insert_with(|| {
+                all.writers.push(Writer { start_unix_nano, first_ms: time_ms, last_ms: time_ms });
+                all.writers.len() - 1
+            });
+            all.writers[index].last_ms = time_ms;
+            all.of_row.push(index);
+        }
+        // An instance id says that there is one writer at a time.
+        if !has_own_instance(&found.series.resource) {
+            all.extend_unconfirmed_ends(found);
+        }
+        all.doubt_scattered_starts();
+        all
+    }
+
+    /// Reports writers that have one point each and nearly equal start times. They are probably fewer, whose start times vary.
+    fn doubt_scattered_starts(&mut self) {
+        let mut single =
+            Vec::from_iter(self.writers.iter().filter(|writer| writer.first_ms == writer.last_ms));
+        single.sort_unstable_by_key(|writer| writer.start_unix_nano);
+        for near in single.windows(SCATTERED_STARTS_MIN) {
+            let last = near[SCATTERED_STARTS_MIN - 1];
+            let overlap = near.iter().all(|writer| writer.first_ms > last.start_ms());
+            if overlap && last.start_unix_nano - near[0].start_unix_nano <= START_JITTER_NANOS {
+                self.doubts.extend(near.iter().map(|writer| (writer.first_ms, Doubt::VaryingStart)));
+            }
+        }
+    }
+
+    /// Keeps the lane of each writer occupied until it has missed a point. Before that, a new writer may be a second replica.
+    fn extend_unconfirmed_ends(&mut self, found: &SeriesSamples<'_>) {
+        let times = found.times_unix_nano;
+        let mut recent_rows = vec![Vec::with_capacity(Run::POINTS); self.writers.len()];
+        for (row, writer) in self.of_row.iter().enumerate().rev() {
+            if recent_rows[*writer].len() < Run::POINTS {
+                recent_rows[*writer].insert(0, row);
+            }
+        }
+        let is_counter = is_monotonic(found.series.metric.kind);
+        for (index, rows) in recent_rows.into_iter().enumerate() {
+            let last_row = rows[rows.len() - 1];
+            let Some(&next) = self.of_row.get(last_row + 1) else { continue };
+            let lifetime = Run::over(rows.iter().map(|row| millis(times[*row])));
+            let Some(due_ms) = lifetime.due_ms() else { continue };
+            let later = times[last_row..].partition_point(|time| millis(*time) < due_ms) + last_row;
+            let has_missed =
+                times.get(later).is_some_and(|time| millis(*time) - lifetime.last_ms < MARGIN_MS);
+            // Whether or not a counter that goes on rising has restarted, its lane has the right increase.
+            let goes_on = is_counter && step_to(found, last_row + 1).is_some_and(|step| !step.decreases());
+            let is_new = self.writers[next].start_ms() >= lifetime.last_ms;
+            if is_new && self.writers[next].first_ms < due_ms && !has_missed && !goes_on {
+                self.writers[index].last_ms = due_ms;
+                self.undecided += 1;
+                // The increase of a counter is the same either way.
+                self.doubts
+                    .extend((!is_counter).then_some((self.writers[next].first_ms, Doubt::MayHaveEnded)));
+            }
+        }
+    }
+
+    /// Returns the rows of each lane, and those of its writers that have points in a half-open range of Unix nanoseconds.
+    pub(super) fn lanes(
+        &self,
+        found: &SeriesSamples<'_>,
+        range: &Range<u64>,
+    ) -> Vec<(Vec<usize>, Vec<Writer>)> {
+        let lane_of_writer = assign_lanes(&Vec::from_iter(self.writers.chunks(1).map(Extent::of)));
+        let mut lanes =
+            vec![(Vec::new(), Vec::new()); lane_of_writer.iter().max().map_or(0, |last| last + 1)];
+        let mut is_listed = vec![false; self.writers.len()];
+        for (row, &index) in self.of_row.iter().enumerate() {
+            let (rows, writers) = &mut lanes[lane_of_writer[index]];
+            rows.push(row);
+            let time = found.times_unix_nano[row];
+            if range.contains(&time) && !std::mem::replace(&mut is_listed[index], true) {
+                writers.push(Writer { first_ms: millis(time), ..self.writers[index] });
+            }
+        }
+        lanes
+    }
+}
+
+fn step_to(found: &SeriesSamples<'_>, row: usize) -> Option<Step> {
+    Some(Step { from: Reading::of(found, row.checked_sub(1)?)?, to: Reading::of(found, row)? })
+}
+
+/// Returns whether the point at `row` is from the same counter as the previous point, although its start time says that it
+/// is from another that ran at the same time.
+fn continues_previous(found: &SeriesSamples<'_>, row: usize) -> bool {
+    let Some(step @ Step { from, to }) = step_to(found, row) else { return false };
+    if !is_monotonic(found.series.metric.kind)
+        || to.start_ms.is_none()
+        || step.claims_restart()
+        || step.decreases()
+    {
+        return false;
+    }
+    let has_id = has_own_instance(&found.series.resource);
+    // Replicas that have just started together have similar start times too, and values in any order.
+    let is_jitter = from.start_unix_nano.abs_diff(to.start_unix_nano) <= START_JITTER_NANOS
+        && to.start_ms.is_some_and(|start_ms| to.time_ms - start_ms >= MARGIN_MS);
+    if !has_id && !is_jitter {
+        return false;
+    }
+    // Replicas with equal load have equal values after each round of exports, and then both advance.
+    let steps = steps_around(found, row);
+    let mut continued = steps.iter().filter(|step| !step.claims_restart());
+    let takes_turns = continued.clone().any(Step::rises) && !continued.clone().all(Step::rises);
+    !continued.any(Step::decreases) && (has_id || !takes_turns)
+}

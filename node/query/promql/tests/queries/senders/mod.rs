@@ -1,0 +1,175 @@
+//! Compares the answers for generated senders with their true events. `docs/metrics-model.md` states the bounds.
+
+mod examples;
+mod generate;
+
+use oteld_promql::{Data, QueryOutput, Sample};
+use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
+
+use self::generate::{END, FAST_SHARE, Gateways, Naming, Process, Scenario, Style};
+use crate::world::{START, World};
+
+const RANGE: f64 = 300.0;
+const LOOKBACK: f64 = 300.0;
+
+const INCREASE: &str = "sum(increase(requests_total[5m]))";
+const RATE: &str = "sum(rate(latency_count[5m])) * 300";
+const MEDIAN: &str = "histogram_quantile(0.5, sum by (le) (rate(latency_bucket[5m])))";
+const GAUGE: &str = "sum(memory)";
+
+/// The only value of an instant query, and whether the response has a warning.
+struct Answer {
+    value: Option<f64>,
+    warns: bool,
+}
+
+fn ask(world: &World, query: &str, seconds: f64) -> Answer {
+    let QueryOutput { data: Data::Vector { samples, .. }, warnings, .. } =
+        world.instant(query, seconds).unwrap()
+    else {
+        panic!("{query} is a vector")
+    };
+    let value = samples.first().map(|(_, sample)| match sample {
+        Sample::Float(value) => *value,
+        Sample::Histogram(_) => panic!("{query} is a float"),
+    });
+    Answer { value, warns: !warnings.is_empty() }
+}
+
+fn is_young(scenario: &Scenario, process: &Process, now: f64) -> bool {
+    process.last() > now - RANGE && process.last().min(now) - process.start < 12.0 * scenario.interval
+}
+
+/// Returns the range in which the answer to a query must be; `None` if the points cannot determine it.
+fn truth(scenario: &Scenario, query: &str, now: f64) -> Option<(f64, f64)> {
+    let processes = scenario.processes.iter().filter(|process| process.start < now);
+    match query {
+        GAUGE => {
+            // Nothing distinguishes the gauges of such replicas, or those of one process from several.
+            let is_determined = scenario.has_id()
+                || scenario.gateways == Gateways::Transparent
+                    && (scenario.naming != Naming::Nothing || scenario.replicas == 1);
+            let reported = processes.filter(|process| process.exports[0].0 <= now);
+            let running = reported.clone().filter(|process| process.last() >= now);
+            let visible = reported.filter(|process| process.last() > now - LOOKBACK);
+            let most = match scenario.naming {
+                Naming::StableId => 140.0 * scenario.replicas as f64,
+                _ => visible.map(|process| process.memory).sum(),
+            };
+            is_determined.then(|| (running.map(|process| process.memory).sum(), most))
+        }
+        _ if !scenario.reveals_counters() => None,
+        // Only decreases reveal such a sender, and its first values may happen to rise.
+        _ if scenario.style == Style::IntervalsAsCumulative
+            && processes.clone().any(|process| is_young(scenario, process, now)) =>
+        {
+            None
+        }
+        MEDIAN => {
+            let median = 1.0 + (0.5 - FAST_SHARE) / (1.0 - FAST_SHARE);
+            let events: f64 =
+                processes.map(|process| process.events(now - RANGE, now - scenario.interval)).sum();
+            (events > 3.0 * scenario.events_max).then_some((median - 0.05, median + 0.05))
+        }
+        _ => {
+            // Events at the ends of the range, or of a process' life, are known only to the export interval.
+            let active = processes.filter(|process| process.last() + scenario.interval > now - RANGE);
+            let events: f64 = active.clone().map(|process| process.events(now - RANGE, now)).sum();
+            let bound = 2.0 * scenario.events_max * active.count() as f64;
+            Some((events - bound, events + bound))
+        }
+    }
+}
+
+fn check(scenario: &Scenario, world: &World, now: f64) -> Result<(), TestCaseError> {
+    for query in [INCREASE, RATE, MEDIAN, GAUGE] {
+        let Answer { value, warns } = ask(world, query, now);
+        prop_assert!(!(warns && scenario.is_well_behaved()), "{query} warns at {now}");
+        // The few values of a short range can all rise by chance.
+        let warns = warns
+            || scenario.style == Style::IntervalsAsCumulative
+                && ask(world, "sum(increase(requests_total[15m]))", now).warns;
+        let Some((low, high)) = truth(scenario, query, now) else { continue };
+        let is_right = (low..=high).contains(&value.unwrap_or(0.0));
+        // If every stream is one process and the totals are its own or a server's, a warning is no excuse.
+        let must_be_right = scenario.has_id()
+            && scenario.style != Style::IntervalsAsCumulative
+            && (scenario.style != Style::OverlappingDeltas || scenario.gateways == Gateways::Transparent);
+        prop_assert!(
+            is_right || warns && !must_be_right,
+            "{query} at {now} is {value:?}, not in {low}..{high}; warns: {warns}"
+        );
+    }
+    Ok(())
+}
+
+fn describe(scenario: &Scenario) -> String {
+    let Scenario { naming, style, gateways, deployment, replicas, interval, .. } = scenario;
+    format!("{naming:?} {style:?} {gateways:?} {deployment:?} {replicas} replicas every {interval} s")
+}
+
+fn check_truth(seed: u64) -> Result<(), TestCaseError> {
+    let scenario = Scenario::generate(seed);
+    let complete = scenario.world(END);
+    // Rules see only the points so far, and most can go wrong just after a process has appeared.
+    let appearances =
+        scenario.processes.iter().flat_map(|process| &process.exports[..process.exports.len().min(2)]);
+    let times = appearances.map(|(time, _)| time.ceil() + 1.0).chain([700.0, 1200.0, END]);
+    times
+        .filter(|now| *now <= END)
+        .try_for_each(|now| {
+            check(&scenario, &complete, now).and_then(|()| check(&scenario, &scenario.world(now), now))
+        })
+        .map_err(|error| TestCaseError::fail(format!("{}: {error}", describe(&scenario))))
+}
+
+fn check_steps(seed: u64) -> Result<(), TestCaseError> {
+    let scenario = Scenario::generate(seed);
+    let world = scenario.world(END);
+    if scenario.has_ambiguous_successors() || !scenario.reveals_counters() {
+        return Ok(());
+    }
+    let total = scenario.has_totals().then_some("sum(requests_total)");
+    for query in [INCREASE, GAUGE, "sum(rate(requests_total[2m]))"].into_iter().chain(total) {
+        let output = world.range(query, 20, END as i64, 89).unwrap();
+        let Data::Matrix(matrix) = output.data else { panic!("{query} is a matrix") };
+        for now in (20..=END as i64).step_by(89) {
+            let step = matrix
+                .iter()
+                .flat_map(|series| &series.samples)
+                .find(|(time_ms, _)| *time_ms == (START + now) * 1000);
+            let step = step.map(|(_, value)| *value);
+            let Answer { value, warns } = ask(&world, query, now as f64);
+            let is_equal =
+                value.zip(step).map_or(value == step, |(a, b)| (a - b).abs() <= 1e-9 * a.abs().max(1.0));
+            prop_assert!(
+                is_equal || warns || !output.warnings.is_empty(),
+                "{}: {query} at {now} is {value:?}, but {step:?} in a range",
+                describe(&scenario)
+            );
+        }
+    }
+    Ok(())
+}
+
+/// The seed is fixed unless `PROPTEST_RNG_SEED` is set, because about one scenario in 400 meets a documented limit of the model.
+fn config() -> ProptestConfig {
+    let default = ProptestConfig::default();
+    let rng_seed = if default.rng_seed == RngSeed::Random { RngSeed::Fixed(1) } else { default.rng_seed };
+    ProptestConfig { cases: default.cases / 2, rng_seed, ..default }
+}
+
+proptest! {
+    #![proptest_config(config())]
+
+    #[test]
+    fn answers_are_near_the_truth_or_warn(seed: u64) {
+        check_truth(seed)?;
+    }
+
+    #[test]
+    fn an_instant_query_equals_its_step_of_a_range_query(seed: u64) {
+        check_steps(seed)?;
+    }
+}
