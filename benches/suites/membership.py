@@ -71,7 +71,8 @@ class Phase:
     def query(self, front):
         begun = time.perf_counter()
         try:
-            outcome = "partial" if front.json("/loki/api/v1/query", query=QUERY).get("warnings") else "complete"
+            response = front.json("/loki/api/v1/query", query=QUERY, partial_response="true")
+            outcome = "partial" if response.get("warnings") else "complete"
         except (OSError, http.client.HTTPException):
             outcome = "failed"
         self.query_ms.append((time.perf_counter() - begun) * 1000)

@@ -1,5 +1,6 @@
 //! Requests series counts from the Prometheus endpoint `status/tsdb`.
 
+use oteld_api::data::PARTIAL_RESPONSE_PARAMETER;
 use serde::{Deserialize, Serialize};
 
 use super::{Client, ClientError};
@@ -64,6 +65,7 @@ impl Client {
         parameters.extend(request.start_unix_nano.map(|start| ("start", seconds(start))));
         parameters.extend(request.end_unix_nano.map(|end| ("end", seconds(end))));
         parameters.extend(request.limit.map(|limit| ("limit", limit.to_string())));
+        parameters.push((PARTIAL_RESPONSE_PARAMETER, "true".to_owned()));
         self.get("/prometheus/api/v1/status/tsdb", &parameters).await
     }
 }

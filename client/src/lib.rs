@@ -52,6 +52,7 @@ use oteld_api::admin::{
     OrphanedObjects, RebalanceChange, RebalanceStatus, RecoverMeta, RetentionStatus, ShardComparison,
     ShardLayout, ShardStatus, StorageStatus,
 };
+use oteld_api::data::PARTIAL_RESPONSE_PARAMETER;
 use oteld_api::profile::{EXPLAIN_HEADER, QueryProfile};
 pub use oteld_api::rules::QueryLanguage as Language;
 
@@ -292,6 +293,7 @@ impl Client {
         let send = |(path, parameters): (&str, Vec<(&str, String)>)| {
             let url = self.url(path);
             let request = self.http.get(url.clone()).query(&parameters);
+            let request = request.query(&[(PARTIAL_RESPONSE_PARAMETER, "true")]);
             self.execute(if explain { request.header(EXPLAIN_HEADER, "true") } else { request }, url)
         };
         let (path, mut parameters) = query_parameters(language, query, when);

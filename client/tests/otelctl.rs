@@ -476,7 +476,8 @@ async fn explain_fails_if_the_front_does_not_support_it() {
 #[tokio::test]
 async fn cardinality_prints_tables_by_metric_and_label() {
     let status = |Query(parameters): Query<BTreeMap<String, String>>| async move {
-        let expected = [("end", "1700000000.000"), ("limit", "1"), ("match[]", "up")];
+        let expected =
+            [("end", "1700000000.000"), ("limit", "1"), ("match[]", "up"), ("partial_response", "true")];
         assert_eq!(parameters, expected.map(|(name, value)| (name.to_owned(), value.to_owned())).into());
         let one = |name: &str, value: u64| json!([{ "name": name, "value": value }]);
         let data = json!({

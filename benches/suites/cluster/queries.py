@@ -65,7 +65,8 @@ def define(dataset):
 def execute(cluster, query, address=None):
     """Returns the digest of the response, or None if the response is marked as partial."""
     request = query.oteld
-    with cluster.open(request.path, request.parameters, cluster.options.timeout + 1, address) as response:
+    parameters = dict(request.parameters, partial_response="true")
+    with cluster.open(request.path, parameters, cluster.options.timeout + 1, address) as response:
         body = response.read()
     if response.status == 206 or json.loads(body).get("warnings"):
         return None

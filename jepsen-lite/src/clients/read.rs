@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use hyper::Request;
 use oteld::tenancy::TENANT_HEADER;
+use oteld_api::data::PARTIAL_RESPONSE_PARAMETER;
 use tokio::time::Instant;
 
 use super::exchange::ReadError;
@@ -183,6 +184,7 @@ async fn one_trace(shared: &Rc<Shared>, session: u32) -> Result<(), ReadError> {
     Ok(())
 }
 
+/// Sends a query that accepts a partial result, so that the checkers see its rows and whether it is flagged.
 async fn send_query(
     shared: &Shared,
     path: &str,
@@ -194,7 +196,9 @@ async fn send_query(
     read.front = front as u32;
     read.invoked_us = shared.timeline.now_us();
     let tenant = tenant_of(read.scope.writers.start).1;
-    let request = Request::get(path).header("accept", accept).header(TENANT_HEADER, tenant);
+    let separator = if path.contains('?') { '&' } else { '?' };
+    let uri = format!("{path}{separator}{PARTIAL_RESPONSE_PARAMETER}=true");
+    let request = Request::get(uri).header("accept", accept).header(TENANT_HEADER, tenant);
     let address = &shared.targets.fronts[front].query;
     let answer = shared.pool.exchange(address, request, Bytes::new(), shared.plan.read_timeout).await;
     read.completed_us = shared.timeline.now_us();

@@ -9,7 +9,7 @@ use axum::body::{Body, to_bytes};
 use http::header::{ACCEPT, ACCEPT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, WARNING};
 use http::request::Parts;
 use http::{HeaderMap, Request, StatusCode};
-use oteld_api::data::Time;
+use oteld_api::data::{PARTIAL_RESPONSE_PARAMETER, Time};
 use oteld_api::profile::EXPLAIN_HEADER;
 use oteld_query::Limits;
 use reqwest::Url;
@@ -27,6 +27,9 @@ use crate::tenancy::RequestContext;
 /// A larger response is not summarized.
 const RESPONSE_BYTES_MAX: usize = 32 << 20;
 pub(super) const SECOND_NANOS: u64 = 1_000_000_000;
+
+/// The APIs that return partial results only on request. oteld's own API always does, and rejects unknown parameters.
+const OPT_IN_PREFIXES: [&str; 3] = ["/prometheus/", "/loki/", "/tempo/"];
 
 /// What the calls of a front share.
 #[derive(Clone)]
@@ -135,6 +138,9 @@ impl Call {
         let mut url = Url::parse("http://localhost").expect("the URL is valid");
         url.query_pairs_mut()
             .extend_pairs(parameters.iter().filter_map(|(name, value)| Some((name, (*value)?))));
+        if OPT_IN_PREFIXES.iter().any(|prefix| path.starts_with(prefix)) {
+            url.query_pairs_mut().append_pair(PARTIAL_RESPONSE_PARAMETER, "true");
+        }
         let request = Request::get(format!("{path}?{}", url.query().unwrap_or_default())).body(Body::empty());
         let mut request = request.map_err(|error| format!("cannot send the arguments: {error}"))?;
         request.headers_mut().clone_from(&self.headers);

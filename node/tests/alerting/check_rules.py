@@ -71,6 +71,8 @@ class Scenario:
         self.wait("all changes are delivered", lambda: not self.differences())
 
     def get(self, path, is_partial=False, **parameters):
+        if is_partial:
+            parameters["partial_response"] = "true"
         body = self.servers.queries[self.standby].get(path, **parameters)
         assert body["status"] == "success" and bool(body.get("warnings")) == is_partial, body
         return body["data"]

@@ -92,7 +92,7 @@ def main():
     shutil.rmtree(options.work / "data" / "object-cache")
     start()
     subprocess.run([*load, "--items", "1000"], check=True, stdout=subprocess.DEVNULL)
-    answer = queries.get("/prometheus/api/v1/query", query="count({__name__=~'.+'})")
+    answer = queries.get("/prometheus/api/v1/query", query="count({__name__=~'.+'})", partial_response="true")
     if not (answer.get("data", {}).get("result") and "may lack rows" in json.dumps(answer.get("warnings"))):
         failed.append(f"without the bucket, a query does not show recent rows and say that old ones are missing: {answer}")
     oteld.stop()

@@ -21,6 +21,9 @@ pub const OPENAPI_PATH: &str = "/api/v1/openapi.json";
 /// In every query API, a warning starts with this text if the result may lack rows because shards were unavailable.
 pub const PARTIAL_WARNING_PREFIX: &str = "partial result: ";
 
+/// The parameter with which a client of the Prometheus, Loki, Tempo or Jaeger API accepts partial results.
+pub const PARTIAL_RESPONSE_PARAMETER: &str = "partial_response";
+
 /// A point in time: `now`, an age such as `15m`, Unix seconds, Unix nanoseconds or RFC 3339.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Time(pub String);

@@ -13,6 +13,9 @@ export const PROBE_PATH = "/api/v1/status/buildinfo";
 const SIGN_IN_PATH = "/api/v1/sign-in";
 const RENEWAL_RETRY_DELAY = 10 * SECOND;
 
+/** The APIs that return partial results only on request. oteld's own API always does, and rejects unknown parameters. */
+const OPT_IN_APIS = /^\/(prometheus|loki|tempo)\//;
+
 export interface Query<T> {
   /** Equal for equal requests. */
   key: string;
@@ -136,7 +139,12 @@ export async function authorizedFetch(url: RequestInfo, init: RequestInit = {}):
   const headers = new Headers(init.headers);
   if (token.value) headers.set("Authorization", `Bearer ${token.value}`);
   if (tenant.value) headers.set("X-Scope-OrgID", tenant.value);
-  return send(url, { ...init, headers });
+  return send(acceptingPartialResults(url), { ...init, headers });
+}
+
+function acceptingPartialResults(url: RequestInfo): RequestInfo {
+  if (typeof url !== "string" || !OPT_IN_APIS.test(url)) return url;
+  return `${url}${url.includes("?") ? "&" : "?"}partial_response=true`;
 }
 
 /** Fails unless the server knows the token. Any scope will do. */
