@@ -281,7 +281,7 @@ groups:
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: Queries of {{ $labels.job }} return partial results.
+          summary: Queries of {{ $labels.job }} fail or lack rows, because their results are partial.
           runbook_url: docs/runbooks/failing-queries.md
       - alert: OteldQueriesSlow
         expr: |

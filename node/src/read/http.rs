@@ -11,7 +11,7 @@ use axum::response::Response;
 use http::StatusCode;
 use tokio::time::timeout;
 
-use super::{api, jaeger, loki, prometheus, restrictions, tempo};
+use super::{api, jaeger, loki, partial, prometheus, restrictions, tempo};
 use crate::quota::Tenants;
 use crate::read::explain::profiled;
 use crate::read::leaf_client::ReadState;
@@ -31,11 +31,13 @@ pub fn router(
     tenants: Arc<Tenants>,
 ) -> Router {
     let query_timeout = Duration::from_millis(state.limits.timeout_ms);
-    others
-        .merge(prometheus::router())
+    let compatible = prometheus::router()
         .merge(loki::router())
         .merge(jaeger::router())
         .merge(tempo::router())
+        .route_layer(from_fn(partial::require_opt_in));
+    others
+        .merge(compatible)
         .merge(api::router())
         .with_state(state)
         .route_layer(from_fn_with_state(query_timeout, limit_duration))

@@ -54,10 +54,13 @@ impl<T> QueryOutcome<T> {
         if self.incomplete.is_empty() {
             return Ok(self);
         }
-        let reasons = self.incomplete.join("; ").replace(PARTIAL_WARNING_PREFIX, "");
-        let message = format!("the result is partial: {reasons}");
-        Err(QueryError::new(QueryErrorKind::Unavailable, message))
+        Err(QueryError::new(QueryErrorKind::Unavailable, partial_result_message(&self.incomplete)))
     }
+}
+
+/// Formats the warnings of a partial result as the message of an error.
+pub(super) fn partial_result_message(warnings: &[String]) -> String {
+    format!("the result is partial: {}", warnings.join("; ").replace(PARTIAL_WARNING_PREFIX, ""))
 }
 
 /// Consistency and timeout options of a query sent to storage nodes.

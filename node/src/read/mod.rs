@@ -2,6 +2,7 @@
 
 pub mod http;
 pub(crate) mod restrictions;
+mod partial;
 pub(crate) mod explain;
 mod profile;
 pub mod slow_log;

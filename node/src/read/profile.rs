@@ -3,6 +3,7 @@
 //! The recorder is task-local, so that handlers need not pass it on. Timers record when they are dropped,
 //! which covers failed and cancelled queries.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -62,6 +63,23 @@ pub(super) fn record_form(parameters: &ParameterList) {
 /// Records the reasons why a result may be partial.
 pub(super) fn record_warnings(warnings: &[String]) {
     Recorder::current().lock().profile.warnings.extend_from_slice(warnings);
+}
+
+/// Returns the distinct reasons why the result of the current request may be partial.
+pub(super) fn recorded_warnings() -> Vec<String> {
+    let recorder = Recorder::current();
+    let distinct = BTreeSet::from_iter(recorder.lock().profile.warnings.clone());
+    Vec::from_iter(distinct)
+}
+
+/// Runs `work` and discards the warnings that it records. The caller must not use a partial result of `work`, and the
+/// request must run nothing else meanwhile.
+pub(super) async fn without_warnings<F: Future>(work: F) -> F::Output {
+    let recorder = Recorder::current();
+    let count = recorder.lock().profile.warnings.len();
+    let output = work.await;
+    recorder.lock().profile.warnings.truncate(count);
+    output
 }
 
 /// Shortens `text` to [`TEXT_CHARS_MAX`] characters and an ellipsis.
@@ -174,5 +192,15 @@ mod tests {
         let profile = &recorder.lock().profile;
         assert_eq!(profile.leaves[0].profile, None);
         assert_eq!((profile.totals.pages, profile.leaves_omitted), (2 * LEAF_CALLS_MAX as u64, 1));
+    }
+
+    #[tokio::test]
+    async fn warnings_of_unused_results_are_discarded() {
+        let request = async {
+            record_warnings(&["used".to_owned(), "used".to_owned()]);
+            without_warnings(async { record_warnings(&["unused".to_owned()]) }).await;
+            recorded_warnings()
+        };
+        assert_eq!(Recorder::default().scope(request).await, ["used"]);
     }
 }

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use axum::extract::Request;
-use http::Uri;
+use http::{StatusCode, Uri};
 use oteld_columnar::model::Tenant;
 use tokio::time::Instant;
 use tracing::warn;
@@ -42,7 +42,7 @@ impl SlowLog {
         APIS.into_iter().zip(self.counts.iter().map(|count| count.load(Ordering::Relaxed)))
     }
 
-    /// Returns the name of each API and its number of partial responses.
+    /// Returns the name of each API and its number of partial results, whether they were returned or refused.
     pub fn partial_counts(&self) -> impl Iterator<Item = (&'static str, u64)> {
         APIS.into_iter().zip(self.partial_counts.iter().map(|count| count.load(Ordering::Relaxed)))
     }
@@ -80,7 +80,8 @@ impl Drop for Entry<'_> {
         let api = APIS.iter().position(|api| Some(*api) == prefix).unwrap_or(0);
         let result = usize::from(self.status >= 400) + usize::from(self.status >= 500);
         self.log.response_counts[api][result].fetch_add(1, Ordering::Relaxed);
-        if self.status < 300 && !self.recorder.lock().profile.warnings.is_empty() {
+        let may_be_partial = self.status < 300 || self.status == StatusCode::SERVICE_UNAVAILABLE.as_u16();
+        if may_be_partial && !self.recorder.lock().profile.warnings.is_empty() {
             self.log.partial_counts[api].fetch_add(1, Ordering::Relaxed);
         }
         let elapsed = self.started.elapsed();

@@ -365,7 +365,7 @@ fn front_metrics(front: &Front, metrics: &mut Vec<Metric>) {
     for (api, count) in front.slow_log.counts() {
         metrics.push(Metric::counter("oteld.query.slow", "{query}", help, count).with("api", api));
     }
-    let help = "Query responses that may lack rows because shards were unavailable.";
+    let help = "Query results, returned or refused, that may lack rows because shards were unavailable.";
     for (api, count) in front.slow_log.partial_counts() {
         metrics.push(Metric::counter("oteld.query.partial", "{query}", help, count).with("api", api));
     }

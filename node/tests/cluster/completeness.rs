@@ -1,6 +1,6 @@
-//! Tests that `otelctl` reports truncated results, and fails on partial ones.
+//! Tests that `otelctl` reports truncated results, and that no client takes a partial result for a complete one.
 
-use serde_json::Value;
+use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::ctl::{has_otelctl, single_node};
@@ -79,4 +79,60 @@ async fn a_partial_result_fails_and_other_warnings_do_not() {
         })
         .await;
     }
+}
+
+/// Repeats a request until it has `status`, and its `Warning` header or its body has all of `parts`.
+async fn expect_response(request: reqwest::RequestBuilder, status: u16, parts: &[&str]) {
+    until(&format!("{request:?} gets {status} with {parts:?}"), async || {
+        let response = request.try_clone().unwrap().send().await?;
+        let found = response.status();
+        let warning = response.headers().get("warning").cloned();
+        let text = format!("{found} {warning:?} {}", response.text().await?);
+        if found == status && parts.iter().all(|part| text.contains(part)) {
+            Ok(())
+        } else {
+            Err(text.into())
+        }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn compatible_apis_return_partial_results_only_on_request() {
+    const REFUSED: &[&str] = &["the result is partial: ", "may lack rows", "`partial_response=true`"];
+    const FLAGGED: &[&str] = &["partial result: ", "cart"];
+    let mut cluster = Cluster::start().await;
+    store_services(cluster.front(1)).await;
+    let http = cluster.front(1).http.clone();
+    let base = cluster.front(1).query.clone();
+    let get = |path: &str| http.get(format!("{base}{path}"));
+    let annotated = get("/api/v1/query?query=quantile(2,load)&partial_response=false");
+    expect_response(annotated, 200, &["quantile value"]).await;
+    expect_response(get("/api/v1/query?query=load&partial_response=maybe"), 400, &["true or false"]).await;
+    cluster.front(1).digest().await;
+    cluster.storage[1].kill();
+    cluster.storage[2].kill();
+
+    for (path, status) in [
+        ("/prometheus/api/v1/query?query=load", 200),
+        ("/loki/api/v1/query_range?query={service_name=`cart`}", 200),
+        ("/tempo/api/search?q={}", 206),
+        ("/jaeger/api/services", 200),
+    ] {
+        expect_response(get(path), 503, REFUSED).await;
+        expect_response(get(path).query(&[("partial_response", "true")]), status, FLAGGED).await;
+    }
+    let form = http.post(format!("{base}/api/v1/query"));
+    let form = form.header("content-type", "application/x-www-form-urlencoded");
+    expect_response(form.body("query=load&deny_partial_response=0"), 200, FLAGGED).await;
+    // Federation cannot flag a partial result.
+    expect_response(get("/federate?match[]=load&partial_response=true"), 503, &["the result is partial: "])
+        .await;
+
+    // oteld's own API and the MCP server always show it.
+    expect_response(get("/api/v1/logs"), 200, FLAGGED).await;
+    let call = json!({ "name": "query_metrics", "arguments": { "query": "sum(load)" } });
+    let mcp = http.post(format!("{base}/mcp")).header("accept", "application/json, text/event-stream");
+    let mcp = mcp.json(&json!({ "jsonrpc": "2.0", "id": 1, "method": "tools/call", "params": call }));
+    expect_response(mcp, 200, &["warning: partial result: "]).await;
 }

@@ -64,7 +64,7 @@ async fn status_tracks_degradation_outage_and_recovery() {
     ];
     cluster.storage[2].exports(&unavailable).await;
     cluster.fronts[0].exports(&["oteld_query_partial_total{api=\"loki\"} 0"]).await;
-    // Only the counter matters here; other tests check the warning.
+    // A refused partial result counts too. Other tests check the response.
     let _ = cluster.front(1).ask("/loki/api/v1/labels", &[]).await;
     cluster.fronts[0].exports(&["oteld_query_partial_total{api=\"loki\"} 1"]).await;
 

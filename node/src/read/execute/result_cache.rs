@@ -7,6 +7,7 @@ use oteld_query::timeline::RangeQuery;
 
 use super::run_merged;
 use crate::read::leaf_client::{LeafOptions, ReadState};
+use crate::read::profile::without_warnings;
 
 /// Returns whether the value of the APIs' `nocache` parameter bypasses the cache.
 pub(in crate::read) fn is_bypassed(nocache: Option<&str>) -> bool {
@@ -25,6 +26,7 @@ pub(super) async fn lookup(
     let Some(query) = query.filter(|query| is_allowed && state.results.accepts(&query.steps)) else {
         return Ok(None);
     };
-    let versions = run_merged(state, tenant, query.versions_request()).await?;
+    // Partial versions only disable the cache. The query itself may still be complete.
+    let versions = without_warnings(run_merged(state, tenant, query.versions_request())).await?;
     Ok(versions.incomplete.is_empty().then(|| state.results.lookup(tenant, query, versions.value)))
 }

@@ -2,7 +2,7 @@
 //! `/api/v1`, by GET and by form POST.
 //!
 //! As an oteld extension, `consistency=eventual` skips the read barrier. Partial results are flagged
-//! in `warnings`.
+//! in `warnings`, for the clients that accept them.
 
 mod cardinality;
 mod catalog;
