@@ -102,7 +102,7 @@ pub enum Command {
     AddToken { id: TokenId, token: Box<Token> },
     /// Revokes a token.
     RemoveToken { id: TokenId },
-    /// Compare-and-set of the limits and redaction rules of a tenant, or of all tenants if `tenant` is `None`. The first
+    /// Compare-and-set of the policy of a tenant, or of all tenants if `tenant` is `None`. The first
     /// `hash_key` becomes the cluster's.
     SetTenantPolicy {
         tenant: Option<String>,

@@ -236,7 +236,8 @@ fn policy_commands() -> [Command; 5] {
     let add = |id| Command::AddToken { id, token: token.clone() };
     let limits = Quota { ingest_items_per_second: Some(5), active_series: Some(0), ..Quota::default() };
     let [drop, hash, mask] = ["password", "user.*", "[0-9]{16}"].map(|pattern| [pattern.to_owned()].into());
-    let policy = Box::new(TenantPolicy { limits, redaction: RedactionRules { drop, hash, mask } });
+    let redaction = RedactionRules { drop, hash, mask };
+    let policy = Box::new(TenantPolicy { limits, redaction, partial_response: Some(true) });
     let set = |tenant, key| Command::SetTenantPolicy {
         tenant,
         expect: Box::default(),

@@ -17,6 +17,8 @@ pub enum Feature {
     /// Enables the leaf requests that plan a deletion, tombstones with future times, lifts, and the announcements of size
     /// limits.
     DeletionPlans,
+    /// Enables the field `partial_response` of a tenant's policy.
+    PartialResponseSetting,
     /// Enables [`Command::SetTestMarker`]. Stands for a feature of the next release in upgrade tests; release builds
     /// never reach its level.
     TestMarker,
@@ -26,7 +28,7 @@ impl Feature {
     /// Returns the feature level that enables this feature.
     pub fn level(self) -> u32 {
         match self {
-            Feature::DeletionPlans => 2,
+            Feature::DeletionPlans | Feature::PartialResponseSetting => 2,
             Feature::TestMarker => FEATURE_LEVEL + 1,
         }
     }
@@ -52,6 +54,11 @@ impl ClusterState {
             | Command::CompleteLift { .. }
             | Command::RestoreLiftedTombstone { .. }
             | Command::AnnounceSizeExpiry { .. } => Feature::DeletionPlans,
+            Command::SetTenantPolicy { expect, policy, .. }
+                if expect.partial_response.is_some() || policy.partial_response.is_some() =>
+            {
+                Feature::PartialResponseSetting
+            }
             Command::SetTestMarker => Feature::TestMarker,
             _ => return Ok(()),
         };
@@ -82,6 +89,7 @@ impl ClusterState {
 
 #[cfg(test)]
 mod tests {
+    use oteld_types::policy::{HashKey, TenantPolicy};
     use oteld_types::{ClusterId, MetaId, NodeId};
 
     use super::*;
@@ -120,6 +128,19 @@ mod tests {
         let batch = Command::Each { commands: vec![Command::SetTestMarker] };
         cluster(FEATURE_LEVEL).check_features(&batch).unwrap_err();
         cluster(NEXT).check_features(&batch).unwrap();
+    }
+
+    #[test]
+    fn only_policies_with_partial_response_need_level_2() {
+        let set = |partial_response| Command::SetTenantPolicy {
+            tenant: None,
+            expect: Box::default(),
+            policy: Box::new(TenantPolicy { partial_response, ..TenantPolicy::default() }),
+            hash_key: HashKey([1; 16]),
+        };
+        cluster(1).check_features(&set(None)).unwrap();
+        cluster(1).check_features(&set(Some(false))).unwrap_err();
+        cluster(2).check_features(&set(Some(true))).unwrap();
     }
 
     #[test]

@@ -46,6 +46,12 @@ impl Policies {
         self.by_tenant.get(tenant).map(|own| own.limits).unwrap_or_default().or(self.defaults.limits)
     }
 
+    /// Returns whether a tenant's queries get partial results without asking for them.
+    pub fn allows_partial_response(&self, tenant: &str) -> bool {
+        let own = self.by_tenant.get(tenant).and_then(|own| own.partial_response);
+        own.or(self.defaults.partial_response).unwrap_or(false)
+    }
+
     /// Returns a tenant's own redaction rules together with the default rules.
     pub fn redaction(&self, tenant: &str) -> RedactionRules {
         self.get(Some(tenant)).redaction.union(&self.defaults.redaction)

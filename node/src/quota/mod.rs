@@ -136,6 +136,11 @@ impl Tenants {
         self.metadata.borrow().policies.quota(tenant)
     }
 
+    /// Returns whether a tenant's queries get partial results without asking for them.
+    pub fn allows_partial_response(&self, tenant: &str) -> bool {
+        self.metadata.borrow().policies.allows_partial_response(tenant)
+    }
+
     fn all(&self) -> BTreeMap<Tenant, Arc<TenantState>> {
         self.states.lock().clone()
     }

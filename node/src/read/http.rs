@@ -35,7 +35,7 @@ pub fn router(
         .merge(loki::router())
         .merge(jaeger::router())
         .merge(tempo::router())
-        .route_layer(from_fn(partial::require_opt_in));
+        .route_layer(from_fn_with_state(tenants.clone(), partial::require_opt_in));
     others
         .merge(compatible)
         .merge(api::router())

@@ -3,8 +3,10 @@
 //! Most clients of these APIs hide warnings, and would take a partial result for a complete one. The handlers therefore
 //! only flag it, and this middleware replaces their response unless the client has opted in.
 
+use std::sync::Arc;
+
 use axum::body::{Body, to_bytes};
-use axum::extract::Request;
+use axum::extract::{Request, State};
 use axum::middleware::Next;
 use axum::response::Response;
 use http::StatusCode;
@@ -12,22 +14,29 @@ use oteld_api::data::PARTIAL_RESPONSE_PARAMETER;
 use thiserror::Error;
 
 use crate::parameters::{ParameterList, is_form};
+use crate::quota::Tenants;
 use crate::read::leaf_client::partial_result_message;
 use crate::read::profile::recorded_warnings;
 use crate::rejection::reject;
+use crate::tenancy::RequestContext;
 
 /// The parameters of Thanos and VictoriaMetrics, each with the value that accepts a partial result.
 const PARAMETERS: [(&str, bool); 2] = [(PARTIAL_RESPONSE_PARAMETER, true), ("deny_partial_response", false)];
 
-const REMEDY: &str = "to accept partial results, add the parameter `partial_response=true`";
+const REMEDY: &str = "to accept partial results, send the parameter `partial_response=true`, or make that the \
+    default with `otelctl tenant set TENANT --partial-response allow`";
 
 #[derive(Debug, Error, PartialEq, Eq)]
 #[error("invalid parameter `{0}`: expected true or false")]
 struct InvalidParameter(&'static str);
 
-/// Middleware that responds with 503 instead of a partial result, unless the request accepts one. It must run within
-/// the middlewares that record the profile and that buffer the body.
-pub(super) async fn require_opt_in(request: Request, next: Next) -> Response {
+/// Middleware that responds with 503 instead of a partial result, unless the request or else its tenant accepts one.
+/// It must run within the middlewares that record the profile and that buffer the body.
+pub(super) async fn require_opt_in(
+    State(tenants): State<Arc<Tenants>>,
+    request: Request,
+    next: Next,
+) -> Response {
     let (head, body) = request.into_parts();
     let body = to_bytes(body, usize::MAX).await.expect("the body is already in memory");
     let mut parameters = ParameterList::of_url(&head.uri);
@@ -38,7 +47,12 @@ pub(super) async fn require_opt_in(request: Request, next: Next) -> Response {
     let mut refused = Request::new(Body::empty());
     *refused.uri_mut() = head.uri.clone();
     let is_accepted = match accepts_partial(&parameters) {
-        Ok(choice) => choice.unwrap_or(false),
+        Ok(Some(choice)) => choice,
+        // The handler rejects an invalid tenant.
+        Ok(None) => {
+            let tenant = RequestContext::of(&head.extensions).tenant();
+            tenant.is_ok_and(|tenant| tenants.allows_partial_response(&tenant.0))
+        }
         Err(error) => return reject(refused, StatusCode::BAD_REQUEST, &error.to_string()).await,
     };
 

@@ -91,7 +91,7 @@ async fn restored_cluster_has_the_settings_and_secrets_of_its_source() {
     let [revoked_later, token] = [(); 2].map(|()| create_token(&old));
     for line in [
         "tenant set --all-tenants --concurrent-queries 8",
-        "tenant set shop --active-series 5000",
+        "tenant set shop --active-series 5000 --partial-response allow",
         "redact drop --all-tenants password",
         "redact hash --tenant shop email",
         "redact mask --tenant shop hunter2",

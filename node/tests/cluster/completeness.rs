@@ -136,3 +136,35 @@ async fn compatible_apis_return_partial_results_only_on_request() {
     let mcp = mcp.json(&json!({ "jsonrpc": "2.0", "id": 1, "method": "tools/call", "params": call }));
     expect_response(mcp, 200, &["warning: partial result: "]).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn tenant_setting_accepts_partial_results_unless_a_parameter_refuses() {
+    if !has_otelctl() {
+        return;
+    }
+    let mut cluster = Cluster::start().await;
+    let front = cluster.front(1);
+    store_services(front).await;
+    front.expect_ctl("tenant set --all-tenants --partial-response allow", 0, &["updated"]);
+    front.expect_ctl("tenant set bank --partial-response deny", 0, &["updated"]);
+    until("both settings are listed", async || match front.ctl("tenant list") {
+        (0, text) if text.contains("allow") && text.contains("deny") => Ok(()),
+        (status, text) => Err(format!("exit status {status}: {text}").into()),
+    })
+    .await;
+    front.digest().await;
+    cluster.storage[1].kill();
+    cluster.storage[2].kill();
+
+    let front = cluster.front(1);
+    for (tenant, parameter, status, part) in [
+        ("default", "", 200, "partial result: "),
+        ("default", "&partial_response=false", 503, "the result is partial: "),
+        ("default", "&deny_partial_response=1", 503, "the result is partial: "),
+        ("bank", "", 503, "--partial-response allow"),
+        ("bank", "&partial_response=true", 200, "partial result: "),
+    ] {
+        let request = front.http.get(format!("{}/api/v1/query?query=load{parameter}", front.query));
+        expect_response(request.header("x-scope-orgid", tenant), status, &[part]).await;
+    }
+}

@@ -2,7 +2,7 @@
 
 use anyhow::anyhow;
 use bytesize::ByteSize;
-use clap::{Args, Subcommand};
+use clap::{Args, Subcommand, ValueEnum};
 use oteld_api::admin::access::{ChangeTenant, DiscardCount, DiscardExample, TenantList, TenantStatus};
 use oteld_client::{Client, ClientError};
 use oteld_types::policy::{Quota, RedactionRules, TenantPolicy};
@@ -16,7 +16,7 @@ use crate::time;
 pub(crate) enum TenantCommand {
     /// List the limits, the usage, and the rejected and deduplicated writes of tenants (the default).
     List,
-    /// Change limits. Each takes a number, `unlimited`, or `default` to inherit it from --all-tenants.
+    /// Change limits and settings. A limit takes a number, `unlimited`, or `default` to inherit it from --all-tenants.
     #[command(after_help = "\
 Examples:
   otelctl tenant set shop --ingest-rate 50000 --active-series 200000
@@ -50,6 +50,20 @@ pub(crate) struct LimitArguments {
     /// Limit the memory of all running queries, on each node.
     #[arg(long, value_name = "SIZE", value_parser = parse_size)]
     query_memory: Option<Limit>,
+    /// Choose the response of the Prometheus, Loki, Tempo and Jaeger APIs if shards are unavailable.
+    #[arg(long, value_name = "CHOICE", value_enum)]
+    partial_response: Option<PartialResponse>,
+}
+
+/// The value of [`TenantPolicy::partial_response`].
+#[derive(Clone, Copy, ValueEnum)]
+enum PartialResponse {
+    /// Return the partial result with a warning, which many clients hide.
+    Allow,
+    /// Return an error.
+    Deny,
+    /// Inherit the choice from --all-tenants, whose default is `deny`.
+    Default,
 }
 
 /// The value of a field of [`Quota`].
@@ -94,7 +108,7 @@ pub(crate) async fn limits(
         client,
         name.as_ref().or(global.tenant.as_ref()),
         *all_tenants,
-        |TenantPolicy { limits, .. }| {
+        |TenantPolicy { limits, partial_response, .. }| {
             for (field, new) in [
                 (&mut limits.ingest_items_per_second, new.ingest_rate),
                 (&mut limits.ingest_bytes_per_second, new.ingest_bytes),
@@ -104,6 +118,12 @@ pub(crate) async fn limits(
             ] {
                 *field = new.map_or(*field, |Limit(limit)| limit);
             }
+            *partial_response = match new.partial_response {
+                None => *partial_response,
+                Some(PartialResponse::Allow) => Some(true),
+                Some(PartialResponse::Deny) => Some(false),
+                Some(PartialResponse::Default) => None,
+            };
             Ok(())
         },
     )
@@ -169,7 +189,7 @@ fn policies(list: &TenantList) -> impl Iterator<Item = (&str, &TenantPolicy)> {
 
 fn render_limits(list: &TenantList) -> String {
     let mut limits = table(
-        &["LIMITS", "ITEMS/S", "BYTES/S", "ACTIVE SERIES", "QUERIES", "QUERY MEMORY"],
+        &["LIMITS", "ITEMS/S", "BYTES/S", "ACTIVE SERIES", "QUERIES", "QUERY MEMORY", "PARTIAL RESPONSE"],
         &[1, 2, 3, 4, 5],
     );
     for (tenant, policy) in policies(list) {
@@ -178,7 +198,9 @@ fn render_limits(list: &TenantList) -> String {
             Some(bytes) if name.contains("bytes") => ByteSize(bytes).to_string(),
             Some(count) => count.to_string(),
         });
-        limits.add_row([&[tenant.to_owned()], &cells[..]].concat());
+        let is_allowed = policy.partial_response.or(list.defaults.partial_response).unwrap_or(false);
+        let partial = if is_allowed { "allow" } else { "deny" };
+        limits.add_row([&[tenant.to_owned()][..], &cells[..], &[partial.to_owned()][..]].concat());
     }
     let header = ["USAGE", "BYTES", "ACTIVE SERIES", "ITEMS", "QUERIES", "REFUSED QUERIES"];
     let mut usages = table(&header, &[1, 2, 3, 4, 5]);

@@ -100,7 +100,7 @@ pub(super) fn settings(state: &ClusterState) -> Vec<Setting> {
 }
 
 fn policy_settings(tenant: Option<&str>, policy: &TenantPolicy) -> Vec<Setting> {
-    let TenantPolicy { limits, redaction: RedactionRules { drop, hash, mask } } = policy;
+    let TenantPolicy { limits, redaction: RedactionRules { drop, hash, mask }, partial_response } = policy;
     let tenant = || tenant.map(str::to_owned);
     let public = RedactionRules { drop: drop.clone(), hash: hash.clone(), mask: [].into() };
     let secret = RedactionRules { drop: [].into(), hash: [].into(), mask: mask.clone() };
@@ -109,6 +109,7 @@ fn policy_settings(tenant: Option<&str>, policy: &TenantPolicy) -> Vec<Setting> 
     rules
         .map(|rules| Setting::Redaction { tenant: tenant(), rules })
         .chain(limits.map(|(name, value)| Setting::Limit { tenant: tenant(), name, value }))
+        .chain(partial_response.map(|is_allowed| Setting::PartialResponse { tenant: tenant(), is_allowed }))
         .collect()
 }
 

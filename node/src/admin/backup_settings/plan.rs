@@ -13,7 +13,7 @@ use oteld_api::admin::settings::{RestoreSettings, RestoreStep, RestoredSettings,
 use oteld_api::saved::Document;
 use oteld_cluster::command::{Command, Rejected};
 use oteld_cluster::retention::{floor_at, retention_text};
-use oteld_cluster::state::{ClusterState, Limits, retention_setting};
+use oteld_cluster::state::{ClusterState, Feature, Limits, retention_setting};
 use oteld_types::internal_tenant::owner_of;
 use oteld_types::policy::{HashKey, RedactionRules, TenantPolicy, Token, Tokens};
 use oteld_types::rollup::Resolution;
@@ -102,7 +102,10 @@ fn rank(setting: &Setting) -> u8 {
     match setting {
         // Before the rules that use it.
         Setting::HashKey(_) => 0,
-        Setting::Redaction { .. } | Setting::Limit { .. } | Setting::Named { .. } => 1,
+        Setting::Redaction { .. }
+        | Setting::Limit { .. }
+        | Setting::PartialResponse { .. }
+        | Setting::Named { .. } => 1,
         Setting::Sampling { .. } | Setting::TailSampled { .. } | Setting::Tombstone(_) => 2,
         // An override starts at the floor that it inherits, so it must exist before a shorter period raises that floor.
         Setting::Retention { .. } if setting.owner().is_some() => 3,
@@ -152,6 +155,9 @@ impl Planner<'_> {
             Setting::HashKey(key) => self.hash_key(*key),
             Setting::Redaction { tenant, rules } => self.redaction(tenant.as_deref(), rules),
             Setting::Limit { tenant, name, value } => self.limit(tenant.as_deref(), name, *value),
+            Setting::PartialResponse { tenant, is_allowed } => {
+                self.partial_response(tenant.as_deref(), *is_allowed)
+            }
             Setting::Sampling { tenant, policy } => self.sampling(tenant, policy),
             Setting::TailSampled { tenant, until_unix_nano } => {
                 Ok(self.tail_sampled(tenant, *until_unix_nano))
@@ -353,6 +359,24 @@ impl Planner<'_> {
         let command = self.set_policy(tenant, TenantPolicy { limits, ..current });
         let objection = here.map(|here| differs(value, here));
         Ok(Some(Change { command, value: Some(value.to_string()), objection }))
+    }
+
+    fn partial_response(&self, tenant: Option<&str>, is_allowed: bool) -> Decision {
+        let state = &self.target.state;
+        let current = state.policies.get(tenant);
+        let here = current.partial_response;
+        if here == Some(is_allowed) {
+            return Ok(None);
+        }
+        let feature = Feature::PartialResponseSetting;
+        if !state.supports(feature) {
+            return Err(
+                Rejected::FeatureDisabled { required: feature.level(), level: state.feature_level }.into()
+            );
+        }
+        let command = self.set_policy(tenant, TenantPolicy { partial_response: Some(is_allowed), ..current });
+        let objection = here.map(|here| differs(is_allowed, here));
+        Ok(Some(Change { command, value: Some(is_allowed.to_string()), objection }))
     }
 
     fn set_policy(&self, tenant: Option<&str>, policy: TenantPolicy) -> Command {

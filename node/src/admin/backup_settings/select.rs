@@ -32,6 +32,10 @@ fn inherit(default: &Setting, tenant: &str, target: &ClusterState) -> Option<Set
             let here = limits_by_name(target.policies.quota(tenant)).get(name).copied().unwrap_or(0);
             (here != *value).then(|| Setting::Limit { tenant: own, name: name.clone(), value: *value })
         }
+        Setting::PartialResponse { is_allowed, .. } => {
+            let here = target.policies.allows_partial_response(tenant);
+            (here != *is_allowed).then_some(Setting::PartialResponse { tenant: own, is_allowed: *is_allowed })
+        }
         Setting::Retention { tenant: rollups, signal, seconds } => {
             let (own, here) = match rollups.as_deref().and_then(Resolution::split_tenant) {
                 Some((_, resolution)) => {
@@ -64,6 +68,7 @@ fn inherit(default: &Setting, tenant: &str, target: &ClusterState) -> Option<Set
 fn overrides(own: &Setting, inherited: &Setting) -> bool {
     match (own, inherited) {
         (Setting::Limit { name: own, .. }, Setting::Limit { name, .. }) => own == name,
+        (Setting::PartialResponse { .. }, Setting::PartialResponse { .. }) => true,
         (
             Setting::Retention { tenant: own, signal: own_signal, .. },
             Setting::Retention { tenant, signal, .. },

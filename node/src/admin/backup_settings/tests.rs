@@ -2,7 +2,7 @@
 
 use oteld_api::admin::backup::RetentionFloor;
 use oteld_api::admin::settings::Setting;
-use oteld_cluster::state::{ClusterState, Limits, Settings};
+use oteld_cluster::state::{ClusterState, FEATURE_LEVEL, Limits, Settings};
 use oteld_types::policy::{
     Grant, Quota, RedactionRules, Scope, Secret, TenantPolicy, Token, TokenError, TokenId,
 };
@@ -29,7 +29,12 @@ impl Cluster {
     fn new(id: u128, retention_days: u64) -> Self {
         let retention_seconds = Signal::ALL.map(|signal| (signal, retention_days * DAY_SECONDS)).into();
         let settings = Settings { retention_seconds, ..Settings::default() };
-        let state = ClusterState { cluster: Some(ClusterId(id)), settings, ..ClusterState::default() };
+        let state = ClusterState {
+            cluster: Some(ClusterId(id)),
+            settings,
+            feature_level: FEATURE_LEVEL,
+            ..ClusterState::default()
+        };
         Cluster { state, rows: Vec::new() }
     }
 
@@ -43,6 +48,8 @@ impl Cluster {
         cluster.apply(Command::AdvanceTime { unix_nano: NOW });
         cluster.set_policy(None, 5, ["password", "", ""]);
         cluster.set_policy(Some("bank"), 7, ["", "email", "hunter2"]);
+        cluster.state.policies.defaults.partial_response = Some(true);
+        cluster.state.policies.by_tenant.get_mut("bank").unwrap().partial_response = Some(false);
         let rates = Rates { probability: 0.5, rules: Vec::new() };
         let tail = TailPolicy { after_seconds: DAY_SECONDS, slower_than_ms: None, others: rates.clone() };
         let policy = Policy { head: Some(rates), tail: Some(tail), ..Policy::default() }.into();
@@ -75,10 +82,11 @@ impl Cluster {
     fn set_policy(&mut self, tenant: Option<&str>, series: u64, patterns: [&str; 3]) {
         let [drop, hash, mask] = patterns.map(|text| text.split_whitespace().map(str::to_owned).collect());
         let limits = Quota { active_series: Some(series), ..Quota::default() };
+        let redaction = RedactionRules { drop, hash, mask };
         self.apply(Command::SetTenantPolicy {
             tenant: tenant.map(str::to_owned),
             expect: self.state.policies.get(tenant).into(),
-            policy: TenantPolicy { limits, redaction: RedactionRules { drop, hash, mask } }.into(),
+            policy: TenantPolicy { limits, redaction, partial_response: None }.into(),
             hash_key: HashKey([self.id() as u8; 16]),
         });
     }
@@ -239,6 +247,7 @@ fn restored_tenant_keeps_inherited_defaults_without_affecting_others() {
     assert_eq!(tokens.map(|token| target.verify(&token).is_ok()), [true, false, false]);
     assert_eq!(target.state.policies.quota("shop"), source.state.policies.quota("shop"));
     assert_eq!(target.state.policies.redaction("shop"), source.state.policies.redaction("shop"));
+    assert!(target.state.policies.allows_partial_response("shop"));
     assert_eq!(age_days(&outcome.floors, "logs", "shop"), 3);
     assert_eq!(age_days(&outcome.floors, "metrics", "shop/rollups-1h"), 100);
     let others =
@@ -251,7 +260,17 @@ fn restored_tenant_keeps_inherited_defaults_without_affecting_others() {
     let outcome = target.restore(&bank);
     assert!(matches!(&outcome.dropped[..], [line] if line.starts_with("the hash key: other tenants")));
     assert_eq!(target.state.policies.quota("bank").active_series, Some(7));
+    assert!(!target.state.policies.allows_partial_response("bank"));
     assert_eq!(age_days(&outcome.floors, "logs", "bank"), 365);
+}
+
+#[test]
+fn partial_response_is_dropped_before_the_upgrade_is_complete() {
+    let mut target = Cluster::new(2, 0);
+    target.state.feature_level = 1;
+    let settings = vec![Setting::PartialResponse { tenant: None, is_allowed: true }];
+    let dropped = target.restore(&RestoreSettings { settings, ..Cluster::new(1, 0).backup() }).dropped;
+    assert!(matches!(&dropped[..], [line] if line.contains("requires feature level 2")), "{dropped:?}");
 }
 
 #[test]

@@ -43,6 +43,11 @@ pub enum Setting {
         name: String,
         value: u64,
     },
+    /// Whether queries get partial results without asking for them.
+    PartialResponse {
+        tenant: Option<String>,
+        is_allowed: bool,
+    },
     Sampling {
         tenant: String,
         policy: Box<Policy>,
@@ -99,6 +104,7 @@ impl Setting {
             // A token has 256 random bits, so its hash does not reveal it.
             Setting::Tokens(_) => false,
             Setting::Limit { .. }
+            | Setting::PartialResponse { .. }
             | Setting::Sampling { .. }
             | Setting::TailSampled { .. }
             | Setting::Retention { .. }
@@ -127,7 +133,9 @@ impl Setting {
     /// Returns the tenant that the setting belongs to; `None` if it concerns all tenants.
     pub fn owner(&self) -> Option<&str> {
         match self {
-            Setting::Redaction { tenant, .. } | Setting::Limit { tenant, .. } => tenant.as_deref(),
+            Setting::Redaction { tenant, .. }
+            | Setting::Limit { tenant, .. }
+            | Setting::PartialResponse { tenant, .. } => tenant.as_deref(),
             Setting::Retention { tenant, .. } => {
                 tenant.as_deref().map(owner_of).filter(|owner| !owner.is_empty())
             }
@@ -151,6 +159,7 @@ impl fmt::Display for Setting {
             Setting::Redaction { .. } if self.is_secret() => f.write_str("the redaction masks"),
             Setting::Redaction { .. } => f.write_str("the redaction rules"),
             Setting::Limit { name, .. } => write!(f, "the limit {name}"),
+            Setting::PartialResponse { .. } => f.write_str("the setting partial_response"),
             Setting::Sampling { .. } => f.write_str("the sampling policy"),
             Setting::TailSampled { .. } => f.write_str("the tail sampling progress"),
             Setting::Retention { tenant, signal, .. } => {

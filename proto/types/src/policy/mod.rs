@@ -14,10 +14,14 @@ pub use token::{
     Grant, GrantError, Scope, Secret, Token, TokenError, TokenHash, TokenId, TokenOrigin, Tokens,
 };
 
-/// The limits and redaction rules of one tenant, or the defaults of all tenants.
+/// The limits, redaction rules and query settings of one tenant, or the defaults of all tenants.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct TenantPolicy {
     pub limits: Quota,
     pub redaction: RedactionRules,
+    /// Whether the Prometheus, Loki, Tempo and Jaeger APIs return a partial result instead of an error, unless a request
+    /// says otherwise. If it is absent, it is inherited from the defaults, and otherwise false.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub partial_response: Option<bool>,
 }
