@@ -1,6 +1,7 @@
 //! Tests remote read, federation and Prometheus' status endpoints.
 
 use opentelemetry_proto::tonic::metrics::v1::metric::Data;
+use oteld_api::prompb::LabelMatcher;
 use oteld_query::promql::STALE;
 use prost::Message;
 
@@ -39,9 +40,10 @@ struct Sample {
     time_ms: i64,
 }
 
-/// Reads `{__name__=~"lo.*"}` in each range, and returns the samples of each.
-async fn read(front: &Front, ranges: &[(i64, i64)]) -> Vec<Vec<(i64, u64)>> {
-    let matchers = || vec![b"\x08\x02\x12\x08__name__\x1a\x04lo.*".to_vec()];
+/// Reads the metrics whose names match `pattern` in each range, and returns the samples of each.
+async fn read(front: &Front, pattern: &str, ranges: &[(i64, i64)]) -> Vec<Vec<(i64, u64)>> {
+    let matcher = LabelMatcher { operator: 2, name: "__name__".to_owned(), value: pattern.to_owned() };
+    let matchers = || vec![matcher.encode_to_vec()];
     let query = |&(start_ms, end_ms)| Query { start_ms, end_ms, matchers: matchers() }.encode_to_vec();
     let request = List { items: ranges.iter().map(query).collect() }.encode_to_vec();
     let body = snap::raw::Encoder::new().compress_vec(&request).unwrap();
@@ -77,7 +79,11 @@ async fn raw_samples_and_stale_markers_are_served() {
 
     let all = [(first_ms, 1.0_f64.to_bits()), (first_ms + 1, 2.0_f64.to_bits()), (first_ms + 2, STALE)];
     let ranges = [(i64::MIN, i64::MAX), (first_ms + 1, first_ms + 1), (first_ms + 1, first_ms)];
-    assert_eq!(read(&front, &ranges).await, [&all[..], &all[1..2], &[]]);
+    assert_eq!(read(&front, "lo.*", &ranges).await, [&all[..], &all[1..2], &[]]);
+    // The default filter of vmctl, which PromQL would reject.
+    let everything = read(&front, ".*", &ranges[..1]).await;
+    assert!(everything[0].starts_with(&all), "{everything:?}");
+    assert_eq!(everything, read(&front, ".+", &ranges[..1]).await);
 
     let get = async |path: &str| {
         let response = front.http.get(format!("{}/prometheus{path}", front.query)).send().await.unwrap();

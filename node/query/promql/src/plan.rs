@@ -8,7 +8,7 @@ use oteld_query_foundation::timeline::{RangeQuery, Timeline};
 use oteld_query_foundation::{Limits, QueryError};
 
 use super::ast::{Kind, Node, Range, Shift};
-use super::labels::Matcher;
+use super::labels::{Labels, MatchOp, Matcher, Matchers};
 use super::leaf::event_times;
 use super::model::with_margin;
 use super::{SamplesRequest, Selector, Windows, planner, syntax};
@@ -93,7 +93,7 @@ impl Plan {
     }
 
     /// Plans a query for a matrix of the samples of a selector within `time_ms`. Unlike a range selector, it returns stale
-    /// markers, as floats.
+    /// markers, as floats, and its matchers may all accept an empty value.
     ///
     /// # Errors
     /// Same as [`Plan::instant`].
@@ -106,7 +106,12 @@ impl Plan {
         let clamp = |time_ms: i64| time_ms.clamp(0, i64::MAX / 1_000_000 - 1000);
         let end_ms = clamp(*time_ms.end());
         let start_ms = clamp(*time_ms.start()) - 1;
-        let text = format!("{}[{}ms]", syntax::format_matchers(matchers), (end_ms - start_ms).max(1));
+        // The parser needs a matcher that requires a label, and every series has a name.
+        let mut matchers = matchers.to_vec();
+        if !matchers.is_empty() && Matchers::new(&matchers).is_ok_and(|all| all.matches(&Labels::default())) {
+            matchers.push(Matcher::of_name(MatchOp::NotEqual, ""));
+        }
+        let text = format!("{}[{}ms]", syntax::format_matchers(&matchers), (end_ms - start_ms).max(1));
         let plan = Plan::instant(&text, end_ms, LOOKBACK_MS, limits)?;
         Ok(Plan { root: Root::Samples(Windows::whole(start_ms, end_ms)), ..plan })
     }
