@@ -16,6 +16,10 @@ use rust_embed::{Embed, EmbeddedFile};
 
 const ROOT: &str = "/ui/";
 
+/// The paths that lead to the console. Prometheus and Jaeger have their web interface at their root, and clients request
+/// it to check the connection.
+const REDIRECTED: [&str; 6] = ["/", "/ui", "/prometheus", "/prometheus/", "/jaeger", "/jaeger/"];
+
 /// The console's development server sends the same policy.
 const CONTENT_SECURITY_POLICY: &str = include_str!("../console/csp.txt").trim_ascii();
 
@@ -47,11 +51,8 @@ static ASSETS: LazyLock<BTreeMap<String, Asset>> = LazyLock::new(|| {
 /// Returns the routes of the console, and the redirects to it.
 pub(crate) fn router() -> Router {
     let redirect = get(async || Redirect::temporary(ROOT));
-    Router::new()
-        .route("/", redirect.clone())
-        .route("/ui", redirect)
-        .route(ROOT, get(serve))
-        .route("/ui/{*path}", get(serve))
+    let files = Router::new().route(ROOT, get(serve)).route("/ui/{*path}", get(serve));
+    REDIRECTED.into_iter().fold(files, |router, path| router.route(path, redirect.clone()))
 }
 
 async fn serve(uri: Uri, request: HeaderMap) -> Response {
@@ -123,8 +124,14 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn roots_of_the_apis_redirect_to_the_console() {
+        for path in ["/", "/prometheus/", "/jaeger"] {
+            assert_eq!(fetch(path, &[]).await.1["location"], "/ui/", "{path}");
+        }
+    }
+
+    #[tokio::test]
     async fn index_fallback_covers_views_but_not_assets() {
-        assert_eq!(fetch("/", &[]).await.1["location"], "/ui/");
         for path in ["/ui/", "/ui/traces/4bf92f35?span=1", "/ui/services/checkout.js"] {
             let (status, headers, body) = fetch(path, &[]).await;
             assert_eq!((status, &body[..]), (200, &*ASSETS["index.html"].file.data), "{path}");

@@ -39,6 +39,7 @@ fn permitted(path: &str) -> Option<&'static str> {
         {
             return None;
         }
+        "/prometheus" | "/prometheus/" | "/jaeger" | "/jaeger/" => return None,
         _ if call.ends_with("/-/healthy") || call.ends_with("/-/ready") => return None,
         "saved/{name}" | "alert-rules/{name}" => "edit admin",
         _ if call.ends_with("/federate") => "read edit admin",
