@@ -37,6 +37,9 @@ pub fn router() -> Router<ReadState> {
         ("status/flags", get(status::flags)),
         ("status/runtimeinfo", get(status::runtimeinfo)),
         ("status/tsdb", get(cardinality::status_tsdb)),
+        ("targets", get(status::targets)),
+        ("targets/metadata", get(status::targets_metadata)),
+        ("scrape_pools", get(status::scrape_pools)),
     ];
     let mut router = Router::new();
     for (path, handler) in routes {

@@ -32,6 +32,19 @@ pub(super) async fn config() -> Success {
     Success::plain(&json!({ "yaml": CONFIGURATION }))
 }
 
+/// oteld scrapes nothing, so this and the next two endpoints return empty lists.
+pub(super) async fn targets() -> Success {
+    Success::plain(&json!({ "activeTargets": [], "droppedTargets": [], "droppedTargetCounts": {} }))
+}
+
+pub(super) async fn targets_metadata() -> Success {
+    Success::plain(&json!([]))
+}
+
+pub(super) async fn scrape_pools() -> Success {
+    Success::plain(&json!({ "scrapePools": [] }))
+}
+
 pub(super) async fn flags(State(state): State<ReadState>, params: Params) -> Success {
     Success::plain(&json!({ "storage.tsdb.retention.time": retention(&state, &params) }))
 }

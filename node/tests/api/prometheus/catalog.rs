@@ -127,3 +127,12 @@ async fn grafana_detects_prometheus() {
     assert_eq!(status, StatusCode::OK);
     assert!(body.contains(r#""version":"3."#) && !body.contains("features"), "{body}");
 }
+
+#[tokio::test]
+async fn there_are_no_scrape_targets() {
+    let world = StubCluster::default();
+    let targets: Value = serde_json::from_str(&world.data("targets?state=active").await).unwrap();
+    assert_eq!(targets, json!({ "activeTargets": [], "droppedTargets": [], "droppedTargetCounts": {} }));
+    assert_eq!(world.data("targets/metadata").await, "[]");
+    assert_eq!(world.data("scrape_pools").await, r#"{"scrapePools":[]}"#);
+}
