@@ -1,8 +1,9 @@
-//! The paths, parameters and responses of oteld's own HTTP API, its OpenAPI document, and the messages of
+//! The paths, parameters and responses of oteld's own HTTP API, its OpenAPI document, and the messages and chunks of
 //! Prometheus remote read.
 
 pub mod admin;
 pub mod analysis;
+pub mod chunks;
 pub mod data;
 pub mod doctor;
 pub mod export;

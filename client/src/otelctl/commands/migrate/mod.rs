@@ -8,8 +8,6 @@ mod selector;
 mod source;
 mod slices;
 mod frames;
-mod bits;
-mod chunks;
 mod remote_read;
 mod victoria;
 mod series;

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use anyhow::{anyhow, bail};
 use bytes::{Bytes, BytesMut};
+use oteld_api::chunks::{SampleSink, decoder};
 use oteld_api::prompb::{
     ChunkedSeries, Label, LabelMatcher, List, Query, ReadRequest, SAMPLES, STREAMED_CHUNKS, TimeSeries,
 };
@@ -18,8 +19,6 @@ use reqwest::Method;
 use reqwest::header::{CONTENT_ENCODING, CONTENT_TYPE};
 use xxhash_rust::xxh3::Xxh3Default;
 
-use super::bits::Bits;
-use super::chunks::decoder;
 use super::frames::next_frame;
 use super::series::{Series, SeriesWriter};
 use super::source::{MESSAGE_BYTES_MAX, MESSAGE_TOO_LARGE, Source, read_body};
@@ -101,8 +100,8 @@ async fn read_chunks(
                 write_if_decoded(writer, finished, &undecoded).await;
             }
             for chunk in chunks {
-                if let Some(decode) = decoder(chunk.encoding) {
-                    decode(&mut Bits::new(&chunk.data), &mut series).map_err(|cause| {
+                if let Some(decode) = decoder::<Series>(chunk.encoding) {
+                    decode(&chunk.data, &mut series).map_err(|cause| {
                         download.unexpected(format!("{cause}, in {}", describe(&series.labels)))
                     })?;
                     continue;

@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use oteld_api::chunks::SampleSink;
 use oteld_api::prompb::{Histogram, Label};
 use oteld_query::labels::METRIC_NAME;
 use oteld_query::promql::STALE;
@@ -29,19 +30,21 @@ pub(super) struct Series {
     bytes: usize,
 }
 
-impl Series {
-    pub(super) fn add_float(&mut self, time_ms: i64, value_bits: u64) -> Result<(), &'static str> {
+impl SampleSink for Series {
+    fn add_float(&mut self, time_ms: i64, value_bits: u64) -> Result<(), &'static str> {
         self.add(Point { time_ms, value_bits, histogram: None }, 0)
     }
 
-    pub(super) fn add_histogram(&mut self, of: Histogram) -> Result<(), &'static str> {
+    fn add_histogram(&mut self, of: Histogram) -> Result<(), &'static str> {
         let numbers = (of.positive_spans.len() + of.positive_deltas.len() + of.positive_counts.len())
             + (of.negative_spans.len() + of.negative_deltas.len() + of.negative_counts.len())
             + of.custom_bounds.len();
         let point = Point { time_ms: of.time_ms, value_bits: of.sum_bits, histogram: Some(Box::new(of)) };
         self.add(point, size_of::<Histogram>() + 8 * numbers)
     }
+}
 
+impl Series {
     fn add(&mut self, point: Point, heap_bytes: usize) -> Result<(), &'static str> {
         if self.time_ms.start <= point.time_ms && point.time_ms < self.time_ms.end {
             self.points.push(point);

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::anyhow;
+use oteld_api::chunks::SampleSink;
 use oteld_api::prompb::Label;
 use oteld_client::ClientError;
 use oteld_query::promql::STALE;

@@ -12,14 +12,13 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use bytes::{Bytes, BytesMut};
 use crc_fast::{CrcAlgorithm, checksum};
+use oteld_api::chunks::decoder;
 use oteld_api::prompb::{ChunkedSeries, GAUGE_HINT, Histogram, List, Query, ReadRequest, STREAMED_CHUNKS};
 use oteld_query::promql::STALE;
 use prost::Message;
 
-use super::super::bits::Bits;
-use super::super::chunks::decoder;
 use super::super::frames::split_frame;
-use super::super::series::SeriesWriter;
+use super::super::series::{Series, SeriesWriter};
 use super::super::sink::Queue;
 use super::{Fixture, START_SECONDS};
 
@@ -92,7 +91,7 @@ fn corrupt_chunks_do_not_panic() {
     let writer = SeriesWriter::new(&queue, 0..u64::MAX);
     for chunk in captured_series().into_iter().flat_map(|series| series.chunks) {
         let decode =
-            |data: &[u8]| decoder(chunk.encoding).unwrap()(&mut Bits::new(data), &mut writer.series(vec![]));
+            |data: &[u8]| decoder::<Series>(chunk.encoding).unwrap()(data, &mut writer.series(vec![]));
         // The last byte can be padding.
         (0..chunk.data.len() - 1).for_each(|length| assert!(decode(&chunk.data[..length]).is_err()));
         for bit in 0..8 * chunk.data.len() {

@@ -1,7 +1,7 @@
 //! Reads the variable-length numbers of Prometheus' chunks (`tsdb/docs/format/chunks.md` in its repository).
 
 /// The cause for which a chunk cannot be decoded.
-pub(super) type ChunkError = &'static str;
+pub type ChunkError = &'static str;
 
 const TRUNCATED: ChunkError = "a chunk is truncated";
 pub(super) const OUT_OF_RANGE: ChunkError = "a chunk has a number that is out of range";

@@ -1,27 +1,30 @@
-//! Decodes Prometheus' chunks of floats and native histograms (`tsdb/docs/format/chunks.md` in its repository).
-
-use oteld_api::prompb::{BucketSpan, GAUGE_HINT, Histogram};
-use oteld_query::promql::STALE;
+//! Decodes chunks of floats, of integer histograms and of float histograms.
 
 use super::bits::{Bits, ChunkError, Column, Floats, Integers, OUT_OF_RANGE};
-use super::series::Series;
+use super::{CUSTOM_SCHEMA, FLOAT_HISTOGRAM, GAUGE_FLAGS, HISTOGRAM, STALE, XOR};
+use crate::prompb::{BucketSpan, GAUGE_HINT, Histogram};
 
-/// The schema of histograms with custom bucket bounds.
-const CUSTOM_SCHEMA: i32 = -53;
+/// Receives the samples of a chunk in order. An error stops the decoder.
+pub trait SampleSink {
+    fn add_float(&mut self, time_ms: i64, value_bits: u64) -> Result<(), ChunkError>;
+    fn add_histogram(&mut self, histogram: Histogram) -> Result<(), ChunkError>;
+}
 
-type Decoder = fn(&mut Bits<'_>, &mut Series) -> Result<(), ChunkError>;
+/// A function that adds the samples in the data of a chunk to a series.
+pub type Decoder<S> = fn(&[u8], &mut S) -> Result<(), ChunkError>;
 
-/// Returns the function that adds the samples of a chunk to a series; `None` if the encoding is unknown.
-pub(super) fn decoder(encoding: i32) -> Option<Decoder> {
+/// Returns the decoder for the encoding of a chunk; `None` if the encoding is unknown.
+pub fn decoder<S: SampleSink>(encoding: i32) -> Option<Decoder<S>> {
     match encoding {
-        1 => Some(floats),
-        2 => Some(histograms::<Integers>),
-        3 => Some(histograms::<Floats>),
+        XOR => Some(floats::<S>),
+        HISTOGRAM => Some(histograms::<Integers, S>),
+        FLOAT_HISTOGRAM => Some(histograms::<Floats, S>),
         _ => None,
     }
 }
 
-fn floats(bits: &mut Bits<'_>, series: &mut Series) -> Result<(), ChunkError> {
+fn floats<S: SampleSink>(data: &[u8], series: &mut S) -> Result<(), ChunkError> {
+    let bits = &mut Bits::new(data);
     let samples = bits.fixed(16)?;
     if samples == 0 {
         return Ok(());
@@ -71,7 +74,8 @@ impl Counts for Floats {
     }
 }
 
-fn histograms<C: Counts>(bits: &mut Bits<'_>, series: &mut Series) -> Result<(), ChunkError> {
+fn histograms<C: Counts, S: SampleSink>(data: &[u8], series: &mut S) -> Result<(), ChunkError> {
+    let bits = &mut Bits::new(data);
     let samples = bits.fixed(16)?;
     if samples == 0 {
         return Ok(());
@@ -105,7 +109,7 @@ fn histograms<C: Counts>(bits: &mut Bits<'_>, series: &mut Series) -> Result<(),
 /// Reads the fields that all samples of a chunk share.
 fn layout(bits: &mut Bits<'_>) -> Result<Histogram, ChunkError> {
     // The other hints depend on where the source has cut the chunk, and oteld detects resets from the counts.
-    let reset_hint = if bits.fixed(8)? >> 6 == 0b11 { GAUGE_HINT } else { 0 };
+    let reset_hint = if bits.fixed(8)? >> 6 == GAUGE_FLAGS { GAUGE_HINT } else { 0 };
     let zero_threshold = match bits.fixed(8)? {
         0 => 0.0,
         255 => f64::from_bits(bits.fixed(64)?),
