@@ -46,6 +46,16 @@ pub struct List {
     pub items: Vec<Bytes>,
 }
 
+/// The message of one frame of a streamed response.
+#[derive(Message)]
+pub struct ChunkedReadResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub series: Vec<ChunkedSeries>,
+    /// The position of the query in the request.
+    #[prost(int64, tag = "2")]
+    pub query_index: i64,
+}
+
 #[derive(Message)]
 pub struct ChunkedSeries {
     #[prost(message, repeated, tag = "1")]

@@ -1,4 +1,4 @@
-//! Reads the variable-length numbers of Prometheus' chunks (`tsdb/docs/format/chunks.md` in its repository).
+//! Reads and writes the variable-length numbers of chunks.
 
 /// The cause for which a chunk cannot be decoded.
 pub type ChunkError = &'static str;
@@ -98,6 +98,71 @@ impl<'a> Bits<'a> {
     }
 }
 
+/// Writes what [`Bits`] reads. The last byte is padded with zeros.
+#[derive(Default)]
+pub(super) struct BitWriter {
+    pub bytes: Vec<u8>,
+    /// The number of unused bits in the last byte.
+    free: u32,
+}
+
+impl BitWriter {
+    /// Writes the lowest `width` bits of `value`, at most 64.
+    pub(super) fn fixed(&mut self, value: u64, mut width: u32) {
+        while width > 0 {
+            if self.free == 0 {
+                self.bytes.push(0);
+                self.free = 8;
+            }
+            let taken = width.min(self.free);
+            width -= taken;
+            self.free -= taken;
+            let piece = (value >> width) & ((1 << taken) - 1);
+            *self.bytes.last_mut().expect("a byte has unused bits") |= (piece << self.free) as u8;
+        }
+    }
+
+    /// Writes the prefix of the first of `widths` that `fits`, and then `value` in that width. The last width fits all.
+    fn sized(&mut self, value: u64, widths: &[u32], fits: impl Fn(u32) -> bool) {
+        let last = widths.len() - 1;
+        let ones = widths[..last].iter().position(|width| fits(*width)).unwrap_or(last);
+        self.fixed(u64::MAX, ones as u32);
+        self.fixed(0, u32::from(ones < last));
+        self.fixed(value, widths[ones]);
+    }
+
+    fn signed(&mut self, value: i64, widths: &[u32]) {
+        self.sized(value as u64, widths, |width| {
+            let bound = (1_i64 << width) / 2;
+            value == 0 || (-bound < value && value <= bound)
+        });
+    }
+
+    pub(super) fn varbit_uint(&mut self, value: u64) {
+        self.sized(value, &INTEGER_WIDTHS, |width| value >> width == 0);
+    }
+
+    pub(super) fn varbit_int(&mut self, value: i64) {
+        self.signed(value, &INTEGER_WIDTHS);
+    }
+
+    pub(super) fn varbit_ts(&mut self, value: i64) {
+        self.signed(value, &TIME_WIDTHS);
+    }
+
+    pub(super) fn uvarint(&mut self, mut value: u64) {
+        while value >= 0x80 {
+            self.fixed(value | 0x80, 8);
+            value >>= 7;
+        }
+        self.fixed(value, 8);
+    }
+
+    pub(super) fn varint(&mut self, value: i64) {
+        self.uvarint(((value << 1) ^ (value >> 63)) as u64);
+    }
+}
+
 /// One number of every sample in a chunk. Its first value is stored in full, and the others as changes.
 pub(super) trait Column: Sized {
     fn first(bits: &mut Bits<'_>) -> Result<Self, ChunkError>;
@@ -118,6 +183,13 @@ impl Integers {
     pub(super) fn add(&mut self, delta_change: i64) {
         self.delta = self.delta.wrapping_add(delta_change);
         self.value = self.value.wrapping_add(self.delta);
+    }
+
+    /// Advances to `value`, and returns the argument with which [`Integers::add`] does the same.
+    pub(super) fn change_to(&mut self, value: i64) -> i64 {
+        let delta_change = value.wrapping_sub(self.value).wrapping_sub(self.delta);
+        self.add(delta_change);
+        delta_change
     }
 }
 
@@ -159,5 +231,42 @@ impl Column for Floats {
         }
         self.value_bits ^= bits.fixed(self.width)? << (64 - self.leading - self.width);
         Ok(())
+    }
+}
+
+/// Writes what [`Floats`] reads.
+pub(super) struct FloatWriter {
+    value_bits: u64,
+    /// The numbers of leading and trailing zeros that were last written; `None` before the first change.
+    zeros: Option<(u32, u32)>,
+}
+
+impl FloatWriter {
+    pub(super) fn first(bits: &mut BitWriter, value_bits: u64) -> Self {
+        bits.fixed(value_bits, 64);
+        FloatWriter { value_bits, zeros: None }
+    }
+
+    pub(super) fn advance(&mut self, bits: &mut BitWriter, value_bits: u64) {
+        let difference = value_bits ^ std::mem::replace(&mut self.value_bits, value_bits);
+        if difference == 0 {
+            bits.fixed(0, 1);
+            return;
+        }
+        // The field of the leading zeros has five bits.
+        let needed = (difference.leading_zeros().min(31), difference.trailing_zeros());
+        let reused = self.zeros.filter(|(leading, trailing)| *leading <= needed.0 && *trailing <= needed.1);
+        let (leading, trailing) = reused.unwrap_or(needed);
+        let width = 64 - leading - trailing;
+        if reused.is_some() {
+            bits.fixed(0b10, 2);
+        } else {
+            bits.fixed(0b11, 2);
+            bits.fixed(leading.into(), 5);
+            // A width of 64 becomes 0.
+            bits.fixed(width.into(), 6);
+            self.zeros = Some(needed);
+        }
+        bits.fixed(difference >> trailing, width);
     }
 }

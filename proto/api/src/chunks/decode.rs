@@ -2,12 +2,24 @@
 
 use super::bits::{Bits, ChunkError, Column, Floats, Integers, OUT_OF_RANGE};
 use super::{CUSTOM_SCHEMA, FLOAT_HISTOGRAM, GAUGE_FLAGS, HISTOGRAM, STALE, XOR};
-use crate::prompb::{BucketSpan, GAUGE_HINT, Histogram};
+use crate::prompb::{BucketSpan, GAUGE_HINT, Histogram, Sample, TimeSeries};
 
 /// Receives the samples of a chunk in order. An error stops the decoder.
 pub trait SampleSink {
     fn add_float(&mut self, time_ms: i64, value_bits: u64) -> Result<(), ChunkError>;
     fn add_histogram(&mut self, histogram: Histogram) -> Result<(), ChunkError>;
+}
+
+impl SampleSink for TimeSeries {
+    fn add_float(&mut self, time_ms: i64, value_bits: u64) -> Result<(), ChunkError> {
+        self.samples.push(Sample { value_bits: Some(value_bits), time_ms });
+        Ok(())
+    }
+
+    fn add_histogram(&mut self, histogram: Histogram) -> Result<(), ChunkError> {
+        self.histograms.push(histogram);
+        Ok(())
+    }
 }
 
 /// A function that adds the samples in the data of a chunk to a series.

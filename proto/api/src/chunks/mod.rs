@@ -2,10 +2,14 @@
 //! (`tsdb/docs/format/chunks.md` in its repository).
 
 mod bits;
+mod encode;
 mod decode;
+#[cfg(test)]
+mod tests;
 
 pub use self::bits::ChunkError;
 pub use self::decode::{Decoder, SampleSink, decoder};
+pub use self::encode::{CHUNK_SAMPLES_MAX, float_chunks, histogram_chunks};
 
 /// The values of `Chunk::encoding`.
 const XOR: i32 = 1;

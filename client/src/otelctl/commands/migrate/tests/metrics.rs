@@ -12,8 +12,10 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use bytes::{Bytes, BytesMut};
 use crc_fast::{CrcAlgorithm, checksum};
-use oteld_api::chunks::decoder;
-use oteld_api::prompb::{ChunkedSeries, GAUGE_HINT, Histogram, List, Query, ReadRequest, STREAMED_CHUNKS};
+use oteld_api::chunks::{decoder, float_chunks};
+use oteld_api::prompb::{
+    ChunkedSeries, GAUGE_HINT, Histogram, List, Query, ReadRequest, STREAMED_CHUNKS, TimeSeries,
+};
 use oteld_query::promql::STALE;
 use prost::Message;
 
@@ -83,6 +85,22 @@ async fn chunks_decode_to_the_samples_that_prometheus_returns() {
         stored.push(Vec::from_iter(samples));
     }
     assert_eq!(stored[0], stored[1]);
+}
+
+#[test]
+fn floats_encode_to_the_chunks_that_prometheus_returns() {
+    let chunks = captured_series().into_iter().flat_map(|series| series.chunks);
+    let chunks = Vec::from_iter(chunks.filter(|chunk| chunk.encoding == 1));
+    assert!(!chunks.is_empty());
+    for chunk in chunks {
+        let mut series = TimeSeries::default();
+        decoder::<TimeSeries>(chunk.encoding).unwrap()(&chunk.data, &mut series).unwrap();
+        let samples = series.samples.iter().map(|of| (of.time_ms, f64::from_bits(of.value_bits.unwrap())));
+        let samples = Vec::from_iter(samples);
+        let encoded = float_chunks(&samples).next().unwrap();
+        // Prometheus can add a byte of padding.
+        assert!(chunk.data.starts_with(&encoded.data), "{encoded:?} instead of {chunk:?}");
+    }
 }
 
 #[test]
