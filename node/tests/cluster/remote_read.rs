@@ -1,7 +1,8 @@
 //! Tests remote read, federation and Prometheus' status endpoints.
 
 use opentelemetry_proto::tonic::metrics::v1::metric::Data;
-use oteld_api::prompb::LabelMatcher;
+use oteld_api::chunks::decoder;
+use oteld_api::prompb::{self, ChunkedReadResponse, LabelMatcher, ReadRequest, SAMPLES, STREAMED_CHUNKS};
 use oteld_query::promql::STALE;
 use prost::Message;
 
@@ -59,6 +60,27 @@ async fn read(front: &Front, pattern: &str, ranges: &[(i64, i64)]) -> Vec<Vec<(i
     items(&message).map(samples).collect()
 }
 
+/// Reads all samples of the metric `load` with the response types that Prometheus 3 accepts.
+async fn read_streamed(front: &Front) -> Vec<(i64, u64)> {
+    let matchers = vec![LabelMatcher { operator: 0, name: "__name__".to_owned(), value: "load".to_owned() }];
+    let queries = vec![prompb::Query { start_ms: 0, end_ms: i64::MAX, matchers }];
+    let request = ReadRequest { queries, accepted_response_types: vec![STREAMED_CHUNKS, SAMPLES] };
+    let body = snap::raw::Encoder::new().compress_vec(&request.encode_to_vec()).unwrap();
+    let response = front.http.post(format!("{}/api/v1/read", front.query)).body(body).send().await.unwrap();
+    let content_type = "application/x-streamed-protobuf; proto=prometheus.ChunkedReadResponse";
+    assert_eq!(response.headers()["content-type"], content_type);
+    let body = response.bytes().await.unwrap();
+    let mut frame = &body[..];
+    let length = prost::decode_length_delimiter(&mut frame).unwrap();
+    // A checksum precedes the message.
+    assert_eq!(frame.len(), 4 + length);
+    let mut series = prompb::TimeSeries::default();
+    for chunk in ChunkedReadResponse::decode(&frame[4..]).unwrap().series.remove(0).chunks {
+        decoder::<prompb::TimeSeries>(chunk.encoding).unwrap()(&chunk.data, &mut series).unwrap();
+    }
+    series.samples.iter().map(|sample| (sample.time_ms, sample.value_bits.unwrap())).collect()
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn raw_samples_and_stale_markers_are_served() {
     let dir = tempfile::tempdir().unwrap();
@@ -80,6 +102,7 @@ async fn raw_samples_and_stale_markers_are_served() {
     let all = [(first_ms, 1.0_f64.to_bits()), (first_ms + 1, 2.0_f64.to_bits()), (first_ms + 2, STALE)];
     let ranges = [(i64::MIN, i64::MAX), (first_ms + 1, first_ms + 1), (first_ms + 1, first_ms)];
     assert_eq!(read(&front, "lo.*", &ranges).await, [&all[..], &all[1..2], &[]]);
+    assert_eq!(read_streamed(&front).await, all);
     // The default filter of vmctl, which PromQL would reject.
     let everything = read(&front, ".*", &ranges[..1]).await;
     assert!(everything[0].starts_with(&all), "{everything:?}");

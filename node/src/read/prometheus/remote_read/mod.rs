@@ -1,5 +1,7 @@
-//! Prometheus remote read (<https://prometheus.io/docs/prometheus/latest/querying/remote_read_api/>), with the response type
-//! `SAMPLES`. The messages are those of `prompb`.
+//! Prometheus remote read (<https://prometheus.io/docs/prometheus/latest/querying/remote_read_api/>), with the response types
+//! `SAMPLES` and `STREAMED_XOR_CHUNKS`. The messages are those of `prompb`.
+
+mod streamed;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,13 +12,14 @@ use bytes::Bytes;
 use http::Extensions;
 use http::header::{CONTENT_ENCODING, CONTENT_TYPE};
 use oteld_api::prompb::{
-    BucketSpan, Histogram, Label, LabelMatcher, Query, ReadRequest, SAMPLES, Sample, TimeSeries,
+    BucketSpan, Histogram, Label, LabelMatcher, Query, ReadRequest, SAMPLES, STREAMED_CHUNKS, Sample,
+    TimeSeries,
 };
-use oteld_columnar::model::ResetHint;
+use oteld_columnar::model::{ResetHint, Tenant};
 use oteld_columnar::scan::ScanBudget;
 use oteld_env::cancellation_point;
 use oteld_query::QueryError;
-use oteld_query::promql::{MatchOp, Matcher, MatrixSeries, NativeHistogram};
+use oteld_query::promql::{Labels, MatchOp, Matcher, MatrixSeries, NativeHistogram};
 use prost::{Message, encoding};
 
 use super::error::ApiError;
@@ -36,14 +39,26 @@ pub(super) async fn read(
 ) -> Result<Response, ApiError> {
     let tenant = RequestContext::of(&extensions).tenant();
     let tenant = tenant.map_err(|error| ApiError::bad_data(error.to_string()))?;
-    let request = decode(&body)?;
-    let budget = state.leaf_client.budget(&tenant);
+    let ReadRequest { queries, accepted_response_types } = decode(&body)?;
+    if prefers_chunks(&accepted_response_types)? {
+        streamed::respond(&state, &tenant, queries).await
+    } else {
+        respond_with_samples(&state, &tenant, queries).await
+    }
+}
+
+async fn respond_with_samples(
+    state: &ReadState,
+    tenant: &Tenant,
+    queries: Vec<Query>,
+) -> Result<Response, ApiError> {
+    let budget = state.leaf_client.budget(tenant);
     let mut response = Vec::new();
-    for Query { start_ms, end_ms, matchers } in request.queries {
+    for Query { start_ms, end_ms, matchers } in queries {
         let matchers = matchers.into_iter().map(matcher).collect::<Result<_, _>>()?;
         let budget = budget.clone();
         let encode = move |series: Vec<MatrixSeries>| query_result(&series, &budget);
-        let result = read_samples(&state, &tenant, matchers, start_ms..=end_ms, encode).await;
+        let result = read_samples(state, tenant, matchers, start_ms..=end_ms, encode).await;
         encoding::bytes::encode(1, &result.map_err(ApiError::planning)?, &mut response);
     }
     let compress = move || {
@@ -51,7 +66,7 @@ pub(super) async fn read(
         compressed.map(|bytes| charged_body(bytes, budget))
     };
     let too_large = |error| ApiError::bad_data(format!("cannot compress the response: {error}"));
-    let body = merge(&state, compress).await.map_err(too_large)?;
+    let body = merge(state, compress).await.map_err(too_large)?;
     Ok(([(CONTENT_TYPE, "application/x-protobuf"), (CONTENT_ENCODING, "snappy")], body).into_response())
 }
 
@@ -63,12 +78,17 @@ fn decode(body: &[u8]) -> Result<ReadRequest, ApiError> {
         return Err(ApiError::bad_data(format!("the request is larger than {REQUEST_BYTES_MAX} bytes")));
     }
     let message = snap::raw::Decoder::new().decompress_vec(body).map_err(|error| invalid(&error))?;
-    let request = ReadRequest::decode(&message[..]).map_err(|error| invalid(&error))?;
-    match &request.accepted_response_types[..] {
-        types if types.is_empty() || types.contains(&SAMPLES) => Ok(request),
-        _ => {
-            Err(ApiError::bad_data("streamed responses are not supported; accept the response type SAMPLES"))
-        }
+    ReadRequest::decode(&message[..]).map_err(|error| invalid(&error))
+}
+
+/// Returns whether the first supported one of a client's response types is the streamed one.
+fn prefers_chunks(accepted: &[i32]) -> Result<bool, ApiError> {
+    match accepted.iter().find(|kind| [SAMPLES, STREAMED_CHUNKS].contains(*kind)) {
+        Some(kind) => Ok(*kind == STREAMED_CHUNKS),
+        None if accepted.is_empty() => Ok(false),
+        None => Err(ApiError::bad_data(format!(
+            "the response types {accepted:?} are not supported; accept SAMPLES or STREAMED_XOR_CHUNKS"
+        ))),
     }
 }
 
@@ -92,12 +112,8 @@ fn query_result(all: &[MatrixSeries], budget: &Arc<ScanBudget>) -> Result<Vec<u8
     let mut result = Vec::new();
     for MatrixSeries { labels, samples, histograms } in all {
         cancellation_point();
-        let label = |(name, value): (&str, &str)| Label {
-            name: name.to_owned().into(),
-            value: value.to_owned().into(),
-        };
         let series = TimeSeries {
-            labels: labels.iter().map(label).collect(),
+            labels: label_list(labels),
             samples: samples
                 .iter()
                 .map(|&(time_ms, value)| Sample { value_bits: Some(value.to_bits()), time_ms })
@@ -110,39 +126,51 @@ fn query_result(all: &[MatrixSeries], budget: &Arc<ScanBudget>) -> Result<Vec<u8
     Ok(result)
 }
 
+fn label_list(labels: &Labels) -> Vec<Label> {
+    let label =
+        |(name, value): (&str, &str)| Label { name: name.to_owned().into(), value: value.to_owned().into() };
+    labels.iter().map(label).collect()
+}
+
 /// Returns an integer histogram if the counts allow it, as Prometheus would for a scraped one.
 fn histogram(time_ms: i64, stored: &NativeHistogram) -> Histogram {
     let NativeHistogram { count, zero_count, positive, negative, .. } = stored;
+    let mut counts = positive.values().chain(negative.values()).chain([count, zero_count]);
+    if !counts.all(|count| *count >= 0.0 && *count as i64 as f64 == *count) {
+        return float_histogram(time_ms, stored);
+    }
+    Histogram {
+        integer_count: Some(*count as u64),
+        integer_zero_count: Some(*zero_count as u64),
+        negative_deltas: deltas(negative),
+        positive_deltas: deltas(positive),
+        ..without_counts(time_ms, stored)
+    }
+}
+
+fn float_histogram(time_ms: i64, stored: &NativeHistogram) -> Histogram {
+    Histogram {
+        count: Some(stored.count),
+        zero_count: Some(stored.zero_count),
+        negative_counts: stored.negative.values().copied().collect(),
+        positive_counts: stored.positive.values().copied().collect(),
+        ..without_counts(time_ms, stored)
+    }
+}
+
+fn without_counts(time_ms: i64, stored: &NativeHistogram) -> Histogram {
     let reset_hint = if stored.is_gauge { ResetHint::Gauge } else { ResetHint::Unknown };
-    let layout = Histogram {
+    Histogram {
         // A zero of either sign is omitted.
         sum_bits: if stored.sum == 0.0 { 0 } else { stored.sum.to_bits() },
         schema: stored.schema,
         zero_threshold: stored.zero_threshold,
-        negative_spans: spans(negative),
-        positive_spans: spans(positive),
+        negative_spans: spans(&stored.negative),
+        positive_spans: spans(&stored.positive),
         reset_hint: reset_hint as i32,
         time_ms,
         custom_bounds: stored.custom_bounds.clone(),
         ..Histogram::default()
-    };
-    let mut counts = positive.values().chain(negative.values()).chain([count, zero_count]);
-    if counts.all(|count| *count >= 0.0 && *count as i64 as f64 == *count) {
-        Histogram {
-            integer_count: Some(*count as u64),
-            integer_zero_count: Some(*zero_count as u64),
-            negative_deltas: deltas(negative),
-            positive_deltas: deltas(positive),
-            ..layout
-        }
-    } else {
-        Histogram {
-            count: Some(*count),
-            zero_count: Some(*zero_count),
-            negative_counts: negative.values().copied().collect(),
-            positive_counts: positive.values().copied().collect(),
-            ..layout
-        }
     }
 }
 
@@ -186,5 +214,13 @@ mod tests {
         assert_eq!((sent.integer_count, sent.count, sent.positive_deltas), (Some(7), None, vec![5, -3]));
         let sent = histogram(0, &NativeHistogram { zero_count: 0.5, ..whole });
         assert_eq!((sent.integer_count, sent.count, sent.positive_counts), (None, Some(7.0), vec![5.0, 2.0]));
+    }
+
+    #[test]
+    fn first_supported_response_type_is_used() {
+        assert_eq!(prefers_chunks(&[]), Ok(false));
+        assert_eq!(prefers_chunks(&[SAMPLES, STREAMED_CHUNKS]), Ok(false));
+        assert_eq!(prefers_chunks(&[9, STREAMED_CHUNKS, SAMPLES]), Ok(true));
+        prefers_chunks(&[9]).unwrap_err();
     }
 }
