@@ -366,3 +366,43 @@ async fn deletions_change_only_the_statistics_that_they_select() {
     }
     until_stored(&front, &expected(&[("a", 3), ("b", 2)])).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn export_and_import_change_no_count() {
+    if !has_otelctl() {
+        return;
+    }
+    let dir = TempDir::new().unwrap();
+    let settings = ["statistics.interval=1s"];
+    let (_node, original) = single_node(&dir.path().join("original"), &settings).await;
+    let start = (now() / HOUR - 8) * HOUR;
+    for trace in 1..=5 {
+        original.store(&span("db", trace, 1, start), Way::Grpc).await;
+    }
+    original.store(&logs("db", [(start, "ERROR full".to_owned())]), Way::Grpc).await;
+    let expected = json!([["db", 5, 0, 1], ["user", "db", 5, 0]]);
+    until_stored(&original, &expected).await;
+    let files = dir.path().join("files").display().to_string();
+    for signal in ["traces", "logs", "metrics"] {
+        original.expect_ctl(&format!("export {signal} {files}"), 0, &["exported"]);
+    }
+
+    for signals in ["traces-logs-metrics-metrics", "metrics-logs-traces", "metrics"] {
+        let (_node, copy) = single_node(&dir.path().join(signals), &settings).await;
+        for signal in signals.split('-') {
+            let import =
+                format!("import {files}/{signal}-00001.jsonl.zst --state-dir {}", dir.path().display());
+            copy.expect_ctl(&import, 0, &[]);
+        }
+        until_stored(&copy, &expected).await;
+        for (metric, count) in [
+            ("traces_spanmetrics_calls_total", 5.0),
+            ("traces_spanmetrics_latency_count", 5.0),
+            ("traces_service_graph_request_total", 5.0),
+            ("logs_error_records_total", 1.0),
+        ] {
+            let found = copy.prometheus_value(&format!("sum(increase({metric}[12h]))")).await;
+            assert_eq!(found, Ok(count), "{metric} after {signals}");
+        }
+    }
+}

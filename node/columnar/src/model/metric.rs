@@ -56,6 +56,10 @@ pub struct Series {
     pub attributes: Attributes,
 }
 
+/// The instrumentation scope of the service statistics. Each of their points is the total of its series and minute, so of
+/// two such points only the greater counts.
+pub const STATISTICS_SCOPE: &str = "oteld.service_statistics";
+
 /// `DataPointFlags` bit 0: the point is a staleness marker and has no value.
 pub const FLAG_NO_RECORDED_VALUE: u32 = 1;
 

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use oteld_columnar::batch::{CacheMiss, SeriesRef};
 use oteld_columnar::column::canonical::origin_bytes;
 use oteld_columnar::model::identity::{SeriesIds, kind_code};
+use oteld_columnar::model::metric::STATISTICS_SCOPE;
 use oteld_columnar::model::{
     Attributes, Metric, MetricKind, MetricRow, Point, PointValue, Series, Signal, Temporality,
 };
@@ -36,9 +37,12 @@ pub(super) fn decode(decoder: &mut Decoder<'_>, mut reader: Reader<'_>) -> Resul
         }
         decoder.resource_group(Signal::Metrics, reader.message(key)?, |decoder, origin, items| {
             let origin_hash = xxh3_128(&origin_bytes(&origin.resource, &origin.scope));
+            // Imported statistics keep their times, or they would add to those that a front computes from the same spans.
+            let moves_deltas = *origin.scope.name != *STATISTICS_SCOPE;
             for item in items {
                 let first = rows.len();
-                if decoder.metric(&mut rows, origin, origin_hash, item)? == Temporality::Delta {
+                let temporality = decoder.metric(&mut rows, origin, origin_hash, item)?;
+                if temporality == Temporality::Delta && moves_deltas {
                     decoder.push(&mut deltas, first..rows.len())?;
                 }
             }

@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 use std::ops::{ControlFlow, Range};
 
+use oteld_columnar::model::metric::STATISTICS_SCOPE;
 use oteld_columnar::model::{
     MetricKind, MetricRow, Point, PointValue, Resolution, Series, Signal, Temporality, Tenant,
 };
@@ -21,7 +22,7 @@ use super::compute::check_series_limit;
 use super::{Aggregates, Distribution, Key, Measure, Minute};
 
 /// The instrumentation scope that distinguishes these series from those of another generator.
-pub(super) const SCOPE: &str = "oteld.service_statistics";
+pub(super) const SCOPE: &str = STATISTICS_SCOPE;
 
 const COUNTER: MetricKind = MetricKind::Sum { monotonic: true, temporality: Temporality::Delta };
 const CLASSIC: MetricKind = MetricKind::Histogram { temporality: Temporality::Delta };
