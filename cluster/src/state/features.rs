@@ -19,6 +19,8 @@ pub enum Feature {
     DeletionPlans,
     /// Enables the field `partial_response` of a tenant's policy.
     PartialResponseSetting,
+    /// Enables the zeros of idle counters in the service statistics, and the leaf request that finds them.
+    StatisticsZeros,
     /// Enables [`Command::SetTestMarker`]. Stands for a feature of the next release in upgrade tests; release builds
     /// never reach its level.
     TestMarker,
@@ -28,7 +30,7 @@ impl Feature {
     /// Returns the feature level that enables this feature.
     pub fn level(self) -> u32 {
         match self {
-            Feature::DeletionPlans | Feature::PartialResponseSetting => 2,
+            Feature::DeletionPlans | Feature::PartialResponseSetting | Feature::StatisticsZeros => 2,
             Feature::TestMarker => FEATURE_LEVEL + 1,
         }
     }

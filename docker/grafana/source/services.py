@@ -29,7 +29,7 @@ DASHBOARD = page(
     [
         graph("Requests", "reqps", "Server and consumer spans. The last two minutes are incomplete.",
               by_minute(rate(CALLS, "service", scope=REQUESTS), "{{service}}")),
-        graph("Error ratio", "percentunit", "Requests with the error status. A service without errors has no line.",
+        graph("Error ratio", "percentunit", "Requests with the error status.",
               by_minute(f"{rate(CALLS, 'service', FAILED, REQUESTS)} / {rate(CALLS, 'service', scope=REQUESTS)}",
                         "{{service}}")),
         graph("p99 duration", "ms", "Duration of server and consumer spans.",
@@ -38,12 +38,12 @@ DASHBOARD = page(
     "In which operation or dependency?",
     [
         graph("Failing operations", "reqps", "The ten operations with the most failed requests.",
-              by_minute(f"topk(10, {rate(CALLS, 'service, span_name', FAILED, REQUESTS)})",
+              by_minute(f"topk(10, {rate(CALLS, 'service, span_name', FAILED, REQUESTS)} > 0)",
                         "{{service}} {{span_name}}")),
         graph("Slowest operations", "ms", "The ten operations with the highest p99 duration.",
               by_minute(f"topk(10, {p99('service, span_name')})", "{{service}} {{span_name}}")),
         graph("Failing dependencies", "reqps", "Failed calls from the selected services to other services.",
-              by_minute(rate("traces_service_graph_request_failed_total", "client, server", scope=CALLERS),
+              by_minute(rate("traces_service_graph_request_failed_total", "client, server", scope=CALLERS) + " > 0",
                         "{{client}} → {{server}}")),
     ],
     [service_map("Service map", "Calls between all services, regardless of the selection.")],

@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use oteld_cluster::state::Feature;
 use oteld_columnar::model::{MetricRow, Rows, Signal, Tenant, Window};
 use oteld_columnar::scan::SourceVersion;
 use oteld_query::analysis::admission::OVERFLOW;
@@ -20,6 +21,7 @@ use oteld_query::analysis::statistics::compute::ComputeRequest;
 use oteld_query::analysis::statistics::counts::Counts;
 use oteld_query::analysis::statistics::fingerprints::{Fingerprints, FingerprintsRequest};
 use oteld_query::analysis::statistics::overflow::{FirstNamesRequest, StoredNamesRequest};
+use oteld_query::analysis::statistics::zeros::{ActivityRequest, IDLE_NANOS, zeros_due};
 use oteld_query::analysis::statistics::{Aggregates, Minute};
 use oteld_query::versions::{SourceVersions, VersionsRequest};
 use oteld_query::{QueryError, QueryErrorKind};
@@ -49,6 +51,10 @@ const ROUND_BUDGET: Duration = Duration::from_secs(25);
 const RECENT_NANOS: u64 = 3 * Window::NANOS;
 /// The interval at which the checkpoints of a window that still receives rows are verified, which reads its aggregates.
 const VERIFY_NANOS: u64 = 10 * Minute::NANOS;
+
+fn is_recent(window: Window, now_unix_nano: u64) -> bool {
+    now_unix_nano <= window.end_unix_nano().saturating_add(RECENT_NANOS)
+}
 
 /// Counters of the task.
 #[derive(Debug, Default)]
@@ -171,12 +177,20 @@ impl StatisticsWriter {
             window.start_unix_nano() >= floor && share.has_period(&tenant.0, window.start_unix_nano())
         });
 
+        // A recent window stays due until its last zeros are stored. An older one gets them together with its aggregates.
+        let with_zeros = |window: Window, rows_due_unix_nano: u64| {
+            if is_recent(window, now) { zeros_due(window, rows_due_unix_nano) } else { rows_due_unix_nano }
+        };
+        for (window, time) in &mut due {
+            *time = with_zeros(*window, *time);
+        }
+
         // The event times of a segment are shared too, so the due time of its window advances while any tenant writes.
-        let settled_unix_nano = written_unix_nano.saturating_add(SETTLE_NANOS);
-        let is_final = |check: Option<&Check>, due_unix_nano: u64| {
+        let settled = |window: Window| with_zeros(window, written_unix_nano.saturating_add(SETTLE_NANOS));
+        let is_final = |window: Window, check: Option<&Check>, due_unix_nano: u64| {
             check.is_some_and(|check| {
                 check.time_unix_nano >= due_unix_nano
-                    || check.is_exhaustive && check.time_unix_nano >= settled_unix_nano
+                    || check.is_exhaustive && check.time_unix_nano >= settled(window)
             })
         };
 
@@ -185,8 +199,8 @@ impl StatisticsWriter {
         let mut outcome = Ok(());
         let mut count = 0;
         for (&window, &due_unix_nano) in due.iter().rev() {
-            if window.start_unix_nano() < now && !is_final(checks.get(&window), due_unix_nano) {
-                let verifies = now >= due_unix_nano.min(settled_unix_nano)
+            if window.start_unix_nano() < now && !is_final(window, checks.get(&window), due_unix_nano) {
+                let verifies = now >= due_unix_nano.min(settled(window))
                     || checks
                         .get(&window)
                         .is_none_or(|last| last.time_unix_nano / VERIFY_NANOS != now / VERIFY_NANOS);
@@ -199,7 +213,8 @@ impl StatisticsWriter {
             }
         }
         outcome.map(|()| {
-            !has_inner_windows && due.iter().all(|(window, time)| is_final(checks.get(window), *time))
+            !has_inner_windows
+                && due.iter().all(|(window, time)| is_final(*window, checks.get(window), *time))
         })
     }
 
@@ -232,7 +247,7 @@ impl StatisticsWriter {
         outdated.retain(|minute| {
             !(checkpoints.minutes.contains_key(minute) && oteld_env::mutant("late-spans-not-counted"))
         });
-        if outdated.is_empty() && was_complete && now > window.end_unix_nano() + RECENT_NANOS {
+        if outdated.is_empty() && was_complete && !is_recent(window, now) {
             return Ok(check);
         }
         let failure = self.store_outdated(tenant, signal, &outdated, &fingerprints, now).await?;
@@ -241,6 +256,8 @@ impl StatisticsWriter {
         if let Some((minute, error)) = failure {
             // The older minutes are probably no better, and each attempt is a scan.
             self.count_skipped(tenant, signal, outdated.partition_point(|older| *older <= minute), &error);
+        } else {
+            self.store_zeros(tenant, signal, window, now).await?;
         }
         let checkpoint = Checkpoint::of_window(now, minutes);
         let checkpoints = Checkpoints { windows: [(window, checkpoint)].into(), ..Checkpoints::default() };
@@ -259,9 +276,11 @@ impl StatisticsWriter {
         if self.interval.is_zero() || time_unix_nano.end <= self.data.ingest.floor(tenant, Signal::Metrics) {
             return Ok(());
         }
+        let window = Window::of(time_unix_nano.start);
         let checkpoints = self.checkpoints(tenant, signal, &time_unix_nano, true).await?;
         let fingerprints = self.data.query(tenant, FingerprintsRequest { signal, time_unix_nano }).await?;
         let mut outdated = Vec::from_iter(checkpoints.outdated(&fingerprints));
+        let mut is_complete = true;
         while let Some((minute, error)) =
             self.store_outdated(tenant, signal, &outdated, &fingerprints, now).await?
         {
@@ -270,8 +289,46 @@ impl StatisticsWriter {
             }
             self.count_skipped(tenant, signal, 1, &error);
             outdated.retain(|older| *older < minute);
+            is_complete = false;
+        }
+        if is_complete {
+            self.store_zeros(tenant, signal, window, now).await?;
         }
         Ok(())
+    }
+
+    /// Stores the missing zeros of a window, and those that its events cause in the next one. The aggregates of all minutes
+    /// of the window that were finished at `now_unix_nano` must be stored.
+    async fn store_zeros(
+        &self,
+        tenant: &Tenant,
+        signal: Signal,
+        window: Window,
+        now_unix_nano: u64,
+    ) -> Result<(), QueryError> {
+        if !self.view.state().supports(Feature::StatisticsZeros) {
+            return Ok(());
+        }
+        let unfinished = Minute::of(now_unix_nano.saturating_sub(EXPORT_DELAY_NANOS));
+        let mut zeros = match self.data.query(tenant, ActivityRequest { signal, window }).await {
+            Ok(activity) => activity.missing_zeros(window, unfinished),
+            // The counts are complete without zeros.
+            Err(error) if matches!(error.kind, QueryErrorKind::Limit | QueryErrorKind::Timeout) => {
+                warn!(tenant = %tenant.0, signal = signal.name(), %error, "cannot store the zeros of service statistics");
+                return Ok(());
+            }
+            Err(error) => return Err(error),
+        };
+
+        // A zero in a minute that is not stored yet would look like an outage. Its owner adds the zeros afterwards.
+        if zeros.extend_beyond(window) {
+            let time_unix_nano = window.end_unix_nano()..window.end_unix_nano() + IDLE_NANOS;
+            let checkpoints = self.checkpoints(tenant, signal, &time_unix_nano, false).await?;
+            let fingerprints =
+                self.data.query(tenant, FingerprintsRequest { signal, time_unix_nano }).await?;
+            zeros.omit(&checkpoints.outdated(&fingerprints));
+        }
+        self.write_in_parts(tenant, zeros.into_rows(tenant)).await
     }
 
     /// Reads the checkpoints of a time range. If `verifies` is set, omits those that have outlived their aggregates.
@@ -339,10 +396,7 @@ impl StatisticsWriter {
     ) -> Result<Counts, QueryError> {
         let aggregates = self.compute(tenant, signal, minutes).await?;
         let counts = Counts::of(&aggregates);
-        let mut rows = aggregates.into_rows(tenant).peekable();
-        while rows.peek().is_some() {
-            self.write(tenant, rows.by_ref().take(WRITE_POINTS).collect()).await?;
-        }
+        self.write_in_parts(tenant, aggregates.into_rows(tenant)).await?;
         self.counters.minutes_stored.fetch_add(minutes.len() as u64, Ordering::Relaxed);
         Ok(counts)
     }
@@ -378,6 +432,19 @@ impl StatisticsWriter {
             warn!(tenant = %tenant.0, signal, "too many span names, services or peers: counting the others as {OVERFLOW}");
         }
         Ok(aggregates)
+    }
+
+    async fn write_in_parts(
+        &self,
+        tenant: &Tenant,
+        rows: impl Iterator<Item = MetricRow>,
+    ) -> Result<(), QueryError> {
+        let mut rows = rows.peekable();
+        while rows.peek().is_some() {
+            let part: Vec<MetricRow> = rows.by_ref().take(WRITE_POINTS).collect();
+            self.write(tenant, part).await?;
+        }
+        Ok(())
     }
 
     async fn write(&self, tenant: &Tenant, rows: Vec<MetricRow>) -> Result<(), QueryError> {

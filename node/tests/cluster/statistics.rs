@@ -7,8 +7,11 @@ use crate::ctl::{flip_bit, has_otelctl, segment_files, single_node};
 use crate::harness::Cluster;
 use crate::process::until;
 use crate::send::{Export, Front, Way, logs, metrics, now, spans};
+use crate::senders;
+use crate::unexpected::Unexpected;
 
 const SECOND: u64 = 1_000_000_000;
+const MINUTE: u64 = 60 * SECOND;
 const HOUR: u64 = 3600 * SECOND;
 
 /// Builds a server span of 1 ms. Span 2 is a failed child of span 1.
@@ -304,7 +307,7 @@ async fn ids_in_span_names_limit_only_their_own_service() {
         })
         .await;
     }
-    let names = "count(increase(traces_spanmetrics_calls_total{service='careless'}[12h]))";
+    let names = "count(increase(traces_spanmetrics_calls_total{service='careless'}[12h]) > 0)";
     assert_eq!(front.prometheus_value(names).await, Ok(1001.0));
     let url = format!("{}/api/v1/services/stats?start=12h&service=careless", front.query);
     let body: Value =
@@ -339,7 +342,12 @@ async fn statistics_lost_in_a_restore_are_reported_and_stored_again() {
     new.expect_ctl(&format!("restore {} --signal traces", backup.display()), 0, &[]);
     until_stored(&new, &expected).await;
     let series = "count(last_over_time({__name__=~'traces_.+'}[12h]))";
-    assert_eq!(new.prometheus_value(series).await, Ok(old.prometheus_value(series).await.unwrap()));
+    // The zeros are stored after the counts.
+    until("both clusters have the same series", async || {
+        let counts = [old.prometheus_value(series).await?, new.prometheus_value(series).await?];
+        if counts[0] == counts[1] { Ok(()) } else { Err(format!("{counts:?}").into()) }
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -404,5 +412,49 @@ async fn export_and_import_change_no_count() {
             let found = copy.prometheus_value(&format!("sum(increase({metric}[12h]))")).await;
             assert_eq!(found, Ok(count), "{metric} after {signals}");
         }
+    }
+}
+
+/// Evaluates PromQL at a time in Unix nanoseconds, to six decimal places. Returns `None` if the result is empty.
+async fn value_at(front: &Front, query: &str, time: u64) -> Result<Option<f64>, Unexpected> {
+    let time = (time / SECOND).to_string();
+    let body = front.ask("/prometheus/api/v1/query", &[("query", query), ("time", &time)]).await?;
+    let value = body["data"]["result"][0]["value"][1].as_str();
+    Ok(value.map(|text| (text.parse::<f64>().unwrap() * 1e6).round() / 1e6))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn idle_counters_have_a_rate_of_zero() {
+    let mut cluster = Cluster::prepare();
+    for node in cluster.nodes_mut() {
+        node.configure("statistics: { interval: 1s }");
+        node.start();
+    }
+    cluster.all_ready().await;
+    let front = cluster.front(1);
+
+    // 20 requests per minute for 100 minutes, half of them in each of two windows. Ten fail near the end of the first.
+    let start = (now() / (2 * HOUR) - 4) * 2 * HOUR - 50 * MINUTE;
+    let request = |number: u64| {
+        let code = if number / 10 == 96 { 2 } else { 0 };
+        let more = json!({ "kind": 2, "status": { "code": code } });
+        senders::span((number + 1, 1, 0), "GET /", start + 3 * number * SECOND, more)
+    };
+    senders::send(front, "traces", &[("service.name", "shop")], (0..2000).map(request).collect()).await;
+
+    let requests = "sum(rate(traces_spanmetrics_calls_total[5m]))";
+    let errors = "sum(rate(traces_spanmetrics_calls_total{status_code='STATUS_CODE_ERROR'}[5m]))";
+    for (query, minute, expected) in [
+        (format!("count_over_time(({errors} / {requests})[100m:1m])"), 100, Some(100.0)),
+        (format!("avg_over_time(({errors} / {requests})[100m:1m])"), 100, Some(0.005)),
+        ("sum(rate(traces_service_graph_request_failed_total[5m]))".to_owned(), 10, Some(0.0)),
+        (requests.to_owned(), 119, Some(0.0)),
+        (requests.to_owned(), 121, None),
+    ] {
+        until(&query, async || {
+            let found = value_at(front, &query, start + minute * MINUTE).await?;
+            if found == expected { Ok(()) } else { Err(format!("{found:?}").into()) }
+        })
+        .await;
     }
 }

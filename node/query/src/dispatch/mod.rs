@@ -4,7 +4,9 @@
 
 mod subqueries;
 
-use oteld_analysis::statistics::{self, checkpoints, compute, counts, fingerprints, links, overflow, series};
+use oteld_analysis::statistics::{
+    self, checkpoints, compute, counts, fingerprints, links, overflow, series, zeros,
+};
 use oteld_analysis::{self as analysis, admission, doctor, errors, operations, patterns, similar};
 use oteld_logql as logql;
 use oteld_logql::view::log_labels_bytes;
@@ -125,6 +127,7 @@ requests! {
     StoredNames(overflow::StoredNamesRequest) -> admission::AdmittedNames = overflow::stored_names;
     FirstNames(overflow::FirstNamesRequest) -> overflow::FirstNames = overflow::first_names;
     Stored(series::StoredRequest) -> series::StoredTotals = series::leaf;
+    Activity(zeros::ActivityRequest) -> zeros::Activity = zeros::activity;
 
     // Sampling.
     TraceCount(sampling::CountRequest) -> sampling::TraceCount = sampling::count;
@@ -210,6 +213,7 @@ impl LeafRequest {
             | Self::LogStreams(_)
             | Self::Checkpoints(_)
             | Self::StoredNames(_)
+            | Self::Activity(_)
             | Self::Retained(_)
             | Self::NewestTimes(_)
             | Self::UnmatchedNames(_)
@@ -279,6 +283,7 @@ impl LeafReply {
             | Self::LinkedCalls(aggregates)
             | Self::Stored(series::StoredTotals(aggregates)) => 2 * aggregates.memory_bytes(),
             Self::StoredNames(names) => 2 * names.memory_bytes(),
+            Self::Activity(activity) => activity.memory_bytes(),
             Self::Rollups(_) | Self::Retained(_) | Self::TraceIds(_) => 3 * wire_bytes,
             Self::Coverage(_)
             | Self::Errors(_)

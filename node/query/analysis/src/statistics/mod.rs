@@ -12,6 +12,7 @@ pub mod fingerprints;
 pub mod checkpoints;
 pub mod series;
 pub mod counts;
+pub mod zeros;
 pub mod overflow;
 pub mod summary;
 #[cfg(test)]
@@ -29,6 +30,9 @@ use serde::{Deserialize, Serialize};
 pub use distribution::Distribution;
 
 const SECOND_NANOS: u64 = 1_000_000_000;
+
+/// The value of the label `status_code` for failed spans.
+const STATUS_ERROR: &str = "STATUS_CODE_ERROR";
 
 /// A minute, counted from the Unix epoch. Spans belong to the minute of their start.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

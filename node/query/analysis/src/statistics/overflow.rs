@@ -26,8 +26,9 @@ use super::super::peers::PEERS;
 use super::super::trace::{Operations, TraceSelection, scan_traces};
 use super::calls::{VIRTUAL_CLIENT, VIRTUAL_CONNECTION, VIRTUAL_SERVER};
 use super::compute::{ComputeRequest, with_parents};
-use super::series::{SCOPE, metric_names};
-use super::{Aggregates, Key, Measure};
+use super::series::{SCOPE, histogram_names};
+use super::zeros::{has_events, scan_counters};
+use super::{Aggregates, Key, Measure, Minute};
 
 /// A scan drops the candidates that cannot be selected once it has this many more than twice the last remainder.
 const PRUNE_CANDIDATES: usize = 4096;
@@ -76,8 +77,7 @@ impl SelectSeries for NameCollector<'_> {
         if let Some(&measure) =
             Measure::of(self.signal).iter().find(has_metric).filter(|_| self.own.matches(series))
         {
-            let label = |name: &&str| series.attributes.get_str(name).unwrap_or_default().to_owned();
-            let key = Key { measure, labels: measure.label_names().iter().map(label).collect() };
+            let key = measure.key_of(series);
             key.names().for_each(|(service, name)| self.names.insert(service, name));
         }
         false
@@ -91,11 +91,21 @@ pub fn stored_names(
     // The point of a minute is at its end.
     let scope = context
         .scope(&(window.start_unix_nano().saturating_add(1)..window.end_unix_nano().saturating_add(1)));
-    let own = OwnSeries { scope: SCOPE, metrics: &metric_names(signal) };
+    let own = OwnSeries { scope: SCOPE, metrics: &histogram_names(signal) };
     let mut collector = NameCollector { signal, own, names: AdmittedNames::default() };
     context.scan.series(&scope, context.budget, &mut collector)?;
-    context.budget.reserve(collector.names.memory_bytes())?;
-    Ok(collector.names)
+    let mut names = collector.names;
+
+    // A counter may have only zeros. Its names would take the room of new ones, and an overflow would never end.
+    let minutes = Minute::of(window.start_unix_nano())..Minute::of(window.end_unix_nano());
+    scan_counters(context, signal, minutes, |key, samples| {
+        if samples.rows().any(|row| has_events(samples, row)) {
+            key.names().for_each(|(service, name)| names.insert(service, name));
+        }
+        Ok(())
+    })?;
+    context.budget.reserve(names.memory_bytes())?;
+    Ok(names)
 }
 
 impl Aggregates {

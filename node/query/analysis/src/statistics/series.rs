@@ -6,6 +6,7 @@
 
 use std::collections::BTreeSet;
 use std::ops::{ControlFlow, Range};
+use std::sync::Arc;
 
 use oteld_columnar::model::metric::STATISTICS_SCOPE;
 use oteld_columnar::model::{
@@ -82,6 +83,31 @@ impl Measure {
             }
         }
     }
+
+    /// Returns the counter among the metrics of this measure.
+    pub(super) fn counter(self) -> Option<Definition> {
+        self.metrics().iter().copied().find(|metric| metric.2 == COUNTER)
+    }
+
+    /// Returns the key of a stored series of this measure.
+    pub(super) fn key_of(self, series: &Series) -> Key {
+        let label = |name: &&str| series.attributes.get_str(name).unwrap_or_default().to_owned();
+        Key { measure: self, labels: self.label_names().iter().map(label).collect() }
+    }
+}
+
+impl Key {
+    /// Returns the series of this key in one of the metrics of its measure.
+    pub(super) fn series(&self, tenant: &Tenant, metric: Definition) -> Arc<Series> {
+        let labels = self.measure.label_names().iter().copied().zip(self.labels.iter().map(String::as_str));
+        own_series(tenant, SCOPE, metric, labels.filter(|(_, value)| !value.is_empty()))
+    }
+}
+
+/// Returns the names of the histograms that are computed from a signal. Unlike counters, they have no zeros.
+pub(super) fn histogram_names(signal: Signal) -> Vec<&'static str> {
+    let metrics = Measure::of(signal).iter().flat_map(|measure| measure.metrics());
+    metrics.filter(|metric| metric.2 != COUNTER).map(|metric| metric.0).collect()
 }
 
 /// Returns the names of all metrics that are computed from a signal.
@@ -93,12 +119,10 @@ impl Aggregates {
     /// Converts aggregates by minute to points.
     pub fn into_rows(self, tenant: &Tenant) -> impl Iterator<Item = MetricRow> + use<> {
         let tenant = tenant.clone();
-        self.0.into_iter().flat_map(move |(Key { measure, labels }, minutes)| {
-            let labels = measure.label_names().iter().copied().zip(labels.iter().map(String::as_str));
-            let labels = labels.filter(|(_, value)| !value.is_empty());
+        self.0.into_iter().flat_map(move |(key, minutes)| {
             let mut rows = Vec::new();
-            for metric in measure.metrics() {
-                let series = own_series(&tenant, SCOPE, *metric, labels.clone());
+            for metric in key.measure.metrics() {
+                let series = key.series(&tenant, *metric);
                 rows.extend(minutes.iter().map(|(minute, of)| MetricRow {
                     series: series.clone(),
                     point: point(metric.2, *minute, of),
@@ -109,7 +133,7 @@ impl Aggregates {
     }
 }
 
-fn point(kind: MetricKind, minute: Minute, distribution: &Distribution) -> Point {
+pub(super) fn point(kind: MetricKind, minute: Minute, distribution: &Distribution) -> Point {
     let value = match kind {
         NATIVE => PointValue::ExponentialHistogram(distribution.to_exponential().into()),
         CLASSIC => PointValue::Histogram(distribution.to_explicit().into()),
@@ -173,11 +197,7 @@ pub fn leaf(context: &LeafContext<'_>, request: &StoredRequest) -> Result<Stored
         if let Some(index) =
             names.iter().position(|name| *name == &*series.metric.name).filter(|_| total.count > 0)
         {
-            let label = |name: &&str| series.attributes.get_str(name).unwrap_or_default().to_owned();
-            let key = Key {
-                measure: measures[index],
-                labels: measures[index].label_names().iter().map(label).collect(),
-            };
+            let key = measures[index].key_of(series);
             memory.add(key.memory_bytes() + total.memory_bytes())?;
             aggregates.0.entry(key).or_default().entry(Minute::default()).or_default().add(&total);
             // Each window admits other names, so a long range can have any number.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Aggregates, Distribution, Key, Measure};
+use super::{Aggregates, Distribution, Key, Measure, STATUS_ERROR};
 
 /// The totals of some spans.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -58,7 +58,7 @@ impl Summary {
                 let operation = operations.entry((name.clone(), kind)).or_default();
                 for totals in [spans, operation].into_iter().chain(is_request.then_some(requests)) {
                     totals.durations.add(distribution);
-                    totals.errors += if status == "STATUS_CODE_ERROR" { distribution.count } else { 0 };
+                    totals.errors += if status == STATUS_ERROR { distribution.count } else { 0 };
                 }
             }
             (Measure::Calls | Measure::FailedCalls, [client, server, connection_type, virtual_node]) => {

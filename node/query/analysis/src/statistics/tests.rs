@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use oteld_columnar::model::{RequestId, Rows, Shard, Signal, Span, SpanRow, Tenant};
+use oteld_columnar::model::{MetricRow, PointValue, RequestId, Rows, Shard, Signal, Span, SpanRow, Tenant};
 use oteld_columnar::scan::{RowSet, Scan, ScanBudget, SourceVersion};
 use oteld_env::Random;
 use oteld_query_foundation::versions::SourceVersions;
@@ -20,15 +20,15 @@ use super::compute::ComputeRequest;
 use super::counts::Counts;
 use super::fingerprints::{Fingerprints, FingerprintsRequest};
 use super::overflow::{FirstNamesRequest, StoredNamesRequest};
-use super::series::StoredRequest;
+use super::series::{SPAN_CALLS, StoredRequest};
 use super::summary::Summary;
+use super::zeros::{ActivityRequest, zeros_due};
 use super::*;
-use super::{checkpoints, compute, counts, fingerprints, overflow, series};
+use super::{checkpoints, compute, counts, fingerprints, overflow, series, zeros};
 
 /// Straddles two windows.
 const TIME: Range<u64> = START - 6 * Minute::NANOS..START + 6 * Minute::NANOS;
 
-/// Returns traces whose children start before, during and long after their parents.
 const CACHE_BYTES: u64 = 8 << 20;
 
 fn fingerprint_uncached(
@@ -45,6 +45,7 @@ fn count_uncached(
     counts::leaf(context, request, &counts::CountCache::new(CACHE_BYTES))
 }
 
+/// Returns traces whose children start before, during and long after their parents.
 fn random_spans(random: &Random, traces: u64) -> Vec<SpanRow> {
     let mut rows: Vec<SpanRow> = Vec::new();
     for trace in 1..=traces {
@@ -123,6 +124,60 @@ fn model(rows: &[SpanRow]) -> (BTreeMap<String, u64>, CallCounts) {
     (spans, calls)
 }
 
+/// The points of a counter, by the values of its labels and the minute.
+type CounterPoints = BTreeMap<(Vec<String>, Minute), i64>;
+
+/// Returns the labels of a span's series, given its status code.
+fn span_labels(row: &SpanRow, status_code: u8) -> Vec<String> {
+    let kinds = ["UNSPECIFIED", "INTERNAL", "SERVER", "CLIENT", "PRODUCER", "CONSUMER"];
+    vec![
+        row.stream.resource.attributes.get_str("service.name").unwrap().to_owned(),
+        row.span.name.to_string(),
+        format!("SPAN_KIND_{}", kinds[usize::from(row.span.kind)]),
+        format!("STATUS_CODE_{}", ["UNSET", "OK", "ERROR"][usize::from(status_code)]),
+    ]
+}
+
+/// Returns the points of a counter of spans. A span keeps its series, and that of failures, for 15 more minutes.
+fn counter_model(rows: &[SpanRow]) -> CounterPoints {
+    let mut points = CounterPoints::new();
+    for row in rows.iter().filter(|row| TIME.contains(&row.span.start_time_unix_nano)) {
+        let own = Minute::of(row.span.start_time_unix_nano);
+        *points.entry((span_labels(row, row.span.status_code), own)).or_default() += 1;
+        for minute in (own.0..=own.0 + 15).map(Minute) {
+            for status_code in [row.span.status_code, 2] {
+                points.entry((span_labels(row, status_code), minute)).or_default();
+            }
+        }
+    }
+    points
+}
+
+/// Returns the points of a counter that a store would keep.
+fn counter_points(rows: &[MetricRow], metric: &str) -> CounterPoints {
+    let mut points = CounterPoints::new();
+    for MetricRow { series, point } in rows.iter().filter(|row| &*row.series.metric.name == metric) {
+        let PointValue::Int(count) = point.value else { panic!("{metric} is not a counter") };
+        let labels = series.attributes.iter().map(|(name, _)| series.attributes.get_str(name).unwrap());
+        let key = (Vec::from_iter(labels.map(str::to_owned)), Minute::of(point.time_unix_nano - 1));
+        let known = points.entry(key).or_default();
+        *known = count.max(*known);
+    }
+    points
+}
+
+/// Returns zeros and aggregates in the order in which a [`RowSet`] prefers the aggregates, as a store does.
+fn all_points(zero_rows: &[MetricRow], aggregates: &Aggregates) -> Vec<MetricRow> {
+    zero_rows.iter().cloned().chain(aggregates.clone().into_rows(&Tenant::default())).collect()
+}
+
+/// Returns the zeros that the owner of a window adds to `points`, if the minutes before `end` are finished.
+fn missing_zeros(points: Vec<MetricRow>, signal: Signal, window: Window, end: Minute) -> Vec<MetricRow> {
+    let activity =
+        run(&in_memory([Rows::Metrics(points)]), zeros::activity, ActivityRequest { signal, window });
+    activity.missing_zeros(window, end).into_rows(&Tenant::default()).collect()
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn duplicated_and_split_traces_count_once() {
     let random = Random::from_seed(3);
@@ -166,7 +221,7 @@ async fn a_flush_changes_no_fingerprint_unless_it_removes_duplicates() {
 }
 
 proptest! {
-    /// Stores the outdated minutes after each of several deliveries, as a front does.
+    /// Stores the outdated minutes after each of several deliveries, and at times their zeros, as fronts do.
     #[test]
     fn stored_aggregates_follow_late_spans(seed: u64) {
         let random = Random::from_seed(seed);
@@ -177,6 +232,8 @@ proptest! {
         rows.sort_by_cached_key(|_| random.next_u64());
         let mut stored = Aggregates::default();
         let mut checkpoints = Checkpoints::default();
+        let mut zero_rows = Vec::<MetricRow>::new();
+        let windows = [Window::of(TIME.start), Window::of(TIME.end)];
         for (delivery, seconds) in rows.chunks(3).zip(1..) {
             spans.add(&tenant, Shard(0), Rows::Traces(delivery.to_vec()));
             let current = fingerprints(&spans);
@@ -194,10 +251,32 @@ proptest! {
             checkpoints.merge(run(&points, checkpoints::leaf, CheckpointsRequest { signal, time_unix_nano: TIME }));
             prop_assert!(checkpoints.outdated(&current).is_empty());
             prop_assert_eq!(&stored, &compute(&spans, signal, all_minutes(), true));
+            if random.in_range(0..4) == 0 {
+                let end = Minute(minutes().start.0 + random.in_range(0..30));
+                let added = missing_zeros(all_points(&zero_rows, &stored), signal, pick(&random, &windows), end);
+                prop_assert!(added.iter().all(|row| row.point.time_unix_nano <= end.start_unix_nano()));
+                zero_rows.extend(added);
+            }
         }
+
+        // The owners of the two windows finish in either order, and neither repeats a point.
+        let first = random.in_range(0..2) as usize;
+        for window in [windows[first], windows[1 - first]] {
+            let before = all_points(&zero_rows, &stored);
+            let times = BTreeSet::from_iter(before.iter().map(|row| (row.series.id, row.point.time_unix_nano)));
+            let added = missing_zeros(before, signal, window, Minute(u64::MAX));
+            prop_assert!(added.iter().all(|row| !times.contains(&(row.series.id, row.point.time_unix_nano))));
+            zero_rows.extend(added);
+        }
+        let written = all_points(&zero_rows, &stored);
+        prop_assert_eq!(counter_points(&written, SPAN_CALLS), counter_model(&rows));
+        let calls = counter_points(&written, "traces_service_graph_request_total");
+        let failed_calls = counter_points(&written, "traces_service_graph_request_failed_total");
+        prop_assert!(calls.keys().eq(failed_calls.keys()));
+
         let except = BTreeSet::from([Minute::of(START), Minute::of(TIME.start)]);
         let expected = compute(&spans, signal, &all_minutes() - &except, false);
-        let points = in_memory([Rows::Metrics(stored.into_rows(&tenant).collect())]);
+        let points = in_memory([Rows::Metrics(written)]);
         let read = run(&points, series::leaf, StoredRequest { signal, minutes: minutes(), except, rolled_up: None }).0;
         prop_assert_eq!(Summary::of(&read), Summary::of(&expected));
     }
@@ -283,6 +362,33 @@ fn window_is_due_after_closing_and_late_writes() {
         Checkpoint::of_window(at(2), None) > Checkpoint::of_window(at(1), Some(120)),
         "the latest check wins"
     );
+}
+
+#[test]
+fn window_is_due_until_its_last_zero() {
+    let at = |minute: u64| START + minute * Minute::NANOS;
+    for (rows_due, expected) in [(23, 38), (122, 137), (130, 137), (502, 502)] {
+        assert_eq!(zeros_due(Window::of(START), at(rows_due)), at(expected));
+    }
+}
+
+#[test]
+fn zeros_take_no_room_for_names_in_the_next_window() {
+    let window = Window::of(TIME.start);
+    let last = Minute::of(START - 1);
+    for (signal, measure, labels) in [
+        (Signal::Traces, Measure::Spans, vec!["a", OVERFLOW, "SPAN_KIND_SERVER", STATUS_ERROR]),
+        (Signal::Logs, Measure::ErrorLogs, vec!["a"]),
+    ] {
+        let key = Key { measure, labels: labels.into_iter().map(str::to_owned).collect() };
+        let stored = Aggregates(BTreeMap::from([(key, BTreeMap::from([(last, Distribution::of_count(1))]))]));
+        let zero_rows = missing_zeros(all_points(&[], &stored), signal, window, Minute(u64::MAX));
+        assert_eq!(zero_rows.len(), 15);
+        let points = in_memory([Rows::Metrics(all_points(&zero_rows, &stored))]);
+        let names = |window| run(&points, overflow::stored_names, StoredNamesRequest { signal, window });
+        assert_ne!(names(window), AdmittedNames::default());
+        assert_eq!(names(Window::of(START)), AdmittedNames::default());
+    }
 }
 
 /// Returns a root server span in the minutes after [`START`]. Each call has another trace.
