@@ -97,6 +97,15 @@ async fn statistics_stay_exact_and_outlive_their_rows() {
     }
     check_jaeger_monitor(front, (start + 61 * SECOND) / 1_000_000).await;
 
+    // The failed spans are equally long, so the one with the highest trace id is the exemplar.
+    let [first, last] = [start, start + HOUR].map(|nanos| (nanos / SECOND).to_string());
+    for metric in ["traces_spanmetrics_latency_bucket", "traces_spanmetrics_duration_milliseconds"] {
+        let query = format!("{metric}{{status_code='STATUS_CODE_ERROR'}}");
+        let parameters = [("query", &*query), ("start", &*first), ("end", &*last)];
+        let body = front.ask("/prometheus/api/v1/query_exemplars", &parameters).await.unwrap();
+        assert_eq!(body["data"][0]["exemplars"][0]["labels"]["trace_id"], format!("{:032x}", 3), "{body}");
+    }
+
     for signal in ["traces", "logs"] {
         let change = json!({ "signal": signal, "keep": "2h", "may_delete": true });
         let (status, body) = cluster.change("retention", change).await;

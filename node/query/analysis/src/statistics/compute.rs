@@ -20,6 +20,7 @@ use super::super::admission::{AdmittedNames, OVERFLOW, escape, hashes};
 use super::super::errors::error_logs;
 use super::super::trace::{Operations, Trace, TraceSelection, scan_traces};
 use super::calls::{Connection, EXTERNAL_CLIENT, NumberedEdge, incoming, outgoing};
+use super::distribution::ExampleSpan;
 use super::{Aggregates, DELAY_NANOS, Distribution, Key, Measure, Minute, SKEW_NANOS};
 
 /// A request for the aggregates of some minutes of traces or logs, except for the calls along [links](super::links).
@@ -59,6 +60,8 @@ enum Subject {
 
 struct SpanCollector<'a> {
     distributions: HashMap<(Subject, Minute), Distribution>,
+    /// Totals are not stored, so they need no exemplars.
+    keeps_examples: bool,
     /// The memory in use. The reservation runs ahead of it, because threads contend for the budget.
     bytes: usize,
     memory: MemoryReservation<'a>,
@@ -66,11 +69,21 @@ struct SpanCollector<'a> {
 
 impl SpanCollector<'_> {
     #[inline]
-    fn record(&mut self, subject: Subject, minute: Minute, duration_nanos: u64, weight: u32) {
+    fn record(
+        &mut self,
+        subject: Subject,
+        minute: Minute,
+        duration_nanos: u64,
+        weight: u32,
+        example: Option<ExampleSpan>,
+    ) {
         let mut before = None;
         let entry = self.distributions.entry((subject, minute));
         let distribution = entry.and_modify(|known| before = Some(known.memory_bytes())).or_default();
         distribution.record(duration_nanos, weight);
+        if let Some(span) = example {
+            distribution.offer_example(span);
+        }
         self.bytes += distribution.memory_bytes() - before.unwrap_or(0);
     }
 
@@ -79,15 +92,22 @@ impl SpanCollector<'_> {
             let Some(minute) = minute_of(span.start) else { continue };
             let kind = span.kind;
             let status = span.status;
+            let example = self.keeps_examples.then_some(ExampleSpan {
+                duration_nanos: span.duration(),
+                trace_id: trace.id,
+                span_id: span.span_id,
+                start_unix_nano: span.start,
+            });
             self.record(
                 Subject::Span { operation: span.operation.number, kind, status },
                 minute,
                 span.duration(),
                 span.weight,
+                example,
             );
             for (edge, call) in incoming(trace, index).into_iter().chain(outgoing(trace, index)) {
                 for (measure, nanos) in call.measures() {
-                    self.record(Subject::Call { measure, edge }, minute, nanos, call.weight);
+                    self.record(Subject::Call { measure, edge }, minute, nanos, call.weight, None);
                 }
             }
         }
@@ -147,8 +167,12 @@ pub(super) fn with_parents(time_unix_nano: &Range<u64>) -> Range<u64> {
 fn aggregate_spans(context: &LeafContext<'_>, request: &ComputeRequest) -> Result<Aggregates, QueryError> {
     let budget = context.budget;
     let mut operations = Operations::limited(budget, request.names.clone()).with_peers();
-    let mut collector =
-        SpanCollector { distributions: HashMap::default(), bytes: 0, memory: budget.reservation() };
+    let mut collector = SpanCollector {
+        distributions: HashMap::default(),
+        keeps_examples: request.by_minute,
+        bytes: 0,
+        memory: budget.reservation(),
+    };
     for time in request.ranges() {
         scan_traces(
             context,

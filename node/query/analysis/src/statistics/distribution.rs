@@ -1,6 +1,8 @@
 //! A mergeable histogram of durations, with the buckets of an OpenTelemetry exponential histogram of milliseconds.
 
-use oteld_columnar::model::{ExponentialBuckets, ExponentialHistogram, Histogram};
+use oteld_columnar::model::{
+    Attributes, Exemplar, ExponentialBuckets, ExponentialHistogram, Histogram, PointValue,
+};
 use oteld_promql::NativeHistogram;
 use oteld_query_foundation::math;
 use serde::{Deserialize, Serialize};
@@ -24,6 +26,18 @@ pub struct Distribution {
     pub sum_ms: f64,
     /// Counts the positive durations, in milliseconds. The remaining durations are zero.
     buckets: Buckets,
+    /// The longest span. Only the aggregates of spans by minute have one. It is boxed to keep the others small.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    slowest: Option<Box<ExampleSpan>>,
+}
+
+/// A span that can become an exemplar. The greatest is selected, so the choice does not depend on the order of the spans.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) struct ExampleSpan {
+    pub duration_nanos: u64,
+    pub trace_id: [u8; 16],
+    pub span_id: [u8; 8],
+    pub start_unix_nano: u64,
 }
 
 impl Distribution {
@@ -54,8 +68,18 @@ impl Distribution {
         }
     }
 
+    /// Makes `span` the exemplar if it is the slowest so far.
+    #[inline]
+    pub(super) fn offer_example(&mut self, span: ExampleSpan) {
+        let slowest = self.slowest.get_or_insert_with(|| Box::new(span));
+        **slowest = span.max(**slowest);
+    }
+
     pub fn add(&mut self, other: &Distribution) {
         self.add_parts(other.count, other.sum_ms, other.buckets.0.iter().copied());
+        if let Some(span) = &other.slowest {
+            self.offer_example(**span);
+        }
     }
 
     /// Adds a histogram that [`Distribution::to_exponential`] returned.
@@ -127,9 +151,22 @@ impl Distribution {
         }
     }
 
+    /// Returns the exemplar of the slowest span, if there is one, for a histogram whose unit is `unit_nanos` nanoseconds.
+    pub(super) fn to_exemplars(&self, unit_nanos: f64) -> Vec<Exemplar> {
+        let exemplar = |span: &ExampleSpan| Exemplar {
+            time_unix_nano: span.start_unix_nano,
+            value: PointValue::Double(span.duration_nanos as f64 / unit_nanos),
+            trace_id: span.trace_id,
+            span_id: span.span_id,
+            filtered_attributes: Attributes::default(),
+        };
+        Vec::from_iter(self.slowest.as_deref().map(exemplar))
+    }
+
     /// Estimates the memory size in bytes, including an entry in a map.
     pub(super) fn memory_bytes(&self) -> usize {
-        3 * size_of::<Self>() + self.buckets.bytes()
+        let example_bytes = if self.slowest.is_some() { size_of::<ExampleSpan>() } else { 0 };
+        3 * size_of::<Self>() + self.buckets.bytes() + example_bytes
     }
 }
 

@@ -139,9 +139,14 @@ pub(super) fn point(kind: MetricKind, minute: Minute, distribution: &Distributio
         CLASSIC => PointValue::Histogram(distribution.to_explicit().into()),
         _ => PointValue::Int(distribution.count as i64),
     };
+    let exemplars = match kind {
+        NATIVE => distribution.to_exemplars(1e6),
+        CLASSIC => distribution.to_exemplars(1e9),
+        _ => Vec::new(),
+    };
     let start_time_unix_nano = minute.start_unix_nano();
     let time_unix_nano = minute.end_unix_nano();
-    Point { time_unix_nano, start_time_unix_nano, flags: 0, value, exemplars: Vec::new() }
+    Point { time_unix_nano, start_time_unix_nano, flags: 0, value, exemplars }
 }
 
 /// A request for the totals of the stored aggregates. The reply has no durations of calls.

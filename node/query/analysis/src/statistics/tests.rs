@@ -20,7 +20,7 @@ use super::compute::ComputeRequest;
 use super::counts::Counts;
 use super::fingerprints::{Fingerprints, FingerprintsRequest};
 use super::overflow::{FirstNamesRequest, StoredNamesRequest};
-use super::series::{SPAN_CALLS, StoredRequest};
+use super::series::{SPAN_CALLS, SPAN_DURATION, StoredRequest};
 use super::summary::Summary;
 use super::zeros::{ActivityRequest, zeros_due};
 use super::*;
@@ -153,17 +153,49 @@ fn counter_model(rows: &[SpanRow]) -> CounterPoints {
     points
 }
 
+/// Returns the values of a point's labels, and its minute.
+fn point_key(MetricRow { series, point }: &MetricRow) -> (Vec<String>, Minute) {
+    let labels = series.attributes.iter().map(|(name, _)| series.attributes.get_str(name).unwrap());
+    (labels.map(str::to_owned).collect(), Minute::of(point.time_unix_nano - 1))
+}
+
 /// Returns the points of a counter that a store would keep.
 fn counter_points(rows: &[MetricRow], metric: &str) -> CounterPoints {
     let mut points = CounterPoints::new();
-    for MetricRow { series, point } in rows.iter().filter(|row| &*row.series.metric.name == metric) {
-        let PointValue::Int(count) = point.value else { panic!("{metric} is not a counter") };
-        let labels = series.attributes.iter().map(|(name, _)| series.attributes.get_str(name).unwrap());
-        let key = (Vec::from_iter(labels.map(str::to_owned)), Minute::of(point.time_unix_nano - 1));
-        let known = points.entry(key).or_default();
+    for row in rows.iter().filter(|row| &*row.series.metric.name == metric) {
+        let PointValue::Int(count) = row.point.value else { panic!("{metric} is not a counter") };
+        let known = points.entry(point_key(row)).or_default();
         *known = count.max(*known);
     }
     points
+}
+
+/// The value, trace id, span id and time of the exemplar of each point, by the values of its labels and the minute.
+type Exemplars = BTreeMap<(Vec<String>, Minute), (PointValue, [u8; 16], [u8; 8], u64)>;
+
+/// Returns the exemplars of a histogram of spans: the longest span of each point, and of those the one with the highest ids.
+fn exemplar_model(rows: &[SpanRow], unit_nanos: f64) -> Exemplars {
+    let nanos = |span: &Span| span.end_time_unix_nano - span.start_time_unix_nano;
+    let mut sorted = Vec::from_iter(rows.iter().filter(|row| TIME.contains(&row.span.start_time_unix_nano)));
+    sorted.sort_by_key(|row| (nanos(&row.span), row.span.trace_id, row.span.span_id));
+    let mut exemplars = Exemplars::new();
+    for row in sorted {
+        let start = row.span.start_time_unix_nano;
+        let value = PointValue::Double(nanos(&row.span) as f64 / unit_nanos);
+        let key = (span_labels(row, row.span.status_code), Minute::of(start));
+        exemplars.insert(key, (value, row.span.trace_id, row.span.span_id, start));
+    }
+    exemplars
+}
+
+fn exemplars_of(rows: &[MetricRow], metric: &str) -> Exemplars {
+    let mut exemplars = Exemplars::new();
+    for row in rows.iter().filter(|row| &*row.series.metric.name == metric) {
+        let [only] = &row.point.exemplars[..] else { panic!("a point of {metric} needs one exemplar") };
+        exemplars
+            .insert(point_key(row), (only.value.clone(), only.trace_id, only.span_id, only.time_unix_nano));
+    }
+    exemplars
 }
 
 /// Returns zeros and aggregates in the order in which a [`RowSet`] prefers the aggregates, as a store does.
@@ -273,6 +305,9 @@ proptest! {
         let calls = counter_points(&written, "traces_service_graph_request_total");
         let failed_calls = counter_points(&written, "traces_service_graph_request_failed_total");
         prop_assert!(calls.keys().eq(failed_calls.keys()));
+        for (metric, unit_nanos) in [(SPAN_DURATION, 1e6), ("traces_spanmetrics_latency", 1e9)] {
+            prop_assert_eq!(exemplars_of(&written, metric), exemplar_model(&rows, unit_nanos));
+        }
 
         let except = BTreeSet::from([Minute::of(START), Minute::of(TIME.start)]);
         let expected = compute(&spans, signal, &all_minutes() - &except, false);
@@ -324,6 +359,19 @@ proptest! {
             prop_assert_eq!((&lost, &outdated), (&damaged, &damaged));
             prop_assert_eq!(checkpoints.windows == written.windows, damaged.is_empty());
         }
+    }
+}
+
+#[test]
+fn exemplars_do_not_depend_on_the_division_into_shards() {
+    let rows = random_spans(&Random::from_seed(9), 300);
+    let half = |parity: u8| {
+        let spans = rows.iter().filter(|row| row.span.trace_id[15] % 2 == parity).cloned().collect();
+        compute(&in_memory([Rows::Traces(spans)]), Signal::Traces, all_minutes(), true)
+    };
+    for parities in [[0, 1], [1, 0]] {
+        let aggregates = Aggregates::merge_all(parities.into_iter().map(half).collect());
+        assert_eq!(exemplars_of(&all_points(&[], &aggregates), SPAN_DURATION), exemplar_model(&rows, 1e6));
     }
 }
 
