@@ -21,6 +21,8 @@ pub enum Feature {
     PartialResponseSetting,
     /// Enables the zeros of idle counters in the service statistics, and the leaf request that finds them.
     StatisticsZeros,
+    /// Enables the stored statistics of internal root spans, which the previous release would miss when it verifies them.
+    InternalRootStatistics,
     /// Enables [`Command::SetTestMarker`]. Stands for a feature of the next release in upgrade tests; release builds
     /// never reach its level.
     TestMarker,
@@ -30,7 +32,10 @@ impl Feature {
     /// Returns the feature level that enables this feature.
     pub fn level(self) -> u32 {
         match self {
-            Feature::DeletionPlans | Feature::PartialResponseSetting | Feature::StatisticsZeros => 2,
+            Feature::DeletionPlans
+            | Feature::PartialResponseSetting
+            | Feature::StatisticsZeros
+            | Feature::InternalRootStatistics => 2,
             Feature::TestMarker => FEATURE_LEVEL + 1,
         }
     }

@@ -1,10 +1,11 @@
 """The dashboard of the applications that send telemetry, based on docs/service-statistics.md."""
 
 from panels import LOGS, METRICS, TRACES, graph, label_variable, log_lines, logql, page, promql, quantile, rate
-from panels import service_map, source_variable, stacked, trace_list, with_all
+from panels import service_map, source_variable, stacked, sum_by, trace_list, with_all
 
 CALLS = "traces_spanmetrics_calls_total"
-REQUESTS = 'service=~"$service", span_kind=~"SPAN_KIND_SERVER|SPAN_KIND_CONSUMER"'
+SELECTED = 'service=~"$service"'
+RECEIVED = f'{SELECTED}, span_kind=~"SPAN_KIND_SERVER|SPAN_KIND_CONSUMER"'
 FAILED = 'status_code="STATUS_CODE_ERROR"'
 CALLERS = 'client=~"$service"'
 SERVICES = 'service_name=~"$service"'
@@ -15,8 +16,15 @@ def by_minute(expression, legend):
     return promql(expression, legend, METRICS).interval("1m")
 
 
+def requests(by, where="", suffix="calls_total"):
+    """Adds the rates of the server and consumer spans and of the internal root spans, whose kinds differ."""
+    received = rate(f"traces_spanmetrics_{suffix}", f"{by}, span_kind", where, RECEIVED)
+    internal_roots = rate(f"traces_internal_root_{suffix}", f"{by}, span_kind", where, SELECTED)
+    return sum_by(by, f"{received} or {internal_roots}")
+
+
 def p99(by):
-    return f"histogram_quantile(0.99, {rate('traces_spanmetrics_duration_milliseconds', by, scope=REQUESTS)})"
+    return f"histogram_quantile(0.99, {requests(by, suffix='duration_milliseconds')})"
 
 
 DASHBOARD = page(
@@ -27,18 +35,17 @@ DASHBOARD = page(
     ],
     "Which service fails or is slow?",
     [
-        graph("Requests", "reqps", "Server and consumer spans. The last two minutes are incomplete.",
-              by_minute(rate(CALLS, "service", scope=REQUESTS), "{{service}}")),
+        graph("Requests", "reqps", "Server, consumer and internal root spans. The last two minutes are incomplete.",
+              by_minute(requests("service"), "{{service}}")),
         graph("Error ratio", "percentunit", "Requests with the error status.",
-              by_minute(f"{rate(CALLS, 'service', FAILED, REQUESTS)} / {rate(CALLS, 'service', scope=REQUESTS)}",
-                        "{{service}}")),
-        graph("p99 duration", "ms", "Duration of server and consumer spans.",
+              by_minute(f"{requests('service', FAILED)} / {requests('service')}", "{{service}}")),
+        graph("p99 duration", "ms", "Duration of requests.",
               by_minute(p99("service"), "{{service}}")),
     ],
     "In which operation or dependency?",
     [
         graph("Failing operations", "reqps", "The ten operations with the most failed requests.",
-              by_minute(f"topk(10, {rate(CALLS, 'service, span_name', FAILED, REQUESTS)} > 0)",
+              by_minute(f"topk(10, {requests('service, span_name', FAILED)} > 0)",
                         "{{service}} {{span_name}}")),
         graph("Slowest operations", "ms", "The ten operations with the highest p99 duration.",
               by_minute(f"topk(10, {p99('service, span_name')})", "{{service}} {{span_name}}")),

@@ -165,10 +165,14 @@ test("rate, errors and duration come from the stored statistics", async ({ page,
       name: "home",
       duration: 450,
       error: index < 15 ? "failed" : undefined,
+      // Internal root spans are requests too.
+      otlp: { kind: index % 2 === 0 ? 1 : 2 },
     })),
   );
   const names = `${node.url("query")}/api/v1/label/__name__/values`;
-  await expect.poll(async () => (await fetch(names)).text()).toMatch(/calls_total.*duration_milliseconds/);
+  await expect
+    .poll(async () => (await fetch(names)).text())
+    .toMatch(/root_calls_total.*root_duration.*spanmetrics_calls_total.*spanmetrics_duration/);
 
   const start = send.origin - 10 * SECOND;
   await page.goto(node.ui(`services?service=web&range=${encodeRange({ start, end: start + 2 * MINUTE })}`));

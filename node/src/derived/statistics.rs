@@ -411,7 +411,9 @@ impl StatisticsWriter {
         let mut names =
             self.data.query(tenant, StoredNamesRequest { signal, window: minutes[0].window() }).await?;
         let minutes = minutes.iter().copied().collect();
-        let request = ComputeRequest { signal, minutes, by_minute: true, names: names.clone() };
+        let with_internal_roots = self.view.state().supports(Feature::InternalRootStatistics);
+        let request =
+            ComputeRequest { signal, minutes, by_minute: true, names: names.clone(), with_internal_roots };
         let aggregates = compute(&self.data.read, tenant, request.clone()).await?.value;
         if aggregates.fit(&names) {
             return Ok(aggregates);

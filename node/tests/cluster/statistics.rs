@@ -27,6 +27,16 @@ fn span(service: &str, trace: u128, id: u64, start: u64) -> Export {
     export
 }
 
+/// Builds a failed internal span of 1 ms without a parent.
+fn failed_run(service: &str, trace: u128, start: u64) -> Export {
+    let mut export = spans(service, trace, [(1, start)]);
+    let Export::Traces(request) = &mut export else { unreachable!() };
+    let span = &mut request.resource_spans[0].scope_spans[0].spans[0];
+    span.kind = 1;
+    span.status.get_or_insert_default().code = 2;
+    export
+}
+
 /// Returns the statistics of the last 12 hours in short form, and the number of scanned minutes.
 async fn statistics(front: &Front) -> (Value, u64) {
     let response =
@@ -144,7 +154,10 @@ async fn hourly_statistics_outlive_those_of_minutes() {
     let front = cluster.front(1);
     let start = (now() / HOUR / 24 - 5) * 24 * HOUR + 23 * HOUR;
     for minute in 0..90 {
-        front.store(&span("db", 1 + u128::from(minute), 2, start + minute * 60 * SECOND), Way::Grpc).await;
+        let trace = 1 + u128::from(minute);
+        let time = start + minute * MINUTE;
+        let request = if minute < 45 { span("db", trace, 2, time) } else { failed_run("db", trace, time) };
+        front.store(&request, Way::Grpc).await;
     }
     front.store(&span("db", 1000, 2, now() - HOUR), Way::Grpc).await;
     let read = async |parameters: &[(&str, &str)]| front.ask("/api/v1/services/stats", parameters).await;
@@ -465,5 +478,37 @@ async fn idle_counters_have_a_rate_of_zero() {
             if found == expected { Ok(()) } else { Err(format!("{found:?}").into()) }
         })
         .await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn internal_root_spans_are_requests() {
+    let dir = TempDir::new().unwrap();
+    let (_node, front) = single_node(&dir.path().join("node"), &["statistics.interval=1s"]).await;
+    let start = (now() / HOUR - 8) * HOUR;
+
+    // A failed run with a step, a run of unspecified kind, and a server span.
+    let more = |kind: u8, code: u8| json!({ "kind": kind, "status": { "code": code } });
+    let items = json!([
+        senders::span((1, 1, 0), "run", start, more(1, 2)),
+        senders::span((1, 2, 1), "step", start, more(1, 2)),
+        senders::span((2, 1, 0), "run", start, more(0, 0)),
+        senders::span((3, 1, 0), "GET /", start, more(2, 0)),
+    ]);
+    senders::send(&front, "traces", &[("service.name", "agent")], items).await;
+    until_stored(&front, &json!([["agent", 3, 1, 0], ["user", "agent", 1, 0]])).await;
+
+    let end_ms = ((start + MINUTE) / 1_000_000).to_string();
+    let range = [("endTs", &*end_ms), ("lookback", "0"), ("ratePer", "60000"), ("service", "agent")];
+    for (name, parameter, expected) in [
+        ("calls", None, 3.0 / 60.0),
+        ("errors", None, 1.0 / 3.0),
+        ("calls", Some(("spanKind", "server")), 1.0 / 60.0),
+        ("calls", Some(("spanKind", "internal")), 2.0 / 60.0),
+    ] {
+        let parameters = Vec::from_iter(range.into_iter().chain(parameter));
+        let family = front.ask(&format!("/jaeger/api/metrics/{name}"), &parameters).await.unwrap();
+        let found = family["metrics"][0]["metricPoints"][0]["gaugeValue"]["doubleValue"].as_f64();
+        assert!(found.is_some_and(|found| (found - expected).abs() < 1e-9), "{name} {parameter:?}: {family}");
     }
 }

@@ -41,7 +41,7 @@ pub struct ServiceStatistics {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Service {
     pub name: String,
-    /// The server and consumer spans.
+    /// The server and consumer spans, and the root spans of internal or unspecified kind.
     pub requests: SpanStatistics,
     /// The spans of all kinds.
     pub spans: SpanStatistics,

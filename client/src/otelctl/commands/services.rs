@@ -14,7 +14,8 @@ use crate::output::{Output, print};
 
 #[derive(Args)]
 #[command(after_help = "\
-By default, summarizes the last hour. The requests of a service are its server and consumer spans.
+By default, summarizes the last hour. The requests of a service are its server and consumer spans,
+and its root spans of internal or unspecified kind.
 
 Examples:
   otelctl services

@@ -31,21 +31,25 @@ export function versionHistory(service: string, range: TimeRange): Query<Matrix>
 function fromStatistics(service: string, { start, end }: TimeRange): Query<RequestHistory> {
   const settled = { start, end: Math.max(start + MINUTE, Math.min(end, now.value - STATISTICS_DELAY)) };
   const grid = rateGrid(settled, Math.min(STEPS_MAX, Math.ceil((settled.end - start) / MINUTE)));
-  const requests = `service=${quote(service)}, span_kind=~"SPAN_KIND_(SERVER|CONSUMER)"`;
-  const rate = (metric: string, matchers: string) =>
-    `sum(rate(traces_spanmetrics_${metric}{${matchers}}[${INTERVAL}]))`;
-  const durations = rate("duration_milliseconds", requests);
+  const rate = (suffix: string, more = "") => {
+    const byKind = (prefix: string, kinds: string) =>
+      `sum by (span_kind) (rate(${prefix}_${suffix}{service=${quote(service)}${kinds}${more}}[${INTERVAL}]))`;
+    const received = byKind("traces_spanmetrics", ', span_kind=~"SPAN_KIND_(SERVER|CONSUMER)"');
+    return `sum(${received} or ${byKind("traces_internal_root", "")})`;
+  };
+  const durations = rate("duration_milliseconds");
   const quantile = (p: number) => `label_replace(histogram_quantile(${p}, ${durations}) / 1000, "p", "${p}", "", "")`;
   return all(
-    rangeQuery(rate("calls_total", requests), grid),
-    rangeQuery(rate("calls_total", `${requests}, status_code="STATUS_CODE_ERROR"`), grid),
+    rangeQuery(rate("calls_total"), grid),
+    rangeQuery(rate("calls_total", ', status_code="STATUS_CODE_ERROR"'), grid),
     rangeQuery(QUANTILES.map(quantile).join(" or "), grid),
   );
 }
 
 function fromSpans(service: string, range: TimeRange): Query<RequestHistory> {
   const grid = rateGrid(range, STEPS_MAX / 2);
-  const requests = `resource.service.name = ${quote(service)} && (kind = server || kind = consumer)`;
+  const isInternalRoot = "(kind = internal || kind = unspecified) && nestedSetParent < 0";
+  const requests = `resource.service.name = ${quote(service)} && (kind = server || kind = consumer || (${isInternalRoot}))`;
   return all(
     traceMetrics(`{ ${requests} } | rate()`, grid),
     traceMetrics(`{ ${requests} && status = error } | rate()`, grid),

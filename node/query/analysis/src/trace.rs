@@ -192,6 +192,11 @@ impl TimedSpan {
     pub(super) fn duration(&self) -> u64 {
         self.end - self.start
     }
+
+    /// Returns whether the span has no parent, and its kind is internal or unspecified.
+    pub(super) fn is_internal_root(&self) -> bool {
+        self.kind < KIND_SERVER && self.parent_id == [0; 8]
+    }
 }
 
 /// The spans of a trace, sorted by start, and their tree. Spans are identified by their index. There is at least one.

@@ -65,7 +65,13 @@ async fn profiles_statistics_and_similar_traces_are_charged() {
         run(&mut harness, OperationsRequest { time_unix_nano: TIME }, |profile, _| Ok(profile));
         let signal = Signal::Traces;
         let minutes = (Minute::of(TIME.start).0..Minute::of(TIME.end).0).map(Minute).collect();
-        let request = ComputeRequest { signal, minutes, by_minute: true, names: AdmittedNames::default() };
+        let request = ComputeRequest {
+            signal,
+            minutes,
+            by_minute: true,
+            names: AdmittedNames::default(),
+            with_internal_roots: true,
+        };
         run(&mut harness, request.clone(), |aggregates, _| Ok(aggregates));
         run(&mut harness, FirstNamesRequest(request), |names, _| Ok(names));
         run(&mut harness, FingerprintsRequest { signal, time_unix_nano: TIME }, |fingerprints, _| {
@@ -104,8 +110,13 @@ async fn peers_links_and_examinations_are_charged() {
     let rows = spans(30_000, 1, 8).map(with_peers).chain(logs(10_000, 3, |number| format!("line {number}")));
     let mut harness = Harness::new(rows.chain([gauges("m", (500, 40))])).await;
     let minutes = (Minute::of(TIME.start).0..Minute::of(TIME.end).0).map(Minute).collect();
-    let compute =
-        ComputeRequest { signal: Signal::Traces, minutes, by_minute: true, names: AdmittedNames::default() };
+    let compute = ComputeRequest {
+        signal: Signal::Traces,
+        minutes,
+        by_minute: true,
+        names: AdmittedNames::default(),
+        with_internal_roots: true,
+    };
     run(&mut harness, compute.clone(), |aggregates, _| Ok(aggregates));
     run(&mut harness, DoctorRequest { time_unix_nano: TIME, now_unix_nano: START }, |found, _| Ok(found));
     let mut links = Links::default();

@@ -142,7 +142,13 @@ impl Reader<'_> {
             self.query(StoredRequest { signal, minutes, except: outdated.clone(), rolled_up }).await?.0;
         if scanned > 0 {
             let names = AdmittedNames::default();
-            let request = ComputeRequest { signal, minutes: outdated, by_minute: false, names };
+            let request = ComputeRequest {
+                signal,
+                minutes: outdated,
+                by_minute: false,
+                names,
+                with_internal_roots: true,
+            };
             let computed = compute(&self.context.state, &self.context.tenant, request).await?;
             totals.merge(self.keep(computed));
         }

@@ -9,7 +9,9 @@ use chrono::{DateTime, SecondsFormat};
 use http::StatusCode;
 use oteld_columnar::scan::ScanBudget;
 use oteld_query::analysis::statistics::Minute;
-use oteld_query::analysis::statistics::series::{SPAN_CALLS, SPAN_DURATION};
+use oteld_query::analysis::statistics::series::{
+    INTERNAL_ROOT_CALLS, INTERNAL_ROOT_DURATION, SPAN_CALLS, SPAN_DURATION,
+};
 use oteld_query::promql::{Data, LOOKBACK_MS, MatrixSeries, Plan, QueryOutput, Timeline};
 use oteld_query::traceql::ast::KIND_NAMES;
 use oteld_query::{QueryError, regexp};
@@ -62,7 +64,7 @@ fn milliseconds(params: &Params, name: &str, default: i64) -> Result<i64, QueryE
     Ok(params.read(name, str::parse::<u64>)?.map_or(default, |ms| ms.min(i64::MAX as u64) as i64))
 }
 
-/// Builds the PromQL expression of the endpoint `name`.
+/// Builds the PromQL expression of the endpoint `name`. Without `spanKind`, it selects the requests of the services.
 fn expression(name: &str, params: &Params, by_operation: bool) -> Result<String, QueryError> {
     let services = params.all("service").map(regexp::escape);
     let services: Vec<String> = services.collect();
@@ -81,20 +83,29 @@ fn expression(name: &str, params: &Params, by_operation: bool) -> Result<String,
     };
     let kinds = params.all("spanKind").map(kind).collect::<Result<Vec<_>, _>>()?.join("|");
     let services = Value::from(services.join("|"));
-    let kinds = if kinds.is_empty() { "SERVER" } else { &kinds };
     let range_ms = milliseconds(params, "ratePer", DEFAULT_RATE_PER_MS)?.max(STEP_MS_MIN);
     let grouping = if by_operation { "service, span_name" } else { "service" };
-    let rate = |metric: &str, more: &str| {
+    let rate_by_kind = |metric: &str, kinds: &str, more: &str| {
         format!(
-            "sum by ({grouping}) (rate({metric}{{service=~{services}, span_kind=~\"SPAN_KIND_({kinds})\"{more}}}[{range_ms}ms]))"
+            "sum by ({grouping}, span_kind) (rate({metric}{{service=~{services}, span_kind=~\"SPAN_KIND_({kinds})\"{more}}}[{range_ms}ms]))"
         )
     };
-    let calls = rate(SPAN_CALLS, "");
+    let rate = |of_spans: &str, of_internal_roots: &str, more: &str| {
+        let by_kind = if kinds.is_empty() {
+            let received = rate_by_kind(of_spans, "SERVER|CONSUMER", more);
+            format!("{received} or {}", rate_by_kind(of_internal_roots, "INTERNAL|UNSPECIFIED", more))
+        } else {
+            rate_by_kind(of_spans, &kinds, more)
+        };
+        format!("sum by ({grouping}) ({by_kind})")
+    };
+    let calls = rate(SPAN_CALLS, INTERNAL_ROOT_CALLS, "");
     Ok(match name {
         "calls" => calls,
-        // An operation without errors has no series of failed spans.
+        // The zeros of an operation without errors can be missing.
         "errors" => {
-            format!("({} or 0 * {calls}) / {calls}", rate(SPAN_CALLS, ", status_code=\"STATUS_CODE_ERROR\""))
+            let errors = rate(SPAN_CALLS, INTERNAL_ROOT_CALLS, ", status_code=\"STATUS_CODE_ERROR\"");
+            format!("({errors} or 0 * {calls}) / {calls}")
         }
         _ => {
             let quantile =
@@ -102,7 +113,7 @@ fn expression(name: &str, params: &Params, by_operation: bool) -> Result<String,
             let quantile = quantile.ok_or_else(|| {
                 QueryError::bad("invalid parameter quantile: expected a number from 0 to 1")
             })?;
-            format!("histogram_quantile({quantile}, {})", rate(SPAN_DURATION, ""))
+            format!("histogram_quantile({quantile}, {})", rate(SPAN_DURATION, INTERNAL_ROOT_DURATION, ""))
         }
     })
 }

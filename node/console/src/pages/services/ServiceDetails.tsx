@@ -39,7 +39,7 @@ export function ServiceDetails({ service, result }: { service: string; result: Q
             <Versions result={versions} />
             <Panel
               title="Operations"
-              note="The totals include all server and consumer operations, even long polls and streams."
+              note="The totals include all server, consumer and internal root spans, even long polls and streams."
             >
               <OperationTable service={services[0]} />
             </Panel>

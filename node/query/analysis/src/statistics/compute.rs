@@ -32,6 +32,9 @@ pub struct ComputeRequest {
     pub by_minute: bool,
     /// The names that are counted individually. Each scan adds those that it finds first, until there is no room.
     pub names: AdmittedNames,
+    /// Whether the reply has [`Measure::InternalRoots`], which a front of version 0.1.0 cannot decode.
+    #[serde(default)]
+    pub with_internal_roots: bool,
 }
 
 impl ComputeRequest {
@@ -54,7 +57,7 @@ impl ComputeRequest {
 /// A [`Key`] of traces by operation numbers.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 enum Subject {
-    Span { operation: u32, kind: u8, status: u8 },
+    Span { measure: Measure, operation: u32, kind: u8, status: u8 },
     Call { measure: Measure, edge: NumberedEdge },
 }
 
@@ -62,6 +65,7 @@ struct SpanCollector<'a> {
     distributions: HashMap<(Subject, Minute), Distribution>,
     /// Totals are not stored, so they need no exemplars.
     keeps_examples: bool,
+    counts_internal_roots: bool,
     /// The memory in use. The reservation runs ahead of it, because threads contend for the budget.
     bytes: usize,
     memory: MemoryReservation<'a>,
@@ -98,13 +102,11 @@ impl SpanCollector<'_> {
                 span_id: span.span_id,
                 start_unix_nano: span.start,
             });
-            self.record(
-                Subject::Span { operation: span.operation.number, kind, status },
-                minute,
-                span.duration(),
-                span.weight,
-                example,
-            );
+            let subject = |measure| Subject::Span { measure, operation: span.operation.number, kind, status };
+            self.record(subject(Measure::Spans), minute, span.duration(), span.weight, example);
+            if self.counts_internal_roots && span.is_internal_root() {
+                self.record(subject(Measure::InternalRoots), minute, span.duration(), span.weight, example);
+            }
             for (edge, call) in incoming(trace, index).into_iter().chain(outgoing(trace, index)) {
                 for (measure, nanos) in call.measures() {
                     self.record(Subject::Call { measure, edge }, minute, nanos, call.weight, None);
@@ -123,11 +125,11 @@ impl SpanCollector<'_> {
 impl Subject {
     fn key(self, operations: &Operations<'_>) -> Key {
         match self {
-            Subject::Span { operation, kind, status } => {
+            Subject::Span { measure, operation, kind, status } => {
                 let operation = operations.get(operation);
                 let kind = format!("SPAN_KIND_{}", kind_name(kind).to_uppercase());
                 let status = format!("STATUS_CODE_{}", status_name(status).to_uppercase());
-                Key { measure: Measure::Spans, labels: vec![operation.service, operation.name, kind, status] }
+                Key { measure, labels: vec![operation.service, operation.name, kind, status] }
             }
             Subject::Call { measure, edge: NumberedEdge { connection, client, server } } => {
                 let service = |number| operations.names(number).0;
@@ -170,6 +172,7 @@ fn aggregate_spans(context: &LeafContext<'_>, request: &ComputeRequest) -> Resul
     let mut collector = SpanCollector {
         distributions: HashMap::default(),
         keeps_examples: request.by_minute,
+        counts_internal_roots: request.with_internal_roots,
         bytes: 0,
         memory: budget.reservation(),
     };

@@ -57,7 +57,13 @@ fn linked(mut row: SpanRow, targets: impl IntoIterator<Item = (u64, u64)>) -> Sp
 
 fn request() -> ComputeRequest {
     let minutes = (0..3).map(|minute| Minute::of(START + minute * Minute::NANOS)).collect();
-    ComputeRequest { signal: Signal::Traces, minutes, by_minute: true, names: AdmittedNames::default() }
+    ComputeRequest {
+        signal: Signal::Traces,
+        minutes,
+        by_minute: true,
+        names: AdmittedNames::default(),
+        with_internal_roots: true,
+    }
 }
 
 /// Runs the rounds of a front.

@@ -16,6 +16,8 @@ pub mod zeros;
 pub mod overflow;
 pub mod summary;
 #[cfg(test)]
+mod test_models;
+#[cfg(test)]
 mod tests;
 #[cfg(test)]
 mod graph_tests;
@@ -91,6 +93,9 @@ pub enum Measure {
     FailedCalls,
     /// Log records whose detected level is `error`, `critical` or `fatal`, by service.
     ErrorLogs,
+    /// The spans of internal or unspecified kind that have no parent, such as the runs of a batch job. They also count as
+    /// [`Measure::Spans`], with the same labels.
+    InternalRoots,
 }
 
 /// Identifies an aggregate. The label names depend on the measure; see [`series`].

@@ -42,7 +42,7 @@ impl Key {
         let service = |index| Some((label(index), None));
         let peer = |index| Some((PEERS, Some(label(index))));
         let names = match (self.measure, label(2), label(3)) {
-            (Measure::Spans, ..) => [Some((label(0), Some(label(1)))), None],
+            (Measure::Spans | Measure::InternalRoots, ..) => [Some((label(0), Some(label(1)))), None],
             (Measure::ErrorLogs, ..) => [service(0), None],
             (_, VIRTUAL_CONNECTION, VIRTUAL_CLIENT) => [None, service(1)],
             (_, _, VIRTUAL_CLIENT) => [peer(0), service(1)],
@@ -136,14 +136,16 @@ impl Aggregates {
     pub fn fold_rare_names(&mut self) {
         let mut admitted = AdmittedNames::default();
         let mut counts = BTreeMap::<(u64, u64), u64>::new();
+        let has_span_name = |key: &Key| matches!(key.measure, Measure::Spans | Measure::InternalRoots);
         let operation = |key: &Key| match key.names().next() {
-            Some((service, Some(name))) if key.measure == Measure::Spans && name != OVERFLOW => {
+            Some((service, Some(name))) if has_span_name(key) && name != OVERFLOW => {
                 Some(hashes(service, name))
             }
             _ => None,
         };
         for (key, minutes) in &self.0 {
-            if let Some(operation) = operation(key) {
+            // Internal roots are among the spans, and must not rank their names higher.
+            if let Some(operation) = operation(key).filter(|_| key.measure == Measure::Spans) {
                 admitted.insert(&key.labels[0], None);
                 let count = counts.entry(operation).or_default();
                 *count = minutes.values().fold(*count, |sum, of| sum.saturating_add(of.count));

@@ -36,12 +36,21 @@ const FOLD_KEYS: usize = 2048;
 /// The counter of spans, and the native histogram of their durations.
 pub const SPAN_CALLS: &str = "traces_spanmetrics_calls_total";
 pub const SPAN_DURATION: &str = "traces_spanmetrics_duration_milliseconds";
+/// The same for [`Measure::InternalRoots`].
+pub const INTERNAL_ROOT_CALLS: &str = "traces_internal_root_calls_total";
+pub const INTERNAL_ROOT_DURATION: &str = "traces_internal_root_duration_milliseconds";
 
 impl Measure {
     /// Returns the measures that are computed from a signal.
     pub(super) fn of(signal: Signal) -> &'static [Measure] {
         match signal {
-            Signal::Traces => &[Measure::Spans, Measure::Calls, Measure::ClientCalls, Measure::FailedCalls],
+            Signal::Traces => &[
+                Measure::Spans,
+                Measure::Calls,
+                Measure::ClientCalls,
+                Measure::FailedCalls,
+                Measure::InternalRoots,
+            ],
             Signal::Logs => &[Measure::ErrorLogs],
             Signal::Metrics => &[],
         }
@@ -50,7 +59,7 @@ impl Measure {
     /// Returns the names of a key's labels.
     pub(super) fn label_names(self) -> &'static [&'static str] {
         match self {
-            Measure::Spans => &["service", "span_name", "span_kind", "status_code"],
+            Measure::Spans | Measure::InternalRoots => &["service", "span_name", "span_kind", "status_code"],
             Measure::Calls | Measure::ClientCalls | Measure::FailedCalls => {
                 &["client", "server", "connection_type", "virtual_node"]
             }
@@ -81,6 +90,10 @@ impl Measure {
             Measure::ErrorLogs => {
                 &[("logs_error_records_total", "Log records of level error or above.", COUNTER)]
             }
+            Measure::InternalRoots => &[
+                (INTERNAL_ROOT_DURATION, "Durations of internal root spans in milliseconds.", NATIVE),
+                (INTERNAL_ROOT_CALLS, "Root spans of internal or unspecified kind.", COUNTER),
+            ],
         }
     }
 
@@ -188,7 +201,7 @@ impl StoredRequest {
 
 pub fn leaf(context: &LeafContext<'_>, request: &StoredRequest) -> Result<StoredTotals, QueryError> {
     let measures: &[Measure] = match request.signal {
-        Signal::Traces => &[Measure::Spans, Measure::Calls, Measure::FailedCalls],
+        Signal::Traces => &[Measure::Spans, Measure::Calls, Measure::FailedCalls, Measure::InternalRoots],
         Signal::Logs => &[Measure::ErrorLogs],
         Signal::Metrics => &[],
     };

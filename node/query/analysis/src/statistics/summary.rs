@@ -11,9 +11,16 @@ pub struct SpanTotals {
     pub errors: u64,
 }
 
+impl SpanTotals {
+    fn add(&mut self, distribution: &Distribution, status: &str) {
+        self.durations.add(distribution);
+        self.errors += if status == STATUS_ERROR { distribution.count } else { 0 };
+    }
+}
+
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ServiceSummary {
-    /// The server and consumer spans, which are the requests that the service handled.
+    /// The requests that the service handled: its server and consumer spans, and its internal roots.
     pub requests: SpanTotals,
     pub spans: SpanTotals,
     /// By span name and kind, such as `server`.
@@ -57,9 +64,11 @@ impl Summary {
                     self.services.entry(service.clone()).or_default();
                 let operation = operations.entry((name.clone(), kind)).or_default();
                 for totals in [spans, operation].into_iter().chain(is_request.then_some(requests)) {
-                    totals.durations.add(distribution);
-                    totals.errors += if status == STATUS_ERROR { distribution.count } else { 0 };
+                    totals.add(distribution, status);
                 }
+            }
+            (Measure::InternalRoots, [service, _, _, status]) => {
+                self.services.entry(service.clone()).or_default().requests.add(distribution, status);
             }
             (Measure::Calls | Measure::FailedCalls, [client, server, connection_type, virtual_node]) => {
                 let [client, server, connection_type, virtual_node] =

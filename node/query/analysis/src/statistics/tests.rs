@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use oteld_columnar::model::{MetricRow, PointValue, RequestId, Rows, Shard, Signal, Span, SpanRow, Tenant};
+use oteld_columnar::model::{MetricRow, RequestId, Rows, Shard, Signal, Span, SpanRow, Tenant};
 use oteld_columnar::scan::{RowSet, Scan, ScanBudget, SourceVersion};
 use oteld_env::Random;
 use oteld_query_foundation::versions::SourceVersions;
@@ -20,14 +20,15 @@ use super::compute::ComputeRequest;
 use super::counts::Counts;
 use super::fingerprints::{Fingerprints, FingerprintsRequest};
 use super::overflow::{FirstNamesRequest, StoredNamesRequest};
-use super::series::{SPAN_CALLS, SPAN_DURATION, StoredRequest};
+use super::series::{INTERNAL_ROOT_CALLS, SPAN_CALLS, SPAN_DURATION, StoredRequest};
 use super::summary::Summary;
+use super::test_models::{
+    CallCounts, TIME, counter_model, counter_points, exemplar_model, exemplars_of, is_internal_root, model,
+    request_counts, request_model,
+};
 use super::zeros::{ActivityRequest, zeros_due};
 use super::*;
 use super::{checkpoints, compute, counts, fingerprints, overflow, series, zeros};
-
-/// Straddles two windows.
-const TIME: Range<u64> = START - 6 * Minute::NANOS..START + 6 * Minute::NANOS;
 
 const CACHE_BYTES: u64 = 8 << 20;
 
@@ -64,7 +65,7 @@ fn random_spans(random: &Random, traces: u64) -> Vec<SpanRow> {
                 span_id: number.to_be_bytes(),
                 parent_span_id: parent.to_be_bytes(),
                 name: pick(random, &["x", "y"]).into(),
-                kind: pick(random, &[2, 2, 3, 5]),
+                kind: pick(random, &[0, 1, 2, 2, 3, 5]),
                 status_code: pick(random, &[0, 0, 1, 2]),
                 start_time_unix_nano,
                 end_time_unix_nano: start_time_unix_nano + pick(random, &[0, 3, 250, 90_000]) * 1_000_000,
@@ -81,7 +82,17 @@ fn minutes() -> Range<Minute> {
 }
 
 fn compute(scan: &dyn Scan, signal: Signal, minutes: BTreeSet<Minute>, by_minute: bool) -> Aggregates {
-    run(scan, compute::leaf, ComputeRequest { signal, minutes, by_minute, names: AdmittedNames::default() })
+    run(
+        scan,
+        compute::leaf,
+        ComputeRequest {
+            signal,
+            minutes,
+            by_minute,
+            names: AdmittedNames::default(),
+            with_internal_roots: true,
+        },
+    )
 }
 
 fn all_minutes() -> BTreeSet<Minute> {
@@ -90,112 +101,6 @@ fn all_minutes() -> BTreeSet<Minute> {
 
 fn fingerprints(scan: &dyn Scan) -> Fingerprints {
     run(scan, fingerprint_uncached, FingerprintsRequest { signal: Signal::Traces, time_unix_nano: TIME })
-}
-
-type CallCounts = BTreeMap<(String, String), (u64, u64)>;
-
-/// Returns the counts of spans by service, and of calls and failed calls by pair of services.
-fn model(rows: &[SpanRow]) -> (BTreeMap<String, u64>, CallCounts) {
-    let service = |row: &SpanRow| row.stream.resource.attributes.get_str("service.name").unwrap().to_owned();
-    let mut spans = BTreeMap::new();
-    let mut calls = CallCounts::new();
-    for row @ SpanRow { span, .. } in rows.iter().filter(|row| TIME.contains(&row.span.start_time_unix_nano))
-    {
-        *spans.entry(service(row)).or_default() += 1;
-        let parent = rows
-            .iter()
-            .find(|of| (of.span.trace_id, of.span.span_id) == (span.trace_id, span.parent_span_id));
-        let client = match parent {
-            None => (span.kind == 2).then(|| "user".to_owned()),
-            Some(parent) => {
-                let reach = parent.span.start_time_unix_nano - 5 * SECOND_NANOS
-                    ..parent.span.end_time_unix_nano + 60 * SECOND_NANOS;
-                Some(service(parent))
-                    .filter(|client| *client != service(row) && reach.contains(&span.start_time_unix_nano))
-            }
-        };
-        if let Some(client) = client {
-            let (all, failed) = calls.entry((client, service(row))).or_default();
-            *all += 1;
-            *failed +=
-                u64::from(span.status_code == 2 || parent.is_some_and(|parent| parent.span.status_code == 2));
-        }
-    }
-    (spans, calls)
-}
-
-/// The points of a counter, by the values of its labels and the minute.
-type CounterPoints = BTreeMap<(Vec<String>, Minute), i64>;
-
-/// Returns the labels of a span's series, given its status code.
-fn span_labels(row: &SpanRow, status_code: u8) -> Vec<String> {
-    let kinds = ["UNSPECIFIED", "INTERNAL", "SERVER", "CLIENT", "PRODUCER", "CONSUMER"];
-    vec![
-        row.stream.resource.attributes.get_str("service.name").unwrap().to_owned(),
-        row.span.name.to_string(),
-        format!("SPAN_KIND_{}", kinds[usize::from(row.span.kind)]),
-        format!("STATUS_CODE_{}", ["UNSET", "OK", "ERROR"][usize::from(status_code)]),
-    ]
-}
-
-/// Returns the points of a counter of spans. A span keeps its series, and that of failures, for 15 more minutes.
-fn counter_model(rows: &[SpanRow]) -> CounterPoints {
-    let mut points = CounterPoints::new();
-    for row in rows.iter().filter(|row| TIME.contains(&row.span.start_time_unix_nano)) {
-        let own = Minute::of(row.span.start_time_unix_nano);
-        *points.entry((span_labels(row, row.span.status_code), own)).or_default() += 1;
-        for minute in (own.0..=own.0 + 15).map(Minute) {
-            for status_code in [row.span.status_code, 2] {
-                points.entry((span_labels(row, status_code), minute)).or_default();
-            }
-        }
-    }
-    points
-}
-
-/// Returns the values of a point's labels, and its minute.
-fn point_key(MetricRow { series, point }: &MetricRow) -> (Vec<String>, Minute) {
-    let labels = series.attributes.iter().map(|(name, _)| series.attributes.get_str(name).unwrap());
-    (labels.map(str::to_owned).collect(), Minute::of(point.time_unix_nano - 1))
-}
-
-/// Returns the points of a counter that a store would keep.
-fn counter_points(rows: &[MetricRow], metric: &str) -> CounterPoints {
-    let mut points = CounterPoints::new();
-    for row in rows.iter().filter(|row| &*row.series.metric.name == metric) {
-        let PointValue::Int(count) = row.point.value else { panic!("{metric} is not a counter") };
-        let known = points.entry(point_key(row)).or_default();
-        *known = count.max(*known);
-    }
-    points
-}
-
-/// The value, trace id, span id and time of the exemplar of each point, by the values of its labels and the minute.
-type Exemplars = BTreeMap<(Vec<String>, Minute), (PointValue, [u8; 16], [u8; 8], u64)>;
-
-/// Returns the exemplars of a histogram of spans: the longest span of each point, and of those the one with the highest ids.
-fn exemplar_model(rows: &[SpanRow], unit_nanos: f64) -> Exemplars {
-    let nanos = |span: &Span| span.end_time_unix_nano - span.start_time_unix_nano;
-    let mut sorted = Vec::from_iter(rows.iter().filter(|row| TIME.contains(&row.span.start_time_unix_nano)));
-    sorted.sort_by_key(|row| (nanos(&row.span), row.span.trace_id, row.span.span_id));
-    let mut exemplars = Exemplars::new();
-    for row in sorted {
-        let start = row.span.start_time_unix_nano;
-        let value = PointValue::Double(nanos(&row.span) as f64 / unit_nanos);
-        let key = (span_labels(row, row.span.status_code), Minute::of(start));
-        exemplars.insert(key, (value, row.span.trace_id, row.span.span_id, start));
-    }
-    exemplars
-}
-
-fn exemplars_of(rows: &[MetricRow], metric: &str) -> Exemplars {
-    let mut exemplars = Exemplars::new();
-    for row in rows.iter().filter(|row| &*row.series.metric.name == metric) {
-        let [only] = &row.point.exemplars[..] else { panic!("a point of {metric} needs one exemplar") };
-        exemplars
-            .insert(point_key(row), (only.value.clone(), only.trace_id, only.span_id, only.time_unix_nano));
-    }
-    exemplars
 }
 
 /// Returns zeros and aggregates in the order in which a [`RowSet`] prefers the aggregates, as a store does.
@@ -218,6 +123,7 @@ async fn duplicated_and_split_traces_count_once() {
     let store =
         TestStore::new(&random, rows.iter().map(|row| (shard(row), Rows::Traces(vec![row.clone()])))).await;
     let summary = Summary::of(&compute(&store.store.pin(), Signal::Traces, all_minutes(), false));
+    assert_eq!(request_counts(&summary), request_model(&rows));
     let spans =
         summary.services.into_iter().map(|(name, service)| (name, service.spans.durations.count)).collect();
     let mut calls = CallCounts::new();
@@ -302,6 +208,9 @@ proptest! {
         }
         let written = all_points(&zero_rows, &stored);
         prop_assert_eq!(counter_points(&written, SPAN_CALLS), counter_model(&rows));
+        let roots = Vec::from_iter(rows.iter().filter(|row| is_internal_root(row)).cloned());
+        prop_assert_eq!(counter_points(&written, INTERNAL_ROOT_CALLS), counter_model(&roots));
+        prop_assert_eq!(request_counts(&Summary::of(&stored)), request_model(&rows));
         let calls = counter_points(&written, "traces_service_graph_request_total");
         let failed_calls = counter_points(&written, "traces_service_graph_request_failed_total");
         prop_assert!(calls.keys().eq(failed_calls.keys()));
@@ -373,6 +282,42 @@ fn exemplars_do_not_depend_on_the_division_into_shards() {
         let aggregates = Aggregates::merge_all(parities.into_iter().map(half).collect());
         assert_eq!(exemplars_of(&all_points(&[], &aggregates), SPAN_DURATION), exemplar_model(&rows, 1e6));
     }
+}
+
+/// Otherwise, a late span would make the roots of a minute that version 0.1.0 has stored count twice.
+#[test]
+fn internal_roots_change_no_other_series() {
+    let spans = in_memory([Rows::Traces(random_spans(&Random::from_seed(10), 100))]);
+    let request = ComputeRequest {
+        signal: Signal::Traces,
+        minutes: all_minutes(),
+        by_minute: true,
+        names: AdmittedNames::default(),
+        with_internal_roots: false,
+    };
+    let without_roots = run(&spans, compute::leaf, request);
+    let mut aggregates = compute(&spans, Signal::Traces, all_minutes(), true);
+    assert_ne!(aggregates, without_roots);
+    aggregates.0.retain(|key, _| key.measure != Measure::InternalRoots);
+    assert_eq!(aggregates, without_roots);
+}
+
+#[test]
+fn rare_names_of_internal_roots_are_folded() {
+    let random = &Random::from_seed(11);
+    let mut totals = Aggregates::default();
+    for batch in 0..3 {
+        let mut rows =
+            Vec::from_iter((0..900).map(|id| root_span(random, "jobs", &format!("{batch}/{id}"), 1)));
+        for row in &mut rows {
+            row.span.kind = 1;
+            row.span.status_code = 0;
+        }
+        totals.merge(compute(&in_memory([Rows::Traces(rows)]), Signal::Traces, all_minutes(), false));
+    }
+    totals.fold_rare_names();
+    assert_eq!(totals.0.len(), 2 * (SERVICE_NAMES_MAX + 1));
+    assert_eq!(request_counts(&Summary::of(&totals))["jobs"], (2700, 0));
 }
 
 #[test]
@@ -469,7 +414,13 @@ pub(super) fn compute_within_limits(leaves: &[RowSet], stored: &Aggregates, minu
     let points = in_memory([Rows::Metrics(stored.clone().into_rows(&Tenant::default()).collect())]);
     let mut names =
         run(&points, overflow::stored_names, StoredNamesRequest { signal, window: minute.window() });
-    let request = ComputeRequest { signal, minutes: [minute].into(), by_minute: true, names: names.clone() };
+    let request = ComputeRequest {
+        signal,
+        minutes: [minute].into(),
+        by_minute: true,
+        names: names.clone(),
+        with_internal_roots: true,
+    };
     let aggregates = merged(leaves, compute::leaf, request.clone());
     if aggregates.fit(&names) {
         return aggregates;
@@ -541,7 +492,13 @@ async fn memory_does_not_grow_with_the_number_of_span_names() {
     let scan = &store.store.pin();
     let context = LeafContext { scan, tenant: Tenant::default(), shards, budget, limits: &Limits::default() };
     let names = AdmittedNames::default();
-    let request = ComputeRequest { signal: Signal::Traces, minutes: all_minutes(), by_minute: true, names };
+    let request = ComputeRequest {
+        signal: Signal::Traces,
+        minutes: all_minutes(),
+        by_minute: true,
+        names,
+        with_internal_roots: true,
+    };
     let summary = Summary::of(&compute::leaf(&context, &request).unwrap());
     overflow::first_names(&context, &FirstNamesRequest(request)).unwrap();
     assert_eq!(summary.services["careless"].spans.durations.count, 60_000);
@@ -586,8 +543,13 @@ async fn minutes_that_one_node_has_deleted_are_not_computed() {
     let mut current = fingerprints(&in_memory([Rows::Traces(rows)]));
     current.merge(fingerprints(&store.store.pin()));
     assert_eq!(Checkpoints::default().outdated(&current).first(), Some(&Minute::of(START)));
-    let request =
-        ComputeRequest { signal, minutes: all_minutes(), by_minute: false, names: AdmittedNames::default() };
+    let request = ComputeRequest {
+        signal,
+        minutes: all_minutes(),
+        by_minute: false,
+        names: AdmittedNames::default(),
+        with_internal_roots: true,
+    };
     let replies: Vec<_> =
         store.on_leaves(&ScanBudget::unlimited(), |context| compute::leaf(context, &request));
     assert_eq!(replies[0].as_ref().unwrap_err().kind, QueryErrorKind::Unavailable);

@@ -146,7 +146,7 @@ impl Key {
     fn of_failures(&self) -> Option<Key> {
         let mut key = self.clone();
         match self.measure {
-            Measure::Spans => STATUS_ERROR.clone_into(key.labels.last_mut()?),
+            Measure::Spans | Measure::InternalRoots => STATUS_ERROR.clone_into(key.labels.last_mut()?),
             Measure::Calls => key.measure = Measure::FailedCalls,
             Measure::ClientCalls | Measure::FailedCalls | Measure::ErrorLogs => return None,
         }
