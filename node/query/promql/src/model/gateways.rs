@@ -154,7 +154,7 @@ fn turns(series: &[LeafSeries], group: &[usize]) -> Vec<Turn> {
         let LeafSeries { times, values, delta, .. } = &series[index];
         let samples = times.iter().zip(values).enumerate();
         let all = samples.map(|(sample, (&time_ms, &value))| Turn { time_ms, value, series: index, sample });
-        turns.extend(all.filter(|turn| !is_stale(turn.value) && !(*delta && turn.value == 0.0)));
+        turns.extend(all.filter(|turn| !(is_stale(turn.value) || *delta && turn.value == 0.0)));
     }
     turns.sort_by_key(|turn| turn.time_ms);
     turns

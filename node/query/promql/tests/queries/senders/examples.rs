@@ -17,7 +17,7 @@ fn point(start: i64, seconds: i64, value: i64) -> Point {
 }
 
 fn warns(world: &World, query: &str, seconds: f64, text: &str) -> bool {
-    world.instant(query, seconds).unwrap().warnings.iter().any(|warning| warning.contains(text))
+    world.instant(query, seconds).expect(query).warnings.iter().any(|warning| warning.contains(text))
 }
 
 #[test]

@@ -26,7 +26,7 @@ struct Answer {
 
 fn ask(world: &World, query: &str, seconds: f64) -> Answer {
     let QueryOutput { data: Data::Vector { samples, .. }, warnings, .. } =
-        world.instant(query, seconds).unwrap()
+        world.instant(query, seconds).expect(query)
     else {
         panic!("{query} is a vector")
     };
@@ -132,7 +132,7 @@ fn check_steps(seed: u64) -> Result<(), TestCaseError> {
     }
     let total = scenario.has_totals().then_some("sum(requests_total)");
     for query in [INCREASE, GAUGE, "sum(rate(requests_total[2m]))"].into_iter().chain(total) {
-        let output = world.range(query, 20, END as i64, 89).unwrap();
+        let output = world.range(query, 20, END as i64, 89).expect(query);
         let Data::Matrix(matrix) = output.data else { panic!("{query} is a matrix") };
         for now in (20..=END as i64).step_by(89) {
             let step = matrix
