@@ -11,7 +11,7 @@ use super::ast::{Kind, Node, Range, Shift};
 use super::labels::{Labels, MatchOp, Matcher, Matchers};
 use super::leaf::event_times;
 use super::model::with_margin;
-use super::{SamplesRequest, Selector, Windows, planner, syntax};
+use super::{SamplesRequest, Selector, Totals, Windows, planner, syntax};
 
 /// Default lookback delta of instant selectors; the same as in Prometheus.
 pub const LOOKBACK_MS: i64 = 5 * 60 * 1000;
@@ -112,7 +112,10 @@ impl Plan {
             matchers.push(Matcher::of_name(MatchOp::NotEqual, ""));
         }
         let text = format!("{}[{}ms]", syntax::format_matchers(&matchers), (end_ms - start_ms).max(1));
-        let plan = Plan::instant(&text, end_ms, LOOKBACK_MS, limits)?;
+        let mut plan = Plan::instant(&text, end_ms, LOOKBACK_MS, limits)?;
+        for selector in &mut plan.selectors {
+            selector.totals = Some(Totals::new(&selector.windows, true));
+        }
         Ok(Plan { root: Root::Samples(Windows::whole(start_ms, end_ms)), ..plan })
     }
 

@@ -60,9 +60,6 @@ pub(super) fn plan(
         _ => Root::Node(planner.node(expr, timeline)?),
     };
     let Planner { mut selectors, aggregation_inputs, is_range_dependent, .. } = planner;
-    if let Root::Range(Range::Select { selector, .. }) = root {
-        selectors[selector].totals = Some(Totals::new(&selectors[selector].windows, true));
-    }
     Totals::share_origins(&mut selectors);
     Ok(Plan { root, selectors, aggregation_inputs, timeline, lookback_ms, instant, is_range_dependent })
 }

@@ -63,7 +63,7 @@ pub(super) fn change_native(
     // With start times, the first sample contributes to the change too. Prepend its baseline: the preceding
     // total of a delta series, or an empty histogram.
     if known.is_some() {
-        let before = window.before().filter(|_| window.delta);
+        let before = window.earlier_total();
         samples.insert(0, before.and_then(|before| before.histogram).unwrap_or(&nothing));
     }
     let last = samples.len().checked_sub(1).filter(|last| *last > 0)?;
@@ -121,7 +121,7 @@ fn change_from_start_times(window: Window<'_>, kind: Change) -> Option<f64> {
     let from_ms = birth_ms
         .or_else(|| window.before().map(|before| before.time_ms))
         .or_else(|| times.get(1).map(|next_ms| times[0] - (next_ms - times[0])));
-    let first = values[0] - window.before().filter(|_| window.delta).map_or(0.0, |before| before.value);
+    let first = values[0] - window.earlier_total().map_or(0.0, |before| before.value);
     // Timestamps are truncated to milliseconds, so tolerate a start 1 ms before the window.
     let cut_ms = from_ms.filter(|from_ms| *from_ms + 1 < window.start_ms);
     let inside =

@@ -93,7 +93,15 @@ pub(super) fn apply(
     };
     let change = match function {
         First => return Some(window.sample(0)),
-        Last => return Some(window.sample(last)),
+        Last => {
+            let mut sample = window.sample(last);
+            if let Sample::Histogram(total) = &mut sample
+                && let Some(earlier) = window.earlier_total().and_then(|earlier| earlier.histogram)
+            {
+                Arc::make_mut(total).add(earlier, -1.0);
+            }
+            return Some(sample);
+        }
         Count | Present | TimeOfFirst | TimeOfLast => return of_floats(window).map(Sample::Float),
         Changes => return count(&|at| window.is_change(*at), |omitted| omitted.hidden_changes),
         Resets => return count(&|at| window.is_decrease(*at), |omitted| omitted.hidden_resets),

@@ -90,10 +90,7 @@ fn check_factors(factors: [&[f64]; 2]) -> Result<(), QueryError> {
 /// Returns whether adding a constant to all samples changes the result of a function.
 fn depends_on_level(function: RangeFunction) -> bool {
     use RangeFunction::*;
-    matches!(
-        function,
-        Avg | Min | Max | Sum | Quantile | First | Last | PredictLinear | DoubleExponentialSmoothing
-    )
+    matches!(function, Avg | Min | Max | Sum | Quantile | First | PredictLinear | DoubleExponentialSmoothing)
 }
 
 /// A call of a range function.
@@ -141,7 +138,10 @@ impl RangeCall<'_> {
         notes.is_range_dependent |= series.delta;
         if series.delta && depends_on_level(self.function) {
             let name = series.labels.get(METRIC_NAME);
-            notes.warn(&format!("{name:?} is sent as deltas, so this function sees totals since an arbitrary time: use `increase` or `rate`"), self.at);
+            let text = format!(
+                "{name:?} is sent as deltas, so this function sees totals since an arbitrary time: use `increase` or `rate`"
+            );
+            notes.warn(&text, self.at);
         }
         values.reserve_exact(when.steps());
         if series.histograms.is_empty() && self.extension.is_none() {
@@ -226,7 +226,9 @@ fn apply(function: RangeFunction, window: &Window<'_>, params: &[&[f64]; 2], ste
         RangeFunction::Stddev => variance(window).sqrt(),
         RangeFunction::Stdvar => variance(window),
         RangeFunction::First => values[0],
-        RangeFunction::Last => values[values.len() - 1],
+        RangeFunction::Last => {
+            values[values.len() - 1] - window.earlier_total().map_or(0.0, |total| total.value)
+        }
         RangeFunction::Present => 1.0,
         RangeFunction::Mad => median_absolute_deviation(values),
         RangeFunction::TimeOfFirst => seconds(0),

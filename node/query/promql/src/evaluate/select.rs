@@ -174,6 +174,11 @@ impl<'a> Window<'a> {
         })
     }
 
+    /// Returns the running total of a delta series before the window.
+    pub(super) fn earlier_total(&self) -> Option<PreviousSample<'a>> {
+        self.before().filter(|_| self.delta)
+    }
+
     /// Returns the number of samples, including the omitted ones.
     #[inline]
     pub(super) fn count(&self) -> usize {

@@ -199,7 +199,9 @@ fn unify(
     };
     let LeafSeries { labels, stream, source, .. } =
         &series[*group.iter().max_by_key(rank).expect("a group has series")];
-    let (labels, stream, source) = (labels.clone(), *stream, *source);
+    let labels = labels.clone();
+    let stream = *stream;
+    let source = *source;
     memory.add(group.len() * labels.shallow_bytes())?;
     for &index in group {
         let one = std::mem::take(&mut series[index]);

@@ -5,7 +5,7 @@ use std::ops::Range;
 use oteld_columnar::model::metric::FLAG_NO_RECORDED_VALUE;
 use oteld_columnar::scan::SeriesSamples;
 
-use super::{Lane, MARGIN_MS, MARGIN_NANOS, is_delta};
+use super::{Lane, MARGIN_MS, is_delta};
 use crate::Windows;
 
 const NANOS_PER_MS: u64 = 1_000_000;
@@ -67,17 +67,12 @@ impl<'a> Instants<'a> {
         Some(Instant { time_ms, gap_ms })
     }
 
-    /// Returns the start of the interval of a delta point: its start time, but no earlier than the previous point. If it has
-    /// neither, its interval is as long as the next one.
+    /// Returns the start of the interval of a delta point: its start time, but no earlier than the previous point.
     fn interval_start(&self, row: usize, time_ms: i64) -> Option<i64> {
-        let near = |index: usize| {
-            Some(millis(*self.context.get(index)?)).filter(|ms| (ms - time_ms).abs() < MARGIN_MS)
-        };
-        let index = self.first + row;
         // A start time equal to the point's time is unknown.
         let stated = known_start(self.found.start_times_unix_nano[row], time_ms).filter(|ms| *ms < time_ms);
-        let start_ms = stated.max(index.checked_sub(1).and_then(near));
-        start_ms.or_else(|| Some(2 * time_ms - near(index + 1)?)).filter(|start_ms| *start_ms < time_ms)
+        let previous_ms = (self.first + row).checked_sub(1).map(|previous| millis(self.context[previous]));
+        stated.max(previous_ms.filter(|ms| (1..MARGIN_MS).contains(&(time_ms - ms))))
     }
 
     /// Returns the regular points that directly follow the needed point at `row`. A *regular* point is needed, is in a
@@ -91,7 +86,7 @@ impl<'a> Instants<'a> {
                 let rest = found.start_times_unix_nano[row + 1..].iter().zip(&found.flags[row + 1..]);
                 let ends_run = |((previous, time), (start, flags)): ((&u64, &u64), (&u64, &u32))| {
                     (*time - *previous < NANOS_PER_MS)
-                        | (delta & ((start > previous) | (*time - *previous >= MARGIN_NANOS)))
+                        | (delta & (start > previous))
                         | (*flags & FLAG_NO_RECORDED_VALUE != 0)
                 };
                 let mut steps = times.iter().zip(&times[1..]).zip(rest);

@@ -148,7 +148,7 @@ fn doubt(lane: &SeriesSamples<'_>, point: Reading, birth_ms: i64) -> Option<Doub
     if let Some(restart) = restart.filter(|restart| !restart.decreases()) {
         let small = origin.discarded_max(!steps.iter().any(Step::rises));
         let believed = small.max(DISCARDED_FACTOR * one_interval.max(restart.rate() * seconds));
-        if restart.from.count > believed && !counts_each_interval_anew(&steps, restart) {
+        if restart.from.count > believed && !follows_single_point(&steps, restart) {
             return Some(Doubt::ContinuedValue);
         }
     }
@@ -160,7 +160,7 @@ fn doubt(lane: &SeriesSamples<'_>, point: Reading, birth_ms: i64) -> Option<Doub
 
 /// Returns whether the writer before `restart` had only one point, as jobs and the summaries of statsd do. Their values
 /// are unrelated, so it means nothing that one is not less than the other.
-fn counts_each_interval_anew(steps: &[Step], restart: &Step) -> bool {
+fn follows_single_point(steps: &[Step], restart: &Step) -> bool {
     let Step { from, to } = restart;
     let is_only_point = match steps.iter().find(|step| step.to.row == from.row) {
         Some(earlier) => earlier.changes_start(),

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use oteld_columnar::model::remote_write::HaReplica;
 use oteld_columnar::model::{Rows, Shard, Tenant};
 use oteld_columnar::scan::{RowSet, ScanBudget};
 use oteld_ingest::decode::RemoteWriteVersion;
@@ -120,11 +121,22 @@ fn ha_series_ends_when_both_replicas_end_it() {
             let new = series(&format!("build{{__replica__={replica},v=2}}"), &[(start + 15, 1.0)]);
             cluster.write(VERSIONS[0], &request(vec![old, new]));
         }
-        for seconds in 10..60 {
-            // Until the second marker, the first one cannot be told from a failed scrape (ADR 36).
-            let expected = if (25..32).contains(&seconds) { 2.0 } else { 1.0 };
-            assert_eq!(cluster.instant("count(build)", seconds), [expected], "{seconds}");
+        // As in a range query, the first sample of the preferred replica hides an earlier one of the other.
+        let preferred_start =
+            if HaReplica::named(first.as_bytes()) > HaReplica::named(second.as_bytes()) { 10 } else { 17 };
+        for seconds in preferred_start..60 {
+            assert_eq!(cluster.instant("count(build)", seconds), [1.0], "{seconds}");
         }
+
+        // Until the second marker arrives, the first one cannot be told from a failed scrape (ADR 36).
+        let mut cluster = Cluster::default();
+        let so_far = vec![
+            series(&format!("build{{__replica__={first},v=1}}"), &[(10, 1.0), (25, STALE)]),
+            series(&format!("build{{__replica__={first},v=2}}"), &[(25, 1.0)]),
+            series(&format!("build{{__replica__={second},v=1}}"), &[(17, 1.0)]),
+        ];
+        cluster.write(VERSIONS[0], &request(so_far));
+        assert_eq!(cluster.instant("count(build)", 30), [2.0]);
     }
 }
 

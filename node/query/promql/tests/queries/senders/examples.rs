@@ -167,6 +167,10 @@ fn a_delta_counter_minus_its_offset_is_its_increase() {
         world.query_range("m_total - m_total offset 1h", 4000, 8000, 2000),
         "{} 3600@4000 3600@6000 3600@8000"
     );
+    assert_eq!(
+        world.query_range("last_over_time(m_total[5m])", 1000, 1200, 200),
+        "m_total{} 300@1000 300@1200"
+    );
     assert!(warns(&world, "sum_over_time(m_total[5m])", 1000.0, "sent as deltas"));
 }
 

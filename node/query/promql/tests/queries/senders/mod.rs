@@ -127,7 +127,11 @@ fn check_truth(seed: u64) -> Result<(), TestCaseError> {
 fn check_steps(seed: u64) -> Result<(), TestCaseError> {
     let scenario = Scenario::generate(seed);
     let world = scenario.world(END);
-    if scenario.has_ambiguous_successors() || !scenario.reveals_counters() {
+    // Without a start time, the first interval of a process reaches back to its predecessor only if the query reads that.
+    if scenario.style == Style::DeltaWithoutStartTime
+        || scenario.has_ambiguous_successors()
+        || !scenario.reveals_counters()
+    {
         return Ok(());
     }
     let total = scenario.has_totals().then_some("sum(requests_total)");
