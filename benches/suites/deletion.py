@@ -57,6 +57,13 @@ def latency_ms(server, query):
     return result["ms"]
 
 
+def slowest_after(server, deletions, queries):
+    """Adds the deletions with these numbers, runs each query once, and returns the longest latency."""
+    for number in deletions:
+        delete(server, number)
+    return max(latency_ms(server, query) for query in queries)
+
+
 def compare_queries(plain, pending, queries, options):
     """Returns the ratio of the least latencies of each query, by name."""
     times = {query.name: ([], []) for query in queries}
@@ -81,16 +88,18 @@ def run_signal(signal, dataset, options):
     pending.settings.append(FULL_DISK)
     queries = SIGNALS[signal].fixed(dataset)
     with plain, pending:
-        for number in range(options.deletions):
-            delete(pending, number)
-        first_ms = max(latency_ms(pending, query) for query in queries)
+        # Warm the caches. The first query after a single deletion then costs one scan.
+        slowest_after(pending, [], queries)
+        one_scan_ms = slowest_after(pending, [0], queries)
+        first_ms = slowest_after(pending, range(1, options.deletions), queries)
         ratios = compare_queries(plain, pending, queries, options)
     worst = max(ratios, key=ratios.get)
     return {
         "signal": signal,
         "pending / none, geometric mean": f"{statistics.geometric_mean(ratios.values()):.2f}",
         "worst query": f"{ratios[worst]:.2f}, {worst}",
-        "slowest first query, ms": first_ms,
+        "first query after one deletion, ms": one_scan_ms,
+        "after all, ms": first_ms,
         "ingest CPU, s": ingest,
         "Parquet export, s": parquet,
         "OTLP export, s": otlp,
