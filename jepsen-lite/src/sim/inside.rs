@@ -179,6 +179,7 @@ impl StoreInspector {
     /// replicated.
     async fn check_cursors(&self, store: &Store, peer: &Store) {
         let entries = self.entries();
+        let all = Vec::from_iter(self.stores().into_values());
         let member_since = |entry: &ShardConfig| {
             let members = entry.members();
             let own = members.iter().find(|member| member.replica == store.replica())?;
@@ -196,7 +197,7 @@ impl StoreInspector {
                 continue;
             }
 
-            let Some(lacking) = lacking(store, peer, shard, from, &held).await else { continue };
+            let Some(lacking) = lacking(store, peer, &all, shard, from, &held).await else { continue };
             // A store may have left and rejoined the shard since the cursor was read.
             if peer.dropped_before(&[shard].into()) != dropped
                 || !store.cursor(peer.replica(), shard, since).covers(&held)
@@ -216,16 +217,17 @@ impl StoreInspector {
     }
 }
 
-/// Returns whether every row of a part in the WAL of `peer` has expired in `store`, or is selected by one of its tombstones;
-/// `None` if that cannot be read. A segment without rows is removed together with its request ids (PROTOCOL, D2).
-async fn is_deleted(store: &Store, peer: &Store, entry: &TailEntry) -> Option<bool> {
+/// Returns whether every row of a part in the WAL of `peer` has expired in one of `all` stores, or is selected by a tombstone
+/// of `store`; `None` if that cannot be read. A segment without rows is removed together with its request ids (PROTOCOL, D2).
+async fn is_deleted(store: &Store, peer: &Store, all: &[Store], entry: &TailEntry) -> Option<bool> {
     let tombstones = store.pin().tombstones();
     let batch = peer.read_parts(&[entry.position]).await.ok()?.pop()?;
     let is_part = |part: &PartHeader| (part.request, part.shard) == (entry.request, entry.shard);
     let index = batch.parts().iter().position(is_part).expect("the batch has the requested part");
     let tenant = batch.parts()[index].tenant.clone();
     let rows = batch.decode(index).expect("the batch has its definitions");
-    let floor = store.floor(&tenant, entry.signal);
+    // A store can adopt the cursors of one that has applied a floor, before it learns of that floor.
+    let floor = all.iter().map(|any| any.floor(&tenant, entry.signal)).max().unwrap_or(0);
     if (0..rows.len()).all(|row| rows.event_time_unix_nano(row) < floor) {
         return Some(true);
     }
@@ -252,6 +254,7 @@ async fn is_deleted(store: &Store, peer: &Store, entry: &TailEntry) -> Option<bo
 async fn lacking(
     store: &Store,
     peer: &Store,
+    all: &[Store],
     shard: Shard,
     from: LogPrefix,
     to: &LogPrefix,
@@ -273,7 +276,7 @@ async fn lacking(
         let entries: Vec<_> =
             page.entries.iter().filter(|entry| is_before(entry.position)).copied().collect();
         for entry in store.missing_parts(&entries).await.ok()? {
-            lacking += usize::from(!is_deleted(store, peer, &entry).await?);
+            lacking += usize::from(!is_deleted(store, peer, all, &entry).await?);
         }
         if page.covered.position() >= end || !page.has_more {
             return Some(lacking);
