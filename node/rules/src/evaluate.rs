@@ -20,8 +20,27 @@ const TEMPLATE_ROUNDS_MAX: usize = 32;
 /// Maximum number of samples that those queries return in total.
 const TEMPLATE_SAMPLES_MAX: usize = 100_000;
 
+/// The annotation with which an alert passes the warning of its query on to its receivers.
+const WARNING_ANNOTATION: &str = "oteld_warning";
+/// A warning quotes names that senders choose, and every alert has a copy.
+const WARNING_BYTES_MAX: usize = 512;
+
 /// An instant vector. A scalar is one sample without labels.
 pub type Vector = Vec<(Labels, Sample)>;
+
+/// The result of a [`Query`].
+#[derive(Debug, Default)]
+pub struct Answer {
+    pub vector: Vector,
+    /// The first of the warnings that the values may be wrong.
+    pub warning: Option<String>,
+}
+
+impl From<Vector> for Answer {
+    fn from(vector: Vector) -> Self {
+        Answer { vector, warning: None }
+    }
+}
 
 /// An instant query.
 #[derive(Clone, Debug)]
@@ -37,7 +56,7 @@ pub struct Query {
 /// Access to the data of one tenant.
 pub trait Backend: Sync {
     /// Runs a query. It must fail with [`QueryErrorKind::Unavailable`] if the result may be partial.
-    fn query(&self, query: Query) -> impl Future<Output = Result<Vector, QueryError>> + Send;
+    fn query(&self, query: Query) -> impl Future<Output = Result<Answer, QueryError>> + Send;
 
     /// Stores samples with their times in Unix milliseconds. Later queries must see them.
     fn write(
@@ -114,9 +133,11 @@ impl<B: Backend> Evaluator<B> {
             }
             let mut state = state.unwrap_or_default();
             let lacks_input = reads_any(rule, &incomplete);
+            let answer = self.query(rule, tick).await;
+            state.warning = answer.as_ref().ok().and_then(|answer| answer.warning.clone());
             let output = match rule.kind {
-                RuleKind::Recording => self.record(rule, tick).await,
-                RuleKind::Alerting => self.alert(rule, &mut state, tick, lacks_input).await,
+                RuleKind::Recording => self.record(rule, answer).await,
+                RuleKind::Alerting => self.alert(rule, answer, &mut state, tick, lacks_input).await,
             };
             if rule.for_ms > 0 && state.is_restoring(time_ms) {
                 self.open_series.entry(key).or_default().extend(series::as_pending(&state, time_ms));
@@ -160,12 +181,12 @@ impl<B: Backend> Evaluator<B> {
         let output = match rule.kind {
             RuleKind::Alerting => series::of_alerts(state),
             // Without a stale marker, a series still ends after the lookback period.
-            RuleKind::Recording => self.record(rule, last).await.unwrap_or_default(),
+            RuleKind::Recording => self.record(rule, self.query(rule, last).await).await.unwrap_or_default(),
         };
         self.open_series.insert(key, output.into_keys().collect());
     }
 
-    async fn query(&self, rule: &Rule, tick: Tick) -> Result<Vector, QueryError> {
+    async fn query(&self, rule: &Rule, tick: Tick) -> Result<Answer, QueryError> {
         let lookback_ms = rule.range_ms.unwrap_or(LOOKBACK_MS);
         let query = Query {
             language: rule.language,
@@ -173,16 +194,19 @@ impl<B: Backend> Evaluator<B> {
             time_ms: tick.query_ms,
             lookback_ms,
         };
-        let result = self.backend.query(query).await?;
-        if tick.limit > 0 && result.len() > tick.limit {
-            let message = format!("exceeded limit of {} with {} series", tick.limit, result.len());
+        let mut answer = self.backend.query(query).await?;
+        if tick.limit > 0 && answer.vector.len() > tick.limit {
+            let message = format!("exceeded limit of {} with {} series", tick.limit, answer.vector.len());
             return Err(QueryError::new(QueryErrorKind::Limit, message));
         }
-        Ok(result)
+        if let Some(warning) = answer.warning.as_mut().filter(|warning| warning.len() > WARNING_BYTES_MAX) {
+            warning.replace_range(warning.floor_char_boundary(WARNING_BYTES_MAX).., "...");
+        }
+        Ok(answer)
     }
 
-    async fn record(&self, rule: &Rule, tick: Tick) -> Result<Output, QueryError> {
-        let result = self.query(rule, tick).await?;
+    async fn record(&self, rule: &Rule, answer: Result<Answer, QueryError>) -> Result<Output, QueryError> {
+        let result = answer?.vector;
         let rule = rule.clone();
         self.backend.compute(move || series::recorded(&rule, result)).await
     }
@@ -190,12 +214,17 @@ impl<B: Backend> Evaluator<B> {
     async fn alert(
         &self,
         rule: &Rule,
+        answer: Result<Answer, QueryError>,
         state: &mut RuleState,
         tick: Tick,
         lacks_input: bool,
     ) -> Result<Output, QueryError> {
         let current = async {
-            let mut alerts = self.expand(rule, self.query(rule, tick).await?, tick).await?;
+            let Answer { vector, warning } = answer?;
+            let mut alerts = self.expand(rule, vector, tick).await?;
+            if let Some(warning) = warning {
+                alerts.values_mut().for_each(|alert| alert.annotations.set(WARNING_ANNOTATION, &warning));
+            }
             if state.is_restoring(tick.time_ms)
                 && alerts.keys().any(|labels| !state.alerts.contains_key(labels))
             {
@@ -203,7 +232,9 @@ impl<B: Backend> Evaluator<B> {
                 match self.backend.query(Query { lookback_ms: OUTAGE_TOLERANCE_MS, ..selector }).await {
                     Err(error) if is_outage(&error) => return Err(error),
                     // A permanent error must not block the rule.
-                    stored => series::restore(&mut alerts, stored.unwrap_or_default(), &self.external.labels),
+                    stored => {
+                        series::restore(&mut alerts, stored.unwrap_or_default().vector, &self.external.labels)
+                    }
                 }
             }
             Ok(alerts)
@@ -249,7 +280,7 @@ impl<B: Backend> Evaluator<B> {
                         return Err(error);
                     }
                     Err(error) => Err(error),
-                    Ok(vector) => Ok(Vec::from_iter(
+                    Ok(Answer { vector, .. }) => Ok(Vec::from_iter(
                         vector.into_iter().map(|(labels, sample)| (labels, template_value(&sample))),
                     )),
                 };

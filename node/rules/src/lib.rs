@@ -12,7 +12,7 @@ mod expand;
 mod series;
 mod state;
 
-pub use evaluate::{Backend, Evaluator, External, Query, Vector, incomplete_metrics};
+pub use evaluate::{Answer, Backend, Evaluator, External, Query, Vector, incomplete_metrics};
 pub use file::{Diagnostic, RuleFile, parse};
 pub use group::{Group, Language, Rule, RuleKey, RuleKind, decode, encode};
 pub use schedule::Schedule;

@@ -31,6 +31,9 @@ pub struct RuleState {
     pub error: Option<String>,
     /// The reason why the latest result was not stored. Alerts are unaffected.
     pub write_error: Option<String>,
+    /// The reason why the latest result may be wrong.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub warning: Option<String>,
     pub elapsed_ms: i64,
     /// Pending, firing and recently resolved alerts.
     pub alerts: BTreeMap<Labels, Alert>,

@@ -22,6 +22,7 @@ const MINUTE: i64 = 60_000;
 struct Storage {
     series: BTreeMap<Labels, BTreeMap<i64, f64>>,
     unavailable: BTreeSet<&'static str>,
+    warning: Option<String>,
     is_read_only: bool,
     has_moved_rules: bool,
 }
@@ -42,11 +43,14 @@ fn fail_if(is_down: bool) -> Result<(), QueryError> {
 }
 
 impl Backend for Arc<Mutex<Storage>> {
-    async fn query(&self, query: Query) -> Result<Vector, QueryError> {
+    async fn query(&self, query: Query) -> Result<Answer, QueryError> {
         let storage = self.lock();
         let name = query.text.split('{').next().unwrap();
         fail_if(storage.unavailable.contains(name))?;
-        Ok(storage.select(name, query.time_ms, query.lookback_ms))
+        Ok(Answer {
+            vector: storage.select(name, query.time_ms, query.lookback_ms),
+            warning: storage.warning.clone(),
+        })
     }
 
     async fn write(&self, samples: Vec<(Labels, i64, Sample)>) -> Result<(), QueryError> {
@@ -324,5 +328,17 @@ fn colliding_labels_and_excess_series_fail_the_rule() {
         world.set(&[("__name__", "input"), ("host", "b")], 1.0);
         assert_eq!(world.step(true), Inactive);
         assert!(world.first_rule().failure().unwrap().contains(message), "{rule}");
+    }
+}
+
+#[test]
+fn warning_of_a_query_reaches_the_rule_and_its_alerts() {
+    let mut world = World::new("{alert: A, expr: input}, {record: r, expr: input}");
+    for warning in [Some("the counter keeps decreasing"), None] {
+        world.storage.lock().warning = warning.map(str::to_owned);
+        assert_eq!(world.step(true), Firing);
+        assert!(world.state.rules.values().all(|rule| rule.warning.as_deref() == warning));
+        let (_, alert) = world.first_rule().active().next().unwrap();
+        assert_eq!(alert.annotations.get("oteld_warning"), warning.unwrap_or_default());
     }
 }

@@ -14,7 +14,7 @@ use oteld_query::traceql::metrics::Intervals;
 use oteld_query::traceql::series::Series;
 use oteld_query::traceql::{self, MetricsExecution};
 use oteld_query::{QueryError, QueryErrorKind};
-use oteld_rules::{Backend, Language, Query, RuleKey, Vector};
+use oteld_rules::{Answer, Backend, Language, Query, RuleKey, Vector};
 
 use super::{Ruler, samples};
 use crate::read::execute;
@@ -28,18 +28,18 @@ pub(super) struct TenantBackend {
 }
 
 impl Backend for TenantBackend {
-    async fn query(&self, query: Query) -> Result<Vector, QueryError> {
+    async fn query(&self, query: Query) -> Result<Answer, QueryError> {
         let permit = self.ruler.query_permits.clone().acquire_owned().await;
         let timeout_ms = self.ruler.data.read.limits.timeout_ms;
         let run = async {
             match query.language {
                 Language::PromQl => self.promql(query).await,
-                Language::LogQl => self.logql(query).await,
-                Language::TraceQl => self.traceql(query).await,
+                Language::LogQl => self.logql(query).await.map(Answer::from),
+                Language::TraceQl => self.traceql(query).await.map(Answer::from),
             }
         };
         match QueryDeadline::after(timeout_ms).wait(hold_until_work_ends(permit, Box::pin(run))).await? {
-            Err(_) if oteld_env::mutant("failed-rule-query-counted-as-empty") => Ok(Vector::new()),
+            Err(_) if oteld_env::mutant("failed-rule-query-counted-as-empty") => Ok(Answer::default()),
             result => result,
         }
     }
@@ -66,16 +66,19 @@ impl Backend for TenantBackend {
 }
 
 impl TenantBackend {
-    async fn promql(&self, Query { text, time_ms, lookback_ms, .. }: Query) -> Result<Vector, QueryError> {
+    async fn promql(&self, Query { text, time_ms, lookback_ms, .. }: Query) -> Result<Answer, QueryError> {
         let read = &self.ruler.data.read;
         let limits = self.ruler.data.read.limits.clone();
         let plan = self.compute(move || Plan::instant(&text, time_ms, lookback_ms, &limits)).await?;
-        let to_vector = |output: QueryOutput, _| match output.data {
-            Data::Vector { samples, .. } => Ok(samples),
-            Data::Scalar { value, .. } => Ok(vec![(Labels::default(), Sample::Float(value))]),
-            Data::String { .. } | Data::Matrix(_) => Err(wrong_type()),
+        let to_answer = |mut output: QueryOutput, _| {
+            let vector = match output.data {
+                Data::Vector { samples, .. } => samples,
+                Data::Scalar { value, .. } => vec![(Labels::default(), Sample::Float(value))],
+                Data::String { .. } | Data::Matrix(_) => return Err(wrong_type()),
+            };
+            Ok(Answer { vector, warning: output.warnings.pop_first() })
         };
-        execute::promql::execute(read, &self.tenant, LeafOptions::default(), plan, to_vector).await
+        execute::promql::execute(read, &self.tenant, LeafOptions::default(), plan, to_answer).await
     }
 
     async fn logql(&self, Query { text, time_ms, .. }: Query) -> Result<Vector, QueryError> {

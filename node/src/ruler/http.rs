@@ -161,6 +161,7 @@ fn rule_status(
         labels: rule.labels.clone(),
         health: state.map_or("unknown", |_| if failure.is_some() { "err" } else { "ok" }).to_owned(),
         last_error: failure.map(str::to_owned),
+        last_warning: state.and_then(|state| state.warning.clone()),
         evaluation_time: seconds(state.map_or(0, |state| state.elapsed_ms)),
         last_evaluation: state.map_or(NEVER, |_| last_evaluation).to_owned(),
         alerting,

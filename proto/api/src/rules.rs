@@ -117,6 +117,9 @@ pub struct RuleStatus {
     pub health: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_error: Option<String>,
+    /// The reason why the latest result may be wrong. Not part of Prometheus' API.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last_warning: Option<String>,
     pub evaluation_time: f64,
     pub last_evaluation: String,
     #[serde(flatten)]

@@ -246,6 +246,9 @@ fn render_groups(groups: &[GroupStatus]) -> String {
                 evaluator,
             ]);
             errors.extend(rule.last_error.iter().map(|error| format!("\n{file}: {}: {error}", rule.name)));
+            errors.extend(
+                rule.last_warning.iter().map(|text| format!("\n{file}: {}: warning: {text}", rule.name)),
+            );
         }
     }
     format!("{}\n{errors}", table.trim_fmt())
