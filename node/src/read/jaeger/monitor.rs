@@ -21,7 +21,7 @@ use super::{JaegerError, success};
 use crate::read::execute::promql::execute;
 use crate::read::json_body::{json_response, lazy_list};
 use crate::read::leaf_client::{LeafOptions, QueryOutcome, ReadState};
-use crate::read::traces::{Failure, Params};
+use crate::read::traces::{Failure, Params, mark_partial};
 use crate::tenancy::RequestContext;
 
 /// The resolution of the statistics. A shorter range would often have no sample.
@@ -118,7 +118,7 @@ fn expression(name: &str, params: &Params, by_operation: bool) -> Result<String,
     })
 }
 
-/// The format has no field for warnings, so a partial result is an error.
+/// The format has no field for warnings, so they become a header.
 fn family(name: &str, output: QueryOutput, budget: Arc<ScanBudget>) -> Result<Response, JaegerError> {
     #[derive(serde::Serialize)]
     struct Family<'a, M> {
@@ -126,15 +126,9 @@ fn family(name: &str, output: QueryOutput, budget: Arc<ScanBudget>) -> Result<Re
         r#type: &'a str,
         metrics: M,
     }
-    if !output.warnings.is_empty() {
-        let message = Vec::from_iter(output.warnings).join("; ");
-        return Err(Failure { status: StatusCode::SERVICE_UNAVAILABLE, message }.into());
-    }
     let series = if let Data::Matrix(series) = output.data { series } else { Vec::new() };
-    Ok(json_response(
-        &Family { name, r#type: "GAUGE", metrics: lazy_list(series.iter().map(metric)) },
-        budget,
-    )?)
+    let family = Family { name, r#type: "GAUGE", metrics: lazy_list(series.iter().map(metric)) };
+    Ok(mark_partial(json_response(&family, budget)?, &Vec::from_iter(output.warnings)))
 }
 
 fn metric(MatrixSeries { labels, samples, .. }: &MatrixSeries) -> Value {
