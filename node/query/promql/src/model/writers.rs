@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use foldhash::HashMap;
+use itertools::Itertools;
 use oteld_columnar::scan::SeriesSamples;
 use oteld_env::cancellation_point;
 use serde::{Deserialize, Serialize};
@@ -244,15 +245,25 @@ fn continues_previous(found: &SeriesSamples<'_>, row: usize) -> bool {
         return false;
     }
     let has_id = has_own_instance(&found.series.resource);
-    // Replicas that have just started together have similar start times too, and values in any order.
-    let is_jitter = from.start_unix_nano.abs_diff(to.start_unix_nano) <= START_JITTER_NANOS
-        && to.start_ms.is_some_and(|start_ms| to.time_ms - start_ms >= MARGIN_MS);
-    if !has_id && !is_jitter {
+    if !has_id && from.start_unix_nano.abs_diff(to.start_unix_nano) > START_JITTER_NANOS {
+        return false;
+    }
+    let steps = steps_around(found, row);
+    let is_young = to.start_ms.is_some_and(|start_ms| to.time_ms - start_ms < MARGIN_MS);
+    if !has_id && is_young && may_be_new_replicas(&steps) {
         return false;
     }
     // Replicas with equal load have equal values after each round of exports, and then both advance.
-    let steps = steps_around(found, row);
     let mut continued = steps.iter().filter(|step| !step.claims_restart());
     let takes_turns = continued.clone().any(Step::rises) && !continued.clone().all(Step::rises);
     !continued.any(Step::decreases) && (has_id || !takes_turns)
+}
+
+/// Replicas that have just started together have similar start times too, and values in any order. But they export together,
+/// or repeat their start times.
+fn may_be_new_replicas(steps: &[Step]) -> bool {
+    let points = steps.first().map(|step| step.from).into_iter().chain(steps.iter().map(|step| step.to));
+    steps.len() + 1 < SCATTERED_STARTS_MIN
+        || steps.iter().any(|step| step.to.time_ms - step.from.time_ms <= millis(START_JITTER_NANOS))
+        || !points.map(|point| point.start_unix_nano).all_unique()
 }
