@@ -4,7 +4,7 @@
 //! aggregates are discarded. The following rounds cover the hash space in batches: storage nodes aggregate the
 //! unique series of a batch, and return the duplicates as raw samples, which the front merges and aggregates.
 //! A batch limits the number of raw series, so memory is bounded even if every series is a duplicate, as after
-//! a change of the shard count.
+//! a change of the shard count. The first round is also repeated if its [census](super::model::census) requires that.
 
 use oteld_columnar::scan::ScanBudget;
 use oteld_query_foundation::{Limits, QueryError};
@@ -15,7 +15,7 @@ use super::merge::{Series, merge};
 use super::plan::Plan;
 use super::push_down::{Batch, PushedDown};
 use super::streaming::{PREFIX_MASK, PartialAggregate};
-use super::{SamplesReply, SamplesRequest, Selector};
+use super::{Census, SamplesReply, SamplesRequest, Selector};
 
 /// Maximum number of raw series in a batch, and the number of raw samples that a batch aims for.
 const BATCH_SERIES_MAX: usize = 1 << 15;
@@ -45,6 +45,13 @@ struct Progress {
     duplicates: Vec<u64>,
     /// The number of entries of `duplicates` that fit into a batch. Positive.
     batch_series: usize,
+}
+
+/// Whether the replies of a round can be used, or the round must be repeated.
+#[derive(PartialEq, Eq)]
+enum Replies {
+    Valid,
+    Invalid,
 }
 
 impl Execution {
@@ -110,6 +117,9 @@ impl Execution {
         budget: &ScanBudget,
     ) -> Result<Option<QueryOutput>, QueryError> {
         budget.reserve(self.bytes())?;
+        if self.draw_conclusions(&mut replies) == Replies::Invalid {
+            return Ok(None);
+        }
         let (indexes, selectors) = self.round();
         let pushed = indexes
             .iter()
@@ -191,6 +201,7 @@ impl Execution {
 
     /// Restarts the query with raw samples for all selectors.
     fn fall_back(&mut self) {
+        self.plan.selectors.iter_mut().for_each(|selector| selector.conclusions = None);
         *self = Execution::new(self.plan.clone().without_push_down());
     }
 }

@@ -56,6 +56,11 @@ impl<'a> Families<'a> {
             && self.of(metric).names.is_some()
     }
 
+    /// Returns whether the selector has an exact metric name.
+    pub(crate) fn is_one_name(&self) -> bool {
+        !self.exact_names.is_empty()
+    }
+
     /// Returns the fields of histograms from which the matching series derive.
     pub(crate) fn projection(&self) -> PointProjection {
         let needed = self.matchers.predicates().iter().filter_map(|(label, predicate)| match predicate {

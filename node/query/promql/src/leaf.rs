@@ -13,10 +13,10 @@ use oteld_columnar::scan::{
 };
 use oteld_query_foundation::footprint::grow;
 use oteld_query_foundation::{LeafContext, QueryError, QueryErrorKind};
-use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::families::{Families, Family};
 use super::labels::{LabelView, Labels, METRIC_NAME, Matchers};
+use super::merge::insert_marker;
 use super::model::doubts::{Doubt, keeps_decreasing, rollup_keeps_decreasing};
 use super::model::ha_counters;
 use super::model::instants::millis;
@@ -29,8 +29,7 @@ use super::series_labels::{LabelReader, SeriesLabels, StoredLabels, stream_of};
 use super::streaming::{LabelHasher, PartialAggregate, StreamingAggregation};
 use super::translate::{TARGET_INFO, source_labels};
 use super::{
-    Fingerprints, LeafSeries, Run, SamplesReply, SamplesRequest, Selector, Windows, describe, samples,
-    target_info,
+    Census, LeafSeries, Run, SamplesReply, SamplesRequest, Selector, Windows, describe, samples, target_info,
 };
 
 /// Reads or aggregates the samples of each selector.
@@ -50,8 +49,8 @@ pub fn leaf(
         selected.push(series);
         aggregates.extend(aggregate);
     }
-    let ReplyState { warnings, sources, ended, fingerprints, .. } = state;
-    Ok(SamplesReply { selected, warnings, sources: sources.labels, aggregates, ended, fingerprints })
+    let ReplyState { warnings, sources, ended, censuses, .. } = state;
+    Ok(SamplesReply { selected, warnings, sources: sources.labels, aggregates, ended, censuses })
 }
 
 /// The parts of a reply that its selectors share.
@@ -60,7 +59,7 @@ struct ReplyState {
     used: Usage,
     sources: Sources,
     ended: Vec<(u64, i64)>,
-    fingerprints: Fingerprints,
+    censuses: Vec<Census>,
     warnings: BTreeSet<String>,
 }
 
@@ -191,7 +190,7 @@ struct SeriesCollector<'a> {
     used: &'a mut Usage,
     sources: &'a mut Sources,
     ended: &'a mut Vec<(u64, i64)>,
-    fingerprints: &'a mut Fingerprints,
+    census: Census,
     series: Vec<LeafSeries>,
     aggregation: Option<StreamingAggregation<'a>>,
     /// The number of the aggregation's series that `used` includes.
@@ -225,6 +224,11 @@ impl SeriesCollector<'_> {
         lane: Option<&Lane<'_>>,
         samples: &mut LeafSeries,
     ) -> Result<(), QueryError> {
+        if let Some(conclusions) = &self.selector.conclusions {
+            for time_ms in conclusions.ends_of(labels, samples) {
+                insert_marker(samples, time_ms, &mut self.context.budget.reservation())?;
+            }
+        }
         if let Some(aggregation) = &mut self.aggregation
             && aggregation.add(found, labels, samples)?
         {
@@ -234,7 +238,7 @@ impl SeriesCollector<'_> {
             return self.used.add(self.context, series, new * aggregation.aggregator.steps());
         }
         self.used.add(self.context, 1, samples.sample_count())?;
-        let stored_hash = labels.stored.identity_hash(self.selector.ends_old_versions);
+        let stored_hash = labels.stored.identity_hash(self.selector);
         let identity = labels.identity_hash(stored_hash, labels.derived.get(METRIC_NAME));
         let labels = labels.materialize();
         let budget = self.context.budget;
@@ -256,6 +260,9 @@ impl SeriesCollector<'_> {
         labels: &SeriesLabels<'_>,
         samples: &mut LeafSeries,
     ) -> Result<(), QueryError> {
+        if samples.times.is_empty() {
+            return Ok(());
+        }
         self.warn(lane.doubts, labels.derived);
         if self.selector.is_counter && samples.is_counter && keeps_decreasing(&lane.context, samples) {
             self.warnings.insert(Doubt::MixedWriters.warning(labels.derived.get(METRIC_NAME)));
@@ -266,16 +273,18 @@ impl SeriesCollector<'_> {
         self.add(lane.points.series, labels, Some(lane), samples)
     }
 
-    /// Offers a counter without an instance id to the sample of fingerprints.
+    /// Adds a stored series to the census, if this round takes one.
     #[inline]
-    fn add_fingerprints(&mut self, lane: &Lane<'_>, labels: &StoredLabels<'_>, family: &str) {
-        let Some(hash) = (!lane.writers.is_empty()).then(|| labels.anonymous_hash()).flatten() else {
-            return;
-        };
-        for start in lane.recognizable_starts() {
-            let hash = xxh3_64_with_seed(family.as_bytes(), hash ^ start);
-            self.fingerprints.add(hash, stream_of(lane.points.series), lane.lifetime(), family);
+    fn count(
+        &mut self,
+        found: &SeriesSamples<'_>,
+        labels: &StoredLabels<'_>,
+        families: &Families<'_>,
+    ) -> Result<(), QueryError> {
+        if self.selector.conclusions.is_some() {
+            return Ok(());
         }
+        self.census.add(found, labels, self.selector, families.is_one_name(), self.context.budget)
     }
 
     /// Reports the doubts that affect the selector. `derived` has the metric name.
@@ -323,8 +332,10 @@ impl SeriesCollector<'_> {
             }
             if !samples.times.is_empty() {
                 self.warn(&read.doubts, &derived);
-                let is_cumulative_counter = samples.is_counter && !samples.delta;
-                if self.selector.is_counter && is_cumulative_counter && rollup_keeps_decreasing(&samples) {
+                // Negative observations decrease the sum of a distribution.
+                let is_sum = !series.metric.kind.is_scalar() && derived.get(METRIC_NAME).ends_with("_sum");
+                let must_rise = samples.is_counter && !samples.delta && !is_sum;
+                if self.selector.is_counter && must_rise && rollup_keeps_decreasing(&samples) {
                     self.warnings.insert(Doubt::MixedWriters.warning(derived.get(METRIC_NAME)));
                 }
                 self.add(series, &SeriesLabels { stored, derived: &derived }, None, &mut samples)?;
@@ -337,7 +348,7 @@ impl SeriesCollector<'_> {
 fn select(
     context: &LeafContext<'_>,
     selector: &Selector,
-    ReplyState { used, sources, ended, fingerprints, warnings }: &mut ReplyState,
+    ReplyState { used, sources, ended, censuses, warnings }: &mut ReplyState,
 ) -> Result<(Vec<LeafSeries>, Option<PartialAggregate>), QueryError> {
     selector.aggregation.iter().try_for_each(|pushed| pushed.check(context.limits))?;
     let matchers = Matchers::new(&selector.matchers)?;
@@ -363,7 +374,7 @@ fn select(
         used,
         sources,
         ended,
-        fingerprints,
+        census: Census::default(),
         series,
         aggregation,
         aggregated_series: 0,
@@ -373,7 +384,8 @@ fn select(
     if matcher.borrow().matched_distributions {
         select_kind(&budget, &matcher, true, &mut selected)?;
     }
-    let SeriesCollector { used, mut series, aggregation, .. } = selected;
+    let SeriesCollector { used, mut series, aggregation, census, .. } = selected;
+    censuses.push(census);
     if matchers.matches_name(TARGET_INFO)
         && selector.access != Access::StartTime
         && hasher.is_none_or(|hasher| hasher.covers_target_info())
@@ -429,11 +441,7 @@ fn select_from(
     Histories::each_batch(context, spans, budget, filter, &mut |histories, shards, filter| {
         scope.shards = shards;
         if !scope.time_unix_nano.is_empty() {
-            if filter.is_for_distributions {
-                select_distributions(&scope, budget, filter, histories, selected)?;
-            } else {
-                select_scalars(&scope, budget, filter, histories, selected)?;
-            }
+            select_raw(&scope, budget, filter, histories, selected)?;
         }
         while let Some(history) = histories.pop() {
             selected.add_history(&mut matcher.borrow_mut(), &history, None)?;
@@ -442,101 +450,95 @@ fn select_from(
     })
 }
 
-fn flow(result: &Result<(), QueryError>) -> ControlFlow<()> {
-    if result.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
-}
-
-/// Scans the gauge and sum series that match the selector.
-fn select_scalars(
+/// Scans the raw points of the series that pass `filter`. Those that have a history continue it.
+fn select_raw(
     scope: &ScanScope,
     budget: &ScanBudget,
     filter: &mut ScanFilter<'_, '_>,
     histories: &mut Histories<'_>,
     selected: &mut SeriesCollector<'_>,
 ) -> Result<(), QueryError> {
-    let windows = selected.windows;
+    let matcher = filter.matcher;
+    let projection = if filter.is_for_distributions {
+        matcher.borrow().families.projection()
+    } else {
+        PointProjection::Values
+    };
     let range = &scope.time_unix_nano;
     let scanned = ScanScope { time_unix_nano: with_margin(range), ..scope.clone() };
-    let matcher = filter.matcher;
-    let mut samples = LeafSeries::default();
-    let is_counter = selected.selector.is_counter;
     let scan = selected.context.scan;
-    let mut add = |found: SeriesSamples<'_>| {
-        let selection = select_ha_replicas(&found, is_counter, budget)?;
+    let mut reader = RawReader {
+        range,
+        budget,
+        histories,
+        selected,
+        scalars: LeafSeries::default(),
+        parts: Parts::default(),
+    };
+    let mut result = Ok(());
+    scan.samples(&scanned, budget, projection, filter, &mut |found| {
+        result = reader.add(found, &mut matcher.borrow_mut());
+        if result.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+    })?;
+    result
+}
+
+/// Turns the stored series of one scan into Prometheus series.
+struct RawReader<'r, 'h, 's> {
+    /// The requested range of Unix nanoseconds, without the margins.
+    range: &'r Range<u64>,
+    budget: &'r ScanBudget,
+    histories: &'r mut Histories<'h>,
+    selected: &'r mut SeriesCollector<'s>,
+    /// Buffers for the samples of a gauge or sum, and for those of a distribution.
+    scalars: LeafSeries,
+    parts: Parts,
+}
+
+impl RawReader<'_, '_, '_> {
+    fn add(&mut self, found: SeriesSamples<'_>, matcher: &mut SeriesMatcher<'_>) -> Result<(), QueryError> {
+        let RawReader { range, budget, histories, selected, scalars, parts } = self;
+        let series = found.series;
+        let is_scalar = series.metric.kind.is_scalar();
+        let is_counter = selected.selector.is_counter;
+        let selection = if is_scalar { select_ha_replicas(&found, is_counter, budget)? } else { None };
         let found = selection.as_ref().map_or(found, |selection| selection.samples());
+        let stored = matcher.labels.of(series);
+        selected.count(&found, &stored, &matcher.families)?;
+
         let Some(points) = found.within(range) else { return Ok(()) };
         if is_counter && selection.is_some() {
             selected.warnings.extend(ha_counters::failover_warning(&points));
         }
-        if let Some(history) = histories.remove(found.series.id) {
-            return selected.add_history(&mut matcher.borrow_mut(), &history, Some((&found, range)));
-        }
-        let SeriesMatcher { families, labels, .. } = &mut *matcher.borrow_mut();
-        let stored = labels.of(found.series);
-        if samples::is_marker(&points, 0) {
-            selected.add_leading_marker(found.series, &stored, points.times_unix_nano[0])?;
-        }
-        let labels = SeriesLabels { stored, derived: &families.of(&found.series.metric).name };
-        each_lane(&found, range, budget, |lane| {
-            let mut scratch = budget.reservation();
-            selected.add_fingerprints(lane, &stored, labels.derived.get(METRIC_NAME));
-            samples::extract_scalars(lane, &windows, &mut samples, &mut scratch)?;
-            if samples.times.is_empty() { Ok(()) } else { selected.add_raw(lane, &labels, &mut samples) }
-        })
-    };
-    let mut result = Ok(());
-    scan.samples(&scanned, budget, PointProjection::Values, filter, &mut |found| {
-        result = add(found);
-        flow(&result)
-    })?;
-    result
-}
-
-/// Scans the histogram and summary series that match the selector.
-fn select_distributions(
-    scope: &ScanScope,
-    budget: &ScanBudget,
-    filter: &mut ScanFilter<'_, '_>,
-    histories: &mut Histories<'_>,
-    selected: &mut SeriesCollector<'_>,
-) -> Result<(), QueryError> {
-    let windows = selected.windows;
-    let range = &scope.time_unix_nano;
-    let scanned = ScanScope { time_unix_nano: with_margin(range), ..scope.clone() };
-    let matcher = filter.matcher;
-    let mut result = Ok(());
-    let mut parts = Parts::default();
-    let projection = matcher.borrow().families.projection();
-    selected.context.scan.samples(&scanned, budget, projection, filter, &mut |found| {
-        let Some(points) = found.within(range) else { return ControlFlow::Continue(()) };
-        let series = found.series;
         if let Some(history) = histories.remove(series.id) {
-            result = selected.add_history(&mut matcher.borrow_mut(), &history, Some((&found, range)));
-            return flow(&result);
+            return selected.add_history(matcher, &history, Some((&found, range)));
         }
-        let SeriesMatcher { families, labels, matchers, .. } = &mut *matcher.borrow_mut();
-        let Family { names: Some(names), without_buckets, .. } = families.of(&series.metric) else {
-            return ControlFlow::Continue(());
+        let Family { names: Some(names), name, without_buckets } = matcher.families.of(&series.metric) else {
+            return Ok(());
         };
         // Warn only for series with data: the scan may also test metrics that have none.
-        selected.warnings.extend(without_buckets.as_deref().map(bucket_warning));
-        let stored = labels.of(series);
-        let is_selected = |derived: &Labels| matches_part(matchers, &SeriesLabels { stored, derived });
-        if samples::is_marker(&points, 0) {
-            result = selected.add_leading_marker(series, &stored, points.times_unix_nano[0]);
-            flow(&result)?;
+        if let Some(family) = without_buckets {
+            selected.warnings.insert(bucket_warning(family));
         }
-        result = each_lane(&found, range, budget, |lane| {
+        if samples::is_marker(&points, 0) {
+            selected.add_leading_marker(series, &stored, points.times_unix_nano[0])?;
+        }
+
+        let windows = selected.windows;
+        let is_selected =
+            |derived: &Labels| matches_part(matcher.matchers, &SeriesLabels { stored, derived });
+        each_lane(&found, range, budget, |lane| {
             let mut scratch = budget.reservation();
-            selected.add_fingerprints(lane, &stored, &names.family);
+            if is_scalar {
+                samples::extract_scalars(lane, &windows, scalars, &mut scratch)?;
+                return selected.add_raw(lane, &SeriesLabels { stored, derived: name }, scalars);
+            }
             parts.extract(names, lane, is_selected, &windows, &mut scratch)?;
             parts.selected().try_for_each(|(derived, samples)| {
                 selected.add_raw(lane, &SeriesLabels { stored, derived }, samples)
             })
-        });
-        flow(&result)
-    })?;
-    result
+        })
+    }
 }
 
 /// Tests the labels in which the series derived from one histogram or summary differ.

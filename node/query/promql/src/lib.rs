@@ -53,8 +53,8 @@ pub use execution::Execution;
 pub use exemplars::{ExemplarSeries, PromExemplar, merge_exemplars};
 pub use labels::{Labels, MatchOp, Matcher};
 pub use metadata::{Catalog, MetadataEntry, merge_catalogs};
+pub use model::census::{Census, Conclusions};
 pub use model::deltas::Totals;
-pub use model::fingerprints::Fingerprints;
 pub use model::runs::Run;
 pub use model::writers::Extent;
 pub use model::{concurrent_writers, is_cumulative};
@@ -129,9 +129,17 @@ pub struct Selector {
     /// Where the running totals of delta series begin; `None` if the query uses only their changes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub totals: Option<Totals>,
+    /// What the first round has shown about the senders. While this is `None`, leaves take a census.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub conclusions: Option<Conclusions>,
 }
 
 impl Selector {
+    /// Returns whether the end of a series matters to the query. Range functions ignore it.
+    pub(crate) fn sees_ends(&self) -> bool {
+        matches!(self.access, Access::Latest | Access::StartTime)
+    }
+
     /// Returns all matchers of the selector, including the deferred ones.
     pub(crate) fn all_matchers(&self) -> Vec<Matcher> {
         [&self.matchers[..], &self.deferred[..]].concat()
@@ -193,8 +201,9 @@ pub struct SamplesReply {
     pub aggregates: Vec<PartialAggregate>,
     /// Stale markers that may end a series in another reply, as ([`LeafSeries::stream`], time in milliseconds).
     pub ended: Vec<(u64, i64)>,
-    #[serde(default, skip_serializing_if = "Fingerprints::is_empty")]
-    pub fingerprints: Fingerprints,
+    /// The census of each selector, in request order. Version 0.1.0 sends none.
+    #[serde(default)]
+    pub censuses: Vec<Census>,
 }
 
 impl SamplesReply {
@@ -204,6 +213,7 @@ impl SamplesReply {
         series
             .chain(self.sources.iter().map(Labels::bytes))
             .chain(self.aggregates.iter().map(PartialAggregate::bytes))
+            .chain(self.censuses.iter().map(Census::bytes))
             .chain([size_of_val(&self.ended[..])])
             .sum()
     }

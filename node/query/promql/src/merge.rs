@@ -16,11 +16,10 @@ use oteld_query_foundation::{Limits, QueryError};
 use super::labels::{Labels, Matchers};
 use super::leaf::check_limit;
 use super::model::deltas::{Totals, accumulate, restart_each_period};
-use super::model::doubts::Doubt;
 use super::model::{stream_label, streams};
 use super::native::NativeHistogram;
 use super::rollup::{Access, OmittedSamples};
-use super::{Fingerprints, Histograms, LeafSeries, STALE, SamplesReply, Selector, is_stale, target_info};
+use super::{Histograms, LeafSeries, STALE, SamplesReply, Selector, is_stale, target_info};
 
 /// Temporary memory per sample for interleaving several series by time.
 const INTERLEAVE_SAMPLE_BYTES: usize = 48;
@@ -92,13 +91,11 @@ pub(crate) fn merge(
     let mut slots: BTreeMap<Labels, u32> = BTreeMap::new();
     let mut samples = 0_usize;
     let mut markers = Vec::new();
-    let mut fingerprints = Fingerprints::default();
-    for SamplesReply { selected, warnings: more, mut sources, ended, fingerprints: sample, .. } in replies {
+    for SamplesReply { selected, warnings: more, mut sources, ended, .. } in replies {
         if selected.len() != selectors.len() {
             return Err(QueryError::wrong_reply());
         }
         warnings.extend(more);
-        fingerprints.merge(sample);
         memory.add(2 * size_of_val(&ended[..]))?;
         markers.extend(ended);
         // A synthesized `target_info` series has source 0, even if the reply lists no sources.
@@ -126,7 +123,6 @@ pub(crate) fn merge(
     }
     let mut sources = vec![Labels::default(); slots.len()];
     slots.into_iter().for_each(|(labels, slot)| sources[slot as usize] = labels);
-    warnings.extend(fingerprints.shared_counters().map(|name| Doubt::SharedStart.warning(name)));
     markers.sort_unstable();
     all.iter_mut().flatten().try_for_each(|series| insert_markers(series, &markers, memory))?;
     let mut merged = MergedReplies { warnings, ..MergedReplies::default() };
@@ -134,13 +130,18 @@ pub(crate) fn merge(
     let shared = Vec::from_iter(sources.iter().filter(|_| has_info).cloned().map(Arc::new));
     memory.add(shared.iter().map(|labels| size_of::<[Labels; 2]>() + labels.shallow_bytes()).sum())?;
     for (selector, mut series) in selectors.iter().zip(all) {
-        let senders = streams::reconcile(&mut series, &sources, memory)?;
+        let conclusions = selector.conclusions.clone().unwrap_or_default();
+        let senders = streams::reconcile(&mut series, &sources, &conclusions, memory)?;
         let doubts = senders.doubts.iter().filter(|(doubt, _)| doubt.affects(selector.is_counter));
         merged.warnings.extend(doubts.map(|(doubt, name)| doubt.warning(name)));
         merged.has_collisions |=
             senders.is_range_dependent | stream_label::disambiguate(&mut series, &sources, memory)?;
-        // Range functions ignore the end of a series.
-        if matches!(selector.access, Access::Latest | Access::StartTime) {
+        if selector.sees_ends() {
+            for one in series.iter_mut().filter(|one| !one.is_synthesized()) {
+                for time_ms in conclusions.ends_of(&one.labels, one) {
+                    insert_marker(one, time_ms, memory)?;
+                }
+            }
             for (index, time_ms) in senders.ends {
                 insert_marker(&mut series[index], time_ms, memory)?;
             }
@@ -163,7 +164,7 @@ fn insert_markers(
 }
 
 /// Inserts a stale marker, unless the series has a sample at `time_ms` or none before it.
-fn insert_marker(
+pub(crate) fn insert_marker(
     series: &mut LeafSeries,
     time_ms: i64,
     memory: &mut MemoryReservation<'_>,

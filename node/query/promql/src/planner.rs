@@ -290,6 +290,7 @@ impl Planner<'_> {
             access,
             rollups: Vec::new(),
             totals: (access == Access::Latest).then(|| Totals::new(&windows, !self.is_in_subquery)),
+            conclusions: None,
         }))
     }
 

@@ -16,6 +16,7 @@ use oteld_columnar::model::{AnyValue, Resource, Scope, Series};
 use oteld_query_foundation::text::value_text;
 
 use super::labels::{Labels, METRIC_NAME};
+use super::model::census::Sender;
 use super::translate::{
     INSTANCE, JOB, attribute_labels, has_own_instance, instance, is_untyped_prometheus, job, label_name,
     normalize_name,
@@ -86,6 +87,8 @@ pub struct Promotion {
 pub(crate) struct ResourceLabels {
     values: Box<[Option<Arc<str>>]>,
     pub(crate) has_own_instance: bool,
+    /// `None` if the resource has no job.
+    pub(crate) sender: Option<Sender>,
 }
 
 impl ResourceLabels {
@@ -164,7 +167,9 @@ impl Promotion {
                 values[*slot] = resource.attributes.get(key).and_then(shared_text);
             }
         }
-        ResourceLabels { values: values.into(), has_own_instance: has_own_instance(resource) }
+        let instance = values[INSTANCE_SLOT].as_deref().unwrap_or_default();
+        let sender = values[JOB_SLOT].as_deref().map(|job| Sender::new(job, instance));
+        ResourceLabels { values: values.into(), has_own_instance: has_own_instance(resource), sender }
     }
 
     /// Returns the labels of a series without the metric name.

@@ -10,7 +10,7 @@ use oteld_query_foundation::QueryError;
 
 use super::labels::{Labels, METRIC_NAME, Matchers};
 use super::model::instants::{Instant, Instants, millis};
-use super::model::{Lane, is_delta};
+use super::model::{Lane, is_delta, is_monotonic};
 use super::native::NativeHistogram;
 use super::number::format_float;
 use super::translate::family_name;
@@ -165,12 +165,7 @@ pub(crate) fn parts_of(value: ValueRef<'_>, emit: &mut impl FnMut(Part, f64)) {
 
 /// Returns whether a derived series is a counter: monotonic, and zero at its points' start time.
 pub(crate) fn is_counter(kind: MetricKind, part: Part) -> bool {
-    match kind {
-        MetricKind::Gauge => false,
-        MetricKind::Sum { monotonic, .. } => monotonic,
-        MetricKind::Histogram { .. } | MetricKind::ExponentialHistogram { .. } => true,
-        MetricKind::Summary => !matches!(part, Part::Quantile { .. }),
-    }
+    is_monotonic(kind) && !matches!(part, Part::Quantile { .. })
 }
 
 /// Adds what the model has found out about `lane` to the samples of one of its derived series.

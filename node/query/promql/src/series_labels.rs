@@ -11,8 +11,11 @@ use oteld_columnar::scan::SeriesPredicate;
 use oteld_query_foundation::text::value_text;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use super::Selector;
 use super::index_selector::each_predicate;
 use super::labels::{LabelView, Labels, METRIC_NAME, Matchers};
+use super::model::census::Sender;
+use super::model::is_cumulative_counter;
 use super::model::streams::Identity;
 use super::promotion::{JOB_SLOT, Naming, Promotion, ResourceLabels, TARGET_SLOTS, shared_text};
 use super::samples::PART_LABELS;
@@ -104,15 +107,31 @@ enum Value<'a> {
 
 impl<'a> StoredLabels<'a> {
     /// Hashes the labels that identify the sender, except `le` and `quantile`.
-    pub(crate) fn identity_hash(&self, ends_old_versions: bool) -> u64 {
-        let identity = Identity::of(self.series, self.resource.has_own_instance, ends_old_versions);
+    pub(crate) fn identity_hash(&self, selector: &Selector) -> u64 {
+        if let (Some(conclusions), Some(sender)) = (&selector.conclusions, self.sender())
+            && conclusions.is_behind_gateways(sender)
+            && !self.has_own_instance()
+            && is_cumulative_counter(self.series.metric.kind)
+        {
+            return self.anonymous_hash();
+        }
+        let identity = Identity::of(self.series, self.has_own_instance(), selector.ends_old_versions);
         self.hash(|slot, name| slot < TARGET_SLOTS || identity.includes(name))
     }
 
-    /// Hashes the job and the point attributes; `None` unless the resource has a job but no instance id.
-    pub(crate) fn anonymous_hash(&self) -> Option<u64> {
-        let is_anonymous = !self.resource.has_own_instance && self.resource.value(JOB_SLOT).is_some();
-        is_anonymous.then(|| self.hash(|slot, _| slot == JOB_SLOT))
+    /// Hashes the job and the point attributes.
+    pub(crate) fn anonymous_hash(&self) -> u64 {
+        self.hash(|slot, _| slot == JOB_SLOT)
+    }
+
+    pub(crate) fn has_own_instance(&self) -> bool {
+        self.resource.has_own_instance
+    }
+
+    /// Returns `None` unless the series is an OpenTelemetry metric of a service.
+    #[inline]
+    pub(crate) fn sender(&self) -> Option<Sender> {
+        self.resource.sender.filter(|_| self.shape.naming == Naming::OpenTelemetry)
     }
 
     /// Hashes the labels from point attributes, and those from the resource whose slot and name `includes` accepts.

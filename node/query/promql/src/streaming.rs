@@ -51,7 +51,7 @@ impl PartialAggregate {
 #[derive(Clone, Copy)]
 pub(crate) struct LabelHasher<'a> {
     pushed: &'a PushedDown,
-    ignores_version: bool,
+    selector: &'a Selector,
     /// If the expression drops the name, series of different metrics can become duplicates.
     keeps_name: bool,
 }
@@ -59,16 +59,12 @@ pub(crate) struct LabelHasher<'a> {
 impl<'a> LabelHasher<'a> {
     pub(crate) fn of(selector: &'a Selector) -> Option<Self> {
         let pushed = selector.aggregation.as_ref()?;
-        Some(LabelHasher {
-            pushed,
-            ignores_version: selector.ends_old_versions,
-            keeps_name: pushed.keeps_name(),
-        })
+        Some(LabelHasher { pushed, selector, keeps_name: pushed.keeps_name() })
     }
 
     /// Hashes the labels that all series derived from a stored series share.
     fn shared_hash(&self, labels: &StoredLabels<'_>) -> u64 {
-        labels.identity_hash(self.ignores_version)
+        labels.identity_hash(self.selector)
     }
 
     fn hash(&self, shared_hash: u64, labels: &SeriesLabels<'_>) -> u64 {

@@ -222,6 +222,7 @@ async fn selections_equal_the_model() {
             whole_targets: false,
             is_for_info: false,
             ends_old_versions: false,
+            conclusions: None,
             is_counter: false,
             deferred: Vec::new(),
             aggregation: None,

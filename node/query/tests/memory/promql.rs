@@ -1,6 +1,6 @@
 //! Memory of every PromQL function, aggregation, operator and metadata request.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use oteld_columnar::model::identity::series_id;
@@ -148,6 +148,26 @@ pub(crate) fn queries(input: &str) -> impl Iterator<Item = String> {
 /// Runs all templates on `input` and returns the queries that reached a limit.
 fn run_all(harness: &mut Harness, input: &str, steps: i64) -> Vec<String> {
     queries(input).filter(|query| run(harness, query, steps) != Outcome::Success).collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn census_of_many_senders_is_charged() {
+    for key in ["service.name", "host.name"] {
+        let Rows::Metrics(mut rows) = gauges("g", (3000, 2)) else { unreachable!("gauges are metrics") };
+        for (number, points) in rows.chunks_mut(2).enumerate() {
+            let name = number.to_string();
+            let attributes = BTreeMap::from([("service.name", "shop"), (key, &name)]).into_iter().collect();
+            let mut series = Series::clone(&points[0].series);
+            series.resource = Arc::new(Resource { attributes, ..Resource::default() });
+            let series = Arc::new(series);
+            for row in points {
+                row.series = series.clone();
+                row.point.start_time_unix_nano = START;
+            }
+        }
+        let mut harness = Harness::new([Rows::Metrics(rows)]).await;
+        assert!(run(&mut harness, "sum(g)", 1) == Outcome::Success);
+    }
 }
 
 /// Finds the implemented names among the words of the operator and function tables.

@@ -1,9 +1,10 @@
 //! The contradictions in a sender's points, and the warnings that report them.
 
 use oteld_columnar::scan::SeriesSamples;
+use oteld_env::cancellation_point;
 
-use super::neighbours::{Reading, Step};
-use super::{is_cumulative, is_monotonic};
+use super::is_cumulative_counter;
+use super::neighbours::{Step, steps};
 use crate::LeafSeries;
 
 /// A counter is suspect if it decreases without a restart this often within [`DECREASES_STEPS`] steps.
@@ -33,7 +34,7 @@ pub(crate) enum Doubt {
     VaryingResource,
     /// The intervals of deltas that arrived with different resources overlap. All of them count.
     OverlappingDeltas,
-    /// Streams without an instance id have one counter with one start time. They count separately.
+    /// Streams without an instance id have one metric with one start time. Counters are merged if their values agree.
     SharedStart,
 }
 
@@ -80,8 +81,8 @@ impl Doubt {
                  `service.instance.id` to tell a restart from a second replica"
             ),
             Doubt::SharedStart => format!(
-                "the counter {name:?} has the same start time in several resources, so one process may count several \
-                 times: set `service.instance.id`, or make all Collectors add the same attributes"
+                "{name:?} has the same start time in several resources, which may be one process or several: set \
+                 `service.instance.id`, or make all Collectors add the same attributes"
             ),
             Doubt::VaryingResource => format!(
                 "{name:?} arrives with one `service.instance.id` but varying resources or scopes, and counts as one \
@@ -89,6 +90,16 @@ impl Doubt {
             ),
         }
     }
+}
+
+/// Returns the warning for two metrics of one process whose names have the same translation.
+pub(super) fn shared_name_warning(one: &str, other: &str) -> String {
+    format!(
+        "one process sends both {:?} and {:?}, which have the same name in PromQL, so a sum includes both: rename or drop \
+         one, or select it by its labels",
+        one.min(other),
+        one.max(other)
+    )
 }
 
 /// Returns whether a cumulative counter keeps decreasing without a new start time. Its writers then have equal start times,
@@ -99,16 +110,14 @@ pub(crate) fn keeps_decreasing(points: &SeriesSamples<'_>, samples: &LeafSeries)
     let values = &samples.values;
     let decreases =
         || values.iter().zip(&values[1..]).fold(false, |any, (before, value)| any | (value < before));
-    if !(is_cumulative(kind) && is_monotonic(kind) && decreases()) {
+    if !(is_cumulative_counter(kind) && decreases()) {
         return false;
     }
-    let mut previous = None;
-    let readings = points.rows().filter_map(|row| Reading::of(points, row));
-    let steps = readings.filter_map(|to| Some(Step { from: previous.replace(to)?, to }));
     let is_unexplained = |step: &Step| step.decreases() && !step.claims_restart();
     let mut recent = RecentSteps::default();
     let mut last_drop: Option<Step> = None;
-    for step in steps {
+    for step in steps(points, points.rows()) {
+        cancellation_point();
         // A counter that was reset does not return to a much higher total at once.
         let rebounds = last_drop.is_some_and(|drop| {
             step.to.row <= drop.to.row + REBOUND_POINTS_MAX
@@ -129,14 +138,21 @@ pub(crate) fn keeps_decreasing(points: &SeriesSamples<'_>, samples: &LeafSeries)
 pub(crate) fn rollup_keeps_decreasing(samples: &LeafSeries) -> bool {
     let LeafSeries { times, values, births, omitted, .. } = samples;
     let is_unexplained = |at: usize| {
-        let next_birth = births.get(births.partition_point(|birth_ms| *birth_ms <= times[at - 1]));
-        values[at] < values[at - 1] && next_birth.is_none_or(|birth_ms| *birth_ms >= times[at])
+        let next_birth = || births.get(births.partition_point(|birth_ms| *birth_ms <= times[at - 1]));
+        values[at] < values[at - 1] && next_birth().is_none_or(|birth_ms| *birth_ms >= times[at])
     };
     let hides_decreases = |resets: usize, count: usize| {
         resets >= DECREASES_MIN && resets * DECREASES_STEPS >= count * DECREASES_MIN
     };
+    // The samples that a summary stands for lie between the decreases around it.
+    let omitted_before = |at: usize| {
+        let found = omitted.binary_search_by_key(&times[at], |omitted| omitted.before_ms);
+        found.map_or(0, |index| DECREASES_STEPS.min(omitted[index].count as usize))
+    };
+    let steps = (1..values.len())
+        .flat_map(|at| std::iter::repeat_n(false, omitted_before(at)).chain([is_unexplained(at)]));
     omitted.iter().any(|omitted| hides_decreases(omitted.hidden_resets as usize, omitted.count as usize))
-        || (omitted.is_empty() && are_frequent((1..values.len()).map(is_unexplained)))
+        || (1..values.len()).any(is_unexplained) && are_frequent(steps)
 }
 
 /// Returns whether some consecutive steps have so many of the marked ones that they are no isolated events.

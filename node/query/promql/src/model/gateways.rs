@@ -8,6 +8,7 @@ use oteld_env::cancellation_point;
 use oteld_query_foundation::QueryError;
 
 use super::doubts::{Doubt, are_frequent};
+use super::instants::millis;
 use super::resets::is_receiver;
 use super::runs::SIMULTANEOUS_MS;
 use super::streams::{ID_LABEL, Reconciliation, VERSION_LABEL, overlap};
@@ -26,7 +27,7 @@ struct Turn {
     sample: usize,
 }
 
-/// Two consecutive samples of different streams.
+/// Two consecutive samples, usually of different streams.
 #[derive(Clone, Copy)]
 struct Switch {
     from: Turn,
@@ -68,6 +69,37 @@ pub(super) fn merge_senders(
     Ok(())
 }
 
+/// Same as [`merge_senders`] for the counters without an instance id, which their start times identify instead.
+pub(super) fn merge_anonymous_senders(
+    series: &mut [LeafSeries],
+    group: &[usize],
+    sources: &[Labels],
+    found: &mut Reconciliation,
+    memory: &mut MemoryReservation<'_>,
+) -> Result<(), QueryError> {
+    let is_anonymous =
+        |one: &LeafSeries| one.is_counter && sources[one.source as usize].get(ID_LABEL).is_empty();
+    let anonymous = group.iter().copied().filter(|index| is_anonymous(&series[*index]));
+    let by_starts =
+        BTreeSet::from_iter(anonymous.filter_map(|index| Some((series[index].writers.starts()?, index))));
+
+    // A sender is known by the start time of its first writer, and includes the restarts that follow.
+    let mut sender_of_start = BTreeMap::new();
+    let mut senders = BTreeMap::<u64, Vec<usize>>::new();
+    for (starts, index) in by_starts {
+        let sender = starts.iter().find_map(|start| sender_of_start.get(start)).copied().unwrap_or(starts[0]);
+        sender_of_start.extend(starts.map(|start| (start, sender)));
+        senders.entry(sender).or_default().push(index);
+    }
+    for (sender, parts) in senders {
+        if merge_sender(series, &parts, sources, found, memory)? {
+            // The replicas behind one gateway share its streams.
+            parts.iter().for_each(|index| series[*index].stream ^= sender);
+        }
+    }
+    Ok(())
+}
+
 /// Merges the series of `group` if they are from one sender, and returns whether they are.
 fn merge_sender(
     series: &mut [LeafSeries],
@@ -76,53 +108,109 @@ fn merge_sender(
     found: &mut Reconciliation,
     memory: &mut MemoryReservation<'_>,
 ) -> Result<bool, QueryError> {
-    let values_of = |name: &str| {
-        BTreeSet::from_iter(group.iter().map(|index| sources[series[*index].source as usize].get(name)))
-    };
     let first = &series[group[0]];
-    if group.iter().all(|index| series[*index].stream == first.stream)
-        || values_of("process_pid").iter().filter(|pid| !pid.is_empty()).count() > 1
-    {
+    if group.iter().all(|index| series[*index].stream == first.stream) {
         return Ok(false);
     }
     let scratch =
         4 * size_of::<Switch>() * group.iter().map(|index| series[*index].times.len()).sum::<usize>();
     memory.add(scratch)?;
-    let turns = turns(series, group);
-    let steps = turns.windows(2).map(|pair| Switch { from: pair[0], to: pair[1] });
-    let is_switch = |step: &Switch| series[step.from.series].stream != series[step.to.series].stream;
-    let switches = Vec::from_iter(steps.clone().filter(is_switch));
-
-    let is_counter = first.is_counter && !first.delta;
-    let is_confirmed = is_counter && share_start_times(series, group);
-    let alternate = overlap(series, group, sources) || are_frequent(steps.map(|step| is_switch(&step)));
-    // Equal points of two scopes, or of two resources of a receiver, are common. Those of a process are one point.
-    let scopes = values_of(SCOPE_NAME);
-    let may_repeat = scopes.len() == 1 && (is_confirmed || !scopes.iter().any(|scope| is_receiver(scope)));
-    let is_simultaneous = |switch: &&Switch| {
-        switch.to.time_ms - switch.from.time_ms < SIMULTANEOUS_MS && !(may_repeat && switch.is_repeat())
-    };
-    let is_one_sender = (alternate
-        || is_confirmed && (switches.len() > 1 || have_compatible_labels(series, group)))
-        && 3 * switches.iter().filter(is_simultaneous).count() <= switches.len()
-        && if is_counter {
-            !switches.iter().any(|switch| contradicts(series, switch))
-        } else {
-            scopes.len() == 1
-        };
-
+    let candidate = Candidate::new(series, group, sources);
+    let is_one_sender = candidate.is_one_process()
+        && candidate.takes_turns()
+        && !candidate.reports_simultaneously()
+        && candidate.has_consistent_values();
     if is_one_sender {
         found.is_range_dependent = true;
-        if first.delta && switches.iter().any(|switch| overlaps(series, switch)) {
-            found.doubt(Doubt::OverlappingDeltas, first);
-        } else if !first.delta && !is_confirmed {
-            found.doubt(Doubt::VaryingResource, first);
+        if let Some(doubt) = candidate.doubt() {
+            found.doubt(doubt, first);
         }
+        let switches = Vec::from_iter(candidate.switches());
         drop_repeated_deltas(series, &switches);
         unify(series, group, memory)?;
     }
     memory.release(scratch);
     Ok(is_one_sender)
+}
+
+/// Streams that may be from one sender.
+struct Candidate<'a> {
+    series: &'a [LeafSeries],
+    /// The indexes of the streams in `series`.
+    group: &'a [usize],
+    sources: &'a [Labels],
+    turns: Vec<Turn>,
+    is_delta: bool,
+    /// Whether the streams are cumulative counters.
+    is_counter: bool,
+    /// Whether they are counters with common start times.
+    is_confirmed: bool,
+}
+
+impl<'a> Candidate<'a> {
+    fn new(series: &'a [LeafSeries], group: &'a [usize], sources: &'a [Labels]) -> Self {
+        let is_delta = series[group[0]].delta;
+        let is_counter = series[group[0]].is_counter && !is_delta;
+        let is_confirmed = is_counter && share_start_times(series, group);
+        Candidate { series, group, sources, turns: turns(series, group), is_delta, is_counter, is_confirmed }
+    }
+
+    /// Returns the distinct values of a label of the resources or scopes.
+    fn values_of(&self, name: &str) -> BTreeSet<&'a str> {
+        self.group.iter().map(|index| self.sources[self.series[*index].source as usize].get(name)).collect()
+    }
+
+    fn steps(&self) -> impl Iterator<Item = Switch> {
+        self.turns.windows(2).map(|pair| Switch { from: pair[0], to: pair[1] })
+    }
+
+    fn changes_stream(&self, step: &Switch) -> bool {
+        self.series[step.from.series].stream != self.series[step.to.series].stream
+    }
+
+    fn switches(&self) -> impl Iterator<Item = Switch> {
+        self.steps().filter(|step| self.changes_stream(step))
+    }
+
+    fn is_one_process(&self) -> bool {
+        self.values_of("process_pid").iter().filter(|pid| !pid.is_empty()).count() <= 1
+    }
+
+    /// Returns false if the streams only follow each other.
+    fn takes_turns(&self) -> bool {
+        overlap(self.series, self.group, self.sources)
+            || are_frequent(self.steps().map(|step| self.changes_stream(&step)))
+            || (self.is_confirmed || self.is_delta)
+                && (self.switches().count() > 1 || have_compatible_labels(self.series, self.group))
+    }
+
+    fn reports_simultaneously(&self) -> bool {
+        // Equal points of two scopes, or of two resources of a receiver, are common. Those of a process are one point.
+        let scopes = self.values_of(SCOPE_NAME);
+        let may_repeat =
+            scopes.len() == 1 && (self.is_confirmed || !scopes.iter().any(|scope| is_receiver(scope)));
+        let is_simultaneous = |switch: &Switch| {
+            switch.to.time_ms - switch.from.time_ms < SIMULTANEOUS_MS && !(may_repeat && switch.is_repeat())
+        };
+        3 * self.switches().filter(is_simultaneous).count() > self.switches().count()
+    }
+
+    /// Only the values of a counter can show that two scopes measure the same thing.
+    fn has_consistent_values(&self) -> bool {
+        if !self.is_counter {
+            return self.values_of(SCOPE_NAME).len() == 1;
+        }
+        !self.steps().any(|step| step.from.series != step.to.series && contradicts(self.series, &step))
+    }
+
+    /// Returns what remains uncertain if the streams are merged.
+    fn doubt(&self) -> Option<Doubt> {
+        if self.is_delta {
+            self.switches().any(|switch| overlaps(self.series, &switch)).then_some(Doubt::OverlappingDeltas)
+        } else {
+            (!self.is_confirmed).then_some(Doubt::VaryingResource)
+        }
+    }
 }
 
 /// Returns whether each series of a group has a writer that another one has too.
@@ -165,16 +253,22 @@ fn contradicts(series: &[LeafSeries], &Switch { from: before, to: after }: &Swit
     if before.time_ms == after.time_ms {
         return before.value != after.value;
     }
-    let births = &series[after.series].births;
+    after.value < before.value && !is_reset(series, before, after)
+}
+
+/// Returns whether a restart explains that a sample is less than the one before it, which is of another series.
+fn is_reset(series: &[LeafSeries], before: Turn, after: Turn) -> bool {
+    let LeafSeries { births, writers, .. } = &series[after.series];
     let next_birth = births.get(births.partition_point(|birth_ms| *birth_ms < before.time_ms));
-    let is_reset = next_birth.is_some_and(|birth_ms| *birth_ms < after.time_ms) || {
-        // Without start times, a reset shows in all streams.
-        let LeafSeries { values, runs, .. } = &series[before.series];
-        values
-            .get(before.sample + 1)
-            .map_or(runs.iter().all(|run| run.start_ms.is_none()), |next| *next < before.value)
-    };
-    after.value < before.value && !is_reset
+    let mut starts_ms = writers.starts().into_iter().flatten().map(millis).chain(next_birth.copied());
+    if starts_ms.any(|start_ms| (before.time_ms..=after.time_ms).contains(&start_ms)) {
+        return true;
+    }
+    // Without start times, a reset shows in all streams.
+    let LeafSeries { values, runs, .. } = &series[before.series];
+    values
+        .get(before.sample + 1)
+        .map_or(runs.iter().all(|run| run.start_ms.is_none()), |next| *next < before.value)
 }
 
 /// Empties the deltas that were also received through another Collector.
@@ -203,8 +297,12 @@ fn unify(
     let stream = *stream;
     let source = *source;
     memory.add(group.len() * labels.shallow_bytes())?;
+    // A point whose start time is its own says that the start is unknown, also for the other streams.
+    let runs = group.iter().flat_map(|index| &series[*index].runs);
+    let unknown = BTreeSet::from_iter(runs.filter_map(|run| run.start_ms.filter(|ms| *ms == run.first_ms)));
     for &index in group {
-        let one = std::mem::take(&mut series[index]);
+        let mut one = std::mem::take(&mut series[index]);
+        one.births.retain(|birth_ms| !unknown.contains(birth_ms));
         series[index] =
             LeafSeries { labels: labels.clone(), stream, source, writers: Extent::default(), ..one };
     }

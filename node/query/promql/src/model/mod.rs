@@ -4,7 +4,8 @@
 //!
 //! 1. On a storage node, [`each_lane`] divides the points of a stored series among its concurrent [`writers`], finds the
 //!    [`resets`] of each, and drops the [`deltas`] that a later one repeats. [`instants`] gives the samples their times.
-//! 2. On the front, [`streams`] decides which stored series are one sender, and which one succeeds another.
+//! 2. On the front, [`streams`] decides which stored series are one sender, and which one succeeds another. A
+//!    [`census`] does the same for the senders of a service whose labels differ.
 //! 3. The evaluator turns [`deltas`] into running totals.
 //!
 //! A decision about a point depends only on the points within [`MARGIN_NANOS`] of it, and every scan reads that margin
@@ -19,7 +20,8 @@ pub(crate) mod instants;
 pub(crate) mod streams;
 mod gateways;
 pub(crate) mod stream_label;
-pub(crate) mod fingerprints;
+pub(crate) mod census;
+mod replacements;
 pub(crate) mod doubts;
 pub(crate) mod ha_counters;
 
@@ -60,8 +62,12 @@ pub fn is_cumulative(kind: MetricKind) -> bool {
 }
 
 /// Returns whether a metric's value, or the count of its distribution, decreases only at a reset.
-fn is_monotonic(kind: MetricKind) -> bool {
+pub(crate) fn is_monotonic(kind: MetricKind) -> bool {
     !matches!(kind, MetricKind::Gauge | MetricKind::Sum { monotonic: false, .. })
+}
+
+pub(crate) fn is_cumulative_counter(kind: MetricKind) -> bool {
+    is_cumulative(kind) && is_monotonic(kind)
 }
 
 /// The points of a stored series that become one Prometheus series, or one for each bucket.
@@ -81,25 +87,12 @@ pub(crate) struct Lane<'a> {
 }
 
 impl Lane<'_> {
-    /// Yields the start times by which [`fingerprints`] can recognize the writers of a counter in other streams.
-    pub(crate) fn recognizable_starts(&self) -> impl Iterator<Item = u64> {
-        let series = self.points.series;
-        let is_recognizable = is_monotonic(series.metric.kind) && !resets::is_relayed(series);
-        let ends = self.writers.first().into_iter().chain(self.writers[self.writers.len().min(1)..].last());
-        ends.map(|writer| writer.start_unix_nano).filter(move |start| is_recognizable && *start != 0)
-    }
-
     /// Returns the runs that have some of `points`.
     pub(crate) fn runs(&self) -> Vec<Run> {
         let times = self.points.times_unix_nano;
         let mut runs = Run::all(&self.context);
         runs.retain(|run| run.last_ms >= millis(times[0]) && run.first_ms <= millis(times[times.len() - 1]));
         runs
-    }
-
-    /// Returns the period from the first to the last point, including the margins.
-    pub(crate) fn lifetime(&self) -> Run {
-        Run::over(self.context.times_unix_nano.iter().map(|time| millis(*time)))
     }
 }
 

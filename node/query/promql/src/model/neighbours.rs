@@ -1,5 +1,6 @@
 //! Reads the start times and the counts of cumulative points, and the steps between the points around one of them.
 
+use itertools::Itertools;
 use oteld_columnar::scan::{SeriesSamples, ValueRef};
 
 use super::MARGIN_NANOS;
@@ -89,7 +90,13 @@ pub(super) fn steps_around(found: &SeriesSamples<'_>, row: usize) -> Vec<Step> {
     let times = found.times_unix_nano;
     let rows = row.saturating_sub(NEIGHBOURS)..times.len().min(row + NEIGHBOURS + 1);
     let near = rows.filter(|other| times[*other].abs_diff(times[row]) < MARGIN_NANOS);
-    let readings = near.filter_map(|other| Reading::of(found, other));
-    let mut previous = None;
-    readings.filter_map(|to| Some(Step { from: previous.replace(to)?, to })).collect()
+    steps(found, near).collect()
+}
+
+/// Yields the steps between the points at `rows`, skipping stale markers.
+pub(super) fn steps(
+    found: &SeriesSamples<'_>,
+    rows: impl Iterator<Item = usize>,
+) -> impl Iterator<Item = Step> {
+    rows.filter_map(|row| Reading::of(found, row)).tuple_windows().map(|(from, to)| Step { from, to })
 }

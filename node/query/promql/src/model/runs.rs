@@ -1,6 +1,7 @@
 //! Divides the points of a sender into the periods in which it reported regularly.
 
 use oteld_columnar::scan::SeriesSamples;
+use oteld_env::cancellation_point;
 use serde::{Deserialize, Serialize};
 
 use super::instants::{known_start, millis};
@@ -12,6 +13,9 @@ pub(super) const SIMULTANEOUS_MS: i64 = 100;
 /// The jitter of an export, which is no pause.
 const PAUSE_NANOS_MIN: u64 = 1_000_000_000;
 
+/// How long the batching of Collectors can delay a point.
+const DELAY_MS_MAX: i64 = 30_000;
+
 /// A period in which a sender missed no point. It includes the margins of the query. Times are Unix milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Run {
@@ -21,7 +25,7 @@ pub struct Run {
     pub(super) last_ms: i64,
     /// The export interval; 0 if it is unknown.
     #[serde(rename = "i")]
-    interval_ms: i64,
+    pub(super) interval_ms: i64,
     /// The start time of the first point, if that is cumulative and states it.
     #[serde(rename = "s")]
     pub(super) start_ms: Option<i64>,
@@ -56,6 +60,7 @@ impl Run {
                     || end >= first + 2 && pause > 2 * (times[end - 1] - times[end - 2]) + PAUSE_NANOS_MIN
             };
             if times.get(end).is_none_or(is_pause) {
+                cancellation_point();
                 let run = Run::over(times[first..end].iter().map(|time| millis(*time)));
                 let start_ms = known_start(points.start_times_unix_nano[first], run.first_ms);
                 runs.push(Run {
@@ -71,6 +76,22 @@ impl Run {
     /// Returns the time by which the next point was due, if the interval is known.
     pub(super) fn due_ms(&self) -> Option<i64> {
         (self.interval_ms > 0).then_some(self.last_ms + self.interval_ms)
+    }
+
+    /// Returns the time by which neither a delay nor one failed export explains the lack of a next point.
+    pub(super) fn overdue_ms(&self) -> Option<i64> {
+        Some(self.due_ms()? + self.interval_ms.max(DELAY_MS_MAX))
+    }
+
+    /// Makes this run cover `other` too. The interval is that of the run that ends last.
+    pub(super) fn extend(&mut self, other: &Run) {
+        self.first_ms = self.first_ms.min(other.first_ms);
+        (self.last_ms, self.interval_ms) =
+            (self.last_ms, self.interval_ms).max((other.last_ms, other.interval_ms));
+    }
+
+    pub(super) fn overlaps(&self, other: &Run) -> bool {
+        self.first_ms.max(other.first_ms) < self.last_ms.min(other.last_ms) + SIMULTANEOUS_MS
     }
 
     /// Returns whether neither the first nor the last points of two runs are from one export.

@@ -11,6 +11,7 @@ use oteld_columnar::scan::MemoryReservation;
 use oteld_env::cancellation_point;
 use oteld_query_foundation::QueryError;
 
+use super::census::{Conclusions, Sender};
 use super::doubts::Doubt;
 use super::gateways;
 use super::resets::is_receiver;
@@ -82,6 +83,7 @@ impl Reconciliation {
 pub(crate) fn reconcile(
     series: &mut [LeafSeries],
     sources: &[Labels],
+    conclusions: &Conclusions,
     memory: &mut MemoryReservation<'_>,
 ) -> Result<Reconciliation, QueryError> {
     let identities = series.iter().enumerate().map(|(index, one)| (one.identity, one.stream, index));
@@ -92,6 +94,9 @@ pub(crate) fn reconcile(
         cancellation_point();
         let group = Vec::from_iter(same.iter().map(|(.., index)| *index));
         gateways::merge_senders(series, &group, sources, &mut found, memory)?;
+        if conclusions.is_behind_gateways(Sender::of(&series[group[0]].labels)) {
+            gateways::merge_anonymous_senders(series, &group, sources, &mut found, memory)?;
+        }
         find_successors(series, &group, sources, &mut found);
     }
     Ok(found)

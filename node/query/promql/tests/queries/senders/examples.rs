@@ -1,5 +1,7 @@
 //! Exact answers for senders that have been seen in practice.
 
+use std::ops::RangeInclusive;
+
 use oteld_columnar::model::{MetricKind, Point, PointValue, Temporality};
 use oteld_promql::{Data, MatchOp, Matcher, Plan};
 
@@ -86,7 +88,82 @@ fn one_process_through_three_gateways_counts_once() {
     assert_eq!(world.query("sum(rate(m_total[5m]))", 600.0), "{} 10");
     assert!(!warns(&world, "sum(rate(m_total[5m]))", 600.0, ""));
     assert_eq!(world.query("sum(g)", 600.0), "{} 7");
-    assert!(warns(&through_gateways(""), "sum(rate(m_total[5m]))", 600.0, "same start time"));
+
+    let anonymous = through_gateways("");
+    assert_eq!(anonymous.query("sum(rate(m_total[5m]))", 600.0), "{} 10");
+    assert!(warns(&anonymous, "sum(rate(m_total[5m]))", 600.0, "same start time"));
+    assert!(warns(&anonymous, "sum(g)", 600.0, "same start time"));
+}
+
+#[test]
+fn anonymous_replicas_through_shared_gateways_count_once_each() {
+    let mut world = World::default();
+    for (gateway, host) in (0..).zip(["a", "b", "c"]) {
+        world.resource = vec![("service.name", "shop"), ("host.name", host)];
+        let times = (15 * gateway..=600).step_by(45);
+        let points = times.flat_map(|at| [point(-9000, at, 10 * (9000 + at)), point(-700, at + 4, 704 + at)]);
+        world.add("m", "", COUNTER, &[], points.collect());
+    }
+    assert_eq!(world.query("sum(rate(m_total[5m]))", 600.0), "{} 11");
+}
+
+#[test]
+fn hosts_that_started_together_get_no_warning() {
+    let mut world = World::default();
+    for host in ["a", "b"] {
+        world.resource = vec![("service.name", "shop"), ("host.name", host)];
+        world.add("m", "", COUNTER, &[], (15..3000).step_by(15).map(|at| point(0, at, at)).collect());
+    }
+    let query = "sum(m_total - m_total offset 10m)";
+    assert_eq!(world.query(query, 2100.0), "{} 1200");
+    assert!(!warns(&world, query, 2100.0, ""));
+}
+
+/// Stores the gauge `g` of some instances, each with its value and the seconds of its first and last point.
+fn instances(kind: MetricKind, all: &[(&'static str, i64, RangeInclusive<i64>)]) -> World {
+    let mut world = World::default();
+    for (id, value, seconds) in all {
+        world.resource = vec![("service.name", "shop"), ("service.instance.id", id)];
+        let points = seconds.clone().step_by(15).map(|at| point(seconds.start() - 15, at, *value));
+        world.add("g", "", kind, &[], points.collect());
+    }
+    world
+}
+
+#[test]
+fn a_replaced_instance_does_not_double_a_gauge() {
+    for kind in [GAUGE, UP_DOWN_COUNTER] {
+        let recreated = instances(kind, &[("old", 48, 0..=900), ("new", 57, 920..=1500)]);
+        assert_eq!(recreated.query_range("sum(g)", 900, 930, 10), "{} 48@900 48@910 57@920 57@930");
+        assert_eq!(recreated.query("sum(g)", 1100.0), "{} 57");
+        assert!(!warns(&recreated, "sum(g)", 1100.0, ""));
+
+        let rolled = instances(kind, &[("old", 48, 0..=900), ("new", 57, 850..=1500)]);
+        assert_eq!(rolled.query_range("sum(g)", 840, 920, 40), "{} 48@840 105@880 57@920");
+    }
+}
+
+#[test]
+fn a_silent_instance_ends_only_if_it_is_replaced() {
+    let lagging = instances(GAUGE, &[("a", 1, 0..=900), ("b", 2, 5..=1100)]);
+    assert_eq!(lagging.query("sum(g)", 1100.0), "{} 3");
+    let delayed = instances(GAUGE, &[("a", 1, 0..=900), ("b", 2, 905..=935)]);
+    assert_eq!(delayed.query("sum(g)", 940.0), "{} 3");
+    let returning = instances(GAUGE, &[("a", 1, 0..=900), ("a", 1, 1100..=1500), ("b", 2, 905..=1500)]);
+    assert_eq!(returning.query("sum(g)", 1000.0), "{} 3");
+}
+
+#[test]
+fn two_metrics_of_a_process_with_one_translated_name_get_a_warning() {
+    for (second_id, second_begins, expected) in [("i", 0, true), ("other", 0, false), ("i", 120, false)] {
+        let mut world = World::default();
+        for (name, id, begin) in [("rq_total", "i", 0), ("rq", second_id, second_begins)] {
+            world.resource = vec![("service.name", "proxy"), ("service.instance.id", id)];
+            let points = (1..10).map(|index| point(begin, begin + 10 * index, index));
+            world.add(name, "", COUNTER, &[(name, "x")], points.collect());
+        }
+        assert_eq!(warns(&world, "sum(rate(rq_total[5m]))", 240.0, r#""rq" and "rq_total""#), expected);
+    }
 }
 
 #[test]

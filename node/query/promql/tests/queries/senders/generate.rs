@@ -192,12 +192,16 @@ impl Scenario {
     /// resources are one process.
     pub(super) fn reveals_counters(&self) -> bool {
         use Style::*;
-        let is_recognizable =
-            matches!(self.style, Cumulative | StartAtFirstPoint | StartInMicroseconds | Relayed);
         let adds_up = matches!(self.style, Delta | DeltaWithConstantStart);
         let is_mixed = self.style == NoStartTime && self.naming == Naming::Nothing && self.replicas > 1;
         self.gateways == Gateways::Transparent && !is_mixed
-            || self.style != IntervalsAsCumulative && (self.has_id() || is_recognizable || adds_up)
+            || self.style != IntervalsAsCumulative && (self.has_id() || self.has_fixed_starts() || adds_up)
+    }
+
+    /// Returns whether all points of a process have one start time.
+    pub(super) fn has_fixed_starts(&self) -> bool {
+        use Style::*;
+        matches!(self.style, Cumulative | StartAtFirstPoint | StartInMicroseconds | Relayed)
     }
 
     /// Returns whether it is a guess which process continues the series of another. The guess can depend on the range.
@@ -219,9 +223,20 @@ impl Scenario {
         matches!(self.naming, Naming::StableId | Naming::NewIdPerProcess)
     }
 
-    /// Stores the points that have been exported by a time: the counter `requests`, the histogram `latency` and the
-    /// gauge `memory`.
-    pub(super) fn world(&self, until: f64) -> World {
+    /// Returns whether a process has stopped, and the points up to `until` prove that a new instance had replaced it by `now`.
+    pub(super) fn is_replaced(&self, process: &Process, now: f64, until: f64) -> bool {
+        let overdue = process.last() + self.interval + self.interval.max(30.0);
+        let proves = |next: &Process| {
+            next.exports[0].0 <= now && next.exports.iter().any(|(time, _)| (overdue..=until).contains(time))
+        };
+        let mut later =
+            self.processes.iter().filter(|next| next.replica == process.replica && next.run > process.run);
+        self.naming == Naming::NewIdPerProcess && self.gateways == Gateways::Transparent && later.any(proves)
+    }
+
+    /// Returns the points that have been exported by a time: those of the counter `requests`, the histogram `latency` and
+    /// the gauge `memory`.
+    pub(super) fn streams(&self, until: f64) -> BTreeMap<Source, [Vec<Point>; 3]> {
         let mut streams = BTreeMap::<Source, [Vec<Point>; 3]>::new();
         let random = &Random::from_seed(!self.seed);
         for process in &self.processes {
@@ -237,8 +252,13 @@ impl Scenario {
                 }
             }
         }
+        streams
+    }
+
+    /// Stores [`Self::streams`].
+    pub(super) fn world(&self, until: f64) -> World {
         let mut world = World::default();
-        for (source, [requests, latency, memory]) in streams {
+        for (source, [requests, latency, memory]) in self.streams(until) {
             let temporality = if source.is_delta { Temporality::Delta } else { Temporality::Cumulative };
             world.resource = source.resource;
             world.scope = source.scope;
@@ -327,12 +347,12 @@ impl Scenario {
 
 /// What identifies the streams of a process, as the store receives them.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct Source {
-    resource: Vec<(&'static str, &'static str)>,
+pub(super) struct Source {
+    pub resource: Vec<(&'static str, &'static str)>,
     scope: &'static str,
     scope_version: &'static str,
     unit: &'static str,
-    is_delta: bool,
+    pub is_delta: bool,
 }
 
 struct Export {

@@ -12,6 +12,7 @@ use crate::world::{START, World};
 
 const RANGE: f64 = 300.0;
 const LOOKBACK: f64 = 300.0;
+const TRUE_MEDIAN: f64 = 1.0 + (0.5 - FAST_SHARE) / (1.0 - FAST_SHARE);
 
 const INCREASE: &str = "sum(increase(requests_total[5m]))";
 const RATE: &str = "sum(rate(latency_count[5m])) * 300";
@@ -41,18 +42,21 @@ fn is_young(scenario: &Scenario, process: &Process, now: f64) -> bool {
     process.last() > now - RANGE && process.last().min(now) - process.start < 12.0 * scenario.interval
 }
 
-/// Returns the range in which the answer to a query must be; `None` if the points cannot determine it.
-fn truth(scenario: &Scenario, query: &str, now: f64) -> Option<(f64, f64)> {
+/// Returns the range in which the answer to a query must be; `None` if the points up to `until` cannot determine it.
+fn truth(scenario: &Scenario, query: &str, now: f64, until: f64) -> Option<(f64, f64)> {
     let processes = scenario.processes.iter().filter(|process| process.start < now);
     match query {
         GAUGE => {
             // Nothing distinguishes the gauges of such replicas, or those of one process from several.
             let is_determined = scenario.has_id()
-                || scenario.gateways == Gateways::Transparent
-                    && (scenario.naming != Naming::Nothing || scenario.replicas == 1);
+                || scenario.gateways == Gateways::Transparent && scenario.naming != Naming::Nothing
+                || scenario.replicas == 1
+                    && (scenario.gateways == Gateways::Transparent || scenario.has_fixed_starts());
             let reported = processes.filter(|process| process.exports[0].0 <= now);
             let running = reported.clone().filter(|process| process.last() >= now);
-            let visible = reported.filter(|process| process.last() > now - LOOKBACK);
+            let visible = reported.filter(|process| {
+                process.last() > now - LOOKBACK && !scenario.is_replaced(process, now, until)
+            });
             let most = match scenario.naming {
                 Naming::StableId => 140.0 * scenario.replicas as f64,
                 _ => visible.map(|process| process.memory).sum(),
@@ -67,10 +71,9 @@ fn truth(scenario: &Scenario, query: &str, now: f64) -> Option<(f64, f64)> {
             None
         }
         MEDIAN => {
-            let median = 1.0 + (0.5 - FAST_SHARE) / (1.0 - FAST_SHARE);
             let events: f64 =
                 processes.map(|process| process.events(now - RANGE, now - scenario.interval)).sum();
-            (events > 3.0 * scenario.events_max).then_some((median - 0.05, median + 0.05))
+            (events > 3.0 * scenario.events_max).then_some((TRUE_MEDIAN - 0.05, TRUE_MEDIAN + 0.05))
         }
         _ => {
             // Events at the ends of the range, or of a process' life, are known only to the export interval.
@@ -82,7 +85,7 @@ fn truth(scenario: &Scenario, query: &str, now: f64) -> Option<(f64, f64)> {
     }
 }
 
-fn check(scenario: &Scenario, world: &World, now: f64) -> Result<(), TestCaseError> {
+fn check(scenario: &Scenario, world: &World, now: f64, until: f64) -> Result<(), TestCaseError> {
     for query in [INCREASE, RATE, MEDIAN, GAUGE] {
         let Answer { value, warns } = ask(world, query, now);
         prop_assert!(!(warns && scenario.is_well_behaved()), "{query} warns at {now}");
@@ -90,7 +93,7 @@ fn check(scenario: &Scenario, world: &World, now: f64) -> Result<(), TestCaseErr
         let warns = warns
             || scenario.style == Style::IntervalsAsCumulative
                 && ask(world, "sum(increase(requests_total[15m]))", now).warns;
-        let Some((low, high)) = truth(scenario, query, now) else { continue };
+        let Some((low, high)) = truth(scenario, query, now, until) else { continue };
         let is_right = (low..=high).contains(&value.unwrap_or(0.0));
         // If every stream is one process and the totals are its own or a server's, a warning is no excuse.
         let must_be_right = scenario.has_id()
@@ -119,7 +122,8 @@ fn check_truth(seed: u64) -> Result<(), TestCaseError> {
     times
         .filter(|now| *now <= END)
         .try_for_each(|now| {
-            check(&scenario, &complete, now).and_then(|()| check(&scenario, &scenario.world(now), now))
+            check(&scenario, &complete, now, END)
+                .and_then(|()| check(&scenario, &scenario.world(now), now, now))
         })
         .map_err(|error| TestCaseError::fail(format!("{}: {error}", describe(&scenario))))
 }
@@ -157,11 +161,19 @@ fn check_steps(seed: u64) -> Result<(), TestCaseError> {
     Ok(())
 }
 
-/// The seed is fixed unless `PROPTEST_RNG_SEED` is set, because about one scenario in 400 meets a documented limit of the model.
+/// The seed is fixed unless `PROPTEST_RNG_SEED` is set, because one scenario in a few thousand meets a documented limit of the model.
 fn config() -> ProptestConfig {
     let default = ProptestConfig::default();
     let rng_seed = if default.rng_seed == RngSeed::Random { RngSeed::Fixed(1) } else { default.rng_seed };
     ProptestConfig { cases: default.cases / 2, rng_seed, ..default }
+}
+
+/// In these scenarios, a process is behind gateways, and restarts or changes its gateway near the end of a range.
+#[test]
+fn gateways_are_merged_in_short_ranges_too() {
+    for seed in [1288, 2066, 3730, 4673] {
+        check_steps(seed).unwrap();
+    }
 }
 
 proptest! {
