@@ -2,6 +2,7 @@
 
 mod examples;
 mod generate;
+mod prometheus;
 
 use oteld_promql::{Data, QueryOutput, Sample};
 use proptest::prelude::*;
