@@ -37,7 +37,7 @@ const GRPC_PORT: &str = "Request rejected: this oteld port accepts only gRPC. OT
 const SEND_OTLP: &str = "send OTLP to port 4317 (gRPC) or 4318 (HTTP)";
 
 /// Prometheus API endpoints that oteld does not support.
-const PROMETHEUS: [&str; 4] = ["status/walreplay", "parse_query", "features", "notifications"];
+const PROMETHEUS: [&str; 3] = ["status/walreplay", "features", "notifications"];
 
 /// Loki API endpoints that oteld does not support.
 const LOKI: [&str; 2] = ["delete", "cache/generation_numbers"];
@@ -174,7 +174,7 @@ mod tests {
             ("/loki/api/v1/delete", 501, "\"code\":501"),
             ("/prometheus/api/v1/write", 501, "\"status\":\"error\""),
             ("/api/v1/write", 501, "nodes with the front role"),
-            ("/api/v1/parse_query", 501, "/api/v1/parse_query"),
+            ("/api/v1/features", 501, "/api/v1/features"),
             ("/prometheus/api/v1/status/walreplay", 501, "\"errorType\""),
             ("/prometheus/api/v1/nonsense", 404, "no endpoint at"),
         ] {

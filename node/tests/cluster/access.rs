@@ -28,7 +28,7 @@ fn permitted(path: &str) -> Option<&'static str> {
     let is_in = |list: &str, text: &str| list.split_whitespace().any(|word| word == text);
     let api = ["/api/v1/", "/prometheus/api/v1/", "/loki/api/v1/", "/jaeger/api/", "/tempo/api/"];
     let call = api.iter().find_map(|prefix| path.strip_prefix(prefix)).unwrap_or(path);
-    let queries = "query query_range query_exemplars format_query label labels series metadata status rules alerts \
+    let queries = "query query_range query_exemplars format_query parse_query label labels series metadata status rules alerts \
         targets scrape_pools alertmanagers tail detected_labels detected_field detected_fields index patterns \
         drilldown-limits services operations traces dependencies metrics logs errors anomalies rollups export saved \
         usage doctor read search echo v2 v3";

@@ -32,6 +32,8 @@ pub struct Execution {
     /// The state of each selector that has a pushed-down aggregation.
     aggregations: Vec<Option<Progress>>,
     stalled_rounds: usize,
+    /// The samples of the completed batches.
+    samples_read: usize,
     notes: Annotations,
 }
 
@@ -67,6 +69,7 @@ impl Execution {
             aggregations: aggregations.collect(),
             plan,
             stalled_rounds: 0,
+            samples_read: 0,
             notes: Annotations::default(),
         }
     }
@@ -166,7 +169,27 @@ impl Execution {
             self.aggregations.iter().map(|state| Some(&state.as_ref()?.aggregator)).collect();
         let mut evaluator = Evaluator::new(&self.plan, &selected, &aggregated, limits, budget);
         evaluator.notes = std::mem::take(&mut self.notes);
-        evaluator.finish(&self.plan).map(Some)
+        let samples_read =
+            self.samples_read + selected.iter().map(|series| sample_count(series)).sum::<usize>();
+        Ok(Some(QueryOutput { samples_read, ..evaluator.finish(&self.plan)? }))
+    }
+
+    /// Evaluates the censuses of the first round, which has all selectors.
+    fn draw_conclusions(&mut self, replies: &mut [SamplesReply]) -> Replies {
+        let mut outcome = Replies::Valid;
+        let selectors = self.plan.selectors.iter_mut().enumerate();
+        for (index, selector) in selectors.filter(|(_, selector)| selector.conclusions.is_none()) {
+            let mut census = Census::default();
+            for part in replies.iter_mut().filter_map(|reply| reply.censuses.get_mut(index)) {
+                census.merge(std::mem::take(part));
+            }
+            let conclusions = census.conclude(selector, &mut self.notes.warnings);
+            if conclusions.invalidate(selector) {
+                outcome = Replies::Invalid;
+            }
+            selector.conclusions = Some(conclusions);
+        }
+        outcome
     }
 
     /// Adds the partial aggregates and the raw series of one batch to a selector's aggregation.
@@ -178,11 +201,13 @@ impl Execution {
         limits: &Limits,
         budget: &ScanBudget,
     ) -> Result<(), QueryError> {
-        let Execution { plan, aggregations, notes, .. } = self;
+        let Execution { plan, aggregations, notes, samples_read, .. } = self;
+        *samples_read += sample_count(&selected[selector]);
         let aggregator = &mut progress_of(aggregations, selector).aggregator;
         // Floating-point results must not depend on the order of the replies.
         partials.sort_by(|a, b| a.hashes.cmp(&b.hashes));
         for partial in partials {
+            *samples_read = samples_read.saturating_add(partial.samples);
             notes.extend(partial.notes);
             aggregator.merge(partial.groups, notes)?;
         }
@@ -204,6 +229,10 @@ impl Execution {
         self.plan.selectors.iter_mut().for_each(|selector| selector.conclusions = None);
         *self = Execution::new(self.plan.clone().without_push_down());
     }
+}
+
+fn sample_count(series: &[Series]) -> usize {
+    series.iter().map(|one| one.times.len()).sum()
 }
 
 fn progress_of(aggregations: &mut [Option<Progress>], selector: usize) -> &mut Progress {

@@ -66,7 +66,8 @@ use rollup::{Access, OmittedSamples, RollupSpan};
 pub use samples::series_names;
 pub use streaming::PartialAggregate;
 pub use syntax::{
-    format_matchers, format_query, is_quick_to_plan, parse_selector, parse_selector_as_written, quoted,
+    SyntaxTree, format_matchers, format_query, is_quick_to_plan, parse_query, parse_selector,
+    parse_selector_as_written, quoted,
 };
 
 /// The time ranges from which a query needs samples: `(t - range_ms, t]` for each step `t` from `first_ms` to

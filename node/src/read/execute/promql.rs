@@ -77,7 +77,8 @@ fn complete(
     mut output: QueryOutput,
     budget: &ScanBudget,
 ) -> Result<Option<QueryOutput>, QueryError> {
-    let QueryOutput { data: Data::Matrix(series), warnings, infos, is_range_dependent: false } = &mut output
+    let QueryOutput { data: Data::Matrix(series), warnings, infos, is_range_dependent: false, .. } =
+        &mut output
     else {
         return Ok((!lookup.abandon()).then_some(output));
     };

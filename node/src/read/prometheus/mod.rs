@@ -27,6 +27,7 @@ pub fn router() -> Router<ReadState> {
         ("query_range", get(query::query_range).post(query::query_range)),
         ("query_exemplars", get(query::query_exemplars).post(query::query_exemplars)),
         ("format_query", get(query::format_query).post(query::format_query)),
+        ("parse_query", get(query::parse_query).post(query::parse_query)),
         ("labels", get(catalog::labels).post(catalog::labels)),
         ("label/{name}/values", get(catalog::label_values)),
         ("series", get(catalog::series).post(catalog::series)),

@@ -1,10 +1,12 @@
-//! Prometheus query endpoints: `query`, `query_range`, `query_exemplars`, `format_query`.
+//! Prometheus query endpoints: `query`, `query_range`, `query_exemplars`, `format_query`, `parse_query`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use axum::extract::State;
 use oteld_query::promql::{self, Data, ExemplarsRequest, LOOKBACK_MS, Plan, QueryOutput, Timeline};
+use serde_json::{Value, json};
+use tokio::time::Instant;
 
 use super::error::ApiError;
 use super::params::Params;
@@ -64,6 +66,13 @@ pub(super) async fn format_query(State(state): State<ReadState>, params: Params)
     Ok(Success::plain(&formatted.map_err(ApiError::planning)?.into()))
 }
 
+pub(super) async fn parse_query(State(state): State<ReadState>, params: Params) -> ApiResult {
+    let text = params.query();
+    let limits = state.limits.clone();
+    let parse = move || promql::parse_query(&text, &limits).map(|tree| Success::plain(&json!(tree)));
+    state.env.tasks.blocking(parse).await.map_err(ApiError::planning)
+}
+
 /// Returns the `lookback_delta` for instant selectors. A non-positive value selects the default, as in
 /// Prometheus.
 fn lookback_ms(params: &Params) -> Result<i64, ApiError> {
@@ -79,11 +88,14 @@ async fn evaluate(state: &ReadState, params: &Params, steps: Timeline, is_instan
     let tenant = &params.tenant;
     let options = params.leaf_options(&state.limits)?;
     let limit = params.limit("limit")?.unwrap_or(usize::MAX);
+    let has_stats = params.get("stats").is_some_and(|stats| !stats.is_empty());
+    let started = Instant::now();
     let respond = move |mut output: QueryOutput, budget| {
         if truncate(&mut output.data, limit) {
             output.warnings.insert(TRUNCATED.to_owned());
         }
-        Ok(Success::of_query(output, budget))
+        let stats = has_stats.then(|| stats(&output, started.elapsed()));
+        Ok(Success::of_query(output, stats, budget))
     };
     with_timeout(options, async {
         let query = Query { text: params.query(), steps, lookback_ms: lookback_ms(params)?, is_instant };
@@ -91,6 +103,15 @@ async fn evaluate(state: &ReadState, params: &Params, steps: Timeline, is_instan
         execute_cached(state, tenant, options, query, plan, respond).await.map_err(ApiError::execution)
     })
     .await
+}
+
+/// Returns those of Prometheus' query statistics that have a meaning in a cluster.
+fn stats(output: &QueryOutput, elapsed: Duration) -> Value {
+    let seconds = elapsed.as_secs_f64();
+    json!({
+        "timings": { "evalTotalTime": seconds, "execTotalTime": seconds },
+        "samples": { "totalQueryableSamples": output.samples_read },
+    })
 }
 
 /// Truncates the result to `series_max` series. Returns true if any were dropped.

@@ -49,8 +49,12 @@ impl Success {
     }
 
     /// Builds the response for a query result. Keeps `held`, the memory reservation, alive until
-    /// serialization ends.
-    pub(super) fn of_query(answer: QueryOutput, held: impl Send + 'static) -> Self {
+    /// serialization ends. `stats` is the value of the field of that name.
+    pub(super) fn of_query(
+        answer: QueryOutput,
+        stats: Option<serde_json::Value>,
+        held: impl Send + 'static,
+    ) -> Self {
         let QueryOutput { data, warnings, infos, .. } = answer;
         let (kind, mut write_result) = query_result(data);
         let mut body = format!("{BEGIN}{{\"resultType\":\"{kind}\",\"result\":");
@@ -59,6 +63,7 @@ impl Success {
             if write_result(body) {
                 return true;
             }
+            body.extend(stats.iter().map(|stats| format!(",\"stats\":{stats}")));
             body.push('}');
             write_end(body, &warnings, &infos);
             false
@@ -361,8 +366,8 @@ mod tests {
         let series = MatrixSeries { labels: Labels::default(), samples: Vec::new(), histograms };
         let (warnings, infos) = Default::default();
         let data = Data::Matrix(vec![series; 2]);
-        let output = QueryOutput { data, warnings, infos, is_range_dependent: false };
-        let Success(mut body, rest) = Success::of_query(output, ());
+        let output = QueryOutput { data, warnings, infos, is_range_dependent: false, samples_read: 0 };
+        let Success(mut body, rest) = Success::of_query(output, None, ());
         assert!(body.len() < 2 * CHUNK_BYTES);
 
         let mut rest = rest.unwrap();

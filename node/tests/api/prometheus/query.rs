@@ -247,6 +247,31 @@ async fn query_is_formatted() {
     );
 }
 
+#[tokio::test]
+async fn stats_count_the_samples() {
+    for query in ["load", "count(load)"] {
+        let data = world().data(&format!("query?query={query}&time={}&stats=all", START + 10)).await;
+        let stats = &data.parse::<serde_json::Value>().unwrap()["stats"];
+        assert_eq!(stats["samples"]["totalQueryableSamples"], 4, "{query}");
+    }
+}
+
+#[tokio::test]
+async fn query_is_parsed() {
+    let tree = world().data("parse_query?query=sum(rate(x[5m]+offset+-1s))by(job)").await;
+    let selector = serde_json::json!({
+        "type": "matrixSelector", "name": "x", "matchers": [{ "name": "__name__", "type": "=", "value": "x" }],
+        "range": 300_000, "offset": -1000, "timestamp": null, "startOrEnd": null, "anchored": false, "smoothed": false,
+    });
+    let rate =
+        serde_json::json!({ "name": "rate", "argTypes": ["matrix"], "variadic": 0, "returnType": "vector" });
+    let expected = serde_json::json!({
+        "type": "aggregation", "op": "sum", "grouping": ["job"], "without": false, "param": null,
+        "expr": { "type": "call", "func": rate, "args": [selector] },
+    });
+    assert_eq!(tree.parse::<serde_json::Value>().unwrap(), expected);
+}
+
 /// Returns a fixture and a range query that yields 110,000 samples: ten series with 11,000 steps each.
 fn long() -> (StubCluster, String) {
     let mut world = StubCluster::default();

@@ -81,7 +81,7 @@ impl Annotations {
             None => text,
         };
         let [warnings, infos] = [warnings, infos].map(|texts| texts.into_iter().map(locate).collect());
-        QueryOutput { data, warnings, infos, is_range_dependent }
+        QueryOutput { data, warnings, infos, is_range_dependent, samples_read: 0 }
     }
 }
 

@@ -100,6 +100,8 @@ pub struct QueryOutput {
     /// Whether a step's labels or value could differ in a query with another range: streams collided, or a series has
     /// delta temporality. Its total starts with the range, and each point affects the steps back to its start time.
     pub is_range_dependent: bool,
+    /// The number of samples that the selectors have read. Each counts once, even if several steps use it.
+    pub samples_read: usize,
 }
 
 fn result_data(value: Value, instant: bool, when: &Timeline) -> Data {

@@ -6,6 +6,7 @@ mod parser;
 mod selector;
 mod types;
 mod format;
+mod tree;
 #[cfg(test)]
 mod tests;
 
@@ -18,6 +19,7 @@ use super::ast::{Aggregation, Boundary, Grouping, Kind, Matching, Operator};
 use super::labels::{MatchOp, Matcher};
 pub use format::{format_matchers, quoted};
 pub(crate) use parser::parse;
+pub use tree::SyntaxTree;
 
 /// Returns whether parsing and planning `query` is too quick to be worth a thread switch: it is short, and has no
 /// regular expression.
@@ -28,6 +30,11 @@ pub fn is_quick_to_plan(query: &str) -> bool {
 /// Pretty-prints a query like Prometheus' formatter. Fails if the query is invalid or exceeds `limits`.
 pub fn format_query(query: &str, limits: &Limits) -> Result<String, QueryError> {
     parse(query, limits).map(|expr| format::pretty(&expr, 0))
+}
+
+/// Parses a query for display. Fails if the query is invalid or exceeds `limits`.
+pub fn parse_query(query: &str, limits: &Limits) -> Result<SyntaxTree, QueryError> {
+    parse(query, limits).map(|expr| SyntaxTree::of(&expr))
 }
 
 /// Parses a series selector as in `match[]`. Fails for any other expression, or if it exceeds `limits`.

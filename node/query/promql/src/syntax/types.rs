@@ -53,7 +53,7 @@ static SIGNATURES: [Signature; 20] = [
 /// The functions that a duration expression can call. Their names are case-insensitive.
 const DURATION_FUNCTIONS: [&str; 4] = ["step", "range", "min_of", "max_of"];
 
-fn signature(function: &str) -> Option<(&'static str, &'static Signature)> {
+pub(super) fn signature(function: &str) -> Option<(&'static str, &'static Signature)> {
     SIGNATURES.iter().find_map(|entry| Some((entry.0.split(' ').find(|name| *name == function)?, entry)))
 }
 
