@@ -62,8 +62,8 @@ impl TraceFilter {
         start..start + self.block_bytes()
     }
 
-    /// Verifies a block, and returns whether it may contain one of `hashes`, which must all belong to it.
-    pub fn may_contain_any(self, block: &[u8], hashes: &[u64]) -> Result<bool, FormatError> {
+    /// Verifies a block, and yields those of `hashes` that it may contain. They must all belong to it.
+    pub fn possible(self, block: &[u8], hashes: &[u64]) -> Result<impl Iterator<Item = u64>, FormatError> {
         let is_intact = |(bits, checksum): &(&[u8], &[u8; CHECKSUM_BYTES])| {
             crate::format::checksum_matches(xxh3_64(bits), u64::from_le_bytes(**checksum))
         };
@@ -71,7 +71,7 @@ impl TraceFilter {
             .split_last_chunk()
             .filter(is_intact)
             .ok_or(FormatError::Checksum { what: "trace filter" })?;
-        Ok(hashes.iter().any(|hash| self.shape().may_contain(bits, *hash)))
+        Ok(hashes.iter().copied().filter(move |hash| self.shape().may_contain(bits, *hash)))
     }
 
     fn block_bytes(self) -> u64 {
@@ -93,7 +93,7 @@ mod tests {
 
     fn test(filter: TraceFilter, stored: &[u8], key: u32) -> Result<bool, FormatError> {
         let Range { start, end } = filter.block_of(hash(key));
-        filter.may_contain_any(&stored[start as usize..end as usize], &[hash(key)])
+        Ok(filter.possible(&stored[start as usize..end as usize], &[hash(key)])?.count() == 1)
     }
 
     #[test]

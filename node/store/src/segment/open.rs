@@ -386,22 +386,27 @@ impl OpenSegment {
         Ok(filter)
     }
 
-    /// Returns false if the trace filter proves that the segment has none of the traces with these sorted
-    /// [hashes](oteld_columnar::index::trace_id_hash). Blocks on local I/O.
-    pub(crate) fn may_have_traces(&self, hashes: &[u64]) -> Result<bool, SegmentError> {
-        let Some((offset, filter)) = self.meta.summary.trace_filter else { return Ok(true) };
+    /// Returns the first `limit` of these sorted [hashes](oteld_columnar::index::trace_id_hash) that the trace filter does not
+    /// rule out. Blocks on local I/O.
+    pub(crate) fn possible_traces(&self, hashes: &[u64], limit: usize) -> Result<Vec<u64>, SegmentError> {
+        let Some((offset, filter)) = self.meta.summary.trace_filter else {
+            return Ok(hashes.iter().copied().take(limit).collect());
+        };
         let test = || {
             let file = self.location.open().map_err(SegmentError::io("open", self.path()))?;
+            let mut possible = Vec::new();
             for hashes in hashes.chunk_by(|a, b| filter.block_of(*a) == filter.block_of(*b)) {
                 let Range { start, end } = filter.block_of(hashes[0]);
                 let mut block = vec![0; (end - start) as usize];
                 file.read_exact_at(offset + start, &mut block)
                     .map_err(SegmentError::io("read", self.path()))?;
-                if filter.may_contain_any(&block, hashes).map_err(SegmentError::corrupt(self.path()))? {
-                    return Ok(true);
+                let found = filter.possible(&block, hashes).map_err(SegmentError::corrupt(self.path()))?;
+                possible.extend(found.take(limit - possible.len()));
+                if possible.len() == limit {
+                    break;
                 }
             }
-            Ok(false)
+            Ok(possible)
         };
         self.check_loss(test())
     }

@@ -328,7 +328,7 @@ fn any_flipped_byte_is_detected() {
 /// The filter must have one block.
 fn has_corrupt_trace_filter(segment: &Segment) -> bool {
     segment.trace_filter().is_some_and(|(offset, filter)| {
-        filter.may_contain_any(&segment.read_file(offset, filter.bytes()).unwrap(), &[]).is_err()
+        filter.possible(&segment.read_file(offset, filter.bytes()).unwrap(), &[]).is_err()
     })
 }
 

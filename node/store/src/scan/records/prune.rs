@@ -19,6 +19,8 @@ use crate::segment::{PageInfo, SegmentError, SegmentFile};
 /// positive.
 const PAGE_TRACE_IDS_MAX: usize = 512;
 const SEGMENT_TRACE_IDS_MAX: usize = 4096;
+/// If the filter of a segment passes at most this many of a larger set of trace ids, they are looked up in its pages.
+const NARROWED_TRACE_IDS_MAX: usize = 64;
 
 /// A predicate, prepared for the segments of a scan.
 pub(super) struct Pruning<'a> {
@@ -53,7 +55,12 @@ impl<'a> Pruning<'a> {
 
     /// Returns false if the whole segment can be pruned without loading its directory.
     pub(super) fn may_match(&self, segment: &OpenSegment) -> Result<bool, SegmentError> {
-        self.traces.as_ref().map_or(Ok(true), |hashes| segment.may_have_traces(hashes))
+        self.traces.as_ref().map_or(Ok(true), |hashes| Ok(!segment.possible_traces(hashes, 1)?.is_empty()))
+    }
+
+    fn pruner<'s>(&'s self, segment: &'s OpenSegment, directory: &'s SegmentFile) -> Pruner<'s> {
+        let index = IndexReader::new(segment, directory);
+        Pruner { segment, directory, index, traces: self.traces.as_deref(), planned: None }
     }
 
     /// Prunes `pages`, which are ascending indices into the segment's pages.
@@ -63,8 +70,7 @@ impl<'a> Pruning<'a> {
         directory: &SegmentFile,
         pages: Vec<usize>,
     ) -> Result<Candidates, SegmentError> {
-        let mut pruner =
-            Pruner { segment, directory, index: IndexReader::new(segment, directory), planned: None };
+        let mut pruner = self.pruner(segment, directory);
         let pages = pruner.filter(self.predicate, pages)?;
         let mut memory_bytes = 0;
         let pages = match self.bodies.as_ref().filter(|_| !pages.is_empty()) {
@@ -81,8 +87,7 @@ impl<'a> Pruning<'a> {
 
     /// Starts fetching the parts of a tiered segment that [`Pruning::prune`] will read first.
     pub(super) fn prefetch(&self, segment: &OpenSegment, directory: &SegmentFile, pages: Vec<usize>) {
-        let index = IndexReader::new(segment, directory);
-        let mut pruner = Pruner { segment, directory, index, planned: Some(PlannedReads::default()) };
+        let mut pruner = Pruner { planned: Some(PlannedReads::default()), ..self.pruner(segment, directory) };
         let is_pruned = pruner.filter(self.predicate, pages).is_ok_and(|pages| pages.is_empty());
         let Some(PlannedReads { mut keys, needs_streams }) = pruner.planned.filter(|_| !is_pruned) else {
             return;
@@ -108,8 +113,7 @@ impl<'a> Pruning<'a> {
         pages: Vec<usize>,
     ) -> Result<(), SegmentError> {
         let Some(query) = &self.bodies else { return Ok(()) };
-        let mut pruner =
-            Pruner { segment, directory, index: IndexReader::new(segment, directory), planned: None };
+        let mut pruner = self.pruner(segment, directory);
         let pages = pruner.filter(self.predicate, pages)?;
         segment.prefetch(&TextSearch::new(&mut pruner.index, directory).plan(query, &pages)?);
         Ok(())
@@ -126,6 +130,8 @@ struct Pruner<'a> {
     segment: &'a OpenSegment,
     directory: &'a SegmentFile,
     index: IndexReader<'a>,
+    /// Same as [`Pruning::traces`].
+    traces: Option<&'a [u64]>,
     /// If set, reads are only recorded here, and every lookup counts as a match.
     planned: Option<PlannedReads>,
 }
@@ -238,6 +244,16 @@ impl Pruner<'_> {
         Ok(pages)
     }
 
+    /// Returns the few of many trace ids that the segment may have; `None` if all must be considered. Without this, one false
+    /// positive of the trace filter would have all pages read.
+    fn narrow(&self, ids: &BTreeSet<[u8; 16]>) -> Result<Option<BTreeSet<[u8; 16]>>, SegmentError> {
+        let is_many = |hashes: &&[u64]| hashes.len() > PAGE_TRACE_IDS_MAX;
+        let Some(hashes) = self.traces.filter(is_many) else { return Ok(None) };
+        let possible = self.segment.possible_traces(hashes, NARROWED_TRACE_IDS_MAX + 1)?;
+        let narrowed = ids.iter().filter(|id| possible.binary_search(&trace_id_hash(id)).is_ok());
+        Ok((possible.len() <= NARROWED_TRACE_IDS_MAX).then(|| narrowed.copied().collect()))
+    }
+
     fn by_trace_ids(
         &mut self,
         ids: &BTreeSet<[u8; 16]>,
@@ -249,6 +265,8 @@ impl Pruner<'_> {
             Signal::Traces => directory.pages()[page].ids.clone(),
             _ => 0..=u128::MAX,
         };
+        let narrowed = self.narrow(ids)?;
+        let ids = narrowed.as_ref().unwrap_or(ids);
         if ids.len() > PAGE_TRACE_IDS_MAX {
             return try_retain(pages, |page| {
                 Ok(ids
