@@ -5,6 +5,7 @@ use std::fmt;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
+use super::Times;
 use crate::index::text::BodyFilter;
 use crate::model::Stream;
 
@@ -29,6 +30,8 @@ pub enum Predicate<'a> {
     Level(RangeInclusive<u8>),
     /// The span's duration in nanoseconds is in the range.
     Duration(RangeInclusive<f64>),
+    /// The row is within these bounds. Unlike the time range of the scope, they do not limit the assembly of traces.
+    Time(Times),
     TraceIds(BTreeSet<[u8; 16]>),
     /// The trace id of the span, as a big-endian number, is in the range.
     TraceIdRange(RangeInclusive<u128>),
@@ -135,6 +138,7 @@ impl fmt::Display for Predicate<'_> {
                 write!(f, "severity or status in [{}, {}]", range.start(), range.end())
             }
             Predicate::Duration(range) => write!(f, "duration in [{}, {}] ns", range.start(), range.end()),
+            Predicate::Time(_) => f.write_str("time in range"),
             Predicate::TraceIds(_) => f.write_str("trace id in set"),
             Predicate::TraceIdRange(_) => f.write_str("trace id in range"),
             Predicate::Body(filter) => filter.fmt(f),

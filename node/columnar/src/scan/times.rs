@@ -35,15 +35,21 @@ impl Times {
         self.event.contains(&time_unix_nano)
     }
 
-    pub(crate) fn has_span(&self, span: &Span) -> bool {
+    /// Returns whether a span is within the bounds.
+    pub fn has_span(&self, span: &Span) -> bool {
         self.event.contains(&span.start_time_unix_nano) && span.last_time_unix_nano() >= self.end_min
     }
 
     /// Deselects the rows of `batch` that are out of bounds. `event` includes the event times of all its rows.
     pub fn filter(&self, batch: &mut ColumnBatch<'_>, event: RangeInclusive<u64>) -> Result<(), FormatError> {
-        if self.have_all(event) {
-            return Ok(());
+        if !self.have_all(event) {
+            batch.retain(&self.mask(batch)?);
         }
+        Ok(())
+    }
+
+    /// Returns whether each selected row of `batch` is within the bounds.
+    pub fn mask(&self, batch: &ColumnBatch<'_>) -> Result<Vec<bool>, FormatError> {
         let times = batch.times()?;
         let mut mask: Vec<bool> =
             times.iter().map(|time| (*time >= self.event.start) & (*time < self.event.end)).collect();
@@ -51,8 +57,7 @@ impl Times {
             let ends = times.iter().zip(batch.durations()?).map(|(start, nanos)| start.saturating_add(nanos));
             mask.iter_mut().zip(ends).for_each(|(is_kept, end)| *is_kept &= end >= self.end_min);
         }
-        batch.retain(&mask);
-        Ok(())
+        Ok(mask)
     }
 
     /// Returns whether a page or segment may overlap the scan's time bounds, given its event time range and

@@ -212,6 +212,15 @@ pub(super) fn trace_rows(batch: &ColumnBatch<'_>) -> Result<Vec<Range<usize>>, F
     Ok(batch.trace_ids()?.chunk_by(|a, b| a == b).map(rows).collect())
 }
 
+/// Keeps the traces that have a span at which `mask` is true. The spans of a trace must be adjacent.
+pub(super) fn retain_traces_with(batch: &mut ColumnBatch<'_>, mask: &[bool]) -> Result<(), FormatError> {
+    if mask.contains(&false) {
+        let traces = trace_rows(batch)?;
+        batch.retain(&per_row(&traces, traces.iter().map(|rows| mask[rows.clone()].contains(&true))));
+    }
+    Ok(())
+}
+
 /// Yields the start and end of each trace in Unix nanoseconds.
 pub(super) fn trace_times(
     batch: &ColumnBatch<'_>,

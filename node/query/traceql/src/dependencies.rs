@@ -5,14 +5,15 @@ use std::ops::Range;
 
 use foldhash::HashMap;
 use oteld_columnar::model::Signal;
-use oteld_columnar::scan::{Deduplication, Flow, Phase, Predicate, Projection, ScanRequest};
+use oteld_columnar::scan::{ColumnBatch, Deduplication, Flow, Phase, Projection, ScanRequest};
 use oteld_query_foundation::text::scalar_text;
 use oteld_query_foundation::vectorized::{self, Distinct, Groups};
 use oteld_query_foundation::{LeafContext, QueryError, QueryErrorKind};
 use serde::{Deserialize, Serialize};
 
-use super::columns::trace_rows;
+use super::columns::{retain_traces_with, trace_rows};
 use super::stream_fields::{StreamField, StreamFields};
+use super::trace_range::TraceRange;
 use super::tree::{TreeNode, acyclic_parents};
 
 /// Maximum number of (parent, child) service pairs in a reply.
@@ -22,7 +23,7 @@ pub const LINKS_MAX: usize = 10_000;
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct DependenciesRequest {
     /// Time range in Unix nanoseconds. A call is counted at its child span's start, so counts of adjacent
-    /// ranges can be added.
+    /// ranges can be added. The parent must be within two hours of the range.
     pub time_unix_nano: Range<u64>,
 }
 
@@ -38,17 +39,28 @@ pub fn leaf(
     context: &LeafContext<'_>,
     request: &DependenciesRequest,
 ) -> Result<DependenciesReply, QueryError> {
-    let scope = context.scope(&request.time_unix_nano);
+    let range = TraceRange::new(request.time_unix_nano.clone());
+    let scope = context.scope(&range.with_margin);
+    let predicate = range.predicate();
+    let starts_in_range = |batch: &ColumnBatch<'_>| {
+        Ok(Vec::from_iter(batch.times()?.iter().map(|start| range.queried.contains(start))))
+    };
     let scan = ScanRequest {
         projection: Projection { attributes: Some(&|_| false), events: false, ..Projection::ALL },
         deduplication: Deduplication::WholeTraces,
-        ..ScanRequest::new(Signal::Traces, &scope, &Predicate::True)
+        candidates: Some(&starts_in_range),
+        ..ScanRequest::new(Signal::Traces, &scope, &predicate)
     };
     let mut services = Groups::new(context.budget);
     let mut calls = HashMap::<(u32, u32), u64>::default();
     let streams = StreamFields::default();
-    vectorized::scan(context, &scan, &mut |batch| {
+    vectorized::scan(context, &scan, &mut |mut batch| {
         let _timer = context.budget.profile().time(Phase::Aggregate);
+        let in_range = starts_in_range(&batch)?;
+        retain_traces_with(&mut batch, &in_range)?;
+        if batch.is_empty() {
+            return Ok(Flow::Continue);
+        }
         let names = streams.read(&batch, StreamField::Service)?;
         let of_rows = services.assign(Distinct::new(batch.len(), [&names]), |row, key| {
             key.push(&scalar_text(names.get(row)))

@@ -29,6 +29,7 @@ mod slices;
 mod span_scan;
 mod summary;
 pub mod trace;
+mod trace_range;
 pub mod tree;
 mod whole_traces;
 

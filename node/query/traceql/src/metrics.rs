@@ -152,7 +152,7 @@ pub fn leaf(context: &LeafContext<'_>, request: &MetricsRequest) -> Result<Metri
     budget.profile().describe(|| format!("filter spans | aggregate by ({})", by.join(", ")));
     let projection = SpanProjection::of(&request.query, fields());
     let needs_whole = fields().any(Field::is_trace_level);
-    // Which spans of a trace are read depends on the time range, so slices could change the result.
+    // Each slice of whole traces would read its own margin, and could cut a trace at a long pause.
     let may_stop = request.is_divisible && !needs_whole && !filter.needs_whole();
     let mut memory_use = MemoryUse::Low;
     let inspected = span_scan::scan(context, time, &filter, projection, needs_whole, &mut |spans| {

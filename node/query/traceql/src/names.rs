@@ -355,15 +355,12 @@ impl Names<'_> {
         projection: SpanProjection,
         collect: impl Fn(&mut Self, Subject<'_>),
     ) -> Result<(), QueryError> {
-        TraceReader::new(self.context, self.scope.time_unix_nano.clone(), filter, projection).scan(
-            &mut |facts, _| {
-                filter
-                    .select(facts)
-                    .into_iter()
-                    .for_each(|index| collect(self, Subject::of_trace(facts, index)));
-                self.check_limits()
-            },
-        )
+        let mut reader =
+            TraceReader::new(self.context, self.scope.time_unix_nano.clone(), filter, projection);
+        reader.scan_selected(|facts, selected| {
+            selected.iter().for_each(|index| collect(self, Subject::of_trace(facts, *index)));
+            self.check_limits()
+        })
     }
 
     fn check_limits(&mut self) -> Result<Flow, QueryError> {

@@ -45,12 +45,10 @@ pub(super) fn scan(
     let mut inspected = ScanCounts::default();
     let profile = context.budget.profile();
     if needs_whole || filter.needs_whole() {
-        TraceReader::new(context, time, filter, projection).scan(&mut |facts, fragment| {
+        TraceReader::new(context, time, filter, projection).scan_selected(|facts, selected| {
             inspected.traces += 1;
             inspected.spans += facts.spans.len() as u64;
-            let mut selected = filter.select(facts);
-            selected.retain(|index| fragment.starts.contains(&facts.spans[*index].span.start_time_unix_nano));
-            match visit(Spans::Trace(facts, &selected)) {
+            match visit(Spans::Trace(facts, selected)) {
                 Ok(flow) => Ok(flow),
                 Err(BatchError::Scan(error)) => Err(error.into()),
                 Err(BatchError::Query(error)) => Err(error),

@@ -1,7 +1,6 @@
 //! Trace-level properties such as the root span and total duration.
 
 use std::cell::OnceCell;
-use std::ops::Range;
 
 use oteld_columnar::model::{SpanRow, service_name};
 
@@ -66,27 +65,4 @@ impl<'a> TraceFacts<'a> {
 
 fn end_of(spans: &[SpanRow]) -> u64 {
     spans.iter().map(|row| row.span.last_time_unix_nano()).max().unwrap_or(0)
-}
-
-/// Returns whether the spans scanned in `time` appear to form a complete trace: a root and every parent are
-/// present, and all spans lie entirely within the range.
-/// `extent` is their earliest start and latest end. Reorders `span_ids`.
-pub(super) fn appears_complete(
-    span_ids: &mut [[u8; 8]],
-    parent_ids: &[[u8; 8]],
-    extent: Range<u64>,
-    time: &Range<u64>,
-) -> bool {
-    if *time == (0..u64::MAX) {
-        return true;
-    }
-    let number = |id: &[u8; 8]| u64::from_le_bytes(*id);
-    span_ids.sort_unstable_by_key(number);
-    extent.start >= time.start
-        && extent.end < time.end
-        && parent_ids.contains(&[0; 8])
-        && parent_ids
-            .iter()
-            .map(number)
-            .all(|parent| parent == 0 || span_ids.binary_search_by_key(&parent, number).is_ok())
 }

@@ -6,17 +6,18 @@ use std::ops::{ControlFlow, Range, RangeInclusive};
 use foldhash::HashSet;
 use oteld_columnar::model::{Signal, SpanRow};
 use oteld_columnar::scan::{
-    ColumnBatch, Counter, Deduplication, Flow, FormatError, Order, Phase, ScanRequest,
+    ColumnBatch, Counter, Deduplication, Flow, FormatError, Order, Phase, Predicate, RowTest, ScanRequest,
 };
 use oteld_env::cancellation_point;
 use oteld_query_foundation::vectorized::combine;
 use oteld_query_foundation::{LeafContext, QueryError};
 
 use super::candidates;
-use super::columns::{per_row, trace_rows, trace_times};
+use super::columns::{per_row, retain_traces_with, trace_rows, trace_times};
 use super::filter::Filter;
 use super::projection::SpanProjection;
-use super::trace::{TraceFacts, appears_complete};
+use super::trace::TraceFacts;
+use super::trace_range::{ALL_TIME, TraceRange};
 
 /// Number of incomplete traces that are fetched together. Larger batches delay early termination.
 const REFETCH_BATCH: usize = 512;
@@ -30,19 +31,19 @@ const EVALUATION_BYTES: usize = 192;
 #[derive(Clone)]
 pub(super) struct Fragment {
     /// The start times of the spans, in Unix nanoseconds.
-    pub(super) starts: RangeInclusive<u64>,
-    /// The start of the latest candidate span.
+    starts: RangeInclusive<u64>,
+    /// The start of the latest candidate span in the query's range.
     pub(super) latest: u64,
 }
 
 /// Receives a trace. A cutoff refers to [`Fragment::latest`].
 pub(super) type TraceVisitor<'a> = &'a mut dyn FnMut(&TraceFacts<'_>, &Fragment) -> Result<Flow, QueryError>;
 
-/// Reads the traces with a candidate span in a time range. A trace that appears to extend beyond the range is
-/// fetched again without time bounds.
+/// Reads the traces with a candidate span in a time range. Their other spans come from the margin of the
+/// [`TraceRange`], and a trace that may continue beyond it is fetched again without time bounds.
 pub(super) struct TraceReader<'a> {
     context: &'a LeafContext<'a>,
-    time: Range<u64>,
+    range: TraceRange,
     filter: &'a Filter,
     projection: SpanProjection,
     /// Traces of other durations are skipped.
@@ -62,7 +63,7 @@ impl<'a> TraceReader<'a> {
     ) -> Self {
         TraceReader {
             context,
-            time,
+            range: TraceRange::new(time),
             filter,
             projection,
             duration_nanos: 0..=u64::MAX,
@@ -75,14 +76,17 @@ impl<'a> TraceReader<'a> {
     pub(super) fn scan(&mut self, visit: TraceVisitor<'_>) -> Result<(), QueryError> {
         let context = self.context;
         let profile = self.context.budget.profile();
-        let scope = &context.scope(&self.time);
-        let joined = match candidates::by_selective_filters(context, scope, self.filter)? {
-            Some(ids) if ids.len() <= FETCHED_TRACES_MAX => return self.fetch(&ids, visit),
-            ids => ids.map(HashSet::from_iter),
-        };
+        let range = self.range.clone();
+        let joined =
+            match candidates::by_selective_filters(context, &context.scope(&range.queried), self.filter)? {
+                Some(ids) if ids.len() <= FETCHED_TRACES_MAX => return self.fetch(&ids, visit),
+                ids => ids.map(HashSet::from_iter),
+            };
         let filter = self.filter;
-        let predicate = &self.filter.root.predicate();
-        let candidates = |batch: &ColumnBatch<'_>| filter.candidates(batch, profile);
+        let scope = &context.scope(&range.with_margin);
+        let predicate = &Predicate::all([range.predicate(), filter.root.predicate()]);
+        let candidates =
+            |batch: &ColumnBatch<'_>| range.select(batch, &|spans| filter.candidates(spans, profile));
         let request = ScanRequest {
             candidates: Some(&candidates),
             traces: joined.as_ref(),
@@ -92,7 +96,7 @@ impl<'a> TraceReader<'a> {
         };
         profile.describe(|| "filter traces | evaluate the query trace by trace".to_owned());
         self.projection.clone().scan(context, request, &mut |mut batch| {
-            self.prefilter(&mut batch)?;
+            self.prefilter(&mut batch, &candidates)?;
             let _timer = profile.time(Phase::Materialize);
             profile.add(Counter::RowsMaterialized, batch.len() as u64);
             let spans = self.projection.read(&batch)?;
@@ -104,13 +108,31 @@ impl<'a> TraceReader<'a> {
         self.refetch(visit)
     }
 
+    /// Same as [`Self::scan`], but passes the sorted indexes of the spans in the time range that the query selects. Each span
+    /// is selected in one visit only.
+    pub(super) fn scan_selected(
+        &mut self,
+        mut visit: impl FnMut(&TraceFacts<'_>, &[usize]) -> Result<Flow, QueryError>,
+    ) -> Result<(), QueryError> {
+        let filter = self.filter;
+        let range = self.range.clone();
+        self.scan(&mut |facts, fragment| {
+            let mut selected = filter.select(facts);
+            selected.retain(|index| {
+                let row = &facts.spans[*index];
+                range.has(row) && fragment.starts.contains(&row.span.start_time_unix_nano)
+            });
+            visit(facts, &selected)
+        })
+    }
+
     /// Visits those of the traces `ids` that may match.
     pub(super) fn fetch(
         &mut self,
         ids: &BTreeSet<[u8; 16]>,
         visit: TraceVisitor<'_>,
     ) -> Result<(), QueryError> {
-        let time = self.time.clone();
+        let time = self.range.with_margin.clone();
         let projection = self.projection.clone();
         by_id(self.context, &time, ids, &projection, &mut |spans| self.accept(&spans, visit))?;
         self.refetch(visit)
@@ -125,20 +147,19 @@ impl<'a> TraceReader<'a> {
     }
 
     /// Deselects the traces that cannot match.
-    fn prefilter(&self, batch: &mut ColumnBatch<'_>) -> Result<(), FormatError> {
+    fn prefilter(&self, batch: &mut ColumnBatch<'_>, candidates: RowTest<'_>) -> Result<(), FormatError> {
         let profile = self.context.budget.profile();
         let _timer = profile.time(Phase::Filter);
 
         // One candidate span keeps its whole trace, because the query may depend on the other spans.
-        let mut candidates = self.filter.candidates(batch, profile)?;
+        let mut candidates = candidates(batch)?;
         if self.flow != Flow::Continue {
             candidates
                 .iter_mut()
                 .zip(batch.times()?)
                 .for_each(|(is_candidate, time)| *is_candidate &= self.is_wanted(*time));
         }
-        let traces = trace_rows(batch)?;
-        batch.retain(&per_row(&traces, traces.iter().map(|rows| candidates[rows.clone()].contains(&true))));
+        retain_traces_with(batch, &candidates)?;
 
         let traces = trace_rows(batch)?;
         let extents: Vec<Range<u64>> = trace_times(batch, &traces)?.collect();
@@ -146,18 +167,17 @@ impl<'a> TraceReader<'a> {
             extents.iter().map(|time| self.duration_nanos.contains(&(time.end - time.start))).collect();
         combine(&mut keep, &self.filter.may_match(batch, &traces)?, |a, b| a & b);
 
-        // Trace-level conditions can reject only a complete trace. Spans outside the scanned range could
+        // Trace-level conditions can reject only a complete trace. Spans beyond the margin could
         // still make an incomplete one match.
         if keep.contains(&false) {
             let mut span_ids = batch.span_ids()?;
             let parent_ids = batch.parent_ids()?;
             for ((keep, rows), extent) in keep.iter_mut().zip(&traces).zip(extents) {
                 *keep = *keep
-                    || !appears_complete(
+                    || self.range.may_continue(
+                        &extent,
                         &mut span_ids[rows.clone()],
                         &parent_ids[rows.clone()],
-                        extent,
-                        &self.time,
                     );
             }
             batch.retain(&per_row(&traces, keep));
@@ -165,10 +185,10 @@ impl<'a> TraceReader<'a> {
         Ok(())
     }
 
-    /// Handles the spans of one trace within the time range.
+    /// Handles the spans of one trace within the time range and its margin.
     fn accept(&mut self, spans: &[SpanRow], visit: TraceVisitor<'_>) -> Result<(), QueryError> {
-        let latest =
-            spans.iter().rfind(|row| self.filter.is_candidate(row)).map(|row| row.span.start_time_unix_nano);
+        let is_candidate = |row: &&SpanRow| self.range.has(row) && self.filter.is_candidate(row);
+        let latest = spans.iter().rfind(is_candidate).map(|row| row.span.start_time_unix_nano);
         let Some(latest) = latest.filter(|latest| self.is_wanted(*latest)) else { return Ok(()) };
         let (mut span_ids, parent_ids): (Vec<_>, Vec<_>) =
             spans.iter().map(|row| (row.span.span_id, row.span.parent_span_id)).unzip();
@@ -177,12 +197,8 @@ impl<'a> TraceReader<'a> {
             starts: facts.start_unix_nano..=spans[spans.len() - 1].span.start_time_unix_nano,
             latest,
         };
-        if appears_complete(
-            &mut span_ids,
-            &parent_ids,
-            facts.start_unix_nano..facts.end_unix_nano,
-            &self.time,
-        ) {
+        if !self.range.may_continue(&(facts.start_unix_nano..facts.end_unix_nano), &mut span_ids, &parent_ids)
+        {
             return self.deliver(&facts, &fragment, visit);
         }
         self.incomplete.entry(spans[0].span.trace_id).or_default().push(fragment);
@@ -193,7 +209,7 @@ impl<'a> TraceReader<'a> {
         let mut traces = std::mem::take(&mut self.incomplete);
         let projection = self.projection.clone();
         traces.retain(|_, fragments| fragments.iter().any(|fragment| self.is_wanted(fragment.latest)));
-        by_id(self.context, &(0..u64::MAX), &traces.keys().copied().collect(), &projection, &mut |spans| {
+        by_id(self.context, &ALL_TIME, &traces.keys().copied().collect(), &projection, &mut |spans| {
             let facts = TraceFacts::of(&spans);
             traces[&spans[0].span.trace_id]
                 .iter()

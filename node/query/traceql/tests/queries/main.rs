@@ -1,4 +1,5 @@
 //! Integration tests of TraceQL, in one binary to save build time.
 
+mod async_traces;
 mod differential;
 mod reference;

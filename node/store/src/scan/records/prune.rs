@@ -169,6 +169,9 @@ impl Pruner<'_> {
             Predicate::Duration(range) => {
                 try_retain(pages, |page| Ok(infos[page].summary.durations.may_overlap(range)))
             }
+            Predicate::Time(times) => try_retain(pages, |page| {
+                Ok(times.may_have(infos[page].time_unix_nano.clone(), infos[page].last_end_unix_nano))
+            }),
             Predicate::TraceIds(ids) => self.by_trace_ids(ids, pages),
             Predicate::TraceIdRange(range) => try_retain(pages, |page| {
                 let ids = &infos[page].ids;
