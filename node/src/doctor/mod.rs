@@ -74,12 +74,15 @@ fn faults(examination: &Examination) -> impl Iterator<Item = Finding> {
                 | Fault::DroppedSpanEvents
                 | Fault::DroppedSpanLinks
                 | Fault::DroppedLogAttributes => Problem::DroppedAttributes,
+                Fault::CollidingMetricNames => Problem::CollidingMetricNames,
+                Fault::IdsInMetricAttributes => Problem::IdsInMetricAttributes,
+                Fault::CoarseBuckets => Problem::CoarseBuckets,
             },
             sdk: Some(sdk.clone()).filter(|sdk| !sdk.is_empty()),
-            count: *count,
-            last_seen: timestamp(*time),
-            example: example.clone(),
-            remedy: remedies::of_fault(fault, sdk).to_owned(),
+            count,
+            last_seen: timestamp(time),
+            example,
+            remedy: remedies::of_fault(fault, &sdk).to_owned(),
         }
     })
 }

@@ -5,12 +5,16 @@ use oteld_query::analysis::doctor::Fault;
 /// Returns the remedy for a fault in the telemetry of `sdk`.
 pub(super) fn of_fault(fault: Fault, sdk: &str) -> &'static str {
     match (fault, sdk) {
-        (Fault::CollidingWriters, "collector" | "") => {
+        (Fault::CollidingWriters, "collector" | "flink" | "") => {
             "Give each process its own `service.instance.id`, or each host its `host.name`. In the Collector, use the \
              `resource` processor, or the `system` detector of the resource detection processor."
         }
         (Fault::CollidingWriters, "webjs") => {
             "Add `'service.instance.id': crypto.randomUUID()` to the resource of the `MeterProvider`."
+        }
+        (Fault::CollidingWriters, "envoy") => {
+            "Add `envoy.tracers.opentelemetry.resource_detectors.environment` to `resource_detectors` of the stats sink. \
+             Then set `OTEL_RESOURCE_ATTRIBUTES=service.instance.id=ID` with another ID for each process."
         }
         (Fault::CollidingWriters, _) => {
             "Set `OTEL_RESOURCE_ATTRIBUTES=service.instance.id=ID` with another ID for each process, such as the name of \
@@ -28,6 +32,14 @@ pub(super) fn of_fault(fault: Fault, sdk: &str) -> &'static str {
         (Fault::MissingServiceName, "nodejs") => {
             "Set `OTEL_SERVICE_NAME` if you use `NodeSDK`. Otherwise, pass \
              `resource: resourceFromAttributes({'service.name': NAME})` to each provider."
+        }
+        (Fault::MissingServiceName, "envoy") => {
+            "Set `service_name` in the tracer, and add `service.name` to `resource_attributes` of the access log. For \
+             metrics, add `envoy.tracers.opentelemetry.resource_detectors.environment` to `resource_detectors` of the \
+             stats sink, and set `OTEL_RESOURCE_ATTRIBUTES=service.name=NAME`."
+        }
+        (Fault::MissingServiceName, "flink") => {
+            "Set the option `service.name` of each reporter, such as `metrics.reporter.otel.service.name`."
         }
         (Fault::MissingServiceName, "java") => "Set `OTEL_SERVICE_NAME`, or `-Dotel.service.name`.",
         (Fault::MissingServiceName, _) => "Set `OTEL_SERVICE_NAME`.",
@@ -71,6 +83,31 @@ pub(super) fn of_fault(fault: Fault, sdk: &str) -> &'static str {
         (Fault::DroppedLogAttributes, _) => {
             "Raise `OTEL_LOGRECORD_ATTRIBUTE_COUNT_LIMIT`, which is 128 by default."
         }
+
+        (Fault::CollidingMetricNames, "envoy") => {
+            "Exclude one of the metrics with `stats_config.stats_matcher`, or rename it with the Collector's `transform` \
+             processor. Until then, select one by a label that the other lacks."
+        }
+        (Fault::CollidingMetricNames, _) => {
+            "Rename or drop one of the metrics, in a view of the SDK or with the Collector's `transform` processor."
+        }
+
+        (Fault::IdsInMetricAttributes, "micrometer") => "Drop the tag with `MeterFilter.ignoreTags`.",
+        (Fault::IdsInMetricAttributes, "python") => {
+            "Record ids on spans or log records instead. If a library adds them, pass the `MeterProvider` a `View` whose \
+             `attribute_keys` omit the attribute."
+        }
+        (Fault::IdsInMetricAttributes, _) => {
+            "Record ids on spans or log records instead. If a library adds them, drop the attribute in a view of the SDK, \
+             or with `aggregate_on_attributes` of the Collector's `transform` processor."
+        }
+
+        (Fault::CoarseBuckets, "go" | "java" | "python") => {
+            "Give the histogram bounds for seconds in a view, such as 0.005 to 10. Or set \
+             `OTEL_EXPORTER_OTLP_METRICS_DEFAULT_HISTOGRAM_AGGREGATION=base2_exponential_bucket_histogram`, which \
+             replaces the `_bucket` series of all histograms by native histograms."
+        }
+        (Fault::CoarseBuckets, _) => "Give the histogram bounds for seconds in a view, such as 0.005 to 10.",
     }
 }
 
@@ -150,6 +187,20 @@ pub(super) fn of_rejection(reason: &str, signal: &str, last_hop: LastHop) -> Opt
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn remedy_names_the_settings_that_a_program_reads() {
+        for (fault, sdk, part) in [
+            (Fault::MissingServiceName, "envoy", "`resource_attributes`"),
+            (Fault::MissingServiceName, "envoy", "`resource_detectors`"),
+            (Fault::CollidingWriters, "envoy", "`resource_detectors`"),
+            (Fault::MissingServiceName, "flink", "reporter.otel.service.name"),
+            (Fault::CollidingWriters, "flink", "Collector"),
+        ] {
+            let remedy = of_fault(fault, sdk);
+            assert!(remedy.contains(part) && !remedy.contains("OTEL_SERVICE_NAME"), "{sdk}: {remedy}");
+        }
+    }
 
     #[test]
     fn remedy_has_only_the_settings_of_the_last_hop() {

@@ -210,6 +210,8 @@ async fn demo_blames_payment_and_backfills_only_once() {
         let process = until_ready(Process::start(&arguments, &dir.path().join(log))).await;
         let anomalies = front.ask("/api/v1/anomalies", &[]).await.unwrap();
         assert_eq!(anomalies["services"][0]["service"], "payment", "{anomalies}");
+        let report = front.ask("/api/v1/doctor", &[]).await.unwrap();
+        assert!(report["findings"].as_array().unwrap().is_empty(), "{report}");
         counts.push(front.lines("frontend", history.clone()).await.unwrap().len());
         terminate(process).await;
     }

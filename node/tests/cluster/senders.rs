@@ -135,6 +135,28 @@ async fn doctor_names_each_faulty_service_through_any_front() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn doctor_judges_the_metrics_of_all_shards_together() {
+    let cluster = Cluster::start().await;
+    let time = now() - 60 * SECOND;
+    let counter = |name: &str, sessions: u32| {
+        let point = |id: u32| {
+            let attributes = attributes(&[("session.id", &id.to_string())]);
+            json!({ "timeUnixNano": time, "asInt": 1, "attributes": attributes })
+        };
+        let points = Vec::from_iter((0..sessions).map(point));
+        json!({ "name": name, "sum": { "aggregationTemporality": 2, "isMonotonic": true, "dataPoints": points } })
+    };
+    let tasks = json!({ "timeUnixNano": time, "count": 12, "explicitBounds": [0, 5, 10, 25], "bucketCounts": [0, 12, 0, 0, 0] });
+    let runtime = json!({ "name": "runtime", "unit": "s", "histogram": { "aggregationTemporality": 1, "dataPoints": [tasks] } });
+    let metrics = json!([counter("turns", 20), counter("turns_total", 1), runtime]);
+    send(cluster.front(1), "metrics", &[("service.name", "agent")], metrics).await;
+
+    let report = cluster.front(2).ask("/api/v1/doctor", &[]).await.unwrap();
+    let expected = json!(["colliding_metric_names", "ids_in_metric_attributes", "coarse_buckets"]);
+    assert_eq!(column(&report["findings"], "/problem"), expected, "{report}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn records_with_a_uid_are_stored_once_in_any_batch() {
     let cluster = Cluster::start().await;
     let time = now();

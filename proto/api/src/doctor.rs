@@ -43,6 +43,11 @@ pub enum Problem {
     IdsInSpanNames,
     /// The SDK dropped attributes or span events at one of its limits.
     DroppedAttributes,
+    /// Two metrics have one name in PromQL.
+    CollidingMetricNames,
+    IdsInMetricAttributes,
+    /// A histogram of seconds has the default buckets for milliseconds.
+    CoarseBuckets,
 }
 
 /// One problem of one service.
@@ -51,7 +56,7 @@ pub struct Finding {
     /// Empty for metrics without `service.name`, and for a request that was rejected before it was decoded.
     pub service: String,
     pub problem: Problem,
-    /// The SDK's language, `micrometer`, `collector` or `loki`; null if it is unknown.
+    /// The SDK's language, `micrometer`, `envoy`, `flink`, `collector` or `loki`; null if it is unknown.
     pub sdk: Option<String>,
     /// For rejected data, the requests since the fronts first rejected one. Otherwise, the affected spans, log records and
     /// series among those examined, which is a lower bound.

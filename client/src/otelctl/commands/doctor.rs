@@ -80,5 +80,8 @@ fn title(problem: Problem) -> &'static str {
         Problem::ClockSkew => "clock skew",
         Problem::IdsInSpanNames => "ids in span names",
         Problem::DroppedAttributes => "dropped attributes",
+        Problem::CollidingMetricNames => "colliding metric names",
+        Problem::IdsInMetricAttributes => "ids in metric attributes",
+        Problem::CoarseBuckets => "coarse buckets",
     }
 }

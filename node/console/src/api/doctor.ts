@@ -11,7 +11,10 @@ export interface Finding {
     | "missing_service_name"
     | "clock_skew"
     | "ids_in_span_names"
-    | "dropped_attributes";
+    | "dropped_attributes"
+    | "colliding_metric_names"
+    | "ids_in_metric_attributes"
+    | "coarse_buckets";
   sdk: string | null;
   /** Rejected requests, or else a lower bound of the affected spans, log records and series. */
   count: number;

@@ -283,13 +283,13 @@ impl LeafReply {
             | Self::LinkedCalls(aggregates)
             | Self::Stored(series::StoredTotals(aggregates)) => 2 * aggregates.memory_bytes(),
             Self::StoredNames(names) => 2 * names.memory_bytes(),
+            Self::Doctor(examination) => 6 * wire_bytes + examination.overhead_bytes(),
             Self::Activity(activity) => activity.memory_bytes(),
             Self::Rollups(_) | Self::Retained(_) | Self::TraceIds(_) => 3 * wire_bytes,
             Self::Coverage(_)
             | Self::Errors(_)
             | Self::Similar(_)
             | Self::Operations(_)
-            | Self::Doctor(_)
             | Self::Fingerprints(_)
             | Self::Checkpoints(_)
             | Self::Counts(_)

@@ -1,6 +1,7 @@
 //! Memory of the analyses, on data in which every message and span name is distinct.
 
 use std::ops::Range;
+use std::sync::Arc;
 
 use oteld_columnar::model::{Rows, Shard, Signal, SpanLink, Window};
 use oteld_columnar::scan::ScanBudget;
@@ -88,6 +89,24 @@ async fn profiles_statistics_and_similar_traces_are_charged() {
         let request =
             SimilarRequest { trace_id: [0; 16], vector, time_unix_nano: TIME, threshold: -1.0, limit: 5000 };
         run(&mut harness, request, |traces, _| Ok(traces));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn examinations_of_many_metrics_are_charged() {
+    for services in [1, 1500] {
+        let Rows::Metrics(mut rows) = gauges("m", (3000, 1)) else { unreachable!() };
+        for (index, row) in rows.iter_mut().enumerate() {
+            let series = Arc::make_mut(&mut row.series);
+            let service = format!("service-{}", index % services);
+            Arc::make_mut(&mut series.resource).attributes =
+                [("service.name", &*service)].into_iter().collect();
+            Arc::make_mut(&mut series.metric).name = format!("metric.{index}").into();
+            series.attributes = [("user.id", &*index.to_string())].into_iter().collect();
+        }
+        let mut harness = Harness::new([Rows::Metrics(rows)]).await;
+        let request = DoctorRequest { time_unix_nano: TIME, now_unix_nano: TIME.end };
+        run(&mut harness, request, |found, _| Ok(found));
     }
 }
 

@@ -32,6 +32,21 @@ export const PROBLEMS: Record<Finding["problem"], { title: string; effect: strin
     effect: "Queries do not find what the SDK dropped.",
     signals: ["traces", "logs"],
   },
+  colliding_metric_names: {
+    title: "Colliding metric names",
+    effect: "A query adds up both metrics.",
+    signals: ["metrics"],
+  },
+  ids_in_metric_attributes: {
+    title: "Ids in metric attributes",
+    effect: "Each id becomes a series, which costs memory and slows queries.",
+    signals: ["metrics"],
+  },
+  coarse_buckets: {
+    title: "Coarse buckets",
+    effect: "Quantiles are wrong: the median of short durations is always about 2.5 s.",
+    signals: ["metrics"],
+  },
 };
 
 /** The server examines only a sample, except for rejections. */

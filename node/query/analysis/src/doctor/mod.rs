@@ -3,6 +3,11 @@
 //! A scan examines only the newest rows of each service. A busy service therefore neither slows it down nor hides a quiet
 //! one.
 
+mod attribute_ids;
+mod instruments;
+#[cfg(test)]
+mod tests;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
@@ -19,6 +24,7 @@ use oteld_query_foundation::{LeafContext, QueryError, vectorized};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use self::instruments::Instruments;
 use super::trace::{BARE_SPANS, KIND_CLIENT, KIND_SERVER};
 
 /// A scan skips a service once it has examined this many of its spans or log records.
@@ -34,12 +40,18 @@ const SERIES_BYTES: usize = 48;
 /// Examples and SDK names are truncated to this length in bytes.
 const TEXT_BYTES_MAX: usize = 200;
 
-/// A service with this many different ids in its span names is reported. Fewer may be versions or status codes.
+/// A service with this many different ids in its span names, or in one attribute of its metrics, is reported. Fewer may be
+/// versions or status codes.
 const IDS_MIN: usize = 20;
 /// A timestamp is in the future if it is this far ahead of the front's clock.
 const FUTURE_NANOS: u64 = 5_000_000_000;
 /// Two clocks differ if a server span starts this far outside its client span.
 const SKEW_NANOS: u64 = 500_000_000;
+
+/// The resource attributes of Envoy's access log, which names no SDK.
+const ENVOY_ACCESS_LOG_KEYS: [&str; 4] = ["log_name", "zone_name", "cluster_name", "node_name"];
+/// The scopes of Flink's reporters, which use the Java SDK but ignore its environment variables.
+const FLINK_SCOPE_PREFIXES: [&str; 2] = ["org.apache.flink.", "io.confluent.flink."];
 
 /// A request to examine the telemetry of a time range.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -61,6 +73,12 @@ pub enum Fault {
     DroppedSpanEvents,
     DroppedSpanLinks,
     DroppedLogAttributes,
+    /// Two metrics have one name in PromQL. The front derives this fault and the following ones, so that a front of version
+    /// 0.1.0 never has to decode them.
+    CollidingMetricNames,
+    IdsInMetricAttributes,
+    /// A histogram of seconds has the default buckets for milliseconds.
+    CoarseBuckets,
 }
 
 /// The evidence of one fault of one service.
@@ -70,8 +88,19 @@ pub struct Symptom {
     pub count: u64,
     /// The time of the latest of them, its description, and the SDK that sent it.
     pub latest: (u64, String, String),
-    /// The lowest hashes of the ids in span names.
+    /// The lowest hashes of the ids in span names or attributes.
     ids: BTreeSet<u64>,
+}
+
+impl Symptom {
+    /// Returns the evidence of one item. `id` is the hash that counts towards [`IDS_MIN`].
+    fn of(item: Item<'_>, example: String, id: Option<u64>) -> Self {
+        Symptom {
+            count: 1,
+            latest: (item.time_unix_nano, example, item.sdk().to_owned()),
+            ids: id.into_iter().collect(),
+        }
+    }
 }
 
 impl Merge for Symptom {
@@ -90,19 +119,32 @@ impl Merge for Symptom {
 /// The result of examining some shards.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Examination {
-    /// The SDK of each service: its language, `micrometer`, `collector`, `loki` or an empty string. Metrics can have an
-    /// empty service name.
+    /// The SDK of each service: its language, `micrometer`, `envoy`, `flink`, `collector`, `loki` or an empty string.
+    /// Metrics can have an empty service name.
     pub sdks: BTreeMap<String, String>,
     symptoms: BTreeMap<(String, Fault), Symptom>,
+    /// By service.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    instruments: BTreeMap<String, Instruments>,
     /// Whether there were more services than a scan examines.
     pub omits_services: bool,
 }
 
 impl Examination {
+    /// Estimates the memory of the maps of each service, which is not proportional to their serialized size.
+    pub fn overhead_bytes(&self) -> usize {
+        self.instruments.len() * instruments::SERVICE_BYTES
+    }
+
     /// Yields the faults that have enough evidence, with their services.
-    pub fn faults(&self) -> impl Iterator<Item = (&str, Fault, &Symptom)> {
-        let all = self.symptoms.iter().map(|((service, fault), symptom)| (&**service, *fault, symptom));
+    pub fn faults(&self) -> impl Iterator<Item = (&str, Fault, Symptom)> {
+        let all =
+            self.symptoms.iter().map(|((service, fault), symptom)| (&**service, *fault, symptom.clone()));
+        let of_metrics = self.instruments.iter().flat_map(|(service, instruments)| {
+            instruments.faults().map(move |(fault, symptom)| (&**service, fault, symptom))
+        });
         all.filter(|(_, fault, of)| *fault != Fault::IdsInSpanNames || of.ids.len() == IDS_MIN)
+            .chain(of_metrics)
     }
 }
 
@@ -112,6 +154,9 @@ impl Merge for Examination {
         for (service, sdk) in other.sdks {
             let known = self.sdks.entry(service).or_default();
             *known = sdk.max(std::mem::take(known));
+        }
+        for (service, more) in other.instruments {
+            self.instruments.entry(service).or_default().merge(more);
         }
         other.symptoms.into_iter().for_each(|(key, more)| self.symptoms.entry(key).or_default().merge(more));
     }
@@ -134,12 +179,26 @@ impl<'a> Item<'a> {
         let attribute = |key| self.resource.attributes.get_str(key);
         match (attribute("telemetry.sdk.name"), attribute("telemetry.sdk.language")) {
             (Some("io.micrometer"), _) => "micrometer",
+            (Some("envoy"), _) => "envoy",
+            _ if self.is_from_flink_reporter() => "flink",
             (_, Some(language)) => truncated(language),
             _ if &*self.scope.name == Scope::LOKI_PUSH => "loki",
             _ if self.scope.name.contains("opentelemetry-collector") => "collector",
+            _ if ENVOY_ACCESS_LOG_KEYS.into_iter().all(|key| attribute(key).is_some()) => "envoy",
             _ => "",
         }
     }
+
+    /// The Java agent, which is a distribution, sends Flink's logs with the same scopes.
+    fn is_from_flink_reporter(&self) -> bool {
+        FLINK_SCOPE_PREFIXES.iter().any(|prefix| self.scope.name.starts_with(prefix))
+            && self.resource.attributes.get_str("telemetry.distro.name").is_none()
+    }
+}
+
+/// Returns false for the series that oteld derives itself.
+fn is_from_sender(series: &Series) -> bool {
+    !series.scope.name.starts_with("oteld.")
 }
 
 fn truncated(text: &str) -> &str {
@@ -216,11 +275,11 @@ impl Examiner<'_> {
         if !self.result.symptoms.contains_key(&key) {
             self.context.budget.reserve(SYMPTOM_BYTES + key.0.len())?;
         }
-        self.result.symptoms.entry(key).or_default().merge(Symptom {
-            count: 1,
-            latest: (item.time_unix_nano, truncated(example).to_owned(), item.sdk().to_owned()),
-            ids: id.into_iter().collect(),
-        });
+        self.result.symptoms.entry(key).or_default().merge(Symptom::of(
+            item,
+            truncated(example).to_owned(),
+            id,
+        ));
         Ok(())
     }
 
@@ -378,7 +437,7 @@ impl Examiner<'_> {
         let mut selection = Ok(());
         // Each segment asks again, and must get the same answer.
         let mut select = |series: &Series| {
-            if !selected.contains(&series.id) && !series.scope.name.starts_with("oteld.") {
+            if !selected.contains(&series.id) && is_from_sender(series) {
                 let quotas = &mut quotas[usize::from(is_cumulative(series.metric.kind))];
                 match quotas.take(service_name(&series.resource), 1) {
                     Ok(true) => _ = selected.insert(series.id),
@@ -417,5 +476,6 @@ pub fn leaf(context: &LeafContext<'_>, request: &DoctorRequest) -> Result<Examin
         examiner.examine_logs(time)?;
         examiner.examine_metrics(time)?;
     }
+    instruments::examine(context, &request.time_unix_nano, &mut examiner.result.instruments)?;
     Ok(examiner.result)
 }
