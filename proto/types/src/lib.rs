@@ -1,7 +1,8 @@
-//! The types that storage, cluster metadata, RPCs and the HTTP API share: identifiers and policies.
+//! The types that storage, cluster metadata, RPCs and the HTTP API share: identifiers, policies and conventions.
 //!
 //! This crate has no I/O and reads no clock, so every node derives the same decision from the same policy.
 
+pub mod conventions;
 mod edition;
 mod ids;
 mod log_position;

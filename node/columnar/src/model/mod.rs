@@ -31,4 +31,4 @@ pub use text::value_text;
 pub use value::{AnyValue, Attributes};
 
 pub use oteld_types::rollup::Resolution;
-pub use oteld_types::{Shard, Signal, Window, internal_tenant, tombstone};
+pub use oteld_types::{Shard, Signal, Window, conventions, internal_tenant, tombstone};
