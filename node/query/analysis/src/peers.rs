@@ -1,8 +1,12 @@
 //! Names the *peers* of spans: databases, message brokers and outside hosts, which send no spans of their own.
 //!
-//! The attributes are those of OpenTelemetry's semantic conventions, current and former. Their precedence follows that of
-//! Tempo's service graph for databases.
+//! The precedence of the attributes follows that of Tempo's service graph for databases.
 
+use std::net::IpAddr;
+
+use oteld_columnar::model::conventions::{
+    BROKER, DATABASE, DATABASE_SYSTEM, PEER_LOCATION, PEER_NAME, PROVIDER, is_blank,
+};
 use oteld_columnar::scan::{ColumnBatch, FormatError, Scalar, ScanError, Vector};
 use oteld_query_foundation::text::scalar_text;
 
@@ -11,17 +15,11 @@ use super::trace::{KIND_CLIENT, KIND_CONSUMER, KIND_PRODUCER, OperationId};
 /// The service under which peers are numbered and limited, as if they were its span names.
 pub(super) const PEERS: &str = "\0peers";
 
-const ADDRESS: &[&str] =
-    &["peer.service", "service.peer.name", "server.address", "net.peer.name", "network.peer.address"];
-const DATABASE: &[&str] = &["db.namespace", "db.name"];
-const DATABASE_SYSTEM: &[&str] = &["db.system.name", "db.system"];
-const BROKER: &[&str] = &["messaging.system"];
-const PROVIDER: &[&str] = &["gen_ai.provider.name", "gen_ai.system"];
-const URL: &[&str] = &["url.full", "http.url"];
-
 /// Returns whether an attribute can name a peer.
 pub(super) fn is_peer_attribute(key: &str) -> bool {
-    [ADDRESS, DATABASE, DATABASE_SYSTEM, BROKER, PROVIDER, URL].iter().any(|keys| keys.contains(&key))
+    [PEER_NAME, DATABASE, DATABASE_SYSTEM, BROKER, PROVIDER, PEER_LOCATION]
+        .iter()
+        .any(|keys| keys.contains(&key))
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -50,7 +48,7 @@ impl PeerColumn {
             span_kinds.iter().map(|kind| [KIND_CLIENT, KIND_PRODUCER, KIND_CONSUMER].contains(kind)),
         );
         let selected = batch.subset(&mask);
-        let read = |keys| first_present(&selected, keys).map(|values| values.scatter(&mask));
+        let read = |keys| first_present(&selected, keys, is_blank).map(|values| values.scatter(&mask));
         let is_present = |values: &Vector| values.map(|value| value.is_some());
         // Redis numbers its databases.
         let database = read(DATABASE)?
@@ -59,13 +57,14 @@ impl PeerColumn {
         let broker = read(BROKER)?;
         let is_database = is_present(&database);
         let is_broker = is_present(&broker);
-        let names = read(ADDRESS)?.coalesce(database).coalesce(broker).coalesce(read(PROVIDER)?);
+        let names = read(PEER_NAME)?.coalesce(database).coalesce(broker).coalesce(read(PROVIDER)?);
 
         // URLs are mostly distinct, and therefore expensive to read.
         let has_name = is_present(&names);
         mask.iter_mut().zip(&has_name).for_each(|(is_selected, has_name)| *is_selected &= !has_name);
-        let urls = first_present(&batch.subset(&mask), URL)?.scatter(&mask);
-        let has_host = urls.map(|url| !host(&scalar_text(url)).is_empty());
+        let urls =
+            first_present(&batch.subset(&mask), PEER_LOCATION, |url| host(url).is_empty())?.scatter(&mask);
+        let has_host = is_present(&urls);
 
         let kind = |(row, span_kind): (usize, &u8)| match *span_kind {
             KIND_CONSUMER => is_broker[row].then_some(PeerKind::Broker),
@@ -94,21 +93,29 @@ impl PeerColumn {
     }
 }
 
-/// Returns the value of the first of `keys` that each span has.
-fn first_present(batch: &ColumnBatch<'_>, keys: &[&str]) -> Result<Vector, FormatError> {
+/// Returns the value of the first of `keys` that each span has, and that is not blank.
+fn first_present(
+    batch: &ColumnBatch<'_>,
+    keys: &[&str],
+    is_blank: impl Fn(&str) -> bool,
+) -> Result<Vector, FormatError> {
     let mut values = Vector::nulls(batch.len());
     for key in keys {
         if values.has_nulls() {
-            values = values.coalesce(batch.attribute(key)?.null_if(|value| value == Scalar::Text("")));
+            values = values.coalesce(batch.attribute(key)?.null_if(|value| is_blank(&value.text())));
         }
     }
     Ok(values)
 }
 
-/// Returns the host of a URL, without credentials and port; empty if the URL is relative.
+/// Returns the host of a URL or a socket address, without credentials and port; empty if the URL is relative.
 fn host(url: &str) -> &str {
-    let Some((_, rest)) = url.split_once("://").filter(|(scheme, _)| !scheme.contains('/')) else {
-        return "";
+    let has_port = || url.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
+    let rest = match url.split_once("://") {
+        Some((scheme, rest)) if !scheme.contains('/') => rest,
+        _ if url.parse::<IpAddr>().is_ok() => return url,
+        _ if has_port() && !url.contains(['/', '?', '#']) => url,
+        _ => return "",
     };
     let authority = rest.split(['/', '?', '#']).next().unwrap_or_default();
     let address = authority.rsplit('@').next().unwrap_or_default();
@@ -126,6 +133,9 @@ mod tests {
             ("https://user:secret@api.example.com:8443/a?b=c@d", "api.example.com"),
             ("http://[::1]:80", "::1"),
             ("http://cart?a", "cart"),
+            ("10.0.0.7:8080", "10.0.0.7"),
+            ("::1", "::1"),
+            ("index.html", ""),
             ("/login?next=https://example.com", ""),
         ] {
             assert_eq!(host(url), expected);
