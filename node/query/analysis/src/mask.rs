@@ -76,6 +76,37 @@ fn push_variable(masked: &mut String) {
     }
 }
 
+/// Returns a masked logfmt line with its fields sorted, because some senders write them in random order. Returns `None`
+/// unless the whole text consists of `key=value` fields.
+pub(super) fn with_sorted_fields(masked: &str) -> Option<String> {
+    let mut fields = Vec::new();
+    let mut rest = masked.trim();
+    while !rest.is_empty() {
+        let key_len = rest.find([' ', '"', '='])?;
+        let value = rest[key_len..].strip_prefix('=')?;
+        let (field, after) = rest.split_at(key_len + 1 + value_len(value)?);
+        fields.push(field);
+        rest = after.trim_start();
+    }
+    fields.sort_unstable();
+    Some(fields.join(" "))
+}
+
+/// Returns the length of the logfmt value at the start of `text`; `None` if it lacks its closing quote.
+fn value_len(text: &str) -> Option<usize> {
+    if !text.starts_with('"') {
+        return Some(text.find(' ').unwrap_or(text.len()));
+    }
+    let mut index = 1;
+    loop {
+        match text.as_bytes().get(index)? {
+            b'"' => return Some(index + 1),
+            b'\\' => index += 2,
+            _ => index += 1,
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;

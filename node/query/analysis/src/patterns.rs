@@ -6,7 +6,8 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use foldhash::HashMap;
-use oteld_columnar::scan::{Field, ScanBudget};
+use oteld_columnar::model::conventions::{EVENT_NAME, EXCEPTION_TYPE};
+use oteld_columnar::scan::{Field, ScanBudget, Vector};
 use oteld_env::cancellation_point;
 use oteld_logql as logql;
 use oteld_logql::ast::{LogQuery, Query};
@@ -19,7 +20,7 @@ use oteld_query_foundation::{LeafContext, Limits, QueryError, QueryErrorKind};
 use serde::{Deserialize, Serialize};
 
 use super::drain::Drain;
-use super::mask::mask;
+use super::mask::{mask, with_sorted_fields};
 
 /// Maximum number of distinct masked texts in one reply. Lines with further texts are only counted in total.
 const TEXTS_MAX: usize = 20_000;
@@ -106,7 +107,8 @@ impl LineCounts {
     pub fn into_patterns(self, budget: &ScanBudget) -> Result<Vec<Pattern>, QueryError> {
         let mut patterns = Vec::new();
         budget.reserve(self.memory_bytes())?;
-        for (level, texts) in &self.by_level {
+        for (level, texts) in self.by_level {
+            let texts = merge_field_orders(texts, budget)?;
             let by_pattern = cluster(texts.iter().map(|(text, counts)| (&**text, counts)), add, budget)?;
             let pattern = |(pattern, counts)| Pattern { pattern, level: level.clone(), counts };
             patterns.extend(by_pattern.into_iter().map(pattern));
@@ -114,6 +116,29 @@ impl LineCounts {
         patterns.sort_by_cached_key(|pattern| Reverse(pattern.counts.values().sum::<u64>()));
         Ok(patterns)
     }
+}
+
+/// Counts the logfmt texts that differ only in the order of their fields under the least of them.
+fn merge_field_orders(
+    texts: BTreeMap<String, Counts>,
+    budget: &ScanBudget,
+) -> Result<Vec<(String, Counts)>, QueryError> {
+    let mut merged = Vec::with_capacity(texts.len());
+    let mut positions = HashMap::<String, usize>::default();
+    let mut memory = budget.reservation();
+    for (text, counts) in texts {
+        cancellation_point();
+        let mut position = merged.len();
+        if let Some(sorted) = with_sorted_fields(&text) {
+            memory.add(sorted.len() + 3 * size_of::<(String, usize)>())?;
+            position = *positions.entry(sorted).or_insert(position);
+        }
+        match merged.get_mut(position) {
+            Some((_, known)) => add(known, &counts),
+            None => merged.push((text, counts)),
+        }
+    }
+    Ok(merged)
 }
 
 /// Clusters sorted masked texts, and sums the values of each pattern with `add`.
@@ -155,9 +180,13 @@ pub fn leaf(context: &LeafContext<'_>, request: &PatternsRequest) -> Result<Line
         let mut lines = batch.bodies()?;
         // An event needs no body.
         if lines.has_nulls() || !lines.lacks_empty_values() {
-            lines = lines
-                .null_if(|line| scalar_text(Some(line)).is_empty())
-                .coalesce(batch.field(Field::EventName)?);
+            let without_empty = |texts: Vector| texts.null_if(|text| text.text().is_empty());
+            lines = without_empty(lines).coalesce(without_empty(batch.field(Field::EventName)?));
+            for key in EVENT_NAME.iter().chain(EXCEPTION_TYPE) {
+                if lines.has_nulls() {
+                    lines = lines.coalesce(without_empty(batch.attribute(key)?));
+                }
+            }
         }
         let distinct = Distinct::new(batch.len(), [&lines, levels]);
         let mut of_distinct = Vec::with_capacity(distinct.rows.len());
