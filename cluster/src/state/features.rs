@@ -23,6 +23,8 @@ pub enum Feature {
     StatisticsZeros,
     /// Enables the stored statistics of internal root spans, which the previous release would miss when it verifies them.
     InternalRootStatistics,
+    /// Enables the leaf requests that join exception records to their spans.
+    ExceptionRecords,
     /// Enables [`Command::SetTestMarker`]. Stands for a feature of the next release in upgrade tests; release builds
     /// never reach its level.
     TestMarker,
@@ -35,7 +37,8 @@ impl Feature {
             Feature::DeletionPlans
             | Feature::PartialResponseSetting
             | Feature::StatisticsZeros
-            | Feature::InternalRootStatistics => 2,
+            | Feature::InternalRootStatistics
+            | Feature::ExceptionRecords => 2,
             Feature::TestMarker => FEATURE_LEVEL + 1,
         }
     }

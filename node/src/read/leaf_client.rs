@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use oteld_api::data::PARTIAL_WARNING_PREFIX;
+use oteld_cluster::state::Feature;
 use oteld_columnar::model::Tenant;
 use oteld_columnar::scan::ScanBudget;
 use oteld_env::Env;
@@ -130,6 +131,11 @@ pub trait LeafClient: Send + Sync {
     /// Returns the rollup settings of a tenant. By default, it has no rollups.
     fn rollup_policy(&self, _tenant: &Tenant) -> RollupPolicy {
         RollupPolicy::default()
+    }
+
+    /// Returns whether all storage nodes support `feature`.
+    fn supports(&self, _feature: Feature) -> bool {
+        true
     }
 
     fn replication_factor(&self) -> u32 {

@@ -35,6 +35,7 @@ mod retries;
 mod rollups;
 mod rules;
 mod sampling;
+mod errors;
 mod search;
 mod senders;
 mod signals;

@@ -122,6 +122,9 @@ pub struct Span {
     /// The attributes of the resource.
     pub resource: Map<String, Value>,
     pub events: Vec<SpanEvent>,
+    /// The exceptions in the log records with this span's id, the oldest first. Only the lookup of a trace has them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub logged_exceptions: Vec<SpanEvent>,
     pub links: Vec<SpanLink>,
     /// `null` if the sender dropped nothing.
     pub dropped: Option<DroppedCounts>,
@@ -174,7 +177,7 @@ pub struct Trace {
 pub struct LogParameters {
     /// Selects by the label `service_name`.
     pub service: Option<String>,
-    /// Selects by detected level, such as `error`.
+    /// Selects by detected level, in any case. `error` selects all errors, including `fatal` and `crit`.
     pub level: Option<String>,
     /// Selects the lines that contain this text, ignoring case.
     pub q: Option<String>,
@@ -200,7 +203,7 @@ pub struct LogRecord {
     pub time: String,
     pub service: String,
     pub level: String,
-    /// The name of an event that has no body.
+    /// If the record has no body, its exception or its event name.
     pub body: String,
     pub trace_id: Option<String>,
     /// The remaining stream labels and structured metadata, named as in LogQL.

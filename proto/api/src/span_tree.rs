@@ -1,6 +1,10 @@
 //! Prepares the spans of a trace for display as a tree.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
+
+use oteld_types::conventions::{EXCEPTION_EVENT, ErrorAttributes, FAILURE_FLAG};
+use serde_json::Value;
 
 use crate::data::Span;
 
@@ -29,21 +33,30 @@ pub fn depth_first(spans: &[Span]) -> Vec<(&Span, usize, Option<usize>)> {
     order
 }
 
+fn text(value: &Value) -> Cow<'_, str> {
+    value.as_str().map_or_else(|| value.to_string().into(), Cow::Borrowed)
+}
+
 impl Span {
+    /// Returns whether the span has the error status, or no status and the attribute `error` set to `true`.
+    pub fn has_failed(&self) -> bool {
+        let is_flagged = || self.attributes.get(FAILURE_FLAG).is_some_and(|flag| text(flag) == "true");
+        self.status == "error" || self.status == "unset" && is_flagged()
+    }
+
     /// Describes the error by its exception, status message or status code; `None` unless the span has failed.
     pub fn error(&self) -> Option<String> {
-        if self.status != "error" {
+        if !self.has_failed() {
             return None;
         }
-        let exception = self.events.iter().rfind(|event| event.name == "exception");
-        let attribute = |key: &str| {
-            let value = exception.and_then(|event| event.attributes.get(key)).or(self.attributes.get(key))?;
-            Some(value.as_str().map_or_else(|| value.to_string(), str::to_owned))
-        };
-        let kind = ["exception.type", "error.type", "rpc.response.status_code", "http.response.status_code"];
-        let message = attribute("exception.message")
-            .or(Some(self.status_message.clone()))
-            .filter(|text| !text.is_empty());
-        Some(Vec::from_iter(kind.into_iter().find_map(attribute).into_iter().chain(message)).join(": "))
+        let own = |key: &str| self.attributes.get(key).map(text);
+        let event = self.events.iter().rfind(|event| event.name == EXCEPTION_EVENT);
+        let logged =
+            self.logged_exceptions.last().filter(|_| ErrorAttributes::read(own).stack_trace.is_empty());
+        let of_exception = |key: &str| event.or(logged)?.attributes.get(key).map(text);
+        let error = ErrorAttributes::read(|key| of_exception(key).or_else(|| own(key)));
+        let kind = if error.error_type.is_empty() { &*error.status_code } else { &*error.error_type };
+        let message = if error.message.is_empty() { &*self.status_message } else { &*error.message };
+        Some(Vec::from_iter([kind, message].into_iter().filter(|part| !part.is_empty())).join(": "))
     }
 }

@@ -1,5 +1,6 @@
 //! `otelctl logs`: prints any number of log lines, and follows new ones.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::ops::Range;
@@ -14,6 +15,7 @@ use oteld_query::logql::ast::Query;
 use oteld_query::promql::quoted;
 use oteld_query::search::{self, SearchSignal};
 use oteld_query::{Limits, logql};
+use oteld_types::conventions::display_text;
 use serde_json::Value;
 
 use super::query;
@@ -50,7 +52,7 @@ pub(crate) struct LogsArguments {
     /// Select the lines of this service.
     #[arg(long)]
     service: Option<String>,
-    /// Select the lines of this level, such as error.
+    /// Select the lines of this level. `error` selects all errors, including fatal and crit.
     #[arg(long)]
     level: Option<String>,
     /// Select the lines of this trace.
@@ -93,7 +95,7 @@ impl LogsArguments {
             let reason = "a semi-join cannot be followed, because spans arrive later than their logs";
             return Err(ClientError::Invalid(reason.to_owned()));
         }
-        let translation = search::translate(SearchSignal::Logs, &text, base, &Limits::default());
+        let translation = search::translate(SearchSignal::Logs, &text, base, false, &Limits::default());
         translation.map(|translation| translation.query).map_err(|error| ClientError::Invalid(error.message))
     }
 }
@@ -293,9 +295,9 @@ impl Line {
         self.labels.get(name).map(String::as_str)
     }
 
-    /// Returns the text, or the name of an event that has none.
-    fn body(&self) -> &str {
-        if self.text.is_empty() { self.label("event_name").unwrap_or_default() } else { &self.text }
+    /// Returns the text, or the exception or event name of a blank line.
+    fn body(&self) -> Cow<'_, str> {
+        display_text(&self.text, |name| self.label(name))
     }
 
     /// Formats the time, level, service and text. Further lines of the text are indented, and control characters escaped.
@@ -318,7 +320,7 @@ impl Line {
             time: time::format_exactly(self.time_unix_nano),
             service: labels.remove("service_name").unwrap_or_default(),
             level: labels.remove("detected_level").unwrap_or_default(),
-            body: self.body().to_owned(),
+            body: if self.text.is_empty() { self.body().into_owned() } else { self.text.clone() },
             trace_id: labels.remove("trace_id"),
             labels,
         }

@@ -56,7 +56,7 @@ fn render(spans: &[Span], shows_attributes: bool) -> String {
         let offset_ms = (start_of(span) - start) as f64 / 1e6;
         rows.add_row([milliseconds(offset_ms), milliseconds(span.duration_ms), lines.join("\n")]);
     }
-    let failed = spans.iter().filter(|span| span.error().is_some()).count();
+    let failed = spans.iter().filter(|span| span.has_failed()).count();
     format!(
         "{} from {}, {failed} failed\n\n{}",
         counted(spans.len() as u64, "span"),
@@ -67,8 +67,9 @@ fn render(spans: &[Span], shows_attributes: bool) -> String {
 
 fn details(span: &Span) -> Vec<String> {
     let mut lines = Vec::from_iter(span.attributes.iter().map(|(key, value)| format!("{key} = {value}")));
-    for event in &span.events {
-        lines.push(format!("event {}", event.name));
+    let events = span.events.iter().map(|event| ("event", event));
+    for (noun, event) in events.chain(span.logged_exceptions.iter().map(|record| ("log record", record))) {
+        lines.push(format!("{noun} {}", event.name));
         lines.extend(event.attributes.iter().map(|(key, value)| format!("  {key} = {value}")));
     }
     lines.extend(span.links.iter().map(|link| format!("link to the trace {}", link.trace_id)));

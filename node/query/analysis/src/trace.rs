@@ -4,10 +4,11 @@ use std::fmt;
 use std::ops::Range;
 
 use foldhash::{HashMap, HashSet};
+use oteld_columnar::model::conventions::FAILURE_FLAG;
 use oteld_columnar::model::{Signal, Span, SpanRow, service_name};
 use oteld_columnar::scan::{
     ColumnBatch, Deduplication, Field, Flow, MemoryReservation, Phase, Predicate, Projection, RowTest,
-    Scalar, ScanBudget, ScanError, ScanRequest,
+    ScanBudget, ScanError, ScanRequest,
 };
 use oteld_query_foundation::text::scalar_text;
 use oteld_query_foundation::vectorized::{self, Distinct, Groups};
@@ -19,6 +20,7 @@ use oteld_types::sampling::TraceState;
 use serde::{Deserialize, Serialize};
 
 use super::admission::{AdmittedNames, OVERFLOW, escape, hashes};
+use super::failure;
 use super::peers::{PEERS, PeerColumn, PeerKind, is_peer_attribute};
 
 /// Spans that start more than this long outside a scan's time range are missing from their trace.
@@ -35,9 +37,9 @@ pub(super) const KIND_CLIENT: u8 = 3;
 pub(super) const KIND_PRODUCER: u8 = 4;
 pub(super) const KIND_CONSUMER: u8 = 5;
 
-/// Spans without their attributes and events.
+/// Spans without their events, and with only the attribute that can mark a failure.
 pub const BARE_SPANS: Projection<'static> =
-    Projection { attributes: Some(&|_| false), events: false, ..Projection::ALL };
+    Projection { attributes: Some(&|key| key == FAILURE_FLAG), events: false, ..Projection::ALL };
 
 /// A span name within a service.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -178,7 +180,7 @@ pub struct TimedSpan {
     /// Unix nanoseconds. The end is not before the start.
     pub start: u64,
     pub end: u64,
-    /// The OTLP status code.
+    /// The OTLP status code, which is the error status for every [failed](failure) span.
     pub status: u8,
     /// The number of spans that this one represents after sampling.
     pub weight: u32,
@@ -229,7 +231,7 @@ impl Trace {
                 operation: operations.intern(service_name(&row.stream.resource), &span.name)?,
                 start: span.start_time_unix_nano,
                 end: span.start_time_unix_nano + duration_nanos(row),
-                status: span.status_code,
+                status: failure::status(span),
                 weight: TraceState::parse(&span.trace_state).weight(&span.trace_id),
             })
         };
@@ -390,8 +392,8 @@ impl Trace {
     }
 }
 
-/// Extends a time range by [`MARGIN_NANOS`] on both sides.
-pub(super) fn with_margin(time: &Range<u64>) -> Range<u64> {
+/// Extends a time range by a minute on both sides.
+pub fn with_margin(time: &Range<u64>) -> Range<u64> {
     time.start.saturating_sub(MARGIN_NANOS)..time.end.saturating_add(MARGIN_NANOS)
 }
 
@@ -414,7 +416,7 @@ pub fn scan_traces(
 ) -> Result<(), QueryError> {
     let scope = context.scope(&time_unix_nano);
     let has_peers = operations.peers.is_some();
-    let is_read = |key: &str| has_peers && is_peer_attribute(key);
+    let is_read = |key: &str| key == FAILURE_FLAG || has_peers && is_peer_attribute(key);
     let span_bytes = SPAN_BYTES + if has_peers { PEER_BYTES } else { 0 };
     let starts = if let TraceSelection::SpanStarts(starts) = selection { Some(starts) } else { None };
     let is_candidate = starts.map(|starts| {
@@ -480,9 +482,7 @@ fn read_spans(
     let intern =
         |row: &usize| operations.intern(&scalar_text(services.get(*row)), &scalar_text(names.get(*row)));
     let ids: Vec<OperationId> = distinct.rows.iter().map(intern).collect::<Result<_, _>>()?;
-    let statuses = batch
-        .field(Field::StatusCode)?
-        .map(|code| if let Some(Scalar::Int(code)) = code { code as u8 } else { 0 });
+    let statuses = failure::statuses(batch)?;
     let span_ids = batch.span_ids()?;
     let parent_ids = batch.parent_ids()?;
     let kinds = batch.kinds()?;

@@ -18,10 +18,13 @@ const PRUNING_TRACES_MAX: usize = 4096;
 
 pub type TraceIds = Arc<HashSet<[u8; 16]>>;
 
-/// The argument of LogQL's `traces()` or of TraceQL's `logs()`.
+/// The argument of LogQL's `traces()` or of TraceQL's `logs()` or `exceptions()`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Subquery {
     pub text: String,
+    /// Whether `text` is a filter of exception records, and the ids are [span keys](span_key).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub selects_exceptions: bool,
     /// `None` until the front has run the subquery.
     ids: Option<Arc<BTreeSet<[u8; 16]>>>,
     /// The same ids, for the filters of all partitions of a leaf.
@@ -31,13 +34,20 @@ pub struct Subquery {
 
 impl PartialEq for Subquery {
     fn eq(&self, other: &Self) -> bool {
-        (&self.text, &self.ids) == (&other.text, &other.ids)
+        self.text == other.text
+            && self.selects_exceptions == other.selects_exceptions
+            && self.ids == other.ids
     }
 }
 
 impl Subquery {
     pub fn new(text: String) -> Self {
-        Subquery { text, ids: None, hashed: Arc::default() }
+        Subquery { text, selects_exceptions: false, ids: None, hashed: Arc::default() }
+    }
+
+    /// Creates the subquery for the spans whose exception records pass a LogQL filter.
+    pub fn of_exceptions(filter: String) -> Self {
+        Subquery { selects_exceptions: true, ..Subquery::new(filter) }
     }
 
     pub fn set_result(&mut self, ids: BTreeSet<[u8; 16]>) {
@@ -51,6 +61,14 @@ impl Subquery {
         let ids = self.ids.as_ref().ok_or_else(unsupported)?;
         Ok(self.hashed.get_or_init(|| Arc::new(ids.iter().copied().collect())).clone())
     }
+}
+
+/// Combines the ids of a span to the size of a trace id. The spans of one trace have distinct keys.
+pub fn span_key(trace_id: [u8; 16], span_id: [u8; 8]) -> [u8; 16] {
+    // An odd factor is a bijection, and spreads sequential ids over all bits.
+    const FACTOR: u128 = 0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835;
+    let spread = u128::from(u64::from_be_bytes(span_id)).wrapping_mul(FACTOR);
+    (u128::from_be_bytes(trace_id) ^ spread).to_be_bytes()
 }
 
 /// Returns a predicate that holds for the rows whose stored trace id is among `ids`.

@@ -24,7 +24,7 @@ pub use ast::Matcher;
 pub use evaluate::{Entry, LogStream, QueryResult, Samples, group_streams};
 pub use fields::{DetectedField, detect_fields};
 pub use leaf::{EntriesReply, SamplesReply, StreamVolume};
-pub use level::{LEVEL_CLASSIFIER, of_name as standard_level};
+pub use level::{LEVEL_CLASSIFIER, level_matcher};
 pub use parse::{format_query, parse, parse_selector};
 pub use plan::validate_log_query;
 pub use plan::{MetricPlan, Plan, QueryParameters, QueryTime, plan};

@@ -10,6 +10,7 @@ use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use oteld_columnar::model::conventions::exception_keys;
 use oteld_columnar::model::{AnyValue, Attributes, LogRecord, LogRow, Scope, Stream, StreamId};
 use oteld_query_foundation::footprint::btree_bytes;
 use oteld_query_foundation::text::value_text;
@@ -165,8 +166,11 @@ impl StreamView {
 
 /// Returns whether attribute `key` can affect a label in `wanted`, directly or through `detected_level`.
 pub(super) fn may_affect(key: &str, wanted: &BTreeSet<String>) -> bool {
-    wanted.iter().any(|name| may_become(key, name))
-        || wanted.contains(LEVEL) && level::FIELDS.into_iter().any(|name| may_become(key, name))
+    let affects_level = || {
+        level::FIELDS.into_iter().any(|name| may_become(key, name))
+            || exception_keys().any(|known| known == key)
+    };
+    wanted.iter().any(|name| may_become(key, name)) || wanted.contains(LEVEL) && affects_level()
 }
 
 /// Returns false if the attribute or parsed field `key` cannot supply `label`. Compares by prefix, because nested

@@ -4,6 +4,7 @@
 
 mod subqueries;
 
+use oteld_analysis::errors::join;
 use oteld_analysis::statistics::{
     self, checkpoints, compute, counts, fingerprints, links, overflow, series, zeros,
 };
@@ -113,6 +114,9 @@ requests! {
     // Analyses.
     Patterns(patterns::PatternsRequest) -> patterns::LineCounts = patterns::leaf;
     Errors(errors::ErrorsRequest) -> errors::ErrorGroups = errors::leaf;
+    Exceptions(join::ExceptionsRequest) -> join::Exceptions = join::exceptions;
+    SpanErrors(join::SpanErrorsRequest) -> join::SpanErrors = join::span_errors;
+    LogErrors(join::LogErrorsRequest) -> errors::ErrorGroups = join::log_errors;
     Similar(similar::SimilarRequest) -> similar::SimilarTraces = similar::leaf, trace_vectors;
     Operations(operations::OperationsRequest) -> operations::OperationProfile = operations::leaf;
     Doctor(doctor::DoctorRequest) -> doctor::Examination = doctor::leaf;
@@ -191,6 +195,9 @@ impl LeafRequest {
             | Self::Compare(_)
             | Self::TraceIds(_)
             | Self::Errors(_)
+            | Self::Exceptions(_)
+            | Self::SpanErrors(_)
+            | Self::LogErrors(_)
             | Self::Operations(_)
             | Self::Compute(_)
             | Self::Links(_)
@@ -239,6 +246,7 @@ impl LeafRequest {
                 | Self::Compare(_)
                 | Self::TraceIds(_)
                 | Self::Errors(_)
+                | Self::SpanErrors(_)
                 | Self::Similar(_)
                 | Self::Operations(_)
                 | Self::Doctor(_)
@@ -278,6 +286,7 @@ impl LeafReply {
             Self::Search(_) | Self::Traces(_) | Self::Names(_) | Self::Dependencies(_) => 2 * wire_bytes,
             // The remaining estimates include the memory for merging, which `Merge` does not charge.
             Self::Patterns(counts) => counts.memory_bytes(),
+            Self::Exceptions(exceptions) => exceptions.memory_bytes(),
             Self::Links(links) => 2 * links.memory_bytes(),
             Self::Compute(aggregates)
             | Self::LinkedCalls(aggregates)
@@ -288,6 +297,8 @@ impl LeafReply {
             Self::Rollups(_) | Self::Retained(_) | Self::TraceIds(_) => 3 * wire_bytes,
             Self::Coverage(_)
             | Self::Errors(_)
+            | Self::SpanErrors(_)
+            | Self::LogErrors(_)
             | Self::Similar(_)
             | Self::Operations(_)
             | Self::Fingerprints(_)

@@ -48,9 +48,8 @@ impl LeafRequest {
 
     /// Fails if a subquery at any depth is invalid, or if there are too many.
     pub fn check_subqueries(&mut self, limits: &Limits) -> Result<(), QueryError> {
-        let texts =
-            self.subqueries().into_iter().map(|(subquery, signal, _)| (signal, subquery.text.clone()));
-        semi_join::check(texts.collect(), limits)
+        let pending = self.subqueries().into_iter().map(|(subquery, signal, _)| (signal, subquery.clone()));
+        semi_join::check(pending.collect(), limits)
     }
 }
 

@@ -2,7 +2,7 @@
 
 use itertools::Itertools;
 use oteld_logql as logql;
-use oteld_logql::ast::Query;
+use oteld_logql::ast::{MatchOp, Query};
 use oteld_logql::view::{self, LEVEL, SERVICE_NAME};
 use oteld_promql::quoted;
 use oteld_query_foundation::text_search::parse_trace_id;
@@ -70,7 +70,7 @@ fn selector(terms: &Condition<'_>) -> Option<String> {
 
 fn stage(terms: &Condition<'_>) -> String {
     let first = &terms[0];
-    let filter = terms.iter().map(filter).join(" or ");
+    let filter = terms.iter().map(|term| filter(term, term.is_negated)).join(" or ");
     match (parser(first), &first.test) {
         (Some(parser), _) => format!("| {parser} {DROP_ERRORS}"),
         // A value that is not a number passes a comparison, with an error.
@@ -80,16 +80,28 @@ fn stage(terms: &Condition<'_>) -> String {
     }
 }
 
-fn filter(Term { is_negated, key, test, .. }: &Term<'_>) -> String {
+/// Returns the LogQL filter for the records of a [level](logql::level_matcher), or for all others.
+pub fn level_filter(name: &str, is_negated: bool) -> String {
+    let matcher = logql::level_matcher(name);
+    let operator = match (matcher.op == MatchOp::Regex, is_negated) {
+        (false, false) => "=",
+        (false, true) => "!=",
+        (true, false) => "=~",
+        (true, true) => "!~",
+    };
+    format!("{LEVEL}{operator}{}", quoted(&matcher.value))
+}
+
+pub(super) fn filter(Term { key, test, .. }: &Term<'_>, is_negated: bool) -> String {
     let name = if key.is_empty() { String::new() } else { label(key) };
-    let either = |positive, negative| if *is_negated { negative } else { positive };
+    let either = |positive, negative| if is_negated { negative } else { positive };
     match test {
         Test::Contains(text) => format!("{}contains({})", either("", "!"), quoted(text)),
+        Test::Equals(value) if *key == "level" => level_filter(value, is_negated),
         Test::Equals(value) => {
             let lowercase = value.to_lowercase();
             let trace_id = parse_trace_id(value).map(hex::encode);
             let value = match *key {
-                "level" => logql::standard_level(value).unwrap_or(&lowercase),
                 "trace" => trace_id.as_deref().unwrap_or(value),
                 "span" => &lowercase,
                 _ => value,
@@ -97,10 +109,12 @@ fn filter(Term { is_negated, key, test, .. }: &Term<'_>) -> String {
             format!("{name}{}{}", either("=", "!="), quoted(value))
         }
         Test::Wildcard(pattern) => {
-            format!("{name}{}{}", either("=~", "!~"), quoted(&wildcard_regex(pattern)))
+            let flags = if *key == "level" { "(?i)" } else { "" };
+            let regex = format!("{flags}{}", wildcard_regex(pattern));
+            format!("{name}{}{}", either("=~", "!~"), quoted(&regex))
         }
         Test::Exists => format!("{name}{}\"\"", either("!=", "=")),
-        Test::Compare(operator, operand) if *is_negated => {
+        Test::Compare(operator, operand) if is_negated => {
             let opposite = match *operator {
                 ">" => "<=",
                 ">=" => "<",

@@ -9,6 +9,7 @@ mod tests;
 use itertools::Itertools;
 use oteld_query_foundation::{Limits, QueryError, regexp};
 
+pub use self::logs::level_filter;
 use self::terms::{Term, Test};
 pub use oteld_types::SearchSignal;
 
@@ -24,7 +25,8 @@ pub struct Translation {
 /// Terms of which any must hold. Only terms with the same key share a condition.
 type Condition<'a> = Vec<Term<'a>>;
 
-/// Translates `text`. Unless `base` is empty, it is a log query or a spanset query that the terms restrict.
+/// Translates `text`. Unless `base` is empty, it is a log query or a spanset query that the terms restrict. If
+/// `joins_exceptions` is set, the terms also find spans by their exception records.
 ///
 /// # Errors
 /// If `base` is invalid, if a term cannot apply to its field, or if the search exceeds `limits`.
@@ -32,6 +34,7 @@ pub fn translate(
     signal: SearchSignal,
     text: &str,
     base: &str,
+    joins_exceptions: bool,
     limits: &Limits,
 ) -> Result<Translation, QueryError> {
     let base = base.trim();
@@ -43,7 +46,7 @@ pub fn translate(
     }
     let build = |conditions: &[Condition<'_>]| match signal {
         SearchSignal::Logs => logs::query(base, conditions, length_max),
-        SearchSignal::Spans => spans::query(base, conditions, length_max),
+        SearchSignal::Spans => spans::query(base, conditions, joins_exceptions, length_max),
     };
     let conditions = group(signal, terms::parse(text)?);
     let mut translation = Translation { query: build(&[])?, conditions: Vec::new() };

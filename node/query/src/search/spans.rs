@@ -1,17 +1,20 @@
 //! Writes the conditions of a search as TraceQL.
 
 use itertools::Itertools;
+use oteld_analysis::failure;
 use oteld_promql::quoted;
 use oteld_query_foundation::QueryError;
 use oteld_traceql as traceql;
 use oteld_traceql::ast::{AttributeScope, Field, KIND_NAMES, STATUS_NAMES, Spanset};
+use oteld_types::conventions::exception_keys;
 
 use super::terms::{Term, Test, is_duration, is_number};
-use super::{Condition, separator, wildcard_regex};
+use super::{Condition, logs, separator, wildcard_regex};
 
 pub(super) fn query(
     base: &str,
     conditions: &[Condition<'_>],
+    joins_exceptions: bool,
     length_max: usize,
 ) -> Result<String, QueryError> {
     let base = if base.is_empty() { "{}" } else { base };
@@ -19,7 +22,8 @@ pub(super) fn query(
     if conditions.is_empty() {
         return Ok(base.to_owned());
     }
-    let filter: Vec<String> = conditions.iter().map(condition).try_collect()?;
+    let filter: Vec<String> =
+        conditions.iter().map(|terms| condition(terms, joins_exceptions)).try_collect()?;
     let filter = filter.join(" && ");
     let separator = separator(base);
     let inside = base.strip_prefix('{').and_then(|rest| rest.strip_suffix('}')).filter(|_| is_one_filter);
@@ -43,7 +47,7 @@ pub(super) fn canonical_key(key: &str) -> &str {
     }
 }
 
-fn condition(terms: &Condition<'_>) -> Result<String, QueryError> {
+fn condition(terms: &Condition<'_>, joins_exceptions: bool) -> Result<String, QueryError> {
     let mut tests = Vec::new();
     for term in terms {
         if let (Field::Duration, Test::Compare(_, operand)) = (&fields(term)[0], &term.test)
@@ -52,14 +56,26 @@ fn condition(terms: &Condition<'_>) -> Result<String, QueryError> {
             return Err(QueryError::bad(format!("a duration needs a unit, such as {operand}ms")));
         }
         tests.extend(fields(term).iter().flat_map(|field| field_tests(field, &term.test)));
+        if joins_exceptions && applies_to_exceptions(term) {
+            tests.push(format!("span:id in exceptions({})", quoted(&logs::filter(term, false))));
+        }
     }
     let any = tests.join(" || ");
     Ok(match (terms[0].is_negated, &terms[0].test) {
-        (true, Test::Contains(_)) => format!("!{any}"),
+        (true, Test::Contains(_)) if tests.len() == 1 => format!("!{any}"),
         (true, _) => format!("!({any})"),
         (false, _) if tests.len() > 1 => format!("({any})"),
         (false, _) => any,
     })
+}
+
+/// Returns whether a term would match the exception of a log record if it were an event of the span.
+fn applies_to_exceptions(term: &Term<'_>) -> bool {
+    match term.test {
+        Test::Contains(_) => true,
+        Test::Compare(..) => false,
+        Test::Equals(_) | Test::Wildcard(_) | Test::Exists => exception_keys().any(|key| key == term.key),
+    }
 }
 
 /// Returns the fields of which any may satisfy a term.
@@ -90,6 +106,9 @@ fn fields(Term { key, test, .. }: &Term<'_>) -> Vec<Field> {
 fn field_tests(field: &Field, test: &Test<'_>) -> Vec<String> {
     match test {
         Test::Contains(text) => vec![format!("contains({})", quoted(text))],
+        Test::Equals(value) if *field == Field::Status && value.eq_ignore_ascii_case("error") => {
+            vec![failure::traceql_condition()]
+        }
         Test::Equals(value) => {
             let literals = match field {
                 Field::Status | Field::Kind => vec![value.to_lowercase()],

@@ -5,7 +5,8 @@ use proptest::prelude::*;
 use super::*;
 
 fn query(signal: SearchSignal, text: &str, base: &str) -> String {
-    translate(signal, text, base, &Limits::default()).map_or_else(|error| error.message, |found| found.query)
+    translate(signal, text, base, false, &Limits::default())
+        .map_or_else(|error| error.message, |found| found.query)
 }
 
 #[test]
@@ -39,12 +40,13 @@ fn terms_become_logql() {
 
 #[test]
 fn terms_become_traceql() {
+    let failed = r#"(status = error || (status = unset && (span.error = true || span.error = "true")))"#;
     for (text, base, expected) in [
         ("", "", "{}"),
         ("KeyError -retry", "", r#"{ contains("KeyError") && !contains("retry") }"#),
         ("service:a service:b", "", r#"{ (resource.service.name = "a" || resource.service.name = "b") }"#),
-        ("status:error duration>1s", "{}", "{ status = error && duration > 1s }"),
-        ("status:ERROR id:007", "", r#"{ status = error && .id = "007" }"#),
+        ("status:error duration>1s", "{}", &format!("{{ {failed} && duration > 1s }}")),
+        ("status:ERROR id:007", "", &format!(r#"{{ {failed} && .id = "007" }}"#)),
         (
             "a OR b",
             "",
@@ -80,7 +82,8 @@ fn text_that_only_resembles_a_field_is_a_word() {
 
 #[test]
 fn each_condition_has_the_query_of_all_conditions_up_to_it() {
-    let found = translate(SearchSignal::Spans, "name:a x name:b", "{ .c }", &Limits::default()).unwrap();
+    let found =
+        translate(SearchSignal::Spans, "name:a x name:b", "{ .c }", false, &Limits::default()).unwrap();
     let names = r#"(name = "a" || name = "b")"#;
     let expected = [
         ("{ .c }", "{ .c }".to_owned()),
@@ -97,7 +100,7 @@ proptest! {
         text in r#"(-?([a-cé_./-]{0,3}|json|or|by)[:<>=]{0,2}([a1.*s"\\`{}|#é-]{0,5}|1s|-2\.5) ){0,6}"#,
     ) {
         for signal in [SearchSignal::Logs, SearchSignal::Spans] {
-            let translated = translate(signal, &text, "", &Limits::default());
+            let translated = translate(signal, &text, "", true, &Limits::default());
             prop_assert!(translated.is_ok(), "{translated:?}");
         }
     }

@@ -1,5 +1,6 @@
 //! Memory of the analyses, on data in which every message and span name is distinct.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -8,6 +9,9 @@ use oteld_columnar::scan::ScanBudget;
 use oteld_query::analysis::admission::AdmittedNames;
 use oteld_query::analysis::doctor::DoctorRequest;
 use oteld_query::analysis::errors::ErrorsRequest;
+use oteld_query::analysis::errors::join::{
+    Exceptions, ExceptionsRequest, LogErrorsRequest, SpanErrorsRequest,
+};
 use oteld_query::analysis::operations::OperationsRequest;
 use oteld_query::analysis::patterns::PatternsRequest;
 use oteld_query::analysis::similar::{SimilarRequest, embed};
@@ -18,6 +22,7 @@ use oteld_query::analysis::statistics::links::{LinkedCallsRequest, Links, LinksR
 use oteld_query::analysis::statistics::overflow::FirstNamesRequest;
 use oteld_query::export::{Cursor, ExportRequest, Page};
 use oteld_query::sampling::SelectRequest;
+use oteld_query::semi_join::{self, Subquery, TraceIdsRequest};
 use oteld_query::usage::BreakdownRequest;
 use oteld_query::{Limits, Merge, QueryError, Request};
 use oteld_types::sampling::{Rates, TailPolicy};
@@ -57,6 +62,42 @@ async fn patterns_error_groups_and_usage_are_charged() {
         let request = BreakdownRequest { replicas: 1, now_unix_nano: START };
         run(&mut harness, request, |sizes, budget| sizes.into_consumers(&[].into(), budget));
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn join_of_exception_records_is_charged() {
+    let with_exceptions = |mut rows: Rows| {
+        match &mut rows {
+            Rows::Traces(rows) => rows.iter_mut().for_each(|row| row.span.status_code = 2),
+            Rows::Logs(rows) => {
+                for row in rows {
+                    row.record.trace_id = u128::from(row.ordinal).to_be_bytes();
+                    row.record.span_id = 1_u64.to_be_bytes();
+                    row.record.attributes.0[0].0 = "exception.message".into();
+                }
+            }
+            _ => unreachable!(),
+        }
+        rows
+    };
+    let rows = spans(10_000, 1, 8).chain(logs(12_000, 3, |_| String::new()));
+    let mut harness = Harness::new(rows.map(with_exceptions)).await;
+    let errors = ErrorsRequest { time_unix_nano: TIME, ..ErrorsRequest::default() };
+    let mut exceptions = Exceptions::default();
+    run(&mut harness, ExceptionsRequest(errors.clone()), |found, _| {
+        exceptions = found;
+        Ok(())
+    });
+    let mut joined = BTreeSet::new();
+    run(&mut harness, SpanErrorsRequest { errors: errors.clone(), exceptions }, |found, _| {
+        joined = found.joined;
+        Ok(())
+    });
+    assert_eq!(joined.len(), 10_000);
+    run(&mut harness, LogErrorsRequest { errors, joined }, |groups, _| Ok(groups));
+    let filter = Subquery::of_exceptions(r#"exception_message!="""#.to_owned());
+    let request = TraceIdsRequest::of_subquery(Signal::Logs, &filter, TIME, &Limits::default()).unwrap();
+    harness.run("exceptions()", Some(request), |replies, _| Ok(semi_join::merge(replies)));
 }
 
 #[tokio::test(flavor = "multi_thread")]

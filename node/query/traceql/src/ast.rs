@@ -319,6 +319,8 @@ pub enum Expr {
     Contains(String),
     /// `trace:id in logs("…")`: a line that passes a LogQL query has the span's trace id. Not part of Tempo's TraceQL.
     InLogs(Subquery),
+    /// `span:id in exceptions("…")`: an exception record of the span passes a LogQL filter. Not part of Tempo's TraceQL.
+    InExceptions(Subquery),
     Not(Box<Expr>),
     And(Vec<Expr>),
     Or(Vec<Expr>),
@@ -341,7 +343,7 @@ impl Expr {
 
     fn subqueries(&mut self) -> Vec<&mut Subquery> {
         match self {
-            Expr::InLogs(logs) => vec![logs],
+            Expr::InLogs(logs) | Expr::InExceptions(logs) => vec![logs],
             Expr::Not(expr) => expr.subqueries(),
             Expr::And(parts) | Expr::Or(parts) => parts.iter_mut().flat_map(Expr::subqueries).collect(),
             _ => Vec::new(),
@@ -351,7 +353,11 @@ impl Expr {
     /// Calls `visit` for each field that the expression references.
     pub fn fields<'a>(&'a self, visit: &mut dyn FnMut(&'a Field)) {
         match self {
-            Expr::Const(_) | Expr::Text { .. } | Expr::Contains(_) | Expr::InLogs(_) => {}
+            Expr::Const(_)
+            | Expr::Text { .. }
+            | Expr::Contains(_)
+            | Expr::InLogs(_)
+            | Expr::InExceptions(_) => {}
             Expr::Compare { field, .. } | Expr::Exists(field) => visit(field),
             Expr::CompareComputed { left, right, .. } => {
                 left.each(visit);

@@ -7,6 +7,7 @@ use std::ops::Range;
 
 use oteld_columnar::scan::{self, ColumnBatch, Counter, FormatError, Profile, Projection};
 use oteld_env::cancellation_point;
+use oteld_query_foundation::subquery::span_key;
 use oteld_query_foundation::text::scalar_text;
 use oteld_query_foundation::text_search::TextSearch;
 use oteld_query_foundation::vectorized::combine;
@@ -151,6 +152,11 @@ impl Evaluator<'_, '_> {
             SpanPredicate::Contains(search) => self.contains(search, unknown),
             SpanPredicate::InTraces(_) if self.batch.is_empty() => all(false),
             SpanPredicate::InTraces(ids) => self.batch.test_traces(|id| ids.contains(&id)),
+            SpanPredicate::InSpans(keys) if keys.is_empty() || self.batch.is_empty() => all(false),
+            SpanPredicate::InSpans(keys) => {
+                let ids = self.batch.trace_ids()?.into_iter().zip(self.batch.span_ids()?);
+                Ok(ids.map(|(trace_id, span_id)| keys.contains(&span_key(trace_id, span_id))).collect())
+            }
             SpanPredicate::Not(inner) => {
                 Ok(self.evaluate(inner, !unknown)?.into_iter().map(|passes| !passes).collect())
             }

@@ -7,7 +7,7 @@ use oteld_columnar::model::{Attributes, SpanRow};
 use oteld_env::cancellation_point;
 use oteld_query_foundation::QueryError;
 use oteld_query_foundation::regexp::Regex;
-use oteld_query_foundation::subquery::TraceIds;
+use oteld_query_foundation::subquery::{TraceIds, span_key};
 use oteld_query_foundation::text::value_text;
 use oteld_query_foundation::text_search::TextSearch;
 
@@ -61,6 +61,8 @@ pub(super) enum SpanPredicate {
     },
     Contains(Box<TextSearch>),
     InTraces(TraceIds),
+    /// The set has the [`span_key`] of the span.
+    InSpans(TraceIds),
     Not(Box<SpanPredicate>),
     And(Vec<SpanPredicate>),
     Or(Vec<SpanPredicate>),
@@ -275,6 +277,7 @@ impl SpanPredicate {
             Expr::Text { key, value } => SpanPredicate::Text { key: key.clone(), value: value.clone() },
             Expr::Contains(text) => SpanPredicate::Contains(TextSearch::new(text)?.into()),
             Expr::InLogs(logs) => SpanPredicate::InTraces(logs.result()?),
+            Expr::InExceptions(filter) => SpanPredicate::InSpans(filter.result()?),
             Expr::Not(inner) => SpanPredicate::Not(Box::new(SpanPredicate::new(inner)?)),
             Expr::And(parts) => SpanPredicate::And(all(parts)?),
             Expr::Or(parts) => SpanPredicate::Or(all(parts)?),
@@ -330,6 +333,9 @@ impl SpanPredicate {
             SpanPredicate::Text { key, value } => Some(has_text(subject.row, key, value)),
             SpanPredicate::Contains(search) => Some(search.is_in_span(subject.row)),
             SpanPredicate::InTraces(ids) => Some(ids.contains(&subject.row.span.trace_id)),
+            SpanPredicate::InSpans(keys) => {
+                Some(keys.contains(&span_key(subject.row.span.trace_id, subject.row.span.span_id)))
+            }
             SpanPredicate::Not(inner) => inner.matches(subject).map(|holds| !holds),
             SpanPredicate::And(parts) => kleene(parts, subject, false),
             SpanPredicate::Or(parts) => kleene(parts, subject, true),

@@ -258,8 +258,12 @@ impl Names<'_> {
             Field::Attribute { scope: AttributeScope::Resource, key } => key == SERVICE_NAME,
             field => matches!(field, Field::Name | Field::Kind),
         };
-        let names_no_field =
-            |condition: &Expr| matches!(condition, Expr::Text { .. } | Expr::Contains(_) | Expr::InLogs(_));
+        let names_no_field = |condition: &Expr| {
+            matches!(
+                condition,
+                Expr::Text { .. } | Expr::Contains(_) | Expr::InLogs(_) | Expr::InExceptions(_)
+            )
+        };
         let mut is_covered = is_listed(field) && !query.conditions().into_iter().any(names_no_field);
         query.fields(&mut |field| is_covered &= is_listed(field));
         if !is_covered {

@@ -39,6 +39,7 @@ fn of_condition(condition: &SpanPredicate) -> Predicate<'_> {
             }))
         }
         SpanPredicate::InTraces(ids) => subquery::predicate(ids),
+        SpanPredicate::InSpans(keys) if keys.is_empty() => Predicate::any([]),
         SpanPredicate::And(parts) => Predicate::all(parts.iter().map(of_condition)),
         SpanPredicate::Or(parts) => Predicate::any(parts.iter().map(of_condition)),
         _ => Predicate::True,

@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use oteld_api::analysis::{BREAKDOWN_PATH, Breakdown};
 use oteld_api::data::Time;
+use oteld_query::logql::view::label_name;
 use oteld_query::logql::{self, ast::Query};
+use oteld_types::conventions::{ERROR_MESSAGE, EXCEPTION_TYPE, STACK_TRACE, display_text};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
@@ -20,9 +22,8 @@ use crate::read::loki::time::parse_time;
 const TRACE_MARGIN_NANOS: u64 = 5 * MINUTE_NANOS;
 /// The longest text of a line, if there are so few lines that they fit, in bytes.
 const LINE_BYTES_MAX: usize = 4000;
-/// The labels that each row shows after its line, if the record has them.
-const DETAILS: [&str; 5] = ["event_name", "exception_type", "exception_message", "error_message", "trace_id"];
-const STACK_TRACE: &str = "exception_stacktrace";
+/// The attributes that each row shows after its line, if the record has them.
+const DETAILS: [&[&str]; 3] = [&["event_name", "trace_id"], EXCEPTION_TYPE, ERROR_MESSAGE];
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -128,27 +129,31 @@ impl SearchLogs {
         let mut shown = BTreeSet::from_iter(self.show.iter().flatten().map(|name| name.replace('.', "_")));
         shown.extend(
             DETAILS
-                .iter()
+                .into_iter()
+                .flatten()
                 .filter(|name| **name != "trace_id" || self.trace_id.is_none())
-                .map(|name| name.to_string()),
+                .map(|name| label_name(name).into_owned()),
         );
         let line_bytes =
             (call.report.room() / 2 / entries.len().max(1)).clamp(TEXT_BYTES_MAX, LINE_BYTES_MAX);
         let row = |(unix_nano, line, labels): (u64, &String, &BTreeMap<String, String>)| {
             let [service, level] =
                 ["service_name", "detected_level"].map(|name| labels.get(name).map_or("-", String::as_str));
+            let text = display_text(line, |name| labels.get(name).map(String::as_str));
             let mut row = format!(
                 "{} {} {} {}",
                 // The time is exact, because it leads to the next page.
                 timestamp(unix_nano).replace("000000Z", "Z").replace("000Z", "Z").replace(".Z", "Z"),
                 short(service),
                 short(level),
-                shorten(line, line_bytes)
+                shorten(&text, line_bytes)
             );
             let details = labels.iter().filter(|(name, _)| shown.contains(*name));
             row.extend(details.map(|(name, value)| format!(" | {name}={}", shorten(value, line_bytes))));
-            if labels.contains_key(STACK_TRACE) && !shown.contains(STACK_TRACE) {
-                row += &format!(" | [`show` {STACK_TRACE}]");
+            for name in STACK_TRACE.iter().map(|key| label_name(key)) {
+                if labels.contains_key(&*name) && !shown.contains(&*name) {
+                    row += &format!(" | [`show` {name}]");
+                }
             }
             row
         };

@@ -99,7 +99,7 @@ fn outline(spans: &[Span], breakdown: &Breakdown, bytes_max: usize) -> (Vec<Stri
 
     // A span is as important as its most important descendant, and precedes it on a tie.
     let own_rank = |span: &Span| {
-        (critical.contains_key(&span.span_id), span.status == "error", (span.duration_ms * 1e3) as u64)
+        (critical.contains_key(&span.span_id), span.has_failed(), (span.duration_ms * 1e3) as u64)
     };
     let mut ranks = Vec::from_iter(order.iter().map(|(span, ..)| own_rank(span)));
     for (position, (.., parent)) in order.iter().enumerate().rev() {
@@ -149,6 +149,10 @@ fn details(call: &mut Call, spans: &[Span], span_ids: &[String]) -> Result<(), A
         for event in &span.events {
             rows.push(format!("  event {} at {}", short(&event.name), time(&event.time)));
             rows.extend(pairs("event.", &event.attributes));
+        }
+        for record in &span.logged_exceptions {
+            rows.push(format!("  log record {} at {}", short(&record.name), time(&record.time)));
+            rows.extend(pairs("", &record.attributes));
         }
         rows.extend(pairs("span.", &span.attributes));
         rows.extend(

@@ -18,7 +18,7 @@ use super::baseline::{default_baseline, observe};
 use super::render::{milliseconds, respond, timestamp};
 use super::request::{ApiRequest, ApiResult, Context, HOUR_NANOS, MINUTE_NANOS, invalid, ordered};
 use super::spans::fetch;
-use crate::read::execute::run_merged;
+use crate::read::execute::{self, run_merged};
 use crate::read::leaf_client::QueryOutcome;
 
 const DEFAULT_THRESHOLD: f64 = 0.5;
@@ -134,7 +134,7 @@ pub(super) async fn group_errors(
     context: &Context,
     request: ErrorsRequest,
 ) -> Result<QueryOutcome<ErrorGroups>, QueryError> {
-    let mut found = run_merged(&context.state, &context.tenant, request).await?;
+    let mut found = execute::errors::group(&context.state, &context.tenant, request).await?;
     if let count @ 1.. = found.value.ungrouped {
         found.incomplete.push(format!("{count} errors are in no group, because the messages are too varied"));
     }

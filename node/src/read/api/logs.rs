@@ -1,9 +1,11 @@
 //! The endpoint for log records, on top of a LogQL log query.
 
 use oteld_api::data::{LogParameters, LogRecord, Logs};
-use oteld_query::logql::{self, Direction, Entry, QueryParameters, QueryResult, QueryTime};
+use oteld_query::logql::{Direction, Entry, QueryParameters, QueryResult, QueryTime};
 use oteld_query::promql::quoted;
+use oteld_query::search::level_filter;
 use oteld_query::{QueryError, regexp};
+use oteld_types::conventions::display_text;
 
 use super::render::{respond, timestamp};
 use super::request::{ApiRequest, ApiResult, invalid};
@@ -39,10 +41,7 @@ fn query_text(parameters: &LogParameters) -> Result<String, QueryError> {
         None => r#"{service_name=~".+"}"#.to_owned(),
     };
     if let Some(level) = &parameters.level {
-        text += &format!(
-            " | detected_level={}",
-            quoted(logql::standard_level(level).unwrap_or(&level.to_lowercase()))
-        );
+        text += &format!(" | {}", level_filter(level, false));
     }
     if let Some(id) = &parameters.trace_id {
         let id = trace_id(id).map_err(|error| invalid("trace_id", error))?;
@@ -60,7 +59,11 @@ fn convert(Entry { time_unix_nano, line, stream, metadata: mut labels, .. }: Ent
         time: timestamp(time_unix_nano),
         service: labels.remove("service_name").unwrap_or_default(),
         level: labels.remove("detected_level").unwrap_or_default(),
-        body: if line.is_empty() { labels.get("event_name").cloned().unwrap_or_default() } else { line },
+        body: if line.is_empty() {
+            display_text("", |name| labels.get(name).map(String::as_str)).into_owned()
+        } else {
+            line
+        },
         trace_id: labels.remove("trace_id"),
         labels,
     }

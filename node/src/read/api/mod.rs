@@ -3,6 +3,7 @@
 
 mod request;
 mod render;
+mod exceptions;
 mod spans;
 mod logs;
 mod search;

@@ -3,6 +3,7 @@
 use axum::Json;
 use axum::response::IntoResponse;
 use oteld_api::search::{Condition, SearchParameters, Translation};
+use oteld_cluster::state::Feature;
 use oteld_query::search;
 
 use super::request::{ApiRequest, ApiResult};
@@ -10,8 +11,9 @@ use super::request::{ApiRequest, ApiResult};
 pub(super) async fn translate(ApiRequest(context, parameters): ApiRequest<SearchParameters>) -> ApiResult {
     let SearchParameters { signal, q, base } = parameters;
     let limits = context.state.limits.clone();
-    let found =
-        context.state.env.tasks.blocking(move || search::translate(signal, &q, &base, &limits)).await?;
+    let joins_exceptions = context.state.leaf_client.supports(Feature::ExceptionRecords);
+    let translate = move || search::translate(signal, &q, &base, joins_exceptions, &limits);
+    let found = context.state.env.tasks.blocking(translate).await?;
     let conditions = found.conditions.into_iter().map(|(text, query)| Condition { text, query }).collect();
     Ok(Json(Translation { query: found.query, conditions }).into_response())
 }

@@ -12,12 +12,14 @@ use oteld_api::data::{
 use oteld_columnar::model::{SpanRow, service_name};
 use oteld_columnar::scan::ScanBudget;
 use oteld_query::QueryError;
+use oteld_query::analysis::failure;
 use oteld_query::promql::quoted;
 use oteld_query::traceql::ast::{kind_name, status_name};
 use oteld_query::traceql::trace::duration_nanos;
 use oteld_query::traceql::{self, SearchReply, SearchRequest, TraceSummary};
 use serde::Serialize;
 
+use super::exceptions;
 use super::render::{attributes, milliseconds, respond, timestamp};
 use super::request::{self, ApiError, ApiRequest, ApiResult, Context};
 use crate::read::execute;
@@ -53,7 +55,9 @@ impl SpanFilter {
         let conditions = [
             service.as_ref().map(|service| format!("resource.service.name = {}", quoted(service))),
             operation.as_ref().map(|name| format!("name = {}", quoted(name))),
-            error.map(|has_failed| format!("status {} error", if has_failed { "=" } else { "!=" })),
+            error.map(|has_failed| {
+                format!("{}{}", if has_failed { "" } else { "!" }, failure::traceql_condition())
+            }),
             (self.duration_min_nanos > 0).then(|| format!("duration >= {}ns", self.duration_min_nanos)),
         ];
         let text = format!("{{ {} }}", conditions.into_iter().flatten().collect::<Vec<_>>().join(" && "));
@@ -72,7 +76,7 @@ impl SpanFilter {
         let SpanParameters { service, operation, error, .. } = &self.parameters;
         service.as_ref().is_none_or(|service| service == service_name(&row.stream.resource))
             && operation.as_ref().is_none_or(|name| **name == *row.span.name)
-            && error.is_none_or(|has_failed| has_failed == (status_name(row.span.status_code) == "error"))
+            && error.is_none_or(|has_failed| has_failed == failure::has_failed(&row.span))
             && duration_nanos(row) >= self.duration_min_nanos
     }
 }
@@ -103,7 +107,7 @@ pub(super) async fn newest(ApiRequest(context, parameters): ApiRequest<SpanParam
         let mut rows: Vec<&SpanRow> =
             found.value.values().flatten().filter(|row| filter.matches(row)).collect();
         rows.sort_by_key(|row| Reverse(row.span.start_time_unix_nano));
-        respond_with_spans(rows.into_iter().take(filter.limit), &incomplete, found.budget)
+        respond_with_spans(rows.into_iter().take(filter.limit).map(convert), &incomplete, found.budget)
     };
     Ok(context.state.env.tasks.blocking(render).await?)
 }
@@ -112,8 +116,18 @@ pub(super) async fn of_trace(
     Path(id): Path<String>,
     ApiRequest(context, _): ApiRequest<NoParameters>,
 ) -> ApiResult {
-    let found = fetch(&context, &id).await?;
-    let render = move || respond_with_spans(found.value.iter(), &found.incomplete, found.budget);
+    let mut found = fetch(&context, &id).await?;
+    let logged = exceptions::of_trace(&context, &found.value).await;
+    found.incomplete.extend(logged.incomplete);
+    found.incomplete.sort();
+    found.incomplete.dedup();
+    let render = move || {
+        let spans = found.value.iter().map(convert).map(|span| Span {
+            logged_exceptions: logged.value.get(&span.span_id).cloned().unwrap_or_default(),
+            ..span
+        });
+        respond_with_spans(spans, &found.incomplete, found.budget)
+    };
     Ok(context.state.env.tasks.blocking(render).await?)
 }
 
@@ -132,12 +146,12 @@ struct LazySpans<'a, L> {
     warnings: &'a [String],
 }
 
-fn respond_with_spans<'a>(
-    rows: impl Iterator<Item = &'a SpanRow> + Clone,
+fn respond_with_spans(
+    spans: impl Iterator<Item = Span> + Clone,
     warnings: &[String],
     budget: Arc<ScanBudget>,
 ) -> Result<Response, QueryError> {
-    respond(&LazySpans { spans: lazy_list(rows.map(convert)), warnings }, warnings, budget)
+    respond(&LazySpans { spans: lazy_list(spans), warnings }, warnings, budget)
 }
 
 fn convert(row @ SpanRow { stream, span }: &SpanRow) -> Span {
@@ -170,6 +184,7 @@ fn convert(row @ SpanRow { stream, span }: &SpanRow) -> Span {
         attributes: attributes(&span.attributes),
         resource: attributes(&stream.resource.attributes),
         events: events.collect(),
+        logged_exceptions: Vec::new(),
         links: links.collect(),
         dropped: (dropped != DroppedCounts::default()).then_some(dropped),
     }

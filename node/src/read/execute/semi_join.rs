@@ -2,7 +2,7 @@
 
 use futures_util::future::BoxFuture;
 use oteld_columnar::model::{Signal, Tenant};
-use oteld_query::semi_join::{self, TRACES_MAX, TraceIdsRequest};
+use oteld_query::semi_join::{self, Subquery, TRACES_MAX, TraceIdsRequest};
 use oteld_query::{LeafRequest, QueryError, Request};
 use tokio::time::Instant;
 
@@ -38,15 +38,15 @@ impl Execution<'_> {
             let state = self.state;
             let mut parts = Vec::new();
             for (subquery, signal, time) in request.subqueries() {
-                let text = subquery.text.clone();
+                let pending = subquery.clone();
                 let limits = state.limits.clone();
-                let parse = move || TraceIdsRequest::new(signal, &text, time, &limits);
+                let parse = move || TraceIdsRequest::of_subquery(signal, &pending, time, &limits);
                 let inner = state.env.tasks.blocking(parse).await?;
                 let found = self.run(inner.into()).await?.try_map(TraceIdsRequest::replies)?;
                 let mut found = merge(state, move || found.map(semi_join::merge)).await;
                 let (ids, has_more) = std::mem::take(&mut found.value);
                 subquery.set_result(ids);
-                found.incomplete.extend(has_more.then(|| truncation_warning(signal)));
+                found.incomplete.extend(has_more.then(|| truncation_warning(signal, subquery)));
                 parts.push(found);
             }
 
@@ -66,9 +66,10 @@ impl Execution<'_> {
     }
 }
 
-fn truncation_warning(signal: Signal) -> String {
+fn truncation_warning(signal: Signal, subquery: &Subquery) -> String {
+    let (function, noun) =
+        if subquery.selects_exceptions { ("exceptions", "spans") } else { (signal.name(), "traces") };
     format!(
-        "{}() matches more than {TRACES_MAX} traces, and only the newest of them were used; narrow it or the time range",
-        signal.name()
+        "{function}() matches more than {TRACES_MAX} {noun}, and only the newest of them were used; narrow it or the time range"
     )
 }

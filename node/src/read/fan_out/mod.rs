@@ -16,6 +16,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use oteld_api::data::PARTIAL_WARNING_PREFIX;
+use oteld_cluster::state::Feature;
 use oteld_columnar::model::{Resolution, Shard, Signal, Tenant};
 use oteld_columnar::scan::{QueryMemory, ScanBudget};
 use oteld_env::{Env, Priority, Stage, Stages, Tasks};
@@ -190,6 +191,10 @@ impl LeafClient for FanOut {
         };
         let tiers = Resolution::ALL.into_iter().filter_map(tier).collect();
         RollupPolicy { tiers, floor_unix_nano: state.floor(tenant, Signal::Metrics) }
+    }
+
+    fn supports(&self, feature: Feature) -> bool {
+        self.view.state().supports(feature)
     }
 
     fn replication_factor(&self) -> u32 {

@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::super::admission::{OVERFLOW, escape, hashes};
+use super::super::failure::has_failed;
 use super::super::trace::{BARE_SPANS, KIND_CONSUMER};
 use super::calls::{Call, Connection};
 use super::compute::{ComputeRequest, with_parents};
@@ -146,7 +147,7 @@ pub fn links(context: &LeafContext<'_>, LinksRequest(request): &LinksRequest) ->
                         target: (link.trace_id, link.span_id),
                         start,
                         nanos: duration_nanos(row),
-                        has_failed: span.status_code == Span::STATUS_ERROR,
+                        has_failed: has_failed(span),
                         weight: weight(span),
                     };
                     links.add(service_name(&stream.resource), link);
@@ -208,7 +209,7 @@ pub fn linked_calls(
         let call = Call {
             client_nanos: Some(client_nanos),
             server_nanos: link.nanos,
-            has_failed: link.has_failed || producer.span.status_code == Span::STATUS_ERROR,
+            has_failed: link.has_failed || has_failed(&producer.span),
             // The two traces, and the link, were sampled independently.
             weight: [weight(&producer.span), 2_u32.saturating_pow(links.level)]
                 .into_iter()

@@ -91,7 +91,7 @@ pub enum Measure {
     ClientCalls,
     /// The calls in which either span has the error status.
     FailedCalls,
-    /// Log records whose detected level is `error`, `critical` or `fatal`, by service.
+    /// Log records whose detected level means an error, by service.
     ErrorLogs,
     /// The spans of internal or unspecified kind that have no parent, such as the runs of a batch job. They also count as
     /// [`Measure::Spans`], with the same labels.

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use oteld_columnar::model::LogRow;
+use oteld_columnar::model::conventions::{exception_keys, is_blank};
 use oteld_columnar::scan::{
     ColumnBatch, Counter, Field, FormatError, MemoryReservation, Projection, Scalar, ScanBudget, ScanError,
     Vector, retain_by_mask,
@@ -194,13 +195,25 @@ impl<'a, 'p> Frame<'a, 'p> {
             });
             levels = levels.coalesce(text_vector(names.into_iter()).gather(label.codes()));
         }
+        for column in self.batch.attribute_columns(|key| exception_keys().any(|known| known == key))? {
+            let is_exception = self.batch.attribute(&column.key)?.map(|value| !is_blank(&scalar_text(value)));
+            levels = levels.coalesce(self.levels_of_lines(&is_exception, level::of_exception)?);
+        }
         if let Some(classes) = self.batch.record_classes(level::LEVEL_CLASSIFIER)? {
             return Ok(levels.coalesce(names_of(&classes, level::of_class)));
         }
         let is_missing = levels.map(|level| level.is_none());
-        let names =
-            self.batch.subset(&is_missing).bodies()?.map(|line| Some(level::of_line(&scalar_text(line))));
-        Ok(levels.coalesce(text_vector(names.into_iter()).scatter(&is_missing)))
+        Ok(levels.coalesce(self.levels_of_lines(&is_missing, level::of_line)?))
+    }
+
+    /// Applies `detect` to the stored lines at which `mask` is true. The other rows are null.
+    fn levels_of_lines(
+        &self,
+        mask: &[bool],
+        detect: impl Fn(&str) -> &'static str,
+    ) -> Result<Vector, FormatError> {
+        let names = self.batch.subset(mask).bodies()?.map(|line| Some(detect(&scalar_text(line))));
+        Ok(text_vector(names.into_iter()).scatter(mask))
     }
 }
 

@@ -16,8 +16,22 @@ use super::super::request::Steps;
 use super::super::view::StreamView;
 use super::*;
 
-const KEYS: &[&str] =
-    &["a", "a", "a", "n", "n", "n", "c", "a.b", "a_b", "level", "k8s.pod.name", "trace_id", "1st"];
+const KEYS: &[&str] = &[
+    "a",
+    "a",
+    "a",
+    "n",
+    "n",
+    "n",
+    "c",
+    "a.b",
+    "a_b",
+    "level",
+    "k8s.pod.name",
+    "trace_id",
+    "1st",
+    "exception.type",
+];
 
 const GRAMMAR: &[(&str, &str)] = &[
     (

@@ -77,8 +77,15 @@ impl Parser {
         let at = self.at();
         let left = self.computed(0)?;
         if self.take_word("in") {
+            if matches!(left, Operand::Value(Computed::Of(Field::SpanId))) && self.take_word("exceptions") {
+                let filter = Subquery::of_exceptions(self.string_argument()?);
+                return Ok(Operand::Condition(Expr::InExceptions(filter)));
+            }
             if !matches!(left, Operand::Value(Computed::Of(Field::TraceId))) || !self.take_word("logs") {
-                return Err(error_at(at, r#"expected trace:id in logs("LogQL query")"#));
+                return Err(error_at(
+                    at,
+                    r#"expected trace:id in logs("LogQL query") or span:id in exceptions("LogQL filter")"#,
+                ));
             }
             return Ok(Operand::Condition(Expr::InLogs(Subquery::new(self.string_argument()?))));
         }
