@@ -213,6 +213,20 @@ test("an error group shows its trend and its latest stack trace", async ({ page,
   }
 });
 
+test("an exception record describes its span in the group and in the trace", async ({ page, open, send }) => {
+  const attributes = { "exception.message": "no such cart", "error.stack": "KeyError: 7\n    at find (cart.js:3:1)" };
+  await send.trace(1, [{ id: 1, name: "get", at: 500, duration: 5, attributes: { error: "true" } }]);
+  await send.logs([{ text: "", at: 500, attributes, trace: 1, span: 1 }]);
+  await open("services", { tab: "errors", range: encodeRange({ start: send.origin, end: send.origin + 10 * SECOND }) });
+  await page.getByRole("link", { name: "no such cart" }).click();
+  await expect(page.getByRole("dialog")).toContainText("at find (cart.js:3:1)");
+  await expect(await hoverChart(page, 0.05)).toContainText(/[a-z]\s*1$/);
+  await button(page, "Close").click();
+  await link(rows(page, "Errors"), "Trace").click();
+  await expect(heading(page)).toHaveText("web: get");
+  await expect(page.getByText("no such cart").first()).toBeVisible();
+});
+
 test("routes come before middleware", async ({ page, open, send }) => {
   const middleware = (id: number) => ({ id, parent: 1, name: "middleware", duration: 1, otlp: { kind: 1 } });
   await send.trace(1, [{ id: 1, name: "GET /cart", duration: 5 }, middleware(2), middleware(3)]);

@@ -1,4 +1,5 @@
 // A service's request rate, errors, durations and versions over time.
+import { HAS_FAILED } from "../model/errors";
 import { bucketGrid, rateGrid, type Matrix } from "../model/series";
 import { INTERVAL } from "../model/source";
 import { quote } from "../model/syntax";
@@ -52,7 +53,7 @@ function fromSpans(service: string, range: TimeRange): Query<RequestHistory> {
   const requests = `resource.service.name = ${quote(service)} && (kind = server || kind = consumer || (${isInternalRoot}))`;
   return all(
     traceMetrics(`{ ${requests} } | rate()`, grid),
-    traceMetrics(`{ ${requests} && status = error } | rate()`, grid),
+    traceMetrics(`{ ${requests} && ${HAS_FAILED} } | rate()`, grid),
     traceMetrics(`{ ${requests} } | quantile_over_time(duration, ${QUANTILES.join(", ")})`, grid),
   );
 }

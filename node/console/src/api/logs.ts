@@ -1,4 +1,5 @@
 // The Loki API.
+import { displayText } from "../model/errors";
 import { base64url } from "../model/jwt";
 import { withoutAnsiColors } from "../model/line";
 import { countBy } from "../model/logql";
@@ -21,7 +22,7 @@ export interface LogLine {
   /** Unique within a result. */
   id: string;
   unixNano: bigint;
-  /** The body, or else the event name. */
+  /** The body, or else the exception or the event name. */
   text: string;
   /** Stream labels, structured metadata and parsed fields. */
   fields: Labels;
@@ -48,7 +49,7 @@ function mergeStreams(streams: Stream[], direction: Direction): LogLine[] {
       const ordinal = ordinals.get(time) ?? 0;
       ordinals.set(time, ordinal + 1);
       const fields = { ...stream, ...own?.structuredMetadata, ...own?.parsed };
-      const shown = withoutAnsiColors(text || fields.event_name || "");
+      const shown = withoutAnsiColors(displayText(text, fields));
       return { id: `${time}-${ordinal}`, unixNano: BigInt(time), text: shown, fields };
     }),
   );

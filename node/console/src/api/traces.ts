@@ -22,6 +22,8 @@ export interface Span {
   attributes: Attributes;
   resource: Attributes;
   events: { time: string; name: string; attributes: Attributes }[];
+  /** The exceptions in the log records of the span, the oldest first. */
+  logged_exceptions?: Span["events"];
   links: { trace_id: string; span_id: string; attributes: Attributes }[];
   dropped: DroppedCounts | null;
 }

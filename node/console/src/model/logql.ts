@@ -1,7 +1,9 @@
 // Builds LogQL queries for the parts of a search that the server does not translate.
+import { ERROR_MESSAGE, EVENT_NAME, EXCEPTION_TYPE, PLACEHOLDERS } from "./conventions";
+import { ERROR_LEVELS, labelsOf } from "./errors";
 import type { Labels } from "./series";
 import { INTERVAL } from "./source";
-import { quote, quoteQuery } from "./syntax";
+import { escapeRegex, quote, quoteQuery } from "./syntax";
 
 export const ALL_LOGS = '{service_name=~".+"}';
 
@@ -32,9 +34,22 @@ export function withText(query: string, text: string): string {
   return withStage(query, `|= ${quote(text)}`);
 }
 
+export function patternRegex(pattern: string): string {
+  return pattern.split("<_>").map(escapeRegex).join(".*");
+}
+
+/** Returns a line filter for each field of a logfmt pattern, which stands for all orders of its fields. */
+export function fieldFilters(pattern: string): string | undefined {
+  const fields = pattern.match(/[^\s"=]+=(?:"(?:[^"\\]|\\.)*"|\S*)/g) ?? [];
+  if (fields.length < 2 || fields.join(" ") !== pattern.trim()) return undefined;
+  return fields.map((field) => `|~ ${quote(patternRegex(field))}`).join(" ");
+}
+
 export function withPattern(query: string, pattern: string): string {
+  const filters = fieldFilters(pattern);
+  if (filters) return withStage(query, filters);
   // A pattern of one word can be the name of an event, whose stored line is empty.
-  const lines = /\s/.test(pattern) ? query : withStage(query, lineOrElse("event_name"));
+  const lines = /\s/.test(pattern) ? query : withStage(query, lineOrElse([...EVENT_NAME, ...EXCEPTION_TYPE]));
   return withStage(lines, `|> ${quote(pattern)}`);
 }
 
@@ -45,13 +60,15 @@ export function inTraces(query: string, spanQuery: string): string {
 
 /** Selects the error logs of a service, each with the message by which the server groups it. */
 export function errorLogQuery(service: string): string {
-  const message = lineOrElse("exception_message", "error_message", "event_name");
-  return `{service_name=${quote(service)}} | detected_level=~"error|critical|fatal" ${message}`;
+  const message = lineOrElse([...ERROR_MESSAGE, ...EVENT_NAME], PLACEHOLDERS);
+  return `{service_name=${quote(service)}} | detected_level=~"(?i)${ERROR_LEVELS.flat().join("|")}" ${message}`;
 }
 
-/** Returns a stage that replaces an empty line with the first of `fields` that it has. */
-function lineOrElse(...fields: string[]): string {
-  return `| line_format "{{or __line__ ${fields.map((field) => `.${field}`).join(" ")}}}"`;
+/** Returns a stage that replaces a line that is one of `blanks` with the first of the attributes `keys` that it has. */
+function lineOrElse(keys: string[], blanks = [""]): string {
+  const isBlank = `eq __line__ ${blanks.map((text) => `"${text}"`).join(" ")}`;
+  const fields = labelsOf(keys).map((label) => `.${label}`);
+  return `| line_format ${quoteQuery(`{{if ${isBlank}}}{{or ${fields.join(" ")}}}{{else}}{{__line__}}{{end}}`)}`;
 }
 
 /** Counts lines by a field, including lines that a parser stage rejects. */

@@ -1,4 +1,5 @@
 // Gives series their names and colours. The colours suit both themes.
+import { standardLevel } from "./errors";
 import { pickLabels, seriesName, varyingLabels, type Labels, type Series } from "./series";
 
 export const BLUE = "#5b84ec";
@@ -37,7 +38,7 @@ export function paletteColor(index: number): string {
 }
 
 export function levelColor(level: string): string {
-  return LEVEL_COLORS.get(level) ?? GREY;
+  return LEVEL_COLORS.get(standardLevel(level)) ?? GREY;
 }
 
 export function plotsByLabels(series: Series[]): Plot[] {

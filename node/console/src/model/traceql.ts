@@ -1,4 +1,5 @@
 // Builds and classifies TraceQL queries.
+import { BROKER, DATABASE, DATABASE_SYSTEM, PEER_LOCATION, PEER_NAME, PROVIDER } from "./conventions";
 import { attributeField, escapeRegex, quote, quoteQuery, withoutStrings } from "./syntax";
 
 export const ALL_SPANS = "{ }";
@@ -32,21 +33,19 @@ export function attributeQuery(scope: "span" | "resource", key: string, value: u
 export type PeerKind = "database" | "broker" | "host";
 
 /** The attributes that can name a peer (node/query/analysis/src/peers.rs). */
-const ADDRESS_KEYS = ["peer.service", "service.peer.name", "server.address", "net.peer.name", "network.peer.address"];
 const PEER_KEYS: Record<PeerKind, string[]> = {
-  database: ["db.namespace", "db.name", "db.system.name", "db.system"],
-  broker: ["messaging.system"],
-  host: ["gen_ai.provider.name", "gen_ai.system"],
+  database: [...DATABASE, ...DATABASE_SYSTEM],
+  broker: BROKER,
+  host: PROVIDER,
 };
-const URL_KEYS = ["url.full", "http.url"];
 
 /** Selects the spans that name a peer in any attribute, even if another attribute takes precedence. */
 export function peerQuery(name: string, kind?: PeerKind): string {
-  const keys = [...ADDRESS_KEYS, ...(kind ? PEER_KEYS[kind] : Object.values(PEER_KEYS).flat())];
-  const url = `[^/]*://([^/?#]*@)?\\[?${escapeRegex(name)}\\]?([:/?#].*)?`;
+  const keys = [...PEER_NAME, ...(kind ? PEER_KEYS[kind] : Object.values(PEER_KEYS).flat())];
+  const url = `([^/]*://)?([^/?#]*@)?\\[?${escapeRegex(name)}\\]?([:/?#].*)?`;
   const conditions = [
     ...keys.map((key) => `span.${key} = ${quote(name)}`),
-    ...(kind === "database" ? [] : URL_KEYS.map((key) => `span.${key} =~ ${quote(url)}`)),
+    ...(kind === "database" ? [] : PEER_LOCATION.map((key) => `span.${key} =~ ${quote(url)}`)),
   ];
   // A server span has its own address in the same attributes.
   return `{ kind != server && (${conditions.join(" || ")}) }`;

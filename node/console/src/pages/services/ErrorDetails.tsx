@@ -7,6 +7,8 @@ import { Chart } from "../../components/chart/Chart";
 import { Dialog } from "../../components/layout";
 import { StackTrace } from "../../components/StackTrace";
 import { Result } from "../../components/states";
+import { STACK_TRACE } from "../../model/conventions";
+import { errorAttributes, firstValue, isFailure, labelsOf } from "../../model/errors";
 import { plotsByLevel, plotsByStatus } from "../../model/plots";
 import { bucketGrid } from "../../model/series";
 import { isStackTrace } from "../../model/stack";
@@ -17,9 +19,8 @@ import { useQuery } from "../../state/useQuery";
 import { groupQuery } from "./faults";
 
 function stackOfSpans(spans: Span[], { service, last_seen: lastSeen }: ErrorGroup): string {
-  const span = spans.find((span) => span.service === service && span.start === lastSeen && span.status === "error");
-  const sets = span ? [...span.events.map(({ attributes }) => attributes).reverse(), span.attributes] : [];
-  return String(sets.map((attributes) => attributes["exception.stacktrace"]).find(Boolean) ?? "");
+  const span = spans.find((span) => span.service === service && span.start === lastSeen && isFailure(span));
+  return span ? firstValue(STACK_TRACE, errorAttributes(span)) : "";
 }
 
 /** The result is empty if the error has no stack trace. */
@@ -32,7 +33,8 @@ function latestStackTrace(group: ErrorGroup): Query<string> {
   const lines = searchLogs(groupQuery(group), widen({ start: time, end: time }, SECOND), 1, "backward");
   return map(
     lines,
-    ([line]) => line?.fields.exception_stacktrace ?? (line && isStackTrace(line.text) ? line.text : ""),
+    ([line]) =>
+      firstValue(labelsOf(STACK_TRACE), line?.fields ?? {}) || (line && isStackTrace(line.text) ? line.text : ""),
   );
 }
 

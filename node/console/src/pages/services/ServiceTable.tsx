@@ -25,8 +25,8 @@ export function ErrorRatio({ of }: { of: Outcomes }) {
 }
 
 function ErrorLogs({ name, error_logs: count }: Service) {
-  const levels = ["error", "critical", "fatal"].map((value) => ({ key: "level", value }));
-  const href = pageLink("logs", { text: formatTerms([{ key: "service", value: name }, ...levels]) });
+  const level = { key: "level", value: "error" };
+  const href = pageLink("logs", { text: formatTerms([{ key: "service", value: name }, level]) });
   return count > 0 ? <a href={href}>{formatCount(count)}</a> : "0";
 }
 

@@ -1,21 +1,16 @@
 // Combines the error groups that occur in the same traces, because one fault fails every caller and is also logged.
 import type { ErrorGroup } from "../../api/services";
-import { errorLogQuery } from "../../model/logql";
-import { escapeRegex, quote } from "../../model/syntax";
+import { ERROR_MESSAGE, ERROR_TYPE, EXCEPTION_TYPE, SPAN_TEXT, STACK_TRACE } from "../../model/conventions";
+import { HAS_FAILED, labelsOf } from "../../model/errors";
+import { errorLogQuery, fieldFilters, patternRegex } from "../../model/logql";
+import { escapeRegex, quote, quoteQuery } from "../../model/syntax";
 import { parseUnixNano } from "../../model/time";
 
 /** A group is not hidden behind one that is this many times rarer, and so cannot explain it. */
 const COUNT_RATIO_MAX = 5;
 
-/** The fields from which the server takes the message and the exception type of a span (docs/analysis.md). */
-const inBothScopes = (...keys: string[]) => keys.flatMap((key) => [`event.${key}`, `span.${key}`]);
-const MESSAGE_FIELDS = [
-  ...inBothScopes("exception.message", "error.message"),
-  "statusMessage",
-  "span.logfire.msg",
-  "name",
-];
-const TYPE_FIELDS = inBothScopes("exception.type", "error.type", "exception.stacktrace");
+/** The fields from which the server takes the message of a span without an exception (docs/analysis.md). */
+const MESSAGE_FIELDS = ["statusMessage", ...SPAN_TEXT.map((key) => `span.${key}`), "name"];
 
 export interface Fault {
   /** The group that is most likely the origin. */
@@ -64,19 +59,28 @@ export function findFaults(groups: ErrorGroup[]): Fault[] {
   return faults.sort((a, b) => b.lead.count - a.lead.count);
 }
 
+/** Matches `regex` against `fields`, and the attributes `keys` of a span, its events and its exception records. */
+function anyOf(regex: string, keys: string[], fields: string[] = []): string {
+  const matches = (field: string) => `${field} =~ ${quote(regex)}`;
+  const own = [...keys.flatMap((key) => [`event.${key}`, `span.${key}`]), ...fields].map(matches);
+  const logged = labelsOf(keys).map(matches).join(" or ");
+  return `(${own.join(" || ")} || span:id in exceptions(${quoteQuery(logged)}))`;
+}
+
 /** Returns TraceQL or LogQL for the errors with the message of a group. They can have other root causes. */
 export function groupQuery(group: ErrorGroup): string {
-  const message = group.pattern.split("<_>").map(escapeRegex).join(".*");
-  if (group.source === "log") return `${errorLogQuery(group.service)} |~ ${quote(message)}`;
+  const message = patternRegex(group.pattern);
+  if (group.source === "log") {
+    const filters = fieldFilters(group.pattern) ?? `|~ ${quote(message)}`;
+    return `${errorLogQuery(group.service)} ${filters}`;
+  }
 
-  const anyOf = (fields: string[], regex: string) =>
-    `(${fields.map((field) => `${field} =~ ${quote(regex)}`).join(" || ")})`;
   const exception = exceptionOf(group);
   const conditions = [
     `resource.service.name = ${quote(group.service)}`,
-    "status = error",
-    anyOf(MESSAGE_FIELDS, `(?s)\\s*${message}.*`),
-    exception && anyOf(TYPE_FIELDS, `(?s).*${escapeRegex(exception)}.*`),
+    HAS_FAILED,
+    anyOf(`(?s)\\s*${message}.*`, ERROR_MESSAGE, MESSAGE_FIELDS),
+    exception && anyOf(`(?s).*${escapeRegex(exception)}.*`, [...EXCEPTION_TYPE, ...ERROR_TYPE, ...STACK_TRACE]),
   ];
   return `{ ${conditions.filter(Boolean).join(" && ")} }`;
 }

@@ -6,6 +6,7 @@ import { Properties } from "../../components/display";
 import { Panel } from "../../components/layout";
 import { StackTrace } from "../../components/StackTrace";
 import { Notice } from "../../components/states";
+import { failureText } from "../../model/errors";
 import { formatDuration, plural } from "../../model/format";
 import type { Params } from "../../model/params";
 import { isStackTrace } from "../../model/stack";
@@ -20,6 +21,10 @@ export function SpanDetails({ node, tree }: { node: SpanNode; tree: TraceTree })
   const { span } = node;
   const period = covering(tree.range);
   const sinceStart = (time: string) => formatDuration(toMillis(parseUnixNano(time) - parseUnixNano(span.start)));
+  const events = [
+    ...span.events.map((event) => ({ ...event, title: "Event" })),
+    ...(span.logged_exceptions ?? []).map((record) => ({ ...record, title: "Log record" })),
+  ];
   return (
     <Panel
       title="Span"
@@ -45,13 +50,13 @@ export function SpanDetails({ node, tree }: { node: SpanNode; tree: TraceTree })
             Zoom
           </LinkButton>
         </div>
-        {hasFailed(node) && <Notice tone="bad">{span.status_message || "The span failed."}</Notice>}
+        {hasFailed(node) && <Notice tone="bad">{failureText(span) || "The span failed."}</Notice>}
         {span.dropped && <Dropped {...span.dropped} />}
         <SearchableAttributes title="Attributes" scope="span" values={span.attributes} period={period} />
-        {span.events.map(({ name, time, attributes }) => (
+        {events.map(({ title, name, time, attributes }) => (
           <>
             <h3>
-              Event: {name} <span class="muted">after {sinceStart(time)}</span>
+              {title}: {name} <span class="muted">after {sinceStart(time)}</span>
             </h3>
             <AttributeList values={attributes} />
           </>

@@ -3,6 +3,7 @@ import type { Breakdown } from "../../api/traces";
 import { Ranking, Swatch } from "../../components/display";
 import { Panel } from "../../components/layout";
 import { Notice, Result } from "../../components/states";
+import { failureText } from "../../model/errors";
 import { formatCount, formatDuration } from "../../model/format";
 import { viewLink } from "../../state/router";
 import type { QueryState } from "../../state/useQuery";
@@ -22,7 +23,7 @@ export function TraceSummary({ tree, breakdown }: { tree: TraceTree; breakdown: 
             <a href={viewLink({ span: key })}>
               {span.service}: {span.name}
             </a>
-            <p>{span.status_message}</p>
+            <p>{failureText(span)}</p>
           </Notice>
         ))}
         {failures.length > FAILURES_MAX && (

@@ -1,5 +1,6 @@
 // Arranges the spans of a trace as a tree. Nothing here recurses, because a trace can be thousands of spans deep.
 import type { Span } from "../../api/traces";
+import { failureText, isFailure } from "../../model/errors";
 import { formatValue } from "../../model/format";
 import { paletteColor } from "../../model/plots";
 import { parseUnixNano, toMillis, type TimeRange } from "../../model/time";
@@ -87,10 +88,18 @@ export function visibleRows(nodes: SpanNode[], collapsedKeys: Set<string>, match
   });
 }
 
-/** Returns whether each word is in the span's names, status or `key=value` attributes, ignoring case. */
+/** Returns whether each word is in the span's names, status, exception or `key=value` attributes, ignoring case. */
 export function matchesText(span: Span, words: string): boolean {
   const attributes = Object.entries(span.attributes).map(([key, value]) => `${key}=${formatValue(value)}`);
-  const text = [span.service, span.name, span.span_id, span.status, span.status_message, ...attributes]
+  const text = [
+    span.service,
+    span.name,
+    span.span_id,
+    span.status,
+    span.status_message,
+    failureText(span),
+    ...attributes,
+  ]
     .join(" ")
     .toLowerCase();
   return words
@@ -100,7 +109,7 @@ export function matchesText(span: Span, words: string): boolean {
 }
 
 export function hasFailed({ span }: SpanNode): boolean {
-  return span.status === "error";
+  return isFailure(span);
 }
 
 /** Returns the failed spans that did not merely propagate the failure of a child. */

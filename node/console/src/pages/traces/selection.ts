@@ -1,4 +1,5 @@
 // The spans that the explorer compares with the other matches: the failed ones, or a region of the heatmap.
+import { HAS_FAILED } from "../../model/errors";
 import type { Region } from "../../components/chart/Heatmap";
 import { formatDuration, formatRange } from "../../model/format";
 import { nanos } from "../../model/spansets";
@@ -29,7 +30,7 @@ export function parseSelection(text: string): Selection | undefined {
 /** Returns a TraceQL condition for all but the time. */
 export function selectionCondition({ isFailed, above, upTo }: Selection): string {
   const conditions = [
-    isFailed && "status = error",
+    isFailed && HAS_FAILED,
     above !== undefined && `duration > ${nanos(above)}`,
     upTo !== undefined && `duration <= ${nanos(upTo)}`,
   ];
