@@ -2,7 +2,9 @@
 
 use oteld_api::data::Spans;
 use serde_json::{Value, json};
+use tempfile::TempDir;
 
+use crate::ctl::single_node;
 use crate::harness::Cluster;
 use crate::send::{Front, now};
 use crate::senders::{SECOND, attributes, record, send, span};
@@ -124,4 +126,23 @@ async fn check_envoy(front: &Front, time: u64) {
     assert_eq!(count_spans(front, "-status:error").await, 9.0);
     let body = front.ask("/spans", &[("service", "envoy"), ("error", "true")]).await.unwrap();
     assert_eq!(column(&body["spans"], "status"), ["unset"]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn join_that_exceeds_the_memory_limit_is_omitted_with_a_warning() {
+    let dir = TempDir::new().unwrap();
+    let (_process, front) = single_node(&dir.path().join("data"), &["query.memory_bytes_max=2MiB"]).await;
+    let time = now() - 60 * SECOND;
+    let message = "x".repeat(1000);
+    let line = |number: u64| {
+        let mut line = record(time + number, "", &[("exception.message", &message)]);
+        line["traceId"] = format!("{number:032x}").into();
+        line["spanId"] = format!("{number:016x}").into();
+        line
+    };
+    send(&front, "logs", &[("service.name", "shop")], (1..=3000).map(line).collect()).await;
+    let response = front.http.get(format!("{}/api/v1/errors", front.query)).send().await.unwrap();
+    let errors: Value = response.json().await.unwrap();
+    assert_eq!(errors["total"], 3000);
+    assert!(errors["warnings"].to_string().contains("cannot join exception records"), "{errors}");
 }

@@ -4,7 +4,7 @@ use oteld_cluster::state::Feature;
 use oteld_columnar::model::Tenant;
 use oteld_query::analysis::errors::join::{ExceptionsRequest, LogErrorsRequest, SpanErrorsRequest};
 use oteld_query::analysis::errors::{ErrorGroups, ErrorSource, ErrorsRequest};
-use oteld_query::{Merge, QueryError};
+use oteld_query::{Merge, QueryError, QueryErrorKind};
 
 use super::run_merged;
 use crate::read::leaf_client::{QueryOutcome, ReadState};
@@ -21,6 +21,24 @@ pub(crate) async fn group(
     if errors.source == Some(ErrorSource::Log) || !state.leaf_client.supports(Feature::ExceptionRecords) {
         return run_merged(state, tenant, errors).await;
     }
+    match group_with_records(state, tenant, errors.clone()).await {
+        // Exceptions are most frequent during an incident, when the groups are needed most.
+        Err(error) if error.kind == QueryErrorKind::Limit => {
+            let mut outcome = run_merged(state, tenant, errors).await?;
+            let warning =
+                format!("cannot join exception records to their spans, so they can count twice: {error}");
+            outcome.incomplete.push(warning);
+            Ok(outcome)
+        }
+        result => result,
+    }
+}
+
+async fn group_with_records(
+    state: &ReadState,
+    tenant: &Tenant,
+    errors: ErrorsRequest,
+) -> Result<QueryOutcome<ErrorGroups>, QueryError> {
     let records = run_merged(state, tenant, ExceptionsRequest(errors.clone())).await?;
     let is_truncated = records.value.cutoff_unix_nano.is_some();
     let mut outcome = if records.value.is_empty() {
