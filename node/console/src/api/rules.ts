@@ -23,6 +23,7 @@ export interface Rule {
   /** `unknown` before the first evaluation. */
   health: "ok" | "err" | "unknown";
   lastError?: string;
+  lastWarning?: string;
   evaluationTime: number;
   /** This and the following fields are absent from a recording rule. */
   state?: Alert["state"] | "inactive";

@@ -51,6 +51,7 @@ function Definition({ rule }: { rule: Rule }) {
       </pre>
       <small>{notes.filter(Boolean).join(" · ")}</small>
       {rule.lastError && <p class="bad">{rule.lastError}</p>}
+      {rule.lastWarning && <p>Warning: {rule.lastWarning}</p>}
     </>
   );
 }
