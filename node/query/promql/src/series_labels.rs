@@ -23,6 +23,8 @@ use super::samples::PART_LABELS;
 /// Capacity of a [`LabelReader`]'s caches, in resources plus labels of shapes. Full caches are cleared.
 const CACHE_ENTRIES_MAX: usize = 1 << 15;
 
+const LINEAR_SEARCH_LABELS_MAX: usize = 64;
+
 /// The sources of a label's value.
 #[derive(Debug)]
 struct LabelSource {
@@ -78,6 +80,10 @@ impl Shape {
     }
 
     fn position(&self, name: &str) -> Option<usize> {
+        // A test for equality rules out most names by their length, which an ordering cannot.
+        if self.labels.len() <= LINEAR_SEARCH_LABELS_MAX {
+            return self.labels.iter().position(|label| *label.name == *name);
+        }
         self.labels.binary_search_by(|label| (*label.name).cmp(name)).ok()
     }
 

@@ -9,13 +9,13 @@
 //! (`docs/adr/0011-non-latin-names.md`). Names received by remote write are not translated.
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
 
+use itertools::Itertools;
 use oteld_columnar::model::{AnyValue, Metric, MetricKind, Resource, SERVICE_NAME, Scope};
 use oteld_query_foundation::text::value_text;
 
 use super::labels::{Labels, METRIC_NAME};
-use super::promotion::{Naming, Promotion};
+use super::promotion::{Naming, Promotion, shared_text};
 
 /// The metric that carries a resource's attributes.
 pub const TARGET_INFO: &str = "target_info";
@@ -211,7 +211,8 @@ fn per_unit_word(unit: &str) -> Option<&'static str> {
 
 /// The label name for an attribute key; `None` for an empty key.
 pub fn label_name(key: &str) -> Option<String> {
-    let name: String = key.chars().map(|c| if c.is_ascii_alphanumeric() { c } else { '_' }).collect();
+    let mut name = String::with_capacity(key.len());
+    name.extend(key.chars().map(|c| if c.is_ascii_alphanumeric() { c } else { '_' }));
     if name != key && is_exempt_from_escaping(key) {
         return Some(key.to_owned());
     }
@@ -293,15 +294,16 @@ pub(super) fn attribute_labels<'a>(
     attributes: impl Iterator<Item = (&'a str, &'a AnyValue)>,
     naming: Naming,
 ) -> Labels {
-    let mut sorted: Vec<(&str, &AnyValue)> = attributes.collect();
-    sorted.sort_by_key(|(key, _)| *key);
-    let mut labels: BTreeMap<String, String> = BTreeMap::new();
-    for (key, value) in sorted {
-        let Some(name) = naming.label_name(key) else { continue };
-        let text = value_text(value).into_owned();
-        labels.entry(name).and_modify(|joined| *joined = format!("{joined};{text}")).or_insert(text);
-    }
-    labels.into_iter().collect()
+    let named = attributes.filter_map(|(key, value)| Some((naming.label_name(key)?, key, value)));
+    let mut sorted = Vec::from_iter(named);
+    sorted.sort_by(|(name, key, _), (other_name, other_key, _)| (name, key).cmp(&(other_name, other_key)));
+    Labels::from_sorted(sorted.chunk_by(|a, b| a.0 == b.0).filter_map(|same| {
+        let text = match same {
+            [(.., value)] => shared_text(value)?,
+            _ => same.iter().map(|(.., value)| value_text(value)).join(";").into(),
+        };
+        Some((same[0].0.as_str().into(), text))
+    }))
 }
 
 #[cfg(test)]

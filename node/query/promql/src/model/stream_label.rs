@@ -1,8 +1,9 @@
 //! Labels the streams and writers that have equal labels but are different senders. Runs on the front node; see
 //! `docs/adr/0010-label-collisions.md`.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::BTreeSet;
 
+use foldhash::{HashMap, HashMapExt};
 use oteld_columnar::scan::MemoryReservation;
 use oteld_env::cancellation_point;
 use oteld_query_foundation::QueryError;
