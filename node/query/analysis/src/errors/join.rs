@@ -212,8 +212,13 @@ pub fn span_errors(
 
     let mut collector = Collector::new(errors, context.budget);
     let mut joined = BTreeSet::new();
-    // A span outside the range also stands for its records. Otherwise, adjacent ranges would both count the exception.
-    scan_spans(context, &with_margin(&errors.time_unix_nano), &mut |span| {
+    // A span that starts in the margin also stands for its records. Otherwise, adjacent ranges would both count the exception.
+    // An earlier one does not, or the recent failure of a long job would be in no recent range.
+    let time = with_margin(&errors.time_unix_nano);
+    scan_spans(context, &time, &mut |span| {
+        if !time.contains(&span.time_unix_nano) {
+            return Ok(());
+        }
         let key = span_key(span.trace_id, span.span_id);
         let records = &by_span[by_span.partition_point(|record| record.id.span < key)..];
         let records = &records[..records.partition_point(|record| record.id.span == key)];

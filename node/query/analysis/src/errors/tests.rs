@@ -229,3 +229,16 @@ fn order_of_logfmt_fields_splits_neither_groups_nor_patterns() {
         PatternsRequest::new(r#"{service_name="shop"}"#, time, SECOND, &Default::default()).unwrap();
     assert_eq!(run(&both, patterns::leaf, request).into_patterns(&ScanBudget::unlimited()).unwrap().len(), 1);
 }
+
+#[test]
+fn exception_of_a_long_span_is_found_at_its_own_time() {
+    let mut job = span(0, START);
+    job.span.end_time_unix_nano = START + 1500 * SECOND;
+    let mut logged = record(&job.span, 1, 17, exception("KeyError", "apple"));
+    logged.record.time_unix_nano = job.span.end_time_unix_nano;
+    let rows = in_memory([Rows::Logs(vec![logged]), Rows::Traces(vec![job])]);
+    let recent =
+        ErrorsRequest { time_unix_nano: START + 900 * SECOND..START + 1800 * SECOND, ..everything() };
+    assert_eq!(counts(group(&[&rows], &recent)), [("Log apple".to_owned(), 1)].into());
+    assert_eq!(counts(group(&[&rows], &everything())), [("Span apple".to_owned(), 1)].into());
+}
