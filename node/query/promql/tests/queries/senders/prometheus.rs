@@ -50,7 +50,8 @@ fn write_samples(text: &mut String, seed: u64) {
         }
     }
     for ((series, time_ms), value) in samples {
-        writeln!(text, "{series} {value} {}.{:03}", time_ms / 1000, time_ms % 1000).unwrap();
+        writeln!(text, "{series} {value} {}.{:03}", time_ms / 1000, time_ms % 1000)
+            .expect("a string accepts all text");
     }
 }
 
@@ -69,14 +70,18 @@ struct Prometheus {
 
 impl Prometheus {
     fn start() -> Self {
-        let directory = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().expect("a temporary directory");
         let path = |name: &str| directory.path().join(name).display().to_string();
         let mut text = String::new();
         (0..SCENARIOS).for_each(|seed| write_samples(&mut text, seed));
-        std::fs::write(path("samples"), text + "# EOF\n").unwrap();
-        promtool(&["tsdb", "create-blocks-from", "openmetrics", &path("samples"), &path("data")]).unwrap();
+        std::fs::write(path("samples"), text + "# EOF\n").expect("the directory is writable");
+        promtool(&["tsdb", "create-blocks-from", "openmetrics", &path("samples"), &path("data")])
+            .expect("the samples are valid");
 
-        let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
+        let address = TcpListener::bind("127.0.0.1:0")
+            .and_then(|port| port.local_addr())
+            .expect("a free port")
+            .to_string();
         let process = Command::new("prometheus")
             .args(["--config.file=/dev/null", "--log.level=warn", "--storage.tsdb.retention.time=100y"])
             .args(["--storage.tsdb.path", &path("data"), "--web.listen-address", &address])
@@ -103,7 +108,7 @@ impl Prometheus {
                 sample["value"][1].as_str()?.parse().ok()?,
             ))
         };
-        let samples: Vec<serde_json::Value> = serde_json::from_slice(&json).unwrap();
+        let samples: Vec<serde_json::Value> = serde_json::from_slice(&json).expect("promtool prints a list");
         samples.iter().map(|sample| parse(sample).expect("a sample with a job")).collect()
     }
 }
