@@ -235,6 +235,15 @@ pub(crate) enum RangeFunction {
 }
 
 impl RangeFunction {
+    /// Returns whether adding a constant to all samples changes the result.
+    pub(crate) fn depends_on_level(self) -> bool {
+        use RangeFunction::*;
+        matches!(
+            self,
+            Avg | Min | Max | Sum | Quantile | First | Last | PredictLinear | DoubleExponentialSmoothing
+        )
+    }
+
     /// Returns whether the function preserves the metric name.
     pub(crate) fn keeps_name(self) -> bool {
         matches!(self, RangeFunction::First | RangeFunction::Last)

@@ -49,7 +49,7 @@ pub(super) fn plan(
         is_in_duration: false,
         is_in_info: false,
         is_in_counter: false,
-        is_in_subquery: false,
+        is_in_changes: false,
         is_in_aggregation: false,
         selectors: Vec::new(),
         aggregation_inputs: BTreeMap::new(),
@@ -108,7 +108,8 @@ struct Planner<'a> {
     is_in_info: bool,
     /// Whether the current expression is part of a subquery whose result is treated as a counter.
     is_in_counter: bool,
-    is_in_subquery: bool,
+    /// Whether the current expression is part of a subquery of which only the changes count.
+    is_in_changes: bool,
     /// Whether the current expression is part of the input of an aggregation.
     is_in_aggregation: bool,
     selectors: Vec<Selector>,
@@ -226,9 +227,7 @@ impl Planner<'_> {
                 format!("a subquery has more than {SUBQUERY_STEPS_MAX} steps"),
             ));
         }
-        let was_in_subquery = std::mem::replace(&mut self.is_in_subquery, true);
         let expr = Box::new(self.node(&subquery.expr, inner)?);
-        self.is_in_subquery = was_in_subquery;
         Ok(Range::Subquery { expr, shift, range_ms, step_ms })
     }
 
@@ -289,7 +288,7 @@ impl Planner<'_> {
             aggregation: None,
             access,
             rollups: Vec::new(),
-            totals: (access == Access::Latest).then(|| Totals::new(&windows, !self.is_in_subquery)),
+            totals: (access == Access::Latest).then(|| Totals::new(&windows, !self.is_in_changes)),
             conclusions: None,
         }))
     }
@@ -316,7 +315,10 @@ impl Planner<'_> {
             check_boundary(boundary, name)?;
         }
         if let Some((function, range)) = RangeFunction::of(name).zip(range) {
+            let was_in_changes = self.is_in_changes;
+            self.is_in_changes |= !function.depends_on_level();
             let range = self.range(range, Access::of(function), when)?;
+            self.is_in_changes = was_in_changes;
             let at = position(&args[0]);
             let scalars = args.iter().filter(|arg| arg.kind == Kind::Scalar);
             let args = scalars.map(|arg| self.node(arg, when)).collect::<Result<_, _>>()?;

@@ -87,12 +87,6 @@ fn check_factors(factors: [&[f64]; 2]) -> Result<(), QueryError> {
     Ok(())
 }
 
-/// Returns whether adding a constant to all samples changes the result of a function.
-fn depends_on_level(function: RangeFunction) -> bool {
-    use RangeFunction::*;
-    matches!(function, Avg | Min | Max | Sum | Quantile | First | PredictLinear | DoubleExponentialSmoothing)
-}
-
 /// A call of a range function.
 pub(super) struct RangeCall<'a> {
     pub(super) function: RangeFunction,
@@ -136,7 +130,9 @@ impl RangeCall<'_> {
         memory: &mut MemoryReservation<'_>,
     ) -> Result<(), QueryError> {
         notes.is_range_dependent |= series.delta;
-        if series.delta && depends_on_level(self.function) {
+        // `last_over_time` counts from the start of its range, which misleads only if it is compared with another time.
+        let is_total_of_range = self.function == RangeFunction::Last && self.shift == Shift::default();
+        if series.delta && self.function.depends_on_level() && !is_total_of_range {
             let name = series.labels.get(METRIC_NAME);
             let text = format!(
                 "{name:?} is sent as deltas, so this function sees totals since an arbitrary time: use `increase` or `rate`"

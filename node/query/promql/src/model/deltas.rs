@@ -110,7 +110,7 @@ pub struct Totals {
     /// The points after this time count, in Unix milliseconds.
     after_ms: i64,
     /// The total at a step restarts at the last period boundary that is at least this long before the step. `None` if
-    /// totals never restart, as in a subquery, whose samples must continue each other.
+    /// totals never restart, as for the rate of a subquery, whose samples must continue each other.
     lead_ms: Option<i64>,
 }
 

@@ -249,6 +249,12 @@ fn a_delta_counter_minus_its_offset_is_its_increase() {
         "m_total{} 300@1000 300@1200"
     );
     assert!(warns(&world, "sum_over_time(m_total[5m])", 1000.0, "sent as deltas"));
+    assert!(warns(&world, "m_total - last_over_time(m_total[5m] offset 10m)", 1000.0, "sent as deltas"));
+    assert_eq!(world.query("max_over_time(m_total[5m:20s])", 4000.0), "{} 4020");
+    assert_eq!(
+        world.query_range("max_over_time(m_total[5m:20s])", 1000, 4000, 3000),
+        "{} 1020@1000 4020@4000"
+    );
 }
 
 #[test]
