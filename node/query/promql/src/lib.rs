@@ -138,7 +138,12 @@ pub struct Selector {
 impl Selector {
     /// Returns whether the end of a series matters to the query. Range functions ignore it.
     pub(crate) fn sees_ends(&self) -> bool {
-        matches!(self.access, Access::Latest | Access::StartTime)
+        matches!(self.access, Access::Latest | Access::StartTime) || self.is_for_other_readers()
+    }
+
+    /// Returns whether the samples go to remote read or federation, whose clients evaluate them.
+    pub(crate) fn is_for_other_readers(&self) -> bool {
+        self.access == Access::EverySample && self.totals.is_some()
     }
 
     /// Returns all matchers of the selector, including the deferred ones.

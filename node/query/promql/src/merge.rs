@@ -18,7 +18,7 @@ use super::leaf::check_limit;
 use super::model::deltas::{Totals, accumulate, restart_each_period};
 use super::model::{stream_label, streams};
 use super::native::NativeHistogram;
-use super::rollup::{Access, OmittedSamples};
+use super::rollup::OmittedSamples;
 use super::{Histograms, LeafSeries, STALE, SamplesReply, Selector, is_stale, target_info};
 
 /// Temporary memory per sample for interleaving several series by time.
@@ -203,7 +203,7 @@ fn merge_selector(
         memory.resize(memory.bytes() + scratch + own.capacity() * size_of::<Arc<Labels>>())?;
         let mut merged =
             Series { sources: own, totals: selector.totals, ..merge_series(labels, parts, memory)? };
-        if merged.delta && selector.totals.is_some() && selector.access == Access::EverySample {
+        if merged.delta && selector.is_for_other_readers() {
             let restarted = restart_each_period(&merged.samples());
             memory.add(2 * restarted.heap_bytes())?;
             let LeafSeries { times, values, histograms, .. } = restarted;

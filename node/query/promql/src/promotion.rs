@@ -167,8 +167,9 @@ impl Promotion {
                 values[*slot] = resource.attributes.get(key).and_then(shared_text);
             }
         }
-        let instance = values[INSTANCE_SLOT].as_deref().unwrap_or_default();
-        let sender = values[JOB_SLOT].as_deref().map(|job| Sender::new(job, instance));
+        let value = |name: &str| self.slot(name).and_then(|slot| values[slot].as_deref()).unwrap_or_default();
+        let sender =
+            values[JOB_SLOT].is_some().then(|| Sender::new(|seed, name| Sender::hash(seed, value(name))));
         ResourceLabels { values: values.into(), has_own_instance: has_own_instance(resource), sender }
     }
 

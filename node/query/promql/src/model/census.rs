@@ -17,6 +17,7 @@ use super::instants::millis;
 use super::replacements::Presences;
 use super::resets::is_relayed;
 use super::runs::Run;
+use super::streams::SITE_LABELS;
 use super::{is_cumulative_counter, is_delta, is_monotonic};
 use crate::labels::LabelView;
 use crate::series_labels::{StoredLabels, stream_of};
@@ -35,18 +36,26 @@ const SIGHTING_BYTES: usize = 3 * size_of::<Sighting>();
 pub(crate) struct Sender {
     /// Of `job`.
     service: u64,
-    /// Of `job` and `instance`.
+    /// Of the [`SITE_LABELS`] too.
+    site: u64,
+    /// Of `instance` too.
     instance: u64,
 }
 
 impl Sender {
-    pub(crate) fn new(job: &str, instance: &str) -> Self {
-        let service = xxh3_64(job.as_bytes());
-        Sender { service, instance: xxh3_64_with_seed(instance.as_bytes(), service) }
+    /// `extend` must return [`Self::hash`] of the value of the named label, with the given seed.
+    pub(crate) fn new(extend: impl Fn(u64, &str) -> u64) -> Self {
+        let service = extend(0, JOB);
+        let site = SITE_LABELS.into_iter().fold(service, &extend);
+        Sender { service, site, instance: extend(site, INSTANCE) }
+    }
+
+    pub(crate) fn hash(seed: u64, value: &str) -> u64 {
+        xxh3_64_with_seed(value.as_bytes(), seed)
     }
 
     pub(super) fn of(labels: &impl LabelView) -> Self {
-        labels.with(JOB, |job| labels.with(INSTANCE, |instance| Sender::new(job, instance)))
+        Sender::new(|seed, name| labels.with(name, |value| Sender::hash(seed, value)))
     }
 }
 
@@ -83,7 +92,7 @@ impl Census {
             Service::default()
         });
         if selector.sees_ends() && !is_monotonic(metric.kind) && !is_delta(metric.kind) {
-            bytes += service.presences.add(sender.instance, found.times_unix_nano);
+            bytes += service.presences.add(sender.site, sender.instance, found);
         }
         if is_one_name {
             bytes += service.metrics.add(sender.instance, xxh3_64(metric.name.as_bytes()), found);

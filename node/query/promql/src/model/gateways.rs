@@ -7,11 +7,14 @@ use oteld_columnar::scan::MemoryReservation;
 use oteld_env::cancellation_point;
 use oteld_query_foundation::QueryError;
 
+use super::census::{Conclusions, Sender};
 use super::doubts::{Doubt, are_frequent};
 use super::instants::millis;
 use super::resets::is_receiver;
 use super::runs::SIMULTANEOUS_MS;
-use super::streams::{ID_LABEL, Reconciliation, VERSION_LABEL, overlap};
+use super::streams::{
+    ID_LABEL, PID_LABEL, Reconciliation, SITE_LABELS, VERSION_LABEL, have_different_values, overlap,
+};
 use super::writers::Extent;
 use crate::labels::Labels;
 use crate::translate::SCOPE_NAME;
@@ -46,20 +49,21 @@ pub(super) fn merge_senders(
     series: &mut [LeafSeries],
     group: &[usize],
     sources: &[Labels],
+    conclusions: &Conclusions,
     found: &mut Reconciliation,
     memory: &mut MemoryReservation<'_>,
 ) -> Result<(), QueryError> {
-    // Collectors change neither the version nor the temporality of a sender.
-    let mut candidates = BTreeMap::<(&str, bool), BTreeMap<&str, Vec<usize>>>::new();
-    for &index in group {
-        let source = &sources[series[index].source as usize];
-        if !source.get(ID_LABEL).is_empty() {
-            let by_scope = candidates.entry((source.get(VERSION_LABEL), series[index].delta)).or_default();
-            by_scope.entry(source.get(SCOPE_NAME)).or_default().push(index);
+    for (Process { has_id, .. }, all) in by_process(series, group, sources) {
+        if !has_id {
+            if conclusions.is_behind_gateways(Sender::of(&series[all[0]].labels)) {
+                merge_anonymous_senders(series, &all, sources, found, memory)?;
+            }
+            continue;
         }
-    }
-    for by_scope in candidates.into_values() {
-        let all = Vec::from_iter(by_scope.values().flatten().copied());
+        let mut by_scope = BTreeMap::<&str, Vec<usize>>::new();
+        for &index in &all {
+            by_scope.entry(sources[series[index].source as usize].get(SCOPE_NAME)).or_default().push(index);
+        }
         if by_scope.len() == 1 || !merge_sender(series, &all, sources, found, memory)? {
             for of_scope in by_scope.values() {
                 merge_sender(series, of_scope, sources, found, memory)?;
@@ -69,19 +73,46 @@ pub(super) fn merge_senders(
     Ok(())
 }
 
+/// What Collectors do not change about a sender.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Process<'a> {
+    has_id: bool,
+    is_delta: bool,
+    /// The version, the process id and the site, as far as they tell the streams of a group apart.
+    labels: Vec<&'a str>,
+}
+
+fn by_process<'a>(
+    series: &[LeafSeries],
+    group: &[usize],
+    sources: &'a [Labels],
+) -> BTreeMap<Process<'a>, Vec<usize>> {
+    let source = |index: &usize| &sources[series[*index].source as usize];
+    let names = [VERSION_LABEL, PID_LABEL].into_iter().chain(SITE_LABELS);
+    let names = Vec::from_iter(names.filter(|name| have_different_values(group.iter().map(source), name)));
+    let mut all = BTreeMap::<_, Vec<usize>>::new();
+    for index in group {
+        let process = Process {
+            has_id: !source(index).get(ID_LABEL).is_empty(),
+            is_delta: series[*index].delta,
+            labels: names.iter().map(|name| source(index).get(name)).collect(),
+        };
+        all.entry(process).or_default().push(*index);
+    }
+    all
+}
+
 /// Same as [`merge_senders`] for the counters without an instance id, which their start times identify instead.
-pub(super) fn merge_anonymous_senders(
+fn merge_anonymous_senders(
     series: &mut [LeafSeries],
     group: &[usize],
     sources: &[Labels],
     found: &mut Reconciliation,
     memory: &mut MemoryReservation<'_>,
 ) -> Result<(), QueryError> {
-    let is_anonymous =
-        |one: &LeafSeries| one.is_counter && sources[one.source as usize].get(ID_LABEL).is_empty();
-    let anonymous = group.iter().copied().filter(|index| is_anonymous(&series[*index]));
+    let counters = group.iter().copied().filter(|index| series[*index].is_counter);
     let by_starts =
-        BTreeSet::from_iter(anonymous.filter_map(|index| Some((series[index].writers.starts()?, index))));
+        BTreeSet::from_iter(counters.filter_map(|index| Some((series[index].writers.starts()?, index))));
 
     // A sender is known by the start time of its first writer, and includes the restarts that follow.
     let mut sender_of_start = BTreeMap::new();
@@ -116,10 +147,8 @@ fn merge_sender(
         4 * size_of::<Switch>() * group.iter().map(|index| series[*index].times.len()).sum::<usize>();
     memory.add(scratch)?;
     let candidate = Candidate::new(series, group, sources);
-    let is_one_sender = candidate.is_one_process()
-        && candidate.takes_turns()
-        && !candidate.reports_simultaneously()
-        && candidate.has_consistent_values();
+    let is_one_sender =
+        candidate.takes_turns() && !candidate.reports_simultaneously() && candidate.has_consistent_values();
     if is_one_sender {
         found.is_range_dependent = true;
         if let Some(doubt) = candidate.doubt() {
@@ -143,7 +172,7 @@ struct Candidate<'a> {
     is_delta: bool,
     /// Whether the streams are cumulative counters.
     is_counter: bool,
-    /// Whether they are counters with common start times.
+    /// Whether they are cumulative, with common start times.
     is_confirmed: bool,
 }
 
@@ -151,13 +180,15 @@ impl<'a> Candidate<'a> {
     fn new(series: &'a [LeafSeries], group: &'a [usize], sources: &'a [Labels]) -> Self {
         let is_delta = series[group[0]].delta;
         let is_counter = series[group[0]].is_counter && !is_delta;
-        let is_confirmed = is_counter && share_start_times(series, group);
+        let is_confirmed = share_start_times(series, group);
         Candidate { series, group, sources, turns: turns(series, group), is_delta, is_counter, is_confirmed }
     }
 
-    /// Returns the distinct values of a label of the resources or scopes.
-    fn values_of(&self, name: &str) -> BTreeSet<&'a str> {
-        self.group.iter().map(|index| self.sources[self.series[*index].source as usize].get(name)).collect()
+    fn scopes(&self) -> BTreeSet<&'a str> {
+        self.group
+            .iter()
+            .map(|index| self.sources[self.series[*index].source as usize].get(SCOPE_NAME))
+            .collect()
     }
 
     fn steps(&self) -> impl Iterator<Item = Switch> {
@@ -172,10 +203,6 @@ impl<'a> Candidate<'a> {
         self.steps().filter(|step| self.changes_stream(step))
     }
 
-    fn is_one_process(&self) -> bool {
-        self.values_of("process_pid").iter().filter(|pid| !pid.is_empty()).count() <= 1
-    }
-
     /// Returns false if the streams only follow each other.
     fn takes_turns(&self) -> bool {
         overlap(self.series, self.group, self.sources)
@@ -186,7 +213,7 @@ impl<'a> Candidate<'a> {
 
     fn reports_simultaneously(&self) -> bool {
         // Equal points of two scopes, or of two resources of a receiver, are common. Those of a process are one point.
-        let scopes = self.values_of(SCOPE_NAME);
+        let scopes = self.scopes();
         let may_repeat =
             scopes.len() == 1 && (self.is_confirmed || !scopes.iter().any(|scope| is_receiver(scope)));
         let is_simultaneous = |switch: &Switch| {
@@ -198,7 +225,7 @@ impl<'a> Candidate<'a> {
     /// Only the values of a counter can show that two scopes measure the same thing.
     fn has_consistent_values(&self) -> bool {
         if !self.is_counter {
-            return self.values_of(SCOPE_NAME).len() == 1;
+            return self.scopes().len() == 1;
         }
         !self.steps().any(|step| step.from.series != step.to.series && contradicts(self.series, &step))
     }

@@ -1,35 +1,46 @@
 //! Finds the instances of a service that others have replaced, as in a deployment.
 //!
 //! A process that pushes its metrics sends no stale markers when it stops. Its silence alone proves nothing, because a
-//! Collector can lag. It has ended if a new instance appeared at that time, and kept reporting when its points were overdue.
+//! Collector can lag. Instances have ended if as many new ones appeared in their site at that time, and kept reporting when
+//! their points were overdue.
 
 use std::collections::BTreeMap;
 
+use itertools::Itertools;
+use oteld_columnar::scan::SeriesSamples;
 use oteld_env::cancellation_point;
 use serde::{Deserialize, Serialize};
 
 use super::MARGIN_MS;
-use super::instants::millis;
+use super::instants::{known_start, millis};
 use super::runs::Run;
 use crate::{LOOKBACK_MS, Windows};
 
-/// An instance is new after a silence of this length. A query sees that much before any successor that matters to it.
-const SILENCE_MS: i64 = MARGIN_MS - LOOKBACK_MS;
+/// An instance is new after a silence of this length. A successor may also appear this long before the end of the instance
+/// that it replaces, so the margin of a query covers both.
+const SILENCE_MS: i64 = MARGIN_MS / 3;
 
 /// The memory of a presence in a sparsely filled B-tree.
-const PRESENCE_BYTES: usize = 3 * (size_of::<Run>() + size_of::<(u64, Vec<Run>)>());
+const PRESENCE_BYTES: usize = 3 * (size_of::<Run>() + size_of::<(u64, u64, Vec<Run>)>());
 
-/// The periods in which each instance reported, by its hash. They are sorted, and silences separate them.
+/// The periods in which each instance reported, by the hashes of its site and of itself. They are sorted, and silences
+/// separate them.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(super) struct Presences(BTreeMap<u64, Vec<Run>>);
+pub(super) struct Presences(BTreeMap<(u64, u64), Vec<Run>>);
 
 impl Presences {
     /// Adds the times of one series of an instance. Returns the growth of the memory in bytes.
-    pub(super) fn add(&mut self, instance: u64, times_unix_nano: &[u64]) -> usize {
-        let presences = self.0.entry(instance).or_insert_with(|| Vec::with_capacity(1));
+    pub(super) fn add(&mut self, site: u64, instance: u64, found: &SeriesSamples<'_>) -> usize {
+        let presences = self.0.entry((site, instance)).or_insert_with(|| Vec::with_capacity(1));
         let count = presences.len();
-        for times in times_unix_nano.chunk_by(|time, next| millis(next - time) < SILENCE_MS) {
-            insert(presences, Run::over(times.iter().map(|time| millis(*time))));
+        let mut row = 0;
+        for times in found.times_unix_nano.chunk_by(|time, next| millis(next - time) < SILENCE_MS) {
+            let run = Run::over(times.iter().map(|time| millis(*time)));
+            insert(
+                presences,
+                Run { start_ms: known_start(found.start_times_unix_nano[row], run.first_ms), ..run },
+            );
+            row += times.len();
         }
         presences.len().saturating_sub(count) * PRESENCE_BYTES
     }
@@ -47,19 +58,16 @@ impl Presences {
 
     /// Returns the replaced instances that `windows` would otherwise see, each with its end in Unix milliseconds.
     pub(super) fn ends(&self, windows: &Windows) -> Vec<(u64, i64)> {
-        let mut all = Vec::from_iter(self.0.values().flatten().copied());
-        all.sort_unstable();
         let mut ends = Vec::new();
-        for (instance, presences) in &self.0 {
-            for (index, presence) in presences.iter().enumerate() {
-                cancellation_point();
-                let returns = presences
-                    .get(index + 1)
-                    .is_some_and(|next| next.first_ms < presence.last_ms + LOOKBACK_MS);
-                if !returns && presence.last_ms > windows.start_ms() {
-                    let end_ms = end_of(presence, &all).filter(|end_ms| *end_ms <= windows.last_ms);
-                    ends.extend(end_ms.map(|end_ms| (*instance, end_ms)));
-                }
+        for (_, instances) in &self.0.iter().chunk_by(|((site, _), _)| *site) {
+            let instances = Vec::from_iter(instances);
+            let site = Site::of(instances.iter().flat_map(|(_, presences)| *presences));
+            for ((_, instance), presences) in instances {
+                let visible = departures(presences).filter(|presence| presence.last_ms > windows.start_ms());
+                let times_ms = visible.filter_map(|presence| site.end_of(presence));
+                ends.extend(
+                    times_ms.filter(|end_ms| *end_ms <= windows.last_ms).map(|end_ms| (*instance, end_ms)),
+                );
             }
         }
         ends
@@ -76,13 +84,44 @@ fn insert(presences: &mut Vec<Run>, mut new: Run) {
     presences.splice(first..first + joined, [new]);
 }
 
-/// Returns the first time after a presence at which a successor had reported. `all` must be sorted.
-fn end_of(presence: &Run, all: &[Run]) -> Option<i64> {
-    let overdue_ms = presence.overdue_ms()?;
-    // A replica that started together with this one does not replace it.
-    let after_ms = (presence.last_ms - LOOKBACK_MS).max(presence.first_ms + presence.interval_ms);
-    let newer = &all[all.partition_point(|other| other.first_ms <= after_ms)..];
-    let mut candidates = newer.iter().take_while(|other| other.first_ms < presence.last_ms + LOOKBACK_MS);
-    let successor = candidates.find(|other| other.last_ms >= overdue_ms)?;
-    Some(successor.first_ms.max(presence.last_ms + 1))
+/// Yields the presences of an instance after which it does not return within the lookback.
+fn departures(presences: &[Run]) -> impl Iterator<Item = &Run> {
+    let groups = presences.chunk_by(|presence, next| next.first_ms < presence.last_ms + LOOKBACK_MS);
+    groups.filter_map(<[Run]>::last)
+}
+
+/// The presences of all instances in one site.
+struct Site {
+    /// Those of new processes, sorted by their first points.
+    arrivals: Vec<Run>,
+    /// The sorted times of the last points.
+    lasts_ms: Vec<i64>,
+}
+
+impl Site {
+    fn of<'a>(presences: impl Iterator<Item = &'a Run> + Clone) -> Self {
+        let is_new = |run: &Run| run.start_ms.is_none_or(|start_ms| run.first_ms - start_ms < LOOKBACK_MS);
+        Site {
+            arrivals: presences.clone().copied().filter(is_new).sorted_unstable().collect(),
+            lasts_ms: presences.map(|run| run.last_ms).sorted_unstable().collect(),
+        }
+    }
+
+    /// Returns the first time after a presence at which a successor had reported.
+    fn end_of(&self, presence: &Run) -> Option<i64> {
+        cancellation_point();
+        let Run { first_ms, last_ms, interval_ms, .. } = *presence;
+        let overdue_ms = presence.overdue_ms()?;
+        // A replica that started together with this one does not replace it.
+        let after_ms = (last_ms - SILENCE_MS).max(first_ms + interval_ms);
+        let newer = &self.arrivals[self.arrivals.partition_point(|other| other.first_ms <= after_ms)..];
+        let candidates = newer.iter().take_while(|other| other.first_ms < last_ms + LOOKBACK_MS);
+        let mut successors = candidates.filter(|other| other.last_ms >= overdue_ms).peekable();
+        let end_ms = successors.peek()?.first_ms.max(last_ms + 1);
+
+        // All instances behind a lagging Collector fall silent within one interval.
+        let silent = self.lasts_ms.partition_point(|other_ms| *other_ms < last_ms + interval_ms)
+            - self.lasts_ms.partition_point(|other_ms| *other_ms <= last_ms - interval_ms);
+        (successors.take(silent).count() == silent).then_some(end_ms)
+    }
 }

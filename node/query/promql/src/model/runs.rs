@@ -26,7 +26,7 @@ pub struct Run {
     /// The export interval; 0 if it is unknown.
     #[serde(rename = "i")]
     pub(super) interval_ms: i64,
-    /// The start time of the first point, if that is cumulative and states it.
+    /// The start time of the first point, if that is known.
     #[serde(rename = "s")]
     pub(super) start_ms: Option<i64>,
 }
@@ -86,6 +86,7 @@ impl Run {
     /// Makes this run cover `other` too. The interval is that of the run that ends last.
     pub(super) fn extend(&mut self, other: &Run) {
         self.first_ms = self.first_ms.min(other.first_ms);
+        self.start_ms = self.start_ms.into_iter().chain(other.start_ms).min();
         (self.last_ms, self.interval_ms) =
             (self.last_ms, self.interval_ms).max((other.last_ms, other.interval_ms));
     }

@@ -6,12 +6,13 @@
 
 use std::collections::BTreeSet;
 
+use itertools::Itertools;
 use oteld_columnar::model::Series;
 use oteld_columnar::scan::MemoryReservation;
 use oteld_env::cancellation_point;
 use oteld_query_foundation::QueryError;
 
-use super::census::{Conclusions, Sender};
+use super::census::Conclusions;
 use super::doubts::Doubt;
 use super::gateways;
 use super::resets::is_receiver;
@@ -23,6 +24,16 @@ use crate::translate::{INSTANCE, SCOPE_NAME};
 /// The labels of the resource attributes `service.version` and `service.instance.id`.
 pub(crate) const VERSION_LABEL: &str = "service_version";
 pub(super) const ID_LABEL: &str = "service_instance_id";
+
+/// The labels that say where a service runs. Instance ids such as `web-0` repeat in other sites.
+pub(super) const SITE_LABELS: [&str; 5] = [
+    "deployment_environment",
+    "deployment_environment_name",
+    "cloud_region",
+    "k8s_cluster_name",
+    "k8s_namespace_name",
+];
+pub(super) const PID_LABEL: &str = "process_pid";
 
 /// The most runs that are tried as the successor of one.
 const CANDIDATES_MAX: usize = 16;
@@ -93,10 +104,7 @@ pub(crate) fn reconcile(
     for same in order.chunk_by(|a, b| a.0 == b.0).filter(|same| same[0].1 != same[same.len() - 1].1) {
         cancellation_point();
         let group = Vec::from_iter(same.iter().map(|(.., index)| *index));
-        gateways::merge_senders(series, &group, sources, &mut found, memory)?;
-        if conclusions.is_behind_gateways(Sender::of(&series[group[0]].labels)) {
-            gateways::merge_anonymous_senders(series, &group, sources, &mut found, memory)?;
-        }
+        gateways::merge_senders(series, &group, sources, conclusions, &mut found, memory)?;
         find_successors(series, &group, sources, &mut found);
     }
     Ok(found)
@@ -174,7 +182,13 @@ impl Appearance<'_> {
         let started_before = start_ms.is_some_and(|ms| ms < end_ms) && start_ms != earlier.run.start_ms;
         // The scopes of one process are exported one after another.
         let is_same_export = differs(SCOPE_NAME) && first_ms - end_ms < SIMULTANEOUS_MS;
-        if first_ms <= end_ms || is_same_export || started_before && (!has_id || differs("process_pid")) {
+        let is_elsewhere =
+            SITE_LABELS.iter().any(|name| have_different_values([self.source, earlier.source], name));
+        if first_ms <= end_ms
+            || is_same_export
+            || is_elsewhere
+            || started_before && (!has_id || differs(PID_LABEL))
+        {
             return Succession::Concurrent;
         }
         if has_id || self.has_instance && differs(VERSION_LABEL) {
@@ -189,6 +203,11 @@ impl Appearance<'_> {
             None => Succession::Concurrent,
         }
     }
+}
+
+/// Returns whether a label has several values. A missing one is no difference, because only some Collectors may add it.
+pub(super) fn have_different_values<'a>(sources: impl IntoIterator<Item = &'a Labels>, name: &str) -> bool {
+    !sources.into_iter().map(|source| source.get(name)).filter(|value| !value.is_empty()).all_equal()
 }
 
 /// Returns the runs of the series with the indexes `group`, sorted by time.

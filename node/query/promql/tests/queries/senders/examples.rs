@@ -3,7 +3,7 @@
 use std::ops::RangeInclusive;
 
 use oteld_columnar::model::{MetricKind, Point, PointValue, Temporality};
-use oteld_promql::{Data, MatchOp, Matcher, Plan};
+use oteld_promql::{Data, MatchOp, Matcher, Plan, is_stale};
 
 use crate::world::{COUNTER, DELTA, GAUGE, START, World, show};
 
@@ -151,6 +151,48 @@ fn a_silent_instance_ends_only_if_it_is_replaced() {
     assert_eq!(delayed.query("sum(g)", 940.0), "{} 3");
     let returning = instances(GAUGE, &[("a", 1, 0..=900), ("a", 1, 1100..=1500), ("b", 2, 905..=1500)]);
     assert_eq!(returning.query("sum(g)", 1000.0), "{} 3");
+    let scaled_up = instances(GAUGE, &[("a", 1, 0..=900), ("b", 2, 5..=900), ("c", 4, 880..=1100)]);
+    assert_eq!(scaled_up.query("sum(g)", 1100.0), "{} 7");
+
+    for (environment, start, expected) in [("", 890, "{} 2"), ("staging", 890, "{} 3"), ("", -9000, "{} 3")] {
+        let mut world = instances(GAUGE, &[("a", 1, 0..=900)]);
+        world.resource = vec![
+            ("service.name", "shop"),
+            ("service.instance.id", "b"),
+            ("deployment.environment.name", environment),
+        ];
+        world.add("g", "", GAUGE, &[], (905..1100).step_by(15).map(|at| point(start, at, 2)).collect());
+        assert_eq!(world.query("sum(g)", 1100.0), expected, "{environment} {start}");
+    }
+}
+
+#[test]
+fn other_readers_see_the_end_of_a_replaced_instance() {
+    let world = instances(GAUGE, &[("a", 48, 0..=900), ("b", 57, 920..=1500)]);
+    let matchers = [Matcher { name: "__name__".into(), op: MatchOp::Equal, value: "g".into() }];
+    let plan = Plan::samples(&matchers, (START + 800) * 1000..=(START + 1100) * 1000, &world.limits);
+    let Data::Matrix(series) = world.execute(plan.unwrap()).unwrap().0.data else { panic!("no matrix") };
+    let has_ended = series.iter().map(|one| is_stale(one.samples.last().unwrap().1));
+    assert_eq!(Vec::from_iter(has_ended), [true, false]);
+}
+
+#[test]
+fn one_instance_id_in_two_clusters_is_two_senders() {
+    for kind in [GAUGE, UP_DOWN_COUNTER] {
+        let mut world = World::default();
+        for (cluster, first, value) in [("a", 0, 900), ("b", 6, 1)] {
+            world.resource = vec![("service.instance.id", "web-0"), ("k8s.cluster.name", cluster)];
+            world.add(
+                "g",
+                "",
+                kind,
+                &[],
+                (first..600).step_by(15).map(|at| point(first - 99, at, value)).collect(),
+            );
+        }
+        assert_eq!(world.query_range("sum(g)", 590, 600, 10), "{} 901@590 901@600");
+        assert!(!warns(&world, "sum(g)", 600.0, ""));
+    }
 }
 
 #[test]

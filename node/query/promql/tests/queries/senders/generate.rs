@@ -231,7 +231,11 @@ impl Scenario {
         };
         let mut later =
             self.processes.iter().filter(|next| next.replica == process.replica && next.run > process.run);
-        self.naming == Naming::NewIdPerProcess && self.gateways == Gateways::Transparent && later.any(proves)
+        let stops_too = |other: &&Process| (other.last() - process.last()).abs() < self.interval;
+        self.naming == Naming::NewIdPerProcess
+            && self.gateways == Gateways::Transparent
+            && self.processes.iter().filter(stops_too).count() == 1
+            && later.any(proves)
     }
 
     /// Returns the points that have been exported by a time: those of the counter `requests`, the histogram `latency` and
@@ -292,6 +296,8 @@ impl Scenario {
             _ => None,
         });
         resource.extend((self.style != Style::Relayed).then_some(("telemetry.sdk.language", "go")));
+        // Some SDKs detect the process id in addition to the instance id.
+        resource.extend((self.has_id() && self.seed % 4 == 3).then_some(("process.pid", own_name)));
         let run_of = |changed: Deployment| if self.deployment == changed { process.run } else { 0 };
         resource.insert("service.version", NAMES[run_of(Deployment::Version)]);
         Source {
