@@ -107,7 +107,8 @@ impl Site {
         }
     }
 
-    /// Returns the first time after a presence at which a successor had reported.
+    /// Returns the first time after a presence at which its successor had reported. In a rolling deployment, that can be any
+    /// instance that appeared before it was overdue, and an earlier end would make sums dip.
     fn end_of(&self, presence: &Run) -> Option<i64> {
         cancellation_point();
         let Run { first_ms, last_ms, interval_ms, .. } = *presence;
@@ -116,12 +117,13 @@ impl Site {
         let after_ms = (last_ms - SILENCE_MS).max(first_ms + interval_ms);
         let newer = &self.arrivals[self.arrivals.partition_point(|other| other.first_ms <= after_ms)..];
         let candidates = newer.iter().take_while(|other| other.first_ms < last_ms + LOOKBACK_MS);
-        let mut successors = candidates.filter(|other| other.last_ms >= overdue_ms).peekable();
-        let end_ms = successors.peek()?.first_ms.max(last_ms + 1);
+        let successors = candidates.filter(|other| other.last_ms >= overdue_ms).map(|other| other.first_ms);
 
         // All instances behind a lagging Collector fall silent within one interval.
         let silent = self.lasts_ms.partition_point(|other_ms| *other_ms < last_ms + interval_ms)
             - self.lasts_ms.partition_point(|other_ms| *other_ms <= last_ms - interval_ms);
-        (successors.take(silent).count() == silent).then_some(end_ms)
+        let enough_ms = successors.clone().nth(silent.checked_sub(1)?)?;
+        let latest_ms = successors.take_while(|appearance_ms| *appearance_ms <= overdue_ms).last();
+        Some(latest_ms.unwrap_or(enough_ms).max(enough_ms).max(last_ms + 1))
     }
 }

@@ -144,6 +144,26 @@ fn a_replaced_instance_does_not_double_a_gauge() {
 }
 
 #[test]
+fn a_rolling_deployment_does_not_lower_a_sum() {
+    const OLD: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
+    const NEW: [&str; 6] = ["g", "h", "i", "j", "k", "l"];
+    // The seconds between two replacements, and from the last point of an instance to the first of its successor.
+    for (pace, gap) in itertools::iproduct!([0, 2, 5, 20, 60], [-20, 1, 14, 29]) {
+        let mut all = Vec::new();
+        for ((index, old), new) in (0..).zip(OLD).zip(NEW) {
+            let last = 900 + pace * index;
+            all.extend([(old, 1, last % 15..=last), (new, 1, last + gap..=2000)]);
+        }
+        let world = instances(GAUGE, &all);
+        let finished = 900 + 5 * pace + gap.max(1);
+        for seconds in (850..finished).step_by(3) {
+            assert_eq!(world.query("sum(g) >= bool 6", seconds as f64), "{} 1", "{pace} {gap} at {seconds}");
+        }
+        assert_eq!(world.query("sum(g)", finished as f64), "{} 6", "{pace} {gap}");
+    }
+}
+
+#[test]
 fn a_silent_instance_ends_only_if_it_is_replaced() {
     let lagging = instances(GAUGE, &[("a", 1, 0..=900), ("b", 2, 5..=1100)]);
     assert_eq!(lagging.query("sum(g)", 1100.0), "{} 3");

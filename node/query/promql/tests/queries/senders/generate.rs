@@ -232,8 +232,10 @@ impl Scenario {
         let mut later =
             self.processes.iter().filter(|next| next.replica == process.replica && next.run > process.run);
         let stops_too = |other: &&Process| (other.last() - process.last()).abs() < self.interval;
+        let may_be_successor = |other: &Process| other.exports[0].0 > now && other.exports[0].0 <= overdue;
         self.naming == Naming::NewIdPerProcess
             && self.gateways == Gateways::Transparent
+            && !self.processes.iter().any(may_be_successor)
             && self.processes.iter().filter(stops_too).count() == 1
             && later.any(proves)
     }
