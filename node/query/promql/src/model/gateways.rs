@@ -88,7 +88,10 @@ fn by_process<'a>(
     sources: &'a [Labels],
 ) -> BTreeMap<Process<'a>, Vec<usize>> {
     let source = |index: &usize| &sources[series[*index].source as usize];
-    let names = [VERSION_LABEL, PID_LABEL].into_iter().chain(SITE_LABELS);
+    // Gateways in different regions or clusters can add their own site. A common start time then shows one process.
+    let has_ids = group.iter().all(|index| !source(index).get(ID_LABEL).is_empty());
+    let site_labels = if has_ids && share_start_times(series, group) { &[][..] } else { &SITE_LABELS[..] };
+    let names = [VERSION_LABEL, PID_LABEL].iter().chain(site_labels).copied();
     let names = Vec::from_iter(names.filter(|name| have_different_values(group.iter().map(source), name)));
     let mut all = BTreeMap::<_, Vec<usize>>::new();
     for index in group {

@@ -182,8 +182,9 @@ impl Appearance<'_> {
         let started_before = start_ms.is_some_and(|ms| ms < end_ms) && start_ms != earlier.run.start_ms;
         // The scopes of one process are exported one after another.
         let is_same_export = differs(SCOPE_NAME) && first_ms - end_ms < SIMULTANEOUS_MS;
-        let is_elsewhere =
-            SITE_LABELS.iter().any(|name| have_different_values([self.source, earlier.source], name));
+        let is_same_process = has_id && start_ms.is_some() && start_ms == earlier.run.start_ms;
+        let is_elsewhere = !is_same_process
+            && SITE_LABELS.iter().any(|name| have_different_values([self.source, earlier.source], name));
         if first_ms <= end_ms
             || is_same_export
             || is_elsewhere

@@ -96,6 +96,29 @@ fn one_process_through_three_gateways_counts_once() {
 }
 
 #[test]
+fn one_process_through_gateways_in_two_regions_counts_once() {
+    let takes_turns = |at: i64| at % 30 == 0;
+    let fails_over = |at: i64| at < 450;
+    for is_in_first in [takes_turns, fails_over] {
+        let mut world = World::default();
+        for region in ["a", "b"] {
+            world.resource = vec![("service.instance.id", "i"), ("cloud.region", region)];
+            let times = (0..=600).step_by(15).filter(|at| is_in_first(*at) == (region == "a"));
+            world.add(
+                "m",
+                "",
+                COUNTER,
+                &[],
+                times.clone().map(|at| point(-9000, at, 10 * (9000 + at))).collect(),
+            );
+            world.add("u", "", UP_DOWN_COUNTER, &[], times.map(|at| point(-9000, at, 7)).collect());
+        }
+        assert_eq!(world.query("round(sum(rate(m_total[5m])), 2)", 600.0), "{} 10");
+        assert_eq!(world.query("sum(u)", 600.0), "{} 7");
+    }
+}
+
+#[test]
 fn anonymous_replicas_through_shared_gateways_count_once_each() {
     let mut world = World::default();
     for (gateway, host) in (0..).zip(["a", "b", "c"]) {
