@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use super::doubts::Doubt;
 use super::instants::{known_start, millis};
 use super::neighbours::{Reading, Step, steps_around};
+use super::resets::is_relayed;
 use super::runs::Run;
 use super::{MARGIN_MS, is_monotonic};
 use crate::translate::has_own_instance;
@@ -237,26 +238,31 @@ fn step_to(found: &SeriesSamples<'_>, row: usize) -> Option<Step> {
 /// is from another that ran at the same time.
 fn continues_previous(found: &SeriesSamples<'_>, row: usize) -> bool {
     let Some(step @ Step { from, to }) = step_to(found, row) else { return false };
-    if !is_monotonic(found.series.metric.kind)
-        || to.start_ms.is_none()
-        || step.claims_restart()
-        || step.decreases()
-    {
+    if to.start_ms.is_none() || step.claims_restart() {
         return false;
     }
     let has_id = has_own_instance(&found.series.resource);
-    if !has_id && from.start_unix_nano.abs_diff(to.start_unix_nano) > START_JITTER_NANOS {
+    let is_relayed = is_relayed(found.series);
+    if !is_monotonic(found.series.metric.kind) {
+        // Two Collectors that scrape one target have its id, and each has its own start time.
+        return has_id && is_relayed;
+    }
+    // Unless the stream stands for one process, only similar start times can be those of one counter.
+    let has_one_source = has_id || is_relayed;
+    if step.decreases()
+        || !has_one_source && from.start_unix_nano.abs_diff(to.start_unix_nano) > START_JITTER_NANOS
+    {
         return false;
     }
     let steps = steps_around(found, row);
     let is_young = to.start_ms.is_some_and(|start_ms| to.time_ms - start_ms < MARGIN_MS);
-    if !has_id && is_young && may_be_new_replicas(&steps) {
+    if !has_one_source && is_young && may_be_new_replicas(&steps) {
         return false;
     }
     // Replicas with equal load have equal values after each round of exports, and then both advance.
     let mut continued = steps.iter().filter(|step| !step.claims_restart());
     let takes_turns = continued.clone().any(Step::rises) && !continued.clone().all(Step::rises);
-    !continued.any(Step::decreases) && (has_id || !takes_turns)
+    !continued.any(Step::decreases) && (has_one_source || !takes_turns)
 }
 
 /// Replicas that have just started together have similar start times too, and values in any order. But they export together,

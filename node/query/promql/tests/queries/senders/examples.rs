@@ -56,6 +56,38 @@ fn the_first_value_of_a_scraper_is_no_increase() {
 }
 
 #[test]
+fn two_scrapers_of_one_server_count_once() {
+    for (id, second_total, expected) in
+        [("", 5_000_000, "{} 10"), ("db", 5_000_000, "{} 10"), ("", 900_000, "{} 20")]
+    {
+        let mut world = World::default();
+        world.scope = "otelcol/nginxreceiver";
+        world.resource.extend((!id.is_empty()).then_some(("service.instance.id", id)));
+        let scrapes =
+            || (0..=900).step_by(30).flat_map(|at| [(-9000, at, 5_000_000), (-7000, at + 11, second_total)]);
+        world.add(
+            "m",
+            "",
+            COUNTER,
+            &[],
+            scrapes().map(|(start, at, total)| point(start, at, total + 10 * at)).collect(),
+        );
+        world.add(
+            "u",
+            "",
+            UP_DOWN_COUNTER,
+            &[],
+            scrapes().map(|(start, at, _)| point(start, at, 7)).collect(),
+        );
+        assert_eq!(world.query("round(sum(rate(m_total[5m])))", 900.0), expected, "{id}");
+        assert_eq!(warns(&world, "sum(rate(m_total[5m]))", 900.0, "start time"), expected == "{} 10");
+        if !id.is_empty() {
+            assert_eq!(world.query("sum(u)", 900.0), "{} 7");
+        }
+    }
+}
+
+#[test]
 fn a_busy_start_of_an_sdk_counts() {
     let mut world = World::default();
     world.resource = vec![("telemetry.sdk.language", "java")];
