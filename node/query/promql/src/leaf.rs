@@ -267,6 +267,10 @@ impl SeriesCollector<'_> {
         if self.selector.is_counter && samples.is_counter && keeps_decreasing(&lane.context, samples) {
             self.warnings.insert(Doubt::MixedWriters.warning(labels.derived.get(METRIC_NAME)));
         }
+        if samples.delta && !samples.is_counter && self.selector.totals.is_some_and(|totals| totals.restart())
+        {
+            self.warnings.insert(Doubt::UnknownLevel.warning(labels.derived.get(METRIC_NAME)));
+        }
         if self.selector.access == Access::StartTime {
             samples::use_start_times(&lane.points, samples);
         }

@@ -143,9 +143,14 @@ impl Totals {
         }
     }
 
+    /// Returns whether the totals restart in each period.
+    pub(crate) fn restart(&self) -> bool {
+        self.lead_ms.is_some()
+    }
+
     /// Returns whether the totals begin with those of an earlier selector.
     pub(crate) fn is_shared(&self, windows: &Windows) -> bool {
-        self.after_ms < Totals::new(windows, self.lead_ms.is_some()).after_ms
+        self.after_ms < Totals::new(windows, self.restart()).after_ms
     }
 
     /// Returns the range of the delta points that a selector with `windows` needs.

@@ -36,6 +36,8 @@ pub(crate) enum Doubt {
     OverlappingDeltas,
     /// Streams without an instance id have one metric with one start time. Counters are merged if their values agree.
     SharedStart,
+    /// The deltas of an up-down counter do not tell its level.
+    UnknownLevel,
 }
 
 impl Doubt {
@@ -43,7 +45,7 @@ impl Doubt {
     pub(crate) fn affects(self, is_counter: bool) -> bool {
         match self {
             Doubt::FirstValue | Doubt::ContinuedValue | Doubt::LargeReset | Doubt::MixedWriters => is_counter,
-            Doubt::MayHaveEnded => !is_counter,
+            Doubt::MayHaveEnded | Doubt::UnknownLevel => !is_counter,
             Doubt::VaryingStart | Doubt::VaryingResource | Doubt::OverlappingDeltas | Doubt::SharedStart => {
                 true
             }
@@ -83,6 +85,10 @@ impl Doubt {
             Doubt::SharedStart => format!(
                 "{name:?} has the same start time in several resources, which may be one process or several: set \
                  `service.instance.id`, or make all Collectors add the same attributes"
+            ),
+            Doubt::UnknownLevel => format!(
+                "{name:?} is an up-down counter that is sent as deltas, so its value is only the change since an even \
+                 hour in UTC: send it with cumulative temporality"
             ),
             Doubt::VaryingResource => format!(
                 "{name:?} arrives with one `service.instance.id` but varying resources or scopes, and counts as one \

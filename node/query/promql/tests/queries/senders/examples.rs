@@ -336,6 +336,15 @@ fn a_longer_delta_replaces_the_one_that_it_repeats() {
     assert_eq!(world.query("increase(constant_total[5m])", 100.0), "{} 8");
 }
 
+#[test]
+fn the_level_of_an_up_down_counter_of_deltas_gets_a_warning() {
+    let kind = MetricKind::Sum { monotonic: false, temporality: Temporality::Delta };
+    let mut world = World::default();
+    world.add("u", "", kind, &[], vec![point(0, 60, 100), point(60, 120, -2)]);
+    assert!(warns(&world, "sum(u)", 130.0, "up-down counter"));
+    assert!(!warns(&world, "delta(u[5m])", 130.0, "up-down counter"));
+}
+
 fn steady_deltas() -> World {
     let mut world = World::default();
     world.add("m", "", DELTA, &[], (40..9000).step_by(60).map(|at| point(at - 60, at, 60)).collect());
