@@ -51,7 +51,7 @@ pub const FATAL_WORDS: &[&str] = &["fatal", "ftl", "emerg", "emergency", "panic"
 pub const ERROR_LEVELS: [&[&str]; 3] = [ERROR_WORDS, CRITICAL_WORDS, FATAL_WORDS];
 
 /// The texts that senders write in place of an absent value.
-pub const PLACEHOLDERS: &[&str] = &["", "-", "[]", "{}", "null", "undefined"];
+pub const PLACEHOLDERS: &[&str] = &["", "-", "[]", "{}", "<nil>", "null", "undefined"];
 
 /// The names of gRPC's status codes, by number.
 const GRPC_CODES: [&str; 17] = [

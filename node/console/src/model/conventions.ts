@@ -26,4 +26,4 @@ export const PEER_LOCATION = ["upstream_address", "url.full", "http.url", "peer.
 export const ERROR_WORDS = ["error", "err", "eror", "severe"];
 export const CRITICAL_WORDS = ["critical", "crit", "alert", "dpanic"];
 export const FATAL_WORDS = ["fatal", "ftl", "emerg", "emergency", "panic"];
-export const PLACEHOLDERS = ["", "-", "[]", "{}", "null", "undefined"];
+export const PLACEHOLDERS = ["", "-", "[]", "{}", "<nil>", "null", "undefined"];
