@@ -76,6 +76,7 @@ async fn searches_and_semi_joins_find_their_rows_on_a_cluster() {
     let searches: &[(&str, &str, &[u64])] = &[
         ("logs", "exhausted POOL keyerror 344", &[1]),
         ("logs", "timeout", &[2]),
+        ("logs", "payment NOT timeout", &[1]),
         ("logs", "payment -\"pool exhausted\"", &[2]),
         ("logs", "00000000000000000000000000000002", &[2]),
         ("logs", "00000000000000000000000000000003", &[3]),

@@ -47,7 +47,7 @@ Examples:
   otelctl logs --query '{service_name=\"payment\"} | json | status >= 500' --show status")]
 pub(crate) struct LogsArguments {
     /// Select the lines that satisfy all these terms: words, "phrases", key:value and comparisons such as 'key>5'. To
-    /// negate a term, start it with `-`, after `--`.
+    /// negate a term, put NOT before it, or start it with `-`, after `--`.
     terms: Vec<String>,
     /// Select the lines of this service.
     #[arg(long)]

@@ -35,6 +35,11 @@ pub(super) fn parse(text: &str) -> Result<Vec<Term<'_>>, QueryError> {
     let mut terms = Vec::new();
     let mut rest = text.trim_start();
     while !rest.is_empty() {
+        // Negating only the first word would return the rows that the search is meant to exclude.
+        if after_not(rest).is_some_and(|operand| operand.starts_with('(')) {
+            let advice = "put NOT before each term, or put the text in double quotes";
+            return Err(QueryError::bad(format!("NOT before a parenthesis is not supported; {advice}")));
+        }
         let (term, after) = term(rest);
         if term.source == "OR" {
             let advice = "repeat a key for several values, or put the word in double quotes";
@@ -52,9 +57,16 @@ pub(super) fn parse(text: &str) -> Result<Vec<Term<'_>>, QueryError> {
 
 /// Returns the first term of `text`, and the text after it.
 fn term(text: &str) -> (Term<'_>, &str) {
-    let negated =
-        text.strip_prefix('-').filter(|rest| rest.starts_with(|c: char| c != '-' && !c.is_whitespace()));
-    let body = negated.unwrap_or(text);
+    let mut body = text;
+    let mut is_negated = false;
+    while let Some(operand) = after_not(body) {
+        body = operand;
+        is_negated = !is_negated;
+    }
+    if let Some(operand) = after_minus(body) {
+        body = operand;
+        is_negated = !is_negated;
+    }
     let (key, test, rest) = match (quoted(body), field_test(body)) {
         (Some((phrase, rest)), _) => ("", Test::Contains(phrase), rest),
         (None, Some(field)) => field,
@@ -64,7 +76,19 @@ fn term(text: &str) -> (Term<'_>, &str) {
             ("", Test::Contains(word.trim_matches('*').to_owned()), rest)
         }
     };
-    (Term { source: &text[..text.len() - rest.len()], is_negated: negated.is_some(), key, test }, rest)
+    (Term { source: &text[..text.len() - rest.len()], is_negated, key, test }, rest)
+}
+
+/// Returns the operand of a leading `NOT`. Without an operand, `NOT` is a word.
+fn after_not(text: &str) -> Option<&str> {
+    let (word, rest) = first_word(text);
+    let operand = rest.trim_start();
+    (word == "NOT" && !operand.is_empty()).then_some(operand)
+}
+
+/// Returns the operand of a leading `-`. A lone `-` and an option such as `--force` are words.
+fn after_minus(text: &str) -> Option<&str> {
+    text.strip_prefix('-').filter(|rest| rest.starts_with(|c: char| c != '-' && !c.is_whitespace()))
 }
 
 /// Parses `key:value` or a comparison.

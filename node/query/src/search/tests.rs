@@ -63,6 +63,21 @@ fn terms_become_traceql() {
 }
 
 #[test]
+fn not_is_the_same_as_a_minus() {
+    for (text, same) in [
+        ("a NOT b", "a -b"),
+        ("a AND NOT  b:1 c", "a -b:1 c"),
+        (r#"NOT "a b""#, r#"-"a b""#),
+        ("NOT -a NOT NOT b", "a b"),
+        ("a NOT ", r#"a "NOT""#),
+        ("-NOT a not b NOTE", r#"-"NOT" a "not" b "NOTE""#),
+    ] {
+        assert_eq!(query(SearchSignal::Logs, text, ""), query(SearchSignal::Logs, same, ""), "{text}");
+    }
+    assert!(query(SearchSignal::Logs, "NOT (a b)", "").starts_with("NOT before a parenthesis"));
+}
+
+#[test]
 fn text_that_only_resembles_a_field_is_a_word() {
     for word in [
         "http://host/a",
