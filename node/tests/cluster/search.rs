@@ -27,7 +27,7 @@ async fn send_shop(front: &Front) {
             "Pool exhausted",
             &[("exception.type", "KeyError"), ("user.id", "user-344"), ("code", "500")]
         ),
-        line(2, "timeout after 15003 ms", &[("user.id", "user-7"), ("code", "none")]),
+        line(2, "timeout after 15003 ms at localhost:5432", &[("user.id", "user-7"), ("code", "none")]),
     ]);
     send(front, "logs", &payment, lines).await;
     let json = format!(r#"{{"trace_id":"{:032x}","code":404}}"#, 3);
@@ -77,6 +77,7 @@ async fn searches_and_semi_joins_find_their_rows_on_a_cluster() {
         ("logs", "exhausted POOL keyerror 344", &[1]),
         ("logs", "timeout", &[2]),
         ("logs", "payment NOT timeout", &[1]),
+        ("logs", "localhost:5432", &[2]),
         ("logs", "payment -\"pool exhausted\"", &[2]),
         ("logs", "00000000000000000000000000000002", &[2]),
         ("logs", "00000000000000000000000000000003", &[3]),

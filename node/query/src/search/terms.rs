@@ -9,6 +9,14 @@ const TERMS_MAX: usize = 24;
 /// The comparison operators, each before its prefixes.
 const OPERATORS: [&str; 4] = [">=", "<=", ">", "<"];
 
+/// The endings of source files and of host names. Those that often end a key too, such as `org` or `c`, are omitted.
+const NAME_ENDINGS: &str = "cc cpp cs dart erl ex exs go hpp java js jsx kt lua mjs php py rb rs scala sh swift ts tsx \
+                            com internal io local net svc";
+
+/// The default ports of common servers. Round numbers are omitted, because many fields have them as values.
+const SERVER_PORTS: &str = "1433 1521 2181 2379 3306 4222 4317 4318 5432 5672 6379 8080 8443 9042 9090 9092 9200 \
+                            11211 27017 50051";
+
 #[derive(Debug, PartialEq)]
 pub(super) struct Term<'a> {
     /// The term as it was written.
@@ -109,11 +117,27 @@ fn field_test(text: &str) -> Option<(&str, Test<'_>, &str)> {
         // Such as `List<String>`, `Error:`, `http://host`, `std::io` and `C:\temp`.
         None if after_colon.is_none() || value.is_empty() => return None,
         None if value.starts_with("//") || value.starts_with([':', '\\']) => return None,
+        None if is_location(key, value) => return None,
         None if value == "*" => Test::Exists,
         None if value.contains('*') => Test::Wildcard(value),
         None => Test::Equals(value.to_owned()),
     };
     Some((key, test, rest))
+}
+
+/// Returns whether `key:value` is a host and its port, or a source file and its line. The form alone decides, because
+/// testing both the field and the text would make every search for a number read all attributes.
+fn is_location(key: &str, value: &str) -> bool {
+    let (number, rest) = value.split_at(value.find(|c: char| !c.is_ascii_digit()).unwrap_or(value.len()));
+    let is_whole = rest.is_empty() || rest.starts_with([':', '/', ',', ')']);
+    let is_among = |list: &str, item: &str| list.split(' ').any(|known| known == item);
+    let name = key.to_ascii_lowercase();
+    let is_known = match name.rsplit_once('.') {
+        Some((_, ending)) => is_among(NAME_ENDINGS, ending),
+        None if name.contains('_') || name.ends_with("id") || name.ends_with("port") => false,
+        None => name == "localhost" || is_among(SERVER_PORTS, number),
+    };
+    is_known && is_whole && (1..=5).contains(&number.len())
 }
 
 fn first_word(text: &str) -> (&str, &str) {

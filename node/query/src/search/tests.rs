@@ -90,8 +90,33 @@ fn text_that_only_resembles_a_field_is_a_word() {
         "--flag",
         "-",
         "a->b",
+        "localhost:5432",
+        "localhost:3000/health",
+        "api.example.com:443",
+        "cart-db:5432",
+        "Cart.java:42",
+        "src/app.js:3:17)",
     ] {
         assert_eq!(query(SearchSignal::Spans, word, ""), format!("{{ contains({word:?}) }}"));
+    }
+}
+
+#[test]
+fn field_that_only_resembles_a_location_is_a_field() {
+    for term in [
+        "user.id:344",
+        "code:500",
+        "port:5432",
+        "userId:5432",
+        "order_number:5432",
+        "order.number:5432",
+        "event.ts:1700000000",
+        "price.net:9.5",
+        "localhost:54*",
+        r#"localhost:"5432""#,
+    ] {
+        let text = query(SearchSignal::Logs, term, "");
+        assert!(text.starts_with('{') && !text.contains("contains"), "{term}: {text}");
     }
 }
 
