@@ -3,6 +3,7 @@
 use itertools::Itertools;
 use oteld_logql as logql;
 use oteld_logql::ast::{MatchOp, Query};
+use oteld_logql::parse::BARE_STAGES;
 use oteld_logql::view::{self, LEVEL, SERVICE_NAME};
 use oteld_promql::quoted;
 use oteld_query_foundation::text_search::parse_trace_id;
@@ -12,6 +13,9 @@ use super::terms::{Term, Test};
 use super::{Condition, separator, wildcard_regex};
 
 const DROP_ERRORS: &str = "| drop __error__, __error_details__";
+
+/// Matches a missing label and NaN. They fail both a comparison and its opposite, without an error.
+const UNORDERED: &str = "(?i)([+-]?nan)?";
 
 pub(super) fn query(
     base: &str,
@@ -26,7 +30,10 @@ pub(super) fn query(
         None => (None, format!("{{{SERVICE_NAME}=~\".+\"}}")),
     };
     let stages = conditions.iter().enumerate().filter(|(index, _)| Some(*index) != in_selector);
-    let stages = stages.map(|(_, terms)| stage(terms)).join(" ");
+    // A row has only its first error, so one from the base would hide that of a comparison, or be mistaken for it.
+    let compares = conditions.iter().any(|terms| matches!(terms[0].test, Test::Compare(..)));
+    let reset = (compares && base.contains('|')).then(|| DROP_ERRORS.to_owned());
+    let stages = reset.into_iter().chain(stages.map(|(_, terms)| stage(terms))).join(" ");
     if !stages.is_empty() {
         text = [text, stages].join(separator(base));
     }
@@ -71,6 +78,9 @@ fn selector(terms: &Condition<'_>) -> Option<String> {
 fn stage(terms: &Condition<'_>) -> String {
     let first = &terms[0];
     let filter = terms.iter().map(|term| filter(term, term.is_negated)).join(" or ");
+    // In `| json != "a"`, a line filter follows a parser.
+    let is_stage = BARE_STAGES.iter().any(|name| name.eq_ignore_ascii_case(first.key));
+    let filter = if is_stage { format!("({filter})") } else { filter };
     match (parser(first), &first.test) {
         (Some(parser), _) => format!("| {parser} {DROP_ERRORS}"),
         // A value that is not a number passes a comparison, with an error.
@@ -121,7 +131,7 @@ pub(super) fn filter(Term { key, test, .. }: &Term<'_>, is_negated: bool) -> Str
                 "<" => ">=",
                 _ => ">",
             };
-            format!("{name}=\"\" or {name} {opposite} {operand}")
+            format!("{name}=~\"{UNORDERED}\" or {name} {opposite} {operand}")
         }
         Test::Compare(operator, operand) => format!("{name} {operator} {operand}"),
     }

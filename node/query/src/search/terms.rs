@@ -118,7 +118,7 @@ fn field_test(text: &str) -> Option<(&str, Test<'_>, &str)> {
         None if after_colon.is_none() || value.is_empty() => return None,
         None if value.starts_with("//") || value.starts_with([':', '\\']) => return None,
         None if is_location(key, value) => return None,
-        None if value == "*" => Test::Exists,
+        None if value.chars().all(|c| c == '*') => Test::Exists,
         None if value.contains('*') => Test::Wildcard(value),
         None => Test::Equals(value.to_owned()),
     };

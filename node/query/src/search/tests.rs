@@ -25,7 +25,8 @@ fn terms_become_logql() {
             r#" | contains("pool") | trace_id="000000000000000000000000000000ab""#,
         ),
         ("took:>=1.5s", r#" | took >= 1.5s | __error__!="LabelFilterErr""#),
-        ("-code>4", r#" | code="" or code <= 4 | drop __error__, __error_details__"#),
+        ("-code>4", r#" | code=~"(?i)([+-]?nan)?" or code <= 4 | drop __error__, __error_details__"#),
+        ("-json:a b:**", r#" | (json!="a") | b!="""#),
         ("a:1 parse:json", r#" | json | drop __error__, __error_details__ | a="1""#),
     ] {
         assert_eq!(query(SearchSignal::Logs, text, ""), format!("{all}{stages}"), "{text}");
@@ -35,6 +36,10 @@ fn terms_become_logql() {
     assert_eq!(
         query(SearchSignal::Logs, "service:a", "{b=\"c\"} # d"),
         "{b=\"c\"} # d\n| service_name=\"a\""
+    );
+    assert_eq!(
+        query(SearchSignal::Logs, "a>1", r#"{b="c"} | json"#),
+        r#"{b="c"} | json | drop __error__, __error_details__ | a > 1 | __error__!="LabelFilterErr""#
     );
 }
 

@@ -16,7 +16,7 @@ use super::lexer::TokenKind;
 const STAGES_MAX: usize = 64;
 
 /// The stages that need no arguments.
-pub(super) const BARE_STAGES: [&str; 4] = ["json", "logfmt", "unpack", "decolorize"];
+pub const BARE_STAGES: [&str; 4] = ["json", "logfmt", "unpack", "decolorize"];
 
 impl Parser<'_> {
     pub(super) fn log_query(&mut self) -> Result<LogQuery, QueryError> {

@@ -10,6 +10,7 @@ mod metric;
 
 use oteld_query_foundation::{QueryError, QueryErrorKind};
 
+pub use self::log::BARE_STAGES;
 use super::ast::{Matcher, Quantity, Query};
 pub use format::format_query;
 use lexer::{Token, TokenKind};
