@@ -81,6 +81,7 @@ async fn searches_and_semi_joins_find_their_rows_on_a_cluster() {
         ("logs", "payment -\"pool exhausted\"", &[2]),
         ("logs", "00000000000000000000000000000002", &[2]),
         ("logs", "00000000000000000000000000000003", &[3]),
+        ("logs", "parse:json trace:0000000000000003", &[3]),
         ("logs", "user.id:user-7 user.id:*44", &[1, 2]),
         ("logs", "code>=400", &[1]),
         ("logs", "code>=400 parse:json", &[1, 3]),

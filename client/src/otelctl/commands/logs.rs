@@ -81,8 +81,7 @@ pub(crate) struct LogsArguments {
 
 impl LogsArguments {
     fn to_logql(&self) -> Result<String, ClientError> {
-        let trace = self.trace.as_ref().map(|id| format!("{id:0>32}"));
-        let options = [("service", &self.service), ("level", &self.level), ("trace", &trace)];
+        let options = [("service", &self.service), ("level", &self.level), ("trace", &self.trace)];
         let options =
             options.into_iter().filter_map(|(key, value)| Some(format!("{key}:{}", quoted(value.as_ref()?))));
         let text =

@@ -6,7 +6,6 @@ use oteld_logql::ast::{MatchOp, Query};
 use oteld_logql::parse::BARE_STAGES;
 use oteld_logql::view::{self, LEVEL, SERVICE_NAME};
 use oteld_promql::quoted;
-use oteld_query_foundation::text_search::parse_trace_id;
 use oteld_query_foundation::{QueryError, regexp};
 
 use super::terms::{Term, Test};
@@ -102,22 +101,35 @@ pub fn level_filter(name: &str, is_negated: bool) -> String {
     format!("{LEVEL}{operator}{}", quoted(&matcher.value))
 }
 
+/// Returns the LogQL filter for the records whose label `name`, which is `trace_id` or `span_id`, is `id`, or for all
+/// others.
+///
+/// An attribute or a field of the body can have the id in either case, and without leading zeros. The filter lists these
+/// spellings, because a regular expression would prune no pages.
+pub fn id_filter(name: &str, id: &str, is_negated: bool) -> String {
+    let widths: &[usize] = if name == "trace_id" { &[32, 16, 1] } else { &[16, 1] };
+    let mut spellings = Vec::new();
+    // `from_str_radix` accepts a sign.
+    if let Ok(number) = u128::from_str_radix(id, 16)
+        && !id.starts_with('+')
+    {
+        for &width in widths {
+            spellings.extend([format!("{number:0width$x}"), format!("{number:0width$X}")]);
+        }
+    }
+    spellings.push(id.to_owned());
+    let (operator, connective) = if is_negated { ("!=", " and ") } else { ("=", " or ") };
+    spellings.iter().unique().map(|spelling| format!("{name}{operator}{}", quoted(spelling))).join(connective)
+}
+
 pub(super) fn filter(Term { key, test, .. }: &Term<'_>, is_negated: bool) -> String {
     let name = if key.is_empty() { String::new() } else { label(key) };
     let either = |positive, negative| if is_negated { negative } else { positive };
     match test {
         Test::Contains(text) => format!("{}contains({})", either("", "!"), quoted(text)),
         Test::Equals(value) if *key == "level" => level_filter(value, is_negated),
-        Test::Equals(value) => {
-            let lowercase = value.to_lowercase();
-            let trace_id = parse_trace_id(value).map(hex::encode);
-            let value = match *key {
-                "trace" => trace_id.as_deref().unwrap_or(value),
-                "span" => &lowercase,
-                _ => value,
-            };
-            format!("{name}{}{}", either("=", "!="), quoted(value))
-        }
+        Test::Equals(value) if name == "trace_id" || name == "span_id" => id_filter(&name, value, is_negated),
+        Test::Equals(value) => format!("{name}{}{}", either("=", "!="), quoted(value)),
         Test::Wildcard(pattern) => {
             let flags = if *key == "level" { "(?i)" } else { "" };
             let regex = format!("{flags}{}", wildcard_regex(pattern));

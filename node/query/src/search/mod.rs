@@ -9,7 +9,7 @@ mod tests;
 use itertools::Itertools;
 use oteld_query_foundation::{Limits, QueryError, regexp};
 
-pub use self::logs::level_filter;
+pub use self::logs::{id_filter, level_filter};
 use self::terms::{Term, Test};
 pub use oteld_types::SearchSignal;
 

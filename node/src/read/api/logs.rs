@@ -3,7 +3,7 @@
 use oteld_api::data::{LogParameters, LogRecord, Logs};
 use oteld_query::logql::{Direction, Entry, QueryParameters, QueryResult, QueryTime};
 use oteld_query::promql::quoted;
-use oteld_query::search::level_filter;
+use oteld_query::search::{id_filter, level_filter};
 use oteld_query::{QueryError, regexp};
 use oteld_types::conventions::display_text;
 
@@ -45,7 +45,7 @@ fn query_text(parameters: &LogParameters) -> Result<String, QueryError> {
     }
     if let Some(id) = &parameters.trace_id {
         let id = trace_id(id).map_err(|error| invalid("trace_id", error))?;
-        text += &format!(" | trace_id=\"{}\"", hex::encode(id));
+        text += &format!(" | {}", id_filter("trace_id", &hex::encode(id), false));
     }
     if let Some(part) = &parameters.q {
         text += &format!(" |~ {}", quoted(&format!("(?i){}", regexp::escape(part))));
