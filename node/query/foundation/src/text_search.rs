@@ -1,7 +1,8 @@
 //! `contains()` of LogQL and TraceQL: a search for text in all fields of a stored log record or span, ignoring case.
 //!
 //! The text may be any part of a body, a name or a string attribute. Ids, numbers and resource attributes must equal it:
-//! otherwise `500` would be found in random ids, and `timeout` in the command line of a process.
+//! otherwise `500` would be found in random ids, and `timeout` in the command line of a process. The values in an array
+//! or a map count like attributes of their own.
 
 use std::collections::BTreeSet;
 
@@ -19,6 +20,8 @@ use crate::vectorized::combine;
 pub struct TextSearch {
     text: String,
     regex: Regex,
+    /// The compiled [`json_pattern`].
+    json_regex: Option<Regex>,
     /// The values of other types that are written as `text`.
     number: Option<f64>,
     trace_id: Option<[u8; 16]>,
@@ -28,6 +31,25 @@ pub struct TextSearch {
 /// Returns the regular expression that finds `text` in a string.
 pub fn pattern(text: &str) -> String {
     format!("(?i){}", regexp::escape(text))
+}
+
+/// Returns the regular expression that finds `text` in the JSON form of a string; `None` if JSON does not escape `text`.
+/// The line of a body that has `text` matches this or [`pattern`].
+pub fn json_pattern(text: &str) -> Option<String> {
+    let array = AnyValue::Array(vec![text.into()]);
+    let json = value_text(&array);
+    let escaped = json.strip_prefix("[\"")?.strip_suffix("\"]")?;
+    (escaped != text).then(|| pattern(escaped))
+}
+
+/// Applies `test` to `value`, or if that is an array or a map, to the values in it at any depth.
+fn any_leaf(value: &AnyValue, test: &dyn Fn(&AnyValue) -> bool) -> bool {
+    cancellation_point();
+    match value {
+        AnyValue::Array(values) => values.iter().any(|value| any_leaf(value, test)),
+        AnyValue::KeyValues(pairs) => pairs.iter().any(|(_, value)| any_leaf(value, test)),
+        _ => test(value),
+    }
 }
 
 /// Parses an id of exactly `N` bytes. Zeros stand for a missing id.
@@ -53,6 +75,7 @@ impl TextSearch {
         Ok(TextSearch {
             text: text.to_owned(),
             regex: regexp::anywhere(&pattern(text))?,
+            json_regex: json_pattern(text).as_deref().map(regexp::anywhere).transpose()?,
             number: text.parse().ok(),
             trace_id: parse_trace_id(text),
             span_id: parse_id(text),
@@ -60,11 +83,24 @@ impl TextSearch {
     }
 
     pub fn is_in_log(&self, LogRow { stream, record, .. }: &LogRow) -> bool {
-        self.regex.is_match(&value_text(&record.body))
+        self.is_in_body(Scalar::from(&record.body))
             || self.regex.is_match(&record.event_name)
             || self.is_id(record.trace_id, record.span_id)
             || self.is_in_attributes(&record.attributes)
             || self.is_in_resource(stream)
+    }
+
+    /// Searches the line of a body. That of an array or a map is JSON, so its strings are also searched without escapes.
+    pub fn is_in_body(&self, body: Scalar<'_>) -> bool {
+        cancellation_point();
+        let line = body.text();
+        if self.regex.is_match(&line) {
+            return true;
+        }
+        let (Some(json_regex), Scalar::Other(value)) = (&self.json_regex, body) else { return false };
+        // The line must match too, as the text index assumes. It lacks all but one value of a repeated key.
+        json_regex.is_match(&line)
+            && any_leaf(value, &|leaf| matches!(leaf, AnyValue::String(text) if self.regex.is_match(text)))
     }
 
     pub fn is_in_span(&self, SpanRow { stream, span }: &SpanRow) -> bool {
@@ -119,17 +155,21 @@ impl TextSearch {
     }
 
     fn is_in_resource(&self, stream: &Stream) -> bool {
-        stream.resource.attributes.iter().any(|(_, value)| match value {
+        let is_equal = |value: &AnyValue| match value {
             AnyValue::String(text) => text.eq_ignore_ascii_case(&self.text),
             AnyValue::Int(_) | AnyValue::Double(_) => self.is_in_value(value.into()),
             _ => false,
-        })
+        };
+        stream.resource.attributes.iter().any(|(_, value)| any_leaf(value, &is_equal))
     }
 
     fn is_in_value(&self, value: Scalar<'_>) -> bool {
         cancellation_point();
         match value {
             Scalar::Text(text) => self.regex.is_match(text),
+            Scalar::Other(value @ (AnyValue::Array(_) | AnyValue::KeyValues(_))) => {
+                any_leaf(value, &|leaf| self.is_in_value(leaf.into()))
+            }
             Scalar::Other(value) => self.regex.is_match(&value_text(value)),
             // A float cannot tell long integers apart.
             Scalar::Int(int) => self.number == Some(int as f64) && self.text.parse() == Ok(int),

@@ -10,17 +10,21 @@ use super::line_filter::CompiledLine;
 
 pub(super) struct CompiledContains {
     search: TextSearch,
-    /// The same search in bodies only.
+    /// Passes the line of every body that has the text, and no other unless `has_escapes` is set.
     line: CompiledLine,
+    /// Whether the text has another spelling in the line of an array or a map, which is JSON.
+    has_escapes: bool,
     negative: bool,
 }
 
 impl CompiledContains {
     pub(super) fn new(text: &str, negative: bool) -> Result<Self, QueryError> {
         let search = TextSearch::new(text)?;
-        let line =
-            CompiledLine::new(&LineFilter { op: LineOp::Match, values: vec![text_search::pattern(text)] })?;
-        Ok(CompiledContains { search, line, negative })
+        let mut values = vec![text_search::pattern(text)];
+        values.extend(text_search::json_pattern(text));
+        let has_escapes = values.len() > 1;
+        let line = CompiledLine::new(&LineFilter { op: LineOp::Match, values })?;
+        Ok(CompiledContains { search, line, has_escapes, negative })
     }
 
     pub(super) fn matches(&self, row: &LogRow) -> bool {
@@ -40,10 +44,18 @@ impl CompiledContains {
         };
         if let Some(mut is_open) = batch.unverified_bodies() {
             is_open.iter_mut().zip(&found).for_each(|(is_open, is_found)| *is_open &= !is_found);
-            let in_bodies = self.line.evaluate(&batch.subset(&is_open))?;
+            let in_bodies = self.search_bodies(&batch.subset(&is_open))?;
             let open = found.iter_mut().zip(is_open).filter(|(_, is_open)| *is_open);
             open.zip(in_bodies).for_each(|((is_found, _), is_in_body)| *is_found = is_in_body);
         }
         Ok(found.into_iter().map(|is_found| is_found != self.negative).collect())
+    }
+
+    fn search_bodies(&self, batch: &ColumnBatch<'_>) -> Result<Vec<bool>, FormatError> {
+        if self.has_escapes {
+            Ok(batch.bodies()?.map(|body| body.is_some_and(|body| self.search.is_in_body(body))))
+        } else {
+            self.line.evaluate(batch)
+        }
     }
 }
