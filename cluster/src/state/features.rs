@@ -23,7 +23,7 @@ pub enum Feature {
     StatisticsZeros,
     /// Enables the stored statistics of internal root spans, which the previous release would miss when it verifies them.
     InternalRootStatistics,
-    /// Enables the leaf requests that join exception records to their spans.
+    /// Enables the leaf requests that join exception records to their spans, and TraceQL's `any()`.
     ExceptionRecords,
     /// Enables [`Command::SetTestMarker`]. Stands for a feature of the next release in upgrade tests; release builds
     /// never reach its level.

@@ -324,6 +324,9 @@ pub enum Expr {
     Not(Box<Expr>),
     And(Vec<Expr>),
     Or(Vec<Expr>),
+    /// `any(condition)`: the condition holds for some event or link of the span, whichever one the enclosing conditions
+    /// refer to. Not part of Tempo's TraceQL.
+    Any(Box<Expr>),
 }
 
 impl Expr {
@@ -335,7 +338,7 @@ impl Expr {
 
     fn conditions(&self) -> Vec<&Expr> {
         match self {
-            Expr::Not(expr) => expr.conditions(),
+            Expr::Not(expr) | Expr::Any(expr) => expr.conditions(),
             Expr::And(parts) | Expr::Or(parts) => parts.iter().flat_map(Expr::conditions).collect(),
             condition => vec![condition],
         }
@@ -344,7 +347,7 @@ impl Expr {
     fn subqueries(&mut self) -> Vec<&mut Subquery> {
         match self {
             Expr::InLogs(logs) | Expr::InExceptions(logs) => vec![logs],
-            Expr::Not(expr) => expr.subqueries(),
+            Expr::Not(expr) | Expr::Any(expr) => expr.subqueries(),
             Expr::And(parts) | Expr::Or(parts) => parts.iter_mut().flat_map(Expr::subqueries).collect(),
             _ => Vec::new(),
         }
@@ -363,7 +366,7 @@ impl Expr {
                 left.each(visit);
                 right.each(visit);
             }
-            Expr::Not(expr) => expr.fields(visit),
+            Expr::Not(expr) | Expr::Any(expr) => expr.fields(visit),
             Expr::And(parts) | Expr::Or(parts) => parts.iter().for_each(|part| part.fields(visit)),
         }
     }

@@ -160,6 +160,8 @@ impl Evaluator<'_, '_> {
             SpanPredicate::Not(inner) => {
                 Ok(self.evaluate(inner, !unknown)?.into_iter().map(|passes| !passes).collect())
             }
+            // Vectors decide a condition only if its result is the same for all events and links of the span.
+            SpanPredicate::Any { condition, .. } => self.evaluate(condition, unknown),
             SpanPredicate::And(parts) => self.conjunction(parts, unknown),
             SpanPredicate::Or(parts) => parts.iter().try_fold(all(false)?, |mut any, part| {
                 combine(&mut any, &self.evaluate(part, unknown)?, |a, b| a | b);

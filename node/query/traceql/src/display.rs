@@ -103,6 +103,7 @@ impl fmt::Display for Expr {
             Expr::Contains(text) => write!(f, "contains({text:?})"),
             Expr::InLogs(logs) => write!(f, "trace:id in logs({:?})", logs.text),
             Expr::InExceptions(filter) => write!(f, "span:id in exceptions({:?})", filter.text),
+            Expr::Any(inner) => write!(f, "any({inner})"),
             Expr::Not(inner) => write!(f, "!({inner})"),
             Expr::And(parts) => write!(f, "({})", parts.iter().format(") && (")),
             Expr::Or(parts) => write!(f, "({})", parts.iter().format(") || (")),

@@ -66,6 +66,11 @@ pub(super) enum SpanPredicate {
     Not(Box<SpanPredicate>),
     And(Vec<SpanPredicate>),
     Or(Vec<SpanPredicate>),
+    /// The condition iterates over the span's events and links by itself.
+    Any {
+        condition: Box<SpanPredicate>,
+        parts: Parts,
+    },
 }
 
 impl Filter {
@@ -121,9 +126,7 @@ impl Set {
         let all = |parts: &[Spanset]| parts.iter().map(Set::new).collect::<Result<Vec<_>, _>>();
         Ok(match query {
             Spanset::Filter(expr) => {
-                let mut parts = Parts::default();
-                expr.fields(&mut |field| parts.add(field));
-                Set::Filter { condition: SpanPredicate::new(expr)?, parts }
+                Set::Filter { condition: SpanPredicate::new(expr)?, parts: parts_of(expr) }
             }
             Spanset::And(parts) => Set::And(all(parts)?),
             Spanset::Or(parts) => Set::Or(all(parts)?),
@@ -251,6 +254,23 @@ impl Set {
     }
 }
 
+/// Returns whether a condition references events or links outside of `any()`.
+fn parts_of(expr: &Expr) -> Parts {
+    fn add(expr: &Expr, parts: &mut Parts) {
+        match expr {
+            Expr::Any(_) => {}
+            Expr::Not(inner) => add(inner, parts),
+            Expr::And(operands) | Expr::Or(operands) => {
+                operands.iter().for_each(|operand| add(operand, parts))
+            }
+            _ => expr.fields(&mut |field| parts.add(field)),
+        }
+    }
+    let mut parts = Parts::default();
+    add(expr, &mut parts);
+    parts
+}
+
 impl SpanPredicate {
     fn new(expr: &Expr) -> Result<Self, QueryError> {
         let all = |parts: &[Expr]| parts.iter().map(SpanPredicate::new).collect::<Result<Vec<_>, _>>();
@@ -281,6 +301,9 @@ impl SpanPredicate {
             Expr::Not(inner) => SpanPredicate::Not(Box::new(SpanPredicate::new(inner)?)),
             Expr::And(parts) => SpanPredicate::And(all(parts)?),
             Expr::Or(parts) => SpanPredicate::Or(all(parts)?),
+            Expr::Any(inner) => {
+                SpanPredicate::Any { condition: Box::new(SpanPredicate::new(inner)?), parts: parts_of(inner) }
+            }
         })
     }
 
@@ -339,6 +362,11 @@ impl SpanPredicate {
             SpanPredicate::Not(inner) => inner.matches(subject).map(|holds| !holds),
             SpanPredicate::And(parts) => kleene(parts, subject, false),
             SpanPredicate::Or(parts) => kleene(parts, subject, true),
+            SpanPredicate::Any { condition, parts } => {
+                // A new subject has no current event or link.
+                let of_trace = subject.facts.map(|facts| Subject::of_trace(facts, subject.index));
+                condition.matches_any(*parts, of_trace.unwrap_or(Subject::alone(subject.row)))
+            }
         }
     }
 }

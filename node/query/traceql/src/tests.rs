@@ -35,7 +35,7 @@ const GRAMMAR: &[(&str, &str)] = &[
         $attribute = true; $attribute != nil; duration $op 4s; traceDuration $op 8s; status = error; kind != server;
         nestedSetParent < 0; span:childCount > 1; span.n > .a + 1; trace:id = "00000000000000000000000000000007";
         contains("X"); contains("7"); contains("00000000000000000000000000000007");
-        !($condition); ($condition && $condition); ($condition && $condition); ($condition || $condition)"#,
+        !any($condition); !($condition); ($condition && $condition); ($condition && $condition); ($condition || $condition)"#,
     ),
     ("set", "{ $condition }; { $condition }; { $condition }; {}"),
     ("join", "&&; ||; >; >>; <<; ~; !>; &>>"),

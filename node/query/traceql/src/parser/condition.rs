@@ -153,6 +153,12 @@ impl Parser {
             Token::Word(word) if word == "contains" => {
                 Operand::Condition(Expr::Contains(self.string_argument()?))
             }
+            Token::Word(word) if word == "any" => {
+                self.expect("(")?;
+                let inner = self.nested(Parser::condition)?;
+                self.close(")")?;
+                Operand::Condition(Expr::Any(Box::new(inner)))
+            }
             Token::Word(word) => word_operand(&word, at)?,
             Token::Symbol("(") => {
                 self.next += 1;

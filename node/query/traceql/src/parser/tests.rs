@@ -61,6 +61,7 @@ fn conditions_parse_to_their_tree() {
         ("!.a", eq("a", Value::Bool(false))),
         ("!(!.a)", eq("a", Value::Bool(true))),
         ("!(.a = true)", Expr::Not(Box::new(eq("a", Value::Bool(true))))),
+        ("!any(.a)", Expr::Not(Box::new(Expr::Any(Box::new(eq("a", Value::Bool(true))))))),
         ("true", Expr::Const(true)),
         ("1 > 2", Expr::Const(false)),
         ("`cart` =~ `c.*`", Expr::Const(true)),
