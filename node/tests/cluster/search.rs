@@ -36,7 +36,7 @@ async fn send_shop(front: &Front) {
     let exception =
         json!({ "name": "exception", "attributes": attributes(&[("exception.type", "KeyError")]) });
     let code = |value: Value| json!([{ "key": "code", "value": value }]);
-    let failed = json!({ "status": { "code": 2 }, "events": [exception], "attributes": code(json!({ "intValue": 500 })) });
+    let failed = json!({ "status": { "code": 2 }, "events": [{ "name": "message" }, exception], "attributes": code(json!({ "intValue": 500 })) });
     let slow =
         json!({ "endTimeUnixNano": time + 3 * SECOND, "attributes": code(json!({ "stringValue": "500" })) });
     let spans = json!([
@@ -89,6 +89,7 @@ async fn searches_and_semi_joins_find_their_rows_on_a_cluster() {
         ("logs", "-user.id:* service:cart service:payment", &[3]),
         ("spans", "keyerror connection", &[1]),
         ("spans", "exception.type:KeyError", &[1]),
+        ("spans", "code:500 -exception.type:KeyError", &[2]),
         ("spans", "code:500", &[1, 2]),
         ("spans", "50", &[2]),
         ("spans", "timeout", &[]),

@@ -26,7 +26,8 @@ pub struct Translation {
 type Condition<'a> = Vec<Term<'a>>;
 
 /// Translates `text`. Unless `base` is empty, it is a log query or a spanset query that the terms restrict. If
-/// `joins_exceptions` is set, the terms also find spans by their exception records.
+/// `extends_traceql` is set, the query may use `exceptions()` and `any()`, which the previous release lacks. The terms then
+/// also find spans by their exception records, and apply to the events of a span independently.
 ///
 /// # Errors
 /// If `base` is invalid, if a term cannot apply to its field, or if the search exceeds `limits`.
@@ -34,7 +35,7 @@ pub fn translate(
     signal: SearchSignal,
     text: &str,
     base: &str,
-    joins_exceptions: bool,
+    extends_traceql: bool,
     limits: &Limits,
 ) -> Result<Translation, QueryError> {
     let base = base.trim();
@@ -46,7 +47,7 @@ pub fn translate(
     }
     let build = |conditions: &[Condition<'_>]| match signal {
         SearchSignal::Logs => logs::query(base, conditions, length_max),
-        SearchSignal::Spans => spans::query(base, conditions, joins_exceptions, length_max),
+        SearchSignal::Spans => spans::query(base, conditions, extends_traceql, length_max),
     };
     let conditions = group(signal, terms::parse(text)?);
     let mut translation = Translation { query: build(&[])?, conditions: Vec::new() };

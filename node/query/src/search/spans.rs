@@ -1,6 +1,5 @@
 //! Writes the conditions of a search as TraceQL.
 
-use itertools::Itertools;
 use oteld_analysis::failure;
 use oteld_promql::quoted;
 use oteld_query_foundation::QueryError;
@@ -14,7 +13,7 @@ use super::{Condition, logs, separator, wildcard_regex};
 pub(super) fn query(
     base: &str,
     conditions: &[Condition<'_>],
-    joins_exceptions: bool,
+    extends_traceql: bool,
     length_max: usize,
 ) -> Result<String, QueryError> {
     let base = if base.is_empty() { "{}" } else { base };
@@ -22,8 +21,15 @@ pub(super) fn query(
     if conditions.is_empty() {
         return Ok(base.to_owned());
     }
-    let filter: Vec<String> =
-        conditions.iter().map(|terms| condition(terms, joins_exceptions)).try_collect()?;
+    // All conditions outside of `any()` refer to the same event. One may stay outside, so that results show its event.
+    let mut is_event_bound = base.contains("event");
+    let mut filter = Vec::new();
+    for terms in conditions {
+        let reads_events = fields(&terms[0]).iter().any(Field::is_event_level);
+        let needs_any = reads_events && (is_event_bound || terms[0].is_negated);
+        is_event_bound |= reads_events && !needs_any;
+        filter.push(condition(terms, needs_any, extends_traceql)?);
+    }
     let filter = filter.join(" && ");
     let separator = separator(base);
     let inside = base.strip_prefix('{').and_then(|rest| rest.strip_suffix('}')).filter(|_| is_one_filter);
@@ -47,7 +53,7 @@ pub(super) fn canonical_key(key: &str) -> &str {
     }
 }
 
-fn condition(terms: &Condition<'_>, joins_exceptions: bool) -> Result<String, QueryError> {
+fn condition(terms: &Condition<'_>, needs_any: bool, extends_traceql: bool) -> Result<String, QueryError> {
     let mut tests = Vec::new();
     for term in terms {
         if let (Field::Duration, Test::Compare(_, operand)) = (&fields(term)[0], &term.test)
@@ -56,12 +62,14 @@ fn condition(terms: &Condition<'_>, joins_exceptions: bool) -> Result<String, Qu
             return Err(QueryError::bad(format!("a duration needs a unit, such as {operand}ms")));
         }
         tests.extend(fields(term).iter().flat_map(|field| field_tests(field, &term.test)));
-        if joins_exceptions && applies_to_exceptions(term) {
+        if extends_traceql && applies_to_exceptions(term) {
             tests.push(format!("span:id in exceptions({})", quoted(&logs::filter(term, false))));
         }
     }
     let any = tests.join(" || ");
     Ok(match (terms[0].is_negated, &terms[0].test) {
+        (true, _) if needs_any && extends_traceql => format!("!any({any})"),
+        (false, _) if needs_any && extends_traceql => format!("any({any})"),
         (true, Test::Contains(_)) if tests.len() == 1 => format!("!{any}"),
         (true, _) => format!("!({any})"),
         (false, _) if tests.len() > 1 => format!("({any})"),

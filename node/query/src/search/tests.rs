@@ -70,6 +70,18 @@ fn terms_become_traceql() {
 }
 
 #[test]
+fn terms_apply_to_the_events_of_a_span_independently() {
+    for (text, base, expected) in [
+        ("-event.a:*", "", "{ !any(event.a != nil) }"),
+        ("event.a>1 b>2 event.c>3", "", "{ event.a > 1 && .b > 2 && any(event.c > 3) }"),
+        ("event.a>1", "{ event.b }", "{ (event.b) && any(event.a > 1) }"),
+    ] {
+        let found = translate(SearchSignal::Spans, text, base, true, &Limits::default()).unwrap();
+        assert_eq!(found.query, expected);
+    }
+}
+
+#[test]
 fn not_is_the_same_as_a_minus() {
     for (text, same) in [
         ("a NOT b", "a -b"),

@@ -11,8 +11,8 @@ use super::request::{ApiRequest, ApiResult};
 pub(super) async fn translate(ApiRequest(context, parameters): ApiRequest<SearchParameters>) -> ApiResult {
     let SearchParameters { signal, q, base } = parameters;
     let limits = context.state.limits.clone();
-    let joins_exceptions = context.state.leaf_client.supports(Feature::ExceptionRecords);
-    let translate = move || search::translate(signal, &q, &base, joins_exceptions, &limits);
+    let extends_traceql = context.state.leaf_client.supports(Feature::ExceptionRecords);
+    let translate = move || search::translate(signal, &q, &base, extends_traceql, &limits);
     let found = context.state.env.tasks.blocking(translate).await?;
     let conditions = found.conditions.into_iter().map(|(text, query)| Condition { text, query }).collect();
     Ok(Json(Translation { query: found.query, conditions }).into_response())
