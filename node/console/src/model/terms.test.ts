@@ -22,6 +22,18 @@ test("text splits into words, phrases and comparisons", () => {
   expect(searchedWords(message)).toEqual(message.split(" "));
 });
 
+test("NOT is part of the next term", () => {
+  expect(searchedWords("a NOT b NOT -c NOTE NOT")).toEqual(["a", "c", "NOTE", "NOT"]);
+  expect(toggleTerm("NOT k:a NOT k:b c", { key: "k", value: "a" })).toBe("NOT k:b c k:a");
+  expect(addTerm("a NOT", { value: "b" })).toBe('a "NOT" b');
+});
+
+test("addresses and source locations are words", () => {
+  const words = ["localhost:5432", "Cart.java:42", "src/app.js:3:17)", "cart-db:5432"];
+  expect(searchedWords(`${words.join(" ")} user.id:344 port:5432 price.net:9.5 localhost:"5432"`)).toEqual(words);
+  expect(formatTerm({ key: "order", value: "8080" })).toBe('order:"8080"');
+});
+
 test("any value remains one literal term", () => {
   for (const value of ["", "a b", '"', "\\", "a\\", "*", "-a", "a:b", ":a", "//a", "a>1", "=1", "注文"]) {
     for (const key of [undefined, "k"]) {

@@ -21,17 +21,30 @@ export interface Token extends Term {
 const KEY = String.raw`[\p{L}_][\p{L}\p{N}_./-]*`;
 const OPERATOR = String.raw`:?[<>]=?(?=-?\d[\d.a-zµ]*(?!\S))|:(?![:\\\s]|//|$)`;
 const VALUE = String.raw`"((?:[^"\\]|\\.?)*)"?|(\S+)`;
-const TERM = new RegExp(String.raw`(-(?=[^\s-]))?(?:(${KEY})(${OPERATOR}))?(?:${VALUE})`, "gsu");
+const NEGATIONS = String.raw`(?:NOT\s+(?=\S))*(?:-(?=[^\s-]))?`;
+const TERM = new RegExp(String.raw`(${NEGATIONS})(?:(${KEY})(${OPERATOR}))?(?:${VALUE})`, "gsu");
+
+const NAME_ENDINGS =
+  "cc|cpp|cs|dart|erl|ex|exs|go|hpp|java|js|jsx|kt|lua|mjs|php|py|rb|rs|scala|sh|swift|ts|tsx|com|internal|io|local|net|svc";
+const SERVER_PORTS =
+  "1433|1521|2181|2379|3306|4222|4317|4318|5432|5672|6379|8080|8443|9042|9090|9092|9200|11211|27017|50051";
+/** Matches an address or a source location, which is a word although it has the form `key:value`. */
+const LOCATION = new RegExp(
+  String.raw`^(?:(?:localhost|[^:]*\.(?:${NAME_ENDINGS})):\d{1,5}|[^:._]+(?<!id|port):(?:${SERVER_PORTS}))(?:$|[:/,)])`,
+  "i",
+);
 
 /** Follows node/query/src/search/terms.rs: anything without another meaning is a word, and a quote may be open. */
 export function tokenize(text: string): Token[] {
   return [...text.matchAll(TERM)].map((match) => {
-    const [whole, minus, key, operator, quoted, bare = ""] = match;
+    const [whole, negations = "", name, operator, quoted, bare = ""] = match;
+    const body = whole.slice(negations.length);
+    const key = LOCATION.test(body) ? undefined : name;
     return {
       key,
-      operator: operator?.replace(/^:(?=.)/, ""),
-      value: quoted?.replace(/\\(["\\])/g, "$1") ?? bare,
-      isNegated: minus !== undefined,
+      operator: key && operator?.replace(/^:(?=.)/, ""),
+      value: quoted?.replace(/\\(["\\])/g, "$1") ?? (key ? bare : body),
+      isNegated: (negations.match(/NOT|-/g)?.length ?? 0) % 2 === 1,
       isWildcard: key !== undefined && bare.includes("*"),
       start: match.index,
       end: match.index + whole.length,
@@ -40,8 +53,9 @@ export function tokenize(text: string): Token[] {
 }
 
 export function formatTerm({ key, operator = ":", value, isNegated, isWildcard }: Term): string {
-  const special = key ? /^$|^[:=<>]|^\/\/|[\s"\\*]/ : /^$|^-|[\s"\\*:<>]/;
-  const literal = special.test(value) && !isWildcard ? `"${value.replace(/["\\]/g, "\\$&")}"` : value;
+  const special = key ? /^$|^[:=<>]|^\/\/|[\s"\\*]/ : /^$|^-|^NOT$|[\s"\\*:<>]/;
+  const needsQuotes = special.test(value) || (key !== undefined && LOCATION.test(key + operator + value));
+  const literal = needsQuotes && !isWildcard ? `"${value.replace(/["\\]/g, "\\$&")}"` : value;
   return (isNegated ? "-" : "") + (key ? key + operator : "") + literal;
 }
 
@@ -90,7 +104,7 @@ export function hasTerm(text: string, term: Term): boolean {
   return tokenize(text).some((token) => isSameTerm(token, term));
 }
 
-/** Keeps the spelling of the other terms, but closes an open quote, which would swallow an added term. */
+/** Keeps the spelling of the other terms, but quotes what would swallow an added term: an open quote or a final NOT. */
 function removeIf(text: string, isRemoved: (token: Token) => boolean): string {
   const spell = (token: Token) => {
     const written = text.slice(token.start, token.end);

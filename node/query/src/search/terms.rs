@@ -127,6 +127,7 @@ fn field_test(text: &str) -> Option<(&str, Test<'_>, &str)> {
 
 /// Returns whether `key:value` is a host and its port, or a source file and its line. The form alone decides, because
 /// testing both the field and the text would make every search for a number read all attributes.
+/// `node/console/src/model/terms.ts` has the same rule.
 fn is_location(key: &str, value: &str) -> bool {
     let (number, rest) = value.split_at(value.find(|c: char| !c.is_ascii_digit()).unwrap_or(value.len()));
     let is_whole = rest.is_empty() || rest.starts_with([':', '/', ',', ')']);
