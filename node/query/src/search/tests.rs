@@ -1,4 +1,6 @@
-//! Tests the text of translations. `node/tests/cluster/search.rs` runs them on data.
+//! Tests the text of translations. The module `model` and `node/tests/cluster/search.rs` run them on data.
+
+mod model;
 
 use proptest::prelude::*;
 
