@@ -25,6 +25,8 @@ pub enum Feature {
     InternalRootStatistics,
     /// Enables the leaf requests that join exception records to their spans, and TraceQL's `any()`.
     ExceptionRecords,
+    /// Enables segments of version 2.
+    SegmentVersion2,
     /// Enables [`Command::SetTestMarker`]. Stands for a feature of the next release in upgrade tests; release builds
     /// never reach its level.
     TestMarker,
@@ -38,7 +40,8 @@ impl Feature {
             | Feature::PartialResponseSetting
             | Feature::StatisticsZeros
             | Feature::InternalRootStatistics
-            | Feature::ExceptionRecords => 2,
+            | Feature::ExceptionRecords
+            | Feature::SegmentVersion2 => 2,
             Feature::TestMarker => FEATURE_LEVEL + 1,
         }
     }

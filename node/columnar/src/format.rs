@@ -10,14 +10,31 @@ use thiserror::Error;
 pub struct Format<const N: usize> {
     name: &'static str,
     pub magic: [u8; N],
+    /// The first version that this build reads, and the last.
     pub version: u8,
+    newest_version: u8,
 }
 
 // A change to an encoding that batches and segments share increments the versions of both.
-pub const BATCH: Format<4> = Format { name: "batch", magic: *b"OTBA", version: 1 };
-pub const SEGMENT: Format<4> = Format { name: "segment", magic: *b"OTSG", version: 1 };
-pub const WAL: Format<8> = Format { name: "WAL", magic: *b"OTELDWAL", version: 1 };
-pub const MANIFEST: Format<8> = Format { name: "manifest", magic: *b"OTELDMAN", version: 1 };
+pub const BATCH: Format<4> = Format { name: "batch", magic: *b"OTBA", version: 1, newest_version: 1 };
+pub const SEGMENT: Format<4> =
+    Format { name: "segment", magic: *b"OTSG", version: 1, newest_version: SegmentVersion::NEWEST as u8 };
+pub const WAL: Format<8> = Format { name: "WAL", magic: *b"OTELDWAL", version: 1, newest_version: 1 };
+pub const MANIFEST: Format<8> =
+    Format { name: "manifest", magic: *b"OTELDMAN", version: 1, newest_version: 1 };
+
+/// The version in the footer of a segment: the first one that can have all of its contents.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum SegmentVersion {
+    /// Of release 0.1.0.
+    V1 = 1,
+    /// Adds field tables.
+    V2 = 2,
+}
+
+impl SegmentVersion {
+    pub const NEWEST: SegmentVersion = SegmentVersion::V2;
+}
 
 impl<const N: usize> Format<N> {
     /// Checks a magic number and version whose checksum the caller has verified.
@@ -30,21 +47,21 @@ impl<const N: usize> Format<N> {
 
     /// Same as [`Format::check`], for a version alone.
     pub fn check_version(&self, version: u8) -> Result<(), IncompatibleFormat> {
-        if version != self.version {
+        if !(self.version..=self.newest_version).contains(&version) {
             return Err(self.incompatible(Difference::Version(version)));
         }
         Ok(())
     }
 
     pub fn incompatible(&self, found: Difference) -> IncompatibleFormat {
-        IncompatibleFormat { name: self.name, found, supported: self.version }
+        IncompatibleFormat { name: self.name, found, supported: self.newest_version }
     }
 }
 
 /// The data is intact, but another build of oteld wrote it in a format that this build does not read.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error(
-    "the data was written by an incompatible build of oteld ({name} format {found}; this build reads only version \
+    "the data was written by an incompatible build of oteld ({name} format {found}; this build reads up to version \
      {supported}) and cannot be migrated: use the build that wrote it"
 )]
 pub struct IncompatibleFormat {

@@ -4,14 +4,15 @@ use std::ops::Range;
 
 use foldhash::HashMap;
 
-use super::{AttributeColumn, Layout, Shapes};
+use super::layout::LayoutColumn;
+use super::{Layout, Shapes};
 use crate::column::{Cell, ChunkPosition, FormatError, Selection, ValueHeap, interleave};
 use crate::model::weight;
 
 /// The attributes of consecutive rows. Their values are in a [`ValueHeap`].
 #[derive(Debug)]
 pub(crate) struct AttributeCells {
-    columns: Vec<AttributeColumn>,
+    columns: Vec<LayoutColumn>,
     rows: Vec<Row>,
     /// The column and the value of each attribute.
     column_of: Vec<u32>,
@@ -103,7 +104,7 @@ impl AttributeCells {
                 let mut shape = Shapes::EMPTY;
                 let start = paths.len();
                 let pairs = chunks[chunk as usize].0.pairs(index as usize);
-                paths.extend(pairs.map(|(key, (code, _))| table.extend_shape(&mut shape, key, code)));
+                paths.extend(pairs.map(|(key, (code, _))| table.extend_shape(&mut shape, None, key, code)));
                 cells_of_column.resize(table.columns.len(), Vec::new());
                 (shape, start..paths.len())
             });

@@ -2,39 +2,67 @@
 
 use std::sync::Arc;
 
-use crate::column::gather::{self, Positions, SparsePositions, all_indices};
-use crate::column::{FormatError, Reader, Selection, Vector, bytes, is_constant, values};
+use super::AttributeColumn;
+use super::fields::GROUP;
+use crate::column::gather::{Positions, all_indices};
+use crate::column::{FormatError, Reader, Selection, bytes, is_constant, values};
 use crate::model::{AnyValue, Attributes};
 
-/// The key and type of an attribute column.
+/// The key and type of a column.
 #[derive(Clone, Debug)]
-pub struct AttributeColumn {
-    pub key: Arc<str>,
+pub(crate) struct LayoutColumn {
+    pub(crate) key: Arc<str>,
     pub(crate) code: u8,
+    /// The group that the column is a member of. Only field tables have groups.
+    pub(super) parent: Option<u32>,
 }
 
-impl AttributeColumn {
-    /// Returns whether the column's values are key-value lists.
-    pub fn is_map(&self) -> bool {
-        self.code == values::MAP
-    }
+/// Builds the nodes of a [`Layout`]. A child is shared only if it is the last one that its parent got.
+pub(super) struct PrefixTree {
+    nodes: Vec<(u32, u32)>,
+    /// For the root and each other node; the root if it has no child.
+    last_children: Vec<u32>,
+}
 
-    pub fn is_numeric(&self) -> bool {
-        self.code == values::INT || self.code == values::DOUBLE
+impl Default for PrefixTree {
+    fn default() -> Self {
+        PrefixTree { nodes: Vec::new(), last_children: vec![PrefixTree::ROOT] }
+    }
+}
+
+impl PrefixTree {
+    pub(super) const ROOT: u32 = 0;
+
+    /// Returns a node that has the columns of `parent`, followed by `column`.
+    #[inline]
+    pub(super) fn child(&mut self, parent: u32, column: u32) -> u32 {
+        let last = self.last_children[parent as usize];
+        if last != PrefixTree::ROOT && self.nodes[last as usize - 1].1 == column {
+            return last;
+        }
+        self.nodes.push((parent, column));
+        self.last_children.push(PrefixTree::ROOT);
+        self.last_children[parent as usize] = self.nodes.len() as u32;
+        self.nodes.len() as u32
     }
 }
 
 /// A decoded attribute table without its values.
 #[derive(Debug, Default)]
 pub(crate) struct Layout {
-    pub columns: Vec<AttributeColumn>,
+    pub columns: Vec<LayoutColumn>,
     /// The parent and the column of each non-root node of the prefix tree. Node `n` is at index `n - 1`.
     nodes: Vec<(u32, u32)>,
     /// The node of each row; empty if there are no columns.
-    shapes: Vec<u32>,
+    pub shapes: Vec<u32>,
 }
 
 impl Layout {
+    /// Creates a layout from the node of each row.
+    pub(super) fn new(columns: Vec<LayoutColumn>, tree: PrefixTree, shapes: Vec<u32>) -> Self {
+        if columns.is_empty() { Layout::default() } else { Layout { columns, nodes: tree.nodes, shapes } }
+    }
+
     /// Reads the layout of a table of `rows` rows.
     pub(crate) fn read(reader: &mut Reader<'_>, rows: usize) -> Result<Self, FormatError> {
         let columns = if rows == 0 { 0 } else { reader.count()? };
@@ -54,7 +82,7 @@ impl Layout {
             columns: keys
                 .into_iter()
                 .zip(codes)
-                .map(|(key, code)| AttributeColumn { key, code: code as u8 })
+                .map(|(key, code)| LayoutColumn { key, code: code as u8, parent: None })
                 .collect(),
         })
     }
@@ -99,20 +127,20 @@ impl Layout {
         })
     }
 
-    /// Computes a value for each node from its parent's value and its column.
-    fn fold_nodes<T: Copy>(&self, root: T, step: impl Fn(T, usize) -> T) -> Vec<T> {
-        let mut results = Vec::with_capacity(self.nodes.len() + 1);
-        results.push(root);
-        for (parent, column) in &self.nodes {
-            results.push(step(results[*parent as usize], *column as usize));
+    /// Returns the number of values that a row of each shape has in `column`.
+    pub(crate) fn counts(&self, column: usize) -> Vec<u32> {
+        let mut counts = Vec::with_capacity(self.nodes.len() + 1);
+        counts.push(0);
+        for (parent, other) in &self.nodes {
+            counts.push(counts[*parent as usize] + u32::from(*other as usize == column));
         }
-        results
+        counts
     }
 
     /// Given the bytes that follow the layout, returns the offset at which each column's values end.
     pub(crate) fn value_ends(&self, mut reader: Reader<'_>) -> Result<Vec<usize>, FormatError> {
         let len = reader.remaining();
-        let end = |(column, count): (&AttributeColumn, u64)| {
+        let end = |(column, count): (&LayoutColumn, u64)| {
             let count = reader.check_count(count)?;
             values::skip(&mut reader, column.code, count)?;
             Ok(len - reader.remaining())
@@ -134,50 +162,16 @@ impl Layout {
             .collect()
     }
 
-    /// Returns whether some row has `key` more than once.
-    pub(crate) fn repeats(&self, key: &str) -> bool {
-        let counts =
-            self.fold_nodes(0_u32, |count, column| count + u32::from(&*self.columns[column].key == key));
-        counts.iter().any(|count| *count > 1)
-    }
-
-    /// Returns each chosen row's first value of `key`. `open` returns the values of the column at an index.
-    pub(crate) fn vector<'a>(
-        &self,
-        key: &str,
-        at: Positions<'_>,
-        open: impl Fn(usize) -> Result<Reader<'a>, FormatError>,
-    ) -> Result<Vector, FormatError> {
-        let has_key = |column: &usize| &*self.columns[*column].key == key;
-        let repeats = self.repeats(key);
-        let is_uniform = is_constant(&self.shapes);
-        let mut result = Vector::nulls(at.rows.len());
-        for column in (0..self.columns.len()).filter(has_key) {
-            let reader = &mut open(column)?;
-            let code = self.columns[column].code;
-            let counts = self.fold_nodes(0, |count, other| count + u32::from(other == column));
-            let lengths = self.shapes.iter().map(|shape| counts[*shape as usize]);
-            let mut vector = if is_uniform && lengths.clone().next() == Some(1) {
-                gather::vector(reader, code, at)?
-            } else {
-                let sparse = if repeats {
-                    SparsePositions::new(at, lengths)
-                } else {
-                    SparsePositions::of_optional(at, &self.shapes, |shape| counts[*shape as usize] > 0)
-                };
-                gather::vector(reader, code, sparse.positions())?.scatter(&sparse.is_present)
-            };
-            if repeats {
-                // A value of another type may come first.
-                let firsts = self.fold_nodes(None, |first, other| first.or(Some(other).filter(has_key)));
-                let is_first = |row: &u32| firsts[self.shapes[*row as usize] as usize] == Some(column);
-                let mask: Vec<bool> = at.rows.iter().map(is_first).collect();
-                vector.retain(&mask);
-                vector = vector.scatter(&mask);
-            }
-            result = result.coalesce(vector);
-        }
-        Ok(result)
+    /// Returns the columns whose key satisfies `matches`.
+    pub(crate) fn find(&self, matches: impl Fn(&str) -> bool) -> Vec<AttributeColumn> {
+        let found = self.columns.iter().enumerate().filter(|(_, column)| matches(&column.key));
+        let describe = |(index, column): (usize, &LayoutColumn)| AttributeColumn {
+            path: column.key.clone(),
+            index,
+            code: column.code,
+            is_nested: false,
+        };
+        found.map(describe).collect()
     }
 
     /// Builds the attributes of the selected rows, restricted to the keys in `projection`. `decode` is called
@@ -189,15 +183,35 @@ impl Layout {
         decode: impl FnMut(usize, &Selection) -> Result<Vec<AnyValue>, FormatError>,
     ) -> Result<Vec<Attributes>, FormatError> {
         let mut rows = Vec::with_capacity(selection.len());
-        self.each_row(selection, projection, decode, |_, columns, values| {
-            let mut pairs = Vec::with_capacity(columns.len());
-            for column in columns {
-                pairs.push((self.columns[*column as usize].key.clone(), values[*column as usize].next()?));
-            }
-            rows.push(Attributes(pairs));
-            Some(())
+        self.each_row(selection, projection, decode, |_, mut columns, values| {
+            rows.push(self.take_members(None, &mut columns, values)?);
+            columns.is_empty().then_some(())
         })?;
         Ok(rows)
+    }
+
+    /// Builds the map of `group` from the start of a row's `columns`, and advances them. Without a group, builds the row's
+    /// attributes. Returns `None` if a column has too few values.
+    fn take_members(
+        &self,
+        group: Option<u32>,
+        columns: &mut &[u32],
+        values: &mut [std::vec::IntoIter<AnyValue>],
+    ) -> Option<Attributes> {
+        // A group precedes its members, so the first column with a lower parent is outside it.
+        let parents = columns.iter().map(|column| self.columns[*column as usize].parent);
+        let count = parents.take_while(|parent| *parent >= group).filter(|parent| *parent == group).count();
+        let mut pairs = Vec::with_capacity(count);
+        for _ in 0..count {
+            let index = *columns.split_off_first()?;
+            let column = &self.columns[index as usize];
+            let mut value = values[index as usize].next().filter(|_| column.parent == group)?;
+            if column.code == GROUP {
+                value = AnyValue::KeyValues(self.take_members(Some(index), columns, values)?);
+            }
+            pairs.push((column.key.clone(), value));
+        }
+        Some(Attributes(pairs))
     }
 
     /// Decodes columns like [`Layout::materialize`], and calls `visit` with the shape and the columns of each

@@ -8,17 +8,23 @@
 //! (byte column), type codes (integers), node count excluding the root (varint), parent and column of each
 //! node (integers), node of each row (integers), value columns. Node 0 is the root, and parents precede their
 //! children. A table with no rows is encoded as zero bytes.
+//!
+//! Segments have the attributes of log records and spans in a *field table* instead, in which maps are columns too.
 
 mod cells;
+mod fields;
 mod layout;
 mod shapes;
+mod stored;
 
 use crate::column::{Effort, FormatError, Reader, Selection, values};
 use crate::model::Attributes;
 pub(crate) use cells::AttributeCells;
-pub use layout::AttributeColumn;
+pub(crate) use fields::{Blocks, FieldTable, FieldTableWriter, GROUP};
 pub(crate) use layout::Layout;
-pub(crate) use shapes::Shapes;
+pub(crate) use shapes::{AttributeValues, Shapes};
+pub use stored::AttributeColumn;
+pub(crate) use stored::StoredColumn;
 
 /// Encodes the attributes of `rows` as an attribute table and appends it to `out`.
 pub fn encode<'a>(out: &mut Vec<u8>, effort: Effort, rows: impl IntoIterator<Item = &'a Attributes>) {
@@ -45,8 +51,7 @@ pub fn decode_projected(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::column::gather::Positions;
-    use crate::column::{Scalar, bytes, integers, put_varint};
+    use crate::column::{bytes, integers, put_varint};
     use crate::model::AnyValue;
 
     fn round_trip(rows: &[Attributes]) -> Vec<u8> {
@@ -57,24 +62,12 @@ mod tests {
             let mut reader = Reader::new(&last, "attributes");
             assert_eq!(decode(&mut reader, &Selection::all(rows.len())).unwrap(), rows);
             reader.finish().unwrap();
-            for (selection, key) in [(Selection::all(rows.len()), "a"), (Selection::patchy(rows.len()), "b")]
-            {
-                let mut reader = Reader::new(&last, "attributes");
-                let layout = Layout::read(&mut reader, rows.len()).unwrap();
-                let offsets = [vec![0], layout.value_ends(reader.clone()).unwrap()].concat();
-                assert_eq!(offsets.last(), Some(&reader.remaining()));
-                let values = &last[last.len() - reader.remaining()..];
-                let at =
-                    Positions { count: rows.len(), rows: &selection.take((0..rows.len() as u32).collect()) };
-                let vector = layout
-                    .vector(key, at, |column| Ok(Reader::new(&values[offsets[column]..], "values")))
-                    .unwrap();
-                let expected = rows.iter().map(|row| row.get(key).map(Scalar::from)).collect();
-                assert_eq!(
-                    (0..vector.len()).map(|row| vector.get(row)).collect::<Vec<_>>(),
-                    selection.take(expected)
-                );
-            }
+            let selection = Selection::patchy(rows.len());
+            let decoded = decode(&mut Reader::new(&last, "attributes"), &selection).unwrap();
+            assert_eq!(decoded, selection.take(rows.to_vec()));
+            let mut reader = Reader::new(&last, "attributes");
+            let layout = Layout::read(&mut reader, rows.len()).unwrap();
+            assert_eq!(layout.value_ends(reader.clone()).unwrap().pop().unwrap_or(0), reader.remaining());
         }
         last
     }

@@ -4,31 +4,47 @@ use std::cell::OnceCell;
 
 use foldhash::{HashMap, HashMapExt};
 
+use super::fields::{GROUP, GROUP_PATH_BYTES_MAX};
 use crate::column::{Effort, RecentRows, Scalar, bytes, integers, put_varint, values};
-use crate::model::Attributes;
+use crate::model::{AnyValue, Attributes};
 
 /// Builder of an attribute table: the key prefix tree, value columns and rows added so far.
 #[derive(Debug)]
-pub struct Shapes<'a> {
-    pub(crate) columns: Vec<Column<'a>>,
+pub(crate) struct Shapes<'a> {
+    pub(crate) columns: Vec<AttributeValues<'a>>,
     nodes: Vec<Node>,
     /// For each row, the index in `nodes` of the prefix tree node that represents the row's attribute keys.
     rows: Vec<u32>,
-    column_of: HashMap<(&'a str, u8), u32>,
+    column_of: HashMap<(Option<u32>, &'a str, u8), u32>,
     node_of: HashMap<(u32, u32), u32>,
 }
 
-/// All attribute values with the same key and type, in row order.
+/// All attribute values with the same path and type, in row order.
 #[derive(Debug)]
-pub(crate) struct Column<'a> {
+pub struct AttributeValues<'a> {
     pub(crate) key: &'a str,
     pub(crate) code: u8,
+    /// For a member of a group: the column of that group, and the own path.
+    pub(crate) parent: Option<u32>,
+    nested_path: Option<Box<str>>,
     pub(crate) values: Vec<Scalar<'a>>,
     /// The position of each distinct value, if encoding the table has found them.
     distinct: OnceCell<Vec<u32>>,
 }
 
-impl<'a> Column<'a> {
+impl<'a> AttributeValues<'a> {
+    /// Returns the key, after those of the enclosing groups, joined by dots.
+    pub(crate) fn path(&self) -> &str {
+        self.nested_path.as_deref().unwrap_or(self.key)
+    }
+
+    /// Appends the column of values.
+    pub(super) fn encode(&self, out: &mut Vec<u8>, effort: Effort) {
+        if let Some(positions) = values::encode(out, effort, &self.values) {
+            self.distinct.get_or_init(|| positions);
+        }
+    }
+
     /// Returns every value at least once. Few are repeated once the table has been encoded.
     pub(crate) fn distinct_values(&self) -> Vec<Scalar<'a>> {
         if let Some(positions) = self.distinct.get() {
@@ -76,7 +92,7 @@ impl<'a> FromIterator<&'a Attributes> for Shapes<'a> {
             let mut shape = Shapes::EMPTY;
             for (key, value) in row.iter() {
                 let value = Scalar::from(value);
-                let column = shapes.extend_shape(&mut shape, key, value.type_code());
+                let column = shapes.extend_shape(&mut shape, None, key, value.type_code());
                 shapes.columns[column].values.push(value);
             }
             shapes.push_row(shape);
@@ -89,22 +105,106 @@ impl<'a> Shapes<'a> {
     /// The shape of a row without attributes.
     pub(super) const EMPTY: u32 = 0;
 
-    /// Appends a key and type code to `shape`. Returns the index of their column, which is created if needed.
+    /// Builds a flattened table in which each row has at most one value, under the empty key.
+    pub(crate) fn of_unnamed(rows: impl Iterator<Item = Option<Scalar<'a>>>) -> Self {
+        let mut table = Shapes::default();
+        for value in rows {
+            let mut shape = Shapes::EMPTY;
+            if let Some(value) = value {
+                table.push_flattened(&mut shape, None, "", value);
+            }
+            table.push_row(shape);
+        }
+        table
+    }
+
+    /// Replaces the maps with groups. The result can only be encoded as a field table.
+    pub(super) fn flatten(self) -> Self {
+        let is_flattened = self.columns.iter().any(|column| column.code == GROUP);
+        if is_flattened || self.columns.iter().all(|column| column.code != values::MAP) {
+            return self;
+        }
+        let mut table = Shapes::default();
+        let mut remaining = Vec::from_iter(self.columns.iter().map(|column| column.values.iter()));
+        for node in &self.rows {
+            let mut shape = Shapes::EMPTY;
+            for column in self.sequence(*node) {
+                let value = remaining[column as usize].next().expect("each row has the values of its shape");
+                table.push_flattened(&mut shape, None, self.columns[column as usize].key, *value);
+            }
+            table.push_row(shape);
+        }
+        table
+    }
+
+    /// Appends a value to `shape` and to its column, or a map as a group and its members.
+    fn push_flattened(&mut self, shape: &mut u32, parent: Option<u32>, key: &'a str, value: Scalar<'a>) {
+        let prefix_bytes = || parent.map_or(0, |parent| self.columns[parent as usize].path().len() + 1);
+        if let Scalar::Other(AnyValue::KeyValues(map)) = value
+            && prefix_bytes() + key.len() <= GROUP_PATH_BYTES_MAX
+        {
+            let group = self.extend_shape(shape, parent, key, GROUP);
+            self.columns[group].values.push(Scalar::EMPTY);
+            for (key, value) in map.iter() {
+                self.push_flattened(shape, Some(group as u32), key, value.into());
+            }
+        } else {
+            let column = self.extend_shape(shape, parent, key, value.type_code());
+            self.columns[column].values.push(value);
+        }
+    }
+
+    /// Returns the shape of each row.
+    pub(super) fn rows(&self) -> &[u32] {
+        &self.rows
+    }
+
+    /// Returns the columns of a shape, in the order of its attributes.
+    pub(super) fn sequence(&self, mut shape: u32) -> Vec<u32> {
+        let mut columns = Vec::new();
+        while shape != Shapes::EMPTY {
+            let Node { parent, column, .. } = self.nodes[shape as usize];
+            columns.push(column);
+            shape = parent;
+        }
+        columns.reverse();
+        columns
+    }
+
+    /// Appends a key and type code to `shape`, as a member of the column `group` if that is set. Returns the index of their
+    /// column, which is created if needed.
     #[inline]
-    pub(super) fn extend_shape(&mut self, shape: &mut u32, key: &'a str, code: u8) -> usize {
+    pub(super) fn extend_shape(
+        &mut self,
+        shape: &mut u32,
+        group: Option<u32>,
+        key: &'a str,
+        code: u8,
+    ) -> usize {
         let next = self.nodes[*shape as usize].next;
         let is_predicted = next != 0 && {
             let column = &self.columns[self.nodes[next as usize].column as usize];
-            column.code == code && (std::ptr::eq(column.key, key) || column.key == key)
+            column.code == code
+                && column.parent == group
+                && (std::ptr::eq(column.key, key) || column.key == key)
         };
-        *shape = if is_predicted { next } else { self.child(*shape, key, code) };
+        *shape = if is_predicted { next } else { self.child(*shape, group, key, code) };
         self.nodes[*shape as usize].column as usize
     }
 
-    /// Returns the child of `parent` for a key and type code, creating it if needed.
-    fn child(&mut self, parent: u32, key: &'a str, code: u8) -> u32 {
-        let column = *self.column_of.entry((key, code)).or_insert_with(|| {
-            self.columns.push(Column { key, code, values: Vec::new(), distinct: OnceCell::new() });
+    /// Returns the child of the node `parent` for a column, creating both if needed.
+    fn child(&mut self, parent: u32, group: Option<u32>, key: &'a str, code: u8) -> u32 {
+        let column = *self.column_of.entry((group, key, code)).or_insert_with(|| {
+            let nested_path = group.map(|group| [self.columns[group as usize].path(), key].join(".").into());
+            let distinct = OnceCell::new();
+            self.columns.push(AttributeValues {
+                key,
+                code,
+                parent: group,
+                nested_path,
+                values: Vec::new(),
+                distinct,
+            });
             self.columns.len() as u32 - 1
         });
         let node = *self.node_of.entry((parent, column)).or_insert_with(|| {
@@ -138,10 +238,6 @@ impl<'a> Shapes<'a> {
         integers::encode(out, effort, nodes.iter().map(|node| i64::from(node.parent)));
         integers::encode(out, effort, nodes.iter().map(|node| i64::from(node.column)));
         integers::encode(out, effort, self.rows.iter().map(|node| i64::from(*node)));
-        for column in &self.columns {
-            if let Some(positions) = values::encode(out, effort, &column.values) {
-                column.distinct.get_or_init(|| positions);
-            }
-        }
+        self.columns.iter().for_each(|column| column.encode(out, effort));
     }
 }

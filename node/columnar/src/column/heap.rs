@@ -70,6 +70,12 @@ impl ValueHeap {
         })
     }
 
+    /// Adds a map, an array, a byte string or an empty value.
+    pub(crate) fn push(&mut self, value: AnyValue) -> Cell {
+        self.others.push(value);
+        Cell(self.others.len() as u64 - 1)
+    }
+
     #[inline]
     fn push_text(&mut self, bytes: &[u8]) -> Result<Cell, FormatError> {
         let text = std::str::from_utf8(bytes).map_err(|_| FormatError::Invalid { what: "UTF-8" })?;

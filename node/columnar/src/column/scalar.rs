@@ -29,7 +29,11 @@ impl<'a> From<&'a AnyValue> for Scalar<'a> {
     }
 }
 
+static EMPTY_VALUE: AnyValue = AnyValue::Empty;
+
 impl<'a> Scalar<'a> {
+    pub(crate) const EMPTY: Scalar<'a> = Scalar::Other(&EMPTY_VALUE);
+
     /// Same as [`values::type_code`].
     #[inline]
     pub(crate) fn type_code(self) -> u8 {

@@ -75,6 +75,10 @@ impl TableWriter<'_> {
         self.effort == Effort::Fast
     }
 
+    pub(crate) fn effort(&self) -> Effort {
+        self.effort
+    }
+
     /// Returns the size of the output so far.
     pub(crate) fn bytes_written(&self) -> usize {
         self.out.len()

@@ -15,6 +15,7 @@ use crate::model::AnyValue;
 pub const TYPES: u8 = 8;
 
 /// Type codes that readers treat specially.
+pub(crate) const EMPTY: u8 = 0;
 pub const TEXT: u8 = 1;
 pub const BOOL: u8 = 2;
 pub const INT: u8 = 3;
@@ -25,7 +26,7 @@ pub(crate) const MAP: u8 = 7;
 /// Returns the type code of `value`. The codes are part of the storage format.
 pub fn type_code(value: &AnyValue) -> u8 {
     match value {
-        AnyValue::Empty => 0,
+        AnyValue::Empty => EMPTY,
         AnyValue::String(_) => TEXT,
         AnyValue::Bool(_) => BOOL,
         AnyValue::Int(_) => INT,
@@ -93,7 +94,7 @@ pub fn decode(
         if type_code(&value) == code { Ok(value) } else { Err(FormatError::Invalid { what: "nested value" }) }
     };
     Ok(match code {
-        0 => {
+        EMPTY => {
             let zeros = integers::decode(reader, selection)?;
             if zeros.iter().any(|zero| *zero != 0) {
                 return Err(reader.invalid());

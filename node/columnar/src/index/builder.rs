@@ -1,5 +1,6 @@
 //! Builds the skip indexes of a segment, one page at a time, within a fixed share of its size.
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -12,7 +13,7 @@ use super::text::TextIndexBuilder;
 use super::{
     FILTER_KINDS, KeySummary, PageFilters, PageSummary, ZoneMap, service_hash, trace_id_hash, value_hasher,
 };
-use crate::attributes::Shapes;
+use crate::attributes::{AttributeValues, GROUP};
 use crate::column::{Scalar, canonical};
 use crate::model::Stream;
 
@@ -42,7 +43,9 @@ pub struct LogColumns<'a> {
     pub severity_numbers: &'a [u64],
     pub trace_ids: &'a [[u8; 16]],
     pub bodies: &'a [Scalar<'a>],
-    pub attributes: &'a Shapes<'a>,
+    /// The text of each body.
+    pub lines: Vec<Cow<'a, str>>,
+    pub attributes: &'a [AttributeValues<'a>],
 }
 
 /// The indexed columns of a page of spans.
@@ -56,9 +59,9 @@ pub struct SpanColumns<'a> {
     /// End minus start, with wrapping.
     pub durations_nano: &'a [u64],
     pub status_codes: &'a [u64],
-    pub attributes: &'a Shapes<'a>,
-    pub event_attributes: &'a Shapes<'a>,
-    pub link_attributes: &'a Shapes<'a>,
+    pub attributes: &'a [AttributeValues<'a>],
+    pub event_attributes: &'a [AttributeValues<'a>],
+    pub link_attributes: &'a [AttributeValues<'a>],
 }
 
 /// Accumulates the filters and dictionaries of a segment.
@@ -85,9 +88,8 @@ impl IndexBuilder {
             let [words, identifiers] = self.ngrams.get_or_insert_default();
             words.clear();
             identifiers.clear();
-            let texts = Vec::from_iter(logs.bodies.iter().map(|body| body.text()));
-            texts.iter().for_each(|text| ngrams::add_identifiers(text, identifiers));
-            self.text.add_page(&Vec::from_iter(texts.iter().map(|text| &**text)), page_bytes, words);
+            logs.lines.iter().for_each(|line| ngrams::add_identifiers(line, identifiers));
+            self.text.add_page(&Vec::from_iter(logs.lines.iter().map(|line| &**line)), page_bytes, words);
         } else {
             self.text.copy_page(logs.bodies.len(), None);
         }
@@ -158,12 +160,12 @@ impl IndexBuilder {
         summary
     }
 
-    /// Summarizes attribute columns and collects their string values. If `group` is set, all values also go
-    /// into the dictionaries.
-    fn add_attributes(&mut self, attributes: &Shapes<'_>, group: Option<u32>) -> Vec<KeySummary> {
-        let mut keys = Vec::with_capacity(attributes.columns.len());
-        for column in &attributes.columns {
-            let hash = value_hasher(column.key);
+    /// Summarizes attribute columns and collects their string values. If `group` is set, the top-level values also
+    /// go into the dictionaries.
+    fn add_attributes(&mut self, attributes: &[AttributeValues<'_>], group: Option<u32>) -> Vec<KeySummary> {
+        let mut keys = Vec::with_capacity(attributes.len());
+        for column in attributes {
+            let hash = value_hasher(column.path());
             let distinct = column.distinct_values();
             for value in &distinct {
                 let Scalar::Text(text) = value else { break };
@@ -177,12 +179,12 @@ impl IndexBuilder {
                 _ => None,
             }));
             keys.push(KeySummary {
-                key: column.key.into(),
+                key: column.path().into(),
                 is_event: false,
-                types: 1 << column.code,
+                types: if column.code == GROUP { 0 } else { 1 << column.code },
                 numbers,
             });
-            if let Some(group) = group {
+            if let Some(group) = group.filter(|_| column.parent.is_none() && column.code != GROUP) {
                 self.dictionaries.add(
                     Listing::Values(column.key.to_owned()),
                     group,

@@ -79,7 +79,8 @@ impl DictionariesBuilder {
             (Listing::EventKeys, spans.event_attributes),
             (Listing::LinkKeys, spans.link_attributes),
         ] {
-            let keys = attributes.columns.iter().map(|column| Scalar::Text(column.key));
+            let top_level = attributes.iter().filter(|column| column.parent.is_none());
+            let keys = top_level.map(|column| Scalar::Text(column.key));
             self.add(listing, group, keys, canonical::put_scalar);
         }
         let mut services = HashMap::default();

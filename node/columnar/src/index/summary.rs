@@ -76,10 +76,11 @@ impl ZoneMap {
 /// An attribute column of a page.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct KeySummary {
+    /// The key, or the path of a member of a group.
     pub key: Arc<str>,
     /// Whether the attribute belongs to span events rather than to the rows.
     pub is_event: bool,
-    /// Bit `n` is set if the values may have type code `n`.
+    /// Bit `n` is set if the values may have type code `n`. A group has no values: its members are listed too.
     pub types: u8,
     pub numbers: ZoneMap,
 }

@@ -28,7 +28,7 @@ pub use resource::{Resource, SERVICE_NAME, Scope, Stream, service_name};
 pub use rows::{LogRow, MetricRow, Rows, SpanRow};
 pub use span::{Span, SpanEvent, SpanLink};
 pub use text::value_text;
-pub use value::{AnyValue, Attributes};
+pub use value::{AnyValue, Attributes, leads_to, path_prefixes};
 
 pub use oteld_types::rollup::Resolution;
 pub use oteld_types::{Shard, Signal, Window, conventions, internal_tenant, tombstone};

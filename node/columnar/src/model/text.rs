@@ -3,12 +3,14 @@
 //! The text of log bodies is indexed, so these rules are part of the segment format.
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 
 use super::AnyValue;
+
+/// The initial size in bytes of the buffer for an array or a map.
+const JSON_CAPACITY: usize = 64;
 
 /// A value as text: strings as they are, arrays and maps as JSON with sorted keys, bytes as base64.
 pub fn value_text(value: &AnyValue) -> Cow<'_, str> {
@@ -20,9 +22,9 @@ pub fn value_text(value: &AnyValue) -> Cow<'_, str> {
         AnyValue::Double(value) => Cow::Owned(double_text(*value)),
         AnyValue::Bytes(bytes) => Cow::Owned(BASE64.encode(bytes)),
         AnyValue::Array(_) | AnyValue::KeyValues(_) => {
-            let mut json = String::new();
+            let mut json = Vec::with_capacity(JSON_CAPACITY);
             write_json(value, &mut json);
-            Cow::Owned(json)
+            Cow::Owned(String::from_utf8(json).expect("JSON is UTF-8"))
         }
     }
 }
@@ -37,37 +39,45 @@ fn double_text(value: f64) -> String {
     }
 }
 
-fn write_json(value: &AnyValue, json: &mut String) {
+fn write_json(value: &AnyValue, json: &mut Vec<u8>) {
     match value {
-        AnyValue::Empty => json.push_str("null"),
-        AnyValue::Bool(_) | AnyValue::Int(_) => json.push_str(&value_text(value)),
-        AnyValue::Double(double) if double.is_finite() => json.push_str(&value_text(value)),
+        AnyValue::Empty => json.extend_from_slice(b"null"),
+        AnyValue::Int(number) => json.extend_from_slice(itoa::Buffer::new().format(*number).as_bytes()),
+        AnyValue::Bool(_) => json.extend_from_slice(value_text(value).as_bytes()),
+        AnyValue::Double(double) if double.is_finite() => {
+            json.extend_from_slice(value_text(value).as_bytes())
+        }
         // JSON has no infinities or NaN; a string preserves the value.
         AnyValue::Double(_) | AnyValue::String(_) | AnyValue::Bytes(_) => {
             write_string(&value_text(value), json);
         }
         AnyValue::Array(values) => {
+            json.push(b'[');
             for (index, value) in values.iter().enumerate() {
-                json.push(if index == 0 { '[' } else { ',' });
+                json.extend((index > 0).then_some(b','));
                 write_json(value, json);
             }
-            json.push_str(if values.is_empty() { "[]" } else { "]" });
+            json.push(b']');
         }
         AnyValue::KeyValues(attributes) => {
-            let sorted: BTreeMap<&str, &AnyValue> = attributes.iter().collect();
-            for (index, (key, value)) in sorted.iter().enumerate() {
-                json.push(if index == 0 { '{' } else { ',' });
+            // The last of equal keys wins.
+            let mut sorted = Vec::from_iter(attributes.0.iter().rev());
+            sorted.sort_by(|(key, _), (other, _)| key.cmp(other));
+            sorted.dedup_by(|(key, _), (other, _)| key == other);
+            json.push(b'{');
+            for (index, (key, value)) in sorted.into_iter().enumerate() {
+                json.extend((index > 0).then_some(b','));
                 write_string(key, json);
-                json.push(':');
+                json.push(b':');
                 write_json(value, json);
             }
-            json.push_str(if sorted.is_empty() { "{}" } else { "}" });
+            json.push(b'}');
         }
     }
 }
 
-fn write_string(text: &str, json: &mut String) {
-    json.push_str(&serde_json::Value::from(text).to_string());
+fn write_string(text: &str, json: &mut Vec<u8>) {
+    serde_json::to_writer(json, text).expect("writing to a Vec cannot fail");
 }
 
 #[cfg(test)]
@@ -86,6 +96,7 @@ mod tests {
                 AnyValue::Array(vec![AnyValue::Empty, true.into(), AnyValue::Bytes(b"hi"[..].into())]),
             ),
             ("a\"".into(), AnyValue::from("x\n")),
+            ("d".into(), "replaced".into()),
             ("c".into(), AnyValue::KeyValues(Attributes::default())),
             ("d".into(), AnyValue::Array(Vec::new())),
         ]));

@@ -1,139 +1,102 @@
-//! Row attributes in a page. In large segment pages, each attribute is a page column of its own, so a query
-//! reads, verifies and decompresses only the attributes that it uses.
+//! The attributes of a batch as vectors.
 
-use std::cell::OnceCell;
-use std::ops::Range;
+use super::attribute_table::{self, AttributeTable};
+use super::{ColumnBatch, Projection, attributes_of};
+use crate::attributes::{AttributeColumn, StoredColumn};
+use crate::column::{FormatError, Vector};
+use crate::model::{AnyValue, Attributes, leads_to};
 
-use super::{OpenPage, Projection, attributes_of};
-use crate::attributes::{self, AttributeCells, Layout};
-use crate::column::{Column, FormatError, Reader, Selection, Table, ValueHeap, values};
-use crate::model::{Attributes, Signal};
-
-/// The layout of a split attribute table. The following ids are its value columns.
-const LAYOUT: Column = Column::first(32);
-
-/// A table is split only if it has at most this many columns, of at least this average size in bytes. Every
-/// page column costs about 14 bytes in the directory.
-const COLUMNS_MAX: usize = 256;
-const COLUMN_BYTES_MIN: usize = 256;
-
-fn value_column(index: usize) -> Column {
-    Column::first(LAYOUT.id() + 1 + index as u32)
-}
-
-/// The inverse of [`value_column`]; `None` for a lower id.
-pub(super) fn value_index(id: u32) -> Option<usize> {
-    id.checked_sub(value_column(0).id()).map(|index| index as usize)
-}
-
-pub(super) fn is_split_column(id: u32) -> bool {
-    (LAYOUT.id()..value_column(COLUMNS_MAX).id()).contains(&id)
-}
-
-/// Replaces the attribute table among `columns`, the ids and byte ranges of the columns of an encoded `page`,
-/// with its layout and value columns. Does nothing if the columns would be too small or too many.
-pub fn split_attributes(
-    signal: Signal,
-    page: &[u8],
-    rows: usize,
-    columns: &mut Vec<(u32, Range<usize>)>,
-) -> Result<(), FormatError> {
-    let table = attributes_of(signal).map(Column::id);
-    let Some(index) = columns.iter().position(|(id, _)| Some(*id) == table) else { return Ok(()) };
-    let range = columns[index].1.clone();
-    let mut reader = Reader::new(&page[range.clone()], "attributes");
-    let layout = Layout::read(&mut reader, rows)?;
-    if !(1..=COLUMNS_MAX.min(range.len() / COLUMN_BYTES_MIN)).contains(&layout.columns.len()) {
-        return Ok(());
-    }
-    let values_start = range.end - reader.remaining();
-    let mut split = vec![(LAYOUT.id(), range.start..values_start)];
-    for (column, end) in layout.value_ends(reader)?.into_iter().enumerate() {
-        split.push((value_column(column).id(), split[column].1.end..values_start + end));
-    }
-    columns.splice(index..=index, split);
-    Ok(())
-}
-
-/// Materializes the attributes of the selected rows. `whole` is the column of an unsplit table.
-pub(super) fn decode(
-    table: &mut Table<'_>,
-    whole: Column,
-    selection: &Selection,
-    projection: &Projection<'_>,
-) -> Result<Vec<Attributes>, FormatError> {
-    let keys = projection.attributes.unwrap_or(&|_| true);
-    let Some(mut reader) = table.reader(LAYOUT)? else {
-        return table.read(whole, selection, |reader, selection| {
-            attributes::decode_projected(reader, selection, keys)
-        });
-    };
-    let layout = Layout::read(&mut reader, selection.count())?;
-    layout.materialize(selection, keys, |column, selected| {
-        if selected.is_empty() {
-            Ok(Vec::new())
-        } else {
-            table.read_required(value_column(column), selected, |reader, selected| {
-                values::decode(reader, layout.columns[column].code, selected)
-            })
-        }
-    })
-}
-
-/// Same as [`decode`] for all attributes, but stores their values in `heap`.
-pub(super) fn decode_cells(
-    table: &mut Table<'_>,
-    whole: Column,
-    selection: &Selection,
-    heap: &mut ValueHeap,
-) -> Result<AttributeCells, FormatError> {
-    // The attributes of events and links are never split.
-    let may_be_split = Signal::ALL.into_iter().any(|signal| attributes_of(signal) == Some(whole));
-    let layout = if may_be_split { table.reader(LAYOUT)? } else { None };
-    let Some(mut reader) = layout else {
-        let found = table.find(whole, selection, |reader, selection| {
-            let layout = Layout::read_before_values(reader, selection.count())?;
-            AttributeCells::read(layout, selection, |_, code, values| heap.decode(reader, code, values))
-        })?;
-        let without = || AttributeCells::read(Layout::default(), selection, |_, _, _| Ok(Vec::new()));
-        return found.map_or_else(without, Ok);
-    };
-    AttributeCells::read(Layout::read(&mut reader, selection.count())?, selection, |column, code, values| {
-        table.read_required(value_column(column), values, |reader, values| heap.decode(reader, code, values))
-    })
-}
-
-/// Locates the attribute columns of a page, whether split or not.
-#[derive(Default)]
-pub(super) struct AttributeColumns {
-    pub(super) layout: Layout,
-    /// For an unsplit table, its column and the size of the layout in bytes.
-    whole: Option<(Column, usize)>,
-    value_ends: OnceCell<Result<Vec<usize>, FormatError>>,
-}
-
-impl AttributeColumns {
-    pub(super) fn open(page: &OpenPage<'_>) -> Result<Self, FormatError> {
-        for column in [LAYOUT].into_iter().chain(attributes_of(page.signal)) {
-            let Some(mut reader) = page.column(column)? else { continue };
-            let len = reader.remaining();
-            let layout = Layout::read(&mut reader, page.rows.count())?;
-            let whole = (column != LAYOUT).then_some((column, len - reader.remaining()));
-            return Ok(AttributeColumns { layout, whole, value_ends: OnceCell::new() });
-        }
-        Ok(AttributeColumns::default())
+impl<'a> ColumnBatch<'a> {
+    fn may_have(&self, of_events: bool, matches: impl Fn(&str) -> bool) -> bool {
+        let keys = self.page().summary.and_then(|summary| summary.attributes(of_events));
+        keys.is_none_or(|mut keys| keys.any(|key| matches(&key.key)))
     }
 
-    /// Returns a reader positioned at the values of the attribute column `index`.
-    pub(super) fn values<'p>(&self, page: &'p OpenPage<'_>, index: usize) -> Result<Reader<'p>, FormatError> {
-        let open = |column| page.column(column)?.ok_or(FormatError::Invalid { what: "attributes" });
-        let Some((column, layout_len)) = self.whole else { return open(value_column(index)) };
-        let mut reader = open(column)?;
-        reader.take(layout_len)?;
-        if let Some(previous) = index.checked_sub(1) {
-            let ends = self.value_ends.get_or_init(|| self.layout.value_ends(reader.clone()));
-            reader.take(ends.as_ref().map_err(Clone::clone)?[previous])?;
+    /// Returns false if no span event in the page has a [field](Attributes::field) at `path`.
+    pub fn may_have_event_attribute(&self, path: &str) -> bool {
+        self.may_have(true, |key| leads_to(key, path))
+    }
+
+    /// Returns the page's attribute columns whose path satisfies `matches`. A map can be a group of columns in one page, and
+    /// a single value in another.
+    pub fn attribute_columns(
+        &self,
+        matches: impl Fn(&str) -> bool,
+    ) -> Result<Vec<AttributeColumn>, FormatError> {
+        if !self.may_have(false, &matches) {
+            return Ok(Vec::new());
         }
-        Ok(reader)
+        Ok(self.attribute_table()?.columns(matches))
+    }
+
+    /// Returns each row's value in any of `columns`, which are from this page. Returns `None` if one is a group, or if some
+    /// row of the page has several values in them.
+    pub fn attribute_values(&self, columns: &[AttributeColumn]) -> Result<Option<Vector>, FormatError> {
+        if self.is_empty() || columns.is_empty() {
+            return Ok(Some(Vector::nulls(self.len())));
+        }
+        let table = self.attribute_table()?;
+        StoredColumn::coalesce(table.open(self.page(), columns)?, table.shapes(), self.positions())
+    }
+
+    /// Returns the top-level attribute keys that occur in the selected rows. A key may be repeated.
+    pub fn attribute_keys(&self) -> Result<Vec<&'a str>, FormatError> {
+        match self.attribute_table()? {
+            AttributeTable::Tree(table) => Ok(table.layout.keys_of(self.positions())),
+            AttributeTable::Fields(table) => self.page().table(|page| table.keys_of(page, self.positions())),
+        }
+    }
+
+    fn top_level_columns(&self, key: &str) -> Result<Vec<AttributeColumn>, FormatError> {
+        let mut columns = self.attribute_columns(|path| path == key)?;
+        columns.retain(|column| !column.is_nested());
+        Ok(columns)
+    }
+
+    /// Returns whether some row of the page has the attribute `key` more than once.
+    pub fn repeats_attribute(&self, key: &str) -> Result<bool, FormatError> {
+        let columns = self.top_level_columns(key)?;
+        Ok(!columns.is_empty() && StoredColumn::repeat(&self.attribute_table()?.open(self.page(), &columns)?))
+    }
+
+    /// Returns [`Attributes::get`] of each row.
+    pub fn attribute(&self, key: &str) -> Result<Vector, FormatError> {
+        if self.is_empty() {
+            return Ok(Vector::default());
+        }
+        match self.attribute_values(&self.top_level_columns(key)?)? {
+            Some(values) => Ok(values),
+            None => self.map_attributes(&|other| other == key, |attributes| attributes.get(key).cloned()),
+        }
+    }
+
+    /// Returns [`Attributes::field`] of each row.
+    pub fn attribute_at(&self, path: &str) -> Result<Vector, FormatError> {
+        if self.is_empty() {
+            return Ok(Vector::default());
+        }
+        let is_on_path = |prefix: &str| leads_to(prefix, path);
+        let (exact, enclosing): (Vec<_>, Vec<_>) =
+            self.attribute_columns(is_on_path)?.into_iter().partition(|column| *column.path == *path);
+        if !enclosing.iter().any(|column| column.is_map() || column.is_array())
+            && let Some(values) = self.attribute_values(&exact)?
+        {
+            return Ok(values);
+        }
+        self.map_attributes(&is_on_path, |attributes| Some(attributes.field(path)?.into_owned()))
+    }
+
+    /// Materializes the attributes whose keys satisfy `is_needed`, and takes a value from those of each row.
+    fn map_attributes(
+        &self,
+        is_needed: &dyn Fn(&str) -> bool,
+        value: impl Fn(&Attributes) -> Option<AnyValue>,
+    ) -> Result<Vector, FormatError> {
+        let Some(column) = attributes_of(self.page().signal) else { return Ok(Vector::nulls(self.len())) };
+        let projection = Projection { attributes: Some(is_needed), ..Projection::ALL };
+        let selection = self.positions().selection();
+        let rows =
+            self.page().table(|page| attribute_table::decode(page, column, &selection, &projection))?;
+        Ok(Vector::from_values(rows.iter().map(value)))
     }
 }

@@ -1,10 +1,12 @@
-//! The log bodies of a page. In a segment, structured lines are in [`body_fields`], and the others in [`body_blocks`].
+//! The log bodies of a page. In a segment, maps are in [`map_bodies`], structured lines in [`body_fields`], and the
+//! others in [`body_blocks`].
 
 use std::rc::Rc;
 
 use super::body_fields::{self, BodyFields, Layout};
 use super::logs::{BODY, BODY_LENGTH};
-use super::{ColumnBatch, body_blocks};
+use super::{ColumnBatch, body_blocks, map_bodies};
+use crate::attributes::Blocks;
 use crate::column::gather::{self, Positions};
 use crate::column::search::{self, TextFilter};
 use crate::column::{FormatError, Reader, Scalar, Selection, Table, TableWriter, Vector, integers, values};
@@ -13,7 +15,10 @@ use crate::column::{FormatError, Reader, Scalar, Selection, Table, TableWriter, 
 const BODY_BYTES_MIN: usize = 8;
 
 pub(super) fn is_body_column(id: u32) -> bool {
-    id == BODY.id() || body_blocks::is_block_column(id) || body_fields::is_field_column(id)
+    id == BODY.id()
+        || body_blocks::is_block_column(id)
+        || body_fields::is_field_column(id)
+        || Blocks::BODIES.contains(id)
 }
 
 /// Adds `bodies` to `table`, in a segment with their lengths. `streams` has the stream reference of each row.
@@ -40,7 +45,7 @@ pub(super) fn encode(table: &mut TableWriter<'_>, bodies: &[Scalar<'_>], streams
 
 /// Hides the bodies, so that [`decode`] yields empty values.
 pub(super) fn exclude(table: &mut Table<'_>) {
-    table.exclude(&[BODY, body_blocks::BLOCK_ROWS, body_fields::LAYOUT]);
+    table.exclude(&[BODY, body_blocks::BLOCK_ROWS, body_fields::LAYOUT, Blocks::BODIES.column(0)]);
 }
 
 fn has_bodies(table: &Table<'_>) -> bool {
@@ -84,7 +89,7 @@ fn reorder<T: Clone>(values: Vec<T>, order: Option<Vec<u32>>) -> Vec<T> {
     }
 }
 
-/// Decodes the selected bodies. `decode` reads the values of one type code from a column.
+/// Decodes the selected bodies, except for the [`map_bodies`]. `decode` reads the values of one type code from a column.
 pub(super) fn decode<T: Clone + Default>(
     table: &mut Table<'_>,
     selection: &Selection,
@@ -187,12 +192,14 @@ impl<'a> ColumnBatch<'a> {
                 return Ok(Vector::nulls(self.len()));
             }
             let mut bodies = Vector::default();
-            let order = for_each_part(table, &self.positions().selection(), |reader, selection| {
+            let selected = self.positions().selection();
+            let order = for_each_part(table, &selected, |reader, selection| {
                 let rows = Vec::from_iter(selection.ranges().iter().cloned().flatten().map(|row| row as u32));
                 bodies.append(gather::mixed(reader, Positions { count: selection.count(), rows: &rows })?);
                 Ok(())
             })?;
-            Ok(if let Some(order) = order { bodies.gather(&order) } else { bodies })
+            let others = if let Some(order) = order { bodies.gather(&order) } else { bodies };
+            Ok(Vector::from_values(map_bodies::decode(table, &selected)?).coalesce(others))
         })
     }
 

@@ -6,7 +6,7 @@ use std::ops::Range;
 use super::record_chunk::{FieldType, Schema};
 use super::record_columns::{RecordColumns, Values};
 use super::spans::{self, SpanId};
-use super::{attribute_columns, bodies, logs};
+use super::{attribute_table, bodies, logs, map_bodies};
 use crate::attributes::AttributeCells;
 use crate::column::{
     Cell, ChunkPosition, Column, FormatError, Reader, Selection, Table, ValueHeap, bytes, integers,
@@ -92,17 +92,9 @@ impl ChunkTable {
                         heap.decode(reader, values::TEXT, selection)
                     })?)
                 }
-                FieldType::Body => {
-                    ChunkColumn::Bodies(bodies::decode(table, selection, |reader, code, selection| {
-                        Ok(heap
-                            .decode(reader, code, selection)?
-                            .into_iter()
-                            .map(|cell| (code, cell))
-                            .collect())
-                    })?)
-                }
+                FieldType::Body => ChunkColumn::Bodies(decode_bodies(table, selection, heap)?),
                 FieldType::Attributes => {
-                    ChunkColumn::Attributes(attribute_columns::decode_cells(table, column, selection, heap)?)
+                    ChunkColumn::Attributes(attribute_table::decode_cells(table, column, selection, heap)?)
                 }
                 FieldType::ListLength(items) => {
                     let (lengths, items) = table.counts(column, items, selection)?;
@@ -158,6 +150,23 @@ impl ChunkTable {
         }
         weights
     }
+}
+
+/// Returns the type code and the value of each selected log body.
+fn decode_bodies(
+    table: &mut Table<'_>,
+    selection: &Selection,
+    heap: &mut ValueHeap,
+) -> Result<Vec<(u8, Cell)>, FormatError> {
+    let mut bodies = bodies::decode(table, selection, |reader, code, selection| {
+        Ok(heap.decode(reader, code, selection)?.into_iter().map(|cell| (code, cell)).collect())
+    })?;
+    for (body, map) in bodies.iter_mut().zip(map_bodies::decode(table, selection)?) {
+        if let Some(map) = map {
+            *body = (values::MAP, heap.push(map));
+        }
+    }
+    Ok(bodies)
 }
 
 impl Run<'_> {

@@ -8,10 +8,9 @@ use std::sync::{Arc, LazyLock};
 
 use foldhash::HashMap;
 
-use super::attribute_columns::AttributeColumns;
+use super::attribute_table::AttributeTable;
 use super::record_classes::CLASSES;
 use super::{OpenPage, PageColumns, Projection, REFERENCE, logs, metrics, spans};
-use crate::attributes::AttributeColumn;
 use crate::column::gather::{self, Positions, SparsePositions};
 use crate::column::{Column, Effort, FormatError, Selection, Vector, retain_by_mask, values};
 use crate::model::{LogRow, RecordClassifier, RequestId, Rows, Signal, SpanRow, Stream};
@@ -69,7 +68,7 @@ pub struct StreamColumn<'a> {
 /// accessors return one element per selected row, and fail if the column cannot be read or is corrupt.
 pub struct ColumnBatch<'a> {
     page: &'a OpenPage<'a>,
-    attributes: &'a OnceCell<AttributeColumns>,
+    attributes: &'a OnceCell<AttributeTable>,
     pub(super) rows: Cow<'static, [u32]>,
     /// One bit per row of the page whose body the text index has not decided; `None` for all.
     pub(super) unverified: Option<Rc<[u64]>>,
@@ -453,48 +452,8 @@ impl<'a> ColumnBatch<'a> {
         if runs.len() == bytes.len() { volumes.collect() } else { None }
     }
 
-    fn attributes(&self) -> Result<&'a AttributeColumns, FormatError> {
-        cached(self.attributes, || AttributeColumns::open(self.page))
-    }
-
-    fn may_have(&self, of_events: bool, matches: impl Fn(&str) -> bool) -> bool {
-        let keys = self.page.summary.and_then(|summary| summary.attributes(of_events));
-        keys.is_none_or(|mut keys| keys.any(|key| matches(&key.key)))
-    }
-
-    /// Returns false if no span event in the page has the attribute `key`.
-    pub fn may_have_event_attribute(&self, key: &str) -> bool {
-        self.may_have(true, |other| other == key)
-    }
-
-    /// Returns the page's attribute columns whose key satisfies `matches`.
-    pub fn attribute_columns(
-        &self,
-        matches: impl Fn(&str) -> bool,
-    ) -> Result<Vec<&'a AttributeColumn>, FormatError> {
-        if !self.may_have(false, &matches) {
-            return Ok(Vec::new());
-        }
-        Ok(self.attributes()?.layout.columns.iter().filter(|column| matches(&column.key)).collect())
-    }
-
-    /// Returns the attribute keys that occur in the selected rows. A key may be repeated.
-    pub fn attribute_keys(&self) -> Result<Vec<&'a str>, FormatError> {
-        Ok(self.attributes()?.layout.keys_of(self.positions()))
-    }
-
-    /// Returns whether some row of the page has the attribute `key` more than once.
-    pub fn repeats_attribute(&self, key: &str) -> Result<bool, FormatError> {
-        Ok(self.may_have(false, |other| other == key) && self.attributes()?.layout.repeats(key))
-    }
-
-    /// Returns each row's first value of the attribute `key`.
-    pub fn attribute(&self, key: &str) -> Result<Vector, FormatError> {
-        if self.is_empty() || !self.may_have(false, |other| other == key) {
-            return Ok(Vector::nulls(self.len()));
-        }
-        let columns = self.attributes()?;
-        columns.layout.vector(key, self.positions(), |index| columns.values(self.page, index))
+    pub(super) fn attribute_table(&self) -> Result<&'a AttributeTable, FormatError> {
+        cached(self.attributes, || AttributeTable::read(self.page))
     }
 
     /// Materializes the selected log records; none if the batch holds spans.

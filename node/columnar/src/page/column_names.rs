@@ -64,7 +64,7 @@ const SPANS: [&str; 21] = [
 
 /// Returns the display name of a column, or `column <id>` for an unknown id.
 pub fn column_name(signal: Signal, id: u32) -> String {
-    if signal != Signal::Metrics && super::attribute_columns::is_split_column(id) {
+    if signal != Signal::Metrics && super::attribute_table::is_split_column(id) {
         return "attributes".to_owned();
     }
     if signal == Signal::Logs && super::bodies::is_body_column(id) {

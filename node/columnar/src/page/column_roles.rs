@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use super::{OpenPage, PageColumns, Projection, attribute_columns, attributes_of, bodies, spans};
+use super::{OpenPage, PageColumns, Projection, attribute_table, attributes_of, bodies, spans};
 use crate::column::{Column, Table};
 use crate::index::PageSummary;
-use crate::model::Signal;
+use crate::model::{Signal, path_prefixes};
 
 /// What some columns of a page hold. Column ids do not tell: those of attributes and body blocks differ between pages.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -16,9 +16,9 @@ pub enum ColumnRole {
     Field(u32),
     /// All columns of log bodies.
     Body,
-    /// An unsplit attribute table, or the layout of a split one.
+    /// The columns of attributes that are not those of a single path.
     AttributeTable,
-    /// The values of one attribute.
+    /// The values of one attribute, or of one path within a map.
     Attribute(Arc<str>),
 }
 
@@ -33,10 +33,9 @@ impl ColumnRole {
     pub fn of(signal: Signal, summary: &PageSummary, id: u32) -> Self {
         if signal == Signal::Logs && bodies::is_body_column(id) {
             ColumnRole::Body
-        } else if attribute_columns::is_split_column(id) || attributes_of(signal).map(Column::id) == Some(id)
-        {
+        } else if attribute_table::is_split_column(id) || attributes_of(signal).map(Column::id) == Some(id) {
             // The summary lists the keys in the order of their columns.
-            let key = attribute_columns::value_index(id).and_then(|index| summary.keys.as_ref()?.get(index));
+            let key = attribute_table::value_index(id).and_then(|index| summary.keys.as_ref()?.get(index));
             key.map_or(ColumnRole::AttributeTable, |key| ColumnRole::Attribute(key.key.clone()))
         } else {
             ColumnRole::Field(id)
@@ -50,7 +49,9 @@ impl OpenPage<'_> {
         let (PageColumns::Lazy(source), Some(summary)) = (&self.columns, self.summary) else { return };
         source.announce(&|id| match ColumnRole::of(self.signal, summary, id) {
             ColumnRole::Body => projection.body,
-            ColumnRole::Attribute(key) => projection.attributes.is_none_or(|is_projected| is_projected(&key)),
+            ColumnRole::Attribute(path) => {
+                projection.attributes.is_none_or(|is_projected| path_prefixes(&path).any(is_projected))
+            }
             _ => table.has(Column::first(id)),
         });
     }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::record_chunk::{FieldType, Schema};
 use super::record_columns::{RecordColumns, Values};
-use super::{Projection, attribute_columns, bodies};
+use super::{Projection, attribute_table, bodies, map_bodies};
 use crate::column::{Column, FormatError, Selection, Table, TableWriter, bytes, integers, values, zigzag};
 use crate::entities::collect;
 use crate::model::{LogRecord, LogRow, RequestId, Stream};
@@ -139,7 +139,8 @@ pub(super) fn decode(
     let mut severity_texts = table.read(SEVERITY_TEXT, selection, bytes::decode_strings)?.into_iter();
     let mut event_names = table.read(EVENT_NAME, selection, bytes::decode_strings)?.into_iter();
     let mut bodies = bodies::decode(table, selection, values::decode)?.into_iter();
-    let mut attributes = attribute_columns::decode(table, ATTRIBUTES, selection, parts)?.into_iter();
+    let mut maps = map_bodies::decode(table, selection)?.into_iter();
+    let mut attributes = attribute_table::decode(table, ATTRIBUTES, selection, parts)?.into_iter();
     let mut dropped = table.read(DROPPED_ATTRIBUTES, selection, integers::decode_as)?.into_iter();
     let mut flags = table.read(FLAGS, selection, integers::decode_as)?.into_iter();
     let mut trace_ids = table.read(TRACE_ID, selection, bytes::decode_arrays)?.into_iter();
@@ -157,7 +158,7 @@ pub(super) fn decode(
                 severity_number: severities.next()?,
                 severity_text: severity_texts.next()?,
                 event_name: event_names.next()?,
-                body: bodies.next()?,
+                body: maps.next().flatten().unwrap_or(bodies.next()?),
                 attributes: attributes.next()?,
                 dropped_attributes_count: dropped.next()?,
                 flags: flags.next()?,

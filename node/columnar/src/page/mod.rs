@@ -3,6 +3,7 @@
 //! page.
 
 mod attribute_columns;
+mod attribute_table;
 mod bodies;
 mod body_blocks;
 mod body_fields;
@@ -13,6 +14,7 @@ mod column_names;
 mod column_roles;
 mod histograms;
 mod logs;
+mod map_bodies;
 mod metrics;
 mod native_histograms;
 mod point_columns;
@@ -27,20 +29,23 @@ use std::borrow::Cow;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
+use crate::attributes::Blocks;
 use crate::column::{
     Column, ColumnSource, Effort, FormatError, Reader, Selection, Table, TableWriter, bytes, compression,
     integers, table,
 };
 use crate::entities::collect;
+use crate::format::SegmentVersion;
 use crate::index::PageSummary;
 use crate::model::{Rows, Signal, Stream};
-pub use attribute_columns::split_attributes;
+pub use attribute_table::split_attributes;
 pub use bodies::BodyMatches;
 pub use body_fields::{BodyFields, LineFormat, Skeleton};
 pub use column_batch::{ColumnBatch, Field, StreamColumn};
 pub use column_names::column_name;
 pub use column_roles::ColumnRole;
 pub use histograms::{HistogramRef, HistogramRun};
+pub use map_bodies::MapBodies;
 pub use metrics::{PointFilter, SlotRanges, encode_points};
 pub use point_columns::{PointColumns, PointRef};
 pub use record_chunk::{PageRecords, RecordChunk, RecordRef};
@@ -51,6 +56,15 @@ pub use spans::{KEY_COLUMNS as SPAN_KEY_COLUMNS, TRACE_ID as SPAN_TRACE_ID};
 
 /// Column with the dictionary index of each row's series or stream.
 pub const REFERENCE: Column = Column::first(1);
+
+/// Returns the first version of segments that can have the page column `id`.
+pub fn version_of_column(id: u32) -> SegmentVersion {
+    if Blocks::ATTRIBUTES.contains(id) || Blocks::BODIES.contains(id) {
+        SegmentVersion::V2
+    } else {
+        SegmentVersion::V1
+    }
+}
 
 /// Encodes `rows` as a page. `names` has the dictionary index of each row's series or stream.
 pub fn encode(out: &mut Vec<u8>, effort: Effort, rows: &Rows, names: &[u32]) {

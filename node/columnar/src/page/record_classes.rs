@@ -19,7 +19,7 @@ pub fn append_record_classes(
     let classify = |row: usize| {
         let time_unix_nano = logs.times_unix_nano[row];
         let severity_number = logs.severity_numbers[row] as u8;
-        (classifier.classify)(LogLine { time_unix_nano, severity_number, text: &logs.bodies[row].text() })
+        (classifier.classify)(LogLine { time_unix_nano, severity_number, text: &logs.lines[row] })
     };
     let classes: Vec<u8> = (0..logs.bodies.len()).map(classify).collect();
     if classes.iter().any(|class| *class != 0) {

@@ -1,10 +1,11 @@
 //! The borrowed columns of log records or spans from which a page is encoded and indexed.
 
+use std::mem;
 use std::sync::Arc;
 
 use super::spans::{self, SpanId};
-use super::{bodies, logs, put_ids, write_page};
-use crate::attributes::Shapes;
+use super::{bodies, logs, map_bodies, put_ids, write_page};
+use crate::attributes::{AttributeValues, Blocks, FieldTableWriter, Shapes};
 use crate::column::{Column, Effort, Scalar, TableWriter, bytes, integers};
 use crate::index::{LogColumns, SpanColumns};
 use crate::model::Stream;
@@ -28,7 +29,10 @@ pub(super) enum Values<'a> {
     SpanAndParentIds(Vec<[SpanId; 2]>),
     Texts(Vec<&'a str>),
     Bodies(Vec<Scalar<'a>>),
+    /// Same as `Bodies`, but the maps are written as a field table.
+    FieldBodies(Vec<Scalar<'a>>),
     Attributes(Shapes<'a>),
+    FieldAttributes(FieldTableWriter<'a>),
     /// The concatenated list items of all rows.
     Table(RecordColumns<'a>),
 }
@@ -58,6 +62,17 @@ macro_rules! values {
 }
 
 impl RecordColumns<'_> {
+    /// Makes the page have its row attributes and its map bodies as field tables, which need segments of version 2.
+    pub fn use_field_tables(&mut self) {
+        for (_, values) in &mut self.columns {
+            *values = match mem::replace(values, Values::Omitted) {
+                Values::Bodies(bodies) => Values::FieldBodies(bodies),
+                Values::Attributes(shapes) => Values::FieldAttributes(FieldTableWriter::new(shapes)),
+                other => other,
+            };
+        }
+    }
+
     /// Appends the page to `out`. `references` has the dictionary index of each row's stream.
     pub fn encode(&self, out: &mut Vec<u8>, effort: Effort, references: &[u32]) {
         assert_eq!(self.len, references.len(), "every row references a stream");
@@ -88,9 +103,26 @@ impl RecordColumns<'_> {
                     bytes::encode(out, effort, &texts.iter().map(|text| text.as_bytes()).collect::<Vec<_>>());
                 }),
                 Values::Bodies(values) => bodies::encode(table, values, references),
+                Values::FieldBodies(values) => map_bodies::encode(table, values, references),
                 Values::Attributes(shapes) => table.column(column, |out, effort| shapes.encode(out, effort)),
+                Values::FieldAttributes(fields) => fields.encode(table, Blocks::ATTRIBUTES),
                 Values::Table(items) => table.table(column, items.len, |table| items.write(table, &[])),
             }
+        }
+    }
+
+    fn bodies(&self) -> &[Scalar<'_>] {
+        match self.columns.iter().find(|(column, _)| *column == logs::BODY) {
+            Some((_, Values::Bodies(bodies) | Values::FieldBodies(bodies))) => bodies,
+            _ => unreachable!("the schema has this column"),
+        }
+    }
+
+    fn attributes(&self, wanted: Column) -> &[AttributeValues<'_>] {
+        match self.columns.iter().find(|(column, _)| *column == wanted) {
+            Some((_, Values::Attributes(shapes))) => &shapes.columns,
+            Some((_, Values::FieldAttributes(fields))) => &fields.columns,
+            _ => unreachable!("the schema has this column"),
         }
     }
 
@@ -104,8 +136,9 @@ impl RecordColumns<'_> {
             times_unix_nano: values!(self, logs::TIME, Integers),
             severity_numbers: values!(self, logs::SEVERITY_NUMBER, Integers),
             trace_ids: values!(self, logs::TRACE_ID, LongIds),
-            bodies: values!(self, logs::BODY, Bodies),
-            attributes: values!(self, logs::ATTRIBUTES, Attributes),
+            bodies: self.bodies(),
+            lines: self.bodies().iter().map(|body| body.text()).collect(),
+            attributes: self.attributes(logs::ATTRIBUTES),
         }
     }
 
@@ -120,13 +153,9 @@ impl RecordColumns<'_> {
             starts_unix_nano: values!(self, spans::START_TIME, Integers),
             durations_nano: values!(self, spans::DURATION, Integers),
             status_codes: values!(self, spans::STATUS_CODE, Integers),
-            attributes: values!(self, spans::ATTRIBUTES, Attributes),
-            event_attributes: values!(
-                values!(self, spans::EVENTS, Table),
-                spans::event::ATTRIBUTES,
-                Attributes
-            ),
-            link_attributes: values!(values!(self, spans::LINKS, Table), spans::link::ATTRIBUTES, Attributes),
+            attributes: self.attributes(spans::ATTRIBUTES),
+            event_attributes: values!(self, spans::EVENTS, Table).attributes(spans::event::ATTRIBUTES),
+            link_attributes: values!(self, spans::LINKS, Table).attributes(spans::link::ATTRIBUTES),
         }
     }
 }

@@ -6,7 +6,7 @@ use foldhash::HashMap;
 
 use super::record_chunk::{FieldType, Schema};
 use super::record_columns::{RecordColumns, Values};
-use super::{Projection, attribute_columns, lists, put_ids};
+use super::{Projection, attribute_table, lists, put_ids};
 use crate::attributes;
 use crate::column::gather::{self, Positions};
 use crate::column::{Column, FormatError, Selection, Table, TableWriter, bytes, integers};
@@ -165,7 +165,7 @@ pub(super) fn decode(
     let mut kinds = table.read(KIND, selection, integers::decode_as)?.into_iter();
     let mut starts = table.read(START_TIME, selection, integers::decode_u64)?.into_iter();
     let mut durations = table.read(DURATION, selection, integers::decode_u64)?.into_iter();
-    let mut attributes = attribute_columns::decode(table, ATTRIBUTES, selection, parts)?.into_iter();
+    let mut attributes = attribute_table::decode(table, ATTRIBUTES, selection, parts)?.into_iter();
     let mut dropped = table.read(DROPPED_ATTRIBUTES, selection, integers::decode_as)?.into_iter();
     let mut status_messages = table.read(STATUS_MESSAGE, selection, bytes::decode_strings)?.into_iter();
     let mut status_codes = table.read(STATUS_CODE, selection, integers::decode_as)?.into_iter();

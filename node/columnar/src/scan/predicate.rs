@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use super::Times;
 use crate::index::text::BodyFilter;
-use crate::model::Stream;
+use crate::model::{Stream, leads_to};
 
 type StreamTest<'a> = Box<dyn Fn(&Arc<Stream>) -> bool + 'a>;
 
@@ -60,6 +60,11 @@ pub struct KeyPattern<'a> {
 impl<'a> KeyPattern<'a> {
     pub fn exact(name: &'a str) -> Self {
         KeyPattern { name, matches: |key, name| key == name }
+    }
+
+    /// Selects the attributes that can be or contain the [field](crate::model::Attributes::field) at `path`.
+    pub fn path(path: &'a str) -> Self {
+        KeyPattern { name: path, matches: leads_to }
     }
 }
 

@@ -4,8 +4,6 @@
 //! otherwise `500` would be found in random ids, and `timeout` in the command line of a process. The values in an array
 //! or a map count like attributes of their own.
 
-use std::collections::BTreeSet;
-
 use oteld_columnar::model::{AnyValue, Attributes, LogRow, SpanRow, Stream};
 use oteld_columnar::scan::{ColumnBatch, Field, FormatError, Scalar};
 use oteld_env::cancellation_point;
@@ -134,14 +132,12 @@ impl TextSearch {
         for field in fields {
             add(batch.field(*field)?.map(is_match));
         }
-        let columns = batch.attribute_columns(|_| true)?.into_iter();
-        let columns = columns.filter(|column| self.number.is_some() || !column.is_numeric());
-        for key in BTreeSet::from_iter(columns.map(|column| &*column.key)) {
+        let mut columns = batch.attribute_columns(|_| true)?;
+        columns.retain(|column| !column.is_group() && (self.number.is_some() || !column.is_numeric()));
+        for column in columns {
             cancellation_point();
-            if batch.repeats_attribute(key)? {
-                return Ok(None);
-            }
-            add(batch.attribute(key)?.map(is_match));
+            let Some(values) = batch.attribute_values(&[column])? else { return Ok(None) };
+            add(values.map(is_match));
         }
         Ok(Some(found))
     }

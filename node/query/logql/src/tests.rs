@@ -16,6 +16,7 @@ use super::*;
 mod bodies;
 mod differential;
 mod imperfect;
+mod maps;
 mod metric;
 
 const SECOND: u64 = 1_000_000_000;

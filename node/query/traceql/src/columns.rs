@@ -71,12 +71,12 @@ impl Column {
             Field::Attribute { scope, key } => {
                 let of_resource = || streams.read(batch, StreamField::ResourceAttribute(key.clone()));
                 match scope {
-                    AttributeScope::Any => match batch.attribute(key)? {
+                    AttributeScope::Any => match batch.attribute_at(key)? {
                         own if own.has_nulls() => own.coalesce(of_resource()?),
                         own => own,
                     },
                     AttributeScope::Resource => of_resource()?,
-                    AttributeScope::Span => batch.attribute(key)?,
+                    AttributeScope::Span => batch.attribute_at(key)?,
                     AttributeScope::Instrumentation => {
                         streams.read(batch, StreamField::Scope(field.clone()))?
                     }

@@ -1,5 +1,6 @@
 //! Reads the values of TraceQL fields from a span.
 
+use std::borrow::Cow;
 use std::ops::ControlFlow;
 
 use oteld_columnar::model::{AnyValue, SpanEvent, SpanLink, SpanRow};
@@ -53,7 +54,7 @@ impl<'a> Subject<'a> {
             Field::LinkSpanId => self.link.into_iter().for_each(|link| text(&hex(&link.span_id))),
             Field::LinkTraceId => self.link.into_iter().for_each(|link| text(&hex(&link.trace_id))),
             Field::Attribute { scope, key } => {
-                self.attribute(*scope, key).into_iter().for_each(|value| value_items(value, visit));
+                self.attribute(*scope, key).into_iter().for_each(|value| value_items(&value, visit));
             }
             Field::Status => visit(Item::Status(span.status_code)),
             Field::Kind => visit(Item::Kind(span.kind)),
@@ -81,18 +82,18 @@ impl<'a> Subject<'a> {
         }
     }
 
-    /// Looks up attribute `key` in `scope`.
-    pub(super) fn attribute(self, scope: AttributeScope, key: &str) -> Option<&'a AnyValue> {
+    /// Looks up an attribute of `scope`, or a member of one that is a map.
+    pub(super) fn attribute(self, scope: AttributeScope, key: &str) -> Option<Cow<'a, AnyValue>> {
         let span = &self.row.span;
         match scope {
             AttributeScope::Any => {
-                span.attributes.get(key).or_else(|| self.row.stream.resource.attributes.get(key))
+                span.attributes.field(key).or_else(|| self.row.stream.resource.attributes.field(key))
             }
-            AttributeScope::Resource => self.row.stream.resource.attributes.get(key),
-            AttributeScope::Span => span.attributes.get(key),
-            AttributeScope::Event => self.event?.attributes.get(key),
-            AttributeScope::Link => self.link?.attributes.get(key),
-            AttributeScope::Instrumentation => self.row.stream.scope.attributes.get(key),
+            AttributeScope::Resource => self.row.stream.resource.attributes.field(key),
+            AttributeScope::Span => span.attributes.field(key),
+            AttributeScope::Event => self.event?.attributes.field(key),
+            AttributeScope::Link => self.link?.attributes.field(key),
+            AttributeScope::Instrumentation => self.row.stream.scope.attributes.field(key),
         }
     }
 

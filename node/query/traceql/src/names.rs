@@ -10,7 +10,8 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use oteld_columnar::model::{
-    AnyValue, Attributes, Resource, SERVICE_NAME, Signal, Span, SpanRow, Stream, StreamId, service_name,
+    AnyValue, Attributes, Resource, SERVICE_NAME, Signal, Span, SpanRow, Stream, StreamId, leads_to,
+    service_name,
 };
 use oteld_columnar::scan::{
     self, ColumnBatch, Deduplication, Flow, FormatError, Listing, MemoryReservation, Order, Phase, Predicate,
@@ -297,7 +298,7 @@ impl Names<'_> {
         let add = |names: &mut Self, value: &AnyValue| value_items(value, &mut |item| names.add_item(item));
         if let Field::Attribute { scope: Any | Resource, key } = field {
             self.of_streams(|names, stream| {
-                stream.resource.attributes.get(key).into_iter().for_each(|value| add(names, value))
+                stream.resource.attributes.field(key).into_iter().for_each(|value| add(names, &value))
             })?;
         }
         match field {
@@ -305,11 +306,24 @@ impl Names<'_> {
                 operation(entry).into_iter().for_each(|(_, name, _)| names.add_item(Item::Text(name)));
             }),
             Field::Attribute { scope: Any | Span, key } => {
-                self.of_dictionary(&Listing::Values(key.clone()), add)
+                let in_maps = self.spans_with_enclosing_key(key)?;
+                Ok(Predicate::any([self.of_dictionary(&Listing::Values(key.clone()), add)?, in_maps]))
             }
             Field::Attribute { scope: Resource, .. } => Ok(Predicate::any([])),
             _ => Ok(Predicate::True),
         }
+    }
+
+    /// Returns the predicate for the spans that can have `path` within a map. Dictionaries lack the members of maps.
+    fn spans_with_enclosing_key(&self, path: &str) -> Result<Predicate<'static>, QueryError> {
+        if !path.contains('.') {
+            return Ok(Predicate::any([]));
+        }
+        let (keys, unlisted) =
+            self.context.scan.span_dictionary(&self.scope, self.context.budget, &Listing::SpanKeys)?;
+        let encloses =
+            |key: &AnyValue| matches!(key, AnyValue::String(key) if **key != *path && leads_to(key, path));
+        Ok(if keys.iter().any(encloses) { Predicate::True } else { unlisted })
     }
 
     fn of_streams(&mut self, collect: impl Fn(&mut Self, &Stream)) -> Result<(), QueryError> {

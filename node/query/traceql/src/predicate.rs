@@ -29,7 +29,7 @@ fn of_condition(condition: &SpanPredicate) -> Predicate<'_> {
         }
         SpanPredicate::Regex { field: Field::Attribute { scope, key }, .. }
         | SpanPredicate::Exists(Field::Attribute { scope, key }) => {
-            of_attribute(*scope, key, ValueTest::Exists, |attributes| attributes.get(key).is_some())
+            of_attribute(*scope, key, ValueTest::Exists, |attributes| attributes.field(key).is_some())
         }
         SpanPredicate::Text { key, value } => {
             Predicate::any([AttributeScope::Event, AttributeScope::Any].map(|scope| {
@@ -59,8 +59,9 @@ fn of_comparison<'a>(field: &'a Field, op: Op, value: &'a Value) -> Predicate<'a
                 _ => range(op, value).map_or(ValueTest::Exists, ValueTest::Range),
             };
             of_attribute(*scope, key, test, move |attributes| {
-                let (Some(found), mut any) = (attributes.get(key), false) else { return false };
-                value_items(found, &mut |item| any |= item.is(op, value.into()) == Some(true));
+                let Some(found) = attributes.field(key) else { return false };
+                let mut any = false;
+                value_items(&found, &mut |item| any |= item.is(op, value.into()) == Some(true));
                 any
             })
         }
@@ -86,7 +87,7 @@ fn of_attribute<'a>(
     test: ValueTest<'a>,
     matches: impl Fn(&Attributes) -> bool + 'a,
 ) -> Predicate<'a> {
-    let pattern = KeyPattern::exact(key);
+    let pattern = KeyPattern::path(key);
     let description = format!("attribute {key} {test}");
     match scope {
         AttributeScope::Any => Predicate::any([

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use oteld_columnar::model::SpanRow;
+use oteld_columnar::model::{SpanRow, leads_to};
 use oteld_columnar::scan::{ColumnBatch, Flow, FormatError, Projection, ScanRequest};
 use oteld_query_foundation::vectorized::{self, BatchError};
 use oteld_query_foundation::{LeafContext, QueryError};
@@ -12,7 +12,7 @@ use super::ast::{AttributeScope, Expr, Field, Spanset};
 /// The span attributes, events and links that a query needs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct SpanProjection {
-    /// Keys of the span attributes to read; `None` means all.
+    /// Keys or paths of the span attributes to read; `None` means all.
     keys: Option<BTreeSet<String>>,
     events: bool,
 }
@@ -59,7 +59,8 @@ impl SpanProjection {
 
     /// Calls `read` with the equivalent projection for the store's scan.
     pub(super) fn with_projection<T>(&self, read: impl FnOnce(&Projection<'_>) -> T) -> T {
-        let matches = |key: &str| self.keys.as_ref().is_none_or(|keys| keys.contains(key));
+        let matches =
+            |key: &str| self.keys.as_ref().is_none_or(|keys| keys.iter().any(|path| leads_to(key, path)));
         let attributes = self.keys.is_some().then_some(&matches as &dyn Fn(&str) -> bool);
         read(&Projection { attributes, events: self.events, ..Projection::ALL })
     }

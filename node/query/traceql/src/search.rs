@@ -1,5 +1,6 @@
 //! Trace search: returns size-limited summaries of the matching traces, newest first.
 
+use std::borrow::Cow;
 use std::cmp::Reverse;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -350,7 +351,7 @@ fn first_value(filter: &Filter, subject: Subject<'_>, field: &Field) -> Option<A
     let mut first = None;
     filter.root.each_matching(Parts::of_field(field), subject, &mut |subject| {
         match field {
-            Field::Attribute { scope, key } => first = subject.attribute(*scope, key).cloned(),
+            Field::Attribute { scope, key } => first = subject.attribute(*scope, key).map(Cow::into_owned),
             field => subject.items(field, &mut |item| first = Some(any_value(item))),
         }
         if first.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }

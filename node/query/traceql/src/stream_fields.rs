@@ -1,6 +1,7 @@
 //! Resource and scope fields as vectors. A page of spans can reference thousands of streams, so a query evaluates
 //! each field once per stream, and encodes it with one dictionary for all batches.
 
+use std::borrow::Cow;
 use std::cell::RefCell;
 use std::sync::Arc;
 
@@ -33,8 +34,10 @@ impl StreamField {
     fn of(&self, Stream { resource, scope, .. }: &Stream) -> Option<AnyValue> {
         match self {
             StreamField::Service => Some(service_name(resource).into()),
-            StreamField::ResourceAttribute(key) => resource.attributes.get(key).cloned(),
-            StreamField::Scope(Field::Attribute { key, .. }) => scope.attributes.get(key).cloned(),
+            StreamField::ResourceAttribute(key) => resource.attributes.field(key).map(Cow::into_owned),
+            StreamField::Scope(Field::Attribute { key, .. }) => {
+                scope.attributes.field(key).map(Cow::into_owned)
+            }
             StreamField::Scope(Field::ScopeName) => Some(AnyValue::String(scope.name.clone())),
             StreamField::Scope(_) => Some(AnyValue::String(scope.version.clone())),
             StreamField::Tag { key, value } => has_tag(&resource.attributes, key, value).then(|| "".into()),

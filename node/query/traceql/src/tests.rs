@@ -23,7 +23,8 @@ const KEYS: &[&str] = &["a", "a", "n", "c"];
 const GRAMMAR: &[(&str, &str)] = &[
     (
         "attribute",
-        "span.a; span.a; span.n; .a; .n; resource.a; resource.service.name; event.a; link.a; instrumentation.a",
+        "span.a; span.a; span.a; span.n; .a; .n; resource.a; resource.service.name; event.a; link.a; instrumentation.a;
+        span.a.b; .a.b; event.a.b",
     ),
     ("text", "$attribute; name; event:name; instrumentation:name; rootName; rootServiceName"),
     ("number", "$attribute; span.n; duration; traceDuration; event:timeSinceStart"),

@@ -215,13 +215,12 @@ impl Output<'_> {
         Ok(match &mut self.writer {
             Some(writer) => writer,
             unopened => {
-                let disk = &*self.engine.env.disk;
-                let created = SegmentWriter::create(disk, self.path, self.signal, self.window);
+                let created = self.engine.create_segment(self.path, self.signal, self.window);
                 let mut created = created.map_err(|error| write_error(&error))?;
                 if self.is_final {
                     created.enable_compression();
                 }
-                unopened.insert(created.with_classifier(self.engine.options.record_classifier))
+                unopened.insert(created)
             }
         })
     }

@@ -19,9 +19,7 @@ use crate::manifest::floors::Floors;
 use crate::segment::open::{LoadedSegment, OpenSegment};
 use crate::segment::paths::segment_path;
 use crate::segment::trash::PartialFileGuard;
-use crate::segment::{
-    AppliedId, ObjectFault, RowKey, SegmentError, SegmentMeta, SegmentRow, SegmentWriter, SeriesChunk,
-};
+use crate::segment::{AppliedId, ObjectFault, RowKey, SegmentError, SegmentMeta, SegmentRow, SeriesChunk};
 
 /// Describes the output segment of a merge.
 #[derive(Clone, Copy, Debug)]
@@ -82,9 +80,7 @@ fn write_file(
     let is_final = engine.is_final_merge(inputs);
     let purged = engine.state.lock().tombstones.version;
     let inputs = read_all(engine, inputs)?;
-    let mut writer = SegmentWriter::create(&*engine.env.disk, path, signal, window)
-        .map_err(|error| write_error(&error))?
-        .with_classifier(engine.options.record_classifier);
+    let mut writer = engine.create_segment(path, signal, window).map_err(|error| write_error(&error))?;
     // Compressed data stays compressed when it is merged with late data.
     let is_compressed = is_final || inputs.iter().any(|input| input.is_compressed());
     if is_compressed {

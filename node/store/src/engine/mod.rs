@@ -12,12 +12,13 @@ pub(crate) mod status;
 pub(crate) mod usage;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use oteld_columnar::batch::definition_cache::DefinitionCache;
-use oteld_columnar::model::Tenant;
+use oteld_columnar::format::SegmentVersion;
+use oteld_columnar::model::{Signal, Tenant, Window};
 use oteld_env::{Env, is_indeterminate};
 use oteld_types::tombstone::TombstoneVersion;
 use oteld_types::{Boot, LogPosition, ReplicaId};
@@ -35,6 +36,7 @@ use crate::manifest::log::ManifestLog;
 use crate::options::StoreOptions;
 use crate::scan::Pin;
 use crate::segment::open::{SegmentContext, record_loss};
+use crate::segment::{SegmentError, SegmentWriter};
 
 /// An open store, shared by its callers and tasks.
 #[derive(Debug)]
@@ -73,6 +75,8 @@ pub(crate) struct Engine {
     pub exporting: Arc<tokio::sync::Mutex<()>>,
     /// Serializes dropping shards with request id lookups and snapshot installs. Lock before `manifest`.
     pub loading: Arc<tokio::sync::Mutex<()>>,
+    /// The newest version that new segments may have.
+    pub segment_version: Mutex<SegmentVersion>,
     /// The next segment id to allocate.
     pub next_segment: AtomicU64,
     pub home: SegmentContext,
@@ -131,6 +135,17 @@ pub(crate) fn segments_dir(options: &StoreOptions) -> PathBuf {
 }
 
 impl Engine {
+    /// Creates the writer of a flush or a merge.
+    pub(crate) fn create_segment(
+        &self,
+        path: &Path,
+        signal: Signal,
+        window: Window,
+    ) -> Result<SegmentWriter, SegmentError> {
+        let writer = SegmentWriter::create(&*self.env.disk, path, signal, window)?;
+        Ok(writer.with_classifier(self.options.record_classifier).with_version(*self.segment_version.lock()))
+    }
+
     /// Returns a snapshot of all rows.
     pub(crate) fn pin(&self) -> Pin {
         let state = self.state.lock();

@@ -6,9 +6,10 @@ use oteld_columnar::column::{
     Effort, FormatError, Reader, Selection, Table, TableWriter, bytes, integers, put_varint, table,
 };
 use oteld_columnar::entities::collect;
-use oteld_columnar::format::{SEGMENT, checksum_matches};
+use oteld_columnar::format::{SEGMENT, SegmentVersion, checksum_matches};
 use oteld_columnar::index::{PageSummary, TraceFilter, decode_summaries, encode_summaries};
 use oteld_columnar::model::{Shard, Signal, Tenant, Window};
+use oteld_columnar::page::version_of_column;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::skip_index::IndexSections;
@@ -17,7 +18,8 @@ use super::{ColumnList, Group, PAGE_ROWS_MAX, PageColumn, PageInfo};
 pub(super) const HEADER_LEN: u64 = 8;
 pub(crate) const FOOTER_LEN: u64 = 40;
 
-/// Encodes the segment file header: magic number, version and signal.
+/// Encodes the segment file header: magic number, version and signal. The version is always the first, because only the
+/// footer is written when the contents are known.
 pub(super) fn header(signal: Signal) -> [u8; HEADER_LEN as usize] {
     let [a, b, c, d] = SEGMENT.magic;
     [a, b, c, d, SEGMENT.version, signal.code(), 0, 0]
@@ -100,6 +102,12 @@ impl Directory {
     /// Returns the file offset of the definitions, which follow the skip indexes.
     pub(super) fn definitions_offset(&self) -> u64 {
         self.pages_end().saturating_add(self.indexes.len())
+    }
+
+    /// Returns the first version of segments that can have these contents. Pages may have been copied from other segments.
+    pub(super) fn version(&self) -> SegmentVersion {
+        let columns = self.pages.iter().flat_map(|page| page.columns.iter());
+        columns.map(|column| version_of_column(column.id)).max().unwrap_or(SegmentVersion::V1)
     }
 
     /// Returns the total number of series or stream entries in the segment's dictionary.
@@ -348,6 +356,7 @@ pub(super) struct Footer {
     pub(super) directory: Section,
     /// xxh3 of everything before the footer.
     pub(super) file_checksum: u64,
+    pub(super) version: u8,
 }
 
 impl Footer {
@@ -356,7 +365,7 @@ impl Footer {
         out.extend(self.directory.len.to_le_bytes());
         out.extend(self.directory.checksum.to_le_bytes());
         out.extend(self.file_checksum.to_le_bytes());
-        out.extend([SEGMENT.version, 0, 0, 0]);
+        out.extend([self.version, 0, 0, 0]);
         out.extend(SEGMENT.magic);
         out.extend(xxh3_64(&out).to_le_bytes());
         out
@@ -372,7 +381,7 @@ impl Footer {
             return Err(FormatError::Checksum { what: "footer" });
         }
         SEGMENT.check(&magic, version).map_err(FormatError::Incompatible)?;
-        Ok(Footer { directory, file_checksum })
+        Ok(Footer { directory, file_checksum, version })
     }
 }
 

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use oteld_columnar::column::compression::ColumnCompressor;
 use oteld_columnar::column::{Effort, table};
 use oteld_columnar::entities::{Entities, Owner, StreamSet};
+use oteld_columnar::format::SegmentVersion;
 use oteld_columnar::index::{IndexBuilder, PageSummary, TraceFilter};
 use oteld_columnar::model::{RecordClassifier, Shard, Signal, Stream, Tenant, Window};
 use oteld_columnar::page::{self, PageRecords, PointColumns, RecordRef};
@@ -64,6 +65,8 @@ pub struct SegmentWriter {
     last: Option<RowKey>,
     index: IndexBuilder,
     classifier: Option<RecordClassifier>,
+    /// The newest version whose encodings new pages may use.
+    version: SegmentVersion,
     /// The zstd compressor; `None` unless compression is enabled.
     compressor: Option<ColumnCompressor>,
 }
@@ -130,6 +133,7 @@ impl SegmentWriter {
             last: None,
             index: IndexBuilder::default(),
             classifier: None,
+            version: SegmentVersion::NEWEST,
             compressor: None,
         })
     }
@@ -138,6 +142,12 @@ impl SegmentWriter {
     #[must_use]
     pub(crate) fn with_classifier(self, classifier: Option<RecordClassifier>) -> Self {
         SegmentWriter { classifier, ..self }
+    }
+
+    /// Restricts new pages to the encodings of `version`.
+    #[must_use]
+    pub(crate) fn with_version(self, version: SegmentVersion) -> Self {
+        SegmentWriter { version, ..self }
     }
 
     /// Enables zstd compression, and the clustering of traces. That is slower, so it is meant for long-lived segments.
@@ -381,7 +391,10 @@ impl SegmentWriter {
 
     /// Returns the stored form of a page of log records or spans, its columns and its summary.
     fn encode_records(&mut self, page: &OpenPage) -> (Vec<u8>, Vec<PageColumn>, PageSummary) {
-        let records = page.records.gather(self.signal);
+        let mut records = page.records.gather(self.signal);
+        if self.version >= SegmentVersion::V2 {
+            records.use_field_tables();
+        }
         let stream_of = |entry: &u32| &*self.group_streams.items[*entry as usize - self.streams.len()].0;
         let streams = Vec::from_iter(page.references.iter().map(stream_of));
         let logs = (self.signal == Signal::Logs).then(|| records.of_logs(&streams));
@@ -476,7 +489,8 @@ impl SegmentWriter {
         let encoded = directory.encode();
         self.output.write(&encoded)?;
         let file_checksum = self.output.checksum();
-        let footer = Footer { directory: Section::of(&encoded), file_checksum };
+        let footer =
+            Footer { directory: Section::of(&encoded), file_checksum, version: directory.version() as u8 };
         self.output.write(&footer.encode())?;
         Ok(info(&directory, self.output.finish()?, file_checksum))
     }

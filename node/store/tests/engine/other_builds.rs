@@ -3,13 +3,17 @@
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use oteld_columnar::batch::{Batch, FormatError};
+use oteld_columnar::format::SegmentVersion;
+use oteld_columnar::model::Signal;
 use oteld_env::Disk;
 use oteld_store::OpenError;
 use oteld_store::segment::{Segment, SegmentError};
 use xxhash_rust::xxh3::xxh3_64;
 
+use crate::dataset::{self, Bodies};
 use crate::world::World;
 
 /// Path prefixes of each kind of file.
@@ -155,5 +159,22 @@ fn batch_of_another_build_is_rejected() {
         let checksum = xxh3_64(&[&bytes[..16], &bytes[24..24 + header_len]].concat());
         bytes[16..24].copy_from_slice(&checksum.to_le_bytes());
         assert_names_cause_and_remedy(&Batch::parse(bytes.into()).unwrap_err());
+    }
+}
+
+#[tokio::test]
+async fn segments_have_version_1_until_a_later_one_is_allowed() {
+    let mut world = dataset::world(1);
+    world.options.segment_version = SegmentVersion::V1;
+    world.options.full_compaction_after = Duration::ZERO;
+    let store = world.open().await;
+    for version in [SegmentVersion::V1, SegmentVersion::V2] {
+        store.allow_segment_version(version);
+        let request = dataset::request(&world.random, Signal::Logs, 50, Bodies::Mixed);
+        store.append(&request.batch(), &Vec::from_iter(0..request.parts.len())).await.unwrap();
+        store.flush().await.unwrap();
+        store.compact().await.unwrap();
+        let newest = world.disk.read(&paths(&world, SEGMENT).pop().unwrap()).unwrap();
+        assert_eq!(newest[newest.len() - 16], version as u8);
     }
 }

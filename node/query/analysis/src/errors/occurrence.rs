@@ -59,7 +59,7 @@ pub(super) fn scan_logs(
     scan_lines(context, query, time_unix_nano, "group errors", &mut |batch, _| {
         let mut columns = Vec::new();
         for column in batch.attribute_columns(|key| is_read(key) || EVENT_NAME.contains(&key))? {
-            columns.push((column.key.clone(), batch.attribute(&column.key)?));
+            columns.push((column.path.clone(), batch.attribute(&column.path)?));
         }
         let bodies = batch.bodies()?;
         let event_names = batch.field(Field::EventName)?;

@@ -240,18 +240,19 @@ impl<'a> Frame<'a, '_> {
         if parser.writes_line() { self.replace_lines(changed.finish()) } else { Ok(()) }
     }
 
-    /// Parses the lines that the page stores as fields, and clears `is_needed` for them.
+    /// Parses the bodies that the page stores as columns, and clears `is_needed` for them.
     fn parse_fields(
         &mut self,
         parser: &Parser,
         outputs: &Demand<'a>,
         is_needed: &mut [bool],
     ) -> Result<(), ScanError> {
-        if self.lines.is_none()
-            && parser.reads_fields_of(LineFormat::Logfmt)
-            && let Some(fields) = self.batch.body_fields()?
-        {
-            let stored = parser.run_on_fields(&fields, &outputs.labels)?;
+        if self.lines.is_some() || !parser.reads_fields_of(LineFormat::Logfmt) {
+            return Ok(());
+        }
+        let of_lines = self.batch.body_fields()?.map(|fields| parser.run_on_fields(&fields, &outputs.labels));
+        let of_maps = self.batch.map_bodies()?.map(|maps| parser.run_on_maps(&maps, &outputs.labels));
+        for stored in of_lines.transpose()?.into_iter().chain(of_maps.transpose()?.flatten()) {
             combine(is_needed, &stored.is_parsed, |is_needed, is_parsed| is_needed & !is_parsed);
             self.add_labels(outputs, stored.labels)?;
         }

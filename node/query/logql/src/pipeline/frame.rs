@@ -6,8 +6,8 @@ use std::rc::Rc;
 use oteld_columnar::model::LogRow;
 use oteld_columnar::model::conventions::{exception_keys, is_blank};
 use oteld_columnar::scan::{
-    ColumnBatch, Counter, Field, FormatError, MemoryReservation, Projection, Scalar, ScanBudget, ScanError,
-    Vector, retain_by_mask,
+    AttributeColumn, ColumnBatch, Counter, Field, FormatError, MemoryReservation, Projection, Scalar,
+    ScanBudget, ScanError, Vector, retain_by_mask,
 };
 use oteld_query_foundation::text::scalar_text;
 use oteld_query_foundation::vectorized::{hex_vector, text_vector};
@@ -132,21 +132,18 @@ impl<'a, 'p> Frame<'a, 'p> {
         Ok(values.gather(&self.batch.streams()?.indices))
     }
 
-    /// Returns `None` if the label depends on nested maps or on colliding keys.
+    /// Returns `None` if the label depends on whole maps or on colliding keys.
     fn attribute(&self, name: &str) -> Result<Option<Vector>, FormatError> {
-        let mut columns = self.batch.attribute_columns(|key| view::may_become(key, name))?;
-        if name.ends_with(EXTRACTED) || columns.iter().any(|column| column.is_map()) {
+        let mut columns = self.batch.attribute_columns(|path| view::may_become(path, name))?;
+        // Each key of a path decides for itself whether it keeps letters that are not ASCII.
+        let needs_rows =
+            |column: &AttributeColumn| column.is_map() || column.is_nested() && !column.path.is_ascii();
+        if name.ends_with(EXTRACTED) || columns.iter().any(needs_rows) {
             return Ok(None);
         }
-        columns.retain(|column| view::label_name(&column.key) == name);
-        let Some(key) = columns.first().map(|column| &column.key) else {
-            return Ok(Some(Vector::nulls(self.len())));
-        };
-        if columns.iter().any(|column| column.key != *key) || self.batch.repeats_attribute(key)? {
-            return Ok(None);
-        }
-        let values = self.batch.attribute(key)?;
-        Ok(Some(if values.lacks_empty_values() { values } else { values.null_if(is_empty) }))
+        columns.retain(|column| !column.is_group() && view::label_name(&column.path) == name);
+        let values = self.batch.attribute_values(&columns)?;
+        Ok(values.map(|values| if values.lacks_empty_values() { values } else { values.null_if(is_empty) }))
     }
 
     /// Returns `None` for the rarely used fields that have no vector.
@@ -196,7 +193,8 @@ impl<'a, 'p> Frame<'a, 'p> {
             levels = levels.coalesce(text_vector(names.into_iter()).gather(label.codes()));
         }
         for column in self.batch.attribute_columns(|key| exception_keys().any(|known| known == key))? {
-            let is_exception = self.batch.attribute(&column.key)?.map(|value| !is_blank(&scalar_text(value)));
+            let is_exception =
+                self.batch.attribute(&column.path)?.map(|value| !is_blank(&scalar_text(value)));
             levels = levels.coalesce(self.levels_of_lines(&is_exception, level::of_exception)?);
         }
         if let Some(classes) = self.batch.record_classes(level::LEVEL_CLASSIFIER)? {

@@ -22,6 +22,7 @@ mod frame;
 mod predicate;
 mod projection;
 mod stored_fields;
+mod stored_maps;
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;

@@ -300,7 +300,12 @@ impl Pruner<'_> {
         let Some(columns) = self.directory.pages()[page].summary.attributes(of_events) else {
             return Ok(true);
         };
-        for column in columns.filter(|column| (key.matches)(&column.key, key.name)) {
+        // The members of a group are tested themselves.
+        let supplies = |column: &&KeySummary| match column.types {
+            0 => *column.key == *key.name,
+            _ => (key.matches)(&column.key, key.name),
+        };
+        for column in columns.filter(supplies) {
             if self.may_pass(page, column, test)? {
                 return Ok(true);
             }

@@ -1,0 +1,57 @@
+//! Field tables: the attributes or the map bodies of a segment page, with one column per path and type (ADR 78).
+//!
+//! ```text
+//! order: {id: 7, paid: true}, retry: 1      columns: order (group), order.id, order.paid, retry
+//! order: {id: 8}                            shapes:  0 has all four, and 1 the first two
+//! ```
+//!
+//! A map is a *group* column without values, followed by the columns of its members. Each row has a shape, and each column
+//! lists the shapes that have it. Reading one column therefore takes neither the keys of each row nor other columns, however
+//! many shapes there are. The order of a shape's keys is stored only if it differs from that of the columns.
+
+mod members;
+mod read;
+#[cfg(test)]
+mod tests;
+mod write;
+
+use crate::column::{Column, values};
+pub(crate) use read::FieldTable;
+pub(crate) use write::FieldTableWriter;
+
+/// The type code of a column that stands for a map whose members are columns too.
+pub(crate) const GROUP: u8 = values::TYPES;
+
+/// A map with a longer path is stored as one value. This bounds the size of the paths, and the depth of the groups.
+pub(super) const GROUP_PATH_BYTES_MAX: usize = 120;
+
+/// A table takes up to this many page columns, its *blocks*. Block 0 begins with the layout.
+const BLOCKS_MAX: u32 = 512;
+
+/// Block `1 + n` can have only column `n`, if the table has at most this many columns. The later blocks are shared.
+const OWN_BLOCKS_MAX: u32 = 256;
+
+/// The page columns of a field table.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Blocks {
+    first_id: u32,
+}
+
+impl Blocks {
+    pub(crate) const ATTRIBUTES: Blocks = Blocks { first_id: 1024 };
+    pub(crate) const BODIES: Blocks = Blocks { first_id: 1024 + BLOCKS_MAX };
+
+    pub(crate) fn column(self, block: u32) -> Column {
+        Column::added(self.first_id + block)
+    }
+
+    pub(crate) fn contains(self, id: u32) -> bool {
+        (self.first_id..self.first_id + BLOCKS_MAX).contains(&id)
+    }
+
+    /// Returns the index of the table's column that has the page column `id` to itself.
+    pub(crate) fn owner(self, id: u32) -> Option<usize> {
+        let index = id.checked_sub(self.first_id + 1).filter(|index| *index < OWN_BLOCKS_MAX)?;
+        Some(index as usize)
+    }
+}

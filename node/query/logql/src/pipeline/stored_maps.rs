@@ -1,0 +1,94 @@
+//! Runs `json` on the map bodies that a page stores as columns, without writing them as lines (ADR 78).
+//!
+//! The parser runs once per column that it may read, on a *probe*: a line with only that path, and a marker as its value. A
+//! label that gets the marker has the values of the column.
+
+use std::collections::BTreeSet;
+
+use oteld_columnar::model::{AnyValue, Attributes, leads_to, value_text};
+use oteld_columnar::scan::{AttributeColumn, FormatError, MapBodies, Scalar, Vector};
+use oteld_env::cancellation_point;
+use oteld_query_foundation::text::scalar_text;
+use oteld_query_foundation::vectorized::text_vector;
+
+use super::super::view::may_become;
+use super::batch_stages::VectorSink;
+use super::json::Step;
+use super::parser::Parser;
+use super::stored_fields::StoredLabels;
+
+const MARKER: &str = "marker";
+
+impl Parser {
+    /// Extracts the labels `names` from the map bodies of a batch. Returns `None` if these must be parsed as lines, because
+    /// a label can come from an array, a whole map or a repeated key.
+    pub(super) fn run_on_maps(
+        &self,
+        maps: &MapBodies<'_, '_>,
+        names: &BTreeSet<&str>,
+    ) -> Result<Option<StoredLabels>, FormatError> {
+        let Parser::Json(fields) = self else { return Ok(None) };
+        let mut columns = readable_columns(maps, fields, names);
+        columns.sort_by(|a, b| a.path.cmp(&b.path));
+        for of_path in columns.chunk_by(|a, b| a.path == b.path) {
+            cancellation_point();
+            // A line has only the last of equal keys.
+            if of_path.iter().any(AttributeColumn::is_array) || maps.repeat(of_path)? {
+                return Ok(None);
+            }
+        }
+        columns.retain(|column| !column.is_unset());
+
+        // The first row of the sink has the labels of a body that lacks all these columns.
+        let mut sink = VectorSink::new(names, 1 + columns.len());
+        self.run("{}", &mut sink);
+        for (row, column) in (1..).zip(&columns) {
+            sink.row = row;
+            self.run(&probe(&maps.keys(column)), &mut sink);
+        }
+
+        let is_parsed = maps.are_present()?;
+        let mut labels = Vec::with_capacity(names.len());
+        for probed in sink.finish() {
+            let sources =
+                (1..).zip(&columns).filter(|(row, _)| probed.get(*row) == Some(Scalar::Text(MARKER)));
+            let sources = Vec::from_iter(sources.map(|(_, column)| column.clone()));
+            let Some(values) = maps.values(&sources)? else { return Ok(None) };
+            labels.push(with_default(values, probed.get(0), &is_parsed));
+        }
+        Ok(Some(StoredLabels { is_parsed, labels }))
+    }
+}
+
+/// Returns at least the columns that `json` with the expressions `fields` reads for `names`, and their groups.
+fn readable_columns(
+    maps: &MapBodies<'_, '_>,
+    fields: &[(String, Vec<Step>)],
+    names: &BTreeSet<&str>,
+) -> Vec<AttributeColumn> {
+    if fields.is_empty() {
+        // An empty first key is no part of a label's name.
+        return maps.columns(|path| path.starts_with('.') || names.iter().any(|name| may_become(path, name)));
+    }
+    let targets = Vec::from_iter(fields.iter().map(|(_, steps)| leading_keys(steps).join(".")));
+    maps.columns(|path| targets.iter().any(|target| leads_to(path, target)))
+}
+
+/// Returns the keys of a JSON expression before its first index.
+fn leading_keys(steps: &[Step]) -> Vec<&str> {
+    steps.iter().map_while(|step| if let Step::Key(key) = step { Some(key.as_str()) } else { None }).collect()
+}
+
+fn probe(keys: &[&str]) -> String {
+    let enclose = |value: AnyValue, key: &&str| AnyValue::KeyValues(Attributes::from_iter([(*key, value)]));
+    value_text(&keys.iter().rfold(MARKER.into(), enclose)).into_owned()
+}
+
+/// Fills the nulls of `values` with `default`, in the rows at which `mask` is true.
+fn with_default(values: Vector, default: Option<Scalar<'_>>, mask: &[bool]) -> Vector {
+    if default.is_none() {
+        return values;
+    }
+    let text = scalar_text(default);
+    values.coalesce(text_vector(mask.iter().map(|is_set| is_set.then_some(&*text))))
+}

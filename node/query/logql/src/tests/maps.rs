@@ -1,0 +1,113 @@
+//! Tests of nested maps, in bodies and attributes, whose members a segment stores as columns.
+
+use oteld_columnar::model::{AnyValue, Attributes};
+use oteld_columnar::scan::Counter;
+use oteld_env::Random;
+use oteld_query_testing::{START, TestStore, expand, pick, stream};
+
+use super::differential::check_metric_query;
+use super::*;
+
+const SHARDS: u32 = 24;
+const KEYS: [&str; 9] = ["a", "a", "a", "b", "b", "a.b", "", "1", "地域"];
+
+const GRAMMAR: &[(&str, &str)] = &[
+    ("label", "a; b; a_a; a_b; a_b; a_b_a; b_a; _1; key_1; key_1_a; a_1; a_; _a; a__b; __error__"),
+    (
+        "parser",
+        r#"; ; | json; | json; | json; | json a="b", b="a.b"; | json a_a=`["a.b"]`, a="a[0]"; | json a="a.a", a="b";
+        | json b="b.a.a" | json; | logfmt; | unpack"#,
+    ),
+    ("filter", r#"; ; | $label="x"; | $label!=""; | $label > 1; | $label=~"t.*|N.*"; |= `"b":"x"`"#),
+    (
+        "metric",
+        r#"sum by ($label, $label) (count_over_time({service_name=~".+"} $parser $filter | drop __error__ [1h]));
+        sum by ($label) (bytes_over_time({service_name=~".+"} $filter $parser | __error__="" [1h]))"#,
+    ),
+];
+
+/// Returns a map whose keys are distinct unless `may_repeat` is set.
+fn map(random: &Random, keys: &[&str], depth: u32, may_repeat: bool) -> Attributes {
+    let mut map = Attributes::default();
+    for _ in 0..random.in_range(0..4) {
+        let key = pick(random, keys);
+        let value = match random.in_range(0..if depth > 0 { 40 } else { 20 }) {
+            0 if may_repeat => AnyValue::Array(vec!["x".into(), 2.into()]),
+            1 => AnyValue::Empty,
+            2 => AnyValue::Bytes(b"x"[..].into()),
+            3 => true.into(),
+            4 => pick(random, &[0.5, 2.5e22, f64::NAN]).into(),
+            5..8 => pick(random, &[0_i64, 7]).into(),
+            20.. => AnyValue::KeyValues(self::map(random, keys, depth - 1, may_repeat)),
+            _ => pick(random, &["x", "x", "7", "", "a\"\\\n"]).into(),
+        };
+        if may_repeat || map.get(key).is_none() {
+            map.0.push((key.into(), value));
+        }
+    }
+    map
+}
+
+/// Writes one page per shard, whose records are `record(shard)`.
+async fn dataset(random: &Random, record: impl Fn(u32) -> LogRecord) -> (Vec<LogRow>, TestStore) {
+    let store = TestStore::open(Some(LEVEL_CLASSIFIER)).await;
+    let mut all = Vec::new();
+    let mut parts = Vec::new();
+    for shard in 0..SHARDS {
+        let stream = stream(random, &["k"]);
+        let row = |index| {
+            let record = LogRecord { time_unix_nano: START + 30 * SECOND, ..record(shard) };
+            LogRow { stream: stream.clone(), request: RequestId(1), ordinal: shard * 100 + index, record }
+        };
+        let rows = Vec::from_iter((0..1 + shard).map(row));
+        all.extend(rows.clone());
+        parts.push((Shard(shard), Rows::Logs(rows)));
+    }
+    store.append(RequestId(1), parts).await;
+    store.store.flush().await.unwrap();
+    (all, store)
+}
+
+fn instant(text: &str) -> Plan {
+    let start = START / SECOND;
+    plan(text, range(start + 100, start + 100, 100), &Limits::default()).expect(text)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn labels_of_nested_maps_equal_the_model() {
+    let random = &Random::from_seed(1);
+    let record = |shard: u32| {
+        // Some pages have nothing that makes a query fall back to rows.
+        let keys = if shard.is_multiple_of(2) { &KEYS[..] } else { &KEYS[..5] };
+        let may_repeat = shard.is_multiple_of(3);
+        let body = AnyValue::KeyValues(map(random, keys, 2, may_repeat));
+        let body =
+            if random.in_range(0..8) == 0 { pick(random, &["text", r#"{"a":"x"}"#]).into() } else { body };
+        let attributes =
+            if random.in_range(0..3) == 0 { map(random, keys, 2, may_repeat) } else { Attributes::default() };
+        LogRecord { body, attributes, ..LogRecord::default() }
+    };
+    let (rows, store) = dataset(random, record).await;
+    let budget = ScanBudget::unlimited();
+    let mut non_empty = 0;
+    for _ in 0..600 {
+        let text = expand(random, GRAMMAR, "$metric");
+        non_empty += usize::from(check_metric_query(&text, &instant(&text), &rows, &store, &budget));
+    }
+    assert!(non_empty > 300, "only {non_empty} results are non-empty");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn members_of_map_attributes_prune_pages_and_need_no_rows() {
+    let record = |shard: u32| {
+        let order = AnyValue::KeyValues(Attributes::from_iter([("total", i64::from(shard))]));
+        LogRecord { attributes: Attributes::from_iter([("order", order)]), ..LogRecord::default() }
+    };
+    let (rows, store) = dataset(&Random::from_seed(2), record).await;
+    let budget = ScanBudget::unlimited();
+    let text = r#"sum by (order_total) (count_over_time({service_name=~".+"} | order_total > 20 [1h]))"#;
+    assert!(check_metric_query(text, &instant(text), &rows, &store, &budget));
+    let counts =
+        [Counter::PagesRead, Counter::RowsMaterialized].map(|counter| budget.profile().count(counter));
+    assert_eq!(counts, [4, 0]);
+}
