@@ -1,9 +1,7 @@
 //! Encodes the results of rules as remote write 1.0, so that they continue the series that Prometheus recorded before a
 //! migration.
 
-use std::collections::BTreeMap;
-
-use oteld_query::promql::{Labels, NativeHistogram, Sample};
+use oteld_query::promql::{BucketCounts, Labels, NativeHistogram, Sample};
 use prost::encoding::{bytes, double, int64, sint32, string, uint32};
 
 /// `prometheus.Histogram.ResetHint.GAUGE`.
@@ -49,16 +47,16 @@ fn histogram(histogram: &NativeHistogram, time_ms: i64, out: &mut Vec<u8>) {
 }
 
 /// Encodes each bucket as a span of its own.
-fn buckets(spans_field: u32, counts_field: u32, buckets: &BTreeMap<i32, f64>, out: &mut Vec<u8>) {
+fn buckets(spans_field: u32, counts_field: u32, buckets: &BucketCounts, out: &mut Vec<u8>) {
     let mut next = 0;
-    for index in buckets.keys() {
+    for index in buckets.indexes() {
         nested(spans_field, out, |span| {
             sint32::encode(1, &index.saturating_sub(next), span);
             uint32::encode(2, &1, span);
         });
         next = index.saturating_add(1);
     }
-    double::encode_packed(counts_field, &Vec::from_iter(buckets.values().copied()), out);
+    double::encode_packed(counts_field, &Vec::from_iter(buckets.counts()), out);
 }
 
 fn nested(field: u32, out: &mut Vec<u8>, fill: impl FnOnce(&mut Vec<u8>)) {
@@ -86,7 +84,7 @@ mod tests {
             count: 2.0,
             sum: 9.0,
             positive: [(0, 0.5), (2, 1.5)].into(),
-            negative: BTreeMap::new(),
+            negative: BucketCounts::default(),
             custom_bounds: vec![1.0, 5.0],
             is_gauge: true,
         };

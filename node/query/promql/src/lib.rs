@@ -58,7 +58,7 @@ pub use model::deltas::Totals;
 pub use model::runs::Run;
 pub use model::writers::Extent;
 pub use model::{concurrent_writers, is_cumulative};
-pub use native::{NativeBucket, NativeHistogram};
+pub use native::{BucketCounts, NativeBucket, NativeHistogram};
 pub use oteld_query_foundation::timeline::Timeline;
 pub use plan::{LOOKBACK_MS, Plan};
 pub use push_down::PushedDown;

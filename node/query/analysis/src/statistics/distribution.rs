@@ -49,11 +49,7 @@ impl Distribution {
     pub(super) fn of_native(histogram: &NativeHistogram) -> Self {
         let mut distribution =
             Distribution { sum_ms: histogram.sum, ..Distribution::of_count(histogram.count as u64) };
-        distribution.add_parts(
-            0,
-            0.0,
-            histogram.positive.iter().map(|(index, count)| (*index, *count as u64)),
-        );
+        distribution.add_parts(0, 0.0, histogram.positive.iter().map(|(index, count)| (index, count as u64)));
         distribution
     }
 

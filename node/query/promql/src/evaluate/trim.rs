@@ -14,19 +14,22 @@ pub(super) fn trim(histogram: &NativeHistogram, limit: f64, keeps_lower: bool) -
         is_changed |= share != 1.0;
         trimmed.count += count * share;
         trimmed.sum += count * share * mean;
-        Some(count * share).filter(|kept| *kept != 0.0)
+        count * share
     };
-    for (index, count) in &histogram.positive {
-        let kept = keep(*count, histogram.bounds(*index), histogram.has_custom_buckets());
-        trimmed.positive.extend(kept.map(|kept| (*index, kept)));
-    }
-    for (index, count) in &histogram.negative {
-        let (near, far) = histogram.bounds(*index);
-        trimmed.negative.extend(keep(*count, (-far, -near), false).map(|kept| (*index, kept)));
-    }
+    let is_linear = histogram.has_custom_buckets();
+    let positive = histogram
+        .positive
+        .iter()
+        .map(|(index, count)| (index, keep(count, histogram.bounds(index), is_linear)));
+    trimmed.positive = positive.collect();
+    let negative = histogram.negative.iter().map(|(index, count)| {
+        let (near, far) = histogram.bounds(index);
+        (index, keep(count, (-far, -near), false))
+    });
+    trimmed.negative = negative.collect();
     if histogram.zero_count > 0.0 {
         let bounds = histogram.one_sided((-histogram.zero_threshold, histogram.zero_threshold));
-        trimmed.zero_count = keep(histogram.zero_count, bounds, true).unwrap_or_default();
+        trimmed.zero_count = keep(histogram.zero_count, bounds, true);
     }
     if is_changed { trimmed } else { histogram.clone() }
 }

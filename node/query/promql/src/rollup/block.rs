@@ -9,7 +9,7 @@ use oteld_columnar::model::{Resolution, SparseHistogram};
 
 use super::super::LeafSeries;
 use super::super::model::writers::Writer;
-use super::super::native::{Buckets, NativeHistogram};
+use super::super::native::{BucketCounts, NativeHistogram};
 use super::super::samples::Part;
 use super::downsample::OMITTED_MIN;
 use super::{Access, OmittedSamples};
@@ -242,8 +242,8 @@ fn put_histogram(out: &mut Vec<u8>, histogram: Option<&NativeHistogram>) {
     put_floats(out, [*zero_count, *count]);
     for buckets in [positive, negative] {
         put_varint(out, buckets.len() as u64);
-        put_integers(out, buckets.keys().map(|index| (*index).into()));
-        put_floats(out, buckets.values().copied());
+        put_integers(out, buckets.indexes().map(i64::from));
+        put_floats(out, buckets.counts());
     }
     if histogram.has_custom_buckets() {
         put_varint(out, histogram.custom_bounds.len() as u64);
@@ -408,7 +408,7 @@ impl EncodedSeries<'_> {
         })))
     }
 
-    fn buckets(&mut self) -> Result<Buckets, FormatError> {
+    fn buckets(&mut self) -> Result<BucketCounts, FormatError> {
         let len = self.reader.count()?;
         let indexes = self.integers(len)?;
         if !indexes.iter().copied().all(NativeHistogram::is_index) {

@@ -256,7 +256,8 @@ fn numbers(output: &QueryOutput) -> Vec<(String, f64)> {
         );
         for (time_ms, histogram) in &series.histograms {
             let NativeHistogram { count, positive, .. } = &**histogram;
-            let bucket = |index: i32| positive.get(&index).copied().unwrap_or(0.0);
+            let bucket =
+                |index: i32| positive.iter().find(|(at, _)| *at == index).map_or(0.0, |(_, count)| count);
             let values = [*count, bucket(1), bucket(2), bucket(3)];
             numbers.extend(values.map(|value| (format!("{} {time_ms} histogram", series.labels), value)));
         }

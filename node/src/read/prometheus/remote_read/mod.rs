@@ -3,7 +3,6 @@
 
 mod streamed;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::extract::State;
@@ -19,7 +18,7 @@ use oteld_columnar::model::{ResetHint, Tenant};
 use oteld_columnar::scan::ScanBudget;
 use oteld_env::cancellation_point;
 use oteld_query::QueryError;
-use oteld_query::promql::{Labels, MatchOp, Matcher, MatrixSeries, NativeHistogram};
+use oteld_query::promql::{BucketCounts, Labels, MatchOp, Matcher, MatrixSeries, NativeHistogram};
 use prost::{Message, encoding};
 
 use super::error::ApiError;
@@ -135,8 +134,8 @@ fn label_list(labels: &Labels) -> Vec<Label> {
 /// Returns an integer histogram if the counts allow it, as Prometheus would for a scraped one.
 fn histogram(time_ms: i64, stored: &NativeHistogram) -> Histogram {
     let NativeHistogram { count, zero_count, positive, negative, .. } = stored;
-    let mut counts = positive.values().chain(negative.values()).chain([count, zero_count]);
-    if !counts.all(|count| *count >= 0.0 && *count as i64 as f64 == *count) {
+    let mut counts = positive.counts().chain(negative.counts()).chain([*count, *zero_count]);
+    if !counts.all(|count| count >= 0.0 && count as i64 as f64 == count) {
         return float_histogram(time_ms, stored);
     }
     Histogram {
@@ -152,8 +151,8 @@ fn float_histogram(time_ms: i64, stored: &NativeHistogram) -> Histogram {
     Histogram {
         count: Some(stored.count),
         zero_count: Some(stored.zero_count),
-        negative_counts: stored.negative.values().copied().collect(),
-        positive_counts: stored.positive.values().copied().collect(),
+        negative_counts: stored.negative.counts().collect(),
+        positive_counts: stored.positive.counts().collect(),
         ..without_counts(time_ms, stored)
     }
 }
@@ -174,17 +173,17 @@ fn without_counts(time_ms: i64, stored: &NativeHistogram) -> Histogram {
     }
 }
 
-fn deltas(buckets: &BTreeMap<i32, f64>) -> Vec<i64> {
+fn deltas(buckets: &BucketCounts) -> Vec<i64> {
     let mut previous = 0;
-    buckets.values().map(|count| *count as i64 - std::mem::replace(&mut previous, *count as i64)).collect()
+    buckets.counts().map(|count| count as i64 - std::mem::replace(&mut previous, count as i64)).collect()
 }
 
-fn spans(buckets: &BTreeMap<i32, f64>) -> Vec<BucketSpan> {
+fn spans(buckets: &BucketCounts) -> Vec<BucketSpan> {
     let mut spans = Vec::<BucketSpan>::new();
     let mut end = 0_i32;
-    for index in buckets.keys() {
+    for index in buckets.indexes() {
         match spans.last_mut() {
-            Some(last) if *index == end => last.length += 1,
+            Some(last) if index == end => last.length += 1,
             _ => spans.push(BucketSpan { offset: index.saturating_sub(end), length: 1 }),
         }
         end = index.saturating_add(1);
@@ -198,7 +197,7 @@ mod tests {
 
     #[test]
     fn spans_are_relative_to_the_previous_one() {
-        let buckets = BTreeMap::from([-2, -1, 0, 3, 7, 8].map(|index| (index, 1.0)));
+        let buckets = BucketCounts::from([-2, -1, 0, 3, 7, 8].map(|index| (index, 1.0)));
         let expected = [(-2, 3), (2, 1), (3, 2)].map(|(offset, length)| BucketSpan { offset, length });
         assert_eq!(spans(&buckets), expected);
     }

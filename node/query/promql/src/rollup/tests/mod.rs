@@ -217,7 +217,7 @@ fn numbers(output: &QueryOutput) -> BTreeMap<String, f64> {
             let buckets = histogram.positive.iter();
             all.extend(
                 buckets
-                    .map(|(index, count)| (key(*time_ms, &format!("{}/{index}", histogram.schema)), *count)),
+                    .map(|(index, count)| (key(*time_ms, &format!("{}/{index}", histogram.schema)), count)),
             );
         }
     }

@@ -4,17 +4,18 @@
 //! Positive bucket `i` of schema `s` holds the observations in `(2^((i-1)/2^s), 2^(i/2^s)]`. Negative buckets
 //! mirror these intervals. A histogram with custom buckets has only positive indexes, which refer to its bounds.
 
+mod buckets;
+
 use std::borrow::Cow;
 use std::cmp::Ordering;
-use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
 use oteld_columnar::model::{ExponentialBuckets, ExponentialHistogram, ResetHint, SparseHistogram};
 use oteld_env::cancellation_point;
-use oteld_query_foundation::footprint::btree_bytes;
 use serde::{Deserialize, Serialize};
 
+pub use self::buckets::BucketCounts;
 use super::number::format_short;
 
 /// The highest schema (resolution) that Prometheus supports. Finer histograms are downscaled to it.
@@ -30,8 +31,6 @@ const ZERO_THRESHOLD: f64 = 1e-128;
 /// Maximum absolute bucket index. Buckets beyond it have zero or infinite bounds.
 const INDEX_MAX: i32 = i32::MAX / 2;
 
-pub(crate) type Buckets = BTreeMap<i32, f64>;
-
 /// A native histogram sample. Counts are floats because functions such as `rate` produce fractions.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct NativeHistogram {
@@ -43,9 +42,8 @@ pub struct NativeHistogram {
     /// The total number of observations.
     pub count: f64,
     pub sum: f64,
-    /// Counts of the positive buckets by index. Empty buckets are omitted.
-    pub positive: BTreeMap<i32, f64>,
-    pub negative: BTreeMap<i32, f64>,
+    pub positive: BucketCounts,
+    pub negative: BucketCounts,
     /// The ascending upper bounds of custom buckets, without the final infinity.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub custom_bounds: Vec<f64>,
@@ -88,8 +86,7 @@ impl NativeHistogram {
     /// Converts a stored histogram. Returns `None` if its schema is invalid.
     pub fn of_stored(stored: &SparseHistogram) -> Option<Self> {
         let buckets = |buckets: &[(i32, f64)]| {
-            let populated = buckets.iter().filter(|(_, count)| *count != 0.0);
-            populated.map(|&(index, count)| (index.clamp(-INDEX_MAX, INDEX_MAX), count)).collect()
+            buckets.iter().map(|&(index, count)| (index.clamp(-INDEX_MAX, INDEX_MAX), count)).collect()
         };
         Self::is_schema(stored.schema).then(|| NativeHistogram {
             schema: stored.schema,
@@ -106,30 +103,16 @@ impl NativeHistogram {
 
     /// Inverse of [`Self::of_stored`].
     pub fn to_stored(&self) -> SparseHistogram {
-        let NativeHistogram {
-            schema,
-            zero_threshold,
-            zero_count,
-            count,
-            sum,
-            positive,
-            negative,
-            custom_bounds,
-            ..
-        } = self.clone();
-        let positive = Vec::from_iter(positive);
-        let negative = Vec::from_iter(negative);
-        let reset_hint = if self.is_gauge { ResetHint::Gauge } else { ResetHint::Unknown };
         SparseHistogram {
-            schema,
-            reset_hint,
-            count,
-            sum,
-            zero_threshold,
-            zero_count,
-            positive,
-            negative,
-            custom_bounds,
+            schema: self.schema,
+            reset_hint: if self.is_gauge { ResetHint::Gauge } else { ResetHint::Unknown },
+            count: self.count,
+            sum: self.sum,
+            zero_threshold: self.zero_threshold,
+            zero_count: self.zero_count,
+            positive: self.positive.iter().collect(),
+            negative: self.negative.iter().collect(),
+            custom_bounds: self.custom_bounds.clone(),
         }
     }
 
@@ -154,10 +137,9 @@ impl NativeHistogram {
 
     /// Estimates the memory size.
     pub fn bytes(&self) -> usize {
-        let buckets = |buckets: &Buckets| btree_bytes::<i32, f64>(buckets.len());
         size_of::<Self>()
-            + buckets(&self.positive)
-            + buckets(&self.negative)
+            + self.positive.heap_bytes()
+            + self.negative.heap_bytes()
             + size_of_val(&self.custom_bounds[..])
     }
 
@@ -172,8 +154,8 @@ impl NativeHistogram {
             zero_count: 0.0,
             count: 0.0,
             sum: 0.0,
-            positive: Buckets::new(),
-            negative: Buckets::new(),
+            positive: BucketCounts::default(),
+            negative: BucketCounts::default(),
             custom_bounds: self.custom_bounds.clone(),
             ..*self
         }
@@ -222,13 +204,13 @@ impl NativeHistogram {
     pub fn buckets(&self) -> Vec<NativeBucket> {
         let mut buckets = Vec::with_capacity(self.positive.len() + self.negative.len() + 1);
         for (index, count) in self.negative.iter().rev() {
-            let (near, far) = bounds(*index, self.schema);
+            let (near, far) = bounds(index, self.schema);
             buckets.push(NativeBucket {
                 lower: -far,
                 upper: -near.max(self.zero_threshold),
                 lower_inclusive: true,
                 upper_inclusive: false,
-                count: *count,
+                count,
             });
         }
         // Prometheus omits a zero bucket with a negative count.
@@ -241,14 +223,14 @@ impl NativeHistogram {
                 count: self.zero_count,
             });
         }
-        for (index, count) in &self.positive {
-            let (lower, upper) = self.bounds(*index);
+        for (index, count) in self.positive.iter() {
+            let (lower, upper) = self.bounds(index);
             buckets.push(NativeBucket {
                 lower: if lower > 0.0 { lower.max(self.zero_threshold) } else { lower },
                 upper,
                 lower_inclusive: lower == f64::NEG_INFINITY,
                 upper_inclusive: true,
-                count: *count,
+                count,
             });
         }
         buckets
@@ -265,8 +247,8 @@ impl NativeHistogram {
         self.each(|value| *value /= by);
         self.is_gauge |= by < 0.0;
         if by == 0.0 {
-            self.positive.clear();
-            self.negative.clear();
+            self.positive = BucketCounts::default();
+            self.negative = BucketCounts::default();
         }
     }
 
@@ -274,10 +256,8 @@ impl NativeHistogram {
         for value in [&mut self.zero_count, &mut self.count, &mut self.sum] {
             f(value);
         }
-        for buckets in [&mut self.positive, &mut self.negative] {
-            buckets.values_mut().for_each(&f);
-            buckets.retain(|_, count| *count != 0.0);
-        }
+        self.positive.update(&f);
+        self.negative.update(&f);
     }
 
     /// Adds `factor * other`. The result has the finest layout that both fit into. Does nothing if the layouts are
@@ -295,12 +275,8 @@ impl NativeHistogram {
         self.zero_count += factor * other.zero_count;
         self.count += factor * other.count;
         self.sum += factor * other.sum;
-        for (into, from) in [(&mut self.positive, &other.positive), (&mut self.negative, &other.negative)] {
-            for (index, count) in from {
-                *into.entry(*index).or_default() += factor * count;
-            }
-            into.retain(|_, count| *count != 0.0);
-        }
+        self.positive.add(&other.positive, factor);
+        self.negative.add(&other.negative, factor);
     }
 
     /// Gives two compatible histograms the same layout.
@@ -323,10 +299,9 @@ impl NativeHistogram {
         let rank = |bounds: &[f64], bound: f64| bounds.partition_point(|other| *other < bound);
         let mut common = self.custom_bounds.clone();
         common.retain(|bound| kept.get(rank(kept, *bound)) == Some(bound));
-        for (index, count) in std::mem::take(&mut self.positive) {
-            let index = rank(&common, self.bounds(index).1) as i32;
-            *self.positive.entry(index).or_default() += count;
-        }
+        let merged =
+            self.positive.iter().map(|(index, count)| (rank(&common, self.bounds(index).1) as i32, count));
+        self.positive = merged.collect();
         self.custom_bounds = common;
     }
 
@@ -337,11 +312,7 @@ impl NativeHistogram {
             return;
         }
         for buckets in [&mut self.positive, &mut self.negative] {
-            let mut reduced = Buckets::new();
-            for (index, count) in std::mem::take(buckets) {
-                *reduced.entry(((index - 1) >> shift) + 1).or_default() += count;
-            }
-            *buckets = reduced;
+            *buckets = buckets.iter().map(|(index, count)| (((index - 1) >> shift) + 1, count)).collect();
         }
         self.schema = schema;
     }
@@ -356,7 +327,7 @@ impl NativeHistogram {
         // If the threshold falls inside a populated bucket, absorb that whole bucket.
         while let Some(upper) = [&self.positive, &self.negative]
             .into_iter()
-            .flat_map(|buckets| buckets.keys().map(|index| bounds(*index, schema)))
+            .flat_map(|buckets| buckets.indexes().map(|index| bounds(index, schema)))
             .find(|(lower, upper)| *lower < threshold && *upper > threshold)
             .map(|(_, upper)| upper)
         {
@@ -365,9 +336,9 @@ impl NativeHistogram {
         for buckets in [&mut self.positive, &mut self.negative] {
             let zero_count = &mut self.zero_count;
             buckets.retain(|index, count| {
-                let within = bounds(*index, schema).0 < threshold;
+                let within = bounds(index, schema).0 < threshold;
                 if within {
-                    *zero_count += *count;
+                    *zero_count += count;
                 }
                 !within
             });
@@ -393,10 +364,8 @@ impl NativeHistogram {
         if current.zero_threshold != self.zero_threshold || self.zero_count < previous.zero_count {
             return true;
         }
-        let less = |now: &Buckets, before: &Buckets| {
-            before.iter().any(|(index, count)| now.get(index).copied().unwrap_or(0.0) < *count)
-        };
-        less(&current.positive, &previous.positive) || less(&current.negative, &previous.negative)
+        current.positive.has_decreased_since(&previous.positive)
+            || current.negative.has_decreased_since(&previous.negative)
     }
 
     /// Returns whether the layouts, counts and sums are equal. NaN equals NaN.
@@ -407,21 +376,14 @@ impl NativeHistogram {
     /// A total order on the data of histograms, by count first. Picks a deterministic winner among samples with
     /// the same timestamp.
     pub(crate) fn total_cmp(&self, other: &NativeHistogram) -> Ordering {
-        let buckets = |a: &Buckets, b: &Buckets| {
-            a.iter()
-                .zip(b)
-                .map(|(a, b)| a.0.cmp(b.0).then(a.1.total_cmp(b.1)))
-                .find(|order| order.is_ne())
-                .unwrap_or_else(|| a.len().cmp(&b.len()))
-        };
         self.count
             .total_cmp(&other.count)
             .then_with(|| self.sum.total_cmp(&other.sum))
             .then_with(|| self.schema.cmp(&other.schema))
             .then_with(|| self.zero_count.total_cmp(&other.zero_count))
             .then_with(|| self.zero_threshold.total_cmp(&other.zero_threshold))
-            .then_with(|| buckets(&self.positive, &other.positive))
-            .then_with(|| buckets(&self.negative, &other.negative))
+            .then_with(|| self.positive.total_cmp(&other.positive))
+            .then_with(|| self.negative.total_cmp(&other.negative))
             .then_with(|| self.custom_bounds.partial_cmp(&other.custom_bounds).unwrap_or(Ordering::Equal))
     }
 }
@@ -442,14 +404,13 @@ impl fmt::Display for NativeHistogram {
 }
 
 /// Converts dense OpenTelemetry buckets to sparse ones. OpenTelemetry index `i` is Prometheus index `i + 1`.
-fn buckets_of(dense: &ExponentialBuckets, scale_down: u32) -> Buckets {
-    let mut buckets = Buckets::new();
-    for (slot, count) in dense.bucket_counts.iter().enumerate().filter(|(_, count)| **count > 0) {
+fn buckets_of(dense: &ExponentialBuckets, scale_down: u32) -> BucketCounts {
+    let bucket = |(slot, count): (usize, &u64)| {
         let index = i64::from(dense.offset) + slot as i64;
         let index = (index >> scale_down).clamp((-INDEX_MAX).into(), INDEX_MAX.into());
-        *buckets.entry(index as i32 + 1).or_default() += *count as f64;
-    }
-    buckets
+        (index as i32 + 1, *count as f64)
+    };
+    dense.bucket_counts.iter().enumerate().map(bucket).collect()
 }
 
 /// The absolute bounds of a bucket, the lower one exclusive.
