@@ -40,6 +40,7 @@ fn of_condition(condition: &SpanPredicate) -> Predicate<'_> {
         }
         SpanPredicate::InTraces(ids) => subquery::predicate(ids),
         SpanPredicate::InSpans(keys) if keys.is_empty() => Predicate::any([]),
+        SpanPredicate::Any { condition, .. } => of_condition(condition),
         SpanPredicate::And(parts) => Predicate::all(parts.iter().map(of_condition)),
         SpanPredicate::Or(parts) => Predicate::any(parts.iter().map(of_condition)),
         _ => Predicate::True,
