@@ -47,6 +47,19 @@ def requests_for(label, queries):
     return {query.name: request for query in queries if (request := query.request(label))}
 
 
+def current_results(label, queries, results):
+    """Filters saved results, omitting queries whose requests have changed since."""
+    current = {name: [request.path, request.parameters] for name, request in requests_for(label, queries).items()}
+    return {name: result for name, result in results.items() if result["request"] == current.get(name)}
+
+
+def print_requests(queries):
+    for query in queries:
+        print(query.name)
+        for request in (query.oteld, *query.peers.values()):
+            print(f"    {request.path}", *(f"{key}={value!r}" for key, value in request.parameters.items()))
+
+
 def rounds(server, queries):
     """Returns the argument of `measure_all` that runs each query --repeat times."""
     return list(requests_for(server.label, queries).items()) * server.options.repeat

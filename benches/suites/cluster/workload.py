@@ -7,9 +7,9 @@ import http.server
 import threading
 import time
 
+from harness import protobuf
 from harness.load import DAY_SECONDS, SIGNALS, Dataset, flags
 from harness.server import output_of
-from suites.cluster import protobuf
 from suites.metrics.queries import INTERVAL_SECONDS
 
 REQUEST_ITEMS = {"large": 1000, "small": 10}

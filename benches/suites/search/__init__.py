@@ -29,7 +29,7 @@ import time
 from harness import report
 from harness.command import UsageError, add_dataset_options, add_query_options, builds, positive
 from harness.load import DEFAULT_REAL_PERCENT, Dataset, open_dataset
-from harness.measure import measure_all, requests_for, rounds
+from harness.measure import current_results, measure_all, print_requests, rounds
 from harness.report import CLICKHOUSE, VICTORIA_LOGS, VICTORIA_TRACES, Column
 from harness.server import BenchmarkError, fail_if_any
 from suites.search import log_queries, real_queries, trace_queries
@@ -158,23 +158,13 @@ def run_server(server, dataset, queries, options):
 
 
 def saved_column(label, signal, queries, options):
-    """Reads earlier results, omitting queries whose requests have changed since."""
     file = results_file(label, signal, options)
     if not file.exists():
         raise BenchmarkError(
             f"cannot show saved results: {file} is missing; run {label} with the same --cpus and --during-ingest"
         )
     saved = json.loads(file.read_text())
-    current = {name: [request.path, request.parameters] for name, request in requests_for(label, queries).items()}
-    results = {name: result for name, result in saved["results"].items() if result["request"] == current.get(name)}
-    return Column(label, True, saved["load"], results)
-
-
-def print_requests(queries):
-    for query in queries:
-        print(query.name)
-        for request in (query.oteld, *query.peers.values()):
-            print(f"    {request.path}", *(f"{key}={value!r}" for key, value in request.parameters.items()))
+    return Column(label, True, saved["load"], current_results(label, queries, saved["results"]))
 
 
 def run(options):
