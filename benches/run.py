@@ -26,6 +26,7 @@ SUITES = (
     "protocols",
     "search",
     "metrics",
+    "shapes",
     "tiering",
     "aggregates",
     "analysis",

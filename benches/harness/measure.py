@@ -33,6 +33,8 @@ class Query:
     tolerances: dict[str, float | None] = dataclasses.field(default_factory=dict)
     # Whether the number of results must be equal regardless of the tolerance.
     has_exact_count: bool = False
+    # The true digest, if the generator of the data computes it. Its tolerance has the label `EXPECTED`.
+    expected: list | None = None
 
     def request(self, label):
         return self.peers.get(label) if label in PEERS else self.oteld

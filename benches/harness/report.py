@@ -9,8 +9,11 @@ import statistics
 PEER = "peer"
 VICTORIA_LOGS = "victoria-logs"
 VICTORIA_TRACES = "victoria-traces"
+VICTORIA_METRICS = "victoria-metrics"
 CLICKHOUSE = "clickhouse"
-PEERS = (PEER, VICTORIA_LOGS, VICTORIA_TRACES, CLICKHOUSE)
+PEERS = (PEER, VICTORIA_LOGS, VICTORIA_TRACES, VICTORIA_METRICS, CLICKHOUSE)
+# Takes the place of a server's label for the true result of a query.
+EXPECTED = "the generator"
 # The relative difference that the order of a floating-point sum can cause.
 EXACT = 1e-9
 RATIO_MAX = 1.5
@@ -38,14 +41,15 @@ class Column:
 
 
 def disagreements(query, columns):
-    """Describes each pair of servers whose responses differ."""
-    for first, second in itertools.combinations(columns, 2):
-        tolerance = query.tolerance(first.label, second.label)
-        digests = first.get(query, "digest"), second.get(query, "digest")
+    """Describes each pair of servers whose responses differ, and each response that differs from the true result."""
+    by_label = [(column.label, column.get(query, "digest")) for column in columns] + [(EXPECTED, query.expected)]
+    for (first, first_digest), (second, second_digest) in itertools.combinations(by_label, 2):
+        tolerance = query.tolerance(first, second)
+        digests = first_digest, second_digest
         if tolerance is not None and all(digests):
             is_close = all(math.isclose(a, b, rel_tol=tolerance) for a, b in zip(*digests, strict=True))
             if not is_close or (query.has_exact_count and digests[0][0] != digests[1][0]):
-                yield f"{query.name}: {first.label} returned {digests[0]}, {second.label} {digests[1]}"
+                yield f"{query.name}: {first} returned {digests[0]}, {second} {digests[1]}"
 
 
 def problems(queries, columns):
