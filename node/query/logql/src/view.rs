@@ -111,12 +111,21 @@ impl StreamView {
 
     /// Returns the structured metadata `name` of the scope or resource.
     pub(super) fn inherited(&self, name: &str) -> Option<&str> {
-        let mut attributes =
-            self.stream.resource.attributes.iter().chain(self.stream.scope.attributes.iter());
-        let may_exist = name.starts_with("scope_")
-            || name.starts_with("resource_")
-            || attributes.any(|(key, _)| may_become(key, name));
-        may_exist.then(|| self.all_inherited())?.get(name).map(String::as_str)
+        let has_other_sources = name.starts_with("scope_") || name.starts_with("resource_");
+        let attributes = self.stream.resource.attributes.iter().chain(self.stream.scope.attributes.iter());
+        let mut sources = attributes.filter(|(key, _)| may_become(key, name));
+        match (sources.next(), sources.next()) {
+            (None, _) if !has_other_sources => None,
+            (Some((key, AnyValue::String(text))), None)
+                if !has_other_sources
+                    && is_named(key, name)
+                    && !is_pushed(&self.stream)
+                    && self.label(name).is_none() =>
+            {
+                (!text.is_empty()).then_some(&**text)
+            }
+            _ => self.all_inherited().get(name).map(String::as_str),
+        }
     }
 
     fn all_inherited(&self) -> &Labels {
@@ -352,9 +361,49 @@ pub(super) fn line(body: &AnyValue) -> Cow<'_, str> {
 
 #[cfg(test)]
 mod tests {
-    use oteld_columnar::model::{RequestId, StreamId};
+    use oteld_columnar::model::{RequestId, Resource, StreamId};
+    use proptest::prelude::*;
 
     use super::*;
+
+    /// Keys whose label names collide with each other, with stream labels and with fields of the scope.
+    const COLLIDING_KEYS: [&str; 11] = [
+        "",
+        "k8s",
+        "k8s.pod.name",
+        "k8s_pod_name",
+        "k8s.pod.name.extracted",
+        "host",
+        "host.name",
+        "name",
+        "scope.name",
+        "service.name",
+        "service_name",
+    ];
+
+    fn colliding_attributes() -> impl Strategy<Value = Attributes> {
+        let map = AnyValue::KeyValues([("name", "member")].into_iter().collect());
+        let values = vec![AnyValue::from(""), "one".into(), "other".into(), AnyValue::Int(7), map];
+        let attribute = (prop::sample::select(&COLLIDING_KEYS[..]), prop::sample::select(values));
+        prop::collection::vec(attribute, 0..3).prop_map(Attributes::from_iter)
+    }
+
+    proptest! {
+        #[test]
+        fn lookups_agree_with_the_full_sets(
+            of_resource in colliding_attributes(),
+            of_scope in colliding_attributes(),
+            scope_name in prop::sample::select(vec!["", "library", Scope::LOKI_PUSH]),
+        ) {
+            let resource = Arc::new(Resource { attributes: of_resource, ..Resource::default() });
+            let scope = Arc::new(Scope { name: scope_name.into(), attributes: of_scope, ..Scope::default() });
+            let view = StreamView::new(&Arc::new(Stream { id: StreamId(1), resource, scope }));
+            for name in COLLIDING_KEYS.map(label_name) {
+                prop_assert_eq!(view.label(&name), view.labels().get(&*name).map(String::as_str));
+                prop_assert_eq!(view.inherited(&name), view.all_inherited().get(&*name).map(String::as_str));
+            }
+        }
+    }
 
     #[test]
     fn names_become_valid_label_names() {
