@@ -9,7 +9,6 @@ use oteld_columnar::entities::collect;
 use oteld_columnar::format::{SEGMENT, SegmentVersion, checksum_matches};
 use oteld_columnar::index::{PageSummary, TraceFilter, decode_summaries, encode_summaries};
 use oteld_columnar::model::{Shard, Signal, Tenant, Window};
-use oteld_columnar::page::version_of_column;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::skip_index::IndexSections;
@@ -106,8 +105,7 @@ impl Directory {
 
     /// Returns the first version of segments that can have these contents. Pages may have been copied from other segments.
     pub(super) fn version(&self) -> SegmentVersion {
-        let columns = self.pages.iter().flat_map(|page| page.columns.iter());
-        columns.map(|column| version_of_column(column.id)).max().unwrap_or(SegmentVersion::V1)
+        self.pages.iter().map(PageInfo::version).max().unwrap_or(SegmentVersion::V1)
     }
 
     /// Returns the total number of series or stream entries in the segment's dictionary.

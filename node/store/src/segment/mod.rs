@@ -41,9 +41,10 @@ use std::path::{Path, PathBuf};
 
 use oteld_columnar::column::FormatError;
 use oteld_columnar::column::canonical::RowRef;
-use oteld_columnar::format::IncompatibleFormat;
+use oteld_columnar::format::{IncompatibleFormat, SegmentVersion};
 use oteld_columnar::index::{PageSummary, TraceFilter};
 use oteld_columnar::model::{LogRow, MetricRow, RequestId, Rows, Shard, Signal, SpanRow, Tenant, Window};
+use oteld_columnar::page::version_of_column;
 use oteld_types::tombstone::TombstoneVersion;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
@@ -293,6 +294,11 @@ pub struct PageInfo {
 }
 
 impl PageInfo {
+    /// Returns the first version of segments that can have this page.
+    pub fn version(&self) -> SegmentVersion {
+        self.columns.iter().map(|column| version_of_column(column.id)).max().unwrap_or(SegmentVersion::V1)
+    }
+
     /// Returns the size of the page in bytes with all columns decompressed.
     pub(crate) fn uncompressed_bytes(&self) -> u64 {
         let more = self.columns.iter().map(|column| column.uncompressed_bytes.saturating_sub(column.bytes));
