@@ -258,14 +258,24 @@ impl Layout {
         let mut row = 0;
         for range in selection.ranges() {
             self.count_values(&self.shapes[row..range.start], &mut counts);
+            row = range.end;
+            let shapes = &self.shapes[range.clone()];
+            // A few rows have few of many columns.
+            if shapes.len() * 8 < counts.len() {
+                for column in shapes.iter().flat_map(|shape| self.path(*shape)) {
+                    let position = counts[column] as usize;
+                    ranges[column].extend(is_projected[column].then_some(position..position + 1));
+                    counts[column] += 1;
+                }
+                continue;
+            }
             starts.clone_from(&counts);
-            self.count_values(&self.shapes[range.clone()], &mut counts);
+            self.count_values(shapes, &mut counts);
             for column in
                 (0..counts.len()).filter(|column| is_projected[*column] && counts[*column] > starts[*column])
             {
                 ranges[column].push(starts[column] as usize..counts[column] as usize);
             }
-            row = range.end;
         }
         self.count_values(&self.shapes[row..], &mut counts);
         counts.into_iter().zip(ranges).map(|(count, ranges)| Selection::of(count as usize, ranges)).collect()

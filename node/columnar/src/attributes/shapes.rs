@@ -3,8 +3,9 @@
 use std::cell::OnceCell;
 
 use foldhash::{HashMap, HashMapExt};
+use oteld_env::bound;
 
-use super::fields::{GROUP, GROUP_PATH_BYTES_MAX};
+use super::fields::{GROUP, GROUP_MEMBERS_MAX, GROUP_PATH_BYTES_MAX, TABLE_MEMBERS_MAX};
 use crate::column::{Effort, RecentRows, Scalar, bytes, integers, put_varint, values};
 use crate::model::{AnyValue, Attributes};
 
@@ -17,6 +18,8 @@ pub(crate) struct Shapes<'a> {
     rows: Vec<u32>,
     column_of: HashMap<(Option<u32>, &'a str, u8), u32>,
     node_of: HashMap<(u32, u32), u32>,
+    /// The number of columns that are members of a group.
+    member_count: usize,
 }
 
 /// All attribute values with the same path and type, in row order.
@@ -27,6 +30,8 @@ pub struct AttributeValues<'a> {
     /// For a member of a group: the column of that group, and the own path.
     pub(crate) parent: Option<u32>,
     nested_path: Option<Box<str>>,
+    /// For a group: the number of columns that are its direct members.
+    member_count: usize,
     pub(crate) values: Vec<Scalar<'a>>,
     /// The position of each distinct value, if encoding the table has found them.
     distinct: OnceCell<Vec<u32>>,
@@ -81,6 +86,7 @@ impl Default for Shapes<'_> {
             rows: Vec::new(),
             column_of: HashMap::new(),
             node_of: HashMap::new(),
+            member_count: 0,
         }
     }
 }
@@ -139,9 +145,8 @@ impl<'a> Shapes<'a> {
 
     /// Appends a value to `shape` and to its column, or a map as a group and its members.
     fn push_flattened(&mut self, shape: &mut u32, parent: Option<u32>, key: &'a str, value: Scalar<'a>) {
-        let prefix_bytes = || parent.map_or(0, |parent| self.columns[parent as usize].path().len() + 1);
         if let Scalar::Other(AnyValue::KeyValues(map)) = value
-            && prefix_bytes() + key.len() <= GROUP_PATH_BYTES_MAX
+            && self.may_be_group(parent, key, map)
         {
             let group = self.extend_shape(shape, parent, key, GROUP);
             self.columns[group].values.push(Scalar::EMPTY);
@@ -152,6 +157,18 @@ impl<'a> Shapes<'a> {
             let column = self.extend_shape(shape, parent, key, value.type_code());
             self.columns[column].values.push(value);
         }
+    }
+
+    /// Returns whether the members of `map` get columns. Otherwise, the map is stored as one value.
+    fn may_be_group(&self, parent: Option<u32>, key: &'a str, map: &Attributes) -> bool {
+        let prefix_bytes = parent.map_or(0, |parent| self.columns[parent as usize].path().len() + 1);
+        let members_max = bound("group members", GROUP_MEMBERS_MAX);
+        let is_full = |group: &u32| self.columns[*group as usize].member_count >= members_max;
+        prefix_bytes + key.len() <= GROUP_PATH_BYTES_MAX
+            && map.len() <= members_max
+            && self.member_count < TABLE_MEMBERS_MAX
+            && (self.member_count < members_max
+                || !self.column_of.get(&(parent, key, GROUP)).is_some_and(is_full))
     }
 
     /// Returns the shape of each row.
@@ -196,12 +213,17 @@ impl<'a> Shapes<'a> {
     fn child(&mut self, parent: u32, group: Option<u32>, key: &'a str, code: u8) -> u32 {
         let column = *self.column_of.entry((group, key, code)).or_insert_with(|| {
             let nested_path = group.map(|group| [self.columns[group as usize].path(), key].join(".").into());
+            if let Some(group) = group {
+                self.columns[group as usize].member_count += 1;
+                self.member_count += 1;
+            }
             let distinct = OnceCell::new();
             self.columns.push(AttributeValues {
                 key,
                 code,
                 parent: group,
                 nested_path,
+                member_count: 0,
                 values: Vec::new(),
                 distinct,
             });

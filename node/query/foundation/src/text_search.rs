@@ -11,7 +11,7 @@ use oteld_env::cancellation_point;
 use crate::QueryError;
 use crate::regexp::{self, Regex};
 use crate::text::value_text;
-use crate::vectorized::combine;
+use crate::vectorized::{SCANNED_COLUMNS_MAX, combine};
 
 /// A compiled `contains()`.
 #[derive(Debug)]
@@ -112,7 +112,7 @@ impl TextSearch {
     }
 
     /// Searches `fields`, ids, attributes and resources, but neither bodies nor events. Returns `None` if a row repeats
-    /// an attribute key, because a column has only the first value.
+    /// an attribute key, because a column has only the first value, or if the columns are too many.
     pub fn search_columns(
         &self,
         batch: &ColumnBatch<'_>,
@@ -134,6 +134,9 @@ impl TextSearch {
         }
         let mut columns = batch.attribute_columns(|_| true)?;
         columns.retain(|column| !column.is_group() && (self.number.is_some() || !column.is_numeric()));
+        if columns.len() > SCANNED_COLUMNS_MAX {
+            return Ok(None);
+        }
         for column in columns {
             cancellation_point();
             let Some(values) = batch.attribute_values(&[column])? else { return Ok(None) };

@@ -45,6 +45,10 @@ fn record() -> impl Strategy<Value = LogRecord> {
     })
 }
 
+fn map_of_ids(ids: std::ops::Range<usize>) -> AnyValue {
+    AnyValue::KeyValues(ids.map(|id| (id.to_string(), true)).collect())
+}
+
 fn rows_of(records: Vec<LogRecord>) -> Vec<LogRow> {
     let stream = Arc::new(Stream { id: StreamId(1), resource: Arc::default(), scope: Arc::default() });
     let row = |(ordinal, record)| LogRow { stream: stream.clone(), request: RequestId(1), ordinal, record };
@@ -116,8 +120,16 @@ proptest! {
     #[test]
     fn rows_are_read_and_rewritten_exactly(
         records in prop::collection::vec((record(), prop::bool::weighted(0.7)), 1..40),
+        filling in prop::option::weighted(0.1, any::<prop::sample::Index>()),
     ) {
-        let (records, mask): (Vec<_>, Vec<_>) = records.into_iter().unzip();
+        let (mut records, mask): (Vec<_>, Vec<_>) = records.into_iter().unzip();
+        if let Some(position) = filling {
+            // The later maps under this key are stored whole, and the earlier ones as groups.
+            let full = Attributes::from_iter([("a", map_of_ids(0..GROUP_MEMBERS_MAX))]);
+            let record = position.get_mut(&mut records);
+            record.body = AnyValue::KeyValues(full.clone());
+            record.attributes = full;
+        }
         let rows = rows_of(records);
         let selection = Selection::all(rows.len()).narrow(|row| mask[row]);
         let expected = selection.take(Vec::from_iter(&rows));
@@ -163,6 +175,17 @@ fn encode_table(rows: &[Attributes]) -> Vec<u8> {
     let writer = FieldTableWriter::new(Shapes::from_iter(rows));
     table::write(&mut bytes, Effort::Smallest, |page| writer.encode(page, Blocks::ATTRIBUTES));
     bytes
+}
+
+#[test]
+fn maps_with_ids_as_keys_get_a_bounded_number_of_columns() {
+    let column_count = |rows: &[Attributes]| FieldTableWriter::new(Shapes::from_iter(rows)).columns.len();
+    let row = |key: String, first: usize| Attributes::from_iter([(key, map_of_ids(first..first + 50))]);
+    let of_one_key = Vec::from_iter((0..1000).map(|index| row("scores".into(), 50 * index)));
+    assert!((GROUP_MEMBERS_MAX..2 * GROUP_MEMBERS_MAX).contains(&column_count(&of_one_key)));
+    let of_many_keys = Vec::from_iter((0..1000).map(|index| row(format!("scores{index}"), 0)));
+    assert!((TABLE_MEMBERS_MAX..2 * TABLE_MEMBERS_MAX).contains(&column_count(&of_many_keys)));
+    assert_eq!(column_count(&[Attributes::from_iter([("scores", map_of_ids(0..100_000))])]), 1);
 }
 
 /// Returns rows that have a random third of 400 keys, in a common order.

@@ -22,6 +22,10 @@ pub use grid::{Grid, Statistics};
 pub use groups::{Distinct, GroupKey, Groups, TERMINATOR, compare_keys, key_fields};
 pub use ranking::{RankedSample, Ranking};
 
+/// Reading a column takes time for every row, even if few have a value. An operator that needs more columns than this
+/// processes rows instead.
+pub const SCANNED_COLUMNS_MAX: usize = 512;
+
 /// An error in processing a batch. Storage errors return through the scan, which adds the file name.
 #[derive(Debug)]
 pub enum BatchError {

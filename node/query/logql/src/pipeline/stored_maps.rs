@@ -9,7 +9,7 @@ use oteld_columnar::model::{AnyValue, Attributes, leads_to, value_text};
 use oteld_columnar::scan::{AttributeColumn, FormatError, MapBodies, Scalar, Vector};
 use oteld_env::cancellation_point;
 use oteld_query_foundation::text::scalar_text;
-use oteld_query_foundation::vectorized::text_vector;
+use oteld_query_foundation::vectorized::{SCANNED_COLUMNS_MAX, text_vector};
 
 use super::super::view::may_become;
 use super::batch_stages::VectorSink;
@@ -21,7 +21,7 @@ const MARKER: &str = "marker";
 
 impl Parser {
     /// Extracts the labels `names` from the map bodies of a batch. Returns `None` if these must be parsed as lines, because
-    /// a label can come from an array, a whole map or a repeated key.
+    /// a label can come from an array, a whole map, a repeated key or too many columns.
     pub(super) fn run_on_maps(
         &self,
         maps: &MapBodies<'_, '_>,
@@ -29,6 +29,9 @@ impl Parser {
     ) -> Result<Option<StoredLabels>, FormatError> {
         let Parser::Json(fields) = self else { return Ok(None) };
         let mut columns = readable_columns(maps, fields, names);
+        if columns.len() > SCANNED_COLUMNS_MAX {
+            return Ok(None);
+        }
         columns.sort_by(|a, b| a.path.cmp(&b.path));
         for of_path in columns.chunk_by(|a, b| a.path == b.path) {
             cancellation_point();
