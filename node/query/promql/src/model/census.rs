@@ -28,8 +28,8 @@ use crate::{LeafSeries, Selector};
 const SIGHTINGS_MAX: usize = 32;
 
 /// The memory of a service without entries, and of an entry without its name, in sparsely filled B-trees.
-const SERVICE_BYTES: usize = 2 << 10;
-const SIGHTING_BYTES: usize = 3 * size_of::<Sighting>();
+const SERVICE_BYTES: usize = 1280;
+const SIGHTING_BYTES: usize = size_of::<Sighting>() + 3 * size_of::<(u64, u64, Box<Sighting>)>();
 
 /// Hashes of the labels that name a sender. They are equal on all nodes.
 #[derive(Clone, Copy, Debug)]
@@ -181,8 +181,9 @@ impl Conclusions {
 }
 
 /// A sample of the *variants* in which some *keys* occur. It has the least keys, so that all leaves choose the same ones.
+/// Most samples have one entry, so boxes keep the unused slots of their B-trees small.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-struct Sightings(BTreeMap<(u64, u64), Sighting>);
+struct Sightings(BTreeMap<(u64, u64), Box<Sighting>>);
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Sighting {
@@ -208,10 +209,9 @@ impl Sightings {
         }
         let lifetime = Run::over(found.times_unix_nano.iter().map(|time| millis(*time)));
         let metric = &found.series.metric;
-        let sighting = self.0.entry((key, variant)).or_insert_with(|| Sighting {
-            metric: metric.name.clone(),
-            is_counter: is_cumulative_counter(metric.kind),
-            lifetime,
+        let sighting = self.0.entry((key, variant)).or_insert_with(|| {
+            let is_counter = is_cumulative_counter(metric.kind);
+            Box::new(Sighting { metric: metric.name.clone(), is_counter, lifetime })
         });
         sighting.lifetime.extend(&lifetime);
         let bytes = sighting.bytes();
@@ -222,7 +222,7 @@ impl Sightings {
     }
 
     fn bytes(&self) -> usize {
-        self.0.values().map(Sighting::bytes).sum()
+        self.0.values().map(|sighting| sighting.bytes()).sum()
     }
 
     fn merge(&mut self, other: Sightings) {
@@ -241,7 +241,8 @@ impl Sightings {
     /// Yields pairs of different variants of one key.
     fn pairs(&self) -> impl Iterator<Item = (&Sighting, &Sighting)> {
         let neighbours = self.0.iter().zip(self.0.iter().skip(1));
-        neighbours
-            .filter_map(|(((key, _), one), ((next_key, _), next))| (key == next_key).then_some((one, next)))
+        neighbours.filter_map(|(((key, _), one), ((next_key, _), next))| {
+            (key == next_key).then_some((&**one, &**next))
+        })
     }
 }
