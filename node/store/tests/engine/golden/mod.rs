@@ -190,6 +190,13 @@ async fn write_files(dir: &Path) {
                     let line = format!("GET /items/{number} took {} ms", random.in_range(0..1 << 40));
                     row.record.body = AnyValue::String(line.into());
                 }
+                // Maps with their keys in different orders, for a field table.
+                let order = AnyValue::KeyValues([("id", AnyValue::Int(7))].into_iter().collect());
+                let mut members = [("order", order), ("verb", "get".into())];
+                for row in &mut rows[..3] {
+                    row.record.body = AnyValue::KeyValues(members.iter().cloned().collect());
+                    members.reverse();
+                }
             }
             if let Rows::Metrics(rows) = &mut rows {
                 (1..4).for_each(|row| rows[row].point.value = native_histogram(row as f64));
