@@ -101,7 +101,7 @@ const MAY_IMPORT: &[(&str, &[(&str, &str)])] = &[
             ("entities", "model column attributes"),
             ("series", "model cache column entities"),
             ("index", "model format column attributes"),
-            ("page", "model column attributes entities index"),
+            ("page", "model format column attributes entities index"),
             ("batch", "model format column entities series page"),
             ("scan", "model column attributes series index page"),
         ],

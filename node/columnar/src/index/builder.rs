@@ -13,11 +13,11 @@ use super::text::TextIndexBuilder;
 use super::{
     FILTER_KINDS, KeySummary, PageFilters, PageSummary, ZoneMap, service_hash, trace_id_hash, value_hasher,
 };
-use crate::attributes::{AttributeValues, GROUP};
-use crate::column::{Scalar, canonical};
+use crate::attributes::{AttributeValues, GROUP, listed_columns, lists_members};
+use crate::column::{Scalar, canonical, values};
 use crate::model::Stream;
 
-/// Maximum number of attribute columns listed for a page. More usually means that keys are generated.
+/// Maximum number of attribute columns listed for the rows of a page, and for their events. More usually means that keys are generated.
 const KEYS_MAX: usize = 256;
 
 /// Maximum number of services listed for a page.
@@ -148,7 +148,11 @@ impl IndexBuilder {
 
     /// Builds the filters of the current page in `available` bytes.
     fn finish_page(&mut self, mut summary: PageSummary, available: usize, has_ngrams: bool) -> PageSummary {
-        summary.keys.take_if(|keys| keys.len() > KEYS_MAX);
+        let has_too_many =
+            |of_events| summary.attributes(of_events).is_some_and(|keys| keys.count() > KEYS_MAX);
+        if has_too_many(false) || has_too_many(true) {
+            summary.keys = None;
+        }
         let ngrams = self.ngrams.iter().flatten().filter(|_| has_ngrams);
         let counts: Vec<usize> =
             [self.values.len()].into_iter().chain(ngrams.clone().map(NgramSet::len)).collect();
@@ -164,7 +168,9 @@ impl IndexBuilder {
     /// go into the dictionaries.
     fn add_attributes(&mut self, attributes: &[AttributeValues<'_>], group: Option<u32>) -> Vec<KeySummary> {
         let mut keys = Vec::with_capacity(attributes.len());
-        for column in attributes {
+        // A group whose members are not listed counts as a map.
+        let group_types = if lists_members(attributes) { 0 } else { 1 << values::MAP };
+        for (_, column) in listed_columns(attributes) {
             let hash = value_hasher(column.path());
             let distinct = column.distinct_values();
             for value in &distinct {
@@ -181,7 +187,7 @@ impl IndexBuilder {
             keys.push(KeySummary {
                 key: column.path().into(),
                 is_event: false,
-                types: if column.code == GROUP { 0 } else { 1 << column.code },
+                types: if column.code == GROUP { group_types } else { 1 << column.code },
                 numbers,
             });
             if let Some(group) = group.filter(|_| column.parent.is_none() && column.code != GROUP) {

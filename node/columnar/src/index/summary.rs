@@ -80,7 +80,7 @@ pub struct KeySummary {
     pub key: Arc<str>,
     /// Whether the attribute belongs to span events rather than to the rows.
     pub is_event: bool,
-    /// Bit `n` is set if the values may have type code `n`. A group has no values: its members are listed too.
+    /// Bit `n` is set if the values may have type code `n`. A group has no types if its members are listed too.
     pub types: u8,
     pub numbers: ZoneMap,
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::{OpenPage, PageColumns, Projection, attribute_table, attributes_of, bodies, spans};
+use crate::attributes::Blocks;
 use crate::column::{Column, Table};
 use crate::index::PageSummary;
 use crate::model::{Signal, path_prefixes};
@@ -16,8 +17,10 @@ pub enum ColumnRole {
     Field(u32),
     /// All columns of log bodies.
     Body,
-    /// The columns of attributes that are not those of a single path.
+    /// The layout of the attributes, and the other columns that are not those of a single path.
     AttributeTable,
+    /// The blocks that small or unlisted attribute columns share.
+    SharedAttributes,
     /// The values of one attribute, or of one path within a map.
     Attribute(Arc<str>),
 }
@@ -33,6 +36,8 @@ impl ColumnRole {
     pub fn of(signal: Signal, summary: &PageSummary, id: u32) -> Self {
         if signal == Signal::Logs && bodies::is_body_column(id) {
             ColumnRole::Body
+        } else if Blocks::ATTRIBUTES.is_shared(id) {
+            ColumnRole::SharedAttributes
         } else if attribute_table::is_split_column(id) || attributes_of(signal).map(Column::id) == Some(id) {
             // The summary lists the keys in the order of their columns.
             let key = attribute_table::value_index(id).and_then(|index| summary.keys.as_ref()?.get(index));

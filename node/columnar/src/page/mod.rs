@@ -12,6 +12,8 @@ mod chunk_table;
 mod column_batch;
 mod column_names;
 mod column_roles;
+#[cfg(test)]
+mod field_table_tests;
 mod histograms;
 mod logs;
 mod map_bodies;

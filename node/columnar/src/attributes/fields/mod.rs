@@ -15,6 +15,7 @@ mod read;
 mod tests;
 mod write;
 
+use super::AttributeValues;
 use crate::column::{Column, values};
 pub(crate) use read::FieldTable;
 pub(crate) use write::FieldTableWriter;
@@ -23,11 +24,11 @@ pub(crate) use write::FieldTableWriter;
 pub(crate) const GROUP: u8 = values::TYPES;
 
 /// A map with a longer path is stored as one value. This bounds the size of the paths, and the depth of the groups.
-pub(super) const GROUP_PATH_BYTES_MAX: usize = 120;
+pub(crate) const GROUP_PATH_BYTES_MAX: usize = 120;
 
 /// Once a group has this many member columns, further maps with its path are stored as one value, as is a larger map. Their
 /// keys are probably data, such as ids, and a column for each would cost more than it saves.
-pub(super) const GROUP_MEMBERS_MAX: usize = 1024;
+pub(crate) const GROUP_MEMBERS_MAX: usize = 1024;
 
 /// Once the groups of a table have this many member columns in total, all further maps are stored as one value.
 pub(super) const TABLE_MEMBERS_MAX: usize = 8192;
@@ -35,8 +36,22 @@ pub(super) const TABLE_MEMBERS_MAX: usize = 8192;
 /// A table takes up to this many page columns, its *blocks*. Block 0 begins with the layout.
 const BLOCKS_MAX: u32 = 512;
 
-/// Block `1 + n` can have only column `n`, if the table has at most this many columns. The later blocks are shared.
+/// Block `1 + n` can have only the `n`th of the [`listed_columns`], if there are at most this many. The later blocks are shared.
 const OWN_BLOCKS_MAX: u32 = 256;
+
+/// Yields the columns that a page summary lists, with their indices. If a table has too many, these are its top-level
+/// columns, so that one map with many keys does not cost the other attributes their pruning.
+pub(crate) fn listed_columns<'c, 'a>(
+    columns: &'c [AttributeValues<'a>],
+) -> impl Iterator<Item = (usize, &'c AttributeValues<'a>)> {
+    let has_members = lists_members(columns);
+    columns.iter().enumerate().filter(move |(_, column)| has_members || column.parent.is_none())
+}
+
+/// Returns whether [`listed_columns`] includes the members of groups.
+pub(crate) fn lists_members(columns: &[AttributeValues<'_>]) -> bool {
+    columns.len() <= OWN_BLOCKS_MAX as usize
+}
 
 /// The page columns of a field table.
 #[derive(Clone, Copy, Debug)]
@@ -56,7 +71,12 @@ impl Blocks {
         (self.first_id..self.first_id + BLOCKS_MAX).contains(&id)
     }
 
-    /// Returns the index of the table's column that has the page column `id` to itself.
+    /// Returns whether the page column `id` is a shared block without the layout.
+    pub(crate) fn is_shared(self, id: u32) -> bool {
+        self.contains(id) && id - self.first_id > OWN_BLOCKS_MAX
+    }
+
+    /// Returns the position among the [`listed_columns`] of the one that has the page column `id` to itself.
     pub(crate) fn owner(self, id: u32) -> Option<usize> {
         let index = id.checked_sub(self.first_id + 1).filter(|index| *index < OWN_BLOCKS_MAX)?;
         Some(index as usize)

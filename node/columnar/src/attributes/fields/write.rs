@@ -6,7 +6,7 @@ use foldhash::HashMap;
 use oteld_env::bound;
 
 use super::super::{AttributeValues, Shapes};
-use super::{Blocks, OWN_BLOCKS_MAX, members};
+use super::{Blocks, OWN_BLOCKS_MAX, listed_columns, members};
 use crate::column::{Effort, TableWriter, bytes, integers, put_varint};
 
 /// A column of at least this size in bytes gets a block of its own. Each block costs about 25 bytes.
@@ -59,7 +59,7 @@ impl<'a> FieldTableWriter<'a> {
         }
         let effort = page.effort();
         let parts = self.encode_parts(effort);
-        let block_of_part = assign_blocks(&parts);
+        let block_of_part = assign_blocks(&self.columns, &parts);
         let mut by_block = BTreeMap::<u32, Vec<&[u8]>>::new();
         for (block, part) in block_of_part.iter().zip(&parts) {
             by_block.entry(*block).or_default().push(part);
@@ -126,17 +126,22 @@ impl<'a> FieldTableWriter<'a> {
 }
 
 /// Returns the block of each part. The last part has the orders.
-fn assign_blocks(parts: &[Vec<u8>]) -> Vec<u32> {
-    let column_count = parts.len() - 1;
+fn assign_blocks(columns: &[AttributeValues<'_>], parts: &[Vec<u8>]) -> Vec<u32> {
     let own_bytes_min = bound("own field block", OWN_BLOCK_BYTES_MIN);
+    let mut own_blocks = vec![None; parts.len()];
+    if listed_columns(columns).count() <= OWN_BLOCKS_MAX as usize {
+        for (block, (index, _)) in (1..).zip(listed_columns(columns)) {
+            own_blocks[index] = (parts[index].len() >= own_bytes_min).then_some(block);
+        }
+    }
     let total_bytes: usize = parts.iter().map(Vec::len).sum();
     let shared_bytes_max = bound("field block", SHARED_BLOCK_BYTES).max(total_bytes / SHARED_BLOCKS_DIVISOR);
     let mut blocks = Vec::with_capacity(parts.len());
     let mut shared = 0;
     let mut shared_bytes = 0;
-    for (index, part) in parts.iter().enumerate() {
-        if column_count <= OWN_BLOCKS_MAX as usize && index < column_count && part.len() >= own_bytes_min {
-            blocks.push(1 + index as u32);
+    for (part, own_block) in parts.iter().zip(own_blocks) {
+        if let Some(block) = own_block {
+            blocks.push(block);
             continue;
         }
         shared_bytes += part.len();
