@@ -70,6 +70,9 @@ class Build(Oteld):
             self.wait_for_compactions()
             usage = cost(self)
         self.settings = frozen
+        # The inputs of the last compaction can outlive it. A start deletes them, so they do not count as stored.
+        with self:
+            pass
         totals = {CPU: earlier[CPU] + usage[CPU], LOAD_MEMORY: max(earlier[LOAD_MEMORY], usage[LOAD_MEMORY])}
         return totals | stored_bytes(self, corpus)
 
