@@ -53,9 +53,7 @@ fn unique_word(random: &Random) -> String {
 }
 
 async fn dataset(random: &Random, formats: &[&str]) -> (Vec<LogRow>, TestStore) {
-    let store = TestStore::open(Some(LEVEL_CLASSIFIER)).await;
-    let mut all = Vec::new();
-    let mut parts = Vec::new();
+    let mut by_shard = Vec::new();
     for (shard, format) in (0..).zip(formats) {
         let stream = stream(random, &["k"]);
         let row = |ordinal| {
@@ -71,15 +69,22 @@ async fn dataset(random: &Random, formats: &[&str]) -> (Vec<LogRow>, TestStore) 
             LogRow { stream: stream.clone(), request: RequestId(1), ordinal, record }
         };
         let rows = Vec::from_iter((shard * SHARD_ROWS..(shard + 1) * SHARD_ROWS).map(row));
-        all.extend(rows.clone());
-        parts.push((Shard(shard), Rows::Logs(rows)));
+        by_shard.push(rows);
     }
-    store.append(RequestId(1), parts).await;
+    flushed(by_shard).await
+}
+
+/// Writes the rows of each shard to a segment. Returns all rows, and the store.
+pub(super) async fn flushed(by_shard: Vec<Vec<LogRow>>) -> (Vec<LogRow>, TestStore) {
+    let store = TestStore::open(Some(LEVEL_CLASSIFIER)).await;
+    let all = by_shard.concat();
+    let parts = (0..).map(Shard).zip(by_shard.into_iter().map(Rows::Logs));
+    store.append(RequestId(1), Vec::from_iter(parts)).await;
     store.store.flush().await.unwrap();
     (all, store)
 }
 
-fn instant(text: &str) -> Plan {
+pub(super) fn instant(text: &str) -> Plan {
     let start = START / SECOND;
     plan(text, range(start + 100, start + 100, 100), &Limits::default()).expect(text)
 }

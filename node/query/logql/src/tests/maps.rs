@@ -5,6 +5,7 @@ use oteld_columnar::scan::Counter;
 use oteld_env::Random;
 use oteld_query_testing::{START, TestStore, expand, pick, stream};
 
+use super::bodies::{flushed, instant};
 use super::differential::check_metric_query;
 use super::*;
 
@@ -50,9 +51,7 @@ fn map(random: &Random, keys: &[&str], depth: u32, may_repeat: bool) -> Attribut
 
 /// Writes one page per shard, whose records are `record(shard)`.
 async fn dataset(random: &Random, record: impl Fn(u32) -> LogRecord) -> (Vec<LogRow>, TestStore) {
-    let store = TestStore::open(Some(LEVEL_CLASSIFIER)).await;
-    let mut all = Vec::new();
-    let mut parts = Vec::new();
+    let mut by_shard = Vec::new();
     for shard in 0..SHARDS {
         let stream = stream(random, &["k"]);
         let row = |index| {
@@ -60,17 +59,9 @@ async fn dataset(random: &Random, record: impl Fn(u32) -> LogRecord) -> (Vec<Log
             LogRow { stream: stream.clone(), request: RequestId(1), ordinal: shard * 100 + index, record }
         };
         let rows = Vec::from_iter((0..1 + shard).map(row));
-        all.extend(rows.clone());
-        parts.push((Shard(shard), Rows::Logs(rows)));
+        by_shard.push(rows);
     }
-    store.append(RequestId(1), parts).await;
-    store.store.flush().await.unwrap();
-    (all, store)
-}
-
-fn instant(text: &str) -> Plan {
-    let start = START / SECOND;
-    plan(text, range(start + 100, start + 100, 100), &Limits::default()).expect(text)
+    flushed(by_shard).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
