@@ -146,9 +146,28 @@ pub(super) struct Client<'a> {
     pub(super) tenant: &'static str,
     /// The time that a job has to reach a value.
     pub(super) catch_up_max: Duration,
+    /// The start of a warning that is known to be true. A response that has it is checked like a complete one.
+    pub(super) expected_warning: Option<&'static str>,
 }
 
-impl Client<'_> {
+impl<'a> Client<'a> {
+    /// Creates a client of the cluster under test.
+    pub(super) fn new(
+        shared: &'a Shared,
+        writes: &'a RefCell<Writes>,
+        tenant: &'static str,
+        catch_up_max: Duration,
+    ) -> Self {
+        Client {
+            shared,
+            fronts: &shared.targets.fronts,
+            writes,
+            tenant,
+            catch_up_max,
+            expected_warning: None,
+        }
+    }
+
     /// Waits a moment. Returns whether faults are still being injected.
     pub(super) async fn pause(&self) -> bool {
         self.shared.sleep_in_work(PAUSE).await;
@@ -259,18 +278,22 @@ impl Client<'_> {
         pool.exchange(address, request, body.to_string().into(), plan.write_timeout).await
     }
 
-    /// Returns `None` if the request fails or the response has a warning.
+    /// Returns `None` if the request fails or the response has an unexpected warning.
     pub(super) async fn read(&self, path: &str) -> Option<Value> {
         let Shared { pool, plan, .. } = self.shared;
         let address = &self.some_front().query;
         let request = Request::get(path).header("x-scope-orgid", self.tenant);
         let response = pool.exchange(address, request, Bytes::new(), plan.read_timeout).await.ok()?;
         let body: Value = serde_json::from_slice(&response.body).ok().filter(|_| response.status == 200)?;
-        let warnings = body["warnings"].as_array().filter(|warnings| !warnings.is_empty());
+        let warnings = body["warnings"].as_array().filter(|all| !all.iter().all(|one| self.expects(one)));
         if let Some(warnings) = warnings {
             tracing::info!(target: "jepsen", address, tenant = self.tenant, path, ?warnings, "ignoring a response");
         }
         warnings.is_none().then_some(body)
+    }
+
+    fn expects(&self, warning: &Value) -> bool {
+        warning.as_str().zip(self.expected_warning).is_some_and(|(text, start)| text.starts_with(start))
     }
 
     async fn count(&self, count: &Count) -> Option<u64> {

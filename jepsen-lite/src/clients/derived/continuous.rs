@@ -43,8 +43,7 @@ const NEW_PODS: u64 = 25;
 pub(in crate::clients) async fn run(shared: &Shared, time: Duration) -> Vec<String> {
     let catch_up_max = shared.plan.recover_max;
     let writes = RefCell::default();
-    let client =
-        |tenant| Client { shared, fronts: &shared.targets.fronts, writes: &writes, tenant, catch_up_max };
+    let client = |tenant| Client::new(shared, &writes, tenant, catch_up_max);
     let start = shared.run.start_unix_nano;
     let outcomes = tokio::join!(
         churn(client(CHURN)),

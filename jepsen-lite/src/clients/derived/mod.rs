@@ -42,6 +42,8 @@ const SAMPLED_SPANS: u64 = 4 * SAMPLED_WINDOWS;
 /// The number of windows that get one span and no late ones. Only a verification repairs their lost statistics.
 const SETTLED_WINDOWS: u64 = 8;
 const SETTLED_END: u64 = TODAY - 3 * Window::NANOS;
+/// The number of minutes that keep receiving late spans. All spans of a minute start at the same time.
+const LATE_MINUTES: u64 = 4;
 
 /// The reason a workload could not finish. A wrong value is instead recorded as a violation.
 #[derive(Debug, thiserror::Error)]
@@ -64,8 +66,7 @@ enum LivenessFailure {
 pub(super) async fn run(shared: &Shared) -> Vec<String> {
     let catch_up_max = shared.plan.recover_max;
     let writes = RefCell::default();
-    let client =
-        |tenant| Client { shared, fronts: &shared.targets.fronts, writes: &writes, tenant, catch_up_max };
+    let client = |tenant| Client::new(shared, &writes, tenant, catch_up_max);
     let outcomes = tokio::join!(
         rollups(client(ROLLUPS)),
         statistics(client(STATISTICS)),
@@ -111,7 +112,8 @@ async fn statistics(client: Client<'_>) -> Result<(), LivenessFailure> {
     let mut spans = SETTLED_WINDOWS;
     while client.pause().await {
         spans += 1;
-        let start = TODAY - 2 * Window::NANOS + client.shared.env.random.in_range(0..4) * MINUTE - 2 * MINUTE;
+        let start = TODAY - 2 * Window::NANOS + client.shared.env.random.in_range(0..LATE_MINUTES) * MINUTE
+            - 2 * MINUTE;
         client.write_spans(&[Span { id: spans, start_unix_nano: start, has_failed: false }]).await?;
         client.check(&Count::of_statistics(ALL_TIMES), spans).await;
     }

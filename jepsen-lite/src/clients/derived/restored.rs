@@ -13,7 +13,7 @@ use tokio::time::sleep;
 
 use super::client::{ALL_TIMES, Client, Count, PAUSE, spans_path};
 use super::{
-    LivenessFailure, ROLLUPS, RULES, SAMPLING, SETTLED_END, SETTLED_WINDOWS, STATISTICS, TODAY,
+    LATE_MINUTES, LivenessFailure, ROLLUPS, RULES, SAMPLING, SETTLED_END, SETTLED_WINDOWS, STATISTICS, TODAY,
     check_sampling, rules, until_sampled,
 };
 use crate::clients::backup::{self, Selection};
@@ -93,7 +93,7 @@ async fn round_trip(
 
 async fn rollups(client: Client<'_>, bounds: &RowBounds) -> Result<(), LivenessFailure> {
     let path = Count::promql("points", "load%5B5d%5D", TODAY).path + "&resolution=raw";
-    let points = bounds.count_rows(client, &path, point_rows).await?;
+    let points = bounds.count_rows(client, client.read(&path).await.as_ref().and_then(point_rows))?;
     watch(client, &Count::of_rollups(), &(points..=points)).await;
     // A comparison of the replicas flushes them, after which the days are built.
     client.read(COMPARE_PATH).await;
@@ -105,7 +105,12 @@ async fn rollups(client: Client<'_>, bounds: &RowBounds) -> Result<(), LivenessF
 }
 
 async fn statistics(client: Client<'_>, bounds: &RowBounds) -> Result<(), LivenessFailure> {
-    let spans = bounds.count_rows(client, &spans_path(ALL_TIMES), span_rows).await?;
+    let body = client.read(&spans_path(ALL_TIMES)).await;
+    let spans = bounds.count_rows(client, body.as_ref().and_then(span_rows))?;
+    // The checkpoint of a minute can be in a later snapshot than its statistics. They cannot be computed again if all its
+    // spans were sent during the backup, and are not in it.
+    let has_empty_minute = body.as_ref().map_or(0, count_minutes) < SETTLED_WINDOWS + LATE_MINUTES;
+    let client = Client { expected_warning: has_empty_minute.then_some("counts may be too low"), ..client };
     // A later snapshot can have the counts of spans that an earlier one lacks, and stored counts never decrease.
     let counted = spans..=bounds.rows_max(client).max(spans);
     watch(client, &Count::of_statistics(ALL_TIMES), &counted).await;
@@ -148,14 +153,8 @@ impl RowBounds {
         self.allowed.iter().filter(|(tenant, _)| *tenant == client.tenant).count() as u64
     }
 
-    /// Reads the raw rows of a tenant, checks them against the bounds, and returns their number.
-    async fn count_rows(
-        &self,
-        client: Client<'_>,
-        path: &str,
-        rows_of: fn(&Value) -> Option<Vec<u64>>,
-    ) -> Result<u64, LivenessFailure> {
-        let rows = client.read(path).await.as_ref().and_then(rows_of);
+    /// Checks the raw rows of a tenant against the bounds, and returns their number. Fails if they could not be read.
+    fn count_rows(&self, client: Client<'_>, rows: Option<Vec<u64>>) -> Result<u64, LivenessFailure> {
         let rows = rows.ok_or(LivenessFailure::RestoredRowsUnreadable { tenant: client.tenant })?;
         let found = Rows::from_iter(rows.iter().map(|row| (client.tenant, *row)));
         if let Some((_, row)) = self.required.difference(&found).find(|(tenant, _)| *tenant == client.tenant)
@@ -195,4 +194,10 @@ fn span_rows(body: &Value) -> Option<Vec<u64>> {
         .iter()
         .map(|span| u64::from_str_radix(span["span_id"].as_str()?, 16).ok())
         .collect()
+}
+
+/// Returns the number of minutes that have spans.
+fn count_minutes(body: &Value) -> u64 {
+    let spans = body["spans"].as_array().into_iter().flatten();
+    BTreeSet::from_iter(spans.filter_map(|span| span["start"].as_str())).len() as u64
 }

@@ -34,8 +34,7 @@ pub(crate) const ERASED_WORD: &str = "confidential";
 pub(in crate::clients) async fn run(shared: &Shared) -> Vec<String> {
     let writes = RefCell::default();
     let catch_up_max = shared.plan.recover_max;
-    let client =
-        |tenant| Client { shared, fronts: &shared.targets.fronts, writes: &writes, tenant, catch_up_max };
+    let client = |tenant| Client::new(shared, &writes, tenant, catch_up_max);
     let [period, rule, limited, exceeding, correcting, restoring, erasing] =
         ["period", "rule", "limited", "exceeding", "correcting", "restoring", "erasing"]
             .map(|name| Tenant::new(client(name)));
@@ -94,8 +93,7 @@ async fn restore_elsewhere(shared: &Shared, tenants: &[&Tenant<'_>]) -> Result<(
 pub(in crate::clients) async fn fill_disk(shared: &Shared) -> Vec<String> {
     let writes = RefCell::default();
     let catch_up_max = shared.plan.recover_max;
-    let client =
-        |tenant| Client { shared, fronts: &shared.targets.fronts, writes: &writes, tenant, catch_up_max };
+    let client = |tenant| Client::new(shared, &writes, tenant, catch_up_max);
     let large = Tenant { padding_bytes: LARGE_LINE_BYTES / 4, ..Tenant::new(client("large")) };
     describe_failures([retention::free_full_disk(&Tenant::new(client("small")), &large).await])
 }
