@@ -158,7 +158,7 @@ fn scan(pin: &Pin) {
     let _ = pin.span_dictionary(scope, budget, &Listing::Values("row".into()));
     let predicates = [
         Predicate::True,
-        Predicate::Body(BodyFilter::Contains("connection refused".into())),
+        Predicate::Body(SubstringFilter::Contains("connection refused".into())),
         Predicate::Attribute(KeyPattern::exact("user"), ValueTest::Equals("a")),
     ];
     let mut trace_ids = BTreeSet::new();

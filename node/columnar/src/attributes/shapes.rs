@@ -43,6 +43,18 @@ impl<'a> AttributeValues<'a> {
         self.nested_path.as_deref().unwrap_or(self.key)
     }
 
+    /// Returns false if no value is a string or contains one.
+    pub(crate) fn may_have_text(&self) -> bool {
+        !matches!(self.code, values::BOOL | values::INT | values::DOUBLE)
+    }
+
+    /// Visits each string in the column at least once, at any depth. A byte string counts as its text.
+    pub(crate) fn for_each_string(&self, visit: &mut impl FnMut(&str)) {
+        if self.may_have_text() {
+            self.distinct_values().into_iter().for_each(|value| for_each_string(value, visit));
+        }
+    }
+
     /// Appends the column of values.
     pub(super) fn encode(&self, out: &mut Vec<u8>, effort: Effort) {
         if let Some(positions) = values::encode(out, effort, &self.values) {
@@ -67,6 +79,20 @@ impl<'a> AttributeValues<'a> {
         let mut distinct = Vec::with_capacity(self.values.len());
         distinct.extend(self.values.iter().copied().enumerate().filter(is_new).map(|(_, value)| value));
         distinct
+    }
+}
+
+fn for_each_string(value: Scalar<'_>, visit: &mut impl FnMut(&str)) {
+    match value {
+        Scalar::Text(text) => visit(text),
+        Scalar::Other(AnyValue::Bytes(_)) => visit(&value.text()),
+        Scalar::Other(AnyValue::Array(values)) => {
+            values.iter().for_each(|value| for_each_string(value.into(), visit))
+        }
+        Scalar::Other(AnyValue::KeyValues(pairs)) => {
+            pairs.iter().for_each(|(_, value)| for_each_string(value.into(), visit));
+        }
+        _ => {}
     }
 }
 

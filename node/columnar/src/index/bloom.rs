@@ -31,6 +31,16 @@ impl FilterShape {
         FilterShape { width: width as u16, probes: probes.clamp(1, PROBES_MAX) }
     }
 
+    /// Returns the number that a directory stores.
+    pub(super) fn encode(self) -> i64 {
+        i64::from(self.width) << 4 | i64::from(self.probes)
+    }
+
+    pub(super) fn decode(stored: i64) -> Option<Self> {
+        let shape = FilterShape { width: u16::try_from(stored >> 4).ok()?, probes: stored as u8 & 15 };
+        (shape.probes <= PROBES_MAX).then_some(shape)
+    }
+
     pub(super) fn bytes(self) -> usize {
         usize::from(self.width) * STRIPES
     }

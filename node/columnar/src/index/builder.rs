@@ -2,19 +2,23 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use foldhash::HashSet;
 
 use super::bloom::{FilterShape, STRIPES};
 use super::dictionaries::{DictionariesBuilder, Listing};
+use super::field_ngrams::FieldNgrams;
 use super::ngrams::{self, NgramSet};
 use super::text::TextIndexBuilder;
 use super::{
-    FILTER_KINDS, KeySummary, PageFilters, PageSummary, ZoneMap, service_hash, trace_id_hash, value_hasher,
+    FILTER_KINDS, FIRST_FILTER_KINDS, FilterKind, KeySummary, PageFilters, PageSummary, ZoneMap,
+    service_hash, trace_id_hash, unkeyed_value_hash, value_hasher,
 };
 use crate::attributes::{AttributeValues, GROUP, listed_columns, lists_members};
 use crate::column::{Scalar, canonical, values};
+use crate::format::SegmentVersion;
 use crate::model::Stream;
 
 /// Maximum number of attribute columns listed for the rows of a page, and for their events. More usually means that keys are generated.
@@ -23,8 +27,10 @@ const KEYS_MAX: usize = 256;
 /// Maximum number of services listed for a page.
 const SERVICES_MAX: usize = 256;
 
-/// Maximum size of a page's filters, and of a segment's dictionaries, in percent of the indexed data.
+/// Maximum size of a page's first three filters, of its filters of fields, and of a segment's dictionaries, in percent of
+/// the indexed data.
 const FILTERS_PERCENT: usize = 12;
+const FIELD_FILTERS_PERCENT: usize = 4;
 const DICTIONARIES_PERCENT: usize = 2;
 
 /// Dictionaries do not shrink with their segment, so up to this size in bytes they get the share of the filters.
@@ -33,8 +39,12 @@ const SMALL_DICTIONARIES_BYTES: usize = 64 << 10;
 
 /// Bits per key of each filter kind: the ratio in which they divide the available space, and the most that is
 /// useful. A search tests one value, a few word n-grams or dozens of identifier n-grams.
-const BITS_WEIGHT: [f64; FILTER_KINDS] = [14.0, 8.0, 1.5];
-const BITS_MAX: [f64; FILTER_KINDS] = [18.0, 12.0, 6.0];
+const BITS_WEIGHT: [f64; FIRST_FILTER_KINDS] = [14.0, 8.0, 1.5];
+const BITS_MAX: [f64; FIRST_FILTER_KINDS] = [18.0, 12.0, 6.0];
+
+/// The useful bits per key of the filters of fields. A search for an id tests several keys, so few bits for each still prune.
+const FIELD_WORD_BITS: RangeInclusive<usize> = 2..=10;
+const FIELD_IDENTIFIER_BITS: RangeInclusive<usize> = 0..=8;
 
 /// The indexed columns of a page of log records, each with one element per row.
 pub struct LogColumns<'a> {
@@ -42,6 +52,7 @@ pub struct LogColumns<'a> {
     pub times_unix_nano: &'a [u64],
     pub severity_numbers: &'a [u64],
     pub trace_ids: &'a [[u8; 16]],
+    pub event_names: &'a [&'a str],
     pub bodies: &'a [Scalar<'a>],
     /// The text of each body.
     pub lines: Vec<Cow<'a, str>>,
@@ -59,6 +70,8 @@ pub struct SpanColumns<'a> {
     /// End minus start, with wrapping.
     pub durations_nano: &'a [u64],
     pub status_codes: &'a [u64],
+    pub status_messages: &'a [&'a str],
+    pub event_names: &'a [&'a str],
     pub attributes: &'a [AttributeValues<'a>],
     pub event_attributes: &'a [AttributeValues<'a>],
     pub link_attributes: &'a [AttributeValues<'a>],
@@ -79,9 +92,16 @@ pub struct IndexBuilder {
 }
 
 impl IndexBuilder {
-    /// Indexes the next page, which has log records and takes `page_bytes` on disk.
-    pub fn add_logs(&mut self, logs: &LogColumns<'_>, page_bytes: usize) -> PageSummary {
+    /// Indexes the next page, which has log records and takes `page_bytes` on disk. Builds only what `version` can have.
+    pub fn add_logs(
+        &mut self,
+        logs: &LogColumns<'_>,
+        page_bytes: usize,
+        version: SegmentVersion,
+    ) -> PageSummary {
         self.values.clear();
+        let keys = self.add_attributes(logs.attributes, None);
+        let summary = self.list_keys(keys, &[logs.attributes], version);
         self.values.extend(logs.trace_ids.chunk_by(|a, b| a == b).map(|run| trace_id_hash(&run[0])));
         let available = page_bytes * FILTERS_PERCENT / 100;
         if available >= STRIPES {
@@ -100,20 +120,33 @@ impl IndexBuilder {
             .map(|run| bodies.by_ref().take(run.len()).map(len).sum::<Option<u32>>());
         let summary = PageSummary {
             body_bytes: body_bytes.collect::<Option<_>>().unwrap_or_default(),
-            keys: Some(self.add_attributes(logs.attributes, None).into_iter().map(Arc::new).collect()),
             levels: ZoneMap::of(logs.severity_numbers.iter().map(|number| *number as f64)),
-            ..PageSummary::default()
+            ..summary
         };
-        self.finish_page(summary, available, available >= STRIPES)
+        let mut summary = self.finish_page(summary, available, available >= STRIPES);
+        if version >= SegmentVersion::V2 {
+            summary.has_literal_identifiers = summary.filters[FilterKind::Identifiers as usize].width > 0
+                && logs.lines.iter().all(|line| ngrams::has_literal_identifiers(line));
+            self.add_fields(&mut summary, page_bytes, &[logs.event_names], &[logs.attributes]);
+        }
+        summary
     }
 
     /// Same as [`IndexBuilder::add_logs`], for spans of the (shard, tenant) group `group`.
-    pub fn add_spans(&mut self, group: u32, spans: &SpanColumns<'_>, page_bytes: usize) -> PageSummary {
+    pub fn add_spans(
+        &mut self,
+        group: u32,
+        spans: &SpanColumns<'_>,
+        page_bytes: usize,
+        version: SegmentVersion,
+    ) -> PageSummary {
         self.values.clear();
         let mut keys = self.add_attributes(spans.attributes, Some(group));
         let events = self.add_attributes(spans.event_attributes, None);
         self.dictionaries.add_spans(group, spans);
         keys.extend(events.into_iter().map(|key| KeySummary { is_event: true, ..key }));
+        let attributes = [spans.attributes, spans.event_attributes];
+        let summary = self.list_keys(keys, &attributes, version);
         let mut has_unique_spans = true;
         let mut ids = Vec::new();
         let mut rows = spans.span_and_parent_ids.iter().zip(spans.kinds);
@@ -131,14 +164,73 @@ impl IndexBuilder {
         let duration =
             |(start, duration): (&u64, &u64)| start.wrapping_add(*duration).saturating_sub(*start) as f64;
         let summary = PageSummary {
-            keys: Some(keys.into_iter().map(Arc::new).collect()),
             levels: ZoneMap::of(spans.status_codes.iter().map(|code| *code as f64)),
             durations: ZoneMap::of(spans.starts_unix_nano.iter().zip(spans.durations_nano).map(duration)),
             has_unique_spans,
             services: services(spans.streams),
-            ..PageSummary::default()
+            ..summary
         };
-        self.finish_page(summary, page_bytes * FILTERS_PERCENT / 100, false)
+        let mut summary = self.finish_page(summary, page_bytes * FILTERS_PERCENT / 100, false);
+        if version >= SegmentVersion::V2 {
+            let names = [spans.names, spans.status_messages, spans.event_names];
+            self.add_fields(&mut summary, page_bytes, &names, &attributes);
+        }
+        summary
+    }
+
+    /// Starts the summary of the current page. If its keys are too many to list, nothing can tell which to look up in the value
+    /// filter, so the collected values are replaced with all strings of `attributes`, without their keys.
+    fn list_keys(
+        &mut self,
+        keys: Vec<KeySummary>,
+        attributes: &[&[AttributeValues<'_>]],
+        version: SegmentVersion,
+    ) -> PageSummary {
+        let of_events = keys.iter().filter(|key| key.is_event).count();
+        if of_events.max(keys.len() - of_events) <= KEYS_MAX {
+            return PageSummary {
+                keys: Some(keys.into_iter().map(Arc::new).collect()),
+                ..PageSummary::default()
+            };
+        }
+        self.values.clear();
+        let has_unkeyed_values = version >= SegmentVersion::V2;
+        for column in attributes.iter().copied().flatten().filter(|_| has_unkeyed_values) {
+            column.for_each_string(&mut |text| _ = self.values.insert(unkeyed_value_hash(text)));
+        }
+        PageSummary { has_unkeyed_values, ..PageSummary::default() }
+    }
+
+    /// Builds the filters of the current page's fields. Words come first, because they need the least space.
+    fn add_fields(
+        &mut self,
+        summary: &mut PageSummary,
+        page_bytes: usize,
+        names: &[&[&str]],
+        attributes: &[&[AttributeValues<'_>]],
+    ) {
+        let mut available = page_bytes * FIELD_FILTERS_PERCENT / 100;
+        if available < STRIPES {
+            return;
+        }
+        let [words, identifiers] = self.ngrams.get_or_insert_default();
+        let mut fields = FieldNgrams::new(words, identifiers);
+        names.iter().for_each(|names| fields.add_names(names));
+        attributes.iter().for_each(|columns| fields.add_attributes(columns));
+        fields.flush();
+        for (kind, ngrams, bits) in [
+            (FilterKind::FieldWords, words, FIELD_WORD_BITS),
+            (FilterKind::FieldIdentifiers, identifiers, FIELD_IDENTIFIER_BITS),
+        ] {
+            if ngrams.len() * bits.start() > available * 8 {
+                continue;
+            }
+            let bytes = (ngrams.len() * bits.end() / 8).max(1).next_multiple_of(STRIPES);
+            let shape = FilterShape::new(ngrams.len(), bytes.min(available));
+            available -= shape.bytes();
+            summary.filters[kind as usize] = shape;
+            self.filters[kind as usize].push(shape.build(ngrams.hashes()));
+        }
     }
 
     /// Adds the next page, whose filters were built for another segment.
@@ -146,13 +238,8 @@ impl IndexBuilder {
         self.filters.iter_mut().zip(filters).for_each(|(of_kind, filter)| of_kind.push(filter));
     }
 
-    /// Builds the filters of the current page in `available` bytes.
+    /// Builds the first three filters of the current page in `available` bytes.
     fn finish_page(&mut self, mut summary: PageSummary, available: usize, has_ngrams: bool) -> PageSummary {
-        let has_too_many =
-            |of_events| summary.attributes(of_events).is_some_and(|keys| keys.count() > KEYS_MAX);
-        if has_too_many(false) || has_too_many(true) {
-            summary.keys = None;
-        }
         let ngrams = self.ngrams.iter().flatten().filter(|_| has_ngrams);
         let counts: Vec<usize> =
             [self.values.len()].into_iter().chain(ngrams.clone().map(NgramSet::len)).collect();
@@ -238,8 +325,22 @@ fn shapes(counts: &[usize], mut available: usize) -> [FilterShape; FILTER_KINDS]
     for (kind, count) in counts.iter().enumerate() {
         let share = available as f64 * weight(kind) / (kind..counts.len()).map(weight).sum::<f64>();
         let bytes = share.min(*count as f64 * BITS_MAX[kind] / 8.0) as usize;
-        shapes[kind] = FilterShape::new(*count, bytes.max(1).next_multiple_of(STRIPES).min(available));
+        // Rounding up must leave the later filters their smallest size, unless that is all there is.
+        let reserved = (counts.len() - 1 - kind) * STRIPES;
+        let bytes_max = available.saturating_sub(reserved).max(STRIPES).min(available);
+        shapes[kind] = FilterShape::new(*count, bytes.max(1).next_multiple_of(STRIPES).min(bytes_max));
         available -= shapes[kind].bytes();
     }
     shapes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn many_values_do_not_displace_the_other_filters() {
+        let [values, words, identifiers, ..] = shapes(&[50_000, 0, 0], 40 * STRIPES);
+        assert_eq!([values.width, words.width, identifiers.width], [38, 1, 1]);
+    }
 }

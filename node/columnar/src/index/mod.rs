@@ -1,6 +1,6 @@
 //! Skip indexes of log and trace segments, which let a scan prune pages without reading them (ADR 18).
 //!
-//! Each page has a [`PageSummary`] with zone maps in the segment's directory, and up to three Bloom filters.
+//! Each page has a [`PageSummary`] with zone maps in the segment's directory, and up to five Bloom filters.
 //! Log segments also have a [`text`] index, and trace segments a [`TraceFilter`] and dictionaries that answer name and
 //! value listings.
 //! An index can report false positives but never false negatives.
@@ -8,6 +8,7 @@
 pub mod bloom;
 mod builder;
 pub mod dictionaries;
+mod field_ngrams;
 mod ngrams;
 mod summary;
 pub mod text;
@@ -31,10 +32,17 @@ pub enum FilterKind {
     Words,
     /// N-grams of the numbers, ids and addresses in log bodies.
     Identifiers,
+    /// N-grams of the words in all other strings: attributes at any depth, events, names and status messages.
+    FieldWords,
+    /// N-grams of the identifiers in these strings.
+    FieldIdentifiers,
 }
 
 /// Number of [`FilterKind`]s.
-pub const FILTER_KINDS: usize = 3;
+pub const FILTER_KINDS: usize = 5;
+
+/// Number of [`FilterKind`]s that segments of version 1 can have.
+const FIRST_FILTER_KINDS: usize = 3;
 
 /// The Bloom filters of a page, by kind. An absent filter is empty.
 pub type PageFilters = [Vec<u8>; FILTER_KINDS];
@@ -43,6 +51,11 @@ pub type PageFilters = [Vec<u8>; FILTER_KINDS];
 pub fn value_hasher(key: &str) -> impl Fn(&str) -> u64 + use<> {
     let seed = xxh3_64(key.as_bytes());
     move |value| xxh3_64_with_seed(value.as_bytes(), seed)
+}
+
+/// Hashes a string for the [`FilterKind::Values`] of a page that [has unkeyed values](PageSummary::has_unkeyed_values).
+pub fn unkeyed_value_hash(value: &str) -> u64 {
+    xxh3_64(value.as_bytes())
 }
 
 /// Hashes a trace id for [`FilterKind::Values`] and the [`TraceFilter`].

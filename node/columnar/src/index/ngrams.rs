@@ -1,11 +1,15 @@
-//! The n-grams by which the Bloom filters index log bodies.
+//! The n-grams by which the Bloom filters index log bodies and other strings.
 //!
-//! Whether an n-gram is indexed depends only on its own bytes. Every n-gram of a substring is therefore an
+//! Whether an n-gram of a body is indexed depends only on its own bytes. Every n-gram of a substring is therefore an
 //! n-gram of the whole text, even if the substring starts or ends inside a token. ASCII case is ignored.
 //!
-//! - A *word* n-gram is three or four letters, not all of them hexadecimal digits. Non-ASCII bytes count as letters. Only
-//!   the words that the [text index](super::text) does not cover have them.
+//! - A *word* n-gram is three or four letters, not all of them hexadecimal digits. Non-ASCII bytes count as letters. Of a
+//!   log body, only the words that the [text index](super::text) does not cover have them.
 //! - An *identifier* n-gram is six letters, digits or `-._`, at least one of them a digit.
+
+use std::borrow::Cow;
+
+use memchr::memchr_iter;
 
 use crate::column::tokens::{BLOCK, bitmask, block_at};
 
@@ -16,13 +20,20 @@ const STEP: usize = 56;
 const FINGERPRINT_BITS: u32 = 22;
 
 const IDENTIFIER_LEN: usize = 6;
+const LONG_WORD_NGRAM_LEN: usize = 4;
 
 const IN_IDENTIFIER: u8 = 0;
 const DIGIT: u8 = 1;
 
-/// Calls `visit` with the fingerprint of each identifier n-gram of `text`.
+const LETTER: u8 = 0;
+const HEX_LETTER: u8 = 1;
+
+/// Selects all positions of a block.
+const EVERYWHERE: u64 = u64::MAX;
+
+/// Calls `visit` with the fingerprint of each identifier n-gram of `text` that starts at one of `positions` in its block.
 #[inline]
-fn for_each_identifier(text: &[u8], mut visit: impl FnMut(u32)) {
+pub(super) fn for_each_identifier(text: &[u8], positions: u64, mut visit: impl FnMut(u32)) {
     for start in (0..text.len()).step_by(STEP) {
         let block: [u8; BLOCK] = block_at(text, start);
         let classes = block.map(|byte| {
@@ -31,21 +42,43 @@ fn for_each_identifier(text: &[u8], mut visit: impl FnMut(u32)) {
             u8::from(is_letter | is_joiner | byte.is_ascii_digit()) << IN_IDENTIFIER
                 | u8::from(byte.is_ascii_digit()) << DIGIT
         });
-        let mut starts =
-            runs(bitmask(&classes, IN_IDENTIFIER)) & !runs(!bitmask(&classes, DIGIT)) & ((1 << STEP) - 1);
-        while starts != 0 {
-            let bytes =
-                block[starts.trailing_zeros() as usize..].first_chunk().expect("blocks overlap by 8 bytes");
-            visit(fingerprint(u64::from_le_bytes(*bytes), IDENTIFIER_LEN));
-            starts &= starts - 1;
-        }
+        let starts = runs(bitmask(&classes, IN_IDENTIFIER), IDENTIFIER_LEN)
+            & !runs(!bitmask(&classes, DIGIT), IDENTIFIER_LEN);
+        visit_ngrams(&block, starts & positions, IDENTIFIER_LEN, &mut visit);
     }
 }
 
-/// Returns the positions at which [`IDENTIFIER_LEN`] consecutive set bits start.
+/// Calls `visit` with the fingerprint of each word n-gram of four letters in `text`.
 #[inline]
-fn runs(mask: u64) -> u64 {
-    (1..IDENTIFIER_LEN).fold(mask, |starts, shift| starts & mask >> shift)
+pub(super) fn for_each_long_word_ngram(text: &[u8], mut visit: impl FnMut(u32)) {
+    for start in (0..text.len()).step_by(STEP) {
+        let block: [u8; BLOCK] = block_at(text, start);
+        let classes = block.map(|byte| {
+            let letter = (byte | 0x20).wrapping_sub(b'a');
+            u8::from((letter < 26) | (byte >= 0x80)) << LETTER | u8::from(letter < 6) << HEX_LETTER
+        });
+        let starts = runs(bitmask(&classes, LETTER), LONG_WORD_NGRAM_LEN)
+            & !runs(bitmask(&classes, HEX_LETTER), LONG_WORD_NGRAM_LEN);
+        visit_ngrams(&block, starts, LONG_WORD_NGRAM_LEN, &mut visit);
+    }
+}
+
+/// Visits the n-grams of `len` bytes at `starts`, except those that the next block has too.
+#[inline]
+fn visit_ngrams(block: &[u8; BLOCK], mut starts: u64, len: usize, visit: &mut impl FnMut(u32)) {
+    starts &= (1 << STEP) - 1;
+    while starts != 0 {
+        let bytes =
+            block[starts.trailing_zeros() as usize..].first_chunk().expect("blocks overlap by 8 bytes");
+        visit(fingerprint(u64::from_le_bytes(*bytes), len));
+        starts &= starts - 1;
+    }
+}
+
+/// Returns the positions at which `len` consecutive set bits start.
+#[inline]
+fn runs(mask: u64, len: usize) -> u64 {
+    (1..len).fold(mask, |starts, shift| starts & mask >> shift)
 }
 
 /// Yields the fingerprints of the n-grams of `len` letters in a word.
@@ -64,7 +97,7 @@ fn fingerprint(bytes: u64, len: usize) -> u32 {
 }
 
 /// Expands a fingerprint to a Bloom filter key.
-fn hash(fingerprint: u32) -> u64 {
+pub(super) fn hash(fingerprint: u32) -> u64 {
     let hash = u64::from(fingerprint + 1).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     hash ^ hash >> 29
 }
@@ -72,7 +105,7 @@ fn hash(fingerprint: u32) -> u64 {
 /// Returns the keys that every text containing `needle` has in the identifier filter.
 pub(super) fn identifier_keys(needle: &str) -> Vec<u64> {
     let mut keys = Vec::new();
-    for_each_identifier(needle.as_bytes(), |ngram| keys.push(hash(ngram)));
+    for_each_identifier(needle.as_bytes(), EVERYWHERE, |ngram| keys.push(hash(ngram)));
     keys
 }
 
@@ -86,11 +119,32 @@ pub(super) fn add_word(word: &[u8], words: &mut NgramSet) {
 }
 
 pub(super) fn add_identifiers(text: &str, identifiers: &mut NgramSet) {
-    let mut add = |text: &str| for_each_identifier(text.as_bytes(), |ngram| identifiers.insert(ngram));
+    let mut add =
+        |text: &str| for_each_identifier(text.as_bytes(), EVERYWHERE, |ngram| identifiers.insert(ngram));
     add(text);
     if has_folding_letter(text) {
-        add(&text.replace('\u{212a}', "k").replace('\u{17f}', "s"));
+        add(&fold_letters(text));
     }
+}
+
+/// Replaces the [folding letters](has_folding_letter) of `text`.
+#[inline]
+pub(super) fn fold_letters(text: &str) -> Cow<'_, str> {
+    if has_folding_letter(text) {
+        text.replace('\u{212a}', "k").replace('\u{17f}', "s").into()
+    } else {
+        text.into()
+    }
+}
+
+/// Returns false if decoding the escapes of a JSON or logfmt line can yield an identifier that the line does not have.
+pub(super) fn has_literal_identifiers(line: &str) -> bool {
+    let escaped = |backslash: usize| {
+        let digits = line.get(backslash + 1..backslash + 6)?.strip_prefix('u')?;
+        u8::from_str_radix(digits, 16).ok()
+    };
+    let mut escaped = memchr_iter(b'\\', line.as_bytes()).filter_map(escaped);
+    !escaped.any(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte))
 }
 
 /// Returns whether `text` has the Kelvin sign or the long s, which case-insensitive patterns match as `k` and `s`.
@@ -116,7 +170,7 @@ impl Default for NgramSet {
 
 impl NgramSet {
     #[inline]
-    fn insert(&mut self, fingerprint: u32) {
+    pub(super) fn insert(&mut self, fingerprint: u32) {
         if self.len == self.members.len() {
             self.members.resize(2 * self.len + 1024, 0);
         }
@@ -168,6 +222,12 @@ mod tests {
             let text = format!("{before}{needle}{after}");
             prop_assert!(has_all_keys(&text, &needle) && has_all_keys(&text, &needle.to_ascii_uppercase()));
         }
+    }
+
+    #[test]
+    fn only_escapes_of_ascii_identifiers_hide_them() {
+        let lines = [r"u\u00617", r"u\u+0617", r"a\u002db", r"\u003c\u00e9\u0161", r"C:\users\n\u006", r"\é"];
+        assert_eq!(lines.map(has_literal_identifiers), [false, false, false, true, true, true]);
     }
 
     #[test]

@@ -3,9 +3,11 @@
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use super::FILTER_KINDS;
-use super::bloom::{FilterShape, PROBES_MAX};
+use super::bloom::FilterShape;
+use super::{FILTER_KINDS, FIRST_FILTER_KINDS};
+use crate::column::values::{BOOL, DOUBLE, INT, TEXT};
 use crate::column::{Column, FormatError, Selection, Table, TableWriter, bytes, integers};
+use crate::format::SegmentVersion;
 use crate::model::weight;
 
 /// Column with `n + 1` for a page that lists `n` attribute keys, or 0 if its keys are not listed.
@@ -13,7 +15,7 @@ const KEY_COUNT: Column = Column::first(13);
 const KEY: Column = Column::first(14);
 /// Columns with one value per listed key: its types, minimum and maximum.
 const KEY_FIELDS: [Column; 3] = [Column::first(16), Column::first(17), Column::first(18)];
-/// Columns with one value per page: the two zone maps, key uniqueness and the three filter shapes.
+/// Columns with one value per page: the two zone maps, key uniqueness and the first three filter shapes.
 const PAGE_FIELDS: [Column; 8] = [
     Column::first(19),
     Column::first(20),
@@ -31,6 +33,10 @@ const BODY_BYTES: Column = Column::first(28);
 /// Columns with the number of services of each page, and their hashes.
 const SERVICE_COUNT: Column = Column::first(29);
 const SERVICE: Column = Column::first(30);
+/// Columns of version 2 with one value per page: the other two filter shapes, and whether identifiers are literal and
+/// values unkeyed.
+const ADDED_PAGE_FIELDS: [Column; 4] =
+    [Column::added(31), Column::added(32), Column::added(33), Column::added(34)];
 /// Bit in the stored types of a key that marks an event attribute.
 const EVENT_FLAG: i64 = 1 << 8;
 
@@ -100,13 +106,37 @@ pub struct PageSummary {
     pub body_bytes: Vec<u32>,
     /// The [hashes](super::service_hash) of the services of the spans; empty for logs, or if there are too many.
     pub services: Vec<u16>,
+    /// True if no log body spells a part of an identifier with an escape, such as `\u0037`.
+    pub has_literal_identifiers: bool,
+    /// True if the value filter has every string in the attributes of rows and events, at any depth, without its key.
+    pub has_unkeyed_values: bool,
     pub filters: [FilterShape; FILTER_KINDS],
 }
 
 impl PageSummary {
+    /// Returns the first version of segments that can have this summary.
+    pub fn version(&self) -> SegmentVersion {
+        if self.added_fields().iter().all(|field| *field == 0) {
+            SegmentVersion::V1
+        } else {
+            SegmentVersion::V2
+        }
+    }
+
     /// Returns false if no row or event of the page has the attribute `key`.
     pub fn may_have_key(&self, key: &str) -> bool {
         self.keys.as_ref().is_none_or(|keys| keys.iter().any(|listed| *listed.key == *key))
+    }
+
+    /// Returns false if no attribute of a row or an event has `number`, at any depth.
+    pub fn may_have_number(&self, number: f64) -> bool {
+        let may_have = |key: &Arc<KeySummary>| match key.types.checked_ilog2().map(|code| code as u8) {
+            _ if key.types.count_ones() > 1 => true,
+            None | Some(TEXT | BOOL) => false,
+            Some(INT | DOUBLE) => key.numbers.may_overlap(&(number..=number)),
+            Some(_) => true,
+        };
+        self.keys.as_ref().is_none_or(|keys| keys.iter().any(may_have))
     }
 
     /// Returns the columns of row attributes or of event attributes; `None` if they are not listed.
@@ -125,8 +155,7 @@ impl PageSummary {
 
     fn fields(&self) -> [i64; PAGE_FIELDS.len()] {
         let PageSummary { levels, durations, has_unique_spans, .. } = *self;
-        let [values, words, identifiers] =
-            self.filters.map(|shape| i64::from(shape.width) << 4 | i64::from(shape.probes));
+        let [values, words, identifiers, ..] = self.filters.map(FilterShape::encode);
         [
             levels.min,
             levels.max,
@@ -139,11 +168,13 @@ impl PageSummary {
         ]
     }
 
-    fn from_fields(fields: [i64; PAGE_FIELDS.len()]) -> Option<Self> {
-        let shape = |field: i64| {
-            let shape = FilterShape { width: u16::try_from(field >> 4).ok()?, probes: field as u8 & 15 };
-            (shape.probes <= PROBES_MAX).then_some(shape)
-        };
+    fn added_fields(&self) -> [i64; ADDED_PAGE_FIELDS.len()] {
+        let [words, identifiers] = [0, 1].map(|kind| self.filters[FIRST_FILTER_KINDS + kind].encode());
+        [words, identifiers, self.has_literal_identifiers.into(), self.has_unkeyed_values.into()]
+    }
+
+    fn from_fields(fields: [i64; PAGE_FIELDS.len()], added: [i64; ADDED_PAGE_FIELDS.len()]) -> Option<Self> {
+        let shape = FilterShape::decode;
         Some(PageSummary {
             keys: None,
             body_bytes: Vec::new(),
@@ -151,7 +182,15 @@ impl PageSummary {
             levels: ZoneMap { min: fields[0], max: fields[1] },
             durations: ZoneMap { min: fields[2], max: fields[3] },
             has_unique_spans: fields[4] == 1,
-            filters: [shape(fields[5])?, shape(fields[6])?, shape(fields[7])?],
+            has_literal_identifiers: added[2] == 1,
+            has_unkeyed_values: added[3] == 1,
+            filters: [
+                shape(fields[5])?,
+                shape(fields[6])?,
+                shape(fields[7])?,
+                shape(added[0])?,
+                shape(added[1])?,
+            ],
         })
     }
 }
@@ -198,6 +237,13 @@ pub fn encode_summaries(table: &mut TableWriter<'_>, pages: &[&PageSummary]) {
             integers::encode(out, effort, pages.iter().map(|page| page.fields()[index]))
         });
     }
+    if pages.iter().any(|page| page.version() >= SegmentVersion::V2) {
+        for (index, column) in ADDED_PAGE_FIELDS.into_iter().enumerate() {
+            table.column(column, |out, effort| {
+                integers::encode(out, effort, pages.iter().map(|page| page.added_fields()[index]))
+            });
+        }
+    }
 }
 
 /// Reads the summaries of `pages` pages.
@@ -220,7 +266,13 @@ pub fn decode_summaries(table: &mut Table<'_>, pages: usize) -> Result<Vec<PageS
     let (service_counts, all) = table.counts(SERVICE_COUNT, SERVICE, &Selection::all(pages))?;
     let mut services = table.read(SERVICE, &all, integers::decode_as)?.into_iter();
 
-    let decoded = read_fields(table, PAGE_FIELDS, pages)?.into_iter().map(PageSummary::from_fields);
+    let mut added = vec![[0; ADDED_PAGE_FIELDS.len()]; pages];
+    for (index, column) in ADDED_PAGE_FIELDS.into_iter().enumerate() {
+        let values = table.find(column, &Selection::all(pages), integers::decode)?.unwrap_or_default();
+        added.iter_mut().zip(values).for_each(|(fields, value)| fields[index] = value);
+    }
+    let fields = read_fields(table, PAGE_FIELDS, pages)?.into_iter().zip(added);
+    let decoded = fields.map(|(fields, added)| PageSummary::from_fields(fields, added));
     let mut summaries: Vec<_> = decoded.collect::<Option<_>>().ok_or_else(|| table.invalid())?;
     for (page, summary) in summaries.iter_mut().enumerate() {
         summary.body_bytes = sizes.by_ref().take(size_counts[page]).collect();

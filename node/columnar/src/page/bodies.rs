@@ -171,8 +171,8 @@ impl<'a> ColumnBatch<'a> {
         }
     }
 
-    /// Returns whether each row must still be tested against the [body filters](crate::scan::Predicate::Body) of the scan;
-    /// `None` if all rows are known to pass them.
+    /// Returns whether each row must still be tested against the [body filters](crate::scan::Predicate::Body) and
+    /// [searches](crate::scan::Predicate::Search) of the scan; `None` if all rows are known to pass them.
     pub fn unverified_bodies(&self) -> Option<Vec<bool>> {
         let mask = match &self.unverified {
             Some(bitmap) if bitmap.is_empty() => return None,

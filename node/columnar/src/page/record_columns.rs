@@ -8,7 +8,7 @@ use super::{bodies, logs, map_bodies, put_ids, write_page};
 use crate::attributes::{AttributeValues, Blocks, FieldTableWriter, Shapes};
 use crate::column::{Column, Effort, Scalar, TableWriter, bytes, integers};
 use crate::index::{LogColumns, SpanColumns};
-use crate::model::Stream;
+use crate::model::{AnyValue, Stream};
 
 /// A table of log records, spans, span events or span links. Its columns are in the order of their schema.
 #[derive(Debug)]
@@ -71,6 +71,28 @@ impl RecordColumns<'_> {
                 other => other,
             };
         }
+    }
+
+    /// Returns the total length of the strings of at least `bytes_min` bytes in the bodies and attributes, at any depth.
+    pub fn long_text_bytes(&self, bytes_min: usize) -> usize {
+        let of_values = |values: &[Scalar<'_>]| {
+            values.iter().map(|value| long_text_bytes(*value, bytes_min)).sum::<usize>()
+        };
+        let of_attributes = |columns: &[AttributeValues<'_>]| {
+            columns
+                .iter()
+                .filter(|column| column.may_have_text())
+                .map(|column| of_values(&column.values))
+                .sum()
+        };
+        let of_column = |(_, values): &(Column, Values<'_>)| match values {
+            Values::Bodies(bodies) | Values::FieldBodies(bodies) => of_values(bodies),
+            Values::Attributes(shapes) => of_attributes(&shapes.columns),
+            Values::FieldAttributes(fields) => of_attributes(&fields.columns),
+            Values::Table(items) => items.long_text_bytes(bytes_min),
+            _ => 0,
+        };
+        self.columns.iter().map(of_column).sum()
     }
 
     /// Appends the page to `out`. `references` has the dictionary index of each row's stream.
@@ -136,6 +158,7 @@ impl RecordColumns<'_> {
             times_unix_nano: values!(self, logs::TIME, Integers),
             severity_numbers: values!(self, logs::SEVERITY_NUMBER, Integers),
             trace_ids: values!(self, logs::TRACE_ID, LongIds),
+            event_names: values!(self, logs::EVENT_NAME, Texts),
             bodies: self.bodies(),
             lines: self.bodies().iter().map(|body| body.text()).collect(),
             attributes: self.attributes(logs::ATTRIBUTES),
@@ -153,9 +176,22 @@ impl RecordColumns<'_> {
             starts_unix_nano: values!(self, spans::START_TIME, Integers),
             durations_nano: values!(self, spans::DURATION, Integers),
             status_codes: values!(self, spans::STATUS_CODE, Integers),
+            status_messages: values!(self, spans::STATUS_MESSAGE, Texts),
+            event_names: values!(values!(self, spans::EVENTS, Table), spans::event::NAME, Texts),
             attributes: self.attributes(spans::ATTRIBUTES),
             event_attributes: values!(self, spans::EVENTS, Table).attributes(spans::event::ATTRIBUTES),
             link_attributes: values!(self, spans::LINKS, Table).attributes(spans::link::ATTRIBUTES),
         }
+    }
+}
+
+#[inline]
+fn long_text_bytes(value: Scalar<'_>, bytes_min: usize) -> usize {
+    let of_nested = |value: &AnyValue| long_text_bytes(value.into(), bytes_min);
+    match value {
+        Scalar::Text(text) if text.len() >= bytes_min => text.len(),
+        Scalar::Other(AnyValue::Array(values)) => values.iter().map(of_nested).sum(),
+        Scalar::Other(AnyValue::KeyValues(pairs)) => pairs.iter().map(|(_, value)| of_nested(value)).sum(),
+        _ => 0,
     }
 }

@@ -210,7 +210,7 @@ pub(super) mod event {
     use super::{Column, FieldType, Schema};
 
     pub(super) const TIME: Column = Column::first(1);
-    pub(super) const NAME: Column = Column::first(2);
+    pub(in crate::page) const NAME: Column = Column::first(2);
     pub(in crate::page) const ATTRIBUTES: Column = Column::first(3);
     pub(super) const DROPPED_ATTRIBUTES: Column = Column::first(4);
 

@@ -31,7 +31,7 @@ pub use crate::attributes::AttributeColumn;
 pub use crate::column::search::TextFilter;
 pub use crate::column::{FormatError, Scalar, TextVectorBuilder, Vector, retain_by_mask};
 pub use crate::index::dictionaries::Listing;
-pub use crate::index::text::BodyFilter;
+pub use crate::index::text::SubstringFilter;
 use crate::model::{AnyValue, Series, Shard, Signal, SpanRow, Stream, Tenant};
 pub use crate::page::{
     BodyFields, ColumnBatch, Field, HistogramRef, HistogramRun, LineFormat, MapBodies, PointProjection,

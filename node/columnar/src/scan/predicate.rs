@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use super::Times;
-use crate::index::text::BodyFilter;
+use crate::index::text::SubstringFilter;
 use crate::model::{Stream, leads_to};
 
 type StreamTest<'a> = Box<dyn Fn(&Arc<Stream>) -> bool + 'a>;
@@ -37,7 +37,21 @@ pub enum Predicate<'a> {
     TraceIdRange(RangeInclusive<u128>),
     /// The log body passes the filter. Unless this is an operand of `Or`, the scan also deselects the rows that the text
     /// index rules out, and [marks](super::ColumnBatch::unverified_bodies) those that it cannot decide.
-    Body(BodyFilter),
+    Body(SubstringFilter),
+    /// The log body passes `body` or the row satisfies `others`; neither holds if `negative` is set. The scan treats the
+    /// rows as it does for [`Predicate::Body`].
+    Search {
+        body: SubstringFilter,
+        others: Box<Predicate<'a>>,
+        negative: bool,
+    },
+    /// The log body has this text, possibly with the escapes of JSON.
+    ParsedValue(&'a str),
+    /// A string other than the log body passes the filter: an attribute of the row or of an event, at any depth, the name of
+    /// the span or of an event, or the status message. A byte string counts as its base64 form.
+    Text(SubstringFilter),
+    /// An attribute of the row or of an event has this number, at any depth.
+    Number(f64),
     /// The row is not in a segment that [`span_dictionary`](super::ScanMetadata::span_dictionary) has answered for.
     Unlisted(ListedSegments),
     And(Vec<Predicate<'a>>),
@@ -68,12 +82,14 @@ impl<'a> KeyPattern<'a> {
     }
 }
 
-/// A test of an attribute value. Empty values, byte strings, arrays and key-value lists pass every test.
+/// A test of an attribute value.
 #[derive(Clone, Debug)]
 pub enum ValueTest<'a> {
     Exists,
-    /// The value is this string, or a number or boolean that is written this way.
+    /// The value, or an element of it, is [written](crate::model::value_text) this way.
     Equals(&'a str),
+    /// The value is a string that passes the filter, or is not a string.
+    Matches(SubstringFilter),
     /// The value is a number in the range, or is not a number.
     Range(RangeInclusive<f64>),
 }
@@ -91,12 +107,11 @@ impl<'a> Predicate<'a> {
         if parts.len() > 1 { Predicate::And(parts) } else { parts.pop().unwrap_or(Predicate::True) }
     }
 
-    /// Returns the filters that every row's body must pass.
-    pub fn body_filters(&self) -> Vec<BodyFilter> {
+    /// Returns the operands of a conjunction, at any depth. Any other predicate is its only operand.
+    pub fn conjuncts(&self) -> Vec<&Self> {
         match self {
-            Predicate::Body(filter) => vec![filter.clone()],
-            Predicate::And(parts) => parts.iter().flat_map(Predicate::body_filters).collect(),
-            _ => Vec::new(),
+            Predicate::And(parts) => parts.iter().flat_map(Predicate::conjuncts).collect(),
+            other => vec![other],
         }
     }
 
@@ -125,6 +140,7 @@ impl fmt::Display for ValueTest<'_> {
         match self {
             ValueTest::Exists => f.write_str("exists"),
             ValueTest::Equals(text) => write!(f, "= {text:?}"),
+            ValueTest::Matches(filter) => filter.fmt(f),
             ValueTest::Range(range) => write!(f, "in [{}, {}]", range.start(), range.end()),
         }
     }
@@ -146,7 +162,13 @@ impl fmt::Display for Predicate<'_> {
             Predicate::Time(_) => f.write_str("time in range"),
             Predicate::TraceIds(_) => f.write_str("trace id in set"),
             Predicate::TraceIdRange(_) => f.write_str("trace id in range"),
-            Predicate::Body(filter) => filter.fmt(f),
+            Predicate::Body(filter) => write!(f, "body {filter}"),
+            Predicate::Search { body, others, negative } => {
+                write!(f, "{}(body {body} or {others})", if *negative { "not " } else { "" })
+            }
+            Predicate::ParsedValue(value) => write!(f, "body has the value {value:?}"),
+            Predicate::Text(filter) => write!(f, "a field {filter}"),
+            Predicate::Number(number) => write!(f, "a field = {number}"),
             Predicate::Unlisted(_) => f.write_str("not covered by dictionaries"),
             Predicate::Or(parts) if parts.is_empty() => f.write_str("false"),
             Predicate::And(parts) => write!(f, "({})", joined(parts, " and ")),

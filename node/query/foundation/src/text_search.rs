@@ -5,7 +5,7 @@
 //! or a map count like attributes of their own.
 
 use oteld_columnar::model::{AnyValue, Attributes, LogRow, SpanRow, Stream};
-use oteld_columnar::scan::{ColumnBatch, Field, FormatError, Scalar};
+use oteld_columnar::scan::{ColumnBatch, Field, FormatError, Predicate, Scalar};
 use oteld_env::cancellation_point;
 
 use crate::QueryError;
@@ -78,6 +78,19 @@ impl TextSearch {
             trace_id: parse_trace_id(text),
             span_id: parse_id(text),
         })
+    }
+
+    /// Returns a predicate that holds for every row that has the text elsewhere than in a log body.
+    pub fn predicate(&self) -> Predicate<'_> {
+        // Span ids are not indexed.
+        if self.span_id.is_some() {
+            return Predicate::True;
+        }
+        let mut places = vec![Predicate::Text(self.regex.substring_filter())];
+        places.extend(self.number.map(Predicate::Number));
+        places.extend(self.trace_id.map(|id| Predicate::TraceIds([id].into())));
+        places.push(Predicate::stream("resource has the text", |stream| self.is_in_resource(stream)));
+        Predicate::any(places)
     }
 
     pub fn is_in_log(&self, LogRow { stream, record, .. }: &LogRow) -> bool {

@@ -1,5 +1,6 @@
 //! Compiled label matchers.
 
+use oteld_columnar::scan::ValueTest;
 use oteld_query_foundation::QueryError;
 use oteld_query_foundation::regexp::Regex;
 
@@ -27,9 +28,13 @@ impl CompiledMatcher {
         Ok(CompiledMatcher { name, op, value, regex })
     }
 
-    /// Returns the required value if this is an equality matcher.
-    pub(super) fn exact_value(&self) -> Option<&str> {
-        (self.op == MatchOp::Equal).then_some(&self.value)
+    /// Returns a test that the value of an attribute passes if its label satisfies the matcher.
+    pub(super) fn value_test(&self) -> ValueTest<'_> {
+        match (self.op, &self.regex) {
+            (MatchOp::Equal, _) => ValueTest::Equals(&self.value),
+            (MatchOp::Regex, Some(regex)) => ValueTest::Matches(regex.substring_filter()),
+            _ => ValueTest::Exists,
+        }
     }
 
     /// Returns whether a label value satisfies the matcher.

@@ -27,6 +27,15 @@ fn of_condition(condition: &SpanPredicate) -> Predicate<'_> {
         SpanPredicate::Compare { left: Computed::Of(field), op, right: Computed::Value(value), .. } => {
             of_comparison(field, *op, value)
         }
+        SpanPredicate::Regex { field: Field::Attribute { scope, key }, regex, negated: false } => {
+            let test = ValueTest::Matches(regex.substring_filter());
+            of_attribute(*scope, key, test, |attributes| attributes.field(key).is_some())
+        }
+        SpanPredicate::Regex {
+            field: Field::Name | Field::StatusMessage | Field::EventName,
+            regex,
+            negated: false,
+        } => Predicate::Text(regex.substring_filter()),
         SpanPredicate::Regex { field: Field::Attribute { scope, key }, .. }
         | SpanPredicate::Exists(Field::Attribute { scope, key }) => {
             of_attribute(*scope, key, ValueTest::Exists, |attributes| attributes.field(key).is_some())
@@ -38,6 +47,7 @@ fn of_condition(condition: &SpanPredicate) -> Predicate<'_> {
                 })
             }))
         }
+        SpanPredicate::Contains(search) => search.predicate(),
         SpanPredicate::InTraces(ids) => subquery::predicate(ids),
         SpanPredicate::InSpans(keys) if keys.is_empty() => Predicate::any([]),
         SpanPredicate::Any { condition, .. } => of_condition(condition),

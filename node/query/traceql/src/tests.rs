@@ -4,7 +4,9 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{ControlFlow, Range};
 
-use oteld_columnar::model::{RequestId, Rows, Shard, Span, SpanEvent, SpanLink, SpanRow, service_name};
+use oteld_columnar::model::{
+    AnyValue, RequestId, Rows, Shard, Span, SpanEvent, SpanLink, SpanRow, service_name,
+};
 use oteld_columnar::scan::{Counter, ScanBudget};
 use oteld_env::Random;
 use oteld_query_foundation::{LeafContext, Limits, QueryError};
@@ -492,4 +494,62 @@ async fn slices_do_not_change_the_series() {
         sliced += usize::from(requests > whole);
     }
     assert!(sliced > 50, "only {sliced} queries were sliced");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_search_for_rare_text_reads_only_its_page() {
+    const PAGE_SPANS: u64 = 2000;
+    let random = &Random::from_seed(3);
+    let stream = stream(random, KEYS);
+    let event = |name: &str, key, value: &str| {
+        let attributes = [(key, value)].into_iter().collect();
+        vec![SpanEvent { name: name.into(), attributes, ..SpanEvent::default() }]
+    };
+    let with_attribute =
+        |value: AnyValue| Span { attributes: [("a", value)].into_iter().collect(), ..Span::default() };
+    let text = "The Quetzalcoatl flew";
+    let places = [
+        ("name", Span { name: text.into(), ..Span::default() }),
+        ("statusMessage", Span { status_message: text.into(), ..Span::default() }),
+        ("event:name", Span { events: event(text, "a", "x"), ..Span::default() }),
+        ("event.a", Span { events: event("x", "a", text), ..Span::default() }),
+        ("span.a", with_attribute(text.into())),
+        (".a", with_attribute(AnyValue::Array(vec![AnyValue::Int(1), text.into()]))),
+        ("span.a.b", with_attribute(AnyValue::KeyValues([("b", text)].into_iter().collect()))),
+    ];
+    for (field, rare) in places {
+        let row = |number: u64| {
+            let span = Span {
+                trace_id: random.next_u128().to_be_bytes(),
+                span_id: random.next_u64().to_be_bytes(),
+                start_time_unix_nano: START + number,
+                end_time_unix_nano: START + SECOND,
+                ..if number == 0 { rare.clone() } else { with_attribute("common".into()) }
+            };
+            SpanRow { stream: stream.clone(), span }
+        };
+        let rows = Vec::from_iter((0..8 * PAGE_SPANS).map(row));
+        let pages = rows.chunks(PAGE_SPANS as usize).map(|rows| Rows::Traces(rows.to_vec()));
+        let store = TestStore::open(None).await;
+        store.append(RequestId(1), Vec::from_iter((0..).map(Shard).zip(pages))).await;
+        store.store.flush().await.unwrap();
+        for condition in [r#"contains("quetzalc")"#.to_owned(), format!(r#"{field} =~ ".*Quetzalcoatl.*""#)] {
+            let budget = ScanBudget::unlimited();
+            let request = SearchRequest {
+                query: parse(&format!("{{ {condition} }}"), 9999).unwrap(),
+                time_unix_nano: START..START + SECOND,
+                trace_duration_nanos: (0, u64::MAX),
+                limit: 5,
+                spans_per_trace: 1,
+            };
+            let reply = search::merge(
+                store.on_leaves(&budget, |context| search::leaf(context, &request).unwrap()),
+                5,
+            );
+            let found = Vec::from_iter(reply.traces.iter().map(|trace| trace.trace_id));
+            assert_eq!(found, [rows[0].span.trace_id], "{field}: {condition}");
+            let pages = budget.profile().count(Counter::PagesRead);
+            assert!(pages < 4, "{field}: {condition}: {pages} pages");
+        }
+    }
 }

@@ -296,7 +296,7 @@ pub struct PageInfo {
 impl PageInfo {
     /// Returns the first version of segments that can have this page.
     pub fn version(&self) -> SegmentVersion {
-        self.columns.iter().map(|column| version_of_column(column.id)).max().unwrap_or(SegmentVersion::V1)
+        self.columns.iter().map(|column| version_of_column(column.id)).fold(self.summary.version(), Ord::max)
     }
 
     /// Returns the size of the page in bytes with all columns decompressed.

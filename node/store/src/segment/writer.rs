@@ -35,6 +35,11 @@ const FILTERED_BYTES_MIN: u64 = 256 << 10;
 /// The same for dictionaries, which have only one checksum.
 const LISTED_BYTES_MIN: u64 = 32 << 10;
 
+/// A page gets zstd, whatever its segment has, if its long strings exceed several of lz4's windows of 64 KiB. Prompts,
+/// stack traces and documents repeat each other at greater distances than that.
+const LONG_TEXT_BYTES_MIN: usize = 2 << 10;
+const LONG_TEXTS_BYTES_MAX: usize = 256 << 10;
+
 /// A page of spans that is within this many rows of being full ends with the current trace. Scans do extra work
 /// for traces that span pages.
 const TRACE_ROWS_SLACK: usize = 256;
@@ -399,7 +404,9 @@ impl SegmentWriter {
         let streams = Vec::from_iter(page.references.iter().map(stream_of));
         let logs = (self.signal == Signal::Logs).then(|| records.of_logs(&streams));
         let mut bytes = Vec::new();
-        records.encode(&mut bytes, self.effort(), &page.references);
+        let has_long_texts = records.long_text_bytes(LONG_TEXT_BYTES_MIN) > LONG_TEXTS_BYTES_MAX;
+        let effort = if has_long_texts { Effort::Compressed } else { self.effort() };
+        records.encode(&mut bytes, effort, &page.references);
         let mut columns = table::column_ranges(&bytes).expect("a page that was just written");
 
         page::split_attributes(self.signal, &bytes, streams.len(), &mut columns)
@@ -407,11 +414,17 @@ impl SegmentWriter {
         if let Some((classifier, logs)) = self.classifier.zip(logs.as_ref()) {
             page::append_record_classes(classifier, logs, &mut bytes, &mut columns);
         }
-        let (bytes, columns) = store_columns(self.compressor.as_mut(), &bytes, columns);
+        let mut of_long_texts = has_long_texts.then(ColumnCompressor::default);
+        let compressor = of_long_texts.as_mut().or(self.compressor.as_mut());
+        let (bytes, columns) = store_columns(compressor, &bytes, columns);
+        // A copy of the page has other references, and should still have the filters that a flush would build.
+        let own_columns = columns.iter().filter(|column| column.id != page::REFERENCE.id());
+        let own_bytes = own_columns.map(|column| column.bytes as usize).sum();
         let summary = match logs {
-            Some(logs) => self.index.add_logs(&logs, bytes.len()),
+            Some(logs) => self.index.add_logs(&logs, own_bytes, self.version),
             None => {
-                self.index.add_spans(self.groups.len() as u32 - 1, &records.of_spans(&streams), bytes.len())
+                let group = self.groups.len() as u32 - 1;
+                self.index.add_spans(group, &records.of_spans(&streams), own_bytes, self.version)
             }
         };
         (bytes, columns, summary)

@@ -3,10 +3,10 @@
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use oteld_columnar::model::{AnyValue, Rows, Signal, value_text};
+use oteld_columnar::model::{AnyValue, Attributes, Rows, Signal, value_text};
 use oteld_columnar::scan::{
-    BodyFilter, Counter, Deduplication, Flow, KeyPattern, Listing, Predicate, Scan, ScanBudget, ScanError,
-    ScanMetadata, ScanRequest, ValueTest,
+    Counter, Deduplication, Flow, KeyPattern, Listing, Predicate, Scan, ScanBudget, ScanError, ScanMetadata,
+    ScanRequest, SubstringFilter, ValueTest,
 };
 use oteld_env::{Disk, Random};
 use oteld_store::Store;
@@ -62,21 +62,53 @@ fn equals<'a>(key: &'a str, value: &'a str) -> Predicate<'a> {
 }
 
 pub(crate) fn body_contains(text: String) -> Predicate<'static> {
-    Predicate::Body(BodyFilter::ContainsAnyCase(text))
+    Predicate::Body(SubstringFilter::ContainsAnyCase(text))
+}
+
+/// Returns `value`, and the values in it at any depth.
+fn nested_values(value: &AnyValue) -> Vec<&AnyValue> {
+    let inner: Vec<_> = match value {
+        AnyValue::Array(values) => values.iter().flat_map(nested_values).collect(),
+        AnyValue::KeyValues(pairs) => pairs.iter().flat_map(|(_, value)| nested_values(value)).collect(),
+        _ => Vec::new(),
+    };
+    [vec![value], inner].concat()
+}
+
+/// Returns a filter that `text` passes.
+fn part_of(random: &Random, text: &str) -> SubstringFilter {
+    let case = pick(random, &[str::to_owned, str::to_ascii_lowercase, str::to_ascii_uppercase]);
+    SubstringFilter::ContainsAnyCase(case(&substring(random, text)))
 }
 
 /// Calls `visit` with tests that `value` passes.
-fn each_test(value: &AnyValue, mut visit: impl FnMut(ValueTest<'_>)) {
-    let (text, number) = match value {
-        AnyValue::String(text) => (text.to_string(), -7.0),
-        AnyValue::Bool(value) => (value.to_string(), -7.0),
-        AnyValue::Int(value) => (value.to_string(), *value as f64),
-        AnyValue::Double(value) => (value.to_string(), if value.is_nan() { -7.0 } else { *value }),
-        _ => ("anything".to_owned(), -7.0),
+fn each_test(value: &AnyValue, random: &Random, mut visit: impl FnMut(ValueTest<'_>)) {
+    let number = match value {
+        AnyValue::Int(value) => *value as f64,
+        AnyValue::Double(value) if !value.is_nan() => *value,
+        _ => -7.0,
     };
     visit(ValueTest::Exists);
-    visit(ValueTest::Equals(&text));
+    visit(ValueTest::Equals(&value_text(value)));
+    visit(ValueTest::Matches(part_of(random, &value_text(value))));
     visit(ValueTest::Range(number..=number));
+    if let AnyValue::Array(elements) = value {
+        elements.iter().for_each(|element| visit(ValueTest::Equals(&value_text(element))));
+    }
+}
+
+/// Calls `visit` with a search for each string and number in `attributes`.
+fn each_search(attributes: &Attributes, random: &Random, visit: &dyn Fn(Predicate<'_>)) {
+    for value in attributes.iter().flat_map(|(_, value)| nested_values(value)) {
+        match value {
+            AnyValue::String(_) | AnyValue::Bytes(_) => {
+                visit(Predicate::Text(part_of(random, &value_text(value))))
+            }
+            AnyValue::Int(number) => visit(Predicate::Number(*number as f64)),
+            AnyValue::Double(number) => visit(Predicate::Number(*number)),
+            _ => {}
+        }
+    }
 }
 
 /// Calls `visit` with the narrowest predicates of each kind that `row` satisfies.
@@ -88,22 +120,33 @@ fn each_predicate(row: &Row, random: &Random, visit: &dyn Fn(Predicate<'_>)) {
         let by_prefix =
             KeyPattern { name: &key[..key.len().min(1)], matches: |key, name| key.starts_with(name) };
         let key = *pick(random, &[KeyPattern::exact(key), by_prefix]);
-        each_test(value, |test| visit(Predicate::Attribute(key, test)));
+        each_test(value, random, |test| visit(Predicate::Attribute(key, test)));
     }
+    each_search(row.attributes(), random, visit);
     match row {
         Row::Log(row) => {
+            visit(Predicate::Text(part_of(random, &row.record.event_name)));
             visit(Predicate::Level(row.record.severity_number..=row.record.severity_number));
             let line = &value_text(&row.record.body);
             for case in [str::to_owned, str::to_ascii_lowercase, str::to_ascii_uppercase].repeat(3) {
                 visit(body_contains(case(&substring(random, line))));
             }
+            visit(Predicate::ParsedValue(&substring(random, line)));
         }
         Row::Span(row) => {
             let nanos = reads::duration(&row.span) as f64;
             visit(Predicate::Duration(nanos..=nanos));
+            visit(Predicate::Text(part_of(random, &row.span.name)));
+            visit(Predicate::Text(part_of(random, &row.span.status_message)));
+            for event in &row.span.events {
+                visit(Predicate::Text(part_of(random, &event.name)));
+                each_search(&event.attributes, random, visit);
+            }
             visit(Predicate::Level(row.span.status_code..=row.span.status_code));
             for (key, value) in row.span.events.iter().flat_map(|event| event.attributes.iter()) {
-                each_test(value, |test| visit(Predicate::EventAttribute(KeyPattern::exact(key), test)));
+                each_test(value, random, |test| {
+                    visit(Predicate::EventAttribute(KeyPattern::exact(key), test))
+                });
             }
         }
     }
@@ -155,6 +198,7 @@ async fn pages_without_a_value_are_pruned() {
             (Predicate::Attribute(KeyPattern::exact("ratio"), ValueTest::Range(1.5..=9.0)), 1),
             (equals("session", rows[0].attributes().get_str("session").unwrap()), 1),
             (equals("cached", "maybe"), 0),
+            (Predicate::Text(SubstringFilter::Contains("xylophonist".into())), 0),
             (Predicate::any([equals("status", "101"), equals("status", "201")]), 2),
             (Predicate::all([equals("status", "101"), equals("status", "201")]), 0),
         ];

@@ -16,7 +16,7 @@ mod tests;
 pub use builder::PagePostings;
 pub(crate) use builder::TextIndexBuilder;
 pub use dictionary::{SPLIT_LIST, TextDictionary};
-pub use query::BodyFilter;
+pub use query::SubstringFilter;
 pub use query::{IndexQuery, RowQuery, TermPattern};
 
 /// Encloses the terms of the dictionary, which have no digits.

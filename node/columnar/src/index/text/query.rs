@@ -1,10 +1,11 @@
-//! Translates filters on log bodies into set operations on the text index and the Bloom filters.
+//! Translates searches for substrings into set operations on the text index and the Bloom filters.
 
 use std::cmp::Reverse;
 use std::fmt;
 
 use super::{SEPARATOR, is_indexed, words};
 use crate::column::tokens::for_each_variable;
+use crate::index::field_ngrams::FieldKeys;
 use crate::index::{FilterKind, ngrams};
 
 /// Maximum number of n-grams of one search string that are looked up. Each costs a read.
@@ -13,17 +14,17 @@ const NGRAMS_MAX: usize = 48;
 /// Maximum number of words by which a phrase is looked up in split fragments.
 const SPLIT_WORDS_MAX: usize = 2;
 
-/// A condition on the [text](crate::model::value_text) of a log body.
+/// A condition on a text, such as [that](crate::model::value_text) of a log body.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum BodyFilter {
+pub enum SubstringFilter {
     /// A condition that only the query engine can test.
     Unknown,
     Contains(String),
     /// Same as `Contains`, ignoring ASCII case. A body with the Kelvin sign or the long s is left to the engine.
     ContainsAnyCase(String),
-    All(Vec<BodyFilter>),
-    Any(Vec<BodyFilter>),
-    Not(Box<BodyFilter>),
+    All(Vec<SubstringFilter>),
+    Any(Vec<SubstringFilter>),
+    Not(Box<SubstringFilter>),
 }
 
 /// A search string for the dictionary. A `SEPARATOR` at either end anchors it there.
@@ -43,6 +44,8 @@ pub enum RowQuery {
     Terms(TermPattern),
     /// The rows of the pages whose Bloom filter has all keys.
     Filter(FilterKind, Vec<u64>),
+    /// The rows of these pages, which are sorted.
+    Pages(Vec<usize>),
     /// The rows with a fragment that is indexed only by its words.
     Split,
     /// The rows that are not in the index.
@@ -54,6 +57,29 @@ pub enum RowQuery {
 }
 
 impl RowQuery {
+    /// Returns the pages in which a string other than a log body may pass `filter`.
+    pub fn of_fields(filter: &SubstringFilter) -> Self {
+        oteld_env::cancellation_point();
+        match filter {
+            SubstringFilter::Contains(text) | SubstringFilter::ContainsAnyCase(text) => {
+                let FieldKeys { words, identifiers } = FieldKeys::of(text);
+                let alignments = identifiers.map(|keys| RowQuery::filter(FilterKind::FieldIdentifiers, keys));
+                RowQuery::and([RowQuery::filter(FilterKind::FieldWords, words), RowQuery::or(alignments)])
+            }
+            SubstringFilter::All(parts) => RowQuery::and(parts.iter().map(RowQuery::of_fields)),
+            SubstringFilter::Any(parts) => RowQuery::or(parts.iter().map(RowQuery::of_fields)),
+            SubstringFilter::Unknown | SubstringFilter::Not(_) => RowQuery::Constant(true),
+        }
+    }
+
+    /// Returns the pages from whose bodies a parser may extract `value`, provided that their
+    /// [identifiers are literal](crate::index::PageSummary::has_literal_identifiers).
+    pub fn of_parsed_value(value: &str) -> Self {
+        // Many encoders escape all characters that are not ASCII.
+        let ascii_parts = value.split(|character: char| !character.is_ascii());
+        RowQuery::filter(FilterKind::Identifiers, ascii_parts.flat_map(ngrams::identifier_keys).collect())
+    }
+
     fn and(parts: impl IntoIterator<Item = Self>) -> Self {
         RowQuery::join(parts, true, RowQuery::And)
     }
@@ -102,7 +128,7 @@ impl RowQuery {
     }
 }
 
-/// Two bounds of the rows that satisfy a [`BodyFilter`].
+/// Two bounds of the rows that satisfy a [`SubstringFilter`].
 #[derive(Clone, Debug)]
 pub struct IndexQuery {
     /// A subset of the matching rows.
@@ -112,31 +138,49 @@ pub struct IndexQuery {
 }
 
 impl IndexQuery {
-    pub fn new(filter: &BodyFilter) -> Self {
+    pub fn new(filter: &SubstringFilter) -> Self {
         oteld_env::cancellation_point();
-        let of_parts = |parts: &[BodyFilter]| -> (Vec<_>, Vec<_>) {
+        let of_parts = |parts: &[SubstringFilter]| -> (Vec<_>, Vec<_>) {
             parts.iter().map(IndexQuery::new).map(|part| (part.certain, part.possible)).unzip()
         };
         let (certain, possible) = match filter {
-            BodyFilter::Unknown => (RowQuery::Constant(false), RowQuery::Constant(true)),
-            BodyFilter::Contains(text) => Needle { text, ignores_case: false }.bounds(),
-            BodyFilter::ContainsAnyCase(text) => {
+            SubstringFilter::Unknown => (RowQuery::Constant(false), RowQuery::Constant(true)),
+            SubstringFilter::Contains(text) => Needle { text, ignores_case: false }.bounds(),
+            SubstringFilter::ContainsAnyCase(text) => {
                 Needle { text: &text.to_ascii_lowercase(), ignores_case: true }.bounds()
             }
-            BodyFilter::All(parts) => {
+            SubstringFilter::All(parts) => {
                 let (certain, possible) = of_parts(parts);
                 (RowQuery::and(certain), RowQuery::and(possible))
             }
-            BodyFilter::Any(parts) => {
+            SubstringFilter::Any(parts) => {
                 let (certain, possible) = of_parts(parts);
                 (RowQuery::or(certain), RowQuery::or(possible))
             }
-            BodyFilter::Not(part) => {
-                let IndexQuery { certain, possible } = IndexQuery::new(part);
-                (possible.complement(), certain.complement())
-            }
+            SubstringFilter::Not(part) => return IndexQuery::new(part).complement(),
         };
         IndexQuery { certain, possible }
+    }
+
+    /// Returns the bounds of the rows that do not match.
+    #[must_use]
+    pub fn complement(self) -> Self {
+        IndexQuery { certain: self.possible.complement(), possible: self.certain.complement() }
+    }
+
+    /// Returns the bounds of the rows that match both queries.
+    #[must_use]
+    pub fn intersection(self, other: Self) -> Self {
+        IndexQuery {
+            certain: RowQuery::and([self.certain, other.certain]),
+            possible: RowQuery::and([self.possible, other.possible]),
+        }
+    }
+
+    /// Makes all rows of `pages`, which are sorted, possible matches.
+    #[must_use]
+    pub fn or_any_row_of(self, pages: Vec<usize>) -> Self {
+        IndexQuery { possible: RowQuery::or([RowQuery::Pages(pages), self.possible]), ..self }
     }
 }
 
@@ -224,18 +268,18 @@ impl Needle<'_> {
     }
 }
 
-impl fmt::Display for BodyFilter {
+impl fmt::Display for SubstringFilter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let joined =
             |parts: &[Self], operator| parts.iter().map(Self::to_string).collect::<Vec<_>>().join(operator);
         match self {
-            BodyFilter::Unknown => f.write_str("body passes a filter"),
-            BodyFilter::Contains(text) => write!(f, "body contains {text:?}"),
-            BodyFilter::ContainsAnyCase(text) => write!(f, "body contains {text:?} in any case"),
-            BodyFilter::All(parts) | BodyFilter::Any(parts) if parts.len() == 1 => parts[0].fmt(f),
-            BodyFilter::All(parts) => write!(f, "({})", joined(parts, " and ")),
-            BodyFilter::Any(parts) => write!(f, "({})", joined(parts, " or ")),
-            BodyFilter::Not(part) => write!(f, "not {part}"),
+            SubstringFilter::Unknown => f.write_str("passes a filter"),
+            SubstringFilter::Contains(text) => write!(f, "contains {text:?}"),
+            SubstringFilter::ContainsAnyCase(text) => write!(f, "contains {text:?} in any case"),
+            SubstringFilter::All(parts) | SubstringFilter::Any(parts) if parts.len() == 1 => parts[0].fmt(f),
+            SubstringFilter::All(parts) => write!(f, "({})", joined(parts, " and ")),
+            SubstringFilter::Any(parts) => write!(f, "({})", joined(parts, " or ")),
+            SubstringFilter::Not(part) => write!(f, "not {part}"),
         }
     }
 }

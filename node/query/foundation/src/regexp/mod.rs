@@ -6,6 +6,7 @@
 //! a word start). Patterns are therefore parsed with Go's rules and translated to an unambiguous subset of
 //! the crate's syntax.
 
+mod literals;
 mod search;
 
 use std::fmt::Write;
@@ -13,6 +14,7 @@ use std::fmt::Write;
 /// Escapes text, so that it matches only itself in both syntaxes.
 pub use regex::escape;
 
+pub use self::literals::sequence;
 pub use self::search::{Captures, Regex};
 use crate::{QueryError, QueryErrorKind};
 

@@ -6,12 +6,15 @@
 
 use std::sync::OnceLock;
 
+use oteld_columnar::scan::SubstringFilter;
 use oteld_env::cancellation_point;
 use regex_automata::util::captures::Captures as Groups;
 use regex_automata::{Input, meta};
 use regex_cursor::Cursor;
 use regex_cursor::engines::meta as chunked;
 use regex_syntax::hir::{Hir, HirKind};
+
+use super::literals::substring_filter;
 
 /// Base size limit of a compiled regular expression, extended by [`COMPILED_BYTES_EACH`] per pattern byte. A
 /// query holds all its expressions in memory at once, on the front node and on each storage node.
@@ -69,6 +72,11 @@ impl Regex {
     /// Returns the pattern in the syntax of `regex-syntax`.
     pub fn as_str(&self) -> &str {
         &self.syntax
+    }
+
+    /// Returns the same search in the terms of the skip indexes.
+    pub fn substring_filter(&self) -> SubstringFilter {
+        regex_syntax::parse(&self.syntax).map_or(SubstringFilter::Unknown, |hir| substring_filter(&hir))
     }
 
     #[inline]

@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use oteld_columnar::scan::{LineFormat, Scalar, ScanError, TextVectorBuilder, Vector};
+use oteld_columnar::scan::{
+    ColumnBatch, FormatError, LineFormat, Scalar, ScanError, TextVectorBuilder, Vector,
+};
 use oteld_env::cancellation_point;
 use oteld_query_foundation::template::Template;
 use oteld_query_foundation::text::scalar_text;
@@ -77,9 +79,7 @@ impl<'a> Frame<'a, '_> {
         let (label_filters, others) = plan.steps.split_at(plan.leading_label_filters());
         self.run_steps(label_filters)?;
         for filter in plan.contains {
-            if !self.batch.is_empty() {
-                self.retain(&filter.evaluate(&self.batch)?);
-            }
+            self.verify(|batch| filter.evaluate(batch))?;
         }
         self.run_steps(others)
     }
@@ -125,9 +125,16 @@ impl<'a> Frame<'a, '_> {
             self.retain(&lines.map(|line| filter.matches(&scalar_text(line))));
             return Ok(());
         }
-        // A filter of the stored lines is part of the scan's predicate.
+        self.verify(|batch| filter.evaluate(batch))
+    }
+
+    /// Applies a filter that is part of the scan's predicate to the rows that the indexes have not decided.
+    fn verify(
+        &mut self,
+        filter: impl FnOnce(&ColumnBatch<'_>) -> Result<Vec<bool>, FormatError>,
+    ) -> Result<(), ScanError> {
         let Some(is_unverified) = self.batch.unverified_bodies() else { return Ok(()) };
-        let mut passes = filter.evaluate(&self.batch.subset(&is_unverified))?.into_iter();
+        let mut passes = filter(&self.batch.subset(&is_unverified))?.into_iter();
         self.retain(&Vec::from_iter(
             is_unverified.iter().map(|is_open| !is_open || passes.next() == Some(true)),
         ));

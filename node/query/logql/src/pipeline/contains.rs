@@ -1,7 +1,7 @@
 //! The stage `contains()`. It tests the stored record, so its position in a pipeline does not matter.
 
 use oteld_columnar::model::LogRow;
-use oteld_columnar::scan::{BodyFilter, ColumnBatch, Field, FormatError, Projection};
+use oteld_columnar::scan::{ColumnBatch, Field, FormatError, Predicate, Projection, SubstringFilter};
 use oteld_query_foundation::QueryError;
 use oteld_query_foundation::text_search::{self, TextSearch};
 
@@ -31,22 +31,24 @@ impl CompiledContains {
         self.search.is_in_log(row) != self.negative
     }
 
-    /// Returns a filter that every body passes, because the text may be in another field. The text index can verify it
-    /// only for the bodies without the text, so the others remain unverified.
-    pub(super) fn body_filter(&self) -> BodyFilter {
-        BodyFilter::Any(vec![BodyFilter::Not(self.line.body_filter().into()), BodyFilter::Unknown])
+    pub(super) fn predicate(&self) -> Predicate<'_> {
+        let mut body = self.line.body_filter();
+        if self.has_escapes {
+            body = SubstringFilter::All(vec![body, SubstringFilter::Unknown]);
+        }
+        Predicate::Search { body, others: self.search.predicate().into(), negative: self.negative }
     }
 
-    /// Returns whether each row passes. The scan's predicate must include [`Self::body_filter`].
+    /// Returns whether each row passes.
     pub(super) fn evaluate(&self, batch: &ColumnBatch<'_>) -> Result<Vec<bool>, FormatError> {
         let Some(mut found) = self.search.search_columns(batch, &[Field::EventName])? else {
             return Ok(batch.logs(&Projection::ALL)?.iter().map(|row| self.matches(row)).collect());
         };
-        if let Some(mut is_open) = batch.unverified_bodies() {
-            is_open.iter_mut().zip(&found).for_each(|(is_open, is_found)| *is_open &= !is_found);
+        if found.contains(&false) {
+            let is_open = Vec::from_iter(found.iter().map(|is_found| !is_found));
             let in_bodies = self.search_bodies(&batch.subset(&is_open))?;
-            let open = found.iter_mut().zip(is_open).filter(|(_, is_open)| *is_open);
-            open.zip(in_bodies).for_each(|((is_found, _), is_in_body)| *is_found = is_in_body);
+            let open = found.iter_mut().filter(|is_found| !**is_found);
+            open.zip(in_bodies).for_each(|(is_found, is_in_body)| *is_found = is_in_body);
         }
         Ok(found.into_iter().map(|is_found| is_found != self.negative).collect())
     }

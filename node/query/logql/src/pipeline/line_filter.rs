@@ -1,10 +1,10 @@
 //! Line filters, and the literals by which they search the text index and skip lines.
 
 use memchr::memmem::Finder;
-use oteld_columnar::scan::{BodyFilter, ColumnBatch, FormatError, TextFilter};
+use oteld_columnar::scan::{ColumnBatch, FormatError, SubstringFilter, TextFilter};
 use oteld_env::cancellation_point;
 use oteld_query_foundation::QueryError;
-use oteld_query_foundation::regexp::Regex;
+use oteld_query_foundation::regexp::{Regex, sequence};
 use oteld_query_foundation::text::scalar_text;
 use regex_syntax::hir::{Hir, HirKind};
 
@@ -12,7 +12,6 @@ use super::super::ast::{LineFilter, LineOp};
 use super::super::matcher;
 use super::ip::IpRange;
 use super::pattern::LinePattern;
-use super::regex_literals::{self, sequence};
 
 /// A line filter with its expressions compiled.
 pub(super) struct CompiledLine {
@@ -71,9 +70,9 @@ impl CompiledLine {
     }
 
     /// Returns the same filter in the terms of the text index.
-    pub(super) fn body_filter(&self) -> BodyFilter {
-        let any = BodyFilter::Any(self.values.iter().map(LineValue::body_filter).collect());
-        if self.negative { BodyFilter::Not(any.into()) } else { any }
+    pub(super) fn body_filter(&self) -> SubstringFilter {
+        let any = SubstringFilter::Any(self.values.iter().map(LineValue::body_filter).collect());
+        if self.negative { SubstringFilter::Not(any.into()) } else { any }
     }
 }
 
@@ -104,19 +103,18 @@ impl LineValue {
         literals.iter().max_by_key(|literal| literal.len()).map(|literal| Finder::new(literal).into_owned())
     }
 
-    fn body_filter(&self) -> BodyFilter {
+    fn body_filter(&self) -> SubstringFilter {
         cancellation_point();
         match self {
             LineValue::Text(text) => {
-                BodyFilter::Contains(String::from_utf8_lossy(text.needle()).into_owned())
+                SubstringFilter::Contains(String::from_utf8_lossy(text.needle()).into_owned())
             }
-            LineValue::Regex(regex) => regex_syntax::parse(regex.as_str())
-                .map_or(BodyFilter::Unknown, |hir| regex_literals::body_filter(&hir)),
+            LineValue::Regex(regex) => regex.substring_filter(),
             LineValue::Pattern(pattern) => {
-                let literals = pattern.literals().map(|text| BodyFilter::Contains(text.clone()));
-                BodyFilter::All(literals.chain([BodyFilter::Unknown]).collect())
+                let literals = pattern.literals().map(|text| SubstringFilter::Contains(text.clone()));
+                SubstringFilter::All(literals.chain([SubstringFilter::Unknown]).collect())
             }
-            LineValue::Ip(_) => BodyFilter::Unknown,
+            LineValue::Ip(_) => SubstringFilter::Unknown,
         }
     }
 }

@@ -13,7 +13,6 @@ mod line_filter;
 pub(super) mod logfmt;
 mod parser;
 mod pattern;
-mod regex_literals;
 mod unwrap;
 
 mod batch_plan;

@@ -7,6 +7,7 @@ use super::super::ast::{CompareOp, Quantity};
 use super::super::level;
 use super::super::selector::StreamSelector;
 use super::super::view::{EXTRACTED, LEVEL, may_become};
+use super::contains::CompiledContains;
 use super::filter::CompiledFilter;
 use super::{CompiledStage, CompiledUnwrap, Pipeline};
 
@@ -29,7 +30,7 @@ impl Pipeline {
         });
         let last = Pushdown { selector, earlier: &self.stages };
         let unwrapped = unwrap.map(|unwrap| last.label(&unwrap.label, ValueTest::Exists, |_| true));
-        let contains = self.contains.iter().map(|filter| Predicate::Body(filter.body_filter()));
+        let contains = self.contains.iter().map(CompiledContains::predicate);
         Predicate::all(filters.chain(contains).chain(unwrapped).chain([selector.predicate()]))
     }
 }
@@ -47,8 +48,7 @@ impl<'a> Pushdown<'a, '_> {
             CompiledFilter::Any => Predicate::True,
             CompiledFilter::Matches(matcher) if matcher.matches("") => Predicate::True,
             CompiledFilter::Matches(matcher) => {
-                let test = matcher.exact_value().map_or(ValueTest::Exists, ValueTest::Equals);
-                self.label(&matcher.name, test, |value| matcher.matches(value))
+                self.label(&matcher.name, matcher.value_test(), |value| matcher.matches(value))
             }
             CompiledFilter::Compare { name, op, value: Quantity::Number(number) } => {
                 let test = match op {
@@ -93,12 +93,10 @@ impl<'a> Pushdown<'a, '_> {
         field: Option<Predicate<'a>>,
         matches: impl Fn(&str) -> bool + 'a,
     ) -> Predicate<'a> {
-        if name.starts_with("__")
-            || name.contains(EXTRACTED)
-            || self.earlier.iter().any(|stage| stage.may_write(name))
-        {
+        if name.starts_with("__") || name.contains(EXTRACTED) {
             return Predicate::True;
         }
+        let parsed = self.parsed(name, &test);
         let mut sources = match (name, field) {
             (_, Some(field)) => vec![field],
             (LEVEL, _) => {
@@ -115,6 +113,7 @@ impl<'a> Pushdown<'a, '_> {
             | ("severity_number" | "severity_text" | "span_id" | "trace_id", _) => return Predicate::True,
             _ => Vec::new(),
         };
+        sources.extend(parsed);
         sources.push(Predicate::Attribute(KeyPattern { name, matches: may_become }, test));
         sources.push(Predicate::stream(format!("label {name}"), move |stream| {
             self.selector.view(stream).is_some_and(|view| {
@@ -123,5 +122,20 @@ impl<'a> Pushdown<'a, '_> {
             })
         }));
         Predicate::any(sources)
+    }
+
+    /// Returns the condition under which an earlier stage gives the label `name` a value that passes `test`; `None` if no
+    /// stage can.
+    fn parsed(self, name: &str, test: &ValueTest<'a>) -> Option<Predicate<'a>> {
+        let last_writer = self.earlier.iter().rposition(|stage| stage.may_write(name))?;
+        let keeps_to_body = |stage: &CompiledStage| {
+            !stage.writes_line() && (matches!(stage, CompiledStage::Parser(_)) || !stage.may_write(name))
+        };
+        Some(match test {
+            ValueTest::Equals(value) if self.earlier[..=last_writer].iter().all(keeps_to_body) => {
+                Predicate::ParsedValue(value)
+            }
+            _ => Predicate::True,
+        })
     }
 }

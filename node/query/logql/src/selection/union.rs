@@ -65,7 +65,7 @@ impl Shape {
                 let value = alternation(&values)?;
                 Stage::Filter(LabelFilter::Matches(Matcher { name, op: MatchOp::Regex, value }))
             }
-            // Unlike an expression, these can prune pages.
+            // These prune more pages than an expression.
             FilterKind::LabelEquals(name) => {
                 let equals =
                     |value| LabelFilter::Matches(Matcher { name: name.clone(), op: MatchOp::Equal, value });

@@ -1,6 +1,6 @@
 //! Tests of large pages, whose line filters use the text index and whose structured lines are stored as fields.
 
-use oteld_columnar::model::value_text;
+use oteld_columnar::model::{AnyValue, Attributes, value_text};
 use oteld_columnar::scan::Counter;
 use oteld_env::Random;
 use oteld_query_testing::{START, TestStore, expand, pick, stream};
@@ -141,6 +141,8 @@ async fn words_and_phrases_are_counted_without_reading_a_page() {
         "|~ `(?i)CONNECTION`",
         "|~ `.*(refused|retries).*`",
         "!~ `[Cc]onnection (from|refused)`",
+        "| contains(`REFUSED`)",
+        "| !contains(`timed out`)",
     ] {
         let budget = ScanBudget::unlimited();
         let text = count(filters);
@@ -171,5 +173,97 @@ async fn parsers_equal_the_model() {
     assert_eq!(entries.len(), rows.len());
     for entry in entries {
         assert_eq!(entry.line, value_text(&rows[entry.key.1 as usize].record.body));
+    }
+}
+
+/// A word and an id that only one row has.
+struct RareTexts {
+    word: String,
+    id: String,
+}
+
+/// Puts `rare` into one of the places where a record can have text.
+fn hide(random: &Random, record: &mut LogRecord, RareTexts { word, id }: &RareTexts) {
+    let fields: Attributes = [("a", id.clone()), ("b", format!("in {word}."))].into_iter().collect();
+    let escaped = String::from_iter(id.chars().map(|character| format!("\\u{:04x}", u32::from(character))));
+    match random.in_range(0..8) {
+        0 => record.attributes.0.extend(fields.0),
+        1 => record.attributes.0.push(("m".into(), AnyValue::KeyValues(fields))),
+        2 => record
+            .attributes
+            .0
+            .push(("a".into(), AnyValue::Array(vec![id.as_str().into(), word.as_str().into()]))),
+        3 => record.event_name = format!("{word} {id}").into(),
+        4 => record.body = AnyValue::KeyValues(fields),
+        5 => record.body = format!(r#"{{"a":"{id}","b":"{word}"}}"#).into(),
+        6 => record.body = format!(r#"{{"a":"{escaped}","b":"{word}"}}"#).into(),
+        _ => record.body = format!(r#"a={id} b="in {word}.""#).into(),
+    }
+}
+
+/// Creates a page for each shard, with the given number of attribute keys. Few of its rows have rare texts.
+async fn dataset_with_rare_texts(
+    random: &Random,
+    key_counts: &[u64],
+) -> (Vec<LogRow>, TestStore, Vec<RareTexts>) {
+    let mut rare = Vec::new();
+    let mut by_shard = Vec::new();
+    for (shard, key_count) in (0..).zip(key_counts) {
+        let stream = stream(random, &["k"]);
+        let mut rows = Vec::new();
+        for ordinal in shard * SHARD_ROWS..(shard + 1) * SHARD_ROWS {
+            let key = format!("key{}", random.in_range(0..*key_count));
+            let mut record = LogRecord {
+                time_unix_nano: START + 30 * SECOND,
+                body: expand(random, GRAMMAR, "disk full after $number ms").into(),
+                // Makes the pages large enough for filters.
+                trace_id: random.next_u128().to_be_bytes(),
+                span_id: random.next_u64().to_be_bytes(),
+                attributes: [(&*key, expand(random, GRAMMAR, "$text"))].into_iter().collect(),
+                ..LogRecord::default()
+            };
+            if ordinal % 400 == 0 {
+                let word = unique_word(random) + &unique_word(random);
+                rare.push(RareTexts { word, id: format!("order-{:x}", random.next_u64()) });
+                hide(random, &mut record, &rare[rare.len() - 1]);
+            }
+            rows.push(LogRow { stream: stream.clone(), request: RequestId(1), ordinal, record });
+        }
+        by_shard.push(rows);
+    }
+    let (rows, store) = flushed(by_shard).await;
+    (rows, store, rare)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn searches_of_fields_equal_the_model_and_skip_pages() {
+    let random = &Random::from_seed(4);
+    let (rows, store, rare) = dataset_with_rare_texts(random, &[3, 3, 400, 3, 3, 400, 3, 3]).await;
+    let budget = ScanBudget::unlimited();
+    let mut non_empty = 0;
+    for RareTexts { word, id } in &rare {
+        let common = expand(random, GRAMMAR, "$word");
+        for filters in [
+            format!("| contains(`{}`)", word[1..].to_uppercase()),
+            format!("| contains(`{id}`) |= `{}`", pick(random, &["", "disk", "a"])),
+            format!("| !contains(`{}`)", pick(random, &[word, id])),
+            format!("| contains(`{common}`) | !contains(`{}`) != `404`", expand(random, GRAMMAR, "$token")),
+            format!("| a=`{id}` or m_a=`{id}`"),
+            format!("| b=~`.*{word}.*` or m_b=~`(?i)IN {word}.` or a=~`.*{id}.*`"),
+            format!("| json | a=`{id}` | drop __error__"),
+            format!("| logfmt | a=`{id}`"),
+            format!("| line_format `a={id}` | logfmt | a=`{id}`"),
+        ] {
+            let text = count(&filters);
+            non_empty += usize::from(check_metric_query(&text, &instant(&text), &rows, &store, &budget));
+        }
+    }
+    assert!(non_empty > 5 * rare.len(), "only {non_empty} results are non-empty");
+
+    for filters in ["| contains(`xylophonist`)", "| a=`xylophonist`"] {
+        let budget = ScanBudget::unlimited();
+        let text = count(filters);
+        check_metric_query(&text, &instant(&text), &rows, &store, &budget);
+        assert_eq!(budget.profile().count(Counter::PagesRead), 0, "{filters}");
     }
 }

@@ -252,6 +252,9 @@ impl<'a> BatchScan<'a> {
         let order = self.request.order;
         let is_accessed = batch.access_probe();
         let (min, max) = chunk.times();
+        // The batch keeps its decompressed columns beside the vectors that are decoded from them.
+        let mut decompressed = sources.budget.reservation();
+        decompressed.add(chunk.page().map_or(0, |page| page.expansion_bytes as usize))?;
         if let Some(matches) = matches {
             self.memory.release(matches.memory_bytes());
             batch.retain_matches(matches);

@@ -5,10 +5,12 @@ use std::sync::Arc;
 
 use oteld_columnar::column::values::{BOOL, DOUBLE, INT, TEXT};
 use oteld_columnar::index::text::{IndexQuery, RowQuery};
-use oteld_columnar::index::{FilterKind, KeySummary, service_hash, trace_id_hash, value_hasher};
+use oteld_columnar::index::{
+    FilterKind, KeySummary, service_hash, trace_id_hash, unkeyed_value_hash, value_hasher,
+};
 use oteld_columnar::model::{Signal, Stream};
 use oteld_columnar::page::BodyMatches;
-use oteld_columnar::scan::{BodyFilter, KeyPattern, Predicate, ValueTest};
+use oteld_columnar::scan::{KeyPattern, Predicate, SubstringFilter, ValueTest};
 
 use super::text_search::TextSearch;
 use crate::segment::open::OpenSegment;
@@ -25,10 +27,18 @@ const NARROWED_TRACE_IDS_MAX: usize = 64;
 /// A predicate, prepared for the segments of a scan.
 pub(super) struct Pruning<'a> {
     predicate: &'a Predicate<'a>,
-    /// `None` if no index can tell anything about the bodies.
+    /// The conjunction of the [`Predicate::Body`] operands; `None` if there are neither these nor searches.
     bodies: Option<IndexQuery>,
+    searches: Vec<Search<'a>>,
     /// The sorted hashes of the trace ids; `None` if any trace may match.
     traces: Option<Vec<u64>>,
+}
+
+/// A [`Predicate::Search`].
+struct Search<'a> {
+    body: IndexQuery,
+    others: &'a Predicate<'a>,
+    negative: bool,
 }
 
 /// The pages of a segment that may satisfy a predicate.
@@ -42,15 +52,39 @@ pub(super) struct Candidates {
 
 impl<'a> Pruning<'a> {
     pub(super) fn new(predicate: &'a Predicate<'a>) -> Self {
-        let filters = predicate.body_filters();
-        let bodies = (!filters.is_empty()).then(|| IndexQuery::new(&BodyFilter::All(filters)));
-        let is_useful = |query: &IndexQuery| {
-            query.possible != RowQuery::Constant(true) || query.certain != RowQuery::Constant(false)
-        };
+        let mut filters = Vec::new();
+        let mut searches = Vec::new();
+        for part in predicate.conjuncts() {
+            match part {
+                Predicate::Body(filter) => filters.push(filter.clone()),
+                Predicate::Search { body, others, negative } => {
+                    searches.push(Search { body: IndexQuery::new(body), others, negative: *negative });
+                }
+                _ => {}
+            }
+        }
+        let has_text = !filters.is_empty() || !searches.is_empty();
+        let bodies = has_text.then(|| IndexQuery::new(&SubstringFilter::All(filters)));
         let ids = predicate.trace_ids().filter(|ids| ids.len() <= SEGMENT_TRACE_IDS_MAX);
         let mut traces = ids.map(|ids| Vec::from_iter(ids.iter().map(trace_id_hash)));
         traces.iter_mut().for_each(|hashes| hashes.sort_unstable());
-        Pruning { predicate, bodies: bodies.filter(is_useful), traces }
+        Pruning { predicate, bodies, searches, traces }
+    }
+
+    /// Returns the query for the rows of `pages`; `None` if there are none, or no index can tell anything about them.
+    fn row_query(
+        &self,
+        pruner: &mut Pruner<'_>,
+        pages: &[usize],
+    ) -> Result<Option<IndexQuery>, SegmentError> {
+        let Some(mut query) = self.bodies.clone().filter(|_| !pages.is_empty()) else { return Ok(None) };
+        for Search { body, others, negative } in &self.searches {
+            let found = body.clone().or_any_row_of(pruner.filter(others, pages.to_vec())?);
+            query = query.intersection(if *negative { found.complement() } else { found });
+        }
+        let is_useful =
+            query.possible != RowQuery::Constant(true) || query.certain != RowQuery::Constant(false);
+        Ok(is_useful.then_some(query))
     }
 
     /// Returns false if the whole segment can be pruned without loading its directory.
@@ -73,10 +107,10 @@ impl<'a> Pruning<'a> {
         let mut pruner = self.pruner(segment, directory);
         let pages = pruner.filter(self.predicate, pages)?;
         let mut memory_bytes = 0;
-        let pages = match self.bodies.as_ref().filter(|_| !pages.is_empty()) {
+        let pages = match self.row_query(&mut pruner, &pages)? {
             Some(query) => {
                 let mut search = TextSearch::new(&mut pruner.index, directory);
-                let found = search.run(query, &pages)?;
+                let found = search.run(&query, &pages)?;
                 memory_bytes = search.memory_bytes();
                 found.into_iter().map(|(page, matches)| (page, Some(matches))).collect()
             }
@@ -88,17 +122,14 @@ impl<'a> Pruning<'a> {
     /// Starts fetching the parts of a tiered segment that [`Pruning::prune`] will read first.
     pub(super) fn prefetch(&self, segment: &OpenSegment, directory: &SegmentFile, pages: Vec<usize>) {
         let mut pruner = Pruner { planned: Some(PlannedReads::default()), ..self.pruner(segment, directory) };
-        let is_pruned = pruner.filter(self.predicate, pages).is_ok_and(|pages| pages.is_empty());
-        let Some(PlannedReads { mut keys, needs_streams }) = pruner.planned.filter(|_| !is_pruned) else {
-            return;
-        };
-        let mut needs_text = false;
-        for query in self.bodies.iter().flat_map(|query| [&query.possible, &query.certain]) {
-            query.for_each_leaf(&mut |leaf| match leaf {
-                RowQuery::Filter(kind, hashes) => keys.extend(hashes.iter().map(|hash| (*kind, *hash))),
-                leaf => needs_text |= !matches!(leaf, RowQuery::Constant(_)),
-            });
+        let Ok(pages) = pruner.filter(self.predicate, pages) else { return };
+        let Ok(query) = self.row_query(&mut pruner, &pages) else { return };
+        let Some(mut planned) = pruner.planned.filter(|_| !pages.is_empty()) else { return };
+        for IndexQuery { certain, possible } in query.iter() {
+            planned.add(possible);
+            planned.add(certain);
         }
+        let PlannedReads { keys, needs_streams, needs_text } = planned;
         let stripes = keys.into_iter().filter_map(|(kind, hash)| pruner.index.stripe_range(kind, hash));
         let text = pruner.index.text_dictionary_range().filter(|_| needs_text);
         let dictionary = (needs_streams && !segment.has_dictionary()).then(|| directory.dictionary_range());
@@ -112,10 +143,14 @@ impl<'a> Pruning<'a> {
         directory: &SegmentFile,
         pages: Vec<usize>,
     ) -> Result<(), SegmentError> {
-        let Some(query) = &self.bodies else { return Ok(()) };
+        if self.bodies.is_none() {
+            return Ok(());
+        }
         let mut pruner = self.pruner(segment, directory);
         let pages = pruner.filter(self.predicate, pages)?;
-        segment.prefetch(&TextSearch::new(&mut pruner.index, directory).plan(query, &pages)?);
+        if let Some(query) = self.row_query(&mut pruner, &pages)? {
+            segment.prefetch(&TextSearch::new(&mut pruner.index, directory).plan(&query, &pages)?);
+        }
         Ok(())
     }
 }
@@ -124,6 +159,17 @@ impl<'a> Pruning<'a> {
 struct PlannedReads {
     keys: BTreeSet<(FilterKind, u64)>,
     needs_streams: bool,
+    needs_text: bool,
+}
+
+impl PlannedReads {
+    fn add(&mut self, query: &RowQuery) {
+        query.for_each_leaf(&mut |leaf| match leaf {
+            RowQuery::Filter(kind, hashes) => self.keys.extend(hashes.iter().map(|hash| (*kind, *hash))),
+            RowQuery::Constant(_) | RowQuery::Pages(_) => {}
+            _ => self.needs_text = true,
+        });
+    }
 }
 
 struct Pruner<'a> {
@@ -151,17 +197,23 @@ impl Pruner<'_> {
         let infos = self.directory.pages();
         match predicate {
             _ if pages.is_empty() => Ok(pages),
-            Predicate::True | Predicate::Body(_) => Ok(pages),
+            Predicate::True | Predicate::Body(_) | Predicate::Search { .. } => Ok(pages),
+            Predicate::Text(filter) => self.by_ngrams(&RowQuery::of_fields(filter), pages),
+            Predicate::ParsedValue(value) => {
+                let is_literal = |page: &usize| infos[*page].summary.has_literal_identifiers;
+                let literal = pages.iter().copied().filter(is_literal).collect();
+                let found = self.by_ngrams(&RowQuery::of_parsed_value(value), literal)?;
+                try_retain(pages, |page| Ok(!is_literal(&page) || found.binary_search(&page).is_ok()))
+            }
+            Predicate::Number(number) => {
+                try_retain(pages, |page| Ok(infos[page].summary.may_have_number(*number)))
+            }
             Predicate::Unlisted(listed) => {
                 Ok(if listed.0.contains(&self.segment.meta.id) { Vec::new() } else { pages })
             }
             Predicate::Stream { matches, .. } => self.by_streams(matches, pages),
-            Predicate::Attribute(key, test) => {
-                try_retain(pages, |page| self.may_have_attribute(page, false, *key, test))
-            }
-            Predicate::EventAttribute(key, test) => {
-                try_retain(pages, |page| self.may_have_attribute(page, true, *key, test))
-            }
+            Predicate::Attribute(key, test) => self.by_attribute(pages, false, *key, test),
+            Predicate::EventAttribute(key, test) => self.by_attribute(pages, true, *key, test),
             Predicate::Level(range) => {
                 let range = f64::from(*range.start())..=f64::from(*range.end());
                 try_retain(pages, |page| Ok(infos[page].summary.levels.may_overlap(&range)))
@@ -200,6 +252,18 @@ impl Pruner<'_> {
             planned.keys.insert((kind, hash));
         }
         Ok(pages)
+    }
+
+    /// Returns those of `pages` that have a row of `query`, which tests only Bloom filters.
+    fn by_ngrams(&mut self, query: &RowQuery, pages: Vec<usize>) -> Result<Vec<usize>, SegmentError> {
+        match &mut self.planned {
+            _ if pages.is_empty() || *query == RowQuery::Constant(true) => Ok(pages),
+            Some(planned) => {
+                planned.add(query);
+                Ok(pages)
+            }
+            None => TextSearch::new(&mut self.index, self.directory).possible_pages(query, &pages),
+        }
     }
 
     fn by_streams(
@@ -290,37 +354,67 @@ impl Pruner<'_> {
         try_retain(pages, |page| Ok(is_match[page]))
     }
 
-    fn may_have_attribute(
+    fn by_attribute(
+        &mut self,
+        pages: Vec<usize>,
+        of_events: bool,
+        key: KeyPattern<'_>,
+        test: &ValueTest<'_>,
+    ) -> Result<Vec<usize>, SegmentError> {
+        let mut matching = Vec::new();
+        let mut undecided = Vec::new();
+        for page in pages {
+            match self.test_page(page, of_events, key, test)? {
+                Verdict::Absent => {}
+                Verdict::TestNgrams => undecided.push(page),
+                Verdict::Possible => matching.push(page),
+            }
+        }
+        if !undecided.is_empty() {
+            matching.extend(self.by_ngrams(&ngrams_of(test), undecided)?);
+            matching.sort_unstable();
+        }
+        Ok(matching)
+    }
+
+    fn test_page(
         &mut self,
         page: usize,
         of_events: bool,
         key: KeyPattern<'_>,
         test: &ValueTest<'_>,
-    ) -> Result<bool, SegmentError> {
-        let Some(columns) = self.directory.pages()[page].summary.attributes(of_events) else {
-            return Ok(true);
+    ) -> Result<Verdict, SegmentError> {
+        let summary = &self.directory.pages()[page].summary;
+        let Some(columns) = summary.attributes(of_events) else {
+            let Some(text) = required_string(test).filter(|_| summary.has_unkeyed_values) else {
+                return Ok(Verdict::Possible);
+            };
+            let is_absent = self.pages_with_value(vec![page], unkeyed_value_hash(text))?.is_empty();
+            return Ok(if is_absent { Verdict::Absent } else { Verdict::Possible });
         };
         // The members of a group are tested themselves.
         let supplies = |column: &&KeySummary| match column.types {
             0 => *column.key == *key.name,
             _ => (key.matches)(&column.key, key.name),
         };
+        let mut verdict = Verdict::Absent;
         for column in columns.filter(supplies) {
-            if self.may_pass(page, column, test)? {
-                return Ok(true);
+            verdict = verdict.max(self.test_column(page, column, test)?);
+            if verdict == Verdict::Possible {
+                break;
             }
         }
-        Ok(false)
+        Ok(verdict)
     }
 
-    fn may_pass(
+    fn test_column(
         &mut self,
         page: usize,
         column: &KeySummary,
         test: &ValueTest<'_>,
-    ) -> Result<bool, SegmentError> {
+    ) -> Result<Verdict, SegmentError> {
         let code = column.types.is_power_of_two().then(|| column.types.ilog2() as u8);
-        Ok(match (test, code) {
+        let is_possible = match (test, code) {
             (ValueTest::Equals(text), Some(TEXT)) => {
                 !self.pages_with_value(vec![page], value_hasher(&column.key)(text))?.is_empty()
             }
@@ -329,7 +423,38 @@ impl Pruner<'_> {
                 text.parse().is_ok_and(|number| column.numbers.may_overlap(&(number..=number)))
             }
             (ValueTest::Range(range), Some(INT | DOUBLE)) => column.numbers.may_overlap(range),
+            (ValueTest::Matches(_), Some(TEXT)) => return Ok(Verdict::TestNgrams),
+            _ if required_string(test).is_some() => return Ok(Verdict::TestNgrams),
             _ => true,
-        })
+        };
+        Ok(if is_possible { Verdict::Possible } else { Verdict::Absent })
+    }
+}
+
+/// What the summary and the value filter of a page say about an attribute.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Verdict {
+    Absent,
+    /// Only a string can pass the test, so the page must have the [`ngrams_of`] it.
+    TestNgrams,
+    Possible,
+}
+
+/// Returns the string that a value of any type must be or contain to pass `test`.
+fn required_string<'a>(test: &ValueTest<'a>) -> Option<&'a str> {
+    let ValueTest::Equals(text) = *test else { return None };
+    let may_be_other_type = text.is_empty()
+        || text.starts_with(['{', '['])
+        || text.parse::<f64>().is_ok()
+        || text.parse::<bool>().is_ok();
+    (!may_be_other_type).then_some(text)
+}
+
+/// Returns the pages that can have a string that passes `test`.
+fn ngrams_of(test: &ValueTest<'_>) -> RowQuery {
+    match test {
+        ValueTest::Equals(text) => RowQuery::of_fields(&SubstringFilter::Contains((*text).to_owned())),
+        ValueTest::Matches(filter) => RowQuery::of_fields(filter),
+        ValueTest::Exists | ValueTest::Range(_) => RowQuery::Constant(true),
     }
 }

@@ -1,4 +1,4 @@
-//! Evaluates a filter on log bodies with the text index and the Bloom filters of one segment.
+//! Evaluates a search for substrings with the text index and the Bloom filters of one segment.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -52,6 +52,15 @@ impl<'s, 'a> TextSearch<'s, 'a> {
         Ok(possible.pages().into_iter().map(of_page).collect())
     }
 
+    /// Returns the subset of `pages` that may have a row of `query`.
+    pub(super) fn possible_pages(
+        &mut self,
+        query: &RowQuery,
+        pages: &[usize],
+    ) -> Result<Vec<usize>, SegmentError> {
+        Ok(self.evaluate(query, pages, true)?.pages())
+    }
+
     /// Returns the byte ranges of the file that [`TextSearch::run`] may read after the dictionary and the filters.
     pub(super) fn plan(
         mut self,
@@ -87,6 +96,7 @@ impl<'s, 'a> TextSearch<'s, 'a> {
                 let narrow = |pages, key: &u64| self.index.pages_with_key(pages, *kind, *key);
                 Some(RowBitmaps::whole_pages(&keys.iter().try_fold(pages.to_vec(), narrow)?))
             }
+            RowQuery::Pages(listed) => Some(all().intersection(&RowBitmaps::whole_pages(listed))),
             RowQuery::Terms(pattern) => {
                 self.rows_of_terms(pattern, pages)?.map(|rows| rows.intersection(&all()))
             }

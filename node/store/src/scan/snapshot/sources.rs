@@ -50,6 +50,8 @@ pub(crate) struct PageRef<'a> {
     pub(crate) rows: u64,
     /// The byte range of the page in its file.
     pub(super) range: Range<u64>,
+    /// The number of bytes that decompressing all columns adds.
+    pub(crate) expansion_bytes: u64,
     loaded: OnceCell<LoadedSegment<'a>>,
 }
 
@@ -62,6 +64,7 @@ impl<'a> PageRef<'a> {
             time_unix_nano,
             rows: page.rows,
             range: page.range(),
+            expansion_bytes: page.uncompressed_bytes() - page.bytes,
             loaded: OnceCell::new(),
         }
     }

@@ -1,13 +1,13 @@
 //! Translates a regular expression into the substrings that the text index can search for.
 
-use oteld_columnar::scan::BodyFilter;
+use oteld_columnar::scan::SubstringFilter;
 use regex_syntax::hir::{Class, Hir, HirKind};
 
 /// Maximum number of strings into which an expression is expanded.
 const ALTERNATIVES_MAX: usize = 16;
 
 /// Returns a filter that is equivalent to a search for `hir`.
-pub(super) fn body_filter(hir: &Hir) -> BodyFilter {
+pub(super) fn substring_filter(hir: &Hir) -> SubstringFilter {
     // A search finds `.*word.*` in the same lines as `word`.
     let is_optional =
         |part: &Hir| matches!(part.kind(), HirKind::Repetition(repetition) if repetition.min == 0);
@@ -16,20 +16,22 @@ pub(super) fn body_filter(hir: &Hir) -> BodyFilter {
     let parts = &parts[..parts.len() - parts.iter().rev().take_while(|part| is_optional(part)).count()];
 
     if let Some(texts) = expand_all(parts, true) {
-        return BodyFilter::Any(texts.into_iter().map(BodyFilter::ContainsAnyCase).collect());
+        return SubstringFilter::Any(texts.into_iter().map(SubstringFilter::ContainsAnyCase).collect());
     }
     if let Some(texts) = expand_all(parts, false) {
-        return BodyFilter::Any(texts.into_iter().map(BodyFilter::Contains).collect());
+        return SubstringFilter::Any(texts.into_iter().map(SubstringFilter::Contains).collect());
     }
     match parts.iter().map(Hir::kind).collect::<Vec<_>>()[..] {
-        [HirKind::Capture(capture)] => body_filter(&capture.sub),
-        [HirKind::Alternation(branches)] => BodyFilter::Any(branches.iter().map(body_filter).collect()),
-        _ => BodyFilter::All(required(parts).into_iter().chain([BodyFilter::Unknown]).collect()),
+        [HirKind::Capture(capture)] => substring_filter(&capture.sub),
+        [HirKind::Alternation(branches)] => {
+            SubstringFilter::Any(branches.iter().map(substring_filter).collect())
+        }
+        _ => SubstringFilter::All(required(parts).into_iter().chain([SubstringFilter::Unknown]).collect()),
     }
 }
 
 /// Returns the parts of a concatenation.
-pub(super) fn sequence(hir: &Hir) -> &[Hir] {
+pub fn sequence(hir: &Hir) -> &[Hir] {
     match hir.kind() {
         HirKind::Concat(parts) => parts,
         _ => std::slice::from_ref(hir),
@@ -79,7 +81,7 @@ fn expand(hir: &Hir, ignores_case: bool) -> Option<Vec<String>> {
 }
 
 /// Returns filters that every match of the concatenation of `parts` passes.
-fn required(parts: &[Hir]) -> Vec<BodyFilter> {
+fn required(parts: &[Hir]) -> Vec<SubstringFilter> {
     let mut filters = Vec::new();
     let mut literal = String::new();
     for part in parts {
@@ -88,21 +90,21 @@ fn required(parts: &[Hir]) -> Vec<BodyFilter> {
             literal.extend(text.chars().map(fold));
             continue;
         }
-        filters.push(BodyFilter::ContainsAnyCase(std::mem::take(&mut literal)));
+        filters.push(SubstringFilter::ContainsAnyCase(std::mem::take(&mut literal)));
         match part.kind() {
             HirKind::Capture(capture) => filters.extend(required(sequence(&capture.sub))),
             HirKind::Repetition(repetition) if repetition.min > 0 => {
                 filters.extend(required(sequence(&repetition.sub)));
             }
             HirKind::Alternation(branches) => {
-                let of_branch = |branch| BodyFilter::All(required(sequence(branch)));
-                filters.push(BodyFilter::Any(branches.iter().map(of_branch).collect()));
+                let of_branch = |branch| SubstringFilter::All(required(sequence(branch)));
+                filters.push(SubstringFilter::Any(branches.iter().map(of_branch).collect()));
             }
             _ => {}
         }
     }
-    filters.push(BodyFilter::ContainsAnyCase(literal));
-    filters.retain(|filter| !matches!(filter, BodyFilter::ContainsAnyCase(text) if text.is_empty()));
+    filters.push(SubstringFilter::ContainsAnyCase(literal));
+    filters.retain(|filter| !matches!(filter, SubstringFilter::ContainsAnyCase(text) if text.is_empty()));
     filters
 }
 
@@ -139,9 +141,9 @@ mod tests {
             ("(ab)*(cd)+", r#"("cd"* and ?)"#),
             ("abc|", r#"("abc" or "")"#),
         ] {
-            let text = body_filter(&regex_syntax::parse(pattern).unwrap()).to_string();
-            let text = text.replace("body contains ", "").replace(" in any case", "*");
-            assert_eq!(text.replace("body passes a filter", "?"), expected);
+            let text = substring_filter(&regex_syntax::parse(pattern).unwrap()).to_string();
+            let text = text.replace("contains ", "").replace(" in any case", "*");
+            assert_eq!(text.replace("passes a filter", "?"), expected);
         }
     }
 }
