@@ -1,4 +1,4 @@
-//! Writes a memtable as sorted, deduplicated level-0 segments, one per signal and time window.
+//! Writes a memtable as sorted, deduplicated level-0 segments, usually one per signal and time window.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::Path;
@@ -24,6 +24,10 @@ use crate::segment::{AppliedId, RowKey, SegmentMeta, SegmentWriter};
 /// Maximum encoded bytes of log records or spans that a flush decodes and sorts at once. A lower limit uses less memory
 /// but decodes each batch more often.
 const RUN_BYTES_MAX: u64 = 16 << 20;
+
+/// Maximum encoded bytes of log records or spans that one shard and tenant add to a segment. They are sorted together, and
+/// decoded maps take several times that size.
+const GROUP_BYTES_MAX: usize = 32 << 20;
 
 /// The memory of a decoded batch besides its rows, in bytes.
 const CHUNK_OVERHEAD_BYTES: u64 = 3 << 10;
@@ -64,11 +68,14 @@ pub(super) fn write_segments(
         }
     }
     for ((signal, window), parts) in parts_by_window(memtable, aside)? {
-        // Stop early if the store is closing: the remaining rows are in the WAL.
-        engine.check_open()?;
-        if let Some(segment) = write_segment(engine, signal, window, &parts, &heads, floors)? {
-            engine.env.disk.crash_point("flush.segment_written");
-            written.push(segment);
+        let slices = if signal == Signal::Metrics { vec![parts] } else { slices(parts) };
+        for parts in slices {
+            // Stop early if the store is closing: the remaining rows are in the WAL.
+            engine.check_open()?;
+            if let Some(segment) = write_segment(engine, signal, window, &parts, &heads, floors)? {
+                engine.env.disk.crash_point("flush.segment_written");
+                written.push(segment);
+            }
         }
     }
     if !written.as_slice().is_empty() {
@@ -101,6 +108,29 @@ fn parts_by_window(
         }
     }
     Ok(windows)
+}
+
+/// Distributes the parts of `groups` over as few segments as [`GROUP_BYTES_MAX`] allows. A part is never divided, so the ids
+/// of each segment describe its rows.
+fn slices(groups: Groups) -> Vec<Groups> {
+    let bytes_max = bound("flush group", GROUP_BYTES_MAX) as u64;
+    let mut slices = Vec::new();
+    for (group, parts) in groups {
+        let mut slice = 0;
+        let mut bytes = 0;
+        for part in parts {
+            if bytes > 0 && bytes + part.byte_count() > bytes_max {
+                slice += 1;
+                bytes = 0;
+            }
+            bytes += part.byte_count();
+            if slice == slices.len() {
+                slices.push(Groups::new());
+            }
+            slices[slice].entry(group.clone()).or_default().push(part);
+        }
+    }
+    slices
 }
 
 /// Splits `groups` (one per shard and tenant) into consecutive runs that each fit in memory. A flush then
@@ -170,7 +200,7 @@ fn ids_of(groups: &Groups) -> Vec<AppliedId> {
     ids.collect()
 }
 
-/// Writes the segment of one signal and time window. Returns `None` if every row has expired.
+/// Writes a segment of one signal and time window. Returns `None` if every row has expired.
 fn write_segment(
     engine: &Engine,
     signal: Signal,

@@ -21,6 +21,7 @@ mod digests;
 mod golden;
 mod histories;
 mod installs;
+mod large_values;
 mod leave;
 mod limits;
 mod other_builds;
