@@ -83,6 +83,23 @@ fn random_metric(random: &Random) -> (Metric, PointValue) {
     (Metric { name: name.into(), unit: "".into(), description: "".into(), kind, metadata }, value)
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn an_exemplar_is_found_in_a_range_that_ends_before_its_point() {
+    let random = &Random::from_seed(4);
+    let (rows, _) = dataset(random, 60).await;
+    let mut row = rows.into_iter().find(|row| !row.point.exemplars.is_empty()).unwrap();
+    let exemplar_ms = millis(row.point.exemplars[0].time_unix_nano);
+    row.point.time_unix_nano += MINUTE;
+    let store = TestStore::new(random, [(Shard(0), Rows::Metrics(vec![row]))]).await;
+    let count = |end_ms: i64| {
+        let request = ExemplarsRequest { selectors: vec![Vec::new()], start_ms: exemplar_ms - 1000, end_ms };
+        let replies =
+            store.on_leaves(&ScanBudget::unlimited(), |context| exemplars::leaf(context, &request).unwrap());
+        merge_exemplars(replies, &Limits::default()).unwrap().len()
+    };
+    assert_eq!([exemplar_ms - 1, exemplar_ms].map(count), [0, 1]);
+}
+
 /// Returns series with one point each, within 40 minutes.
 async fn dataset(random: &Random, series: usize) -> (Vec<MetricRow>, TestStore) {
     let resource = |_| Resource { attributes: attributes(random, RESOURCE_KEYS, 4), ..Resource::default() };

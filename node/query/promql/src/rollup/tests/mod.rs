@@ -361,6 +361,34 @@ fn a_lagging_replica_does_not_reset_a_counter_without_a_suffix() {
     assert_close(&found, &execute(&set, raw), 1e-9, "increase");
 }
 
+/// Returns whether a query of the rollups of one point a minute warns that a counter keeps decreasing.
+fn warns_of_decreases(kind: MetricKind, name: &str, value: impl Fn(i64) -> PointValue) -> bool {
+    let points = (1..300).map(|minute| point(START_MS + minute * MINUTE_MS, 0, value(minute)));
+    let set = rolled_up(rows(kind, points), Resolution::Hour);
+    let raw = plan(&format!("increase({name}[1h])"), START_MS + 2 * HOUR_MS, START_MS + 4 * HOUR_MS, HOUR_MS);
+    let output = execute(&set, with_rollups(raw, Resolution::Hour, 12));
+    assert!(!numbers(&output).is_empty());
+    output.warnings.iter().any(|warning| warning.contains("keeps decreasing"))
+}
+
+#[test]
+fn rollups_warn_of_mixed_writers_but_not_of_a_reset() {
+    assert!(warns_of_decreases(COUNTER, "m_total", |minute| PointValue::Int(minute + minute % 2 * 1000)));
+    assert!(!warns_of_decreases(COUNTER, "m_total", |minute| PointValue::Int(minute % 150)));
+}
+
+#[test]
+fn rollups_do_not_warn_of_a_sum_of_negative_observations() {
+    let histogram = |minute: i64| {
+        let count = minute as u64;
+        let sum = Some(-minute as f64);
+        PointValue::Histogram(
+            Histogram { count, sum, bucket_counts: vec![count], ..Histogram::default() }.into(),
+        )
+    };
+    assert!(!warns_of_decreases(MetricKind::Histogram { temporality: CUMULATIVE }, "m_sum", histogram));
+}
+
 #[test]
 fn a_writer_that_pauses_over_midnight_keeps_its_lane() {
     let midnight_ms = START_MS + 24 * HOUR_MS;
