@@ -18,7 +18,7 @@ pub(crate) fn for_each_variable(text: &[u8], mut visit: impl FnMut(Range<usize>,
     let mut has_digit = false;
     let mut has_late_letter = false;
     for base in (0..=text.len()).step_by(BLOCK) {
-        let classes = block_at(text, base).map(|byte| {
+        let classes = classify(&block_at(text, base), |byte| {
             let letter = (byte | 0x20).wrapping_sub(b'a');
             u8::from((letter < 26) | byte.is_ascii_digit()) << ALPHANUMERIC
                 | u8::from(byte.is_ascii_digit()) << DIGIT
@@ -57,6 +57,16 @@ pub(crate) fn block_at(text: &[u8], start: usize) -> [u8; BLOCK] {
         padded[..text.len() - start].copy_from_slice(&text[start..]);
         padded
     })
+}
+
+/// Same as `block.map(class_of)`, which is vectorized only if the compiler happens to inline it.
+#[inline(always)]
+pub(crate) fn classify(block: &[u8; BLOCK], class_of: impl Fn(u8) -> u8) -> [u8; BLOCK] {
+    let mut classes = [0; BLOCK];
+    for index in 0..BLOCK {
+        classes[index] = class_of(block[index]);
+    }
+    classes
 }
 
 /// Collects bit `class` of every byte.

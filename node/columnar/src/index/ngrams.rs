@@ -11,7 +11,7 @@ use std::borrow::Cow;
 
 use memchr::memchr_iter;
 
-use crate::column::tokens::{BLOCK, bitmask, block_at};
+use crate::column::tokens::{BLOCK, bitmask, block_at, classify};
 
 /// Blocks overlap, so that every n-gram lies within one of them.
 const STEP: usize = 56;
@@ -36,7 +36,7 @@ const EVERYWHERE: u64 = u64::MAX;
 pub(super) fn for_each_identifier(text: &[u8], positions: u64, mut visit: impl FnMut(u32)) {
     for start in (0..text.len()).step_by(STEP) {
         let block: [u8; BLOCK] = block_at(text, start);
-        let classes = block.map(|byte| {
+        let classes = classify(&block, |byte| {
             let is_letter = ((byte | 0x20).wrapping_sub(b'a') < 26) | (byte >= 0x80);
             let is_joiner = (byte.wrapping_sub(b'-') < 2) | (byte == b'_');
             u8::from(is_letter | is_joiner | byte.is_ascii_digit()) << IN_IDENTIFIER
@@ -53,7 +53,7 @@ pub(super) fn for_each_identifier(text: &[u8], positions: u64, mut visit: impl F
 pub(super) fn for_each_long_word_ngram(text: &[u8], mut visit: impl FnMut(u32)) {
     for start in (0..text.len()).step_by(STEP) {
         let block: [u8; BLOCK] = block_at(text, start);
-        let classes = block.map(|byte| {
+        let classes = classify(&block, |byte| {
             let letter = (byte | 0x20).wrapping_sub(b'a');
             u8::from((letter < 26) | (byte >= 0x80)) << LETTER | u8::from(letter < 6) << HEX_LETTER
         });
