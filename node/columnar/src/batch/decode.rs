@@ -34,6 +34,7 @@ pub(super) fn open(
         summary: None,
         runs: None,
         times: None,
+        stream_index: None,
         streams: &dictionary.streams,
         rows: Selection::of(count, ranges),
     })

@@ -36,7 +36,7 @@ pub use selection::Selection;
 pub use selection::retain_by_mask;
 pub use table::ColumnSource;
 pub use table::{Column, Table, TableWriter};
-pub(crate) use vector::is_constant;
+pub(crate) use vector::{DictionaryBuilder, is_constant};
 pub use vector::{TextVectorBuilder, Vector};
 
 /// Trade-off between encoding speed and encoded size. The same decoders read every level.

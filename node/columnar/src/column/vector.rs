@@ -1,8 +1,10 @@
 //! Vectors: decoded columns in dictionary form, on which query engines filter, group and aggregate.
 
-use std::rc::Rc;
+use std::sync::Arc;
 
-use super::{FormatError, Scalar, retain_by_mask};
+use foldhash::HashMap;
+
+use super::{FormatError, Scalar, canonical, retain_by_mask};
 use crate::model::AnyValue;
 
 /// Strings stored back to back in one allocation.
@@ -18,6 +20,14 @@ impl TextBuffer {
         let text =
             String::from_utf8(bytes).ok().filter(|text| ends.iter().all(|end| text.is_char_boundary(*end)));
         Ok(TextBuffer { text: text.ok_or(FormatError::Invalid { what: "UTF-8" })?, ends })
+    }
+
+    /// Appends a string, and returns the number of strings.
+    #[inline]
+    fn push(&mut self, text: &str) -> u32 {
+        self.text.push_str(text);
+        self.ends.push(self.text.len());
+        self.ends.len() as u32
     }
 
     #[inline]
@@ -76,7 +86,7 @@ pub(crate) fn is_constant(codes: &[u32]) -> bool {
 #[derive(Clone, Debug, Default)]
 pub struct Vector {
     codes: Vec<u32>,
-    dictionary: Vec<Rc<Entries>>,
+    dictionary: Vec<Arc<Entries>>,
 }
 
 impl Vector {
@@ -88,12 +98,12 @@ impl Vector {
     /// Creates a vector in which row `i` has the entry at `indices[i]`.
     pub(super) fn indexed(entries: Entries, mut indices: Vec<u32>) -> Self {
         indices.iter_mut().for_each(|index| *index += 1);
-        Vector { codes: indices, dictionary: vec![Rc::new(entries)] }
+        Vector { codes: indices, dictionary: vec![Arc::new(entries)] }
     }
 
     /// Creates a vector with one entry per row.
     pub(super) fn plain(entries: Entries) -> Self {
-        Vector { codes: (1..entries.len() as u32 + 1).collect(), dictionary: vec![Rc::new(entries)] }
+        Vector { codes: (1..entries.len() as u32 + 1).collect(), dictionary: vec![Arc::new(entries)] }
     }
 
     /// Creates a vector of integers. If their range is narrow, equal values share a code.
@@ -107,7 +117,7 @@ impl Vector {
         let mask = (varying + 1).next_power_of_two() as i64 - 1;
         let entries = Entries::Ints((0..mask + 1).map(|low| first & !mask | low).collect());
         let codes = values.iter().map(|value| (value & mask) as u32 + 1).collect();
-        Vector { codes, dictionary: vec![Rc::new(entries)] }
+        Vector { codes, dictionary: vec![Arc::new(entries)] }
     }
 
     /// Creates a vector with one row per item.
@@ -120,7 +130,7 @@ impl Vector {
             })
         };
         let codes = values.into_iter().map(code).collect();
-        Vector { codes, dictionary: vec![Rc::new(Entries::Values(entries))] }
+        Vector { codes, dictionary: vec![Arc::new(Entries::Values(entries))] }
     }
 
     pub fn len(&self) -> usize {
@@ -170,6 +180,12 @@ impl Vector {
                 .iter()
                 .any(|value| matches!(value, AnyValue::String(text) if text.as_bytes().contains(&byte))),
         })
+    }
+
+    /// Returns the concatenated strings of the dictionary; `None` if it has other values, or several parts.
+    pub fn joined_text(&self) -> Option<&str> {
+        let [entries] = &self.dictionary[..] else { return None };
+        if let Entries::Texts(texts) = &**entries { Some(&texts.text) } else { None }
     }
 
     /// Returns the value of a dictionary code; `None` for null.
@@ -243,6 +259,25 @@ impl Vector {
         Vector { codes, ..self }
     }
 
+    /// Same as [`Vector::gather`], but the result has no more dictionary entries than rows. Many operators take time for each
+    /// entry. If the dictionary is empty, `rows` may be out of range.
+    pub(crate) fn take(&self, rows: impl ExactSizeIterator<Item = u32>) -> Self {
+        if self.dictionary.is_empty() {
+            return Vector::nulls(rows.len());
+        }
+        let codes = rows.map(|row| self.codes[row as usize]);
+        if self.code_count() <= codes.len() + 1 {
+            return Vector { codes: codes.collect(), dictionary: self.dictionary.clone() };
+        }
+        let mut builder = DictionaryBuilder::default();
+        let mut renumbered = HashMap::default();
+        for code in codes {
+            let entry = *renumbered.entry(code).or_insert_with(|| builder.add_entry(self.decode(code)));
+            builder.rows.push(entry);
+        }
+        builder.finish()
+    }
+
     /// Spreads the rows over the positions at which `mask` is true, with nulls in between.
     #[must_use]
     pub fn scatter(mut self, mask: &[bool]) -> Self {
@@ -302,6 +337,87 @@ impl Vector {
     }
 }
 
+/// A value of a [`DictionaryBuilder`]: null, or the code of a string or of another value among those of its kind.
+#[derive(Clone, Copy, Debug)]
+enum Entry {
+    Null,
+    Text(u32),
+    Other(u32),
+}
+
+/// Builds a [`Vector`] of any values, in which equal ones share a code.
+#[derive(Debug, Default)]
+pub(crate) struct DictionaryBuilder {
+    rows: Vec<Entry>,
+    texts: TextBuffer,
+    others: Vec<AnyValue>,
+    /// The entries by their string, or by their canonical bytes.
+    known_texts: HashMap<Arc<str>, Entry>,
+    known_others: HashMap<Vec<u8>, Entry>,
+    entry_bytes: usize,
+}
+
+impl DictionaryBuilder {
+    /// Appends a row.
+    pub(crate) fn push(&mut self, value: Option<AnyValue>) {
+        let entry = match value {
+            None => Entry::Null,
+            Some(AnyValue::String(text)) => self.known_texts.get(&text).copied().unwrap_or_else(|| {
+                let entry = self.add_entry(Some(Scalar::Text(&text)));
+                self.known_texts.insert(text, entry);
+                entry
+            }),
+            Some(value) => {
+                let mut bytes = Vec::new();
+                canonical::put_value(&mut bytes, &value);
+                self.known_others.get(&bytes).copied().unwrap_or_else(|| {
+                    let entry = self.add_entry(Some((&value).into()));
+                    self.known_others.insert(bytes, entry);
+                    entry
+                })
+            }
+        };
+        self.rows.push(entry);
+    }
+
+    fn add_entry(&mut self, value: Option<Scalar<'_>>) -> Entry {
+        match value {
+            None => Entry::Null,
+            Some(Scalar::Text(text)) => {
+                self.entry_bytes += text.len() + size_of::<usize>();
+                Entry::Text(self.texts.push(text))
+            }
+            Some(value) => {
+                // The elements of an array take up to twice their estimate.
+                self.entry_bytes += size_of::<AnyValue>() + 2 * value.memory_bytes();
+                self.others.push(value.to_value().into_owned());
+                Entry::Other(self.others.len() as u32)
+            }
+        }
+    }
+
+    /// Estimates the size of the finished vector in bytes, or returns 0 if all rows are null.
+    pub(crate) fn bytes(&self) -> usize {
+        if self.entry_bytes == 0 { 0 } else { self.entry_bytes + self.rows.len() * size_of::<u32>() }
+    }
+
+    pub(crate) fn finish(self) -> Vector {
+        let DictionaryBuilder { rows, mut texts, mut others, .. } = self;
+        let text_count = texts.ends.len() as u32;
+        let code = |entry: &Entry| match *entry {
+            Entry::Null => 0,
+            Entry::Text(code) => code,
+            Entry::Other(code) => text_count + code,
+        };
+        texts.text.shrink_to_fit();
+        texts.ends.shrink_to_fit();
+        others.shrink_to_fit();
+        let parts =
+            [Entries::Texts(texts), Entries::Values(others)].into_iter().filter(|part| part.len() > 0);
+        Vector { codes: rows.iter().map(code).collect(), dictionary: parts.map(Arc::new).collect() }
+    }
+}
+
 /// Builds a [`Vector`] of strings. All rows start as null.
 #[derive(Debug)]
 pub struct TextVectorBuilder {
@@ -322,8 +438,7 @@ impl TextVectorBuilder {
         }
         let count = self.texts.ends.len();
         if count == 0 || self.texts.get(count - 1) != text {
-            self.texts.text.push_str(text);
-            self.texts.ends.push(self.texts.text.len());
+            self.texts.push(text);
         }
         self.codes[row] = self.texts.ends.len() as u32;
     }
@@ -337,7 +452,7 @@ impl TextVectorBuilder {
         let entries = Some(self.texts).filter(|texts| !texts.ends.is_empty());
         Vector {
             codes: self.codes,
-            dictionary: entries.map(Entries::Texts).map(Rc::new).into_iter().collect(),
+            dictionary: entries.map(Entries::Texts).map(Arc::new).into_iter().collect(),
         }
     }
 }

@@ -148,6 +148,7 @@ mod tests {
                 signal: Signal::Logs,
                 summary: None,
                 times: None,
+                stream_index: None,
                 streams: &streams,
                 runs: None,
                 rows: Selection::all(rows.len()),

@@ -10,7 +10,7 @@ use foldhash::HashMap;
 
 use super::attribute_table::AttributeTable;
 use super::record_classes::CLASSES;
-use super::{OpenPage, PageColumns, Projection, REFERENCE, logs, metrics, spans};
+use super::{OpenPage, PageColumns, Projection, REFERENCE, StreamField, StreamList, logs, metrics, spans};
 use crate::column::gather::{self, Positions, SparsePositions};
 use crate::column::{Column, Effort, FormatError, Selection, Vector, retain_by_mask, values};
 use crate::model::{LogRow, RecordClassifier, RequestId, Rows, Signal, SpanRow, Stream};
@@ -60,6 +60,8 @@ pub struct StreamColumn<'a> {
     pub streams: Vec<&'a Arc<Stream>>,
     /// For each row, an index into `streams`.
     pub indices: Cow<'static, [u32]>,
+    /// The position of each of `streams` in the page's dictionary.
+    entries: Vec<u32>,
 }
 
 /// Rows of one segment page or memtable batch, with a selection vector.
@@ -136,7 +138,16 @@ impl<'a> ColumnBatch<'a> {
         let streams = &streams;
         let rows = Selection::all(references.len());
         ColumnBatch::of_page(
-            OpenPage { columns, signal, summary: None, times: None, streams, runs: None, rows },
+            OpenPage {
+                columns,
+                signal,
+                summary: None,
+                times: None,
+                streams,
+                stream_index: None,
+                runs: None,
+                rows,
+            },
             visit,
         )
     }
@@ -275,50 +286,69 @@ impl<'a> ColumnBatch<'a> {
 
     /// Returns the stream (resource and scope) of each row.
     pub fn streams(&self) -> Result<&StreamColumn<'a>, FormatError> {
-        let invalid = FormatError::Invalid { what: "stream reference" };
-        let all = self.page.streams;
-        cached(&self.streams, || {
-            if let (Some([(stream, _)]), Some(zeros)) = (self.page.runs.as_deref(), ZEROS.get(..self.len())) {
-                return Ok(StreamColumn {
-                    streams: vec![all.get(*stream).ok_or(invalid)?],
-                    indices: zeros.into(),
-                });
-            }
-            let mut streams = Vec::new();
-            if let Some(runs) = &self.page.runs {
-                let mut indices = Vec::with_capacity(self.len());
-                let mut end = 0;
-                for (stream, rows) in runs {
-                    end += rows;
-                    indices
-                        .resize(self.rows.partition_point(|row| (*row as usize) < end), streams.len() as u32);
-                    streams.push(all.get(*stream).ok_or_else(|| invalid.clone())?);
-                }
-                return if indices.len() == self.len() {
-                    Ok(StreamColumn { streams, indices: indices.into() })
-                } else {
-                    Err(invalid)
-                };
-            }
-            let mut indices = self.references()?;
-            let (min, max) =
-                indices.iter().fold((u32::MAX, 0), |(min, max), index| (min.min(*index), max.max(*index)));
-            if min <= max && (max - min) as usize * 16 < indices.len() {
-                indices.iter_mut().for_each(|index| *index -= min);
-                streams.extend(&all[min as usize..=max as usize]);
-                return Ok(StreamColumn { streams, indices: indices.into() });
-            }
-            let mut renumbered = vec![u32::MAX; (max + 1).saturating_sub(min) as usize];
-            for index in &mut indices {
-                let new = &mut renumbered[(*index - min) as usize];
-                if *new == u32::MAX {
-                    *new = streams.len() as u32;
-                    streams.push(&all[*index as usize]);
-                }
-                *index = *new;
-            }
-            Ok(StreamColumn { streams, indices: indices.into() })
+        cached(&self.streams, || match &self.page.runs {
+            Some(runs) => self.streams_of_runs(runs),
+            None => self.streams_of_references(),
         })
+    }
+
+    fn streams_of_runs(&self, runs: &[(usize, usize)]) -> Result<StreamColumn<'a>, FormatError> {
+        let entries = runs.iter().map(|(entry, _)| *entry as u32).collect();
+        if let ([_], Some(zeros)) = (runs, ZEROS.get(..self.len())) {
+            return self.stream_column(entries, zeros.into());
+        }
+        let mut indices = Vec::with_capacity(self.len());
+        let mut end = 0;
+        for (index, (_, rows)) in (0..).zip(runs) {
+            end += rows;
+            indices.resize(self.rows.partition_point(|row| (*row as usize) < end), index);
+        }
+        self.stream_column(entries, indices.into())
+    }
+
+    fn streams_of_references(&self) -> Result<StreamColumn<'a>, FormatError> {
+        let mut indices = self.references()?;
+        let (min, max) =
+            indices.iter().fold((u32::MAX, 0), |(min, max), index| (min.min(*index), max.max(*index)));
+        if min <= max && (max - min) as usize * 16 < indices.len() {
+            indices.iter_mut().for_each(|index| *index -= min);
+            return self.stream_column((min..=max).collect(), indices.into());
+        }
+        let mut entries = Vec::new();
+        let mut renumbered = vec![u32::MAX; (max + 1).saturating_sub(min) as usize];
+        for index in &mut indices {
+            let new = &mut renumbered[(*index - min) as usize];
+            if *new == u32::MAX {
+                *new = entries.len() as u32;
+                entries.push(*index);
+            }
+            *index = *new;
+        }
+        self.stream_column(entries, indices.into())
+    }
+
+    fn stream_column(
+        &self,
+        entries: Vec<u32>,
+        indices: Cow<'static, [u32]>,
+    ) -> Result<StreamColumn<'a>, FormatError> {
+        let all = self.page.streams;
+        if indices.len() != self.len() || entries.iter().any(|entry| *entry as usize >= all.len()) {
+            return Err(FormatError::Invalid { what: "stream reference" });
+        }
+        let streams = entries.iter().map(|entry| &all[*entry as usize]).collect();
+        Ok(StreamColumn { streams, indices, entries })
+    }
+
+    /// Returns [`StreamColumn::streams`] as a list that has fields.
+    pub fn stream_list(&self) -> Result<StreamList<'_>, FormatError> {
+        let entries = &self.streams()?.entries;
+        Ok(StreamList { dictionary: self.page.streams, index: self.page.stream_index, entries })
+    }
+
+    /// Returns a field of each row's stream.
+    pub fn stream_field(&self, field: StreamField<'_>) -> Result<Vector, FormatError> {
+        Ok(self.stream_list()?.field(field).gather(&self.streams()?.indices))
     }
 
     /// Returns the values of a field, or nulls if it belongs to the other signal.

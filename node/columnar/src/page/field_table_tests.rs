@@ -56,6 +56,7 @@ fn open<'a>(bytes: &'a [u8], rows: &'a [LogRow], selection: Selection) -> OpenPa
         signal: Signal::Logs,
         summary: None,
         times: None,
+        stream_index: None,
         streams: std::slice::from_ref(&rows[0].stream),
         runs: None,
         rows: selection,

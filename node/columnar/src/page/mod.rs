@@ -26,6 +26,7 @@ mod record_classes;
 mod record_columns;
 mod samples;
 mod spans;
+mod stream_fields;
 
 use std::borrow::Cow;
 use std::ops::RangeInclusive;
@@ -55,6 +56,7 @@ pub use record_classes::append_record_classes;
 pub use samples::{Cell, Samples, ValueColumn};
 pub use samples::{PointProjection, ValueRef};
 pub use spans::{KEY_COLUMNS as SPAN_KEY_COLUMNS, TRACE_ID as SPAN_TRACE_ID};
+pub use stream_fields::{StreamField, StreamIndex, StreamList};
 
 /// Column with the dictionary index of each row's series or stream.
 pub const REFERENCE: Column = Column::first(1);
@@ -155,6 +157,8 @@ pub struct OpenPage<'a> {
     pub times: Option<RangeInclusive<u64>>,
     /// The streams that log records or spans reference by index; empty for metrics.
     pub streams: &'a [Arc<Stream>],
+    /// The index of `streams`; `None` for a batch.
+    pub stream_index: Option<&'a StreamIndex>,
     /// Run-length encoding of each row's series or stream, as (dictionary index, row count) pairs;
     /// `None` if the segment metadata does not provide it.
     pub runs: Option<Vec<(usize, usize)>>,

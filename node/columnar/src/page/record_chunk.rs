@@ -229,6 +229,7 @@ fn single_row_page(signal: Signal, stream: &Arc<Stream>, encode: impl FnOnce(&mu
         signal,
         summary: None,
         times: None,
+        stream_index: None,
         streams: std::slice::from_ref(stream),
         runs: None,
         rows: Selection::all(1),

@@ -155,8 +155,7 @@ impl MemoryReservation<'_> {
             return;
         }
         self.bytes -= bytes;
-        self.budget.used.held.fetch_sub(bytes as u64, Ordering::Relaxed);
-        self.budget.used.memory.release(bytes as u64);
+        self.budget.release(bytes);
     }
 }
 
@@ -254,6 +253,12 @@ impl ScanBudget {
         // Unwinding releases the bytes, so they must be counted first.
         cancellation_point();
         reserved
+    }
+
+    /// Releases bytes of [`ScanBudget::reserve`] before the query ends. Prefer a [`MemoryReservation`].
+    pub fn release(&self, bytes: usize) {
+        self.used.held.fetch_sub(bytes as u64, Ordering::Relaxed);
+        self.used.memory.release(bytes as u64);
     }
 
     /// The size of the memory pool that this query shares with others, in bytes.

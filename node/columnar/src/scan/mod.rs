@@ -35,7 +35,7 @@ pub use crate::index::text::SubstringFilter;
 use crate::model::{AnyValue, Series, Shard, Signal, SpanRow, Stream, Tenant};
 pub use crate::page::{
     BodyFields, ColumnBatch, Field, HistogramRef, HistogramRun, LineFormat, MapBodies, PointProjection,
-    Projection, Skeleton, StreamColumn, ValueRef,
+    Projection, Skeleton, StreamColumn, StreamField, StreamList, ValueRef,
 };
 pub use crate::series::{LabelSource, SeriesLabel};
 pub use budget::{MemoryReservation, QueryMemory, ScanBudget};

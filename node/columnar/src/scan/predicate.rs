@@ -5,11 +5,11 @@ use std::fmt;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use super::Times;
+use super::{StreamList, Times};
 use crate::index::text::SubstringFilter;
 use crate::model::{Stream, leads_to};
 
-type StreamTest<'a> = Box<dyn Fn(&Arc<Stream>) -> bool + 'a>;
+type StreamTest<'a> = Box<dyn Fn(StreamList<'_>) -> Vec<bool> + 'a>;
 
 /// A necessary condition for a log record or span to affect a query.
 ///
@@ -17,7 +17,7 @@ type StreamTest<'a> = Box<dyn Fn(&Arc<Stream>) -> bool + 'a>;
 /// [`ColumnBatch`](super::ColumnBatch), by the rules of its language.
 pub enum Predicate<'a> {
     True,
-    /// The row's resource and scope satisfy `matches`. `description` appears in plans.
+    /// The row's resource and scope satisfy `matches`, which returns one result per stream. `description` appears in plans.
     Stream {
         description: String,
         matches: StreamTest<'a>,
@@ -95,7 +95,16 @@ pub enum ValueTest<'a> {
 }
 
 impl<'a> Predicate<'a> {
+    /// Same as [`Predicate::streams`], for a test that reads the whole stream.
     pub fn stream(description: impl Into<String>, matches: impl Fn(&Arc<Stream>) -> bool + 'a) -> Self {
+        Predicate::streams(description, move |streams| streams.iter().map(&matches).collect())
+    }
+
+    /// Returns a [`Predicate::Stream`].
+    pub fn streams(
+        description: impl Into<String>,
+        matches: impl Fn(StreamList<'_>) -> Vec<bool> + 'a,
+    ) -> Self {
         Predicate::Stream { description: description.into(), matches: Box::new(matches) }
     }
 

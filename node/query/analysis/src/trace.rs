@@ -13,7 +13,7 @@ use oteld_columnar::scan::{
 use oteld_query_foundation::text::scalar_text;
 use oteld_query_foundation::vectorized::{self, Distinct, Groups};
 use oteld_query_foundation::{LeafContext, QueryError};
-use oteld_traceql::stream_fields::{StreamField, StreamFields};
+use oteld_traceql::stream_fields;
 use oteld_traceql::trace::duration_nanos;
 use oteld_traceql::tree::{TreeNode, acyclic_parents};
 use oteld_types::sampling::TraceState;
@@ -431,7 +431,6 @@ pub fn scan_traces(
         candidates: is_candidate.as_ref().map(|test| test as RowTest<'_>),
         ..ScanRequest::new(Signal::Traces, &scope, &Predicate::True)
     };
-    let streams = StreamFields::default();
     let mut trace = Trace::default();
     let mut memory = context.budget.reservation();
     vectorized::scan(context, &request, &mut |mut batch| {
@@ -446,7 +445,7 @@ pub fn scan_traces(
         }
         memory.resize(memory.bytes().max(batch.len() * span_bytes))?;
         let ids = batch.trace_ids()?;
-        let spans = read_spans(&batch, &ids, &streams, operations)?;
+        let spans = read_spans(&batch, &ids, operations)?;
         let mut peers = has_peers.then(|| PeerColumn::read(&batch, &batch.kinds()?)).transpose()?;
         let mut first_row = 0;
         for of_trace in ids.chunk_by(|a, b| a == b) {
@@ -473,10 +472,9 @@ fn extend_to_traces(mut mask: &mut [bool], trace_ids: &[[u8; 16]]) {
 fn read_spans(
     batch: &ColumnBatch<'_>,
     trace_ids: &[[u8; 16]],
-    streams: &StreamFields,
     operations: &mut Operations<'_>,
 ) -> Result<Vec<TimedSpan>, ScanError> {
-    let services = streams.read(batch, StreamField::Service)?;
+    let services = batch.stream_field(stream_fields::SERVICE)?;
     let names = batch.field(Field::SpanName)?;
     let distinct = Distinct::new(batch.len(), [&services, &names]);
     let intern =

@@ -1,11 +1,13 @@
 //! Compiled label matchers.
 
-use oteld_columnar::scan::ValueTest;
+use oteld_columnar::scan::{StreamList, ValueTest, retain_by_mask};
+use oteld_env::cancellation_point;
 use oteld_query_foundation::QueryError;
 use oteld_query_foundation::regexp::Regex;
+use oteld_query_foundation::text::scalar_text;
 
 use super::ast::{MatchOp, Matcher};
-use super::view::StreamView;
+use super::view::{StreamView, label_field};
 pub(super) use oteld_query_foundation::regexp::{anywhere as regex, whole as anchored};
 
 /// A label matcher with its regular expression compiled. A missing label is treated as empty.
@@ -62,5 +64,24 @@ impl CompiledSelector {
     /// Returns whether the stream labels satisfy all matchers.
     pub(super) fn matches(&self, stream: &StreamView) -> bool {
         self.0.iter().all(|matcher| matcher.matches(stream.label(&matcher.name).unwrap_or_default()))
+    }
+
+    /// Returns whether each stream matches and is true in `mask`. A matcher sees only the streams that are still candidates.
+    pub(super) fn select(&self, streams: StreamList<'_>, mut mask: Vec<bool>) -> Vec<bool> {
+        for matcher in &self.0 {
+            let mut entries = streams.entries.to_vec();
+            retain_by_mask(&mut entries, &mask);
+            if entries.is_empty() {
+                break;
+            }
+            let labels = StreamList { entries: &entries, ..streams }.field(label_field(&matcher.name));
+            let passes = labels.map(|label| {
+                cancellation_point();
+                matcher.matches(&scalar_text(label))
+            });
+            let candidates = mask.iter_mut().filter(|is_candidate| **is_candidate);
+            candidates.zip(passes).for_each(|(is_candidate, passes)| *is_candidate = passes);
+        }
+        mask
     }
 }

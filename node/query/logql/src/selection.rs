@@ -44,9 +44,10 @@ impl RecordSelection {
         let selector = StreamSelector::new(&self.0.selector, &budget)?;
         let pipeline = Pipeline::new(&self.0.stages)?;
         let is_selected = |row: &LogRow| {
-            selector.view(&row.stream).is_some_and(|view| pipeline.run_unfiltered(row, &view).is_some())
+            let view = selector.view(&row.stream)?;
+            Ok(selector.matches(&view) && pipeline.run_unfiltered(row, &view).is_some())
         };
-        Ok(rows.map(is_selected).collect())
+        rows.map(is_selected).collect()
     }
 
     /// Returns whether the query selects a record whose line is `arbitrary`, and whose labels are each that or absent.

@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use oteld_columnar::model::conventions::exception_keys;
 use oteld_columnar::model::{AnyValue, Attributes, LogRecord, LogRow, Scope, Stream, StreamId};
+use oteld_columnar::scan::StreamField;
 use oteld_query_foundation::footprint::btree_bytes;
 use oteld_query_foundation::text::value_text;
 
@@ -75,6 +76,24 @@ pub(super) fn key_of(stream: &Stream) -> StreamKey {
     (stream.id, stream.resource.dropped_attributes_count, stream.scope.dropped_attributes_count)
 }
 
+/// Returns [`StreamView::label`] as a field.
+pub(super) fn label_field(name: &str) -> StreamField<'_> {
+    StreamField {
+        kind: "logql label",
+        name,
+        read: |stream, name| StreamView::new(stream).label(name).map(Into::into),
+    }
+}
+
+/// Returns the stream label `name`, or else the structured metadata of the scope or resource, as a field.
+pub(super) fn label_or_metadata_field(name: &str) -> StreamField<'_> {
+    let read = |stream: &Arc<Stream>, name: &str| {
+        let view = StreamView::new(stream);
+        view.label(name).map(AnyValue::from).or_else(|| view.inherited(name).as_deref().map(AnyValue::from))
+    };
+    StreamField { kind: "logql label or metadata", name, read }
+}
+
 /// The Loki labels and structured metadata of a resource and scope. A query can touch thousands of streams, so the
 /// full sets are built only if a lookup cannot be answered from the attributes directly.
 #[derive(Debug)]
@@ -110,21 +129,28 @@ impl StreamView {
     }
 
     /// Returns the structured metadata `name` of the scope or resource.
-    pub(super) fn inherited(&self, name: &str) -> Option<&str> {
+    fn inherited(&self, name: &str) -> Option<Cow<'_, str>> {
+        let Stream { resource, scope, .. } = &*self.stream;
+        match name {
+            _ if is_pushed(&self.stream) => return None,
+            "scope_name" if !scope.name.is_empty() => return Some(Cow::Borrowed(&scope.name)),
+            "scope_version" if !scope.version.is_empty() => return Some(Cow::Borrowed(&scope.version)),
+            _ => {}
+        }
         let has_other_sources = name.starts_with("scope_") || name.starts_with("resource_");
-        let attributes = self.stream.resource.attributes.iter().chain(self.stream.scope.attributes.iter());
+        let attributes = resource.attributes.iter().chain(scope.attributes.iter());
         let mut sources = attributes.filter(|(key, _)| may_become(key, name));
         match (sources.next(), sources.next()) {
             (None, _) if !has_other_sources => None,
-            (Some((key, AnyValue::String(text))), None)
+            (Some((key, value)), None)
                 if !has_other_sources
+                    && !matches!(value, AnyValue::KeyValues(_))
                     && is_named(key, name)
-                    && !is_pushed(&self.stream)
                     && self.label(name).is_none() =>
             {
-                (!text.is_empty()).then_some(&**text)
+                Some(value_text(value)).filter(|text| !text.is_empty())
             }
-            _ => self.all_inherited().get(name).map(String::as_str),
+            _ => self.all_inherited().get(name).map(Cow::from),
         }
     }
 
@@ -400,7 +426,7 @@ mod tests {
             let view = StreamView::new(&Arc::new(Stream { id: StreamId(1), resource, scope }));
             for name in COLLIDING_KEYS.map(label_name) {
                 prop_assert_eq!(view.label(&name), view.labels().get(&*name).map(String::as_str));
-                prop_assert_eq!(view.inherited(&name), view.all_inherited().get(&*name).map(String::as_str));
+                prop_assert_eq!(view.inherited(&name), view.all_inherited().get(&*name).map(Cow::from));
             }
         }
     }

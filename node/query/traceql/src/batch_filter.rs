@@ -17,7 +17,7 @@ use super::columns::{Column, may_have};
 use super::filter::{Filter, Quantifier, Set, SpanPredicate};
 use super::item::Item;
 use super::pipeline::Stage;
-use super::stream_fields::{StreamField, StreamFields};
+use super::stream_fields;
 
 impl Filter {
     /// Returns [`Filter::is_candidate`] of each span. This is the query's result unless it needs whole traces.
@@ -27,8 +27,7 @@ impl Filter {
         profile: &Profile,
     ) -> Result<Vec<bool>, FormatError> {
         let needs_rows = &Cell::new(false);
-        let mut mask = Evaluator { batch, streams: &self.streams, trace_columns: &[], needs_rows }
-            .candidates(&self.root)?;
+        let mut mask = Evaluator { batch, trace_columns: &[], needs_rows }.candidates(&self.root)?;
         if needs_rows.get() {
             let spans = self.projection.read(&batch.subset(&mask))?;
             profile.add(Counter::RowsMaterialized, spans.len() as u64);
@@ -42,8 +41,7 @@ impl Filter {
 
     /// Returns false for the spans that cannot satisfy `part`, one of the query's span filters.
     pub(super) fn may_satisfy(&self, part: &Set, batch: &ColumnBatch<'_>) -> Result<Vec<bool>, FormatError> {
-        Evaluator { batch, streams: &self.streams, trace_columns: &[], needs_rows: &Cell::default() }
-            .candidates(part)
+        Evaluator { batch, trace_columns: &[], needs_rows: &Cell::default() }.candidates(part)
     }
 
     /// Returns false for each of `traces` that cannot match, provided that the batch has all of its spans.
@@ -54,16 +52,9 @@ impl Filter {
     ) -> Result<Vec<bool>, FormatError> {
         let mut trace_columns = Vec::new();
         for field in &self.trace_fields {
-            trace_columns.extend(
-                Column::of_traces(batch, &self.streams, traces, field)?.map(|column| (field, column)),
-            );
+            trace_columns.extend(Column::of_traces(batch, traces, field)?.map(|column| (field, column)));
         }
-        let evaluator = Evaluator {
-            batch,
-            streams: &self.streams,
-            trace_columns: &trace_columns,
-            needs_rows: &Cell::default(),
-        };
+        let evaluator = Evaluator { batch, trace_columns: &trace_columns, needs_rows: &Cell::default() };
         Ok(evaluator.selected_max(&self.root, traces)?.into_iter().map(|count| count > 0).collect())
     }
 }
@@ -71,7 +62,6 @@ impl Filter {
 #[derive(Clone, Copy)]
 struct Evaluator<'a, 'p> {
     batch: &'a ColumnBatch<'p>,
-    streams: &'a StreamFields,
     trace_columns: &'a [(&'a Field, Column)],
     /// Set if a condition was undecided that a materialized span would decide.
     needs_rows: &'a Cell<bool>,
@@ -205,7 +195,7 @@ impl Evaluator<'_, '_> {
             let column = self.trace_columns.iter().find(|(other, _)| *other == field);
             return Ok(column.map_or_else(|| vec![unknown; self.batch.len()], |(_, column)| test(column)));
         }
-        Ok(match Column::stored(self.batch, self.streams, field)? {
+        Ok(match Column::stored(self.batch, field)? {
             Some(column) => test(&column),
             None => self.undecided(may_have(self.batch, field)?, unknown),
         })
@@ -241,10 +231,10 @@ impl Evaluator<'_, '_> {
         };
         let mut any = self.batch.attribute(key)?.map(|value| value.is_some() && scalar_text(value) == wanted);
         combine(&mut any, &self.undecided(elsewhere, unknown), |a, b| a | b);
-        let of_resource = self
-            .streams
-            .read(self.batch, StreamField::Tag { key: key.to_owned(), value: wanted.to_owned() })?;
-        any.iter_mut().zip(of_resource.codes()).for_each(|(passes, code)| *passes |= *code != 0);
+        let of_resource = stream_fields::have_tag(self.batch.stream_list()?, key, wanted);
+        for (passes, stream) in any.iter_mut().zip(&*self.batch.streams()?.indices) {
+            *passes |= of_resource[*stream as usize];
+        }
         Ok(any)
     }
 }

@@ -11,7 +11,7 @@ use super::fields::{Parts, Subject, value_items};
 use super::filter::Filter;
 use super::item::Item;
 use super::pipeline::any_value;
-use super::stream_fields::{StreamField, StreamFields};
+use super::stream_fields;
 
 /// The TraceQL type of the integers in a column.
 #[derive(Clone, Copy)]
@@ -47,11 +47,7 @@ impl Column {
     }
 
     /// Reads a field that has a column of its own; `None` for fields of events, links and whole traces.
-    pub(super) fn stored(
-        batch: &ColumnBatch<'_>,
-        streams: &StreamFields,
-        field: &Field,
-    ) -> Result<Option<Self>, FormatError> {
+    pub(super) fn stored(batch: &ColumnBatch<'_>, field: &Field) -> Result<Option<Self>, FormatError> {
         let vector = match field {
             Field::Name => batch.field(scan::Field::SpanName)?,
             Field::Status => batch.field(scan::Field::StatusCode)?,
@@ -65,11 +61,10 @@ impl Column {
             Field::SpanId => hex_vector(&batch.span_ids()?, false),
             Field::ParentId => hex_vector(&batch.parent_ids()?, false),
             Field::TraceId => hex_vector(&batch.trace_ids()?, false),
-            Field::ScopeName | Field::ScopeVersion => {
-                streams.read(batch, StreamField::Scope(field.clone()))?
-            }
+            Field::ScopeName => batch.stream_field(stream_fields::SCOPE_NAME)?,
+            Field::ScopeVersion => batch.stream_field(stream_fields::SCOPE_VERSION)?,
             Field::Attribute { scope, key } => {
-                let of_resource = || streams.read(batch, StreamField::ResourceAttribute(key.clone()));
+                let of_resource = || batch.stream_field(stream_fields::resource_attribute(key));
                 match scope {
                     AttributeScope::Any => match batch.attribute_at(key)? {
                         own if own.has_nulls() => own.coalesce(of_resource()?),
@@ -78,7 +73,7 @@ impl Column {
                     AttributeScope::Resource => of_resource()?,
                     AttributeScope::Span => batch.attribute_at(key)?,
                     AttributeScope::Instrumentation => {
-                        streams.read(batch, StreamField::Scope(field.clone()))?
+                        batch.stream_field(stream_fields::scope_attribute(key))?
                     }
                     AttributeScope::Event | AttributeScope::Link => return Ok(None),
                 }
@@ -90,7 +85,7 @@ impl Column {
 
     /// Reads any span-level field. Materializes the spans with events or links if the field belongs to these.
     pub(super) fn read(batch: &ColumnBatch<'_>, filter: &Filter, field: &Field) -> Result<Self, FormatError> {
-        if let Some(column) = Column::stored(batch, &filter.streams, field)? {
+        if let Some(column) = Column::stored(batch, field)? {
             return Ok(column);
         }
         let mask = may_have(batch, field)?;
@@ -128,7 +123,6 @@ impl Column {
     /// Computes the duration or a root field of whole traces, whose rows are `traces`; `None` for other fields.
     pub(super) fn of_traces(
         batch: &ColumnBatch<'_>,
-        streams: &StreamFields,
         traces: &[Range<usize>],
         field: &Field,
     ) -> Result<Option<Self>, FormatError> {
@@ -143,7 +137,7 @@ impl Column {
                 let values = if *field == Field::RootName {
                     batch.field(scan::Field::SpanName)?
                 } else {
-                    streams.read(batch, StreamField::Service)?
+                    batch.stream_field(stream_fields::SERVICE)?
                 };
                 let rows: Vec<u32> = roots.iter().flatten().map(|row| *row as u32).collect();
                 let has_root: Vec<bool> = roots.iter().map(Option::is_some).collect();

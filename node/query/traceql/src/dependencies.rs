@@ -12,7 +12,7 @@ use oteld_query_foundation::{LeafContext, QueryError, QueryErrorKind};
 use serde::{Deserialize, Serialize};
 
 use super::columns::{retain_traces_with, trace_rows};
-use super::stream_fields::{StreamField, StreamFields};
+use super::stream_fields;
 use super::trace_range::TraceRange;
 use super::tree::{TreeNode, acyclic_parents};
 
@@ -53,7 +53,6 @@ pub fn leaf(
     };
     let mut services = Groups::new(context.budget);
     let mut calls = HashMap::<(u32, u32), u64>::default();
-    let streams = StreamFields::default();
     vectorized::scan(context, &scan, &mut |mut batch| {
         let _timer = context.budget.profile().time(Phase::Aggregate);
         let in_range = starts_in_range(&batch)?;
@@ -61,7 +60,7 @@ pub fn leaf(
         if batch.is_empty() {
             return Ok(Flow::Continue);
         }
-        let names = streams.read(&batch, StreamField::Service)?;
+        let names = batch.stream_field(stream_fields::SERVICE)?;
         let of_rows = services.assign(Distinct::new(batch.len(), [&names]), |row, key| {
             key.push(&scalar_text(names.get(row)))
         })?;

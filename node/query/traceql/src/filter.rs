@@ -16,7 +16,6 @@ use super::fields::{Parts, Subject};
 use super::item::Item;
 use super::pipeline::{Pipeline, SpanSelection, Stage};
 use super::projection::SpanProjection;
-use super::stream_fields::StreamFields;
 use super::trace::TraceFacts;
 
 /// A compiled TraceQL query.
@@ -27,7 +26,6 @@ pub(super) struct Filter {
     pub(super) projection: SpanProjection,
     /// The trace-level fields that the query reads.
     pub(super) trace_fields: BTreeSet<Field>,
-    pub(super) streams: StreamFields,
 }
 
 #[derive(Debug)]
@@ -78,12 +76,7 @@ impl Filter {
     pub(super) fn new(query: &Spanset) -> Result<Self, QueryError> {
         let mut trace_fields = BTreeSet::new();
         query.fields(&mut |field| trace_fields.extend(field.is_trace_level().then(|| field.clone())));
-        Ok(Filter {
-            root: Set::new(query)?,
-            projection: SpanProjection::of(query, []),
-            trace_fields,
-            streams: StreamFields::default(),
-        })
+        Ok(Filter { root: Set::new(query)?, projection: SpanProjection::of(query, []), trace_fields })
     }
 
     /// Evaluates the query on a complete trace. Returns no spansets if the trace does not match.

@@ -28,7 +28,7 @@ use super::fields::{Subject, value_items};
 use super::filter::Filter;
 use super::item::Item;
 use super::projection::SpanProjection;
-use super::stream_fields::{StreamField, StreamFields};
+use super::stream_fields;
 use super::whole_traces::TraceReader;
 
 /// Maximum number of spans that a storage node scans to list names.
@@ -161,10 +161,9 @@ impl Names<'_> {
                 names.add(Name::Operation { name: name.to_owned(), kind });
             }
         })?;
-        let streams = StreamFields::default();
         self.of_batches(unlisted, |names, mut batch| {
             batch.retain(
-                &streams.read(&batch, StreamField::Service)?.map(|name| name == Some(Scalar::Text(service))),
+                &batch.stream_field(stream_fields::SERVICE)?.map(|name| name == Some(Scalar::Text(service))),
             );
             let span_names = batch.field(scan::Field::SpanName)?;
             let kinds = batch.field(scan::Field::Kind)?;

@@ -2,14 +2,14 @@
 
 use std::ops::RangeInclusive;
 
-use oteld_columnar::model::Attributes;
-use oteld_columnar::scan::{KeyPattern, Predicate, ValueTest};
+use oteld_columnar::scan::{KeyPattern, Predicate, ValueTest, Vector};
 use oteld_query_foundation::subquery;
 
 use super::ast::{AttributeScope, Computed, Field, Op, Value};
-use super::fields::value_items;
-use super::filter::{Set, SpanPredicate, has_tag};
+use super::columns::Column;
+use super::filter::{Set, SpanPredicate};
 use super::item::Item;
+use super::stream_fields;
 
 impl Set {
     /// Returns a predicate that holds for every [candidate](super::filter::Filter::is_candidate) span.
@@ -29,7 +29,7 @@ fn of_condition(condition: &SpanPredicate) -> Predicate<'_> {
         }
         SpanPredicate::Regex { field: Field::Attribute { scope, key }, regex, negated: false } => {
             let test = ValueTest::Matches(regex.substring_filter());
-            of_attribute(*scope, key, test, |attributes| attributes.field(key).is_some())
+            of_attribute(*scope, key, test, are_present)
         }
         SpanPredicate::Regex {
             field: Field::Name | Field::StatusMessage | Field::EventName,
@@ -38,14 +38,16 @@ fn of_condition(condition: &SpanPredicate) -> Predicate<'_> {
         } => Predicate::Text(regex.substring_filter()),
         SpanPredicate::Regex { field: Field::Attribute { scope, key }, .. }
         | SpanPredicate::Exists(Field::Attribute { scope, key }) => {
-            of_attribute(*scope, key, ValueTest::Exists, |attributes| attributes.field(key).is_some())
+            of_attribute(*scope, key, ValueTest::Exists, are_present)
         }
         SpanPredicate::Text { key, value } => {
-            Predicate::any([AttributeScope::Event, AttributeScope::Any].map(|scope| {
-                of_attribute(scope, key, ValueTest::Equals(value), |attributes| {
-                    has_tag(attributes, key, value)
-                })
-            }))
+            let test = ValueTest::Equals(value);
+            let description = format!("attribute {key} {test}");
+            Predicate::any([
+                Predicate::EventAttribute(KeyPattern::path(key), test.clone()),
+                Predicate::Attribute(KeyPattern::path(key), test),
+                Predicate::streams(description, |streams| stream_fields::have_tag(streams, key, value)),
+            ])
         }
         SpanPredicate::Contains(search) => search.predicate(),
         SpanPredicate::InTraces(ids) => subquery::predicate(ids),
@@ -69,11 +71,13 @@ fn of_comparison<'a>(field: &'a Field, op: Op, value: &'a Value) -> Predicate<'a
                 (Op::Eq, Value::Text(text)) => ValueTest::Equals(text),
                 _ => range(op, value).map_or(ValueTest::Exists, ValueTest::Range),
             };
-            of_attribute(*scope, key, test, move |attributes| {
-                let Some(found) = attributes.field(key) else { return false };
-                let mut any = false;
-                value_items(&found, &mut |item| any |= item.is(op, value.into()) == Some(true));
-                any
+            of_attribute(*scope, key, test, move |values| {
+                let column = Column::new(field, values);
+                column.vector.map(|found| {
+                    let mut any = false;
+                    column.items(found, |item| any |= item.is(op, value.into()) == Some(true));
+                    any
+                })
             })
         }
         _ => Predicate::True,
@@ -91,12 +95,16 @@ fn range(op: Op, value: &Value) -> Option<RangeInclusive<f64>> {
     }
 }
 
-/// `test` applies to span and event attributes, and `matches` to the attributes of a resource or scope.
+fn are_present(values: Vector) -> Vec<bool> {
+    values.codes().iter().map(|code| *code != 0).collect()
+}
+
+/// `test` applies to span and event attributes, and `matches` to the values of resources or scopes.
 fn of_attribute<'a>(
     scope: AttributeScope,
     key: &'a str,
     test: ValueTest<'a>,
-    matches: impl Fn(&Attributes) -> bool + 'a,
+    matches: impl Fn(Vector) -> Vec<bool> + 'a,
 ) -> Predicate<'a> {
     let pattern = KeyPattern::path(key);
     let description = format!("attribute {key} {test}");
@@ -106,10 +114,12 @@ fn of_attribute<'a>(
             of_attribute(AttributeScope::Resource, key, test, matches),
         ]),
         AttributeScope::Resource => {
-            Predicate::stream(description, move |stream| matches(&stream.resource.attributes))
+            let field = stream_fields::resource_attribute(key);
+            Predicate::streams(description, move |streams| matches(streams.field(field)))
         }
         AttributeScope::Instrumentation => {
-            Predicate::stream(description, move |stream| matches(&stream.scope.attributes))
+            let field = stream_fields::scope_attribute(key);
+            Predicate::streams(description, move |streams| matches(streams.field(field)))
         }
         AttributeScope::Span => Predicate::Attribute(pattern, test),
         AttributeScope::Event => Predicate::EventAttribute(pattern, test),

@@ -143,7 +143,7 @@ impl Spans<'_, '_> {
         match self {
             Spans::Batch(batch) => {
                 keys.extend(batch.attribute_keys()?.into_iter().map(|key| (AttributeScope::Span, key)));
-                let StreamColumn { streams, indices } = batch.streams()?;
+                let StreamColumn { streams, indices, .. } = batch.streams()?;
                 let mut is_unseen = vec![true; streams.len()];
                 let used = indices.iter().filter(|index| std::mem::take(&mut is_unseen[**index as usize]));
                 keys.extend(used.flat_map(|index| stream_keys(streams[*index as usize])));

@@ -1,94 +1,59 @@
-//! Resource and scope fields as vectors. A page of spans can reference thousands of streams, so a query evaluates
-//! each field once per stream, and encodes it with one dictionary for all batches.
+//! The fields of TraceQL that depend only on the resource and scope of a span.
 
 use std::borrow::Cow;
-use std::cell::RefCell;
 use std::sync::Arc;
 
-use foldhash::HashMap;
-use oteld_columnar::model::{AnyValue, Stream, StreamId, service_name};
-use oteld_columnar::scan::{ColumnBatch, FormatError, Vector};
+use oteld_columnar::model::{AnyValue, Stream, service_name};
+use oteld_columnar::scan::{Scalar, StreamField, StreamList};
+use oteld_query_foundation::text::value_text;
 
-use super::ast::Field;
-use super::filter::has_tag;
+/// The service name, or an empty string.
+pub const SERVICE: StreamField<'_> = StreamField {
+    kind: "traceql service",
+    name: "",
+    read: |stream, _| Some(service_name(&stream.resource).into()),
+};
 
-/// The cache is cleared when its fields have this many entries in total, about 4 MiB.
-const ENTRIES_MAX: usize = 1 << 15;
+pub(super) const SCOPE_NAME: StreamField<'_> = StreamField {
+    kind: "traceql scope name",
+    name: "",
+    read: |stream, _| Some(AnyValue::String(stream.scope.name.clone())),
+};
 
-/// A value that depends only on a span's stream.
-#[derive(Debug, PartialEq)]
-pub enum StreamField {
-    /// The service name, or an empty string.
-    Service,
-    ResourceAttribute(String),
-    /// The name, version or an attribute of the instrumentation scope.
-    Scope(Field),
-    /// Not null if the resource matches a tag search.
-    Tag {
-        key: String,
-        value: String,
-    },
-}
+pub(super) const SCOPE_VERSION: StreamField<'_> = StreamField {
+    kind: "traceql scope version",
+    name: "",
+    read: |stream, _| Some(AnyValue::String(stream.scope.version.clone())),
+};
 
-impl StreamField {
-    fn of(&self, Stream { resource, scope, .. }: &Stream) -> Option<AnyValue> {
-        match self {
-            StreamField::Service => Some(service_name(resource).into()),
-            StreamField::ResourceAttribute(key) => resource.attributes.field(key).map(Cow::into_owned),
-            StreamField::Scope(Field::Attribute { key, .. }) => {
-                scope.attributes.field(key).map(Cow::into_owned)
-            }
-            StreamField::Scope(Field::ScopeName) => Some(AnyValue::String(scope.name.clone())),
-            StreamField::Scope(_) => Some(AnyValue::String(scope.version.clone())),
-            StreamField::Tag { key, value } => has_tag(&resource.attributes, key, value).then(|| "".into()),
-        }
+pub(super) fn resource_attribute(path: &str) -> StreamField<'_> {
+    StreamField {
+        kind: "traceql resource attribute",
+        name: path,
+        read: |stream, path| stream.resource.attributes.field(path).map(Cow::into_owned),
     }
 }
 
-#[derive(Debug, Default)]
-struct Dictionary {
-    /// The index in `vector` of each stream's value, and of each string.
-    by_stream: HashMap<StreamId, u32>,
-    by_text: HashMap<Arc<str>, u32>,
-    values: Vec<AnyValue>,
-    /// Null, followed by `values`.
-    vector: Vector,
+pub(super) fn scope_attribute(path: &str) -> StreamField<'_> {
+    StreamField {
+        kind: "traceql scope attribute",
+        name: path,
+        read: |stream, path| stream.scope.attributes.field(path).map(Cow::into_owned),
+    }
 }
 
-/// The stream fields that a query has evaluated.
-#[derive(Debug, Default)]
-pub struct StreamFields(RefCell<Vec<(StreamField, Dictionary)>>);
+/// Returns [`has_tag`](super::filter::has_tag) of the resource of each stream.
+pub(super) fn have_tag(streams: StreamList<'_>, key: &str, wanted: &str) -> Vec<bool> {
+    let tags = streams.field(StreamField { kind: "traceql tag", name: key, read: tag });
+    tags.map(|tag| match tag {
+        Some(Scalar::Other(AnyValue::Array(texts))) => texts.iter().any(|text| value_text(text) == wanted),
+        tag => tag == Some(Scalar::Text(wanted)),
+    })
+}
 
-impl StreamFields {
-    /// Returns the value of `field` for each span.
-    pub fn read(&self, batch: &ColumnBatch<'_>, field: StreamField) -> Result<Vector, FormatError> {
-        let mut fields = self.0.borrow_mut();
-        let column = batch.streams()?;
-        if fields.iter().map(|(_, dictionary)| dictionary.by_stream.len()).sum::<usize>() > ENTRIES_MAX {
-            fields.clear();
-        }
-        let position = fields.iter().position(|(other, _)| *other == field).unwrap_or_else(|| {
-            fields.push((field, Dictionary::default()));
-            fields.len() - 1
-        });
-        let (field, Dictionary { by_stream, by_text, values, vector }) = &mut fields[position];
-        let mut push = |value| {
-            values.push(value);
-            values.len() as u32
-        };
-        let index = |stream: &&Arc<Stream>| {
-            *by_stream.entry(stream.id).or_insert_with(|| match field.of(stream) {
-                None => 0,
-                Some(AnyValue::String(text)) => {
-                    *by_text.entry(text).or_insert_with_key(|text| push(AnyValue::String(text.clone())))
-                }
-                Some(value) => push(value),
-            })
-        };
-        let indices: Vec<u32> = column.streams.iter().map(index).collect();
-        if vector.len() <= values.len() {
-            *vector = Vector::from_values([None].into_iter().chain(values.iter().cloned().map(Some)));
-        }
-        Ok(vector.clone().gather(&indices).gather(&column.indices))
-    }
+/// Returns the text of a resource attribute, or an array of texts if the key is repeated.
+fn tag(stream: &Arc<Stream>, key: &str) -> Option<AnyValue> {
+    let values = stream.resource.attributes.iter().filter(|(other, _)| *other == key);
+    let mut texts = Vec::from_iter(values.map(|(_, value)| AnyValue::from(&*value_text(value))));
+    if texts.len() > 1 { Some(AnyValue::Array(texts)) } else { texts.pop() }
 }

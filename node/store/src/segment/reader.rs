@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use oteld_columnar::column::{FormatError, Selection, integers};
 use oteld_columnar::model::{Rows, Shard, Signal, Stream, Tenant};
-use oteld_columnar::page::{OpenPage, PageColumns, Projection, RecordRef};
+use oteld_columnar::page::{OpenPage, PageColumns, Projection, RecordRef, StreamIndex, StreamList};
 use oteld_env::{Disk, DiskFile};
 
 use super::definitions::SegmentDictionary;
@@ -32,8 +32,7 @@ pub struct Segment {
     dictionary: SegmentDictionary,
     /// True if the rows of each series or stream are contiguous and in dictionary order.
     has_runs: bool,
-    /// The first dictionary index of each stream. A stream has one entry per shard in which it has rows.
-    distinct_streams: Vec<u32>,
+    stream_index: StreamIndex,
 }
 
 impl Deref for Segment {
@@ -54,15 +53,8 @@ impl Segment {
     pub(crate) fn of(file: Arc<SegmentFile>) -> Result<Self, SegmentError> {
         let dictionary = file.read_dictionary()?;
         let has_runs = file.info().signal != Signal::Traces && dictionary.has_contiguous_rows(file.groups());
-        let streams = dictionary.streams();
-        // Streams are interned.
-        let mut seen = foldhash::HashSet::default();
-        let distinct_streams = (0..)
-            .zip(streams)
-            .filter(|(_, stream)| seen.insert(Arc::as_ptr(stream)))
-            .map(|(index, _)| index)
-            .collect();
-        Ok(Segment { file, dictionary, has_runs, distinct_streams })
+        let stream_index = StreamIndex::new(dictionary.streams());
+        Ok(Segment { file, dictionary, has_runs, stream_index })
     }
 
     /// Returns the underlying [`SegmentFile`].
@@ -72,7 +64,7 @@ impl Segment {
 
     /// Estimates the dictionary's memory usage in bytes, excluding the interned streams.
     pub(super) fn memory_bytes(&self) -> usize {
-        self.dictionary.memory_bytes() + size_of_val(&*self.distinct_streams)
+        self.dictionary.memory_bytes() + self.stream_index.memory_bytes()
     }
 
     /// Returns a reader of the segment's series and posting lists.
@@ -147,9 +139,14 @@ impl Segment {
         self.dictionary.streams().get(index)
     }
 
-    /// Yields one dictionary index per distinct stream, of all tenants and shards.
-    pub(crate) fn distinct_streams(&self) -> impl ExactSizeIterator<Item = usize> {
-        self.distinct_streams.iter().map(|index| *index as usize)
+    /// Returns the distinct streams of all tenants and shards.
+    pub(crate) fn stream_index(&self) -> &StreamIndex {
+        &self.stream_index
+    }
+
+    /// Returns the streams at `entries` of the dictionary.
+    pub(crate) fn stream_list<'a>(&'a self, entries: &'a [u32]) -> StreamList<'a> {
+        StreamList { dictionary: self.dictionary.streams(), index: Some(&self.stream_index), entries }
     }
 
     /// Returns the streams of `tenant` in `shards`, ordered by shard; empty for a metrics segment.
@@ -264,6 +261,7 @@ impl Segment {
             runs: if self.info().signal == Signal::Logs { self.runs(index) } else { None },
             times: Some(page.time_unix_nano.clone()),
             streams: self.dictionary.streams(),
+            stream_index: Some(&self.stream_index),
             rows: Selection::all(page.rows as usize),
         })
     }

@@ -247,7 +247,7 @@ proptest! {
                     hostile[at] = random.next_u64() as u8;
                 }
                 let rows = Selection::all(names.len());
-                let page = OpenPage { columns: PageColumns::Loaded((&hostile).into()), signal, summary: None, runs: None, times: None, streams: &streams, rows };
+                let page = OpenPage { columns: PageColumns::Loaded((&hostile).into()), signal, summary: None, runs: None, times: None, streams: &streams, stream_index: None, rows };
                 let _ = page.read(&page.rows, &Projection::ALL);
                 let _ = page.points(series.len());
                 let _ = page.series_within(series.len(), &(0..u64::MAX));

@@ -13,7 +13,7 @@ use oteld_query_foundation::text::scalar_text;
 use oteld_query_foundation::vectorized::{Distinct, Groups};
 use oteld_query_foundation::{LeafContext, QueryError, QueryErrorKind};
 use oteld_traceql::ast::{kind_name, status_name};
-use oteld_traceql::stream_fields::{StreamField, StreamFields};
+use oteld_traceql::stream_fields;
 use serde::{Deserialize, Serialize};
 
 use super::super::admission::{AdmittedNames, OVERFLOW, escape, hashes};
@@ -200,7 +200,6 @@ fn aggregate_spans(context: &LeafContext<'_>, request: &ComputeRequest) -> Resul
 
 fn count_error_logs(context: &LeafContext<'_>, request: &ComputeRequest) -> Result<Aggregates, QueryError> {
     let budget = context.budget;
-    let streams = StreamFields::default();
     let mut services = Groups::new(budget);
     let admitted = RefCell::new(request.names.clone());
     let mut counts = HashMap::<(u32, Minute), u64>::default();
@@ -211,7 +210,7 @@ fn count_error_logs(context: &LeafContext<'_>, request: &ComputeRequest) -> Resu
             time.clone(),
             "count errors by service and minute",
             &mut |batch, _| {
-                let names = streams.read(batch, StreamField::Service)?;
+                let names = batch.stream_field(stream_fields::SERVICE)?;
                 let before = counts.len();
                 let distinct = Distinct::new(batch.len(), [&names]);
                 let ids = services.assign(distinct, |row, key| {

@@ -17,7 +17,7 @@ use oteld_query_foundation::leaf::Merge;
 use oteld_query_foundation::own_series::OwnSeries;
 use oteld_query_foundation::text::scalar_text;
 use oteld_query_foundation::{LeafContext, QueryError};
-use oteld_traceql::stream_fields::{StreamField, StreamFields};
+use oteld_traceql::stream_fields;
 use serde::{Deserialize, Serialize};
 
 use super::super::admission::{AdmittedNames, OVERFLOW, escape, hashes};
@@ -225,7 +225,6 @@ pub fn first_names(
     let memory = context.budget.reservation();
     let mut candidates =
         Candidates { names: &request.names, first: FirstNames::default(), len_max: 0, memory };
-    let streams = StreamFields::default();
     for time in request.ranges() {
         if request.signal == Signal::Traces {
             let operations = &mut Operations::anonymous(context.budget).with_peers();
@@ -247,7 +246,7 @@ pub fn first_names(
                 time,
                 "find the first error of each service",
                 &mut |batch, _| {
-                    let services = streams.read(batch, StreamField::Service)?;
+                    let services = batch.stream_field(stream_fields::SERVICE)?;
                     for (row, event_time) in batch.times()?.iter().enumerate() {
                         let (service, _) = hashes(escape(&scalar_text(services.get(row))), "");
                         candidates.add((service, None), *event_time)?;

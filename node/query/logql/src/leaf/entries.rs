@@ -93,7 +93,7 @@ fn reply(
     let mut bytes = 0;
     for row in rows {
         cancellation_point();
-        let output = selector.view(&row.stream).and_then(|view| pipeline.run(&row, &view, None));
+        let output = pipeline.run(&row, &*selector.view(&row.stream)?, None);
         let Some(PipelineOutput { line, labels }) = output else { continue };
         let pairs = labels.metadata.iter().chain(&labels.parsed);
         bytes += line.len() + pairs.map(|(name, value)| name.len() + value.len()).sum::<usize>();

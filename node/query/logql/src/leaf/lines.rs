@@ -5,9 +5,7 @@ use std::ops::Range;
 use std::rc::Rc;
 
 use oteld_columnar::model::Signal;
-use oteld_columnar::scan::{
-    ColumnBatch, Flow, FormatError, Phase, Predicate, ScanBudget, ScanRequest, Vector,
-};
+use oteld_columnar::scan::{ColumnBatch, Flow, Phase, Predicate, ScanBudget, ScanError, ScanRequest, Vector};
 use oteld_query_foundation::vectorized::{self, BatchError};
 use oteld_query_foundation::{LeafContext, QueryError};
 
@@ -92,9 +90,9 @@ impl RowInterpreter<'_> {
         &self,
         frame: &Frame<'_, '_>,
         read: impl Fn(Option<PipelineOutput<'_>>) -> T,
-    ) -> Result<Vec<T>, FormatError> {
+    ) -> Result<Vec<T>, ScanError> {
         let rows = frame.rows(self.projection.as_deref(), true)?;
-        Ok(rows.map(|(row, view)| read(self.pipeline.run(&row, view, self.projection.as_ref()))).collect())
+        Ok(rows.map(|(row, view)| read(self.pipeline.run(&row, &view, self.projection.as_ref()))).collect())
     }
 }
 

@@ -108,8 +108,8 @@ impl<'a> Sampler<'a> {
                 .into_iter()
                 .filter(|row| errors.get(*row).is_some())
             {
-                let stream = frame.view(frame.batch.streams()?.indices[row]).labels();
-                self.fatal_errors.check(&scalar_text(errors.get(row)), stream)?;
+                let view = frame.view(frame.batch.streams()?.indices[row])?;
+                self.fatal_errors.check(&scalar_text(errors.get(row)), view.labels())?;
             }
         }
         let by = self.by.unwrap_or_default();
@@ -128,7 +128,7 @@ impl<'a> Sampler<'a> {
         let mut samples = Vec::new();
         for ((row, view), passes) in frame.rows(self.projection.as_deref(), true)?.zip(&mut mask) {
             cancellation_point();
-            let Some(mut output) = self.pipeline.run(&row, view, self.projection.as_ref()) else { continue };
+            let Some(mut output) = self.pipeline.run(&row, &view, self.projection.as_ref()) else { continue };
             let sample = self
                 .unwrap
                 .map_or(Some(output.line.len() as f64), |unwrap| unwrap.sample(&mut output.labels));

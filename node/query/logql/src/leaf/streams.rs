@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use oteld_columnar::model::Signal;
-use oteld_columnar::scan::{Flow, FormatError, Phase, ScanRequest};
+use oteld_columnar::scan::{Flow, Phase, ScanError, ScanRequest};
 use oteld_query_foundation::{LeafContext, QueryError, vectorized};
 use serde::{Deserialize, Serialize};
 
@@ -65,7 +65,8 @@ pub fn volumes(
         for (stream, added) in
             stream_volumes(&mut frame)?.into_iter().enumerate().filter(|(_, added)| added.0 > 0)
         {
-            let labels = frame.view(stream as u32).labels();
+            let view = frame.view(stream as u32)?;
+            let labels = view.labels();
             let (_, entries, bytes) = volumes
                 .entry(frame.batch.streams()?.streams[stream].id)
                 .or_insert_with(|| (labels.clone(), 0, 0));
@@ -91,11 +92,11 @@ pub fn volumes(
 }
 
 /// Returns the entries and bytes of each of the batch's streams.
-fn stream_volumes(frame: &mut Frame<'_, '_>) -> Result<Vec<(u64, u64)>, FormatError> {
+fn stream_volumes(frame: &mut Frame<'_, '_>) -> Result<Vec<(u64, u64)>, ScanError> {
     if let Some(volumes) = frame.batch.stream_volumes() {
         return Ok(volumes);
     }
-    let mut volumes = vec![(0, 0); frame.views.len()];
+    let mut volumes = vec![(0, 0); frame.batch.streams()?.streams.len()];
     for (len, stream) in frame.line_lengths()?.into_iter().zip(&*frame.batch.streams()?.indices) {
         let (entries, bytes) = &mut volumes[*stream as usize];
         (*entries, *bytes) = (*entries + 1, *bytes + u64::from(len as u32));

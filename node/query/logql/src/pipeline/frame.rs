@@ -6,23 +6,21 @@ use std::rc::Rc;
 use oteld_columnar::model::LogRow;
 use oteld_columnar::model::conventions::{exception_keys, is_blank};
 use oteld_columnar::scan::{
-    AttributeColumn, ColumnBatch, Counter, Field, FormatError, MemoryReservation, Projection, Scalar,
-    ScanBudget, ScanError, Vector, retain_by_mask,
+    AttributeColumn, ColumnBatch, Counter, Field, MemoryReservation, Projection, Scalar, ScanBudget,
+    ScanError, Vector, retain_by_mask,
 };
 use oteld_query_foundation::text::scalar_text;
 use oteld_query_foundation::vectorized::{hex_vector, text_vector};
 
 use super::super::level;
-use super::super::selector::{StreamLabelNames, StreamSelector};
+use super::super::selector::StreamSelector;
 use super::super::view::{self, EXTRACTED, LEVEL, StreamView};
 use super::add_originals;
 
 /// A batch on its way through a pipeline. Stored labels and lines are decoded on first use.
 pub(in super::super) struct Frame<'a, 'p> {
     pub(in super::super) batch: ColumnBatch<'p>,
-    stream_names: &'a StreamLabelNames,
-    /// The view of each of the batch's streams that matches the selector.
-    pub(in super::super) views: Vec<Option<Rc<StreamView>>>,
+    selector: &'a StreamSelector<'a>,
     /// The labels that were decoded or changed. Null means that a row lacks the label.
     pub(super) labels: BTreeMap<&'a str, Vector>,
     pub(super) lines: Option<Vector>,
@@ -37,14 +35,13 @@ impl<'a, 'p> Frame<'a, 'p> {
     /// Creates a frame of the rows that match `selector`.
     pub(in super::super) fn new(
         mut batch: ColumnBatch<'p>,
-        selector: &'a StreamSelector<'_>,
+        selector: &'a StreamSelector<'a>,
         budget: &'a ScanBudget,
     ) -> Result<Self, ScanError> {
-        let views = selector.filter(&mut batch)?;
+        selector.filter(&mut batch)?;
         Ok(Frame {
             batch,
-            stream_names: &selector.names,
-            views,
+            selector,
             labels: BTreeMap::new(),
             lines: None,
             samples: None,
@@ -66,23 +63,23 @@ impl<'a, 'p> Frame<'a, 'p> {
         }
     }
 
-    pub(in super::super) fn label(&mut self, name: &'a str) -> Result<&Vector, FormatError> {
+    pub(in super::super) fn label(&mut self, name: &'a str) -> Result<&Vector, ScanError> {
         let vector = self.take_label(name)?;
         Ok(self.labels.entry(name).or_insert(vector))
     }
 
     /// Moves a label out of the frame. It reverts to its stored value unless the caller inserts a new one.
-    pub(in super::super) fn take_label(&mut self, name: &str) -> Result<Vector, FormatError> {
+    pub(in super::super) fn take_label(&mut self, name: &str) -> Result<Vector, ScanError> {
         self.labels.remove(name).map_or_else(|| self.stored_label(name), Ok)
     }
 
-    pub(super) fn lines(&mut self) -> Result<&Vector, FormatError> {
+    pub(super) fn lines(&mut self) -> Result<&Vector, ScanError> {
         let lines = self.lines.take().map_or_else(|| self.batch.bodies(), Ok)?;
         Ok(self.lines.insert(lines))
     }
 
     /// Returns the length of each line in bytes.
-    pub(in super::super) fn line_lengths(&mut self) -> Result<Vec<f64>, FormatError> {
+    pub(in super::super) fn line_lengths(&mut self) -> Result<Vec<f64>, ScanError> {
         Ok(match if self.lines.is_none() { self.batch.body_lengths()? } else { None } {
             Some(lengths) => lengths.into_iter().map(|len| len as f64).collect(),
             None => self.lines()?.map(|line| scalar_text(line).len() as f64),
@@ -94,46 +91,44 @@ impl<'a, 'p> Frame<'a, 'p> {
         &self,
         labels: Option<&BTreeSet<String>>,
         body: bool,
-    ) -> Result<impl ExactSizeIterator<Item = (LogRow, &StreamView)>, FormatError> {
+    ) -> Result<impl ExactSizeIterator<Item = (LogRow, Rc<StreamView>)>, ScanError> {
         self.budget.profile().add(Counter::RowsMaterialized, self.len() as u64);
         let matches = |key: &str| labels.is_none_or(|labels| view::may_affect(key, labels));
         let rows = self.batch.logs(&Projection { body, attributes: Some(&matches), ..Projection::ALL })?;
-        Ok(rows.into_iter().zip(self.batch.streams()?.indices.iter().map(|index| self.view(*index))))
+        let mut views = vec![None; self.batch.streams()?.streams.len()];
+        let indices = &self.batch.streams()?.indices;
+        for index in indices.iter() {
+            if views[*index as usize].is_none() {
+                views[*index as usize] = Some(self.view(*index)?);
+            }
+        }
+        let view = move |index: &u32| views[*index as usize].clone().expect("every row's stream has a view");
+        Ok(rows.into_iter().zip(indices.iter().map(view)))
     }
 
-    /// Returns the view of a stream that a row references.
-    pub(in super::super) fn view(&self, stream: u32) -> &StreamView {
-        self.views[stream as usize].as_deref().expect("rows of other streams are deselected")
+    /// Returns the view of one of [`ColumnBatch::streams`].
+    pub(in super::super) fn view(&self, stream: u32) -> Result<Rc<StreamView>, ScanError> {
+        self.selector.view(self.batch.streams()?.streams[stream as usize])
     }
 
     /// Decodes a label from its sources in order of precedence, until every row has a value.
-    fn stored_label(&self, name: &str) -> Result<Vector, FormatError> {
-        let label = self.by_stream(name, StreamView::label)?;
+    fn stored_label(&self, name: &str) -> Result<Vector, ScanError> {
+        let label = self.batch.stream_field(view::label_field(name))?;
         if !label.has_nulls() {
             return Ok(label);
         }
         let (Some(attribute), Some(field)) = (self.attribute(name)?, self.record_field(name)?) else {
             return Ok(label.coalesce(self.metadata_of_rows(name)?));
         };
-        let label =
-            label.coalesce(attribute).coalesce(field).coalesce(self.by_stream(name, StreamView::inherited)?);
+        let mut label = label.coalesce(attribute).coalesce(field);
+        if label.has_nulls() {
+            label = label.coalesce(self.batch.stream_field(view::label_or_metadata_field(name))?);
+        }
         if name == LEVEL { self.detect_levels(label) } else { Ok(label) }
     }
 
-    fn by_stream<'v>(
-        &'v self,
-        name: &str,
-        value: fn(&'v StreamView, &str) -> Option<&'v str>,
-    ) -> Result<Vector, FormatError> {
-        if !self.stream_names.may_contain(name) {
-            return Ok(Vector::nulls(self.len()));
-        }
-        let values = text_vector(self.views.iter().map(|view| value(view.as_deref()?, name)));
-        Ok(values.gather(&self.batch.streams()?.indices))
-    }
-
     /// Returns `None` if the label depends on whole maps or on colliding keys.
-    fn attribute(&self, name: &str) -> Result<Option<Vector>, FormatError> {
+    fn attribute(&self, name: &str) -> Result<Option<Vector>, ScanError> {
         let mut columns = self.batch.attribute_columns(|path| view::may_become(path, name))?;
         // Each key of a path decides for itself whether it keeps letters that are not ASCII.
         let needs_rows =
@@ -147,7 +142,7 @@ impl<'a, 'p> Frame<'a, 'p> {
     }
 
     /// Returns `None` for the rarely used fields that have no vector.
-    fn record_field(&self, name: &str) -> Result<Option<Vector>, FormatError> {
+    fn record_field(&self, name: &str) -> Result<Option<Vector>, ScanError> {
         Ok(Some(match name {
             "event_name" => self.batch.field(Field::EventName)?.null_if(is_empty),
             "severity_text" => self.batch.field(Field::SeverityText)?.null_if(is_empty),
@@ -161,7 +156,7 @@ impl<'a, 'p> Frame<'a, 'p> {
         }))
     }
 
-    fn metadata_of_rows(&self, name: &str) -> Result<Vector, FormatError> {
+    fn metadata_of_rows(&self, name: &str) -> Result<Vector, ScanError> {
         let mut names = BTreeSet::from([name.to_owned()]);
         add_originals(&mut names);
         let rows = self.rows(Some(&names), names.contains(LEVEL))?;
@@ -171,7 +166,7 @@ impl<'a, 'p> Frame<'a, 'p> {
     }
 
     /// Fills the nulls of `levels` by the rules of [`level::detect`].
-    fn detect_levels(&self, levels: Vector) -> Result<Vector, FormatError> {
+    fn detect_levels(&self, levels: Vector) -> Result<Vector, ScanError> {
         let numbers = self.batch.field(Field::SeverityNumber)?;
         let mut levels =
             levels.coalesce(names_of(&numbers, |number| level::of_severity_number(number as u8)));
@@ -180,7 +175,7 @@ impl<'a, 'p> Frame<'a, 'p> {
                 return Ok(levels);
             }
             let is_absent = field != "severity_text"
-                && !self.stream_names.may_contain(field)
+                && self.batch.stream_list()?.field(view::label_or_metadata_field(field)).code_count() == 1
                 && self.batch.attribute_columns(|key| view::may_become(key, field))?.is_empty();
             if is_absent {
                 continue;
@@ -209,7 +204,7 @@ impl<'a, 'p> Frame<'a, 'p> {
         &self,
         mask: &[bool],
         detect: impl Fn(&str) -> &'static str,
-    ) -> Result<Vector, FormatError> {
+    ) -> Result<Vector, ScanError> {
         let names = self.batch.subset(mask).bodies()?.map(|line| Some(detect(&scalar_text(line))));
         Ok(text_vector(names.into_iter()).scatter(mask))
     }

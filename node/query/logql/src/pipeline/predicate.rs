@@ -6,7 +6,7 @@ use oteld_query_foundation::subquery;
 use super::super::ast::{CompareOp, Quantity};
 use super::super::level;
 use super::super::selector::StreamSelector;
-use super::super::view::{EXTRACTED, LEVEL, may_become};
+use super::super::view::{EXTRACTED, LEVEL, label_or_metadata_field, may_become};
 use super::contains::CompiledContains;
 use super::filter::CompiledFilter;
 use super::{CompiledStage, CompiledUnwrap, Pipeline};
@@ -115,11 +115,10 @@ impl<'a> Pushdown<'a, '_> {
         };
         sources.extend(parsed);
         sources.push(Predicate::Attribute(KeyPattern { name, matches: may_become }, test));
-        sources.push(Predicate::stream(format!("label {name}"), move |stream| {
-            self.selector.view(stream).is_some_and(|view| {
-                self.selector.names.may_contain(name)
-                    && view.label(name).or_else(|| view.inherited(name)).is_some_and(&matches)
-            })
+        sources.push(Predicate::streams(format!("label {name}"), move |streams| {
+            let values = streams.field(label_or_metadata_field(name));
+            let mask = values.map(|value| value.is_some_and(|value| matches(&value.text())));
+            self.selector.select_among(streams, mask)
         }));
         Predicate::any(sources)
     }

@@ -1,21 +1,21 @@
 //! Page pruning: evaluates a [`Predicate`] on the skip indexes of one segment.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::ops::Range;
 
 use oteld_columnar::column::values::{BOOL, DOUBLE, INT, TEXT};
 use oteld_columnar::index::text::{IndexQuery, RowQuery};
 use oteld_columnar::index::{
     FilterKind, KeySummary, service_hash, trace_id_hash, unkeyed_value_hash, value_hasher,
 };
-use oteld_columnar::model::{Signal, Stream};
+use oteld_columnar::model::Signal;
 use oteld_columnar::page::BodyMatches;
-use oteld_columnar::scan::{KeyPattern, Predicate, SubstringFilter, ValueTest};
+use oteld_columnar::scan::{KeyPattern, Predicate, StreamList, SubstringFilter, ValueTest};
 
 use super::text_search::TextSearch;
 use crate::segment::open::OpenSegment;
 use crate::segment::skip_index::IndexReader;
-use crate::segment::{PageInfo, SegmentError, SegmentFile};
+use crate::segment::{PageInfo, Segment, SegmentError, SegmentFile};
 
 /// Maximum number of trace ids that are looked up in the filters of pages, and of segments. With more, most have a false
 /// positive.
@@ -268,7 +268,7 @@ impl Pruner<'_> {
 
     fn by_streams(
         &mut self,
-        matches: &dyn Fn(&Arc<Stream>) -> bool,
+        matches: &dyn Fn(StreamList<'_>) -> Vec<bool>,
         mut pages: Vec<usize>,
     ) -> Result<Vec<usize>, SegmentError> {
         if let Some(planned) = &mut self.planned {
@@ -276,30 +276,18 @@ impl Pruner<'_> {
             return Ok(pages);
         }
         let segment = self.segment.read()?;
-        let mut results = foldhash::HashMap::default();
-        let mut is_match = |entry: usize| {
-            segment
-                .stream(entry)
-                .is_some_and(|stream| *results.entry(Arc::as_ptr(stream)).or_insert_with(|| matches(stream)))
-        };
-        // Often all streams agree. Checking that is worthwhile unless few of them are in the remaining pages.
-        let entries: usize =
-            pages.iter().map(|page| segment.groups()[segment.pages()[*page].group].entries.len()).sum();
-        if segment.distinct_streams().len() <= entries {
-            let mut results = segment.distinct_streams().map(&mut is_match);
-            if let Some(first) = results.next()
-                && results.all(|result| result == first)
-            {
-                return Ok(if first { pages } else { Vec::new() });
-            }
+        let results = match_streams(&segment, matches, &pages);
+        if !results.contains(&false) || !results.contains(&true) {
+            return Ok(if results.contains(&true) { pages } else { Vec::new() });
         }
+        let is_match = |entry: usize| results[segment.stream_index().ordinal(entry)];
         // The services of each group's matching streams.
         let mut services = foldhash::HashMap::default();
         pages.retain(|page| {
             let PageInfo { group, summary, .. } = &segment.pages()[*page];
             let mut entries = segment.page_entries(*page);
             if summary.services.is_empty() {
-                return entries.any(&mut is_match);
+                return entries.any(is_match);
             }
             let matching = services.entry(group).or_insert_with(|| {
                 let streams =
@@ -429,6 +417,27 @@ impl Pruner<'_> {
         };
         Ok(if is_possible { Verdict::Possible } else { Verdict::Absent })
     }
+}
+
+/// Returns whether each distinct stream of `segment` satisfies `matches`. Those that `pages` cannot have may be false.
+fn match_streams(
+    segment: &Segment,
+    matches: &dyn Fn(StreamList<'_>) -> Vec<bool>,
+    pages: &[usize],
+) -> Vec<bool> {
+    let index = segment.stream_index();
+    let distinct = index.first_entries();
+    let mut ranges = Vec::from_iter(pages.iter().map(|page| segment.page_entries(*page)));
+    ranges.dedup();
+    if ranges.iter().map(Range::len).sum::<usize>() >= distinct.len() {
+        return matches(segment.stream_list(distinct));
+    }
+    let entries = Vec::from_iter(ranges.into_iter().flatten().map(|entry| entry as u32));
+    let mut results = vec![false; distinct.len()];
+    for (entry, is_match) in entries.iter().zip(matches(segment.stream_list(&entries))) {
+        results[index.ordinal(*entry as usize)] = is_match;
+    }
+    results
 }
 
 /// What the summary and the value filter of a page say about an attribute.

@@ -37,6 +37,7 @@ impl EncodedPage {
             summary: None,
             runs: None,
             times: None,
+            stream_index: None,
             streams: &self.streams,
             rows,
         }
