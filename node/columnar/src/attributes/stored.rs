@@ -58,6 +58,9 @@ impl StoredColumn<'_> {
     /// Returns whether some shape has several values in `columns` together.
     pub(crate) fn repeat(columns: &[Self]) -> bool {
         let Some((first, others)) = columns.split_first() else { return false };
+        if others.is_empty() {
+            return first.counts.iter().fold(0, |bits, count| bits | count) > 1;
+        }
         let mut totals = first.counts.clone();
         for column in others {
             totals
@@ -85,12 +88,43 @@ impl StoredColumn<'_> {
         Ok(Some(result))
     }
 
-    fn vector(mut self, shapes: &[u32], at: Positions<'_>) -> Result<Vector, FormatError> {
+    /// Sets the element of `found` for each chosen row whose value passes a test. `test` receives only the values that exist,
+    /// and returns a result for each, or nothing if none passes. The column must be no group, and must not repeat.
+    pub(crate) fn search(
+        self,
+        shapes: &[u32],
+        at: Positions<'_>,
+        test: impl Fn(&Vector) -> Vec<bool>,
+        found: &mut [bool],
+    ) -> Result<(), FormatError> {
+        let (values, is_present) = self.present_values(shapes, at)?;
+        let results = test(&values);
+        if results.contains(&true) {
+            let rows = found.iter_mut().enumerate();
+            let present = rows.filter(|(row, _)| is_present.as_ref().is_none_or(|mask| mask[*row]));
+            present.zip(results).for_each(|((_, is_found), passes)| *is_found |= passes);
+        }
+        Ok(())
+    }
+
+    fn vector(self, shapes: &[u32], at: Positions<'_>) -> Result<Vector, FormatError> {
+        Ok(match self.present_values(shapes, at)? {
+            (values, Some(is_present)) => values.scatter(&is_present),
+            (values, None) => values,
+        })
+    }
+
+    /// Returns the values of the chosen rows that have one, and which rows these are unless all do.
+    fn present_values(
+        mut self,
+        shapes: &[u32],
+        at: Positions<'_>,
+    ) -> Result<(Vector, Option<Vec<bool>>), FormatError> {
         let has_value = |shape: &u32| self.counts[*shape as usize] > 0;
         if !self.counts.contains(&0) || shapes.first().is_some_and(has_value) && is_constant(shapes) {
-            return gather::vector(&mut self.values, self.code, at);
+            return Ok((gather::vector(&mut self.values, self.code, at)?, None));
         }
         let sparse = SparsePositions::of_optional(at, shapes, has_value);
-        Ok(gather::vector(&mut self.values, self.code, sparse.positions())?.scatter(&sparse.is_present))
+        Ok((gather::vector(&mut self.values, self.code, sparse.positions())?, Some(sparse.is_present)))
     }
 }

@@ -39,6 +39,26 @@ impl<'a> ColumnBatch<'a> {
         StoredColumn::coalesce(table.open(self.page(), columns)?, table.shapes(), self.positions())
     }
 
+    /// Sets the element of `found` for each row whose value in `column` passes a test. `test` receives only the values that
+    /// exist, and returns a result for each, or nothing if none passes. Returns false without searching if
+    /// [`ColumnBatch::attribute_values`] would return `None`.
+    pub fn search_attribute(
+        &self,
+        column: &AttributeColumn,
+        test: impl Fn(&Vector) -> Vec<bool>,
+        found: &mut [bool],
+    ) -> Result<bool, FormatError> {
+        let table = self.attribute_table()?;
+        let stored = table.open(self.page(), std::slice::from_ref(column))?;
+        if column.is_group() || StoredColumn::repeat(&stored) {
+            return Ok(false);
+        }
+        for stored in stored {
+            stored.search(table.shapes(), self.positions(), &test, found)?;
+        }
+        Ok(true)
+    }
+
     /// Returns the top-level attribute keys that occur in the selected rows. A key may be repeated.
     pub fn attribute_keys(&self) -> Result<Vec<&'a str>, FormatError> {
         match self.attribute_table()? {

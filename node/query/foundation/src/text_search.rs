@@ -5,7 +5,7 @@
 //! or a map count like attributes of their own.
 
 use oteld_columnar::model::{AnyValue, Attributes, LogRow, SpanRow, Stream};
-use oteld_columnar::scan::{ColumnBatch, Field, FormatError, Predicate, Scalar};
+use oteld_columnar::scan::{ColumnBatch, Field, FormatError, Predicate, Scalar, Vector};
 use oteld_env::cancellation_point;
 
 use crate::QueryError;
@@ -152,10 +152,19 @@ impl TextSearch {
         }
         for column in columns {
             cancellation_point();
-            let Some(values) = batch.attribute_values(&[column])? else { return Ok(None) };
-            add(values.map(is_match));
+            let test =
+                |values: &Vector| if self.may_be_in(values) { values.map(is_match) } else { Vec::new() };
+            if !batch.search_attribute(&column, test, &mut found)? {
+                return Ok(None);
+            }
         }
         Ok(Some(found))
+    }
+
+    /// Returns false if no value has the text. One search of all strings is much faster than a search of each short one.
+    fn may_be_in(&self, values: &Vector) -> bool {
+        let joined = values.joined_text().filter(|joined| self.regex.searches_at_once(joined));
+        joined.is_none_or(|joined| self.regex.is_match(joined))
     }
 
     fn is_id(&self, trace_id: [u8; 16], span_id: [u8; 8]) -> bool {

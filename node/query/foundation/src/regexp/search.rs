@@ -85,6 +85,11 @@ impl Regex {
         if text.len() <= self.chunk_bytes { self.whole.is_match(text) } else { self.is_match_in_chunks(text) }
     }
 
+    /// Returns whether a search of `text` needs no chunks, which are several times slower.
+    pub(crate) fn searches_at_once(&self, text: &str) -> bool {
+        text.len() <= self.chunk_bytes
+    }
+
     /// Returns the leftmost match.
     pub fn captures<'t>(&self, text: &'t str) -> Option<Captures<'t>> {
         self.captures_from(text, 0)
