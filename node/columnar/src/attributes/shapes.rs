@@ -5,7 +5,7 @@ use std::cell::OnceCell;
 use foldhash::{HashMap, HashMapExt};
 use oteld_env::bound;
 
-use super::fields::{GROUP, GROUP_MEMBERS_MAX, GROUP_PATH_BYTES_MAX, TABLE_MEMBERS_MAX};
+use super::fields::{GROUP, GROUP_MEMBERS_MAX, GROUP_PATH_BYTES_MAX, NEW_MEMBERS_MAX, TABLE_MEMBERS_MAX};
 use crate::column::{Effort, RecentRows, Scalar, bytes, integers, put_varint, values};
 use crate::model::{AnyValue, Attributes};
 
@@ -189,10 +189,13 @@ impl<'a> Shapes<'a> {
     fn may_be_group(&self, parent: Option<u32>, key: &'a str, map: &Attributes) -> bool {
         let prefix_bytes = parent.map_or(0, |parent| self.columns[parent as usize].path().len() + 1);
         let members_max = bound("group members", GROUP_MEMBERS_MAX);
-        let is_full = |group: &u32| self.columns[*group as usize].member_count >= members_max;
+        let is_full = |group: &u32| {
+            let AttributeValues { member_count, values: maps, .. } = &self.columns[*group as usize];
+            *member_count >= members_max + NEW_MEMBERS_MAX * maps.len()
+        };
         prefix_bytes + key.len() <= GROUP_PATH_BYTES_MAX
             && map.len() <= members_max
-            && self.member_count < TABLE_MEMBERS_MAX
+            && self.member_count < TABLE_MEMBERS_MAX + NEW_MEMBERS_MAX * self.rows.len()
             && (self.member_count < members_max
                 || !self.column_of.get(&(parent, key, GROUP)).is_some_and(is_full))
     }

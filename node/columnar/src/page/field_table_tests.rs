@@ -158,7 +158,7 @@ proptest! {
                 let _ = PATHS.map(|path| batch.attribute_at(path));
                 let Some(maps) = batch.map_bodies()? else { return Ok(()) };
                 for column in maps.columns(|_| true) {
-                    let _ = (maps.are_present(), maps.keys(&column), maps.values(&[column]));
+                    let _ = (maps.are_groups(), maps.keys(&column), maps.values(&[column]));
                 }
                 Ok::<_, FormatError>(())
             });

@@ -43,19 +43,32 @@ pub struct MapBodies<'b, 'a> {
 }
 
 impl<'a> ColumnBatch<'a> {
-    /// Returns the bodies that are maps as columns; `None` unless the page stores some, and all their members, that way.
+    /// Returns the bodies that are maps as columns; `None` unless the page has a field table of them.
     pub fn map_bodies(&self) -> Result<Option<MapBodies<'_, 'a>>, FormatError> {
         let rows = self.page().rows.count();
         let table = self.page().table(|page| FieldTable::read(page, Blocks::BODIES, rows))?;
-        Ok(table.filter(|table| !table.has_whole_maps()).map(|table| MapBodies { batch: self, table }))
+        Ok(table.map(|table| MapBodies { batch: self, table }))
     }
 }
 
 impl MapBodies<'_, '_> {
-    /// Returns whether the body of each row is a map.
-    pub fn are_present(&self) -> Result<Vec<bool>, FormatError> {
-        let counts = self.batch.page().table(|page| self.table.open(page, 0))?.counts;
-        Ok(self.batch.rows.iter().map(|row| counts[self.table.shapes[*row as usize] as usize] > 0).collect())
+    /// Returns whether the body of each row is a map whose members are columns.
+    pub fn are_groups(&self) -> Result<Vec<bool>, FormatError> {
+        let mut roots = self.table.columns(str::is_empty);
+        roots.retain(AttributeColumn::is_group);
+        self.have_any(&roots)
+    }
+
+    /// Returns whether each row has a value or group in any of `columns`.
+    pub fn have_any(&self, columns: &[AttributeColumn]) -> Result<Vec<bool>, FormatError> {
+        let mut mask = vec![false; self.batch.len()];
+        for column in columns {
+            let counts = self.batch.page().table(|page| self.table.open(page, column.index))?.counts;
+            for (has_any, row) in mask.iter_mut().zip(self.batch.rows.iter()) {
+                *has_any |= counts[self.table.shapes[*row as usize] as usize] > 0;
+            }
+        }
+        Ok(mask)
     }
 
     /// Returns the columns whose path within the body satisfies `matches`.

@@ -26,12 +26,17 @@ pub(crate) const GROUP: u8 = values::TYPES;
 /// A map with a longer path is stored as one value. This bounds the size of the paths, and the depth of the groups.
 pub(crate) const GROUP_PATH_BYTES_MAX: usize = 120;
 
-/// Once a group has this many member columns, further maps with its path are stored as one value, as is a larger map. Their
-/// keys are probably data, such as ids, and a column for each would cost more than it saves.
+/// Once a group has this many member columns, and [`NEW_MEMBERS_MAX`] for each of its maps, further maps with its path are
+/// stored as one value, as is a map with more keys than this. Their keys are probably data, such as ids, and a column for each
+/// would cost more than it saves.
 pub(crate) const GROUP_MEMBERS_MAX: usize = 1024;
 
-/// Once the groups of a table have this many member columns in total, all further maps are stored as one value.
+/// Once the groups of a table have this many member columns in total, and [`NEW_MEMBERS_MAX`] for each row, further maps are
+/// stored as one value.
 pub(super) const TABLE_MEMBERS_MAX: usize = 8192;
+
+/// The number of columns that each map or row may add on average. Optional keys from a large schema stay below it.
+pub(super) const NEW_MEMBERS_MAX: usize = 4;
 
 /// A table takes up to this many page columns, its *blocks*. Block 0 begins with the layout.
 const BLOCKS_MAX: u32 = 512;

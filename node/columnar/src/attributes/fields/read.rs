@@ -105,11 +105,6 @@ impl FieldTable {
         &self.path(column)[self.group(column).map_or(0, |group| self.path(group).len() + 1)..]
     }
 
-    /// Returns whether some map is stored as one value.
-    pub(crate) fn has_whole_maps(&self) -> bool {
-        self.codes.contains(&u32::from(values::MAP))
-    }
-
     /// Returns the columns whose path satisfies `matches`.
     pub(crate) fn columns(&self, matches: impl Fn(&str) -> bool) -> Vec<AttributeColumn> {
         let indices = (0..self.codes.len()).filter(|index| matches(self.path(*index)));

@@ -28,6 +28,14 @@ fn maps_with_ids_as_keys_get_a_bounded_number_of_columns() {
     assert_eq!(column_count(&[Attributes::from_iter([("scores", map_of_ids(0..100_000))])]), 1);
 }
 
+#[test]
+fn maps_with_a_few_of_many_optional_keys_all_get_columns() {
+    let row = |first: usize| Attributes::from_iter([("event", map_of_ids(first..first + 3))]);
+    let rows = Vec::from_iter((0..4000).map(|index| row(3 * index)));
+    let columns = FieldTableWriter::new(Shapes::from_iter(&rows)).columns;
+    assert!(columns.iter().all(|column| column.code != values::MAP));
+}
+
 /// Returns rows that have a random third of 400 keys, in a common order.
 fn wide_rows() -> Vec<Attributes> {
     let random = oteld_env::Random::from_seed(1);

@@ -9,7 +9,7 @@ use oteld_columnar::model::{AnyValue, Attributes, leads_to, value_text};
 use oteld_columnar::scan::{AttributeColumn, FormatError, MapBodies, Scalar, Vector};
 use oteld_env::cancellation_point;
 use oteld_query_foundation::text::scalar_text;
-use oteld_query_foundation::vectorized::{SCANNED_COLUMNS_MAX, text_vector};
+use oteld_query_foundation::vectorized::{SCANNED_COLUMNS_MAX, combine, text_vector};
 
 use super::super::view::may_become;
 use super::batch_stages::VectorSink;
@@ -20,8 +20,8 @@ use super::stored_fields::StoredLabels;
 const MARKER: &str = "marker";
 
 impl Parser {
-    /// Extracts the labels `names` from the map bodies of a batch. Returns `None` if these must be parsed as lines, because
-    /// a label can come from an array, a whole map, a repeated key or too many columns.
+    /// Extracts the labels `names` from the map bodies of a batch, except those in which a label can come from an array or
+    /// from a map that is stored whole. Returns `None` if a label can come from a repeated key or from too many columns.
     pub(super) fn run_on_maps(
         &self,
         maps: &MapBodies<'_, '_>,
@@ -36,11 +36,14 @@ impl Parser {
         for of_path in columns.chunk_by(|a, b| a.path == b.path) {
             cancellation_point();
             // A line has only the last of equal keys.
-            if of_path.iter().any(AttributeColumn::is_array) || maps.repeat(of_path)? {
+            if maps.repeat(of_path)? {
                 return Ok(None);
             }
         }
         columns.retain(|column| !column.is_unset());
+        let opaque = Vec::from_iter(columns.extract_if(.., |column| column.is_array() || column.is_map()));
+        let mut is_parsed = maps.are_groups()?;
+        combine(&mut is_parsed, &maps.have_any(&opaque)?, |is_group, is_opaque| is_group & !is_opaque);
 
         // The first row of the sink has the labels of a body that lacks all these columns.
         let mut sink = VectorSink::new(names, 1 + columns.len());
@@ -50,14 +53,14 @@ impl Parser {
             self.run(&probe(&maps.keys(column)), &mut sink);
         }
 
-        let is_parsed = maps.are_present()?;
         let mut labels = Vec::with_capacity(names.len());
         for probed in sink.finish() {
             let sources =
                 (1..).zip(&columns).filter(|(row, _)| probed.get(*row) == Some(Scalar::Text(MARKER)));
             let sources = Vec::from_iter(sources.map(|(_, column)| column.clone()));
-            let Some(values) = maps.values(&sources)? else { return Ok(None) };
-            labels.push(with_default(values, probed.get(0), &is_parsed));
+            let Some(mut values) = maps.values(&sources)? else { return Ok(None) };
+            values.retain(&is_parsed);
+            labels.push(with_default(values.scatter(&is_parsed), probed.get(0), &is_parsed));
         }
         Ok(Some(StoredLabels { is_parsed, labels }))
     }

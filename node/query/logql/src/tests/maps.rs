@@ -88,6 +88,36 @@ async fn labels_of_nested_maps_equal_the_model() {
     assert!(non_empty > 300, "only {non_empty} results are non-empty");
 }
 
+/// Gives some of the maps in `map`, and possibly `map` itself, so many keys that a segment stores them whole.
+fn enlarge(random: &Random, map: &mut Attributes) {
+    for (_, value) in &mut map.0 {
+        if let AnyValue::KeyValues(member) = value {
+            enlarge(random, member);
+        }
+    }
+    if random.in_range(0..16) == 0 {
+        map.0.extend((0..1025).map(|id| (format!("z{id}").into(), AnyValue::Empty)));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn labels_of_maps_that_are_stored_whole_equal_the_model() {
+    let random = &Random::from_seed(3);
+    let record = |_| {
+        let mut body = map(random, &["a", "a", "b", "a_b"], 2, false);
+        enlarge(random, &mut body);
+        LogRecord { body: AnyValue::KeyValues(body), ..LogRecord::default() }
+    };
+    let (rows, store) = dataset(random, record).await;
+    for label in ["a", "b", "a_a", "a_b", "b_a", "a_b_a", "a_z1"] {
+        for parser in ["json", r#"json a="a.a", a_b="b""#] {
+            let text =
+                format!(r#"sum by ({label}) (count_over_time({{service_name=~".+"}} | {parser} [1h]))"#);
+            assert!(check_metric_query(&text, &instant(&text), &rows, &store, &ScanBudget::unlimited()));
+        }
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn members_of_map_attributes_prune_pages_and_need_no_rows() {
     let record = |shard: u32| {
