@@ -168,7 +168,8 @@ pub struct IngestConfig {
 #[serde(default)]
 pub struct StorageConfig {
     /// Memtable size, including the index of its points, that triggers a flush. Writes slow down at 1.5 times this size
-    /// and are refused at twice this size.
+    /// and are refused at twice this size. A node that has only logs flushes and slows down as if the size were a quarter, down to
+    /// 64 MiB.
     #[serde(with = "units::size")]
     pub memtable_bytes_max: u64,
     /// Number of unflushed log and span parts, one per request and shard, that triggers a flush. Queries scan them without

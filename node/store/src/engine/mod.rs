@@ -187,7 +187,7 @@ impl Engine {
 
     /// Returns true if the active memtable exceeds its limit on bytes, time windows or request parts.
     pub(crate) fn is_memtable_full(&self, state: &State) -> bool {
-        state.memtable.bytes() > self.options.memtable_bytes_max
+        state.memtable.bytes() > state.flush_threshold(self.options.memtable_bytes_max)
             || state.memtable.window_count() > self.options.memtable_windows_max
             || state.memtable.part_count() > self.options.memtable_parts_max
     }

@@ -16,7 +16,7 @@ use crate::manifest::FenceEntry;
 use crate::manifest::cursor::Cursor;
 use crate::manifest::dropped_shards::DroppedShards;
 use crate::manifest::floors::Floors;
-use crate::memtable::{Memtable, PartId};
+use crate::memtable::{Memtable, PartId, flush_threshold};
 use crate::scan::WriteTimes;
 use crate::segment::open::OpenSegment;
 use crate::segment::set::SegmentSet;
@@ -205,6 +205,11 @@ impl State {
     /// Approximate total size of all memtables in bytes.
     pub(crate) fn memtable_bytes(&self) -> u64 {
         self.memtables().map(Memtable::bytes).sum()
+    }
+
+    /// Returns the [`flush_threshold`] for the configured size `bytes_max`.
+    pub(crate) fn flush_threshold(&self, bytes_max: u64) -> u64 {
+        flush_threshold(bytes_max, self.memtables().map(Memtable::point_and_span_bytes).sum())
     }
 
     /// Approximate number of event-time windows with rows in memtables.

@@ -34,6 +34,19 @@ const PART_OVERHEAD_BYTES: u64 = 256;
 /// A memtable is flushed early once queries have read each log record or span this many times on average.
 const READS_WORTH_A_FLUSH: u64 = 32;
 
+/// Memtables that have only log records are flushed at a quarter of the configured size, but no earlier than at this size.
+const LOG_FLUSH_BYTES_MIN: u64 = 64 << 20;
+
+/// Returns the size in bytes at which a memtable is flushed, given the configured size and that of the unflushed points and
+/// spans.
+///
+/// Large flushes save work for points, because each segment repeats its series, and for spans (ADR 70). Log records are merged
+/// in any case, so they get all of the memory only if the other signals have about a fifth of it.
+pub(crate) fn flush_threshold(bytes_max: u64, point_and_span_bytes: u64) -> u64 {
+    let of_logs = (bytes_max / 4).max(LOG_FLUSH_BYTES_MIN);
+    of_logs.saturating_add(point_and_span_bytes.saturating_mul(4)).min(bytes_max)
+}
+
 /// A reference to one request part of an in-memory batch.
 #[derive(Clone, Debug)]
 pub(crate) struct MemPart {
@@ -252,6 +265,8 @@ pub(crate) struct PinnedBucket {
 pub(crate) struct Memtable {
     buckets: BTreeMap<(Signal, Window), Arc<Bucket>>,
     bytes: u64,
+    /// The part of `bytes` that belongs to log records.
+    log_bytes: u64,
     /// The series lists that the batches use, by definition hash, and their encoded size.
     list_bytes: u64,
     series_lists: HashSet<u128>,
@@ -274,7 +289,11 @@ impl Memtable {
     /// Inserts the `accepted` request parts of a batch that is already durable in the WAL.
     pub(crate) fn insert(&mut self, batch: &Batch, accepted: &[usize], now_unix_nano: u64) {
         self.since_unix_nano.get_or_insert(now_unix_nano);
-        self.bytes += batch.bytes().len() as u64 + PART_OVERHEAD_BYTES * accepted.len() as u64;
+        let bytes = batch.bytes().len() as u64 + PART_OVERHEAD_BYTES * accepted.len() as u64;
+        self.bytes += bytes;
+        if batch.signal() == Signal::Logs {
+            self.log_bytes += bytes;
+        }
         if batch.signal() == Signal::Metrics {
             let new_lists = batch.series_lists().filter(|list| self.series_lists.insert(list.hash));
             self.list_bytes += new_lists.map(|list| list.bytes.len() as u64).sum::<u64>();
@@ -335,6 +354,11 @@ impl Memtable {
         let points = self.rows.get(&Signal::Metrics).unwrap_or(&0);
         let distributions = self.distribution_bytes.load(Ordering::Relaxed);
         self.bytes + head::LIST_EXPANSION * self.list_bytes + head::POINT_BYTES * points + distributions
+    }
+
+    /// The part of [`Memtable::bytes`] that belongs to points and spans.
+    pub(crate) fn point_and_span_bytes(&self) -> u64 {
+        self.bytes() - self.log_bytes
     }
 
     /// Approximate size of the batches in bytes, which their segments do not exceed.
@@ -409,6 +433,34 @@ mod tests {
     use oteld_env::Random;
 
     use super::*;
+
+    #[test]
+    fn only_memtables_of_mostly_logs_are_flushed_early() {
+        const MIB: u64 = 1 << 20;
+        let flushed_at_mib = |max_mib: u64, percent_of_others: u64| {
+            let is_full =
+                |mib: &u64| mib * MIB >= flush_threshold(max_mib * MIB, mib * MIB * percent_of_others / 100);
+            (1..).find(is_full).unwrap()
+        };
+        assert_eq!([0, 10, 20, 100].map(|percent| flushed_at_mib(256, percent)), [64, 107, 256, 256]);
+        assert_eq!([16, 64, 128, 1024].map(|max_mib| flushed_at_mib(max_mib, 0)), [16, 64, 64, 256]);
+    }
+
+    #[test]
+    fn size_of_points_and_spans_excludes_logs() {
+        let tenant = Tenant::default();
+        let request = RequestId(1);
+        let sample = Sample { tenant: tenant.clone(), time_unix_nano: 1..1000, request };
+        for signal in Signal::ALL {
+            let rows = sample.rows(&Random::from_seed(1), signal, 5);
+            let part =
+                PartRows { request, digest: 1, tenant: tenant.clone(), shard: Shard(0), epoch: 1, rows };
+            let mut memtable = Memtable::default();
+            memtable.insert(&Batch::encode(signal, vec![part]), &[0], 0);
+            let expected = if signal == Signal::Logs { 0 } else { memtable.bytes() };
+            assert_eq!(memtable.point_and_span_bytes(), expected);
+        }
+    }
 
     #[test]
     fn parts_added_out_of_order_are_selected_in_ascending_runs() {

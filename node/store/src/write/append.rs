@@ -106,7 +106,10 @@ impl Engine {
     /// Delays an append while a flush is running and a write stall is near. Without this, a fast sender would fill the
     /// memtable at full speed and then wait for the rest of the flush at once, which can exceed its timeout.
     async fn throttle(&self) {
-        let delay = write_delay(self.state.lock().memtable_bytes(), self.options.memtable_bytes_max);
+        let delay = {
+            let state = self.state.lock();
+            write_delay(state.memtable_bytes(), state.flush_threshold(self.options.memtable_bytes_max))
+        };
         if !delay.is_zero() {
             self.state.lock().counters.throttled_appends += 1;
             // The lock is free when no flush is running, so the delay ends with the flush.
@@ -243,7 +246,7 @@ impl Engine {
 
 /// Returns the delay of an append, given the bytes in all memtables and the size of a full one.
 ///
-/// The delay starts at 1.5 memtables and reaches [`WRITE_DELAY_MAX`] at the write stall, 2 memtables. It grows with the
+/// The delay starts at 1.5 memtables and reaches [`WRITE_DELAY_MAX`] at 2, the earliest write stall. It grows with the
 /// cube of the excess, so that a flush that is only slightly behind costs little throughput.
 fn write_delay(unflushed_bytes: u64, memtable_bytes_max: u64) -> Duration {
     let memtables = unflushed_bytes as f64 / memtable_bytes_max.max(1) as f64;
