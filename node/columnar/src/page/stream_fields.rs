@@ -272,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn field_is_read_for_all_streams_once_the_misses_have_cost_half_as_much() {
+    fn field_is_read_for_all_streams_after_enough_misses() {
         let pods = pods(100);
         let dictionary = &[&pods[..]; 3].concat();
         let index = StreamIndex::new(dictionary);
@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn query_with_too_many_fields_does_not_read_all_streams_for_each_page() {
+    fn too_many_fields_do_not_reload_all_streams_for_each_page() {
         const FIELDS: usize = 4 * CACHED_FIELDS_MAX;
         let dictionary = &pods(200);
         let index = StreamIndex::new(dictionary);
