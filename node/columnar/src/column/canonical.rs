@@ -5,19 +5,24 @@
 //! and lists have a 32-bit length prefix, so different values never encode identically. Attributes keep the
 //! order in which they were sent.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 
 use crate::column::{FormatError, Reader, Scalar, values};
 use crate::model::identity::kind_code;
 use crate::model::remote_write::HaReplica;
 use crate::model::{
-    AnyValue, Attributes, Exemplar, LogRecord, LogRow, Metric, MetricRow, Point, PointValue, Resource, Scope,
-    Span, SpanRow, Stream,
+    AnyValue, Attributes, Exemplar, LogRecord, LogRow, Metric, MetricRow, Point, PointValue, RecentStrings,
+    Resource, Scope, Span, SpanRow, Stream,
 };
 
 /// Maximum nesting depth of arrays and key-value lists that can be decoded. Ingestion must reject deeper
 /// values.
 pub const DEPTH_MAX: usize = 128;
+
+/// Maximum number of items that are reserved before a list is decoded. Its stored length may be corrupt.
+const RESERVED_ITEMS_MAX: usize = 256;
 
 /// A row of any signal.
 #[derive(Clone, Copy, Debug)]
@@ -182,18 +187,23 @@ pub(crate) fn put_array(out: &mut Vec<u8>, items: &[Scalar<'_>]) {
     put_list(out, items, |out, item| put_scalar(out, *item));
 }
 
-/// Decodes a value written by `put_value`.
-pub fn read_value(reader: &mut Reader<'_>) -> Result<AnyValue, FormatError> {
-    read_value_at(reader, 0)
+/// Decodes a value written by `put_value`. Its keys and strings are shared with the `recent` ones, because the maps of a
+/// column repeat most of them.
+pub fn read_value(reader: &mut Reader<'_>, recent: &mut RecentStrings) -> Result<AnyValue, FormatError> {
+    read_value_at(reader, recent, 0)
 }
 
-fn read_value_at(reader: &mut Reader<'_>, depth: usize) -> Result<AnyValue, FormatError> {
+fn read_value_at(
+    reader: &mut Reader<'_>,
+    recent: &mut RecentStrings,
+    depth: usize,
+) -> Result<AnyValue, FormatError> {
     if depth > DEPTH_MAX {
         return Err(reader.invalid());
     }
     Ok(match reader.byte()? {
         0 => AnyValue::Empty,
-        1 => AnyValue::String(read_str(reader)?.into()),
+        1 => AnyValue::String(read_string(reader, recent)?),
         2 => match reader.byte()? {
             0 => AnyValue::Bool(false),
             1 => AnyValue::Bool(true),
@@ -202,18 +212,24 @@ fn read_value_at(reader: &mut Reader<'_>, depth: usize) -> Result<AnyValue, Form
         3 => AnyValue::Int(i64::from_be_bytes(reader.array()?)),
         4 => AnyValue::Double(f64::from_bits(u64::from_be_bytes(reader.array()?))),
         5 => AnyValue::Bytes(Bytes::copy_from_slice(read_bytes(reader)?)),
-        6 => {
-            let len = read_len(reader)?;
-            let values = (0..len).map(|_| read_value_at(reader, depth + 1));
-            AnyValue::Array(values.collect::<Result<_, _>>()?)
-        }
-        7 => {
-            let len = read_len(reader)?;
-            let pairs = (0..len).map(|_| Ok((read_str(reader)?.into(), read_value_at(reader, depth + 1)?)));
-            AnyValue::KeyValues(Attributes(pairs.collect::<Result<_, FormatError>>()?))
-        }
+        6 => AnyValue::Array(read_list(reader, |reader| read_value_at(reader, recent, depth + 1))?),
+        7 => AnyValue::KeyValues(Attributes(read_list(reader, |reader| {
+            Ok((read_string(reader, recent)?, read_value_at(reader, recent, depth + 1)?))
+        })?)),
         _ => return Err(reader.invalid()),
     })
+}
+
+fn read_list<T>(
+    reader: &mut Reader<'_>,
+    mut read_item: impl FnMut(&mut Reader<'_>) -> Result<T, FormatError>,
+) -> Result<Vec<T>, FormatError> {
+    let len = read_len(reader)?;
+    let mut items = Vec::with_capacity(len.min(RESERVED_ITEMS_MAX));
+    for _ in 0..len {
+        items.push(read_item(reader)?);
+    }
+    Ok(items)
 }
 
 fn read_len(reader: &mut Reader<'_>) -> Result<usize, FormatError> {
@@ -225,9 +241,9 @@ fn read_bytes<'a>(reader: &mut Reader<'a>) -> Result<&'a [u8], FormatError> {
     reader.take(len)
 }
 
-fn read_str<'a>(reader: &mut Reader<'a>) -> Result<&'a str, FormatError> {
+fn read_string(reader: &mut Reader<'_>, recent: &mut RecentStrings) -> Result<Arc<str>, FormatError> {
     let bytes = read_bytes(reader)?;
-    std::str::from_utf8(bytes).map_err(|_| reader.invalid())
+    recent.intern(bytes, || std::str::from_utf8(bytes).map(Arc::from).map_err(|_| reader.invalid()))
 }
 
 fn put_len(out: &mut Vec<u8>, len: usize) {
@@ -434,7 +450,7 @@ mod tests {
     fn read(value: &AnyValue) -> Result<AnyValue, FormatError> {
         let mut bytes = Vec::new();
         put_value(&mut bytes, value);
-        read_value(&mut Reader::new(&bytes, "value"))
+        read_value(&mut Reader::new(&bytes, "value"), &mut RecentStrings::default())
     }
 
     #[test]

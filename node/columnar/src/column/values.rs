@@ -9,7 +9,7 @@ use bytes::Bytes;
 use super::{
     Effort, FormatError, Reader, Scalar, Selection, bytes as byte_column, canonical, floats, integers,
 };
-use crate::model::AnyValue;
+use crate::model::{AnyValue, RecentStrings};
 
 /// The number of types, which are coded 0 to 7 in the order of [`AnyValue`]'s variants.
 pub const TYPES: u8 = 8;
@@ -87,9 +87,10 @@ pub fn decode(
     code: u8,
     selection: &Selection,
 ) -> Result<Vec<AnyValue>, FormatError> {
+    let mut recent = RecentStrings::default();
     let nested = |bytes: &[u8]| {
         let mut nested = Reader::new(bytes, "nested value");
-        let value = canonical::read_value(&mut nested)?;
+        let value = canonical::read_value(&mut nested, &mut recent)?;
         nested.finish()?;
         if type_code(&value) == code { Ok(value) } else { Err(FormatError::Invalid { what: "nested value" }) }
     };
@@ -159,4 +160,26 @@ pub(crate) fn decode_mixed<T>(
     }
     let codes = selection.take(codes).into_iter();
     codes.map(|code| columns[code].next().ok_or_else(|| reader.invalid())).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::model::Attributes;
+
+    #[test]
+    fn decoded_maps_share_their_strings_and_have_no_spare_capacity() {
+        let map = AnyValue::KeyValues(Attributes::from_iter([("verb", "get")]));
+        let mut out = Vec::new();
+        encode(&mut out, Effort::Fast, &[Scalar::from(&map); 2]);
+        let decoded = decode(&mut Reader::new(&out, "maps"), MAP, &Selection::all(2)).unwrap();
+        let [AnyValue::KeyValues(first), AnyValue::KeyValues(second)] = &decoded[..] else {
+            panic!("{decoded:?}")
+        };
+        assert!(Arc::ptr_eq(&first.0[0].0, &second.0[0].0));
+        assert!(std::ptr::eq(first.get_str("verb").unwrap(), second.get_str("verb").unwrap()));
+        assert_eq!(first.0.capacity(), 1);
+    }
 }

@@ -7,6 +7,7 @@ pub mod identity;
 pub mod log;
 pub mod metric;
 mod native_histogram;
+mod recent_strings;
 pub mod remote_write;
 pub mod resource;
 pub mod rows;
@@ -24,6 +25,7 @@ pub use metric::{
     Quantile, Series, Summary, Temporality,
 };
 pub use native_histogram::{ResetHint, SparseBuckets, SparseHistogram};
+pub use recent_strings::RecentStrings;
 pub use resource::{Resource, SERVICE_NAME, Scope, Stream, service_name};
 pub use rows::{LogRow, MetricRow, Rows, SpanRow};
 pub use span::{Span, SpanEvent, SpanLink};

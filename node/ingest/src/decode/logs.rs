@@ -101,7 +101,7 @@ impl Decoder<'_> {
     }
 
     fn log_record(&mut self, mut reader: Reader<'_>) -> Result<LogRecord, DecodeError> {
-        let empty = self.strings.empty.clone();
+        let empty = self.empty_string.clone();
         let mut record =
             LogRecord { severity_text: empty.clone(), event_name: empty, ..LogRecord::default() };
         let mut attributes = std::mem::take(&mut self.attributes);

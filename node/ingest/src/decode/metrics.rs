@@ -201,7 +201,7 @@ impl Decoder<'_> {
     ) -> Result<&'m (Arc<Metric>, SeriesIds), DecodeError> {
         if lazy.decoded.is_none() {
             let mut reader = lazy.message;
-            let empty = self.strings.empty.clone();
+            let empty = self.empty_string.clone();
             let name = empty.clone();
             let unit = empty.clone();
             let metadata = Attributes::default();

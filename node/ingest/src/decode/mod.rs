@@ -41,10 +41,9 @@ mod unknown;
 use std::sync::Arc;
 
 use oteld_columnar::batch::{SeriesCache, SeriesLookup, SeriesRef};
-use oteld_columnar::model::{Attributes, Rows, Signal, Tenant};
+use oteld_columnar::model::{Attributes, RecentStrings, Rows, Signal, Tenant};
 use oteld_types::policy::Redactor;
 use thiserror::Error;
-use xxhash_rust::xxh3::xxh3_64;
 
 use crate::admit::{AdmitError, Ticket};
 use crate::{Occurrence, Rejection};
@@ -133,7 +132,8 @@ struct Decoder<'a> {
     tenant: &'a Tenant,
     occurrence: Occurrence,
     redactor: Option<&'a Redactor>,
-    strings: Strings,
+    strings: RecentStrings,
+    empty_string: Arc<str>,
     attribute_cache: AttributeCache,
     series: SeriesLookup<'a>,
     /// The key of the series that is being decoded.
@@ -150,14 +150,14 @@ impl<'a> Decoder<'a> {
         DecodeContext { tenant, occurrence, series_cache, redactor }: DecodeContext<'a>,
         ticket: &'a mut Ticket,
     ) -> Self {
-        let strings = Strings::new();
         let series = series_cache.lookup(tenant).with_salt(redactor.map_or(0, Redactor::fingerprint));
         let (series_key, attributes, rejects) = Default::default();
         Decoder {
             tenant,
             occurrence,
             redactor,
-            strings,
+            strings: RecentStrings::default(),
+            empty_string: "".into(),
             attribute_cache: AttributeCache::default(),
             series,
             series_key,
@@ -200,22 +200,12 @@ impl<'a> Decoder<'a> {
     /// Copies `text` into an `Arc<str>`. Short strings are interned per request.
     fn string(&mut self, text: &str) -> Result<Arc<str>, DecodeError> {
         if text.is_empty() {
-            return Ok(self.strings.empty.clone());
+            return Ok(self.empty_string.clone());
         }
-        if text.len() > INTERNED_LENGTH_MAX {
+        self.strings.intern(text.as_bytes(), || {
             self.ticket.charge(text.len() + ARC_BYTES)?;
-            return Ok(text.into());
-        }
-        let slot = &mut self.strings.slots[xxh3_64(text.as_bytes()) as usize % STRING_SLOTS];
-        match slot {
-            Some(shared) if **shared == *text => Ok(shared.clone()),
-            _ => {
-                self.ticket.charge(text.len() + ARC_BYTES)?;
-                let shared: Arc<str> = text.into();
-                *slot = Some(shared.clone());
-                Ok(shared)
-            }
-        }
+            Ok(text.into())
+        })
     }
 
     /// Appends `element` to `list` and charges its size to the memory budget.
@@ -226,21 +216,5 @@ impl<'a> Decoder<'a> {
     }
 }
 
-/// Maximum length of an interned string, in bytes.
-const INTERNED_LENGTH_MAX: usize = 64;
 /// Overhead of an `Arc` in bytes: reference counts and allocator metadata.
 const ARC_BYTES: usize = 24;
-const STRING_SLOTS: usize = 512;
-
-/// A per-request string interner. A hash collision just evicts the older string, so hash flooding is
-/// harmless.
-struct Strings {
-    empty: Arc<str>,
-    slots: Vec<Option<Arc<str>>>,
-}
-
-impl Strings {
-    fn new() -> Self {
-        Strings { empty: "".into(), slots: vec![None; STRING_SLOTS] }
-    }
-}

@@ -35,7 +35,7 @@ pub(super) fn decode(decoder: &mut Decoder<'_>, mut reader: Reader<'_>) -> Resul
 
 impl Decoder<'_> {
     fn span(&mut self, mut reader: Reader<'_>) -> Result<(Span, Option<Reason>), DecodeError> {
-        let empty = self.strings.empty.clone();
+        let empty = self.empty_string.clone();
         let mut span = Span {
             trace_state: empty.clone(),
             name: empty.clone(),
@@ -81,7 +81,7 @@ impl Decoder<'_> {
     }
 
     fn event(&mut self, mut reader: Reader<'_>) -> Result<SpanEvent, DecodeError> {
-        let mut event = SpanEvent { name: self.strings.empty.clone(), ..SpanEvent::default() };
+        let mut event = SpanEvent { name: self.empty_string.clone(), ..SpanEvent::default() };
         while let Some(key) = reader.key()? {
             match key.number {
                 1 => event.time_unix_nano = reader.fixed64(key)?,
@@ -97,7 +97,7 @@ impl Decoder<'_> {
     /// Decodes a span link. Returns `None` if an id has the wrong length; the span then counts the link as
     /// dropped.
     fn link(&mut self, mut reader: Reader<'_>) -> Result<Option<SpanLink>, DecodeError> {
-        let mut link = SpanLink { trace_state: self.strings.empty.clone(), ..SpanLink::default() };
+        let mut link = SpanLink { trace_state: self.empty_string.clone(), ..SpanLink::default() };
         let mut trace_id: &[u8] = &[];
         let mut span_id: &[u8] = &[];
         while let Some(key) = reader.key()? {

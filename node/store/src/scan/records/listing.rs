@@ -2,7 +2,7 @@
 
 use foldhash::HashSet;
 use oteld_columnar::column::{Reader, canonical};
-use oteld_columnar::model::AnyValue;
+use oteld_columnar::model::{AnyValue, RecentStrings};
 use oteld_columnar::scan::{Counter, ListedSegments, Listing, Phase, Predicate, ScanError};
 use oteld_env::cancellation_point;
 
@@ -53,7 +53,9 @@ pub(crate) fn span_dictionary(
     // Sort, so that the result is independent of hash order.
     let mut entries = Vec::from_iter(entries);
     entries.sort_unstable();
-    let values =
-        entries.into_iter().map(|entry| canonical::read_value(&mut Reader::new(&entry, "dictionary entry")));
+    let mut recent = RecentStrings::default();
+    let values = entries
+        .into_iter()
+        .map(|entry| canonical::read_value(&mut Reader::new(&entry, "dictionary entry"), &mut recent));
     Ok((values.collect::<Result<_, _>>()?, Predicate::Unlisted(listed)))
 }
