@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use crate::column::{FormatError, Reader};
 use crate::entities;
-use crate::model::{Resource, Scope};
+use crate::model::{RecentStrings, Resource, Scope};
 
 /// What a definition encodes: a resource, an instrumentation scope or a list of series.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -80,7 +80,7 @@ impl Definition {
     }
 
     /// Returns the decoded resource or scope, caching it on first use; `None` for a series list.
-    fn content(&self) -> Result<Option<Content>, FormatError> {
+    fn content(&self, recent: &mut RecentStrings) -> Result<Option<Content>, FormatError> {
         if let Some(content) = self.content.get() {
             return Ok(Some(content.clone()));
         }
@@ -90,8 +90,12 @@ impl Definition {
             Kind::Scope => entities::decode_scopes(&mut reader, 1)?.pop().map(Content::Scope),
             Kind::SeriesList => return Ok(None),
         };
-        let content = content.ok_or_else(|| reader.invalid())?;
+        let mut content = content.ok_or_else(|| reader.invalid())?;
         reader.finish()?;
+        // Each resource is encoded by itself, but those of similar pods have the same keys and most of the same values.
+        if let Content::Resource(resource) = &mut content {
+            recent.share(&mut Arc::make_mut(resource).attributes);
+        }
         Ok(Some(self.content.get_or_init(|| content).clone()))
     }
 }
@@ -101,15 +105,44 @@ impl Definition {
 pub(super) struct Contents {
     pub(super) resources: Vec<Arc<Resource>>,
     pub(super) scopes: Vec<Arc<Scope>>,
+    recent: RecentStrings,
 }
 
 impl Contents {
     pub(super) fn add(&mut self, definition: &Definition) -> Result<(), FormatError> {
-        match definition.content()? {
+        match definition.content(&mut self.recent)? {
             Some(Content::Resource(resource)) => self.resources.push(resource),
             Some(Content::Scope(scope)) => self.scopes.push(scope),
             None => {}
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::column::Effort;
+    use crate::model::Attributes;
+
+    #[test]
+    fn resources_of_a_batch_share_their_strings() {
+        let resources = ["cart-1", "cart-2"].map(|pod| Resource {
+            attributes: Attributes::from_iter([("k8s.pod.name", pod), ("k8s.node.name", "node-7")]),
+            ..Resource::default()
+        });
+        let mut contents = Contents::default();
+        for resource in &resources {
+            let mut bytes = Vec::new();
+            entities::encode_resources(&mut bytes, Effort::Fast, &[resource]);
+            contents.add(&Definition::new(Kind::Resource, bytes.into())).unwrap();
+        }
+        assert_eq!(contents.resources, resources.map(Arc::new));
+        let [first, second] = [0, 1].map(|index| &contents.resources[index].attributes);
+        assert!(Arc::ptr_eq(&first.0[0].0, &second.0[0].0));
+        assert!(std::ptr::eq(
+            first.get_str("k8s.node.name").unwrap(),
+            second.get_str("k8s.node.name").unwrap()
+        ));
     }
 }

@@ -1,8 +1,11 @@
 //! Lets decoders share one allocation between equal strings.
 
+use std::convert::Infallible;
 use std::sync::Arc;
 
 use xxhash_rust::xxh3::xxh3_64;
+
+use super::{AnyValue, Attributes};
 
 /// Maximum length of an interned string, in bytes.
 const LENGTH_MAX: usize = 64;
@@ -38,12 +41,25 @@ impl RecentStrings {
             slot => Ok(slot.insert(allocate()?).clone()),
         }
     }
+
+    /// Replaces the keys and the string values of `attributes` with equal recent strings.
+    pub(crate) fn share(&mut self, attributes: &mut Attributes) {
+        for (key, value) in &mut attributes.0 {
+            self.share_string(key);
+            if let AnyValue::String(text) = value {
+                self.share_string(text);
+            }
+        }
+    }
+
+    fn share_string(&mut self, text: &mut Arc<str>) {
+        let Ok(shared) = self.intern(text.as_bytes(), || Ok::<_, Infallible>(text.clone()));
+        *text = shared;
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::convert::Infallible;
-
     use super::*;
 
     fn intern(strings: &mut RecentStrings, text: &str) -> Arc<str> {
