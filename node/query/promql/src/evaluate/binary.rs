@@ -9,15 +9,19 @@ use oteld_query_foundation::QueryError;
 use super::super::ast::{Matching, Operator};
 use super::super::model::stream_label::{STREAM_LABEL, is_lane};
 use super::super::native::Layouts;
-use super::matching::{matched, set};
+use super::matching::{differ_only_in, matched, set};
 use super::trim::trim;
 use super::{
     Column, Evaluator, Finding, Findings, Position, Sample, Timeline, Value, drop_empty, without_names,
 };
 
 /// The warning for an operator that matches series by the numbers of their writers, which differ between metrics.
-const MATCHED_WRITERS: &str = "the operands may pair different processes, because several send these series without a \
-    `service.instance.id`: aggregate both sides with `sum without (otel_stream)`, or set that attribute";
+const MATCHED_WRITERS: &str = "the operands may pair different processes, because several write these series at the same \
+    time: aggregate both sides with `sum without (otel_stream)`, or give each process its own `service.instance.id`";
+
+/// The warning for operands whose selectors have labelled a series differently, because they see different streams of it.
+const UNMATCHED_STREAMS: &str = "some series have no match, because the operands have different streams of them: aggregate \
+    both sides with `sum without (otel_stream)`";
 
 impl Evaluator<'_> {
     pub(super) fn binary(
@@ -29,11 +33,8 @@ impl Evaluator<'_> {
         at: Position,
         when: &Timeline,
     ) -> Result<Value, QueryError> {
-        if let (Value::Vector(lhs), Value::Vector(rhs)) = (&lhs, &rhs)
-            && matching.on == matching.labels.iter().any(|name| name == STREAM_LABEL)
-            && lhs.iter().chain(rhs).any(|column| is_lane(&column.labels))
-        {
-            self.notes.warn(MATCHED_WRITERS, at);
+        if let (Value::Vector(lhs), Value::Vector(rhs)) = (&lhs, &rhs) {
+            self.check_stream_labels([lhs, rhs], matching, at)?;
         }
         let mut findings = Findings::default();
         let memory = &mut self.reservation;
@@ -63,6 +64,26 @@ impl Evaluator<'_> {
         };
         self.notes.add_all(&findings, "", at);
         Ok(value)
+    }
+
+    /// Warns if matching by [`STREAM_LABEL`] can pair the wrong series, or none. Each selector assigns that label by itself.
+    fn check_stream_labels(
+        &mut self,
+        operands: [&[Column]; 2],
+        matching: &Matching,
+        at: Position,
+    ) -> Result<(), QueryError> {
+        let labels = || operands.into_iter().flatten().map(|column| &column.labels);
+        let is_matched = matching.on == matching.labels.iter().any(|name| name == STREAM_LABEL);
+        if !is_matched || labels().all(|labels| labels.get(STREAM_LABEL).is_empty()) {
+            return Ok(());
+        }
+        if labels().any(is_lane) {
+            self.notes.warn(MATCHED_WRITERS, at);
+        } else if differ_only_in(STREAM_LABEL, operands, matching, &mut self.reservation)? {
+            self.notes.warn(UNMATCHED_STREAMS, at);
+        }
+        Ok(())
     }
 }
 

@@ -46,6 +46,36 @@ impl Groups {
     }
 }
 
+/// Returns whether both operands have a series without a match, and these two would match if `label` were ignored.
+pub(super) fn differ_only_in(
+    label: &str,
+    [lhs, rhs]: [&[Column]; 2],
+    matching: &Matching,
+    memory: &mut MemoryReservation<'_>,
+) -> Result<bool, QueryError> {
+    let mut relaxed = matching.clone();
+    if relaxed.on {
+        relaxed.labels.retain(|name| name != label);
+    } else {
+        relaxed.labels.push(label.to_owned());
+    }
+    let exact = Groups::new(lhs, rhs, matching, memory)?;
+    let relaxed = Groups::new(lhs, rhs, &relaxed, memory)?;
+    // Marks the relaxed groups in which one operand has a series without a match.
+    let unmatched = |own: &[usize], own_relaxed: &[usize], other: &[usize]| {
+        let mut is_matched = vec![false; exact.count];
+        other.iter().for_each(|group| is_matched[*group] = true);
+        let mut has_unmatched = vec![false; relaxed.count];
+        for (group, relaxed_group) in own.iter().zip(own_relaxed) {
+            has_unmatched[*relaxed_group] |= !is_matched[*group];
+        }
+        has_unmatched
+    };
+    let left = unmatched(&exact.lhs, &relaxed.lhs, &exact.rhs);
+    let right = unmatched(&exact.rhs, &relaxed.rhs, &exact.lhs);
+    Ok(left.into_iter().zip(right).any(|(left, right)| left && right))
+}
+
 /// Implements `and`, `or` and `unless`.
 pub(super) fn set(
     op: Operator,

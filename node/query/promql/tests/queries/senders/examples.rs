@@ -284,6 +284,21 @@ fn two_metrics_of_a_process_with_one_translated_name_get_a_warning() {
 }
 
 #[test]
+fn operands_with_different_streams_of_a_series_get_a_warning() {
+    let mut world = World::default();
+    for (pid, start, end) in [("1", 0, 1230), ("2", 1150, 2400)] {
+        world.resource = vec![("service.instance.id", "i"), ("process.pid", pid)];
+        let points = (start + 30..=end).step_by(30).map(|at| point(start, at, at - start));
+        world.add("m", "", COUNTER, &[], points.collect());
+    }
+    assert!(warns(&world, "sum(m_total - m_total offset 3m)", 1260.0, "different streams"));
+    let summed = "sum without (otel_stream) (m_total) - sum without (otel_stream) (m_total offset 3m)";
+    for query in ["m_total / m_total", "m_total and m_total > 1000", summed] {
+        assert!(!warns(&world, query, 1260.0, ""), "{query}");
+    }
+}
+
+#[test]
 fn a_new_replica_does_not_end_a_running_one() {
     // The second replica has reported, and the next point of the first is not due yet.
     let mut world = World::default();
