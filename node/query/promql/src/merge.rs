@@ -15,7 +15,7 @@ use oteld_query_foundation::{Limits, QueryError};
 
 use super::labels::{Labels, Matchers};
 use super::leaf::check_limit;
-use super::model::deltas::{Totals, accumulate, restart_each_period};
+use super::model::deltas::{Increments, Totals, accumulate, restart_each_period};
 use super::model::{stream_label, streams};
 use super::native::NativeHistogram;
 use super::rollup::OmittedSamples;
@@ -28,8 +28,8 @@ const INTERLEAVE_SAMPLE_BYTES: usize = 48;
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Series {
     pub(crate) labels: Labels,
-    /// Whether the values are running totals computed entirely from delta points.
-    pub(crate) delta: bool,
+    /// The delta points, if the values are their running totals.
+    pub(crate) increments: Option<Increments>,
     /// Where these totals begin, if the query uses more than their changes.
     pub(crate) totals: Option<Totals>,
     pub(crate) times: Vec<i64>,
@@ -52,7 +52,7 @@ pub(crate) struct Series {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Samples<'a> {
     pub(crate) labels: &'a Labels,
-    pub(crate) delta: bool,
+    pub(crate) increments: Option<&'a Increments>,
     pub(crate) totals: Option<Totals>,
     pub(crate) times: &'a [i64],
     pub(crate) values: &'a [f64],
@@ -64,8 +64,10 @@ pub(crate) struct Samples<'a> {
 
 impl Series {
     pub(crate) fn samples(&self) -> Samples<'_> {
-        let Series { labels, delta, totals, times, values, histograms, births, marks, omitted, .. } = self;
-        Samples { labels, delta: *delta, totals: *totals, times, values, histograms, births, marks, omitted }
+        let Series { labels, increments, totals, times, values, histograms, births, marks, omitted, .. } =
+            self;
+        let increments = increments.as_ref();
+        Samples { labels, increments, totals: *totals, times, values, histograms, births, marks, omitted }
     }
 }
 
@@ -203,7 +205,7 @@ fn merge_selector(
         memory.resize(memory.bytes() + scratch + own.capacity() * size_of::<Arc<Labels>>())?;
         let mut merged =
             Series { sources: own, totals: selector.totals, ..merge_series(labels, parts, memory)? };
-        if merged.delta && selector.is_for_other_readers() {
+        if merged.increments.is_some() && selector.is_for_other_readers() {
             let restarted = restart_each_period(&merged.samples());
             memory.add(2 * restarted.heap_bytes())?;
             let LeafSeries { times, values, histograms, .. } = restarted;
@@ -229,12 +231,12 @@ fn merge_series(
     parts: Vec<LeafSeries>,
     memory: &mut MemoryReservation<'_>,
 ) -> Result<Series, QueryError> {
-    let delta = parts[0].delta;
     let is_synthesized = parts.iter().all(LeafSeries::is_synthesized);
     let mut births: Vec<i64> = parts.iter().flat_map(|part| part.births.iter().copied()).collect();
     births.sort_unstable();
     let marks = merged_marks(&parts);
-    let merged = if delta { accumulate(by_time(parts), memory)? } else { by_time(parts) };
+    let mut merged = by_time(parts);
+    let increments = merged.delta.then(|| accumulate(&mut merged, memory)).transpose()?;
     let LeafSeries { mut times, mut values, histograms, omitted, .. } = merged;
     // A counter can restart at the very time of a point of another part, but a birth must follow that point.
     births.iter_mut().for_each(|birth_ms| *birth_ms += i64::from(times.binary_search(birth_ms).is_ok()));
@@ -243,7 +245,7 @@ fn merge_series(
     }
     Ok(Series {
         labels,
-        delta,
+        increments,
         totals: None,
         times,
         values,

@@ -56,15 +56,41 @@ pub(super) fn change_native(
 ) -> Option<NativeHistogram> {
     let known = change_from_start_times(*window, kind);
     let is_counter = kind.is_counter_function();
+    let mut difference = match window.histogram_increments_from(0) {
+        Some(sum) => sum,
+        None => difference_of_totals(window, is_counter, known.is_some(), findings)?,
+    };
+    window.check_histogram_kind(0..=window.times.len() - 1, is_counter, findings);
+
+    // Extrapolate the total count, and scale all buckets alike to preserve the distribution.
+    let mut factor = match known {
+        Some(count) if difference.count != 0.0 => count / difference.count,
+        Some(_) => 1.0,
+        None => {
+            let first = if is_counter { window.histogram(0)?.count } else { f64::NAN };
+            extrapolation(window, first, difference.count)
+        }
+    };
+    if kind == Change::Rate {
+        factor /= window.seconds();
+    }
+    difference.scale(factor);
+    Some(difference)
+}
+
+/// Returns the change between the first and the last of a window's cumulative histograms, or since zero if the counter
+/// `starts_inside` the window.
+fn difference_of_totals(
+    window: &Window<'_>,
+    is_counter: bool,
+    starts_inside: bool,
+    findings: &mut Findings,
+) -> Option<NativeHistogram> {
     let mut samples: Vec<&NativeHistogram> = window.histograms.iter().flatten().map(|one| &**one).collect();
     let nothing = samples[0].emptied();
-    let added = usize::from(known.is_some());
-
-    // With start times, the first sample contributes to the change too. Prepend its baseline: the preceding
-    // total of a delta series, or an empty histogram.
-    if known.is_some() {
-        let before = window.earlier_total();
-        samples.insert(0, before.and_then(|before| before.histogram).unwrap_or(&nothing));
+    let added = usize::from(starts_inside);
+    if starts_inside {
+        samples.insert(0, &nothing);
     }
     let last = samples.len().checked_sub(1).filter(|last| *last > 0)?;
     let restarted = |at: usize| {
@@ -88,21 +114,6 @@ pub(super) fn change_native(
             findings.add_to(&mut difference, samples[at - 1], 1.0)?;
         }
     }
-    window.check_histogram_kind(0..=last - added, is_counter, findings);
-
-    // Extrapolate the total count, and scale all buckets alike to preserve the distribution.
-    let mut factor = match known {
-        Some(count) if difference.count != 0.0 => count / difference.count,
-        Some(_) => 1.0,
-        None => {
-            let first = if is_counter { samples[0].count } else { f64::NAN };
-            extrapolation(window, first, difference.count)
-        }
-    };
-    if kind == Change::Rate {
-        factor /= window.seconds();
-    }
-    difference.scale(factor);
     Some(difference)
 }
 
@@ -119,20 +130,20 @@ fn change_from_start_times(window: Window<'_>, kind: Change) -> Option<f64> {
     let seconds = |from_ms: i64, to_ms: i64| (to_ms - from_ms) as f64 / 1000.0;
     // Start of the first value's interval. If unknown, assume that it is as long as the next interval.
     let from_ms = birth_ms
-        .or_else(|| window.before().map(|before| before.time_ms))
+        .or_else(|| window.previous_time_ms())
         .or_else(|| times.get(1).map(|next_ms| times[0] - (next_ms - times[0])));
-    let first = values[0] - window.earlier_total().map_or(0.0, |before| before.value);
     // Timestamps are truncated to milliseconds, so tolerate a start 1 ms before the window.
     let cut_ms = from_ms.filter(|from_ms| *from_ms + 1 < window.start_ms);
     let inside =
         cut_ms.map_or(1.0, |from_ms| seconds(window.start_ms, times[0]) / seconds(from_ms, times[0]));
-    let amount = |at: usize| match at {
-        0 => first,
-        _ if kind.is_counter_function() && window.restarted(at) => values[at],
-        _ => values[at] - values[at - 1],
+    let increments = window.increments();
+    let amount = |at: usize| match increments {
+        Some(increments) => increments[at],
+        None if at == 0 || window.restarted(at) => values[at],
+        None => values[at] - values[at - 1],
     };
     let hidden = if kind.is_counter_function() { window.hidden_increase() } else { 0.0 };
-    let total = first * inside + (1..values.len()).map(amount).sum::<f64>() + hidden;
+    let total = amount(0) * inside + (1..values.len()).map(amount).sum::<f64>() + hidden;
 
     // Extrapolate past the last sample with the smaller of the last two slopes, so a single event is not
     // inflated.
@@ -148,7 +159,8 @@ fn change_from_start_times(window: Window<'_>, kind: Change) -> Option<f64> {
     };
     let interval = if last == 0 { from_ms } else { Some(times[last - 1]) };
     let to_end = seconds(times[last], window.end_ms);
-    let goes_on = interval.is_some_and(|from_ms| to_end < seconds(from_ms, times[last]) * 1.1);
+    let goes_on =
+        to_end > 0.0 && interval.is_some_and(|from_ms| to_end < seconds(from_ms, times[last]) * 1.1);
     let rest = match (slope(last), before) {
         (Some(last), Some(before)) if goes_on && last.signum() == before.signum() => {
             if last.abs() < before.abs() { last } else { before }
@@ -225,7 +237,7 @@ mod tests {
             let labels = &Labels::default();
             let values = &vec![0.0; times.len()];
             let last = times.len() - 1;
-            let series = without_stale(Samples { labels, delta: false, totals: None, times: &times, values, histograms: &[], births: &[], marks: &[], omitted: &[] });
+            let series = without_stale(Samples { labels, increments: None, totals: None, times: &times, values, histograms: &[], births: &[], marks: &[], omitted: &[] });
             let end_ms = times[last] + to_end_ms;
             let window = WindowCursor::default().advance(&series, 0, end_ms, end_ms).unwrap();
             let expected = limited_extrapolation(times[last] - times[0], last, [times[0], to_end_ms], first, difference);

@@ -45,9 +45,9 @@ impl<'a> Window<'a> {
         }
     }
 
-    /// Returns whether the value or the start time of sample `at` shows a counter reset.
+    /// Returns whether the value or the start time of sample `at` shows a counter reset. A negative delta is none.
     pub(super) fn is_reset(&self, at: usize) -> bool {
-        self.is_decrease(at) || self.start_time_before(at).is_some()
+        !self.delta && (self.is_decrease(at) || self.start_time_before(at).is_some())
     }
 
     /// Reports a counter function of gauge histograms, or a gauge function of counter histograms.
@@ -93,14 +93,10 @@ pub(super) fn apply(
     };
     let change = match function {
         First => return Some(window.sample(0)),
+        Last if window.histogram(last).is_none() => return of_floats(window).map(Sample::Float),
         Last => {
-            let mut sample = window.sample(last);
-            if let Sample::Histogram(total) = &mut sample
-                && let Some(earlier) = window.earlier_total().and_then(|earlier| earlier.histogram)
-            {
-                Arc::make_mut(total).add(earlier, -1.0);
-            }
-            return Some(sample);
+            let total = window.histogram_increments_from(0).map(Arc::new);
+            return Some(total.map_or_else(|| window.sample(last), Sample::Histogram));
         }
         Count | Present | TimeOfFirst | TimeOfLast => return of_floats(window).map(Sample::Float),
         Changes => return count(&|at| window.is_change(*at), |omitted| omitted.hidden_changes),
@@ -161,8 +157,8 @@ fn without_histograms(
 fn instantaneous(window: &Window<'_>, is_rate: bool, findings: &mut Findings) -> Option<NativeHistogram> {
     let last = window.times.len() - 1;
     window.check_histogram_kind(last - 1..=last, is_rate, findings);
-    let mut change = window.histogram(last)?.clone();
-    if !is_rate || !window.is_reset(last) {
+    let mut change = window.histogram_increments_from(last).or_else(|| window.histogram(last).cloned())?;
+    if !(window.delta || is_rate && window.is_reset(last)) {
         findings.add_to(&mut change, window.histogram(last - 1)?, -1.0)?;
     }
     if is_rate {

@@ -129,10 +129,10 @@ impl RangeCall<'_> {
         notes: &mut Annotations,
         memory: &mut MemoryReservation<'_>,
     ) -> Result<(), QueryError> {
-        notes.is_range_dependent |= series.delta;
+        notes.is_range_dependent |= series.increments.is_some();
         // `last_over_time` counts from the start of its range, which misleads only if it is compared with another time.
         let is_total_of_range = self.function == RangeFunction::Last && self.shift == Shift::default();
-        if series.delta && self.function.depends_on_level() && !is_total_of_range {
+        if series.increments.is_some() && self.function.depends_on_level() && !is_total_of_range {
             let name = series.labels.get(METRIC_NAME);
             let text = format!(
                 "{name:?} is sent as deltas, so this function sees totals since an arbitrary time: use `increase` or `rate`"
@@ -222,9 +222,7 @@ fn apply(function: RangeFunction, window: &Window<'_>, params: &[&[f64]; 2], ste
         RangeFunction::Stddev => variance(window).sqrt(),
         RangeFunction::Stdvar => variance(window),
         RangeFunction::First => values[0],
-        RangeFunction::Last => {
-            values[values.len() - 1] - window.earlier_total().map_or(0.0, |total| total.value)
-        }
+        RangeFunction::Last => window.increments().map_or(values[values.len() - 1], |all| all.iter().sum()),
         RangeFunction::Present => 1.0,
         RangeFunction::Mad => median_absolute_deviation(values),
         RangeFunction::TimeOfFirst => seconds(0),
@@ -323,13 +321,13 @@ fn smooth(values: &[f64], level_factor: f64, trend_factor: f64) -> Option<f64> {
 fn instantaneous(window: &Window<'_>, rate: bool) -> Option<f64> {
     let last = window.values.len() - 1;
     let before = last.checked_sub(1)?;
-    let from = window.values[before];
     let to = window.values[last];
+    let change = window.increments().map_or(to - window.values[before], |increments| increments[last]);
     if !rate {
-        return Some(to - from);
+        return Some(change);
     }
     let seconds = (window.times[last] - window.times[before]) as f64 / 1000.0;
-    let increase = if window.restarted(last) { to } else { to - from };
+    let increase = if window.restarted(last) { to } else { change };
     (seconds > 0.0).then(|| increase / seconds)
 }
 

@@ -132,13 +132,20 @@ impl<'a> SeriesEvaluator<'a> {
     ) -> Result<&[Option<Sample>], QueryError> {
         self.values.clear();
         self.scratch.resize(0)?;
-        let delta = series.delta;
-        if delta {
-            *series = accumulate(std::mem::take(series), &mut self.scratch)?;
-        }
+        let increments = series.delta.then(|| accumulate(series, &mut self.scratch)).transpose()?;
+        let increments = increments.as_ref();
         let LeafSeries { times, values, histograms, births, marks, omitted, .. } = &*series;
-        let samples =
-            Samples { labels, delta, totals: self.totals, times, values, histograms, births, marks, omitted };
+        let samples = Samples {
+            labels,
+            increments,
+            totals: self.totals,
+            times,
+            values,
+            histograms,
+            births,
+            marks,
+            omitted,
+        };
         let PushedDown { function, shift, timeline, extension, positions, .. } = self.pushed;
         if let Some(function) = *function {
             let series = select::without_stale(samples).for_function(function);
@@ -156,7 +163,7 @@ impl<'a> SeriesEvaluator<'a> {
                 name.clone_into(&mut self.checked_name);
             }
         } else {
-            notes.is_range_dependent |= delta;
+            notes.is_range_dependent |= increments.is_some();
             self.values.extend(select::latest_samples(samples, self.range_ms, *shift, timeline));
         }
         for (index, operation) in self.operations.iter().enumerate() {

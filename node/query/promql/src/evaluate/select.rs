@@ -11,7 +11,7 @@ use oteld_query_foundation::labels::{Labels, cancellable_cmp};
 use super::super::Windows;
 use super::super::ast::{Range, RangeFunction, Shift};
 use super::super::merge::Samples;
-use super::super::model::deltas::total_since;
+use super::super::model::deltas::{Increments, total_since};
 use super::super::native::NativeHistogram;
 use super::super::rollup::OmittedSamples;
 use super::extended::ExtendedRange;
@@ -33,7 +33,7 @@ impl Evaluator<'_> {
     ) -> Result<Vec<Column>, QueryError> {
         let mut columns = Vec::new();
         for series in &self.selected[selector] {
-            self.notes.is_range_dependent |= series.delta;
+            self.notes.is_range_dependent |= series.increments.is_some();
             let samples = latest_samples(series.samples(), self.lookback_ms, shift, when);
             let column = Column::of(series.labels.clone(), samples, &mut self.reservation)?;
             self.push_column(column, &mut columns, when)?;
@@ -66,7 +66,7 @@ pub(super) fn latest_samples<'a>(
     shift: Shift,
     when: &'a Timeline,
 ) -> impl ExactSizeIterator<Item = Option<Sample>> + 'a {
-    let totals = series.totals.filter(|_| series.delta);
+    let totals = series.totals.filter(|_| series.increments.is_some());
     latest(series, lookback_ms, shift, when).enumerate().map(move |(step, at)| {
         let at = at?;
         if let Some(origin_ms) = totals.and_then(|totals| totals.origin_ms(shift.apply(when.at(step)))) {
@@ -119,8 +119,8 @@ pub(super) struct RangeSeries<'a> {
     pub(super) values: Cow<'a, [f64]>,
     /// The native histogram of each sample. Either empty or as long as `values`.
     pub(super) histograms: Cow<'a, [Option<Arc<NativeHistogram>>]>,
-    /// Whether the values are running totals of a delta-temporality series.
-    pub(super) delta: bool,
+    /// The delta points, if the values are their running totals.
+    pub(super) increments: Option<&'a Increments>,
     /// Sorted times at which the counter started from zero.
     pub(super) births: Cow<'a, [i64]>,
     /// Summaries of the samples that rollups lack, sorted by time. No window ends among the samples of one.
@@ -156,27 +156,24 @@ pub(super) struct Window<'a> {
     series: &'a RangeSeries<'a>,
 }
 
-/// The last sample before a window.
-#[derive(Clone, Copy)]
-pub(super) struct PreviousSample<'a> {
-    pub(super) time_ms: i64,
-    pub(super) value: f64,
-    pub(super) histogram: Option<&'a NativeHistogram>,
-}
-
 impl<'a> Window<'a> {
-    /// Returns the last sample before the window, if one was fetched.
-    pub(super) fn before(&self) -> Option<PreviousSample<'a>> {
-        self.first.checked_sub(1).map(|before| PreviousSample {
-            time_ms: self.series.times[before],
-            value: self.series.values[before],
-            histogram: self.series.histograms.get(before).and_then(Option::as_deref),
-        })
+    /// Returns the time of the last sample before the window, if one was fetched.
+    pub(super) fn previous_time_ms(&self) -> Option<i64> {
+        Some(self.series.times[self.first.checked_sub(1)?])
     }
 
-    /// Returns the running total of a delta series before the window.
-    pub(super) fn earlier_total(&self) -> Option<PreviousSample<'a>> {
-        self.before().filter(|_| self.delta)
+    /// Returns the amount that each sample adds; `None` unless the series has deltas.
+    pub(super) fn increments(&self) -> Option<&'a [f64]> {
+        Some(&self.series.increments?.values[self.first..][..self.times.len()])
+    }
+
+    /// Returns the sum of the histograms that the samples from `at` on add; `None` unless the series has deltas.
+    pub(super) fn histogram_increments_from(&self, at: usize) -> Option<NativeHistogram> {
+        let samples = self.first + at..self.first + self.times.len();
+        let mut histograms = self.series.increments?.histograms.get(samples)?.iter().flatten();
+        let mut sum = NativeHistogram::clone(histograms.next()?);
+        histograms.for_each(|histogram| sum.add(histogram, 1.0));
+        Some(sum)
     }
 
     /// Returns the number of samples, including the omitted ones.
@@ -242,7 +239,7 @@ impl<'a> RangeSeries<'a> {
         labels: Cow<'a, super::Labels>,
         (times, values): (Cow<'a, [i64]>, Cow<'a, [f64]>),
         histograms: Cow<'a, [Option<Arc<NativeHistogram>>]>,
-        delta: bool,
+        increments: Option<&'a Increments>,
         births: Cow<'a, [i64]>,
     ) -> Self {
         RangeSeries {
@@ -250,7 +247,7 @@ impl<'a> RangeSeries<'a> {
             times,
             values,
             histograms,
-            delta,
+            increments,
             births,
             omitted: &[],
             marks: &[],
@@ -260,7 +257,9 @@ impl<'a> RangeSeries<'a> {
 
     /// Finds the counter resets if `function` needs them. Half of a gauge's samples can look like one.
     pub(super) fn for_function(mut self, function: RangeFunction) -> Self {
-        if matches!(function, RangeFunction::Rate | RangeFunction::Increase | RangeFunction::Irate) {
+        let is_of_counter =
+            matches!(function, RangeFunction::Rate | RangeFunction::Increase | RangeFunction::Irate);
+        if is_of_counter && self.increments.is_none() {
             self.restarts = restarts(&self.times, &self.values, &self.births);
         }
         self
@@ -336,7 +335,7 @@ impl WindowCursor {
             start_ms,
             end_ms,
             step,
-            delta: series.delta,
+            delta: series.increments.is_some(),
             births,
             restarts,
             first,
@@ -376,7 +375,7 @@ impl<'a> Evaluator<'a> {
                     let values = steps.iter().map(value).collect();
                     let histograms = steps.iter().filter_map(histogram).collect();
                     let labels = Cow::Owned(column.labels);
-                    RangeSeries::new(labels, (times, values), histograms, false, Cow::Borrowed(&[]))
+                    RangeSeries::new(labels, (times, values), histograms, None, Cow::Borrowed(&[]))
                 });
                 Ok(Box::new(series))
             }
@@ -475,6 +474,6 @@ pub(super) fn without_stale(series: Samples<'_>) -> RangeSeries<'_> {
     RangeSeries {
         omitted: series.omitted,
         marks: series.marks,
-        ..RangeSeries::new(labels, samples, histograms, series.delta, births)
+        ..RangeSeries::new(labels, samples, histograms, series.increments, births)
     }
 }

@@ -3,6 +3,9 @@
 //! A delta series is the running total of its points. If there is no sample at a point's start time, the previous total is
 //! repeated there, so that an isolated delta has a slope. For a query that uses the total itself and not its changes, the
 //! counter restarts from zero at the beginning of each two-hour [`Window`], so that all requests agree on it.
+//!
+//! A change is the sum of its [`Increments`], not the difference of two totals. Totals have the rounding errors and the coarsest
+//! buckets of all earlier points, which depend on the range of the query.
 
 use std::sync::Arc;
 
@@ -18,7 +21,7 @@ use super::{MARGIN_MS, is_monotonic};
 use crate::labels::{METRIC_NAME, Matcher};
 use crate::merge::Samples;
 use crate::native::NativeHistogram;
-use crate::{LeafSeries, Sample, Selector, Windows, is_stale};
+use crate::{Histograms, LeafSeries, Sample, Selector, Windows, is_stale};
 
 const PERIOD_MS: i64 = (Window::NANOS / 1_000_000) as i64;
 
@@ -62,33 +65,51 @@ pub(super) fn without_repeats<'a>(
 /// Returns whether the point at `later` can include the one at `earlier`, which has the same start time.
 fn extends(found: &SeriesSamples<'_>, earlier: usize, later: usize) -> bool {
     Reading::of(found, earlier).zip(Reading::of(found, later)).is_some_and(|(from, to)| {
-        // Deltas with equal ends are from different replicas.
+        // Deltas with equal ends are from different replicas. One that ends at the start time has an unknown start.
         to.time_ms > from.time_ms
-            && to.start_ms.is_some_and(|start_ms| to.time_ms - start_ms < MARGIN_MS)
+            && to
+                .start_ms
+                .is_some_and(|start_ms| start_ms < from.time_ms && to.time_ms - start_ms < MARGIN_MS)
             && (to.count >= from.count || !is_monotonic(found.series.metric.kind))
     })
 }
 
-/// Converts a delta series to running totals. A total has the buckets of all earlier histograms, so `memory`
-/// is charged for the growth.
+/// The points of a delta series as they were sent, without the stale markers.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Increments {
+    pub(crate) values: Vec<f64>,
+    /// Either empty or as long as `values`.
+    pub(crate) histograms: Histograms,
+}
+
+/// Converts a delta series to running totals, charges `memory` for them, and returns the points. Totals omit NaN and
+/// infinities, which would replace all later ones.
 pub(crate) fn accumulate(
-    mut series: LeafSeries,
+    series: &mut LeafSeries,
     memory: &mut MemoryReservation<'_>,
-) -> Result<LeafSeries, QueryError> {
+) -> Result<Increments, QueryError> {
+    memory.add(size_of_val(&series.values[..]) + size_of_val(&series.histograms[..]))?;
+    let mut increments = Increments {
+        values: Vec::with_capacity(series.values.len()),
+        histograms: Vec::with_capacity(series.histograms.len()),
+    };
+    let finite = |value: f64| if value.is_finite() { value } else { 0.0 };
     let mut sum = 0.0;
-    for value in series.values.iter_mut().filter(|value| !is_stale(**value)) {
-        sum += *value;
-        *value = sum;
-    }
     let mut total: Option<NativeHistogram> = None;
-    for histogram in series.histograms.iter_mut().flatten() {
-        match &mut total {
-            Some(total) => total.add(histogram, 1.0),
-            None => total = Some((**histogram).clone()),
+    for (at, value) in series.values.iter_mut().enumerate().filter(|(_, value)| !is_stale(**value)) {
+        increments.values.push(*value);
+        sum += finite(*value);
+        *value = sum;
+        let Some(slot) = series.histograms.get_mut(at) else { continue };
+        increments.histograms.push(slot.clone());
+        if let Some(histogram) = slot {
+            let total = total.get_or_insert_with(|| histogram.emptied());
+            let sum = total.sum + finite(histogram.sum);
+            total.add(histogram, 1.0);
+            total.sum = sum;
+            memory.add(total.bytes())?;
+            *histogram = Arc::new(total.clone());
         }
-        let total = total.as_ref().expect("it was set above");
-        memory.add(total.bytes().saturating_sub(histogram.bytes()))?;
-        *histogram = Arc::new(total.clone());
     }
     for omitted in &mut series.omitted {
         if let Some(previous) =
@@ -101,7 +122,7 @@ pub(crate) fn accumulate(
         }
     }
     series.delta = false;
-    Ok(series)
+    Ok(increments)
 }
 
 /// Where the running totals of a selector begin, if the query uses more than their changes.

@@ -5,7 +5,7 @@ use std::ops::Range;
 use oteld_columnar::model::metric::FLAG_NO_RECORDED_VALUE;
 use oteld_columnar::scan::SeriesSamples;
 
-use super::{Lane, MARGIN_MS, is_delta};
+use super::{Lane, MARGIN_MS, MARGIN_NANOS, is_delta};
 use crate::Windows;
 
 const NANOS_PER_MS: u64 = 1_000_000;
@@ -13,6 +13,9 @@ const NANOS_PER_MS: u64 = 1_000_000;
 /// No counter is this many times older than it was at the Unix epoch. A start time in microseconds, milliseconds or seconds
 /// is a thousandth of its point's time or less.
 const START_RATIO_MAX: i64 = 500;
+
+/// The interval of a delta point that has neither a start time nor a neighbour, in milliseconds.
+const ISOLATED_INTERVAL_MS: i64 = 1000;
 
 /// Truncates a nanosecond timestamp to milliseconds, as Prometheus does.
 pub(crate) fn millis(time_unix_nano: u64) -> i64 {
@@ -63,20 +66,27 @@ impl<'a> Instants<'a> {
         }
         // Deltas accumulate, so the points between windows are needed too.
         let previous_ms = row.checked_sub(1).map(|previous| millis(self.found.times_unix_nano[previous]));
-        let gap_ms = self.interval_start(row, time_ms).filter(|start_ms| Some(*start_ms) > previous_ms);
+        let gap_ms = Some(self.interval_start(row, time_ms)).filter(|start_ms| Some(*start_ms) > previous_ms);
         Some(Instant { time_ms, gap_ms })
     }
 
-    /// Returns the start of the interval of a delta point: its start time, but no earlier than the previous point.
-    fn interval_start(&self, row: usize, time_ms: i64) -> Option<i64> {
+    /// Returns the start of the interval of a delta point: its start time, but no earlier than the previous point. Without
+    /// either, the interval is as long as the next one.
+    fn interval_start(&self, row: usize, time_ms: i64) -> i64 {
+        let is_near = |other_ms: &i64| (1..MARGIN_MS).contains(&(time_ms - other_ms).abs());
+        let (earlier, later) = self.context.split_at(self.first + row);
         // A start time equal to the point's time is unknown.
         let stated = known_start(self.found.start_times_unix_nano[row], time_ms).filter(|ms| *ms < time_ms);
-        let previous_ms = (self.first + row).checked_sub(1).map(|previous| millis(self.context[previous]));
-        stated.max(previous_ms.filter(|ms| (1..MARGIN_MS).contains(&(time_ms - ms))))
+        let previous_ms = earlier.last().map(|time| millis(*time)).filter(is_near);
+        stated.max(previous_ms).unwrap_or_else(|| {
+            let next = later.partition_point(|time| millis(*time) <= time_ms);
+            let next_ms = later.get(next).map(|time| millis(*time)).filter(is_near);
+            time_ms - next_ms.map_or(ISOLATED_INTERVAL_MS, |next_ms| next_ms - time_ms)
+        })
     }
 
     /// Returns the regular points that directly follow the needed point at `row`. A *regular* point is needed, is in a
-    /// later millisecond than its predecessor, and has no gap or stale flag. `row` must not decrease.
+    /// later millisecond than its predecessor, is within the margin of it if it is a delta, and has no gap or stale flag. `row` must not decrease.
     pub(crate) fn regular_after(&mut self, row: usize) -> Range<usize> {
         let Instants { windows, found, delta, .. } = *self;
         if self.regular_end <= row {
@@ -86,7 +96,7 @@ impl<'a> Instants<'a> {
                 let rest = found.start_times_unix_nano[row + 1..].iter().zip(&found.flags[row + 1..]);
                 let ends_run = |((previous, time), (start, flags)): ((&u64, &u64), (&u64, &u32))| {
                     (*time - *previous < NANOS_PER_MS)
-                        | (delta & (start > previous))
+                        | (delta & ((start > previous) | (*time - *previous >= MARGIN_NANOS - NANOS_PER_MS)))
                         | (*flags & FLAG_NO_RECORDED_VALUE != 0)
                 };
                 let mut steps = times.iter().zip(&times[1..]).zip(rest);

@@ -1,5 +1,6 @@
 //! Compares the answers for generated senders with their true events. `docs/metrics-model.md` states the bounds.
 
+mod deltas;
 mod examples;
 mod generate;
 mod prometheus;

@@ -1,0 +1,151 @@
+//! The change of a delta series in a range depends only on the points in and near that range.
+
+use oteld_columnar::model::{
+    ExponentialBuckets, ExponentialHistogram, MetricKind, Point, PointValue, Temporality,
+};
+use oteld_promql::{Data, Sample};
+use proptest::prelude::*;
+
+use crate::world::{DELTA, START, World};
+
+const EXPONENTIAL: MetricKind = MetricKind::ExponentialHistogram { temporality: Temporality::Delta };
+const STEP: i64 = 130;
+
+/// The start time of a point.
+#[derive(Clone, Copy, Debug)]
+enum Start {
+    Unset,
+    OwnTime,
+    PreviousPoint,
+    SecondsBefore(i64),
+}
+
+#[derive(Clone, Debug)]
+struct Delta {
+    /// The time since the previous point.
+    seconds: i64,
+    start: Start,
+    amount: f64,
+    scale: i32,
+}
+
+fn deltas() -> impl Strategy<Value = Vec<Delta>> {
+    let seconds = prop_oneof![4 => Just(60), 2 => 10..200_i64, 1 => 440..460_i64, 1 => Just(1400)];
+    let start = prop_oneof![
+        Just(Start::Unset),
+        Just(Start::OwnTime),
+        Just(Start::PreviousPoint),
+        (1..10_i64).prop_map(Start::SecondsBefore),
+    ];
+    let unusual = prop::sample::select(vec![f64::NAN, f64::INFINITY, 2_f64.powi(64), -10.0]);
+    let amount = prop_oneof![6 => (0..100).prop_map(f64::from), 1 => unusual];
+    let delta = (seconds, start, amount, 0..6).prop_map(|(seconds, start, amount, scale)| Delta {
+        seconds,
+        start,
+        amount,
+        scale,
+    });
+    prop::collection::vec(delta, 1..16)
+}
+
+/// Stores the amounts as the counter `c_total`, and as the sums of the histogram `h`. Also returns the time of the last point.
+fn store(deltas: &[Delta]) -> (World, i64) {
+    let mut counter = Vec::new();
+    let mut histogram = Vec::new();
+    let mut time = 0;
+    for delta in deltas {
+        time += delta.seconds;
+        let start_seconds = match delta.start {
+            Start::Unset => 0,
+            Start::OwnTime => START + time,
+            Start::PreviousPoint => START + time - delta.seconds,
+            Start::SecondsBefore(seconds) => START + time - seconds,
+        };
+        let start_time_unix_nano = start_seconds as u64 * 1_000_000_000;
+        let point = |value| Point { start_time_unix_nano, ..World::point(time as f64, value) };
+        counter.push(point(PointValue::Double(delta.amount)));
+        histogram.push(point(PointValue::ExponentialHistogram(Box::new(ExponentialHistogram {
+            count: 3,
+            sum: Some(delta.amount),
+            scale: delta.scale,
+            positive: ExponentialBuckets { offset: 1 << delta.scale, bucket_counts: vec![1, 2] },
+            ..ExponentialHistogram::default()
+        }))));
+    }
+    let mut world = World::default();
+    world.add("c", "", DELTA, &[], counter);
+    world.add("h", "", EXPONENTIAL, &[], histogram);
+    (world, time)
+}
+
+fn instant(world: &World, query: &str, seconds: i64) -> Option<f64> {
+    match world.instant(query, seconds as f64).expect(query).data {
+        Data::Vector { samples, .. } => match samples[..] {
+            [] => None,
+            [(_, Sample::Float(value))] => Some(value),
+            _ => panic!("{query} is not one float"),
+        },
+        _ => panic!("{query} is not a vector"),
+    }
+}
+
+fn is_close(one: Option<f64>, other: Option<f64>) -> bool {
+    one.zip(other).map_or(one == other, |(one, other)| {
+        one == other || one.is_nan() && other.is_nan() || (one - other).abs() <= 1e-12 * one.abs()
+    })
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(64))]
+
+    #[test]
+    fn changes_do_not_depend_on_the_range_of_the_query(deltas in deltas()) {
+        let (world, end) = store(&deltas);
+        for query in [
+            "increase(c_total[5m])",
+            "delta(c_total[30m])",
+            "irate(c_total[5m])",
+            "last_over_time(c_total[5m])",
+            "histogram_sum(increase(h[5m]))",
+            "histogram_quantile(0.5, rate(h[5m]))",
+            "histogram_quantile(0.5, irate(h[5m]))",
+            "histogram_quantile(0.5, last_over_time(h[5m]))",
+        ] {
+            let Data::Matrix(matrix) = world.range(query, 0, end + 400, STEP).expect(query).data else {
+                panic!("{query} is not a matrix")
+            };
+            for seconds in (0..=end + 400).step_by(STEP as usize) {
+                let mut samples = matrix.iter().flat_map(|series| &series.samples);
+                let step = samples.find(|(time_ms, _)| *time_ms == (START + seconds) * 1000).map(|(_, value)| *value);
+                let alone = instant(&world, query, seconds);
+                prop_assert!(is_close(alone, step), "{query} at {seconds}: {alone:?} alone, {step:?} as a step");
+            }
+        }
+    }
+
+    #[test]
+    fn the_increase_of_all_points_is_their_sum(deltas in deltas()) {
+        let (world, end) = store(&deltas);
+        let sum = deltas.iter().map(|delta| delta.amount).sum();
+        for query in ["increase(c_total[1d])", "histogram_sum(increase(h[1d]))"] {
+            let increase = instant(&world, query, end);
+            prop_assert!(is_close(increase, Some(sum)), "{query}: {increase:?} instead of {sum}");
+        }
+    }
+}
+
+#[test]
+fn a_sparse_delta_without_a_start_time_counts_in_full() {
+    let delta = Delta { seconds: 1400, start: Start::Unset, amount: 5.0, scale: 0 };
+    let (world, _) = store(&vec![delta; 3]);
+    assert_eq!(world.query_range("increase(c_total[5m])", 1500, 4300, 1400), "{} 5@1500 5@2900 5@4300");
+    assert_eq!(world.query("increase(c_total[30m])", 4300.0), "{} 10");
+}
+
+#[test]
+fn a_total_continues_after_a_delta_that_is_not_a_number() {
+    let mut world = World::default();
+    world.samples("c", DELTA, &[], 60.0, [1.0, f64::NAN, f64::INFINITY, 2.0]);
+    assert_eq!(world.query("sum(c_total)", 180.0), "{} 3");
+    assert_eq!(world.query("increase(c_total[5m])", 180.0), "{} NaN");
+}
