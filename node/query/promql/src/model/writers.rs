@@ -182,7 +182,8 @@ impl Writers {
         let times = found.times_unix_nano;
         let mut recent_rows = vec![Vec::with_capacity(Run::POINTS); self.writers.len()];
         for (row, writer) in self.of_row.iter().enumerate().rev() {
-            if recent_rows[*writer].len() < Run::POINTS {
+            let is_near = self.writers[*writer].last_ms - millis(times[row]) < MARGIN_MS;
+            if is_near && recent_rows[*writer].len() < Run::POINTS {
                 recent_rows[*writer].insert(0, row);
             }
         }

@@ -57,6 +57,28 @@ fn rows(kind: MetricKind, points: impl IntoIterator<Item = Point>) -> Rows {
     Rows::Metrics(points.into_iter().map(|point| MetricRow { series: series.clone(), point }).collect())
 }
 
+/// Same as [`rows`], but adds an instance id if the sender would otherwise count as two replicas, as it does if it restarts just
+/// before a long pause. The lanes of replicas depend on the range, so `concurrent_writers_stay_apart_in_rollups` compares their sum.
+fn rows_of_one_writer(kind: MetricKind, points: Vec<Point>) -> Rows {
+    let mut rows = rows(kind, points);
+    let mut set = RowSet::default();
+    set.add(&Tenant::default(), Shard(0), rows.clone());
+    let end_ms = START_MS + 48 * HOUR_MS;
+    let query = "count by (otel_stream) (last_over_time({__name__=~'m.*'}[2d]))";
+    let lanes = numbers(&execute(&set, plan(query, end_ms, end_ms, HOUR_MS))).len();
+    if let Rows::Metrics(rows) = &mut rows
+        && lanes > 1
+    {
+        let attributes = Attributes::from_iter([("service.instance.id", "i")]);
+        let resource = Arc::new(Resource { attributes, ..Resource::default() });
+        let Series { scope, metric, attributes, .. } = Series::clone(&rows[0].series);
+        let id = identity::series_id(&Tenant::default(), &resource, &scope, &metric, &attributes);
+        let series = Arc::new(Series { id, resource, scope, metric, attributes });
+        rows.iter_mut().for_each(|row| row.series = series.clone());
+    }
+    rows
+}
+
 /// Generates points with restarts, gaps, stale markers, special values and samples on the edges of buckets.
 fn random_points(random: &Random, kind: MetricKind, time_ms: Range<i64>) -> Vec<Point> {
     let number = |range: Range<u64>| random.in_range(range) as i64;
@@ -242,7 +264,8 @@ proptest! {
     fn aligned_queries_have_the_same_result_as_on_raw_points(seed: u64, kind in proptest::sample::select(&KINDS[..])) {
         let random = &Random::from_seed(seed);
         let resolution = pick(random, &Resolution::ALL);
-        let set = rolled_up(rows(kind, random_points(random, kind, START_MS + 21 * HOUR_MS..START_MS + 28 * HOUR_MS)), resolution);
+        let points = random_points(random, kind, START_MS + 21 * HOUR_MS..START_MS + 28 * HOUR_MS);
+        let set = rolled_up(rows_of_one_writer(kind, points), resolution);
         let buckets = |range: Range<u64>| resolution.millis() * random.in_range(range) as i64;
         let selector = "label_replace(X, 'name', '', '', '')";
         let names: &[&str] = if kind.is_scalar() { &["m(_total)?"] } else { &["m(_bucket)?", "m_sum", "m_count"] };
@@ -261,9 +284,9 @@ proptest! {
             prop_assert!(!found.warnings.contains(APPROXIMATE));
             let expected = execute(&set, raw);
             assert_close(&found, &expected, 1e-9, &query);
-            // Blocks do not record which resets the start times left unexplained.
+            // Blocks do not record which resets the start times left unexplained, nor which start times were not believed.
             let notes = |mut output: QueryOutput| {
-                output.warnings.retain(|warning| !warning.contains("keeps decreasing"));
+                output.warnings.retain(|warning| !warning.contains("keeps decreasing") && !warning.contains("its value continues"));
                 (output.warnings, output.infos)
             };
             prop_assert_eq!(notes(found), notes(expected), "{}", query);

@@ -309,6 +309,15 @@ fn a_new_replica_does_not_end_a_running_one() {
 }
 
 #[test]
+fn distant_points_do_not_decide_whether_a_writer_has_ended() {
+    let mut world = World::default();
+    let first = [60, 180, 3000].map(|at| point(0, at, 50));
+    world.add("m", "", COUNTER, &[], first.into_iter().chain([point(3050, 3060, 1)]).collect());
+    assert_eq!(world.query("count(m_total)", 3060.0), "{} 1");
+    assert_eq!(world.query_range("count(m_total)", 60, 3060, 3000), "{} 1@60 1@3060");
+}
+
+#[test]
 fn a_rollback_ends_the_series_of_each_version() {
     let mut world = World::default();
     for version in ["1", "2"] {
