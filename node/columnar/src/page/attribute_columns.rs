@@ -106,6 +106,18 @@ impl<'a> ColumnBatch<'a> {
         self.map_attributes(&is_on_path, |attributes| Some(attributes.field(path)?.into_owned()))
     }
 
+    /// Same as [`ColumnBatch::attribute_at`], for each of `paths` that the page may have.
+    pub fn attributes_at<'p>(&self, paths: &[&'p str]) -> Result<Vec<(&'p str, Vector)>, FormatError> {
+        let columns = self.attribute_columns(|key| paths.iter().any(|path| leads_to(key, path)))?;
+        let may_have = |path: &&str| {
+            columns.iter().any(|column| {
+                *column.path == **path
+                    || (column.is_map() || column.is_array()) && leads_to(&column.path, path)
+            })
+        };
+        paths.iter().copied().filter(may_have).map(|path| Ok((path, self.attribute_at(path)?))).collect()
+    }
+
     /// Materializes the attributes whose keys satisfy `is_needed`, and takes a value from those of each row.
     fn map_attributes(
         &self,

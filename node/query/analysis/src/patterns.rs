@@ -184,7 +184,7 @@ pub fn leaf(context: &LeafContext<'_>, request: &PatternsRequest) -> Result<Line
             lines = without_empty(lines).coalesce(without_empty(batch.field(Field::EventName)?));
             for key in EVENT_NAME.iter().chain(EXCEPTION_TYPE) {
                 if lines.has_nulls() {
-                    lines = lines.coalesce(without_empty(batch.attribute(key)?));
+                    lines = lines.coalesce(without_empty(batch.attribute_at(key)?));
                 }
             }
         }

@@ -80,7 +80,7 @@ pub(super) fn detect<'a>(record: &LogRecord, labels: &[&'a Labels], line: &str) 
     if let Some(named) = FIELDS.iter().find_map(|name| labels.iter().find_map(|labels| labels.get(*name))) {
         return Cow::Borrowed(of_name(named).unwrap_or(named));
     }
-    let has_value = |key| record.attributes.get(key).is_some_and(|value| !is_blank(&value_text(value)));
+    let has_value = |key| record.attributes.field(key).is_some_and(|value| !is_blank(&value_text(&value)));
     Cow::Borrowed(if exception_keys().any(has_value) { of_exception(line) } else { of_line(line) })
 }
 

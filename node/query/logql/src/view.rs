@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use oteld_columnar::model::conventions::exception_keys;
-use oteld_columnar::model::{AnyValue, Attributes, LogRecord, LogRow, Scope, Stream, StreamId};
+use oteld_columnar::model::{AnyValue, Attributes, LogRecord, LogRow, Scope, Stream, StreamId, leads_to};
 use oteld_columnar::scan::StreamField;
 use oteld_query_foundation::footprint::btree_bytes;
 use oteld_query_foundation::text::value_text;
@@ -203,7 +203,7 @@ impl StreamView {
 pub(super) fn may_affect(key: &str, wanted: &BTreeSet<String>) -> bool {
     let affects_level = || {
         level::FIELDS.into_iter().any(|name| may_become(key, name))
-            || exception_keys().any(|known| known == key)
+            || exception_keys().any(|path| leads_to(key, path))
     };
     wanted.iter().any(|name| may_become(key, name)) || wanted.contains(LEVEL) && affects_level()
 }

@@ -7,7 +7,7 @@ use oteld_columnar::model::conventions::{
     ERROR_MESSAGE, EVENT_NAME, EXCEPTION_EVENT, ErrorAttributes, FAILURE_FLAG, SPAN_TEXT, exception_keys,
     first_value, is_blank,
 };
-use oteld_columnar::model::{Signal, Span, SpanRow, service_name};
+use oteld_columnar::model::{AnyValue, Signal, Span, SpanRow, leads_to, service_name};
 use oteld_columnar::scan::{Field, Flow, Projection, ScanError, ScanRequest};
 use oteld_env::cancellation_point;
 use oteld_logql::ast::LogQuery;
@@ -45,8 +45,17 @@ pub(super) struct Occurrence<'a> {
 
 type Visitor<'a> = &'a mut dyn FnMut(&Occurrence<'_>) -> Result<(), ScanError>;
 
-fn is_read(key: &str) -> bool {
-    ErrorAttributes::keys().any(|known| known == key) || SPAN_TEXT.contains(&key)
+/// Yields the paths of the attributes that an [`Occurrence`] reads.
+fn read_paths() -> impl Iterator<Item = &'static str> {
+    ErrorAttributes::keys().chain(SPAN_TEXT.iter().copied())
+}
+
+/// Returns the text of a value that [`Attributes::field`](oteld_columnar::model::Attributes::field) has found.
+fn field_text(value: Cow<'_, AnyValue>) -> Cow<'_, str> {
+    match value {
+        Cow::Borrowed(value) => value_text(value),
+        Cow::Owned(value) => Cow::Owned(value_text(&value).into_owned()),
+    }
 }
 
 /// Visits the log records that pass `query`.
@@ -56,11 +65,9 @@ pub(super) fn scan_logs(
     time_unix_nano: Range<u64>,
     visit: Visitor<'_>,
 ) -> Result<(), QueryError> {
+    let paths = Vec::from_iter(read_paths().chain(EVENT_NAME.iter().copied()));
     scan_lines(context, query, time_unix_nano, "group errors", &mut |batch, _| {
-        let mut columns = Vec::new();
-        for column in batch.attribute_columns(|key| is_read(key) || EVENT_NAME.contains(&key))? {
-            columns.push((column.path.clone(), batch.attribute(&column.path)?));
-        }
+        let columns = batch.attributes_at(&paths)?;
         let bodies = batch.bodies()?;
         let event_names = batch.field(Field::EventName)?;
         let streams = batch.streams()?;
@@ -68,7 +75,7 @@ pub(super) fn scan_logs(
         for (row, (time, trace_id)) in batch.times()?.iter().zip(batch.trace_ids()?).enumerate() {
             cancellation_point();
             let attribute = |key: &str| {
-                let (_, values) = columns.iter().find(|(name, _)| **name == *key)?;
+                let (_, values) = columns.iter().find(|(path, _)| *path == key)?;
                 Some(scalar_text(values.get(row)))
             };
             let body = scalar_text(bodies.get(row));
@@ -101,7 +108,7 @@ pub(super) fn scan_spans(
 ) -> Result<(), QueryError> {
     let scope = context.scope(time_unix_nano);
     let predicate = failure::predicate();
-    let is_read = |key: &str| key == FAILURE_FLAG || is_read(key);
+    let is_read = |key: &str| key == FAILURE_FLAG || read_paths().any(|path| leads_to(key, path));
     let projection = Projection { attributes: Some(&is_read), ..Projection::ALL };
     let request = ScanRequest { projection, ..ScanRequest::new(Signal::Traces, &scope, &predicate) };
     vectorized::scan(context, &request, &mut |mut batch| {
@@ -111,8 +118,8 @@ pub(super) fn scan_spans(
             cancellation_point();
             let event = span.events.iter().rfind(|event| &*event.name == EXCEPTION_EVENT);
             let attribute = |key: &str| {
-                let of_event = event.and_then(|event| event.attributes.get(key));
-                of_event.or_else(|| span.attributes.get(key)).map(value_text)
+                let of_event = event.and_then(|event| event.attributes.field(key));
+                of_event.or_else(|| span.attributes.field(key)).map(field_text)
             };
             let attributes = ErrorAttributes::read(attribute);
             visit(&Occurrence {

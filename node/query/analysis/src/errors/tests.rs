@@ -68,6 +68,12 @@ fn exception(name: &str, message: &str) -> Attributes {
     [("exception.type", name), ("exception.message", message)].into_iter().collect()
 }
 
+/// Same as [`exception`], or its fields as the members of a map.
+fn flat_or_nested_exception(random: &Random, name: &str, message: &str) -> Attributes {
+    let members = AnyValue::KeyValues([("type", name), ("message", message)].into_iter().collect());
+    pick(random, &[exception(name, message), Attributes(vec![("exception".into(), members)])])
+}
+
 /// Generates errors, and then the rows in which senders report them. The model never reads the rows.
 #[derive(Default)]
 struct Model {
@@ -104,7 +110,7 @@ impl Model {
         let has_events = pick(random, &[false, true]);
         for (&message, step) in thrown.iter().zip(1..) {
             if has_events {
-                let attributes = exception("shop.Fault", message);
+                let attributes = flat_or_nested_exception(random, "shop.Fault", message);
                 row.span.events.push(SpanEvent {
                     name: "exception".into(),
                     attributes,
@@ -115,8 +121,8 @@ impl Model {
             let is_failure = is_counted && thrown.last() == Some(&message);
             for _ in 0..random.in_range(u64::from(!has_events)..3) {
                 let (severity, is_error) = pick(random, &[(0, true), (13, false), (17, true)]);
-                let mut logged =
-                    record(&row.span, self.rows.len() as u32, severity, exception("Fault", message));
+                let attributes = flat_or_nested_exception(random, "Fault", message);
+                let mut logged = record(&row.span, self.rows.len() as u32, severity, attributes);
                 logged.record.time_unix_nano = time;
                 self.rows.push(Rows::Logs(vec![logged]));
                 if is_error && !is_failure {

@@ -187,9 +187,8 @@ impl<'a, 'p> Frame<'a, 'p> {
             });
             levels = levels.coalesce(text_vector(names.into_iter()).gather(label.codes()));
         }
-        for column in self.batch.attribute_columns(|key| exception_keys().any(|known| known == key))? {
-            let is_exception =
-                self.batch.attribute(&column.path)?.map(|value| !is_blank(&scalar_text(value)));
+        for (_, values) in self.batch.attributes_at(&Vec::from_iter(exception_keys()))? {
+            let is_exception = values.map(|value| !is_blank(&scalar_text(value)));
             levels = levels.coalesce(self.levels_of_lines(&is_exception, level::of_exception)?);
         }
         if let Some(classes) = self.batch.record_classes(level::LEVEL_CLASSIFIER)? {
