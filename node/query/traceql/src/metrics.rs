@@ -279,7 +279,7 @@ impl Aggregator<'_> {
             intervals.clear();
             for cell in cells {
                 let (bucket, statistics) = self.grid.get(*cell);
-                intervals.push((bucket - 1, *statistics));
+                intervals.push((bucket - 1, statistics));
                 histograms.extend(of_cells.get_mut(*cell as usize).map(std::mem::take));
                 exemplars.extend(self.exemplars.get(*cell as usize));
             }

@@ -90,20 +90,23 @@ pub struct Grid<'a> {
     sparse: HashMap<usize, u32>,
     /// The group and bucket of each cell.
     keys: Vec<(u32, u32)>,
-    cells: Vec<Statistics>,
+    /// The rows of each cell that were only counted, and those that had values. A list is empty until it is used, because
+    /// millions of counts would otherwise take five times the memory.
+    counts: Vec<u64>,
+    values: Vec<Statistics>,
     memory: MemoryReservation<'a>,
 }
 
 impl<'a> Grid<'a> {
     pub fn new(bucket_count: usize, budget: &'a ScanBudget) -> Self {
-        let (dense, firsts, sparse, keys, cells) = Default::default();
-        Grid { bucket_count, dense, firsts, sparse, keys, cells, memory: budget.reservation() }
+        let (dense, firsts, sparse, keys, counts, values) = Default::default();
+        Grid { bucket_count, dense, firsts, sparse, keys, counts, values, memory: budget.reservation() }
     }
 
     /// The number of cells.
     #[inline]
     pub fn len(&self) -> usize {
-        self.cells.len()
+        self.keys.len()
     }
 
     pub fn is_empty(&self) -> bool {
@@ -119,35 +122,53 @@ impl<'a> Grid<'a> {
         let before = self.len();
         let ids = match (groups, buckets) {
             (Ids::Constant { id: group, len }, Ids::Constant { id: bucket, .. }) if len > 0 => {
-                let id = self.cell(group, bucket);
-                let mut cell = self.cells[id as usize];
-                match values {
-                    Some(values) => values.iter().for_each(|value| cell.add(*value)),
-                    None => cell.count += len as u64,
-                }
-                self.cells[id as usize] = cell;
-                Ids::Constant { id, len }
+                Ids::Constant { id: self.cell(group, bucket), len }
             }
             (groups, buckets) => {
                 let mut ids = groups.into_vec();
                 ids.iter_mut().zip(buckets.into_vec()).for_each(|(id, bucket)| *id = self.cell(*id, bucket));
-                let cells = &mut self.cells[..];
-                match values {
-                    Some(values) => {
-                        ids.iter().zip(values).for_each(|(id, value)| cells[*id as usize].add(*value))
-                    }
-                    None => ids.iter().for_each(|id| cells[*id as usize].count += 1),
-                }
                 Ids::PerRow(ids)
             }
         };
+        match values {
+            Some(values) => self.add_values(&ids, values),
+            None => self.add_counts(&ids),
+        }
         if self.len() > before {
-            let index = size_of_val(&self.dense[..])
-                + self.firsts.capacity() * size_of::<(u32, u32)>()
-                + self.sparse.capacity() * size_of::<(usize, u32)>();
-            self.memory.resize(index + self.cells.capacity() * size_of::<(Statistics, [u32; 3])>())?;
+            self.memory.resize(
+                size_of_val(&self.dense[..])
+                    + self.firsts.capacity() * size_of::<(u32, u32)>()
+                    + self.sparse.capacity() * size_of::<(usize, u32)>()
+                    + self.keys.capacity() * size_of::<[u32; 3]>()
+                    + self.counts.capacity() * size_of::<u64>()
+                    + self.values.capacity() * size_of::<Statistics>(),
+            )?;
         }
         Ok(ids)
+    }
+
+    fn add_counts(&mut self, ids: &Ids) {
+        self.counts.resize(self.len(), 0);
+        let counts = &mut self.counts[..];
+        match ids {
+            Ids::Constant { id, len } => counts[*id as usize] += *len as u64,
+            Ids::PerRow(ids) => ids.iter().for_each(|id| counts[*id as usize] += 1),
+        }
+    }
+
+    fn add_values(&mut self, ids: &Ids, values: &[f64]) {
+        self.values.resize(self.len(), Statistics::default());
+        let cells = &mut self.values[..];
+        match ids {
+            Ids::Constant { id, .. } => {
+                let mut cell = cells[*id as usize];
+                values.iter().for_each(|value| cell.add(*value));
+                cells[*id as usize] = cell;
+            }
+            Ids::PerRow(ids) => {
+                ids.iter().zip(values).for_each(|(id, value)| cells[*id as usize].add(*value))
+            }
+        }
     }
 
     #[inline]
@@ -182,8 +203,7 @@ impl<'a> Grid<'a> {
             (None, _) => self.sparse.entry(slot).or_insert(VACANT),
         };
         if *id == VACANT {
-            *id = self.cells.len() as u32;
-            self.cells.push(Statistics::default());
+            *id = self.keys.len() as u32;
             self.keys.push(key);
         }
         *id
@@ -191,8 +211,10 @@ impl<'a> Grid<'a> {
 
     /// Returns the bucket and the statistics of a cell.
     #[inline]
-    pub fn get(&self, cell: u32) -> (u32, &Statistics) {
-        (self.keys[cell as usize].1, &self.cells[cell as usize])
+    pub fn get(&self, cell: u32) -> (u32, Statistics) {
+        let mut statistics = self.values.get(cell as usize).copied().unwrap_or_default();
+        statistics.count += self.counts.get(cell as usize).unwrap_or(&0);
+        (self.keys[cell as usize].1, statistics)
     }
 
     /// Calls `visit` with each of `groups` that has cells, in the order of their keys, and its cells in time order.
@@ -227,7 +249,7 @@ impl<'a> Grid<'a> {
             for group in batch {
                 let end = ends[*group as usize] as usize;
                 let cells = &mut cells[std::mem::replace(&mut start, end)..end];
-                cells.sort_unstable_by_key(|cell| self.get(*cell).0);
+                cells.sort_unstable_by_key(|cell| self.keys[*cell as usize].1);
                 if !cells.is_empty() {
                     visit(*group, cells)?;
                 }

@@ -211,7 +211,7 @@ impl<'a> Windows<'a> {
         while let Some(oldest) = cells.get(window.start).map(|cell| self.steps_of(*cell)) {
             step = step.max(oldest.start);
             while let Some(cell) = cells.get(window.end).filter(|cell| self.steps_of(**cell).start <= step) {
-                newer = newer.merge(self.grid.get(*cell).1);
+                newer = newer.merge(&self.grid.get(*cell).1);
                 window.end += 1;
             }
             if step < oldest.end {
