@@ -12,9 +12,9 @@ use regex_automata::util::captures::Captures as Groups;
 use regex_automata::{Input, meta};
 use regex_cursor::Cursor;
 use regex_cursor::engines::meta as chunked;
-use regex_syntax::hir::{Hir, HirKind};
+use regex_syntax::hir::{Dot, Hir, HirKind, Look};
 
-use super::literals::substring_filter;
+use super::literals::{sequence, substring_filter};
 
 /// Base size limit of a compiled regular expression, extended by [`COMPILED_BYTES_EACH`] per pattern byte. A
 /// query holds all its expressions in memory at once, on the front node and on each storage node.
@@ -34,6 +34,8 @@ const GROUPS_PER_STEP: usize = 4;
 pub struct Regex {
     syntax: Box<str>,
     whole: meta::Regex,
+    /// The same without `^.*` and `.*$`, if it has these. Only an unanchored search skips ahead to a literal.
+    trimmed: Option<meta::Regex>,
     /// The longest text that `whole` may search, and the length of the chunks of a longer one.
     chunk_bytes: usize,
     chunked: OnceLock<chunked::Regex>,
@@ -62,11 +64,17 @@ impl Regex {
         let hir = regex_syntax::parse(syntax).map_err(|error| CompileError::Syntax(Box::new(error)))?;
         let bytes_max = COMPILED_BYTES_MAX + COMPILED_BYTES_EACH * syntax.len();
         let config = meta::Config::new().nfa_size_limit(Some(bytes_max));
-        let whole = meta::Builder::new().configure(config).build_from_hir(&hir);
-        let whole = whole.map_err(|_| CompileError::TooLarge)?;
+        let build = |hir: &Hir| {
+            meta::Builder::new()
+                .configure(config.clone())
+                .build_from_hir(hir)
+                .map_err(|_| CompileError::TooLarge)
+        };
+        let whole = build(&hir)?;
+        let trimmed = without_wildcard_ends(&hir).as_ref().map(build).transpose()?;
         let steps_per_byte = states(&hir) * (1 + whole.captures_len() / GROUPS_PER_STEP);
         let chunk_bytes = (STEPS_MAX / steps_per_byte).max(1);
-        Ok(Regex { syntax: syntax.into(), whole, chunk_bytes, chunked: OnceLock::new() })
+        Ok(Regex { syntax: syntax.into(), whole, trimmed, chunk_bytes, chunked: OnceLock::new() })
     }
 
     /// Returns the pattern in the syntax of `regex-syntax`.
@@ -82,7 +90,11 @@ impl Regex {
     #[inline]
     pub fn is_match(&self, text: &str) -> bool {
         cancellation_point();
-        if text.len() <= self.chunk_bytes { self.whole.is_match(text) } else { self.is_match_in_chunks(text) }
+        if text.len() <= self.chunk_bytes {
+            self.trimmed.as_ref().unwrap_or(&self.whole).is_match(text)
+        } else {
+            self.is_match_in_chunks(text)
+        }
     }
 
     /// Returns whether a search of `text` needs no chunks, which are several times slower.
@@ -164,6 +176,34 @@ impl<'t> Captures<'t> {
     }
 }
 
+/// Removes a leading `^.*` and a trailing `.*$` in which `.` matches any character. The result finds a match in the same texts.
+/// Returns `None` if there is neither.
+fn without_wildcard_ends(hir: &Hir) -> Option<Hir> {
+    let is_wildcard = |part: &Hir| match part.kind() {
+        HirKind::Repetition(repeated) => {
+            (repeated.min, repeated.max) == (0, None) && *repeated.sub == Hir::dot(Dot::AnyChar)
+        }
+        _ => false,
+    };
+    let all = sequence(hir);
+    let mut parts = all;
+    if let [start, wildcard, rest @ ..] = parts
+        && *start == Hir::look(Look::Start)
+        && is_wildcard(wildcard)
+    {
+        parts = rest;
+    }
+    if let [rest @ .., wildcard, end] = parts
+        && *end == Hir::look(Look::End)
+        && is_wildcard(wildcard)
+    {
+        parts = rest;
+    }
+    // An empty match can fall within a character.
+    let trimmed = Hir::concat(parts.to_vec());
+    (parts.len() < all.len() && trimmed.properties().minimum_len() > Some(0)).then_some(trimmed)
+}
+
 /// Estimates how many states of the expression's automaton can be active at once.
 fn states(hir: &Hir) -> usize {
     match hir.kind() {
@@ -239,8 +279,28 @@ mod tests {
         })
     }
 
+    #[test]
+    fn a_label_matcher_for_a_substring_is_unanchored() {
+        let is_trimmed = |pattern| crate::regexp::whole(pattern).unwrap().trimmed.is_some();
+        assert_eq!(
+            [".*a.*", "(?s).*a", "(?i)a.*", "a.*b", ".*"].map(is_trimmed),
+            [true, true, true, false, false]
+        );
+    }
+
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(2000))]
+        #[test]
+        fn wildcard_ends_do_not_change_what_matches(
+            pattern in patterns(),
+            ends in prop::array::uniform2(prop::sample::select(vec!["", "(?s:.*)", "(?s:.*?)", ".*", "(?s:.+)"])),
+            text in "[ab é\n😀]{0,12}",
+        ) {
+            let pattern = format!("^{}{pattern}{}$", ends[0], ends[1]);
+            let expected = regex::Regex::new(&pattern).unwrap().is_match(&text);
+            prop_assert_eq!(Regex::new(&pattern).unwrap().is_match(&text), expected);
+        }
+
         #[test]
         fn chunks_of_any_size_match_like_the_whole_text(
             pattern in patterns(),
